@@ -93,7 +93,7 @@ async fn application_runs_its_own_service_and_client() -> Result<(), Box<dyn std
     let release = Operation::Release("leader".into(), first.token);
     assert_eq!(bert.execute(&acquire(HOUR)).await?, Err(LeaseError::Held(first)));
     assert_eq!(bert.execute(&release).await?, Err(LeaseError::NotYours));
-    let overlong = Operation::Acquire("a".repeat(2_000), HOUR);
+    let overlong = Operation::Acquire("a".repeat(10_000), HOUR);
     assert_eq!(bert.execute(&overlong).await, Err(ServiceError::KeyTooLong.into()));
 
     // After a checkpoint, a single replica proves the lease.

@@ -75,12 +75,15 @@ pub fn bytes(argument: &OsString) -> Vec<u8> {
     argument.as_bytes().to_vec()
 }
 
+/// No cluster accepts a larger request.
+const MAX_INPUT_BYTES: u64 = 32 << 20;
+
 /// The bytes of a value argument; `-` reads standard input.
 pub fn read_value(argument: &OsStr) -> Result<Vec<u8>, Failure> {
     if argument != "-" {
         return Ok(argument.as_bytes().to_vec());
     }
-    let limit = quorate_kv::MAX_VALUE_BYTES as u64 + 1;
+    let limit = MAX_INPUT_BYTES + 1;
     let mut value = Vec::new();
     let read = std::io::stdin().take(limit).read_to_end(&mut value);
     read.map_err(|error| Failure::local(format!("cannot read standard input: {error}")))?;

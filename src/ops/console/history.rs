@@ -45,7 +45,7 @@ pub(super) async fn get_key(
     let mut changes = Vec::new();
     let walk = walk_back(store, &key, item.clone(), revision, &mut changes);
     let is_complete = match tokio::time::timeout(HISTORY_TIMEOUT, walk).await {
-        Ok(Err(Error::Service(KvRefusal::Compacted | KvRefusal::TooMuch))) | Err(_) => false,
+        Ok(Err(Error::Service(KvRefusal::Compacted))) | Err(_) => false,
         Ok(result) => result?,
     };
     let ids = changes.iter().filter_map(|change| change.writer).collect();

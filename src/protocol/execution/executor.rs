@@ -485,5 +485,7 @@ fn limits(parameters: &Parameters) -> Limits {
         operation_bytes: parameters.bundle_bytes,
         data_bytes: parameters.data_bytes,
         history_bytes: parameters.history_bytes,
+        operation_work: parameters.operation_work,
+        leases: parameters.leases,
     }
 }

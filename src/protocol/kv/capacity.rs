@@ -1,10 +1,10 @@
 //! What keys and leases count against the store's limits, for tools that check data before they write it.
 
 use super::history::data_bytes;
-use super::lease::{self, EMPTY_WEIGHT, MAX_WEIGHT};
-pub use super::lease::{MAX_LEASES_EACH, MAX_TTL, MIN_TTL};
+use super::lease::{self, EMPTY_WEIGHT};
 pub use super::records::LEASE_BYTES;
 use crate::LeaseId;
+use quorate_state::Work;
 
 /// The bytes that a current key counts against `data_bytes` and its writer's quota. A lease has another entry for it.
 pub fn stored_bytes(key: &[u8], value_bytes: usize, lease: LeaseId) -> u64 {
@@ -21,8 +21,8 @@ impl LeaseWeight {
         self.0 = self.0.saturating_add(lease::weight_of(key, value_bytes).0);
     }
 
-    /// Whether the store refuses to attach all these keys to one lease.
-    pub fn exceeds_limit(self) -> bool {
-        self.0 > MAX_WEIGHT.minus(EMPTY_WEIGHT).0
+    /// Whether the store refuses to attach all these keys to one lease, for a client with this cap of work.
+    pub fn exceeds_limit(self, cap: Work) -> bool {
+        self.0 > lease::max_weight(cap).minus(EMPTY_WEIGHT).0
     }
 }

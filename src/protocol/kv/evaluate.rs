@@ -1,8 +1,10 @@
 //! Evaluates an operation. Nothing is written until all of it has succeeded.
 
+use super::history::Earlier;
+use super::limits::{LIMITED_KEY_BYTES, LIMITED_VALUE_BYTES, LimitError, max_value_bytes};
 use super::operation::{
     Action, Block, BlockOutcome, Compare, Content, Delete, Field, Filter, Item, KvOutcome,
-    KvRefusal, MAX_PAGE_BYTES, MAX_VALUE_BYTES, Put, Range, Relation, Sort, Target,
+    KvRefusal, MAX_PAGE_BYTES, Put, Range, Relation, Sort, Target,
 };
 use super::records::{self, Record, Summary};
 use super::{history, lease};
@@ -13,14 +15,15 @@ use quorate_state::data::{Snapshot, Value};
 use quorate_state::tree::KeyRange;
 use quorate_state::work::{self, ITEM, Work};
 use quorate_state::{Context, Space};
+use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-/// Maximum bytes of all items that an operation returns.
-const MAX_RETURNED_BYTES: usize = MAX_VALUE_BYTES + (48 << 10);
+/// Bytes that an operation may return besides one largest value.
+const SPARE_RETURNED_BYTES: usize = 48 << 10;
 
-/// Maximum keys that a page counts or filters. The caller continues behind them.
+/// Maximum keys that a page filters. The caller continues behind them.
 const MAX_SCANNED: usize = 50_000;
 
 /// Bytes of an outcome besides its items.
@@ -128,28 +131,76 @@ impl<'a> Evaluation<'a> {
     // Reading.
 
     fn range(&mut self, range: &Range) -> Result<KvOutcome, KvRefusal> {
+        if range.revision > 0 {
+            Summary::of(self.snapshot).require(range.revision)?;
+        }
+        if range.content == Content::Count && (range.counts_all || range.filter.is_none()) {
+            let (count, next) = self.count(range);
+            self.add_returned(next.as_ref().map_or(0, |next| next.len()))?;
+            return Ok(KvOutcome::Range { items: List::default(), count, next });
+        }
+        let (page, matching) = self.read_page(range)?;
+        self.snapshot.count(RETURNED_ITEM.times(page.items.len() as u64));
+        self.add_returned(page.bytes + page.next.as_ref().map_or(0, |next| next.len()))?;
+        let is_complete = page.next.is_none() && range.filter.is_none();
+        let count = if range.counts_all && !is_complete { self.count(range).0 } else { matching };
+        Ok(KvOutcome::Range { items: page.items.into(), count, next: page.next })
+    }
+
+    /// Counts the keys of a range, and visits only those that have changed since its revision. If these are very
+    /// many, it may end earlier, and return the key at which the rest begins.
+    fn count(&self, range: &Range) -> (u64, Option<Blob>) {
+        let (mut removed_since, mut next) = (0, None);
+        if range.revision > 0 {
+            for changed in history::changed_in(self.snapshot, &range.keys, range.revision) {
+                if self.must_pause_at(&changed.key, range) {
+                    next = Some(Blob::from(&*changed.key));
+                    break;
+                }
+                removed_since +=
+                    i64::from(changed.record.is_some()) - i64::from(changed.exists_now);
+            }
+        }
+        let until = next.clone().or_else(|| range.keys.until.clone());
+        let keys = KeyRange { from: range.keys.from.clone(), until };
+        let stored = self.snapshot.count_keys(&history::present_range(&keys));
+        let own =
+            self.own_changes(range).map(|(_, record)| match Record::from_bytes(record).version {
+                0 => -1,
+                1 => 1,
+                _ => 0,
+            });
+        (stored.saturating_add_signed(removed_since + own.sum::<i64>()), next)
+    }
+
+    /// Whether a read of the history ends its page here, to stay clear of the cap.
+    fn must_pause_at(&self, key: &[u8], range: &Range) -> bool {
+        self.snapshot.is_half_spent() && !range.is_whole() && *key != *range.keys.from
+    }
+
+    /// The changes of this operation that a range sees.
+    fn own_changes(&self, range: &Range) -> impl Iterator<Item = &(Blob, Blob)> {
+        let KeyRange { from, until } = &range.keys;
+        let until =
+            until.as_ref().map_or(Bound::Unbounded, |until| Bound::Excluded(until.max(from)));
+        let changed = (range.revision == 0)
+            .then(|| self.changed.range::<Blob, _>((Bound::Included(from), until)));
+        changed.into_iter().flatten().map(|(key, place)| {
+            self.snapshot.count(work::step(key).times(2));
+            &self.changes.records[*place]
+        })
+    }
+
+    /// Returns the first page of a range, and the number of keys that have matched so far.
+    fn read_page(&self, range: &Range) -> Result<(Page, u64), KvRefusal> {
         let snapshot = self.snapshot;
         if range.revision > 0 {
-            Summary::of(snapshot).require(range.revision)?;
-            return self.select(range, history::earlier_in(snapshot, &range.keys, range.revision));
+            let keys = history::earlier_in(snapshot, &range.keys, range.revision);
+            return self.select(range, keys.map(|Earlier { key, record, .. }| (key, record)));
         }
-        if self.changed.is_empty() {
-            return self.select(range, history::latest_in(snapshot, &range.keys).map(Ok));
-        }
-        // The changes of this operation are visible.
-        let until = range.keys.until.as_ref().map(|until| until.max(&range.keys.from));
-        let bounds =
-            (Bound::Included(&range.keys.from), until.map_or(Bound::Unbounded, Bound::Excluded));
-        let changed = self
-            .changed
-            .range::<Blob, _>(bounds)
-            .inspect(|(key, _)| snapshot.count(work::step(key).times(2)));
-        let changed: Vec<(Blob, Blob)> =
-            changed.map(|(_, place)| self.changes.records[*place].clone()).collect();
-        let mut own = changed
-            .iter()
-            .map(|(key, record)| (&key[..], Record::of(snapshot.counted(record))))
-            .peekable();
+        let counted = |record| Record::of(snapshot.counted(record));
+        let mut own =
+            self.own_changes(range).map(|(key, record)| (&key[..], counted(record))).peekable();
         let mut others = history::latest_in(snapshot, &range.keys).peekable();
         let next = || match (own.peek(), others.peek()) {
             (Some((one, _)), Some((other, _))) if one > other => others.next(),
@@ -160,84 +211,77 @@ impl<'a> Evaluation<'a> {
             (None, _) => others.next(),
         };
         let records = std::iter::from_fn(next).filter(|(_, record)| record.version > 0);
-        self.select(range, records.map(Ok))
+        self.select(range, records.map(|(key, record)| (key.into(), Some(record))))
     }
 
-    /// Returns the wanted items, at most a page of them.
+    /// Filters and sorts keys, and fills a page. Keys without a record did not exist at the range's revision.
     fn select<'r>(
-        &mut self,
+        &self,
         range: &Range,
-        records: impl Iterator<Item = Result<(&'r [u8], Record<'r>), &'r [u8]>>,
-    ) -> Result<KvOutcome, KvRefusal> {
-        let limit = if range.limit == 0 { usize::MAX } else { range.limit as usize };
-        let mut page = Page { items: Vec::new(), bytes: 0, next: None };
-        let (mut count, mut sorted) = (0, Vec::new());
-        // Only the caller's limit may cut a range that is sorted or counted as a whole.
-        let is_whole = range.sort.is_some() || range.counts_all;
-        for (index, found) in records.enumerate() {
-            let (key, record) = match found {
-                Ok(found) => found,
-                Err(key) if is_whole || *key == *range.keys.from => return Err(KvRefusal::TooMuch),
-                Err(key) => {
-                    page.next.get_or_insert(key.into());
-                    break;
-                }
-            };
+        records: impl Iterator<Item = (Cow<'r, [u8]>, Option<Record<'r>>)>,
+    ) -> Result<(Page, u64), KvRefusal> {
+        let max_bytes = if range.is_whole() { self.max_returned_bytes() } else { MAX_PAGE_BYTES };
+        let mut page = Page::new(range, max_bytes);
+        let (mut count, mut scanned, mut sorted) = (0, 0, Vec::new());
+        for (key, record) in records {
             // A filter may skip any number of keys, so the page can end before it is full.
-            if index >= MAX_SCANNED && (!is_whole || range.content == Content::Count) {
-                page.next = Some(key.into());
+            let has_scanned_enough =
+                record.is_some() && scanned >= MAX_SCANNED && !range.is_whole();
+            if has_scanned_enough || range.revision > 0 && self.must_pause_at(&key, range) {
+                page.next = Some(key[..].into());
                 break;
             }
-            if !range.filter.is_none_or(|filter| filter.accepts(&record)) {
-                count += u64::from(range.counts_all);
-                continue;
-            }
-            if let Some(sort) = &range.sort {
-                // Counting each comparison would make the work depend on the sorting algorithm.
-                self.snapshot.count(ITEM);
-                let value = if sort.by == Field::Value { record.value.read() } else { &[] };
-                sorted.push((key, value, record));
-            } else if range.content != Content::Count
-                && page.next.is_none()
-                && !page.add(key, &record, range, limit)
-                && !range.counts_all
-            {
-                break;
+            scanned += usize::from(record.is_some());
+            let is_wanted = |record: &Record<'_>| range.filter.is_none_or(|it| it.accepts(record));
+            let Some(record) = record.filter(is_wanted) else { continue };
+            match &range.sort {
+                _ if range.content == Content::Count => {}
+                Some(sort) => {
+                    // Counting each comparison would make the work depend on the sorting algorithm.
+                    self.snapshot.count(ITEM);
+                    let value = if sort.by == Field::Value { record.value.read() } else { &[] };
+                    sorted.push((key, value, record));
+                }
+                None if page.add(&key, &record) => {}
+                None => break,
             }
             count += 1;
         }
         if let Some(sort) = &range.sort {
             sorted.sort_by(|one, other| sort.order(one, other));
-            for (key, _, record) in sorted {
-                if range.content == Content::Count || !page.add(key, &record, range, limit) {
-                    break;
-                }
-            }
+            sorted.iter().all(|(key, _, record)| page.add(key, record));
         }
-        if is_whole && page.next.is_some() && page.items.len() < limit {
-            return Err(KvRefusal::TooMuch);
+        if range.is_whole() && page.next.is_some() && page.items.len() < page.limit {
+            return Err(LimitError::Result { max: max_bytes as u64 }.into());
         }
-        self.snapshot.count(RETURNED_ITEM.times(page.items.len() as u64));
-        self.returned_bytes += page.bytes + page.next.as_ref().map_or(0, |next| next.len());
-        if self.returned_bytes > MAX_RETURNED_BYTES {
-            return Err(KvRefusal::TooMuch);
-        }
-        Ok(KvOutcome::Range { items: page.items.into(), count, next: page.next })
+        Ok((page, count))
     }
 
     /// Returns a previous item, if the action asks for it.
     fn previous(&mut self, key: &[u8], record: &Record<'_>) -> Result<Item, KvRefusal> {
-        self.returned_bytes += ITEM_BYTES + key.len() + record.value.len();
-        if self.returned_bytes > MAX_RETURNED_BYTES {
-            return Err(KvRefusal::TooMuch);
-        }
+        self.add_returned(ITEM_BYTES + key.len() + record.value.len())?;
         Ok(record.item(key, true))
+    }
+
+    fn max_returned_bytes(&self) -> usize {
+        max_value_bytes(self.snapshot.max_result_bytes()).saturating_add(SPARE_RETURNED_BYTES)
+    }
+
+    fn add_returned(&mut self, bytes: usize) -> Result<(), LimitError> {
+        self.returned_bytes += bytes;
+        let max = self.max_returned_bytes();
+        if self.returned_bytes <= max {
+            Ok(())
+        } else {
+            Err(LimitError::Result { max: max as u64 })
+        }
     }
 
     // Changes.
 
     fn put(&mut self, put: &Put) -> Result<KvOutcome, KvRefusal> {
         let Put { key, value, lease, returns_previous } = put;
+        self.require_sizes(put)?;
         let before = history::latest(self.snapshot, key);
         if let Some(lease) = lease.filter(|lease| *lease > LeaseId::NONE) {
             let context = self.context.ok_or(KvRefusal::WriteAsQuery)?;
@@ -266,6 +310,18 @@ impl<'a> Evaluation<'a> {
         Ok(KvOutcome::Put { previous })
     }
 
+    fn require_sizes(&self, put: &Put) -> Result<(), LimitError> {
+        let value = put.value.as_deref().unwrap_or_default();
+        if self.context.is_some_and(|context| context.may_do_everything) {
+            return LimitError::require_value(
+                value,
+                max_value_bytes(self.snapshot.max_result_bytes()),
+            );
+        }
+        LimitError::require_key(&put.key, LIMITED_KEY_BYTES)?;
+        LimitError::require_value(value, LIMITED_VALUE_BYTES)
+    }
+
     fn delete(&mut self, delete: &Delete) -> Result<KvOutcome, KvRefusal> {
         let (snapshot, mut count, mut previous) = (self.snapshot, 0, Vec::new());
         for (key, before) in history::latest_in(snapshot, &delete.keys) {
@@ -283,12 +339,10 @@ impl<'a> Evaluation<'a> {
         Ok(KvOutcome::Deleted { count, previous: previous.into() })
     }
 
-    /// The record of a deleted key, with the place of the next change.
+    /// The record of a key that this operation deletes.
     fn stamp(&self) -> Record<'static> {
-        let index = u32::try_from(self.changes.records.len()).expect("few changes");
         Record {
             modified: self.next,
-            index,
             owner: self.context.map_or(ClientId::NONE, |context| context.client),
             ..Record::NOTHING
         }
@@ -323,7 +377,7 @@ impl<'a> Evaluation<'a> {
                 .require_room(own.unsigned_abs(), limit)?;
         }
         for (lease, added) in self.weights.into_iter().filter(|(_, added)| *added > 0) {
-            lease::require_room(self.snapshot, lease, added)?;
+            lease::require_room(self.snapshot, lease, added, context)?;
         }
         Ok(self.changes)
     }
@@ -350,20 +404,28 @@ struct Page {
     items: Vec<Item>,
     bytes: usize,
     next: Option<Blob>,
+    has_values: bool,
+    limit: usize,
+    max_bytes: usize,
 }
 
 impl Page {
+    fn new(range: &Range, max_bytes: usize) -> Page {
+        let limit = if range.limit == 0 { usize::MAX } else { range.limit as usize };
+        let has_values = range.content == Content::Items;
+        Page { items: Vec::new(), bytes: 0, next: None, has_values, limit, max_bytes }
+    }
+
     /// Adds an item. If there is no room for it, the next page begins there.
-    fn add(&mut self, key: &[u8], record: &Record<'_>, range: &Range, limit: usize) -> bool {
-        let has_value = range.content == Content::Items;
-        let value_bytes = if has_value { record.value.len() } else { 0 };
+    fn add(&mut self, key: &[u8], record: &Record<'_>) -> bool {
+        let value_bytes = if self.has_values { record.value.len() } else { 0 };
         let bytes = self.bytes + ITEM_BYTES + key.len() + value_bytes;
-        if self.items.len() >= limit || bytes > MAX_PAGE_BYTES && !self.items.is_empty() {
+        if self.items.len() >= self.limit || bytes > self.max_bytes && !self.items.is_empty() {
             self.next = Some(key.into());
             return false;
         }
         self.bytes = bytes;
-        self.items.push(record.item(key, has_value));
+        self.items.push(record.item(key, self.has_values));
         true
     }
 }
@@ -377,12 +439,12 @@ impl Filter {
 }
 
 /// A key, its value if the order depends on that, and its record.
-type Sorted<'a> = (&'a [u8], &'a [u8], Record<'a>);
+type Sorted<'a> = (Cow<'a, [u8]>, &'a [u8], Record<'a>);
 
 impl Sort {
     fn order(&self, one: &Sorted<'_>, other: &Sorted<'_>) -> Ordering {
         let order = match self.by {
-            Field::Key => one.0.cmp(other.0),
+            Field::Key => one.0.cmp(&other.0),
             Field::Value => one.1.cmp(other.1),
             Field::Version => one.2.version.cmp(&other.2.version),
             Field::Created => one.2.created.cmp(&other.2.created),

@@ -4,33 +4,33 @@
 //! | --- | --- |
 //! | `00` | [`Summary`] |
 //! | `01 key` | the [`Record`] of a key |
-//! | `02 key` | the record of a deleted key, while the history has its deletion |
-//! | `03 revision(8) index(4) key` | a change: the record that it replaced; empty if there was none |
+//! | `02 key 0000 revision(8)` | the record that a change at this revision replaced or deleted |
+//! | `03 revision(8) index(4) kind(1) key` | a [`Change`]; for a deletion, the client that made it |
 //! | `04`, `05`, `08` | leases: see `lease` |
 //! | `06 client(4)` | the [`Usage`](super::records::Usage) of a client |
 //! | `07` | the [`Marks`] of the history |
 //!
-//! Numbers in keys are big-endian. A record names the place of its key's last change in the history. So
-//! the records of a key form a chain, from the latest to the oldest.
+//! Numbers in keys are big-endian. Among the replaced records, each zero byte of a key is followed by `ff`. So they are
+//! in the order of their keys, and then of their revisions: a key at a revision is the first record that was replaced
+//! later, or else the current one.
 
-use super::operation::{Event, Item, KvOutcome, KvRefusal, MAX_PAGE_BYTES, Watch};
+use super::operation::Event;
 use super::records::{Record, SUMMARY, Summary, add_usage};
 use super::{capacity, lease};
 use bincode::{Decode, Encode};
-use quorate_core::types::ClientId;
+use quorate_core::types::{ClientId, Seq};
 use quorate_core::wire::{self, Blob};
 use quorate_state::data::{Data, Snapshot, Value, data_key};
 use quorate_state::namespace::key_in;
-use quorate_state::stream::{Changes, Position, Topic};
 use quorate_state::tree::KeyRange;
-use quorate_state::work::{self, ITEM};
 use quorate_state::{Cause, Context, KeyWrite};
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 const PRESENT: u8 = 0x01;
-const DELETED: u8 = 0x02;
+const REPLACED: u8 = 0x02;
 const CHANGES: u8 = 0x03;
-const MARKS: u8 = 0x07;
+pub(super) const MARKS: u8 = 0x07;
 
 /// Bytes that an entry of the state takes besides its key and value.
 const ENTRY_BYTES: u64 = 200;
@@ -97,18 +97,9 @@ fn region_range(region: u8, keys: &KeyRange) -> KeyRange {
     KeyRange::between(&from, &until)
 }
 
-fn change_key(record: &Record<'_>, key: &[u8]) -> Vec<u8> {
-    key_in(CHANGES, &[&record.modified.to_be_bytes(), &record.index.to_be_bytes(), key])
-}
-
 /// The current record of a key.
 pub(super) fn latest<'a>(snapshot: &Snapshot<'a>, key: &[u8]) -> Option<Record<'a>> {
     snapshot.get(&key_in(PRESENT, &[key])).map(Record::of)
-}
-
-/// The record of a deleted key.
-fn deleted<'a>(snapshot: &Snapshot<'a>, key: &[u8]) -> Option<Record<'a>> {
-    snapshot.get(&key_in(DELETED, &[key])).map(Record::of)
 }
 
 /// The current records of a range, in the order of their keys.
@@ -123,44 +114,146 @@ fn record_of<'a>((key, value): (&'a [u8], Value<'a>)) -> (&'a [u8], Record<'a>) 
     (&key[1..], Record::of(value))
 }
 
-/// The records of a range at an earlier revision, in the order of their keys.
-///
-/// If that is much work, it ends with the key at which the rest begins, as an error.
+/// The beginning of the entries of a key's replaced records.
+fn replaced_prefix(key: &[u8]) -> Vec<u8> {
+    let mut prefix = Vec::with_capacity(key.len() + 11);
+    prefix.push(REPLACED);
+    for part in key.split_inclusive(|byte| *byte == 0) {
+        prefix.extend(part);
+        prefix.extend(part.ends_with(&[0]).then_some(0xff));
+    }
+    prefix
+}
+
+fn replaced_key(key: &[u8], revision: u64) -> Vec<u8> {
+    let mut entry = replaced_prefix(key);
+    entry.extend([0, 0].into_iter().chain(revision.to_be_bytes()));
+    entry
+}
+
+/// The entries of the replaced records of these keys.
+fn replaced_range(keys: &KeyRange) -> KeyRange {
+    let until = keys.until.as_ref().map_or(vec![REPLACED + 1], |until| replaced_prefix(until));
+    KeyRange::between(&replaced_prefix(&keys.from), &until)
+}
+
+/// The inverse of [`replaced_key`].
+fn split_replaced(entry: &[u8]) -> (Cow<'_, [u8]>, u64) {
+    let (rest, revision) = entry.split_last_chunk().unwrap_or((&[], &[0; 8]));
+    let escaped = rest.get(1..rest.len().saturating_sub(2)).unwrap_or_default();
+    let key = if escaped.contains(&0) {
+        let follows_zero = |at: usize| at > 0 && escaped[at - 1] == 0;
+        (0..escaped.len()).filter(|at| !follows_zero(*at)).map(|at| escaped[at]).collect()
+    } else {
+        Cow::Borrowed(escaped)
+    };
+    (key, u64::from_be_bytes(*revision))
+}
+
+/// The record that a change at this revision replaced.
+pub(super) fn replaced<'a>(
+    snapshot: &Snapshot<'a>,
+    key: &[u8],
+    revision: u64,
+) -> Option<Record<'a>> {
+    snapshot.get(&replaced_key(key, revision)).map(Record::of)
+}
+
+/// The record of a key at a revision.
+pub(super) fn at<'a>(snapshot: &Snapshot<'a>, key: &[u8], revision: u64) -> Option<Record<'a>> {
+    let existed = |record: &Record<'_>| record.modified <= revision;
+    latest(snapshot, key).filter(existed).or_else(|| {
+        let later =
+            KeyRange::between(&replaced_key(key, revision + 1), &replaced_key(key, u64::MAX));
+        snapshot.range(&later).next().map(|(_, record)| Record::of(record)).filter(existed)
+    })
+}
+
+/// The first batch with a change after a revision. The stamps in the tree lead to all entries written since.
+pub(super) fn first_batch_after(snapshot: &Snapshot<'_>, revision: u64) -> Option<Seq> {
+    let (entry, _) = snapshot.range(&changes_range(revision, u64::MAX)).next()?;
+    snapshot.written_at(entry)
+}
+
+/// The revisions of all changes of these keys that were made in this batch or later, among some others, in no order.
+pub(super) fn revisions_since<'v, 'a>(
+    snapshot: &'v Snapshot<'a>,
+    keys: &KeyRange,
+    since: Seq,
+) -> impl Iterator<Item = u64> + use<'v, 'a> {
+    let present = snapshot.range_since(&present_range(keys), since);
+    let replaced = snapshot.range_since(&replaced_range(keys), since);
+    let present = present.map(|(_, record)| Record::of(record).modified);
+    present.chain(
+        replaced.flat_map(|(key, record)| [split_replaced(key).1, Record::of(record).modified]),
+    )
+}
+
+/// For each key of a range, the first record that was replaced after a revision. `since` is the [`first_batch_after`] it.
+fn replaced_after<'v, 'a>(
+    snapshot: &'v Snapshot<'a>,
+    keys: &KeyRange,
+    revision: u64,
+    since: Option<Seq>,
+) -> impl Iterator<Item = (Cow<'a, [u8]>, Record<'a>)> + use<'v, 'a> {
+    let mut rest = replaced_range(keys);
+    std::iter::from_fn(move || {
+        loop {
+            let (entry, record) = snapshot.range_since(&rest, since?).next()?;
+            let (key, replaced_at) = split_replaced(entry);
+            if replaced_at > revision {
+                rest.from = replaced_key(&key, u64::MAX).into();
+                return Some((key, Record::of(record)));
+            }
+            rest.from = replaced_key(&key, revision + 1).into();
+        }
+    })
+}
+
+/// A key that exists now, or that has changed since a revision.
+pub(super) struct Earlier<'a> {
+    pub(super) key: Cow<'a, [u8]>,
+    /// Its record at the revision.
+    pub(super) record: Option<Record<'a>>,
+    pub(super) exists_now: bool,
+}
+
+/// Merges current records and those of [`replaced_after`], in the order of their keys.
+fn merge<'a>(
+    present: impl Iterator<Item = (&'a [u8], Record<'a>)>,
+    replaced: impl Iterator<Item = (Cow<'a, [u8]>, Record<'a>)>,
+    revision: u64,
+) -> impl Iterator<Item = Earlier<'a>> {
+    let (mut present, mut replaced) = (present.peekable(), replaced.peekable());
+    std::iter::from_fn(move || {
+        let old = replaced.next_if(|(key, _)| present.peek().is_none_or(|now| **key <= *now.0));
+        let now = present.next_if(|(key, _)| old.as_ref().is_none_or(|old| *old.0 == **key));
+        let (key, record) = old.or(now.map(|(key, record)| (key.into(), record)))?;
+        let record = Some(record).filter(|record| record.modified <= revision);
+        Some(Earlier { key, record, exists_now: now.is_some() })
+    })
+}
+
+/// The keys of a range at an earlier revision, in order.
 pub(super) fn earlier_in<'v, 'a>(
     snapshot: &'v Snapshot<'a>,
     keys: &KeyRange,
     revision: u64,
-) -> impl Iterator<Item = Result<(&'a [u8], Record<'a>), &'a [u8]>> + use<'v, 'a> {
-    let mut present = latest_in(snapshot, keys).peekable();
-    let mut deleted = snapshot.range(&region_range(DELETED, keys)).map(record_of).peekable();
-    let next = move || match (present.peek(), deleted.peek()) {
-        (Some((one, _)), Some((other, _))) if other < one => deleted.next(),
-        (None, _) => deleted.next(),
-        _ => present.next(),
-    };
-    std::iter::from_fn(next).filter_map(move |(key, record)| {
-        if snapshot.is_half_spent() {
-            return Some(Err(key));
-        }
-        earlier(snapshot, key, record, revision).filter(exists).map(|record| Ok((key, record)))
-    })
+) -> impl Iterator<Item = Earlier<'a>> + use<'v, 'a> {
+    let replaced = replaced_after(snapshot, keys, revision, first_batch_after(snapshot, revision));
+    merge(latest_in(snapshot, keys), replaced, revision)
 }
 
-/// Follows the chain of a key's records back to a revision. The result may be the record of a deletion.
-fn earlier<'a>(
-    snapshot: &Snapshot<'a>,
-    key: &[u8],
-    mut record: Record<'a>,
+/// Like [`earlier_in`], but without most keys that have not changed since.
+pub(super) fn changed_in<'v, 'a>(
+    snapshot: &'v Snapshot<'a>,
+    keys: &KeyRange,
     revision: u64,
-) -> Option<Record<'a>> {
-    while record.modified > revision {
-        record = Record::of(snapshot.get(&change_key(&record, key))?);
-    }
-    Some(record)
-}
-
-fn exists(record: &Record<'_>) -> bool {
-    record.version > 0
+) -> impl Iterator<Item = Earlier<'a>> + use<'v, 'a> {
+    let since = first_batch_after(snapshot, revision);
+    let present = since.map(|since| snapshot.range_since(&present_range(keys), since));
+    let present = present.into_iter().flatten().map(record_of);
+    merge(present, replaced_after(snapshot, keys, revision, since), revision)
 }
 
 /// The keys of the service's data of which one is written when the store reaches a revision, or is raised past it.
@@ -179,164 +272,53 @@ pub(super) fn awaited_revision(snapshot: &Snapshot<'_>, revision: u64) -> Option
     must_wait.then(|| changes_of(revision))
 }
 
-/// Maximum changes that an answer to a watch covers from its first event on, except for those of a single revision.
-const MAX_EVENTS: usize = 1_000;
+/// A change of a key.
+#[derive(Clone, Copy)]
+pub(super) struct Change<'a> {
+    pub(super) revision: u64,
+    pub(super) key: &'a [u8],
+    pub(super) kind: Kind,
+    writer: Value<'a>,
+}
 
-/// The changes after a revision that are in the history: revision, key and replaced record.
-fn changes_after<'v, 'a>(
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Kind {
+    Creation = 0,
+    Update = 1,
+    Deletion = 2,
+}
+
+impl<'a> Change<'a> {
+    fn of((entry, writer): (&'a [u8], Value<'a>)) -> Change<'a> {
+        let (head, key) = entry.split_first_chunk::<14>().unwrap_or((&[0; 14], &[]));
+        let revision = u64::from_be_bytes(head[1..9].try_into().expect("8 bytes"));
+        let kind = match head[13] {
+            0 => Kind::Creation,
+            1 => Kind::Update,
+            _ => Kind::Deletion,
+        };
+        Change { revision, key, kind, writer }
+    }
+
+    /// The client that made a deletion. None if a lease expired.
+    pub(super) fn deleter(&self) -> Option<ClientId> {
+        let client = ClientId(u32::from_le_bytes(self.writer.read().try_into().ok()?));
+        Some(client).filter(|client| *client != ClientId::NONE)
+    }
+}
+
+/// The changes after a revision, and up to another one, that are in the history.
+pub(super) fn changes_after<'v, 'a>(
     snapshot: &'v Snapshot<'a>,
     after: u64,
     end: u64,
-) -> impl Iterator<Item = (u64, &'a [u8], Value<'a>)> + use<'v, 'a> {
-    snapshot.range(&changes_range(after, end)).map(|(key, before)| {
-        let (place, key) = key[1..].split_at_checked(12).unwrap_or((&[0; 12], &[]));
-        (u64::from_be_bytes(place[..8].try_into().expect("8 bytes")), key, before)
-    })
+) -> impl Iterator<Item = Change<'a>> + use<'v, 'a> {
+    snapshot.range(&changes_range(after, end)).map(Change::of)
 }
 
 fn changes_range(after: u64, end: u64) -> KeyRange {
     let [from, until] = [after, end].map(|revision| revision.saturating_add(1).to_be_bytes());
     KeyRange::between(&key_in(CHANGES, &[&from]), &key_in(CHANGES, &[&until]))
-}
-
-/// The first revision after the known one that changes a watched key. If that is beyond the end, may be none.
-///
-/// Two searches take turns, and either gives the result. One scans the history up to the first match, which is
-/// short for a busy watch. The other visits all later changes of the watched keys: none for an idle watch (RD-8).
-fn first_match(snapshot: &Snapshot<'_>, watch: &Watch, end: u64) -> Option<u64> {
-    let Watch { keys, after, .. } = watch;
-    let (oldest, _) = snapshot.range(&changes_range(*after, end)).next()?;
-    let since = snapshot.written_at(oldest)?;
-    let written = |region| snapshot.range_since(&region_range(region, keys), since);
-    let records = [PRESENT, DELETED].into_iter().flat_map(written).map(record_of);
-    let mut own = records.flat_map(|(key, record)| {
-        let previous =
-            move |record: &Record<'_>| snapshot.get(&change_key(record, key)).map(Record::of);
-        let chain = std::iter::successors(Some(record), previous);
-        chain.map(|record| record.modified).take_while(|revision| revision > after)
-    });
-    let mut lowest = None;
-    for (revision, key, _) in changes_after(snapshot, *after, end) {
-        if keys.contains(key) {
-            return Some(revision);
-        }
-        let Some(found) = own.next() else { return lowest };
-        lowest = Some(found.min(lowest.unwrap_or(found)));
-    }
-    None
-}
-
-/// One page of the changes that a watch asks for, with their previous values.
-pub(super) fn events(snapshot: &Snapshot<'_>, watch: &Watch) -> Result<KvOutcome, KvRefusal> {
-    let (events, through) = page(snapshot, watch, &[KeyRange::all()], MAX_PAGE_BYTES)?;
-    Ok(KvOutcome::Events { events: events.into(), through })
-}
-
-/// The next page of a stream (RD-8).
-pub(super) fn stream(
-    snapshot: &Snapshot<'_>,
-    topic: &Topic,
-    from: Position,
-    max_bytes: u64,
-) -> Result<Changes, KvRefusal> {
-    let watch =
-        Watch { keys: topic.keys.clone(), after: from.through, until: 0, skip: from.events };
-    let max_bytes = usize::try_from(max_bytes).unwrap_or(usize::MAX).min(MAX_PAGE_BYTES);
-    let (events, through) = page(snapshot, &watch, &topic.previous, max_bytes)?;
-    let awaited = (through >= Summary::of(snapshot).revision).then(|| {
-        if topic.reports_revisions {
-            return vec![KeyRange::single(&[SUMMARY])];
-        }
-        vec![present_range(&topic.keys), KeyRange::single(&[MARKS])]
-    });
-    let events = events.iter().map(|event| (event.revision, wire::encode(event).into())).collect();
-    Ok(Changes { events, through, awaited })
-}
-
-/// The next events of a watch, and the revision up to which they are complete.
-fn page(
-    snapshot: &Snapshot<'_>,
-    watch: &Watch,
-    previous: &[KeyRange],
-    max_bytes: usize,
-) -> Result<(Vec<Event>, u64), KvRefusal> {
-    let summary = Summary::of(snapshot);
-    if watch.after.saturating_add(1) < summary.first {
-        return Err(KvRefusal::Compacted);
-    }
-    if watch.until > summary.revision {
-        return Err(KvRefusal::Future);
-    }
-    let end = if watch.until == 0 { summary.revision.max(watch.after) } else { watch.until };
-    let start = first_match(snapshot, watch, end).map_or(end, |first| first - 1);
-    let (mut through, mut last, mut known) = (end, start, watch.skip);
-    let (mut found, mut found_bytes) = (Vec::new(), 0);
-    for (scanned, (revision, key, before)) in changes_after(snapshot, start, end).enumerate() {
-        // Looking up all keys of a large revision could exceed the cap. Those of one page cannot.
-        let is_full = found_bytes > max_bytes && watch.keys.contains(key);
-        if is_full || scanned >= MAX_EVENTS && revision != last {
-            through = revision - 1;
-            break;
-        }
-        last = revision;
-        if !watch.keys.contains(key) {
-            continue;
-        }
-        if known > 0 && revision - 1 == watch.after {
-            known -= 1;
-            continue;
-        }
-        found_bytes += event_bytes(key);
-        found.push((revision, key, before));
-    }
-    let mut later: BTreeMap<&[u8], Record<'_>> = BTreeMap::new();
-    let mut changes = Vec::with_capacity(found.len());
-    for (revision, key, before) in found.into_iter().rev() {
-        snapshot.count(ITEM.plus(work::step(key).times(previous.len() as u64)));
-        let before = Record::of(before);
-        let after = later.insert(key, before).or_else(|| at(snapshot, key, revision));
-        let is_wanted = exists(&before) && previous.iter().any(|keys| keys.contains(key));
-        changes.push((revision, key, after, is_wanted.then_some(before)));
-    }
-    Ok(first_events(changes.into_iter().rev(), through, max_bytes))
-}
-
-/// The revision, the key, its record after the change, which may be that of a deletion, and its record before.
-type Change<'a> = (u64, &'a [u8], Option<Record<'a>>, Option<Record<'a>>);
-
-/// The bytes of an event without its values.
-fn event_bytes(key: &[u8]) -> usize {
-    200 + 3 * key.len()
-}
-
-/// As many events as fit into an answer, and at least one.
-fn first_events<'a>(
-    changes: impl Iterator<Item = Change<'a>>,
-    through: u64,
-    max_bytes: usize,
-) -> (Vec<Event>, u64) {
-    let (mut events, mut bytes): (Vec<Event>, usize) = (Vec::new(), 0);
-    for (revision, key, after, before) in changes {
-        let size = |record: &Option<Record<'_>>| record.map_or(0, |record| record.value.len());
-        let has_previous = size(&after) + size(&before) <= MAX_PAGE_BYTES;
-        bytes += event_bytes(key) + size(&after) + if has_previous { size(&before) } else { 0 };
-        if bytes > max_bytes && !events.is_empty() {
-            return (events, revision - 1);
-        }
-        let item = after.filter(exists).map(|after| after.item(key, true));
-        let writer = after.map(|after| after.owner).filter(|owner| *owner != ClientId::NONE);
-        let previous = before.map(|before| {
-            let item = before.item(key, has_previous);
-            Item { version: if has_previous { item.version } else { 0 }, ..item }
-        });
-        events.push(Event { revision, key: key.into(), item, previous, writer });
-    }
-    (events, through)
-}
-
-/// The record of a key at an earlier revision.
-fn at<'a>(snapshot: &Snapshot<'a>, key: &[u8], revision: u64) -> Option<Record<'a>> {
-    earlier(snapshot, key, latest(snapshot, key).or_else(|| deleted(snapshot, key))?, revision)
 }
 
 /// The bytes that an entry of the state takes.
@@ -350,65 +332,64 @@ pub(super) fn present_bytes(key: &[u8], record: &Record<'_>) -> i64 {
 }
 
 /// Changes a key, and keeps the previous record in the history. Returns that record.
-fn change(data: &mut Data<'_>, summary: &mut Summary, key: &[u8], bytes: &Blob) -> Blob {
+fn change(
+    data: &mut Data<'_>,
+    summary: &mut Summary,
+    index: u32,
+    key: &[u8],
+    bytes: &Blob,
+) -> Option<Blob> {
     let next = &Record::from_bytes(bytes);
-    let is_written = next.version > 0;
-    let present = key_in(PRESENT, &[key]);
-    let before = if is_written { data.put(&present, bytes.clone()) } else { data.remove(&present) };
-    let replaced = before.as_ref().map(|before| Record::from_bytes(before));
-    lease::follow_key(data, key, replaced.as_ref(), next);
-    let deleted = || key_in(DELETED, &[key]);
-    let before = before.or_else(|| {
-        let before = data.remove(&deleted())?;
-        summary.history_bytes = summary.history_bytes.saturating_sub(data_bytes(key, before.len()));
-        Some(before)
-    });
-    if !is_written {
-        summary.add_history(data, data_bytes(key, bytes.len()));
-        data.put(&deleted(), bytes.clone());
-    }
-    let before = before.unwrap_or_default();
-    summary.add_history(data, data_bytes(key, before.len()));
-    data.put(&change_key(next, key), before.clone());
+    let written = (next.version > 0).then(|| bytes.clone());
+    let before = data
+        .replace_and_move(&key_in(PRESENT, &[key]), written, || replaced_key(key, next.modified));
+    lease::follow_key(data, key, before.as_deref().map(Record::from_bytes).as_ref(), next);
+    let (kind, writer) = match (next.version, &before) {
+        (0, _) => (Kind::Deletion, next.owner.0.to_le_bytes()[..].into()),
+        (_, None) => (Kind::Creation, Blob::default()),
+        (_, Some(_)) => (Kind::Update, Blob::default()),
+    };
+    let place = [&next.modified.to_be_bytes()[..], &index.to_be_bytes(), &[kind as u8], key];
+    data.put(&key_in(CHANGES, &place), writer);
+    summary.add_history(data, change_bytes(key, before.as_ref()));
     before
 }
 
-/// Writes the changes of an operation. All have the next revision. Returns the bytes of the new records.
+/// The bytes that a change takes in the history.
+fn change_bytes(key: &[u8], replaced: Option<&Blob>) -> u64 {
+    data_bytes(key, 0) + replaced.map_or(0, |record| data_bytes(key, record.len()))
+}
+
+/// Writes the changes of an operation. All have the next revision.
 pub(super) fn write(
     data: &mut Data<'_>,
     summary: &mut Summary,
     changes: &[(Blob, Blob)],
     bytes_of_clients: &BTreeMap<ClientId, i64>,
-) -> u64 {
-    let mut written = 0;
-    for (key, next) in changes {
-        change(data, summary, key, next);
-        written += data_bytes(key, next.len());
+) {
+    for (index, (key, next)) in (0..).zip(changes) {
+        change(data, summary, index, key, next);
     }
     summary.revision += u64::from(!changes.is_empty());
     add_data_bytes(data, summary, bytes_of_clients);
-    written
 }
 
-/// Deletes current keys in the next revision, without looking them up first. Returns the bytes of the new records.
+/// Deletes current keys in the next revision, without looking them up first.
 pub(super) fn delete_all(
     data: &mut Data<'_>,
     summary: &mut Summary,
     keys: &[Blob],
     owner: ClientId,
-) -> u64 {
-    let (mut written, mut bytes_of_clients) = (0, BTreeMap::new());
+) {
+    let mut bytes_of_clients = BTreeMap::new();
+    let next = Record { modified: summary.revision + 1, owner, ..Record::NOTHING }.to_bytes();
     for (index, key) in (0..).zip(keys) {
-        let next =
-            Record { modified: summary.revision + 1, index, owner, ..Record::NOTHING }.to_bytes();
-        let before = change(data, summary, key, &next);
+        let before = change(data, summary, index, key, &next).unwrap_or_default();
         let before = Record::from_bytes(&before);
         *bytes_of_clients.entry(before.owner).or_default() -= present_bytes(key, &before);
-        written += data_bytes(key, next.len());
     }
     summary.revision += u64::from(!keys.is_empty());
     add_data_bytes(data, summary, &bytes_of_clients);
-    written
 }
 
 fn add_data_bytes(
@@ -441,10 +422,11 @@ pub(super) fn save(data: &mut Data<'_>, before: &Summary, summary: &Summary) {
 /// the history is too large, it gives up the oldest revisions.
 pub(super) fn remove_old_changes(
     data: &mut Data<'_>,
+    before: &Summary,
     summary: &mut Summary,
     context: &Context,
-    added_bytes: u64,
 ) {
+    let added_bytes = summary.history_bytes.saturating_sub(before.history_bytes);
     if summary.unmarked_bytes > context.space.history / 4 {
         let marks = Marks { earlier: Marks::of(&data.snapshot()).latest, latest: summary.revision };
         data.put(&[MARKS], wire::encode(&marks));
@@ -478,7 +460,7 @@ pub(super) fn remove_old_changes(
 
 /// Deletes the whole history at once. The caller compacts at a later revision.
 pub(super) fn clear(data: &mut Data<'_>) {
-    for region in [DELETED, CHANGES] {
+    for region in [REPLACED, CHANGES] {
         let all = KeyRange::prefix(&[region]);
         let keys: Vec<Vec<u8>> = data.snapshot().range(&all).map(|(key, _)| key.to_vec()).collect();
         keys.iter().for_each(|key| drop(data.remove(key)));
@@ -487,13 +469,10 @@ pub(super) fn clear(data: &mut Data<'_>) {
     save(data, &before, &Summary { history_bytes: 0, ..before });
 }
 
-/// Removes a change. If it deleted the key, also removes the record of the deleted key. Returns their bytes.
-fn remove_change(data: &mut Data<'_>, change: &[u8]) -> u64 {
-    let key = &change[13..];
-    let before = data.remove(change).unwrap_or_default();
-    let deleted = key_in(DELETED, &[key]);
-    let is_same = |value| change_key(&Record::of(value), key) == change;
-    let is_deletion = data.snapshot().get(&deleted).is_some_and(is_same);
-    let tombstone = is_deletion.then(|| data.remove(&deleted)).flatten();
-    data_bytes(key, before.len()) + tombstone.map_or(0, |record| data_bytes(key, record.len()))
+/// Removes a change, and the record that it replaced. Returns their bytes.
+fn remove_change(data: &mut Data<'_>, entry: &[u8]) -> u64 {
+    let Change { revision, key, kind, .. } = Change::of((entry, Value::uncounted(&[])));
+    data.remove(entry);
+    let replaced = (kind != Kind::Creation).then(|| data.remove(&replaced_key(key, revision)));
+    change_bytes(key, replaced.flatten().as_ref())
 }

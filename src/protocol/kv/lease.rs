@@ -10,6 +10,7 @@
 use super::operation::{KvOutcome, KvRefusal, LeaseOperation};
 use super::records::{self, Record, Summary};
 use crate::LeaseId;
+use crate::limits::{LIMITED_LEASES, LIMITED_TTL, LimitError, MAX_TTL};
 use bincode::{Decode, Encode};
 use quorate_core::types::{ClientId, Span, Timestamp};
 use quorate_core::wire::{self, Blob};
@@ -25,24 +26,15 @@ const KEYS: u8 = 0x05;
 /// The shortest time to live.
 pub const MIN_TTL: Span = Span::seconds(2);
 
-/// The longest time to live. Replicas measure it again after a restart.
-pub const MAX_TTL: Span = Span::seconds(24 * 3_600);
-
-/// Maximum leases.
-const MAX_LEASES: u64 = 100_000;
-
-/// Maximum leases of a client.
-pub const MAX_LEASES_EACH: u64 = 10_000;
-
-/// The cap on the work of a lease's expiry. Kubernetes attaches 1,000 keys of about 100 bytes to a lease, and on
-/// the deepest possible paths these take more than four times the cap of an operation.
-pub(super) const MAX_WEIGHT: Work = CAP.times(5);
+/// The lowest cap on the work of a lease's expiry. It allows 1,000 keys of 100 bytes on the deepest possible paths.
+const LIMITED_WEIGHT: Work = CAP.times(5);
 
 /// The weight of a lease without keys. It covers the entries and branches that an expiry changes only once.
 pub(super) const EMPTY_WEIGHT: Work = Work(200_000);
 
-/// The weight of a key besides its bytes: four writes, the branches above the key, and its owner's usage.
-const KEY_WEIGHT: Work = Work(25_000);
+/// The weight of a key besides its bytes: four writes, the branches above the key and within the revision after it,
+/// and its owner's usage.
+const KEY_WEIGHT: Work = Work(42_000);
 
 /// The weight of a value's byte. It counts only twice, but values alone must not take more than one [`CAP`].
 const VALUE_BYTE_WEIGHT: Work = Work(10);
@@ -65,13 +57,20 @@ struct Lease {
 /// An upper bound on the work of deleting a key when its lease expires (WK-1).
 ///
 /// Keys can become deeper after they were attached, but each nibble has at most one branch. The expiry walks to
-/// the key among the current and the deleted keys, where each branch may be stale. It also walks to it among the
-/// keys of the lease, which have fewer branches than keys.
+/// the key among the current and the replaced records, where each branch may be stale. There, a zero byte has
+/// a third branch. The expiry also walks to the key among those of the lease, which have fewer branches than keys.
 pub(super) fn weight_of(key: &[u8], value_bytes: usize) -> Work {
     let of_nibble = BRANCH.times(3).plus(STALE_BRANCH.times(2));
     let of_key = of_nibble.times(2).plus(KEY_BYTE.times(8)).times(key.len() as u64);
     let of_value = VALUE_BYTE_WEIGHT.times(value_bytes as u64);
-    KEY_WEIGHT.plus(of_key).plus(of_value)
+    let zeros = key.iter().filter(|byte| **byte == 0).count() as u64;
+    let of_zeros = BRANCH.plus(STALE_BRANCH).plus(KEY_BYTE).times(zeros);
+    KEY_WEIGHT.plus(of_key).plus(of_zeros).plus(of_value)
+}
+
+/// The weight up to which a client with this cap of work may fill a lease.
+pub(super) fn max_weight(cap: Work) -> Work {
+    cap.max(LIMITED_WEIGHT)
 }
 
 /// The [weight](weight_of) of a stored key.
@@ -135,9 +134,14 @@ pub(super) fn require_room(
     snapshot: &Snapshot<'_>,
     lease: LeaseId,
     added: i64,
+    context: &Context,
 ) -> Result<(), KvRefusal> {
     let weight = find(snapshot, lease).map_or(0, |lease| lease.weight).saturating_add_signed(added);
-    if Work(weight) <= MAX_WEIGHT { Ok(()) } else { Err(KvRefusal::TooMuch) }
+    let max = max_weight(context.cap);
+    if Work(weight) > max {
+        return Err(LimitError::LeaseWeight { lease, max: max.time() }.into());
+    }
+    Ok(())
 }
 
 /// Updates the leases of a key after it has changed.
@@ -171,7 +175,7 @@ pub(super) fn follow_key(
     }
 }
 
-/// The keys of a lease, in order. Its weight limits them to a third of a result.
+/// The keys of a lease, in order. With the default parameters, its weight limits them to half of a result.
 pub(super) fn keys_of(snapshot: &Snapshot<'_>, lease: LeaseId) -> Vec<Blob> {
     let keys = KeyRange::prefix(&key_in(KEYS, &[&lease.0.to_be_bytes()]));
     snapshot.range(&keys).map(|(key, _)| snapshot.counted(&key[9..]).read().into()).collect()
@@ -185,6 +189,29 @@ pub(super) fn remove(data: &mut Data<'_>, summary: &mut Summary, lease: LeaseId)
     }
     data.remove(&key_in(LEASES, &[&lease.0.to_be_bytes()]));
     data.stop_timer(lease.0);
+}
+
+/// Requires that a client with this many leases may have another one.
+fn require_limits(
+    ttl: Span,
+    own: u64,
+    summary: &Summary,
+    context: &Context,
+) -> Result<(), LimitError> {
+    let (is_limited, max) = (!context.may_do_everything, context.space.leases);
+    let max_ttl = if is_limited { LIMITED_TTL } else { MAX_TTL };
+    if ttl > max_ttl {
+        return Err(LimitError::LeaseTtl { max: max_ttl });
+    }
+    if is_limited && own >= LIMITED_LEASES {
+        return Err(LimitError::ClientLeases { max: LIMITED_LEASES });
+    }
+    // So a few limited clients cannot use up all leases.
+    let must_stay_free = if is_limited { own } else { 0 };
+    if summary.leases.saturating_add(must_stay_free) >= max {
+        return Err(LimitError::Leases { max });
+    }
+    Ok(())
 }
 
 /// Executes an operation on leases. The caller deletes a revoked lease, with its keys.
@@ -206,15 +233,11 @@ pub(super) fn execute(
             if let Some(limit) = context.space.client {
                 usage.require_room(records::LEASE_BYTES, limit)?;
             }
-            // So a few clients cannot use up all leases.
-            let free = MAX_LEASES.saturating_sub(summary.leases);
+            require_limits(ttl, usage.leases, summary, context)?;
             let Context { client, may_do_everything: is_shared, .. } = *context;
-            if usage.leases >= free.min(MAX_LEASES_EACH) {
-                return Err(KvRefusal::TooMuch);
-            }
             records::add_usage(data, client, 0, 1);
             summary.leases += 1;
-            let ttl = ttl.clamp(MIN_TTL, MAX_TTL);
+            let ttl = ttl.max(MIN_TTL);
             let (renewed, weight) = (context.time, EMPTY_WEIGHT.0);
             (id, Lease { client, is_shared, ttl, renewed, weight })
         }

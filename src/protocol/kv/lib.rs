@@ -20,9 +20,11 @@
 
 pub mod capacity;
 mod evaluate;
+mod events;
 mod history;
 mod lease;
 mod lease_id;
+mod limits;
 #[cfg(any(test, feature = "testing"))]
 pub mod model;
 mod operation;
@@ -33,11 +35,13 @@ mod records;
 pub use history::{entry_key, events_of, key_of};
 pub use lease::MIN_TTL;
 pub use lease_id::{LeaseId, LeaseIdError};
+pub use limits::{
+    LIMITED_KEY_BYTES, LIMITED_VALUE_BYTES, LimitError, MAX_KEY_BYTES, MAX_TTL, max_value_bytes,
+};
 pub use operation::{
     Action, Block, BlockOutcome, Compare, Content, Delete, Event, Field, Filter, Item, KvOperation,
-    KvOutcome, KvRefusal, KvResult, LeaseOperation, MAX_ACTIONS, MAX_BLOCKS, MAX_KEY_BYTES,
-    MAX_LIST, MAX_OPERATION_BYTES, MAX_PAGE_BYTES, MAX_RAISED_REVISION, MAX_VALUE_BYTES, Put,
-    Range, Relation, Sort, Target, Watch,
+    KvOutcome, KvRefusal, KvResult, LeaseOperation, MAX_ACTIONS, MAX_BLOCKS, MAX_LIST,
+    MAX_PAGE_BYTES, MAX_RAISED_REVISION, Put, Range, Relation, Sort, Target, Watch,
 };
 pub use records::Summary;
 
@@ -61,9 +65,8 @@ pub struct KeyValue;
 
 impl RawService for KeyValue {
     fn apply(&self, context: &Context, operation: &[u8], data: &mut Data<'_>) -> Vec<u8> {
-        let bytes = operation.len() as u64;
         let operation = counted(operation, &data.snapshot());
-        let result = operation.map(|operation| apply(&operation, bytes, context, data));
+        let result = operation.map(|operation| apply(&operation, context, data));
         result.unwrap_or_else(KvResult::Refused).to_bytes()
     }
 
@@ -132,24 +135,20 @@ impl RawService for KeyValue {
         data: &Snapshot<'_>,
     ) -> Option<stream::Changes> {
         operation::require_range(&topic.keys).ok()?;
-        history::stream(data, topic, from, max_bytes).ok()
+        events::stream(data, topic, from, max_bytes).ok()
     }
 
     /// The timers are those of the leases.
     fn timer_ended(&self, context: &Context, timer: u64, data: &mut Data<'_>) {
         let before = Summary::of(&data.snapshot());
         let mut summary = before;
-        let written = end_lease(LeaseId(timer), &mut summary, context, data);
-        data.upkeep(|data| history::remove_old_changes(data, &mut summary, context, written));
+        end_lease(LeaseId(timer), &mut summary, context, data);
+        data.upkeep(|data| history::remove_old_changes(data, &before, &mut summary, context));
         history::save(data, &before, &summary);
     }
 
     fn refusal(&self, denial: Denial) -> Vec<u8> {
-        let refusal = match denial {
-            Denial::TooMuchWork => KvRefusal::TooMuch,
-            denial => KvRefusal::Denied(denial),
-        };
-        KvResult::Refused(refusal).to_bytes()
+        KvResult::Refused(KvRefusal::Denied(denial)).to_bytes()
     }
 }
 
@@ -217,7 +216,7 @@ fn query(operation: &KvOperation, data: &Snapshot<'_>) -> Result<(u64, KvOutcome
         KvOperation::Do(action) => evaluation.act(action),
         KvOperation::Txn(blocks) => evaluation.transaction(blocks),
         KvOperation::Watch(watch) => {
-            let found = history::events(data, watch);
+            let found = events::events(data, watch);
             data.ignore_changes();
             found
         }
@@ -236,19 +235,14 @@ fn query(operation: &KvOperation, data: &Snapshot<'_>) -> Result<(u64, KvOutcome
 }
 
 /// Executes an operation. A refused one only removes history that is not needed any more.
-fn apply(
-    operation: &KvOperation,
-    mut bytes: u64,
-    context: &Context,
-    data: &mut Data<'_>,
-) -> KvResult {
+fn apply(operation: &KvOperation, context: &Context, data: &mut Data<'_>) -> KvResult {
     let before = Summary::of(&data.snapshot());
     let mut summary = before;
     let outcome = match operation {
         KvOperation::Lease(operation) => {
             let outcome = lease::execute(operation, &mut summary, context, data);
             if let (LeaseOperation::Revoke(id), Ok(_)) = (operation, &outcome) {
-                bytes = bytes.max(end_lease(*id, &mut summary, context, data));
+                end_lease(*id, &mut summary, context, data);
             }
             outcome
         }
@@ -262,8 +256,7 @@ fn apply(
                 // New data ends up in the history, and a client without a quota may put it there (WK-2).
                 let growth = changes.bytes.get(&context.client).copied().unwrap_or(0);
                 data.count_history(growth.try_into().unwrap_or(0));
-                let written = history::write(data, &mut summary, &changes.records, &changes.bytes);
-                bytes = bytes.max(written);
+                history::write(data, &mut summary, &changes.records, &changes.bytes);
                 outcome
             })
         }
@@ -271,19 +264,19 @@ fn apply(
     // A rollback would restore old changes as written by this batch, and watches rely on their original batch.
     data.lift_cap();
     // Others may have made these changes. So this client does not pay for their removal.
-    data.upkeep(|data| history::remove_old_changes(data, &mut summary, context, bytes));
+    data.upkeep(|data| history::remove_old_changes(data, &before, &mut summary, context));
     history::save(data, &before, &summary);
     let done = |outcome| KvResult::Done { revision: summary.revision, outcome };
     outcome.map_or_else(KvResult::Refused, done)
 }
 
-/// Deletes a lease and its keys, in one revision. Returns the bytes that this adds to the history.
-fn end_lease(id: LeaseId, summary: &mut Summary, context: &Context, data: &mut Data<'_>) -> u64 {
+/// Deletes a lease and its keys, in one revision.
+fn end_lease(id: LeaseId, summary: &mut Summary, context: &Context, data: &mut Data<'_>) {
     // The weight of the lease limits this work. The cap must not keep a lease alive.
     data.lift_cap();
     let keys = lease::keys_of(&data.snapshot(), id);
     lease::remove(data, summary, id);
-    history::delete_all(data, summary, &keys, context.client)
+    history::delete_all(data, summary, &keys, context.client);
 }
 
 fn evaluate(
@@ -300,7 +293,7 @@ fn evaluate(
             KvOutcome::Revision
         }
         KvOperation::Size | KvOperation::CheckRead(_) => summary.size(),
-        KvOperation::Watch(watch) => history::events(snapshot, watch)?,
+        KvOperation::Watch(watch) => events::events(snapshot, watch)?,
         KvOperation::Compact(revision) => {
             if *revision <= summary.first {
                 return Err(KvRefusal::Compacted);

@@ -157,16 +157,16 @@ impl Store {
         if outcome.is_err() {
             after.order.clear();
         }
-        self.commit(after, Some(self.caller.id), seq, operation.len() as u64);
+        self.commit(after, Some(self.caller.id), seq);
         let done = |outcome| KvResult::Done { revision: self.latest(), outcome };
         outcome.map_or_else(KvResult::Refused, done)
     }
 
     /// Adds a revision, if any key has changed. Then removes old changes.
-    fn commit(&mut self, after: Draft, writer: Option<ClientId>, seq: u64, operation_bytes: u64) {
+    fn commit(&mut self, after: Draft, writer: Option<ClientId>, seq: u64) {
         let (before, next) = (Rc::clone(self.keys_at(self.latest())), self.latest() + 1);
-        let add = |key| self.retention.add(next, key, before.get(key), after.keys.get(key));
-        let written: u64 = after.order.iter().map(add).sum();
+        let add = |key| self.retention.add(next, key, before.get(key));
+        let added: u64 = after.order.iter().map(add).sum();
         let changed: BTreeSet<Blob> = after.order.iter().cloned().collect();
         if !changed.is_empty() {
             let (keys, order) = (Rc::new(after.keys), after.order);
@@ -175,7 +175,7 @@ impl Store {
             *latest = next;
             all.extend(changed);
         }
-        self.retention.remove_old(self.latest(), written.max(operation_bytes));
+        self.retention.remove_old(self.latest(), added);
         self.retained.insert(seq, (self.retention.first, self.retention.bytes()));
     }
 
@@ -268,7 +268,7 @@ impl Store {
                 let before = Rc::clone(self.keys_at(self.latest()));
                 let mut after = self.draft(&before, seq);
                 after.delete(|item| item.lease == LeaseId(*id));
-                self.commit(after, None, seq, 0);
+                self.commit(after, None, seq);
             }
         }
     }

@@ -1,18 +1,12 @@
 //! Operations and results of the key-value store, and the rules for well-formed operations.
 
-use crate::LeaseId;
+use crate::{LeaseId, LimitError, MAX_KEY_BYTES};
 use bincode::{Decode, Encode};
 use quorate_core::types::{ClientId, Span};
 use quorate_core::wire::{self, Blob, List, Malformed};
 use quorate_state::Denial;
 use quorate_state::rights::Touched;
 use quorate_state::tree::KeyRange;
-
-/// Maximum bytes of a key.
-pub const MAX_KEY_BYTES: usize = 1_000;
-
-/// Maximum bytes of a value.
-pub const MAX_VALUE_BYTES: usize = 1 << 20;
 
 /// Maximum bytes of all items that a range returns. A single larger item is allowed.
 pub const MAX_PAGE_BYTES: usize = 1 << 20;
@@ -25,9 +19,6 @@ pub const MAX_ACTIONS: usize = 512;
 
 /// Maximum nested transactions.
 pub const MAX_BLOCKS: usize = 64;
-
-/// Maximum bytes of an operation.
-pub const MAX_OPERATION_BYTES: usize = 2 << 20;
 
 /// The highest revision that [`KvOperation::RaiseRevision`] accepts. It leaves room for later restores.
 pub const MAX_RAISED_REVISION: u64 = 1 << 50;
@@ -364,18 +355,6 @@ pub enum KvRefusal {
     /// A key is empty.
     #[error("the key is empty")]
     KeyEmpty,
-    /// A key exceeds [`MAX_KEY_BYTES`].
-    #[error("the key has {bytes} bytes, but the limit is {MAX_KEY_BYTES}")]
-    KeyTooLong {
-        /// The length of the key.
-        bytes: u64,
-    },
-    /// A value exceeds [`MAX_VALUE_BYTES`].
-    #[error("the value has {bytes} bytes, but the limit is {MAX_VALUE_BYTES}")]
-    ValueTooLarge {
-        /// The length of the value.
-        bytes: u64,
-    },
     /// The operation writes, so it cannot be a query.
     #[error("the operation writes: send it as a request, not as a query")]
     WriteAsQuery,
@@ -430,10 +409,9 @@ pub enum KvRefusal {
     /// The revision does not exist yet.
     #[error("this revision does not exist yet")]
     Future,
-    /// The operation reads or changes too much at once, or a lease would have too many keys. For a read at an
-    /// earlier revision or a watch, the keys may have changed too often since.
-    #[error("the operation reads or changes too much: split it")]
-    TooMuch,
+    /// The operation exceeds a limit of the store.
+    #[error(transparent)]
+    Limit(#[from] LimitError),
     /// The data would exceed the limit of the cluster.
     #[error(
         "the cluster is full: its data would exceed {limit} bytes. Delete keys, or raise the limit \
@@ -467,6 +445,11 @@ impl Range {
     pub fn of(keys: KeyRange) -> Range {
         let (revision, limit, content) = (0, 0, Content::Items);
         Range { keys, revision, limit, content, counts_all: false, filter: None, sort: None }
+    }
+
+    /// Whether only its own limit may cut the range, because it is sorted or counted as a whole.
+    pub(super) fn is_whole(&self) -> bool {
+        self.sort.is_some() || self.counts_all
     }
 
     /// Whether a single replica can prove the answer: it shows all items up to a key.
@@ -559,7 +542,7 @@ impl KvOperation {
 
     /// Decodes an operation. Does not check the rules.
     pub fn from_bytes(bytes: &[u8]) -> Result<KvOperation, Malformed> {
-        wire::decode(bytes, MAX_OPERATION_BYTES)
+        wire::decode(bytes, wire::MAX_BYTES)
     }
 
     /// Whether the operation only reads, and can be sent as a query.
@@ -643,10 +626,7 @@ impl KvOperation {
                 Action::Range(Range { keys, .. }) | Action::Delete(Delete { keys, .. }) => {
                     require_range(keys)?;
                 }
-                Action::Put(put) => {
-                    require_key(&put.key)?;
-                    put.value.as_deref().map_or(Ok(()), require_value)?;
-                }
+                Action::Put(put) => require_key(&put.key)?,
                 Action::Nested(_) => {}
             }
         }
@@ -697,10 +677,13 @@ impl KvResult {
 }
 
 fn require_key(key: &[u8]) -> Result<(), KvRefusal> {
-    if key.is_empty() { Err(KvRefusal::KeyEmpty) } else { require_bound(key) }
+    if key.is_empty() {
+        return Err(KvRefusal::KeyEmpty);
+    }
+    Ok(LimitError::require_key(key, MAX_KEY_BYTES)?)
 }
 
-/// Unlike keys, the bounds of a range may be empty. The end of a range with one key is longer than it.
+/// Unlike keys, the bounds of a range may be empty. A range that begins or ends after a key has a bound that is one byte longer.
 pub(super) fn require_range(keys: &KeyRange) -> Result<(), KvRefusal> {
     if keys.is_single() {
         return require_key(&keys.from);
@@ -709,17 +692,7 @@ pub(super) fn require_range(keys: &KeyRange) -> Result<(), KvRefusal> {
 }
 
 fn require_bound(key: &[u8]) -> Result<(), KvRefusal> {
-    if key.len() <= MAX_KEY_BYTES {
-        return Ok(());
-    }
-    Err(KvRefusal::KeyTooLong { bytes: key.len() as u64 })
-}
-
-fn require_value(value: &[u8]) -> Result<(), KvRefusal> {
-    if value.len() <= MAX_VALUE_BYTES {
-        return Ok(());
-    }
-    Err(KvRefusal::ValueTooLarge { bytes: value.len() as u64 })
+    Ok(LimitError::require_key(key, MAX_KEY_BYTES + 1)?)
 }
 
 /// Keys that a transaction changes.

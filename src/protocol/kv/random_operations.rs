@@ -105,7 +105,7 @@ impl Draw<'_> {
     }
 
     fn key(&mut self) -> Blob {
-        let name = ["a", "b", "ba", "bb", "c"][self.index(5)];
+        let name = ["a", "b", "ba", "b\0", "b\0\0", "c"][self.index(6)];
         Blob::from(format!("{}{name}", self.prefix).as_str())
     }
 

@@ -74,8 +74,6 @@ pub struct Record<'a> {
     pub created: u64,
     /// The revision of the last change.
     pub modified: u64,
-    /// The index of the last change within its revision.
-    pub index: u32,
     /// The number of changes since the key was created; 0 if the key was deleted.
     pub version: u64,
     /// The lease with which the key ends.
@@ -86,14 +84,13 @@ pub struct Record<'a> {
 }
 
 /// Bytes of a record before its value.
-const RECORD_BYTES: usize = 40;
+const RECORD_BYTES: usize = 36;
 
 impl<'a> Record<'a> {
     /// The record of a key that does not exist.
     pub(super) const NOTHING: Record<'a> = Record {
         created: 0,
         modified: 0,
-        index: 0,
         version: 0,
         lease: LeaseId::NONE,
         owner: ClientId(0),
@@ -118,8 +115,7 @@ impl<'a> Record<'a> {
             modified: number(8),
             version: number(16),
             lease: LeaseId(number(24)),
-            index: short(32),
-            owner: ClientId(short(36)),
+            owner: ClientId(short(32)),
             value,
         }
     }
@@ -129,7 +125,6 @@ impl<'a> Record<'a> {
         for number in [self.created, self.modified, self.version, self.lease.0] {
             bytes.extend(number.to_le_bytes());
         }
-        bytes.extend(self.index.to_le_bytes());
         bytes.extend(self.owner.0.to_le_bytes());
         bytes.extend(self.value.read());
         bytes.into()

@@ -18,6 +18,8 @@ use std::sync::Arc;
 
 const CLIENT: ClientId = ClientId(0);
 
+const LEASES: u64 = 25_000;
+
 /// A store that executes operations one after the other, each at the next sequence number.
 struct Solo {
     tree: Tree,
@@ -27,15 +29,22 @@ struct Solo {
 
 impl Solo {
     fn new() -> Solo {
-        let space = Space { data: 1 << 20, history: 1 << 20, client: None };
+        let space = Space { data: 1 << 20, history: 1 << 20, client: None, leases: LEASES };
         let (time, seq, may_do_everything) = (Timestamp(0), Seq(0), false);
-        let context =
-            Context { client: CLIENT, time, seq, space, may_do_everything, may_write: true };
+        let context = Context {
+            client: CLIENT,
+            time,
+            seq,
+            space,
+            may_do_everything,
+            may_write: true,
+            cap: CAP,
+        };
         Solo { tree: Tree::new(), seq: 0, context }
     }
 
     fn run(&mut self, operation: &KvOperation) -> KvResult {
-        self.run_within(CAP, operation).unwrap_or(refused(KvRefusal::TooMuch))
+        self.run_within(CAP, operation).unwrap_or(too_much_work(CAP))
     }
 
     fn run_within(&mut self, cap: Work, operation: &KvOperation) -> Option<KvResult> {
@@ -63,6 +72,18 @@ impl Solo {
 
 fn refused(refusal: KvRefusal) -> KvResult {
     KvResult::Refused(refusal)
+}
+
+fn exceeded(limit: LimitError) -> KvResult {
+    refused(limit.into())
+}
+
+fn too_much_work(cap: Work) -> KvResult {
+    refused(KvRefusal::Denied(Denial::TooMuchWork { cap: cap.time() }))
+}
+
+fn is_done(result: &KvResult) -> bool {
+    matches!(result, KvResult::Done { .. })
 }
 
 fn get_at(key: &str, revision: u64) -> KvOperation {
@@ -264,7 +285,7 @@ fn compacted_history_is_removed_and_cannot_be_read() {
 #[test]
 fn data_and_history_stay_within_their_space() {
     let mut store = Solo::new();
-    store.context.space = Space { data: 1 << 20, history: 20_000, client: None };
+    store.context.space = Space { data: 1 << 20, history: 20_000, client: None, leases: LEASES };
     for round in 0..500u32 {
         store.put(&format!("key{}", round % 7), &"x".repeat(200));
         if round % 3 == 0 {
@@ -354,7 +375,7 @@ fn transaction_cannot_pass_over_its_changes_again_and_again() {
     for next in [delete.clone(), Action::Range(Range::of(all))] {
         let then = [delete.clone()].into_iter().chain(vec![next; 127]).collect();
         let transaction = KvOperation::Txn(vec![Block { then, ..Block::default() }].into());
-        assert_eq!(store.run(&transaction), refused(KvRefusal::TooMuch));
+        assert_eq!(store.run(&transaction), too_much_work(CAP));
     }
 }
 
@@ -362,7 +383,7 @@ fn transaction_cannot_pass_over_its_changes_again_and_again() {
 #[test]
 fn watch_returns_each_change_of_large_transactions_once() {
     let mut store = Solo::new();
-    store.context.space = Space { data: 64 << 20, history: 64 << 20, client: None };
+    store.context.space = Space { data: 64 << 20, history: 64 << 20, client: None, leases: LEASES };
     for round in 0..3u8 {
         let put = |key: &[u8]| Action::put(key, &vec![round; 900_000]);
         let then = vec![put(b"a"), Action::put(b"b", b""), put(b"c")].into();
@@ -426,7 +447,8 @@ fn stream_has_previous_values_only_of_the_requested_keys() {
 #[test]
 fn many_long_values_cannot_be_compared_at_once() {
     let mut store = Solo::new();
-    store.context.space = Space { data: 256 << 20, history: 64 << 20, client: None };
+    store.context.space =
+        Space { data: 256 << 20, history: 64 << 20, client: None, leases: LEASES };
     let mut value = "x".repeat(1 << 20);
     for key in 0..110 {
         assert!(matches!(store.put(&format!("{key}"), &value), KvResult::Done { .. }));
@@ -439,7 +461,7 @@ fn many_long_values_cannot_be_compared_at_once() {
     };
     let compares = vec![compare(KeyRange::all(), &value)].into();
     let txn = KvOperation::Txn(vec![Block { compares, ..Block::default() }].into());
-    assert_eq!(store.run(&txn), KvResult::Refused(KvRefusal::TooMuch));
+    assert_eq!(store.run(&txn), too_much_work(CAP));
 }
 
 #[test]
@@ -471,15 +493,41 @@ fn malformed_transactions_are_refused() {
 }
 
 #[test]
-fn limits_of_keys_and_values_are_checked() {
-    let mut store = Solo::new();
-    let long = "k".repeat(MAX_KEY_BYTES + 1);
-    let large = "v".repeat(MAX_VALUE_BYTES + 1);
-    assert_eq!(store.put("", "1"), refused(KvRefusal::KeyEmpty));
-    assert_eq!(store.put(&long, "1"), refused(KvRefusal::KeyTooLong { bytes: 1_001 }));
-    assert_eq!(store.put("a", &large), refused(KvRefusal::ValueTooLarge { bytes: (1 << 20) + 1 }));
-    assert!(matches!(store.put(&long[1..], "1"), KvResult::Done { .. }));
-    assert!(store.run(&KvOperation::get(&long.as_bytes()[1..])).items().len() == 1);
+fn client_with_all_rights_may_write_longer_keys_and_values() {
+    for (may_do_everything, key_bytes, value_bytes) in
+        [(false, 1_000, 1 << 20), (true, 4_096, 1_536 << 10)]
+    {
+        let mut store = Solo::new();
+        (store.context.may_do_everything, store.context.space.data) = (may_do_everything, 4 << 20);
+        let (long, large) = ("\0".repeat(key_bytes + 1), "v".repeat(value_bytes + 1));
+        let (key, value) = (key_bytes as u64, value_bytes as u64);
+        assert_eq!(store.put("", "1"), refused(KvRefusal::KeyEmpty));
+        assert_eq!(store.put(&long, "1"), exceeded(LimitError::Key { bytes: key + 1, max: key }));
+        assert_eq!(
+            store.put("a", &large),
+            exceeded(LimitError::Value { bytes: value + 1, max: value })
+        );
+        store.context.space.history = 4 << 20;
+        assert!(is_done(&store.put(&long[1..], &large[1..])));
+        let update = KvOperation::compare_and_set(&long.as_bytes()[1..], None, b"");
+        assert!(is_done(&store.run(&update)), "the result has room for the largest item");
+        assert!(is_done(&store.put(&long[1..], "")));
+        assert_eq!(store.query(&get_at(&long[1..], 2)).items()[0].value.len(), value_bytes);
+    }
+}
+
+#[test]
+fn lease_is_refused_instead_of_shortened() {
+    let (mut store, week) = (Solo::new(), Span::seconds(7 * 86_400));
+    let grant = |ttl| KvOperation::Lease(LeaseOperation::Grant(LeaseId(1), ttl));
+    assert_eq!(
+        store.run(&grant(week)),
+        exceeded(LimitError::LeaseTtl { max: Span::seconds(86_400) })
+    );
+    store.context.may_do_everything = true;
+    assert_eq!(store.run(&grant(Span(u64::MAX))), exceeded(LimitError::LeaseTtl { max: MAX_TTL }));
+    let outcome = KvOutcome::Lease { ttl: week, remaining: week, keys: List::default() };
+    assert_eq!(store.run(&grant(week)), KvResult::Done { revision: 1, outcome });
 }
 
 /// CM-4
@@ -503,13 +551,6 @@ fn query_cannot_write() {
         assert_eq!(store.query(&write), refused(KvRefusal::WriteAsQuery));
         assert_eq!(KeyValue.proof_range(&write.to_bytes()), None);
     }
-}
-
-#[test]
-fn default_limits_allow_largest_operation_and_result() {
-    let limits = Limits::default();
-    assert!(limits.operation_bytes >= MAX_OPERATION_BYTES as u64);
-    assert!(limits.result_bytes > (MAX_VALUE_BYTES + MAX_KEY_BYTES) as u64);
 }
 
 /// The example follows the module's documentation.
@@ -647,20 +688,22 @@ fn quiet_stream_is_woken_before_its_history_is_deleted() {
 #[test]
 fn values_of_a_lease_are_limited() {
     let mut store = Solo::new();
-    store.context.space = Space { data: 1 << 30, history: 1 << 20, client: None };
+    store.context.space = Space { data: 1 << 30, history: 1 << 20, client: None, leases: LEASES };
     store.run(&KvOperation::Lease(LeaseOperation::Grant(LeaseId(7), Span::seconds(9))));
     let mut write = |key: usize, bytes: usize, lease| {
         let (key, value) = (key.to_string().as_str().into(), Some(vec![7; bytes].into()));
         let put = Put { key, value, lease, returns_previous: false };
         store.run(&KvOperation::Do(Action::Put(put)))
     };
-    let is_done = |result: KvResult| matches!(result, KvResult::Done { .. });
+    let is_done = |result: KvResult| is_done(&result);
+    let too_heavy =
+        exceeded(LimitError::LeaseWeight { lease: LeaseId(7), max: Span::milliseconds(500) });
     assert!((0..49).all(|key| is_done(write(key, 1, Some(LeaseId(7))))));
-    assert!((0..47).all(|key| is_done(write(key, MAX_VALUE_BYTES, None))));
-    assert_eq!(write(47, MAX_VALUE_BYTES, None), refused(KvRefusal::TooMuch));
-    assert_eq!(write(48, MAX_VALUE_BYTES, Some(LeaseId(7))), refused(KvRefusal::TooMuch));
+    assert!((0..47).all(|key| is_done(write(key, LIMITED_VALUE_BYTES, None))));
+    assert_eq!(write(47, LIMITED_VALUE_BYTES, None), too_heavy);
+    assert_eq!(write(48, LIMITED_VALUE_BYTES, Some(LeaseId(7))), too_heavy);
     assert!(is_done(write(0, 1, None)));
-    assert!(is_done(write(47, MAX_VALUE_BYTES, None)));
+    assert!(is_done(write(47, LIMITED_VALUE_BYTES, None)));
 }
 
 /// A client with few rights takes the number of another client's lease that has ended.
@@ -709,18 +752,20 @@ fn lease_needs_write_access_and_counts_against_the_byte_limit() {
 }
 
 #[test]
-fn each_client_has_its_own_limit_of_leases() {
-    let mut store = Solo::new();
-    let mut is_done = |client, operation| {
-        store.context.client = ClientId(client);
-        matches!(store.run(&KvOperation::Lease(operation)), KvResult::Done { .. })
+fn limited_clients_have_their_own_limit_of_leases_and_leave_some_to_others() {
+    let (mut store, mut ids) = (Solo::new(), (1..).map(LeaseId));
+    let mut fill = |client, may_do_everything| {
+        (store.context.client, store.context.may_do_everything) =
+            (ClientId(client), may_do_everything);
+        let grant = |id| store.run(&KvOperation::Lease(LeaseOperation::Grant(id, MIN_TTL)));
+        ids.by_ref().map(grant).enumerate().find(|(_, result)| !is_done(result))
     };
-    let grant = |id| LeaseOperation::Grant(id, MIN_TTL);
-    assert!((1..=10_000).all(|id| is_done(1, grant(LeaseId(id)))));
-    assert!(!is_done(1, grant(LeaseId(10_001))));
-    assert!(is_done(2, grant(LeaseId(10_002))), "another client");
-    assert!(is_done(1, LeaseOperation::Revoke(LeaseId(1))));
-    assert!(is_done(1, grant(LeaseId(10_001))));
+    let full = || exceeded(LimitError::Leases { max: LEASES });
+    assert_eq!(fill(1, false), Some((10_000, exceeded(LimitError::ClientLeases { max: 10_000 }))));
+    assert_eq!(fill(2, false), Some((7_500, full())));
+    assert_eq!(fill(1, true), Some((7_500, full())));
+    store.run(&KvOperation::Lease(LeaseOperation::Revoke(LeaseId(1))));
+    assert!(is_done(&store.run(&KvOperation::Lease(LeaseOperation::Grant(LeaseId(1), MIN_TTL)))));
 }
 
 #[test]

@@ -240,7 +240,10 @@ pub enum SubmitError {
         limit: u64,
     },
     /// The bundle has too many bytes.
-    #[error("the bundle has {bytes} bytes, but the limit is {limit}; submit less at once")]
+    #[error(
+        "the request has {bytes} bytes, but the limit is {limit}: submit less at once, or raise the \
+         limit with 'quorate config set bundle_bytes'"
+    )]
     TooManyBytes {
         /// Bytes in the bundle.
         bytes: u64,

@@ -6,8 +6,8 @@
 
 use super::namespace::{ACCOUNTS, key_in};
 use super::tree::{KeyRange, Tree};
-use super::work::{CLIENT_SHARE, Meter};
-use super::{Context, Denial, Rights, Space};
+use super::work::{ALL_RIGHTS_SHARE, CLIENT_SHARE, Meter};
+use super::{Context, Denial, Rights};
 use bincode::{Decode, Encode};
 use quorate_core::types::{ClientId, Seq, Span, Timestamp};
 use quorate_core::wire::{self, MAX_BYTES};
@@ -58,12 +58,14 @@ pub(super) enum Purchase {
 }
 
 impl Purchase {
-    fn cost(self, meter: &Meter, space: &Space) -> Span {
+    fn cost(self, meter: &Meter, context: &Context) -> Span {
+        let Context { space, may_do_everything, .. } = context;
+        let share = if *may_do_everything { ALL_RIGHTS_SHARE } else { CLIENT_SHARE };
         let (bytes, max_rate) = match self {
             Purchase::Operation { bytes, max_rate } => (bytes, max_rate),
             Purchase::Expiry => (0, None),
         };
-        let of_work = meter.excess(bytes).times(CLIENT_SHARE).time();
+        let of_work = meter.excess(bytes).times(share).time();
         let of_rate = Span(max_rate.map_or(0, |rate| Span::seconds(1).0 / u64::from(rate)));
         let of_history = space.client.map_or(Span::ZERO, |_| {
             let added = meter.history_bytes().min(space.history);
@@ -112,7 +114,7 @@ impl Accounts {
         purchase: Purchase,
         meter: &Meter,
     ) {
-        let cost = purchase.cost(meter, &context.space);
+        let cost = purchase.cost(meter, context);
         if cost == Span::ZERO {
             return;
         }

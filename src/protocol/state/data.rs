@@ -4,9 +4,10 @@
 //! service. Services see only their own keys, without that byte: through [`Data`] when they apply
 //! an operation, and through [`Snapshot`] when they answer a query. Both count their work (WK-1).
 
+use super::limits::DEFAULT_RESULT_BYTES;
 use super::namespace::{DATA, key_in};
 use super::timers::{self, Timer};
-use super::tree::{Entries, Entry, KeyRange, Tree, Walk};
+use super::tree::{self, Entries, Entry, KeyRange, Tree, Walk};
 use super::work::{self, CAP, FETCH, KEY_BYTE, Meter, READ, WRITE, Work};
 use quorate_core::types::{ClientId, Seq, Span};
 use quorate_core::wire::{self, Blob};
@@ -16,11 +17,16 @@ use std::cell::Cell;
 const TIMER: Work = WRITE.times(5);
 
 /// Maximum bytes of a service's key. The tree's limit also covers the first byte.
-pub const MAX_KEY_BYTES: usize = 1_023;
+pub const MAX_KEY_BYTES: usize = tree::MAX_KEY_BYTES - 1;
 
 /// The key of the tree for a key of the service.
 pub fn data_key(key: &[u8]) -> Vec<u8> {
     key_in(DATA, &[key])
+}
+
+fn writable_key(key: &[u8]) -> Vec<u8> {
+    assert!(key.len() <= MAX_KEY_BYTES, "the service accepted a key of {} bytes", key.len());
+    data_key(key)
 }
 
 /// The range of the tree for a range of the service's keys. Proofs cover it.
@@ -134,6 +140,21 @@ impl<'a> Snapshot<'a> {
             entries = entries.changed_after(Seq(before));
         }
         Reading { snapshot: self, entries, range, progress: Progress::Nothing }
+    }
+
+    /// The number of keys in a range, without visiting them.
+    pub fn count_keys(&self, range: &KeyRange) -> u64 {
+        let bounds = range.from.len() + range.until.as_ref().map_or(0, |until| until.len());
+        let (range, mut walk) = (data_range(range), Walk::default());
+        let count = self.tree.count(&range, &mut walk);
+        self.count(READ.plus(KEY_BYTE.times(bounds as u64)).plus(work::of_counting(walk)));
+        self.note(|| self.tree.last_change(&range));
+        count.into()
+    }
+
+    /// The size above which a result is refused.
+    pub fn max_result_bytes(&self) -> u64 {
+        self.meter.map_or(DEFAULT_RESULT_BYTES, |meter| meter.max_result_bytes)
     }
 
     /// The sequence number at which the data read so far last changed (RD-2).
@@ -270,20 +291,38 @@ impl<'a> Data<'a> {
     /// # Panics
     /// If the key exceeds [`MAX_KEY_BYTES`]. Services must refuse longer keys from clients.
     pub fn put(&mut self, key: &[u8], value: impl Into<Blob>) -> Option<Blob> {
-        assert!(key.len() <= MAX_KEY_BYTES, "the service accepted a key of {} bytes", key.len());
-        self.replace(data_key(key), Some(value.into()))
+        let entry = Entry::new(value.into(), self.seq);
+        self.replace(writable_key(key), Some(entry)).map(|previous| previous.value)
     }
 
     /// Deletes a key, and returns its value.
     pub fn remove(&mut self, key: &[u8]) -> Option<Blob> {
-        self.replace(data_key(key), None)
+        self.replace(data_key(key), None).map(|previous| previous.value)
+    }
+
+    /// Sets or deletes a key. Moves its previous value to another key, where it need not be hashed again, and returns it.
+    ///
+    /// # Panics
+    /// Like [`Data::put`].
+    pub fn replace_and_move(
+        &mut self,
+        key: &[u8],
+        value: Option<Blob>,
+        move_to: impl FnOnce() -> Vec<u8>,
+    ) -> Option<Blob> {
+        let entry = value.map(|value| Entry::new(value, self.seq));
+        let mut previous = self.replace(writable_key(key), entry)?;
+        let value = previous.value.clone();
+        previous.changed = self.seq;
+        self.replace(writable_key(&move_to()), Some(previous));
+        Some(value)
     }
 
     /// Starts a timer, or starts it again. When it has ended, the service is told (TM-1).
     pub fn start_timer(&mut self, timer: u64, span: Span) {
         let owner = timers::get(self.tree, timer).map_or(self.payer, |running| running.owner);
         let started = wire::encode(&Timer::new(owner, span, self.seq));
-        self.replace(timers::key_of(timer), Some(started.into()));
+        self.replace(timers::key_of(timer), Some(Entry::new(started.into(), self.seq)));
     }
 
     /// Stops a timer.
@@ -298,7 +337,7 @@ impl<'a> Data<'a> {
         for Change { key, previous } in
             self.changes.split_off(self.earlier_changes).into_iter().rev()
         {
-            self.replace(key, previous);
+            self.replace(key, previous.map(|value| Entry::new(value, self.seq)));
         }
         self.changes.truncate(self.earlier_changes);
     }
@@ -327,13 +366,14 @@ impl<'a> Data<'a> {
     }
 
     /// Writes or removes a key of the tree. It counts last, so that a rollback knows the change.
-    fn replace(&mut self, key: Vec<u8>, value: Option<Blob>) -> Option<Blob> {
+    fn replace(&mut self, key: Vec<u8>, entry: Option<Entry>) -> Option<Entry> {
         let mut walk = Walk { seq: self.seq, ..Walk::default() };
-        let written = value.as_ref().map(|value| value.len());
-        let previous = match value {
-            Some(value) => self.tree.put_counting(&key, value, &mut walk).map(|entry| entry.value),
+        let written = entry.as_ref().map(|entry| entry.value.len());
+        let previous = match entry {
+            Some(entry) => self.tree.put_counting(&key, entry, &mut walk),
             None => self.tree.remove_counting(&key, &mut walk),
         };
+        let value = previous.as_ref().map(|previous| &previous.value);
         let is_changed = written.is_some() || previous.is_some();
         let access = match (key[0], is_changed) {
             (DATA, true) => WRITE.plus(work::of_writing(walk)),
@@ -342,10 +382,10 @@ impl<'a> Data<'a> {
         };
         let access = access.plus(KEY_BYTE.times(key.len() as u64));
         if is_changed {
-            self.changes.push(Change { key, previous: previous.clone() });
+            self.changes.push(Change { key, previous: value.cloned() });
         }
         self.meter.count(access);
-        self.meter.count_bytes(written.unwrap_or(0) + previous.as_ref().map_or(0, |old| old.len()));
+        self.meter.count_bytes(written.unwrap_or(0) + value.map_or(0, |old| old.len()));
         previous
     }
 }
@@ -395,7 +435,7 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(expected = "the service accepted a key of 1024 bytes")]
+    #[should_panic(expected = "the service accepted a key of 8256 bytes")]
     fn put_panics_on_longer_key() {
         change(&mut Tree::new(), 1, |data| data.put(&[7; MAX_KEY_BYTES + 1], ""));
     }

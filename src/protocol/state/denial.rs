@@ -51,8 +51,14 @@ pub enum Denial {
         limit: u64,
     },
     /// The operation or query reached the cap of work (WK-1).
-    #[error("the request reads or changes too much: split it")]
-    TooMuchWork,
+    #[error(
+        "the request reads or changes too much for its cap of {cap} of work: split it. Writes of a \
+         client with all rights have a higher cap, which 'quorate config set operation_work' raises"
+    )]
+    TooMuchWork {
+        /// The cap, as the time of the nominal core.
+        cap: Span,
+    },
 }
 
 fn describe_keys(keys: &KeyRange) -> String {

@@ -65,6 +65,8 @@ pub struct Context {
     pub may_do_everything: bool,
     /// Whether the client may write any key.
     pub may_write: bool,
+    /// The work at which the operation is stopped (WK-1).
+    pub cap: Work,
 }
 
 /// How much data a service may store. It refuses operations that would need more.
@@ -76,6 +78,8 @@ pub struct Space {
     pub history: u64,
     /// Maximum bytes of data that the client of the operation wrote; none if there is no limit.
     pub client: Option<u64>,
+    /// Maximum leases of all clients.
+    pub leases: u64,
 }
 
 /// The answer to a quorum read.

@@ -2,6 +2,10 @@
 
 use super::{Denial, RawService};
 use bincode::{Decode, Encode};
+use quorate_core::types::Span;
+
+/// Room for a value of 1.5 MiB, which is etcd's largest request.
+pub(super) const DEFAULT_RESULT_BYTES: u64 = (1_536 + 64) << 10;
 
 /// The limits for clients' requests. They are part of the state, because they affect execution.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
@@ -19,6 +23,10 @@ pub struct Limits {
     pub data_bytes: u64,
     /// Bytes of earlier versions of the data, above which the oldest are deleted.
     pub history_bytes: u64,
+    /// The cap of work for a client with all rights, as the time of the nominal core (WK-1).
+    pub operation_work: Span,
+    /// Maximum leases of all clients.
+    pub leases: u64,
 }
 
 impl Limits {
@@ -38,11 +46,13 @@ impl Default for Limits {
     fn default() -> Limits {
         Limits {
             sessions: 1_024,
-            kept_bytes: 4 << 20,
-            result_bytes: (1 << 20) + (64 << 10),
+            kept_bytes: 5 << 20,
+            result_bytes: DEFAULT_RESULT_BYTES,
             operation_bytes: (2 << 20) + (64 << 10),
             data_bytes: 2 << 30,
-            history_bytes: 256 << 20,
+            history_bytes: 512 << 20,
+            operation_work: Span::seconds(2),
+            leases: 200_000,
         }
     }
 }

@@ -34,7 +34,8 @@ impl Reader {
         self.query_within(CAP, client, operation).unwrap_or_else(|| {
             // This refusal says nothing about the data, so refusals at different moments may match.
             let changed = clients::change_of(&self.tree, client);
-            QueryOutput { result: self.service.refusal(Denial::TooMuchWork), changed, work: CAP }
+            let result = self.service.refusal(Denial::TooMuchWork { cap: CAP.time() });
+            QueryOutput { result, changed, work: CAP }
         })
     }
 
@@ -44,7 +45,7 @@ impl Reader {
     }
 
     fn query_within(&self, cap: Work, client: ClientId, operation: &[u8]) -> Option<QueryOutput> {
-        let meter = Meter::new(cap);
+        let meter = Meter::with_limits(cap, &self.limits);
         meter.run(|| {
             let (result, changed) = self.answer(&meter, client, operation);
             meter.count_bytes(result.len());

@@ -44,7 +44,7 @@ use super::session::{Kept, REPLY_OVERHEAD, Session};
 use super::sessions::{self, SessionSummary, Sessions};
 use super::timers::{self, Timer};
 use super::tree::{KeyRange, Tree};
-use super::work::{COMMAND, REPLY_BYTE, Work};
+use super::work::{CAP, COMMAND, REPLY_BYTE, Work};
 use super::{Base, Context, QueryOutput, RawService, Space};
 use quorate_core::crypto::PublicKey;
 use quorate_core::operations::Operations;
@@ -485,13 +485,14 @@ impl State {
     }
 
     fn context(&self, at: &Moment, client: ClientId) -> Context {
-        let Limits { data_bytes, history_bytes, .. } = self.limits;
+        let Limits { data_bytes, history_bytes, operation_work, leases, .. } = self.limits;
         let record = self.client(client);
         let max_bytes = record.as_ref().and_then(|client| client.rights.max_bytes);
         let may_write = record.as_ref().is_some_and(|client| client.rights.allow_some_write());
         let may_do_everything = record.is_some_and(|client| client.rights.are_unlimited());
-        let space = Space { data: data_bytes, history: history_bytes, client: max_bytes };
-        Context { client, time: at.time, seq: at.seq, space, may_do_everything, may_write }
+        let space = Space { data: data_bytes, history: history_bytes, client: max_bytes, leases };
+        let cap = if may_do_everything { Work::of_time(operation_work) } else { CAP };
+        Context { client, time: at.time, seq: at.seq, space, may_do_everything, may_write, cap }
     }
 
     /// Applies an operation, and returns its result. None if the client was revoked.

@@ -4,6 +4,7 @@
 //! digests or snapshots, because replicas would then refuse different operations. The prices are part of
 //! the protocol version. `cargo bench -p quorate-benches --bench work` compares them with CPU time.
 
+use super::limits::{DEFAULT_RESULT_BYTES, Limits};
 use super::tree::Walk;
 use quorate_core::types::Span;
 use std::cell::Cell;
@@ -13,7 +14,7 @@ use std::panic::{self, AssertUnwindSafe};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Work(pub u64);
 
-/// The work at which an operation, query or timer expiry is stopped.
+/// The work at which a query is stopped, and an operation or timer expiry of a client without all rights.
 pub const CAP: Work = Work(100_000_000);
 
 /// The work after which a batch skips its remaining requests. Its timer reports get as much again.
@@ -34,6 +35,9 @@ const ALLOWED_BYTES_EACH: u64 = 4;
 
 /// A client may use one eighth of a replica's time.
 pub const CLIENT_SHARE: u64 = 8;
+
+/// A client with all rights may use half of the time for its ordered operations.
+pub(super) const ALL_RIGHTS_SHARE: u64 = 2;
 
 /// Any operation, query or timer expiry.
 pub const OPERATION: Work = Work(2_000);
@@ -69,6 +73,11 @@ pub(super) fn of_reading(walk: Walk) -> Work {
     BRANCH.times(walk.branches)
 }
 
+/// The branches of a walk that counts keys, which reads half of each one's children on average.
+pub(super) fn of_counting(walk: Walk) -> Work {
+    of_reading(walk).times(8)
+}
+
 /// The branches of a walk that changes them.
 pub(super) fn of_writing(walk: Walk) -> Work {
     of_reading(walk).plus(STALE_BRANCH.times(walk.stale_branches))
@@ -85,6 +94,11 @@ impl Work {
 
     pub const fn times(self, factor: u64) -> Work {
         Work(self.0.saturating_mul(factor))
+    }
+
+    /// What the nominal core does in this time.
+    pub const fn of_time(time: Span) -> Work {
+        Work(time.0).times(1_000)
     }
 
     /// The time that the nominal core needs.
@@ -106,6 +120,8 @@ pub struct Meter {
     history_bytes: Cell<u64>,
     /// Further work, which counts only for the batch.
     upkeep: Cell<Work>,
+    /// Lets a service stop before it builds a result that would be refused.
+    pub(super) max_result_bytes: u64,
 }
 
 /// The payload with which a meter unwinds.
@@ -114,7 +130,12 @@ struct Exhausted;
 impl Meter {
     pub fn new(cap: Work) -> Meter {
         let (bytes, history_bytes, upkeep) = Default::default();
-        Meter { cap: Cell::new(cap), spent: Cell::new(OPERATION), bytes, history_bytes, upkeep }
+        let (cap, spent) = (Cell::new(cap), Cell::new(OPERATION));
+        Meter { cap, spent, bytes, history_bytes, upkeep, max_result_bytes: DEFAULT_RESULT_BYTES }
+    }
+
+    pub(super) fn with_limits(cap: Work, limits: &Limits) -> Meter {
+        Meter { max_result_bytes: limits.result_bytes, ..Meter::new(cap) }
     }
 
     /// A meter that never stops the work.

@@ -99,7 +99,7 @@ impl Leaders {
         if !self.must_read {
             match self.changes.next().await {
                 // The history is not needed.
-                Err(Error::Service(KvRefusal::Compacted | KvRefusal::TooMuch)) => {
+                Err(Error::Service(KvRefusal::Compacted)) => {
                     self.changes = self.election.observe().await?.changes;
                 }
                 change => drop(change?),

@@ -472,10 +472,7 @@ impl KeyValueClient {
     async fn read_past(&self, operation: Blob) -> Result<ReadResponse, Error> {
         let answer = self.client.read_past(operation.clone()).await?;
         match KvResult::from_bytes(&answer.result) {
-            Ok(
-                KvResult::Refused(KvRefusal::Compacted | KvRefusal::TooMuch)
-                | KvResult::Done { .. },
-            ) => Ok(answer),
+            Ok(KvResult::Refused(KvRefusal::Compacted) | KvResult::Done { .. }) => Ok(answer),
             Ok(KvResult::Refused(_)) | Err(_) => self.client.read(operation).await,
         }
     }

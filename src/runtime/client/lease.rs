@@ -213,25 +213,9 @@ impl KeyValueClient {
             return Ok(Place::of(name, &entry.key, &head.items, revision));
         }
         // A long queue changes too often for quorum reads, and each ordered read of it adds to the
-        // client's debt (WK-2). A read at a revision is never ordered (RD-9), but scans deleted keys, too.
-        match self.search_queue(name, entry, revision, revision).await {
-            Err(Error::Service(KvRefusal::TooMuch)) => {
-                self.search_queue(name, entry, 0, revision).await
-            }
-            place => place,
-        }
-    }
-
-    /// Reads a queue at revision `at`, or the latest one for 0. The answer includes all changes up to `revision`.
-    async fn search_queue(
-        &self,
-        name: &[u8],
-        entry: &Entry,
-        at: u64,
-        revision: u64,
-    ) -> Result<Place, Error> {
+        // client's debt (WK-2). A read at a revision is never ordered (RD-9).
         let read = |range| {
-            self.range(Range { revision: at, content: Content::Keys, ..range }, ReadMode::Quorum)
+            self.range(Range { revision, content: Content::Keys, ..range }, ReadMode::Quorum)
         };
         let newest = read(newest_in_queue(name, entry.revision)).await?.found;
         match Place::among_newest(name, &entry.key, newest.items, newest.next.is_some(), revision) {
@@ -246,7 +230,7 @@ impl KeyValueClient {
     async fn await_change(&self, key: &[u8], revision: u64) -> Result<(), Error> {
         match self.watch_after(KeyRange::single(key), revision).next().await {
             // Without the history, only the queue itself tells.
-            Ok(_) | Err(Error::Service(KvRefusal::Compacted | KvRefusal::TooMuch)) => Ok(()),
+            Ok(_) | Err(Error::Service(KvRefusal::Compacted)) => Ok(()),
             Err(error) => Err(error),
         }
     }

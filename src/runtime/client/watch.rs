@@ -31,8 +31,8 @@ type OpenRequest = Pin<Box<dyn Future<Output = Result<Fetched, Error>> + Send>>;
 /// The changes of a range of keys, in order and without gaps. See [`KeyValueClient::watch`].
 ///
 /// During an outage of the cluster, the watch waits. It ends with its first error.
-/// [`KvRefusal::Compacted`] and [`KvRefusal::TooMuch`] mean that the history that it needs was deleted or is
-/// too long: read the keys again, and start another watch.
+/// [`KvRefusal::Compacted`] means that the history that it needs was deleted:
+/// read the keys again, and start another watch.
 ///
 /// A watch is also a [`Stream`], for use with crates such as `futures`.
 ///

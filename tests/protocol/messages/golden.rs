@@ -66,7 +66,7 @@ fn vectors() -> BTreeMap<String, Vec<u8>> {
         ("forbidden", Denial::Forbidden { keys, is_write: true }),
         ("rate-limited", Denial::RateLimited { retry_after: Span(250) }),
         ("query-too-large", Denial::QueryTooLarge { bytes: 2, limit: 1 }),
-        ("too-much-work", Denial::TooMuchWork),
+        ("too-much-work", Denial::TooMuchWork { cap: Span::milliseconds(100) }),
         ("result-too-large", Denial::ResultTooLarge { bytes: 2, limit: 1 }),
     ] {
         vectors.add(&format!("denial-{name}"), &denial);

@@ -403,7 +403,7 @@ fn record() -> impl Strategy<Value = Record> {
 fn genesis() -> impl Strategy<Value = Genesis> {
     let keys = || vec(key(), 0..5);
     let name = vec(any::<u8>(), 0..5);
-    let parts = (name, keys(), keys(), keys(), vec(number(), 16));
+    let parts = (name, keys(), keys(), keys(), vec(number(), 18));
     parts.prop_map(|(name, replicas, identities, clients, numbers)| {
         let parameters = Parameters {
             protocol_version: numbers[12] as u16,
@@ -419,6 +419,8 @@ fn genesis() -> impl Strategy<Value = Genesis> {
             result_bytes: numbers[8],
             data_bytes: numbers[13],
             history_bytes: numbers[14],
+            leases: numbers[16],
+            operation_work: Span(numbers[17]),
             time_tolerance: Span(numbers[9]),
             recovery_spacing: Span(numbers[10]),
         };

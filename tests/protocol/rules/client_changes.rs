@@ -106,7 +106,7 @@ fn client_with_maximum_rate_is_refused_and_told_when_to_try_again() {
     assert!(matches!(put_at(1), KvResult::Done { .. }));
 }
 
-/// WK-2: a client may be one second ahead, and pays eight times its work.
+/// WK-2: a client may be one second ahead, and pays twice its work if it has all rights.
 #[test]
 fn client_without_maximum_rate_is_refused_after_reading_many_entries() {
     let mut solo = Solo::new(1);
@@ -119,7 +119,7 @@ fn client_without_maximum_rate_is_refused_after_reading_many_entries() {
         };
         order(&mut solo, &request).replies().into_iter().map(result).collect::<Vec<_>>()
     };
-    for first in (1..=1_050).step_by(210) {
+    for first in (1..=4_200).step_by(210) {
         let puts: Vec<_> = (first..first + 210).map(|key| put(&key.to_string(), "x")).collect();
         results_of(0, first, &puts);
     }
@@ -127,7 +127,7 @@ fn client_without_maximum_rate_is_refused_after_reading_many_entries() {
     let range = Range { limit: 1, sort, ..Range::of(KeyRange::prefix(b"")) };
     let scans = vec![KvOperation::Do(Action::Range(range)).to_bytes(); 256];
     let results = results_of(1, 1, &scans);
-    assert_eq!(results.iter().position(is_refusal), Some(165), "each scan counts 0.8 ms");
+    assert_eq!(results.iter().position(is_refusal), Some(164), "each scan counts 3 ms");
     assert!(!is_refusal(&results_of(2, 1, &scans[..1])[0]), "other clients pay nothing");
 }
 

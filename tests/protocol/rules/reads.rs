@@ -328,7 +328,7 @@ fn proved_read_shows_value_absence_and_age() {
         let range = KeyRange::single(&entry_key(key.as_bytes()));
         let content = proof.verify(certificate.digest(), &range).expect("a valid proof");
         // A record ends with the value.
-        let content = content.into_iter().map(|(_, value, changed)| (value[40..].into(), changed));
+        let content = content.into_iter().map(|(_, value, changed)| (value[36..].into(), changed));
         assert_eq!(content.collect::<Vec<_>>(), expected);
         let range = KeyRange::single(&system_key(PROTOCOL));
         let shown = time.verify(certificate.digest(), &range).expect("a valid proof");

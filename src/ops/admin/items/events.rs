@@ -24,9 +24,7 @@ impl PreviousValue {
             item => Ok(item.clone()),
         };
         match item {
-            Err(Error::Service(KvRefusal::Compacted | KvRefusal::TooMuch)) => {
-                Ok(PreviousValue::Lost)
-            }
+            Err(Error::Service(KvRefusal::Compacted)) => Ok(PreviousValue::Lost),
             item => Ok(PreviousValue::Known(item?.map(|item| item.value))),
         }
     }

@@ -2,13 +2,13 @@
 
 use crate::{Item, LeaseId};
 use quorate_core::wire::Blob;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 /// Bytes of an entry besides its key and its record.
 const ENTRY_BYTES: u64 = 200;
 
 /// Bytes of a record besides its value.
-const RECORD_BYTES: u64 = 40;
+const RECORD_BYTES: u64 = 36;
 
 /// Changes that are removed together. Each operation removes at least this many, if it can.
 const GROUP: usize = 16;
@@ -19,14 +19,8 @@ pub(super) struct Retention {
     max_bytes: u64,
     /// The lowest revision that can be read; 0 at the beginning.
     pub(super) first: u64,
-    /// Revision, key and bytes of each change, the oldest first.
-    changes: VecDeque<(u64, Blob, u64)>,
-    /// The deleted keys whose deletion is among the changes, with its revision.
-    deleted: BTreeMap<Blob, u64>,
-}
-
-fn record_bytes(key: &Blob, item: Option<&Item>) -> u64 {
-    ENTRY_BYTES + RECORD_BYTES + (key.len() + item.map_or(0, |item| item.value.len())) as u64
+    /// Revision and bytes of each change, the oldest first.
+    changes: VecDeque<(u64, u64)>,
 }
 
 /// Returns the bytes of a key that exists. Its lease has another entry for it.
@@ -38,36 +32,26 @@ pub(super) fn present_bytes(item: &Item) -> u64 {
 
 impl Retention {
     pub(super) fn new(max_bytes: u64) -> Retention {
-        Retention { max_bytes, first: 0, changes: VecDeque::new(), deleted: BTreeMap::new() }
+        Retention { max_bytes, first: 0, changes: VecDeque::new() }
     }
 
     /// Returns the size of the history.
     pub(super) fn bytes(&self) -> u64 {
-        let deleted = self.deleted.keys().map(|key| record_bytes(key, None));
-        self.changes.iter().map(|(_, _, bytes)| *bytes).chain(deleted).sum()
+        self.changes.iter().map(|(_, bytes)| *bytes).sum()
     }
 
-    /// Adds a change. Returns the bytes that it has written.
-    pub(super) fn add(
-        &mut self,
-        revision: u64,
-        key: &Blob,
-        before: Option<&Item>,
-        after: Option<&Item>,
-    ) -> u64 {
-        let has_record = self.deleted.remove(key).is_some() || before.is_some();
-        let bytes = record_bytes(key, before) - if has_record { 0 } else { RECORD_BYTES };
-        self.changes.push_back((revision, key.clone(), bytes));
-        if after.is_none() {
-            self.deleted.insert(key.clone(), revision);
-        }
-        record_bytes(key, after)
+    /// Adds a change. Returns its bytes.
+    pub(super) fn add(&mut self, revision: u64, key: &Blob, before: Option<&Item>) -> u64 {
+        let entry = ENTRY_BYTES + key.len() as u64;
+        let bytes = entry + before.map_or(0, |item| entry + RECORD_BYTES + item.value.len() as u64);
+        self.changes.push_back((revision, bytes));
+        bytes
     }
 
-    /// Removes old changes after an operation of this size. Gives up revisions while the history is too large.
-    pub(super) fn remove_old(&mut self, latest: u64, operation_bytes: u64) {
+    /// Removes old changes after an operation that added this much. Gives up revisions while the history is too large.
+    pub(super) fn remove_old(&mut self, latest: u64, added_bytes: u64) {
         let (before, mut removed) = (self.bytes(), 0);
-        while removed < GROUP || before - self.bytes() < 2 * operation_bytes {
+        while removed < GROUP || before - self.bytes() < 2 * added_bytes {
             if let Some((oldest, ..)) = self.changes.front()
                 && self.bytes() > self.max_bytes
             {
@@ -77,12 +61,7 @@ impl Retention {
             if old == 0 {
                 return;
             }
-            for (revision, key, _) in self.changes.drain(..old.min(GROUP)) {
-                removed += 1;
-                if self.deleted.get(&key) == Some(&revision) {
-                    self.deleted.remove(&key);
-                }
-            }
+            removed += self.changes.drain(..old.min(GROUP)).count();
         }
     }
 }

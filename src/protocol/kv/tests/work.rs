@@ -44,7 +44,7 @@ impl Shared {
         matches!(result, KvResult::Done { .. })
     }
 
-    /// Gives each nibble of a key a branch, among the current keys and among the deleted ones.
+    /// Gives each nibble of a key a branch, among the current and among the replaced records.
     fn deepen(&mut self, key: &[u8]) {
         for (at, flip) in (3..key.len()).flat_map(|at| [(at, 0x80), (at, 0x08)]) {
             let neighbour = |last| [&key[..at], &[key[at] ^ flip, last]].concat();
@@ -97,7 +97,7 @@ fn attach(key: &[u8], value_bytes: usize, lease: LeaseId) -> KvOperation {
 fn write_large_values(store: &mut Shared, count: u8) -> Vec<Action> {
     let keys = (0..count).map(|number| [b't', b'/', number]);
     keys.map(|key| {
-        assert!(store.prepare(&attach(&key, MAX_VALUE_BYTES, LeaseId::NONE)));
+        assert!(store.prepare(&attach(&key, LIMITED_VALUE_BYTES, LeaseId::NONE)));
         Action::Put(Put { key: key[..].into(), value: None, lease: None, returns_previous: false })
     })
     .collect()
@@ -118,7 +118,7 @@ fn counts_are_stable() {
         total = total.plus(store.run(TENANT, &operation).1);
         store.pass(MINUTE);
     }
-    assert_eq!((put, total), (Work(7_915), Work(4_927_333)));
+    assert_eq!((put, total), (Work(7_653), Work(5_233_713)));
 }
 
 #[test]
@@ -159,7 +159,7 @@ fn operation_that_is_stopped_at_any_access_has_no_effect() {
 fn plain_puts_cause_no_debt() {
     let mut store = Shared::without_quota();
     for (number, bytes) in
-        (0..2_000_u32).map(|number| (number, 100)).chain([(1, MAX_VALUE_BYTES); 3])
+        (0..2_000_u32).map(|number| (number, 100)).chain([(1, LIMITED_VALUE_BYTES); 3])
     {
         // Each key is written twice, and 16 puts share a batch.
         let key = format!("t/registry/{:08x}", (number % 1_000).wrapping_mul(0x9e37_79b9));
@@ -204,7 +204,7 @@ fn operation_above_the_cap_is_rolled_back_and_paid_for() {
     let mut store = Shared::without_quota();
     let actions = write_large_values(&mut store, 25);
     let before = store.summary();
-    assert_eq!(store.run(TENANT, &txn(&actions)).0, refused(KvRefusal::TooMuch));
+    assert_eq!(store.run(TENANT, &txn(&actions)).0, too_much_work(CAP));
     assert_eq!(store.summary(), before);
     assert_eq!(store.query(&get_at("t/\0", 0)).items()[0].version, 1);
     assert!(is_rate_limited(&store.run(TENANT, &KvOperation::Revision).0));
@@ -225,7 +225,10 @@ fn deep_keys_count_for_their_users_and_not_for_their_neighbours() {
     assert!(after[0] >= before[0].plus(BRANCH.times(198)), "{before:?} {after:?}");
     assert!(after[1] <= before[1].plus(BRANCH.times(4)), "{before:?} {after:?}");
     let [first, second] = [(); 2].map(|()| store.run(TENANT, &KvOperation::put(&deep, b"")).1);
-    assert!(first > ALLOWANCE.times(6) && second < ALLOWANCE, "a batch copies each branch once");
+    assert!(
+        first > ALLOWANCE.times(12) && second < ALLOWANCE.times(2),
+        "a batch copies each branch once"
+    );
 }
 
 #[test]
@@ -237,7 +240,7 @@ fn full_lease_expires_in_one_revision_that_can_be_watched_after_its_keys_were_de
         store.prepare(&attach(&[&prefix[..], &number.to_be_bytes()].concat(), 0, LeaseId(1)))
     });
     let attached = attached.count();
-    assert_eq!(attached, 115);
+    assert_eq!(attached, 114);
     store.deepen(&prefix);
     let before = store.summary().revision;
 
@@ -268,12 +271,16 @@ fn weight_bounds_the_expiry_of_keys_that_were_deepened_on_separate_paths() {
     assert!(work <= weight && weight < work.times(2), "{work:?} {weight:?}");
 }
 
+/// The longest key of an event has a namespace of 63 bytes and a name of 253.
 #[test]
 fn lease_holds_a_thousand_kubernetes_events() {
-    let mut store = Shared::without_quota();
-    assert!(store.prepare(&grant(LeaseId(1))));
-    for number in 0..1_000 {
-        assert!(store.prepare(&attach(format!("t/{number:.<98}").as_bytes(), 2_000, LeaseId(1))));
+    for (client, length) in [(TENANT, 98), (CLIENT, 334)] {
+        let mut store = Shared::without_quota();
+        store.run(client, &grant(LeaseId(1)));
+        for number in 0..1_000 {
+            let event = attach(format!("t/{number:.<length$}").as_bytes(), 2_000, LeaseId(1));
+            assert!(is_done(&store.run(client, &event).0));
+        }
     }
 }
 
@@ -294,7 +301,8 @@ fn transaction_cannot_overfill_a_lease() {
     let mut store = Shared::without_quota();
     assert!(store.prepare(&grant(LeaseId(1))));
     let attach_some = |round: u8| {
-        let keys = (0..50).map(|number| [&[b't', b'/', round, number][..], &[0; 996]].concat());
+        let keys =
+            (0..50).map(|number| [&[b't', b'/', round + 1, number + 1][..], &[1; 996]].concat());
         let put = |key: Vec<u8>| Put {
             key: key.into(),
             value: Some("".into()),
@@ -314,7 +322,7 @@ fn leases_of_a_revoked_client_expire_in_turn_and_delay_no_others() {
         assert!(store.prepare(&grant(LeaseId(lease))));
         assert!(store.prepare(&attach(
             &[b't', b'/', lease as u8],
-            MAX_VALUE_BYTES,
+            LIMITED_VALUE_BYTES,
             LeaseId(lease)
         )));
     }
@@ -396,7 +404,7 @@ fn client_with_quota_cannot_erase_the_history_through_a_consumer() {
     let all = Delete { keys: KeyRange::prefix(b"t/"), returns_previous: false };
     for _ in 0..60 {
         store.run(CLIENT, &KvOperation::Do(Action::Delete(all.clone())));
-        store.run(TENANT, &attach(b"t/job", MAX_VALUE_BYTES, LeaseId::NONE));
+        store.run(TENANT, &attach(b"t/job", LIMITED_VALUE_BYTES, LeaseId::NONE));
         store.pass(Span::seconds(1));
     }
     assert!(store.summary().history_bytes > 25 << 20, "{:?}", store.summary());
@@ -428,28 +436,123 @@ fn query_that_exceeds_the_allowance_is_not_answered_in_part() {
     assert_eq!(store.query(&list).items().len(), 100);
 }
 
-#[test]
-fn query_that_follows_too_many_changes_is_refused() {
-    let mut store = Shared::without_quota();
-    let key = [b'k'; MAX_KEY_BYTES];
-    (0..400).for_each(|_| _ = store.run(CLIENT, &KvOperation::put(&key, b"")));
-    let [long, short] = [2, 390].map(|revision| {
-        let range = Range { revision, ..Range::of(KeyRange::single(&key)) };
-        store.query(&txn(&vec![Action::Range(range); MAX_LIST]))
-    });
-    assert_eq!(long, refused(KvRefusal::TooMuch));
-    assert!(matches!(short, KvResult::Done { .. }));
+fn work_of(store: &Shared, operation: &KvOperation) -> Work {
+    store.state.query(CLIENT, &operation.to_bytes()).work
 }
 
 #[test]
-fn query_is_stopped_at_the_cap_but_counting_reads_no_values() {
+fn reads_of_the_past_do_not_depend_on_the_number_of_later_changes() {
+    let mut store = Shared::without_quota();
+    let page = KvOperation::Watch(Watch { keys: KeyRange::all(), after: 1, until: 100, skip: 0 });
+    let [few, many] = [100, 10_000].map(|changes| {
+        (0..changes).for_each(|_| _ = store.run(CLIENT, &KvOperation::put(b"hot", b"")));
+        [get_at("hot", 2), KvOperation::Do(all_at(2)), page.clone()]
+            .map(|read| work_of(&store, &read))
+    });
+    assert!(few.iter().zip(many).all(|(few, many)| many < few.times(2)), "{few:?} {many:?}");
+}
+
+fn count_at(from: &[u8], revision: u64) -> KvOperation {
+    let keys = KeyRange { from: from.into(), until: None };
+    KvOperation::Do(Action::Range(Range { revision, content: Content::Count, ..Range::of(keys) }))
+}
+
+/// Writes small keys for the tenant, in transactions that stay below its cap.
+fn load(store: &mut Shared, count: u32) {
+    let puts: Vec<_> =
+        (0..count).map(|key| Action::put(format!("t/{key:06}").as_bytes(), b"")).collect();
+    puts.chunks(MAX_LIST).for_each(|puts| assert!(store.prepare(&txn(puts))));
+}
+
+fn delete_all() -> KvOperation {
+    KvOperation::Do(Action::Delete(Delete {
+        keys: KeyRange::prefix(b"t/"),
+        returns_previous: false,
+    }))
+}
+
+#[test]
+fn counting_visits_only_the_keys_that_have_changed_since() {
+    let mut store = Shared::without_quota();
+    load(&mut store, 10_000);
+    store.prepare(&KvOperation::put(b"t/000000", b""));
+    let revision = store.summary().revision;
+    store.prepare(&txn(&[
+        Action::delete(b"t/000007"),
+        Action::delete(b"t/000008"),
+        Action::put(b"t/x", b""),
+    ]));
+    for (revision, count) in [(0, 9_994), (revision, 9_995)] {
+        let (read, outcome) = (
+            count_at(b"t/000005", revision),
+            KvOutcome::Range { items: List::default(), count, next: None },
+        );
+        assert_eq!(store.query(&read), KvResult::Done { revision: 0, outcome });
+        assert!(work_of(&store, &read) < ALLOWANCE);
+    }
+}
+
+#[test]
+fn client_with_all_rights_deletes_100_000_keys_that_can_still_be_counted_and_watched() {
+    let mut store = Shared::without_quota();
+    load(&mut store, 100_000);
+    let before = store.summary().revision;
+    assert_eq!(store.run(TENANT, &delete_all()).0, too_much_work(CAP));
+    let outcome = KvOutcome::Deleted { count: 100_000, previous: List::default() };
+    assert_eq!(
+        store.run(CLIENT, &delete_all()).0,
+        KvResult::Done { revision: before + 1, outcome }
+    );
+
+    let (mut from, mut counts) = (Some(Blob::default()), Vec::new());
+    while let Some(first) = from {
+        let KvResult::Done { outcome: KvOutcome::Range { count, next, .. }, .. } =
+            store.query(&count_at(&first, before))
+        else {
+            panic!("the count was refused");
+        };
+        from = next;
+        counts.push(count);
+    }
+    assert!(counts.len() > 1 && counts.iter().sum::<u64>() == 100_000, "{counts:?}");
+    let last = Watch { keys: KeyRange::all(), after: before, until: 0, skip: 99_999 };
+    let result = store.query(&KvOperation::Watch(last));
+    assert!(
+        matches!(result, KvResult::Done { outcome: KvOutcome::Events { events, .. }, .. } if events.len() == 1)
+    );
+}
+
+#[test]
+fn cap_of_a_client_with_all_rights_is_a_parameter_and_its_refusal_is_paid_for() {
+    let mut store = Shared::without_quota();
+    write_large_values(&mut store, 8);
+    let sort = Some(Sort { by: Field::Value, is_descending: false });
+    let scan = Action::Range(Range { sort, content: Content::Keys, ..Range::of(KeyRange::all()) });
+    let scans = txn(&vec![scan; MAX_LIST]);
+    let (result, work) = store.run(CLIENT, &scans);
+    assert!(is_done(&result));
+    let KvResult::Refused(KvRefusal::Denied(Denial::RateLimited { retry_after })) =
+        store.run(CLIENT, &KvOperation::Revision).0
+    else {
+        panic!("the scans were free");
+    };
+    assert!(retry_after < work.times(2).time(), "it pays twice its work, not eight times");
+    store.pass(MINUTE);
+    let operation_work = Span::milliseconds(700);
+    store.state.set_limits(Limits { operation_work, ..Limits::default() }, store.at.seq);
+    assert_eq!(store.run(CLIENT, &scans).0, too_much_work(Work::of_time(operation_work)));
+    assert!(is_rate_limited(&store.run(CLIENT, &KvOperation::Revision).0));
+}
+
+#[test]
+fn query_is_stopped_at_the_cap_but_listing_keys_reads_no_values() {
     let mut store = Shared::without_quota();
     write_large_values(&mut store, 1);
     let [sorted, counted] =
         [Some(Sort { by: Field::Value, is_descending: false }), None].map(|sort| {
-            let range = Range { sort, content: Content::Count, ..Range::of(KeyRange::all()) };
+            let range = Range { sort, content: Content::Keys, ..Range::of(KeyRange::all()) };
             store.query(&txn(&vec![Action::Range(range); MAX_LIST]))
         });
-    assert_eq!(sorted, refused(KvRefusal::TooMuch));
+    assert_eq!(sorted, too_much_work(CAP));
     assert!(matches!(counted, KvResult::Done { .. }));
 }

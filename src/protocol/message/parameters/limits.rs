@@ -6,6 +6,10 @@ use crate::version;
 use quorate_core::types::{Committee, Span};
 use quorate_core::wire;
 use quorate_state::REPLY_OVERHEAD;
+use quorate_state::work::CAP;
+
+/// A longer operation would outlast the extension of the timeouts (TR-3).
+const MAX_OPERATION_WORK: Span = Span::seconds(10);
 
 /// Maximum bytes of a new-view. Evidence with two of them must fit into one message.
 const MAX_NEW_VIEW_BYTES: u64 = (wire::MAX_BYTES as u64 - (64 << 10)) / 2;
@@ -127,6 +131,10 @@ impl Parameters {
                 self.result_bytes.saturating_add(REPLY_OVERHEAD) <= self.client_kept_bytes,
                 "the stored results of a session must have room for the largest result and 1 KiB",
             ),
+            (
+                (CAP.time()..=MAX_OPERATION_WORK).contains(&self.operation_work),
+                "the work of an operation must be capped at 100 ms to 10 s",
+            ),
             // Otherwise, backups would accept no batch, and no command could undo it.
             (
                 self.time_tolerance >= Span::milliseconds(100),
@@ -147,7 +155,7 @@ mod tests {
     /// Fault D3.
     #[test]
     fn absurd_parameters_are_refused_without_overflow() {
-        let absurd: [fn(&mut Parameters); 10] = [
+        let absurd: [fn(&mut Parameters); 12] = [
             |parameters| parameters.client_sessions = 0,
             |parameters| parameters.client_window = (1 << 20) + 1,
             |parameters| parameters.checkpoint_interval = u64::MAX,
@@ -161,6 +169,8 @@ mod tests {
             |parameters| parameters.result_bytes = u64::MAX,
             |parameters| parameters.checkpoint_interval = 0,
             |parameters| parameters.time_tolerance = Span::ZERO,
+            |parameters| parameters.operation_work = Span::ZERO,
+            |parameters| parameters.operation_work = Span(u64::MAX),
         ];
         assert_eq!(Parameters::default().check(), Ok(()));
         for change in absurd {

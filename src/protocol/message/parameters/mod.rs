@@ -57,15 +57,19 @@ parameters! {
     /// Maximum unacknowledged operations of a client's session (CL-4).
     client_window: Count(u64) = 512,
     /// Maximum bytes of results stored for a session until it acknowledges them (CL-8).
-    client_kept_bytes: Size(u64) = 4 << 20,
+    client_kept_bytes: Size(u64) = 5 << 20,
     /// Maximum sessions of a client, one per process. The least recently used one is evicted (CL-15).
     client_sessions: Count(u64) = 1_024,
-    /// Maximum bytes of one result.
-    result_bytes: Size(u64) = (1 << 20) + (64 << 10),
+    /// Maximum bytes of one result. A client with all rights may write values of 64 KiB less.
+    result_bytes: Size(u64) = (1_536 + 64) << 10,
     /// Maximum bytes of all keys and values.
     data_bytes: Size(u64) = 2 << 30,
     /// Bytes of earlier values, above which the oldest are deleted.
-    history_bytes: Size(u64) = 256 << 20,
+    history_bytes: Size(u64) = 512 << 20,
+    /// Maximum leases of all clients.
+    leases: Count(u64) = 200_000,
+    /// Cap on the work of one operation of a client with all rights (WK-1); 100 ms to 10 s.
+    operation_work: Duration(Span) = Span::seconds(2),
     /// Maximum difference between the clocks of the primary and a backup (NC-6).
     time_tolerance: Duration(Span) = Span::seconds(10),
     /// Minimum time between two recoveries of the same replica from a lost disk (EP-6).

@@ -16,7 +16,7 @@ use quorate_message::stream::{Grant, MAX_CREDIT, Page, STREAM_LIFETIME, StreamId
 use quorate_message::{Reject, ToClient};
 use quorate_state::KeyRange;
 use quorate_state::stream::{Changes, Position, Topic};
-use quorate_state::work::{CAP, Work};
+use quorate_state::work::Work;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum streams, and bytes of their topics, of one client.
@@ -278,8 +278,10 @@ impl Replica {
         let Some((changes, work)) = read(&stream.topic, MAX_INLINE_WORK) else {
             (stream.spent, stream.is_deferred) = (spent.saturating_add(MAX_CREDIT), true);
             let (topic, empty) = (stream.topic.clone(), Page { spent: stream.spent, ..empty });
+            // A page may have to pass all changes of the largest operation.
+            let cap = Work::of_time(self.epoch.parameters.operation_work);
             self.out.defer_answer(DeferredAnswer::to_query(to, move || {
-                let (changes, work) = read(&topic, CAP).unwrap_or((None, CAP));
+                let (changes, work) = read(&topic, cap).unwrap_or((None, cap));
                 (work, vec![ToClient::Page(fill_page(empty, changes.as_ref(), is_source))])
             }));
             return (AWAITS_GRANT, MAX_INLINE_WORK);

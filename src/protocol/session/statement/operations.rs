@@ -8,8 +8,8 @@ use super::report::{Describe, Fields, Value, fields, or_else};
 use quorate_core::wire::Blob;
 use quorate_kv::{
     Action, Block, BlockOutcome, Compare, Content, Delete, Event, Field, Filter, Item, KvOperation,
-    KvOutcome, KvRefusal, KvResult, LeaseId, LeaseOperation, Put, Range, Relation, Sort, Target,
-    Watch,
+    KvOutcome, KvRefusal, KvResult, LeaseId, LeaseOperation, LimitError, Put, Range, Relation,
+    Sort, Target, Watch,
 };
 use quorate_state::{Denial, KeyRange};
 use std::collections::BTreeMap;
@@ -315,13 +315,29 @@ fn describe_blocks(
     (0..).zip(outcomes).map(describe).collect()
 }
 
+fn describe_limit(limit: &LimitError) -> (&'static str, Fields) {
+    match limit {
+        LimitError::Key { bytes, max } => ("key too long", fields! { bytes, limit_bytes: max }),
+        LimitError::Value { bytes, max } => {
+            ("value too large", fields! { bytes, limit_bytes: max })
+        }
+        LimitError::Result { max } => ("operation returns too much", fields! { limit_bytes: max }),
+        LimitError::Leases { max } => ("too many leases in the cluster", fields! { limit: max }),
+        LimitError::ClientLeases { max } => {
+            ("too many leases of the client", fields! { limit: max })
+        }
+        LimitError::LeaseWeight { lease, max } => {
+            ("lease too heavy", fields! { lease: Value::Lease(*lease), limit: max })
+        }
+        LimitError::LeaseTtl { max } => ("lease TTL too long", fields! { limit: max }),
+    }
+}
+
 fn describe_refusal(refusal: &KvRefusal) -> Fields {
     let lease = |lease: &LeaseId| fields! { lease: Value::Lease(*lease) };
     let (reason, details) = match refusal {
         KvRefusal::Unreadable => ("malformed operation", fields! {}),
         KvRefusal::KeyEmpty => ("empty key", fields! {}),
-        KvRefusal::KeyTooLong { bytes } => ("key too long", fields! { bytes }),
-        KvRefusal::ValueTooLarge { bytes } => ("value too large", fields! { bytes }),
         KvRefusal::WriteAsQuery => ("write sent as a query", fields! {}),
         KvRefusal::TooManyActions => ("too many actions", fields! {}),
         KvRefusal::Nesting => ("invalid nesting", fields! {}),
@@ -333,7 +349,7 @@ fn describe_refusal(refusal: &KvRefusal) -> Fields {
         KvRefusal::ReadOnly => ("a read-only client cannot have leases", fields! {}),
         KvRefusal::Compacted => ("revision compacted", fields! {}),
         KvRefusal::Future => ("future revision", fields! {}),
-        KvRefusal::TooMuch => ("operation reads or changes too much", fields! {}),
+        KvRefusal::Limit(limit) => describe_limit(limit),
         KvRefusal::Full { limit } => ("cluster full", fields! { limit_bytes: limit }),
         KvRefusal::Quota { limit } => ("client quota exceeded", fields! { limit_bytes: limit }),
         KvRefusal::RevisionTooHigh { limit } => ("revision too high", fields! { limit }),
@@ -344,7 +360,7 @@ fn describe_refusal(refusal: &KvRefusal) -> Fields {
                 ("permission denied", fields! { access, range: keys })
             }
             Denial::RateLimited { retry_after } => ("rate limit exceeded", fields! { retry_after }),
-            Denial::TooMuchWork => ("operation reads or changes too much", fields! {}),
+            Denial::TooMuchWork { cap } => ("operation reads or changes too much", fields! { cap }),
             Denial::QueryTooLarge { bytes, limit } => {
                 ("query too large", fields! { bytes, limit_bytes: limit })
             }

@@ -246,7 +246,7 @@ fn proof_can_be_verified_without_session() {
 #[test]
 fn list_proof_must_cover_the_range_up_to_last_key() {
     let mut tree = state("value");
-    let space = Space { data: 1 << 20, history: 1 << 20, client: None };
+    let space = Space { data: 1 << 20, history: 1 << 20, client: None, leases: 0 };
     let may_do_everything = true;
     let context = Context {
         client: ME,
@@ -255,6 +255,7 @@ fn list_proof_must_cover_the_range_up_to_last_key() {
         space,
         may_do_everything,
         may_write: true,
+        cap: quorate_state::work::CAP,
     };
     for key in 0..1_000u32 {
         let put = KvOperation::put(&key.to_be_bytes(), b"x").to_bytes();

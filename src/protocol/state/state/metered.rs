@@ -5,7 +5,7 @@ use crate::accounts::{self, Purchase};
 use crate::clients::{ClientRecord, client_in};
 use crate::data::Data;
 use crate::timers::{self, Timer};
-use crate::work::{CAP, Meter, Work};
+use crate::work::{Meter, Work};
 use crate::{Context, Denial};
 use quorate_core::types::ClientId;
 
@@ -48,7 +48,7 @@ impl State {
         if let Err(denial) = self.accounts.admit(context, || service.is_renewal(operation)) {
             return (service.refusal(denial), Work(0));
         }
-        let meter = Meter::new(CAP);
+        let meter = Meter::with_limits(context.cap, &self.limits);
         let mut data =
             Data::new(&mut self.tree, &mut self.changes, &meter, context.seq, context.client);
         let result = data.attempt(|data| {
@@ -56,7 +56,7 @@ impl State {
             client.require(&meter, || service.touches(context.client, operation))?;
             Ok(service.apply(context, operation, data))
         });
-        let result = result.unwrap_or(Err(Denial::TooMuchWork));
+        let result = result.unwrap_or(Err(Denial::TooMuchWork { cap: context.cap.time() }));
         let result = result.unwrap_or_else(|denial| service.refusal(denial));
         meter.count_bytes(result.len());
         let (bytes, max_rate) = (operation.len(), client.rights.max_rate);
@@ -86,7 +86,7 @@ impl State {
             return timers::put(&mut self.tree, id, &Timer::new(owner, delay, at.seq), at.seq);
         }
         timers::stop(&mut self.tree, id, at.seq);
-        let (meter, without_client) = (Meter::new(CAP), self.context(at, ClientId::NONE));
+        let (meter, without_client) = (Meter::new(context.cap), self.context(at, ClientId::NONE));
         let first_change = self.changes.len();
         // There is no client to tell if the expiry reaches the cap.
         Data::new(&mut self.tree, &mut self.changes, &meter, at.seq, owner)

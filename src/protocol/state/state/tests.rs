@@ -15,6 +15,8 @@ const LIMITS: Limits = Limits {
     operation_bytes: 6,
     data_bytes: 1 << 20,
     history_bytes: 1 << 20,
+    operation_work: Span::milliseconds(100),
+    leases: 100,
 };
 
 const ALICE: ClientId = ClientId(0);

@@ -59,9 +59,8 @@ require_service()
 
 everything = {"key": encode("many/"), "range_end": encode("many0")}
 status, answer = call("/v3/kv/deleterange", everything)
-assert status == 400 and "too large" in answer["message"], answer
-count = call("/v3/kv/range", {**everything, "count_only": True})[1]["count"]
-assert int(count) == keys, f"{count} keys are left"
+assert status == 200 and int(answer["deleted"]) == keys, answer
+require_service()
 
 maximum = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
 resource.setrlimit(resource.RLIMIT_NOFILE, (maximum, maximum))
