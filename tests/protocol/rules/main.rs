@@ -18,6 +18,7 @@ mod commands;
 mod epochs;
 mod full_queues;
 mod governance;
+mod heavy_batches;
 mod identity;
 mod limits;
 mod liveness;

@@ -431,6 +431,7 @@ impl Replica {
             self.watchdog.timeouts.measure_agreement(self.now.instant.since(accepted));
         }
         self.watchdog.on_progress(self.mempool.pool(), self.now.instant);
+        self.watchdog.on_work(seq, executed.work, self.now.instant);
         self.update_empty_batch_timer();
         if executed.changed_timers {
             let (executor, now) = (&self.executor, self.now.instant);

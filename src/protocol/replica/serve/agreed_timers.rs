@@ -152,7 +152,7 @@ impl Replica {
             && self.is_active()
             && self.transfer.is_none()
             && self.peers.hears_quorum(self.committee, now, max_pause)
-            && !self.watchdog.suspects_primary(self.id, self.view());
+            && !self.watchdog.is_stalled(self.id, self.view(), self.agreed_timers.updated);
         self.agreed_timers.advance(now, is_connected, max_pause);
         if self.agreed_timers.report_due > now || self.epoch.member(self.id).is_none() {
             return;

@@ -40,8 +40,9 @@ use crate::sync::catch_up::IDLE_FACTOR;
 use crate::{Settings, ViewChangeReason};
 use complaints::Complaints;
 use evidence::Accusations;
-use quorate_core::types::{Instant, ReplicaId, Span, View};
+use quorate_core::types::{Instant, ReplicaId, Seq, Span, View};
 use quorate_message::ActiveEpoch;
+use quorate_state::work::{CAP, Work};
 use std::sync::Arc;
 use timeout::Timeouts;
 
@@ -51,6 +52,12 @@ const STARVATION_TIMEOUTS: u64 = 4;
 /// The lag above which a replica is passed over as the primary, in status intervals of an idle
 /// cluster (VC-21).
 const MAX_LAG_INTERVALS: u64 = 3;
+
+/// The work from which a batch may take other replicas a large part of a timeout (TR-3).
+const HEAVY_BATCH: Work = CAP.times(3);
+
+/// The slowest replica that the others wait for takes this many times as long as the nominal core.
+const MAX_SLOWNESS: u64 = 6;
 
 /// Watches the primary.
 pub(crate) struct Watchdog {
@@ -73,6 +80,10 @@ pub(crate) struct Watchdog {
     charged_until: Instant,
     /// How long the new-view has taken so far, if it is overdue.
     waited_for_view: Span,
+    /// A heavy batch that the primary or a quorum may still be executing, and until when at most.
+    heavy_batch: Option<(Seq, Instant)>,
+    /// When this replica last waited for such a batch.
+    heavy_batch_at: Option<Instant>,
     /// Whether this process is about to stop, and so resigns whenever it is the primary.
     is_stopping: bool,
 }
@@ -96,6 +107,8 @@ impl Watchdog {
             is_overdue: false,
             charged_until: now,
             waited_for_view: Span::ZERO,
+            heavy_batch: None,
+            heavy_batch_at: None,
             is_stopping: false,
         };
         watchdog.on_new_view(settings, now);
@@ -106,7 +119,7 @@ impl Watchdog {
 
     /// Returns when and why this replica complains about its view, unless something happens before.
     ///
-    /// A primary that waits for a transfer gets more time while it is heard (TR-3).
+    /// A primary that waits for a transfer gets more time while it is heard, and so does one that executes a heavy batch (TR-3).
     pub(crate) fn complaint_due(
         &self,
         pool: &Pool,
@@ -115,15 +128,18 @@ impl Watchdog {
         use ViewChangeReason::{NewViewTimeout, NothingExecuted, Starvation};
         let ((due, why), views) = (self.unextended_due(pool, replica)?, replica.views);
         let heard = replica.peers.awaited_transfer_at(views.primary(), views.current());
-        let heard = heard.filter(|_| matches!(why, NewViewTimeout | NothingExecuted | Starvation));
+        let heard = heard
+            .max(self.heavy_batch_at)
+            .filter(|_| matches!(why, NewViewTimeout | NothingExecuted | Starvation));
         let limit = due.plus(replica.settings.max_extension(replica.epoch));
         let extended = heard.map(|at| at.plus(self.timeouts.view_change()).clamp(due, limit));
         Some((extended.unwrap_or(due), why))
     }
 
-    /// Whether this replica has complained, or would have without an extension (TM-4).
-    pub(crate) fn suspects_primary(&self, id: ReplicaId, view: View) -> bool {
-        self.is_overdue || self.complaints.has_complained(id, view)
+    /// Whether clients may have been unable to renew their leases at some point after this time (TM-4).
+    pub(crate) fn is_stalled(&self, id: ReplicaId, view: View, since: Instant) -> bool {
+        let was_executing = self.heavy_batch.is_some() || self.heavy_batch_at > Some(since);
+        was_executing || self.is_overdue || self.complaints.has_complained(id, view)
     }
 
     fn unextended_due(
@@ -198,6 +214,11 @@ impl Watchdog {
 
     /// Notes whether a timeout is being extended. That time counts towards the term immediately.
     pub(crate) fn on_tick(&mut self, pool: &Pool, replica: &Observation<'_>) {
+        if let Some((seq, until)) = self.heavy_batch {
+            self.heavy_batch_at = Some(replica.now);
+            self.heavy_batch
+                .take_if(|_| until <= replica.now || have_others_executed(seq, replica));
+        }
         self.is_overdue =
             self.unextended_due(pool, replica).is_some_and(|(due, _)| due <= replica.now);
         if self.is_overdue {
@@ -228,6 +249,13 @@ impl Watchdog {
         self.charge_term(now);
         self.last_progress = now;
         self.timeouts.shrink(pool.oldest(), now);
+    }
+
+    /// Notes the work of a batch whose execution began at this time.
+    pub(crate) fn on_work(&mut self, seq: Seq, work: Work, began: Instant) {
+        if work >= HEAVY_BATCH {
+            self.heavy_batch = Some((seq, began.plus(work.times(MAX_SLOWNESS).time())));
+        }
     }
 
     /// Ends a term that is over: just after a stable checkpoint, view-changes have few certificates.
@@ -279,6 +307,13 @@ pub(crate) fn next_view(replica: &Observation<'_>) -> View {
         }
     }
     view
+}
+
+/// Whether the primary and a quorum are known to have executed a number that this replica has executed.
+fn have_others_executed(seq: Seq, replica: &Observation<'_>) -> bool {
+    let peers = replica.peers.with_executed(seq).map(|(peer, _)| peer);
+    let done: Vec<_> = peers.chain([replica.id]).collect();
+    done.contains(&replica.views.primary()) && done.len() >= replica.epoch.committee().quorum()
 }
 
 /// Returns when the oldest undecided proposal arrived.
