@@ -3,10 +3,10 @@
 use crate::ImportError;
 use crate::etcd::{Etcd, PAUSE};
 use crate::pairs::Entry;
-use bytes::Bytes;
+use crate::writer::Updates;
+use quorate_client::Blob;
 use quorate_gateway::api::mvccpb::Event;
 use quorate_gateway::api::mvccpb::event::EventType;
-use std::collections::BTreeMap;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
@@ -35,18 +35,23 @@ impl Changes {
         Changes { responses, _task: task }
     }
 
-    /// Waits for changes. Returns the latest entry of each changed key; none if it was deleted. Cancel-safe.
-    pub(crate) async fn next(&mut self) -> Result<BTreeMap<Bytes, Option<Entry>>, ImportError> {
-        let (mut responses, mut latest) = (Vec::new(), BTreeMap::new());
+    /// Waits for changes. Cancel-safe.
+    pub(crate) async fn next(&mut self) -> Result<Updates, ImportError> {
+        let (mut responses, mut updates) = (Vec::new(), Updates::default());
         let received = self.responses.recv_many(&mut responses, MAX_RESPONSES).await;
         assert!(received > 0, "the watch ends only with an error, which ends its use");
         for events in responses {
             for event in events? {
                 let is_put = event.r#type() == EventType::Put;
-                latest.extend(event.kv.map(|kv| (kv.key.clone(), is_put.then(|| Entry::of(&kv)))));
+                let Some(kv) = event.kv else { continue };
+                let key = Blob::from(&kv.key[..]);
+                if is_put && kv.version == 1 {
+                    updates.created.insert(key.clone(), true);
+                }
+                updates.entries.insert(key, is_put.then(|| Entry::of(&kv)));
             }
         }
-        Ok(latest)
+        Ok(updates)
     }
 }
 

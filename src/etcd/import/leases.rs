@@ -9,8 +9,7 @@ use futures_util::future::try_join_all;
 use quorate_client::{Blob, Error, KeyRange, KeyValueClient, KvRefusal};
 use quorate_core::sync::Mutex;
 use quorate_core::types::Span;
-use quorate_kv::capacity::MIN_TTL;
-use quorate_kv::{KvOperation, KvOutcome, LeaseId, LeaseOperation};
+use quorate_kv::{KvOperation, KvOutcome, LeaseId, LeaseOperation, MIN_TTL};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -113,9 +112,8 @@ impl Leases {
             return Ok(());
         }
         let (ttl, conflict) = self.inspect(lease).await?;
-        let in_use = conflict.map(|_| Problem::LeaseInUse { lease });
-        if let Some(problem) = Problem::of_ttl(lease, ttl).or(in_use) {
-            return Err(ImportError::Limit(problem));
+        if conflict.is_some() {
+            return Err(ImportError::Limit(Problem::LeaseInUse { lease }));
         }
         grant(&self.client, lease, ttl).await?;
         self.held.lock().insert(lease, (ttl, next_renewal(ttl)));

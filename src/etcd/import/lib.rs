@@ -11,6 +11,7 @@
 //! | `changes` | the watch of etcd |
 //! | `guard` | the search for writes of other clients, which the import must not undo |
 //! | `pairs` | the walk through both stores |
+//! | `order` | the order in which keys were created |
 //! | `plan` | the checks before the first write |
 //! | `execute` | the steps after the plan, in order |
 //! | `writer`, `leases` | batched writes; leases, which are renewed while the import runs |
@@ -23,6 +24,7 @@ mod execute;
 mod guard;
 mod identity;
 mod leases;
+mod order;
 mod pairs;
 mod plan;
 mod writer;
@@ -37,7 +39,9 @@ use changes::Changes;
 use etcd::Etcd;
 use guard::Guard;
 use leases::{Leases, for_each_lease};
-use pairs::{Pair, Pairs};
+use order::{Creation, Order};
+use pairs::{Entry, Pair, Pairs};
+use quorate_client::internal::current_epoch;
 use quorate_client::{Error, KeyRange, KeyValueClient};
 use quorate_core::crypto::ClusterId;
 use quorate_core::types::ClientId;
@@ -45,7 +49,7 @@ use quorate_kv::{KvOperation, KvOutcome, LeaseId};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{MissedTickBehavior, interval};
-use writer::{Writer, execute};
+use writer::{Updates, Writer, execute, patiently};
 
 /// Time between two comparisons of the leases while following. A watch does not report them.
 const LEASE_INTERVAL: Duration = Duration::from_secs(1);
@@ -158,12 +162,7 @@ impl<'a> Import<'a> {
                 }
                 Some(changed) => {
                     self.guard.check().await?;
-                    let (changed, mut writer) = (changed?, self.writer());
-                    self.progress.advance(changed.len() as u64);
-                    for (key, entry) in changed {
-                        self.write(&mut writer, &key, entry).await?;
-                    }
-                    self.guard.own.extend(writer.finish().await?);
+                    self.write(changed?).await?;
                 }
             }
         }
@@ -190,12 +189,14 @@ impl<'a> Import<'a> {
         ended: &BTreeSet<LeaseId>,
     ) -> Result<Comparison, ImportError> {
         self.guard.check().await?;
-        let mut comparison = Comparison::at(revision);
+        let (mut comparison, mut order) = (Comparison::at(revision), Order::default());
         let mut pairs = self.begin_pass(Stage::Comparing, revision).await?;
         while let Some(mut pair) = self.next_pair(&mut pairs).await? {
             pair.etcd.take_if(|entry| ended.contains(&entry.lease));
             comparison.add(&pair);
+            order.add(&pair);
         }
+        order.compare(&mut comparison);
         Ok(comparison)
     }
 
@@ -307,36 +308,63 @@ impl<'a> Import<'a> {
         stage: Stage,
         revision: u64,
     ) -> Result<Comparison, ImportError> {
-        let (mut found, mut writer) = (Comparison::at(revision), self.writer());
+        let (mut found, mut order, mut updates) =
+            (Comparison::at(revision), Order::default(), Updates::default());
         let mut pairs = self.begin_pass(stage, revision).await?;
-        while let Some(pair) = self.next_pair(&mut pairs).await? {
-            if found.add(&pair).is_some() {
-                self.write(&mut writer, &pair.key, pair.etcd).await?;
+        while let Some(pair) = pairs.next().await? {
+            order.add(&pair);
+            match found.add(&pair) {
+                Some(_) => drop(updates.entries.insert(pair.key, pair.etcd)),
+                None => self.progress.advance(1),
             }
         }
-        self.guard.own.extend(writer.finish().await?);
+        order.compare(&mut found);
+        for Creation { key, in_etcd, in_store, .. } in order.keys_to_create() {
+            if !updates.entries.contains_key(key) {
+                // If the key has expired since, the next comparison reports it.
+                let stored = patiently(|| self.client.get(key)).await?.found;
+                updates.entries.insert(
+                    key.clone(),
+                    stored.map(|item| Entry { created: *in_etcd, ..item.into() }),
+                );
+            }
+            updates.created.insert(key.clone(), in_store.is_some());
+        }
+        self.write(updates).await?;
         Ok(found)
     }
 
-    /// Writes a key, or deletes it if there is no entry.
-    async fn write(
-        &mut self,
-        writer: &mut Writer,
-        key: &[u8],
-        entry: Option<pairs::Entry>,
-    ) -> Result<(), ImportError> {
-        let Some(entry) = entry else {
-            self.deleted += 1;
-            return writer.delete(key).await;
-        };
-        // etcd may have changed since the plan.
-        if let Some(problem) = Problem::of_entry(key, &entry) {
-            return Err(ImportError::Limit(problem));
+    async fn write(&mut self, Updates { entries, created }: Updates) -> Result<(), ImportError> {
+        let (mut writer, mut new) = (self.writer(), Vec::new());
+        let parameters = current_epoch(self.client.client()).parameters;
+        for (key, entry) in entries {
+            let Some(entry) = entry else {
+                self.deleted += 1;
+                writer.delete(&key).await?;
+                continue;
+            };
+            // etcd may have changed since the plan.
+            if let Some(problem) = Problem::of_entry(&key, &entry, &parameters) {
+                return Err(ImportError::Limit(problem));
+            }
+            if entry.lease != LeaseId::NONE {
+                self.leases.require(entry.lease).await?;
+            }
+            self.written += 1;
+            if let Some(may_exist) = created.get(&key) {
+                if *may_exist {
+                    writer.delete(&key).await?;
+                }
+                new.push((key, entry));
+            } else {
+                writer.put(&key, entry).await?;
+                self.progress.advance(1);
+            }
         }
-        if entry.lease != LeaseId::NONE {
-            self.leases.require(entry.lease).await?;
-        }
-        self.written += 1;
-        writer.put(key, entry).await
+        self.guard.own.extend(writer.finish().await?);
+        let revisions =
+            self.writer().create_in_order(new, |count| self.progress.advance(count)).await?;
+        self.guard.own.extend(revisions);
+        Ok(())
     }
 }

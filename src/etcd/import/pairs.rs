@@ -14,16 +14,32 @@ use tokio::task::JoinSet;
 const MAX_EXAMPLES: usize = 10;
 
 /// What an import keeps of a key. Revisions and versions start again.
-#[derive(PartialEq, Eq)]
 pub(crate) struct Entry {
     pub(crate) value: Blob,
     /// 0 if there is none.
     pub(crate) lease: LeaseId,
+    /// The revision at which its own store created the key.
+    pub(crate) created: u64,
 }
 
 impl Entry {
     pub(crate) fn of(kv: &KeyValue) -> Entry {
-        Entry { value: kv.value[..].into(), lease: LeaseId(kv.lease.cast_unsigned()) }
+        let (lease, created) =
+            (LeaseId(kv.lease.cast_unsigned()), kv.create_revision.cast_unsigned());
+        Entry { value: kv.value[..].into(), lease, created }
+    }
+}
+
+impl From<Item> for Entry {
+    fn from(Item { value, lease, created, .. }: Item) -> Entry {
+        Entry { value, lease, created }
+    }
+}
+
+/// Only the order of the creation revisions is kept, and `order` compares that.
+impl PartialEq for Entry {
+    fn eq(&self, other: &Entry) -> bool {
+        (&self.value, self.lease) == (&other.value, other.lease)
     }
 }
 
@@ -39,7 +55,7 @@ pub(crate) struct Pair {
 pub enum Difference {
     /// Only etcd has it.
     Missing,
-    /// It has another value or lease.
+    /// It has another value or lease, or another place in the order of creation.
     Changed,
     /// Only the store has it.
     Extra,
@@ -65,24 +81,33 @@ impl Comparison {
         Comparison { revision, ..Comparison::default() }
     }
 
-    /// Whether both stores have the same keys, values and lease IDs.
+    /// Whether both stores have the same keys, values and lease IDs, in the same order of creation.
     pub fn is_equal(&self) -> bool {
         self.examples.is_empty()
     }
 
     pub(crate) fn add(&mut self, pair: &Pair) -> Option<Difference> {
         self.keys += u64::from(pair.etcd.is_some());
-        let (difference, count) = match (&pair.etcd, &pair.stored) {
+        let difference = match (&pair.etcd, &pair.stored) {
             (etcd, stored) if etcd == stored => return None,
-            (_, None) => (Difference::Missing, &mut self.missing),
-            (None, _) => (Difference::Extra, &mut self.extra),
-            _ => (Difference::Changed, &mut self.changed),
+            (_, None) => Difference::Missing,
+            (None, _) => Difference::Extra,
+            _ => Difference::Changed,
+        };
+        self.add_difference(difference, &pair.key);
+        Some(difference)
+    }
+
+    pub(crate) fn add_difference(&mut self, difference: Difference, key: &Blob) {
+        let count = match difference {
+            Difference::Missing => &mut self.missing,
+            Difference::Extra => &mut self.extra,
+            Difference::Changed => &mut self.changed,
         };
         *count += 1;
         if *count <= MAX_EXAMPLES as u64 {
-            self.examples.push((difference, pair.key.clone()));
+            self.examples.push((difference, key.clone()));
         }
-        Some(difference)
     }
 }
 
@@ -142,7 +167,7 @@ impl Pairs {
         let key = Blob::from(key);
         let etcd = is_in_etcd.then(|| self.etcd.pop_front()).flatten();
         let stored = is_in_store.then(|| self.stored.pop_front()).flatten();
-        let stored = stored.map(|Item { value, lease, .. }| Entry { value, lease });
+        let stored = stored.map(Entry::from);
         Ok(Some(Pair { key, etcd: etcd.as_ref().map(Entry::of), stored }))
     }
 

@@ -1,14 +1,17 @@
 //! The checks before the first write.
 
 use crate::leases::{Conflict, Leases, for_each_lease};
+use crate::order::Order;
 use crate::pairs::{Entry, Pair};
 use crate::writer::execute;
 use crate::{Comparison, ImportError};
 use quorate_client::internal::current_epoch;
 use quorate_client::{Blob, Error, KeyValueClient};
 use quorate_core::types::{ClientId, Span};
-use quorate_kv::capacity::{LEASE_BYTES, LeaseWeight, MAX_LEASES_EACH, MAX_TTL, stored_bytes};
-use quorate_kv::{KvOperation, KvOutcome, LeaseId, MAX_KEY_BYTES, MAX_VALUE_BYTES};
+use quorate_kv::capacity::{LEASE_BYTES, LeaseWeight, stored_bytes};
+use quorate_kv::{KvOperation, KvOutcome, LeaseId, MAX_KEY_BYTES, max_value_bytes};
+use quorate_message::Parameters;
+use quorate_state::Work;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum keys and leases whose problems a plan lists.
@@ -36,22 +39,24 @@ pub struct Plan {
 pub enum Problem {
     #[error("the key \"{}\" has {} bytes, but the limit is {MAX_KEY_BYTES}", key.escape_ascii(), key.len())]
     KeyTooLong { key: Blob },
-    #[error("the value of \"{}\" has {bytes} bytes, but the limit is {MAX_VALUE_BYTES}", key.escape_ascii())]
-    ValueTooLarge { key: Blob, bytes: usize },
     #[error(
-        "the lease {lease} has a TTL of {ttl}, but the limit is one day, so its keys would expire early"
+        "the value of \"{}\" has {bytes} bytes, but the limit is {limit}: raise it with 'quorate config set result_bytes'",
+        key.escape_ascii()
     )]
-    TtlTooLong { lease: LeaseId, ttl: Span },
+    ValueTooLarge { key: Blob, bytes: usize, limit: usize },
     #[error(
-        "the {keys} keys of the lease {lease} are too many or too large to expire in one revision"
+        "the {keys} keys of the lease {lease} are too many or too large to expire in one revision: raise the limit \
+         with 'quorate config set operation_work'"
     )]
     LeaseTooHeavy { lease: LeaseId, keys: u64 },
     #[error(
         "the store has another lease with the ID {lease}, so one of both must be revoked or expire"
     )]
     LeaseInUse { lease: LeaseId },
-    #[error("there are {leases} leases, but the limit for one client is {MAX_LEASES_EACH}")]
-    TooManyLeases { leases: u64 },
+    #[error(
+        "there are {leases} leases, but the limit is {limit}: raise it with 'quorate config set leases'"
+    )]
+    TooManyLeases { leases: u64, limit: u64 },
     #[error(
         "the store would hold {bytes} bytes, but its limit is {limit}: raise it with 'quorate config set data_bytes'"
     )]
@@ -63,16 +68,12 @@ pub enum Problem {
 }
 
 impl Problem {
-    pub(crate) fn of_entry(key: &[u8], entry: &Entry) -> Option<Problem> {
-        let bytes = entry.value.len();
+    pub(crate) fn of_entry(key: &[u8], entry: &Entry, parameters: &Parameters) -> Option<Problem> {
+        let (bytes, limit) = (entry.value.len(), max_value_bytes(parameters.result_bytes));
         if key.len() > MAX_KEY_BYTES {
             return Some(Problem::KeyTooLong { key: key.into() });
         }
-        (bytes > MAX_VALUE_BYTES).then(|| Problem::ValueTooLarge { key: key.into(), bytes })
-    }
-
-    pub(crate) fn of_ttl(lease: LeaseId, ttl: Span) -> Option<Problem> {
-        (ttl > MAX_TTL).then_some(Problem::TtlTooLong { lease, ttl })
+        (bytes > limit).then(|| Problem::ValueTooLarge { key: key.into(), bytes, limit })
     }
 
     /// The key that exceeds a limit, if the problem is that of one key.
@@ -87,7 +88,7 @@ impl Problem {
 /// The room in the store.
 pub(crate) struct Limits {
     used_bytes: u64,
-    data_bytes: u64,
+    parameters: Parameters,
     quota: Option<u64>,
 }
 
@@ -102,8 +103,8 @@ impl Limits {
         else {
             return Err(Error::Unreadable.into());
         };
-        let data_bytes = current_epoch(client.client()).parameters.data_bytes;
-        Ok(Limits { used_bytes, data_bytes, quota })
+        let parameters = current_epoch(client.client()).parameters;
+        Ok(Limits { used_bytes, parameters, quota })
     }
 }
 
@@ -115,21 +116,23 @@ pub(crate) struct Survey {
     replaced_bytes: u64,
     /// The number and the weight of each lease's keys.
     leased: BTreeMap<LeaseId, (u64, LeaseWeight)>,
+    order: Order,
 }
 
 impl Survey {
     pub(crate) fn new(revision: u64, limits: Limits) -> Survey {
         let plan = Plan { comparison: Comparison::at(revision), ..Plan::default() };
-        Survey { plan, limits, replaced_bytes: 0, leased: BTreeMap::new() }
+        Survey { plan, limits, replaced_bytes: 0, leased: BTreeMap::new(), order: Order::default() }
     }
 
     pub(crate) fn add(&mut self, pair: &Pair) {
         self.plan.comparison.add(pair);
+        self.order.add(pair);
         let bytes = |entry: &Entry| stored_bytes(&pair.key, entry.value.len(), entry.lease);
         self.replaced_bytes += pair.stored.as_ref().map_or(0, bytes);
         let Some(entry) = &pair.etcd else { return };
         self.plan.bytes += bytes(entry);
-        self.plan.report(Problem::of_entry(&pair.key, entry));
+        self.plan.report(Problem::of_entry(&pair.key, entry, &self.limits.parameters));
         if entry.lease != LeaseId::NONE {
             let (keys, weight) = self.leased.entry(entry.lease).or_default();
             *keys += 1;
@@ -143,14 +146,18 @@ impl Survey {
         mut ids: BTreeSet<LeaseId>,
         imported: &Leases,
     ) -> Result<Plan, ImportError> {
-        let Survey { mut plan, limits, replaced_bytes, leased } = self;
+        let Survey { mut plan, limits, replaced_bytes, leased, mut order } = self;
+        order.compare(&mut plan.comparison);
+        let cap = Work::of_time(limits.parameters.operation_work);
         for (lease, (keys, weight)) in leased {
-            plan.report(weight.exceeds_limit().then_some(Problem::LeaseTooHeavy { lease, keys }));
+            plan.report(
+                weight.exceeds_limit(cap).then_some(Problem::LeaseTooHeavy { lease, keys }),
+            );
             ids.insert(lease);
         }
         let leases = ids.len() as u64;
-        if leases > MAX_LEASES_EACH {
-            plan.problems.push(Problem::TooManyLeases { leases });
+        if leases > limits.parameters.leases {
+            plan.problems.push(Problem::TooManyLeases { leases, limit: limits.parameters.leases });
             ids.clear();
         }
         let ids = Vec::from_iter(ids);
@@ -160,12 +167,11 @@ impl Survey {
                 Some(Conflict::InUse) => plan.report(Some(Problem::LeaseInUse { lease })),
                 None => {}
             }
-            plan.report(Problem::of_ttl(lease, ttl));
             plan.leases.insert(lease, ttl);
         }
         let bytes = limits.used_bytes.saturating_sub(replaced_bytes) + plan.bytes;
-        if bytes > limits.data_bytes {
-            plan.problems.push(Problem::Full { bytes, limit: limits.data_bytes });
+        if bytes > limits.parameters.data_bytes {
+            plan.problems.push(Problem::Full { bytes, limit: limits.parameters.data_bytes });
         }
         let bytes = plan.bytes + leases * LEASE_BYTES;
         if let Some(limit) = limits.quota.filter(|limit| bytes > *limit) {

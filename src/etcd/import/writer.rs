@@ -1,9 +1,14 @@
-//! Writes keys in large transactions, several at a time.
+//! Writes keys in large transactions, several at a time, and creates keys in order.
 
 use crate::ImportError;
 use crate::pairs::Entry;
-use quorate_client::{Action, Denial, Error, KeyValueClient, KvOutcome, KvRefusal, Put, Written};
-use quorate_kv::{Block, Compare, KvOperation, MAX_KEY_BYTES, MAX_LIST, Relation};
+use quorate_client::internal::current_epoch;
+use quorate_client::{
+    Action, Blob, Denial, Error, KeyValueClient, KvOutcome, KvRefusal, Put, Written,
+};
+use quorate_kv::{Block, Compare, KvOperation, KvResult, MAX_KEY_BYTES, MAX_LIST, Relation};
+use std::collections::BTreeMap;
+use std::time::Duration;
 use tokio::task::JoinSet;
 
 /// Maximum bytes of the keys and values of a transaction, unless it has only one.
@@ -35,6 +40,15 @@ pub(crate) async fn execute(
     patiently(|| client.execute(operation.clone())).await
 }
 
+/// What makes the store equal to etcd.
+#[derive(Default)]
+pub(crate) struct Updates {
+    /// The new entry of each key; none if it is deleted.
+    pub(crate) entries: BTreeMap<Blob, Option<Entry>>,
+    /// Those of the keys that must get a new creation revision, each with whether the store may have it.
+    pub(crate) created: BTreeMap<Blob, bool>,
+}
+
 /// Transactions may be executed in any order, so one writer must not change a key twice.
 pub(crate) struct Writer {
     client: KeyValueClient,
@@ -60,9 +74,7 @@ impl Writer {
 
     pub(crate) async fn put(&mut self, key: &[u8], entry: Entry) -> Result<(), ImportError> {
         let bytes = key.len() + entry.value.len();
-        let (value, lease) = (Some(entry.value), Some(entry.lease));
-        let put = Put { key: key.into(), value, lease, returns_previous: false };
-        self.add(key, Action::Put(put), bytes).await
+        self.add(key, put(key, entry), bytes).await
     }
 
     pub(crate) async fn delete(&mut self, key: &[u8]) -> Result<(), ImportError> {
@@ -85,13 +97,54 @@ impl Writer {
             self.send();
             self.wait_for_at_most(MAX_IN_PROGRESS - 1).await?;
         }
-        let unchanged = Compare {
-            relation: Relation::Less,
-            ..Compare::modified(key, self.checked.saturating_add(1))
-        };
-        self.actions.push((unchanged, action));
+        self.actions.push((self.unchanged(key), action));
         self.bytes += bytes;
         Ok(())
+    }
+
+    fn unchanged(&self, key: &[u8]) -> Compare {
+        Compare {
+            relation: Relation::Less,
+            ..Compare::modified(key, self.checked.saturating_add(1))
+        }
+    }
+
+    /// Creates keys that the store lacks, in etcd's order. Returns the revisions that it made.
+    ///
+    /// Keys that etcd created together share a transaction if they fit. Only the operations of one request have an
+    /// order (CL-7), so one request follows the other.
+    pub(crate) async fn create_in_order(
+        &self,
+        mut entries: Vec<(Blob, Entry)>,
+        progress: impl Fn(u64),
+    ) -> Result<Vec<u64>, ImportError> {
+        entries.sort_by_key(|(_, entry)| entry.created);
+        let (mut entries, mut request) = (entries.into_iter().peekable(), Vec::new());
+        let (mut revisions, mut bytes) = (Vec::new(), 0);
+        let parameters = current_epoch(self.client.client()).parameters;
+        while let Some(created) = entries.peek().map(|(_, entry)| entry.created) {
+            let (mut actions, mut size) = (Vec::new(), 0);
+            while let Some((key, entry)) = entries.next_if(|(key, entry)| {
+                size += 2 * key.len() + entry.value.len();
+                let fits = actions.len() < MAX_LIST && size <= MAX_TRANSACTION_BYTES;
+                entry.created == created && (fits || actions.is_empty())
+            }) {
+                actions.push((self.unchanged(&key), put(&key, entry)));
+            }
+            let operation = transaction(&actions).to_bytes();
+            bytes += operation.len() as u64;
+            if request.len() as u64 >= parameters.bundle_operations
+                || bytes > parameters.bundle_bytes / 2
+            {
+                revisions
+                    .extend(commit_in_order(&self.client, std::mem::take(&mut request)).await?);
+                bytes = operation.len() as u64;
+            }
+            request.push(operation.into());
+            progress(actions.len() as u64);
+        }
+        revisions.extend(commit_in_order(&self.client, request).await?);
+        Ok(revisions)
     }
 
     fn send(&mut self) {
@@ -112,6 +165,47 @@ impl Writer {
     }
 }
 
+fn put(key: &[u8], entry: Entry) -> Action {
+    let (value, lease) = (Some(entry.value), Some(entry.lease));
+    Action::Put(Put { key: key.into(), value, lease, returns_previous: false })
+}
+
+fn transaction(actions: &[(Compare, Action)]) -> KvOperation {
+    let (compares, then): (Vec<_>, Vec<_>) = actions.iter().cloned().unzip();
+    KvOperation::Txn(
+        vec![Block { compares: compares.into(), then: then.into(), ..Block::default() }].into(),
+    )
+}
+
+/// Executes transactions in one request. A debt (WK-2) only grows within it, so the refused ones are the last.
+async fn commit_in_order(
+    client: &KeyValueClient,
+    mut operations: Vec<Blob>,
+) -> Result<Vec<u64>, ImportError> {
+    let mut revisions = Vec::new();
+    while !operations.is_empty() {
+        let results = client.client().submit(operations.clone()).await?;
+        let (mut refused, mut pause) = (Vec::new(), Duration::ZERO);
+        for (operation, done) in operations.into_iter().zip(results) {
+            match KvResult::from_bytes(&done.result).map_err(|_| Error::Unreadable)? {
+                KvResult::Done { revision, outcome } => {
+                    revisions.extend(revision_of(revision, outcome)?)
+                }
+                KvResult::Refused(KvRefusal::Denied(Denial::RateLimited { retry_after })) => {
+                    pause = retry_after.into();
+                    refused.push(operation);
+                }
+                KvResult::Refused(refusal) => return Err(Error::Service(refusal).into()),
+            }
+        }
+        if !refused.is_empty() {
+            tokio::time::sleep(pause).await;
+        }
+        operations = refused;
+    }
+    Ok(revisions)
+}
+
 /// Executes actions. Splits them if they are too much work together, because they replace large values (WK-1).
 async fn commit(
     client: &KeyValueClient,
@@ -119,25 +213,28 @@ async fn commit(
 ) -> Result<Vec<u64>, ImportError> {
     let (mut parts, mut revisions) = (vec![actions], Vec::new());
     while let Some(part) = parts.pop() {
-        let (compares, then): (Vec<_>, Vec<_>) = part.iter().cloned().unzip();
-        let block = Block { compares: compares.into(), then: then.into(), ..Block::default() };
-        match execute(client, KvOperation::Txn(vec![block].into())).await {
-            Err(Error::Service(KvRefusal::TooMuch)) if part.len() > 1 => {
+        match execute(client, transaction(part)).await {
+            Err(Error::Service(KvRefusal::Denied(Denial::TooMuchWork { .. })))
+                if part.len() > 1 =>
+            {
                 parts.extend(part.chunks(part.len().div_ceil(2)));
             }
-            result => revisions.extend(revision_of(result?)?),
+            result => {
+                let (at, outcome) = result?;
+                revisions.extend(revision_of(at.revision, outcome)?);
+            }
         }
     }
     Ok(revisions)
 }
 
 /// The revision that a transaction made. If it changed nothing, the latest revision may be another client's.
-fn revision_of((at, outcome): (Written, KvOutcome)) -> Result<Option<u64>, ImportError> {
+fn revision_of(revision: u64, outcome: KvOutcome) -> Result<Option<u64>, ImportError> {
     let KvOutcome::Txn(blocks) = outcome else { return Err(Error::Unreadable.into()) };
     let block = blocks.first().ok_or(Error::Unreadable)?;
     if !block.has_matched {
         return Err(ImportError::OtherWriter(None));
     }
     let is_change = |outcome: &KvOutcome| !matches!(outcome, KvOutcome::Deleted { count: 0, .. });
-    Ok(block.outcomes.iter().any(is_change).then_some(at.revision))
+    Ok(block.outcomes.iter().any(is_change).then_some(revision))
 }

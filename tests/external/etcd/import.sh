@@ -42,10 +42,11 @@ expect() {
         { cut -c 1-300 "$directory/output" >&2; fail "$*: exit code $code; expected $expected and '$pattern'"; }
 }
 
-# The keys, values and leases of a store, except the bulk of a large run: old or new.
+# The keys, values, order of creation and leases of a store, except the bulk of a large run: old or new.
 content() {
     { "$1" get --from-key c -w fields && "$1" get bulk/ bulk/00001000 -w fields; } |
         grep -E '^"(Key|Value|Lease)"'
+    "$1" get --from-key c --keys-only --sort-by CREATE
     "$1" lease list | sort
 }
 
@@ -87,7 +88,7 @@ etcd_listens() { (: <>"/dev/tcp/127.0.0.1/$((base_port + 10))"); }
 
 start_tls_etcd() {
     start_etcd "$url" --cert-file "$directory/etcd.crt" --key-file "$directory/etcd.key" --client-cert-auth \
-        --trusted-ca-file "$directory/ca.crt" --max-txn-ops 1000 --bcrypt-cost 4 --quota-backend-bytes 8000000000 \
+        --trusted-ca-file "$directory/ca.crt" --max-txn-ops 1000 --max-request-bytes 2000000 --bcrypt-cost 4 --quota-backend-bytes 8000000000 \
         --heartbeat-interval 20 --election-timeout 200 "$@"
     # etcdctl waits a second after a refused connection.
     await "etcd listens" 60 etcd_listens
@@ -101,28 +102,27 @@ fill() {
         { echo && seq -f "put bulk/%08.0f $value" "$first" "$((first + 999 < keys ? first + 999 : keys - 1))" &&
             printf '\n\n'; } | old txn >/dev/null
     done
-    lease=$(grant 600) unused=$(grant 700)
+    lease=$(grant 600) unused=$(grant 604800)
     old put leased 1 --lease "$lease" >/dev/null
     printf '\0\xff' | old put $'\xffbinary' >/dev/null
     old put empty '' >/dev/null
 }
 
 test_mistakes() {
-    local long day
+    local long
     expect 2 'add --etcd-cacert' "$QUORATE" import --from-etcd "$url"
     expect 3 'UnknownIssuer' "$QUORATE" import --from-etcd "$url" --etcd-cacert "$directory/other.crt"
     expect 3 'does not answer' "$QUORATE" import --from-etcd "$url" --etcd-cacert "$directory/ca.crt"
     expect 2 '"...@host"' "$QUORATE" import --from-etcd https://root:secret@host
     expect 2 'without TLS' "$QUORATE" import --from-etcd "${url#https://}" --etcd-user root:secret
     expect 1 "$((1 << 50))" import --prefix none --revision-margin "$((1 << 53))"
-    long=x$(printf '%01000d' 0) day=$(grant 90000)
-    head -c 1100000 /dev/zero | old put x-large >/dev/null
-    old put "$long" 1 --lease "$day" >/dev/null
-    expect 1 'value of "x-large" has 1100000 bytes' import --prefix x
-    grep -q "has 1001 bytes" "$directory/output" && grep -q "has a TTL of" "$directory/output" ||
-        fail "not all problems were reported"
+    long=x$(printf '%04096d' 0)
+    head -c 1600000 /dev/zero | old put x-large >/dev/null
+    old put "$long" 1 >/dev/null
+    expect 1 'value of "x-large" has 1600000 bytes' import --prefix x
+    grep -q "has 4097 bytes" "$directory/output" || fail "not all problems were reported"
     old del x-large >/dev/null
-    old lease revoke "$day" >/dev/null
+    old del "$long" >/dev/null
     expect 0 "to add: $((keys + 3))," import --dry-run
     (($(revision new) == 1)) || fail "a refused import or a dry run has written"
 }
@@ -133,7 +133,7 @@ test_copy() {
     grep -q 'can renew the imported leases' "$directory/output" || fail "the rights for leases were not named"
     say "$keys keys were checked, copied and compared in $(((${EPOCHREALTIME/./} - began) / 1000)) ms"
     require_equal "the first import"
-    expect 0 'TTL(700s)' new lease timetolive "$unused"
+    expect 0 'TTL(604800s)' new lease timetolive "$unused"
     (($(revision new) > $(revision old) + 1000000000)) || fail "the revision was not raised"
     expect 5 'compacted' timeout 60 etcdctl --endpoints "$gateway" watch leased --rev "$(($(revision old) + 1))"
 }
@@ -159,6 +159,9 @@ was_renewed() {
     ((remaining > before))
 }
 
+# Creates a key of etcd again, with the same value.
+requeue() { old del "$1" >/dev/null && old put "$1" 1 >/dev/null; }
+
 test_following() {
     local short remaining=9999
     follow
@@ -166,6 +169,10 @@ test_following() {
     etcdctl --endpoints "$url" "${tls[@]}" lease keep-alive "$short" >/dev/null 2>&1 &
     pids[14]=$!
     old del empty >/dev/null
+    old put zebra 1 >/dev/null
+    old put mango 1 >/dev/null
+    await "a queue arrives" 60 has mango 1
+    requeue zebra
     old put later 1 --lease "$short" >/dev/null
     old lease revoke "$unused" >/dev/null
     await "a change arrives" 60 has later 1
@@ -179,6 +186,7 @@ test_following() {
     end 10 KILL
     start_tls_etcd
     old del leased >/dev/null
+    requeue mango
     old put missed 1 >/dev/null
     old compact "$(revision old)" >/dev/null
     kill -CONT "${pids[13]}"
