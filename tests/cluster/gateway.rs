@@ -144,10 +144,6 @@ async fn applications_see_no_false_answer() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn differences_from_etcd_are_as_documented() {
     let (cluster, gateway) = start("client-denier").await;
-    let grant = pb::LeaseGrantRequest { id: 1, ttl: 90_000 };
-    let granted = LeaseClient::new(gateway.clone()).lease_grant(grant).await.expect("granted");
-    assert_eq!(granted.into_inner().ttl, 86_400);
-
     let action = pb::alarm_request::AlarmAction::Activate.into();
     let alarm = pb::AlarmRequest { action, ..Default::default() };
     let error = MaintenanceClient::new(gateway.clone()).alarm(alarm).await.expect_err("no alarms");
@@ -229,6 +225,79 @@ async fn start_limited(max_rate: Option<u32>) -> (Cluster, Gateway, Gateway) {
     tokio::task::block_in_place(|| expect_exit(layout, 0, &line));
     let limited = connect(&cluster, 1).await;
     (cluster, gateway, limited)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn limited_gateway_is_told_the_limits_that_all_rights_would_raise() {
+    let (cluster, gateway, limited) = start_limited(None).await;
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let (address, server) = (listener.local_addr().expect("it has one"), limited.clone());
+    tokio::spawn(async move { server.serve(listener, Security::Plain).await });
+    let (long, large) = (put(&"a".repeat(4_096), ""), put("a", &"x".repeat(1_536 << 10)));
+    let week = pb::LeaseGrantRequest { id: 1, ttl: 7 * 86_400 };
+
+    let mut kv = KvClient::new(limited.clone());
+    let error = kv.put(long.clone()).await.expect_err("a long key");
+    assert!(error.message().contains("too large: the key has 4096 bytes, but the limit is 1000"));
+    let error = kv.put(large.clone()).await.expect_err("a large value");
+    assert_eq!(error.message(), "etcdserver: request is too large");
+    let error = LeaseClient::new(limited).lease_grant(week).await.expect_err("a long lease");
+    assert_eq!(error.message(), "etcdserver: too large lease TTL");
+    let metrics = send_http(address, "GET /metrics", "Host: localhost", b"").text();
+    for limit in ["key_bytes", "value_bytes", "lease_ttl"] {
+        assert!(metrics.contains(&format!("refusals_total{{limit=\"{limit}\"}} 1")), "{metrics}");
+    }
+
+    for request in [long, large.clone(), large] {
+        KvClient::new(gateway.clone()).put(request).await.expect("all rights");
+    }
+    let granted = LeaseClient::new(gateway).lease_grant(week).await.expect("all rights");
+    assert_eq!(granted.into_inner().ttl, week.ttl);
+    cluster.shutdown().await.expect("a regular end");
+}
+
+/// Executes a transaction whose reads see some of its own changes, on five keys with values of this size. Returns
+/// the response without the padding of the values.
+async fn mixed_transaction(padding: usize) -> String {
+    let (cluster, gateway) = start("client-deceiver").await;
+    let mut kv = KvClient::new(gateway).max_decoding_message_size(usize::MAX);
+    for key in ["a", "b", "c", "d", "e"] {
+        kv.put(put(key, &format!("{key}{}", "#".repeat(padding)))).await.expect("written");
+    }
+    let delete = |from: &'static str, until: &'static str| pb::DeleteRangeRequest {
+        key: from.into(),
+        range_end: until.into(),
+        prev_kv: true,
+    };
+    let txn = |success: &[Operation]| pb::TxnRequest {
+        success: success.iter().cloned().flat_map(single).collect(),
+        ..Default::default()
+    };
+    let sort_target = pb::range_request::SortTarget::Mod.into();
+    let all = || Operation::RequestRange(get("a", 0));
+    let request = txn(&[
+        all(),
+        Operation::RequestPut(put("b", "new")),
+        Operation::RequestRange(pb::RangeRequest { limit: 3, sort_target, ..get("a", 0) }),
+        Operation::RequestTxn(txn(&[Operation::RequestDeleteRange(delete("c", "d")), all()])),
+        Operation::RequestDeleteRange(delete("c", "e")),
+        Operation::RequestPut(put("f", "created")),
+        all(),
+        Operation::RequestRange(get("a", 3)),
+    ]);
+    let mut response = kv.txn(request).await.expect("executed").into_inner();
+    kv.put(put("g", &format!("g{}", "#".repeat(3 * padding)))).await.expect("written");
+    let deleted = kv.delete_range(delete("a", "z")).await.expect("deleted").into_inner();
+    cluster.shutdown().await.expect("a regular end");
+    let revisions = [response.header.take(), deleted.header].map(revision);
+    format!("{revisions:?} {response:?} {} {:?}", deleted.deleted, deleted.prev_kvs)
+        .replace('#', "")
+}
+
+/// The replicas answer the small one themselves.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn transaction_with_large_results_answers_like_a_small_one() {
+    assert_eq!(mixed_transaction(400_000).await, mixed_transaction(0).await);
 }
 
 /// Opens a watch stream that stays open for further requests.

@@ -195,6 +195,23 @@ async fn mirror_follows_large_values_leases_and_compactions() {
 
 /// Nothing is written after the rights change, so only the revision check can tell the gateway.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn mirror_answers_a_page_although_later_keys_of_the_list_have_changed() {
+    let cluster = start().await;
+    let served = Served::new(&cluster, 0, LARGE).await;
+    let mut revision = 0;
+    // Each segment has two of these.
+    for key in ["a", "b", "c", "d", "e", "f"] {
+        revision = served.put(key, &"x".repeat(400_000)).await;
+    }
+    served.read_from_mirror(&list()).await;
+    served.put("g", "").await;
+    served.read_from_mirror(&list()).await;
+    let page = served.read_from_mirror(&pb::RangeRequest { limit: 1, revision, ..list() }).await;
+    assert_eq!((page.kvs.len(), page.more, page.count), (1, true, 6));
+    cluster.shutdown().await.expect("a regular end");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn mirror_serves_no_keys_whose_rights_were_removed() {
     let cluster = start().await;
     let gateway = Served::new(&cluster, 1, LARGE).await;

@@ -1,10 +1,12 @@
 //! etcd's errors. Clients compare their texts and codes, so both must be exact.
 
 use quorate_client::Error;
-use quorate_kv::KvRefusal;
+use quorate_kv::{KvRefusal, LimitError};
 use quorate_session::SubmitError;
 use quorate_state::Denial;
+use std::fmt::Display;
 use std::time::Duration;
+use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 
 macro_rules! errors {
@@ -36,6 +38,22 @@ errors! {
     timeout Unavailable "request timed out";
 }
 
+/// The metadata of a refusal that names its limit.
+pub(super) const LIMIT_HEADER: &str = "quorate-limit";
+
+/// Logs that a request exceeds a limit, and names that in the metadata of etcd's error.
+fn exceeded(mut status: Status, limit: &'static str, why: &impl Display) -> Status {
+    tracing::warn!(limit, "refused a request: {why}");
+    status.metadata_mut().insert(LIMIT_HEADER, MetadataValue::from_static(limit));
+    status
+}
+
+/// Like [`exceeded`], for a limit that etcd lacks. No client expects an exact text, so it can say more.
+fn exceeded_own(limit: &'static str, why: &impl Display) -> Status {
+    let message = format!("{}: {why}", request_too_large().message());
+    exceeded(Status::invalid_argument(message), limit, why)
+}
+
 /// The error of a failed request. Clients of etcd do not repeat a write after any of these, so an unknown
 /// outcome stays unknown.
 pub(super) fn of(error: &Error) -> Status {
@@ -52,7 +70,7 @@ pub(super) fn of(error: &Error) -> Status {
             | SubmitError::TooManyReads(_)
             | SubmitError::OutcomesNotTaken(_),
         ) => too_many_requests(),
-        Error::InvalidRequest(_) => request_too_large(),
+        Error::InvalidRequest(why) => exceeded(request_too_large(), "bundle_bytes", why),
         Error::Unknown { .. }
         | Error::NotSent { .. }
         | Error::NoQuorum { .. }
@@ -102,29 +120,39 @@ pub(super) fn pause_of(refusal: &KvRefusal) -> Option<Duration> {
 fn of_refusal(refusal: &KvRefusal) -> Status {
     match refusal {
         KvRefusal::KeyEmpty => empty_key(),
-        KvRefusal::KeyTooLong { .. } | KvRefusal::ValueTooLarge { .. } | KvRefusal::TooMuch => {
-            request_too_large()
+        KvRefusal::Limit(why @ LimitError::Value { .. }) => {
+            exceeded(request_too_large(), why.name(), why)
         }
-        KvRefusal::TooManyActions => too_many_operations(),
+        KvRefusal::Limit(why @ LimitError::LeaseTtl { .. }) => {
+            exceeded(lease_ttl_too_large(), why.name(), why)
+        }
+        KvRefusal::Limit(why) => exceeded_own(why.name(), why),
+        KvRefusal::TooManyActions => exceeded(too_many_operations(), "txn_operations", refusal),
         KvRefusal::ChangedTwice { .. } => duplicate_key(),
         KvRefusal::Missing { .. } => key_not_found(),
         KvRefusal::NoLease { .. } => lease_not_found(),
         KvRefusal::LeaseExists { .. } => lease_exists(),
         KvRefusal::Compacted => compacted(),
         KvRefusal::Future | KvRefusal::RevisionTooHigh { .. } => future_revision(),
-        KvRefusal::Full { .. } | KvRefusal::Quota { .. } => no_space(),
+        KvRefusal::Full { .. } => exceeded(no_space(), "data_bytes", refusal),
+        KvRefusal::Quota { .. } => exceeded(no_space(), "client_bytes", refusal),
         KvRefusal::OtherLease { .. } | KvRefusal::ReadOnly => permission_denied(),
-        KvRefusal::Denied(Denial::RateLimited { .. }) => too_many_requests(),
-        KvRefusal::Denied(Denial::QueryTooLarge { .. } | Denial::TooMuchWork) => {
-            request_too_large()
+        KvRefusal::Denied(Denial::RateLimited { .. }) => {
+            exceeded(too_many_requests(), "client_rate", refusal)
+        }
+        KvRefusal::Denied(Denial::QueryTooLarge { .. }) => {
+            exceeded(request_too_large(), "bundle_bytes", refusal)
+        }
+        KvRefusal::Denied(Denial::TooMuchWork { .. }) => exceeded_own("operation_work", refusal),
+        KvRefusal::Denied(Denial::ResultTooLarge { .. }) => {
+            exceeded(Status::internal(refusal.to_string()), "result_bytes", refusal)
         }
         KvRefusal::Denied(Denial::Unlisted | Denial::Forbidden { .. }) => {
             tracing::warn!(%refusal, "the cluster refused a request");
             permission_denied()
         }
-        KvRefusal::Unreadable
-        | KvRefusal::WriteAsQuery
-        | KvRefusal::Nesting
-        | KvRefusal::Denied(Denial::ResultTooLarge { .. }) => Status::internal(refusal.to_string()),
+        KvRefusal::Unreadable | KvRefusal::WriteAsQuery | KvRefusal::Nesting => {
+            Status::internal(refusal.to_string())
+        }
     }
 }

@@ -8,6 +8,7 @@ use super::api::mvccpb::{self, event::EventType};
 use super::convert::{key_value, signed};
 use super::errors;
 use super::previous::{Interest, PreviousValues};
+use super::subscribers::{Inbox, Subscriber, Subscribers};
 use prost::Message;
 use quorate_client::{Error, KeyValueClient, ReadMode, Watch};
 use quorate_core::sync::Mutex;
@@ -119,7 +120,77 @@ struct Recent {
     changes: VecDeque<Change>,
     bytes: usize,
     previous: PreviousValues,
+    subscribers: Subscribers,
     is_forbidden: bool,
+}
+
+impl Recent {
+    /// The changes of these keys in a range of revisions, as many as fit into an answer.
+    fn changes(&self, keys: &KeyRange, next: u64, end: u64) -> Result<Found, Missing> {
+        if self.is_forbidden {
+            return Err(Missing::Forbidden);
+        }
+        if next <= self.after {
+            return Err(Missing::Old);
+        }
+        let first = self.changes.partition_point(|change| change.revision < next);
+        let (mut changes, mut bytes, mut last) = (Vec::new(), 0, 0);
+        for change in self.changes.range(first..).take_while(|change| change.revision <= end) {
+            if bytes > MAX_ANSWER_BYTES && change.revision > last {
+                return Ok(Found { changes, through: last, is_cut: true });
+            }
+            last = change.revision;
+            if keys.contains(change.key()) {
+                bytes += change.bytes();
+                changes.push(change.clone());
+            }
+        }
+        Ok(Found { changes, through: self.through, is_cut: false })
+    }
+
+    /// The revisions from `next` on at which a subscriber may have changes. The range may be empty.
+    fn unseen(&mut self, id: u64, next: u64) -> (u64, u64) {
+        let unseen = &mut self.subscribers.get(id).unseen;
+        *unseen = unseen.filter(|(_, last)| *last >= next);
+        let (first, last) = unseen.unwrap_or((self.through + 1, self.through));
+        (first.max(next), last)
+    }
+}
+
+/// One watch's place in a feed. Its inbox is woken when it may have changes.
+pub(super) struct Subscription {
+    pub(super) feed: Arc<Feed>,
+    id: u64,
+    /// The watch has seen all changes before this revision.
+    next: u64,
+}
+
+impl Subscription {
+    /// The first revision at which the watch may have a change that it has not seen.
+    pub(super) fn next(&mut self) -> u64 {
+        (self.next, _) = self.feed.recent.lock().unseen(self.id, self.next);
+        self.next
+    }
+
+    /// Notes that the watch has seen all changes up to a revision.
+    pub(super) fn advance(&mut self, through: u64) {
+        self.next = self.next.max(through + 1);
+        self.next();
+    }
+
+    /// The changes from [`Subscription::next`] on.
+    pub(super) fn changes(&self) -> Result<Found, Missing> {
+        let mut recent = self.feed.recent.lock();
+        let (first, last) = recent.unseen(self.id, self.next);
+        let keys = recent.subscribers.get(self.id).keys.clone();
+        recent.changes(&keys, first, last)
+    }
+}
+
+impl Drop for Subscription {
+    fn drop(&mut self) {
+        self.feed.recent.lock().subscribers.remove(self.id);
+    }
 }
 
 /// The latest changes of a range of keys.
@@ -165,30 +236,31 @@ impl Feed {
 
     /// The changes of these keys from a revision on, as many as fit into an answer.
     pub(super) fn changes(&self, keys: &KeyRange, next: u64) -> Result<Found, Missing> {
-        let recent = self.recent.lock();
-        if recent.is_forbidden {
-            return Err(Missing::Forbidden);
-        }
-        if next <= recent.after {
-            return Err(Missing::Old);
-        }
-        let first = recent.changes.partition_point(|change| change.revision < next);
-        let (mut changes, mut bytes, mut last) = (Vec::new(), 0, 0);
-        for change in recent.changes.range(first..) {
-            if bytes > MAX_ANSWER_BYTES && change.revision > last {
-                return Ok(Found { changes, through: last, is_cut: true });
-            }
-            last = change.revision;
-            if keys.contains(change.key()) {
-                bytes += change.bytes();
-                changes.push(change.clone());
-            }
-        }
-        Ok(Found { changes, through: recent.through, is_cut: false })
+        self.recent.lock().changes(keys, next, u64::MAX)
+    }
+
+    /// Subscribes a watch to the changes of these keys from a revision on, and wakes it for the first time.
+    pub(super) fn subscribe(
+        self: Arc<Feed>,
+        keys: KeyRange,
+        next: u64,
+        inbox: &Arc<Inbox>,
+        watch: i64,
+    ) -> Subscription {
+        let mut recent = self.recent.lock();
+        let unseen = (next <= recent.through).then_some((next, recent.through));
+        let id =
+            recent.subscribers.add(Subscriber { keys, inbox: Arc::clone(inbox), watch, unseen });
+        drop(recent);
+        inbox.wake(watch);
+        Subscription { feed: self, id, next }
     }
 
     fn add(&self, changes: Vec<Change>, through: u64) {
         let mut recent = self.recent.lock();
+        for change in &changes {
+            recent.subscribers.on_change(change.key(), change.revision);
+        }
         recent.bytes += changes.iter().map(Change::memory).sum::<usize>();
         recent.changes.extend(changes);
         recent.through = through;
@@ -212,13 +284,17 @@ impl Feed {
     /// Begins again after a revision.
     fn restart(&self, after: u64) {
         let mut recent = self.recent.lock();
-        let previous = std::mem::take(&mut recent.previous);
-        *recent = Recent { after, through: after, previous, ..Recent::default() };
+        let lost = recent.through + 1;
+        recent.subscribers.all().for_each(|subscriber| subscriber.add_unseen(lost, after));
+        (recent.after, recent.through, recent.changes, recent.bytes) =
+            (after, after, VecDeque::new(), 0);
     }
 
     /// Ends the feed, because the cluster has refused its keys.
     pub(super) fn forbid(&self) {
-        self.recent.lock().is_forbidden = true;
+        let mut recent = self.recent.lock();
+        recent.is_forbidden = true;
+        recent.subscribers.all().for_each(|subscriber| subscriber.inbox.wake(subscriber.watch));
     }
 
     pub(super) fn is_forbidden(&self) -> bool {
@@ -350,7 +426,7 @@ async fn follow(feed: Weak<Feed>, client: KeyValueClient, news: watch::Sender<()
                 may_restart = true;
             }
             // The history was deleted during an outage. The watches will notice it, too.
-            Err(Error::Service(KvRefusal::Compacted | KvRefusal::TooMuch)) => {
+            Err(Error::Service(KvRefusal::Compacted)) => {
                 if let Ok(latest) = client.revision().await {
                     feed.restart(latest);
                     watch = feed.watch(&client);
@@ -378,6 +454,27 @@ mod tests {
 
     fn feed() -> Feed {
         Feed { keys: KeyRange::all(), recent: Mutex::default(), _stop: oneshot::channel().0 }
+    }
+
+    fn change(revision: u64, key: &str) -> Change {
+        Change::from(Event { revision, key: key.into(), item: None, previous: None, writer: None })
+    }
+
+    #[test]
+    fn idle_watch_stays_current_while_the_changes_of_others_are_forgotten() {
+        let (feed, inbox) = (Arc::new(feed()), Arc::default());
+        let subscribe =
+            |key: &[u8]| Arc::clone(&feed).subscribe(KeyRange::single(key), 1, &inbox, 0);
+        let (mut idle, mut busy) = (subscribe(b"idle"), subscribe(b"busy"));
+        feed.add(vec![change(3, "busy"), change(5, "other")], 5);
+        feed.forget_before(5);
+        feed.add(vec![change(7, "idle"), change(8, "other")], 8);
+        assert!(matches!((busy.next(), busy.changes()), (3, Err(Missing::Old))));
+        let Ok(found) = idle.changes() else { panic!("the feed has the change") };
+        assert_eq!((idle.next(), found.changes.len(), found.through), (7, 1, 8));
+        idle.advance(found.through);
+        feed.restart(20);
+        assert!(matches!((idle.next(), idle.changes()), (9, Err(Missing::Old))));
     }
 
     #[test]

@@ -6,7 +6,6 @@
 
 use super::Gateway;
 use super::api::DEFINITIONS;
-use super::kv::MAX_REQUEST_BYTES;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use http::{HeaderValue, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Full, Limited, StreamBody};
@@ -87,7 +86,7 @@ fn method(path: &str) -> Option<MethodDescriptor> {
 async fn call(gateway: &Gateway, request: Request<Body>) -> Result<Response<Body>, Status> {
     let method = method(request.uri().path()).ok_or_else(|| Status::not_found("Not Found"))?;
     let (parts, body) = request.into_parts();
-    let body = Limited::new(body, 2 * MAX_REQUEST_BYTES).collect().await;
+    let body = Limited::new(body, gateway.max_request_bytes()).collect().await;
     let body = body.map_err(|error| Status::invalid_argument(error.to_string()))?.to_bytes();
     let message = from_json(method.input(), &body)?;
     let path = format!("/{}/{}", method.parent_service().full_name(), method.name());

@@ -12,11 +12,11 @@ use quorate_client::ListResult;
 use quorate_client::{Error, ReadMode};
 use quorate_core::wire::Blob;
 use quorate_kv::{
-    Action, Content, Field, KvOperation, KvOutcome, KvRefusal, MAX_OPERATION_BYTES, MAX_PAGE_BYTES,
-    Range,
+    Action, Content, Field, KvOperation, KvOutcome, KvRefusal, LimitError, MAX_PAGE_BYTES, Range,
 };
 use quorate_state::KeyRange;
 use std::pin::Pin;
+use std::sync::atomic::Ordering;
 use tokio::sync::{Semaphore, mpsc};
 use tonic::codegen::tokio_stream::Stream;
 use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
@@ -24,9 +24,6 @@ use tonic::{Code, Request, Response, Status};
 
 /// A stream of answers.
 pub(super) type AnswerStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
-
-/// Maximum bytes of a request.
-pub(super) const MAX_REQUEST_BYTES: usize = MAX_OPERATION_BYTES;
 
 /// Parts of a range that wait for the client.
 const MAX_PARTS: usize = 2;
@@ -81,12 +78,7 @@ impl<'a> Parts<'a> {
             errors::patiently(|| client.range(range.clone(), ReadMode::Quorum)).await
         };
         let read = with_permit(&READS, read).await.unwrap_or(Err(Error::Closed));
-        match read {
-            Ok(read) => Ok(read.found),
-            // A key has changed too often since the revision. Clients recover as after a compaction.
-            Err(Error::Service(KvRefusal::TooMuch)) => Err(errors::compacted()),
-            Err(error) => Err(errors::of(&error)),
-        }
+        read.map(|read| read.found).map_err(|error| errors::of(&error))
     }
 
     /// The number of all keys in the range, also of those that a limit or filter leaves out.
@@ -122,8 +114,8 @@ async fn with_permit<T: Send + 'static>(
 }
 
 /// A range at its revision, or else at the latest one.
-fn pinned(range: &Range, check: &Check) -> Range {
-    let revision = if range.revision > 0 { range.revision } else { check.confirmed.latest };
+fn pinned(range: &Range, latest: u64) -> Range {
+    let revision = if range.revision > 0 { range.revision } else { latest };
     Range { revision, ..range.clone() }
 }
 
@@ -171,8 +163,26 @@ impl Gateway {
         match self.0.mirror.look_up(&range, &check).await {
             Some(excerpt) => Ok(self.read_excerpt(&excerpt, &range, &check)),
             // Boxed, so that hits do not move a large future around.
-            None => Box::pin(self.read_cluster(&range, &check)).await,
+            None => Box::pin(self.read_after_miss(&range, &check)).await,
         }
+    }
+
+    /// A page of a long list needs only its own keys in the mirror. The replicas count the others.
+    async fn read_after_miss(
+        &self,
+        range: &Range,
+        check: &Check,
+    ) -> Result<pb::RangeResponse, Status> {
+        let latest = check.confirmed.latest;
+        let Some(excerpt) = self.0.mirror.look_up_page(range, check).await else {
+            self.0.metrics.mirror_misses.inc();
+            return self.read_cluster(range, latest).await;
+        };
+        let response = self.read_excerpt(&excerpt, range, check);
+        let latest = latest.max(excerpt.changed);
+        drop(excerpt);
+        let count = signed(Parts::new(self, pinned(range, latest)).count().await?);
+        Ok(pb::RangeResponse { header: self.header(latest), count, ..response })
     }
 
     fn read_excerpt(&self, excerpt: &Excerpt, range: &Range, check: &Check) -> pb::RangeResponse {
@@ -183,12 +193,12 @@ impl Gateway {
     }
 
     /// Reads keys from the replicas. The answer may be larger than a part that they send at once.
-    async fn read_cluster(
+    pub(super) async fn read_cluster(
         &self,
         wanted: &Range,
-        check: &Check,
+        latest: u64,
     ) -> Result<pb::RangeResponse, Status> {
-        let mut range = pinned(wanted, check);
+        let mut range = pinned(wanted, latest);
         let (sort, limit, is_count) = (range.sort, range.limit, range.content == Content::Count);
         if sort.is_some_and(|sort| sort.by == Field::Value) && !is_count {
             range.content = Content::Items;
@@ -208,10 +218,9 @@ impl Gateway {
             }
         }
         let count = signed(parts.count().await?);
-        self.0.metrics.mirror_misses.inc();
         let (kvs, has_more) = select(items.into_iter(), wanted, |item| item);
         let more = has_more || parts.next.is_some() && !is_count;
-        Ok(pb::RangeResponse { header: self.header(check.confirmed.latest), kvs, more, count })
+        Ok(pb::RangeResponse { header: self.header(latest), kvs, more, count })
     }
 
     /// Sends a range in parts. Only the last message has the header and the count.
@@ -235,7 +244,7 @@ impl Gateway {
             return answers.send(message(response)).await.map_err(gone);
         }
         self.0.metrics.mirror_misses.inc();
-        let mut parts = Parts::new(self, pinned(&range, &check));
+        let mut parts = Parts::new(self, pinned(&range, check.confirmed.latest));
         let mut kvs: Vec<KeyValue> = Vec::new();
         while let Some(items) = parts.next().await? {
             if !kvs.is_empty() {
@@ -256,6 +265,27 @@ impl Gateway {
         let done = errors::patiently(|| self.0.client.execute(operation.clone())).await;
         let (at, outcome) = done.map_err(|error| errors::of(&error))?;
         Ok((at.revision, outcome))
+    }
+
+    /// Like [`Gateway::execute`]. None if the operation was refused because it would return too much.
+    pub(super) async fn execute_if_small(
+        &self,
+        operation: KvOperation,
+    ) -> Result<Option<(u64, KvOutcome)>, Status> {
+        match errors::patiently(|| self.0.client.execute(operation.clone())).await {
+            Ok((at, outcome)) => Ok(Some((at.revision, outcome))),
+            Err(Error::Service(KvRefusal::Limit(LimitError::Result { .. }))) => Ok(None),
+            Err(error) => Err(errors::of(&error)),
+        }
+    }
+
+    pub(super) fn txn_response(
+        &self,
+        (revision, outcome): (u64, KvOutcome),
+    ) -> Result<pb::TxnResponse, Status> {
+        let KvOutcome::Txn(blocks) = outcome else { return Err(unexpected()) };
+        let response = convert::transaction_response(blocks.0, revision)?;
+        Ok(pb::TxnResponse { header: self.header(revision), ..response })
     }
 }
 
@@ -320,7 +350,10 @@ impl Kv for Gateway {
         request: Request<pb::DeleteRangeRequest>,
     ) -> Result<Response<pb::DeleteRangeResponse>, Status> {
         let delete = Action::Delete(convert::delete(request.get_ref())?);
-        let (revision, outcome) = self.execute(KvOperation::Do(delete)).await?;
+        let Some((revision, outcome)) = self.execute_if_small(KvOperation::Do(delete)).await?
+        else {
+            return Box::pin(self.large_deletion(request.into_inner())).await.map(Response::new);
+        };
         let KvOutcome::Deleted { count, previous } = outcome else { return Err(unexpected()) };
         let prev_kvs = previous.into_iter().map(convert::key_value).collect();
         let (header, deleted) = (self.header(revision), signed(count));
@@ -332,11 +365,11 @@ impl Kv for Gateway {
         request: Request<pb::TxnRequest>,
     ) -> Result<Response<pb::TxnResponse>, Status> {
         let operation = convert::transaction(request.get_ref())?;
-        let (revision, KvOutcome::Txn(blocks)) = self.execute(operation).await? else {
-            return Err(unexpected());
+        let response = match self.execute_if_small(operation).await? {
+            Some(done) => self.txn_response(done),
+            None => Box::pin(self.large_txn(request.get_ref())).await,
         };
-        let response = convert::transaction_response(blocks.0, revision)?;
-        Ok(Response::new(pb::TxnResponse { header: self.header(revision), ..response }))
+        response.map(Response::new)
     }
 
     async fn compact(
@@ -347,6 +380,7 @@ impl Kv for Gateway {
         let done = errors::patiently(|| self.0.client.compact(to)).await;
         let revision = done.map_err(|error| errors::of(&error))?.revision;
         self.0.feeds.forget_before(to);
+        self.0.compacted.fetch_max(to, Ordering::Relaxed);
         Ok(Response::new(pb::CompactionResponse { header: self.header(revision) }))
     }
 }

@@ -12,9 +12,6 @@ use quorate_core::wire::Blob;
 use quorate_kv::{KvOperation, KvOutcome, KvRefusal, LeaseId, LeaseOperation};
 use tonic::{Request, Response, Status, Streaming};
 
-/// Maximum time to live that etcd accepts, in seconds.
-const MAX_TTL: i64 = 9_000_000_000;
-
 /// Maximum renewals of a stream at the same time.
 const MAX_RENEWALS: usize = 256;
 
@@ -76,11 +73,8 @@ impl Lease for Gateway {
         request: Request<pb::LeaseGrantRequest>,
     ) -> Result<Response<pb::LeaseGrantResponse>, Status> {
         let pb::LeaseGrantRequest { ttl, id } = request.into_inner();
-        if ttl > MAX_TTL {
-            return Err(errors::lease_ttl_too_large());
-        }
         let id = if id == 0 { new_lease()? } else { id };
-        let ttl = Span::seconds(u64::try_from(ttl).unwrap_or(0));
+        let ttl = Span::seconds(1).times(u64::try_from(ttl).unwrap_or(0));
         let grant = LeaseOperation::Grant(LeaseId(id.cast_unsigned()), ttl);
         let (revision, ttl, ..) = self.lease(grant).await.map_err(|error| errors::of(&error))?;
         let (header, ttl, error) = (self.header(revision), seconds(ttl), String::new());

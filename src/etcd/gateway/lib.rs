@@ -10,10 +10,12 @@
 //! | `convert` | etcd's messages as operations of the [store](quorate_kv), and back |
 //! | `errors` | etcd's errors, which its clients compare by their text |
 //! | `kv` | reads and transactions |
+//! | `large_results` | transactions that return more than the cluster stores for one operation |
 //! | `select` | filters, order and limit of a range |
 //! | `revisions` | the latest revision, asked once for all reads that wait |
 //! | `mirror` | a bounded copy of the data, which answers reads |
 //! | `watch`, `feed` | watches, and the changes that they share |
+//! | `subscribers` | which watches a change matches |
 //! | `previous` | the keys whose changes include the previous value |
 //! | `lease`, `locks` | leases, locks and elections |
 //! | `maintenance` | members, status and health |
@@ -24,6 +26,7 @@ mod errors;
 mod feed;
 mod json;
 mod kv;
+mod large_results;
 mod lease;
 mod locks;
 mod maintenance;
@@ -33,6 +36,7 @@ mod previous;
 mod revisions;
 mod select;
 mod server;
+mod subscribers;
 mod watch;
 
 pub use server::{Security, ServeError};
@@ -42,6 +46,7 @@ use locks::Queues;
 use metrics::Metrics;
 use mirror::Mirror;
 use quorate_client::KeyValueClient;
+use quorate_client::internal::current_epoch;
 use quorate_core::crypto::ClusterId;
 use quorate_core::types::Digest;
 use revisions::Revisions;
@@ -130,6 +135,8 @@ struct Inner {
     cluster: u64,
     /// The highest revision in any answer.
     highest: AtomicU64,
+    /// The revision of the latest compaction through this gateway.
+    compacted: AtomicU64,
     options: Options,
     revisions: Revisions,
     feeds: Arc<Feeds>,
@@ -154,6 +161,7 @@ impl Gateway {
         Gateway(Arc::new(Inner {
             cluster: etcd_cluster_id(cluster),
             highest: AtomicU64::new(0),
+            compacted: AtomicU64::new(0),
             revisions: Revisions::new(client.clone(), mirror.clone(), options.serializable_age),
             options,
             feeds,
@@ -170,6 +178,12 @@ impl Gateway {
         self.0.highest.fetch_max(revision, Ordering::Relaxed);
         let revision = convert::signed(revision);
         Some(ResponseHeader { cluster_id: self.0.cluster, member_id: 1, revision, raft_term: 1 })
+    }
+
+    /// Leaves room above the cluster's limit, so that the error for a large request is etcd's.
+    fn max_request_bytes(&self) -> usize {
+        let limit = current_epoch(self.0.client.client()).parameters.bundle_bytes;
+        usize::try_from(limit.saturating_mul(2)).unwrap_or(usize::MAX)
     }
 
     /// The highest revision that any answer had.

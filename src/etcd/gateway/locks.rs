@@ -74,6 +74,18 @@ fn revision_of(leader: &el::LeaderKey) -> u64 {
     u64::try_from(leader.rev).unwrap_or(0)
 }
 
+fn no_leader_key() -> Status {
+    Status::unknown("\"leader\" field must be provided")
+}
+
+/// etcd's lock and election services pass the errors of its store on without their codes.
+fn without_code(status: Status) -> Status {
+    match status.code() {
+        Code::NotFound | Code::InvalidArgument => Status::unknown(status.message()),
+        _ => status,
+    }
+}
+
 fn not_leader() -> Status {
     Status::unknown("election: not leader")
 }
@@ -124,13 +136,7 @@ impl Gateway {
                 gateway.leave(&name, &entry).await;
             }
         });
-        // etcd's lock and election services pass this error on without its code.
-        leads.await.unwrap_or_else(|_| Err(errors::timeout())).map_err(|status| {
-            match status.code() {
-                Code::NotFound => Status::unknown(status.message()),
-                _ => status,
-            }
-        })
+        leads.await.unwrap_or_else(|_| Err(errors::timeout())).map_err(without_code)
     }
 
     /// Deletes a key from a queue after its request was given up. If that fails for long, it ends with its lease.
@@ -192,30 +198,23 @@ impl Gateway {
                 Place::Behind { key, revision, .. } => {
                     self.await_change(&KeyRange::single(&key), revision).await?;
                 }
-                Place::Nowhere => return Err(errors::lease_not_found()),
+                Place::Nowhere => return Err(Status::unknown("mutex: session is expired")),
             }
         }
     }
 
     /// Waits until one of these keys changes after a revision, or is deleted. May return earlier.
     async fn await_change(&self, keys: &KeyRange, revision: u64) -> Result<(), Status> {
-        let mut news = self.0.feeds.news();
         let feed = self.0.feeds.of(keys, revision).await.map_err(|error| errors::of(&error))?;
-        let mut next = revision + 1;
+        let inbox = Arc::default();
+        let mut subscription = feed.subscribe(keys.clone(), revision + 1, &inbox, 0);
         loop {
-            match feed.changes(keys, next) {
-                Ok(found) if !found.changes.is_empty() => return Ok(()),
-                Ok(found) => {
-                    next = next.max(found.through + 1);
-                    if found.is_cut {
-                        continue;
-                    }
-                }
-                Err(Missing::Old) => return Ok(()),
+            inbox.take().await;
+            match subscription.changes() {
+                Ok(found) if found.changes.is_empty() => subscription.advance(found.through),
+                Ok(_) | Err(Missing::Old) => return Ok(()),
                 Err(Missing::Forbidden) => return Err(errors::permission_denied()),
             }
-            // The feeds tell their news as long as the gateway exists.
-            news.changed().await.map_err(|_| errors::timeout())?;
         }
     }
 
@@ -242,7 +241,7 @@ impl Gateway {
         leader: Option<el::LeaderKey>,
         action: Action,
     ) -> Result<u64, Status> {
-        let leader = leader.ok_or_else(errors::empty_key)?;
+        let leader = leader.ok_or_else(no_leader_key)?;
         let created = was_created(&leader.key, revision_of(&leader));
         let commit = || self.0.client.txn().when(created.clone()).then(action.clone()).commit();
         let done = errors::patiently(commit).await;
@@ -270,7 +269,7 @@ impl Lock for Gateway {
         request: Request<lock::UnlockRequest>,
     ) -> Result<Response<lock::UnlockResponse>, Status> {
         let released = errors::patiently(|| self.release(&request.get_ref().key, None)).await;
-        let released = released.map_err(|error| errors::of(&error))?;
+        let released = released.map_err(|error| without_code(errors::of(&error)))?;
         let revision = released.unwrap_or_else(|| self.highest_revision());
         Ok(Response::new(lock::UnlockResponse { header: self.header(revision) }))
     }
@@ -335,7 +334,7 @@ impl Election for Gateway {
         &self,
         request: Request<el::ResignRequest>,
     ) -> Result<Response<el::ResignResponse>, Status> {
-        let leader = request.into_inner().leader.ok_or_else(errors::empty_key)?;
+        let leader = request.into_inner().leader.ok_or_else(no_leader_key)?;
         let released =
             errors::patiently(|| self.release(&leader.key, Some(revision_of(&leader)))).await;
         let released = released.map_err(|error| errors::of(&error))?;

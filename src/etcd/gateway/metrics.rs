@@ -1,5 +1,6 @@
 //! The metrics of a gateway.
 
+use super::errors::LIMIT_HEADER;
 use http::HeaderMap;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
@@ -25,6 +26,11 @@ struct Method {
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug, EncodeLabelSet)]
+struct Limit {
+    limit: String,
+}
+
+#[derive(Clone, PartialEq, Eq, Hash, Debug, EncodeLabelSet)]
 struct Replica {
     replica: u64,
     name: String,
@@ -35,6 +41,7 @@ pub(super) struct Metrics {
     registry: Registry,
     requests: Family<Request, Counter>,
     durations: Family<Method, Histogram>,
+    refusals: Family<Limit, Counter>,
     wrong_answers: Family<Replica, Counter>,
     /// The number of open connections.
     pub(super) connections: Gauge,
@@ -56,6 +63,12 @@ impl Default for Metrics {
         let help = "Time until a request was answered, or until its stream was opened";
         registry.register_with_unit("duration", help, Unit::Seconds, durations.clone());
         registry.register("connections", "Open connections", connections.clone());
+        let refusals = Family::default();
+        registry.register(
+            "refusals",
+            "Requests that exceeded a limit, by its name",
+            refusals.clone(),
+        );
         let wrong_answers = Family::default();
         let help = "Answers of a replica that contradicted the agreed history";
         registry.register("wrong_answers", help, wrong_answers.clone());
@@ -68,6 +81,7 @@ impl Default for Metrics {
             registry,
             requests,
             durations,
+            refusals,
             wrong_answers,
             connections,
             mirror_hits,
@@ -88,6 +102,9 @@ impl Metrics {
             .get_or_create(&Method { method: method.clone() })
             .observe(duration.as_secs_f64());
         self.requests.get_or_create(&Request { method, code }).inc();
+        if let Some(limit) = answer.get(LIMIT_HEADER).and_then(|limit| limit.to_str().ok()) {
+            self.refusals.get_or_create(&Limit { limit: limit.to_owned() }).inc();
+        }
     }
 
     /// All metrics in the text format of Prometheus.

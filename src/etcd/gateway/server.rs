@@ -347,7 +347,12 @@ impl Gateway {
         let (path, began) = (request.uri().path().to_owned(), Instant::now());
         let gateway = self.clone();
         let answer = match path.split('/').nth(1).unwrap_or_default() {
-            kv_server::SERVICE_NAME => KvServer::new(gateway).call(request).await,
+            kv_server::SERVICE_NAME => {
+                KvServer::new(gateway)
+                    .max_decoding_message_size(self.max_request_bytes())
+                    .call(request)
+                    .await
+            }
             watch_server::SERVICE_NAME => WatchServer::new(gateway).call(request).await,
             lease_server::SERVICE_NAME => LeaseServer::new(gateway).call(request).await,
             cluster_server::SERVICE_NAME => ClusterServer::new(gateway).call(request).await,

@@ -6,15 +6,18 @@ use super::api::etcdserverpb::watch_request::RequestUnion;
 use super::api::etcdserverpb::watch_server::Watch;
 use super::api::mvccpb::event::EventType;
 use super::convert::{self, signed};
-use super::feed::{self, Change, Feed, Found, MAX_ANSWER_BYTES, Missing, PAUSE};
+use super::feed::{self, Change, Found, MAX_ANSWER_BYTES, Missing, PAUSE, Subscription};
 use super::kv::AnswerStream;
 use super::previous::Interest;
+use super::subscribers::Inbox;
 use super::{Gateway, errors};
+use futures_util::FutureExt;
 use quorate_client::{Error, KeyValueClient};
 use quorate_kv::{KvOperation, KvOutcome, KvRefusal};
 use quorate_state::KeyRange;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::task::JoinSet;
@@ -25,8 +28,8 @@ use tonic::{Code, Request, Response, Status, Streaming};
 /// Answers that wait for the client. The changes behind them stay in the feed or in the store.
 const MAX_ANSWERS: usize = 16;
 
-/// Maximum watches in a stream.
-const MAX_WATCHES: usize = 10_000;
+/// Maximum requests of a stream that share one revision check.
+const MAX_REQUESTS_AT_ONCE: usize = 1_024;
 
 /// Maximum parts of the history that a stream reads ahead.
 const MAX_HISTORIES: usize = 8;
@@ -46,35 +49,53 @@ const NO_WATCH: i64 = -1;
 /// One watch of a stream.
 struct Watcher {
     keys: KeyRange,
-    feed: Arc<Feed>,
-    /// All changes before this revision were sent.
-    next: u64,
+    subscription: Subscription,
     /// None if the client does not want previous values.
     previous: Option<Arc<Interest>>,
+    /// As in etcd, changes up to the revision that was compacted when the watch was created have no previous values.
+    compacted: u64,
     has_puts: bool,
     has_deletions: bool,
     is_fragmented: bool,
     reports_progress: bool,
     /// Whether an answer was sent since the last report of progress.
     is_active: bool,
-    /// The number of the task that reads the history for this watch.
-    history: Option<u64>,
+    source: Source,
+}
+
+/// Where the next changes of a watch come from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Source {
+    Feed,
+    /// From the history, once the stream has room for another task.
+    Waiting,
+    /// From the task with this number, which reads the history.
+    History(u64),
 }
 
 impl Watcher {
     /// The next changes, if the feed has them in the form that this watch needs.
     fn changes(&self) -> Result<Found, Missing> {
-        let found = self.feed.changes(&self.keys, self.next)?;
+        let found = self.subscription.changes()?;
         let first = found.changes.first().filter(|_| self.previous.is_some());
-        let is_complete =
-            first.is_none_or(|first| self.feed.has_previous(&self.keys, first.revision));
+        let is_complete = first
+            .is_none_or(|first| self.subscription.feed.has_previous(&self.keys, first.revision));
         if is_complete { Ok(found) } else { Err(Missing::Old) }
     }
 
     /// A watch in the cluster for the changes that the feed does not have.
-    fn past_changes(&self, client: &KeyValueClient) -> quorate_client::Watch {
+    fn past_changes(&mut self, client: &KeyValueClient) -> quorate_client::Watch {
         let previous = self.previous.iter().map(|_| KeyRange::all()).collect();
-        client.watch_after(self.keys.clone(), self.next - 1).with_previous_of(previous)
+        client
+            .watch_after(self.keys.clone(), self.subscription.next() - 1)
+            .with_previous_of(previous)
+    }
+
+    /// The revision up to which this watch has all changes. None if it reads the history, or begins later.
+    fn synced(&mut self) -> Option<u64> {
+        let through = self.subscription.next() - 1;
+        (self.source == Source::Feed && through <= self.subscription.feed.through())
+            .then_some(through)
     }
 }
 
@@ -95,6 +116,9 @@ struct Watches {
     gateway: Gateway,
     answers: mpsc::Sender<Result<pb::WatchResponse, Status>>,
     watchers: BTreeMap<i64, Watcher>,
+    inbox: Arc<Inbox>,
+    /// The watches that wait to read the history, and some that were cancelled since.
+    waiting: VecDeque<i64>,
     next_id: i64,
     histories: JoinSet<Past>,
     tasks: u64,
@@ -113,28 +137,48 @@ fn gone<T>(_: T) -> Status {
     Status::cancelled("etcdserver: watch canceled")
 }
 
+/// The requests up to the end of their stream, which is the last one.
+fn until_end<T>(
+    requests: impl Iterator<Item = Result<Option<T>, Status>>,
+) -> Result<Vec<Option<T>>, Status> {
+    let mut taken = Vec::new();
+    for request in requests {
+        taken.push(request?);
+        if matches!(taken.last(), Some(None)) {
+            break;
+        }
+    }
+    Ok(taken)
+}
+
 impl Watches {
     async fn run(mut self, mut requests: Streaming<pb::WatchRequest>) -> End {
         let mut news = self.gateway.0.feeds.news();
         let mut ticks = interval(PROGRESS_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         ticks.tick().await;
-        let (answers, mut is_open) = (self.answers.clone(), true);
+        let (answers, inbox, mut is_open) = (self.answers.clone(), Arc::clone(&self.inbox), true);
         loop {
             tokio::select! {
-                request = requests.message(), if is_open => match request? {
-                    Some(request) => self.on_request(request).await?,
-                    // The client sends no more requests, but may still wait for changes.
-                    None => is_open = false,
-                },
+                // At the end of its requests, the client may still wait for changes.
+                first = requests.message(), if is_open => {
+                    let others = std::iter::from_fn(|| requests.message().now_or_never());
+                    let all = [first].into_iter().chain(others).take(MAX_REQUESTS_AT_ONCE);
+                    is_open = self.on_requests(until_end(all)?).await?;
+                }
+                woken = inbox.take() => {
+                    for id in woken {
+                        self.send_changes(id).await?;
+                    }
+                }
                 Some(past) = self.histories.join_next() => {
                     self.on_past(past.map_err(|_| Status::internal("a task failed"))?).await?;
                 }
-                _ = news.changed() => {}
+                _ = news.changed(), if self.wanted.is_some() => {}
                 _ = ticks.tick() => self.report_progress().await?,
                 () = answers.closed() => return Ok(()),
             }
-            self.send_changes().await?;
+            self.start_histories();
             self.send_wanted_progress().await?;
         }
     }
@@ -144,12 +188,37 @@ impl Watches {
         self.answers.send(Ok(answer)).await.map_err(gone)
     }
 
-    async fn on_request(&mut self, request: pb::WatchRequest) -> End {
+    /// Handles requests that have all arrived, so that one revision check serves them. Returns whether more may follow.
+    async fn on_requests(
+        &mut self,
+        requests: Vec<Option<pb::WatchRequest>>,
+    ) -> Result<bool, Status> {
+        let mut latest = None;
+        for request in requests {
+            let Some(request) = request else { return Ok(false) };
+            self.on_request(request, &mut latest).await?;
+        }
+        Ok(true)
+    }
+
+    async fn on_request(&mut self, request: pb::WatchRequest, latest: &mut Option<u64>) -> End {
         match request.request_union {
-            Some(RequestUnion::CreateRequest(request)) => self.create(request).await,
+            Some(RequestUnion::CreateRequest(request)) => {
+                let revision = match *latest {
+                    Some(revision) => revision,
+                    None => self
+                        .gateway
+                        .0
+                        .revisions
+                        .latest()
+                        .await
+                        .map_err(|error| errors::of(&error))?,
+                };
+                self.create(request, *latest.insert(revision)).await
+            }
             Some(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id })) => {
                 let Some(watcher) = self.watchers.remove(&watch_id) else { return Ok(()) };
-                let revision = watcher.feed.through();
+                let revision = watcher.subscription.feed.through();
                 let answer = pb::WatchResponse { watch_id, canceled: true, ..Default::default() };
                 self.send(revision, answer).await
             }
@@ -172,9 +241,7 @@ impl Watches {
         }
     }
 
-    async fn create(&mut self, request: pb::WatchCreateRequest) -> End {
-        let latest = self.gateway.0.revisions.latest().await;
-        let latest = latest.map_err(|error| errors::of(&error))?;
+    async fn create(&mut self, request: pb::WatchCreateRequest, latest: u64) -> End {
         match self.watcher(&request, latest).await {
             Ok((watch_id, watcher)) => {
                 let answer = pb::WatchResponse { watch_id, created: true, ..Default::default() };
@@ -203,9 +270,6 @@ impl Watches {
         request: &pb::WatchCreateRequest,
         latest: u64,
     ) -> Result<(i64, Watcher), Status> {
-        if self.watchers.len() >= MAX_WATCHES {
-            return Err(errors::too_many_requests());
-        }
         let next = match request.start_revision {
             0 => latest + 1,
             start => u64::try_from(start).map_err(|_| errors::compacted())?,
@@ -236,52 +300,60 @@ impl Watches {
         let filters: Vec<FilterType> = request.filters().collect();
         let watcher = Watcher {
             previous: request.prev_kv.then(|| feed.request_previous(&keys)),
+            subscription: feed.subscribe(keys.clone(), next, &self.inbox, id),
             keys,
-            feed,
-            next,
+            compacted: self.gateway.0.compacted.load(Ordering::Relaxed),
             has_puts: !filters.contains(&FilterType::Noput),
             has_deletions: !filters.contains(&FilterType::Nodelete),
             is_fragmented: request.fragment,
             reports_progress: request.progress_notify,
             is_active: true,
-            history: None,
+            source: Source::Feed,
         };
         Ok((id, watcher))
     }
 
-    /// Sends the changes that the feeds have.
-    async fn send_changes(&mut self) -> End {
-        let ids: Vec<i64> = self.watchers.keys().copied().collect();
-        for id in ids {
-            while let Some(watcher) =
-                self.watchers.get(&id).filter(|watcher| watcher.history.is_none())
-            {
-                match watcher.changes() {
-                    Ok(Found { changes, through, is_cut }) => {
-                        self.send_to(id, changes, through).await?;
-                        if !is_cut {
-                            break;
-                        }
-                    }
-                    // Each holds its answer until this stream sends it.
-                    Err(Missing::Old) if self.histories.len() >= MAX_HISTORIES => break,
-                    Err(Missing::Old) => self.read_history(id, None),
-                    Err(Missing::Forbidden) => self.change_feed(id).await?,
+    /// Sends a watch the next changes that its feed has.
+    async fn send_changes(&mut self, id: i64) -> End {
+        let watcher = self.watchers.get_mut(&id).filter(|watcher| watcher.source == Source::Feed);
+        let Some(watcher) = watcher else { return Ok(()) };
+        match watcher.changes() {
+            Ok(Found { changes, through, is_cut }) => {
+                if is_cut {
+                    self.inbox.wake(id);
                 }
+                self.send_to(id, changes, through).await
+            }
+            Err(Missing::Old) => {
+                watcher.source = Source::Waiting;
+                self.waiting.push_back(id);
+                Ok(())
+            }
+            Err(Missing::Forbidden) => self.change_feed(id).await,
+        }
+    }
+
+    /// Each task holds its answer until this stream sends it, so their number is limited.
+    fn start_histories(&mut self) {
+        while self.histories.len() < MAX_HISTORIES
+            && let Some(id) = self.waiting.pop_front()
+        {
+            if self.watchers.get(&id).is_some_and(|watcher| watcher.source == Source::Waiting) {
+                self.read_history(id, None);
             }
         }
-        Ok(())
     }
 
     /// Moves a watch to another feed, because the gateway may not read all keys of this one any more.
     async fn change_feed(&mut self, id: i64) -> End {
         let Some(watcher) = self.watchers.get_mut(&id) else { return Ok(()) };
         let feeds = &self.gateway.0.feeds;
-        match feeds.of(&watcher.keys, watcher.feed.through()).await {
+        match feeds.of(&watcher.keys, watcher.subscription.feed.through()).await {
             Ok(feed) => {
                 let previous = watcher.previous.take();
                 watcher.previous = previous.map(|_| feed.request_previous(&watcher.keys));
-                watcher.feed = feed;
+                let (keys, next) = (watcher.keys.clone(), watcher.subscription.next());
+                watcher.subscription = feed.subscribe(keys, next, &self.inbox, id);
             }
             Err(error) if errors::is_final(&error) => {
                 self.cancel(id, 0, errors::of(&error).message()).await?;
@@ -294,13 +366,14 @@ impl Watches {
     /// Sends changes to a watch: all that there are up to a revision.
     async fn send_to(&mut self, id: i64, changes: Vec<Change>, through: u64) -> End {
         let Some(watcher) = self.watchers.get_mut(&id) else { return Ok(()) };
-        let next = watcher.next;
-        watcher.next = next.max(through + 1);
+        let next = watcher.subscription.next();
+        watcher.subscription.advance(through);
         let is_wanted = |change: &Change| {
             let is_put = change.event.r#type() == EventType::Put;
             change.revision >= next && if is_put { watcher.has_puts } else { watcher.has_deletions }
         };
-        let (has_previous, is_fragmented) = (watcher.previous.is_some(), watcher.is_fragmented);
+        let previous_after = if watcher.previous.is_some() { watcher.compacted } else { u64::MAX };
+        let is_fragmented = watcher.is_fragmented;
         let mut events: Vec<_> = changes.into_iter().filter(is_wanted).collect();
         if events.is_empty() {
             return Ok(());
@@ -315,11 +388,12 @@ impl Watches {
             };
             let count = events.iter().take_while(fits).count().max(1);
             let rest = events.split_off(count);
-            let part =
-                std::mem::replace(&mut events, rest).into_iter().map(|Change { event, .. }| {
-                    let prev_kv = event.prev_kv.filter(|_| has_previous);
+            let part = std::mem::replace(&mut events, rest).into_iter().map(
+                |Change { revision, event }| {
+                    let prev_kv = event.prev_kv.filter(|_| revision > previous_after);
                     super::api::mvccpb::Event { prev_kv, ..event }
-                });
+                },
+            );
             let answer = pb::WatchResponse {
                 watch_id: id,
                 events: part.collect(),
@@ -336,7 +410,7 @@ impl Watches {
         let Some(watcher) = self.watchers.get_mut(&watch) else { return };
         self.tasks += 1;
         let task = self.tasks;
-        watcher.history = Some(task);
+        watcher.source = Source::History(task);
         let client = self.gateway.0.client.clone();
         let permits = Arc::clone(&self.gateway.0.feeds.histories);
         let unstarted = watcher.past_changes(&client);
@@ -370,10 +444,11 @@ impl Watches {
         let Past { watch, task, found, history } = past;
         let watcher = self.watchers.get_mut(&watch);
         // The client may have cancelled the watch, and created another one with its ID.
-        let Some(watcher) = watcher.filter(|watcher| watcher.history == Some(task)) else {
+        let Some(watcher) = watcher.filter(|watcher| watcher.source == Source::History(task))
+        else {
             return Ok(());
         };
-        watcher.history = None;
+        watcher.source = Source::Feed;
         match found {
             Ok((changes, through)) => {
                 self.send_to(watch, changes, through).await?;
@@ -381,15 +456,14 @@ impl Watches {
                 let is_old = |watcher: &Watcher| matches!(watcher.changes(), Err(Missing::Old));
                 if watcher.is_some_and(is_old) {
                     self.read_history(watch, history);
+                } else {
+                    self.inbox.wake(watch);
                 }
                 Ok(())
             }
-            Err(Error::Service(KvRefusal::Compacted | KvRefusal::TooMuch)) => {
-                let (next, latest) = (watcher.next, watcher.feed.through());
+            Err(Error::Service(KvRefusal::Compacted)) => {
                 let first = self.gateway.first_revision().await?;
-                // If the history still exists, a key has changed too often since to read it.
-                let readable = if first > next { first } else { latest };
-                self.cancel(watch, readable, errors::compacted().message()).await
+                self.cancel(watch, first, errors::compacted().message()).await
             }
             Err(error) => self.cancel(watch, 0, errors::of(&error).message()).await,
         }
@@ -404,17 +478,13 @@ impl Watches {
             cancel_reason: reason.to_owned(),
             ..Default::default()
         };
-        self.send(watcher.feed.through(), answer).await
+        self.send(watcher.subscription.feed.through(), answer).await
     }
 
     /// The revision up to which all watches have all changes. None if one of them is still behind, or begins
     /// later.
-    fn synced(&self) -> Option<u64> {
-        let through = |watcher: &Watcher| {
-            let through = watcher.next - 1;
-            (watcher.history.is_none() && through <= watcher.feed.through()).then_some(through)
-        };
-        self.watchers.values().map(through).min().flatten()
+    fn synced(&mut self) -> Option<u64> {
+        self.watchers.values_mut().map(Watcher::synced).min().flatten()
     }
 
     /// Sends the report of progress that the client has requested, as soon as it covers all that this gateway
@@ -439,9 +509,8 @@ impl Watches {
         let mut idle = Vec::new();
         for (id, watcher) in &mut self.watchers {
             let is_active = std::mem::take(&mut watcher.is_active);
-            let is_synced = watcher.history.is_none() && watcher.next - 1 <= watcher.feed.through();
-            if watcher.reports_progress && !is_active && is_synced {
-                idle.push((*id, watcher.next - 1));
+            if watcher.reports_progress && !is_active {
+                idle.extend(watcher.synced().map(|through| (*id, through)));
             }
         }
         for (watch_id, through) in idle {
@@ -476,6 +545,8 @@ impl Watch for Gateway {
             gateway: self.clone(),
             answers: answers.clone(),
             watchers: BTreeMap::new(),
+            inbox: Arc::default(),
+            waiting: VecDeque::new(),
             next_id: 0,
             histories: JoinSet::new(),
             tasks: 0,

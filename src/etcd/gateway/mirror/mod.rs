@@ -106,6 +106,19 @@ impl Mirror {
         }
     }
 
+    /// Looks up the beginning of a range, which has more items than its limit.
+    pub(super) async fn look_up_page(&self, range: &Range, check: &Check) -> Option<Excerpt> {
+        let is_page = range.limit > 0 && range.sort.is_none() && range.filter.is_none();
+        if !is_page || range.content == Content::Count {
+            return None;
+        }
+        let limit = range.limit as usize;
+        let keys = self.shared.active.lock().as_mut()?.segments.first_keys(&range.keys, limit)?;
+        // Keys may have been deleted in the meantime.
+        let excerpt = self.look_up(&Range { keys, ..range.clone() }, check).await;
+        excerpt.filter(|excerpt| excerpt.count() > limit as u64)
+    }
+
     fn look_up_now(&self, range: &Range, check: &Check) -> Lookup {
         self.excerpt(range, check.confirmed.latest)
             .map_or(Lookup::Miss, |excerpt| judge(excerpt, range, check))

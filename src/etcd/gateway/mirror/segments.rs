@@ -87,7 +87,7 @@ fn within<'a>(items: &'a [KeyValue], keys: &KeyRange) -> &'a [KeyValue] {
 pub(crate) struct Excerpt {
     keys: KeyRange,
     parts: Vec<Arc<Vec<KeyValue>>>,
-    pub(super) changed: u64,
+    pub(crate) changed: u64,
     pub(crate) through: u64,
 }
 
@@ -169,6 +169,17 @@ impl Segments {
                 }
             }
         }
+    }
+
+    /// The beginning of a range that has more than this many items, if segments cover that much.
+    pub(super) fn first_keys(&mut self, keys: &KeyRange, items: usize) -> Option<KeyRange> {
+        let (mut until, mut found) = (keys.from.clone(), 0);
+        while found <= items {
+            let segment = self.containing(&until)?;
+            found += within(&segment.items, keys).len();
+            until = segment.keys.until.clone().filter(|until| keys.is_before_end(until))?;
+        }
+        Some(KeyRange { from: keys.from.clone(), until: Some(until) })
     }
 
     /// The keys from the first one of a range that no segment covers, up to the next segment or the end of `bounds`.

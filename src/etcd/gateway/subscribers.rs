@@ -1,0 +1,159 @@
+//! Finds the watches that a change matches, without visiting the others.
+
+use quorate_core::sync::Mutex;
+use quorate_core::wire::Blob;
+use quorate_state::KeyRange;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+use tokio::sync::Notify;
+
+/// Stands for the whole key among the lengths of prefixes.
+const WHOLE_KEY: usize = usize::MAX;
+
+/// The watches of one task that may have new changes.
+#[derive(Default)]
+pub(super) struct Inbox {
+    watches: Mutex<BTreeSet<i64>>,
+    notify: Notify,
+}
+
+impl Inbox {
+    pub(super) fn wake(&self, watch: i64) {
+        if self.watches.lock().insert(watch) {
+            self.notify.notify_one();
+        }
+    }
+
+    /// Waits until a watch is woken, and returns all such watches. Cancel-safe.
+    pub(super) async fn take(&self) -> BTreeSet<i64> {
+        self.notify.notified().await;
+        std::mem::take(&mut self.watches.lock())
+    }
+}
+
+pub(super) struct Subscriber {
+    pub(super) keys: KeyRange,
+    pub(super) inbox: Arc<Inbox>,
+    pub(super) watch: i64,
+    /// The first and the last revision at which the feed may have changes that this watch has not seen.
+    pub(super) unseen: Option<(u64, u64)>,
+}
+
+impl Subscriber {
+    pub(super) fn add_unseen(&mut self, first: u64, last: u64) {
+        self.unseen = Some(
+            self.unseen
+                .map_or((first, last), |(old_first, old_last)| (old_first, old_last.max(last))),
+        );
+        self.inbox.wake(self.watch);
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Subscribers {
+    all: HashMap<u64, Subscriber>,
+    /// Each subscriber under the longest prefix of all its keys, grouped by the lengths of these prefixes.
+    by_prefix: BTreeMap<usize, HashMap<Blob, BTreeSet<u64>>>,
+    last_id: u64,
+}
+
+/// The length of the longest prefix that all keys of a range share.
+fn prefix_length(keys: &KeyRange) -> usize {
+    if keys.is_single() {
+        return WHOLE_KEY;
+    }
+    let until = keys.until.as_deref().unwrap_or_default();
+    let common = keys.from.iter().zip(until).take_while(|(one, other)| one == other).count();
+    let covers = |length: &usize| KeyRange::prefix(&keys.from[..*length]).covers(keys);
+    (common + 1..=keys.from.len()).take_while(covers).last().unwrap_or(common)
+}
+
+fn prefix(key: &[u8], length: usize) -> &[u8] {
+    key.get(..length).unwrap_or(key)
+}
+
+impl Subscribers {
+    pub(super) fn add(&mut self, subscriber: Subscriber) -> u64 {
+        self.last_id += 1;
+        let length = prefix_length(&subscriber.keys);
+        let prefix = prefix(&subscriber.keys.from, length).into();
+        self.by_prefix.entry(length).or_default().entry(prefix).or_default().insert(self.last_id);
+        self.all.insert(self.last_id, subscriber);
+        self.last_id
+    }
+
+    pub(super) fn remove(&mut self, id: u64) {
+        let Subscriber { keys, .. } = self.all.remove(&id).expect("a subscription ends once");
+        let length = prefix_length(&keys);
+        let (group, prefix) =
+            (self.by_prefix.entry(length).or_default(), prefix(&keys.from, length));
+        if group.get_mut(prefix).is_some_and(|ids| ids.remove(&id) && ids.is_empty()) {
+            group.remove(prefix);
+        }
+        if group.is_empty() {
+            self.by_prefix.remove(&length);
+        }
+    }
+
+    pub(super) fn get(&mut self, id: u64) -> &mut Subscriber {
+        self.all.get_mut(&id).expect("the subscription has not ended")
+    }
+
+    pub(super) fn all(&mut self) -> impl Iterator<Item = &mut Subscriber> {
+        self.all.values_mut()
+    }
+
+    /// Wakes the subscribers of a changed key. Returns how many it has examined.
+    pub(super) fn on_change(&mut self, key: &[u8], revision: u64) -> usize {
+        let groups =
+            self.by_prefix.iter().filter_map(|(length, group)| group.get(prefix(key, *length)));
+        let examined = groups.flatten().inspect(|id| {
+            if let Some(subscriber) = self.all.get_mut(id).filter(|it| it.keys.contains(key)) {
+                subscriber.add_unseen(revision, revision);
+            }
+        });
+        examined.count()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn subscribe(subscribers: &mut Subscribers, keys: KeyRange) -> u64 {
+        subscribers.add(Subscriber { keys, inbox: Arc::default(), watch: 0, unseen: None })
+    }
+
+    #[test]
+    fn change_wakes_exactly_the_ranges_that_contain_its_key() {
+        let bytes = [&[][..], &[0], &[1], &[2], &[0xff]];
+        let keys: Vec<Vec<u8>> =
+            bytes.iter().flat_map(|first| bytes.map(|last| [first, last].concat())).collect();
+        let ends = || keys.iter().map(|key| Some(key[..].into())).chain([None]);
+        let ranges = keys
+            .iter()
+            .flat_map(|from| ends().map(|until| KeyRange { from: from[..].into(), until }));
+        let mut subscribers = Subscribers::default();
+        let ids: Vec<u64> = ranges.map(|keys| subscribe(&mut subscribers, keys)).collect();
+        for key in &keys {
+            subscribers.on_change(key, 1);
+            for Subscriber { keys, unseen, .. } in subscribers.all() {
+                assert_eq!(unseen.take().is_some(), keys.contains(key), "{keys:?} {key:?}");
+            }
+        }
+        ids.into_iter().for_each(|id| subscribers.remove(id));
+        assert!(subscribers.by_prefix.is_empty());
+    }
+
+    #[test]
+    fn change_examines_no_watches_of_other_keys_and_prefixes() {
+        let mut subscribers = Subscribers::default();
+        for number in 0..1_000 {
+            subscribe(&mut subscribers, KeyRange::single(format!("pods/{number}").as_bytes()));
+            subscribe(&mut subscribers, KeyRange::prefix(format!("pods/{number}/").as_bytes()));
+        }
+        let examined = ["pods/12", "pods/12/a", "pods/12a"]
+            .map(|key| subscribers.on_change(key.as_bytes(), 1));
+        assert_eq!(examined, [1, 1, 0]);
+    }
+}
