@@ -2,6 +2,8 @@
 # The sourcing script sets $directory, the directory for the cluster's files. The replicas listen on
 # BASE_PORT (24100) and the next three ports; their admin ports are 100 higher. Needs curl.
 
+. tests/go/tools.sh
+
 base_port=${BASE_PORT:-24100}
 pids=()
 
@@ -77,10 +79,11 @@ start_gateway() {
 }
 
 # Starts a real etcd as process 10: its client URL, and more arguments. Its peer port is BASE_PORT + 11.
+# Needs provide_etcd.
 start_etcd() {
     local url=$1 peer="http://127.0.0.1:$((base_port + 11))"
     shift
-    "${ETCD:-etcd}" --data-dir "$directory/etcd" --logger zap --log-level error \
+    "$ETCD" --data-dir "$directory/etcd" --logger zap --log-level error \
         --listen-client-urls "$url" --advertise-client-urls "$url" \
         --listen-peer-urls "$peer" --initial-advertise-peer-urls "$peer" \
         --initial-cluster "default=$peer" "$@" >"$directory/log-etcd" 2>&1 &

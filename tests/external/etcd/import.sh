@@ -5,7 +5,7 @@
 # Usage: tests/external/etcd/import.sh [KEYS]
 #
 # KEYS: the number of keys of 1 KiB (600). The script prints how long their import takes.
-# Needs etcd, etcdctl, curl and openssl. Environment: QUORATE (the binary; built if not given), ETCD (another etcd),
+# Needs Go, curl and openssl. Environment: QUORATE (the binary; built if not given), ETCD (another etcd),
 # BASE_PORT (24100). Stops only what it started.
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
@@ -139,7 +139,7 @@ test_copy() {
 }
 
 test_repetition() {
-    new del bulk/00000100 bulk/00000300 >/dev/null
+    new del --range bulk/00000100 bulk/00000300 >/dev/null
     expect 0 'Wrote 200 keys' import
     new put own data >/dev/null
     old put leased 1 >/dev/null
@@ -332,6 +332,8 @@ test_password() {
 }
 
 provide_quorate
+provide_etcd
+provide_etcdctl
 certify ca
 certify other
 certify etcd -CA "$directory/ca.crt" -CAkey "$directory/ca.key" -addext basicConstraints=CA:FALSE \

@@ -5,14 +5,14 @@
 # Then sends the gateway malformed and excessive requests, and tests the import with import.sh.
 #
 # Usage: tests/external/etcd/run.sh [requests [seed]]
-#        tests/external/etcd/run.sh --install      only installs etcd, and builds the clients
+#        tests/external/etcd/run.sh --install      only builds etcd, and installs the clients
 #
 # By environment: QUORATE (the program; built if not given), ETCD (another etcd), BASE_PORT (24100), KEYS (20000)
 # that a client tries to delete at once, RUST_CLIENT=0.21.1 to run the tests of this version of the crate
 # etcd-client, too; ETCD_CLIENTS, an absolute path in which the clients are kept for later runs.
 #
-# Installs etcd and a Go compiler from the distribution where they are missing, which takes root, and the
-# other clients into a temporary directory. Ends only what it started.
+# Needs Go, and builds etcd and etcdctl in the version of tests/go/go.mod. Installs openssl and curl where they are
+# missing, which takes root, and the other clients into a temporary directory. Ends only what it started.
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
 
@@ -25,14 +25,9 @@ trap 'end_all; rm -rf "$directory"' EXIT
 trap 'exit 130' INT TERM
 
 install() {
-    local packages=(golang-go golang-etcd-server-dev etcd-client openssl curl) missing=() package
-    [[ -n ${ETCD:-} ]] || packages+=(etcd-server)
-    for package in "${packages[@]}"; do
-        dpkg -s "$package" >/dev/null 2>&1 || missing+=("$package")
-    done
-    if ((${#missing[@]} > 0)); then
+    if ! command -v openssl >/dev/null || ! command -v curl >/dev/null; then
         apt-get update -qq &&
-            DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${missing[@]}" >/dev/null ||
+            DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends openssl curl >/dev/null ||
             return
     fi
     mkdir -p "$clients/js" && cp tests/external/etcd/clients/client.mjs "$clients/js" || return
@@ -41,11 +36,10 @@ install() {
         pip install --quiet --root-user-action ignore --upgrade --target "$clients/py" etcd3gw &&
         touch "$clients/installed"
 }
-install || { echo "cannot install etcd, Go or the other clients" >&2; exit 1; }
-for program in same clients/go; do
-    (cd "tests/external/etcd/$program" && GO111MODULE=off GOPATH=/usr/share/gocode GOCACHE=$clients/cache \
-        go build -o "$clients/${program#*/}" .)
-done
+install || { echo "cannot install openssl, curl or the clients for Node.js and Python" >&2; exit 1; }
+provide_etcd
+provide_etcdctl
+run_go build -o "$go_binaries/" ./same ./client
 [[ $requests != --install ]] || exit 0
 if [[ -z ${QUORATE:-} ]]; then
     cargo build --quiet --bin quorate
@@ -80,8 +74,8 @@ compare() {
 
 compare etcdctl tests/external/etcd/clients/etcdctl.sh
 say "random requests with seed $seed"
-"$clients/same" -etcd "$etcd" -gateway "$gateway" -seed "$seed" -requests "$requests"
-compare go "$clients/go"
+"$go_binaries/same" -etcd "$etcd" -gateway "$gateway" -seed "$seed" -requests "$requests"
+compare go "$go_binaries/client"
 compare node node "$clients/js/client.mjs"
 PYTHONPATH=$clients/py compare python python3 tests/external/etcd/clients/client.py
 

@@ -1,5 +1,5 @@
 //! Compares Quorate with three nodes of etcd and of ZooKeeper: on one machine, with syncs, under the
-//! same closed-loop load. `tests/benches/load` generates the load, and `tests/benches/delay`
+//! same closed-loop load. `tests/go/load` generates the load, and `tests/go/delay`
 //! simulates distances. [`scenarios`] has the cases that need separate hosts.
 
 mod chart;
@@ -55,7 +55,7 @@ pub struct Options {
     delay: f64,
     #[command(flatten)]
     binary: Binary,
-    /// Use this etcd binary instead of building the version in tests/benches/go.mod
+    /// Use this etcd binary instead of building the version in tests/go/go.mod
     #[arg(long, value_name = "FILE")]
     etcd: Option<PathBuf>,
     /// Do not measure etcd

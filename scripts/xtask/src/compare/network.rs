@@ -102,7 +102,7 @@ impl Links {
         self.public_port(service, node) + if self.are_delayed() { PROXY_OFFSET } else { 0 }
     }
 
-    /// The argument of `tests/benches/delay`. `pids` has the process of each node; connections of
+    /// The argument of `tests/go/delay`. `pids` has the process of each node; connections of
     /// all other processes count as the application's.
     pub fn routes(self, services: &[Service], pids: &[u32]) -> Value {
         let nodes = 0..pids.len() as u16;

@@ -146,7 +146,7 @@ impl System {
 pub struct Operation {
     name: &'static str,
     label: &'static str,
-    /// The `-operation` of `tests/benches/load`.
+    /// The `-operation` of `tests/go/load`.
     pub kind: &'static str,
     pub value_bytes: u32,
     keys: u32,

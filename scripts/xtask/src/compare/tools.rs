@@ -9,7 +9,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-const GO_MODULE: &str = "tests/benches";
+const GO_MODULE: &str = "tests/go";
 
 /// A tool dependency of [`GO_MODULE`], whose `go.mod` has the version.
 const ETCD_PACKAGE: &str = "go.etcd.io/etcd/server/v3";
@@ -51,7 +51,7 @@ impl Tools {
         let quorate = options.binary.or_build("quorate", "dist")?;
         let version = Command::new(&quorate).arg("--version").read()?;
         versions.insert(0, format!("Quorate {}", version.split_whitespace().nth(1).unwrap_or("?")));
-        build_go("./...", directory)?;
+        build_go("./load ./delay ./scenario", directory)?;
         let [load, delay, scenario] = ["load", "delay", "scenario"].map(|it| directory.join(it));
         Ok(Self { quorate, etcd, load, delay, scenario, versions })
     }
@@ -93,7 +93,7 @@ fn zookeeper_version() -> Result<String> {
 
 /// `output` is a directory if there are several packages.
 fn build_go(packages: &str, output: &Path) -> Result {
-    Command::new("go").words("build -o").arg(output).arg(packages).current_dir(GO_MODULE).run()
+    Command::new("go").words("build -o").arg(output).words(packages).current_dir(GO_MODULE).run()
 }
 
 /// Fails if `directory` is in memory.

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # The commands of etcdctl, against the server in $1. Prints the same for each server that has begun empty.
-export ETCDCTL_API=3 ETCDCTL_ENDPOINTS=$1
+export ETCDCTL_ENDPOINTS=$1
 ctl() { echo "\$ $*"; timeout 20 etcdctl "$@" 2>&1 | sed 's/^{"level".*//; /^$/d'; }
 
 ctl put a 1

@@ -1,5 +1,5 @@
 //! Scenarios on separate hosts: slow links, a host that goes dark, and applications in all regions.
-//! Each trial has a time limit, and new hosts and servers. `tests/benches/scenario` is its load.
+//! Each trial has a time limit, and new hosts and servers. `tests/go/scenario` is its load.
 
 mod hosts;
 mod tables;

@@ -31,9 +31,9 @@ pub struct Trial {
     pub primary: u16,
     /// Quorate or etcd
     pub binary: PathBuf,
-    /// The binary of tests/benches/scenario
+    /// The binary of tests/go/scenario
     pub applications: PathBuf,
-    /// The binary of tests/benches/delay
+    /// The binary of tests/go/delay
     pub delay: PathBuf,
     /// For data and logs
     pub directory: PathBuf,

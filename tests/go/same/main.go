@@ -1,9 +1,5 @@
 // Sends the same random requests to a new etcd and to a gateway with a new cluster, and compares the
 // answers and the events of watches. Ends with 1 at the first difference.
-//
-// Built without modules, against the etcd client that Debian packages:
-//
-//	GO111MODULE=off GOPATH=/usr/share/gocode go build -o same .
 package main
 
 import (
@@ -17,10 +13,9 @@ import (
 	"sort"
 	"time"
 
-	"go.etcd.io/etcd/clientv3"
-	pb "go.etcd.io/etcd/etcdserver/etcdserverpb"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/status"
 )
 
@@ -35,7 +30,6 @@ func connect(address string) server {
 	client, err := clientv3.New(clientv3.Config{
 		Endpoints:   []string{address},
 		DialTimeout: 10 * time.Second,
-		DialOptions: []grpc.DialOption{grpc.WithBlock()},
 		LogConfig:   &zap.Config{Level: zap.NewAtomicLevelAt(zap.FatalLevel), Encoding: "json"},
 	})
 	if err != nil {
@@ -139,13 +133,6 @@ func (g *generator) maybe() int64 {
 		return 0
 	}
 	return g.revision()
-}
-
-func max(a, b int64) int64 {
-	if a > b {
-		return a
-	}
-	return b
 }
 
 func (g *generator) value() []byte { return []byte([]string{"", "x", "y", "z"}[g.Intn(4)]) }
@@ -299,8 +286,8 @@ func (g *generator) request() interface{} {
 	return request
 }
 
-// These differ between servers.
-var identity = regexp.MustCompile(`(cluster_id|member_id|raft_term):\d+ ?`)
+// These differ between servers. Protobuf separates fields by one or two spaces.
+var identity = regexp.MustCompile(`(cluster_id|member_id|raft_term):\d+ *`)
 
 // Sends a request, and returns the answer as text.
 func (g *generator) send(request interface{}, to server) string {
@@ -341,6 +328,10 @@ func (g *generator) send(request interface{}, to server) string {
 	}
 	// The orders of leases and of their keys are undefined, and the remaining time differs.
 	switch answer := answer.(type) {
+	case *pb.RangeResponse:
+		dropLeasesOfKeysOnly(request.(*pb.RangeRequest), answer)
+	case *pb.TxnResponse:
+		dropLeasesInTxn(request.(*pb.TxnRequest), answer)
 	case *pb.LeaseLeasesResponse:
 		sort.Slice(answer.Leases, func(i, j int) bool { return answer.Leases[i].ID < answer.Leases[j].ID })
 	case *pb.LeaseTimeToLiveResponse:
@@ -350,6 +341,27 @@ func (g *generator) send(request interface{}, to server) string {
 		}
 	}
 	return identity.ReplaceAllString(answer.String(), "")
+}
+
+// A documented difference: etcd 3.7 answers these ranges from its index, which has no leases. The gateway returns the
+// leases, as earlier versions of etcd do.
+func dropLeasesOfKeysOnly(request *pb.RangeRequest, answer *pb.RangeResponse) {
+	if request.GetKeysOnly() && request.SortTarget != pb.RangeRequest_VALUE {
+		for _, item := range answer.GetKvs() {
+			item.Lease = 0
+		}
+	}
+}
+
+func dropLeasesInTxn(request *pb.TxnRequest, answer *pb.TxnResponse) {
+	operations := request.GetFailure()
+	if answer.GetSucceeded() {
+		operations = request.GetSuccess()
+	}
+	for i := range min(len(operations), len(answer.GetResponses())) {
+		dropLeasesOfKeysOnly(operations[i].GetRequestRange(), answer.Responses[i].GetResponseRange())
+		dropLeasesInTxn(operations[i].GetRequestTxn(), answer.Responses[i].GetResponseTxn())
+	}
 }
 
 func keepAlive(within context.Context, request *pb.LeaseKeepAliveRequest, to server) (*pb.LeaseKeepAliveResponse, error) {
