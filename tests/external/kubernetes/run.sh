@@ -8,14 +8,7 @@
 #
 #        tests/external/kubernetes/run.sh migrate PROGRAMS
 #            Starts the control plane on a real etcd, and moves it to the cluster with `quorate import --follow`.
-#            All objects must survive unchanged, and the running controllers must continue. Needs etcd.
-#
-#        tests/external/kubernetes/run.sh test SOURCE [PACKAGE...]
-#            Runs the storage tests of Kubernetes' API server, each on a cluster of its own.
-#            SOURCE: checkout of Kubernetes, 1.33 or later. Needs the Go compiler that it needs.
-#
-#        tests/external/kubernetes/run.sh gateway
-#            Starts a cluster and a gateway at BASE_PORT + 12, until the input ends.
+#            All objects must survive unchanged, and the running controllers must continue. Needs Go.
 #
 # By environment: QUORATE (the program; built if not given), ETCD (another etcd), BASE_PORT (24100).
 # Ends only what it started.
@@ -124,6 +117,7 @@ objects() {
 
 migrate() {
     local config=$directory/cluster/config/client-0.toml etcd="http://127.0.0.1:$((base_port + 10))" version
+    provide_etcd
     make_cluster 1
     start_all
     start_gateway
@@ -164,27 +158,6 @@ case $mode in
         [[ -n $given ]] || fail "name the directory with Kubernetes' programs"
         provide_quorate
         "$mode"
-        ;;
-    test)
-        [[ -n $given ]] || fail "name the directory with Kubernetes' source"
-        provide_quorate
-        shift 2
-        (($# > 0)) || set -- storage/etcd3 storage/cacher registry/generic/registry
-        cd "$given"
-        replaced=$(go list -f '{{.Dir}}' k8s.io/apiserver/pkg/storage/etcd3/testserver)/test_server.go
-        printf '{"Replace": {"%s": "%s"}}' "$replaced" "$root/tests/external/kubernetes/test_server.go" \
-            >"$directory/overlay.json"
-        export QUORATE BASE_PORT=$base_port KUBERNETES_SH=$root/tests/external/kubernetes/run.sh
-        go test -vet off -timeout 1h -p 1 -parallel 4 -overlay "$directory/overlay.json" \
-            "${@/#/k8s.io/apiserver/pkg/}"
-        ;;
-    gateway)
-        provide_quorate
-        make_cluster 1
-        start_all
-        start_gateway
-        echo ready
-        cat >/dev/null
         ;;
     *) sed -n '/^# Usage/,/^set/{/^#/s/^# \{0,1\}//p}' tests/external/kubernetes/run.sh >&2; exit 2 ;;
 esac

@@ -1,0 +1,215 @@
+package servers
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+)
+
+// Replicas is the size of every cluster. It tolerates one faulty replica.
+const Replicas = 4
+
+const (
+	basePort      = 21000
+	adminBasePort = 21100
+	proxyBasePort = 21200
+)
+
+// A Node is a replica or a gateway. The replicas come first, so the number of a replica is its ID.
+type Node int
+
+// Gateway returns the node of a gateway, counted from 0.
+func Gateway(index int) Node { return Node(Replicas + index) }
+
+func (n Node) isReplica() bool { return n < Replicas }
+
+func (n Node) String() string {
+	if n.isReplica() {
+		return fmt.Sprintf("replica-%d", int(n))
+	}
+	return fmt.Sprintf("gateway-%d", int(n-Replicas))
+}
+
+// Options describe a new cluster.
+type Options struct {
+	// Each gateway has a client of its own, with all rights.
+	Gateways int
+	// The behaviours of byzantine replicas; see `quorate byzantine-node --list`.
+	Byzantine map[Node]string
+	// Whether all connections to replicas pass through Cluster.Network.
+	Partitionable bool
+}
+
+// A Cluster is a set of real processes. Only the goroutine of its test may call its methods.
+type Cluster struct {
+	Network   *Network
+	t         testing.TB
+	binary    string
+	directory string
+	host      string
+	processes []*process
+}
+
+// StartCluster starts an empty cluster with default settings, and waits until its correct nodes serve.
+func StartCluster(t testing.TB, options Options) *Cluster {
+	c := &Cluster{t: t, binary: os.Getenv("QUORATE"), directory: t.TempDir(), host: randomLoopbackHost()}
+	if c.binary == "" {
+		t.Fatal("QUORATE is not set; set it to the absolute path of the binary, or use tests/go/run.sh")
+	}
+	output, err := exec.Command(c.binary, "init", "--dir", c.directory, "--clients", strconv.Itoa(options.Gateways),
+		"--host", c.host, "--base-port", strconv.Itoa(basePort)).CombinedOutput()
+	if err != nil {
+		t.Fatalf("quorate init: %v\n%s", err, output)
+	}
+	if options.Partitionable {
+		c.Network = newNetwork(t)
+	}
+	nodes := Gateway(options.Gateways)
+	for node := range nodes {
+		c.configure(node)
+		c.processes = append(c.processes, newProcess(t, c.directory, node.String()))
+	}
+	for replica := range Node(Replicas) {
+		c.launch(replica, options.Byzantine[replica])
+	}
+	for node := range nodes {
+		if !node.isReplica() {
+			c.launch(node, "")
+		}
+		// A byzantine replica may never be ready, for example if it hides from its peers.
+		if options.Byzantine[node] == "" {
+			c.awaitReady(node)
+		}
+	}
+	return c
+}
+
+// Address returns the host and port at which a node listens.
+func (c *Cluster) Address(node Node) string { return c.address(basePort + int(node)) }
+
+func (c *Cluster) address(port int) string { return fmt.Sprintf("%s:%d", c.host, port) }
+
+func (c *Cluster) adminAddress(node Node) string {
+	if node.isReplica() {
+		return c.address(adminBasePort + int(node))
+	}
+	return c.Address(node)
+}
+
+func (c *Cluster) configFile(node Node) string {
+	name := strings.Replace(node.String(), "gateway", "client", 1)
+	return filepath.Join(c.directory, "config", name+".toml")
+}
+
+// Gives a node its own copy of the cluster file. The addresses in it are no part of the cluster's ID, so they can
+// name the proxies of this node.
+func (c *Cluster) configure(node Node) {
+	cluster, config := c.read(filepath.Join(c.directory, "config", "cluster.toml")), c.read(c.configFile(node))
+	for replica := range Node(Replicas) {
+		if c.Network != nil && replica != node {
+			proxy := c.address(proxyBasePort + Replicas*int(node) + int(replica))
+			c.Network.addProxy(link{node, replica}, proxy, c.Address(replica))
+			cluster = strings.Replace(cluster, strconv.Quote(c.Address(replica)), strconv.Quote(proxy), 1)
+		}
+	}
+	clusterFile := filepath.Join(c.directory, "config", "cluster-of-"+node.String()+".toml")
+	config = replaceSetting(config, "cluster", clusterFile)
+	config = replaceSetting(config, "admin", c.adminAddress(node))
+	Check(c.t, os.WriteFile(clusterFile, []byte(cluster), 0o600))
+	Check(c.t, os.WriteFile(c.configFile(node), []byte(config), 0o600))
+}
+
+func (c *Cluster) read(file string) string {
+	text, err := os.ReadFile(file)
+	Check(c.t, err)
+	return string(text)
+}
+
+func replaceSetting(config, name, value string) string {
+	return regexp.MustCompile(`(?m)^`+name+` = .*$`).ReplaceAllLiteralString(config, name+" = "+strconv.Quote(value))
+}
+
+func (c *Cluster) launch(node Node, behaviour string) {
+	arguments := []string{"node"}
+	if !node.isReplica() {
+		arguments = []string{"gateway", "--listen", c.Address(node)}
+	} else if behaviour != "" {
+		arguments = []string{"byzantine-node", "--behaviour", behaviour}
+	}
+	c.processes[node].start(c.binary, append(arguments, "--config", c.configFile(node))...)
+}
+
+func (c *Cluster) awaitReady(node Node) {
+	c.t.Helper()
+	c.processes[node].awaitHTTP("http://" + c.adminAddress(node) + "/readyz")
+}
+
+// Start starts a killed node with its data, and waits until it serves.
+func (c *Cluster) Start(node Node) { c.StartByzantine(node, "") }
+
+// StartByzantine is like Start, but the replica has this behaviour.
+func (c *Cluster) StartByzantine(replica Node, behaviour string) {
+	c.launch(replica, behaviour)
+	c.awaitReady(replica)
+}
+
+// Kill sends SIGKILL, and waits until the process is gone.
+func (c *Cluster) Kill(node Node) { c.processes[node].kill() }
+
+// Pause sends SIGSTOP.
+func (c *Cluster) Pause(node Node) {
+	Check(c.t, c.processes[node].command.Process.Signal(syscall.SIGSTOP))
+}
+
+// Resume sends SIGCONT.
+func (c *Cluster) Resume(node Node) {
+	Check(c.t, c.processes[node].command.Process.Signal(syscall.SIGCONT))
+}
+
+// Metric returns the sum of a node's metric over all labels, or 0 if the node does not respond.
+func (c *Cluster) Metric(node Node, name string) (sum float64) {
+	text, _ := fetch("http://" + c.adminAddress(node) + "/metrics")
+	for _, sample := range regexp.MustCompile(`(?m)^`+name+`(?:\{.*\})? (\S+)$`).FindAllStringSubmatch(text, -1) {
+		value, err := strconv.ParseFloat(sample[1], 64)
+		Check(c.t, err)
+		sum += value
+	}
+	return sum
+}
+
+// WrongAnswers returns how many lies the gateways have noticed since they started.
+func (c *Cluster) WrongAnswers() (sum int) {
+	for gateway := Gateway(0); int(gateway) < len(c.processes); gateway++ {
+		sum += int(c.Metric(gateway, "quorate_gateway_wrong_answers_total"))
+	}
+	return sum
+}
+
+// HasDeviated reports whether a byzantine replica has dropped, changed or added a message. It logs each such deviation.
+func (c *Cluster) HasDeviated(replica Node) bool {
+	return strings.Contains(c.read(c.processes[replica].log.Name()), "deviated from the protocol")
+}
+
+// Primary waits until a replica reports that it is the primary of the highest view, and returns it.
+func (c *Cluster) Primary() (primary Node) {
+	Await(c.t, "the cluster has a primary", func() (isFound bool) {
+		highest := -1.0
+		for replica := range Node(Replicas) {
+			view := c.Metric(replica, "quorate_view")
+			if view > highest {
+				highest, isFound = view, false
+			}
+			if view == highest && c.Metric(replica, "quorate_is_primary") == 1 {
+				primary, isFound = replica, true
+			}
+		}
+		return isFound
+	})
+	return primary
+}

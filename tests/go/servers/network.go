@@ -1,0 +1,101 @@
+package servers
+
+import (
+	"net"
+	"sync"
+	"testing"
+)
+
+// The connections that one node opens to a replica.
+type link struct{ from, to Node }
+
+// A Network has a TCP proxy for each link. A cut link stalls, as TCP does in a real partition: nobody sees an error,
+// and the bytes arrive late when the link heals.
+type Network struct {
+	t       testing.TB
+	mutex   sync.Mutex
+	healed  *sync.Cond
+	isCut   map[link]bool
+	stalled int
+}
+
+func newNetwork(t testing.TB) *Network {
+	n := &Network{t: t, isCut: map[link]bool{}}
+	n.healed = sync.NewCond(&n.mutex)
+	t.Cleanup(n.Heal)
+	return n
+}
+
+// Cut separates two sets of nodes. A node that is in neither set still reaches both.
+func (n *Network) Cut(left, right []Node) {
+	n.mutex.Lock()
+	defer n.mutex.Unlock()
+	for _, a := range left {
+		for _, b := range right {
+			n.isCut[link{a, b}], n.isCut[link{b, a}] = true, true
+		}
+	}
+}
+
+// Heal restores all links.
+func (n *Network) Heal() {
+	n.mutex.Lock()
+	defer n.mutex.Unlock()
+	clear(n.isCut)
+	n.healed.Broadcast()
+}
+
+// IsStalling reports whether any bytes wait for a cut link.
+func (n *Network) IsStalling() bool {
+	n.mutex.Lock()
+	defer n.mutex.Unlock()
+	return n.stalled > 0
+}
+
+func (n *Network) awaitLink(l link) {
+	n.mutex.Lock()
+	defer n.mutex.Unlock()
+	for n.isCut[l] {
+		n.stalled++
+		n.healed.Wait()
+		n.stalled--
+	}
+}
+
+func (n *Network) addProxy(l link, address, target string) {
+	listener, err := net.Listen("tcp", address)
+	Check(n.t, err)
+	n.t.Cleanup(func() { listener.Close() })
+	go func() {
+		for {
+			incoming, err := listener.Accept()
+			if err != nil {
+				return
+			}
+			go n.connect(l, incoming, target)
+		}
+	}()
+}
+
+func (n *Network) connect(l link, incoming net.Conn, target string) {
+	n.awaitLink(l)
+	outgoing, err := net.Dial("tcp", target)
+	if err != nil {
+		incoming.Close()
+		return
+	}
+	go n.forward(l, incoming, outgoing)
+	n.forward(l, outgoing, incoming)
+}
+
+func (n *Network) forward(l link, from, to net.Conn) {
+	defer to.Close()
+	buffer := make([]byte, 32<<10)
+	for {
+		count, readError := from.Read(buffer)
+		n.awaitLink(l)
+		if _, writeError := to.Write(buffer[:count]); readError != nil || writeError != nil {
+			return
+		}
+	}
+}
