@@ -24,6 +24,10 @@ jobs:
           # The check of the fixtures needs the tags of earlier releases.
           fetch-depth: 0
       - uses: ./.github/micromamba
+      - uses: actions/setup-go@v5
+        with:
+          go-version-file: tests/go/go.mod
+          cache: false
       # As root, the script can install its tools.
       - run: sudo env "PATH=$PATH" "HOME=$HOME" bash -c 'git config --global --add safe.directory "$PWD" && .ci/run --require-advisories'
 

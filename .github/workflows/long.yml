@@ -13,7 +13,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [tests, torture, simulation, fuzzers, seeded-bugs, minimum-rust]
+        part: [tests, go, torture, simulation, fuzzers, seeded-bugs, minimum-rust]
     runs-on: ubuntu-24.04
     timeout-minutes: 300
     steps:
@@ -21,4 +21,9 @@ jobs:
         with:
           persist-credentials: false
       - uses: ./.github/micromamba
+      - uses: actions/setup-go@v5
+        if: matrix.part == 'go'
+        with:
+          go-version-file: tests/go/go.mod
+          cache: false
       - run: sudo env "PATH=$PATH" "HOME=$HOME" .ci/long ${{ matrix.part }}
