@@ -4,8 +4,8 @@
 #
 # Usage: tests/go/run.sh [--short] [OPTION...]
 #
-# --short records one history, and leaves out Kubernetes, whose packages take minutes to compile. Other options go to
-# `go test`, e.g. -v -run TestLock/gateway.
+# --short records two short histories, and leaves out Kubernetes, whose packages take minutes to compile. Other options
+# go to `go test`, e.g. -v -run TestLock/gateway.
 #
 # Needs Go, but not root. Environment: QUORATE (the binary; built if not given), ETCD (another etcd).
 set -euo pipefail

@@ -11,7 +11,7 @@ import (
 )
 
 // Operations that each working gateway must complete during each fault, and again after it.
-const operationsPerPhase = 30
+var operationsPerPhase int64 = 30
 
 // Only one replica ever lies, because the limit of f holds for a whole epoch (M-3). A gateway keeps the claims of a
 // replica's watch stream after that replica is repaired, so a second liar could confirm them.

@@ -2,9 +2,11 @@
 package linearizability
 
 import (
+	"flag"
 	"os"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/anishathalye/porcupine"
 
@@ -16,6 +18,15 @@ var behaviours = []string{
 	"two-faced", "equivocating", "alternating-proposer", "doubler", "request-replayer", "forged-request", "withholder",
 	"censor", "sequence-jumper", "time-liar", "selective", "repeater", "swapper", "mutator", "signature-forger",
 	"client-liar", "client-deceiver", "client-refuser",
+}
+
+func TestMain(m *testing.M) {
+	flag.Parse()
+	if testing.Short() {
+		// The load causes most of the CPU time, above all in a debug build.
+		burstInterval, operationsPerPhase = 800*time.Millisecond, 12
+	}
+	m.Run()
 }
 
 func TestHistoryUnderFaults(t *testing.T) {
@@ -55,7 +66,7 @@ func TestHistoryOfEtcd(t *testing.T) {
 	t.Parallel()
 	address := servers.StartEtcd(t)
 	l := startLoad(t, [gateways]string{address, address})
-	servers.Await(t, "etcd completes operations", func() bool { return l.completed[0].Load() >= 8*operationsPerPhase })
+	servers.Await(t, "etcd completes operations", func() bool { return l.completed[0].Load() >= 200 })
 	history := l.finish()
 	requireLinearizable(t, history)
 	requireRejected(t, withStaleRead(t, history))

@@ -27,10 +27,11 @@ const (
 	gateways          = 2
 	clientsPerGateway = 3
 	requestTimeout    = 2 * time.Second
-	// All clients start a burst together. So their requests overlap, although they leave the cores mostly idle.
-	burstInterval = 200 * time.Millisecond
-	burstRequests = 5
+	burstRequests     = 5
 )
+
+// All clients start a burst together. So their requests overlap, although they leave the cores mostly idle.
+var burstInterval = 200 * time.Millisecond
 
 // A load is a set of clients that record their history.
 type load struct {

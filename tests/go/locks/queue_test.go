@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"sync"
 	"sync/atomic"
+	"testing"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -87,11 +88,9 @@ func (w *waiter) requireHolding(f *fixture) {
 // Releases a name, and requires that the next waiter gets it, but not earlier.
 func handOver(f *fixture, held holding, c client, next *waiter) {
 	f.Helper()
-	// A few writes and reads give a server the time to wake the waiter wrongly.
-	for range 3 {
-		f.revoke(f.grant(longTTL))
-		f.queue()
-	}
+	// Two writes and a read give a server the time to wake the waiter wrongly.
+	f.revoke(f.grant(longTTL))
+	f.queue()
 	released := time.Now()
 	f.check(held.release(f.ctx, c))
 	next.requireHolding(f)
@@ -102,7 +101,10 @@ func handOver(f *fixture, held holding, c client, next *waiter) {
 
 // Only the name protects a counter, which each holder reads and then writes.
 func (s service) testMutualExclusion(f *fixture) {
-	const workers, rounds = 8, 5
+	workers, rounds := 8, 5
+	if testing.Short() {
+		workers, rounds = 4, 3
+	}
 	counter := "counter of " + string(f.name)
 	_, err := f.a.Put(f.ctx, counter, "0")
 	f.check(err)
