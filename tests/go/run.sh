@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
 # Runs the Go tests against real clusters, with etcd as the control: Kubernetes' storage tests, histories under faults
-# that Porcupine checks, and the services Lock and Election.
+# that Porcupine checks, the services Lock and Election, and workloads of etcd's full size.
 #
 # Usage: tests/go/run.sh [--short] [OPTION...]
 #
-# --short records two short histories, and leaves out Kubernetes, whose packages take minutes to compile. Other options
-# go to `go test`, e.g. -v -run TestLock/gateway.
+# --short records two short histories, and leaves out the full-size workloads and Kubernetes, whose packages take minutes
+# to compile. Other options go to `go test`, e.g. -v -run TestLock/gateway.
 #
 # Needs Go, but not root. Environment: QUORATE (the binary; built if not given), ETCD (another etcd).
 set -euo pipefail
@@ -13,14 +13,14 @@ QUORATE=${QUORATE:+$(realpath "$QUORATE")}
 cd "$(dirname "$0")/../.."
 . tests/go/tools.sh
 
-selection=(./linearizability ./locks ./kubernetes)
+selection=(./linearizability ./locks ./kubernetes ./limits)
 if [[ ${1:-} == --short ]]; then
     selection=(./linearizability ./locks -short)
     shift
 fi
 if [[ -z $QUORATE ]]; then
-    cargo build --quiet --bin quorate
-    QUORATE=$(realpath "${CARGO_TARGET_DIR:-target}/debug/quorate")
+    cargo build --quiet --release --bin quorate
+    QUORATE=$(realpath "${CARGO_TARGET_DIR:-target}/release/quorate")
 fi
 export QUORATE
 provide_etcd
