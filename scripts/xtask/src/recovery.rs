@@ -18,7 +18,7 @@ pub struct Options {
     #[arg(long, default_value = "100")]
     value_bytes: u64,
     /// Size of the history, which is filled first
-    #[arg(long, default_value = "268435456")]
+    #[arg(long, default_value = "536870912")]
     history_bytes: u64,
     /// Requests that the replica misses
     #[arg(long, default_value = "100000")]

@@ -4,9 +4,10 @@ import (
 	"context"
 	"fmt"
 	"os"
-	"strings"
+	"strconv"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"golang.org/x/sync/errgroup"
 )
 
 // etcd's own client, with one connection.
@@ -24,6 +25,10 @@ const (
 	prefix = "bench/"
 	// etcd allows 128 operations in a transaction.
 	putsPerTransaction = 100
+	transactionBytes   = 256 << 10
+	fillingWriters     = 8
+	// What Quorate's history counts for an overwrite, besides the value. The true figure is a little higher.
+	changeBytes = 450
 	// The operation "fan-out" reaches 1,000 watches.
 	fanOutConnections    = 10
 	watchesPerConnection = 100
@@ -90,21 +95,29 @@ func (c *etcdClient) addWatches(connection *clientv3.Client, count int) error {
 }
 
 func createEtcdKeys() error {
-	if *operation != "get" && *operation != "mixed" && *operation != "list" {
-		return nil
+	count := (*historyBytes + *valueBytes + changeBytes - 1) / (*valueBytes + changeBytes)
+	if count > 0 || *operation == "get" || *operation == "mixed" || *operation == "list" {
+		count += *keys
 	}
 	connection, err := dialEtcd()
 	if err != nil {
 		return err
 	}
 	defer connection.Close()
-	value := strings.Repeat("x", *valueBytes)
-	for first := 0; first < *keys && err == nil; first += putsPerTransaction {
-		var puts []clientv3.Op
-		for i := first; i < min(first+putsPerTransaction, *keys); i++ {
-			puts = append(puts, clientv3.OpPut(keyName(prefix, i), value))
-		}
-		_, err = connection.Txn(context.Background()).Then(puts...).Commit()
+	step := min(putsPerTransaction, *keys, 1 + transactionBytes / *valueBytes)
+	var writes errgroup.Group
+	writes.SetLimit(fillingWriters)
+	for first := 0; first < count; first += step {
+		writes.Go(func() error {
+			var puts []clientv3.Op
+			value := make([]byte, *valueBytes)
+			for i := first; i < min(first+step, count); i++ {
+				copy(value, strconv.Itoa(i))
+				puts = append(puts, clientv3.OpPut(keyName(prefix, i%*keys), string(value)))
+			}
+			_, err := connection.Txn(context.Background()).Then(puts...).Commit()
+			return err
+		})
 	}
-	return err
+	return writes.Wait()
 }

@@ -14,22 +14,23 @@ import (
 )
 
 var (
-	system     = flag.String("system", "etcd", "etcd or zookeeper")
-	operation  = flag.String("operation", "put", "put; for etcd also get, mixed, list, update, contended-update, renew, txn, watch or fan-out")
-	server     = flag.String("server", "127.0.0.1:2379", "host:port")
-	clients    = flag.Int("clients", 16, "number of clients")
-	keys       = flag.Int("keys", 10000, "number of keys")
-	valueBytes = flag.Int("value-bytes", 100, "size of a value")
-	fill       = flag.Bool("fill", true, "first create the keys, if the operation needs them")
-	warmUp     = flag.Duration("warm-up", time.Second, "duration of the load before the measurement")
-	duration   = flag.Duration("duration", 3*time.Second, "duration of the measurement")
-	pids       = flag.String("pids", "", "the servers' process IDs, separated by commas")
+	system       = flag.String("system", "etcd", "etcd or zookeeper")
+	operation    = flag.String("operation", "put", "put; for etcd also get, mixed, list, update, contended-update, renew, txn, watch or fan-out")
+	server       = flag.String("server", "127.0.0.1:2379", "host:port")
+	clients      = flag.Int("clients", 16, "number of clients")
+	keys         = flag.Int("keys", 10000, "number of keys")
+	valueBytes   = flag.Int("value-bytes", 100, "size of a value")
+	fill         = flag.Bool("fill", true, "first create the keys, if the operation needs them")
+	historyBytes = flag.Int("history-bytes", 0, "first overwrite the keys until an etcd server has this much history")
+	warmUp       = flag.Duration("warm-up", time.Second, "duration of the load before the measurement")
+	duration     = flag.Duration("duration", 3*time.Second, "duration of the measurement")
+	pids         = flag.String("pids", "", "the servers' process IDs, separated by commas")
 )
 
 const (
 	requestTimeout = 30 * time.Second
 	// For everything but the warm-up and the measurement.
-	setupTimeout = 90 * time.Second
+	setupTimeout = 5 * time.Minute
 )
 
 // A connection that sends one kind of operation.

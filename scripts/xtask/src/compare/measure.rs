@@ -20,6 +20,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 /// Before its first round, the JVM needs this many warm-ups to compile ZooKeeper.
 const JVM_WARM_UPS: u32 = 6;
 
+/// The default of `history_bytes`.
+const HISTORY_BYTES: u64 = 512 << 20;
+
 pub struct Comparison {
     tools: Tools,
     directory: PathBuf,
@@ -28,6 +31,8 @@ pub struct Comparison {
     trials: NonZeroU32,
     skips_etcd: bool,
     duration: Duration,
+    /// None if writes are measured like reads.
+    write_duration: Option<Duration>,
     warm_up: Duration,
     extra_delay_us: u32,
     results: Results,
@@ -40,6 +45,7 @@ impl Comparison {
         let seconds = Duration::try_from_secs_f64;
         let (rounds, duration) = (options.rounds, seconds(options.seconds)?);
         let (warm_up, extra_delay) = (seconds(options.warm_up)?, seconds(options.delay)? / 1000);
+        let write_duration = Some(seconds(options.write_seconds)?).filter(|it| !it.is_zero());
         let directory = scratch_directory("compare")?;
         let machine = describe_machine(&directory)?;
         let tools = Tools::prepare(options, selection, &directory)?;
@@ -50,6 +56,11 @@ impl Comparison {
             tools.versions.join(", "),
             tools.probe_proxy()?,
         );
+        if let Some(duration) = write_duration {
+            setup += &format!(
+                "\nLoads that write run for {rounds} × {duration:?}. Before that, Quorate's history is filled, and etcd gets the same writes."
+            );
+        }
         if !extra_delay.is_zero() {
             setup += &format!("\nEvery link has a further {extra_delay:?} in each direction.");
         }
@@ -66,6 +77,7 @@ impl Comparison {
             trials: options.trials,
             skips_etcd: options.no_etcd,
             duration,
+            write_duration,
             warm_up,
             extra_delay_us,
         })
@@ -176,9 +188,22 @@ impl Comparison {
             .words(&format!("-system {protocol} -server 127.0.0.1:{port} -pids {}", pids.join(",")))
             .words(&format!("-operation {} -clients {}", case.operation.kind, case.clients))
             .words(&format!("-value-bytes {} -keys {}", case.operation.value_bytes, case.keys()))
-            .words(&format!("-fill={is_first} -warm-up {warm_up:?} -duration {:?}", self.duration))
+            .words(&format!(
+                "-fill={is_first} -warm-up {warm_up:?} -duration {:?}",
+                self.duration_of(case)
+            ))
+            .words(&format!("-history-bytes {}", self.history_bytes(case)))
             .read()?;
         Ok(serde_json::from_str(&report)?)
+    }
+
+    fn duration_of(&self, case: Case) -> Duration {
+        self.write_duration.filter(|_| case.is_writing()).unwrap_or(self.duration)
+    }
+
+    /// The history to write before the first round.
+    fn history_bytes(&self, case: Case) -> u64 {
+        if self.write_duration.is_some() && case.is_writing() { HISTORY_BYTES } else { 0 }
     }
 
     /// Returns the same fields as the load.
@@ -188,7 +213,7 @@ impl Comparison {
             .words(&format!("bench -o json --clients {} --keys {}", case.clients, case.keys()))
             .words(&format!("--value-bytes {}", case.operation.value_bytes))
             .words(&format!("--warm-up {}ms", self.warm_up.as_millis()))
-            .words(&format!("--duration {}ms", self.duration.as_millis()))
+            .words(&format!("--duration {}ms", self.duration_of(case).as_millis()))
             .env("TMPDIR", &deployment.directory);
         if let Some(cluster) = &deployment.cluster {
             bench.arg("--dir").arg(&cluster.directory);

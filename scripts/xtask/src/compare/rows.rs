@@ -164,7 +164,7 @@ const fn operation(
 const PUT: Operation = operation("put", "put, 100 B", 100, 10_000);
 pub const LARGE_PUT: Operation =
     Operation { kind: "put", ..operation("large-put", "put, 64 KiB", 64 << 10, 1000) };
-const UPDATE: Operation = operation("update", "update, 4 KiB", 4 << 10, 1000);
+pub const UPDATE: Operation = operation("update", "update, 4 KiB", 4 << 10, 1000);
 const CONTENDED_UPDATE: Operation =
     operation("contended-update", "contended update, 4 KiB", 4 << 10, 1000);
 const RENEW: Operation = operation("renew", "lease renewal", 100, 1000);
@@ -186,6 +186,11 @@ pub struct Case {
 impl Case {
     pub fn name(self) -> String {
         format!("{}/{}-{}", self.network.name(), self.operation.name, self.clients)
+    }
+
+    /// Whether the load changes keys, so that checkpoints and the history matter.
+    pub fn is_writing(self) -> bool {
+        matches!(self.operation.kind, "put" | "update" | "contended-update" | "mixed")
     }
 
     /// With delays, creating many keys would take longer than the measurement.

@@ -2,7 +2,7 @@
 
 use super::network::{REGION_ROUND_TRIPS, REGIONS};
 use super::results::Results;
-use super::rows::{LARGE_PUT, Row, Section, System};
+use super::rows::{LARGE_PUT, Row, Section, System, UPDATE};
 
 const CPU: &str = "cpu_us_per_operation";
 
@@ -17,7 +17,7 @@ pub fn render(results: &Results, section: Section, rows: &[Row]) -> String {
         paragraphs.push(format!("Cells with several figures: {products}."));
     }
     paragraphs.push(table(header(section), rows.iter().map(|&row| cells(results, row))));
-    let large_puts = rows.iter().filter(|row| row.case.operation == LARGE_PUT);
+    let large_puts = rows.iter().filter(|row| [LARGE_PUT, UPDATE].contains(&row.case.operation));
     paragraphs.extend(large_puts.map(|&row| write_amplification(results, row)));
     paragraphs.join("\n\n")
 }
