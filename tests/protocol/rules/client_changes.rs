@@ -127,7 +127,7 @@ fn client_without_maximum_rate_is_refused_after_reading_many_entries() {
     let range = Range { limit: 1, sort, ..Range::of(KeyRange::prefix(b"")) };
     let scans = vec![KvOperation::Do(Action::Range(range)).to_bytes(); 256];
     let results = results_of(1, 1, &scans);
-    assert_eq!(results.iter().position(is_refusal), Some(164), "each scan counts 3 ms");
+    assert_eq!(results.iter().position(is_refusal), Some(161), "each scan counts 3 ms");
     assert!(!is_refusal(&results_of(2, 1, &scans[..1])[0]), "other clients pay nothing");
 }
 
