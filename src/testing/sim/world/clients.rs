@@ -24,6 +24,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
+/// A value of this size is stored apart from its key, in a pack.
+const PACKED_VALUE_BYTES: usize = 1 << 10;
+
 /// Maximum open requests of a client.
 const MAX_PENDING: usize = 3;
 
@@ -94,6 +97,8 @@ impl Client {
         };
         if plan.large_values {
             value += &"+".repeat(usize::try_from(self.random.below(250)).unwrap_or(0));
+        } else if unique.is_multiple_of(4) {
+            value += &"+".repeat(PACKED_VALUE_BYTES);
         }
         let value = Blob::from(value.as_str());
         match self.random.below(6) {
