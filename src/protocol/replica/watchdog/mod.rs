@@ -254,7 +254,9 @@ impl Watchdog {
     /// Notes the work of a batch whose execution began at this time.
     pub(crate) fn on_work(&mut self, seq: Seq, work: Work, began: Instant) {
         if work >= HEAVY_BATCH {
-            self.heavy_batch = Some((seq, began.plus(work.times(MAX_SLOWNESS).time())));
+            let until = began.plus(work.times(MAX_SLOWNESS).time());
+            let until = self.heavy_batch.map_or(until, |(_, earlier)| until.max(earlier));
+            self.heavy_batch = Some((seq, until));
         }
     }
 
