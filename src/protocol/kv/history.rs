@@ -420,6 +420,8 @@ pub(super) fn save(data: &mut Data<'_>, before: &Summary, summary: &Summary) {
 
 /// Removes the oldest changes that are not needed any more: more bytes than the operation has added. While
 /// the history is too large, it gives up the oldest revisions.
+///
+/// It pauses at half the cap, unless the operation would then leave the history larger, and a quarter above its limit.
 pub(super) fn remove_old_changes(
     data: &mut Data<'_>,
     before: &Summary,
@@ -435,8 +437,13 @@ pub(super) fn remove_old_changes(
     let all = region_range(CHANGES, &KeyRange::all());
     let revision_of = |key: &[u8]| u64::from_be_bytes(key[1..9].try_into().expect("8 bytes"));
     let (mut freed, mut removed) = (0, 0);
-    while (removed < MIN_REMOVED || freed < 2 * added_bytes) && !data.snapshot().is_half_spent() {
+    let hard_limit = context.space.history.saturating_add(context.space.history / 4);
+    while removed < MIN_REMOVED || freed < 2 * added_bytes {
         let snapshot = data.snapshot();
+        if snapshot.is_half_spent() && summary.history_bytes <= before.history_bytes.max(hard_limit)
+        {
+            return;
+        }
         if summary.history_bytes > context.space.history
             && let Some((oldest, _)) = snapshot.range(&all).next()
         {

@@ -29,6 +29,9 @@ pub const MIN_TTL: Span = Span::seconds(2);
 /// The lowest cap on the work of a lease's expiry. It allows 1,000 keys of 100 bytes on the deepest possible paths.
 const LIMITED_WEIGHT: Work = CAP.times(5);
 
+/// The highest cap. The keys of such a lease fit into a result of the default size, which its revocation returns.
+const MAX_WEIGHT: Work = CAP.times(60);
+
 /// The weight of a lease without keys. It covers the entries and branches that an expiry changes only once.
 pub(super) const EMPTY_WEIGHT: Work = Work(200_000);
 
@@ -70,7 +73,7 @@ pub(super) fn weight_of(key: &[u8], value_bytes: usize) -> Work {
 
 /// The weight up to which a client with this cap of work may fill a lease.
 pub(super) fn max_weight(cap: Work) -> Work {
-    cap.max(LIMITED_WEIGHT)
+    cap.clamp(LIMITED_WEIGHT, MAX_WEIGHT)
 }
 
 /// The [weight](weight_of) of a stored key.
@@ -175,7 +178,7 @@ pub(super) fn follow_key(
     }
 }
 
-/// The keys of a lease, in order. With the default parameters, its weight limits them to half of a result.
+/// The keys of a lease, in order. Its weight limits their bytes.
 pub(super) fn keys_of(snapshot: &Snapshot<'_>, lease: LeaseId) -> Vec<Blob> {
     let keys = KeyRange::prefix(&key_in(KEYS, &[&lease.0.to_be_bytes()]));
     snapshot.range(&keys).map(|(key, _)| snapshot.counted(&key[9..]).read().into()).collect()

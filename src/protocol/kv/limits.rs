@@ -86,7 +86,8 @@ pub enum LimitError {
     /// The work of a lease's expiry.
     #[error(
         "the keys of the lease {lease} could take more than {max} to expire: use several leases. A \
-         client with all rights has a higher limit, which 'quorate config set operation_work' raises"
+         client with all rights has a higher limit, which 'quorate config set operation_work' raises \
+         up to 6 s"
     )]
     LeaseWeight {
         /// The lease.

@@ -214,6 +214,43 @@ fn large_change_removes_many_small_ones_from_full_history() {
     assert!(store.summary().history_bytes <= 100_000, "{:?}", store.summary());
 }
 
+/// WK-1: each operation adds more than the upkeep removes before it pauses.
+#[test]
+fn largest_operations_do_not_outgrow_the_history() {
+    let (mut store, limit) = (Solo::new(), 1 << 20);
+    (store.context.space.data, store.context.space.history) = (1 << 30, limit);
+    let keys = Vec::from_iter((0..128).map(|key| format!("key{key}")));
+    keys.iter().for_each(|key| drop(store.put(key, &"x".repeat(1_000_000))));
+    let touch = |key: &String| {
+        let key = key.as_str().into();
+        Action::Put(Put { key, value: None, lease: None, returns_previous: false })
+    };
+    let touch_all = KvOperation::Txn(vec![always(&Vec::from_iter(keys.iter().map(touch)))].into());
+    let sizes = [(); 4].map(|()| {
+        assert!(store.run_within(CAP.times(20), &touch_all).is_some_and(|it| is_done(&it)));
+        store.summary().history_bytes
+    });
+    assert!(sizes.iter().all(|bytes| *bytes <= sizes[0] + limit), "{sizes:?}");
+}
+
+/// A revocation returns all keys of the lease, whatever `operation_work` allows.
+#[test]
+fn keys_of_a_lease_fit_into_a_result() {
+    let mut store = Solo::new();
+    store.context.space.data = 1 << 30;
+    (store.context.may_do_everything, store.context.cap) = (true, CAP.times(100));
+    store.run(&KvOperation::Lease(LeaseOperation::Grant(LeaseId(7), Span::seconds(9))));
+    let attach = |index| {
+        let (key, value) = (format!("{index:4000}").as_str().into(), Some(Blob::default()));
+        let put = Put { key, value, lease: Some(LeaseId(7)), returns_previous: false };
+        KvOperation::Do(Action::Put(put))
+    };
+    let attached = (0..500).take_while(|index| is_done(&store.run(&attach(*index)))).count();
+    assert!(attached > 300, "{attached}");
+    let revoked = store.run(&KvOperation::Lease(LeaseOperation::Revoke(LeaseId(7))));
+    assert!(revoked.to_bytes().len() as u64 <= Limits::default().result_bytes);
+}
+
 #[test]
 fn transaction_with_failed_range_has_no_effect() {
     let mut store = Solo::new();
@@ -330,7 +367,7 @@ fn data_counts_for_the_client_that_wrote_it_last() {
 fn long_range_is_read_in_pages() {
     let mut store = Solo::new();
     store.context.space.data = 8 << 20;
-    (0..5).for_each(|key| drop(store.put(&format!("a{key}"), &"x".repeat(400_000))));
+    (0..5).for_each(|key| drop(store.put(&format!("a{key}"), &"x".repeat(1_000_000))));
     let (mut keys, mut pages) = (KeyRange::prefix(b"a"), 0);
     loop {
         let read = store.query(&KvOperation::Do(Action::Range(Range::of(keys.clone()))));

@@ -353,7 +353,7 @@ impl<'a> Data<'a> {
         self.meter.count_history(bytes);
     }
 
-    /// Does work that no client pays for. It has no cap, and must stop at [`Snapshot::is_half_spent`].
+    /// Does work that no client pays for. It has no cap, so the service must limit it: see [`Snapshot::is_half_spent`].
     pub fn upkeep(&mut self, work: impl FnOnce(&mut Data<'_>)) {
         let meter = Meter::without_cap();
         work(&mut Data { meter: &meter, ..self.reborrow() });
