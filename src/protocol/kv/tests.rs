@@ -367,7 +367,7 @@ fn data_counts_for_the_client_that_wrote_it_last() {
 fn long_range_is_read_in_pages() {
     let mut store = Solo::new();
     store.context.space.data = 8 << 20;
-    (0..5).for_each(|key| drop(store.put(&format!("a{key}"), &"x".repeat(1_000_000))));
+    (0..5).for_each(|key| drop(store.put(&format!("a{key}"), &"x".repeat(400_000))));
     let (mut keys, mut pages) = (KeyRange::prefix(b"a"), 0);
     loop {
         let read = store.query(&KvOperation::Do(Action::Range(Range::of(keys.clone()))));
