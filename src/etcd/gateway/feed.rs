@@ -20,8 +20,11 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::time::{Instant, sleep_until};
 
-/// Maximum memory of the changes in a feed.
+/// Maximum memory of the changes in a feed, besides its oldest revision.
 const MAX_FEED_BYTES: usize = 32 << 20;
+
+/// Maximum memory of the oldest revision. Without it, each watch of a large deletion would make the replicas scan that.
+const MAX_REVISION_BYTES: usize = 256 << 20;
 
 /// Memory of a change besides its keys and values: its slot in the queue, and up to eight allocations.
 const CHANGE_OVERHEAD: usize = 640;
@@ -119,12 +122,31 @@ struct Recent {
     through: u64,
     changes: VecDeque<Change>,
     bytes: usize,
+    /// The revision that was last seen to be the oldest, and its memory.
+    oldest: (u64, usize),
     previous: PreviousValues,
     subscribers: Subscribers,
     is_forbidden: bool,
 }
 
 impl Recent {
+    /// Forgets the oldest revisions while the feed is too large.
+    fn evict(&mut self) {
+        while self.bytes > MAX_FEED_BYTES
+            && let Some(revision) = self.changes.front().map(|change| change.revision)
+        {
+            let count = self.changes.partition_point(|change| change.revision == revision);
+            if self.oldest.0 != revision {
+                self.oldest = (revision, self.changes.range(..count).map(Change::memory).sum());
+            }
+            if self.bytes <= MAX_FEED_BYTES + self.oldest.1.min(MAX_REVISION_BYTES) {
+                return;
+            }
+            self.changes.drain(..count);
+            (self.after, self.bytes) = (revision, self.bytes - self.oldest.1);
+        }
+    }
+
     /// The changes of these keys in a range of revisions, as many as fit into an answer.
     fn changes(&self, keys: &KeyRange, next: u64, end: u64) -> Result<Found, Missing> {
         if self.is_forbidden {
@@ -264,12 +286,7 @@ impl Feed {
         recent.bytes += changes.iter().map(Change::memory).sum::<usize>();
         recent.changes.extend(changes);
         recent.through = through;
-        while recent.bytes > MAX_FEED_BYTES
-            && let Some(first) = recent.changes.pop_front()
-        {
-            recent.bytes -= first.memory();
-            recent.after = first.revision;
-        }
+        recent.evict();
     }
 
     /// Forgets the changes before a revision, because their history was deleted.
@@ -475,6 +492,18 @@ mod tests {
         idle.advance(found.through);
         feed.restart(20);
         assert!(matches!((idle.next(), idle.changes()), (9, Err(Missing::Old))));
+    }
+
+    #[test]
+    fn large_revision_stays_until_later_changes_fill_the_feed() {
+        let (feed, count) = (feed(), MAX_FEED_BYTES / CHANGE_OVERHEAD + 1);
+        let has = |revision| feed.changes(&KeyRange::single(b"b"), revision).is_ok();
+        feed.add(vec![change(1, "a"); count], 1);
+        feed.add(vec![change(2, "a")], 2);
+        assert!(has(1));
+        feed.add(vec![change(3, "a"); count], 3);
+        assert_eq!([1, 2, 3].map(has), [false, false, true]);
+        assert!(feed.recent.lock().bytes < 2 * MAX_FEED_BYTES);
     }
 
     #[test]

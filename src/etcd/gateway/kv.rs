@@ -219,7 +219,9 @@ impl Gateway {
         }
         let count = signed(parts.count().await?);
         let (kvs, has_more) = select(items.into_iter(), wanted, |item| item);
-        let more = has_more || parts.next.is_some() && !is_count;
+        // At an earlier revision, the next part may begin with a key that did not exist then.
+        let more =
+            has_more || parts.next.is_some() && !is_count && count > signed(kvs.len() as u64);
         Ok(pb::RangeResponse { header: self.header(latest), kvs, more, count })
     }
 
@@ -245,8 +247,9 @@ impl Gateway {
         }
         self.0.metrics.mirror_misses.inc();
         let mut parts = Parts::new(self, pinned(&range, check.confirmed.latest));
-        let mut kvs: Vec<KeyValue> = Vec::new();
+        let (mut kvs, mut total) = (Vec::<KeyValue>::new(), 0);
         while let Some(items) = parts.next().await? {
+            total += items.len() as u64;
             if !kvs.is_empty() {
                 let kvs = std::mem::take(&mut kvs);
                 let response = pb::RangeResponse { kvs, ..Default::default() };
@@ -254,7 +257,8 @@ impl Gateway {
             }
             kvs.extend(items);
         }
-        let (more, count) = (parts.next.is_some(), signed(parts.count().await?));
+        let (is_cut, count) = (parts.next.is_some(), parts.count().await?);
+        let (more, count) = (is_cut && count > total, signed(count));
         let last =
             pb::RangeResponse { header: self.header(check.confirmed.latest), kvs, more, count };
         answers.send(message(last)).await.map_err(gone)

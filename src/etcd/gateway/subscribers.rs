@@ -65,7 +65,7 @@ fn prefix_length(keys: &KeyRange) -> usize {
     let until = keys.until.as_deref().unwrap_or_default();
     let common = keys.from.iter().zip(until).take_while(|(one, other)| one == other).count();
     let covers = |length: &usize| KeyRange::prefix(&keys.from[..*length]).covers(keys);
-    (common + 1..=keys.from.len()).take_while(covers).last().unwrap_or(common)
+    common + Vec::from_iter(common + 1..=keys.from.len()).partition_point(covers)
 }
 
 fn prefix(key: &[u8], length: usize) -> &[u8] {
@@ -143,6 +143,13 @@ mod tests {
         }
         ids.into_iter().for_each(|id| subscribers.remove(id));
         assert!(subscribers.by_prefix.is_empty());
+    }
+
+    /// Trying each length would take hours.
+    #[test]
+    fn prefix_of_the_longest_bound_is_found() {
+        let keys = KeyRange { from: vec![0xff; 1 << 20].into(), until: None };
+        assert_eq!(prefix_length(&keys), 1 << 20);
     }
 
     #[test]

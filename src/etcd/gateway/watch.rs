@@ -281,6 +281,9 @@ impl Watches {
         if keys.is_empty() {
             return Err(Status::invalid_argument("mvcc: watcher range is empty"));
         }
+        // A feed that exists already would not ask the cluster.
+        let check = KvOperation::CheckRead(keys.clone()).check();
+        check.map_err(|refusal| errors::of(&Error::Service(refusal)))?;
         let id = match request.watch_id {
             0 => {
                 while self.watchers.contains_key(&self.next_id) {
