@@ -140,7 +140,9 @@ test_copy() {
 
 test_repetition() {
     new del --range bulk/00000100 bulk/00000300 >/dev/null
-    expect 0 'Wrote 200 keys' import
+    # All keys that etcd created later are created again, to keep the order.
+    expect 0 'Wrote [0-9]* keys and deleted 0' import
+    require_equal "the import of missing keys"
     new put own data >/dev/null
     old put leased 1 >/dev/null
     expect 1 'add --overwrite to replace 1 key and delete 1' import
