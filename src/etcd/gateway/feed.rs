@@ -8,13 +8,14 @@ use super::api::mvccpb::{self, event::EventType};
 use super::convert::{key_value, signed};
 use super::errors;
 use super::previous::{Interest, PreviousValues};
-use super::subscribers::{Inbox, Subscriber, Subscribers};
+use super::subscribers::{Inbox, Position, Subscriber, Subscribers};
 use prost::Message;
 use quorate_client::{Error, KeyValueClient, ReadMode, Watch};
 use quorate_core::sync::Mutex;
 use quorate_kv::{Content, Event, KvRefusal, Range};
 use quorate_state::KeyRange;
 use std::collections::VecDeque;
+use std::ops;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::{Semaphore, oneshot, watch};
@@ -147,17 +148,27 @@ impl Recent {
         }
     }
 
-    /// The changes of these keys in a range of revisions, as many as fit into an answer.
-    fn changes(&self, keys: &KeyRange, next: u64, end: u64) -> Result<Found, Missing> {
+    /// The indices in `changes` from one position up to and including another.
+    fn indices(&self, (first, last): (Position, Position)) -> ops::Range<usize> {
+        let index_of = |revision, index: usize| {
+            let start = self.changes.partition_point(|change| change.revision < revision);
+            let end = self.changes.partition_point(|change| change.revision <= revision);
+            start.saturating_add(index).min(end)
+        };
+        let start = index_of(first.revision, first.index);
+        start..index_of(last.revision, last.index.saturating_add(1)).max(start)
+    }
+
+    /// The changes of these keys between two positions, as many as fit into an answer.
+    fn changes(&self, keys: &KeyRange, span: (Position, Position)) -> Result<Found, Missing> {
         if self.is_forbidden {
             return Err(Missing::Forbidden);
         }
-        if next <= self.after {
+        if span.0.revision <= self.after {
             return Err(Missing::Old);
         }
-        let first = self.changes.partition_point(|change| change.revision < next);
         let (mut changes, mut bytes, mut last) = (Vec::new(), 0, 0);
-        for change in self.changes.range(first..).take_while(|change| change.revision <= end) {
+        for change in self.changes.range(self.indices(span)) {
             if bytes > MAX_ANSWER_BYTES && change.revision > last {
                 return Ok(Found { changes, through: last, is_cut: true });
             }
@@ -170,12 +181,13 @@ impl Recent {
         Ok(Found { changes, through: self.through, is_cut: false })
     }
 
-    /// The revisions from `next` on at which a subscriber may have changes. The range may be empty.
-    fn unseen(&mut self, id: u64, next: u64) -> (u64, u64) {
+    /// The positions from the revision `next` on at which a subscriber may have changes. There may be none.
+    fn unseen(&mut self, id: u64, next: u64) -> (Position, Position) {
         let unseen = &mut self.subscribers.get(id).unseen;
-        *unseen = unseen.filter(|(_, last)| *last >= next);
-        let (first, last) = unseen.unwrap_or((self.through + 1, self.through));
-        (first.max(next), last)
+        *unseen = unseen.filter(|(_, last)| last.revision >= next);
+        let none = (Position::start_of(self.through + 1), Position::end_of(self.through));
+        let (first, last) = unseen.unwrap_or(none);
+        (first.max(Position::start_of(next)), last)
     }
 }
 
@@ -190,7 +202,7 @@ pub(super) struct Subscription {
 impl Subscription {
     /// The first revision at which the watch may have a change that it has not seen.
     pub(super) fn next(&mut self) -> u64 {
-        (self.next, _) = self.feed.recent.lock().unseen(self.id, self.next);
+        self.next = self.feed.recent.lock().unseen(self.id, self.next).0.revision;
         self.next
     }
 
@@ -203,9 +215,9 @@ impl Subscription {
     /// The changes from [`Subscription::next`] on.
     pub(super) fn changes(&self) -> Result<Found, Missing> {
         let mut recent = self.feed.recent.lock();
-        let (first, last) = recent.unseen(self.id, self.next);
+        let span = recent.unseen(self.id, self.next);
         let keys = recent.subscribers.get(self.id).keys.clone();
-        recent.changes(&keys, first, last)
+        recent.changes(&keys, span)
     }
 }
 
@@ -258,7 +270,7 @@ impl Feed {
 
     /// The changes of these keys from a revision on, as many as fit into an answer.
     pub(super) fn changes(&self, keys: &KeyRange, next: u64) -> Result<Found, Missing> {
-        self.recent.lock().changes(keys, next, u64::MAX)
+        self.recent.lock().changes(keys, (Position::start_of(next), Position::end_of(u64::MAX)))
     }
 
     /// Subscribes a watch to the changes of these keys from a revision on, and wakes it for the first time.
@@ -270,7 +282,8 @@ impl Feed {
         watch: i64,
     ) -> Subscription {
         let mut recent = self.recent.lock();
-        let unseen = (next <= recent.through).then_some((next, recent.through));
+        let span = (Position::start_of(next), Position::end_of(recent.through));
+        let unseen = (next <= recent.through).then_some(span);
         let id =
             recent.subscribers.add(Subscriber { keys, inbox: Arc::clone(inbox), watch, unseen });
         drop(recent);
@@ -278,10 +291,13 @@ impl Feed {
         Subscription { feed: self, id, next }
     }
 
+    /// Adds the changes of whole revisions.
     fn add(&self, changes: Vec<Change>, through: u64) {
         let mut recent = self.recent.lock();
-        for change in &changes {
-            recent.subscribers.on_change(change.key(), change.revision);
+        let revisions = changes.chunk_by(|one, other| one.revision == other.revision);
+        for (index, change) in revisions.flat_map(|changes| changes.iter().enumerate()) {
+            let position = Position { revision: change.revision, index };
+            recent.subscribers.on_change(change.key(), position);
         }
         recent.bytes += changes.iter().map(Change::memory).sum::<usize>();
         recent.changes.extend(changes);
@@ -301,8 +317,8 @@ impl Feed {
     /// Begins again after a revision.
     fn restart(&self, after: u64) {
         let mut recent = self.recent.lock();
-        let lost = recent.through + 1;
-        recent.subscribers.all().for_each(|subscriber| subscriber.add_unseen(lost, after));
+        let (first, last) = (Position::start_of(recent.through + 1), Position::end_of(after));
+        recent.subscribers.all().for_each(|subscriber| subscriber.add_unseen(first, last));
         (recent.after, recent.through, recent.changes, recent.bytes) =
             (after, after, VecDeque::new(), 0);
     }
@@ -492,6 +508,20 @@ mod tests {
         idle.advance(found.through);
         feed.restart(20);
         assert!(matches!((idle.next(), idle.changes()), (9, Err(Missing::Old))));
+    }
+
+    #[test]
+    fn watch_examines_only_its_part_of_a_large_revision() {
+        let (feed, inbox) = (Arc::new(feed()), Arc::default());
+        let watch = Arc::clone(&feed).subscribe(KeyRange::prefix(b"50"), 1, &inbox, 0);
+        let deleted = (100..1_000).map(|number| change(2, &number.to_string()));
+        feed.add([change(1, "a")].into_iter().chain(deleted).chain([change(3, "a")]).collect(), 3);
+        let Ok(found) = watch.changes() else { panic!("the feed has the changes") };
+        let mut recent = feed.recent.lock();
+        let span = recent.unseen(watch.id, 1);
+        let examined = recent.indices(span).len();
+        drop(recent);
+        assert_eq!((found.changes.len(), examined), (10, 10));
     }
 
     #[test]

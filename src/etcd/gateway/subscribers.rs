@@ -31,16 +31,33 @@ impl Inbox {
     }
 }
 
+/// The place of a change: its revision, and its index among the changes of that revision.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Position {
+    pub(super) revision: u64,
+    pub(super) index: usize,
+}
+
+impl Position {
+    pub(super) fn start_of(revision: u64) -> Position {
+        Position { revision, index: 0 }
+    }
+
+    pub(super) fn end_of(revision: u64) -> Position {
+        Position { revision, index: usize::MAX }
+    }
+}
+
 pub(super) struct Subscriber {
     pub(super) keys: KeyRange,
     pub(super) inbox: Arc<Inbox>,
     pub(super) watch: i64,
-    /// The first and the last revision at which the feed may have changes that this watch has not seen.
-    pub(super) unseen: Option<(u64, u64)>,
+    /// The first and the last change in the feed that this watch may match and has not seen.
+    pub(super) unseen: Option<(Position, Position)>,
 }
 
 impl Subscriber {
-    pub(super) fn add_unseen(&mut self, first: u64, last: u64) {
+    pub(super) fn add_unseen(&mut self, first: Position, last: Position) {
         self.unseen = Some(
             self.unseen
                 .map_or((first, last), |(old_first, old_last)| (old_first, old_last.max(last))),
@@ -104,12 +121,12 @@ impl Subscribers {
     }
 
     /// Wakes the subscribers of a changed key. Returns how many it has examined.
-    pub(super) fn on_change(&mut self, key: &[u8], revision: u64) -> usize {
+    pub(super) fn on_change(&mut self, key: &[u8], position: Position) -> usize {
         let groups =
             self.by_prefix.iter().filter_map(|(length, group)| group.get(prefix(key, *length)));
         let examined = groups.flatten().inspect(|id| {
             if let Some(subscriber) = self.all.get_mut(id).filter(|it| it.keys.contains(key)) {
-                subscriber.add_unseen(revision, revision);
+                subscriber.add_unseen(position, position);
             }
         });
         examined.count()
@@ -136,7 +153,7 @@ mod tests {
         let mut subscribers = Subscribers::default();
         let ids: Vec<u64> = ranges.map(|keys| subscribe(&mut subscribers, keys)).collect();
         for key in &keys {
-            subscribers.on_change(key, 1);
+            subscribers.on_change(key, Position::start_of(1));
             for Subscriber { keys, unseen, .. } in subscribers.all() {
                 assert_eq!(unseen.take().is_some(), keys.contains(key), "{keys:?} {key:?}");
             }
@@ -160,7 +177,7 @@ mod tests {
             subscribe(&mut subscribers, KeyRange::prefix(format!("pods/{number}/").as_bytes()));
         }
         let examined = ["pods/12", "pods/12/a", "pods/12a"]
-            .map(|key| subscribers.on_change(key.as_bytes(), 1));
+            .map(|key| subscribers.on_change(key.as_bytes(), Position::start_of(1)));
         assert_eq!(examined, [1, 1, 0]);
     }
 }
