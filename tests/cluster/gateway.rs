@@ -317,6 +317,23 @@ async fn next_response(responses: &mut tonic::Streaming<pb::WatchResponse>) -> p
     within("a response", responses.message()).await.expect("no error").expect("an open stream")
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn watch_with_too_long_a_key_is_refused_beside_an_open_one() {
+    let (cluster, gateway) = start("client-deceiver").await;
+    let (send, mut responses) = watch_stream(&gateway).await;
+    let mut reasons = Vec::new();
+    for bytes in [4_096, 100_000] {
+        let (key, range_end) = (vec![b'a'; bytes].into(), vec![0].into());
+        let request = pb::WatchCreateRequest { key, range_end, ..Default::default() };
+        send(RequestUnion::CreateRequest(request));
+        reasons.push(next_response(&mut responses).await.cancel_reason);
+    }
+    let refusal = "etcdserver: request is too large: the key has 100000 bytes, but the limit is 4096: \
+                   shorten it; no setting raises this limit";
+    assert_eq!(reasons, ["", refusal]);
+    cluster.shutdown().await.expect("a regular end");
+}
+
 /// A watch that learned of other keys' revisions only with each grant, after 3 seconds, would not
 /// finish these rounds in time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -35,10 +35,7 @@ pub fn max_value_bytes(result_bytes: u64) -> usize {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode, thiserror::Error)]
 pub enum LimitError {
     /// The bytes of a key.
-    #[error(
-        "the key has {bytes} bytes, but the limit is {max}: shorten it. The limit is \
-         {MAX_KEY_BYTES} for a client with all rights, and cannot be raised further"
-    )]
+    #[error("the key has {bytes} bytes, but the limit is {max}: {}", key_advice(*max))]
     Key {
         /// The length of the key.
         bytes: u64,
@@ -104,6 +101,14 @@ pub enum LimitError {
         /// The limit.
         max: Span,
     },
+}
+
+fn key_advice(max: u64) -> &'static str {
+    if max < MAX_KEY_BYTES as u64 {
+        "shorten it, or give the client all rights with 'quorate client rights'"
+    } else {
+        "shorten it; no setting raises this limit"
+    }
 }
 
 impl LimitError {

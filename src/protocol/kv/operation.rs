@@ -692,7 +692,7 @@ pub(super) fn require_range(keys: &KeyRange) -> Result<(), KvRefusal> {
 }
 
 fn require_bound(key: &[u8]) -> Result<(), KvRefusal> {
-    Ok(LimitError::require_key(key, MAX_KEY_BYTES + 1)?)
+    if key.len() <= MAX_KEY_BYTES + 1 { Ok(()) } else { require_key(key) }
 }
 
 /// Keys that a transaction changes.
