@@ -107,6 +107,17 @@ func TestPages(t *testing.T) {
 	})
 }
 
+// The replicas cut a page that passes very many later keys.
+func TestLastPageBeforeManyNewKeys(t *testing.T) {
+	onBoth(t, func(s *store) {
+		s.write("a/%d", 10, 10, 0)
+		revision := s.put("start")
+		s.write("a/new/%d", 50_000, 50_000, 0)
+		found := must(s.client.Get(s.ctx, "a/", clientv3.WithPrefix(), clientv3.WithRev(revision), clientv3.WithLimit(10)))(s)
+		s.expect("the page", []any{len(found.Kvs), found.Count, found.More}, []any{10, 10, false})
+	})
+}
+
 // Makes calls in the background, until the returned function is called.
 func (s *store) repeat(pause time.Duration, call func(i int)) (stop func()) {
 	stopped := make(chan struct{})
@@ -160,8 +171,16 @@ func TestManyWatches(t *testing.T) {
 		})
 		s.timed("200 puts beside them", puts)
 		s.write("w/%d", count, count, 10)
-		for _, watch := range watches {
-			s.receive(watch, 1)
+		receive := func() {
+			for _, watch := range watches {
+				s.receive(watch, 1)
+			}
 		}
+		receive()
+		s.write("w/other/%d", 90_000, 90_000, 0)
+		s.timed("their events of a deletion of 100,000 keys", func() {
+			must(s.client.Delete(s.ctx, "w/", clientv3.WithPrefix()))(s)
+			receive()
+		})
 	})
 }
