@@ -41,9 +41,11 @@ impl Deployment {
         match system {
             System::Etcd => etcd::start(&mut new, tools)?,
             System::ZooKeeper => zookeeper::start(&mut new, tools)?,
-            System::Native => quorate::start_for_bench(&mut new, tools, case.clients)?,
-            System::Gateway(_) => quorate::start_with_gateway(&mut new, tools, "")?,
-            System::ColdGateway => quorate::start_with_gateway(&mut new, tools, "--mirror 0")?,
+            System::Native => quorate::start_for_bench(&mut new, tools, case)?,
+            System::Gateway(_) => quorate::start_with_gateway(&mut new, tools, case, "")?,
+            System::ColdGateway => {
+                quorate::start_with_gateway(&mut new, tools, case, "--mirror 0")?
+            }
         }
         Ok(new)
     }

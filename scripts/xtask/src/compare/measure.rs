@@ -20,9 +20,6 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 /// Before its first round, the JVM needs this many warm-ups to compile ZooKeeper.
 const JVM_WARM_UPS: u32 = 6;
 
-/// The default of `history_bytes`.
-const HISTORY_BYTES: u64 = 512 << 20;
-
 pub struct Comparison {
     tools: Tools,
     directory: PathBuf,
@@ -58,7 +55,8 @@ impl Comparison {
         );
         if let Some(duration) = write_duration {
             setup += &format!(
-                "\nLoads that write run for {rounds} × {duration:?}. Before that, Quorate's history is filled, and etcd gets the same writes."
+                "\nLoads that write run for {rounds} × {duration:?}. Before that, Quorate's history is filled, and etcd gets the same writes.\n\
+                 The history has its default size, but 32 MiB for values of 100 B."
             );
         }
         if !extra_delay.is_zero() {
@@ -203,7 +201,7 @@ impl Comparison {
 
     /// The history to write before the first round.
     fn history_bytes(&self, case: Case) -> u64 {
-        if self.write_duration.is_some() && case.is_writing() { HISTORY_BYTES } else { 0 }
+        if self.write_duration.is_some() && case.is_writing() { case.history_bytes() } else { 0 }
     }
 
     /// Returns the same fields as the load.

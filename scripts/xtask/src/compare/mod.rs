@@ -48,7 +48,7 @@ pub struct Options {
     #[arg(long, default_value = "3")]
     seconds: f64,
     /// Duration of a measurement that writes, on a full history; 0 measures it like the others, on an empty store
-    #[arg(long, default_value = "15")]
+    #[arg(long, default_value = "10")]
     write_seconds: f64,
     /// Seconds of load before a measurement
     #[arg(long, default_value = "0.5")]

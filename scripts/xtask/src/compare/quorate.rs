@@ -1,15 +1,20 @@
-//! Quorate's replicas and gateway, with default settings.
+//! Quorate's replicas and gateway, with default settings except the size of the history.
 
 use super::deployment::Deployment;
 use super::network::{Links, Service};
-use super::rows::System;
+use super::rows::{Case, System};
 use super::tools::Tools;
 use crate::cluster::Cluster;
 use crate::{Result, http};
 use std::fs;
 
-pub fn start_with_gateway(deployment: &mut Deployment, tools: &Tools, arguments: &str) -> Result {
-    let cluster = start_replicas(deployment, tools, 1)?;
+pub fn start_with_gateway(
+    deployment: &mut Deployment,
+    tools: &Tools,
+    case: Case,
+    arguments: &str,
+) -> Result {
+    let cluster = start_replicas(deployment, tools, case, 1)?;
     let port = gateway_port(deployment.links);
     let mut gateway = cluster.quorate(&format!("gateway --listen 127.0.0.1:{port} {arguments}"));
     deployment.spawn("gateway", gateway.arg("--config").arg(cluster.config_file("client-0")))?;
@@ -18,20 +23,28 @@ pub fn start_with_gateway(deployment: &mut Deployment, tools: &Tools, arguments:
 }
 
 /// Without delays, `quorate bench` starts its own replicas: only then does it know their CPU time.
-pub fn start_for_bench(deployment: &mut Deployment, tools: &Tools, clients: u32) -> Result {
+pub fn start_for_bench(deployment: &mut Deployment, tools: &Tools, case: Case) -> Result {
     if deployment.links.are_delayed() {
-        deployment.cluster = Some(start_replicas(deployment, tools, clients)?);
+        deployment.cluster = Some(start_replicas(deployment, tools, case, case.clients)?);
     }
     Ok(())
 }
 
-fn start_replicas(deployment: &mut Deployment, tools: &Tools, clients: u32) -> Result<Cluster> {
+fn start_replicas(
+    deployment: &mut Deployment,
+    tools: &Tools,
+    case: Case,
+    clients: u32,
+) -> Result<Cluster> {
     let (links, replicas) = (deployment.links, deployment.system.nodes());
     let cluster = Cluster::init_with(
         &tools.quorate,
         deployment.directory.join("cluster"),
         links.public_port(Service::Peers, 0),
-        &format!("--replicas {replicas} --clients {clients}"),
+        &format!(
+            "--replicas {replicas} --clients {clients} --set history_bytes={}",
+            case.history_bytes()
+        ),
     )?;
     for id in 0..replicas {
         let file = cluster.config_file(&format!("replica-{id}"));

@@ -193,6 +193,11 @@ impl Case {
         matches!(self.operation.kind, "put" | "update" | "contended-update" | "mixed")
     }
 
+    /// The cluster's `history_bytes`. Small values would take millions of writes to fill the default.
+    pub fn history_bytes(self) -> u64 {
+        if self.operation.value_bytes > PUT.value_bytes { 512 << 20 } else { 32 << 20 }
+    }
+
     /// With delays, creating many keys would take longer than the measurement.
     pub fn keys(self) -> u32 {
         if self.network == Network::Loopback { self.operation.keys } else { 200 }
