@@ -6,6 +6,8 @@ use crate::cluster::Cluster;
 use crate::process::{Binary, CommandExt, Server, scratch_directory, wait_until};
 use clap::Args;
 use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
 use std::time::Instant;
 
 /// Measure restart, disk replacement and catch-up of a replica with a large state
@@ -73,9 +75,10 @@ pub fn run(options: &Options) -> Result {
 
     println!("| event | result |\n| --- | --- |");
     experiment.fill(&victim)?;
+    experiment.save_snapshot()?;
     drop(victim);
     drop(experiment.restart("killed replica serves again", "")?);
-    fs::remove_dir_all(experiment.cluster.directory.join(format!("data/replica-{VICTIM}")))?;
+    fs::remove_dir_all(experiment.victim_directory())?;
     experiment.restart("replica with an empty disk votes again", "--recover")?.stop()?;
     experiment.catch_up(missed)?;
 
@@ -102,8 +105,26 @@ impl Experiment {
         let peak =
             victim.peak_memory().ok_or("the replica has exited; see target/xtask for logs")?;
         println!("| peak memory of a replica | {} MiB |", peak >> 20);
+        let disk = Command::new("du").arg("-sm").arg(self.victim_directory()).read()?;
+        println!("| disk of a replica | {} MiB |", disk.split('\t').next().unwrap_or_default());
         println!("| load with a full history | {} |", load.summary);
         Ok(())
+    }
+
+    fn victim_directory(&self) -> PathBuf {
+        self.cluster.directory.join(format!("data/replica-{VICTIM}"))
+    }
+
+    fn save_snapshot(&self) -> Result {
+        let (file, start) = (self.cluster.directory.join("snapshot"), Instant::now());
+        let mut save = self.cluster.quorate("snapshot save --config");
+        save.arg(self.cluster.config_file("client-7")).arg(&file).read()?;
+        println!(
+            "| `snapshot save` | {:.1?}, {} MiB |",
+            start.elapsed(),
+            file.metadata()?.len() >> 20
+        );
+        Ok(fs::remove_file(file)?)
     }
 
     /// Starts the victim, and waits until it is ready.
