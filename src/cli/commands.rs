@@ -25,6 +25,10 @@ enum StoreCommand {
     Lease(kv::lease::Command),
     Lock(kv::lock::Lock),
     Elect(kv::elect::Elect),
+    #[command(subcommand)]
+    Policy(cluster::policy::Command),
+    #[command(subcommand)]
+    Consent(kv::consent::Command),
     #[cfg(feature = "console")]
     Console(serve::console::Serve),
     #[cfg(feature = "gateway")]
@@ -94,7 +98,7 @@ impl ClusterCommand {
             ClusterCommand::Node(command) => command.run(globals, service),
             ClusterCommand::Status(command) => command.run(globals, None),
             ClusterCommand::Member(command) => command.run(globals),
-            ClusterCommand::Client(command) => command.run(globals),
+            ClusterCommand::Client(command) => command.run(globals, Encoding::Bytes),
             ClusterCommand::Proposal(command) => command.run(globals),
             ClusterCommand::Evidence(command) => command.run(globals),
             ClusterCommand::Snapshot(command) => command.run(globals, service),
@@ -163,6 +167,9 @@ pub fn run_store() -> ExitCode {
         StoreCommand::Cluster(ClusterCommand::Ledger(command)) => {
             command.run(&globals, Arc::new(KeyValue), Encoding::Store)
         }
+        StoreCommand::Cluster(ClusterCommand::Client(command)) => {
+            command.run(&globals, Encoding::Store)
+        }
         StoreCommand::Cluster(command) => {
             command.run(&globals, Arc::new(KeyValue), ("put", " greeting hello"))
         }
@@ -176,6 +183,8 @@ pub fn run_store() -> ExitCode {
         StoreCommand::Lease(command) => command.run(&globals),
         StoreCommand::Lock(command) => command.run(&globals),
         StoreCommand::Elect(command) => command.run(&globals),
+        StoreCommand::Policy(command) => command.run(&globals),
+        StoreCommand::Consent(command) => command.run(&globals),
         #[cfg(feature = "console")]
         StoreCommand::Console(command) => command.run(&globals),
         #[cfg(feature = "gateway")]

@@ -1,6 +1,7 @@
 //! How a command fails: its message, its exit code and its name in JSON.
 
 use crate::output::{Output, json_in_ascii};
+use quorate_admin::governance::AdminKeyError;
 use quorate_client::{ConnectError, Error};
 use quorate_config::{ConfigError, KeyError};
 use serde::Serialize;
@@ -136,7 +137,7 @@ macro_rules! local_errors {
     )*};
 }
 
-local_errors!(ConfigError, ConnectError, KeyError);
+local_errors!(AdminKeyError, ConfigError, ConnectError, KeyError);
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Failure {

@@ -469,9 +469,7 @@ fn change_needs_both_of_two_administrators() {
     processes.expect(0, &format!("proposal withdraw long {second}"));
     assert!(processes.expect(1, "proposal submit long").contains("NOT withdrawn"));
 
-    let remove = format!("party remove admin-1 {first} {second}");
-    assert!(processes.expect(1, &remove).contains("no replica has the name admin-1"));
-    processes.expect(0, &format!("{remove} --old-replica none"));
+    processes.expect(0, &format!("party remove admin-1 {first} {second}"));
     assert!(
         processes
             .expect(1, &format!("config set window=32 {second}"))
@@ -618,16 +616,7 @@ fn limited_client_is_refused_beyond_its_rights() {
     let verify = "receipt verify refusal --cluster config/cluster.toml";
     let offline = expect_exit(&cluster.layout, 0, verify);
     assert!(offline.contains("reason: permission denied"), "{offline}");
-    assert!(offline.contains("The cluster file does not list this client"), "{offline}");
-    let online = until_found("an answer within the default timeout", || {
-        let mut command = quorate();
-        command.current_dir(&cluster.layout.directory).args(verify.split(' '));
-        let output = command.args(["--lookup-name", "--config", "config/client-0.toml"]).output();
-        Some(output.expect("the binary starts")).filter(|output| output.status.code() != Some(3))
-    });
-    let text = String::from_utf8_lossy(&online.stdout);
-    let (_, not_proven) = text.split_once("NOT proven:").expect("two parts");
-    assert!(not_proven.contains("name reported by cluster: \"billing\""), "{online:?}");
+    assert!(offline.contains("client name: \"billing\"\n  party: \"admin-0\""), "{offline}");
 }
 
 /// The client is restarted with its new files. Until then, it uses the previous ones.

@@ -292,7 +292,8 @@ fn four_parties_found_and_govern_a_cluster_and_no_private_key_leaves_its_host() 
             &format!("Cluster id: {}", id.0),
             &format!("{name} (you): replica {index}"),
             "approval of 3 of the 4 parties",
-            "bolt may read and write keys under \"bolt/\", may read all keys, no rate limit, a quota of 100000",
+            "bolt may read all keys, may read and write keys under \"bolt/\", no rate limit, a quota of 100000",
+            "replicas: acme 1, bolt 1, cora 1, dune 1; 1 may be faulty",
         ] {
             assert!(shown.contains(expected) && !shown.contains("WARNING"), "{shown}");
         }
@@ -331,7 +332,7 @@ fn four_parties_found_and_govern_a_cluster_and_no_private_key_leaves_its_host() 
         Some(hosts.client("cora", 0, "member list")).filter(|list| list.starts_with("epoch 1"))
     });
     let members = members + &hosts.client("cora", 0, "admin list");
-    assert!(members.matches("echo").count() == 2 && !members.contains("dune"), "{members}");
+    assert!(members.matches("echo").count() == 3 && !members.contains("dune"), "{members}");
     assert!(members.contains(&format!("127.0.0.1:{}", hosts.ports[0].0)), "{members}");
     let clients = hosts.client("echo", 0, "client list");
     assert!(after(&clients, "dune").contains("revoked"), "{clients}");
@@ -441,7 +442,8 @@ fn join_refuses_an_altered_own_entry_and_shows_all_other_changes() {
     let changed = text.replace("rw:dune/", "rw:").replace("approvals = 3", "approvals = 1");
     let shown = join(0, changed.replace("\nwindow = 512", "\nwindow = 256"));
     for expected in [
-        "WARNING: the client of dune may write outside",
+        "may write outside their party's prefix: dune",
+        "WARNING: dune gets all rights and no quota",
         "WARNING: any 1 of the parties can take over",
         "window = 256 (default: 512)",
     ] {

@@ -39,8 +39,10 @@ mod operators;
 mod packaging;
 mod receipts;
 mod recipes;
+#[cfg(feature = "gateway")]
 mod restore;
 mod sessions;
+mod ssh_agent;
 mod stalls;
 mod streams;
 mod support;

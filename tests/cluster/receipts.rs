@@ -34,7 +34,7 @@ fn receipt_proves_only_what_was_executed() {
         Ok(Statement::Executed(receipt)) => receipt,
         other => panic!("not a valid receipt: {other:?}"),
     };
-    assert_eq!(verify(&written).client_name, "client-0".parse().ok());
+    assert_eq!(verify(&written).client_name, "client-0".parse().expect("a name"));
     assert_eq!(verify(&written).txn().expect("a put").actions, [Action::put(b"invoice", b"paid")]);
     assert!(matches!(verify(&refused).txn(), Err(NoTxnError::Refused(KvRefusal::NoLease { .. }))));
     let txn = verify(&unmatched).txn().expect("a transaction");

@@ -4,8 +4,7 @@ use super::offline::OfflineArgs;
 use crate::globals::Globals;
 use crate::{Failure, files};
 use clap::{Args, Subcommand};
-use quorate_client::Blob;
-use quorate_client::verify::{ProvedOperation, ReceiptVerifier, SigningKey, Statement};
+use quorate_client::verify::ReceiptVerifier;
 use std::path::PathBuf;
 
 /// Verify receipts and proofs offline
@@ -17,8 +16,7 @@ pub enum Command {
     /// Verify a receipt or a proof
     ///
     /// Needs only the cluster file, and contacts no replica. The output has two parts: what the file
-    /// proves, and what it does not. A client's name is proven only if the request was signed with the
-    /// key that the cluster file lists for that client.
+    /// proves, and what it does not.
     Verify(Verify),
 }
 
@@ -44,9 +42,6 @@ pub struct Verify {
     file: PathBuf,
     #[command(flatten)]
     offline: OfflineArgs,
-    /// If the receipt does not prove the client's name, ask the running cluster for it; needs --config
-    #[arg(long)]
-    lookup_name: bool,
 }
 
 impl Verify {
@@ -56,28 +51,6 @@ impl Verify {
         let statement = verifier
             .verify(&bytes)
             .map_err(|error| Failure::not_verified(format!("{}: {error}", self.file.display())))?;
-        let mut report = statement.report();
-        if self.lookup_name
-            && let Statement::Executed(receipt) = &statement
-            && let Some(name) = ask_for_name(receipt, globals)?
-        {
-            report = report.with_reported_name(&name);
-        }
-        globals.output().show(&report)
+        globals.output().show(&statement.report())
     }
-}
-
-/// Asks the cluster for the name of a receipt's client, unless the receipt proves it.
-fn ask_for_name(receipt: &ProvedOperation, globals: &Globals) -> Result<Option<Blob>, Failure> {
-    if matches!(receipt.key, SigningKey::Listed(_)) {
-        return Ok(None);
-    }
-    if globals.config()?.cluster.id() != receipt.cluster {
-        let message =
-            "--config belongs to another cluster: use a client of the cluster in --cluster";
-        return Err(Failure::usage(message));
-    }
-    let clients = globals.with_client(async |client| Ok(client.clients().await?))?;
-    let found = clients.into_iter().find(|(id, _)| *id == receipt.client);
-    Ok(found.map(|(_, record)| record.name))
 }

@@ -6,7 +6,7 @@ use crate::globals::Globals;
 use crate::{Failure, files};
 use clap::{Args, Subcommand};
 use comfy_table::{Table, presets::NOTHING};
-use quorate_admin::governance::PublicFile;
+use quorate_admin::governance::{AdminKey, PublicFile};
 use quorate_core::crypto::PublicKey;
 use quorate_core::name::Name;
 use quorate_message::AdminRequest;
@@ -24,14 +24,19 @@ pub enum Command {
     /// Create a private admin key, and its public request
     ///
     /// Writes DIR/keys/admin.key, and NAME.admin to the current directory. The fingerprint is the public key.
+    /// With --ssh-key, it uses a key in ssh-agent instead, which may be on a hardware token.
     #[command(after_help = "Examples:
-  quorate admin new echo --dir vault")]
+  quorate admin new echo --dir vault
+  quorate admin new echo --ssh-key quorate-admin.pub")]
     New {
         /// Name of the administrator
         name: Name,
         /// Directory for its key
-        #[arg(long, value_name = "DIR")]
-        dir: PathBuf,
+        #[arg(long, value_name = "DIR", required_unless_present = "ssh_key")]
+        dir: Option<PathBuf>,
+        /// The .pub file of an ssh-ed25519 key in ssh-agent; do not use that key for logins
+        #[arg(long, value_name = "FILE", conflicts_with = "dir")]
+        ssh_key: Option<PathBuf>,
     },
     /// Propose to add administrators
     #[command(after_help = "Examples:
@@ -108,7 +113,7 @@ impl Command {
                 let admins = listed.iter().map(|(name, key)| Admin { name, key }).collect();
                 globals.output().show(&AdminList { admins, approvals: listed.needed })
             }
-            Command::New { name, dir } => create(globals, &name, &dir),
+            Command::New { name, dir, ssh_key } => create(globals, &name, dir, ssh_key),
             Command::Add(new) => new.run(globals, &[]),
             Command::Replace { name, new } => new.run(globals, &[name]),
             Command::Remove { names, approvals, proposing } => proposing
@@ -144,12 +149,24 @@ fn load_confirmed(
     Ok(request)
 }
 
-fn create(globals: &Globals, name: &Name, dir: &Path) -> Result<(), Failure> {
+fn create(
+    globals: &Globals,
+    name: &Name,
+    dir: Option<PathBuf>,
+    ssh_key: Option<PathBuf>,
+) -> Result<(), Failure> {
     let file = format!("{name}.admin");
     require_writable(&file)?;
-    let request = quorate_config::init_admin(dir, name.clone()).map_err(Failure::local)?;
+    let (written, request) = if let Some(path) = ssh_key {
+        let request =
+            AdminKey::in_agent(&path)?.sign(|signer| AdminRequest::new(name.clone(), signer))?;
+        (NewRequest::of_agent(&file, request.key), request)
+    } else {
+        let dir = dir.expect("clap requires one of the two");
+        let request = quorate_config::init_admin(&dir, name.clone()).map_err(Failure::local)?;
+        (NewRequest::new(&file, request.key, &dir), request)
+    };
     files::replace(file.as_ref(), request.to_text().as_bytes())?;
-    let written = NewRequest::new(&file, request.key, dir);
     let text = format!(
         "{written}
 Next steps:

@@ -19,7 +19,7 @@ impl From<GovernanceError> for Failure {
                 failure
             }
             E::Unconfirmed { .. } => Failure::no_quorum(error),
-            E::Config(_) | E::Connect(_) | E::Init(_) => Failure::local(error),
+            E::Config(_) | E::Connect(_) | E::Init(_) | E::Key(_) => Failure::local(error),
         }
     }
 }

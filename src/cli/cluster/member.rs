@@ -28,7 +28,7 @@ pub enum Command {
     #[command(after_help = "Examples:
   quorate member new --id 4 --address db5:7100 --cluster cluster.toml --dir /etc/quorate")]
     New(New),
-    /// Propose to add a new replica
+    /// Propose to add a new replica; the proposer becomes its owner
     #[command(after_help = "Examples:
   quorate member add replica-4.member --admin-key keys/admin.key")]
     Add(Add),
@@ -178,9 +178,20 @@ fn describe_epoch(members: &Membership) -> String {
 
 fn table(Membership { members, next_members, joining, .. }: &Membership) -> Table {
     let mut table = Table::new();
-    table.load_style(NOTHING).set_header(["REPLICA", "NAME", "STATE", "ADDRESS", "TLS KEY"]);
-    let mut add = |ListedReplica { id, name, address, tls_key }: &ListedReplica, state: &str| {
-        table.add_row([&id.to_string(), name.as_str(), state, address, &tls_key.to_string()]);
+    table
+        .load_style(NOTHING)
+        .set_header(["REPLICA", "NAME", "OWNER", "STATE", "ADDRESS", "TLS KEY"]);
+    let mut add = |ListedReplica { id, name, owner, address, tls_key }: &ListedReplica,
+                   state: &str| {
+        let owner = owner.as_deref().unwrap_or("-");
+        table.add_row([
+            &id.to_string(),
+            name.as_str(),
+            owner,
+            state,
+            address,
+            &tls_key.to_string(),
+        ]);
     };
     let next = || next_members.iter().map(|next| &next.replica);
     for member in members {

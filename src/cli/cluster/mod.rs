@@ -8,6 +8,7 @@ pub mod init;
 pub mod member;
 pub mod parameters;
 pub mod party;
+pub mod policy;
 pub mod proposal;
 mod proposing;
 mod requests;

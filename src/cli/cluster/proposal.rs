@@ -16,7 +16,7 @@ use std::path::PathBuf;
 
 /// List, show, approve or withdraw proposed changes
 ///
-/// The commands 'party', 'member', 'client', 'admin' and 'config set' create proposals. A proposal is executed
+/// The commands 'party', 'member', 'client', 'admin', 'policy' and 'config set' create proposals. A proposal is executed
 /// as soon as enough administrators have approved it.
 #[derive(Subcommand)]
 pub enum Command {
@@ -87,7 +87,7 @@ pub struct Source {
 pub struct Voting {
     #[command(flatten)]
     source: Source,
-    /// Private admin key
+    /// Private admin key, or the .pub file of a key in ssh-agent
     #[arg(long, value_name = "FILE")]
     admin_key: PathBuf,
 }

@@ -4,7 +4,8 @@ use crate::globals::Globals;
 use crate::{Failure, binary_name, files};
 use clap::Args;
 use quorate_admin::governance::{
-    AdminKey, Carrier, GovernanceError, Planner, ProposalReport, Proposer, PublicFile, overview,
+    AdminKey, Carrier, GovernanceError, Planner, Powers, ProposalReport, Proposer, PublicFile,
+    overview,
 };
 use quorate_config::ClusterFile;
 use quorate_core::name::Name;
@@ -18,7 +19,8 @@ type Plan<'a> = Box<dyn FnOnce(Planner<'_>) -> Result<Vec<Change>, GovernanceErr
 
 #[derive(Args)]
 pub struct Proposing {
-    /// Private admin key of the proposer; repeat it to add the approvals of other administrators
+    /// Private admin key of the proposer, or the .pub file of a key in ssh-agent; repeat it to add the approvals
+    /// of other administrators
     #[arg(long = "admin-key", value_name = "FILE")]
     admin_keys: Vec<PathBuf>,
     /// Time after which the proposal can no longer be executed; at most 30d
@@ -81,13 +83,22 @@ impl Proposing {
         }
         let keys = admin_keys.iter().map(|path| AdminKey::load(path)).collect::<Result<_, _>>()?;
         let proposer = Proposer { keys, name, lifetime, force };
-        with_carrier(globals, async |carrier| match (proposer.draft(carrier, plan).await, save) {
-            (Ok(signed), Some(path)) => {
-                files::write_new(&path, signed.to_text().as_bytes())?;
-                Ok(Ok(ProposalReport::new(&signed, None)))
-            }
-            (Ok(signed), None) => Ok(carrier.open(signed).await),
-            (Err(error), _) => Ok(Err(error)),
+        with_carrier(globals, async |carrier| {
+            let report = match (proposer.draft(carrier, plan).await, save) {
+                (Ok(signed), Some(path)) => {
+                    files::write_new(&path, signed.to_text().as_bytes())?;
+                    Ok(ProposalReport::new(&signed, None))
+                }
+                (Ok(signed), None) => carrier.open(signed).await,
+                (Err(error), _) => Err(error),
+            };
+            Ok(match report {
+                // The proposal exists now, so a failed query must not fail the command.
+                Ok(report) if report.applied().is_none() => {
+                    Ok(report.with_consequences(Powers::fetch(carrier.client).await.ok().as_ref()))
+                }
+                report => report,
+            })
         })
     }
 }

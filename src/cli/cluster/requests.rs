@@ -13,7 +13,8 @@ use std::path::Path;
 pub struct NewRequest {
     file: String,
     fingerprint: String,
-    key_directory: String,
+    /// None for a key in ssh-agent.
+    key_directory: Option<String>,
     /// The only cluster that accepts the request.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cluster: Option<Digest>,
@@ -21,13 +22,13 @@ pub struct NewRequest {
 
 impl NewRequest {
     pub fn new(file: &str, fingerprint: impl ToString, directory: &Path) -> NewRequest {
-        let key_directory = directory.join(quorate_config::paths::KEYS).display().to_string();
-        NewRequest {
-            file: file.into(),
-            fingerprint: fingerprint.to_string(),
-            key_directory,
-            cluster: None,
-        }
+        let key_directory = Some(directory.join(quorate_config::paths::KEYS).display().to_string());
+        NewRequest { key_directory, ..NewRequest::of_agent(file, fingerprint) }
+    }
+
+    pub fn of_agent(file: &str, fingerprint: impl ToString) -> NewRequest {
+        let (file, fingerprint) = (file.into(), fingerprint.to_string());
+        NewRequest { file, fingerprint, key_directory: None, cluster: None }
     }
 }
 
@@ -35,7 +36,15 @@ impl fmt::Display for NewRequest {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(out, "Wrote {}: public keys, signed by their owner.", self.file)?;
         writeln!(out, "Fingerprint: {}", self.fingerprint)?;
-        writeln!(out, "The private keys are in {}, and must stay on this host.", self.key_directory)
+        match &self.key_directory {
+            Some(directory) => {
+                writeln!(out, "The private keys are in {directory}, and must stay on this host.")
+            }
+            None => writeln!(
+                out,
+                "The private key stays in ssh-agent: pass its .pub file as --admin-key."
+            ),
+        }
     }
 }
 

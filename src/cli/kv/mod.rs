@@ -2,6 +2,7 @@
 
 pub mod args;
 pub mod compact;
+pub mod consent;
 pub mod del;
 mod descendants;
 pub mod elect;

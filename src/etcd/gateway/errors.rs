@@ -1,7 +1,7 @@
 //! etcd's errors. Clients compare their texts and codes, so both must be exact.
 
 use quorate_client::Error;
-use quorate_kv::{KvRefusal, LimitError};
+use quorate_kv::{KvRefusal, LimitError, PolicyError};
 use quorate_session::SubmitError;
 use quorate_state::Denial;
 use std::fmt::Display;
@@ -136,6 +136,8 @@ fn of_refusal(refusal: &KvRefusal) -> Status {
         KvRefusal::Future | KvRefusal::RevisionTooHigh { .. } => future_revision(),
         KvRefusal::Full { .. } => exceeded(no_space(), "data_bytes", refusal),
         KvRefusal::Quota { .. } => exceeded(no_space(), "client_bytes", refusal),
+        KvRefusal::PartyQuota { .. } => exceeded(no_space(), "party_percent", refusal),
+        KvRefusal::Policy(error) => of_policy(error),
         KvRefusal::OtherLease { .. } | KvRefusal::ReadOnly => permission_denied(),
         KvRefusal::Denied(Denial::RateLimited { .. }) => {
             exceeded(too_many_requests(), "client_rate", refusal)
@@ -155,4 +157,25 @@ fn of_refusal(refusal: &KvRefusal) -> Status {
             Status::internal(refusal.to_string())
         }
     }
+}
+
+/// etcd has no policies, so no client expects an exact text.
+fn of_policy(error: &PolicyError) -> Status {
+    let code = match error {
+        PolicyError::WriteOnce { .. }
+        | PolicyError::Owned { .. }
+        | PolicyError::NeedsConsent { .. }
+        | PolicyError::Lease { .. }
+        | PolicyError::NoParty { .. }
+        | PolicyError::NotNamed => Code::PermissionDenied,
+        PolicyError::NoConsentPolicy { .. } | PolicyError::RequestSize | PolicyError::Reserved => {
+            Code::InvalidArgument
+        }
+        PolicyError::TooManyRequests => Code::ResourceExhausted,
+        PolicyError::NoRequest { .. } => Code::NotFound,
+        PolicyError::Modified { .. }
+        | PolicyError::Closed { .. }
+        | PolicyError::Withdrawn { .. } => Code::Aborted,
+    };
+    Status::new(code, error.to_string())
 }

@@ -10,8 +10,8 @@ use quorate_client::{Blob, Error, KeyValueClient};
 use quorate_core::types::{ClientId, Span};
 use quorate_kv::capacity::{LEASE_BYTES, LeaseWeight, stored_bytes};
 use quorate_kv::{KvOperation, KvOutcome, LeaseId, MAX_KEY_BYTES, max_value_bytes};
-use quorate_message::Parameters;
-use quorate_state::Work;
+use quorate_message::{Command, Parameters, Response};
+use quorate_state::{Protection, Work};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum keys and leases whose problems a plan lists.
@@ -65,6 +65,11 @@ pub enum Problem {
         "the data has {bytes} bytes, but this client's quota is {limit}: use a client without --max-bytes"
     )]
     Quota { bytes: u64, limit: u64 },
+    #[error(
+        "the import could change the key \"{}\", which is under a policy: import other prefixes with --prefix",
+        key.escape_ascii()
+    )]
+    Protected { key: Blob },
 }
 
 impl Problem {
@@ -76,10 +81,12 @@ impl Problem {
         (bytes > limit).then(|| Problem::ValueTooLarge { key: key.into(), bytes, limit })
     }
 
-    /// The key that exceeds a limit, if the problem is that of one key.
+    /// The key, if the problem is that of one key.
     pub fn key(&self) -> Option<&[u8]> {
         match self {
-            Problem::KeyTooLong { key } | Problem::ValueTooLarge { key, .. } => Some(key),
+            Problem::KeyTooLong { key }
+            | Problem::ValueTooLarge { key, .. }
+            | Problem::Protected { key } => Some(key),
             _ => None,
         }
     }
@@ -90,6 +97,7 @@ pub(crate) struct Limits {
     used_bytes: u64,
     parameters: Parameters,
     quota: Option<u64>,
+    policies: Vec<Protection>,
 }
 
 impl Limits {
@@ -104,7 +112,11 @@ impl Limits {
             return Err(Error::Unreadable.into());
         };
         let parameters = current_epoch(client.client()).parameters;
-        Ok(Limits { used_bytes, parameters, quota })
+        let Ok(Response::Policies(policies)) = client.client().command(&Command::Policies).await?
+        else {
+            return Err(Error::Unreadable.into());
+        };
+        Ok(Limits { used_bytes, parameters, quota, policies: policies.0 })
     }
 }
 
@@ -128,6 +140,9 @@ impl Survey {
     pub(crate) fn add(&mut self, pair: &Pair) {
         self.plan.comparison.add(pair);
         self.order.add(pair);
+        // The store would refuse it in the middle of the import. Even an equal key may be created again, for its order.
+        let is_protected = self.limits.policies.iter().any(|it| pair.key.starts_with(&it.prefix));
+        self.plan.report(is_protected.then(|| Problem::Protected { key: pair.key.clone() }));
         let bytes = |entry: &Entry| stored_bytes(&pair.key, entry.value.len(), entry.lease);
         self.replaced_bytes += pair.stored.as_ref().map_or(0, bytes);
         let Some(entry) = &pair.etcd else { return };

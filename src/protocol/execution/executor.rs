@@ -138,7 +138,8 @@ impl Executor {
     pub fn genesis(genesis: &VerifiedGenesis, service: Arc<dyn RawService>) -> Executor {
         let state = State::genesis(Arc::clone(&service), limits(&genesis.parameters), []);
         let lacks_base = genesis.origin.is_some();
-        let clients = if lacks_base { Ok(Vec::new()) } else { genesis.clients_at_start(&[]) };
+        let clients =
+            if lacks_base { Ok(Vec::new()) } else { genesis.clients_at_start(&[], false) };
         let clients = clients.expect("only restored clients conflict with the first ones");
         Executor { lacks_base, ..Executor::first(genesis, service, state, clients) }
     }
@@ -151,7 +152,7 @@ impl Executor {
     ) -> Result<Executor, ClientConflict> {
         let named = genesis.origin.as_ref().map(|origin| origin.base);
         assert_eq!(named, Some(base.digest()), "the caller has checked the base");
-        let clients = genesis.clients_at_start(base.clients())?;
+        let clients = genesis.clients_at_start(base.clients(), !base.policies().is_empty())?;
         let state = State::on_base(Arc::clone(&service), limits(&genesis.parameters), base);
         Ok(Executor::first(genesis, service, state, clients))
     }
@@ -176,7 +177,7 @@ impl Executor {
             seq: Seq::GENESIS,
             time: Timestamp::default(),
             chain: genesis.cluster().0,
-            next_epoch: NextEpoch::new(&configuration),
+            next_epoch: NextEpoch::new(&configuration, &genesis.admins),
             changes: 0,
             time_correction: TimeCorrection::default(),
         };
@@ -484,6 +485,7 @@ fn limits(parameters: &Parameters) -> Limits {
         result_bytes: parameters.result_bytes,
         operation_bytes: parameters.bundle_bytes,
         data_bytes: parameters.data_bytes,
+        party_percent: parameters.party_percent,
         history_bytes: parameters.history_bytes,
         operation_work: parameters.operation_work,
         leases: parameters.leases,

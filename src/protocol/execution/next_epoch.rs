@@ -13,14 +13,17 @@ use quorate_core::types::{Committee, Epoch, MAX_REPLICA_IDS, ReplicaId, Seq, Spa
 use quorate_core::wire::{Blob, List};
 use quorate_message::address::is_address;
 use quorate_message::{
-    CommandRefusal, Configuration, Learner, Member, NextKey, NextMember, Parameters, ReplicaRef,
+    Admins, CommandRefusal, Configuration, Learner, Member, NextKey, NextMember, Parameters,
+    ReplicaRef,
 };
+use quorate_state::Owner;
 
 /// A member of the next epoch.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 struct Planned {
     /// The member, with the key that it will have as agreed so far.
     member: Member,
+    owner: Owner,
     has_announced: bool,
     /// Whether the member is new, or lost its disk in this epoch.
     has_new_disk: bool,
@@ -49,12 +52,16 @@ const FORGIVEN_AFTER: Span = Span::seconds(30 * 24 * 3600);
 
 impl Planned {
     /// A member that keeps its key.
-    fn unchanged(member: Member, last_loss: Option<Loss>) -> Planned {
-        Planned { member, has_announced: false, has_new_disk: false, last_loss }
+    fn unchanged(member: Member, owner: Owner) -> Planned {
+        Planned { member, owner, has_announced: false, has_new_disk: false, last_loss: None }
     }
 
     fn summary(&self) -> NextMember {
-        NextMember { member: self.member.clone(), has_announced: self.has_announced }
+        NextMember {
+            member: self.member.clone(),
+            owner: self.owner.clone(),
+            has_announced: self.has_announced,
+        }
     }
 
     /// Whether the member may lack the state, or be on the way to another host, when the next epoch
@@ -100,10 +107,10 @@ pub struct NextEpoch {
 
 impl NextEpoch {
     /// The plan at the beginning of epoch 0: nothing changes.
-    pub fn new(first: &Configuration) -> NextEpoch {
-        let members = first.members.iter().cloned();
+    pub fn new(first: &Configuration, admins: &Admins) -> NextEpoch {
+        let plan = |it: &Member| Planned::unchanged(it.clone(), admins.owner_of(&it.name));
         NextEpoch {
-            members: members.map(|member| Planned::unchanged(member, None)).collect(),
+            members: first.members.iter().map(plan).collect(),
             learners: List::default(),
             first_members: u16::try_from(first.members.len()).unwrap_or(u16::MAX),
             left: List::default(),
@@ -238,7 +245,8 @@ impl NextEpoch {
         draft.members.0.retain(|planned| Some(planned.member.id) != learner.replaces);
         let (id, identity, address) = (learner.id, learner.identity, learner.address.clone());
         let member = Member { id, name: learner.name.clone(), identity, key: next.key, address };
-        let joined = Planned { has_new_disk: true, ..Planned::unchanged(member, None) };
+        let joined =
+            Planned { has_new_disk: true, ..Planned::unchanged(member, learner.owner.clone()) };
         let index = draft.members.partition_point(|planned| planned.member.id < id);
         draft.members.0.insert(index, joined);
         Some(draft)
@@ -295,8 +303,8 @@ impl NextEpoch {
     }
 
     /// Keeps a party that leaves from returning with a replica that was admitted earlier.
-    pub(crate) fn cancel_admission(&mut self, name: &Name) {
-        self.learners.0.retain(|learner| learner.name != *name);
+    pub(crate) fn cancel_admissions(&mut self, party: &Name) {
+        self.learners.0.retain(|learner| learner.owner.party() != Some(party));
     }
 
     pub(crate) fn move_member(
@@ -326,13 +334,14 @@ impl NextEpoch {
     pub(crate) fn admit(
         &mut self,
         replica: &ReplicaRef,
+        owner: Owner,
         address: &Blob,
         replaces: Option<&ReplicaRef>,
         current: &Configuration,
     ) -> Result<(), CommandRefusal> {
         let replaces = replaces.map(|replaced| self.require_known(replaced)).transpose()?;
         let ReplicaRef { id, name, identity } = replica.clone();
-        let learner = Learner { id, name, identity, address: address.clone(), replaces };
+        let learner = Learner { id, name, owner, identity, address: address.clone(), replaces };
         require_address(&learner.address)?;
         let members = self.members.iter().map(|planned| &planned.member);
         let members = members.chain(&*current.members);
@@ -448,7 +457,7 @@ impl NextEpoch {
         self.left = ids.into();
         self.former_identities.0.extend(identities);
         for planned in &mut self.members.0 {
-            *planned = Planned::unchanged(planned.member.clone(), planned.last_loss);
+            (planned.has_announced, planned.has_new_disk) = (false, false);
         }
         Some(Configuration {
             epoch,

@@ -2,7 +2,7 @@
 
 use super::history::data_bytes;
 use super::lease::{self, EMPTY_WEIGHT};
-pub use super::records::LEASE_BYTES;
+pub use super::usage::LEASE_BYTES;
 use crate::LeaseId;
 use quorate_state::Work;
 

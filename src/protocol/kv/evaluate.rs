@@ -6,15 +6,15 @@ use super::operation::{
     Action, Block, BlockOutcome, Compare, Content, Delete, Field, Filter, Item, KvOutcome,
     KvRefusal, MAX_PAGE_BYTES, Put, Range, Relation, Sort, Target,
 };
-use super::records::{self, Record, Summary};
-use super::{history, lease};
-use crate::LeaseId;
+use super::records::{Record, Summary};
+use super::{history, lease, policy, usage};
+use crate::{LeaseId, PolicyError, REQUESTS_PREFIX};
 use quorate_core::types::ClientId;
 use quorate_core::wire::{Blob, List};
+use quorate_state::Context;
 use quorate_state::data::{Snapshot, Value};
 use quorate_state::tree::KeyRange;
 use quorate_state::work::{self, ITEM, Work};
-use quorate_state::{Context, Space};
 use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -56,6 +56,8 @@ pub(super) struct Evaluation<'a> {
     /// The weight that each lease gains or loses.
     weights: BTreeMap<LeaseId, i64>,
     returned_bytes: usize,
+    /// Whether the changes are those of a request with enough consents.
+    has_consent: bool,
 }
 
 impl<'a> Evaluation<'a> {
@@ -66,7 +68,21 @@ impl<'a> Evaluation<'a> {
         next: u64,
     ) -> Evaluation<'a> {
         let (changes, changed, weights) = Default::default();
-        Evaluation { snapshot, context, next, changes, changed, weights, returned_bytes: 0 }
+        Evaluation {
+            snapshot,
+            context,
+            next,
+            changes,
+            changed,
+            weights,
+            returned_bytes: 0,
+            has_consent: false,
+        }
+    }
+
+    /// Lets the operation change keys under a consent policy.
+    pub(super) fn with_consent(self) -> Evaluation<'a> {
+        Evaluation { has_consent: true, ..self }
     }
 
     /// Executes an action that is not a nested transaction.
@@ -363,19 +379,21 @@ impl<'a> Evaluation<'a> {
         records.push((key.clone(), record.to_bytes()));
     }
 
-    /// The changes, if there is room for them. A client that only deletes needs none.
+    /// The changes, if the policies allow them and there is room for them. A client that only deletes needs none.
     pub(super) fn finish(self, summary: &Summary, context: &Context) -> Result<Changes, KvRefusal> {
-        let Space { data, client, .. } = context.space;
-        let bytes = &self.changes.bytes;
+        let Changes { records, bytes } = &self.changes;
+        if self.changed.keys().any(|key| key.starts_with(REQUESTS_PREFIX.as_bytes())) {
+            return Err(PolicyError::Reserved.into());
+        }
+        let changed =
+            self.changed.iter().map(|(key, place)| (key, Record::from_bytes(&records[*place].1)));
+        policy::require_allowed(self.snapshot, context, changed, self.has_consent)?;
+        let data = context.space.data;
         let added: i64 = bytes.values().sum();
         if added > 0 && summary.data_bytes.saturating_add_signed(added) > data {
             return Err(KvRefusal::Full { limit: data });
         }
-        let own = bytes.get(&context.client).copied().unwrap_or(0);
-        if let Some(limit) = client.filter(|_| own > 0) {
-            records::usage(self.snapshot, context.client)
-                .require_room(own.unsigned_abs(), limit)?;
-        }
+        usage::require_room(self.snapshot, context, bytes)?;
         for (lease, added) in self.weights.into_iter().filter(|(_, added)| *added > 0) {
             lease::require_room(self.snapshot, lease, added, context)?;
         }

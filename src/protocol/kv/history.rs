@@ -7,16 +7,18 @@
 //! | `02 key 0000 revision(8)` | the record that a change at this revision replaced or deleted |
 //! | `03 revision(8) index(4) kind(1) key` | a [`Change`]; for a deletion, the client that made it |
 //! | `04`, `05`, `08` | leases: see `lease` |
-//! | `06 client(4)` | the [`Usage`](super::records::Usage) of a client |
+//! | `06`, `0c` | the space that clients and parties use: see `usage` |
 //! | `07` | the [`Marks`] of the history |
+//! | `09`, `0a`, `0b` | change requests: see `consent` |
 //!
 //! Numbers in keys are big-endian. Among the replaced records, each zero byte of a key is followed by `ff`. So they are
 //! in the order of their keys, and then of their revisions: a key at a revision is the first record that was replaced
 //! later, or else the current one.
 
+use super::evaluate::Changes;
 use super::operation::Event;
-use super::records::{Record, SUMMARY, Summary, add_usage};
-use super::{capacity, lease};
+use super::records::{Record, SUMMARY, Summary};
+use super::{capacity, lease, usage};
 use bincode::{Decode, Encode};
 use quorate_core::types::{ClientId, Seq};
 use quorate_core::wire::{self, Blob};
@@ -364,14 +366,17 @@ fn change_bytes(key: &[u8], replaced: Option<&Blob>) -> u64 {
 pub(super) fn write(
     data: &mut Data<'_>,
     summary: &mut Summary,
-    changes: &[(Blob, Blob)],
-    bytes_of_clients: &BTreeMap<ClientId, i64>,
+    Changes { records, bytes }: &Changes,
+    context: &Context,
 ) {
-    for (index, (key, next)) in (0..).zip(changes) {
+    // New data ends up in the history, and a client without a quota may put it there (WK-2).
+    let growth = bytes.get(&context.client).copied().unwrap_or(0);
+    data.count_history(growth.try_into().unwrap_or(0));
+    for (index, (key, next)) in (0..).zip(records) {
         change(data, summary, index, key, next);
     }
-    summary.revision += u64::from(!changes.is_empty());
-    add_data_bytes(data, summary, bytes_of_clients);
+    summary.revision += u64::from(!records.is_empty());
+    add_data_bytes(data, summary, bytes, Some(context));
 }
 
 /// Deletes current keys in the next revision, without looking them up first.
@@ -389,17 +394,18 @@ pub(super) fn delete_all(
         *bytes_of_clients.entry(before.owner).or_default() -= present_bytes(key, &before);
     }
     summary.revision += u64::from(!keys.is_empty());
-    add_data_bytes(data, summary, &bytes_of_clients);
+    add_data_bytes(data, summary, &bytes_of_clients, None);
 }
 
 fn add_data_bytes(
     data: &mut Data<'_>,
     summary: &mut Summary,
     of_clients: &BTreeMap<ClientId, i64>,
+    writer: Option<&Context>,
 ) {
     for (client, added) in of_clients.iter().filter(|(_, added)| **added != 0) {
         summary.data_bytes = summary.data_bytes.saturating_add_signed(*added);
-        add_usage(data, *client, *added, 0);
+        usage::add_bytes(data, *client, *added, writer);
     }
 }
 

@@ -8,7 +8,8 @@
 //! A lease is an agreed timer with the same number.
 
 use super::operation::{KvOutcome, KvRefusal, LeaseOperation};
-use super::records::{self, Record, Summary};
+use super::records::{Record, Summary};
+use super::usage::{self, LEASE_BYTES, Usage};
 use crate::LeaseId;
 use crate::limits::{LIMITED_LEASES, LIMITED_TTL, LimitError, MAX_TTL};
 use bincode::{Decode, Encode};
@@ -188,7 +189,7 @@ pub(super) fn keys_of(snapshot: &Snapshot<'_>, lease: LeaseId) -> Vec<Blob> {
 pub(super) fn remove(data: &mut Data<'_>, summary: &mut Summary, lease: LeaseId) {
     summary.leases = summary.leases.saturating_sub(1);
     if let Some(Lease { client, .. }) = find(&data.snapshot(), lease) {
-        records::add_usage(data, client, 0, -1);
+        usage::add_leases(data, client, -1);
     }
     data.remove(&key_in(LEASES, &[&lease.0.to_be_bytes()]));
     data.stop_timer(lease.0);
@@ -232,13 +233,13 @@ pub(super) fn execute(
             if id == LeaseId::NONE || find(&data.snapshot(), id).is_some() {
                 return Err(KvRefusal::LeaseExists { lease: id });
             }
-            let usage = records::usage(&data.snapshot(), context.client);
+            let usage = Usage::of(&data.snapshot(), context.client);
             if let Some(limit) = context.space.client {
-                usage.require_room(records::LEASE_BYTES, limit)?;
+                usage.require_room(LEASE_BYTES, limit)?;
             }
             require_limits(ttl, usage.leases, summary, context)?;
             let Context { client, may_do_everything: is_shared, .. } = *context;
-            records::add_usage(data, client, 0, 1);
+            usage::add_leases(data, client, 1);
             summary.leases += 1;
             let ttl = ttl.max(MIN_TTL);
             let (renewed, weight) = (context.time, EMPTY_WEIGHT.0);

@@ -9,6 +9,7 @@
 //!   decide which actions are executed. Later actions see the changes of earlier ones.
 //! - A transaction changes a key at most once. Deletions may overlap: the second one finds nothing.
 //! - A range returns as many items as fit into 1 MiB, and then names the key at which the next one begins.
+//! - A policy on a prefix binds every client, whatever its rights.
 //! - Refused operations have no effect.
 //!
 //! # Encoding
@@ -19,6 +20,7 @@
 //! in 4 bytes, from 0, followed by the fields. A `bool` is one byte. Trailing bytes are an error.
 
 pub mod capacity;
+mod consent;
 mod evaluate;
 mod events;
 mod history;
@@ -28,10 +30,16 @@ mod limits;
 #[cfg(any(test, feature = "testing"))]
 pub mod model;
 mod operation;
+mod policy;
 #[cfg(any(test, feature = "testing"))]
 pub mod random_operations;
 mod records;
+mod usage;
 
+pub use consent::{
+    ChangeRequest, Consent, ConsentOperation, Edit, MAX_EDITS, MAX_REQUEST_BYTES, MAX_REQUESTS,
+    REQUESTS_PREFIX, RequestStatus,
+};
 pub use history::{entry_key, events_of, key_of};
 pub use lease::MIN_TTL;
 pub use lease_id::{LeaseId, LeaseIdError};
@@ -43,6 +51,7 @@ pub use operation::{
     KvOutcome, KvRefusal, KvResult, LeaseOperation, MAX_ACTIONS, MAX_BLOCKS, MAX_LIST,
     MAX_PAGE_BYTES, MAX_RAISED_REVISION, Put, Range, Relation, Sort, Target, Watch,
 };
+pub use policy::PolicyError;
 pub use records::Summary;
 
 use evaluate::{Changes, Evaluation};
@@ -70,8 +79,8 @@ impl RawService for KeyValue {
         result.unwrap_or_else(KvResult::Refused).to_bytes()
     }
 
-    fn query(&self, _client: ClientId, operation: &[u8], data: &Snapshot<'_>) -> Vec<u8> {
-        let result = counted(operation, data).and_then(|operation| query(&operation, data));
+    fn query(&self, client: ClientId, operation: &[u8], data: &Snapshot<'_>) -> Vec<u8> {
+        let result = counted(operation, data).and_then(|operation| query(&operation, client, data));
         let done = |(revision, outcome)| KvResult::Done { revision, outcome };
         result.map_or_else(KvResult::Refused, done).to_bytes()
     }
@@ -115,7 +124,12 @@ impl RawService for KeyValue {
 
     fn restore(&self, revision: u64, data: &mut Data<'_>) {
         history::clear(data);
+        consent::clear(data, revision);
         raise_revision(data, revision).expect("a restore limits the revision");
+    }
+
+    fn is_unused(&self, prefix: &[u8], data: &Snapshot<'_>) -> Option<bool> {
+        Some(history::latest_in(data, &KeyRange::prefix(prefix)).next().is_none())
     }
 
     fn awaits(&self, operation: &[u8], data: &Snapshot<'_>) -> Option<Vec<KeyRange>> {
@@ -202,7 +216,11 @@ fn counted(bytes: &[u8], data: &Snapshot<'_>) -> Result<KvOperation, KvRefusal> 
 }
 
 /// Answers a query, with the latest revision if it asks for that.
-fn query(operation: &KvOperation, data: &Snapshot<'_>) -> Result<(u64, KvOutcome), KvRefusal> {
+fn query(
+    operation: &KvOperation,
+    client: ClientId,
+    data: &Snapshot<'_>,
+) -> Result<(u64, KvOutcome), KvRefusal> {
     if !operation.is_read() {
         return Err(KvRefusal::WriteAsQuery);
     }
@@ -215,6 +233,8 @@ fn query(operation: &KvOperation, data: &Snapshot<'_>) -> Result<(u64, KvOutcome
         }
         KvOperation::Do(action) => evaluation.act(action),
         KvOperation::Txn(blocks) => evaluation.transaction(blocks),
+        KvOperation::Consent(operation) => consent::query(operation, client, data),
+        KvOperation::Usage => Ok(usage::list(data)),
         KvOperation::Watch(watch) => {
             let found = events::events(data, watch);
             data.ignore_changes();
@@ -246,6 +266,7 @@ fn apply(operation: &KvOperation, context: &Context, data: &mut Data<'_>) -> KvR
             }
             outcome
         }
+        KvOperation::Consent(operation) => consent::execute(operation, &mut summary, context, data),
         KvOperation::RaiseRevision(revision) => {
             history::raise(data, &mut summary, *revision);
             Ok(KvOutcome::Revision)
@@ -253,10 +274,7 @@ fn apply(operation: &KvOperation, context: &Context, data: &mut Data<'_>) -> KvR
         operation => {
             let evaluated = evaluate(operation, &mut summary, context, &data.snapshot());
             evaluated.map(|(outcome, changes)| {
-                // New data ends up in the history, and a client without a quota may put it there (WK-2).
-                let growth = changes.bytes.get(&context.client).copied().unwrap_or(0);
-                data.count_history(growth.try_into().unwrap_or(0));
-                history::write(data, &mut summary, &changes.records, &changes.bytes);
+                history::write(data, &mut summary, &changes, context);
                 outcome
             })
         }
@@ -289,9 +307,11 @@ fn evaluate(
     let outcome = match operation {
         KvOperation::Do(action) => evaluation.act(action)?,
         KvOperation::Txn(blocks) => evaluation.transaction(blocks)?,
-        KvOperation::Revision | KvOperation::RaiseRevision(_) | KvOperation::Lease(_) => {
-            KvOutcome::Revision
-        }
+        KvOperation::Revision
+        | KvOperation::RaiseRevision(_)
+        | KvOperation::Lease(_)
+        | KvOperation::Consent(_) => KvOutcome::Revision,
+        KvOperation::Usage => usage::list(snapshot),
         KvOperation::Size | KvOperation::CheckRead(_) => summary.size(),
         KvOperation::Watch(watch) => events::events(snapshot, watch)?,
         KvOperation::Compact(revision) => {

@@ -2,8 +2,10 @@
 //!
 //! It shares types and the checks of malformed operations with the store, but no other code.
 
+mod policies;
 mod retention;
 
+use self::policies::Shared;
 use self::retention::{Retention, present_bytes};
 use crate::{
     Action, Block, BlockOutcome, Compare, Content, Delete, Event, Field, Item, KvOperation,
@@ -28,6 +30,7 @@ pub struct Store {
     /// Sequence numbers that added revisions, with the latest one afterwards and the changed keys.
     changes: BTreeMap<u64, (u64, BTreeSet<Blob>)>,
     leases: BTreeMap<LeaseId, Lease>,
+    shared: Shared,
     /// The client of the next operation.
     pub caller: Caller,
 }
@@ -98,6 +101,7 @@ impl Store {
             retained: BTreeMap::new(),
             changes: BTreeMap::new(),
             leases: BTreeMap::new(),
+            shared: Shared::default(),
             caller: Caller { id: ClientId(0), has_all_rights: true, may_write: true },
         }
     }
@@ -152,7 +156,13 @@ impl Store {
                 }
                 Ok(KvOutcome::Revision)
             }
-            Ok(operation) => self.run(&operation, &before, &mut after),
+            Ok(KvOperation::Consent(operation)) => {
+                self.execute_consent(&operation, &mut after, (time, seq))
+            }
+            Ok(operation) => self.run(&operation, &before, &mut after).and_then(|outcome| {
+                self.require_allowed(&before, &after)?;
+                Ok(outcome)
+            }),
         };
         if outcome.is_err() {
             after.order.clear();
@@ -340,6 +350,9 @@ impl Store {
                 Ok(KvOutcome::Txn(outcomes.into()))
             }
             KvOperation::Watch(watch) => self.watch(watch, now),
+            KvOperation::Consent(_) | KvOperation::Usage => {
+                unreachable!("the model answers no query for requests or usage")
+            }
             KvOperation::Compact(_)
             | KvOperation::RaiseRevision(_)
             | KvOperation::Revision

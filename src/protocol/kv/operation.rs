@@ -1,12 +1,14 @@
 //! Operations and results of the key-value store, and the rules for well-formed operations.
 
-use crate::{LeaseId, LimitError, MAX_KEY_BYTES};
+use crate::{
+    ChangeRequest, ConsentOperation, Edit, LeaseId, LimitError, MAX_KEY_BYTES, PolicyError,
+};
 use bincode::{Decode, Encode};
 use quorate_core::types::{ClientId, Span};
 use quorate_core::wire::{self, Blob, List, Malformed};
-use quorate_state::Denial;
 use quorate_state::rights::Touched;
 use quorate_state::tree::KeyRange;
+use quorate_state::{Denial, Owner};
 
 /// Maximum bytes of all items that a range returns. A single larger item is allowed.
 pub const MAX_PAGE_BYTES: usize = 1 << 20;
@@ -46,6 +48,10 @@ pub enum KvOperation {
     RaiseRevision(u64),
     /// Like [`KvOperation::Size`], but needs the right to read these keys. It reads none of them (RD-11).
     CheckRead(KeyRange),
+    /// Proposes, approves or reads a change of keys under a consent policy.
+    Consent(ConsentOperation),
+    /// Asks for the space that each client and party uses. Needs the right to read all keys.
+    Usage,
 }
 
 /// Asks for changes of keys after a revision.
@@ -335,6 +341,17 @@ pub enum KvOutcome {
         /// The number of leases.
         leases: u64,
     },
+    /// A change request after the operation, with its edits.
+    Request(Box<ChangeRequest>, List<Edit>),
+    /// The next change requests that the client may see.
+    Requests(List<ChangeRequest>),
+    /// The bytes that count against the quotas. Those who use none are left out.
+    Usage {
+        /// Each client's keys and leases.
+        clients: List<(ClientId, u64)>,
+        /// The keys of those clients of each owner that share its quota.
+        parties: List<(Owner, u64)>,
+    },
 }
 
 /// The outcome of a part of a transaction.
@@ -436,6 +453,18 @@ pub enum KvRefusal {
     #[error("the revision cannot be raised above {limit}: choose a smaller margin")]
     RevisionTooHigh {
         /// The highest possible revision.
+        limit: u64,
+    },
+    /// A policy forbids the operation.
+    #[error(transparent)]
+    Policy(#[from] PolicyError),
+    /// The data of the party's limited clients would exceed their common limit.
+    #[error(
+        "the data of this party's limited clients would exceed {limit} bytes: delete keys, give this \
+         client its own quota with 'quorate client rights', or raise 'quorate config set party_percent'"
+    )]
+    PartyQuota {
+        /// The maximum, in bytes.
         limit: u64,
     },
 }
@@ -547,6 +576,9 @@ impl KvOperation {
 
     /// Whether the operation only reads, and can be sent as a query.
     pub fn is_read(&self) -> bool {
+        if let KvOperation::Consent(operation) = self {
+            return operation.is_read();
+        }
         let is_write = |action: &Action| matches!(action, Action::Put(_) | Action::Delete(_));
         !matches!(
             self,
@@ -565,6 +597,8 @@ impl KvOperation {
             | KvOperation::Lease(_)
             | KvOperation::Watch(_)
             | KvOperation::CheckRead(_)
+            | KvOperation::Consent(_)
+            | KvOperation::Usage
             | KvOperation::Size => (None, &[][..]),
         };
         one.into_iter()
@@ -576,14 +610,21 @@ impl KvOperation {
         blocks.iter().flat_map(|block| &block.compares)
     }
 
-    /// The number of its blocks, comparisons and actions.
+    /// The number of its blocks, comparisons, actions and edits.
     pub(super) fn count_parts(&self) -> usize {
+        if let KvOperation::Consent(operation) = self {
+            return operation.edits().len();
+        }
         let blocks = if let KvOperation::Txn(blocks) = self { blocks.len() } else { 0 };
         blocks + self.compares().count() + self.actions().count()
     }
 
-    /// The keys that the operation may read and write.
+    /// The keys that the operation may read and write. Those of a change request depend on the state, so
+    /// `consent` checks the rights to them.
     pub(super) fn touches(&self) -> Vec<Touched> {
+        if let KvOperation::Usage = self {
+            return vec![Touched::read(KeyRange::all())];
+        }
         if let KvOperation::Compact(_) = self {
             return vec![Touched::written(KeyRange::all())];
         }
@@ -633,6 +674,7 @@ impl KvOperation {
         match self {
             KvOperation::Do(Action::Nested(_)) => Err(KvRefusal::Nesting),
             KvOperation::Txn(blocks) => check_blocks(blocks),
+            KvOperation::Consent(operation) => operation.check(),
             KvOperation::RaiseRevision(revision) if *revision > MAX_RAISED_REVISION => {
                 Err(KvRefusal::RevisionTooHigh { limit: MAX_RAISED_REVISION })
             }
@@ -641,6 +683,7 @@ impl KvOperation {
             | KvOperation::RaiseRevision(_)
             | KvOperation::Revision
             | KvOperation::Size
+            | KvOperation::Usage
             | KvOperation::Lease(_) => Ok(()),
             KvOperation::Watch(Watch { keys, .. }) | KvOperation::CheckRead(keys) => {
                 require_range(keys)

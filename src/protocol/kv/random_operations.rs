@@ -1,8 +1,8 @@
 //! Draws random operations of the key-value store, for simulated clients and for tests of the store.
 
 use crate::{
-    Action, Block, Compare, Content, Delete, Field, Filter, KvOperation, LeaseId, LeaseOperation,
-    Put, Range, Relation, Sort, Target, Watch,
+    Action, Block, Compare, ConsentOperation, Content, Delete, Edit, Field, Filter, KvOperation,
+    LeaseId, LeaseOperation, Put, Range, Relation, Sort, Target, Watch,
 };
 use quorate_core::random::Random;
 use quorate_core::types::Span;
@@ -46,6 +46,28 @@ pub fn draw_probe(random: &mut Random, prefix: &str) -> KvOperation {
         8..=12 => KvOperation::Do(draw.action()),
         _ => KvOperation::Txn(draw.blocks()),
     }
+}
+
+/// Draws an operation for keys that may have a policy. `number` is about that of the latest change request.
+pub fn draw_shared(random: &mut Random, prefix: &str, latest: u64, number: u64) -> KvOperation {
+    let number = number.saturating_sub(random.below(3));
+    let edit = |random: &mut Random| {
+        let mut draw = Draw { random, prefix, latest, leases: &[] };
+        let (key, value) = (draw.key(), draw.value());
+        let value = draw.is_likely().then_some(value);
+        Edit { key, value, replaces: (draw.random.below(8) == 0).then_some(0) }
+    };
+    KvOperation::Consent(match random.below(20) {
+        0..=5 => {
+            ConsentOperation::Propose((0..1 + random.below(4) / 3).map(|_| edit(random)).collect())
+        }
+        6..=11 => ConsentOperation::Approve(number),
+        12 => ConsentOperation::Withdraw(number),
+        13 => [ConsentOperation::Show(number), ConsentOperation::List(number / 2)]
+            [usize::from(random.in_thousand(500))]
+        .clone(),
+        _ => return draw(random, prefix, latest),
+    })
 }
 
 /// Moves a key from one lease to another, and ends both.

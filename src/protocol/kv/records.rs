@@ -6,10 +6,8 @@ use bincode::{Decode, Encode};
 use quorate_core::types::ClientId;
 use quorate_core::wire::{self, Blob};
 use quorate_state::data::{Data, Snapshot, Value};
-use quorate_state::namespace::key_in;
 
 pub(super) const SUMMARY: u8 = 0x00;
-const CLIENTS: u8 = 0x06;
 
 /// The state of the whole store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
@@ -135,45 +133,5 @@ impl<'a> Record<'a> {
         let value = if has_value { self.value.read().into() } else { Blob::default() };
         let Record { created, modified, version, lease, owner, .. } = *self;
         Item { key: key.into(), value, created, modified, version, lease, writer: owner }
-    }
-}
-
-/// The usage of a client.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub(super) struct Usage {
-    /// The bytes of the keys that it wrote last.
-    pub(super) bytes: u64,
-    pub(super) leases: u64,
-}
-
-/// Bytes that a lease counts against the limit of its client.
-pub const LEASE_BYTES: u64 = 200;
-
-impl Usage {
-    /// Requires that the client stays within its limit with this many more bytes.
-    pub(super) fn require_room(&self, added: u64, limit: u64) -> Result<(), KvRefusal> {
-        let total = self.bytes.saturating_add(self.leases.saturating_mul(LEASE_BYTES));
-        if total.saturating_add(added) <= limit { Ok(()) } else { Err(KvRefusal::Quota { limit }) }
-    }
-}
-
-/// The usage of a client.
-pub(super) fn usage(snapshot: &Snapshot<'_>, client: ClientId) -> Usage {
-    let stored = snapshot.get(&key_in(CLIENTS, &[&client.0.to_be_bytes()]));
-    stored.and_then(|value| wire::decode(value.read(), 16).ok()).unwrap_or_default()
-}
-
-/// Changes the usage of a client.
-pub(super) fn add_usage(data: &mut Data<'_>, client: ClientId, bytes: i64, leases: i64) {
-    let before = usage(&data.snapshot(), client);
-    let usage = Usage {
-        bytes: before.bytes.saturating_add_signed(bytes),
-        leases: before.leases.saturating_add_signed(leases),
-    };
-    let key = key_in(CLIENTS, &[&client.0.to_be_bytes()]);
-    if usage == Usage::default() {
-        data.remove(&key);
-    } else {
-        data.put(&key, wire::encode(&usage));
     }
 }

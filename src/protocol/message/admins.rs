@@ -4,10 +4,11 @@ use bincode::{Decode, Encode};
 use quorate_core::crypto::PublicKey;
 use quorate_core::name::Name;
 use quorate_core::wire::List;
+use quorate_state::Owner;
 use std::collections::BTreeSet;
 
 /// Maximum administrators of a cluster.
-pub const MAX_ADMINS: usize = 16;
+pub const MAX_ADMINS: usize = quorate_state::policy::MAX_PARTIES;
 
 /// The administrators, who approve changes (GV-1).
 #[derive(Clone, PartialEq, Eq, Debug, Default, Encode, Decode)]
@@ -34,6 +35,15 @@ impl Admins {
     /// The position of the administrator with this name.
     pub fn position(&self, name: &Name) -> Option<usize> {
         self.names.iter().position(|listed| listed == name)
+    }
+
+    /// The owner of a first replica or client: the administrator with its name, or else the only one (CM-6).
+    pub fn owner_of(&self, name: &Name) -> Owner {
+        match &self.names[..] {
+            [only] => Owner::Party(only.clone()),
+            all if all.contains(name) => Owner::Party(name.clone()),
+            _ => Owner::Nobody,
+        }
     }
 
     /// Whether the names and keys are valid and distinct, and enough to approve a change.

@@ -6,12 +6,14 @@
 use super::certificate::{CheckpointCertificate, PreparedCertificate};
 use bincode::{Decode, Encode};
 use quorate_core::crypto::{self, PublicKey, Signature, Signer, SigningDomain, Tag};
+use quorate_core::name::Name;
 use quorate_core::operations::Operations;
 use quorate_core::types::{
     ClientId, ClientProcess, Digest, Nonce, ReplicaId, RequestNumber, Seq, SessionId, Timestamp,
     View,
 };
 use quorate_core::wire::{List, Wire};
+use quorate_state::Owner;
 use std::ops::RangeInclusive;
 
 /// The author of a signed body.
@@ -242,6 +244,8 @@ pub struct NewView {
 pub struct Receipt {
     /// The client of the operation.
     pub client: ClientId,
+    /// The names of that client and of its party. Neither ever changes.
+    pub names: ClientNames,
     /// The number of the operation.
     pub number: RequestNumber,
     /// The sequence number of the batch that contained it.
@@ -253,6 +257,35 @@ pub struct Receipt {
     /// The digest of the result.
     pub result: Digest,
     pub by: ReplicaId,
+}
+
+/// The names of a client and of its party, each padded with zero bytes. A client without a party has only zeros there.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]
+pub struct ClientNames {
+    client: [u8; 32],
+    party: [u8; 32],
+}
+
+impl ClientNames {
+    pub fn new(client: &[u8], owner: &Owner) -> ClientNames {
+        let pad = |name: &[u8]| std::array::from_fn(|index| name.get(index).copied().unwrap_or(0));
+        let party = owner.party().map_or("", Name::as_str);
+        ClientNames { client: pad(client), party: pad(party.as_bytes()) }
+    }
+
+    /// The name of the client. None if the bytes are not a name.
+    pub fn client(&self) -> Option<Name> {
+        unpad(&self.client)
+    }
+
+    /// The name of its party. None if it has none.
+    pub fn party(&self) -> Option<Name> {
+        unpad(&self.party)
+    }
+}
+
+fn unpad(padded: &[u8]) -> Option<Name> {
+    str::from_utf8(padded).ok()?.trim_end_matches('\0').parse().ok()
 }
 
 /// A member confirms its epoch to a client (EP-14).

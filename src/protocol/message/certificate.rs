@@ -6,7 +6,9 @@
 //! The fields are private. A certificate is either built here from verified votes, or decoded and
 //! then checked by the [`super::Verifier`].
 
-use super::bodies::{Author, Body, Checkpoint, Commit, PrePrepare, Prepare, Receipt, Signed};
+use super::bodies::{
+    Author, Body, Checkpoint, ClientNames, Commit, PrePrepare, Prepare, Receipt, Signed,
+};
 use super::verified::Verified;
 use bincode::{Decode, Encode};
 use quorate_core::crypto::Signature;
@@ -86,8 +88,8 @@ claims! {
     CommitClaim for Commit { view: View, seq: Seq, digest: Digest }
     CheckpointClaim for Checkpoint { seq: Seq, digest: Digest }
     ReceiptClaim for Receipt {
-        client: ClientId, number: RequestNumber, seq: Seq, time: Timestamp, operation: Digest,
-        result: Digest
+        client: ClientId, names: ClientNames, number: RequestNumber, seq: Seq, time: Timestamp,
+        operation: Digest, result: Digest
     }
 }
 
@@ -228,8 +230,8 @@ impl ReceiptCertificate {
         expected: &Receipt,
         receipts: impl IntoIterator<Item = &'a Verified<Signed<Receipt>>>,
     ) -> Option<Verified<Self>> {
-        let Receipt { client, number, seq, time, operation, result, by: _ } = *expected;
-        let claim = ReceiptClaim { client, number, seq, time, operation, result };
+        let Receipt { client, names, number, seq, time, operation, result, by: _ } = *expected;
+        let claim = ReceiptClaim { client, names, number, seq, time, operation, result };
         Self::from_matching(committee, claim, receipts)
     }
 }

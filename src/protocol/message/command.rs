@@ -1,4 +1,4 @@
-//! Commands: they change the replicas, clients, parameters and administrators of a running cluster (GV-1).
+//! Commands: they change the replicas, clients, policies, parameters and administrators of a running cluster (GV-1).
 //!
 //! A command is an operation in the request of any listed client. The service never sees it.
 
@@ -14,7 +14,7 @@ use quorate_core::crypto::{Check, ClusterId, PublicKey};
 use quorate_core::name::Name;
 use quorate_core::types::{ReplicaId, Seq, Span, Timestamp};
 use quorate_core::wire::{self, Blob, List};
-use quorate_state::ClientRefusal;
+use quorate_state::{ClientRefusal, Owner, PolicyRefusal, Protection};
 
 /// An operation that begins with these bytes is a command.
 const PREFIX: &[u8; 16] = b"quorate1 command";
@@ -32,6 +32,8 @@ pub struct Learner {
     pub id: ReplicaId,
     /// Its name. Only the member that it replaces may have the same one.
     pub name: Name,
+    /// The party that answers for it (GV-5).
+    pub owner: Owner,
     /// Its permanent key.
     pub identity: PublicKey,
     /// Its address: `host:port`.
@@ -58,6 +60,8 @@ pub enum Command {
     Overview,
     /// Asks for a proposal.
     Show(ProposalId),
+    /// Asks for all policies.
+    Policies,
 }
 
 /// The response to each kind of command.
@@ -67,6 +71,7 @@ pub enum Response {
     Changed(Applied),
     Overview(Box<Overview>),
     Proposal(SignedProposal, ProposalStatus),
+    Policies(List<Protection>),
 }
 
 /// A member of the next epoch.
@@ -74,6 +79,8 @@ pub enum Response {
 pub struct NextMember {
     /// The member, with its key as announced so far.
     pub member: Member,
+    /// The party that answers for it (GV-5).
+    pub owner: Owner,
     /// Whether it has announced a key for that epoch.
     pub has_announced: bool,
 }
@@ -100,8 +107,6 @@ pub struct Overview {
     pub admins_version: u64,
     /// The serial number of each administrator's next proposal.
     pub next_serials: List<u64>,
-    /// The names in `next` that are those of removed administrators. No new replica can have one (GV-5).
-    pub removed_parties: List<Name>,
 }
 
 /// Why a command has no effect.
@@ -199,6 +204,9 @@ pub enum CommandRefusal {
     /// Another replica has the name.
     #[error("replica {0} already has this name: choose another --name")]
     NameInUse(ReplicaId),
+    /// The policies cannot be changed like this.
+    #[error(transparent)]
+    Policy(#[from] PolicyRefusal),
 }
 
 /// The result of a command.
@@ -225,7 +233,9 @@ impl Command {
     pub(super) fn checks(&self, cluster: &ClusterId) -> Result<Vec<Check>, Reject> {
         match self {
             Command::Vote(signed) => signed.checks(cluster),
-            Command::RevokeSelf(_) | Command::Overview | Command::Show(_) => Ok(Vec::new()),
+            Command::RevokeSelf(_) | Command::Overview | Command::Show(_) | Command::Policies => {
+                Ok(Vec::new())
+            }
         }
     }
 }

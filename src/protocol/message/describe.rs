@@ -9,10 +9,11 @@ use super::requests::{
     AdminRequest, ClientRequest, PartyRequest, ReplicaRequest, replica_fingerprint,
 };
 use quorate_core::name::Name;
-use quorate_state::{KeyRange, Right, Rights};
+use quorate_state::{KeyRange, Policy, Right, Rights};
 use std::fmt;
 
-fn quote(bytes: &[u8]) -> String {
+/// Bytes that others chose, as one word.
+pub fn quote(bytes: &[u8]) -> String {
     format!("\"{}\"", bytes.escape_ascii().to_string().replace(' ', "\\x20"))
 }
 
@@ -39,15 +40,32 @@ pub fn right(Right { keys, read, write }: &Right) -> String {
     }
 }
 
-/// What a client may do: `may read all keys, no rate limit, no quota`.
-pub fn rights(Rights { keys, max_rate, max_bytes }: &Rights) -> String {
-    let mut parts: Vec<String> = keys.iter().map(|keys| format!("may {}", right(keys))).collect();
+/// What a client may do: `may read all keys, no rate limit, no quota`. Rights to write come last, where a long
+/// list cannot push them out of sight.
+pub fn rights(granted: &Rights) -> String {
+    let Rights { keys, max_rate, max_bytes } = granted;
+    let (writes, reads): (Vec<&Right>, Vec<&Right>) = keys.iter().partition(|keys| keys.write);
+    let mut parts =
+        Vec::from_iter(reads.iter().chain(&writes).map(|keys| format!("may {}", right(keys))));
     parts.extend(keys.is_empty().then(|| "may access no keys".into()));
     parts.push(
         max_rate.map_or("no rate limit".into(), |rate| format!("at most {rate} writes a second")),
     );
-    parts.push(max_bytes.map_or("no quota".into(), |bytes| format!("a quota of {bytes} bytes")));
+    parts.push(match max_bytes {
+        Some(bytes) => format!("a quota of {bytes} bytes"),
+        None if granted.use_party_quota() => "shares its party's quota".into(),
+        None => "no quota".into(),
+    });
     parts.join(", ")
+}
+
+/// A policy: `write-once`, `owned` or `consent of 2 of acme, bolt, cora`.
+pub fn policy(policy: &Policy) -> String {
+    match policy {
+        Policy::WriteOnce => "write-once".into(),
+        Policy::Owned => "owned".into(),
+        Policy::Consent { needed, parties } => format!("consent of {needed} of {}", names(parties)),
+    }
 }
 
 fn parameter_changes(from: &Parameters, to: &Parameters) -> String {
@@ -154,6 +172,13 @@ impl fmt::Display for Change {
             }
             Change::SetNeeded(needed) => write!(out, "require {needed} approvals for each change"),
             Change::Client(change) => change.fmt(out),
+            Change::SetPolicy { prefix, from, to } => {
+                let verb = if to.is_some() { "set" } else { "lift" };
+                let [from, to] =
+                    [from, to].map(|it| it.as_ref().map_or("no policy".into(), policy));
+                let prefix = quote(prefix);
+                write!(out, "{verb} the policy of keys under {prefix}; before: {from}; after: {to}")
+            }
         }
     }
 }

@@ -309,7 +309,7 @@ pub enum ToClient {
         view: View,
     },
     /// A signed receipt, and the epoch in which it was signed.
-    Receipt(Epoch, Signed<Receipt>),
+    Receipt(Epoch, Box<Signed<Receipt>>),
     /// The proofs of later epochs, in order.
     EpochProofs(List<EpochProof>),
     /// The replica is a member of this epoch.

@@ -39,8 +39,8 @@ mod vote;
 pub use admins::Admins;
 pub use batch::{Batch, Item, ItemKey};
 pub use bodies::{
-    Author, Body, Checkpoint, Commit, Confirmation, FutureTime, MAX_REPORTED_TIMERS, NewView,
-    NextKey, PrePrepare, Prepare, Receipt, Request, Signed, TimerReport, ViewChange,
+    Author, Body, Checkpoint, ClientNames, Commit, Confirmation, FutureTime, MAX_REPORTED_TIMERS,
+    NewView, NextKey, PrePrepare, Prepare, Receipt, Request, Signed, TimerReport, ViewChange,
 };
 pub use certificate::{
     Certificate, CheckpointCertificate, CommitCertificate, Endorsement, PreparedCertificate,

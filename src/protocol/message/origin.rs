@@ -65,17 +65,22 @@ impl Genesis {
     }
 
     /// All clients of the first state, by number. `restored` are those of the base, if there is one.
+    ///
+    /// Policies rely on the owners of clients, so a base with policies keeps them all (RS-5).
     pub fn clients_at_start(
         &self,
         restored: &[ClientRecord],
+        has_policies: bool,
     ) -> Result<Vec<ClientRecord>, ClientConflict> {
+        let heir =
+            self.admins.names.first().filter(|_| self.admins.names.len() == 1 && !has_policies);
         let ids = number_clients(self.client_profiles.iter().map(|it| &it.name), restored);
         if *ids != *self.client_ids() || ids.iter().any(|id| id.0 as usize >= MAX_CLIENTS) {
             return Err(ClientConflict::Numbers);
         }
         let keys = restored.iter().flat_map(|record| &record.keys);
         let used: BTreeSet<_> = keys.flat_map(|keys| [keys.signing, keys.tls]).collect();
-        let mut clients = self.with_owners(restored);
+        let mut clients = self.with_owners(restored, heir);
         for (id, (name, first)) in ids.iter().zip(self.first_clients()) {
             if first.keys.iter().any(|it| used.contains(&it.signing) || used.contains(&it.tls)) {
                 return Err(ClientConflict::Key(name.clone()));
@@ -84,8 +89,7 @@ impl Genesis {
                 None => clients.push(first),
                 // The number carries the client's leases and authorship, so no other party may get it.
                 Some(known)
-                    if known.is_revoked
-                        && (known.owner == first.owner || self.admins.names.len() == 1) =>
+                    if known.is_revoked && (known.owner == first.owner || heir.is_some()) =>
                 {
                     *known = first;
                 }
@@ -99,7 +103,8 @@ impl Genesis {
         Ok(clients)
     }
 
-    fn first_clients(&self) -> impl Iterator<Item = (&Name, ClientRecord)> {
+    /// The clients that the genesis lists, with their names.
+    pub fn first_clients(&self) -> impl Iterator<Item = (&Name, ClientRecord)> {
         let keys = self.clients.iter().zip(&self.client_identities);
         keys.zip(&self.client_profiles).map(|((signing, tls), profile)| {
             let keys = vec![ClientKeys { signing: *signing, tls: *tls, until: None }].into();
@@ -111,12 +116,15 @@ impl Genesis {
     }
 
     /// Gives the restored clients to the new administrators, and revokes those whose owner is gone (CM-11).
-    fn with_owners(&self, restored: &[ClientRecord]) -> Vec<ClientRecord> {
+    /// `heir` gets all of them.
+    fn with_owners(&self, restored: &[ClientRecord], heir: Option<&Name>) -> Vec<ClientRecord> {
         let adopt = |record: &ClientRecord| {
-            let owner = match (&record.owner, &self.admins.names[..]) {
-                (_, [only]) => Some(Owner::Party(only.clone())),
-                (Owner::Party(name), all) => all.contains(name).then(|| record.owner.clone()),
-                (Owner::Nobody, _) => Some(Owner::Nobody),
+            let owner = match (&record.owner, heir) {
+                (_, Some(heir)) => Some(Owner::Party(heir.clone())),
+                (Owner::Party(name), None) => {
+                    self.admins.names.contains(name).then(|| record.owner.clone())
+                }
+                (Owner::Nobody, None) => Some(Owner::Nobody),
             };
             let Some(owner) = owner.filter(|_| !record.is_revoked) else {
                 return record.clone().revoked();

@@ -13,7 +13,7 @@ use quorate_core::crypto::{Check, ClusterId, PublicKey, Signature, Signer, state
 use quorate_core::name::Name;
 use quorate_core::types::{ClientId, Digest, ReplicaId, Seq, Span, Timestamp};
 use quorate_core::wire::{self, Blob, List};
-use quorate_state::{Owner, Rights};
+use quorate_state::{Owner, Policy, Rights};
 use std::fmt;
 
 /// Maximum changes in a proposal.
@@ -51,7 +51,7 @@ pub struct ReplicaRef {
 /// A change that administrators approve.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 pub enum Change {
-    /// A new replica may copy the state. It becomes a member when it has done so (EP-11).
+    /// A new replica of the proposer may copy the state. It becomes a member when it has done so (EP-11).
     Admit {
         replica: ReplicaRef,
         address: Blob,
@@ -74,11 +74,17 @@ pub enum Change {
     },
     /// Adds an administrator, or replaces the proposer's own key.
     SetAdmin(AdminRequest),
-    /// Removes an administrator, revokes its clients, and cancels an admission with its name.
+    /// Removes an administrator, revokes its clients, and cancels the admissions of its replicas.
     RemoveAdmin(Name),
     /// Sets how many administrators must approve a change.
     SetNeeded(u16),
     Client(ClientChange),
+    /// Sets, replaces or lifts the policy of a prefix (PO-1). `from` must be the current one.
+    SetPolicy {
+        prefix: Blob,
+        from: Option<Policy>,
+        to: Option<Policy>,
+    },
 }
 
 /// A change of a client. It takes effect with the next operation.
@@ -157,6 +163,15 @@ impl ChangeProposal {
     /// How many administrators must approve it.
     pub fn needed(&self) -> u16 {
         if self.is_owners_decision() { 1 } else { self.admins.needed }
+    }
+
+    /// Whether these approvals are enough. A consent policy changes only with its own consent (PO-1).
+    pub fn has_enough(&self, approvers: &[Name]) -> bool {
+        let has_consent = |change: &Change| match change {
+            Change::SetPolicy { from: Some(policy), .. } => policy.is_met_by(approvers),
+            _ => true,
+        };
+        approvers.len() >= usize::from(self.needed()) && self.changes.iter().all(has_consent)
     }
 }
 
@@ -271,7 +286,8 @@ impl SignedProposal {
             | Change::Move(..)
             | Change::SetParameters { .. }
             | Change::RemoveAdmin(_)
-            | Change::SetNeeded(_) => Vec::new(),
+            | Change::SetNeeded(_)
+            | Change::SetPolicy { .. } => Vec::new(),
         }));
         Ok(checks)
     }

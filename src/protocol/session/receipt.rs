@@ -6,7 +6,7 @@
 //!
 //! It proves that the operation was executed as this client, under its session and number, at this place in the
 //! order and this agreed time, with this result. It does not prove that nothing changed later. The result
-//! may say that the service refused the operation. Who requested it depends on the [`SigningKey`].
+//! may say that the service refused the operation. `docs/receipts.md` specifies the format.
 
 use super::epoch_proofs::{explain, verifier_after};
 use bincode::{Decode, Encode};
@@ -22,7 +22,7 @@ use quorate_message::{EpochProof, ReceiptCertificate, Reject, Request, Signed, V
 const HEAD: &[u8; 15] = b"quorate receipt";
 
 /// The version of the format; it follows the head.
-const VERSION: u8 = b'4';
+const VERSION: u8 = b'5';
 
 /// The proof that an operation was executed, to be saved and shown to others.
 ///
@@ -42,6 +42,8 @@ const VERSION: u8 = b'4';
 /// ```
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 pub struct Receipt {
+    /// The cluster for which all have signed.
+    pub cluster: ClusterId,
     /// The client's request, with the operation among others.
     pub request: Signed<Request>,
     /// The result of the operation, in the service's encoding.
@@ -102,20 +104,6 @@ pub enum ReceiptFormatError {
     Malformed(Malformed),
 }
 
-/// The key that signed the request in a receipt, and how it relates to the genesis.
-///
-/// The key was one of the client's when the operation was executed. Its owner can replace
-/// a client's keys (CM-3), so only a [`SigningKey::Listed`] one identifies the client.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum SigningKey {
-    /// The genesis lists this key for the client.
-    Listed(PublicKey),
-    /// The genesis lists another key for the client.
-    Different(PublicKey),
-    /// The genesis does not list the client.
-    Unlisted(PublicKey),
-}
-
 /// The facts that a receipt proves.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
@@ -127,10 +115,12 @@ pub struct ProvedOperation {
     pub epoch_end: Option<Seq>,
     /// The client as which the operation was executed.
     pub client: ClientId,
-    /// The key that signed the request.
-    pub key: SigningKey,
-    /// The name of the client, if the key proves it: only a [`SigningKey::Listed`] one does.
-    pub client_name: Option<Name>,
+    /// The name of that client, which no other one has or had.
+    pub client_name: Name,
+    /// The party that owns the client, and alone can give it keys (CM-6). None if it has no owner.
+    pub party: Option<Name>,
+    /// The key that signed the request. It was one of the client's then.
+    pub key: PublicKey,
     /// The session of the process that sent the operation.
     pub session: SessionId,
     /// The process's number for the operation.
@@ -152,11 +142,11 @@ pub struct ProvedOperation {
 /// Why a receipt proves nothing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum InvalidReceipt {
+    /// The receipt names another cluster.
+    #[error("the receipt belongs to another cluster, {}, or was changed: check --cluster", .0.0)]
+    OtherCluster(ClusterId),
     /// The key that the request names did not sign it.
-    #[error(
-        "the client's signature is invalid ({0:?}): the receipt belongs to another cluster, or was \
-         changed"
-    )]
+    #[error("the client's signature is invalid ({0:?}): the receipt was changed")]
     Request(Reject),
     /// The epoch proofs do not prove the keys of an epoch.
     #[error("the epoch proofs are invalid ({0:?}): the receipt {cause}", cause = explain(*.0))]
@@ -192,7 +182,10 @@ pub fn verify<S: Scheme>(
     verifier: &Verifier<S>,
     receipt: &Receipt,
 ) -> Result<ProvedOperation, InvalidReceipt> {
-    let Receipt { request, result, epoch_proofs, certificate } = receipt;
+    let Receipt { cluster, request, result, epoch_proofs, certificate } = receipt;
+    if *cluster != verifier.epoch().cluster() {
+        return Err(InvalidReceipt::OtherCluster(*cluster));
+    }
     let verifier = verifier_after(verifier, epoch_proofs).map_err(InvalidReceipt::EpochProofs)?;
     // Later epochs may allow larger requests.
     let request = verifier.request(request.clone()).map_err(InvalidReceipt::Request)?;
@@ -214,21 +207,16 @@ pub fn verify<S: Scheme>(
     let key =
         request.body.key.listed().map_err(|_| InvalidReceipt::Request(Reject::BadSignature))?;
     let epoch = verifier.epoch();
-    let first = epoch.genesis().client_ids().iter().position(|id| *id == certified_for);
-    let key = match first.and_then(|index| epoch.genesis().clients.get(index)) {
-        Some(listed) if *listed == key => SigningKey::Listed(key),
-        Some(_) => SigningKey::Different(key),
-        None => SigningKey::Unlisted(key),
-    };
-    let profile = first.and_then(|index| epoch.genesis().client_profiles.get(index));
-    let profile = profile.filter(|_| matches!(key, SigningKey::Listed(_)));
+    let names = certificate.names();
+    let client_name = names.client().ok_or(InvalidReceipt::Certificate(Reject::Malformed))?;
     Ok(ProvedOperation {
         cluster: epoch.cluster(),
         epoch: epoch.number(),
         epoch_end: epoch.proven_end(),
         client: certified_for,
         key,
-        client_name: profile.map(|profile| profile.name.clone()),
+        client_name,
+        party: names.party(),
         session: request.body.session,
         number,
         seq: certificate.seq(),

@@ -11,7 +11,7 @@ use super::outcome::{Done, ReceiptFailure, Recipient, Ticket, TicketOutcome};
 use super::output::Output;
 use super::receipt;
 use super::settings::Settings;
-use quorate_core::crypto::Scheme;
+use quorate_core::crypto::{ClusterId, Scheme};
 use quorate_core::types::{
     ClientId, Committee, Digest, Epoch, Instant, ReplicaId, RequestNumber, Seq, Span,
 };
@@ -39,10 +39,10 @@ struct Expected {
 }
 
 impl Expected {
-    /// The most receipts with the same time. Replies have no time, so any receipt may state a wrong one.
+    /// The most receipts with the same content. Replies have neither time nor names, so any receipt may state wrong ones.
     fn matching(&self) -> Vec<&Verified<Signed<Receipt>>> {
-        let with = |time| self.signed.values().filter(|other| other.body.time == time).collect();
-        let groups = self.signed.values().map(|receipt| with(receipt.body.time));
+        let like = |one| self.signed.values().filter(|it| it.body.has_equal_content(one)).collect();
+        let groups = self.signed.values().map(|receipt| like(&receipt.body));
         groups.max_by_key(Vec::len).unwrap_or_default()
     }
 }
@@ -204,7 +204,9 @@ impl ReceiptCollector {
         let quorum = self.committee.quorum();
         if pending.expected.iter().all(|expected| expected.matching().len() >= quorum) {
             let pending = self.close(first).expect("the bundle was found above");
-            let receipts = Ok(pending.receipts(self.committee, epochs.epoch_proofs_to(self.epoch)));
+            let cluster = epochs.latest().cluster();
+            let epoch_proofs = epochs.epoch_proofs_to(self.epoch);
+            let receipts = Ok(pending.receipts(cluster, self.committee, epoch_proofs));
             let ExecutedBundle { ticket, done, .. } = pending.bundle;
             out.report(ticket, TicketOutcome::Receipted { done, receipts });
         }
@@ -291,6 +293,7 @@ impl Pending {
     /// Builds one receipt for each operation. All of them must have `Q` signatures.
     fn receipts(
         &self,
+        cluster: ClusterId,
         committee: Committee,
         epoch_proofs: List<EpochProof>,
     ) -> Vec<receipt::Receipt> {
@@ -300,6 +303,7 @@ impl Pending {
             let first = matching.first().expect("a quorum is not empty").body;
             let certificate = ReceiptCertificate::new(committee, &first, matching);
             receipt::Receipt {
+                cluster,
                 request: request.clone(),
                 result: done.result.clone(),
                 epoch_proofs: epoch_proofs.clone(),

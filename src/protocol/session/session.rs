@@ -366,7 +366,7 @@ impl<S: Scheme> Session<S> {
             }
             ToClient::Ledger(..) => Err(Reject::Unrequested),
             ToClient::NotReady(number) => self.on_not_ready(now, from, number),
-            ToClient::Receipt(epoch, receipt) => self.on_receipt(now, from, epoch, receipt),
+            ToClient::Receipt(epoch, receipt) => self.on_receipt(now, from, epoch, *receipt),
             ToClient::Proved { number, epoch, certificate, proof, time } => {
                 self.on_proved(now, from, number, epoch, (certificate, proof, time))
             }

@@ -1,12 +1,13 @@
 //! The **base**: what a restored cluster keeps of an earlier cluster's state (RS-3).
 //!
-//! It has the service's data, the clients' records and the timers, all stamped 0. Its file is a magic
+//! It has the service's data, the clients' records, the policies and the timers, all stamped 0. Its file is a magic
 //! line, and then the entries in the order of their keys. Each key and value follows its length, which has four
 //! little-endian bytes. The genesis names the digest of the tree, so the file needs no checksum.
 
 use super::clients::{self, ClientRecord};
 use super::data::Data;
 use super::namespace::DATA;
+use super::policy::{self, Protection};
 use super::timers::{self, Timer};
 use super::tree::{Entry, KeyRange, Stamps, Tree};
 use super::work::Meter;
@@ -18,7 +19,7 @@ use std::io::{self, BufRead, Read, Write};
 
 const MAGIC: &[u8] = b"quorate base 1\n";
 
-/// The data, clients and timers with which a restored cluster starts.
+/// The data, clients, policies and timers with which a restored cluster starts.
 #[derive(Clone, Debug)]
 pub struct Base {
     tree: Tree,
@@ -46,7 +47,7 @@ impl From<io::Error> for BaseError {
 }
 
 impl Base {
-    /// Takes the data and timers of a state, and these clients, by number. The service continues at `revision`.
+    /// Takes the data, policies and timers of a state, and these clients, by number. The service continues at `revision`.
     pub fn new(
         service: &dyn RawService,
         mut state: Tree,
@@ -63,12 +64,17 @@ impl Base {
         let timers = timers::changed_since(&state, None).map(|(id, Timer { owner, span, .. })| {
             (timers::key_of(id), wire::encode(&Timer::new(owner, span, Seq::GENESIS)))
         });
-        let system = records.chain(timers).map(|(key, value)| entry(&key, value.into()));
+        let policies = policy::all(&state).map(|old| {
+            let key = policy::entry_key(&old.prefix).expect("the state has only valid policies");
+            (key, wire::encode(&Protection { since: 0, ..old }))
+        });
+        let system =
+            records.chain(policies).chain(timers).map(|(key, value)| entry(&key, value.into()));
         let data = state.range(&KeyRange::prefix(&[DATA]));
         let data = data.map(|(key, stored)| entry(key, stored.value.clone()));
         let tree = Tree::rebuild(system.chain(data), &Stamps::new());
         Base {
-            tree: tree.expect("clients, timers and data are in the order of their keys"),
+            tree: tree.expect("clients, policies, timers and data are in the order of their keys"),
             clients,
         }
     }
@@ -127,6 +133,11 @@ impl Base {
         &self.clients
     }
 
+    /// The policies, in the order of their prefixes.
+    pub fn policies(&self) -> Vec<Protection> {
+        policy::all(&self.tree).collect()
+    }
+
     /// The service's data.
     pub fn data(&self) -> Snapshot<'_> {
         Snapshot::new(&self.tree)
@@ -164,7 +175,7 @@ fn read_field(input: &mut impl Read) -> io::Result<Vec<u8>> {
 
 /// The clients of a tree that has only the entries of a base. Another party may have made it by hand.
 fn valid_clients(tree: &Tree) -> Option<Vec<ClientRecord>> {
-    let mut records = Vec::new();
+    let (mut records, mut policies) = (Vec::new(), Vec::new());
     let after_data = KeyRange { from: Blob::from(&[DATA + 1][..]), until: None };
     for (key, entry) in tree.range(&KeyRange::between(&[], &[DATA])).chain(tree.range(&after_data))
     {
@@ -173,6 +184,12 @@ fn valid_clients(tree: &Tree) -> Option<Vec<ClientRecord>> {
             let name = std::str::from_utf8(&record.name).ok()?;
             name.parse::<quorate_core::name::Name>().ok()?;
             records.push(Some(record).filter(|record| record.rights.are_valid())?);
+        } else if policy::entries_after(&[]).contains(key) {
+            let found: Protection = wire::decode(&entry.value, MAX_BYTES).ok()?;
+            policy::require_settable(&found.prefix, &found.policy, policies.iter().cloned())
+                .ok()?;
+            (policy::entry_key(&found.prefix).ok()? == key && found.since == 0).then_some(())?;
+            policies.push(found);
         } else {
             let timer: Timer = wire::decode(&entry.value, MAX_BYTES).ok()?;
             let is_timer = key == timers::key_of(u64::from_be_bytes(*key.last_chunk()?));

@@ -46,13 +46,22 @@ impl ClientKeys {
 }
 
 /// Who alone may replace a client's keys (CM-6).
-#[derive(Clone, PartialEq, Eq, Debug, Default, Encode, Decode)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Encode, Decode)]
 pub enum Owner {
     /// A first client for which the genesis names no administrator.
     #[default]
     Nobody,
     /// The administrator with this name.
     Party(Name),
+}
+
+impl Owner {
+    pub fn party(&self) -> Option<&Name> {
+        match self {
+            Owner::Nobody => None,
+            Owner::Party(name) => Some(name),
+        }
+    }
 }
 
 impl std::fmt::Display for Owner {
@@ -243,6 +252,6 @@ pub(super) fn id_in(bytes: &[u8]) -> ClientId {
     ClientId(u32::from_be_bytes(*id))
 }
 
-fn decode(value: &[u8]) -> ClientRecord {
+pub(super) fn decode(value: &[u8]) -> ClientRecord {
     wire::decode(value, MAX_BYTES).expect("only this module writes clients")
 }

@@ -4,11 +4,13 @@
 //! service. Services see only their own keys, without that byte: through [`Data`] when they apply
 //! an operation, and through [`Snapshot`] when they answer a query. Both count their work (WK-1).
 
+use super::clients::{self, ClientRecord};
 use super::limits::DEFAULT_RESULT_BYTES;
 use super::namespace::{DATA, key_in};
+use super::policy::{self, Protection};
 use super::timers::{self, Timer};
 use super::tree::{self, Entries, Entry, KeyRange, Tree, Walk};
-use super::work::{self, CAP, FETCH, KEY_BYTE, Meter, READ, WRITE, Work};
+use super::work::{self, CAP, FETCH, ITEM, KEY_BYTE, Meter, READ, WRITE, Work};
 use quorate_core::types::{ClientId, Seq, Span};
 use quorate_core::wire::{self, Blob};
 use std::cell::Cell;
@@ -98,21 +100,43 @@ impl<'a> Snapshot<'a> {
 
     /// The value of a key.
     pub fn get(&self, key: &[u8]) -> Option<Value<'a>> {
-        self.entry(key).map(|entry| self.counted(&entry.value))
+        self.entry(&data_key(key)).map(|entry| self.counted(&entry.value))
     }
 
     /// The batch that last wrote a key, or restored it in a rollback.
     pub fn written_at(&self, key: &[u8]) -> Option<Seq> {
-        self.entry(key).map(|entry| entry.changed)
+        self.entry(&data_key(key)).map(|entry| entry.changed)
     }
 
+    /// The record of a client, also of a revoked one, and the batch that last changed it.
+    pub fn client(&self, client: ClientId) -> Option<(ClientRecord, Seq)> {
+        let entry = self.entry(&clients::client_key(client))?;
+        let record = clients::decode(self.counted(&entry.value).read());
+        self.count(ITEM.times(1 + record.rights.keys.len() as u64));
+        Some((record, entry.changed))
+    }
+
+    /// The policy that covers a key, or else the next one after it.
+    pub fn policy_from(&self, key: &[u8]) -> Option<Protection> {
+        let range = policy::entries_after(key);
+        let mut entries = self.tree.range(&range);
+        let found = entries.next();
+        let lookup = READ.plus(KEY_BYTE.times(range.from.len() as u64));
+        self.count(lookup.plus(work::of_reading(entries.take_walk())));
+        self.note(|| self.tree.last_change(&range));
+        let protection = policy::decode(self.counted(&found?.1.value).read());
+        self.count(ITEM.times(1 + protection.policy.parties().len() as u64 / 4));
+        Some(protection)
+    }
+
+    /// Looks up a key of the tree.
     fn entry(&self, key: &[u8]) -> Option<&'a Entry> {
-        let (key, mut walk) = (data_key(key), Walk::default());
-        let found = self.tree.get_counting(&key, &mut walk);
+        let mut walk = Walk::default();
+        let found = self.tree.get_counting(key, &mut walk);
         self.count(READ.plus(KEY_BYTE.times(key.len() as u64)).plus(work::of_reading(walk)));
         match found {
             Some(entry) => self.note(|| entry.changed),
-            None => self.note(|| self.tree.last_change(&KeyRange::single(&key))),
+            None => self.note(|| self.tree.last_change(&KeyRange::single(key))),
         }
         found
     }

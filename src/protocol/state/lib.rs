@@ -15,6 +15,7 @@ pub mod data;
 mod denial;
 mod limits;
 pub mod namespace;
+pub mod policy;
 pub mod reader;
 mod registry;
 pub mod rights;
@@ -30,6 +31,8 @@ pub use base::{Base, BaseError};
 pub use clients::{ClientKeys, ClientRecord, Owner};
 pub use data::{Data, Snapshot, Value};
 pub use denial::Denial;
+pub use limits::party_bytes;
+pub use policy::{Policy, PolicyRefusal, Protection};
 pub use reader::{Reader, Replies};
 pub use registry::{ClientRefusal, Registry};
 pub use rights::{Right, Rights, Touched};
@@ -50,11 +53,13 @@ use quorate_core::types::{ClientId, Seq, Timestamp};
 use quorate_core::wire::{self, Blob};
 
 /// The circumstances of an operation. They are the same on every replica.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Context {
     /// The client that signed the operation. The client is listed; the service decides what it may
     /// do.
     pub client: ClientId,
+    /// The owner of that client.
+    pub owner: Owner,
     /// The agreed time. It decreases only after wrong clocks (TM-6).
     pub time: Timestamp,
     /// The sequence number of the batch, which all operations in the batch share.
@@ -78,6 +83,9 @@ pub struct Space {
     pub history: u64,
     /// Maximum bytes of data that the client of the operation wrote; none if there is no limit.
     pub client: Option<u64>,
+    /// Maximum bytes of data that the client and the other such clients of its owner wrote. None if it has all
+    /// rights, or a limit of its own (CM-12).
+    pub party: Option<u64>,
     /// Maximum leases of all clients.
     pub leases: u64,
 }
@@ -179,6 +187,11 @@ pub trait RawService: Send + Sync {
     /// Prepares restored data for a new cluster, which continues at this revision (RS-3), at most
     /// [`MAX_RESTORED_REVISION`]. It is called only if the service has a [`RawService::revision`].
     fn restore(&self, _revision: u64, _data: &mut Data<'_>) {}
+
+    /// Whether no key has this prefix. None if the service does not enforce policies (PO-2).
+    fn is_unused(&self, _prefix: &[u8], _data: &Snapshot<'_>) -> Option<bool> {
+        None
+    }
 
     /// Numbers about the service's data, with short names, for operators.
     fn statistics(&self, _data: &Snapshot<'_>) -> Vec<(&'static str, u64)> {

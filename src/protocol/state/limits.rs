@@ -21,12 +21,20 @@ pub struct Limits {
     pub operation_bytes: u64,
     /// Maximum bytes of the service's data.
     pub data_bytes: u64,
+    /// The percentage of those that the limited clients of one party may use together (CM-12).
+    pub party_percent: u64,
     /// Bytes of earlier versions of the data, above which the oldest are deleted.
     pub history_bytes: u64,
     /// The cap of work for a client with all rights, as the time of the nominal core (WK-1).
     pub operation_work: Span,
     /// Maximum leases of all clients.
     pub leases: u64,
+}
+
+/// The bytes that the limited clients of one party may use together (CM-12).
+pub fn party_bytes(data_bytes: u64, party_percent: u64) -> u64 {
+    let bytes = u128::from(data_bytes) * u128::from(party_percent) / 100;
+    bytes.try_into().unwrap_or(u64::MAX)
 }
 
 impl Limits {
@@ -50,6 +58,7 @@ impl Default for Limits {
             result_bytes: DEFAULT_RESULT_BYTES,
             operation_bytes: (2 << 20) + (64 << 10),
             data_bytes: 2 << 30,
+            party_percent: 25,
             history_bytes: 512 << 20,
             operation_work: Span::seconds(2),
             leases: 200_000,

@@ -1,15 +1,17 @@
-//! A draft of the clients and of the protocol's own entries, which a command changes.
+//! A draft of the clients, the policies and the protocol's own entries, which a command changes.
 
 use super::clients::{
     self, ClientKeys, ClientRecord, MAX_KEYS, Owner, client_in, id_in, put_client,
 };
+use super::policy::{self, Policy, PolicyRefusal, Protection};
 use super::rights::{MAX_RANGES, Rights};
 use super::state::{Moment, protocol_key, system_key};
 use super::tree::{KeyRange, Tree};
+use super::{RawService, Snapshot};
 use bincode::{Decode, Encode};
 use quorate_core::crypto::PublicKey;
 use quorate_core::types::{ClientId, MAX_CLIENTS, Span, Timestamp};
-use quorate_core::wire::Blob;
+use quorate_core::wire::{self, Blob};
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
@@ -39,6 +41,7 @@ pub enum ClientRefusal {
 /// It enforces what holds for all clients. The caller decides who may make a change.
 #[derive(Clone)]
 pub struct Registry<'a> {
+    service: &'a dyn RawService,
     tree: Cow<'a, Tree>,
     at: Moment,
     changed: BTreeSet<ClientId>,
@@ -49,8 +52,14 @@ pub struct Registry<'a> {
 }
 
 impl<'a> Registry<'a> {
-    pub(super) fn new(tree: &'a Tree, at: Moment, retry_after: Span) -> Registry<'a> {
+    pub(super) fn new(
+        service: &'a dyn RawService,
+        tree: &'a Tree,
+        at: Moment,
+        retry_after: Span,
+    ) -> Registry<'a> {
         Registry {
+            service,
             tree: Cow::Borrowed(tree),
             at,
             changed: BTreeSet::new(),
@@ -174,8 +183,10 @@ impl<'a> Registry<'a> {
     }
 
     pub fn set_rights(&mut self, client: ClientId, rights: Rights) -> Result<(), ClientRefusal> {
-        let record = ClientRecord { rights: require_valid(rights)?, ..self.client(client)? };
-        self.put(client, &record);
+        let (rights, record) = (require_valid(rights)?, self.client(client)?);
+        if rights != record.rights {
+            self.put(client, &ClientRecord { rights, ..record });
+        }
         Ok(())
     }
 
@@ -183,6 +194,38 @@ impl<'a> Registry<'a> {
     pub fn revoke(&mut self, client: ClientId) {
         let Ok(record) = self.client(client) else { return };
         self.put(client, &record.revoked());
+    }
+
+    /// All policies, in the order of their prefixes.
+    pub fn policies(&self) -> impl Iterator<Item = Protection> {
+        policy::all(&self.tree)
+    }
+
+    /// The policy of exactly this prefix.
+    pub fn policy(&self, prefix: &[u8]) -> Option<Policy> {
+        let next = policy::ending_after(&self.tree, prefix).next();
+        next.filter(|next| *next.prefix == *prefix).map(|next| next.policy)
+    }
+
+    /// Sets or replaces the policy of a prefix (PO-1).
+    pub fn set_policy(&mut self, new: &Protection) -> Result<(), PolicyRefusal> {
+        policy::require_settable(&new.prefix, &new.policy, self.policies())?;
+        let (key, old) = (policy::entry_key(&new.prefix)?, self.policy(&new.prefix));
+        let is_unused = self.service.is_unused(&new.prefix, &Snapshot::new(&self.tree));
+        let is_unused = is_unused.ok_or(PolicyRefusal::Unsupported)?;
+        if !(is_unused || old.is_some_and(|old| new.policy.may_take_over_from(&old))) {
+            return Err(PolicyRefusal::NotEmpty);
+        }
+        self.tree.to_mut().put(&key, wire::encode(new).into(), self.at.seq);
+        Ok(())
+    }
+
+    /// Lifts the policy of exactly this prefix, if it has one.
+    pub fn lift_policy(&mut self, prefix: &[u8]) {
+        // Different prefixes can have the same end.
+        if let (Some(_), Ok(key)) = (self.policy(prefix), policy::entry_key(prefix)) {
+            self.tree.to_mut().remove(&key, self.at.seq);
+        }
     }
 
     fn put(&mut self, client: ClientId, record: &ClientRecord) {
@@ -210,6 +253,31 @@ mod tests {
     use quorate_core::types::Seq;
     use quorate_core::wire::List;
 
+    struct NoService;
+
+    impl RawService for NoService {
+        fn apply(&self, _: &crate::Context, _: &[u8], _: &mut crate::Data<'_>) -> Vec<u8> {
+            Vec::new()
+        }
+
+        fn query(&self, _: ClientId, _: &[u8], _: &Snapshot<'_>) -> Vec<u8> {
+            Vec::new()
+        }
+
+        fn proof_range(&self, _: &[u8]) -> Option<KeyRange> {
+            None
+        }
+    }
+
+    /// PO-2
+    #[test]
+    fn service_that_would_not_enforce_a_policy_gets_none() {
+        let (tree, at) = (Tree::new(), Moment { seq: Seq(1), time: Timestamp(0) });
+        let policy = Protection { prefix: "a/".into(), policy: Policy::WriteOnce, since: 1 };
+        let result = Registry::new(&NoService, &tree, at, Span::ZERO).set_policy(&policy);
+        assert_eq!(result, Err(PolicyRefusal::Unsupported));
+    }
+
     /// WK-3
     #[test]
     fn revoked_client_keeps_only_its_quota() {
@@ -217,8 +285,12 @@ mod tests {
         let quota = Rights { max_bytes: Some(9), ..Rights::default() };
         let rights = Rights { max_rate: Some(1), ..quota.clone() };
         put_client(&mut tree, client, &ClientRecord { rights, ..ClientRecord::default() }, Seq(0));
-        let mut registry =
-            Registry::new(&tree, Moment { seq: Seq(1), time: Timestamp(0) }, Span::ZERO);
+        let mut registry = Registry::new(
+            &NoService,
+            &tree,
+            Moment { seq: Seq(1), time: Timestamp(0) },
+            Span::ZERO,
+        );
         registry.revoke(client);
         assert_eq!(
             client_in(&registry.tree, client).map(|record| record.rights),

@@ -67,6 +67,11 @@ impl Rights {
         self.keys.iter().any(all)
     }
 
+    /// Whether a client's data counts against the quota of its party (CM-12).
+    pub fn use_party_quota(&self) -> bool {
+        self.max_bytes.is_none() && !self.are_unlimited()
+    }
+
     /// Whether a client may write at least one key.
     pub fn allow_some_write(&self) -> bool {
         self.keys.iter().any(|right| right.write && !right.keys.is_empty())

@@ -4,7 +4,7 @@
 //!
 //! | first byte of the key | owner |
 //! | --- | --- |
-//! | `00` | the system: entries of the protocol; below `service/`, the limits and the listed clients |
+//! | `00` | the system: entries of the protocol; below `service/`, the limits, the listed clients and the policies |
 //! | `01` | the clients' sessions ([`super::session`]) |
 //! | `02` | the service's data ([`super::data`]) |
 //! | `03` | the clients' debts |
@@ -45,7 +45,9 @@ use super::sessions::{self, SessionSummary, Sessions};
 use super::timers::{self, Timer};
 use super::tree::{KeyRange, Tree};
 use super::work::{CAP, COMMAND, REPLY_BYTE, Work};
-use super::{Base, Context, QueryOutput, RawService, Space};
+use super::{
+    Base, Context, Protection, QueryOutput, RawService, Rights, Space, party_bytes, policy,
+};
 use quorate_core::crypto::PublicKey;
 use quorate_core::operations::Operations;
 use quorate_core::types::{
@@ -274,6 +276,11 @@ impl State {
         clients::clients_since(&self.tree, seq)
     }
 
+    /// All policies, in the order of their prefixes.
+    pub fn policies(&self) -> Vec<Protection> {
+        policy::all(&self.tree).collect()
+    }
+
     /// When a client was last added, changed or revoked.
     pub fn last_client_change(&self) -> Seq {
         clients::last_change(&self.tree)
@@ -485,14 +492,25 @@ impl State {
     }
 
     fn context(&self, at: &Moment, client: ClientId) -> Context {
-        let Limits { data_bytes, history_bytes, operation_work, leases, .. } = self.limits;
+        let Limits { data_bytes, party_percent, history_bytes, operation_work, leases, .. } =
+            self.limits;
         let record = self.client(client);
-        let max_bytes = record.as_ref().and_then(|client| client.rights.max_bytes);
-        let may_write = record.as_ref().is_some_and(|client| client.rights.allow_some_write());
-        let may_do_everything = record.is_some_and(|client| client.rights.are_unlimited());
-        let space = Space { data: data_bytes, history: history_bytes, client: max_bytes, leases };
+        let rights = record.as_ref().map(|record| &record.rights);
+        let may_write = rights.is_some_and(Rights::allow_some_write);
+        let may_do_everything = rights.is_some_and(Rights::are_unlimited);
+        let space = Space {
+            data: data_bytes,
+            history: history_bytes,
+            client: rights.and_then(|rights| rights.max_bytes),
+            party: rights
+                .is_some_and(Rights::use_party_quota)
+                .then(|| party_bytes(data_bytes, party_percent)),
+            leases,
+        };
         let cap = if may_do_everything { Work::of_time(operation_work) } else { CAP };
-        Context { client, time: at.time, seq: at.seq, space, may_do_everything, may_write, cap }
+        let owner = record.map(|record| record.owner.clone()).unwrap_or_default();
+        let Moment { seq, time } = *at;
+        Context { client, owner, time, seq, space, may_do_everything, may_write, cap }
     }
 
     /// Applies an operation, and returns its result. None if the client was revoked.
@@ -504,7 +522,8 @@ impl State {
     ) -> Option<Blob> {
         let client = self.client(context.client)?;
         let at = Moment { seq: context.seq, time: context.time };
-        let mut registry = Registry::new(&self.tree, at, self.accounts.retry_after(context));
+        let mut registry =
+            Registry::new(&*self.service, &self.tree, at, self.accounts.retry_after(context));
         let result = protocol(operation, &mut registry);
         let is_charged = registry.is_charged;
         self.adopt(registry.finish(), context.seq);
@@ -535,7 +554,7 @@ impl State {
         protocol: impl FnOnce(&mut Registry<'_>),
     ) {
         self.accounts.set_time_back(&mut self.tree, step, at.seq);
-        let mut registry = Registry::new(&self.tree, at, Span::ZERO);
+        let mut registry = Registry::new(&*self.service, &self.tree, at, Span::ZERO);
         registry.set_time_back(step);
         protocol(&mut registry);
         self.adopt(registry.finish(), at.seq);

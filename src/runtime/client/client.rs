@@ -150,15 +150,17 @@ impl Client {
 
     /// Executes a command (GV-1). A request holds only one, so wait for each before sending the next.
     pub async fn command(&self, command: &ClusterCommand) -> Result<CommandResult, Error> {
-        /// How long a query for a proposal waits in all for the client's debt (WK-2).
+        /// How long a query for a proposal or the policies waits in all for the client's debt (WK-2).
         const MAX_WAIT: Duration = Duration::from_secs(10);
         let deadline = tokio::time::Instant::now() + MAX_WAIT;
         loop {
             let done = self.submit_one(command.to_operation()).await?;
             let result =
                 wire::decode(&done.result, wire::MAX_BYTES).map_err(|_| Error::Unreadable)?;
-            let (ClusterCommand::Show(_), Err(CommandRefusal::RateLimited { retry_after })) =
-                (command, &result)
+            let (
+                ClusterCommand::Show(_) | ClusterCommand::Policies,
+                Err(CommandRefusal::RateLimited { retry_after }),
+            ) = (command, &result)
             else {
                 return Ok(result);
             };

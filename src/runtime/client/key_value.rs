@@ -455,7 +455,7 @@ impl KeyValueClient {
         operation.check().map_err(Error::Service)?;
         let mut submitted =
             self.client.submit_with_receipts(vec![operation.to_bytes().into()]).await;
-        if matches!(operation, KvOperation::Do(Action::Range(_))) {
+        if operation.is_read() {
             submitted = submitted.map_err(Error::of_read);
         }
         let (done, receipts) = submitted?;
@@ -477,7 +477,9 @@ impl KeyValueClient {
         }
     }
 
-    async fn read(
+    /// Answers any operation that only reads.
+    #[doc(hidden)]
+    pub async fn read(
         &self,
         operation: KvOperation,
         how: ReadMode,

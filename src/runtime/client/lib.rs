@@ -64,6 +64,7 @@ mod bundling;
 mod callers;
 mod client;
 mod config;
+mod consent;
 mod election;
 mod error;
 mod health;
@@ -81,6 +82,7 @@ mod watch;
 
 pub use builder::ClientBuilder;
 pub use client::Client;
+pub use consent::{Replaced, Requested};
 pub use election::{Election, Leaders};
 pub use error::{ConnectError, DisconnectedReplicas, Error};
 pub use items::Items;
@@ -93,15 +95,15 @@ pub use quorate_config::ConfigError;
 pub use quorate_core::types::{Seq, Timestamp};
 pub use quorate_core::wire::Blob;
 pub use quorate_kv::{
-    Action, Compare, Content, Delete, Event, Field, Filter, Item, KvOutcome, KvRefusal, LeaseId,
-    Put, Range, Relation, Sort, Target,
+    Action, ChangeRequest, Compare, Consent, Content, Delete, Edit, Event, Field, Filter, Item,
+    KvOutcome, KvRefusal, LeaseId, PolicyError, Put, Range, Relation, RequestStatus, Sort, Target,
 };
 pub use quorate_ledger::{ExecutedOperation, FileError, ReplayError};
 pub use quorate_session::{
     Done, Freshness, ReadFailure, ReadSource, Receipt, ReceiptFailure, SavedProof as Proof,
     SubmitError,
 };
-pub use quorate_state::{Cause, Denial, KeyRange, KeyWrite, Refusal};
+pub use quorate_state::{Cause, Denial, KeyRange, KeyWrite, Policy, Protection, Refusal};
 pub use typed::{CallError, TypedClient};
 pub use watch::Watch;
 

@@ -25,7 +25,7 @@ use std::sync::Arc;
 pub use quorate_core::crypto::{ClusterId, PublicKey};
 pub use quorate_core::name::Name;
 pub use quorate_core::types::{ClientId, Epoch, ReplicaId};
-pub use quorate_session::receipt::{ProvedOperation, SigningKey};
+pub use quorate_session::receipt::ProvedOperation;
 pub use quorate_session::statement::{NoTxnError, ProvedKeys, ProvedTxn, Statement, VerifyError};
 
 /// Verifies the receipts and proofs of one cluster. It needs no key, connection or async runtime.

@@ -175,7 +175,7 @@ impl ClusterFile {
     pub fn genesis(&self) -> Genesis {
         let profile = |client: &ClientEntry| ClientProfile {
             name: client.name.clone(),
-            owner: self.owner_of(&client.name),
+            owner: self.admins.owner_of(&client.name).party().cloned(),
             rights: client.rights(),
         };
         Genesis {
@@ -189,14 +189,6 @@ impl ClusterFile {
             admins: self.admins.clone(),
             parameters: self.parameters,
             origin: self.origin.clone(),
-        }
-    }
-
-    /// A first client belongs to the administrator with its name, or else to the only one (CM-6).
-    fn owner_of(&self, client: &Name) -> Option<Name> {
-        match &self.admins.names[..] {
-            [only] => Some(only.clone()),
-            all => all.contains(client).then(|| client.clone()),
         }
     }
 

@@ -59,18 +59,14 @@ impl Grant {
         }
     }
 
-    /// Whether it allows writes to keys without this prefix.
-    pub fn writes_outside(&self, prefix: &str) -> bool {
-        self.0.as_ref().is_some_and(|it| it.write && !it.keys.from.starts_with(prefix.as_bytes()))
-    }
-
     /// Whether its author probably took `*` for a wildcard.
     pub fn ends_with_star(&self) -> bool {
         self.0.as_ref().is_some_and(|right| right.keys.from.ends_with(b"*"))
     }
 }
 
-fn unescape(text: &str) -> Option<Vec<u8>> {
+/// The bytes of a prefix, in which `\xNN` is any byte.
+pub fn unescape(text: &str) -> Option<Vec<u8>> {
     let mut parts = text.split('\\');
     let mut bytes = Vec::from(parts.next()?);
     for part in parts {

@@ -38,6 +38,8 @@ pub struct InitOptions {
     pub origin: Option<Origin>,
     /// The clients of that base.
     pub restored_clients: Vec<ClientRecord>,
+    /// Whether that base has policies.
+    pub has_policies: bool,
 }
 
 /// The ports of the replicas.
@@ -65,6 +67,7 @@ impl Default for InitOptions {
             parameters: Parameters::default(),
             origin: None,
             restored_clients: Vec::new(),
+            has_policies: false,
         }
     }
 }
@@ -205,7 +208,7 @@ pub fn init_with(
     let text = file.to_text();
     let parsed = ClusterFile::parse(&cluster, &text)?;
     if options.origin.is_some() {
-        parsed.genesis().clients_at_start(&options.restored_clients)?;
+        parsed.genesis().clients_at_start(&options.restored_clients, options.has_policies)?;
     }
 
     let directory = &options.directory;

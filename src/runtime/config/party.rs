@@ -136,9 +136,9 @@ impl PartyFile {
     }
 
     /// Adds the signature of the admin key. None if the file lists another admin key.
-    pub fn signed_by_admin(mut self, key: &SecretKey) -> Option<PartyFile> {
-        self.signatures.insert(key.public(), key.sign(&self.founder.statement()));
-        (key.public() == self.founder.admin_key).then_some(self)
+    pub fn signed_by_admin(mut self, key: &dyn Signer) -> Option<PartyFile> {
+        self.signatures.insert(key.key(), key.sign(&self.founder.statement()));
+        (key.key() == self.founder.admin_key).then_some(self)
     }
 
     pub fn to_text(&self) -> String {

@@ -99,7 +99,7 @@ structs! {
     Prepare { ; view, seq, digest, by }
     Commit { ; view, seq, digest, by }
     Checkpoint { ; seq, digest, by }
-    Receipt { ; client, number, seq, time, operation, result, by }
+    Receipt { ; client, names, number, seq, time, operation, result, by }
     Confirmation { ; client, nonce, by }
     NextKey { ; replica, identity, replaces, key, disk_was_lost }
     TimerReport { ; replica, identity, ended, future_time }

@@ -274,7 +274,12 @@ fn describe_result(result: &[u8]) -> String {
                 "compared and executed".to_owned()
             }
             KvOutcome::Txn(_) => "compared and not executed".to_owned(),
+            KvOutcome::Request(request, _) => {
+                format!("a change request that is {}", request.status.name())
+            }
             KvOutcome::Nested(_)
+            | KvOutcome::Requests(_)
+            | KvOutcome::Usage { .. }
             | KvOutcome::Revision
             | KvOutcome::Size { .. }
             | KvOutcome::Lease { .. }

@@ -123,6 +123,10 @@ test_mistakes() {
     grep -q "has 4097 bytes" "$directory/output" || fail "not all problems were reported"
     old del x-large >/dev/null
     old del "$long" >/dev/null
+    "$QUORATE" policy set x/ write-once --admin-key "$directory/cluster/keys/admin-0.key" >/dev/null
+    old put x/protected 1 >/dev/null
+    expect 1 '"x/protected", which is under a policy' import
+    old del x/protected >/dev/null
     expect 0 "to add: $((keys + 3))," import --dry-run
     (($(revision new) == 1)) || fail "a refused import or a dry run has written"
 }

@@ -105,6 +105,7 @@ fn receipt() -> impl Strategy<Value = Receipt> {
     (number(), number(), number(), digest(), digest(), replica()).prop_map(
         |(client, number, seq, operation, result, by)| Receipt {
             client: ClientId(u32::try_from(client % 1000).expect("small")),
+            names: quorate_message::ClientNames::new(&result.0, &Default::default()),
             number: RequestNumber(number),
             seq: Seq(seq),
             time: Timestamp(number ^ seq),
@@ -377,7 +378,7 @@ fn to_client() -> impl Strategy<Value = ToClient> {
             view: View(view),
         }),
         (number(), signed(receipt()))
-            .prop_map(|(epoch, receipt)| ToClient::Receipt(Epoch(epoch), receipt)),
+            .prop_map(|(epoch, receipt)| ToClient::Receipt(Epoch(epoch), receipt.into())),
         epoch_proofs().prop_map(ToClient::EpochProofs),
     ]
 }
@@ -418,6 +419,7 @@ fn genesis() -> impl Strategy<Value = Genesis> {
             client_sessions: numbers[15],
             result_bytes: numbers[8],
             data_bytes: numbers[13],
+            party_percent: numbers[11],
             history_bytes: numbers[14],
             leases: numbers[16],
             operation_work: Span(numbers[17]),

@@ -411,7 +411,7 @@ impl Samples {
                 bound: Seq(6),
                 view: View(2),
             },
-            ToClient::Receipt(Epoch(1), self.cluster.receipt(3, 9, digest("done"))),
+            ToClient::Receipt(Epoch(1), self.cluster.receipt(3, 9, digest("done")).into()),
             ToClient::EpochProofs(self.epoch_proofs()),
             ToClient::Confirmed(
                 Epoch(1),

@@ -637,7 +637,7 @@ fn client_gets_epoch_proofs_and_receipt_of_present_epoch() {
     let [(_, ToClient::Receipt(epoch, receipt))] = &out.to_clients()[..] else {
         panic!("no receipt")
     };
-    assert_eq!((*epoch, receipt.clone()), (Epoch(1), solo.sign(receipt.body)));
+    assert_eq!((*epoch, receipt.clone()), (Epoch(1), solo.sign(receipt.body).into()));
 }
 
 /// EP-4: replica 3 was faulty, and has left epoch 0. Then replica 2 becomes faulty. Votes that both

@@ -12,7 +12,7 @@ use quorate_message::{
     Response, TimerReport, Verdict,
 };
 use quorate_replica::Notice;
-use quorate_state::{ClientRefusal, KeyRange, Owner, Right, Rights};
+use quorate_state::{ClientRefusal, KeyRange, Owner, Policy, PolicyRefusal, Right, Rights};
 use world::solo::Solo;
 use world::{R3, World, client_key, replica_key};
 
@@ -492,4 +492,58 @@ fn correction_of_the_agreed_time_revives_and_extends_no_proposal() {
     solo.decide(0, seq, &Batch::new(future, Vec::new()));
     solo.decide(0, seq + 1, &correction);
     assert_eq!((solo.executed(), solo.replica().agreed().time), (seq + 1, future), "a replay");
+}
+
+fn consent(needed: u16, parties: &[&str]) -> Option<Policy> {
+    Some(Policy::Consent { needed, parties: parties.iter().copied().map(name).collect() })
+}
+
+fn set_policy(from: &Option<Policy>, to: &Option<Policy>) -> Vec<Change> {
+    vec![Change::SetPolicy { prefix: "p/".into(), from: from.clone(), to: to.clone() }]
+}
+
+/// PO-1
+#[test]
+fn consent_policy_changes_only_with_its_own_consent() {
+    let (mut solo, strict) = (consortium(), consent(2, &["cora", "dune"]));
+    let unknown = set_policy(&None, &consent(1, &["echo"]));
+    assert_eq!(pass(&mut solo, HONEST, unknown), Err(PolicyRefusal::Parties.into()));
+    pass(&mut solo, HONEST, set_policy(&None, &strict)).expect("an empty prefix");
+    for misstated in [None, Some(Policy::Owned), consent(1, &["cora", "dune"])] {
+        assert_eq!(
+            pass(&mut solo, HONEST, set_policy(&misstated, &None)),
+            Err(CommandRefusal::Stale)
+        );
+    }
+    let [weaken, lift] = [consent(1, &["cora"]), None].map(|to| {
+        let proposal = write(&mut solo, "bolt", set_policy(&strict, &to));
+        assert_eq!(approve(&mut solo, &proposal, HONEST), Ok(ProposalStatus::Open));
+        proposal
+    });
+    assert!(matches!(approve(&mut solo, &lift, &["dune"]), Ok(ProposalStatus::Executed(_))));
+    assert_eq!(
+        approve(&mut solo, &weaken, &["dune"]),
+        Ok(ProposalStatus::Blocked(CommandRefusal::Stale))
+    );
+    assert_eq!(solo.replica().state().policies(), []);
+}
+
+/// PO-1
+#[test]
+fn removing_a_party_is_possible_but_does_not_weaken_its_policy() {
+    let (mut solo, strict) = (consortium(), consent(2, &["cora", "dune"]));
+    pass(&mut solo, HONEST, set_policy(&None, &strict)).expect("an empty prefix");
+    pass(&mut solo, HONEST, vec![Change::RemoveAdmin(name("dune"))]).expect("no policy blocks it");
+    let lift = write(&mut solo, "bolt", set_policy(&strict, &None));
+    assert_eq!(approve(&mut solo, &lift, HONEST), Ok(ProposalStatus::Open));
+}
+
+/// GV-5
+#[test]
+fn replica_belongs_to_its_proposer_whatever_its_name() {
+    let mut solo = consortium();
+    pass(&mut solo, &["dune", "bolt", "cora"], vec![admit(4, "neutral")]).expect("allowed");
+    assert_eq!(overview(&mut solo).learners[0].owner, party("dune"));
+    pass(&mut solo, HONEST, vec![Change::RemoveAdmin(name("dune"))]).expect("allowed");
+    assert!(overview(&mut solo).learners.is_empty());
 }

@@ -25,6 +25,7 @@ fn receipt_names_operation_result_and_number() {
     let receipt = receipt_of(&mut solo, 2, 2);
     let expected = Receipt {
         client: ClientId(2),
+        names: quorate_message::ClientNames::new(b"client-2", &crate::commands::party("admin-0")),
         number: RequestNumber(2),
         seq: Seq(1),
         time: batch.time(),
@@ -223,7 +224,7 @@ fn receipt_of(solo: &mut Solo, client: u32, number: u64) -> Signed<Receipt> {
     match &out.to_clients()[..] {
         [(to, ToClient::Receipt(_, receipt))] => {
             assert_eq!(*to, ClientId(client));
-            receipt.clone()
+            Signed::clone(receipt)
         }
         other => panic!("{other:?}"),
     }

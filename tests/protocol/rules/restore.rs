@@ -450,8 +450,29 @@ fn first_client_gets_no_revoked_client_of_another_party() {
     let (client_ids, cluster) =
         (number_clients(&names, &revoked("gone")), Solo::new(1).genesis.cluster());
     genesis.origin = Some(Origin { cluster, seq: Seq(1), base: cluster.0, client_ids });
-    assert!(genesis.clients_at_start(&revoked(owner.as_str())).is_ok());
+    assert!(genesis.clients_at_start(&revoked(owner.as_str()), false).is_ok());
     for taken in [revoked("gone"), [client(names[0].as_str(), "gone", 0..1)]] {
-        assert_eq!(genesis.clients_at_start(&taken), Err(ClientConflict::Name(names[0].clone())));
+        assert_eq!(
+            genesis.clients_at_start(&taken, false),
+            Err(ClientConflict::Name(names[0].clone()))
+        );
     }
+}
+
+/// RS-5
+#[test]
+fn only_administrator_gets_no_clients_of_a_base_with_policies() {
+    let mut genesis = Genesis::clone(&Solo::new(1).genesis);
+    let restored = [client("a", "acme", 0..1), client("b", "bolt", 1..2)];
+    let client_ids = number_clients(genesis.client_profiles.iter().map(|it| &it.name), &restored);
+    let cluster = genesis.cluster();
+    genesis.origin = Some(Origin { cluster, seq: Seq(1), base: cluster.0, client_ids });
+    let owners = |has_policies| {
+        let clients = genesis.clients_at_start(&restored, has_policies).expect("no conflict");
+        [0, 1].map(|id| clients[id].owner.to_string())
+    };
+    assert_eq!(
+        (owners(false), owners(true)),
+        (["admin-0"; 2].map(String::from), ["acme", "bolt"].map(String::from))
+    );
 }

@@ -47,7 +47,7 @@ fn proof_file(cluster: &Cluster, query: &KvOperation) -> Vec<u8> {
         operations: &history.iter().map(|operation| operation.to_bytes().into()).collect(),
     };
     state.execute(&Moment { seq: Seq(200), time: TIME }, request);
-    let next_epoch = NextEpoch::new(&cluster.epoch);
+    let next_epoch = NextEpoch::new(&cluster.epoch, &Default::default());
     let agreed = Agreed {
         changes: 0,
         seq: CHECKPOINT,

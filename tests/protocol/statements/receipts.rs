@@ -74,8 +74,10 @@ impl Store {
         });
         let ExecutionOutcome::Executed(kept) = &executed[0].outcome else { panic!("{executed:?}") };
         let (operation, result) = (kept.operation, Digest::of(&kept.result));
+        let owner = quorate_state::Owner::Party("acme".parse().expect("a name"));
         let body = |by| message::Receipt {
             client,
+            names: message::ClientNames::new(format!("client-{client}").as_bytes(), &owner),
             number: first,
             seq,
             time: at.time,
@@ -95,6 +97,7 @@ impl Store {
             operations: operations.into(),
         };
         Receipt {
+            cluster: epoch.cluster(),
             request: Signed::sign(request, &epoch.cluster(), &ModelSigner(key)),
             result: kept.result.clone(),
             epoch_proofs: self.cluster.epoch_proofs.clone(),
@@ -110,7 +113,7 @@ impl Store {
     fn check_bytes(&mut self, operation: &[u8], operation_text: &str, result_text: &str) {
         let file = self.execute(operation, client_key()).to_bytes();
         let expected = one_line(&format!(
-            r#"cluster: {} executed as client: 0 client name: "client-0" signing key: {}
+            r#"cluster: {} executed as client: 0 client name: "client-0" party: "acme" signing key: {}
             session: "{SESSION}" request number: {} sequence number: {}
             agreed time: 1970-01-01T00:00:{:02}Z operation: {operation_text} result: {result_text}
             signed by replicas: 0, 1, 3 signed by: - "replica-0" - "replica-1" - "replica-3" signed in epoch: {}"#,
@@ -403,7 +406,6 @@ fn changed_receipt_of_admin_operation_is_invalid_or_true() {
         admins,
         admins_version: 0,
         next_serials: vec![1].into(),
-        removed_parties: List::default(),
     })));
     let file = store.execute(&command.to_operation(), client_key()).to_bytes();
     let genuine = store.verify(&file).expect("a valid receipt");
@@ -426,22 +428,17 @@ fn changed_receipt_of_denial_is_invalid_or_true() {
     store.check(delete, text, denied);
 }
 
-/// An owner can give a client a key of its choice (CM-3), and anybody can sign a copy of a request.
+/// CL-11
 #[test]
-fn name_is_proven_only_by_the_key_in_the_genesis() {
-    for (client, doubt) in [(0, "lists ANOTHER key"), (1, "does not list this client")] {
-        let mut store = Store::new(Cluster::new());
-        store.client = ClientId(client);
-        let file = store.execute(&KvOperation::put(b"iou", b"1000").to_bytes(), key(11)).to_bytes();
-        let report = store.verify(&file).expect("a valid receipt");
-        let (json, text) = (serde_json::json!(report), proven_text(&report));
-        assert!(
-            text.contains(&format!("signing key: {}", key(11))) && !text.contains("name"),
-            "{text}"
-        );
-        assert_eq!(json["proven"].get("client_name"), None);
-        assert!(json["not_proven"]["client_name"].as_str().is_some_and(|why| why.contains(doubt)));
-    }
+fn names_are_proven_for_a_client_and_key_that_the_genesis_does_not_list() {
+    let mut store = Store::new(Cluster::new());
+    store.client = ClientId(1);
+    let file = store.execute(&KvOperation::put(b"iou", b"1000").to_bytes(), key(11)).to_bytes();
+    let json = serde_json::json!(store.verify(&file).expect("a valid receipt"));
+    assert!(
+        json["proven"]["client_name"] == "client-1" && json["proven"]["party"] == "acme",
+        "{json}"
+    );
 }
 
 /// CL-11
@@ -468,7 +465,6 @@ fn hostile_bytes_are_shown_whole_and_cannot_pose_as_output() {
     let put = KvOperation::put(b"\xff\r", value.as_bytes());
     let file = store.execute(&put.to_bytes(), client_key()).to_bytes();
     let report = store.verify(&file).expect("a valid receipt");
-    let report = report.with_reported_name(&Blob::from("\x1b[H\nProven:"));
     let escaped = value.as_bytes().escape_ascii();
     let expected = format!(r#"key: "\xff\r" value: "{escaped}" lease: none"#);
     assert!(proven_text(&report).replace(r#"" ""#, "").contains(&expected), "{report}");

@@ -101,6 +101,7 @@ pub fn request_body(client: u32, first: u64, acknowledged: u64, operations: &[&s
 pub fn receipt_body(seq: u64, result: Digest) -> Receipt {
     Receipt {
         client: ClientId(1),
+        names: quorate_message::ClientNames::new(b"client-1", &Default::default()),
         number: RequestNumber(7),
         seq: Seq(seq),
         time: Timestamp(9),

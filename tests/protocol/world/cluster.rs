@@ -491,6 +491,6 @@ pub fn stable_of(seq: Seq, digest: Digest, checkpoints: Vec<Endorsement>) -> Che
 
 /// A receipt certificate with any content. The authors follow from `receipts`.
 pub fn receipted_of(said: Receipt, receipts: Vec<Endorsement>) -> ReceiptCertificate {
-    let Receipt { client, number, seq, time, operation, result, .. } = said;
-    forged(&(client, number, seq, time, operation, result, List(receipts)))
+    let Receipt { client, names, number, seq, time, operation, result, .. } = said;
+    forged(&(client, names, number, seq, time, operation, result, List(receipts)))
 }

@@ -3,26 +3,56 @@
 use crate::Failure;
 use crate::globals::Globals;
 use comfy_table::{Table, presets::NOTHING};
-use quorate_admin::governance::clients::{ListedClient, ListedKeys};
+use quorate_admin::governance::clients::{ListedClient, ListedKeys, PartyUsage, usage};
+use quorate_client::KeyValueClient;
 use quorate_config::Grant;
+use quorate_core::size::Size;
+use quorate_session::statement::Encoding;
 use serde::Serialize;
 
 #[derive(Serialize)]
 struct ClientList {
-    clients: Vec<ListedClient>,
+    clients: Vec<Row>,
+    parties: Vec<PartyUsage>,
 }
 
-pub fn run(globals: &Globals) -> Result<(), Failure> {
-    let records = globals.with_client(async |client| Ok(client.clients().await?))?;
-    let clients = Vec::from_iter(records.iter().map(|(id, record)| ListedClient::new(*id, record)));
-    globals.output().print(&format!("{}\n", table(&clients)), &ClientList { clients })
+#[derive(Serialize)]
+struct Row {
+    #[serde(flatten)]
+    client: ListedClient,
+    uses_party_quota: bool,
+    used_bytes: Option<u64>,
 }
 
-fn table(clients: &[ListedClient]) -> Table {
+pub fn run(globals: &Globals, encoding: Encoding) -> Result<(), Failure> {
+    let (records, usage) = globals.with_client(async |client| {
+        let store = KeyValueClient::new(client.clone());
+        let usage = if encoding == Encoding::Store { usage(&store).await? } else { None };
+        Ok((client.clients().await?, usage))
+    })?;
+    let clients = Vec::from_iter(records.iter().map(|(id, record)| Row {
+        client: ListedClient::new(*id, record),
+        uses_party_quota: record.rights.use_party_quota() && !record.is_revoked,
+        used_bytes: usage.as_ref().map(|usage| usage.clients.get(id).copied().unwrap_or(0)),
+    }));
+    let parties = usage.map(|usage| usage.parties).unwrap_or_default();
+    let mut text = format!("{}\n", table(&clients));
+    for PartyUsage { owner, used_bytes, max_bytes } in &parties {
+        let (used, max) = (rounded(*used_bytes), Size(*max_bytes));
+        text += &format!("The clients that share the quota of {owner} use {used} of {max}.\n");
+    }
+    globals.output().print(&text, &ClientList { clients, parties })
+}
+
+fn rounded(bytes: u64) -> String {
+    indicatif::HumanBytes(bytes).to_string()
+}
+
+fn table(clients: &[Row]) -> Table {
     let mut table = Table::new();
-    let header = ["CLIENT", "NAME", "OWNER", "RIGHTS", "MAX RATE", "MAX BYTES", "KEYS"];
+    let header = ["CLIENT", "NAME", "OWNER", "RIGHTS", "MAX RATE", "MAX BYTES", "USED", "KEYS"];
     table.load_style(NOTHING).set_header(header);
-    for client in clients {
+    for Row { client, uses_party_quota, used_bytes } in clients {
         let rights = match &client.rights[..] {
             _ if client.is_revoked => "revoked".into(),
             [] => Grant::NONE.to_string(),
@@ -34,7 +64,12 @@ fn table(clients: &[ListedClient]) -> Table {
             client.owner.clone(),
             rights,
             client.max_rate.map_or("-".into(), |rate| rate.to_string()),
-            client.max_bytes.map_or("-".into(), |size| size.to_string()),
+            client
+                .max_bytes
+                .map_or(if *uses_party_quota { "party's" } else { "-" }.into(), |size| {
+                    size.to_string()
+                }),
+            used_bytes.map_or("?".into(), rounded),
             describe_keys(&client.keys),
         ]);
     }
@@ -65,7 +100,8 @@ mod tests {
             |(seed, until)| quorate_state::ClientKeys { signing: key(seed), tls: key(9), until },
         );
         let record = ClientRecord { keys: keys.to_vec().into(), ..ClientRecord::default() };
-        let shown = table(&[ListedClient::new(ClientId(0), &record)]).to_string();
+        let client = ListedClient::new(ClientId(0), &record);
+        let shown = table(&[Row { client, uses_party_quota: false, used_bytes: None }]).to_string();
         for (seed, end) in [(0, ""), (1, " until 2100-01-01"), (2, " until the next rotation")] {
             assert!(shown.contains(&format!("{}{end}", key(seed))), "{shown}");
         }

@@ -13,6 +13,7 @@ use quorate_config::Grant;
 use quorate_core::name::Name;
 use quorate_core::types::{ClientId, Span};
 use quorate_message::ClientChange;
+use quorate_session::statement::Encoding;
 use quorate_state::ClientRecord;
 use serde::Serialize;
 
@@ -22,6 +23,8 @@ use serde::Serialize;
 #[derive(Subcommand)]
 pub enum Command {
     /// List all clients
+    ///
+    /// A client that may read all keys also sees how much space the clients and parties use.
     #[command(after_help = "Examples:
   quorate client list")]
     List,
@@ -115,9 +118,9 @@ struct Revoked {
 }
 
 impl Command {
-    pub fn run(self, globals: &Globals) -> Result<(), Failure> {
+    pub fn run(self, globals: &Globals, encoding: Encoding) -> Result<(), Failure> {
         match self {
-            Command::List => list::run(globals),
+            Command::List => list::run(globals, encoding),
             Command::New(command) => command.run(globals),
             Command::Add { keys, rights } => {
                 let rights = rights.rights()?;

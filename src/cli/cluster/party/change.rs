@@ -6,7 +6,6 @@ use crate::cluster::requests::Fingerprint;
 use crate::globals::Globals;
 use clap::{Args, Subcommand};
 use quorate_admin::founding::load_party;
-use quorate_admin::governance::{Departure, OldReplica};
 use quorate_config::founding::FoundingError;
 use quorate_core::name::Name;
 use quorate_core::types::ReplicaId;
@@ -19,12 +18,12 @@ pub enum Command {
     #[command(after_help = "Examples:
   quorate party add echo.party --admin-key keys/admin.key")]
     Add(Add),
-    /// Propose to remove a party's administrator and replica, and to revoke all its clients
+    /// Propose to remove a party's administrator and replicas, and to revoke all its clients
     #[command(after_help = "Examples:
   quorate party remove dune --admin-key keys/admin.key")]
     Remove {
-        #[command(flatten)]
-        leaving: Leaving,
+        /// Name of the party that leaves
+        name: Name,
         #[command(flatten)]
         approvals: Approvals,
         #[command(flatten)]
@@ -34,8 +33,8 @@ pub enum Command {
     #[command(after_help = "Examples:
   quorate party replace dune echo.party --admin-key keys/admin.key")]
     Replace {
-        #[command(flatten)]
-        leaving: Leaving,
+        /// Name of the party that leaves
+        name: Name,
         #[command(flatten)]
         new: Add,
     },
@@ -56,42 +55,20 @@ pub struct Add {
     proposing: Proposing,
 }
 
-#[derive(Args)]
-pub struct Leaving {
-    /// Name of the party that leaves
-    name: Name,
-    /// ID of its replica, or 'none' if it has no replica [default: the replica with its name]
-    #[arg(long, value_name = "N|none", value_parser = parse_old_replica)]
-    old_replica: Option<OldReplica>,
-}
-
-fn parse_old_replica(text: &str) -> Result<OldReplica, &'static str> {
-    match text.parse() {
-        Ok(id) => Ok(OldReplica::Id(ReplicaId(id))),
-        Err(_) if text == "none" => Ok(OldReplica::None),
-        Err(_) => Err("expected a replica ID, or 'none'"),
-    }
-}
-
-impl From<Leaving> for Departure {
-    fn from(Leaving { name, old_replica }: Leaving) -> Departure {
-        Departure { name, replica: old_replica.unwrap_or(OldReplica::Named) }
-    }
-}
-
 impl Command {
     pub fn run(self, globals: &Globals) -> Result<(), Failure> {
         match self {
             Command::Add(new) => new.run(globals, None),
-            Command::Remove { leaving, approvals, proposing } => proposing
-                .run(globals, |planner| planner.remove_party(&leaving.into(), approvals.count)),
-            Command::Replace { leaving, new } => new.run(globals, Some(&leaving.into())),
+            Command::Remove { name, approvals, proposing } => {
+                proposing.run(globals, |planner| planner.remove_party(&name, approvals.count))
+            }
+            Command::Replace { name, new } => new.run(globals, Some(&name)),
         }
     }
 }
 
 impl Add {
-    fn run(self, globals: &Globals, old: Option<&Departure>) -> Result<(), Failure> {
+    fn run(self, globals: &Globals, old: Option<&Name>) -> Result<(), Failure> {
         let file = load_party(&self.file)?;
         let name = file.founder().name();
         let party = file.to_request().ok_or_else(|| FoundingError::Unsigned(name.clone()))?;

@@ -6,8 +6,8 @@ use crate::globals::Globals;
 use crate::{Failure, binary_name, files};
 use clap::Args;
 use quorate_admin::founding::load_party;
+use quorate_admin::governance::AdminKey;
 use quorate_config::founding::{PartyOptions, new_party};
-use quorate_config::keys;
 use quorate_config::party::default_grants;
 use quorate_core::crypto::PublicKey;
 use quorate_core::name::Name;
@@ -35,7 +35,7 @@ pub struct New {
     dir: PathBuf,
     #[command(flatten)]
     rights: RightsArgs,
-    /// Use the admin key of another machine: the fingerprint that 'quorate admin new' printed there
+    /// Use an admin key of another machine or in ssh-agent: the fingerprint that 'quorate admin new' printed
     #[arg(long, value_name = "KEY")]
     admin_public_key: Option<PublicKey>,
 }
@@ -47,7 +47,7 @@ pub struct New {
 pub struct Sign {
     /// The party file; the signature is added to it
     file: PathBuf,
-    /// Private admin key
+    /// Private admin key, or the .pub file of a key in ssh-agent
     #[arg(long, value_name = "FILE")]
     admin_key: PathBuf,
     #[command(flatten)]
@@ -96,17 +96,21 @@ impl New {
 impl Sign {
     pub fn run(self, globals: &Globals) -> Result<(), Failure> {
         let (file, party) = (self.file.display().to_string(), load_party(&self.file)?);
-        let party =
-            party.signed_by_admin(&keys::load(&self.admin_key, false)?).ok_or_else(|| {
-                Failure::usage(format!(
-                    "{file} lists another admin key: pass the key whose public key was given to \
+        let key = AdminKey::load(&self.admin_key)?;
+        let other_key = || {
+            Failure::usage(format!(
+                "{file} lists another admin key: pass the key whose public key was given to \
                  'quorate party new'"
-                ))
-            })?;
+            ))
+        };
+        if key.public() != party.founder().admin_key {
+            return Err(other_key());
+        }
         let (fingerprint, fields) = (party.founder().fingerprint(), party.founder().fields());
         let fields = fields.iter().map(|(name, value)| format!("  {name} = {value}\n"));
         let shown = format!("{file}:\n{}Fingerprint: {fingerprint}", String::from_iter(fields));
         self.fingerprint.confirm(&shown, &fingerprint)?;
+        let party = key.sign(|signer| party.signed_by_admin(signer))?.ok_or_else(other_key)?;
         files::replace(&self.file, party.to_text().as_bytes())?;
         let text = format!("Signed {file}. Send it to the other parties.\n");
         globals.output().print(&text, &SignedParty { file, fingerprint })

@@ -1,7 +1,10 @@
 //! Tells the operator what a restore contains, and what it rests on.
 
+use super::terms::RestoredTerms;
 use super::{Restore, SetupError};
+use crate::governance::Powers;
 use crate::governance::clients::ListedClient;
+use crate::governance::policies::ListedPolicy;
 use quorate_config::ClusterFile;
 use quorate_core::types::{ClientId, Digest, Seq, Timestamp};
 use quorate_ledger::format::Condition;
@@ -24,6 +27,7 @@ pub struct RestoreReport {
     left_out: Option<LeftOutJson>,
     revision: Option<u64>,
     clients: Vec<RestoredClient>,
+    policies: Vec<ListedPolicy>,
     assumptions: Vec<String>,
 }
 
@@ -46,7 +50,7 @@ impl Restore {
     /// Fails if the restored clients do not fit the new cluster file.
     pub(super) fn report(&self, file: &ClusterFile) -> Result<RestoreReport, SetupError> {
         let (restored, base) = (&self.restored, &self.restored.base);
-        let clients = file.genesis().clients_at_start(base.clients())?;
+        let clients = clients_at_start(file, base)?;
         let client = |(id, record)| RestoredClient {
             client: ListedClient::new(id, record),
             notes: notes(id, file, base, record, &restored.later_changes),
@@ -68,6 +72,7 @@ impl Restore {
             left_out: restored.left_out.map(left_out),
             revision: restored.revisions.map(|(_, raised)| raised),
             clients: (0..).map(ClientId).zip(&clients).map(client).collect(),
+            policies: base.policies().iter().map(ListedPolicy::new).collect(),
             assumptions: self.assumptions(),
         })
     }
@@ -85,8 +90,9 @@ impl Restore {
                 "The revision rises from {highest} to {raised}, and is compacted there: watchers must list again.\n"
             );
         }
-        text += "Leases start their time again. Sessions and open proposals are dropped.\n\n";
+        text += "Leases start their time again. Sessions, open proposals and change requests are dropped.\n\n";
         text += &list_clients(file, base, clients, later_changes);
+        text += &list_policies(base);
         let assumptions = self.assumptions();
         text += "\nThe signatures in all inputs are valid, but nothing can prove that the inputs are complete:\n";
         text.extend(assumptions.iter().map(|line| format!("  - {line}\n")));
@@ -109,6 +115,11 @@ impl Restore {
             lines.push(
                 "WARNING: no input has a batch after --until-time, so nothing is left out.".into(),
             );
+        }
+        if self.restored.has_later_policies {
+            lines.push(format!(
+                "WARNING: policies were changed after number {seq}. These changes are lost."
+            ));
         }
         lines.extend(self.describe_batches());
         lines.extend(self.describe_disks());
@@ -189,12 +200,33 @@ pub(super) fn describe_base(
     file: &ClusterFile,
     base: &Base,
     service: &dyn RawService,
-) -> Result<String, SetupError> {
-    let mut text = list_clients(file, base, &file.genesis().clients_at_start(base.clients())?, &[]);
+) -> Result<RestoredTerms, SetupError> {
+    let clients = clients_at_start(file, base)?;
+    let mut text = list_clients(file, base, &clients, &[]) + &list_policies(base);
     if let Some(revision) = service.revision(&base.data()) {
         text += &format!("The restored data starts at revision {revision}.\n");
     }
-    Ok(text)
+    Ok(RestoredTerms { text, powers: Powers::at_start(file, &clients, base.policies()) })
+}
+
+pub(super) fn clients_at_start(
+    file: &ClusterFile,
+    base: &Base,
+) -> Result<Vec<ClientRecord>, SetupError> {
+    Ok(file.genesis().clients_at_start(base.clients(), !base.policies().is_empty())?)
+}
+
+fn list_policies(base: &Base) -> String {
+    let lines = base
+        .policies()
+        .into_iter()
+        .map(|it| format!("  {}\n", ListedPolicy::new(&it).text.join(": ")));
+    let lines = String::from_iter(lines);
+    if lines.is_empty() {
+        lines
+    } else {
+        format!("Policies, which keep the owners of all clients:\n{lines}")
+    }
 }
 
 fn list_clients(

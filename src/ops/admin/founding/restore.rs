@@ -1,6 +1,9 @@
 //! Founds a cluster on a restored state. It keeps the old parameters: its data and clients may need the limits.
 
+use super::report::clients_at_start;
+use super::terms::RestoredTerms;
 use super::{RestoreReport, SetupError, Terms};
+use crate::governance::Powers;
 use quorate_config::founding::{self, FoundingError};
 use quorate_config::party::PartyFile;
 use quorate_config::{ClusterFile, InitOptions, Layout};
@@ -44,6 +47,7 @@ impl Restore {
             parameters: self.restored.parameters.with(assignments),
             origin: Some(self.origin(&Name::sequence("client", options.clients as usize))),
             restored_clients: self.restored.base.clients().to_vec(),
+            has_policies: !self.restored.base.policies().is_empty(),
             ..options.clone()
         };
         let layout = quorate_config::init(&options)?;
@@ -67,7 +71,10 @@ impl Restore {
         }
         file.origin = Some(self.origin(file.clients.iter().map(|client| &client.name)));
         let report = self.report(&file)?;
-        Ok((Terms { file, own: None, restored: Some(report.text.clone()) }, report))
+        let base = &self.restored.base;
+        let powers = Powers::at_start(&file, &clients_at_start(&file, base)?, base.policies());
+        let restored = Some(RestoredTerms { text: report.text.clone(), powers });
+        Ok((Terms { file, own: None, restored }, report))
     }
 
     /// The origin of a new cluster whose first clients have these names.

@@ -1,5 +1,6 @@
 //! Says in plain words what the parties of a new cluster agree to.
 
+use crate::governance::{Consequences, Powers, rights_warnings};
 use quorate_config::ClusterFile;
 use quorate_core::name::Name;
 use quorate_core::types::{Committee, Digest};
@@ -13,8 +14,14 @@ pub struct Terms {
     pub file: ClusterFile,
     /// The party that reads them.
     pub(super) own: Option<Name>,
-    /// Describes the base and all clients of a restored cluster.
-    pub(super) restored: Option<String>,
+    pub(super) restored: Option<RestoredTerms>,
+}
+
+/// What the base of a restored cluster adds.
+pub(super) struct RestoredTerms {
+    /// Describes the base and all clients.
+    pub(super) text: String,
+    pub(super) powers: Powers,
 }
 
 impl Terms {
@@ -27,10 +34,19 @@ impl Terms {
         committee.expect("a loaded cluster file is valid")
     }
 
+    /// Without the base of a restored cluster, only its first clients are known.
+    fn consequences(&self) -> Consequences {
+        if let Some(restored) = &self.restored {
+            return restored.powers.consequences();
+        }
+        let clients = Vec::from_iter(self.file.genesis().first_clients().map(|(_, record)| record));
+        Powers::at_start(&self.file, &clients, Vec::new()).consequences()
+    }
+
     fn warnings(&self) -> Vec<String> {
         let ClusterFile { admins, replicas, clients, parameters, .. } = &self.file;
         let (needed, quorum) = (usize::from(admins.needed), self.committee().quorum());
-        let mut warnings = Vec::new();
+        let mut warnings = self.consequences().warnings;
         if needed < quorum {
             warnings.push(format!(
                 "any {needed} of the parties can take over the cluster; the default is {quorum}"
@@ -39,10 +55,8 @@ impl Terms {
             warnings.push("faulty parties can block every change, even their own removal".into());
         }
         for client in clients {
-            let name = &client.name;
-            if client.allow.iter().any(|grant| grant.writes_outside(&format!("{name}/"))) {
-                warnings.push(format!("the client of {name} may write outside \"{name}/\""));
-            }
+            let owner = admins.owner_of(&client.name);
+            warnings.extend(rights_warnings(&client.name, Some(&owner), &client.rights()));
         }
         if parameters.bundle_bytes.min(parameters.result_bytes) < 2 * MAX_COMMAND_BYTES as u64 {
             warnings
@@ -74,18 +88,12 @@ impl Terms {
                  party runs the same 'snapshot restore'.\n\n{}",
                 origin.cluster.0,
                 origin.seq,
-                self.restored.as_deref().unwrap_or(unknown)
+                self.restored.as_ref().map_or(unknown, |restored| &restored.text)
             );
         }
         writeln!(out, "\nFirst clients:")?;
         for client in &self.file.clients {
             writeln!(out, "  {} {}", client.name, describe::rights(&client.rights()))?;
-        }
-        if self.file.clients.iter().any(|client| client.max_bytes.is_none()) {
-            writeln!(
-                out,
-                "  A client without a quota can fill the store: see 'quorate party new --max-bytes'."
-            )?;
         }
         Ok(())
     }
@@ -107,6 +115,7 @@ impl fmt::Display for Terms {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.write_parties(out)?;
         self.write_clients(out)?;
+        write!(out, "\nAt the start:\n{}", self.consequences())?;
         self.write_parameters(out)?;
         for warning in self.warnings() {
             writeln!(out, "\nWARNING: {warning}.")?;
@@ -125,6 +134,7 @@ struct TermsJson<'a> {
     cluster: Digest,
     parties: Vec<PartyJson<'a>>,
     approvals: u16,
+    consequences: Consequences,
     warnings: Vec<String>,
 }
 
@@ -143,6 +153,7 @@ impl Serialize for Terms {
                 .map(|it| PartyJson { name: &it.name, address: &it.address })
                 .collect(),
             approvals: self.file.admins.needed,
+            consequences: self.consequences(),
             warnings: self.warnings(),
         };
         json.serialize(serializer)

@@ -39,8 +39,7 @@ impl Carrier<'_> {
     ) -> Result<ProposalReport, GovernanceError> {
         let is_withdrawal = !signed.voters(Verdict::Withdraw).is_empty();
         // A withdrawal must not wait for a healthy cluster, unless the file's approvals are enough.
-        let is_enough =
-            signed.voters(Verdict::Approve).len() >= usize::from(signed.proposal.needed());
+        let is_enough = signed.proposal.has_enough(&signed.voters(Verdict::Approve));
         if is_enough || !is_withdrawal {
             checks::online(self, &signed.proposal, force).await?;
         }

@@ -35,7 +35,8 @@ pub(super) fn admins_after(admins: &Admins, changes: &[Change]) -> (usize, u16) 
             | Change::Remove(_)
             | Change::Move(..)
             | Change::SetParameters { .. }
-            | Change::Client(_) => {}
+            | Change::Client(_)
+            | Change::SetPolicy { .. } => {}
         }
     }
     (names.len(), needed)
@@ -115,7 +116,11 @@ pub(super) async fn online(
     force: bool,
 ) -> Result<(), GovernanceError> {
     offline(proposal, force)?;
-    if proposal.changes.iter().all(|change| matches!(change, Change::Client(_))) {
+    if proposal
+        .changes
+        .iter()
+        .all(|change| matches!(change, Change::Client(_) | Change::SetPolicy { .. }))
+    {
         return Ok(());
     }
     let survey = carrier.survey()?;

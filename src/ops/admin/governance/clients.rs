@@ -1,15 +1,18 @@
 //! The clients of a cluster, and the keys of new ones.
 
 use super::{ArgumentError, GovernanceError, Planner, RefusedError};
-use quorate_client::Client;
+use quorate_client::internal::current_epoch;
+use quorate_client::{Client, Error, KeyValueClient, ReadMode};
 use quorate_config::{ClusterFile, Grant, new_client};
 use quorate_core::crypto::PublicKey;
 use quorate_core::name::Name;
 use quorate_core::size::Size;
 use quorate_core::types::{ClientId, Timestamp};
+use quorate_kv::{KvOperation, KvOutcome, KvRefusal};
 use quorate_message::{ClientChange, ClientRequest, CommandRefusal};
-use quorate_state::{ClientRecord, Denial, KeyRange, Owner, Right, Rights};
+use quorate_state::{ClientRecord, Denial, KeyRange, Owner, Right, Rights, party_bytes};
 use serde::Serialize;
+use std::collections::BTreeMap;
 use std::path::Path;
 
 /// A client's record, with texts that are safe to print.
@@ -50,6 +53,41 @@ impl ListedClient {
             keys: keys.collect(),
         }
     }
+}
+
+/// The space that clients and parties use in the key-value store.
+pub struct Usage {
+    pub clients: BTreeMap<ClientId, u64>,
+    pub parties: Vec<PartyUsage>,
+}
+
+/// What the clients use that share a party's quota (CM-12).
+#[derive(Serialize)]
+pub struct PartyUsage {
+    pub owner: String,
+    pub used_bytes: u64,
+    pub max_bytes: u64,
+}
+
+/// Queries the usage. None if the client may not read all keys.
+pub async fn usage(store: &KeyValueClient) -> Result<Option<Usage>, Error> {
+    let (clients, parties) = match store.read(KvOperation::Usage, ReadMode::Quorum).await {
+        Ok((_, KvOutcome::Usage { clients, parties })) => (clients, parties),
+        Ok(_) => return Err(Error::Unreadable),
+        Err(Error::Service(KvRefusal::Denied(_))) => return Ok(None),
+        Err(error) => return Err(error),
+    };
+    let parameters = current_epoch(store.client()).parameters;
+    let max_bytes = party_bytes(parameters.data_bytes, parameters.party_percent);
+    let party = |(owner, used_bytes): (Owner, u64)| PartyUsage {
+        owner: owner.to_string(),
+        used_bytes,
+        max_bytes,
+    };
+    Ok(Some(Usage {
+        clients: clients.into_iter().collect(),
+        parties: parties.into_iter().map(party).collect(),
+    }))
 }
 
 /// Queries a client that was not revoked.

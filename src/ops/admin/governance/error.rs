@@ -1,6 +1,6 @@
 //! Why a change was not proposed, approved or executed.
 
-use super::{ProposalReport, QueryError};
+use super::{AdminKeyError, ProposalReport, QueryError};
 use quorate_client::{ConnectError, Error};
 use quorate_config::{ConfigError, InitError};
 use quorate_core::name::Name;
@@ -33,6 +33,8 @@ pub enum GovernanceError {
     Connect(#[from] ConnectError),
     #[error(transparent)]
     Init(#[from] InitError),
+    #[error(transparent)]
+    Key(#[from] AdminKeyError),
 }
 
 impl GovernanceError {
@@ -40,7 +42,7 @@ impl GovernanceError {
     pub(super) fn is_final(&self) -> bool {
         match self {
             Self::Refused(RefusedError::NotExecuted(report)) => !report.is_open(),
-            Self::Refused(_) => true,
+            Self::Refused(_) | Self::Key(_) => true,
             Self::Client(error) | Self::Vote { error, .. } => {
                 matches!(error, Error::Service(_) | Error::InvalidRequest(_))
             }
@@ -98,11 +100,8 @@ pub enum RefusedError {
          lost, use 'quorate party replace {0}'"
     )]
     OtherPartysName(Name),
-    #[error(
-        "no replica has the name {0}, so the party's replica would keep its vote: find it with \
-         'quorate member list' and pass --old-replica N, or --old-replica none if it has no replica"
-    )]
-    NoPartyReplica(Name),
+    #[error("the prefix \"{}\" has no policy: see 'quorate policy list'", .0.escape_ascii())]
+    NoPolicy(Blob),
     #[error(
         "all {0} administrators would have to approve each change, so one lost key blocks all \
          changes forever: require fewer approvals, or use --force"
@@ -166,11 +165,8 @@ pub enum ArgumentError {
     NoOwner(Name),
     #[error("replica {0} already has this address: choose another one")]
     AddressInUse(ReplicaId),
-    #[error(
-        "replica {0} has the name {1}: omit --old-replica, and remove any other replica of the \
-         party with 'quorate member remove'"
-    )]
-    OtherPartyReplica(ReplicaId, Name),
+    #[error("the prefix already has this policy")]
+    SamePolicy,
     #[error(transparent)]
     Parameters(BadGenesis),
     #[error("the cluster already has these parameters")]

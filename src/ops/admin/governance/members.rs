@@ -6,6 +6,7 @@ use quorate_core::name::Name;
 use quorate_core::types::{Epoch, ReplicaId, Seq};
 use quorate_message::{Contact, Member, Overview};
 use serde::Serialize;
+use std::collections::BTreeMap;
 
 #[derive(Serialize)]
 pub struct Membership {
@@ -23,6 +24,8 @@ pub struct Membership {
 pub struct ListedReplica {
     pub id: ReplicaId,
     pub name: Name,
+    /// None for a member that leaves.
+    pub owner: Option<String>,
     pub address: String,
     pub tls_key: PublicKey,
 }
@@ -43,7 +46,12 @@ pub struct PlannedReplica {
 
 impl Membership {
     pub fn new(overview: &Overview, file: &ClusterFile) -> Membership {
+        let owners = overview.next.iter().map(|next| (next.member.id, &next.owner));
+        let owners = BTreeMap::from_iter(
+            owners.chain(overview.learners.iter().map(|it| (it.id, &it.owner))),
+        );
         let list = |contact: Contact<'_>, name: &Name| ListedReplica {
+            owner: owners.get(&contact.id).map(ToString::to_string),
             id: contact.id,
             name: name.clone(),
             address: address_of(&contact, file),

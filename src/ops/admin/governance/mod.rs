@@ -4,25 +4,31 @@
 //! administrators. Each other administrator reads it in a [`Review`], and votes. A [`Carrier`] sends the votes
 //! to the cluster; administrators without a connection exchange a [`PublicFile`].
 
+mod admin_key;
 mod carrier;
 mod checks;
 pub mod clients;
+mod consequences;
 mod error;
 mod exchange;
 pub mod members;
 mod parties;
 mod planner;
+pub mod policies;
 mod proposer;
 mod queries;
 mod report;
 mod review;
+mod warnings;
 
+pub use admin_key::{AdminKey, AdminKeyError};
 pub use carrier::Carrier;
+pub use consequences::{Consequences, Powers};
 pub use error::{ArgumentError, GovernanceError, RefusedError};
 pub use exchange::{PublicFile, PublicFileError};
-pub use parties::{Departure, OldReplica};
 pub use planner::Planner;
-pub use proposer::{AdminKey, Proposer};
-pub use queries::{QueryError, fetch_all, overview};
+pub use proposer::Proposer;
+pub use queries::{QueryError, fetch_all, overview, policies};
 pub use report::ProposalReport;
 pub use review::Review;
+pub(crate) use warnings::rights_warnings;

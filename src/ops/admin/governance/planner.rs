@@ -33,9 +33,15 @@ impl Planner<'_> {
         let replaces = replaces.map(|old| self.replica(old)).transpose()?;
         let inherited = replaces.as_ref().map(|replaced| replaced.name.clone());
         // Nobody may propose the name of a removed party (GV-5).
-        let inherited = inherited.filter(|name| !self.overview.removed_parties.contains(name));
+        let inherited = inherited.filter(|name| !self.is_removed_party(name));
         let name = name.or(inherited).unwrap_or_else(|| Name::numbered("replica", id.0));
         Ok(vec![Change::Admit { replica: ReplicaRef { id, name, identity }, address, replaces }])
+    }
+
+    /// Whether this is the owner of a member, but no administrator any more.
+    fn is_removed_party(&self, name: &Name) -> bool {
+        let Overview { next, admins, .. } = self.overview;
+        !admins.names.contains(name) && next.iter().any(|next| next.owner.party() == Some(name))
     }
 
     pub fn remove_replica(&self, id: ReplicaId) -> Planned {

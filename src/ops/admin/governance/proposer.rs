@@ -1,43 +1,15 @@
 //! Drafts and signs new proposals.
 
-use super::{ArgumentError, Carrier, GovernanceError, Planner, RefusedError, checks, overview};
+use super::{
+    AdminKey, ArgumentError, Carrier, GovernanceError, Planner, RefusedError, checks, overview,
+};
 use quorate_client::Client;
-use quorate_config::{KeyError, keys};
-use quorate_core::crypto::{ClusterId, SecretKey};
 use quorate_core::name::Name;
 use quorate_core::types::{Span, Timestamp};
 use quorate_message::proposal::{KEPT_PROPOSALS, MAX_CHANGES};
 use quorate_message::{
-    Admins, Change, ChangeProposal, Command, ProposalId, Response, SignedProposal, Verdict,
+    Change, ChangeProposal, Command, ProposalId, Response, SignedProposal, Verdict,
 };
-use std::path::{Path, PathBuf};
-
-/// A private admin key, with its path for messages.
-pub struct AdminKey {
-    path: PathBuf,
-    secret: SecretKey,
-}
-
-impl AdminKey {
-    pub fn load(path: &Path) -> Result<AdminKey, KeyError> {
-        Ok(AdminKey { path: path.to_owned(), secret: keys::load(path, false)? })
-    }
-
-    pub(super) fn name_in<'a>(&self, admins: &'a Admins) -> Result<&'a Name, RefusedError> {
-        let found = admins.iter().find(|(_, key)| **key == self.secret.public());
-        found.map(|(name, _)| name).ok_or_else(|| RefusedError::UnknownKey(self.path.clone()))
-    }
-
-    pub(super) fn vote(
-        &self,
-        signed: &mut SignedProposal,
-        verdict: Verdict,
-        cluster: &ClusterId,
-    ) -> Result<(), RefusedError> {
-        let voter = signed.vote(verdict, cluster, &self.secret);
-        voter.map(drop).ok_or_else(|| RefusedError::UnknownKey(self.path.clone()))
-    }
-}
 
 /// The administrator who proposes a change.
 pub struct Proposer {
@@ -77,7 +49,8 @@ impl Proposer {
         checks::online(carrier, &proposal, self.force).await?;
         let mut signed = SignedProposal::new(proposal);
         for key in &self.keys {
-            key.vote(&mut signed, Verdict::Approve, &file.id())?;
+            key.name_in(admins)?;
+            key.sign(|signer| signed.vote(Verdict::Approve, &file.id(), signer))?;
         }
         Ok(signed)
     }

@@ -1,10 +1,11 @@
-//! Queries of the members, administrators and proposals. Any client may send them.
+//! Queries of the members, administrators, policies and proposals. Any client may send them.
 
 use quorate_client::{Client, Error};
 use quorate_message::proposal::KEPT_PROPOSALS;
 use quorate_message::{
     Command, CommandRefusal, Overview, ProposalId, ProposalStatus, Response, SignedProposal,
 };
+use quorate_state::Protection;
 
 #[derive(Debug, thiserror::Error)]
 pub enum QueryError {
@@ -27,6 +28,14 @@ async fn query(client: &Client, command: Command) -> Result<Response, QueryError
 pub async fn overview(client: &Client) -> Result<Overview, QueryError> {
     match query(client, Command::Overview).await? {
         Response::Overview(overview) => Ok(*overview),
+        _ => Err(Error::Unreadable.into()),
+    }
+}
+
+/// Queries all policies, in the order of their prefixes.
+pub async fn policies(client: &Client) -> Result<Vec<Protection>, QueryError> {
+    match query(client, Command::Policies).await? {
+        Response::Policies(policies) => Ok(policies.0),
         _ => Err(Error::Unreadable.into()),
     }
 }

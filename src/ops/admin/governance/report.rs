@@ -1,16 +1,17 @@
-//! Shows a proposal. The text about its content depends only on the bytes that votes sign.
+//! Shows a proposal. The text about its content depends only on the bytes that votes sign;
+//! its consequences are those for the cluster as it is now.
 
-use super::RefusedError;
 use super::checks::admins_after;
+use super::{Consequences, Powers, RefusedError, warnings};
 use quorate_config::ClusterFile;
 use quorate_core::name::Name;
 use quorate_core::types::Timestamp;
-use quorate_message::describe::names;
+use quorate_message::describe::{self, names};
 use quorate_message::{
     Applied, Change, ChangeProposal, ClientChange, ProposalStatus, SignedProposal, Standing,
     Verdict,
 };
-use quorate_state::KeyRange;
+use quorate_state::Policy;
 use serde::{Serialize, Serializer};
 
 /// Changes with a longer description may scroll out of sight, so they are repeated in short.
@@ -27,24 +28,35 @@ pub struct ProposalReport {
     /// None for a file.
     pub status: Option<ProposalStatus>,
     pub warnings: Vec<String>,
+    /// None for a closed proposal, and without a connection.
+    pub consequences: Option<Consequences>,
 }
 
 impl ProposalReport {
     pub fn new(signed: &SignedProposal, status: Option<ProposalStatus>) -> ProposalReport {
         let (proposal, approvers) = (signed.proposal.clone(), signed.voters(Verdict::Approve).0);
-        ProposalReport { warnings: warnings(&proposal), proposal, approvers, status }
+        let warnings = warnings::of(&proposal, |_| None);
+        ProposalReport { proposal, approvers, status, warnings, consequences: None }
     }
 
     pub(super) fn after_vote(
         proposal: ChangeProposal,
         Standing { status, approvers }: Standing,
     ) -> ProposalReport {
-        ProposalReport {
-            warnings: warnings(&proposal),
-            proposal,
-            approvers: approvers.0,
-            status: Some(status),
-        }
+        let report = ProposalReport::new(&SignedProposal::new(proposal), Some(status));
+        ProposalReport { approvers: approvers.0, ..report }
+    }
+
+    /// Adds what executing the proposal would change about these powers, if it can still be executed.
+    pub fn with_consequences(self, powers: Option<&Powers>) -> ProposalReport {
+        let Some(powers) = powers.filter(|_| self.status.is_none() || self.is_open()) else {
+            return self;
+        };
+        let after = powers.after(&self.proposal);
+        let (consequences, known) = (after.consequences(), powers.consequences().warnings);
+        let mut warnings = warnings::of(&self.proposal, |client| after.owner_of(client).cloned());
+        warnings.extend(consequences.warnings.iter().filter(|it| !known.contains(it)).cloned());
+        ProposalReport { warnings, consequences: Some(consequences), ..self }
     }
 
     pub fn status_word(&self) -> &'static str {
@@ -77,7 +89,14 @@ impl ProposalReport {
         text += &format!("cluster {} ({})\n", file.name.escape_debug(), file.id().0);
         text += &format!("administrators (list {admins_version}): {}\n\n", names(&admins.names));
         for change in changes {
-            text += &format!("  {}\n", change.to_string().replace("; ", "\n    "));
+            text += &format!(
+                "  {}\n",
+                change.to_string().replace("; ", "\n    ").replace(", may ", ",\n      may ")
+            );
+            if let Change::SetPolicy { from: Some(policy @ Policy::Consent { .. }), .. } = change {
+                text +=
+                    &format!("    the approvals must include the {}\n", describe::policy(policy));
+            }
             if let Change::SetAdmin(request) = change
                 && admins.names.contains(&request.name)
             {
@@ -104,6 +123,7 @@ impl ProposalReport {
                 "  Afterwards, {needed} of {count} administrators must approve a change.\n"
             );
         }
+        text.extend(self.consequences.iter().map(|it| format!("\nIf it is executed now:\n{it}")));
         text.extend(self.warnings.iter().map(|warning| format!("\nWARNING: {warning}\n")));
         text + &format!("\ndigest {}\napproved by {}\n", self.proposal.digest(), self.approvals())
     }
@@ -189,6 +209,7 @@ struct ProposalJson<'a> {
     client_ids: Vec<u32>,
     refusal: Option<String>,
     warnings: &'a [String],
+    consequences: Option<&'a Consequences>,
 }
 
 impl Serialize for ProposalReport {
@@ -210,6 +231,7 @@ impl Serialize for ProposalReport {
             client_ids: applied.iter().flat_map(|it| &it.clients).map(|id| id.0).collect(),
             refusal: refusal.map(ToString::to_string),
             warnings: &self.warnings,
+            consequences: self.consequences.as_ref(),
         };
         json.serialize(serializer)
     }
@@ -225,33 +247,6 @@ fn shortened(change: &Change) -> String {
         _ => line.to_owned(),
     });
     lines.collect::<Vec<_>>().join("\n    ")
-}
-
-/// Points out what an approver could easily overlook.
-fn warnings(proposal: &ChangeProposal) -> Vec<String> {
-    let warning = |change: &Change| {
-        let (name, rights) = match change {
-            Change::Admit { replica, replaces: Some(old), .. }
-                if replica.name != old.name && proposal.admins.names.contains(&old.name) =>
-            {
-                return Some(format!(
-                    "the replica of {0} gets another name, so 'quorate party remove {0}' will not find it",
-                    old.name
-                ));
-            }
-            Change::AddParty { party, .. } => (party.name.to_string(), &party.rights),
-            Change::Client(
-                change @ (ClientChange::Add { rights, .. }
-                | ClientChange::SetRights { to: rights, .. }),
-            ) => (change.name().to_string(), rights),
-            _ => return None,
-        };
-        let has_range = rights.keys.iter().any(|it| it.keys != KeyRange::prefix(&it.keys.from));
-        has_range.then(|| {
-            format!("{name} gets a range of keys that is not a prefix: check where it ends")
-        })
-    };
-    proposal.changes.iter().filter_map(warning).collect()
 }
 
 /// What an operator does after a change was executed.
@@ -280,7 +275,11 @@ fn next_step(change: &Change, applied: &Applied, binary: &str) -> Option<String>
                 change.name()
             )
         }
-        Change::SetAdmin(_) | Change::RemoveAdmin(_) | Change::SetNeeded(_) | Change::Client(_) => {
+        Change::SetAdmin(_)
+        | Change::RemoveAdmin(_)
+        | Change::SetNeeded(_)
+        | Change::Client(_)
+        | Change::SetPolicy { .. } => {
             return None;
         }
     })

@@ -1,6 +1,8 @@
 //! An administrator reads an existing proposal, and votes on it.
 
-use super::{AdminKey, Carrier, GovernanceError, ProposalReport, RefusedError, checks, queries};
+use super::{
+    AdminKey, Carrier, GovernanceError, Powers, ProposalReport, RefusedError, checks, queries,
+};
 use quorate_config::ClusterFile;
 use quorate_core::crypto::ClusterId;
 use quorate_message::{ProposalId, ProposalStatus, SignedProposal, Verdict};
@@ -13,8 +15,14 @@ pub struct Review {
 }
 
 impl Review {
-    fn new(signed: SignedProposal, status: Option<ProposalStatus>, cluster: ClusterId) -> Review {
-        let mut report = ProposalReport::new(&signed, status);
+    /// `powers` are the current ones, if they are known.
+    pub fn new(
+        signed: SignedProposal,
+        status: Option<ProposalStatus>,
+        cluster: ClusterId,
+        powers: Option<&Powers>,
+    ) -> Review {
+        let mut report = ProposalReport::new(&signed, status).with_consequences(powers);
         let risk = checks::offline(&signed.proposal, false).err();
         report.warnings.extend(risk.map(|risk| risk.to_string()));
         Review { signed, report, cluster }
@@ -22,11 +30,13 @@ impl Review {
 
     pub async fn fetch(carrier: &Carrier<'_>, id: &ProposalId) -> Result<Review, GovernanceError> {
         let (signed, status) = queries::fetch(carrier.client, id).await?;
-        Ok(Review::new(signed, Some(status), carrier.config.cluster.id()))
+        let powers =
+            if status.is_open() { Some(Powers::fetch(carrier.client).await?) } else { None };
+        Ok(Review::new(signed, Some(status), carrier.config.cluster.id(), powers.as_ref()))
     }
 
     pub fn of_file(signed: SignedProposal, file: &ClusterFile) -> Review {
-        let mut review = Review::new(signed, None, file.id());
+        let mut review = Review::new(signed, None, file.id(), None);
         if review.signed.proposal.admins != file.admins {
             review.report.warnings.push(
                 "the administrators differ from the founding ones, so their names cannot be verified offline; \
@@ -67,7 +77,8 @@ impl Review {
         key: &AdminKey,
         verdict: Verdict,
     ) -> Result<SignedProposal, GovernanceError> {
-        key.vote(&mut self.signed, verdict, &self.cluster)?;
+        key.name_in(&self.signed.proposal.admins)?;
+        key.sign(|signer| self.signed.vote(verdict, &self.cluster, signer))?;
         Ok(self.signed)
     }
 

@@ -3,11 +3,13 @@
 mod events;
 mod json;
 mod listing;
+mod requests;
 mod text;
 mod writers;
 
 pub use events::PreviousValue;
 pub use json::{EventJson, ItemJson, KeyJson, ValueJson};
 pub use listing::Listing;
+pub use requests::{DiffLine, ListedRequest, RequestReport, summarize_request};
 pub use text::{display_bytes, quote_truncated};
 pub use writers::Writers;

@@ -1,15 +1,18 @@
-//! Who may make each change, and its effect (GV-5, CM-6, CM-11).
+//! Who may make each change, and its effect (GV-5, CM-6, CM-11, PO-1).
 
 use super::entries::{self, Author};
 use crate::next_epoch::NextEpoch;
 use quorate_core::crypto::PublicKey;
 use quorate_core::name::Name;
 use quorate_core::types::{ClientId, ReplicaId};
+use quorate_core::wire::Blob;
 use quorate_message::{
     Admins, Applied, Change, ChangeProposal, ClientChange, ClientRequest, CommandRefusal,
     Configuration, PartyRequest, ReplicaRef,
 };
-use quorate_state::{ClientRecord, ClientRefusal, Owner, Registry, Rights};
+use quorate_state::{
+    ClientRecord, ClientRefusal, Owner, Policy, PolicyRefusal, Protection, Registry, Rights,
+};
 
 type Outcome = Result<(), CommandRefusal>;
 
@@ -25,6 +28,8 @@ pub(super) struct Draft<'a, 'tree> {
     current: &'a Configuration,
     /// The proposal with enough approvals. None if a client revokes itself.
     proposal: Option<&'a ChangeProposal>,
+    /// The number that the changes get (GV-7).
+    number: u64,
     /// The clients that got keys.
     keyed: Vec<ClientId>,
     removed_parties: Vec<Name>,
@@ -36,6 +41,7 @@ impl<'a, 'tree> Draft<'a, 'tree> {
         plan: NextEpoch,
         current: &'a Configuration,
         proposal: Option<&'a ChangeProposal>,
+        number: u64,
     ) -> Self {
         let (admins, _) = entries::admins(&registry);
         Draft {
@@ -44,6 +50,7 @@ impl<'a, 'tree> Draft<'a, 'tree> {
             admins,
             current,
             proposal,
+            number,
             keyed: Vec::new(),
             removed_parties: Vec::new(),
         }
@@ -62,7 +69,14 @@ impl<'a, 'tree> Draft<'a, 'tree> {
         match change {
             Change::Admit { replica, address, replaces } => {
                 self.require_own_name(&replica.name, CommandRefusal::NotOwner)?;
-                self.plan.admit(replica, address, replaces.as_ref(), self.current)
+                let owner = self.proposal.map(|it| Owner::Party(it.id.proposer.clone()));
+                self.plan.admit(
+                    replica,
+                    owner.unwrap_or_default(),
+                    address,
+                    replaces.as_ref(),
+                    self.current,
+                )
             }
             Change::Remove(replica) => self.plan.remove(replica, self.current),
             Change::Move(replica, address) => self.plan.move_member(replica, address),
@@ -85,7 +99,7 @@ impl<'a, 'tree> Draft<'a, 'tree> {
                 self.admins.names.0.remove(index);
                 self.admins.keys.0.remove(index);
                 self.removed_parties.push(name.clone());
-                self.plan.cancel_admission(name);
+                self.plan.cancel_admissions(name);
                 Ok(())
             }
             Change::SetNeeded(needed) => {
@@ -93,13 +107,37 @@ impl<'a, 'tree> Draft<'a, 'tree> {
                 Ok(())
             }
             Change::Client(change) => self.change_client(change),
+            Change::SetPolicy { prefix, from, to } => {
+                // The stated policy decides whose consent is needed.
+                ensure(self.registry.policy(prefix) == *from, CommandRefusal::Stale)?;
+                self.set_policy(prefix, to.as_ref())
+            }
         }
     }
 
+    fn set_policy(&mut self, prefix: &Blob, policy: Option<&Policy>) -> Outcome {
+        let Some(policy) = policy.cloned() else {
+            self.registry.lift_policy(prefix);
+            return Ok(());
+        };
+        let are_parties = policy.parties().iter().all(|party| self.admins.names.contains(party));
+        ensure(are_parties, PolicyRefusal::Parties)?;
+        let protection = Protection { prefix: prefix.clone(), policy, since: self.number };
+        Ok(self.registry.set_policy(&protection)?)
+    }
+
+    /// Whether a new party with this name would get the keys, the say or the output of another. A restored cluster
+    /// knows the parties before it only as owners and from policies.
+    fn is_name_used(&self, name: &Name) -> bool {
+        entries::was_admin(&self.registry, name)
+            || name.as_str() == Owner::Nobody.to_string()
+            || self.registry.find(name.as_str().as_bytes()).is_some()
+            || !self.registry.owned_by(&Owner::Party(name.clone())).is_empty()
+            || self.registry.policies().any(|it| it.policy.parties().contains(name))
+    }
+
     fn add_admin(&mut self, name: &Name, key: PublicKey) -> Outcome {
-        let is_used = entries::was_admin(&self.registry, name)
-            || self.registry.find(name.as_str().as_bytes()).is_some();
-        ensure(!is_used, ClientRefusal::NameUsed)?;
+        ensure(!self.is_name_used(name), ClientRefusal::NameUsed)?;
         Author::NEW.store(&mut self.registry, name);
         self.admins.names.0.push(name.clone());
         self.admins.keys.0.push(key);
@@ -117,12 +155,13 @@ impl<'a, 'tree> Draft<'a, 'tree> {
         let owner = Owner::Party(name.clone());
         self.keyed.push(self.registry.add(
             name.as_str().into(),
-            owner,
+            owner.clone(),
             [keys.client_signing, keys.client_tls],
             rights.clone(),
         )?);
         self.plan.admit(
             &ReplicaRef { id, name: name.clone(), identity: keys.replica_tls },
+            owner,
             address,
             replaces,
             self.current,
@@ -180,7 +219,6 @@ impl<'a, 'tree> Draft<'a, 'tree> {
     pub(super) fn finish(
         mut self,
         mut plan: NextEpoch,
-        number: u64,
     ) -> Result<(Registry<'tree>, NextEpoch, Applied), CommandRefusal> {
         let (before, version) = entries::admins(&self.registry);
         if self.admins != before {
@@ -189,14 +227,15 @@ impl<'a, 'tree> Draft<'a, 'tree> {
         }
         // A later change of the same proposal may have admitted a replica of a removed party.
         for name in before.names.iter().filter(|name| !self.admins.names.contains(name)) {
-            self.plan.cancel_admission(name);
+            self.plan.cancel_admissions(name);
         }
         let at = self.registry.moment();
         plan.adopt(self.plan.clone(), self.current, at.time)?;
         // This comes last: it covers clients that the same changes added, and it is the expensive part.
         let also_revoked = self.revoke_orphans();
         ensure(self.registry.has_clients(), CommandRefusal::LastClient)?;
-        let applied = Applied { number, seq: at.seq, clients: self.keyed.into(), also_revoked };
+        let applied =
+            Applied { number: self.number, seq: at.seq, clients: self.keyed.into(), also_revoked };
         Ok((self.registry, plan, applied))
     }
 

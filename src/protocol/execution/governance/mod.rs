@@ -1,4 +1,4 @@
-//! Executes commands: who may change replicas, clients, parameters and administrators (GV, CM-6).
+//! Executes commands: who may change replicas, clients, policies, parameters and administrators (GV, CM-6).
 //!
 //! # Invariants
 //!
@@ -58,31 +58,29 @@ impl Governance<'_, '_> {
             Command::RevokeSelf(name) => Response::Changed(self.revoke_sender(name, &sender, key)?),
             Command::Overview => Response::Overview(Box::new(self.overview())),
             Command::Show(id) => {
-                self.registry
-                    .charge_sender()
-                    .map_err(|retry_after| CommandRefusal::RateLimited { retry_after })?;
+                self.charge_sender()?;
                 let StoredProposal { signed, status } =
                     self.find(&id).ok_or(CommandRefusal::NoProposal)?;
                 Response::Proposal(signed, status)
             }
+            Command::Policies => {
+                self.charge_sender()?;
+                Response::Policies(self.registry.policies().collect())
+            }
         })
+    }
+
+    fn charge_sender(&mut self) -> Result<(), CommandRefusal> {
+        let charged = self.registry.charge_sender();
+        charged.map_err(|retry_after| CommandRefusal::RateLimited { retry_after })
     }
 
     fn overview(&self) -> Overview {
         let (admins, admins_version) = entries::admins(self.registry);
         let next_serial = |name| Author::load(self.registry, name).next_serial;
-        let next = self.plan.members();
-        let is_removed =
-            |name: &&Name| !admins.names.contains(name) && entries::was_admin(self.registry, name);
         Overview {
-            removed_parties: next
-                .iter()
-                .map(|it| &it.member.name)
-                .filter(is_removed)
-                .cloned()
-                .collect(),
             configuration: self.current.clone(),
-            next,
+            next: self.plan.members(),
             learners: self.plan.learners().to_vec().into(),
             next_parameters: self.plan.parameters(),
             is_ending: self.plan.is_ending(),
@@ -160,8 +158,7 @@ impl Governance<'_, '_> {
             self.find(&signed.proposal.id).filter(|known| known.signed.proposal == signed.proposal);
         let mut stored = known.map_or_else(|| self.open(&signed), Ok)?;
         if stored.status.is_open() {
-            let repeats_enough =
-                signed.voters(Verdict::Approve).len() >= usize::from(signed.proposal.needed());
+            let repeats_enough = signed.proposal.has_enough(&signed.voters(Verdict::Approve));
             let recorded: Vec<_> =
                 signed.votes.into_iter().filter(|vote| stored.signed.record(*vote)).collect();
             let approvers = stored.signed.voters(Verdict::Approve);
@@ -175,7 +172,7 @@ impl Governance<'_, '_> {
             let proposal = &stored.signed.proposal;
             if !approvers.contains(&proposal.id.proposer) {
                 stored.status = ProposalStatus::Withdrawn;
-            } else if approvers.len() < usize::from(proposal.needed()) {
+            } else if !proposal.has_enough(&approvers) {
                 stored.status = ProposalStatus::Open;
             } else if may_execute {
                 stored.status = self.decide(&stored.signed, approvers);
@@ -230,10 +227,15 @@ impl Governance<'_, '_> {
         proposal: Option<&ChangeProposal>,
         by: Approvers,
     ) -> Result<ChangeRecord, CommandRefusal> {
-        let mut draft =
-            Draft::new(self.registry.clone(), self.plan.clone(), self.current, proposal);
+        let mut draft = Draft::new(
+            self.registry.clone(),
+            self.plan.clone(),
+            self.current,
+            proposal,
+            *self.count + 1,
+        );
         changes.iter().try_for_each(|change| draft.apply(change))?;
-        let (registry, plan, applied) = draft.finish(self.plan.clone(), *self.count + 1)?;
+        let (registry, plan, applied) = draft.finish(self.plan.clone())?;
         (*self.registry, *self.plan, *self.count) = (registry, plan, applied.number);
         let record = ChangeRecord { applied, changes, by };
         self.log.push(record.clone());

@@ -118,7 +118,7 @@ fn counts_are_stable() {
         total = total.plus(store.run(TENANT, &operation).1);
         store.pass(MINUTE);
     }
-    assert_eq!((put, total), (Work(7_653), Work(5_233_713)));
+    assert_eq!((put, total), (Work(7_944), Work(5_425_151)));
 }
 
 #[test]

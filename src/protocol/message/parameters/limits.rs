@@ -135,6 +135,10 @@ impl Parameters {
                 (CAP.time()..=MAX_OPERATION_WORK).contains(&self.operation_work),
                 "the work of an operation must be capped at 100 ms to 10 s",
             ),
+            (
+                (1..=100).contains(&self.party_percent),
+                "the share of a party must be 1 to 100 percent",
+            ),
             // Otherwise, backups would accept no batch, and no command could undo it.
             (
                 self.time_tolerance >= Span::milliseconds(100),

@@ -12,8 +12,8 @@ use quorate_core::wire::Blob;
 use quorate_message::epoch::PROTOCOL;
 use quorate_message::transport::MAX_OFFERED;
 use quorate_message::{
-    CheckpointCertificate, Item, Receipt, Reject, Reply, ReplyOutcome, Request, Signed, ToClient,
-    Verified, VerifiedClientMessage,
+    CheckpointCertificate, ClientNames, Item, Receipt, Reject, Reply, ReplyOutcome, Request,
+    Signed, ToClient, Verified, VerifiedClientMessage,
 };
 use quorate_state::tree::KeyRange;
 use quorate_state::{Kept, NumberStatus, Refusal, Touched};
@@ -235,10 +235,11 @@ impl Replica {
         self.report_expiry(from, session, number.0..=number.0);
         let state = self.executor.state();
         let is_stored = state.status(from.client, session, number) == NumberStatus::Executed;
-        if !is_stored || !self.may_vote() || self.checkpoints.diverged {
+        let is_ready = is_stored && self.may_vote() && !self.checkpoints.diverged;
+        let Some(record) = state.client(from.client).filter(|_| is_ready) else {
             self.out.reply(from, ToClient::NotReady(number));
             return Err(Reject::NotReady);
-        }
+        };
         let results = state.replies(from.client, session);
         let (by, epoch) = (self.id, self.epoch.number());
         let signer = self.vote_guard.receipt_signer();
@@ -246,6 +247,7 @@ impl Replica {
             let Some(stored) = results.get(number) else { return Vec::new() };
             let receipt = Receipt {
                 client: from.client,
+                names: ClientNames::new(&record.name, &record.owner),
                 number,
                 seq: stored.seq,
                 time: stored.time,
@@ -253,7 +255,7 @@ impl Replica {
                 result: Digest::of(&stored.result),
                 by,
             };
-            vec![ToClient::Receipt(epoch, signer.sign(receipt))]
+            vec![ToClient::Receipt(epoch, Box::new(signer.sign(receipt)))]
         }));
         Ok(())
     }

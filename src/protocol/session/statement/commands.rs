@@ -43,6 +43,7 @@ fn describe_command(command: &Command) -> Fields {
         Command::RevokeSelf(name) => fields! { type: "revoke self", name },
         Command::Overview => fields! { type: "member list" },
         Command::Show(id) => fields! { type: "proposal show", proposal: text(id) },
+        Command::Policies => fields! { type: "policy list" },
     }
 }
 
@@ -91,6 +92,7 @@ fn describe_result(result: &CommandResult) -> Fields {
         Ok(Response::Proposal(signed, status)) => {
             fields! { type: "proposal" }.and(describe_proposal(signed)).and(describe_status(status))
         }
+        Ok(Response::Policies(policies)) => fields! { type: "policies", policies },
         Err(refusal) => fields! { type: "refused", reason: text(refusal) },
     }
 }
@@ -127,14 +129,14 @@ describe_structs! {
     Admins { names, keys, needed }
     ClientKeys { signing, tls, until: or_else(until, "no end") }
     Applied { number, seq, clients, also_revoked }
-    ClientRecord { name, owner: text(owner), keys, rights, is_revoked }
+    ClientRecord { name, owner, keys, rights, is_revoked }
     Configuration { epoch, previous, start, members, primary, parameters }
-    Learner { id, name, identity, address, replaces: or_else(replaces, "none") }
+    Learner { id, name, owner, identity, address, replaces: or_else(replaces, "none") }
     Member { id, name, identity, key, address }
-    NextMember { member, has_announced }
+    NextMember { member, owner, has_announced }
     Overview {
         configuration, next, learners, next_parameters, is_ending, end: or_else(end, "not decided"),
-        time, admins, admins_version, next_serials, removed_parties,
+        time, admins, admins_version, next_serials,
     }
     Right { keys, read, write }
     Rights {

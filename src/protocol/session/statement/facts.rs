@@ -3,7 +3,7 @@
 use super::report::{Describe, Fields, Report, Value, fields, or_else};
 use super::verification::{ProvedConflict, ProvedKeys, Statement};
 use super::{commands, evidence, operations};
-use crate::receipt::{ProvedOperation, SigningKey};
+use crate::receipt::ProvedOperation;
 use quorate_core::types::Seq;
 use quorate_core::wire::Blob;
 use std::fmt;
@@ -34,6 +34,7 @@ fn report_receipt(receipt: &ProvedOperation) -> Report {
         client,
         key,
         client_name,
+        party,
         session,
         number,
         seq,
@@ -43,25 +44,13 @@ fn report_receipt(receipt: &ProvedOperation) -> Report {
         voters,
         voter_names,
     } = receipt;
-    let author = "The owner of a client can replace its keys, and then act as that\n\
-        client. Attribute the operation only to whoever you know to hold the\n\
-        signing key.";
-    let (key, name, doubt) = match key {
-        SigningKey::Listed(key) => {
-            (key, fields! { client_name: or_else(client_name, "none") }, fields! {})
-        }
-        SigningKey::Different(key) => {
-            let client_name = "The cluster file lists ANOTHER key for this client.";
-            (key, fields! {}, fields! { client_name, author })
-        }
-        SigningKey::Unlisted(key) => {
-            let client_name = "The cluster file does not list this client.";
-            (key, fields! {}, fields! { client_name, author })
-        }
-    };
     let (operation, result) = commands::describe(operation, result)
         .unwrap_or_else(|| operations::describe(operation, result));
-    let proven = fields! { cluster, executed_as_client: client }.and(name).and(fields! {
+    let proven = fields! {
+        cluster,
+        executed_as_client: client,
+        client_name,
+        party: or_else(party, "none"),
         signing_key: key,
         session: Blob::from(session.to_string().as_str()),
         request_number: number,
@@ -71,10 +60,11 @@ fn report_receipt(receipt: &ProvedOperation) -> Report {
         result,
         signed_by_replicas: voters, signed_by: voter_names,
         signed_in_epoch: epoch,
-    });
-    let not_proven = doubt.and(fields! {
+    };
+    let not_proven = fields! {
         current_state: "Later operations may have changed it.",
-    });
+        policy: "Only a change request names the policy that its keys had then.",
+    };
     report_signed("receipt", *epoch_end, proven, not_proven)
 }
 

@@ -26,6 +26,7 @@ mod evidence;
 mod executed;
 mod facts;
 mod operations;
+mod policies;
 mod report;
 mod txn;
 mod verification;

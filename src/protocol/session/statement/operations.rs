@@ -4,6 +4,7 @@
 //! exist, and a keys-only read returns empty values. A field that the operation did not ask for is left
 //! out. A result that does not fit its operation is shown as bytes.
 
+use super::policies::{self, describe_request};
 use super::report::{Describe, Fields, Value, fields, or_else};
 use quorate_core::wire::Blob;
 use quorate_kv::{
@@ -50,6 +51,8 @@ fn describe_operation(operation: &KvOperation) -> Fields {
         }
         KvOperation::Revision => fields! { type: "get revision" },
         KvOperation::Size => fields! { type: "get size" },
+        KvOperation::Usage => fields! { type: "get usage" },
+        KvOperation::Consent(operation) => policies::describe_operation(operation),
         KvOperation::CheckRead(keys) => fields! { type: "check read access", range: keys },
         KvOperation::Lease(operation) => describe_lease_operation(*operation),
         KvOperation::Watch(Watch { keys, after, until, skip }) => fields! {
@@ -266,6 +269,20 @@ fn describe_outcome(
             let compacted_before_revision = unless_zero(*first, "none");
             fields! { type: "size", compacted_before_revision, data_bytes, history_bytes, leases }
         }
+        KvOutcome::Request(request, edits) => {
+            fields! { type: "change request" }.and(describe_request(request)).and(fields! { edits })
+        }
+        KvOutcome::Requests(requests) => {
+            let first_visible_to_client = Value::from_iter(requests.iter().map(describe_request));
+            fields! { type: "change requests", first_visible_to_client }
+        }
+        KvOutcome::Usage { clients, parties } => {
+            let clients =
+                Value::from_iter(clients.iter().map(|(client, bytes)| fields! { client, bytes }));
+            let parties =
+                Value::from_iter(parties.iter().map(|(owner, bytes)| fields! { owner, bytes }));
+            fields! { type: "usage", clients, parties }
+        }
     })
 }
 
@@ -352,6 +369,10 @@ fn describe_refusal(refusal: &KvRefusal) -> Fields {
         KvRefusal::Limit(limit) => describe_limit(limit),
         KvRefusal::Full { limit } => ("cluster full", fields! { limit_bytes: limit }),
         KvRefusal::Quota { limit } => ("client quota exceeded", fields! { limit_bytes: limit }),
+        KvRefusal::PartyQuota { limit } => {
+            ("party's quota exceeded", fields! { limit_bytes: limit })
+        }
+        KvRefusal::Policy(error) => policies::describe_error(error),
         KvRefusal::RevisionTooHigh { limit } => ("revision too high", fields! { limit }),
         KvRefusal::Denied(denial) => match denial {
             Denial::Unlisted => ("client not listed", fields! {}),

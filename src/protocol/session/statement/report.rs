@@ -145,12 +145,6 @@ impl Report {
         Report { verdict: Some(verdict), ..self }
     }
 
-    /// Adds, as not proven, the name that a running cluster reports for the client of a receipt.
-    pub fn with_reported_name(mut self, name: &Blob) -> Report {
-        self.not_proven = self.not_proven.and(fields! { name_reported_by_cluster: name });
-        self
-    }
-
     /// Adds, as not proven, the replicas that presented an evidence record.
     pub fn with_holders(mut self, holders: &[ReplicaId], names: &[Name]) -> Report {
         self.not_proven =

@@ -68,7 +68,7 @@ fn chain(last: u64) -> (Vec<Arc<ActiveEpoch>>, Vec<EpochProof>) {
 fn receipt(epoch: &ActiveEpoch, by: u16) -> ToClient {
     let key = voting_key(epoch.number(), by);
     let signed = Signed::sign(body(by, 1, 9, "a", "fine"), epoch.id(), &key);
-    ToClient::Receipt(epoch.number(), signed)
+    ToClient::Receipt(epoch.number(), signed.into())
 }
 
 fn epoch_proofs_message(epoch_proofs: &[EpochProof]) -> ToClient {

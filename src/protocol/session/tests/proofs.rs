@@ -246,9 +246,10 @@ fn proof_can_be_verified_without_session() {
 #[test]
 fn list_proof_must_cover_the_range_up_to_last_key() {
     let mut tree = state("value");
-    let space = Space { data: 1 << 20, history: 1 << 20, client: None, leases: 0 };
+    let space = Space { data: 1 << 20, history: 1 << 20, client: None, party: None, leases: 0 };
     let may_do_everything = true;
     let context = Context {
+        owner: Default::default(),
         client: ME,
         time: TIME,
         seq: CHECKPOINT,

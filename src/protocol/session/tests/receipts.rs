@@ -1,8 +1,6 @@
 //! Tests of receipts: how they are collected, and what they prove.
 
-use super::super::receipt::{
-    InvalidReceipt, ProvedOperation, ReceiptFormatError, SigningKey, verify,
-};
+use super::super::receipt::{InvalidReceipt, ProvedOperation, ReceiptFormatError, verify};
 use super::*;
 use proptest::prelude::*;
 use quorate_core::types::{Committee, Epoch, Timestamp};
@@ -20,6 +18,7 @@ pub(super) fn body(
 ) -> message::Receipt {
     message::Receipt {
         client: ME,
+        names: message::ClientNames::new(b"client-0", &Default::default()),
         number: RequestNumber(number),
         seq: Seq(seq),
         time: Timestamp(seq),
@@ -51,7 +50,7 @@ impl TestClient {
     /// Delivers a receipt signed by one of this many replicas.
     fn deliver_receipt_of(&mut self, replicas: u16, body: message::Receipt) -> Result<(), Reject> {
         let by = body.by.0;
-        self.deliver(by, ToClient::Receipt(Epoch::FIRST, signed_by(by, replicas, body)))
+        self.deliver(by, ToClient::Receipt(Epoch::FIRST, signed_by(by, replicas, body).into()))
     }
 
     /// Takes the outgoing queries for receipts: the recipients and numbers.
@@ -99,18 +98,23 @@ fn receipt() -> Receipt {
 }
 
 #[test]
-fn receipt_with_another_time_does_not_count() {
-    let mut client = TestClient::new();
-    client.submit_with_receipts(&["a"]);
-    client.deliver_replies(0..3, &executed(1, 9, "a", "fine"));
-    let lie = message::Receipt { time: Timestamp(0), ..body(0, 1, 9, "a", "fine") };
-    assert_eq!(client.deliver_receipt(lie), Ok(()));
-    for by in 1..4 {
-        assert_eq!(client.outcomes(), []);
-        assert_eq!(client.deliver_receipt(body(by, 1, 9, "a", "fine")), Ok(()));
+fn receipt_with_another_time_or_name_does_not_count() {
+    let (truth, names) =
+        (body(0, 1, 9, "a", "fine"), message::ClientNames::new(b"other", &Default::default()));
+    for lie in
+        [message::Receipt { time: Timestamp(0), ..truth }, message::Receipt { names, ..truth }]
+    {
+        let mut client = TestClient::new();
+        client.submit_with_receipts(&["a"]);
+        client.deliver_replies(0..3, &executed(1, 9, "a", "fine"));
+        assert_eq!(client.deliver_receipt(lie), Ok(()));
+        for by in 1..4 {
+            assert_eq!(client.outcomes(), []);
+            assert_eq!(client.deliver_receipt(body(by, 1, 9, "a", "fine")), Ok(()));
+        }
+        let certificate = &client.only_receipts().2.expect("three replicas agree")[0].certificate;
+        assert_eq!((certificate.time(), certificate.names()), (truth.time, truth.names));
     }
-    let receipts = client.only_receipts().2.expect("three replicas signed the same time");
-    assert_eq!(receipts[0].certificate.time(), Timestamp(9));
 }
 
 #[test]
@@ -147,8 +151,9 @@ fn receipts_prove_executed_operations() {
             epoch: quorate_core::types::Epoch::FIRST,
             epoch_end: None,
             client: ME,
-            key: SigningKey::Listed(client_key().public()),
-            client_name: "client-0".parse().ok(),
+            key: client_key().public(),
+            client_name: "client-0".parse().expect("a name"),
+            party: None,
             session: SESSION,
             time: Timestamp(9),
             number: RequestNumber(number),
@@ -180,7 +185,7 @@ fn rejects_false_and_forged_receipts() {
         assert_eq!(client.deliver_receipt(lie), Err(reject), "{lie:?}");
     }
     let signed_as =
-        |named: u16| ToClient::Receipt(Epoch::FIRST, signed_by(3, 4, valid_body(named)));
+        |named: u16| ToClient::Receipt(Epoch::FIRST, signed_by(3, 4, valid_body(named)).into());
     assert_eq!(client.deliver(3, signed_as(0)), Err(Reject::NotFromAuthor));
     assert_eq!(client.deliver(0, signed_as(0)), Err(Reject::BadSignature));
     for by in [0, 1] {
@@ -374,6 +379,9 @@ fn changed_receipt_is_rejected_with_exact_reason() {
         Ed25519,
     );
     let verdict = verify(&other_cluster, &valid);
+    assert_eq!(verdict, Err(InvalidReceipt::OtherCluster(valid.cluster)));
+    let renamed = Receipt { cluster: other_cluster.epoch().cluster(), ..valid };
+    let verdict = verify(&other_cluster, &renamed);
     assert_eq!(verdict, Err(InvalidReceipt::Request(Reject::BadSignature)));
 }
 
@@ -399,6 +407,7 @@ fn receipt_of_one_client_does_not_prove_request_of_another() {
         message::Endorsement { by: body.by, signature }
     });
     let receipt = Receipt {
+        cluster,
         request: Signed::sign(request, &cluster, &second),
         result: "fine".into(),
         epoch_proofs: List::default(),
@@ -441,8 +450,8 @@ fn receipt_with_any_flipped_bit_is_rejected() {
 
 /// A certificate with the given parts. The library itself builds only valid ones.
 fn certificate(body: message::Receipt, members: Vec<message::Endorsement>) -> ReceiptCertificate {
-    let message::Receipt { client, number, seq, time, operation, result, .. } = body;
-    let parts = (client, number, seq, time, operation, result, List(members));
+    let message::Receipt { client, names, number, seq, time, operation, result, .. } = body;
+    let parts = (client, names, number, seq, time, operation, result, List(members));
     wire::decode(&wire::encode(&parts), wire::MAX_BYTES).expect("the parts of a certificate")
 }
 
@@ -495,7 +504,7 @@ proptest! {
                 }
                 Sent::Copy { faulty, of } => (faulty, signed_by(of, replicas, valid_body(of))),
             };
-            let _ = client.deliver(from, ToClient::Receipt(Epoch::FIRST, receipt));
+            let _ = client.deliver(from, ToClient::Receipt(Epoch::FIRST, receipt.into()));
         }
         for by in faults..replicas {
             let _ = client.deliver_receipt_of(replicas, valid_body(by));
@@ -543,6 +552,7 @@ proptest! {
             operations: vec!["a".into()].into(),
         };
         let receipt = Receipt {
+            cluster: genesis(replicas).cluster(),
             request: Signed::sign(request, &genesis(replicas).cluster(), &client_key()),
             result: "a lie".into(),
             epoch_proofs: List::default(),

@@ -14,6 +14,7 @@ const LIMITS: Limits = Limits {
     result_bytes: 7,
     operation_bytes: 6,
     data_bytes: 1 << 20,
+    party_percent: 25,
     history_bytes: 1 << 20,
     operation_work: Span::milliseconds(100),
     leases: 100,

@@ -20,7 +20,9 @@ use quorate_core::types::{ClientId, Committee, Seq, Timestamp};
 use quorate_execution::Executor;
 use quorate_message::origin::ClientConflict;
 use quorate_message::{ActiveEpoch, Origin, Parameters, VerifiedGenesis};
-use quorate_state::{Base, ClientRecord, MAX_RESTORED_REVISION, RawService, Snapshot, Tree};
+use quorate_state::{
+    Base, ClientRecord, MAX_RESTORED_REVISION, Protection, RawService, Snapshot, Tree,
+};
 use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
@@ -180,6 +182,8 @@ pub struct Restored {
     pub revisions: Option<(u64, u64)>,
     /// The changes of clients after `seq` that were applied again.
     pub later_changes: Vec<(ClientId, LaterChange)>,
+    /// Whether the policies at `end` differ from the restored ones.
+    pub has_later_policies: bool,
     /// The permanent keys of all replicas that were ever members.
     pub old_replicas: BTreeSet<PublicKey>,
 }
@@ -191,6 +195,7 @@ struct Point {
     parameters: Parameters,
     tree: Tree,
     clients: Vec<ClientRecord>,
+    policies: Vec<Protection>,
 }
 
 impl Point {
@@ -201,6 +206,7 @@ impl Point {
             parameters: executor.configuration().parameters,
             tree: executor.state().tree().clone(),
             clients: executor.state().clients_since(None).map(|(_, record)| record).collect(),
+            policies: executor.state().policies(),
         }
     }
 }
@@ -237,8 +243,8 @@ pub fn restore<S: Scheme + Clone, E: From<RestoreError>>(
         raised.map(|raised| (highest, raised)).ok_or(RestoreError::Revision)
     };
     let revisions = service.revision(&Snapshot::new(&last.tree)).map(raise).transpose()?;
-    let later = last.clients.clone();
-    let Point { seq, time, parameters, tree, mut clients } = stop.unwrap_or(last);
+    let (later, later_policies) = (last.clients.clone(), last.policies.clone());
+    let Point { seq, time, parameters, tree, mut clients, policies } = stop.unwrap_or(last);
     let later_changes = clients::reapply(&mut clients, &later);
     let base = Base::new(&**service, tree, clients, revisions.map(|(_, raised)| raised));
     Ok(Restored {
@@ -255,6 +261,7 @@ pub fn restore<S: Scheme + Clone, E: From<RestoreError>>(
         committee,
         revisions,
         later_changes,
+        has_later_policies: policies != later_policies,
         old_replicas,
     })
 }

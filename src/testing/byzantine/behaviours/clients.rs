@@ -187,6 +187,12 @@ fn falsify(sender: &mut ByzantineReplica, outcome: &mut KvOutcome) {
             }
         },
         KvOutcome::Size { first, data_bytes, .. } => (*first, *data_bytes) = (*first + 1, 0),
+        KvOutcome::Request(request, edits) => match edits.0.first_mut() {
+            Some(edit) if !is_short => edit.value = Some("false".into()),
+            _ => request.status = quorate_kv::RequestStatus::Executed(1),
+        },
+        KvOutcome::Requests(all) => all.0.clear(),
+        KvOutcome::Usage { clients, .. } => clients.0.clear(),
         KvOutcome::Nested(_) | KvOutcome::Revision => {}
     }
 }

@@ -96,7 +96,7 @@ impl Behaviour for Mutator {
         let is_changed = sender.random.in_thousand(CHANGED);
         vec![match is_changed.then(|| forgery::flip_bit(sender, &message)).flatten() {
             Some(ToClient::Receipt(epoch, signed)) => {
-                ToClient::Receipt(epoch, sender.sign(signed.body))
+                ToClient::Receipt(epoch, sender.sign(signed.body).into())
             }
             Some(ToClient::Confirmed(epoch, signed)) => {
                 ToClient::Confirmed(epoch, sender.sign(signed.body))

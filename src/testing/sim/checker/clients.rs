@@ -238,7 +238,11 @@ fn accesses(operation: &KvOperation) -> Vec<(KeyRange, Access)> {
         KvOperation::RaiseRevision(_) => {
             vec![(KeyRange::all(), Access::Write), (KeyRange::all(), Access::Read)]
         }
-        KvOperation::Revision | KvOperation::Size | KvOperation::Lease(_) => Vec::new(),
+        KvOperation::Usage => vec![(KeyRange::all(), Access::Read)],
+        KvOperation::Revision
+        | KvOperation::Size
+        | KvOperation::Lease(_)
+        | KvOperation::Consent(_) => Vec::new(),
     }
 }
 

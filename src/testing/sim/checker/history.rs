@@ -178,12 +178,16 @@ impl Checker {
             | ToClient::Marker(..)
             | ToClient::Confirmed(..) => true,
             ToClient::Receipt(_, receipt) => {
-                let Receipt { client: whose, number, seq, time, operation, result, by } =
+                let Receipt { client: whose, names, number, seq, time, operation, result, by } =
                     receipt.body;
                 self.receipts.insert((by, whose, number.0, seq.0, operation, result));
                 let answer = self.replay.answer(whose, operation, number.0);
                 by == id
                     && whose == client
+                    && self.replay.client(whose).is_none_or(|record| {
+                        names.client().is_some_and(|name| name.to_blob() == record.name)
+                            && names.party().as_ref() == record.owner.party()
+                    })
                     && answer.is_some_and(|answer| {
                         (answer.seq, answer.time) == (seq.0, time)
                             && Digest::of(&answer.result) == result

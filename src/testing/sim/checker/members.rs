@@ -14,7 +14,7 @@ use quorate_message::{
     Change, CommandRefusal, Configuration, Genesis, Learner, Member, NextKey,
     NextMember as Summary, Parameters,
 };
-use quorate_state::Denial;
+use quorate_state::{Denial, Owner};
 use std::collections::BTreeMap;
 
 /// For so long, an epoch waits for the keys of all members, in microseconds. A quorum is enough then.
@@ -47,6 +47,7 @@ pub(super) fn id_of(configuration: &Configuration) -> SigningDomain {
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct NextMember {
     name: Name,
+    owner: Owner,
     identity: PublicKey,
     key: PublicKey,
     address: Blob,
@@ -91,7 +92,11 @@ impl NextMember {
     }
 
     fn summary(&self, id: ReplicaId) -> Summary {
-        Summary { member: self.to_member(id), has_announced: self.has_announced }
+        Summary {
+            member: self.to_member(id),
+            owner: self.owner.clone(),
+            has_announced: self.has_announced,
+        }
     }
 }
 
@@ -100,9 +105,20 @@ impl Draft {
         let members = first.members.iter().map(|member| {
             let Member { id, name, identity, key, address } = member.clone();
             let (has_announced, has_new_disk, last_loss) = (false, false, None);
+            // No simulated replica has the name of a party, and there is never a single administrator.
+            let owner = Owner::Nobody;
             (
                 id,
-                NextMember { name, identity, key, address, has_announced, has_new_disk, last_loss },
+                NextMember {
+                    name,
+                    owner,
+                    identity,
+                    key,
+                    address,
+                    has_announced,
+                    has_new_disk,
+                    last_loss,
+                },
             )
         });
         Draft {
@@ -154,19 +170,32 @@ impl Draft {
                 == (next.replica, next.identity, next.replaces)
         };
         let Some(index) = self.learners.iter().position(is_named) else { return false };
-        let Learner { id, name, identity, address, replaces } = self.learners.remove(index);
+        let Learner { id, name, owner, identity, address, replaces } = self.learners.remove(index);
         if let Some(replaced) = replaces {
             self.members.remove(&replaced);
         }
         let (has_announced, has_new_disk, last_loss) = (true, true, None);
         let key = next.key;
-        let joined =
-            NextMember { name, identity, key, address, has_announced, has_new_disk, last_loss };
+        let joined = NextMember {
+            name,
+            owner,
+            identity,
+            key,
+            address,
+            has_announced,
+            has_new_disk,
+            last_loss,
+        };
         self.members.insert(id, joined);
         next.disk_was_lost
     }
 
-    fn change(&mut self, change: &Change, present: &Configuration) -> Result<(), CommandRefusal> {
+    fn change(
+        &mut self,
+        change: &Change,
+        by: &Owner,
+        present: &Configuration,
+    ) -> Result<(), CommandRefusal> {
         match change {
             Change::Admit { replica, address, replaces } => {
                 let replaces = replaces.as_ref().map(|old| old.id);
@@ -176,7 +205,14 @@ impl Draft {
                 let (name, identity, address) =
                     (replica.name.clone(), replica.identity, address.clone());
                 return self.admit(
-                    &Learner { id: replica.id, name, identity, address, replaces },
+                    &Learner {
+                        id: replica.id,
+                        name,
+                        owner: by.clone(),
+                        identity,
+                        address,
+                        replaces,
+                    },
                     present,
                 );
             }

@@ -646,6 +646,20 @@ impl Checker {
         self.replay.client(client)
     }
 
+    /// The policy after the agreed history so far.
+    pub fn policy(&self) -> Option<quorate_state::Policy> {
+        self.replay.members.policy().as_ref().map(|it| it.policy.clone())
+    }
+
+    pub fn has_had_policy(&self) -> bool {
+        self.replay.members.has_had_policy()
+    }
+
+    /// The number of the latest change request.
+    pub fn last_request(&self) -> u64 {
+        self.replay.last_request()
+    }
+
     fn check_notice(&mut self, id: ReplicaId, notice: &Notice) {
         self.export_notice(id, notice);
         match notice {

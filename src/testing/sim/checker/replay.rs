@@ -10,7 +10,7 @@ use crate::Coverage;
 use quorate_core::types::{ClientId, ClientProcess, Digest, Epoch, ReplicaId, Seq, Timestamp};
 use quorate_core::wire::{self, Blob};
 use quorate_kv::model::Store;
-use quorate_kv::{Action, KvOperation, KvRefusal, KvResult, LeaseId};
+use quorate_kv::{Action, KvOperation, KvOutcome, KvRefusal, KvResult, LeaseId};
 use quorate_message::{
     Batch, Command, Configuration, Genesis, Item, ItemKey, Parameters, Request, TimerReport,
 };
@@ -85,7 +85,8 @@ impl Replay {
 
     fn from(members: Members, summary: StateSummary) -> Replay {
         let sessions = vec![ClientSessions::default(); summary.sessions.len()];
-        let store = Store::new(members.present().parameters.history_bytes);
+        let mut store = Store::new(members.present().parameters.history_bytes);
+        store.follow(&[], members.clients().records(), 0);
         let clients = BTreeMap::from([(0, members.clients().clone())]);
         Replay {
             members,
@@ -155,6 +156,7 @@ impl Replay {
                     self.future_times.clear();
                     self.corrections.push(self.executed);
                     self.members.set_time_back(time.0, proposed.0);
+                    self.inform_store();
                     time = proposed;
                 }
             }
@@ -297,15 +299,19 @@ impl Replay {
         }
         self.store.caller = self.members.clients().caller(client);
         let result: Blob = match Command::from_operation(operation) {
-            Some(Ok(command)) => wire::encode(&self.members.execute(
-                &command,
-                (client, request.key),
-                (self.executed, time.0),
-            ))
-            .into(),
+            Some(Ok(command)) => {
+                let (from, at) = ((client, request.key), (self.executed, time.0));
+                let result = self.members.execute(&command, from, at, &self.store);
+                self.inform_store();
+                wire::encode(&result).into()
+            }
             Some(Err(_)) | None => match self.members.refuse(client, operation, time.0) {
                 Some(denial) => KvResult::Refused(KvRefusal::Denied(denial)).to_bytes().into(),
-                None => self.store.execute(operation, time.0, self.executed).to_bytes().into(),
+                None => {
+                    let result = self.store.execute(operation, time.0, self.executed);
+                    self.count_policy_event(&result);
+                    result.to_bytes().into()
+                }
             },
         };
         session.keep(number, result.len());
@@ -314,6 +320,29 @@ impl Replay {
         let executions = self.executions.entry(request.process()).or_default();
         executions.push((number, request.acknowledged.0));
         true
+    }
+
+    fn inform_store(&mut self) {
+        self.store.follow(
+            self.members.policy().as_slice(),
+            self.members.clients().records(),
+            self.executed,
+        );
+    }
+
+    fn count_policy_event(&mut self, result: &KvResult) {
+        match result {
+            KvResult::Done { outcome: KvOutcome::Request(request, _), .. } => {
+                self.events.count(&format!("change request {}", request.status.name()));
+            }
+            KvResult::Refused(KvRefusal::Policy(_)) => self.events.count("refused by a policy"),
+            KvResult::Done { .. } | KvResult::Refused(_) => {}
+        }
+    }
+
+    /// The number of the latest change request.
+    pub fn last_request(&self) -> u64 {
+        self.store.last_request()
     }
 
     /// Returns the maximum entries that the sessions of all clients need in the state now.

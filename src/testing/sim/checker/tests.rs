@@ -451,6 +451,7 @@ fn command_without_administrator_has_no_effect() {
         &Command::Vote(proposal_of(set_window())),
         (ClientId(0), PublicKey([0; 32])),
         (1, 1),
+        &quorate_kv::model::Store::new(0),
     );
     assert_eq!(result, Err(quorate_message::CommandRefusal::NotOpened));
     (1..20).for_each(|seq| members.end_batch(seq, 1 << 40));

@@ -82,6 +82,10 @@ const EVENTS: &[&str] = &[
 const READS: &[&str] = &[
     "bundle of several operations",
     "command SetAdmins",
+    "command SetPolicy",
+    "refused by a policy",
+    "change request executed",
+    "change request withdrawn",
     "run inputs that share a step",
     "bytes sent",
     "event Skipped",

@@ -10,7 +10,7 @@ mod fault;
 mod phase;
 mod restarts;
 
-pub use change::{ClientEdit, MemberChange};
+pub use change::{ClientEdit, MemberChange, PolicyKind};
 pub use costs::{Link, Tcp};
 pub use fault::{CRASH_POINTS, CrashPoint, Fault, Stage};
 pub use phase::{
@@ -240,6 +240,10 @@ impl Plan {
             _ => false,
         });
         is_later || self.byzantine_behaviours.iter().any(|(_, behaviour)| *behaviour == name)
+    }
+
+    pub fn has_policies(&self) -> bool {
+        self.changes.iter().any(|(_, change)| matches!(change, MemberChange::SetPolicy(_)))
     }
 
     /// Returns the largest window that any epoch may have.

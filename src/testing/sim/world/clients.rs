@@ -1,5 +1,6 @@
 //! Simulates the processes of correct clients: submits operations and checks their outcomes.
 
+use super::members::SHARED_KEYS;
 use super::party::FOLLOWER;
 use super::watches::Mirror;
 use super::{Purpose, Task, World};
@@ -279,6 +280,21 @@ impl World {
                 client.session.ask(now, Query::Revision, operations[0].clone())
             }
             4..=7 if reads => client.session.read(now, bytes),
+            5..=9 if self.checker.has_had_policy() => {
+                steps.clear();
+                let (count, number) =
+                    (plan.parameters.bundle_operations.min(6), self.checker.last_request());
+                let draw = |_| {
+                    operations::draw_shared(
+                        &mut client.random,
+                        SHARED_KEYS,
+                        client.revision,
+                        number,
+                    )
+                };
+                operations = (0..count).map(draw).map(|it| Blob::from(it.to_bytes())).collect();
+                client.session.submit(now, operations.clone())
+            }
             5..=7 => {
                 steps.clear();
                 let has_room = plan.parameters.bundle_operations >= 6;

@@ -5,22 +5,22 @@
 
 use super::replicas::{Membership, Node};
 use super::{Host, Purpose, Task, World};
-use crate::plan::{ClientEdit, MemberChange, Plan};
+use crate::plan::{ClientEdit, MemberChange, Plan, PolicyKind};
 use quorate_core::model::public_keys;
 use quorate_core::name::Name;
 use quorate_core::random::Random;
 use quorate_core::types::{ClientId, Epoch, ReplicaId, Span, Timestamp};
-use quorate_core::wire::{self, Blob};
+use quorate_core::wire::{self, Blob, List};
 use quorate_message::{
-    AdminRequest, Admins, Change, ChangeProposal, ClientChange, ClientRequest, Command,
-    CommandRefusal, CommandResult, Overview, Parameters, ProposalId, ProposalStatus, ReplicaRef,
-    Response, SignedProposal, Verdict,
+    AdminRequest, Admins, Change, ChangeProposal, ClientChange, ClientProfile, ClientRequest,
+    Command, CommandRefusal, CommandResult, Overview, Parameters, ProposalId, ProposalStatus,
+    ReplicaRef, Response, SignedProposal, Verdict,
 };
-use quorate_state::{KeyRange, Owner, Right, Rights};
+use quorate_state::{KeyRange, Owner, Policy, Right, Rights};
 use std::collections::BTreeSet;
 
 /// Indexes of the keys of possible administrators. Three are listed, and at least two must approve.
-/// The first one owns all clients, and stays. Hostile clients have the key of the second one.
+/// The first one owns most clients and all new replicas, and stays. Hostile clients have the key of the second one.
 const ADMIN_KEYS: [usize; 4] = [60, 61, 62, 63];
 
 /// Votes for earlier proposals that are sent after each executed one. They must have no effect.
@@ -34,6 +34,10 @@ const FIRST_CLIENT_KEY: usize = 64;
 
 /// Index of the first key that the faulty administrator tries to install.
 const FIRST_HOSTILE_KEY: usize = 112;
+
+/// The keys on which correct clients work if there are policies, and those of them that are protected.
+pub(super) const SHARED_KEYS: &str = "p/";
+const PROTECTED_KEYS: &str = "p/b";
 
 /// How long a proposal stays open.
 const LIFETIME: Span = Span::seconds(7 * 86_400);
@@ -85,6 +89,18 @@ pub(super) fn admins(plan: &Plan) -> Admins {
         return Admins::default();
     }
     first_admins()
+}
+
+/// With policies, every other correct client belongs to the third administrator, unless that may be removed.
+pub(super) fn client_profiles(plan: &Plan, count: usize) -> List<ClientProfile> {
+    let mut profiles = ClientProfile::sequence(count);
+    let may_leave = plan.changes.iter().any(|(_, it)| matches!(it, MemberChange::SetAdmins { .. }));
+    if plan.has_policies() && !may_leave {
+        let first = if plan.hostile_first { plan.hostile.len() } else { 0 };
+        let correct = profiles.0.iter_mut().skip(first).take(count - plan.hostile.len());
+        correct.step_by(2).for_each(|client| client.owner = first_admins().names.last().cloned());
+    }
+    profiles
 }
 
 fn first_admins() -> Admins {
@@ -280,7 +296,23 @@ impl World {
                 proposer *= usize::from(!matches!(edit, ClientEdit::Add | ClientEdit::ReplaceKeys));
                 vec![Change::Client(self.describe_edit(index, edit, hostile))]
             }
+            MemberChange::SetPolicy(kind) => {
+                let parties = BTreeSet::from_iter(&admins.names).into_iter().cloned().collect();
+                let to = match kind {
+                    PolicyKind::None => None,
+                    PolicyKind::WriteOnce => Some(Policy::WriteOnce),
+                    PolicyKind::Owned => Some(Policy::Owned),
+                    PolicyKind::Consent(needed) => Some(Policy::Consent { needed, parties }),
+                };
+                vec![Change::SetPolicy {
+                    prefix: PROTECTED_KEYS.into(),
+                    from: self.checker.policy(),
+                    to,
+                }]
+            }
             MemberChange::Admit(replaces) => {
+                // The admission would end with its owner.
+                proposer = 0;
                 let id = self.changes[index].admitted.unwrap_or_else(|| self.add_replica(index));
                 let address = Blob::from(format!("replica{}:7100", id.0).as_str());
                 let replaces = replaces.map(|id| self.replica_ref(id));
@@ -370,6 +402,10 @@ impl World {
                 self.changes[index].is_opened = true;
                 return self.change_members(index);
             }
+            // The policy names parties that have left.
+            ProposalStatus::Open if matches!(change, MemberChange::SetPolicy(_)) => {
+                return self.finish_change(index, None);
+            }
             ProposalStatus::Executed(_) => {
                 self.changes[index].is_executed = true;
                 let may_end_epoch =
@@ -401,8 +437,9 @@ impl World {
                 self.coverage.count("command refused for now");
                 self.retry_change(index);
             }
-            // The client was revoked, or an earlier proposal was executed and is no longer kept.
+            // The client was revoked, the prefix has keys, or an earlier proposal was executed and is no longer kept.
             CommandRefusal::InUse(_)
+            | CommandRefusal::Policy(_)
             | CommandRefusal::NotAMember(_)
             | CommandRefusal::Client(_)
             | CommandRefusal::Replaced(_) => self.finish_change(index, None),

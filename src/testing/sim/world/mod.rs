@@ -409,7 +409,7 @@ fn genesis(plan: &Plan) -> Arc<VerifiedGenesis> {
     let genesis = Genesis {
         name: b"simulated".to_vec().into(),
         replica_names: quorate_core::name::Name::sequence("replica", replicas),
-        client_profiles: quorate_message::ClientProfile::sequence(all.len() - replicas),
+        client_profiles: members::client_profiles(plan, clients),
         replicas: all[..replicas].to_vec().into(),
         identities: all[..replicas].to_vec().into(),
         admins: members::admins(plan),

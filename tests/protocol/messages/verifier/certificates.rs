@@ -261,6 +261,10 @@ fn rejects_receipts_with_different_contents() {
         assert_eq!(judge(body, members.clone()), Ok(()));
         let others = [
             Receipt { client: ClientId(2), ..body },
+            Receipt {
+                names: quorate_message::ClientNames::new(b"other", &Default::default()),
+                ..body
+            },
             Receipt { number: RequestNumber(8), ..body },
             Receipt { seq: Seq(5), ..body },
             Receipt { time: Timestamp(5), ..body },

@@ -7,11 +7,13 @@ use super::Members;
 use quorate_core::crypto::PublicKey;
 use quorate_core::name::Name;
 use quorate_core::types::{ClientId, Seq, Span, Timestamp};
+use quorate_core::wire::Blob;
+use quorate_kv::model::Store;
 use quorate_message::{
     Admins, Applied, Change, ChangeProposal, ClientChange, Command, CommandRefusal, CommandResult,
     Overview, ProposalStatus, Response, SignedProposal, Standing, Verdict,
 };
-use quorate_state::{ClientRefusal, Owner};
+use quorate_state::{ClientRefusal, Owner, Policy, PolicyRefusal, Protection};
 use std::collections::{BTreeMap, BTreeSet};
 
 const SECOND: u64 = 1_000_000;
@@ -46,12 +48,23 @@ pub(super) struct Governance {
     /// The time that the changes of each administrator have used up (GV-6).
     paid: BTreeMap<Name, u64>,
     executed: u64,
+    /// Simulations protect one prefix.
+    policy: Option<Protection>,
+    has_had_policy: bool,
 }
 
 impl Governance {
     pub(super) fn new(admins: &Admins) -> Governance {
         let (opened, paid) = (BTreeMap::new(), BTreeMap::new());
-        Governance { admins: admins.clone(), version: 0, opened, paid, executed: 0 }
+        Governance {
+            admins: admins.clone(),
+            version: 0,
+            opened,
+            paid,
+            executed: 0,
+            policy: None,
+            has_had_policy: false,
+        }
     }
 
     fn next_serial(&self, name: &Name) -> u64 {
@@ -116,13 +129,46 @@ impl Members {
         command: &Command,
         from: (ClientId, PublicKey),
         at: At,
+        store: &Store,
     ) -> CommandResult {
         match command {
-            Command::Vote(signed) => self.vote(signed, at).map(Response::Voted),
-            Command::RevokeSelf(name) => self.revoke_sender(name, from, at).map(Response::Changed),
+            Command::Vote(signed) => self.vote(signed, at, store).map(Response::Voted),
+            Command::RevokeSelf(name) => {
+                self.revoke_sender(name, from, at, store).map(Response::Changed)
+            }
             Command::Overview => Ok(Response::Overview(Box::new(self.overview(at.1)))),
-            Command::Show(_) => unreachable!("no simulated operator asks for a proposal"),
+            Command::Show(_) | Command::Policies => {
+                unreachable!("no simulated operator asks for these")
+            }
         }
+    }
+
+    pub fn policy(&self) -> &Option<Protection> {
+        &self.governance.policy
+    }
+
+    pub fn has_had_policy(&self) -> bool {
+        self.governance.has_had_policy
+    }
+
+    /// PO-1. Returns the new policy.
+    fn change_policy(
+        &self,
+        prefix: &Blob,
+        from: &Option<Policy>,
+        to: &Option<Policy>,
+        store: &Store,
+    ) -> Result<Option<Protection>, CommandRefusal> {
+        if self.policy().as_ref().map(|it| &it.policy) != from.as_ref() {
+            return Err(CommandRefusal::Stale);
+        }
+        let Some(policy) = to.clone() else { return Ok(None) };
+        let stays_consent =
+            matches!((from, &policy), (Some(Policy::Consent { .. }), Policy::Consent { .. }));
+        if store.has_keys_under(prefix) && !stays_consent {
+            return Err(PolicyRefusal::NotEmpty.into());
+        }
+        Ok(Some(Protection { prefix: prefix.clone(), policy, since: self.governance.executed + 1 }))
     }
 
     /// TM-6
@@ -153,13 +199,16 @@ impl Members {
                 .iter()
                 .map(|name| self.governance.next_serial(name))
                 .collect(),
-            // No simulated replica has the name of a party.
-            removed_parties: Default::default(),
         }
     }
 
     /// GV-4. No simulated client has the name of a party, so only a new approval executes a proposal.
-    fn vote(&mut self, signed: &SignedProposal, at: At) -> Result<Standing, CommandRefusal> {
+    fn vote(
+        &mut self,
+        signed: &SignedProposal,
+        at: At,
+        store: &Store,
+    ) -> Result<Standing, CommandRefusal> {
         let (proposal, proposer) = (&signed.proposal, &signed.proposal.id.proposer);
         let index = self.governance.find_or_open(signed, at.1)?;
         let mut opened = self.governance.opened[proposer][index].clone();
@@ -169,7 +218,7 @@ impl Members {
             } else if proposal.expires.0 <= at.1 {
                 opened.status = ProposalStatus::Expired;
             } else {
-                self.count_votes(&mut opened, signed, at);
+                self.count_votes(&mut opened, signed, at, store);
             }
         }
         let standing =
@@ -178,7 +227,7 @@ impl Members {
         Ok(standing)
     }
 
-    fn count_votes(&mut self, opened: &mut Opened, signed: &SignedProposal, at: At) {
+    fn count_votes(&mut self, opened: &mut Opened, signed: &SignedProposal, at: At, store: &Store) {
         let (ChangeProposal { id, admins, changes, .. }, mut has_new_approval) =
             (&signed.proposal, false);
         for vote in &signed.votes {
@@ -195,12 +244,18 @@ impl Members {
             _ => false,
         };
         let needed = if changes.iter().all(is_own) { 1 } else { usize::from(admins.needed) };
+        let lacks_consent = |change: &Change| match change {
+            Change::SetPolicy { from: Some(Policy::Consent { needed, parties }), .. } => {
+                approvers.iter().filter(|it| parties.contains(it)).count() < usize::from(*needed)
+            }
+            _ => false,
+        };
         if !approvers.contains(&id.proposer) {
             opened.status = ProposalStatus::Withdrawn;
-        } else if approvers.len() < needed {
+        } else if approvers.len() < needed || changes.iter().any(lacks_consent) {
             opened.status = ProposalStatus::Open;
         } else if has_new_approval {
-            opened.status = match self.apply(changes, &party, at) {
+            opened.status = match self.apply(changes, &party, at, store) {
                 Ok(applied) => ProposalStatus::Executed(applied),
                 Err(refusal) if needed == 1 => ProposalStatus::Refused(refusal),
                 Err(refusal) => ProposalStatus::Blocked(refusal),
@@ -214,6 +269,7 @@ impl Members {
         name: &Name,
         (client, key): (ClientId, PublicKey),
         at: At,
+        store: &Store,
     ) -> Result<Applied, CommandRefusal> {
         let sender = &self.clients.records()[client.0 as usize];
         if sender.keys[0].signing != key {
@@ -223,7 +279,7 @@ impl Members {
             return Err(CommandRefusal::NotOwner);
         }
         let change = ClientChange::Revoke { name: name.clone(), owner: sender.owner.clone() };
-        self.apply(&[Change::Client(change)], &Owner::Nobody, at)
+        self.apply(&[Change::Client(change)], &Owner::Nobody, at, store)
     }
 
     /// Makes all changes or none.
@@ -232,11 +288,16 @@ impl Members {
         changes: &[Change],
         by: &Owner,
         (seq, time): At,
+        store: &Store,
     ) -> Result<Applied, CommandRefusal> {
         let (mut draft, mut clients) = (self.draft.clone(), self.clients.clone());
         let (mut admins, mut keyed) = (self.governance.admins.clone(), Vec::new());
+        let mut policy = self.policy().clone();
         for change in changes {
             match change {
+                Change::SetPolicy { prefix, from, to } => {
+                    policy = self.change_policy(prefix, from, to, store)?
+                }
                 Change::Client(change) => keyed.extend(clients.change(change, by, time)?),
                 Change::SetNeeded(needed) => admins.needed = *needed,
                 Change::RemoveAdmin(name) => {
@@ -255,7 +316,7 @@ impl Members {
                     admins.names.0.push(new.name.clone());
                     admins.keys.0.push(new.key);
                 }
-                change => draft.change(change, self.present())?,
+                change => draft.change(change, by, self.present())?,
             }
         }
         draft.check(self.present())?;
@@ -266,6 +327,8 @@ impl Members {
         let governance = &mut self.governance;
         governance.version += u64::from(admins != governance.admins);
         governance.executed += 1;
+        governance.has_had_policy |= policy.is_some();
+        governance.policy = policy;
         (self.draft, self.clients, governance.admins) = (draft, clients, admins);
         Ok(Applied {
             number: governance.executed,

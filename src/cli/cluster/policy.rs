@@ -1,0 +1,159 @@
+//! `quorate policy`: protects prefixes from any single party.
+
+use super::proposing::Proposing;
+use crate::Failure;
+use crate::globals::Globals;
+use clap::{Args, Subcommand, ValueEnum};
+use comfy_table::{Table, presets::NOTHING};
+use quorate_admin::governance::policies;
+use quorate_admin::governance::policies::ListedPolicy;
+use quorate_client::{Blob, KeyRange, Policy, Protection, Range, ReadMode};
+use quorate_core::name::Name;
+use quorate_kv::Content;
+use quorate_state::PolicyRefusal;
+use serde::Serialize;
+use std::fmt;
+
+/// List, set or lift the policies that protect prefixes
+///
+/// A policy binds every client, also one with all rights. It grants no rights.
+#[derive(Subcommand)]
+pub enum Command {
+    /// List all policies
+    #[command(after_help = "Examples:
+  quorate policy list")]
+    List,
+    /// Propose a policy for an empty prefix, or other parties for a consent policy
+    ///
+    /// Policies cannot overlap, and protected keys cannot have a lease. A consent policy is replaced only
+    /// if the approvals include its own consent.
+    #[command(after_help = "Examples:
+  quorate policy set audit/ write-once --admin-key keys/admin.key
+  quorate policy set names/ owned --admin-key keys/admin.key
+  quorate policy set contracts/ consent --parties acme,bolt,cora --needed 2 --admin-key keys/admin.key")]
+    Set(Set),
+    /// Propose to lift the policy of a prefix
+    ///
+    /// A consent policy is lifted only if the approvals include its own consent.
+    #[command(after_help = "Examples:
+  quorate policy lift names/ --admin-key keys/admin.key")]
+    Lift {
+        /// The prefix; \xNN is any byte
+        #[arg(value_parser = parse_prefix)]
+        prefix: Blob,
+        #[command(flatten)]
+        proposing: Proposing,
+    },
+}
+
+#[derive(Args)]
+pub struct Set {
+    /// The prefix; \xNN is any byte
+    #[arg(value_parser = parse_prefix)]
+    prefix: Blob,
+    /// The kind of policy
+    policy: Kind,
+    /// The parties whose consent counts
+    #[arg(
+        long,
+        value_name = "NAME,...",
+        value_delimiter = ',',
+        required_if_eq("policy", "consent")
+    )]
+    parties: Vec<Name>,
+    /// How many of them must consent [default: all]
+    #[arg(long, value_name = "N", requires = "parties")]
+    needed: Option<u16>,
+    #[command(flatten)]
+    proposing: Proposing,
+}
+
+#[derive(Clone, Copy, ValueEnum)]
+enum Kind {
+    /// A key can be created, but never changed or deleted
+    WriteOnce,
+    /// Only the party that created a key can change or delete it
+    Owned,
+    /// Each change needs the consent of several parties; see 'quorate consent'
+    Consent,
+}
+
+fn parse_prefix(text: &str) -> Result<Blob, &'static str> {
+    let bytes = quorate_config::unescape(text).map(Blob::from);
+    bytes.ok_or("a backslash must begin \\xNN; write \\x5c for the backslash itself")
+}
+
+fn query_policies(globals: &Globals) -> Result<Vec<Protection>, Failure> {
+    globals.with_client(async |client| Ok(policies(client).await?))
+}
+
+impl Command {
+    pub fn run(self, globals: &Globals) -> Result<(), Failure> {
+        match self {
+            Command::List => {
+                let policies = query_policies(globals)?.iter().map(ListedPolicy::new).collect();
+                globals.output().show(&PolicyList { policies })
+            }
+            Command::Set(command) => command.run(globals),
+            Command::Lift { prefix, proposing } => {
+                let current = query_policies(globals)?;
+                proposing.run(globals, |planner| planner.change_policy(&current, prefix, None))
+            }
+        }
+    }
+}
+
+impl Set {
+    fn run(self, globals: &Globals) -> Result<(), Failure> {
+        let Set { prefix, policy, mut parties, needed, proposing } = self;
+        parties.sort();
+        let policy = match policy {
+            Kind::Consent => Policy::Consent {
+                needed: needed.unwrap_or(parties.len().try_into().unwrap_or(u16::MAX)),
+                parties: parties.into(),
+            },
+            _ if !parties.is_empty() => {
+                return Err(Failure::usage("only a consent policy names parties: omit --parties"));
+            }
+            Kind::WriteOnce => Policy::WriteOnce,
+            Kind::Owned => Policy::Owned,
+        };
+        if prefix.ends_with(b"*") {
+            note!(
+                "WARNING: '*' is no wildcard, so the policy covers only keys with a literal '*': omit it"
+            );
+        }
+        let current = query_policies(globals)?;
+        let old = current.iter().find(|it| it.prefix == prefix).map(|it| &it.policy);
+        if !old.is_some_and(|old| *old == policy || policy.may_take_over_from(old)) {
+            require_empty(globals, &prefix)?;
+        }
+        proposing.run(globals, |planner| planner.change_policy(&current, prefix, Some(policy)))
+    }
+}
+
+/// Saves the others a vote in vain. The cluster checks it again, so this client need not be able to.
+fn require_empty(globals: &Globals, prefix: &[u8]) -> Result<(), Failure> {
+    let first = Range { limit: 1, content: Content::Keys, ..Range::of(KeyRange::prefix(prefix)) };
+    match globals.run(async |store| store.range(first, ReadMode::Quorum).await) {
+        Ok(read) if !read.found.items.is_empty() => Err(Failure::refused(PolicyRefusal::NotEmpty)),
+        Ok(_) | Err(_) => Ok(()),
+    }
+}
+
+#[derive(Serialize)]
+struct PolicyList {
+    policies: Vec<ListedPolicy>,
+}
+
+impl fmt::Display for PolicyList {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.policies.is_empty() {
+            return writeln!(out, "no policies");
+        }
+        let mut table = Table::new();
+        table.load_style(NOTHING).set_header(["PREFIX", "POLICY"]);
+        table.add_rows(self.policies.iter().map(|policy| &policy.text));
+        writeln!(out, "{table}")
+    }
+}

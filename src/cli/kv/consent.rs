@@ -1,0 +1,193 @@
+//! `quorate consent`: changes keys under a consent policy.
+
+use super::args::{bytes, read_value};
+use crate::Failure;
+use crate::globals::Globals;
+use clap::{Args, Subcommand};
+use comfy_table::{Table, presets::NOTHING};
+use quorate_admin::items::{ListedRequest, RequestReport, quote_truncated};
+use quorate_client::{ChangeRequest, Edit, RequestStatus, Requested};
+use quorate_kv::{ConsentOperation, KvOperation};
+use quorate_message::describe::names;
+use serde::Serialize;
+use std::ffi::OsString;
+use std::path::PathBuf;
+
+/// Propose, review and approve changes of keys under a consent policy
+///
+/// The client acts for its party, and needs the rights to read and write the policy's whole prefix.
+#[derive(Subcommand)]
+pub enum Command {
+    /// List the requests that wait for your party
+    #[command(after_help = "Examples:
+  quorate consent list
+  quorate consent list --all")]
+    List {
+        /// Include all other requests that the cluster keeps, open or closed
+        #[arg(long)]
+        all: bool,
+    },
+    /// Show a request as a diff, and who has approved it
+    #[command(after_help = "Examples:
+  quorate consent show 7")]
+    Show {
+        /// Number of the request
+        number: u64,
+    },
+    /// Request a change of up to 32 keys, with your party's consent
+    ///
+    /// The request covers the keys as they are now. It becomes stale if another request changes one of them.
+    #[command(after_help = "Examples:
+  quorate consent propose --put contracts/fee 120
+  quorate consent propose --put contracts/2027 - --delete contracts/draft < contract.txt")]
+    Propose(Propose),
+    /// Consent to a request; the last consent that it needs executes it
+    ///
+    /// A number always stands for the same change.
+    #[command(after_help = "Examples:
+  quorate consent approve 7
+  quorate consent approve 7 --receipt contract.receipt")]
+    Approve(Decide),
+    /// Take your party's consent back, or decline to give it
+    ///
+    /// This is final. It closes the request if your party proposed it, or if too few parties are left.
+    #[command(after_help = "Examples:
+  quorate consent withdraw 7")]
+    Withdraw(Decide),
+}
+
+#[derive(Args)]
+pub struct Propose {
+    /// Write this key; the value - reads standard input. May be repeated
+    #[arg(long, num_args = 2, value_names = ["KEY", "VALUE"], allow_hyphen_values = true)]
+    #[arg(required_unless_present = "delete")]
+    put: Vec<OsString>,
+    /// Delete this key. May be repeated
+    #[arg(long, value_name = "KEY")]
+    delete: Vec<OsString>,
+    #[command(flatten)]
+    receipt: ReceiptFile,
+}
+
+#[derive(Args)]
+pub struct Decide {
+    /// Number of the request
+    number: u64,
+    #[command(flatten)]
+    receipt: ReceiptFile,
+}
+
+#[derive(Args)]
+struct ReceiptFile {
+    /// Write a receipt to this new file; it proves the edits, the status and who has consented
+    #[arg(long, value_name = "FILE")]
+    receipt: Option<PathBuf>,
+}
+
+#[derive(Serialize)]
+struct RequestList {
+    requests: Vec<ListedRequest>,
+}
+
+impl Command {
+    pub fn run(self, globals: &Globals) -> Result<(), Failure> {
+        let (operation, file) = match self {
+            Command::List { all } => return list(globals, all),
+            Command::Show { number } => {
+                let report = globals.run(async |store| {
+                    RequestReport::fetch(store, store.request(number).await?).await
+                })?;
+                return globals.output().show(&report);
+            }
+            Command::Propose(command) => {
+                (ConsentOperation::Propose(command.edits()?.into()), command.receipt)
+            }
+            Command::Approve(Decide { number, receipt }) => {
+                (ConsentOperation::Approve(number), receipt)
+            }
+            Command::Withdraw(Decide { number, receipt }) => {
+                (ConsentOperation::Withdraw(number), receipt)
+            }
+        };
+        let ((_, outcome), saved) =
+            globals.execute(KvOperation::Consent(operation), file.receipt.as_deref())?;
+        let request = Requested::from_outcome(outcome)?.request;
+        let listed = ListedRequest::new(&request);
+        globals.output().print(&describe(&request), &listed).map_err(Failure::though_done)?;
+        saved
+    }
+}
+
+impl Propose {
+    fn edits(&self) -> Result<Vec<Edit>, Failure> {
+        if self.put.chunks(2).filter(|pair| pair[1] == "-").count() > 1 {
+            return Err(Failure::usage(
+                "only one value can come from standard input: pass the others as arguments",
+            ));
+        }
+        let puts =
+            self.put.chunks(2).map(|pair| Ok(Edit::put(&bytes(&pair[0]), &read_value(&pair[1])?)));
+        puts.chain(self.delete.iter().map(|key| Ok(Edit::delete(&bytes(key))))).collect()
+    }
+}
+
+fn describe(request: &ChangeRequest) -> String {
+    let (number, approvers) = (request.number, names(&request.approvers()));
+    match request.status {
+        RequestStatus::Open => format!(
+            "Request {number} is approved by {approvers}, and waits for {}.\nThey read it with 'quorate consent \
+             show {number}', and consent with 'quorate consent approve {number}'.\n",
+            names(&request.awaited())
+        ),
+        RequestStatus::Executed(revision) => {
+            format!(
+                "Request {number} was executed at revision {revision}, with the consent of {approvers}.\n"
+            )
+        }
+        closed => format!("Request {number} is closed: {}.\n", closed.explain()),
+    }
+}
+
+fn list(globals: &Globals, all: bool) -> Result<(), Failure> {
+    let id = globals.config()?.id;
+    let (mut requests, clients) = globals.run(async |store| {
+        Ok::<_, Failure>((store.requests().await?, store.client().clients().await?))
+    })?;
+    let own = clients.iter().find(|(client, _)| *client == id).and_then(|(_, it)| it.owner.party());
+    requests.retain(|request| all || own.is_some_and(|own| request.awaited().contains(own)));
+    let text = match &requests[..] {
+        [] if all => "no requests\n".into(),
+        [] => "no request waits for your party; --all lists the others\n".into(),
+        requests => format!("{}\n", table(requests)),
+    };
+    globals
+        .output()
+        .print(&text, &RequestList { requests: requests.iter().map(ListedRequest::new).collect() })
+}
+
+fn table(requests: &[ChangeRequest]) -> Table {
+    let mut table = Table::new();
+    table.load_style(NOTHING).set_header([
+        "NUMBER",
+        "STATUS",
+        "PROPOSER",
+        "APPROVED BY",
+        "WAITS FOR",
+        "KEYS",
+    ]);
+    for request in requests {
+        let first = quote_truncated(&request.first_key);
+        table.add_row([
+            request.number.to_string(),
+            request.status.name().into(),
+            request.proposer.to_string(),
+            names(&request.approvers()),
+            names(&request.awaited()),
+            match request.key_count.saturating_sub(1) {
+                0 => first,
+                more => format!("{first} and {more} more"),
+            },
+        ]);
+    }
+    table
+}

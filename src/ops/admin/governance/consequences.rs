@@ -1,0 +1,261 @@
+//! Says who has which power in a cluster: for its founders, for the approvers of a proposal, and in the console.
+
+use super::{QueryError, queries};
+use quorate_client::Client;
+use quorate_config::ClusterFile;
+use quorate_core::name::Name;
+use quorate_core::size::Size;
+use quorate_core::types::{Committee, ReplicaId};
+use quorate_core::wire::Blob;
+use quorate_message::{Change, ChangeProposal, ClientChange, Parameters, ReplicaRef, describe};
+use quorate_state::{ClientRecord, KeyRange, Owner, Protection, Rights, party_bytes};
+use serde::Serialize;
+use std::collections::BTreeMap;
+use std::fmt;
+
+/// Maximum clients that the text names in one line. A proposal's own clients also have a warning each.
+const MAX_NAMED: usize = 12;
+
+/// What gives parties power. Admitted replicas count as members.
+#[derive(Clone, Debug)]
+pub struct Powers {
+    parties: Vec<Name>,
+    /// The owner of each replica, and the member that leaves when it joins.
+    replicas: BTreeMap<ReplicaId, (Owner, Option<ReplicaId>)>,
+    /// The clients that were not revoked, by name.
+    clients: BTreeMap<Blob, (Owner, Rights)>,
+    policies: BTreeMap<Blob, Protection>,
+    parameters: Parameters,
+}
+
+#[derive(Clone, Debug, Serialize)]
+pub struct Consequences {
+    replicas: Vec<OwnedReplicas>,
+    tolerated_faults: usize,
+    /// The clients that may write keys without their party's prefix, `NAME/`.
+    outside_writers: Vec<OutsideWriter>,
+    party_quota_bytes: u64,
+    #[serde(skip)]
+    pub warnings: Vec<String>,
+}
+
+#[derive(Clone, Debug, Serialize)]
+struct OwnedReplicas {
+    owner: String,
+    count: usize,
+}
+
+#[derive(Clone, Debug, Serialize)]
+struct OutsideWriter {
+    client: String,
+    owner: String,
+    has_quota: bool,
+}
+
+impl Powers {
+    /// The powers with which a cluster starts. `clients` include restored ones.
+    pub fn at_start(
+        file: &ClusterFile,
+        clients: &[ClientRecord],
+        policies: Vec<Protection>,
+    ) -> Powers {
+        let owners = file.replicas.iter().map(|it| (file.admins.owner_of(&it.name), None));
+        Powers {
+            parties: file.admins.names.to_vec(),
+            replicas: (0..).map(ReplicaId).zip(owners).collect(),
+            clients: by_name(clients.iter().cloned()),
+            policies: policies.into_iter().map(|it| (it.prefix.clone(), it)).collect(),
+            parameters: file.parameters,
+        }
+    }
+
+    /// Queries the current powers.
+    pub async fn fetch(client: &Client) -> Result<Powers, QueryError> {
+        let (overview, policies) =
+            (queries::overview(client).await?, queries::policies(client).await?);
+        let members = overview.next.into_iter().map(|it| (it.member.id, (it.owner, None)));
+        let learners = overview.learners.into_iter().map(|it| (it.id, (it.owner, it.replaces)));
+        Ok(Powers {
+            parties: overview.admins.names.0,
+            replicas: members.chain(learners).collect(),
+            clients: by_name(client.clients().await?.into_iter().map(|(_, record)| record)),
+            policies: policies.into_iter().map(|it| (it.prefix.clone(), it)).collect(),
+            parameters: overview.next_parameters,
+        })
+    }
+
+    /// The powers if a proposal is executed now.
+    pub fn after(&self, proposal: &ChangeProposal) -> Powers {
+        let mut powers = self.clone();
+        proposal.changes.iter().for_each(|change| powers.apply(change, &proposal.id.proposer));
+        powers
+    }
+
+    fn apply(&mut self, change: &Change, proposer: &Name) {
+        let mut admit = |id, owner: &Name, replaces: &Option<ReplicaRef>| {
+            let replaces = replaces.as_ref().map(|old| old.id);
+            self.replicas.insert(id, (Owner::Party(owner.clone()), replaces));
+        };
+        match change {
+            Change::Admit { replica, replaces, .. } => admit(replica.id, proposer, replaces),
+            Change::AddParty { party, replica, replaces } => {
+                admit(*replica, &party.name, replaces);
+                let client = (Owner::Party(party.name.clone()), party.rights.clone());
+                self.clients.insert(party.name.to_blob(), client);
+                self.parties.push(party.name.clone());
+            }
+            Change::Remove(replica) => _ = self.replicas.remove(&replica.id),
+            Change::SetAdmin(request) if self.parties.contains(&request.name) => {}
+            Change::SetAdmin(request) => self.parties.push(request.name.clone()),
+            Change::RemoveAdmin(name) => {
+                self.parties.retain(|party| party != name);
+                self.clients.retain(|_, (owner, _)| owner.party() != Some(name));
+            }
+            Change::Client(ClientChange::Add { request, rights }) => {
+                self.clients
+                    .insert(request.name.to_blob(), (request.owner.clone(), rights.clone()));
+            }
+            Change::Client(ClientChange::SetRights { name, to, .. }) => {
+                self.clients.entry(name.to_blob()).and_modify(|(_, rights)| *rights = to.clone());
+            }
+            Change::Client(ClientChange::Revoke { name, .. }) => {
+                _ = self.clients.remove(&name.to_blob())
+            }
+            Change::SetPolicy { prefix, to: Some(policy), .. } => {
+                let new = Protection { prefix: prefix.clone(), policy: policy.clone(), since: 0 };
+                self.policies.insert(prefix.clone(), new);
+            }
+            Change::SetPolicy { prefix, to: None, .. } => _ = self.policies.remove(prefix),
+            Change::SetParameters { to, .. } => self.parameters = *to,
+            Change::Move(..)
+            | Change::SetNeeded(_)
+            | Change::Client(ClientChange::Rotate { .. }) => {}
+        }
+    }
+
+    pub fn policies(&self) -> impl Iterator<Item = &Protection> {
+        self.policies.values()
+    }
+
+    /// The owner of a client that was not revoked.
+    pub(super) fn owner_of(&self, client: &Name) -> Option<&Owner> {
+        self.clients.get(&client.to_blob()).map(|(owner, _)| owner)
+    }
+
+    pub fn consequences(&self) -> Consequences {
+        let counts = self.count_replicas();
+        let size = u16::try_from(counts.values().sum::<usize>()).ok().and_then(Committee::new);
+        let tolerated_faults = size.map_or(0, Committee::faults);
+        let outside =
+            self.clients.iter().filter(|(_, (owner, rights))| writes_outside(owner, rights));
+        let outside = outside.map(|(name, (owner, rights))| OutsideWriter {
+            client: name.escape_ascii().to_string(),
+            owner: owner.to_string(),
+            has_quota: has_quota(rights),
+        });
+        let mut warnings = self.describe_dominance(&counts, tolerated_faults);
+        warnings.extend(self.describe_frozen_prefixes());
+        let owned =
+            |(owner, count): (Owner, usize)| OwnedReplicas { owner: owner.to_string(), count };
+        Consequences {
+            replicas: counts.into_iter().map(owned).collect(),
+            tolerated_faults,
+            outside_writers: outside.collect(),
+            party_quota_bytes: party_bytes(
+                self.parameters.data_bytes,
+                self.parameters.party_percent,
+            ),
+            warnings,
+        }
+    }
+
+    fn count_replicas(&self) -> BTreeMap<Owner, usize> {
+        let mut counts =
+            BTreeMap::from_iter(self.parties.iter().map(|it| (Owner::Party(it.clone()), 0)));
+        let is_replaced = |id| self.replicas.values().any(|(_, replaces)| *replaces == Some(id));
+        for (_, (owner, _)) in self.replicas.iter().filter(|(id, _)| !is_replaced(**id)) {
+            *counts.entry(owner.clone()).or_default() += 1;
+        }
+        counts
+    }
+
+    /// A cluster with one administrator makes no promise to others, so it needs no warning.
+    fn describe_dominance(&self, counts: &BTreeMap<Owner, usize>, tolerated: usize) -> Vec<String> {
+        let size: usize = counts.values().sum();
+        let describe = |(owner, count): (&Owner, &usize)| {
+            let party = owner.party().filter(|_| *count > tolerated && self.parties.len() > 1)?;
+            Some(format!(
+                "{party} has {count} of the {size} replicas, but only {tolerated} may be faulty: the others must trust it"
+            ))
+        };
+        counts.iter().filter_map(describe).collect()
+    }
+
+    fn describe_frozen_prefixes(&self) -> impl Iterator<Item = String> {
+        let frozen = self.policies().filter(|it| !it.policy.is_met_by(&self.parties));
+        frozen.map(|Protection { prefix, policy, .. }| {
+            format!(
+                "too few parties are left for the {}, so neither the keys under {} nor that policy can ever change",
+                describe::policy(policy),
+                describe::quote(prefix)
+            )
+        })
+    }
+}
+
+fn by_name(clients: impl Iterator<Item = ClientRecord>) -> BTreeMap<Blob, (Owner, Rights)> {
+    let valid = clients.filter(|client| !client.is_revoked);
+    valid.map(|client| (client.name, (client.owner, client.rights))).collect()
+}
+
+/// Whether a client may write keys without its party's prefix.
+pub(super) fn writes_outside(owner: &Owner, rights: &Rights) -> bool {
+    let own = owner.party().map(|party| KeyRange::prefix(format!("{party}/").as_bytes()));
+    let mut written = rights.keys.iter().filter(|right| right.write && !right.keys.is_empty());
+    written.any(|right| !own.as_ref().is_some_and(|own| own.covers(&right.keys)))
+}
+
+pub(super) fn has_quota(rights: &Rights) -> bool {
+    rights.max_bytes.is_some() || rights.use_party_quota()
+}
+
+impl Consequences {
+    /// The facts without the warnings, one line each.
+    pub fn lines(&self) -> Vec<String> {
+        let replicas = self.replicas.iter().map(|it| format!("{} {}", it.owner, it.count));
+        let unlimited = self.outside_writers.iter().filter(|writer| !writer.has_quota);
+        vec![
+            format!(
+                "replicas: {}; {} may be faulty",
+                Vec::from_iter(replicas).join(", "),
+                self.tolerated_faults
+            ),
+            format!(
+                "may write outside their party's prefix: {}",
+                name_clients(self.outside_writers.iter())
+            ),
+            format!("have no quota, and can fill the store: {}", name_clients(unlimited)),
+            format!(
+                "each party's clients with limited rights share {}",
+                Size(self.party_quota_bytes)
+            ),
+        ]
+    }
+}
+
+fn name_clients<'a>(clients: impl Iterator<Item = &'a OutsideWriter>) -> String {
+    let names = Vec::from_iter(clients.map(|it| format!("{} (of {})", it.client, it.owner)));
+    match names.split_at_checked(MAX_NAMED) {
+        _ if names.is_empty() => "no clients".into(),
+        Some((first, rest)) if !rest.is_empty() => {
+            format!("{}, and {} more: see 'quorate client list'", first.join(", "), rest.len())
+        }
+        _ => names.join(", "),
+    }
+}
+
+impl fmt::Display for Consequences {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.lines().iter().try_for_each(|line| writeln!(out, "  {line}"))
+    }
+}

@@ -1,0 +1,71 @@
+//! The policies on prefixes, and the changes of them.
+
+use super::planner::Planned;
+use super::{ArgumentError, Planner, RefusedError};
+use quorate_core::hex::hex;
+use quorate_core::name::Name;
+use quorate_core::wire::Blob;
+use quorate_message::{Change, CommandRefusal, describe};
+use quorate_state::policy::require_settable;
+use quorate_state::{Policy, PolicyRefusal, Protection};
+use serde::Serialize;
+
+/// A policy, for the command line, the console and the gateway.
+#[derive(Clone, Serialize)]
+pub struct ListedPolicy {
+    /// None unless it is UTF-8.
+    prefix: Option<String>,
+    prefix_hex: String,
+    policy: &'static str,
+    /// Only a consent policy has these.
+    needed: Option<u16>,
+    parties: Vec<Name>,
+    since_change: u64,
+    /// The prefix and the policy, safe to print.
+    #[serde(skip)]
+    pub text: [String; 2],
+}
+
+impl ListedPolicy {
+    pub fn new(Protection { prefix, policy, since }: &Protection) -> ListedPolicy {
+        let (kind, needed) = match policy {
+            Policy::WriteOnce => ("write-once", None),
+            Policy::Owned => ("owned", None),
+            Policy::Consent { needed, .. } => ("consent", Some(*needed)),
+        };
+        ListedPolicy {
+            prefix: str::from_utf8(prefix).ok().map(str::to_owned),
+            prefix_hex: hex(prefix),
+            policy: kind,
+            needed,
+            parties: policy.parties().to_vec(),
+            since_change: *since,
+            text: [describe::quote(prefix), describe::policy(policy)],
+        }
+    }
+}
+
+impl Planner<'_> {
+    /// Sets or lifts the policy of a prefix. Refuses what the cluster would, before it gathers approvals in vain.
+    pub fn change_policy(
+        &self,
+        current: &[Protection],
+        prefix: Blob,
+        to: Option<Policy>,
+    ) -> Planned {
+        let from = current.iter().find(|it| it.prefix == prefix).map(|it| it.policy.clone());
+        match &to {
+            None if from.is_none() => return Err(RefusedError::NoPolicy(prefix).into()),
+            _ if from == to => return Err(ArgumentError::SamePolicy.into()),
+            None => {}
+            Some(policy) => {
+                require_settable(&prefix, policy, current.iter().cloned())
+                    .map_err(CommandRefusal::from)?;
+                if !policy.parties().iter().all(|it| self.overview.admins.names.contains(it)) {
+                    return Err(CommandRefusal::from(PolicyRefusal::Parties).into());
+                }
+            }
+        }
+        Ok(vec![Change::SetPolicy { prefix, from, to }])
+    }
+}

@@ -1,0 +1,108 @@
+//! Points out what an approver could easily overlook. The warnings depend only on the bytes that votes sign,
+//! so an administrator without a connection gets them, too.
+
+use super::consequences::{has_quota, writes_outside};
+use quorate_core::name::Name;
+use quorate_core::wire::Blob;
+use quorate_message::describe::{self, quote};
+use quorate_message::{Change, ChangeProposal, ClientChange};
+use quorate_state::{KeyRange, Owner, Policy, Rights};
+
+/// `owner_of` names the owner of an existing client, if that is known.
+pub(super) fn of(
+    proposal: &ChangeProposal,
+    owner_of: impl Fn(&Name) -> Option<Owner>,
+) -> Vec<String> {
+    let of_change = |change: &Change| match change {
+        Change::AddParty { party, .. } => {
+            rights_warnings(&party.name, Some(&Owner::Party(party.name.clone())), &party.rights)
+        }
+        Change::Client(ClientChange::Add { request, rights }) => {
+            rights_warnings(&request.name, Some(&request.owner), rights)
+        }
+        Change::Client(ClientChange::SetRights { name, to, .. }) => {
+            rights_warnings(name, owner_of(name).as_ref(), to)
+        }
+        Change::SetPolicy { prefix, from: Some(from), to } => {
+            Vec::from_iter(of_policy(prefix, from, to.as_ref()))
+        }
+        _ => Vec::new(),
+    };
+    proposal.changes.iter().flat_map(of_change).collect()
+}
+
+/// Points out dangerous rights of a client.
+pub(crate) fn rights_warnings(name: &Name, owner: Option<&Owner>, rights: &Rights) -> Vec<String> {
+    let mut warnings = Vec::new();
+    if rights.keys.iter().any(|it| it.keys != KeyRange::prefix(&it.keys.from)) {
+        warnings
+            .push(format!("{name} gets a range of keys that is not a prefix: check where it ends"));
+    }
+    if !has_quota(rights) {
+        warnings.push(format!("{name} gets all rights and no quota: it can change every key without a policy, and fill the store"));
+    } else if writes_outside(owner.unwrap_or(&Owner::Nobody), rights) {
+        warnings.push(match owner.and_then(Owner::party) {
+            Some(party) => {
+                format!("{name} may write outside \"{party}/\": check its rights to write")
+            }
+            None => format!("{name} may write keys: check that they are its party's"),
+        });
+    }
+    warnings
+}
+
+fn of_policy(prefix: &Blob, from: &Policy, to: Option<&Policy>) -> Option<String> {
+    let (prefix, before) = (quote(prefix), describe::policy(from));
+    let Some(to) = to else {
+        return Some(format!(
+            "this LIFTS the policy of {prefix} ({before}): any client with write access can then change or \
+             delete these keys alone, and the prefix cannot get a policy again while it has keys"
+        ));
+    };
+    is_weaker(to, from).then(|| {
+        format!(
+            "this WEAKENS the policy of {prefix}: changes become possible without the {before}",
+            before = requirement(from)
+        )
+    })
+}
+
+fn requirement(policy: &Policy) -> String {
+    match policy {
+        Policy::WriteOnce => "rule that keys are write-once".into(),
+        Policy::Owned => "owner of a key".into(),
+        Policy::Consent { .. } => describe::policy(policy),
+    }
+}
+
+/// Whether some parties can make a change under the new policy that they cannot make under the old one.
+fn is_weaker(new: &Policy, old: &Policy) -> bool {
+    let (
+        Policy::Consent { needed, parties },
+        Policy::Consent { needed: before, parties: old_parties },
+    ) = (new, old)
+    else {
+        return new != old;
+    };
+    let newcomers = parties.iter().filter(|party| !old_parties.contains(party)).count();
+    usize::from(*needed).saturating_sub(newcomers) < usize::from(*before)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn consent(needed: u16, parties: &str) -> Policy {
+        let parties = parties.split(' ').map(|party| party.parse().expect("a name"));
+        Policy::Consent { needed, parties: parties.collect() }
+    }
+
+    #[test]
+    fn another_party_weakens_a_policy_unless_another_consent_is_needed() {
+        let old = consent(2, "a b c");
+        let new =
+            [(1, "a b c"), (2, "a b c d"), (2, "a b d"), (3, "a b c d"), (2, "a b"), (3, "a b c")];
+        let verdicts = new.map(|(needed, parties)| is_weaker(&consent(needed, parties), &old));
+        assert_eq!(verdicts, [true, true, true, false, false, false]);
+    }
+}

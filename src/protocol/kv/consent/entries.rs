@@ -1,0 +1,100 @@
+//! The change requests in the state.
+//!
+//! | key | value |
+//! | --- | --- |
+//! | `09 number(8)` | the [`Header`] of a request |
+//! | `0a number(8)` | its edits |
+//! | `0b` | the last number |
+
+use super::{ChangeRequest, Edit};
+use bincode::{Decode, Encode};
+use quorate_core::types::Digest;
+use quorate_core::wire::{self, List, MAX_BYTES};
+use quorate_state::data::{Data, Snapshot, Value};
+use quorate_state::namespace::key_in;
+use quorate_state::tree::KeyRange;
+use quorate_state::work::ITEM;
+
+const HEADERS: u8 = 0x09;
+const EDITS: u8 = 0x0a;
+const LAST_NUMBER: u8 = 0x0b;
+
+/// The part of a request that other requests read.
+#[derive(Clone, Encode, Decode)]
+pub(super) struct Header {
+    pub(super) request: ChangeRequest,
+    /// Short hashes of its keys. A collision can only make a request stale.
+    keys: List<[u8; 8]>,
+}
+
+impl Header {
+    pub(super) fn new(request: ChangeRequest, edits: &[Edit]) -> Header {
+        let hash = |edit: &Edit| *Digest::of(&edit.key).0.first_chunk().expect("32 bytes");
+        Header { request, keys: edits.iter().map(hash).collect() }
+    }
+
+    pub(super) fn shares_key_with(&self, other: &Header) -> bool {
+        self.keys.iter().any(|key| other.keys.contains(key))
+    }
+
+    pub(super) fn store(&self, data: &mut Data<'_>) {
+        data.put(&key_of(HEADERS, self.request.number), wire::encode(self));
+    }
+
+    fn decode(snapshot: &Snapshot<'_>, value: Value<'_>) -> Option<Header> {
+        let header: Header = wire::decode(value.read(), MAX_BYTES).ok()?;
+        let parties = header.request.protection.policy.parties().len();
+        snapshot.count(ITEM.times(2 + (parties + header.keys.len() / 8) as u64));
+        Some(header)
+    }
+}
+
+fn key_of(region: u8, number: u64) -> Vec<u8> {
+    key_in(region, &[&number.to_be_bytes()])
+}
+
+pub(super) fn header(snapshot: &Snapshot<'_>, number: u64) -> Option<Header> {
+    Header::decode(snapshot, snapshot.get(&key_of(HEADERS, number))?)
+}
+
+/// The requests after a number, the oldest first.
+pub(super) fn headers_after<'v>(
+    snapshot: &'v Snapshot<'_>,
+    number: u64,
+) -> impl Iterator<Item = Header> + 'v {
+    let from = [&key_of(HEADERS, number)[..], &[0]].concat();
+    let entries = snapshot.range(&KeyRange::between(&from, &[HEADERS + 1]));
+    entries.filter_map(|(_, value)| Header::decode(snapshot, value))
+}
+
+pub(super) fn edits(snapshot: &Snapshot<'_>, number: u64) -> Option<List<Edit>> {
+    let edits: List<Edit> =
+        wire::decode(snapshot.get(&key_of(EDITS, number))?.read(), MAX_BYTES).ok()?;
+    snapshot.count(ITEM.times(edits.len() as u64));
+    Some(edits)
+}
+
+pub(super) fn last_number(snapshot: &Snapshot<'_>) -> u64 {
+    snapshot.get(&[LAST_NUMBER]).and_then(|value| wire::decode(value.read(), 8).ok()).unwrap_or(0)
+}
+
+/// Stores the edits of a new request, and uses up its number.
+pub(super) fn open(data: &mut Data<'_>, number: u64, edits: &List<Edit>) {
+    data.put(&key_of(EDITS, number), wire::encode(edits));
+    data.put(&[LAST_NUMBER], wire::encode(&number));
+}
+
+pub(super) fn remove(data: &mut Data<'_>, number: u64) {
+    data.remove(&key_of(HEADERS, number));
+    data.remove(&key_of(EDITS, number));
+}
+
+/// Drops all requests, for a restore. Numbers continue above the new revision, so that none of those that
+/// the old cluster gave out later means another request (RS-3).
+pub(crate) fn clear(data: &mut Data<'_>, revision: u64) {
+    let snapshot = data.snapshot();
+    let numbers = Vec::from_iter(headers_after(&snapshot, 0).map(|header| header.request.number));
+    let last = last_number(&snapshot).max(revision);
+    numbers.into_iter().for_each(|number| remove(data, number));
+    data.put(&[LAST_NUMBER], wire::encode(&last));
+}

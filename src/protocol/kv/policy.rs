@@ -1,0 +1,132 @@
+//! Enforces the policies on the changes of an operation (PO-2).
+//!
+//! Every write passes through [`require_allowed`], except the expiry of a lease. No protected key has one.
+
+use super::consent::{MAX_EDITS, MAX_REQUEST_BYTES, MAX_REQUESTS, REQUESTS_PREFIX, RequestStatus};
+use super::history;
+use super::records::Record;
+use crate::LeaseId;
+use bincode::{Decode, Encode};
+use quorate_core::types::{ClientId, Seq};
+use quorate_core::wire::Blob;
+use quorate_state::{ClientRecord, Context, Owner, Policy, Snapshot};
+use std::collections::BTreeMap;
+
+/// Why a policy forbids an operation.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, thiserror::Error)]
+pub enum PolicyError {
+    #[error(
+        "the key \"{}\" is write-once, so nobody can change or delete it: write another key", key.escape_ascii()
+    )]
+    WriteOnce { key: Blob },
+    #[error(
+        "the key \"{}\" is owned by {owner}: only that party's clients can change or delete it", key.escape_ascii()
+    )]
+    Owned { key: Blob, owner: Owner },
+    #[error(
+        "the key \"{}\" changes only by consent: request the change with 'quorate consent propose'",
+        key.escape_ascii()
+    )]
+    NeedsConsent { key: Blob },
+    #[error("the key \"{}\" is under a policy, so it cannot have a lease: omit the lease", key.escape_ascii())]
+    Lease { key: Blob },
+    #[error(
+        "this client belongs to no party, so it cannot own the key \"{}\": use a party's client", key.escape_ascii()
+    )]
+    NoParty { key: Blob },
+    #[error(
+        "all keys of a request must be under the same consent policy, and \"{}\" is not: see 'quorate policy list'",
+        key.escape_ascii()
+    )]
+    NoConsentPolicy { key: Blob },
+    #[error("the policy does not name this client's party: see 'quorate policy list'")]
+    NotNamed,
+    #[error(
+        "a request changes 1 to {MAX_EDITS} keys, and has at most {MAX_REQUEST_BYTES} bytes of keys and \
+         values: split it, or store a hash"
+    )]
+    RequestSize,
+    #[error("this party has {MAX_REQUESTS} open requests, which is the maximum: withdraw one")]
+    TooManyRequests,
+    #[error(
+        "the key \"{}\" has the mod revision {modified}, not the expected one: read it again", key.escape_ascii()
+    )]
+    Modified { key: Blob, modified: u64 },
+    #[error("request {number} does not exist, or was dropped: see 'quorate consent list --all'")]
+    NoRequest { number: u64 },
+    #[error("request {number} is closed: {}", status.explain())]
+    Closed { number: u64, status: RequestStatus },
+    #[error(
+        "this party has withdrawn from request {number}, which is final: propose the change again"
+    )]
+    Withdrawn { number: u64 },
+    #[error(
+        "keys under {REQUESTS_PREFIX} stand for change requests, and cannot be stored: to act on a request, \
+         send a plain etcd put to a gateway with --consent"
+    )]
+    Reserved,
+}
+
+/// The records of clients, each read once in an operation.
+pub(super) struct Clients<'a> {
+    snapshot: &'a Snapshot<'a>,
+    known: BTreeMap<ClientId, Option<(ClientRecord, Seq)>>,
+}
+
+impl<'a> Clients<'a> {
+    pub(super) fn new(snapshot: &'a Snapshot<'a>) -> Clients<'a> {
+        Clients { snapshot, known: BTreeMap::new() }
+    }
+
+    /// The record of a client, and the batch that last changed it.
+    pub(super) fn get(&mut self, client: ClientId) -> Option<&(ClientRecord, Seq)> {
+        self.known.entry(client).or_insert_with(|| self.snapshot.client(client)).as_ref()
+    }
+}
+
+/// Requires that the policies allow these new records, which are in the order of their keys.
+///
+/// `has_consent` says that they are those of a request with enough consents.
+pub(super) fn require_allowed<'r>(
+    snapshot: &Snapshot<'_>,
+    context: &Context,
+    changes: impl Iterator<Item = (&'r Blob, Record<'r>)>,
+    has_consent: bool,
+) -> Result<(), PolicyError> {
+    let (mut changes, mut clients) = (changes.peekable(), Clients::new(snapshot));
+    while let Some(next) = changes.peek().and_then(|(key, _)| snapshot.policy_from(key)) {
+        let keys = next.keys();
+        while let Some((key, record)) = changes.next_if(|(key, _)| keys.is_before_end(key)) {
+            if !keys.contains(key) {
+                continue;
+            }
+            let key = key.clone();
+            match &next.policy {
+                _ if record.lease != LeaseId::NONE => return Err(PolicyError::Lease { key }),
+                Policy::WriteOnce if record.version == 1 => {}
+                Policy::WriteOnce => return Err(PolicyError::WriteOnce { key }),
+                Policy::Owned => require_owner(&mut clients, context, key)?,
+                Policy::Consent { .. } if has_consent => {}
+                Policy::Consent { .. } => return Err(PolicyError::NeedsConsent { key }),
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Only its creator's party has ever written an owned key. So the last writer tells the owner.
+fn require_owner(
+    clients: &mut Clients<'_>,
+    context: &Context,
+    key: Blob,
+) -> Result<(), PolicyError> {
+    if context.owner == Owner::Nobody {
+        return Err(PolicyError::NoParty { key });
+    }
+    let Some(before) = history::latest(clients.snapshot, &key) else { return Ok(()) };
+    if before.owner == context.client {
+        return Ok(());
+    }
+    let owner = clients.get(before.owner).map(|(it, _)| it.owner.clone()).unwrap_or_default();
+    if owner == context.owner { Ok(()) } else { Err(PolicyError::Owned { key, owner }) }
+}

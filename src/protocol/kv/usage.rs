@@ -1,0 +1,148 @@
+//! The space that clients and parties use, and their quotas (CM-12).
+//!
+//! | key | value |
+//! | --- | --- |
+//! | `06 client(4)` | the [`Usage`] of a client |
+//! | `0c owner` | the bytes of all clients whose usage names this owner |
+
+use super::operation::{KvOutcome, KvRefusal};
+use bincode::{Decode, Encode};
+use quorate_core::types::ClientId;
+use quorate_core::wire::{self, MAX_BYTES};
+use quorate_state::data::{Data, Snapshot};
+use quorate_state::namespace::key_in;
+use quorate_state::work::ITEM;
+use quorate_state::{Context, KeyRange, Owner};
+use std::collections::BTreeMap;
+
+const CLIENTS: u8 = 0x06;
+const PARTIES: u8 = 0x0c;
+
+/// Bytes that a lease counts against the limit of its client.
+pub const LEASE_BYTES: u64 = 200;
+
+/// The usage of a client.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub(super) struct Usage {
+    /// The bytes of the keys that it wrote last.
+    pub(super) bytes: u64,
+    pub(super) leases: u64,
+    /// Whose quota these bytes count against. It follows a change of the client's rights with its next write.
+    party: Option<Owner>,
+}
+
+impl Usage {
+    pub(super) fn of(snapshot: &Snapshot<'_>, client: ClientId) -> Usage {
+        let stored = snapshot.get(&client_key(client));
+        stored.and_then(|value| wire::decode(value.read(), MAX_BYTES).ok()).unwrap_or_default()
+    }
+
+    fn total(&self) -> u64 {
+        self.bytes.saturating_add(self.leases.saturating_mul(LEASE_BYTES))
+    }
+
+    /// Requires that the client stays within its own limit with this many more bytes.
+    pub(super) fn require_room(&self, added: u64, limit: u64) -> Result<(), KvRefusal> {
+        let has_room = self.total().saturating_add(added) <= limit;
+        if has_room { Ok(()) } else { Err(KvRefusal::Quota { limit }) }
+    }
+}
+
+fn client_key(client: ClientId) -> Vec<u8> {
+    key_in(CLIENTS, &[&client.0.to_be_bytes()])
+}
+
+fn party_key(owner: &Owner) -> Vec<u8> {
+    key_in(PARTIES, &[&wire::encode(owner)])
+}
+
+fn party_bytes(snapshot: &Snapshot<'_>, owner: &Owner) -> u64 {
+    let stored = snapshot.get(&party_key(owner));
+    stored.and_then(|value| wire::decode(value.read(), 8).ok()).unwrap_or(0)
+}
+
+/// Requires that the client of an operation stays within its quota. `added` has the bytes that the data of each
+/// client gains or loses. An operation that does not add to a quota needs no room in it.
+pub(super) fn require_room(
+    snapshot: &Snapshot<'_>,
+    context: &Context,
+    added: &BTreeMap<ClientId, i64>,
+) -> Result<(), KvRefusal> {
+    let Some(own) = added.get(&context.client).filter(|own| **own > 0) else { return Ok(()) };
+    if let Some(limit) = context.space.client {
+        return Usage::of(snapshot, context.client).require_room(own.unsigned_abs(), limit);
+    }
+    let Some(limit) = context.space.party else { return Ok(()) };
+    let is_counted = |usage: &Usage| usage.party.as_ref() == Some(&context.owner);
+    let of_party = added.iter().filter(|(client, _)| {
+        **client == context.client || is_counted(&Usage::of(snapshot, **client))
+    });
+    let growth: i64 = of_party.map(|(_, bytes)| bytes).sum();
+    let usage = Usage::of(snapshot, context.client);
+    let joining = if is_counted(&usage) { 0 } else { usage.bytes };
+    let used = party_bytes(snapshot, &context.owner).saturating_add(joining);
+    if growth > 0 && used.saturating_add_signed(growth) > limit {
+        return Err(KvRefusal::PartyQuota { limit });
+    }
+    Ok(())
+}
+
+/// Changes the bytes of a client. `writer` is the operation that writes keys, if it is one.
+pub(super) fn add_bytes(
+    data: &mut Data<'_>,
+    client: ClientId,
+    bytes: i64,
+    writer: Option<&Context>,
+) {
+    let mut usage = Usage::of(&data.snapshot(), client);
+    let party = match writer.filter(|writer| writer.client == client) {
+        Some(writer) => writer.space.party.map(|_| writer.owner.clone()),
+        None => usage.party.clone(),
+    };
+    let mut of_party = bytes;
+    if party != usage.party {
+        add_party_bytes(data, usage.party.as_ref(), usage.bytes.cast_signed().saturating_neg());
+        of_party = bytes.saturating_add_unsigned(usage.bytes);
+    }
+    add_party_bytes(data, party.as_ref(), of_party);
+    (usage.bytes, usage.party) = (usage.bytes.saturating_add_signed(bytes), party);
+    store(data, client, &usage);
+}
+
+pub(super) fn add_leases(data: &mut Data<'_>, client: ClientId, leases: i64) {
+    let mut usage = Usage::of(&data.snapshot(), client);
+    usage.leases = usage.leases.saturating_add_signed(leases);
+    store(data, client, &usage);
+}
+
+fn store(data: &mut Data<'_>, client: ClientId, usage: &Usage) {
+    if usage.total() == 0 {
+        data.remove(&client_key(client));
+    } else {
+        data.put(&client_key(client), wire::encode(usage));
+    }
+}
+
+fn add_party_bytes(data: &mut Data<'_>, owner: Option<&Owner>, added: i64) {
+    let Some(owner) = owner.filter(|_| added != 0) else { return };
+    match party_bytes(&data.snapshot(), owner).saturating_add_signed(added) {
+        0 => data.remove(&party_key(owner)),
+        bytes => data.put(&party_key(owner), wire::encode(&bytes)),
+    };
+}
+
+/// What all clients and parties use.
+pub(super) fn list(snapshot: &Snapshot<'_>) -> KvOutcome {
+    let entries = |region| {
+        let all = snapshot.range(&KeyRange::prefix(&[region])).inspect(|_| snapshot.count(ITEM));
+        all.map(|(key, value)| (&key[1..], value.read()))
+    };
+    let clients = entries(CLIENTS).filter_map(|(key, value)| {
+        let usage: Usage = wire::decode(value, MAX_BYTES).ok()?;
+        Some((ClientId(u32::from_be_bytes(key.try_into().ok()?)), usage.total()))
+    });
+    let parties = entries(PARTIES).filter_map(|(key, value)| {
+        Some((wire::decode(key, MAX_BYTES).ok()?, wire::decode(value, 8).ok()?))
+    });
+    KvOutcome::Usage { clients: clients.collect(), parties: parties.collect() }
+}

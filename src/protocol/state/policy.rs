@@ -1,0 +1,152 @@
+//! Policies on prefixes of the service's keys (PO-1). Proposals set them, and the service enforces them.
+//!
+//! Policies do not overlap, and each is stored under the end of its range. So the first entry after a key is
+//! the only policy that can cover it.
+
+use super::namespace::{SYSTEM, key_in};
+use super::tree::{KeyRange, Tree};
+use bincode::{Decode, Encode};
+use quorate_core::name::Name;
+use quorate_core::wire::{self, Blob, List, MAX_BYTES};
+
+/// Maximum policies of a cluster.
+pub const MAX_POLICIES: usize = 256;
+
+/// Maximum bytes of a policy's prefix.
+pub const MAX_PREFIX_BYTES: usize = 256;
+
+/// Maximum parties that a policy names. A cluster has no more.
+pub const MAX_PARTIES: usize = 16;
+
+const POLICIES: &[u8] = b"service/policy/";
+
+/// Who may change the keys with a prefix, besides having the right to write them.
+#[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
+pub enum Policy {
+    /// A key can be created, but never changed or deleted.
+    WriteOnce,
+    /// Only the party that created a key can change or delete it.
+    Owned,
+    /// Each change needs the consent of `needed` of the parties.
+    Consent {
+        needed: u16,
+        /// In ascending order.
+        parties: List<Name>,
+    },
+}
+
+impl Policy {
+    /// The parties that it names.
+    pub fn parties(&self) -> &[Name] {
+        match self {
+            Policy::WriteOnce | Policy::Owned => &[],
+            Policy::Consent { parties, .. } => parties,
+        }
+    }
+
+    /// Whether these parties include enough of the named ones. True for a policy that names none.
+    pub fn is_met_by(&self, approvers: &[Name]) -> bool {
+        let Policy::Consent { needed, parties } = self else { return true };
+        parties.iter().filter(|party| approvers.contains(party)).count() >= usize::from(*needed)
+    }
+
+    /// Whether this policy may replace another on a prefix that has keys. Readers rely on each key having been
+    /// written under its kind of policy.
+    pub fn may_take_over_from(&self, old: &Policy) -> bool {
+        matches!((self, old), (Policy::Consent { .. }, Policy::Consent { .. }))
+    }
+
+    fn is_valid(&self) -> bool {
+        let Policy::Consent { needed, parties } = self else { return true };
+        (1..=parties.len()).contains(&usize::from(*needed))
+            && parties.len() <= MAX_PARTIES
+            && parties.is_sorted_by(|one, next| one < next)
+    }
+}
+
+/// A prefix with its policy.
+#[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
+pub struct Protection {
+    pub prefix: Blob,
+    pub policy: Policy,
+    /// The number of the change that set the policy (GV-7); 0 if it was restored.
+    pub since: u64,
+}
+
+impl Protection {
+    /// The protected keys.
+    pub fn keys(&self) -> KeyRange {
+        KeyRange::prefix(&self.prefix)
+    }
+}
+
+/// Why a policy cannot be set, whoever asks.
+#[derive(Clone, PartialEq, Eq, Debug, Encode, Decode, thiserror::Error)]
+pub enum PolicyRefusal {
+    #[error("this cluster's service has no policies; only the key-value store does")]
+    Unsupported,
+    #[error("a prefix has 1 to {MAX_PREFIX_BYTES} bytes, and not only \\xff: choose another one")]
+    Prefix,
+    #[error(
+        "a consent policy names 1 to {MAX_PARTIES} distinct current parties, and needs 1 to that many of \
+         them: see 'quorate admin list'"
+    )]
+    Parties,
+    #[error(
+        "policies cannot overlap, and \"{}\" has one: choose another prefix", .0.escape_ascii()
+    )]
+    Overlap(Blob),
+    #[error(
+        "the prefix has keys that were not written under this policy: choose an empty prefix, or delete them"
+    )]
+    NotEmpty,
+    #[error("the cluster has {MAX_POLICIES} policies, which is the maximum: lift one first")]
+    Full,
+}
+
+/// Requires a well-formed policy that fits beside the current ones. It may replace that of the same prefix.
+pub fn require_settable(
+    prefix: &[u8],
+    policy: &Policy,
+    current: impl Iterator<Item = Protection>,
+) -> Result<(), PolicyRefusal> {
+    entry_key(prefix)?;
+    if !policy.is_valid() {
+        return Err(PolicyRefusal::Parties);
+    }
+    for (index, other) in current.filter(|other| *other.prefix != *prefix).enumerate() {
+        if prefix.starts_with(&other.prefix) || other.prefix.starts_with(prefix) {
+            return Err(PolicyRefusal::Overlap(other.prefix));
+        }
+        if index + 1 >= MAX_POLICIES {
+            return Err(PolicyRefusal::Full);
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn entry_key(prefix: &[u8]) -> Result<Vec<u8>, PolicyRefusal> {
+    let end = KeyRange::prefix(prefix).until.filter(|_| prefix.len() <= MAX_PREFIX_BYTES);
+    Ok(key_in(SYSTEM, &[POLICIES, &end.ok_or(PolicyRefusal::Prefix)?]))
+}
+
+/// The entries of the policies that end after a key of the service.
+pub(super) fn entries_after(key: &[u8]) -> KeyRange {
+    // No end is longer, so the rest of the key cannot affect the order.
+    let head = key.get(..MAX_PREFIX_BYTES).unwrap_or(key);
+    KeyRange::between(&key_in(SYSTEM, &[POLICIES, head, &[0]]), b"\0service/policy0")
+}
+
+/// The policies that end after a key, in order.
+pub(super) fn ending_after(tree: &Tree, key: &[u8]) -> impl Iterator<Item = Protection> {
+    tree.range(&entries_after(key)).map(|(_, entry)| decode(&entry.value))
+}
+
+/// All policies, in the order of their prefixes.
+pub(super) fn all(tree: &Tree) -> impl Iterator<Item = Protection> {
+    ending_after(tree, &[])
+}
+
+pub(super) fn decode(value: &[u8]) -> Protection {
+    wire::decode(value, MAX_BYTES).expect("only the registry and a checked base write policies")
+}

@@ -1,0 +1,113 @@
+//! Changes keys under a consent policy.
+
+use super::{Error, KeyValueClient, ReadMode};
+use quorate_core::wire::Blob;
+use quorate_kv::{
+    ChangeRequest, ConsentOperation, Edit, KvOperation, KvOutcome, KvRefusal, RequestStatus,
+};
+
+/// A change request with its edits.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Requested {
+    /// Its status, and who has consented.
+    pub request: ChangeRequest,
+    /// What it changes.
+    pub edits: Vec<Edit>,
+}
+
+/// The value that an edit replaces.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Replaced {
+    /// The key does not exist.
+    Nothing,
+    /// The key has this value.
+    Value(Blob),
+    /// The request is closed, and the history no longer has the value.
+    Compacted,
+}
+
+impl Requested {
+    /// Converts the outcome of an operation on one request.
+    #[doc(hidden)]
+    pub fn from_outcome(outcome: KvOutcome) -> Result<Requested, Error> {
+        let KvOutcome::Request(request, edits) = outcome else { return Err(Error::Unreadable) };
+        Ok(Requested { request: *request, edits: edits.0 })
+    }
+
+    /// The revision at which the edits were made. None if they were not.
+    pub fn executed_at(&self) -> Option<u64> {
+        let RequestStatus::Executed(revision) = self.request.status else { return None };
+        Some(revision)
+    }
+}
+
+/// Change requests. The client acts for its party, and needs the rights to the policy's whole prefix.
+///
+/// ```no_run
+/// use quorate_client::{Error, KeyValueClient};
+///
+/// /// Approves each request that only creates or replaces short values.
+/// async fn review(client: &KeyValueClient) -> Result<(), Error> {
+///     for open in client.requests().await?.iter().filter(|it| !it.awaited().is_empty()) {
+///         let edits = client.request(open.number).await?.edits;
+///         if edits.iter().all(|edit| edit.value.as_ref().is_some_and(|value| value.len() <= 64)) {
+///             client.approve(open.number).await?;
+///         }
+///     }
+///     Ok(())
+/// }
+/// ```
+impl KeyValueClient {
+    /// Proposes edits of keys under one consent policy, and consents to them.
+    pub async fn propose(&self, edits: Vec<Edit>) -> Result<Requested, Error> {
+        self.decide(ConsentOperation::Propose(edits.into())).await
+    }
+
+    /// Consents to a request. The last consent that it needs executes it.
+    pub async fn approve(&self, number: u64) -> Result<Requested, Error> {
+        self.decide(ConsentOperation::Approve(number)).await
+    }
+
+    /// Takes a consent back, or declines to give it. This is final.
+    pub async fn withdraw(&self, number: u64) -> Result<Requested, Error> {
+        self.decide(ConsentOperation::Withdraw(number)).await
+    }
+
+    /// Reads a request.
+    pub async fn request(&self, number: u64) -> Result<Requested, Error> {
+        let show = KvOperation::Consent(ConsentOperation::Show(number));
+        Requested::from_outcome(self.read(show, ReadMode::Quorum).await?.1)
+    }
+
+    /// Reads all requests that the store keeps and the client may see, open or closed, the oldest first.
+    pub async fn requests(&self) -> Result<Vec<ChangeRequest>, Error> {
+        let mut all: Vec<ChangeRequest> = Vec::new();
+        loop {
+            let list = ConsentOperation::List(all.last().map_or(0, |last| last.number));
+            match self.read(KvOperation::Consent(list), ReadMode::Quorum).await?.1 {
+                KvOutcome::Requests(next) if next.is_empty() => return Ok(all),
+                KvOutcome::Requests(next) => all.extend(next),
+                _ => return Err(Error::Unreadable),
+            }
+        }
+    }
+
+    /// Reads the value that an edit of a request replaces.
+    pub async fn replaced_by(&self, edit: &Edit) -> Result<Replaced, Error> {
+        let Some(revision) = edit.replaces.filter(|revision| *revision > 0) else {
+            return Ok(Replaced::Nothing);
+        };
+        let item = match self.get(&edit.key).await?.found {
+            Some(current) if current.modified == revision => Some(current),
+            _ => match self.get_at(&edit.key, revision).await {
+                Err(Error::Service(KvRefusal::Compacted)) => None,
+                earlier => earlier?,
+            },
+        };
+        Ok(item.map_or(Replaced::Compacted, |item| Replaced::Value(item.value)))
+    }
+
+    async fn decide(&self, operation: ConsentOperation) -> Result<Requested, Error> {
+        Requested::from_outcome(self.execute(KvOperation::Consent(operation)).await?.1)
+    }
+}
