@@ -5,7 +5,7 @@ import { mkdtemp, readFile, rm } from 'node:fs/promises';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { after, before, describe, test } from 'node:test';
-import { checkLayout, hasFocus, launchBrowser, openTab, startDemo, tabTo, until } from './support.mjs';
+import { checkLayout, hasFocus, launchBrowser, openTab, runQuorate, startDemo, tabTo, until } from './support.mjs';
 
 let directory, demo, url, gateway, browser, page, problems;
 
@@ -138,6 +138,18 @@ describe('the console of a demo', () => {
     assert.match((await proposal.locator('ins').allTextContents()).join('\n'), /config\//);
     assert.match(await proposal.locator('.command code').textContent(), /proposal approve/);
     await checkLayout(page, 'governance');
+  });
+
+  test('shows a policy, and who has consented to a change', async () => {
+    const [cwd, keys] = [join(directory, 'demo'), '--admin-key keys/admin-0.key --admin-key keys/admin-1.key'];
+    await runQuorate(cwd, `client add legal --dir legal --allow rw:contracts/ ${keys}`);
+    await runQuorate(cwd, `policy set contracts/ consent --parties admin-0,admin-1,admin-2 --needed 2 ${keys}`);
+    await runQuorate(cwd, 'consent propose --put contracts/fee 120', 'legal/config/legal.toml');
+    const request = page.locator('.request');
+    await request.getByText('1 of 2 approvals').waitFor();
+    assert.match(await request.locator('ins').textContent(), /120/);
+    assert.match(await page.locator('table', { hasText: 'Prefix' }).textContent(), /contracts\/.*2 of admin-0, admin-1, admin-2/);
+    await checkLayout(page, 'consent');
   });
 
   test('explains a batch to someone with only a keyboard', async () => {

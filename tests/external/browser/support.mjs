@@ -1,12 +1,13 @@
 // A browser that records whatever a page must never do, and the binary under test.
 
 import assert from 'node:assert/strict';
-import { spawn } from 'node:child_process';
+import { execFile, spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { createRequire } from 'node:module';
-import { join } from 'node:path';
+import { join, resolve as resolvePath } from 'node:path';
 import { createInterface } from 'node:readline';
 import { setTimeout as sleep } from 'node:timers/promises';
+import { promisify } from 'node:util';
 
 // Unlike `import`, this finds the package in NODE_PATH, outside the source tree.
 const { chromium } = createRequire(import.meta.url)('playwright-core');
@@ -84,6 +85,10 @@ export async function checkLayout(page, name) {
   await resize(page, WIDE);
   assert.ok(narrowOverflow <= 0, `${name} is ${narrowOverflow} px wider than ${NARROW.width} px`);
 }
+
+/** Runs a command in the directory of a demo, by default as its first client. */
+export const runQuorate = (cwd, line, config = 'config/client-0.toml') =>
+  promisify(execFile)(resolvePath(QUORATE), [...line.split(' '), '--config', config, '--timeout', `${TIMEOUT_MS}ms`], { cwd });
 
 /** Starts `quorate demo`. `ready` resolves to the addresses that it prints. */
 export function startDemo(directory) {
