@@ -40,6 +40,7 @@ mod packaging;
 mod receipts;
 mod recipes;
 #[cfg(feature = "gateway")]
+mod records;
 mod restore;
 mod sessions;
 mod ssh_agent;

@@ -31,9 +31,12 @@ pub struct Serve {
     /// URL to advertise to clients, e.g. https://10.0.0.7:2379 [default: the address they connected to]
     #[arg(long, value_name = "URL")]
     advertise: Vec<String>,
-    /// Also serve etcd's HTTP/JSON API under /v3/, e.g. for Patroni
+    /// Also serve HTTP/JSON: etcd's API under /v3/, e.g. for Patroni, and receipts under /quorate/v1/
     #[arg(long)]
     http_api: bool,
+    /// Let applications propose and approve changes in the name of this client's party
+    #[arg(long)]
+    consent: bool,
     /// Memory for a verified copy of the data, which speeds up reads; 0 turns it off
     #[arg(long, value_name = "SIZE", default_value = "256MiB")]
     mirror: Size,
@@ -87,6 +90,7 @@ impl Serve {
             let options = Options {
                 advertise: self.advertise.clone(),
                 has_json: self.http_api,
+                has_consent: self.consent,
                 mirror_bytes: self.mirror.0.try_into().unwrap_or(usize::MAX),
                 serializable_age: self.serializable_age.map(Into::into),
             };

@@ -6,6 +6,7 @@
 
 use super::Gateway;
 use super::api::DEFINITIONS;
+use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use http::{HeaderValue, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Full, Limited, StreamBody};
@@ -14,7 +15,9 @@ use prost::Message;
 use prost_reflect::{
     DescriptorPool, DynamicMessage, MessageDescriptor, MethodDescriptor, SerializeOptions,
 };
-use serde::Serialize;
+use quorate_core::wire::Blob;
+use serde::de::{DeserializeOwned, Error as _};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::Value;
 use std::convert::Infallible;
 use std::sync::LazyLock;
@@ -62,12 +65,67 @@ static POOL: LazyLock<DescriptorPool> =
 
 /// Answers a request with JSON.
 pub(super) async fn respond(gateway: &Gateway, request: Request<Body>) -> Response<Body> {
-    match call(gateway, request).await {
-        Ok(response) => response,
-        Err(status) => {
-            response(http_code(status.code()), Body::new(to_text(&ErrorBody::new(&status))))
-        }
+    call(gateway, request).await.unwrap_or_else(|status| {
+        response(http_code(status.code()), Body::new(to_text(&ErrorBody::new(&status))))
+    })
+}
+
+/// Responds with an object or an error, and one more field in either.
+pub(super) fn respond_with(
+    result: Result<Value, Status>,
+    field: Option<(&str, Value)>,
+) -> Response<Body> {
+    let (code, mut body) = match result {
+        Ok(body) => (StatusCode::OK, body),
+        Err(status) => (http_code(status.code()), serde_json::json!(ErrorBody::new(&status))),
+    };
+    if let Some((name, value)) = field {
+        body[name] = value;
     }
+    response(code, Body::new(body.to_string()))
+}
+
+/// Bytes in JSON, as etcd has them.
+pub(super) struct Base64(pub(super) Blob);
+
+impl Serialize for Base64 {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&BASE64_STANDARD.encode(&self.0))
+    }
+}
+
+impl<'de> Deserialize<'de> for Base64 {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Base64, D::Error> {
+        let bytes = BASE64_STANDARD.decode(String::deserialize(deserializer)?);
+        Ok(Base64(
+            bytes.map_err(|error| D::Error::custom(format!("expected base64 ({error})")))?.into(),
+        ))
+    }
+}
+
+pub(super) async fn read_body(gateway: &Gateway, body: Body) -> Result<Bytes, Status> {
+    let body = Limited::new(body, gateway.max_request_bytes()).collect().await;
+    Ok(body.map_err(|error| Status::invalid_argument(error.to_string()))?.to_bytes())
+}
+
+pub(super) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, Status> {
+    serde_json::from_slice(body).map_err(|error| Status::invalid_argument(error.to_string()))
+}
+
+fn descriptor(name: &str) -> MessageDescriptor {
+    POOL.get_message_by_name(&format!("etcdserverpb.{name}"))
+        .expect("the caller names one of etcd's messages")
+}
+
+/// Parses etcd's message with this name.
+pub(super) fn message<M: Message + Default>(name: &str, body: &[u8]) -> Result<M, Status> {
+    let message = from_json(descriptor(name), body)?.transcode_to();
+    message.map_err(|error| Status::invalid_argument(error.to_string()))
+}
+
+/// The JSON of etcd's message with this name.
+pub(super) fn value_of(name: &str, message: &impl Message) -> Result<Value, Status> {
+    to_json(&descriptor(name), message.encode_to_vec().into())
 }
 
 fn response(status: StatusCode, body: Body) -> Response<Body> {
@@ -86,9 +144,7 @@ fn method(path: &str) -> Option<MethodDescriptor> {
 async fn call(gateway: &Gateway, request: Request<Body>) -> Result<Response<Body>, Status> {
     let method = method(request.uri().path()).ok_or_else(|| Status::not_found("Not Found"))?;
     let (parts, body) = request.into_parts();
-    let body = Limited::new(body, gateway.max_request_bytes()).collect().await;
-    let body = body.map_err(|error| Status::invalid_argument(error.to_string()))?.to_bytes();
-    let message = from_json(method.input(), &body)?;
+    let message = from_json(method.input(), &read_body(gateway, body).await?)?;
     let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
     let mut inner = Request::new(Body::new(Full::new(framed(&message))));
     *inner.method_mut() = http::Method::POST;

@@ -311,7 +311,11 @@ impl Kv for Gateway {
         &self,
         request: Request<pb::RangeRequest>,
     ) -> Result<Response<pb::RangeResponse>, Status> {
-        self.read(request.get_ref()).await.map(Response::new)
+        let request = request.get_ref();
+        if let Some(rest) = self.virtual_key(&request.key) {
+            return Box::pin(self.read_virtual(rest, request)).await.map(Response::new);
+        }
+        self.read(request).await.map(Response::new)
     }
 
     async fn range_stream(
@@ -340,6 +344,9 @@ impl Kv for Gateway {
         &self,
         request: Request<pb::PutRequest>,
     ) -> Result<Response<pb::PutResponse>, Status> {
+        if let Some(rest) = self.virtual_key(&request.get_ref().key) {
+            return Box::pin(self.put_virtual(rest, request.get_ref())).await.map(Response::new);
+        }
         let put = Action::Put(convert::put(request.get_ref())?);
         let (revision, KvOutcome::Put { previous }) = self.execute(KvOperation::Do(put)).await?
         else {

@@ -20,7 +20,9 @@
 //! | `lease`, `locks` | leases, locks and elections |
 //! | `maintenance` | members, status and health |
 //! | `json` | the same methods with JSON |
+//! | `receipts`, `consent` | what etcd lacks: receipts, policies and change requests |
 
+mod consent;
 mod convert;
 mod errors;
 mod feed;
@@ -33,6 +35,7 @@ mod maintenance;
 mod metrics;
 mod mirror;
 mod previous;
+mod receipts;
 mod revisions;
 mod select;
 mod server;
@@ -91,8 +94,10 @@ const ETCD_VERSION: &str = "3.7.1";
 pub struct Options {
     /// The addresses that clients are told to use. If there are none, they are told the one they have used.
     pub advertise: Vec<String>,
-    /// Whether to serve JSON under `/v3/`, too.
+    /// Whether to serve JSON under `/v3/` and `/quorate/v1/`, too.
     pub has_json: bool,
+    /// Whether applications may propose and approve changes in the name of the client's party.
+    pub has_consent: bool,
     /// Maximum memory of the copy of the data from which reads are answered; 0 for none. The default is 256 MiB.
     pub mirror_bytes: usize,
     /// Maximum age of the data with which the mirror answers a `serializable` read, without asking the replicas.
@@ -105,6 +110,7 @@ impl Default for Options {
         Options {
             advertise: Vec::new(),
             has_json: false,
+            has_consent: false,
             mirror_bytes: 256 << 20,
             serializable_age: None,
         }

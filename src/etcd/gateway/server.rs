@@ -10,7 +10,7 @@ use super::api::health::health_server::{self, HealthServer};
 use super::api::v3electionpb::election_server::{self, ElectionServer};
 use super::api::v3lockpb::lock_server::{self, LockServer};
 use super::maintenance::Condition;
-use super::{ETCD_VERSION, Gateway, api, json};
+use super::{ETCD_VERSION, Gateway, api, json, receipts};
 use http::{Method, Request, Response, StatusCode, Uri, Version, header};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
@@ -272,10 +272,16 @@ impl Gateway {
         if let Some(authority) = authority {
             request.extensions_mut().insert(authority);
         }
-        if path.starts_with("/v3/") && self.0.options.has_json {
-            json::respond(self, request).await
-        } else {
-            self.dispatch(request).await
+        match self.0.options.has_json {
+            true if path.starts_with("/v3/") => json::respond(self, request).await,
+            true if path.starts_with(receipts::PREFIX) => {
+                Box::pin(receipts::respond(self, request)).await
+            }
+            false if path.starts_with(receipts::PREFIX) => refusal(
+                StatusCode::NOT_FOUND,
+                "this gateway serves no JSON: start it with --http-api\n",
+            ),
+            _ => self.dispatch(request).await,
         }
     }
 

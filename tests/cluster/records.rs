@@ -1,0 +1,219 @@
+//! Two parties share records: through the command line, and through a gateway.
+
+use crate::support::{
+    Cluster, ReplicaProcesses, TEST_TIMEOUT, expect_exit, frequent_checkpoints, send_http,
+    start_processes, until_found,
+};
+use base64::prelude::{BASE64_STANDARD, Engine};
+use quorate_gateway::api::etcdserverpb as pb;
+use quorate_gateway::api::etcdserverpb::kv_client::KvClient;
+use quorate_gateway::{Gateway, Options, Security};
+use serde_json::{Value, json};
+use std::net::SocketAddr;
+use tokio::net::TcpListener;
+use tokio::runtime::Runtime;
+
+const KEY: &str = "--admin-key keys/admin-0.key";
+const BOTH_KEYS: &str = "--admin-key keys/admin-0.key --admin-key bolt/keys/admin.key";
+
+/// `admin-0` has a client with all rights, and `bolt` a limited one. `deal/` needs the consent of both.
+fn start() -> (Cluster, ReplicaProcesses) {
+    let cluster = Cluster::create_files(frequent_checkpoints());
+    let processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    let bolt = processes.request("admin new bolt --dir bolt");
+    processes.expect(0, &format!("admin add {bolt} --approvals 1 --force {KEY}"));
+    let add =
+        "client add app --dir app --allow r: --allow rw:deal/ --admin-key bolt/keys/admin.key";
+    processes.expect(0, add);
+    let set = processes.json(&format!("policy set deal/ consent --parties bolt,admin-0 {KEY}"));
+    assert_eq!(set["status"], "executed");
+    // A replica that lags would refuse the new client.
+    let seq = processes.json("put other value")["seq"].as_u64().expect("a number");
+    for id in processes.ids() {
+        let status = || quorate_testkit::internal::admin::status(processes.admin(id)).ok();
+        until_found("a replica catches up", || status().filter(|status| status.executed >= seq));
+    }
+    (cluster, processes)
+}
+
+fn as_bolt(cluster: &Cluster, code: i32, line: &str) -> String {
+    let line = format!("{line} --config app/config/app.toml --timeout {}s", TEST_TIMEOUT.as_secs());
+    expect_exit(&cluster.layout, code, &line)
+}
+
+#[track_caller]
+fn assert_has(text: &str, parts: &[&str]) {
+    assert!(parts.iter().all(|part| text.contains(part)), "{parts:?} in: {text}");
+}
+
+#[test]
+fn parties_change_a_record_only_together() {
+    let (cluster, processes) = start();
+    assert_has(&processes.expect(1, "put deal/fee 1"), &["changes only by consent"]);
+    assert_has(
+        &processes.expect(1, &format!("policy set oth owned {KEY}")),
+        &["choose an empty prefix"],
+    );
+    assert_has(
+        &processes.expect(1, &format!("policy set deal/a owned {KEY}")),
+        &["cannot overlap"],
+    );
+
+    assert_eq!(
+        processes.json("consent propose --put deal/fee 100 --put deal/term 1y")["waits_for"],
+        json!(["bolt"])
+    );
+    assert_has(&processes.expect(0, "consent list"), &["no request waits"]);
+    assert_has(&as_bolt(&cluster, 0, "consent list"), &["\"deal/fee\" and 1 more"]);
+    assert_has(
+        &as_bolt(&cluster, 0, "consent approve 1 --receipt deal.receipt"),
+        &["was executed"],
+    );
+    let proven = expect_exit(
+        &cluster.layout,
+        0,
+        "receipt verify deal.receipt --cluster config/cluster.toml",
+    );
+    assert_has(
+        &proven,
+        &["party: \"bolt\"", "status: executed", "party: \"admin-0\"", "value: \"100\""],
+    );
+    as_bolt(&cluster, 0, "consent propose --put deal/fee 120");
+    assert_has(
+        &processes.expect(0, "consent show 2"),
+        &["change \"deal/fee\"\n  - 100\n  + 120\n"],
+    );
+    assert_has(&processes.expect(0, "consent withdraw 2"), &["too many parties have withdrawn"]);
+    assert_has(&as_bolt(&cluster, 1, "consent approve 2"), &["request 2 is closed"]);
+    assert_has(&processes.expect(0, "client list"), &["share the quota of bolt use 4"]);
+
+    let wider =
+        processes.expect(0, &format!("client rights app --allow rw:acme/ --save wider {KEY}"));
+    assert_has(&wider, &["prefix: app (of bolt)", "WARNING: app may write outside \"bolt/\""]);
+    let removal = processes.expect(0, &format!("admin remove bolt --save removal {KEY}"));
+    assert_has(&removal, &["replicas: admin-0 4", "nor that policy can ever change"]);
+    let lift = processes.expect(0, &format!("policy lift deal/ {KEY}"));
+    assert_has(&lift, &["LIFTS", "must include the consent of 2 of admin-0, bolt", "Open."]);
+    processes.expect(1, "del deal/ --prefix");
+
+    processes.expect(0, "ledger follow ledger --once");
+    let shown = processes.expect(0, "ledger show ledger --key deal/fee");
+    assert_has(&shown, &["consent approve", "party: \"admin-0\"", "party: \"bolt\""]);
+
+    processes.expect(0, &format!("policy lift deal/ {BOTH_KEYS}"));
+    processes.expect(0, "del deal/ --prefix");
+}
+
+fn post(address: SocketAddr, method: &str, body: &Value) -> (u16, Value) {
+    let line = format!("POST /quorate/v1/{method}");
+    let response = send_http(address, &line, "Host: localhost", body.to_string().as_bytes());
+    (response.code, response.json())
+}
+
+fn base64(text: &str) -> String {
+    BASE64_STANDARD.encode(text)
+}
+
+/// Serves client 0.
+fn serve(runtime: &Runtime, cluster: &Cluster, has_consent: bool) -> (Gateway, SocketAddr) {
+    runtime.block_on(async {
+        let options = Options { has_json: true, has_consent, ..Options::default() };
+        let gateway = Gateway::new(cluster.client(0).await, cluster.layout.id, options);
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        let (address, served) = (listener.local_addr().expect("an address"), gateway.clone());
+        tokio::spawn(async move { served.serve(listener, Security::Plain).await });
+        (gateway, address)
+    })
+}
+
+#[test]
+fn gateway_returns_and_verifies_receipts() {
+    let ((cluster, processes), runtime) = (start(), Runtime::new().expect("threads"));
+    let (_, address) = serve(&runtime, &cluster, false);
+    let put = |key| json!({ "key": base64(key), "value": base64("paid") });
+    for (method, request, code, result) in [
+        ("kv/put", put("a"), 200, "written"),
+        ("kv/range", json!({ "key": base64("a") }), 200, "range"),
+        ("kv/txn", json!({ "success": [{ "request_put": put("b") }] }), 200, "txn"),
+        ("kv/deleterange", json!({ "key": base64("b") }), 200, "deleted"),
+        ("kv/put", put("deal/a"), 403, "refused"),
+        ("kv/put", put("/quorate/consent/1"), 400, "refused"),
+    ] {
+        let (found, response) = post(address, method, &request);
+        assert_eq!(found, code, "{response}");
+        assert_eq!(response["kvs"][0]["value"] == base64("paid"), method == "kv/range");
+        let (_, report) = post(address, "verify", &json!({ "receipt": response["receipt"] }));
+        assert!(
+            report["proven"]["result"]["type"] == result && report["proven"]["party"] == "admin-0",
+            "{report}"
+        );
+        let mut forged = BASE64_STANDARD
+            .decode(response["receipt"].as_str().expect("a receipt"))
+            .expect("base64");
+        *forged.last_mut().expect("a signature") ^= 1;
+        assert_eq!(
+            post(address, "verify", &json!({ "receipt": BASE64_STANDARD.encode(forged) })).0,
+            400
+        );
+    }
+    assert_eq!(post(address, "policies", &json!({})).1, processes.json("policy list"));
+    let (code, refusal) = post(address, "consent/approve", &json!({ "number": 1 }));
+    assert!(code == 403 && refusal.to_string().contains("--consent"), "{refusal}");
+}
+
+#[test]
+fn program_consents_through_its_gateway() {
+    let ((cluster, _processes), runtime) = (start(), Runtime::new().expect("threads"));
+    let (gateway, address) = serve(&runtime, &cluster, true);
+    let propose = |edit| post(address, "consent/propose", &json!({ "edits": [edit] }));
+    assert_eq!(
+        propose(json!({ "key": base64("deal/a") })).0,
+        400,
+        "a missing value deletes nothing"
+    );
+    assert_eq!(propose(json!({ "key": base64("deal/a"), "value": "", "replaces": 9 })).0, 409);
+    as_bolt(&cluster, 0, "consent propose --put deal/a 1");
+    assert_eq!(
+        post(address, "consent/list", &json!({})).1["requests"][0]["waits_for"],
+        json!(["admin-0"])
+    );
+    assert_eq!(post(address, "consent/approve", &json!({ "number": 1 })).1["status"], "executed");
+    as_bolt(&cluster, 0, "consent propose --put deal/a 2");
+    let edit = &post(address, "consent/show", &json!({ "number": 2 })).1["edits"][0];
+    assert!(edit["previous"] == base64("1") && edit["value"] == base64("2"), "{edit}");
+
+    let mut kv = KvClient::new(gateway);
+    let mut get = |key: &'static str, range_end: &'static str| {
+        let (key, range_end) = (key.into(), range_end.into());
+        let found =
+            runtime.block_on(kv.range(pb::RangeRequest { key, range_end, ..Default::default() }));
+        let [item] = &found.expect("a range").into_inner().kvs[..] else {
+            panic!("one request is open")
+        };
+        String::from_utf8_lossy(&item.value).into_owned()
+    };
+    assert_eq!(
+        get("/quorate/consent/", "/quorate/consent0"),
+        "proposed by bolt; keys: 1, first \"deal/a\"; waits for admin-0"
+    );
+    assert_has(&get("/quorate/consent/2", ""), &["Request 2", "  - 1\n  + 2\n"]);
+    let mut put = |key: &str, value: &'static str| {
+        let (key, value) = (format!("/quorate/consent/{key}").into(), value.into());
+        let done = runtime.block_on(kv.put(pb::PutRequest {
+            key,
+            value,
+            prev_kv: true,
+            ..Default::default()
+        }));
+        done.ok().and_then(|done| done.into_inner().prev_kv).map(|status| status.value)
+    };
+    let steps = [
+        ("2", "yes"),
+        ("2", "approve"),
+        ("put/deal/b", "1"),
+        ("delete", "deal/a"),
+        ("3", "withdraw"),
+    ];
+    let statuses = [None, Some("executed"), Some("open"), Some("open"), Some("withdrawn")];
+    assert_eq!(steps.map(|(key, value)| put(key, value)), statuses.map(|it| it.map(Into::into)));
+}
