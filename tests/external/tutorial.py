@@ -1,13 +1,14 @@
 #!/usr/bin/env python3
-"""Runs the commands of docs/tutorial.md in one shell, in a temporary directory, and checks their output.
+"""Runs the commands of the tutorial and of the release guide, each in one shell and a temporary directory, and checks their output.
 
 Usage: tests/external/tutorial.py [BINARY]      target/debug/quorate by default
 
-The page has these kinds of fenced blocks:
+The pages have these kinds of fenced blocks:
 
   sh          commands that must all succeed
   sh fails    the same, but the last command must fail
   sh repeat   a check without effects, which is repeated until it succeeds with the shown output
+  python      a program that must succeed; `python file NAME` is saved instead
   text        lines that the previous block must print in this order, among others; `...` matches any text
 
 Only the ports are changed, to free ones. Needs etcdctl.
@@ -29,7 +30,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-PAGE = ROOT / "docs/tutorial.md"
+PAGES = ["docs/tutorial.md", "docs/release-guide.md"]
 BLOCK = re.compile(r"^```([^\n]*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 PORT = re.compile(r"(?:(?<=127\.0\.0\.1:)|(?<=--admin-port ))\d+")
 # A slow machine may change the primary at any time.
@@ -57,6 +58,9 @@ def parse(page):
         line = page.count("\n", 0, block.start()) + 1
         if kind in ("sh", "sh fails", "sh repeat"):
             steps.append(Step(line, kind, text))
+        elif kind == "python" or kind.startswith("python file "):
+            command = "python3 -" if kind == "python" else f"cat >{kind.split()[-1]}"
+            steps.append(Step(line, "sh", f"{command} <<'END'\n{text}END\n"))
         elif kind == "text" and steps and not steps[-1].shown:
             steps[-1].shown = text
         else:
@@ -96,7 +100,8 @@ class Shell:
         self.home.mkdir()
         (directory / "quorate").symlink_to(binary)
         environment = {k: v for k, v in os.environ.items() if not k.startswith(("QUORATE_", "ETCDCTL_"))}
-        environment.update(PATH=f"{directory}:{os.environ['PATH']}", ETCDCTL_COMMAND_TIMEOUT=f"{DEADLINE_SECONDS}s")
+        environment.update(PATH=f"{directory}:{ROOT}/scripts:{os.environ['PATH']}", no_proxy="*")
+        environment.update(ETCDCTL_COMMAND_TIMEOUT=f"{DEADLINE_SECONDS}s")
         self.bash = subprocess.Popen(
             ["bash", "-o", "pipefail"], cwd=self.home, env=environment, text=True, preexec_fn=os.setpgrp,
             stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL,
@@ -144,8 +149,8 @@ def check(shell, step):
         time.sleep(0.1)
 
 
-def run(binary, resources):
-    page = PAGE.read_text()
+def run(name, binary, resources):
+    page = (ROOT / name).read_text()
     ports = {port: reserve_port(resources) for port in set(PORT.findall(page))}
     steps = parse(PORT.sub(lambda port: ports[port[0]], page))
     shell = Shell(Path(resources.enter_context(tempfile.TemporaryDirectory())), binary)
@@ -155,7 +160,7 @@ def run(binary, resources):
     left = shell.run("jobs -r; ls -A\n")[2]
     if left:
         raise TutorialError(f"the last step does not clean up:\n{left}")
-    print(f"tutorial: all {len(steps)} blocks of commands work as shown")
+    print(f"{name}: all {len(steps)} blocks of commands work as shown")
 
 
 def main():
@@ -166,11 +171,12 @@ def main():
         sys.exit("the tutorial needs etcdctl; install the package etcd-client")
     for stop in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(stop, lambda *_: sys.exit(130))
-    try:
-        with contextlib.ExitStack() as resources:
-            run(binary, resources)
-    except TutorialError as error:
-        sys.exit(f"docs/tutorial.md: {error}")
+    for name in PAGES:
+        try:
+            with contextlib.ExitStack() as resources:
+                run(name, binary, resources)
+        except TutorialError as error:
+            sys.exit(f"{name}: {error}")
 
 
 if __name__ == "__main__":
