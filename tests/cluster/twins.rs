@@ -12,6 +12,7 @@ use std::fs::{self, File};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
@@ -34,7 +35,8 @@ const TURN: Duration = Duration::from_millis(700);
 async fn two_copies_of_one_replica_do_not_harm_others() {
     let cluster = Cluster::create_files(frequent_checkpoints());
     let config = cluster.config(usize::from(TWIN));
-    let listed = config.cluster.replicas[usize::from(TWIN)].address.parse().expect("an address");
+    let listed: SocketAddr =
+        config.cluster.replicas[usize::from(TWIN)].address.parse().expect("an address");
     let [(first, _), (second, _)] = ports::free(2)[..] else { panic!("no free ports") };
     let own = format!("listen = \"127.0.0.1:{first}\"\n\n[log]");
     replace_in_file(&cluster.layout.replicas[usize::from(TWIN)], "[log]", &own);
@@ -42,7 +44,8 @@ async fn two_copies_of_one_replica_do_not_harm_others() {
         replace_in_file(replica, "[settings]", "[settings]\nview_change_timeout = \"400ms\"");
     }
     let targets = [first, second].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
-    let mut proxy = start_proxy(listed, targets.to_vec()).await;
+    let listener = Arc::new(TcpListener::bind(listed).await.expect("a free port"));
+    let mut proxy = start_proxy(Arc::clone(&listener), targets.to_vec());
     let mut processes = start_processes(&cluster, &[0, 1, 2, 3]);
     let client = cluster.client(0).await;
     let last = write_and_read(&client, "before").await;
@@ -87,7 +90,7 @@ async fn two_copies_of_one_replica_do_not_harm_others() {
     // signed.
     drop(twin);
     proxy.shutdown().await;
-    let proxy = start_proxy(listed, vec![targets[0]]).await;
+    let proxy = start_proxy(listener, vec![targets[0]]);
     processes.terminate(TWIN);
     require_correct(&processes, write_and_read(&client, "without both").await).await;
     processes.start(TWIN).expect("the replica starts");
@@ -170,8 +173,7 @@ impl Drop for Second {
 }
 
 /// Forwards connections to these targets in turn, each for a while.
-async fn start_proxy(listen: SocketAddr, targets: Vec<SocketAddr>) -> JoinSet<()> {
-    let listener = TcpListener::bind(listen).await.expect("a free port");
+fn start_proxy(listener: Arc<TcpListener>, targets: Vec<SocketAddr>) -> JoinSet<()> {
     let mut task = JoinSet::new();
     task.spawn(async move {
         let mut connections = JoinSet::new();

@@ -4,7 +4,8 @@
 //! it ends. So no other process with this allocator uses the rest of the block.
 
 use quorate_core::sync::Mutex;
-use std::net::TcpListener;
+use socket2::{Domain, Socket, Type};
+use std::net::{SocketAddr, TcpListener};
 
 /// First port of the first block. All blocks are below the ports that systems assign by themselves.
 /// So the ports of a stopped replica stay free.
@@ -24,13 +25,17 @@ pub fn free(pairs: usize) -> Vec<(u16, u16)> {
     static BLOCKS_OF_PROCESS: Mutex<Blocks> = Mutex::new(Blocks::none());
     let mut blocks = BLOCKS_OF_PROCESS.lock();
     let candidates = (0..MAX_ATTEMPTS).map_while(|_| blocks.next());
-    let ports: Vec<u16> =
-        candidates.filter(|port| listen(*port).is_some()).take(2 * pairs).collect();
+    let ports: Vec<u16> = candidates.filter(|port| bind(*port).is_ok()).take(2 * pairs).collect();
     ports.chunks_exact(2).map(|pair| (pair[0], pair[1])).collect()
 }
 
-fn listen(port: u16) -> Option<TcpListener> {
-    TcpListener::bind(("127.0.0.1", port)).ok()
+/// Tries a port without listening on it. A child that another thread is starting holds copies of all sockets until its
+/// `exec`, and the copy of a listener would keep the caller from using the port.
+fn bind(port: u16) -> std::io::Result<Socket> {
+    let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
+    socket.set_reuse_address(true)?;
+    socket.bind(&SocketAddr::from(([127, 0, 0, 1], port)).into())?;
+    Ok(socket)
 }
 
 /// The blocks of one process.
@@ -67,13 +72,24 @@ fn claim_block() -> Option<(u16, TcpListener)> {
     let begin = std::process::id() % u32::from(BLOCKS);
     let begin = u16::try_from(begin).unwrap_or(0);
     let blocks = (begin..BLOCKS).chain(0..begin).map(|block| FIRST_PORT + block * BLOCK_SIZE);
-    blocks.into_iter().find_map(|first| Some((first, listen(first)?)))
+    blocks
+        .into_iter()
+        .find_map(|first| Some((first, TcpListener::bind(("127.0.0.1", first)).ok()?)))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use std::collections::BTreeSet;
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn inherited_probe_does_not_block_its_port() {
+        let (port, _) = free(1)[0];
+        let _inherited = bind(port).expect("a free port");
+        let _server = TcpListener::bind(("127.0.0.1", port)).expect("a free port");
+        assert!(bind(port).is_err());
+    }
 
     #[test]
     fn two_processes_get_different_ports() {
