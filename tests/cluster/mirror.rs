@@ -6,6 +6,7 @@ use quorate_gateway::api::etcdserverpb as pb;
 use quorate_gateway::api::etcdserverpb::kv_client::KvClient;
 use quorate_gateway::api::etcdserverpb::lease_client::LeaseClient;
 use quorate_gateway::{Gateway, Options, Security};
+use quorate_kv::KvOperation;
 use quorate_testkit::Cluster;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -37,7 +38,7 @@ impl Served {
     }
 
     fn kv(&self) -> KvClient<Gateway> {
-        KvClient::new(self.gateway.clone())
+        KvClient::new(self.gateway.clone()).max_decoding_message_size(LARGE)
     }
 
     fn metric(&self, name: &str) -> usize {
@@ -194,6 +195,34 @@ async fn mirror_follows_large_values_leases_and_compactions() {
 }
 
 /// Nothing is written after the rights change, so only the revision check can tell the gateway.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn long_list_ends_although_compactions_overtake_it() {
+    const KEYS: usize = 40;
+    let cluster = start().await;
+    let (cold, warm) = (Served::new(&cluster, 0, 0).await, Served::new(&cluster, 1, LARGE).await);
+    for number in 0..KEYS {
+        cold.put(&format!("a{number}"), &"v".repeat(600_000)).await;
+    }
+    let client = cluster.client_builder(0).expect("a client").connect().await;
+    let client = KeyValueClient::new(client.expect("a configuration"));
+    let compact = async {
+        loop {
+            let revision = cold.put("a0", "changed").await.cast_unsigned();
+            // A mirror that misses a change starts again. Its read-ahead takes only the first page.
+            warm.read_from_mirror(&get("0")).await;
+            client.execute(KvOperation::Compact(revision)).await.expect("compacted");
+        }
+    };
+    let request = list();
+    let response = tokio::select! {
+        response = within("the list", warm.read(&request)) => response.expect("read"),
+        () = compact => unreachable!("it loops"),
+    };
+    assert_eq!(response.kvs.len(), KEYS);
+    assert_eq!(response.kvs[0].mod_revision, response.header.expect("a header").revision);
+    cluster.shutdown().await.expect("a regular end");
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn mirror_answers_a_page_although_later_keys_of_the_list_have_changed() {
     let cluster = start().await;

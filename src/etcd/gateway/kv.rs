@@ -28,6 +28,9 @@ pub(super) type AnswerStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> +
 /// Parts of a range that wait for the client.
 const MAX_PARTS: usize = 2;
 
+/// How often a read of the latest revision starts again because that revision was compacted.
+const MAX_RESTARTS: usize = 8;
+
 /// Limits the ranges that are read at the same time. More would hold up writes and renewals of leases, because the
 /// client library has a limit for all requests.
 static READS: Semaphore = Semaphore::const_new(256);
@@ -131,7 +134,7 @@ impl Gateway {
         Ok((Range { revision, ..range }, check))
     }
 
-    /// Reads keys. If the latest revision is deleted meanwhile, reads at the next one.
+    /// Reads keys. If a compaction overtakes a long list, the list is assembled in the mirror, which needs no history.
     pub(super) async fn read(
         &self,
         request: &pb::RangeRequest,
@@ -139,12 +142,19 @@ impl Gateway {
         if let Some(response) = self.read_serializable(request).await {
             return Ok(response);
         }
-        loop {
+        for _ in 0..=MAX_RESTARTS {
             match self.read_once(request).await {
                 Err(status) if request.revision <= 0 && status.code() == Code::OutOfRange => {}
                 answer => return answer,
             }
+            let range = convert::range(request)?;
+            Box::pin(self.0.mirror.fill(&self.0.client, &range.keys)).await;
         }
+        tracing::warn!(
+            "compactions keep overtaking a list that is not in the mirror: raise --mirror, or compact to \
+             an older revision"
+        );
+        Err(errors::compacted())
     }
 
     /// Answers a read from the mirror without a new check, if the client and the operator allow that (RD-11).

@@ -11,9 +11,11 @@ mod tests;
 
 pub(super) use segments::{Excerpt, Page};
 
+use crate::convert::key_value;
 use crate::feed::{Feed, Feeds};
 use crate::revisions::Check;
-use quorate_client::KeyValueClient;
+use prost::Message;
+use quorate_client::{Error, KeyValueClient, ReadMode};
 use quorate_core::sync::Mutex;
 use quorate_kv::{Action, Content, KvOperation, Range};
 use quorate_session::mirror::{MirrorVerdict, Validity};
@@ -141,6 +143,17 @@ impl Mirror {
         self.shared.insert(page);
     }
 
+    /// Loads the keys of a range that the mirror lacks, as far as it has room. Each page is read at the revision that the
+    /// mirror has reached by then, so this needs no history.
+    pub(super) async fn fill(&self, client: &KeyValueClient, keys: &KeyRange) {
+        let mut rest = Some(keys.clone());
+        while let Some(range) = rest.as_ref().and_then(|rest| self.shared.first_gap(rest)) {
+            let Ok((loaded, _)) = self.shared.load(client, range).await else { return };
+            let next = loaded.until.filter(|next| keys.is_before_end(next));
+            rest = next.map(|from| KeyRange { from, ..keys.clone() });
+        }
+    }
+
     /// The mirror's items of a range. Tells the task if they are missing.
     fn excerpt(&self, range: &Range, latest: u64) -> Option<Excerpt> {
         // The cluster answers unusual requests, so that the errors are the same.
@@ -192,6 +205,28 @@ fn time_to_send(bytes: usize) -> Duration {
 }
 
 impl Shared {
+    /// The first keys of a range that the mirror lacks, at its revision. None if it has no room for them.
+    fn first_gap(&self, keys: &KeyRange) -> Option<Range> {
+        let mut active = self.active.lock();
+        let Active { feed, segments, .. } = active.as_mut()?;
+        let gap = segments.gap(keys, keys).filter(|gap| feed.keys().covers(gap))?;
+        segments.wants(&gap).then(|| Range { revision: segments.through(), ..Range::of(gap) })
+    }
+
+    /// Loads the first page of a range. Returns the keys that it covers, and its bytes.
+    async fn load(
+        &self,
+        client: &KeyValueClient,
+        range: Range,
+    ) -> Result<(KeyRange, usize), Error> {
+        let found = client.range(range.clone(), ReadMode::Quorum).await?.found;
+        let items: Vec<_> = found.items.into_iter().map(key_value).collect();
+        let keys = KeyRange { from: range.keys.from, until: found.next.or(range.keys.until) };
+        let page = Page { keys, revision: range.revision, items: &items };
+        self.insert(&page);
+        Ok((page.keys, items.iter().map(Message::encoded_len).sum()))
+    }
+
     /// Adds a page, if the feed has all changes since its revision.
     fn insert(&self, page: &Page<'_>) {
         let mut active = self.active.lock();

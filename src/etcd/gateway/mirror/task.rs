@@ -1,13 +1,10 @@
 //! The task that starts the mirror, keeps it current, reads ahead, and stops it when nobody reads.
 
-use super::segments::{ITEM_OVERHEAD, Page, Segments};
+use super::segments::{ITEM_OVERHEAD, Segments};
 use super::{Active, Miss, Shared, time_to_send};
-use crate::convert::key_value;
 use crate::feed::{Feed, Feeds, Found, Missing, PAUSE};
-use prost::Message;
-use quorate_client::{KeyValueClient, ReadMode};
+use quorate_client::KeyValueClient;
 use quorate_kv::Range;
-use quorate_state::KeyRange;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -82,7 +79,13 @@ async fn read_ahead(
 ) {
     loop {
         if let Some(range) = shared.range_to_load(&miss) {
-            let pause = load(shared, client, range).await;
+            let pause = match shared.load(client, range).await {
+                Ok((_, bytes)) => time_to_send(bytes) * BUDGET_DIVISOR,
+                Err(error) => {
+                    tracing::debug!(%error, "cannot read ahead");
+                    PAUSE
+                }
+            };
             if pause >= Duration::from_millis(1) {
                 sleep(pause).await;
             }
@@ -90,21 +93,6 @@ async fn read_ahead(
         let Some(next) = misses.recv().await else { return };
         miss = next;
     }
-}
-
-/// Loads the first page of a range. Returns the pause before the next one.
-async fn load(shared: &Shared, client: &KeyValueClient, range: Range) -> Duration {
-    let found = match client.range(range.clone(), ReadMode::Quorum).await {
-        Ok(read) => read.found,
-        Err(error) => {
-            tracing::debug!(%error, "cannot read ahead");
-            return PAUSE;
-        }
-    };
-    let items: Vec<_> = found.items.into_iter().map(key_value).collect();
-    let keys = KeyRange { from: range.keys.from, until: found.next.or(range.keys.until) };
-    shared.insert(&Page { keys, revision: range.revision, items: &items });
-    time_to_send(items.iter().map(Message::encoded_len).sum()) * BUDGET_DIVISOR
 }
 
 impl Shared {
