@@ -11,7 +11,7 @@ use super::api::mvccpb::KeyValue;
 use super::kv::unexpected;
 use super::select::select;
 use super::{Gateway, convert, errors};
-use quorate_kv::Range;
+use quorate_kv::{Content, Field, Range};
 use quorate_state::KeyRange;
 use tonic::Status;
 
@@ -109,12 +109,15 @@ impl Replay<'_> {
         if range.revision > 0 || changed.is_empty() {
             return self.gateway.read_cluster(range, self.before).await.map(|it| (it.kvs, it.more));
         }
+        let sorts_values = range.sort.is_some_and(|sort| sort.by == Field::Value);
+        let content = if sorts_values { Content::Items } else { range.content };
+        let whole = |keys| Range { content, ..Range::of(keys) };
         let mut items =
-            self.gateway.read_cluster(&Range::of(range.keys.clone()), self.before).await?.kvs;
+            self.gateway.read_cluster(&whole(range.keys.clone()), self.before).await?.kvs;
         items.retain(|item| !changed.iter().any(|keys| keys.contains(&item.key)));
         // No other action may write a key in the range of a deletion, so no key is added twice.
         for keys in changed {
-            items.extend(self.gateway.read_cluster(&Range::of(keys), self.after).await?.kvs);
+            items.extend(self.gateway.read_cluster(&whole(keys), self.after).await?.kvs);
         }
         items.sort_by(|one, other| one.key.cmp(&other.key));
         Ok(select(items.into_iter(), range, |item| item))
