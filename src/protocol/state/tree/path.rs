@@ -139,16 +139,29 @@ impl Prefix {
     ///
     /// `Equal` means that the key continues with the whole prefix.
     pub(super) fn order(&self, key: &[u8], depth: usize) -> Ordering {
-        let steps = (depth..).map(|index| Step::after(key, index));
-        let mut pairs = self.0.iter().map(|&nibble| Step::nibble(nibble)).zip(steps);
-        pairs.find_map(|(own, other)| unequal(own, other)).unwrap_or(Ordering::Equal)
+        if self.0.is_empty() {
+            return Ordering::Equal;
+        }
+        let common = self.common(key, depth);
+        let compare = |own: &u8| Step::nibble(*own).cmp(&Step::after(key, depth + common));
+        self.0.get(common).map_or(Ordering::Equal, compare)
     }
 
     /// The number of nibbles from `depth` on that the key shares with the prefix.
+    ///
+    /// Every lookup spends much of its time here, so it compares whole bytes.
     pub(super) fn common(&self, key: &[u8], depth: usize) -> usize {
-        let steps = (depth..).map(|index| Step::after(key, index));
-        let pairs = self.0.iter().map(|&nibble| Step::nibble(nibble)).zip(steps);
-        pairs.take_while(|(own, other)| own == other).count()
+        let odd = depth % 2;
+        let key = key.get(depth / 2..).unwrap_or_default();
+        let (own, key) = match (&self.0[..], key) {
+            (own, key) if odd == 0 => (own, key),
+            ([nibble, own @ ..], [byte, key @ ..]) if *nibble == byte & 0xf => (own, key),
+            _ => return 0,
+        };
+        let pairs = own.as_chunks().0.iter().zip(key);
+        let bytes = pairs.take_while(|([high, low], byte)| high << 4 | low == **byte).count();
+        let half = own.get(2 * bytes).zip(key.get(bytes));
+        odd + 2 * bytes + usize::from(half.is_some_and(|(nibble, byte)| *nibble == byte >> 4))
     }
 
     /// The step after the first `common` nibbles, and the prefix after that step.
@@ -340,3 +353,31 @@ impl<C> Decode<C> for Path {
 }
 
 bincode::impl_borrow_decode!(Path);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn prefix_compares_like_its_steps() {
+        let bytes = [0x00, 0x01, 0x10, 0x11];
+        let mut keys = vec![Vec::new()];
+        for index in 0..21 {
+            keys.extend(bytes.map(|byte| [&keys[index][..], &[byte]].concat()));
+        }
+        for (source, key) in keys.iter().flat_map(|one| keys.iter().map(move |other| (one, other)))
+        {
+            for (length, depth) in
+                (0..=nibbles(source)).flat_map(|it| (0..8).map(move |depth| (it, depth)))
+            {
+                let prefix = Prefix::of(source, 0, length);
+                let own: Vec<_> = prefix.0.iter().copied().map(Step::nibble).collect();
+                let other: Vec<_> =
+                    (depth..depth + length).map(|at| Step::after(key, at)).collect();
+                let common = own.iter().zip(&other).take_while(|(one, other)| one == other).count();
+                assert_eq!(prefix.common(key, depth), common, "{prefix:?} {key:?} {depth}");
+                assert_eq!(prefix.order(key, depth), own.cmp(&other), "{prefix:?} {key:?} {depth}");
+            }
+        }
+    }
+}
