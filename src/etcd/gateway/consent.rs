@@ -166,9 +166,9 @@ impl Gateway {
         if !range.range_end.is_empty() {
             let all = patiently(|| self.0.client.requests()).await?;
             let open = all.iter().filter(|request| request.status == RequestStatus::Open);
-            kvs.extend(
-                open.map(|request| virtual_item(request.number, summarize_request(request))),
-            );
+            let items = open.map(|it| virtual_item(it.number, summarize_request(it)));
+            let keys = convert::keys(&range.key, &range.range_end)?;
+            kvs.extend(items.filter(|item| keys.contains(&item.key)));
         } else if let Some(number) = parse_number(rest) {
             match self.fetch_report(number).await {
                 Ok(report) => kvs.push(virtual_item(number, report.to_string())),
