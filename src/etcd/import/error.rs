@@ -74,7 +74,7 @@ pub enum ImportError {
     #[error("{0}; correct that in etcd, and repeat the import with --overwrite")]
     Limit(Problem),
     #[error(
-        "etcd's data does not fit into the store, so nothing was written: correct the listed \
+        "the store cannot take etcd's data, so nothing was written: correct the listed \
          problems, or import a part with --prefix"
     )]
     DoesNotFit,

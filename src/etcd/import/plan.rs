@@ -9,7 +9,9 @@ use quorate_client::internal::current_epoch;
 use quorate_client::{Blob, Error, KeyValueClient};
 use quorate_core::types::{ClientId, Span};
 use quorate_kv::capacity::{LEASE_BYTES, LeaseWeight, stored_bytes};
-use quorate_kv::{KvOperation, KvOutcome, LeaseId, MAX_KEY_BYTES, max_value_bytes};
+use quorate_kv::{
+    KvOperation, KvOutcome, LeaseId, MAX_KEY_BYTES, REQUESTS_PREFIX, max_value_bytes,
+};
 use quorate_message::{Command, Parameters, Response};
 use quorate_state::{Protection, Work};
 use std::collections::{BTreeMap, BTreeSet};
@@ -70,6 +72,11 @@ pub enum Problem {
         key.escape_ascii()
     )]
     Protected { key: Blob },
+    #[error(
+        "the key \"{}\" is under {REQUESTS_PREFIX}, where gateways show change requests: delete it in etcd",
+        key.escape_ascii()
+    )]
+    Reserved { key: Blob },
 }
 
 impl Problem {
@@ -77,6 +84,9 @@ impl Problem {
         let (bytes, limit) = (entry.value.len(), max_value_bytes(parameters.result_bytes));
         if key.len() > MAX_KEY_BYTES {
             return Some(Problem::KeyTooLong { key: key.into() });
+        }
+        if key.starts_with(REQUESTS_PREFIX.as_bytes()) {
+            return Some(Problem::Reserved { key: key.into() });
         }
         (bytes > limit).then(|| Problem::ValueTooLarge { key: key.into(), bytes, limit })
     }
@@ -86,7 +96,8 @@ impl Problem {
         match self {
             Problem::KeyTooLong { key }
             | Problem::ValueTooLarge { key, .. }
-            | Problem::Protected { key } => Some(key),
+            | Problem::Protected { key }
+            | Problem::Reserved { key } => Some(key),
             _ => None,
         }
     }

@@ -127,6 +127,9 @@ test_mistakes() {
     old put x/protected 1 >/dev/null
     expect 1 '"x/protected", which is under a policy' import
     old del x/protected >/dev/null
+    old put /quorate/consent/1 fake >/dev/null
+    expect 1 '"/quorate/consent/1" is under /quorate/consent/' import
+    old del /quorate/consent/1 >/dev/null
     expect 0 "to add: $((keys + 3))," import --dry-run
     (($(revision new) == 1)) || fail "a refused import or a dry run has written"
 }
