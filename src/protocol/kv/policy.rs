@@ -6,6 +6,7 @@ use super::consent::{MAX_EDITS, MAX_REQUEST_BYTES, MAX_REQUESTS, REQUESTS_PREFIX
 use super::history;
 use super::records::Record;
 use crate::LeaseId;
+use crate::limits::LIMITED_KEY_BYTES;
 use bincode::{Decode, Encode};
 use quorate_core::types::{ClientId, Seq};
 use quorate_core::wire::Blob;
@@ -42,8 +43,8 @@ pub enum PolicyError {
     #[error("the policy does not name this client's party: see 'quorate policy list'")]
     NotNamed,
     #[error(
-        "a request changes 1 to {MAX_EDITS} keys, and has at most {MAX_REQUEST_BYTES} bytes of keys and \
-         values: split it, or store a hash"
+        "a request changes 1 to {MAX_EDITS} keys of up to {LIMITED_KEY_BYTES} bytes, and has at most \
+         {MAX_REQUEST_BYTES} bytes of keys and values: split it, or store a hash"
     )]
     RequestSize,
     #[error("this party has {MAX_REQUESTS} open requests, which is the maximum: withdraw one")]
@@ -95,9 +96,9 @@ pub(super) fn require_allowed<'r>(
 ) -> Result<(), PolicyError> {
     let (mut changes, mut clients) = (changes.peekable(), Clients::new(snapshot));
     while let Some(next) = changes.peek().and_then(|(key, _)| snapshot.policy_from(key)) {
-        let keys = next.keys();
-        while let Some((key, record)) = changes.next_if(|(key, _)| keys.is_before_end(key)) {
-            if !keys.contains(key) {
+        let is_before_end = |key: &Blob| *key < next.prefix || key.starts_with(&next.prefix);
+        while let Some((key, record)) = changes.next_if(|(key, _)| is_before_end(key)) {
+            if *key < next.prefix {
                 continue;
             }
             let key = key.clone();

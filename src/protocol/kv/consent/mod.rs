@@ -185,6 +185,7 @@ impl ConsentOperation {
         let ConsentOperation::Propose(edits) = self else { return Ok(()) };
         let bytes = |edit: &Edit| edit.key.len() + edit.value.as_ref().map_or(0, |it| it.len());
         if !(1..=MAX_EDITS).contains(&edits.len())
+            || edits.iter().any(|edit| edit.key.len() > LIMITED_KEY_BYTES)
             || edits.iter().map(bytes).sum::<usize>() > MAX_REQUEST_BYTES
         {
             return Err(PolicyError::RequestSize.into());
