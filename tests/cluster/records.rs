@@ -104,6 +104,26 @@ fn parties_change_a_record_only_together() {
     processes.expect(0, "del deal/ --prefix");
 }
 
+#[test]
+fn restore_warns_when_a_removed_party_returns() {
+    let (cluster, processes) = start();
+    processes.expect(0, &format!("admin remove bolt --approvals 1 --force {KEY}"));
+    processes.expect(0, "snapshot save saved");
+    let run = |line: &str| expect_exit(&cluster.layout, 0, line);
+    let parties = ["admin-0", "bolt", "cora", "dune"];
+    for (port, name) in (1..).zip(parties) {
+        run(&format!("party new {name} --address 127.0.0.1:{port} --dir new-{name}"));
+    }
+    let parties = parties.map(|name| format!("{name}.party")).join(" ");
+    let restored = run(&format!(
+        "snapshot restore --name new --party {parties} --dir out saved --cluster config/cluster.toml"
+    ));
+    for report in [restored, run("party join out/cluster.toml --dir new-cora")] {
+        assert_has(&report, &["WARNING: bolt had no valid client"]);
+        assert_eq!(report.matches("had no valid client").count(), 1, "{report}");
+    }
+}
+
 fn post(address: SocketAddr, method: &str, body: &Value) -> (u16, Value) {
     let line = format!("POST /quorate/v1/{method}");
     let response = send_http(address, &line, "Host: localhost", body.to_string().as_bytes());
@@ -187,15 +207,14 @@ fn program_consents_through_its_gateway() {
         let (key, range_end) = (key.into(), range_end.into());
         let found =
             runtime.block_on(kv.range(pb::RangeRequest { key, range_end, ..Default::default() }));
-        let [item] = &found.expect("a range").into_inner().kvs[..] else {
-            panic!("one request is open")
-        };
-        String::from_utf8_lossy(&item.value).into_owned()
+        let items = found.expect("a range").into_inner().kvs;
+        String::from_iter(items.iter().map(|item| String::from_utf8_lossy(&item.value)))
     };
     assert_eq!(
         get("/quorate/consent/", "/quorate/consent0"),
         "proposed by bolt; keys: 1, first \"deal/a\"; waits for admin-0"
     );
+    assert_eq!(get("/quorate/consent/7", "/quorate/consent/8"), "");
     assert_has(&get("/quorate/consent/2", ""), &["Request 2", "  - 1\n  + 2\n"]);
     let mut put = |key: &str, value: &'static str| {
         let (key, value) = (format!("/quorate/consent/{key}").into(), value.into());

@@ -6,6 +6,7 @@ use crate::governance::Powers;
 use crate::governance::clients::ListedClient;
 use crate::governance::policies::ListedPolicy;
 use quorate_config::ClusterFile;
+use quorate_core::name::Name;
 use quorate_core::types::{ClientId, Digest, Seq, Timestamp};
 use quorate_ledger::format::Condition;
 use quorate_ledger::restore::{LaterChange, LeftOut, Restored, Until};
@@ -92,7 +93,7 @@ impl Restore {
         }
         text += "Leases start their time again. Sessions, open proposals and change requests are dropped.\n\n";
         text += &list_clients(file, base, clients, later_changes);
-        text += &list_policies(base);
+        text += &list_policies(file, base);
         let assumptions = self.assumptions();
         text += "\nThe signatures in all inputs are valid, but nothing can prove that the inputs are complete:\n";
         text.extend(assumptions.iter().map(|line| format!("  - {line}\n")));
@@ -202,7 +203,7 @@ pub(super) fn describe_base(
     service: &dyn RawService,
 ) -> Result<RestoredTerms, SetupError> {
     let clients = clients_at_start(file, base)?;
-    let mut text = list_clients(file, base, &clients, &[]) + &list_policies(base);
+    let mut text = list_clients(file, base, &clients, &[]) + &list_policies(file, base);
     if let Some(revision) = service.revision(&base.data()) {
         text += &format!("The restored data starts at revision {revision}.\n");
     }
@@ -216,17 +217,30 @@ pub(super) fn clients_at_start(
     Ok(file.genesis().clients_at_start(base.clients(), !base.policies().is_empty())?)
 }
 
-fn list_policies(base: &Base) -> String {
+fn list_policies(file: &ClusterFile, base: &Base) -> String {
     let lines = base
         .policies()
         .into_iter()
         .map(|it| format!("  {}\n", ListedPolicy::new(&it).text.join(": ")));
     let lines = String::from_iter(lines);
     if lines.is_empty() {
-        lines
-    } else {
-        format!("Policies, which keep the owners of all clients:\n{lines}")
+        return lines;
     }
+    let returning = file.admins.names.iter().filter(|name| may_have_been_removed(name, base));
+    let warnings = String::from_iter(returning.map(|name| {
+        format!(
+            "  WARNING: {name} had no valid client, so it may have been removed. The party with this name gets \
+             its owned keys, and its say in these policies.\n"
+        )
+    }));
+    format!("Policies, which keep the owners of all clients:\n{lines}{warnings}")
+}
+
+/// A base does not list the parties. It knows them only as owners, and from policies.
+fn may_have_been_removed(party: &Name, base: &Base) -> bool {
+    let clients = || base.clients().iter().filter(|it| it.owner.party() == Some(party));
+    let is_named = base.policies().iter().any(|it| it.policy.parties().contains(party));
+    clients().all(|it| it.is_revoked) && (is_named || clients().next().is_some())
 }
 
 fn list_clients(
