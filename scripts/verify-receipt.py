@@ -328,9 +328,10 @@ def read_change_request(r):
 
 
 def describe(operation_bytes, result_bytes, warnings):
-    """Interprets only the operations that the page lists. `outcome` is "unknown" for a command."""
-    outcomes = {} if operation_bytes.startswith(b"quorate1 ") else {encode(0, 4): "done", encode(1, 4): "refused"}
-    raw = {"outcome": outcomes.get(result_bytes[:4], "unknown"), "operation_hex": operation_bytes.hex(), "result_hex": result_bytes.hex()}
+    """Interprets only the operations that the page lists. Others are never "done": a transaction may have taken either branch."""
+    is_refused = not operation_bytes.startswith(b"quorate1 ") and result_bytes.startswith(encode(1, 4))
+    raw = {"outcome": "refused" if is_refused else "not interpreted", "operation_hex": operation_bytes.hex(),
+           "result_hex": result_bytes.hex()}
     operation, result = Reader(operation_bytes), Reader(result_bytes)
     match (operation.uint(32), operation.uint(32)) if len(operation_bytes) >= 8 else None:
         case (0, 1): name = "put"

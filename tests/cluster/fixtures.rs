@@ -148,6 +148,8 @@ fn signed_files_still_verify() {
     for_each_version(|directory, _| {
         for (line, content) in [
             ("receipt verify receipt", "paid"),
+            ("receipt verify receipt-of-consent", "status: executed"),
+            ("receipt verify receipt-of-refusal", "refused"),
             ("receipt verify proof", "paid"),
             ("evidence verify evidence", "replica-3"),
             ("proposal show proposal", "approved by admin-0: 1 of 1"),

@@ -16,7 +16,14 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 FACTS = ["client", "client_name", "party", "seq", "cluster"]
-FLIPS, VOTE_BYTES = 450, 66
+FLIPS, VOTE_BYTES = 150, 66
+# What the script must say about the operation of each fixture.
+OPERATIONS = {
+    "receipt": {"operation": "put", "outcome": "done", "key": "invoice", "value": "paid"},
+    "receipt-of-consent": {"operation": "propose", "outcome": "done", "status": "executed", "consents": ["admin-0"],
+                           "edits": [{"key": "deal/fee", "value": "100", "replaces": 0}]},
+    "receipt-of-refusal": {"operation": "put", "outcome": "refused", "key": None, "value": None},
+}
 
 sys.dont_write_bytecode = True
 spec = importlib.util.spec_from_file_location("verifier", ROOT / "scripts/verify-receipt.py")
@@ -75,12 +82,17 @@ def judge(binary, receipt, cluster, directory, case):
 
 
 def main(binary, directory):
-    paths = sorted(ROOT.glob("tests/fixtures/v*/cluster/receipt")) or sys.exit("no receipts in tests/fixtures")
+    paths = sorted(ROOT.glob("tests/fixtures/v*/cluster/receipt*")) or sys.exit("no receipts in tests/fixtures")
+    # A transaction whose comparison failed has a result that is no refusal, either.
+    assert verifier.describe((1).to_bytes(8, "little"), bytes(16), [])["outcome"] == "not interpreted"
     mutants = valid = 0
     for path in paths:
         receipt, complete = path.read_bytes(), path.with_name("cluster.toml").read_text()
         stripped = re.sub(r"(?ms)^\[\[epoch\]\].*?(?=^\[|\Z)", "", complete)
         assert tomllib.loads(stripped) == {k: v for k, v in tomllib.loads(complete).items() if k != "epoch"}
+        shown = verifier.verify(receipt, tomllib.loads(complete))
+        if any(shown.get(fact) != value for fact, value in OPERATIONS[path.name].items()):
+            sys.exit(f"{path}: the script shows {shown}")
         for variant, cluster in [("with epochs", complete), ("without epochs", stripped)]:
             case = f"{path.relative_to(ROOT)}, {variant}"
             facts = judge(binary, receipt, cluster, directory, case) or sys.exit(f"{case}: both verifiers reject it")
