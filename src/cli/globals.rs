@@ -1,6 +1,7 @@
 //! The options that work before and after every command, and the client that they describe.
 
 use crate::output::Output;
+use crate::serve::directories::Directories;
 use crate::{Failure, files};
 use clap::Args;
 use quorate_client::internal::{ClientConfig, await_late_answers, current_epoch, wrong_answers};
@@ -117,9 +118,17 @@ impl Globals {
         Ok(ClientConfig::load(self.config_path()?)?)
     }
 
+    /// Like [`Globals::config`], for a service that may have directories of its own.
+    pub fn service_config(&self, own: &Directories) -> Result<ClientConfig, Failure> {
+        Ok(ClientConfig::load_for_service(self.config_path()?, &own.into())?)
+    }
+
     /// Loads the client's configuration and keys, and applies the options.
     pub fn client_builder(&self) -> Result<ClientBuilder, Failure> {
-        let mut config = self.config()?;
+        self.client_builder_of(self.config()?)
+    }
+
+    pub fn client_builder_of(&self, mut config: ClientConfig) -> Result<ClientBuilder, Failure> {
         config.settings.retry_interval = config.settings.retry_interval.min(RETRY);
         let timeout = self.timeout.unwrap_or(Duration::from_micros(config.settings.timeout.0));
         let builder = ClientBuilder::from_config(&config)?;

@@ -159,7 +159,7 @@ fn join(processes: &mut ReplicaProcesses, admission: &str, id: u16) {
     let files = format!("--dir new-{id} --cluster config/cluster.toml");
     let new = format!("member new {files} --id {replica} --admin-port {admin_port}");
     change(processes, &format!("member {admission} {}", processes.request(&new)));
-    let config = processes.layout().directory.join(format!("new-{id}/config/replica-{id}.toml"));
+    let config = processes.layout().directory.join(format!("new-{id}/config/replica.toml"));
     processes.add(config).expect("a valid configuration");
     processes.start(id).expect("the replica starts");
 }

@@ -339,7 +339,7 @@ fn rejects_options_that_do_not_apply() {
     refused.iter().for_each(|arguments| assert_usage(arguments));
 }
 
-/// The commands of "Change the replicas" in docs/operations.md.
+/// The commands of "Change the replicas" in docs/governance.md.
 #[test]
 fn dead_machine_is_replaced_in_three_commands() {
     let cluster = Cluster::create_files(frequent_checkpoints());
@@ -376,7 +376,7 @@ fn dead_machine_is_replaced_in_three_commands() {
     });
     let mut added = quorate()
         .args(["node", "--until-stdin-closes", "--config"])
-        .arg(format!("{new}/config/replica-4.toml"))
+        .arg(format!("{new}/config/replica.toml"))
         .stdin(Stdio::piped())
         .stdout(Stdio::null())
         .stderr(Stdio::null())
@@ -399,7 +399,7 @@ fn dead_machine_is_replaced_in_three_commands() {
     added.wait().expect("it has ended");
 }
 
-/// The commands of "Administrators" in docs/operations.md.
+/// The commands of "Administrators" in docs/governance.md.
 #[test]
 fn change_needs_both_of_two_administrators() {
     let cluster = Cluster::create_files(frequent_checkpoints());
@@ -477,7 +477,7 @@ fn change_needs_both_of_two_administrators() {
     );
 }
 
-/// The commands of "Clients" in docs/operations.md.
+/// The commands of "Clients" in docs/governance.md.
 #[test]
 fn client_is_added_gets_new_keys_and_is_revoked() {
     let cluster = Cluster::create_files(frequent_checkpoints());
@@ -547,7 +547,7 @@ fn client_is_added_gets_new_keys_and_is_revoked() {
     wait_for_status("own/config/client-0.toml", "this one is client-0");
 }
 
-/// The commands of "Clients" in docs/operations.md.
+/// The commands of "Clients" in docs/governance.md.
 #[test]
 fn added_client_revokes_itself_and_no_other() {
     let cluster = Cluster::create_files(frequent_checkpoints());

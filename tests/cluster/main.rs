@@ -42,6 +42,7 @@ mod recipes;
 #[cfg(feature = "gateway")]
 mod records;
 mod restore;
+mod services;
 mod sessions;
 mod ssh_agent;
 mod stalls;

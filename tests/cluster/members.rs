@@ -97,7 +97,7 @@ async fn join(cluster: &mut Cluster, admin: &Admin, id: u16, replaces: Option<u1
     let address = format!("127.0.0.1:{port}");
     let directory = cluster.layout.directory.join(format!("new-{id}"));
     let file = &cluster.layout.cluster;
-    let made = config::init_replica(&directory, file, id, &address, admin_port);
+    let made = config::init_replica(&directory, file, id, &address, admin_port, None);
     let (path, ReplicaRequest { id, address, identity, .. }) = made.expect("new files");
     let replaces = match replaces {
         Some(old) => Some(admin.member(old).await),
@@ -131,7 +131,7 @@ async fn idle_client_updates_its_own_file_and_works_without_one() {
     let copy = cluster.layout.directory.join("idle.toml");
     std::fs::copy(&cluster.layout.cluster, &copy).expect("a writable disk");
     let with_file = |cluster_path| {
-        let config = ClientConfig { cluster_path, ..cluster.client_config(0) };
+        let config = ClientConfig { followed_path: cluster_path, ..cluster.client_config(0) };
         connect(ClientBuilder::from_config(&config).expect("valid keys").timeout(TEST_TIMEOUT))
     };
     let (_idle, unwritable) =
@@ -190,7 +190,7 @@ async fn all_replicas_are_replaced_while_clients_write() {
         cluster.stop_replica(id).await;
     }
     for id in 4..8 {
-        let path = cluster.layout.directory.join(format!("new-{id}/config/replica-{id}.toml"));
+        let path = cluster.layout.directory.join(format!("new-{id}/config/replica.toml"));
         let node = NodeBuilder::load(path).expect("a valid file and keys");
         cluster.nodes[id] = Some(node.start().await.expect("the replica starts"));
     }

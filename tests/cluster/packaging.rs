@@ -1,6 +1,6 @@
 //! The commands and files on which the packages rely. `tests/external/packages/run.sh` runs the packages themselves.
 
-use crate::support::{Cluster, expect_exit, quorate};
+use crate::support::{Cluster, expect_exit, quorate, replace_in_file, start_processes};
 use quorate_message::Parameters;
 use std::fs::{self, File, Permissions};
 use std::io::{BufRead, BufReader};
@@ -17,18 +17,23 @@ fn read(path: &str) -> String {
 #[cfg(feature = "gateway")]
 mod metrics {
     use super::{ALERTS, Cluster, Parameters, read};
-    use crate::support::{send_http, until};
+    use crate::services::{Service, free_addresses};
+    use crate::support::{send_http, until, until_found};
     use bytes::Bytes;
     use quorate_testkit::internal::admin;
     use std::collections::BTreeSet;
     use std::net::SocketAddr;
 
-    /// The metrics of a gateway or of a replica that the alerts and the dashboard name.
-    fn named(of_gateway: bool) -> BTreeSet<String> {
+    /// The metrics of other services than the replica begin with their names.
+    const SERVICES: [&str; 3] = ["gateway", "ledger", "snapshot"];
+
+    /// The metrics of a service, or else of a replica, that the alerts and the dashboard name.
+    fn named(service: Option<&str>) -> BTreeSet<String> {
         let text = read(ALERTS) + &read("config/grafana/quorate.json");
         let words = text.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
         let names = words.filter(|word| word.starts_with("quorate_"));
-        let names = names.filter(|name| name.starts_with("quorate_gateway_") == of_gateway);
+        let names = names
+            .filter(|name| name.split('_').nth(1).filter(|it| SERVICES.contains(it)) == service);
         let names: BTreeSet<_> = names.map(str::to_owned).collect();
         assert!(!names.is_empty());
         names
@@ -36,7 +41,7 @@ mod metrics {
 
     fn remove_exported(missing: &mut BTreeSet<String>, address: SocketAddr) {
         let page = tokio::task::block_in_place(|| admin::get(address, "/metrics"));
-        let (_, text) = page.expect("the metrics");
+        let (_, text) = page.unwrap_or_default();
         for name in text.lines().filter_map(|line| line.split([' ', '{']).next()) {
             missing.remove(name);
         }
@@ -53,12 +58,28 @@ mod metrics {
         client.put(b"key", b"second").await.expect("written");
         let mut faulty = crate::connections::as_replica(&cluster, 0, 1).await;
         faulty.writer.write(&[Bytes::from_static(b"garbage")]).await.expect("an open connection");
-        let mut missing = named(false);
+        let mut missing = named(None);
         until("a replica exports all metrics", async || {
             remove_exported(&mut missing, cluster.node(1).admin_address());
             missing.is_empty()
         })
         .await;
+    }
+
+    #[test]
+    fn backups_export_what_the_alerts_name() {
+        let cluster = Cluster::create_files(Parameters::default());
+        for (command, address) in
+            ["ledger follow l", "snapshot schedule s"].into_iter().zip(free_addresses())
+        {
+            let line = format!("{command} --metrics {address} --config config/client-0.toml");
+            let (_service, mut missing) =
+                (Service::start(&cluster, &line), named(command.split(' ').next()));
+            until_found("the service exports all metrics", || {
+                remove_exported(&mut missing, address);
+                missing.is_empty().then_some(())
+            });
+        }
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -68,7 +89,7 @@ mod metrics {
         let builder = cluster.client_builder(0).expect("a client");
         let (gateway, client) = crate::health::start_gateway(builder).await;
         send_http(gateway, "POST /etcdserverpb.KV/Range", "Host: localhost", b"");
-        let mut missing = named(true);
+        let mut missing = named(Some("gateway"));
         until("the gateway exports all metrics", async || {
             client.put(b"key", b"value").await.expect("written");
             remove_exported(&mut missing, gateway);
@@ -79,18 +100,15 @@ mod metrics {
 }
 
 #[test]
-fn each_alert_links_to_a_runbook_that_exists() {
-    let (alerts, operations) = (read(ALERTS), read("docs/operations.md"));
-    let headings = operations.lines().filter_map(|line| line.strip_prefix("### "));
-    let anchors: Vec<_> = headings.map(|title| title.to_lowercase().replace(' ', "-")).collect();
+fn each_alert_is_documented_and_links_to_a_runbook() {
+    let (alerts, listed) = (read(ALERTS), read("docs/monitoring.md"));
     let rules: Vec<_> = alerts.split("- alert: ").skip(1).collect();
     assert!(!rules.is_empty());
     for rule in rules {
-        let (_, link) = rule.split_once("runbook_url: docs/operations.md#").expect(rule);
-        let anchor = link.lines().next().expect("an anchor");
-        assert!(anchors.iter().any(|found| found == anchor), "{rule}");
+        // `cargo xtask links` checks the anchor.
+        assert!(rule.contains("runbook_url: docs/runbooks.md#"), "{rule}");
         let name = rule.lines().next().expect("a name");
-        assert!(operations.contains(&format!("`{name}`")), "docs/operations.md lacks {name}");
+        assert!(listed.contains(&format!("`{name}`")), "docs/monitoring.md lacks {name}");
     }
 }
 
@@ -159,8 +177,51 @@ fn volume_takes_the_first_voting_key_only_while_it_has_no_data() {
     assert_eq!(receive("keys/replica-0.key"), Some(1));
     assert!(!key.exists());
 
+    // The operator corrects an address, and then the copy is damaged.
+    let (copy, address) = (root.join("volume/config/cluster.toml"), cluster.config(0).address);
+    replace_in_file(&layout.cluster, &address, "corrected:7100");
+    for _ in 0..2 {
+        expect_exit(layout, 0, prepare);
+        assert!(fs::read_to_string(&copy).expect("a file").contains("corrected:7100"));
+        fs::write(&copy, "damaged").expect("a writable disk");
+    }
+    expect_exit(layout, 0, prepare);
+
     expect_exit(layout, 0, "init --dir other");
     let other = "volume prepare --dir volume --cluster other/config/cluster.toml";
     assert!(expect_exit(layout, 7, other).contains("belongs to cluster"));
     expect_exit(layout, 0, "volume prepare --dir lost --cluster config/cluster.toml --recover");
+}
+
+#[test]
+fn volume_of_a_restored_cluster_takes_the_first_key_only_after_its_state() {
+    let cluster = Cluster::create_files(Parameters::default());
+    let (layout, root) = (&cluster.layout, &cluster.layout.directory);
+    start_processes(&cluster, &[0, 1, 2, 3]).expect(0, "snapshot save saved");
+    expect_exit(layout, 0, "snapshot restore saved --dir new --cluster config/cluster.toml");
+    expect_exit(
+        layout,
+        0,
+        "volume prepare --dir volume --cluster new/config/cluster.toml --recover",
+    );
+    let receive = |content: &str, file: &str| {
+        let mut command = quorate();
+        command.current_dir(root).args([
+            "volume",
+            "receive",
+            content,
+            "--dir",
+            "volume",
+            "--founder",
+            "0",
+        ]);
+        let input = File::open(root.join("new").join(file)).expect("a file");
+        command.stdin(input).output().expect("it starts").status.code()
+    };
+    assert_eq!(receive("first-key", "keys/replica-0.key"), Some(1));
+    for (state, code) in [("config/cluster.toml", 7), ("config/base.state", 0)] {
+        assert!(!root.join("volume/keys/replica.key").exists());
+        assert_eq!(receive("base-state", state), Some(0));
+        assert_eq!(receive("first-key", "keys/replica-0.key"), Some(code));
+    }
 }

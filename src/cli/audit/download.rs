@@ -1,11 +1,11 @@
-//! What `snapshot save` and `ledger follow` share: their client, the bandwidth and the progress bar.
+//! What the downloads of snapshots and of the ledger share: their client, the bandwidth and the progress bar.
 
 use crate::Failure;
 use crate::globals::Globals;
 use crate::signals::Stops;
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
-use quorate_client::internal::Pace;
+use quorate_client::internal::{ClientConfig, Pace};
 use quorate_client::{Client, LedgerError};
 use quorate_core::size::Size;
 use quorate_state::RawService;
@@ -40,18 +40,22 @@ impl Bandwidth {
 /// Calls `work` with a client of the service, a progress bar, and the signals that must stop it.
 pub fn run<T>(
     globals: &Globals,
+    config: ClientConfig,
     service: Arc<dyn RawService>,
     work: impl AsyncFnOnce(&Client, &ProgressBar, &mut Stops) -> Result<T, Failure>,
 ) -> Result<T, Failure> {
-    Globals::with_client_of(globals.client_builder()?.raw_service(service), async |client| {
-        let style =
-            ProgressStyle::with_template("{spinner} {elapsed} {msg}").expect("a valid template");
-        let bar = ProgressBar::new_spinner().with_style(style);
-        bar.enable_steady_tick(Duration::from_millis(200));
-        let result = work(client, &bar, &mut Stops::new()?).await;
-        bar.finish_and_clear();
-        result
-    })
+    Globals::with_client_of(
+        globals.client_builder_of(config)?.raw_service(service),
+        async |client| {
+            let style = ProgressStyle::with_template("{spinner} {elapsed} {msg}")
+                .expect("a valid template");
+            let bar = ProgressBar::new_spinner().with_style(style);
+            bar.enable_steady_tick(Duration::from_millis(200));
+            let result = work(client, &bar, &mut Stops::new()?).await;
+            bar.finish_and_clear();
+            result
+        },
+    )
 }
 
 impl From<LedgerError> for Failure {

@@ -3,6 +3,7 @@
 pub mod download;
 pub mod evidence;
 pub mod ledger;
+pub mod metrics;
 pub mod offline;
 pub mod receipt;
 pub mod restore;

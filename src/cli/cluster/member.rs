@@ -85,6 +85,9 @@ pub struct New {
     /// Admin port for metrics and health checks, on loopback only
     #[arg(long, value_name = "PORT", default_value_t = 7200)]
     admin_port: u16,
+    /// Data directory of the replica [default: DIR/data/replica]
+    #[arg(long, value_name = "DIR", value_parser = files::absolute)]
+    data: Option<String>,
 }
 
 #[derive(Args)]
@@ -126,14 +129,15 @@ impl Command {
 
 impl New {
     fn run(self, globals: &Globals) -> Result<(), Failure> {
-        let New { dir, cluster, id, address, admin_port } = self;
+        let New { dir, cluster, id, address, admin_port, data } = self;
         if !is_address(&address) {
             return Err(Failure::usage(CommandRefusal::Address));
         }
         let file = format!("replica-{id}.member");
         require_writable(&file)?;
         let (config, request) =
-            init_replica(&dir, &cluster, id, &address, admin_port).map_err(Failure::local)?;
+            init_replica(&dir, &cluster, id, &address, admin_port, data.as_deref())
+                .map_err(Failure::local)?;
         files::replace(file.as_ref(), request.to_text().as_bytes())?;
         let installed = ClusterFile::load(&config.with_file_name("cluster.toml"))?;
         let (cluster, epoch) = (installed.id().0, installed.describe_epoch());

@@ -1,5 +1,6 @@
 //! `quorate gateway`.
 
+use super::directories::Directories;
 use super::listening::{Listening, resolve};
 use super::replica::{raise_file_limit, start_logging};
 use crate::Failure;
@@ -53,6 +54,8 @@ pub struct Serve {
     /// CA certificate used to verify client certificates
     #[arg(long, value_name = "FILE", requires = "tls_cert")]
     tls_client_ca: Option<PathBuf>,
+    #[command(flatten)]
+    directories: Directories,
 }
 
 impl Serve {
@@ -60,7 +63,7 @@ impl Serve {
         start_logging(&Log::default())?;
         raise_file_limit();
         // Unlike a command, a gateway keeps the configured retry interval: it learns the primary.
-        let mut builder = ClientBuilder::from_config(&globals.config()?)?;
+        let mut builder = ClientBuilder::from_config(&globals.service_config(&self.directories)?)?;
         if let Some(timeout) = globals.timeout() {
             builder = builder.timeout(timeout);
         }

@@ -1,10 +1,10 @@
-//! Where the console and the gateway listen.
+//! Where the servers listen.
 
-use serde::Serialize;
 use std::net::{SocketAddr, ToSocketAddrs};
 
 /// The servers of this process that accept connections.
-#[derive(Default, Serialize)]
+#[cfg(any(feature = "console", feature = "gateway"))]
+#[derive(Default, serde::Serialize)]
 pub struct Listening<'a> {
     /// The URL, with the token.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -2,9 +2,9 @@
 
 #[cfg(feature = "console")]
 pub mod console;
+pub mod directories;
 #[cfg(feature = "gateway")]
 pub mod gateway;
-#[cfg(any(feature = "console", feature = "gateway"))]
 pub mod listening;
 pub mod node;
 pub mod replica;

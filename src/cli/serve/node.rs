@@ -1,5 +1,6 @@
 //! `quorate node`: runs one replica.
 
+use super::directories::Directories;
 use super::replica::ServeArgs;
 use crate::Failure;
 use crate::globals::Globals;
@@ -21,11 +22,14 @@ fix), with 7 if the configuration, keys or data are unusable, and with 8 if a re
 pub struct Run {
     #[command(flatten)]
     args: ServeArgs,
+    #[command(flatten)]
+    directories: Directories,
 }
 
 impl Run {
     pub fn run(&self, globals: &Globals, service: Arc<dyn RawService>) -> Result<(), Failure> {
-        let config = ReplicaConfig::load(globals.config_path()?)?;
+        let config =
+            ReplicaConfig::load_for_service(globals.config_path()?, &(&self.directories).into())?;
         self.args.run(config, |node| node.raw_service(service))
     }
 }

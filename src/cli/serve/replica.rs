@@ -47,7 +47,7 @@ impl ServeArgs {
 }
 
 /// Resolves when standard input closes; never, if that is not enabled.
-async fn stdin_closed(is_enabled: bool) {
+pub async fn stdin_closed(is_enabled: bool) {
     let (closed, waiting) = oneshot::channel();
     if !is_enabled {
         return std::future::pending().await;

@@ -5,8 +5,8 @@ use crate::globals::{Globals, on_runtime};
 use crate::output::Output;
 use crate::signals::Stops;
 use clap::{Args, Subcommand, ValueEnum};
-use quorate_admin::founding::update_cluster_file;
 use quorate_config::volume::{Volume, VolumeError};
+use quorate_config::{ConfigError, InstallError};
 use serde::Serialize;
 use std::io::stdin;
 use std::path::PathBuf;
@@ -27,7 +27,7 @@ pub enum Command {
     #[command(after_help = "Examples:
   quorate volume prepare --cluster /etc/quorate/cluster.toml")]
     Prepare {
-        /// Cluster file to copy; a volume in use takes only its later epochs
+        /// Cluster file to copy; the volume keeps the later epochs that it has saved
         #[arg(long, value_name = "FILE")]
         cluster: PathBuf,
         /// Do not wait: the replica will start with --recover
@@ -76,7 +76,7 @@ impl Command {
         match self {
             Command::Prepare { cluster, recover, mount } => {
                 let volume = Volume(&mount.dir);
-                let installed = update_cluster_file(&volume.cluster(), volume.prepare(cluster)?)?;
+                let installed = volume.prepare(cluster)?;
                 let file = volume.cluster().display().to_string();
                 let text = format!("{file} proves {}.\n", installed.describe_epoch());
                 output.print(&text, &Installed { file })?;
@@ -109,6 +109,7 @@ async fn await_first_key(volume: &Volume<'_>, output: Output) -> Result<(), Fail
         output,
         "The volume has no data. Waiting for the first voting key.\n\
          If this replica has never run, send its keys/replica.key to 'quorate volume receive first-key'.\n\
+         For a restored cluster, first send config/base.state to 'quorate volume receive base-state'.\n\
          If it ran before, never send that key again: attach its volume, or, if the data is lost, \
          pass --recover (in the Helm chart: recover=true)."
     );
@@ -126,8 +127,11 @@ async fn await_first_key(volume: &Volume<'_>, output: Output) -> Result<(), Fail
 impl From<VolumeError> for Failure {
     fn from(error: VolumeError) -> Failure {
         match error {
+            VolumeError::ClusterFile(ConfigError::Copy { error: InstallError::Fork, .. }) => {
+                Failure::not_verified(error)
+            }
             VolumeError::Unusable(..) | VolumeError::ClusterFile(_) => Failure::local(error),
-            VolumeError::HasData(_) => Failure::refused(error),
+            VolumeError::HasData(_) | VolumeError::NoBase => Failure::refused(error),
             VolumeError::NotAKey | VolumeError::WrongKey => Failure::usage(error),
         }
     }

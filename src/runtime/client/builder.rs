@@ -64,7 +64,7 @@ impl ClientBuilder {
             cluster_path: Some(config.cluster_path.as_path().into()),
             settings: config.settings,
             cluster_file: Some(FileFollower::new(
-                &config.cluster_path,
+                &config.followed_path,
                 config.directory.genesis().latest_epoch(),
             )),
             ..ClientBuilder::from_keys(config.id, config.keys()?, Arc::clone(&config.directory))

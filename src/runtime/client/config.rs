@@ -3,7 +3,7 @@
 use quorate_config::keys::{KeyError, KeyFiles, Keys};
 use quorate_config::parse::{Kind, parse};
 use quorate_config::text::{RawSpan, table};
-use quorate_config::{ClusterFile, ConfigError, beside, read, wrong};
+use quorate_config::{ClusterFile, ConfigError, ServiceDirectories, beside, read, wrong};
 use quorate_core::types::ClientId;
 use quorate_net::Directory;
 use quorate_session::Settings;
@@ -20,6 +20,8 @@ pub struct ClientConfig {
     pub cluster: ClusterFile,
     /// Path of the cluster's file.
     pub cluster_path: PathBuf,
+    /// The cluster file in which later epochs are saved.
+    pub followed_path: PathBuf,
     /// Addresses and keys of the replicas and clients.
     pub directory: Arc<Directory>,
     /// Number of the client.
@@ -56,9 +58,18 @@ impl ClientConfig {
     /// Loads the client's file and the cluster's, and checks them. [`ClientConfig::keys`] loads the
     /// keys.
     pub fn load(path: &Path) -> Result<ClientConfig, ConfigError> {
+        ClientConfig::load_for_service(path, &ServiceDirectories::default())
+    }
+
+    /// Like [`ClientConfig::load`], for a service with directories of its own.
+    pub fn load_for_service(
+        path: &Path,
+        own: &ServiceDirectories,
+    ) -> Result<ClientConfig, ConfigError> {
         let raw: RawClient = parse(Kind::Client, path, &read(path)?)?;
         let cluster_path = beside(path, &raw.cluster);
         let cluster = ClusterFile::load_pinned(&cluster_path, path, &raw.cluster_id)?;
+        let (cluster, followed_path) = own.follow(cluster, &cluster_path)?;
         let directory = Arc::new(cluster.directory_of(&cluster_path)?);
         let id = ClientId(raw.id);
         raw.settings.require_positive("settings").map_err(|what| wrong(path, what))?;
@@ -71,13 +82,14 @@ impl ClientConfig {
             path: path.to_path_buf(),
             cluster,
             cluster_path,
+            followed_path,
             directory,
             id,
-            key_files: KeyFiles {
+            key_files: own.client_keys(KeyFiles {
                 key: beside(path, &raw.key),
                 tls_key: beside(path, &raw.tls_key),
                 skip_permission_check: raw.insecure_key_permissions,
-            },
+            }),
             settings,
         })
     }

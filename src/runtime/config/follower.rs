@@ -87,10 +87,7 @@ pub fn install_epochs(
     if current.id() != cluster {
         return Err(InstallError::OtherCluster(current.id()));
     }
-    let mut both = current.epoch_proofs.iter().zip(&epoch_proofs);
-    if !both.all(|(saved, given)| saved.has_checkpoint(&given.certificate)) {
-        return Err(InstallError::Fork);
-    }
+    current.require_same_history(&epoch_proofs)?;
     if current.epoch_proofs.len() >= epoch_proofs.len() {
         return Ok(());
     }
@@ -98,6 +95,15 @@ pub fn install_epochs(
     OpenOptions::new().write(true).open(&path)?;
     let text = ClusterFile { epoch_proofs, ..current }.to_text();
     Ok(durable::replace(&path, text.as_bytes(), OtherOwner::Refused)?)
+}
+
+impl ClusterFile {
+    /// Requires that the file and these proofs agree on all epochs that both have.
+    pub(crate) fn require_same_history(&self, proofs: &[EpochProof]) -> Result<(), InstallError> {
+        let mut both = self.epoch_proofs.iter().zip(proofs);
+        let is_same = both.all(|(saved, given)| saved.has_checkpoint(&given.certificate));
+        if is_same { Ok(()) } else { Err(InstallError::Fork) }
+    }
 }
 
 /// Excludes other writers. It locks the directory, because the file itself is replaced.

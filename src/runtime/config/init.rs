@@ -250,13 +250,14 @@ pub fn init_replica(
     id: u16,
     address: &str,
     admin_port: u16,
+    data: Option<&str>,
 ) -> Result<(PathBuf, ReplicaRequest), InitError> {
     let text = fs::read_to_string(cluster)
         .map_err(|error| ConfigError::Read { path: cluster.to_path_buf(), error })?;
     let file = ClusterFile::parse(cluster, &text)?;
     let secret = keys::generate().map_err(InitError::Randomness)?;
     require_free_number(&file, id, secret.public())?;
-    let [config, first_key, key] = paths(directory, &format!("replica-{id}"));
+    let [config, first_key, key] = paths(directory, "replica");
     let copy = directory.join(CONFIG).join("cluster.toml");
     let is_same = fs::read_to_string(&copy).is_ok_and(|existing| existing == text);
     let mut new = vec![&config, &first_key, &key];
@@ -271,7 +272,7 @@ pub fn init_replica(
     if !is_same {
         write_new(&copy, &text)?;
     }
-    write_new(&config, &template::joining_replica(file.id(), id, admin_port, address))?;
+    write_new(&config, &template::party_replica(file.id(), id, admin_port, data, Some(address)))?;
     Ok((config, ReplicaRequest::new(ReplicaId(id), address.into(), &file.id(), &secret)))
 }
 

@@ -25,6 +25,7 @@ pub mod party;
 pub mod paths;
 pub mod ports;
 pub mod regular;
+mod service;
 pub mod template;
 pub mod text;
 pub mod volume;
@@ -35,6 +36,7 @@ pub use follower::{FileFollower, FollowError, InstallError, install_epochs};
 pub use grant::{Grant, GrantError, unescape};
 pub use init::{InitError, InitOptions, Layout, Ports, init, init_admin, init_replica, init_with};
 pub use keys::{KeyError, KeyFiles, Keys, ReplicaKeys};
+pub use service::ServiceDirectories;
 pub use warning::ConfigWarning;
 
 use quorate_net::directory::BadDirectory;
@@ -95,6 +97,17 @@ pub enum ConfigError {
         path: PathBuf,
         /// The mistake.
         error: BadDirectory,
+    },
+    /// A service's own copy of the cluster file cannot be brought up to date.
+    #[error(
+        "cannot update {path}, this service's copy of the cluster file ({error}): check that its directory \
+         is writable, and compare 'quorate config check' of both files with the other parties"
+    )]
+    Copy {
+        /// Path of the copy.
+        path: PathBuf,
+        /// The cause.
+        error: InstallError,
     },
     /// A private key cannot be loaded.
     #[error(transparent)]

@@ -109,7 +109,7 @@ fn epochs(epoch_proofs: &[EpochProof]) -> String {
 }
 
 /// Writes `replica-N.toml` of a replica that joins a running cluster.
-pub(super) fn joining_replica(cluster: ClusterId, id: u16, admin: u16, address: &str) -> String {
+fn joining_replica(cluster: ClusterId, id: u16, admin: u16, address: &str) -> String {
     let address = format!(
         "id = {id}\n# The address for which administrators admit this replica.\naddress = {}\n",
         quoted(address)

@@ -4,15 +4,16 @@
 //! key back after a lost disk, and the replica could vote twice. So the key arrives once, as a stream.
 
 use crate::paths::{CONFIG, KEYS};
-use crate::{ClusterFile, ConfigError, base_file, keys, regular};
+use crate::service::refresh_copy;
+use crate::{ClusterFile, ConfigError, InstallError, base_file, keys};
 use quorate_core::crypto::SecretKey;
 use std::fs::{self, Permissions};
 use std::io::{self, ErrorKind, Read};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-/// Maximum bytes of a cluster file or a key.
-const MAX_FILE_BYTES: u64 = 64 << 20;
+/// Maximum bytes of a key.
+const MAX_KEY_BYTES: u64 = 4 << 10;
 
 /// A volume, by its mount point.
 pub struct Volume<'a>(pub &'a Path);
@@ -39,6 +40,11 @@ pub enum VolumeError {
          check --founder (in the Helm chart: replica.id, and replica.address if it joins)"
     )]
     WrongKey,
+    #[error(
+        "this cluster was restored, so its first start needs config/base.state: send that to 'quorate \
+         volume receive base-state', and then the key again"
+    )]
+    NoBase,
 }
 
 impl Volume<'_> {
@@ -62,7 +68,7 @@ impl Volume<'_> {
         }
     }
 
-    /// Creates the directories, and copies the cluster file unless the volume is in use. Returns the given file.
+    /// Creates the directories, and copies the cluster file. Returns the copy, which keeps its later epochs.
     pub fn prepare(&self, source: &Path) -> Result<ClusterFile, VolumeError> {
         for directory in [self.0.join(CONFIG), self.0.join(KEYS), self.data()] {
             // Kubernetes opens a volume to the pod's group when it mounts it, which the replica refuses.
@@ -70,18 +76,20 @@ impl Volume<'_> {
                 .and_then(|()| fs::set_permissions(&directory, Permissions::from_mode(0o700)))
                 .map_err(unusable(&directory))?;
         }
-        let given = ClusterFile::load(source)?;
-        let is_in_use = self.cluster().exists() && (self.has_data()? || self.first_key().exists());
-        if !is_in_use {
-            let text = regular::read(source, MAX_FILE_BYTES).map_err(unusable(source))?;
-            write_private(self.cluster(), &text[..])?;
+        let (given, path) = (ClusterFile::load(source)?, self.cluster());
+        if let Ok(copy) = ClusterFile::load(&path)
+            && copy.id() != given.id()
+            && (self.has_data()? || self.first_key().exists())
+        {
+            let error = InstallError::OtherCluster(copy.id());
+            return Err(ConfigError::Copy { path, error }.into());
         }
-        Ok(given)
+        Ok(refresh_copy(given, &path)?)
     }
 
     /// Stores the first voting key of this founder, or else of a replica that joins, and returns its path.
     ///
-    /// The sender deletes the key once it is accepted, so a wrong one must be refused now.
+    /// The sender deletes the key once it is accepted, so it is refused now unless the first start can succeed.
     pub fn receive_first_key(
         &self,
         input: impl Read,
@@ -89,9 +97,9 @@ impl Volume<'_> {
     ) -> Result<PathBuf, VolumeError> {
         self.require_no_data()?;
         let text =
-            io::read_to_string(input.take(MAX_FILE_BYTES)).map_err(|_| VolumeError::NotAKey)?;
+            io::read_to_string(input.take(MAX_KEY_BYTES)).map_err(|_| VolumeError::NotAKey)?;
         let key = SecretKey::from_pem(&text).map_err(|_| VolumeError::NotAKey)?.public();
-        let replicas = ClusterFile::load(&self.cluster())?.replicas;
+        let ClusterFile { replicas, origin, .. } = ClusterFile::load(&self.cluster())?;
         let is_plausible = match founder {
             Some(id) => replicas.get(usize::from(id)).is_some_and(|entry| entry.key == key),
             None => !replicas.iter().any(|entry| entry.key == key || entry.tls_key == key),
@@ -99,10 +107,14 @@ impl Volume<'_> {
         if !is_plausible {
             return Err(VolumeError::WrongKey);
         }
+        // A replica that joins fetches a later state.
+        if let Some(origin) = origin.filter(|_| founder.is_some()) {
+            base_file::load(&self.cluster(), &origin, |_, _| ())?.ok_or(VolumeError::NoBase)?;
+        }
         write_private(self.first_key(), text.as_bytes())
     }
 
-    /// Stores the base state, and returns its path. The replica compares it with the digest in the cluster file.
+    /// Stores the base state, and returns its path. The first key is refused until this is the state that the cluster file names.
     pub fn receive_base_state(&self, input: impl Read) -> Result<PathBuf, VolumeError> {
         self.require_no_data()?;
         write_private(base_file::path(&self.cluster()), input)

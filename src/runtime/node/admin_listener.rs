@@ -2,10 +2,11 @@
 //!
 //! The address has no authentication, so every connection stays anonymous, and serves one request.
 
-use hyper::Response;
 use hyper::body::Incoming;
+use hyper::header::CONTENT_TYPE;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
+use hyper::{Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use quorate_net::http_listener::{self, HttpLimits, MAX_HEAD_BYTES};
 use std::convert::Infallible;
@@ -33,6 +34,23 @@ pub(super) async fn serve(
         http.serve_connection(TokioIo::new(stream), service)
     };
     http_listener::serve(listener, limits, serve_connection).await;
+}
+
+/// Serves only `/metrics`, for a process that is no replica.
+pub async fn serve_metrics(
+    listener: TcpListener,
+    metrics: impl Fn() -> String + Send + Sync + 'static,
+) {
+    let respond = move |request: &Request| {
+        let (status, text) = match request.uri().path() {
+            "/metrics" => (StatusCode::OK, metrics()),
+            _ => (StatusCode::NOT_FOUND, "the only page is /metrics\n".to_owned()),
+        };
+        let response = Response::builder().status(status);
+        let response = response.header(CONTENT_TYPE, "text/plain; version=0.0.4");
+        response.body(text).expect("a valid status and header")
+    };
+    serve(listener, HttpLimits::DEFAULT, respond).await;
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use quorate_config::keys::{KeyError, KeyFiles, ReplicaKeys};
 use quorate_config::parse::{Kind, parse};
 use quorate_config::text::{RawSize, RawSpan, table};
-use quorate_config::{ClusterFile, ConfigError, beside, read, wrong};
+use quorate_config::{ClusterFile, ConfigError, ServiceDirectories, beside, read, wrong};
 use quorate_core::types::ReplicaId;
 use quorate_net::{Directory, Limits};
 use quorate_replica::Settings;
@@ -22,6 +22,8 @@ pub struct ReplicaConfig {
     pub cluster: ClusterFile,
     /// Path of the cluster's file.
     pub cluster_path: PathBuf,
+    /// The cluster file in which later epochs are saved.
+    pub followed_path: PathBuf,
     /// Addresses and keys of the replicas and clients.
     pub directory: Arc<Directory>,
     /// Number of the replica.
@@ -176,9 +178,18 @@ impl ReplicaConfig {
     /// Loads the replica's file and the cluster's, and checks them. [`ReplicaConfig::keys`] loads
     /// the keys.
     pub fn load(path: &Path) -> Result<ReplicaConfig, ConfigError> {
+        ReplicaConfig::load_for_service(path, &ServiceDirectories::default())
+    }
+
+    /// Like [`ReplicaConfig::load`], for a service with directories of its own.
+    pub fn load_for_service(
+        path: &Path,
+        own: &ServiceDirectories,
+    ) -> Result<ReplicaConfig, ConfigError> {
         let raw: RawReplica = parse(Kind::Replica, path, &read(path)?)?;
         let cluster_path = beside(path, &raw.cluster);
         let cluster = ClusterFile::load_pinned(&cluster_path, path, &raw.cluster_id)?;
+        let (cluster, followed_path) = own.follow(cluster, &cluster_path)?;
         let directory = Arc::new(cluster.directory_of(&cluster_path)?);
         let id = ReplicaId(raw.id);
         let listed = directory.address_of(id).or_else(|| directory.founder_address(id));
@@ -198,13 +209,14 @@ impl ReplicaConfig {
             path: path.to_path_buf(),
             cluster,
             cluster_path,
+            followed_path,
             directory,
             id,
-            key_files: KeyFiles {
+            key_files: own.replica_keys(KeyFiles {
                 key: beside(path, &raw.key),
                 tls_key: beside(path, &raw.tls_key),
                 skip_permission_check: raw.insecure_key_permissions,
-            },
+            }),
             data: beside(path, &raw.data),
             address,
             listen: raw.listen,

@@ -89,6 +89,7 @@ pub use running::Node;
 /// For Quorate's own binary and tests. Not part of the public API.
 #[doc(hidden)]
 pub mod internal {
+    pub use crate::admin_listener::serve_metrics;
     pub use crate::builder::ConnectionRuntime;
     pub use crate::config::{Log, LogFormat, ReplicaConfig, StorageSettings};
     pub use crate::incidents::{DismissError, Dismissal, dismiss};

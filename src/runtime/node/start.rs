@@ -174,7 +174,7 @@ async fn assemble(
         is_disk_full: false,
         first_key: Some(first_key),
         epoch: replica.epoch().number(),
-        cluster_file: FileFollower::new(&config.cluster_path, proven),
+        cluster_file: FileFollower::new(&config.followed_path, proven),
         is_cluster_file_stale: true,
         identity,
         endpoint: endpoint.clone(),

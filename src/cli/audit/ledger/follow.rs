@@ -2,10 +2,15 @@
 
 use crate::Failure;
 use crate::audit::download::{self, Bandwidth};
+use crate::audit::metrics::{MetricsAddress, seconds};
 use crate::globals::Globals;
+use crate::serve::directories::Directories;
 use clap::Args;
 use indicatif::ProgressBar;
-use quorate_client::{Ledger, LedgerError, LedgerEvent, Seq};
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+use quorate_client::internal::probe;
+use quorate_client::{Client, Ledger, LedgerError, LedgerEvent, Seq};
 use quorate_state::RawService;
 use serde::Serialize;
 use std::path::PathBuf;
@@ -14,6 +19,9 @@ use std::time::Duration;
 
 /// Pause between two attempts during an outage.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// Time between two requests without an effect, with which an idle cluster shows that the ledger is current.
+const HEARTBEAT: Duration = Duration::from_secs(60);
 
 /// Save the total order of a running cluster, until interrupted
 ///
@@ -37,6 +45,17 @@ pub struct Follow {
     allow_gap: bool,
     #[command(flatten)]
     bandwidth: Bandwidth,
+    #[command(flatten)]
+    metrics: MetricsAddress,
+    #[command(flatten)]
+    directories: Directories,
+}
+
+/// The last saved batch.
+#[derive(Default)]
+struct Metrics {
+    seq: Gauge,
+    time: Gauge,
 }
 
 #[derive(Serialize)]
@@ -54,11 +73,13 @@ struct Gap {
 impl Follow {
     pub fn run(&self, globals: &Globals, service: Arc<dyn RawService>) -> Result<(), Failure> {
         let (mut gaps, directory) = (Vec::new(), self.directory.display());
-        let seq = download::run(globals, service, async |client, bar, stops| {
+        let config = globals.service_config(&self.directories)?;
+        let seq = download::run(globals, config, service, async |client, bar, stops| {
+            let metrics = self.serve_metrics(client).await?;
             let ledger = Ledger::open(client, &self.directory)?;
             let mut ledger = ledger.allow_gaps(self.allow_gap).pace(self.bandwidth.pace(bar));
             let followed = tokio::select! {
-                followed = self.follow(&mut ledger, bar, &mut gaps) => followed.map_err(Failure::from),
+                followed = self.follow(&mut ledger, bar, &metrics, &mut gaps) => followed.map_err(Failure::from),
                 () = stops.next() => if self.once {
                     Err(Failure::refused("interrupted: run the command again to continue"))
                 } else {
@@ -71,10 +92,27 @@ impl Follow {
         globals.output().print(&text, &FollowJson { seq, gaps })
     }
 
+    async fn serve_metrics(&self, client: &Client) -> Result<Metrics, Failure> {
+        let (metrics, mut registry) = (Metrics::default(), Registry::with_prefix("quorate_ledger"));
+        registry.register("seq", "Number of the last saved batch", metrics.seq.clone());
+        registry.register("time_seconds", "Agreed time of that batch", metrics.time.clone());
+        self.metrics.serve(registry).await?;
+        if self.metrics.is_set() {
+            let client = client.clone();
+            tokio::spawn(async move {
+                loop {
+                    tokio::join!(probe(&client, HEARTBEAT), tokio::time::sleep(HEARTBEAT));
+                }
+            });
+        }
+        Ok(metrics)
+    }
+
     async fn follow(
         &self,
         ledger: &mut Ledger,
         bar: &ProgressBar,
+        metrics: &Metrics,
         gaps: &mut Vec<Gap>,
     ) -> Result<(), LedgerError> {
         let end = if self.once {
@@ -86,7 +124,9 @@ impl Follow {
         loop {
             match ledger.next().await {
                 Ok(None) => return Ok(()),
-                Ok(Some(LedgerEvent::Batch { seq, .. })) => {
+                Ok(Some(LedgerEvent::Batch { seq, time, .. })) => {
+                    metrics.seq.set(seq.0.cast_signed());
+                    metrics.time.set(seconds(time));
                     let doing = if ledger.is_online() { "saved" } else { "verified" };
                     bar.set_message(format!("{doing} batch {seq}{end}"));
                     if std::mem::take(&mut is_down) {

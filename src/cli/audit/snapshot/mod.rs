@@ -2,6 +2,7 @@
 
 mod from_data;
 mod save;
+mod schedule;
 mod verify;
 
 use crate::Failure;
@@ -17,6 +18,7 @@ use std::sync::Arc;
   quorate snapshot verify monday.snapshot --cluster cluster.toml")]
 pub enum Command {
     Save(save::Save),
+    Schedule(schedule::Schedule),
     Verify(verify::Verify),
     Restore(super::restore::Command),
 }
@@ -25,6 +27,7 @@ impl Command {
     pub fn run(&self, globals: &Globals, service: Arc<dyn RawService>) -> Result<(), Failure> {
         match self {
             Command::Save(command) => command.run(globals, service),
+            Command::Schedule(command) => command.run(globals, service),
             Command::Verify(command) => command.run(globals, service),
             Command::Restore(command) => command.run(globals, &service),
         }

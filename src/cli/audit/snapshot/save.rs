@@ -18,7 +18,7 @@ use std::sync::Arc;
 /// keys. An earlier snapshot in FILE is replaced only by a complete one, and never with --from-data.
 ///
 /// After the loss of a quorum, --from-data saves what one surviving disk has: see "Lost quorum" in
-/// docs/operations.md.
+/// docs/backup.md.
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate snapshot save backup.snapshot
@@ -44,13 +44,18 @@ impl Save {
             return from_data::save(data, &self.file, proofs, globals.output());
         }
         let file = self.file.display();
-        let saved = download::run(globals, service, async |client, bar, stops| {
-            let pace = self.bandwidth.pace(bar);
-            tokio::select! {
-                saved = save_snapshot(client, &self.file, &pace) => Ok(saved?),
-                () = stops.next() => Err(Failure::refused(format!("interrupted: {file} is unchanged"))),
-            }
-        })?;
+        let saved = download::run(
+            globals,
+            globals.config()?,
+            service,
+            async |client, bar, stops| {
+                let pace = self.bandwidth.pace(bar);
+                tokio::select! {
+                    saved = save_snapshot(client, &self.file, &pace) => Ok(saved?),
+                    () = stops.next() => Err(Failure::refused(format!("interrupted: {file} is unchanged"))),
+                }
+            },
+        )?;
         let SavedSnapshot { seq, epoch, bytes, .. } = saved;
         let text = format!(
             "Saved and verified {file} ({}): all writes up to batch {seq}, in epoch {epoch}.\n",

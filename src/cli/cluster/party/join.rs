@@ -26,7 +26,7 @@ pub struct Join {
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
     /// Data directory of the replica [default: DIR/data/replica]
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_parser = crate::files::absolute)]
     data: Option<String>,
     /// Admin port for metrics and health checks, on loopback only
     #[arg(long, value_name = "PORT", default_value_t = 7200)]
@@ -52,13 +52,10 @@ struct JoinedParty {
 
 impl Join {
     pub fn run(self, globals: &Globals, service: &dyn RawService) -> Result<(), Failure> {
-        let data = self.data.as_ref().map(std::path::absolute).transpose();
-        let data = data.map_err(|error| Failure::usage(format!("invalid --data: {error}")))?;
-        let data = data.map(|path| path.display().to_string());
         let options = JoinOptions {
             cluster: &self.cluster,
             directory: &self.dir,
-            data: data.as_deref(),
+            data: self.data.as_deref(),
             admin_port: self.admin_port,
             admitted: self.replica.zip(self.client),
         };

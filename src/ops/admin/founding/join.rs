@@ -59,7 +59,7 @@ fn load_base(
 }
 
 /// Adds the later epochs of a given cluster file to an installed one. Returns the installed one.
-pub fn update_cluster_file(path: &Path, given: ClusterFile) -> Result<ClusterFile, SetupError> {
+fn update_cluster_file(path: &Path, given: ClusterFile) -> Result<ClusterFile, SetupError> {
     install_epochs(path, given.id(), given.epoch_proofs)
         .map_err(|error| SetupError::Update { path: path.into(), error })?;
     Ok(ClusterFile::load(path).map_err(FoundingError::from)?)

@@ -7,7 +7,7 @@ mod report;
 mod restore;
 mod terms;
 
-pub use join::{JoinOptions, join, update_cluster_file};
+pub use join::{JoinOptions, join};
 pub use report::RestoreReport;
 pub use restore::{Disk, Restore};
 pub use terms::Terms;
