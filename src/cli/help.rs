@@ -8,7 +8,7 @@ use clap::Command;
 
 /// Every visible command is in one group. A binary shows those that it has.
 const GROUPS: &[(&str, &[&str])] = &[
-    ("Try and measure", &["demo", "init", "bench"]),
+    ("Try and measure", &["demo", "dev", "init", "bench"]),
     ("Read and write", &["put", "get", "del", "list", "txn", "watch", "compact", "import"]),
     ("Coordinate", &["lease", "lock", "elect"]),
     ("Share records", &["policy", "consent"]),

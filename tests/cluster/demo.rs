@@ -43,7 +43,7 @@ impl Demo {
 
     fn act(&self, replica: u16, action: &str) -> Value {
         let body = json!({ "replica": replica, "action": action, "behaviour": "client-liar" });
-        let (status, state) = self.request("POST", "/api/demo/fault", &body.to_string());
+        let (status, state) = self.request("POST", "/api/faults", &body.to_string());
         assert_eq!(status, 200, "{state}");
         state
     }
@@ -65,7 +65,7 @@ fn guarantees(state: &Value) -> (bool, bool) {
 }
 
 /// The number of processes whose command line names the directory.
-fn processes_in(directory: &Path) -> usize {
+pub fn processes_in(directory: &Path) -> usize {
     let processes = std::fs::read_dir("/proc").expect("Linux").flatten();
     let lines = processes.filter_map(|it| std::fs::read_to_string(it.path().join("cmdline")).ok());
     lines.filter(|line| line.contains(&*directory.to_string_lossy())).count()
@@ -109,7 +109,7 @@ fn demo_injects_and_heals_every_fault_and_loses_no_write() {
         r#"{"replica": 0, "action": "corrupt"}"#,
         "kill",
     ] {
-        assert_eq!(demo.request("POST", "/api/demo/fault", bad).0, 400, "{bad}");
+        assert_eq!(demo.request("POST", "/api/faults", bad).0, 400, "{bad}");
     }
 
     assert_eq!(guarantees(&demo.act(3, "cut-off")), (true, true));
@@ -124,13 +124,13 @@ fn demo_injects_and_heals_every_fault_and_loses_no_write() {
         cluster["replicas"][2]["verified"]["wrong_answers"].as_u64() > Some(0)
     });
     assert_eq!(demo.act(2, "wipe")["replicas"][2]["fault"], "wiped");
-    let healed = demo.until("the recovery", "/api/demo", |it| it["guarantees"]["faulty"] == 0);
+    let healed = demo.until("the recovery", "/api/faults", |it| it["guarantees"]["faulty"] == 0);
     let written = healed["load"]["acknowledged"].as_u64();
-    let state = demo.until("a later write is read back", "/api/demo", |state| {
+    let state = demo.until("a later write is read back", "/api/faults", |state| {
         state["load"]["checked"].as_u64() > written
     });
     assert_eq!(state["load"]["lost"], 0);
-    let (_, state) = demo.request("POST", "/api/demo/load", r#"{"is_running": false}"#);
+    let (_, state) = demo.request("POST", "/api/load", r#"{"is_running": false}"#);
     assert_eq!(state["load"]["is_running"], false);
 
     demo.act(1, "pause");

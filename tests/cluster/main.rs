@@ -17,6 +17,8 @@ mod coordination;
 mod custom_service;
 #[cfg(feature = "demo")]
 mod demo;
+#[cfg(feature = "demo")]
+mod dev;
 mod disks;
 #[cfg(feature = "testing")]
 mod fixtures;

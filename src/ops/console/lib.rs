@@ -34,6 +34,7 @@ use axum::extract::DefaultBodyLimit;
 use axum::routing::{get, post};
 use guard::Guard;
 use monitor::Monitor;
+use quorate_admin::evidence::Accused;
 use quorate_admin::health::Observer;
 use quorate_admin::items::Writers;
 use quorate_client::internal::ClientConfig;
@@ -42,6 +43,8 @@ use quorate_config::ConfigError;
 use quorate_core::sync::Mutex;
 use quorate_core::types::{ClientId, ReplicaId, Span};
 use quorate_net::status::MAX_REQUEST_WAIT;
+use quorate_session::WrongAnswers;
+use std::collections::BTreeSet;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -206,7 +209,7 @@ impl Console {
     }
 }
 
-/// Tells the console about the faults that the demo injects.
+/// Tells the console about the faults that the demo injects, and asks what it has noticed.
 #[derive(Clone)]
 pub struct Marker(Arc<Context>);
 
@@ -214,6 +217,13 @@ impl Marker {
     /// Draws a mark on a replica's lane.
     pub fn mark(&self, kind: MarkKind, replica: ReplicaId, text: String) {
         self.0.tracer.mark(replica, kind, self.0.observer.survey.epoch().number(), text);
+    }
+
+    /// The wrong answers of each member, and the members against which the replicas hold valid evidence.
+    pub async fn find_liars(&self) -> (WrongAnswers, BTreeSet<ReplicaId>) {
+        let Context { observer, wrong_answers, .. } = &*self.0;
+        let (evidence, epoch) = (observer.fetch_evidence().await, observer.survey.epoch());
+        (wrong_answers.of_members(&epoch), Accused::new(&evidence, &epoch).proven_faulty)
     }
 
     /// Makes a replica's wrong answers so far no longer count.

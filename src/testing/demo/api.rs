@@ -1,4 +1,4 @@
-//! The routes that the demo adds to the console: faults and the load.
+//! The routes that are added to the console: faults, liars and the load. `docs/dev.md` describes them.
 
 use crate::DemoError;
 use crate::cluster::{Action, Cluster, ReplicaReport};
@@ -10,6 +10,8 @@ use axum::http::StatusCode;
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use quorate_byzantine::{behaviours, find_behaviour};
+use quorate_client::Client;
+use quorate_client::internal::await_late_answers;
 use quorate_console::{ApiError, MarkKind, Marker};
 use quorate_core::types::ReplicaId;
 use serde::de::DeserializeOwned;
@@ -20,6 +22,8 @@ use std::sync::{Arc, OnceLock};
 pub(crate) struct Controls {
     cluster: Arc<Cluster>,
     load: Arc<Load>,
+    /// The gateway's client.
+    gateway: Client,
     marker: OnceLock<Marker>,
 }
 
@@ -62,16 +66,29 @@ struct BehaviourReport {
     description: &'static str,
 }
 
+#[derive(Serialize)]
+struct Liars {
+    liars: Vec<Liar>,
+}
+
+#[derive(Serialize)]
+struct Liar {
+    replica: u16,
+    name: String,
+    wrong_answers: u64,
+    is_proven_faulty: bool,
+}
+
 impl Controls {
-    pub(crate) fn new(cluster: Arc<Cluster>, load: Arc<Load>) -> Arc<Controls> {
-        Arc::new(Controls { cluster, load, marker: OnceLock::new() })
+    pub(crate) fn new(cluster: Arc<Cluster>, load: Arc<Load>, gateway: Client) -> Arc<Controls> {
+        Arc::new(Controls { cluster, load, gateway, marker: OnceLock::new() })
     }
 
     pub(crate) fn router(self: &Arc<Self>) -> Router {
         Router::new()
-            .route("/api/demo", get(show))
-            .route("/api/demo/fault", post(set_fault))
-            .route("/api/demo/load", post(set_load))
+            .route("/api/faults", get(show).post(set_fault).delete(heal_all))
+            .route("/api/liars", get(list_liars))
+            .route("/api/load", post(set_load))
             .with_state(Arc::clone(self))
     }
 
@@ -123,7 +140,7 @@ impl FaultRequest {
             ActionName::Heal => Action::Heal,
             ActionName::Corrupt => {
                 let name = self.behaviour.as_deref().ok_or_else(|| {
-                    bad_request("\"corrupt\" needs a \"behaviour\": /api/demo lists them")
+                    bad_request("\"corrupt\" needs a \"behaviour\": GET /api/faults lists them")
                 })?;
                 Action::Corrupt(find_behaviour(name).map_err(bad_request)?.name)
             }
@@ -150,7 +167,33 @@ async fn set_fault(
 ) -> Result<Json<DemoReport>, ApiError> {
     let request: FaultRequest = parse(&body)?;
     controls.apply(request.replica, request.action()?).await?;
+    controls.cluster.await_starts().await?;
     Ok(show(controls).await)
+}
+
+async fn heal_all(controls: State<Arc<Controls>>) -> Result<Json<DemoReport>, ApiError> {
+    let (replicas, _) = controls.cluster.report().await;
+    for replica in replicas.iter().filter(|replica| replica.fault.is_some()) {
+        controls.apply(replica.id, Action::Heal).await?;
+    }
+    controls.cluster.await_starts().await?;
+    Ok(show(controls).await)
+}
+
+async fn list_liars(State(controls): State<Arc<Controls>>) -> Result<Json<Liars>, ApiError> {
+    let marker = controls.marker.get().ok_or(DemoError::Stopped)?;
+    await_late_answers(&controls.gateway).await;
+    let (wrong_answers, proven) = marker.find_liars().await;
+    let judge = |id| Liar {
+        replica: id,
+        name: controls.cluster.name(id).to_owned(),
+        wrong_answers: wrong_answers.get(&ReplicaId(id)).copied().unwrap_or(0),
+        is_proven_faulty: proven.contains(&ReplicaId(id)),
+    };
+    let all = controls.cluster.ids().map(judge);
+    Ok(Json(Liars {
+        liars: all.filter(|it| it.wrong_answers > 0 || it.is_proven_faulty).collect(),
+    }))
 }
 
 async fn set_load(

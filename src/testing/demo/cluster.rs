@@ -4,7 +4,7 @@ use crate::DemoError;
 use crate::directory::{DemoDirectory, remove_directory};
 use crate::guarantees::Guarantees;
 use crate::relays::Relays;
-use crate::{POLL_INTERVAL, TIMEOUT};
+use crate::{POLL_INTERVAL, TIMEOUT, wait_until};
 use quorate_byzantine::{ActsAs, find_behaviour};
 use quorate_config::Layout;
 use quorate_core::types::{Committee, ReplicaId};
@@ -45,7 +45,7 @@ pub(crate) enum Fault {
 pub(crate) struct ReplicaReport {
     pub(crate) id: u16,
     name: String,
-    fault: Option<Fault>,
+    pub(crate) fault: Option<Fault>,
     pub(crate) behaviour: Option<&'static str>,
     is_busy: bool,
     note: Option<&'static str>,
@@ -206,6 +206,29 @@ impl Cluster {
         ((0..).zip(&state.replicas).map(report).collect(), state.guarantees(self.committee))
     }
 
+    /// Waits until each replica that was started answers.
+    pub(crate) async fn await_starts(&self) -> Result<(), DemoError> {
+        let starts = async {
+            while self.state.lock().await.is_starting()? {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+            Ok(())
+        };
+        let late = DemoError::Timeout("a replica did not start");
+        tokio::time::timeout(TIMEOUT, starts).await.unwrap_or(Err(late))
+    }
+
+    /// Waits until all replicas work together, and returns the status of one.
+    pub(crate) async fn settle(&self) -> Result<Status, DemoError> {
+        let mut status = None;
+        wait_until("the replicas did not become healthy", async || {
+            status = self.settled_status().await?;
+            Ok(status.is_some())
+        })
+        .await?;
+        Ok(status.expect("the wait ends with a status"))
+    }
+
     /// The status of a replica, if it answers.
     pub(crate) async fn status(&self, id: u16) -> Option<Status> {
         let address = self.members.get(usize::from(id))?.admin;
@@ -213,7 +236,7 @@ impl Cluster {
     }
 
     /// The status of a replica, if all vote in the same view and are connected to each other.
-    pub(crate) async fn settled_status(&self) -> Result<Option<Status>, DemoError> {
+    async fn settled_status(&self) -> Result<Option<Status>, DemoError> {
         let mut agreed: Option<Status> = None;
         for id in self.ids() {
             self.state.lock().await.require_alive(id)?;
@@ -344,6 +367,14 @@ impl State {
             replica.is_starting = true;
         }
         Ok(())
+    }
+
+    /// Whether a replica has not answered yet. Fails if one has ended instead.
+    fn is_starting(&mut self) -> Result<bool, DemoError> {
+        let starting = (0..).zip(&self.replicas).filter(|(_, replica)| replica.is_starting);
+        let starting: Vec<u16> = starting.map(|(id, _)| id).collect();
+        starting.iter().try_for_each(|id| self.require_alive(*id))?;
+        Ok(!starting.is_empty())
     }
 
     /// Fails once for a process that has ended by itself. From then on it counts as killed.

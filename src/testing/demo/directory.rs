@@ -3,16 +3,20 @@
 //! An earlier demo may have left its cluster beyond repair, so no cluster is used twice. A lock file
 //! marks the directory as a demo's, whose cluster may be deleted, and keeps a second demo out.
 
-use crate::DemoError;
+use crate::{DemoError, Purpose};
 use quorate_config::paths::{CONFIG, KEYS};
 use quorate_config::{ClusterFile, InitOptions, Layout, Ports, ports};
 use quorate_core::types::Span;
 use quorate_message::Parameters;
-use std::fs::{self, File, TryLockError};
+use std::fs::{self, File, Permissions, TryLockError};
 use std::io::{self, ErrorKind};
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
+use tempfile::TempDir;
 
 const DEFAULT: &str = "quorate-demo";
+
+const TEMPORARY_PREFIX: &str = "quorate-dev-";
 
 /// Highest suffix of a default directory.
 const MAX_SUFFIX: u32 = 32;
@@ -41,6 +45,7 @@ pub(crate) struct DemoDirectory {
     /// All paths are absolute.
     pub(crate) layout: Layout,
     pub(crate) file: ClusterFile,
+    _temporary: Option<TempDir>,
     _lock: File,
 }
 
@@ -58,15 +63,26 @@ impl From<io::Error> for ClaimError {
 }
 
 impl DemoDirectory {
-    pub(crate) fn create(wanted: Option<&Path>, replicas: u16) -> Result<DemoDirectory, DemoError> {
-        let (directory, lock) = choose(wanted)?;
+    pub(crate) fn create(
+        purpose: Purpose,
+        wanted: Option<&Path>,
+        replicas: u16,
+    ) -> Result<DemoDirectory, DemoError> {
+        let is_temporary = purpose == Purpose::Tests && wanted.is_none();
+        let temporary = is_temporary.then(create_temporary).transpose()?;
+        let (directory, lock) = choose(wanted.or(temporary.as_ref().map(TempDir::path)))?;
+        // The demo shows a proposal that waits for approvals. A test makes its changes with one key.
+        let (admins, history_bytes) = match purpose {
+            Purpose::Demo => (3, 16 << 20),
+            Purpose::Tests => (1, Parameters::default().history_bytes),
+        };
         let options = InitOptions {
             directory,
             replicas,
             clients: CLIENT_NAMES.len() as u32,
-            admins: 3,
+            admins,
             ports: Ports::Given(ports::free(usize::from(replicas))),
-            parameters: parameters(),
+            parameters: Parameters { history_bytes, ..parameters() },
             ..InitOptions::default()
         };
         let rename = |file: &mut ClusterFile| {
@@ -79,7 +95,7 @@ impl DemoDirectory {
         };
         let layout = quorate_config::init_with(&options, rename)?;
         let file = ClusterFile::load(&layout.cluster)?;
-        Ok(DemoDirectory { layout, file, _lock: lock })
+        Ok(DemoDirectory { layout, file, _temporary: temporary, _lock: lock })
     }
 
     pub(crate) fn client(&self, client: DemoClient) -> &Path {
@@ -111,9 +127,31 @@ fn parameters() -> Parameters {
         window: 32,
         // The same disk can be wiped again immediately, although this doubles each time (EP-6).
         recovery_spacing: Span::milliseconds(10),
-        history_bytes: 16 << 20,
         ..Parameters::default()
     }
+}
+
+/// Creates a private directory, and deletes those that killed processes of this user have left.
+fn create_temporary() -> Result<TempDir, DemoError> {
+    let parent = std::env::temp_dir();
+    for entry in fs::read_dir(&parent).into_iter().flatten().flatten() {
+        let is_ours = entry.file_name().to_string_lossy().starts_with(TEMPORARY_PREFIX)
+            && entry
+                .metadata()
+                .is_ok_and(|it| it.is_dir() && it.uid() == rustix::process::geteuid().as_raw());
+        // A directory gets its configuration only after it is locked.
+        if is_ours
+            && entry.path().join(CONFIG).exists()
+            && let Ok(lock) = File::open(entry.path().join(LOCK_FILE))
+            && lock.try_lock().is_ok()
+        {
+            // Another process may be deleting it, too.
+            let _ = fs::remove_dir_all(entry.path());
+        }
+    }
+    let mut builder = tempfile::Builder::new();
+    builder.prefix(TEMPORARY_PREFIX).permissions(Permissions::from_mode(0o700));
+    builder.tempdir().map_err(|error| DemoError::Prepare(parent, error))
 }
 
 /// Claims the wanted directory, or the first default one that is free.

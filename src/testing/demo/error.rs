@@ -2,6 +2,7 @@
 
 use crate::TIMEOUT;
 use std::io;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 #[derive(Debug, thiserror::Error)]
@@ -10,9 +11,11 @@ pub enum DemoError {
     NoSuchReplica { id: u16, replicas: usize },
     #[error("use at least 4 replicas")]
     TooFewReplicas,
-    #[error("the demo has stopped: start it again")]
+    #[error("the cluster has stopped: start it again")]
     Stopped,
-    #[error("{0} within {TIMEOUT:?}: see the replicas' logs in the demo's directory")]
+    #[error(
+        "{0} within {TIMEOUT:?}: see the replicas' logs in the cluster's directory, which --dir keeps"
+    )]
     Timeout(&'static str),
     #[error("{0} acknowledged writes were lost")]
     LostWrites(u64),
@@ -20,9 +23,11 @@ pub enum DemoError {
     WrongLiar { liar: String, named: Vec<String> },
     #[error("{key} must be {expected}, but it is {found:?}")]
     WrongValue { key: &'static str, expected: &'static str, found: Option<String> },
-    #[error("a demo is already running in {0}: stop it, or choose another --dir")]
+    #[error("a cluster is already running in {0}: stop it, or choose another --dir")]
     DirectoryInUse(PathBuf),
-    #[error("{0} has files that no demo created: choose a new or empty directory with --dir")]
+    #[error(
+        "{0} has files that neither 'demo' nor 'dev' created: choose a new or empty directory with --dir"
+    )]
     OtherFiles(PathBuf),
     #[error("cannot prepare {0} ({1}): choose a --dir that you may write to")]
     Prepare(PathBuf, io::Error),
@@ -34,6 +39,8 @@ pub enum DemoError {
     Spawn(PathBuf, io::Error),
     #[error("cannot listen at 127.0.0.1 ({0}): check 'ulimit -n'")]
     Listen(io::Error),
+    #[error("cannot listen at {0} ({1}): choose another address with --gateway")]
+    Gateway(SocketAddr, io::Error),
     #[error("cannot open the sample proposal: {0}")]
     SampleProposal(String),
     #[error(transparent)]

@@ -1,4 +1,4 @@
-//! A local cluster with gateway and console, whose replicas can be made to fail, for `quorate demo`.
+//! A local cluster with gateway and console, whose replicas can be made to fail, for `quorate demo` and `quorate dev`.
 
 mod api;
 mod cluster;
@@ -18,12 +18,12 @@ use cluster::{Action, Cluster};
 use directory::{DemoClient, DemoDirectory};
 use load::Load;
 use quorate_byzantine::find_behaviour;
-use quorate_client::internal::ClientConfig;
-use quorate_client::{ClientBuilder, KeyValueClient};
+use quorate_client::internal::{ClientConfig, probe};
+use quorate_client::{Client, ClientBuilder, KeyValueClient};
 use quorate_console::Console;
 use quorate_core::types::Span;
 use quorate_gateway::{Gateway, Security};
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -41,8 +41,25 @@ const MAX_RETRY: Span = Span::seconds(1);
 /// After this time, a client sends its request to all replicas.
 const RETRY: Span = Span::milliseconds(100);
 
+const ETCD_PORT: u16 = 2379;
+
 /// Shows the user one line about what happens.
 pub type Narrator = Arc<dyn Fn(&str) + Send + Sync>;
+
+/// Decides the default directory, and the cluster's parameters.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Purpose {
+    Demo,
+    Tests,
+}
+
+/// Where the gateway and the console listen. Port 0 picks a free port.
+pub struct Addresses {
+    pub gateway: SocketAddr,
+    pub console: SocketAddr,
+    /// Names by which HTTP requests may reach them, besides `localhost`.
+    pub hosts: Vec<String>,
+}
 
 /// A new cluster. It needs a multi-threaded runtime.
 pub struct Demo {
@@ -52,10 +69,11 @@ pub struct Demo {
     narrator: Narrator,
 }
 
-/// What runs beside the replicas after the tour.
+/// What runs beside the replicas.
 pub struct Servers {
     pub console: Console,
     pub gateway: SocketAddr,
+    gateway_client: Client,
     controls: Arc<Controls>,
     load: Arc<Load>,
 }
@@ -64,30 +82,114 @@ impl Demo {
     /// Creates the cluster's files, and starts no replica yet. `binary` is the `quorate` binary.
     pub async fn prepare(
         binary: &Path,
+        purpose: Purpose,
         directory: Option<&Path>,
         replicas: u16,
         narrator: Narrator,
     ) -> Result<Demo, DemoError> {
-        let directory = DemoDirectory::create(directory, replicas)?;
+        let directory = DemoDirectory::create(purpose, directory, replicas)?;
         let cluster = Cluster::prepare(binary, &directory).await?;
         Ok(Demo { binary: binary.to_owned(), directory, cluster, narrator })
     }
 
-    /// Starts the replicas and shows the tour. Then starts the gateway, the load and the console.
-    pub async fn start(&self) -> Result<Servers, DemoError> {
+    /// Starts the replicas and shows the tour. Then starts the gateway, the console and the load.
+    pub async fn start_with_tour(&self) -> Result<Servers, DemoError> {
         let Demo { binary, directory, cluster, narrator } = self;
         tour::show(binary, directory, cluster, narrator).await?;
-        let gateway = start_gateway(directory, Arc::clone(narrator)).await?;
+        let at = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+        let addresses = |port| Addresses { gateway: at(port), console: at(0), hosts: Vec::new() };
+        let servers = match self.serve(addresses(ETCD_PORT)).await {
+            Err(DemoError::Gateway(..)) => self.serve(addresses(0)).await?,
+            servers => servers?,
+        };
+        servers.load.set_running(true);
+        Ok(servers)
+    }
+
+    /// Starts the replicas, these with a byzantine behaviour, and then the gateway and the console. Returns when the
+    /// cluster serves, unless it has too many liars for that.
+    pub async fn start_empty(
+        &self,
+        byzantine: &[(u16, String)],
+        addresses: Addresses,
+    ) -> Result<Servers, DemoError> {
+        for id in self.cluster.ids() {
+            let action = match byzantine.iter().rfind(|(liar, _)| *liar == id) {
+                Some((_, behaviour)) => Action::Corrupt(find_behaviour(behaviour)?.name),
+                None => Action::Heal,
+            };
+            self.cluster.apply(id, action).await?;
+        }
+        self.cluster.await_starts().await?;
+        // A liar may hide from its peers.
+        if byzantine.is_empty() {
+            self.cluster.settle().await?;
+        }
+        let servers = self.serve(addresses).await?;
+        if self.cluster.report().await.1.has_safety {
+            let serves = async || Ok(probe(&servers.gateway_client, TIMEOUT).await);
+            wait_until("the cluster did not execute a request", serves).await?;
+        }
+        Ok(servers)
+    }
+
+    async fn serve(&self, addresses: Addresses) -> Result<Servers, DemoError> {
+        let Demo { directory, cluster, .. } = self;
+        let (gateway, gateway_client) = self.start_gateway(&addresses).await?;
         let client = connect(client_builder(directory, DemoClient::Load)?.timeout(load::TIMEOUT));
         let client = client.await?;
         let load = Load::start(client.clone());
-        let controls = Controls::new(Arc::clone(cluster), Arc::clone(&load));
-        let options = quorate_console::Options { is_demo: true, ..Default::default() };
+        let controls =
+            Controls::new(Arc::clone(cluster), Arc::clone(&load), gateway_client.clone());
+        let options = quorate_console::Options {
+            listen: addresses.console,
+            allows_remote: true,
+            allowed_hosts: addresses.hosts,
+            is_demo: true,
+            ..Default::default()
+        };
         let config = ClientConfig::load(directory.client(DemoClient::Console))?;
         let console = quorate_console::start(config, options, controls.router()).await?;
         console.report_wrong_answers_of(client.client().clone());
+        console.report_wrong_answers_of(gateway_client.clone());
         controls.draw_with(console.marker());
-        Ok(Servers { console, gateway, controls, load })
+        Ok(Servers { console, gateway, gateway_client, controls, load })
+    }
+
+    /// Returns the gateway's address and its client.
+    async fn start_gateway(
+        &self,
+        addresses: &Addresses,
+    ) -> Result<(SocketAddr, Client), DemoError> {
+        let cannot_listen = |error| DemoError::Gateway(addresses.gateway, error);
+        let mut listener = TcpListener::bind(addresses.gateway).await.map_err(cannot_listen)?;
+        let mut address = listener.local_addr().map_err(cannot_listen)?;
+        // A gateway without TLS refuses to listen elsewhere, and a production build has no way around that.
+        if !address.ip().is_loopback() {
+            let inner = TcpListener::bind("127.0.0.1:0").await.map_err(DemoError::Listen)?;
+            let target = inner.local_addr().map_err(DemoError::Listen)?;
+            tokio::spawn(relays::expose(std::mem::replace(&mut listener, inner), target));
+        }
+        if address.ip().is_unspecified() {
+            address.set_ip(Ipv4Addr::LOCALHOST.into());
+        }
+        let urls = addresses.hosts.iter().map(|host| format!("http://{host}:{}", address.port()));
+        let options = quorate_gateway::Options {
+            advertise: urls.collect(),
+            has_json: true,
+            has_consent: true,
+            ..Default::default()
+        };
+        let config = client_config(&self.directory, DemoClient::Gateway)?;
+        let client = connect(ClientBuilder::from_config(&config)?).await?;
+        let gateway = Gateway::new(client.clone(), self.directory.layout.id, options);
+        let narrator = Arc::clone(&self.narrator);
+        tokio::spawn(async move {
+            if let Err(error) = gateway.serve(listener, Security::Plain).await {
+                narrator(&format!("The etcd gateway has stopped: {error}"));
+            }
+        });
+        Ok((address, client.client().clone()))
     }
 
     /// Restarts a replica with a byzantine behaviour.
@@ -108,6 +210,11 @@ impl Demo {
         self.directory.client(DemoClient::User)
     }
 
+    /// The key that approves changes, if there is only one.
+    pub fn admin_key(&self) -> &Path {
+        &self.directory.layout.admins[0]
+    }
+
     /// Kills all replicas.
     pub async fn stop(&self) {
         self.cluster.stop().await;
@@ -124,36 +231,18 @@ impl Servers {
     }
 }
 
-/// Starts a gateway at the usual port of etcd, or at any other.
-async fn start_gateway(
-    directory: &DemoDirectory,
-    narrator: Narrator,
-) -> Result<SocketAddr, DemoError> {
-    let builder = ClientBuilder::from_file(directory.client(DemoClient::Gateway))?;
-    let cluster = builder.directory().cluster();
-    let listener = match TcpListener::bind("127.0.0.1:2379").await {
-        Ok(listener) => listener,
-        Err(_) => TcpListener::bind("127.0.0.1:0").await.map_err(DemoError::Listen)?,
-    };
-    let address = listener.local_addr().map_err(DemoError::Listen)?;
-    let options = quorate_gateway::Options { has_json: true, ..Default::default() };
-    let gateway = Gateway::new(connect(builder).await?, cluster, options);
-    tokio::spawn(async move {
-        if let Err(error) = gateway.serve(listener, Security::Plain).await {
-            narrator(&format!("The etcd gateway has stopped: {error}"));
-        }
-    });
-    Ok(address)
+fn client_config(directory: &DemoDirectory, client: DemoClient) -> Result<ClientConfig, DemoError> {
+    let mut config = ClientConfig::load(directory.client(client))?;
+    config.settings.retry_interval = RETRY;
+    config.settings.max_retry_interval = MAX_RETRY;
+    Ok(config)
 }
 
 fn client_builder(
     directory: &DemoDirectory,
     client: DemoClient,
 ) -> Result<ClientBuilder, DemoError> {
-    let mut config = ClientConfig::load(directory.client(client))?;
-    config.settings.retry_interval = RETRY;
-    config.settings.max_retry_interval = MAX_RETRY;
-    Ok(ClientBuilder::from_config(&config)?.timeout(TIMEOUT))
+    Ok(ClientBuilder::from_config(&client_config(directory, client)?)?.timeout(TIMEOUT))
 }
 
 async fn connect(builder: ClientBuilder) -> Result<KeyValueClient, DemoError> {

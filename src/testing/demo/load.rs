@@ -101,9 +101,9 @@ pub(crate) struct Load {
 }
 
 impl Load {
+    /// Does not write yet.
     pub(crate) fn start(client: KeyValueClient) -> Arc<Load> {
         let load = Arc::new(Load { client, checker: Mutex::new(Checker::default()) });
-        load.set_running(true);
         tokio::spawn(Arc::clone(&load).write());
         tokio::spawn(Arc::clone(&load).check());
         load

@@ -5,6 +5,7 @@
 use crate::DemoError;
 use std::collections::BTreeSet;
 use std::io;
+use std::net::SocketAddr;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -58,6 +59,18 @@ async fn serve(
                 _ = forward(stream, &target) => {}
             }
         });
+    }
+}
+
+/// Forwards all connections to a server that listens only on loopback.
+pub(crate) async fn expose(listener: TcpListener, server: SocketAddr) {
+    loop {
+        match listener.accept().await {
+            Ok((stream, _)) => {
+                tokio::spawn(async move { forward(stream, &server.to_string()).await });
+            }
+            Err(_) => tokio::time::sleep(crate::POLL_INTERVAL).await,
+        }
     }
 }
 

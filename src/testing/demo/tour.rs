@@ -8,7 +8,6 @@ use quorate_client::{KeyValueClient, ReadMode};
 use quorate_core::sync::Mutex;
 use quorate_core::types::{ReplicaId, Span};
 use quorate_message::{Reply, ReplyOutcome, ToClient};
-use quorate_net::status::Status;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
@@ -60,7 +59,7 @@ impl<'a> Tour<'a> {
         for id in cluster.ids() {
             cluster.apply(id, Action::Heal).await?;
         }
-        settle(cluster).await?;
+        cluster.settle().await?;
         let results = Arc::new(Mutex::new(BTreeMap::new()));
         let observed = Arc::clone(&results);
         let observer = move |from, message: &ToClient| {
@@ -88,7 +87,7 @@ impl<'a> Tour<'a> {
     }
 
     async fn outvote_liar(&self) -> Result<(), DemoError> {
-        let primary = settle(self.cluster).await?.primary;
+        let primary = self.cluster.settle().await?.primary;
         let liar = self.cluster.ids().filter(|id| *id != primary).last().unwrap_or_default();
         let name = self.cluster.name(liar);
         narrate!(self.narrator, "\n2. A replica lies");
@@ -119,7 +118,7 @@ impl<'a> Tour<'a> {
     }
 
     async fn replace_primary(&self) -> Result<(), DemoError> {
-        let before = settle(self.cluster).await?;
+        let before = self.cluster.settle().await?;
         let name = self.cluster.name(before.primary);
         narrate!(self.narrator, "\n3. The primary crashes");
         narrate!(
@@ -144,7 +143,7 @@ impl<'a> Tour<'a> {
             duration
         );
         self.cluster.apply(before.primary, Action::Heal).await?;
-        settle(self.cluster).await?;
+        self.cluster.settle().await?;
         self.require_value("80").await?;
         narrate!(
             self.narrator,
@@ -167,15 +166,4 @@ impl<'a> Tour<'a> {
         }
         Err(DemoError::WrongValue { key: KEY, expected, found })
     }
-}
-
-/// Waits until all replicas work together, and returns the status of one.
-async fn settle(cluster: &Cluster) -> Result<Status, DemoError> {
-    let mut status = None;
-    wait_until("the replicas did not become healthy", async || {
-        status = cluster.settled_status().await?;
-        Ok(status.is_some())
-    })
-    .await?;
-    Ok(status.expect("the wait ends with a status"))
 }

@@ -7,7 +7,7 @@ use crate::serve::listening::Listening;
 use crate::signals::Stops;
 use clap::Args;
 use quorate_core::types::MIN_REPLICAS;
-use quorate_demo::{DemoError, Servers};
+use quorate_demo::{DemoError, Purpose, Servers};
 use serde::Serialize;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -52,16 +52,20 @@ struct Running<'a> {
 impl Demo {
     pub fn run(&self, globals: &Globals) -> Result<(), Failure> {
         let output = globals.output();
-        if let Some(&(id, _)) = self.byzantine.iter().find(|(id, _)| *id >= self.replicas) {
-            return Err(DemoError::NoSuchReplica { id, replicas: self.replicas.into() }.into());
-        }
+        require_replicas(&self.byzantine, self.replicas)?;
         let (binary, directory) = (super::own_binary()?, self.dir.as_deref());
         let narrator = Arc::new(move |line: &str| narrate!(output, "{line}"));
         crate::serve::replica::raise_file_limit();
         on_runtime(async {
             let mut stops = Stops::all_fatal()?;
-            let demo =
-                quorate_demo::Demo::prepare(&binary, directory, self.replicas, narrator).await?;
+            let demo = quorate_demo::Demo::prepare(
+                &binary,
+                Purpose::Demo,
+                directory,
+                self.replicas,
+                narrator,
+            )
+            .await?;
             let result = tokio::select! {
                 result = self.demonstrate(&demo, &binary, output) => result,
                 () = stops.next() => if self.once {
@@ -83,7 +87,7 @@ impl Demo {
         binary: &Path,
         output: Output,
     ) -> Result<(), Failure> {
-        let servers = demo.start().await?;
+        let servers = demo.start_with_tour().await?;
         if self.once {
             return output.print("", &servers.check_writes().await?);
         }
@@ -105,6 +109,17 @@ impl Demo {
             &Running { listening, config: demo.client_config().display().to_string() },
         )?;
         std::future::pending().await
+    }
+}
+
+/// Requires that the byzantine replicas exist.
+pub(super) fn require_replicas(
+    byzantine: &[(u16, String)],
+    replicas: u16,
+) -> Result<(), DemoError> {
+    match byzantine.iter().find(|(id, _)| *id >= replicas) {
+        Some(&(id, _)) => Err(DemoError::NoSuchReplica { id, replicas: replicas.into() }),
+        None => Ok(()),
     }
 }
 

@@ -4,6 +4,8 @@ mod bench;
 mod byzantine_node;
 #[cfg(feature = "demo")]
 mod demo;
+#[cfg(feature = "demo")]
+mod dev;
 
 use crate::Failure;
 use crate::globals::Globals;
@@ -15,6 +17,8 @@ use std::path::PathBuf;
 pub enum Command {
     #[cfg(feature = "demo")]
     Demo(demo::Demo),
+    #[cfg(feature = "demo")]
+    Dev(dev::Dev),
     #[command(hide = true)]
     ByzantineNode(byzantine_node::ByzantineNode),
     Bench(bench::Bench),
@@ -25,6 +29,8 @@ impl Command {
         match self {
             #[cfg(feature = "demo")]
             Command::Demo(command) => command.run(globals),
+            #[cfg(feature = "demo")]
+            Command::Dev(command) => command.run(),
             Command::ByzantineNode(command) => command.run(globals),
             Command::Bench(command) => command.run(globals),
         }

@@ -23,7 +23,7 @@ export function openFaults(root, banner, signal, currentCluster) {
     patch(banner, lostGuarantee(demo.guarantees));
     patch(root,
       h('header', h('h2', 'Break the cluster'), h('span.chip', 'demo')),
-      counter(demo.load, () => send('demo/load', { is_running: !demo.load.is_running })),
+      counter(demo.load, () => send('load', { is_running: !demo.load.is_running })),
       budget(demo.guarantees),
       h('div', { role: 'alert' }, problem && notice('bad', 'That failed.', problem)),
       h('ul.targets', demo.replicas.map((replica) => target(replica, currentCluster(), state.pending.has(replica.id), act))),
@@ -42,13 +42,13 @@ export function openFaults(root, banner, signal, currentCluster) {
     state.pending.delete(body.replica);
     draw();
   };
-  const act = (replica, action) => send('demo/fault', { replica, action, behaviour: action === 'corrupt' ? state.behaviour : undefined });
+  const act = (replica, action) => send('faults', { replica, action, behaviour: action === 'corrupt' ? state.behaviour : undefined });
   root.hidden = false;
   patch(root, loading('Loading the controls…'));
   // The frame of the page already reports a console that does not answer.
   poll(signal, 700, async () => {
     const { commands } = state;
-    const demo = await get('demo', {}, signal);
+    const demo = await get('faults', {}, signal);
     // The response to a command in the meantime is newer.
     if (commands === state.commands) state.demo = demo;
     if (state.demo) draw();

@@ -1,0 +1,101 @@
+//! `quorate dev`: an empty cluster for the tests of an application.
+
+use super::demo::require_replicas;
+use crate::Failure;
+use crate::globals::on_runtime;
+use crate::output::print_json;
+use crate::serve::listening::resolve;
+use crate::serve::replica::{raise_file_limit, stdin_closed};
+use crate::signals::Stops;
+use clap::Args;
+use quorate_core::types::MIN_REPLICAS;
+use quorate_demo::{Addresses, Demo, Purpose};
+use serde::Serialize;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+/// Start an empty cluster for your tests, and print its addresses as JSON
+///
+/// Starts the replicas, an etcd gateway and the console, on free ports. Prints one line when the
+/// cluster serves, and runs until it is stopped. An HTTP API injects and heals faults, and tells which
+/// replica was caught lying: see docs/dev.md.
+#[derive(Args)]
+#[command(after_help = "Examples:
+  quorate dev
+  quorate dev --byzantine 2=client-liar --until-stdin-closes
+  quorate dev --gateway 0.0.0.0:2379 --console 0.0.0.0:7080
+
+For the list of behaviours: quorate byzantine-node --list")]
+pub struct Dev {
+    /// Number of replicas
+    #[arg(long, value_name = "N", default_value_t = MIN_REPLICAS, value_parser = clap::value_parser!(u16).range(4..=10))]
+    replicas: u16,
+    /// Start this replica with a byzantine behaviour, e.g. 2=client-liar
+    #[arg(long, value_name = "ID=BEHAVIOUR", value_parser = super::parse_behaviour)]
+    byzantine: Vec<(u16, String)>,
+    /// Address of the gateway; anyone who reaches it can read and write all keys
+    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:0", value_parser = resolve)]
+    gateway: SocketAddr,
+    /// Address of the console and of the fault API
+    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:0", value_parser = resolve)]
+    console: SocketAddr,
+    /// Also accept HTTP requests for this host name, e.g. that of a container
+    #[arg(long, value_name = "NAME")]
+    allow_host: Vec<String>,
+    /// Keep keys, data and logs in this directory [default: a temporary one, which is deleted]
+    #[arg(long, value_name = "DIR")]
+    dir: Option<PathBuf>,
+    /// Also stop when standard input closes, e.g. because the parent process exited
+    #[arg(long)]
+    until_stdin_closes: bool,
+}
+
+#[derive(Serialize)]
+struct Running<'a> {
+    gateway: SocketAddr,
+    console: &'a str,
+    api: String,
+    token: &'a str,
+    config: String,
+    admin_key: String,
+}
+
+impl Dev {
+    pub fn run(&self) -> Result<(), Failure> {
+        require_replicas(&self.byzantine, self.replicas)?;
+        let (binary, directory) = (super::own_binary()?, self.dir.as_deref());
+        let narrator = Arc::new(|line: &str| note!("{line}"));
+        raise_file_limit();
+        on_runtime(async {
+            let mut stops = Stops::all_fatal()?;
+            let demo =
+                Demo::prepare(&binary, Purpose::Tests, directory, self.replicas, narrator).await?;
+            let result = tokio::select! {
+                result = self.serve(&demo) => result,
+                () = stops.next() => Ok(()),
+                () = stdin_closed(self.until_stdin_closes) => Ok(()),
+            };
+            demo.stop().await;
+            result
+        })
+    }
+
+    /// Returns only after a failure.
+    async fn serve(&self, demo: &Demo) -> Result<(), Failure> {
+        let hosts = self.allow_host.clone();
+        let addresses = Addresses { gateway: self.gateway, console: self.console, hosts };
+        let servers = demo.start_empty(&self.byzantine, addresses).await?;
+        let console = servers.console.url();
+        let (site, token) = console.split_once("/#token=").expect("the URL has the token");
+        print_json(&Running {
+            gateway: servers.gateway,
+            console,
+            api: format!("{site}/api"),
+            token,
+            config: demo.client_config().display().to_string(),
+            admin_key: demo.admin_key().display().to_string(),
+        })?;
+        std::future::pending().await
+    }
+}

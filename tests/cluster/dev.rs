@@ -1,0 +1,106 @@
+//! `quorate dev`. `tests/external/pytest` and `tests/go/example` use it, too.
+
+use crate::demo::processes_in;
+use crate::support::{quorate, send_http, until_found};
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::{Value, json};
+use std::io::{BufRead, BufReader};
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Stdio};
+
+/// It stops when it is dropped, because its standard input closes.
+struct Dev {
+    process: Child,
+    printed: Value,
+}
+
+impl Dev {
+    fn start(temporary: &Path, options: &str) -> Dev {
+        let mut command = quorate();
+        command.args(["dev", "--until-stdin-closes"]).args(options.split_whitespace());
+        command.env("TMPDIR", temporary).stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut process = command.spawn().expect("the binary starts");
+        let line = BufReader::new(process.stdout.take().expect("a pipe")).lines().next();
+        Dev { process, printed: line.expect("a line").expect("text").parse().expect("JSON") }
+    }
+
+    fn field(&self, name: &str) -> &str {
+        self.printed[name].as_str().expect(name)
+    }
+
+    fn directory(&self) -> PathBuf {
+        Path::new(self.field("config")).ancestors().nth(2).expect("a directory").to_owned()
+    }
+
+    fn api(&self, line: &str, body: &Value) -> Value {
+        let address = self.field("api").split('/').nth(2).expect("a URL");
+        let headers = format!("Host: {address}\r\nAuthorization: Bearer {}", self.field("token"));
+        post(address.parse().expect("an address"), line, &headers, body)
+    }
+
+    fn etcd(&self, host: &str, method: &str, body: &Value) -> Value {
+        let address = self.field("gateway").parse().expect("an address");
+        post(address, &format!("POST /v3/kv/{method}"), &format!("Host: {host}"), body)
+    }
+
+    /// Writes until a replica is caught, and returns the liars.
+    fn catch(&self) -> Value {
+        until_found("a liar is caught", || {
+            self.etcd("localhost", "put", &json!({ "key": "YQ==" }));
+            let liars = self.api("GET /api/liars", &Value::Null)["liars"].take();
+            (liars != json!([])).then_some(liars)
+        })
+    }
+}
+
+fn post(address: SocketAddr, line: &str, headers: &str, body: &Value) -> Value {
+    let body = if body.is_null() { String::new() } else { body.to_string() };
+    let response = send_http(address, line, headers, body.as_bytes());
+    assert_eq!(response.code, 200, "{line}: {}", response.text());
+    response.json()
+}
+
+#[test]
+fn cluster_starts_empty_and_names_its_liars() {
+    let temporary = tempfile::tempdir().expect("a directory");
+    let options = "--byzantine 2=client-liar --gateway 0.0.0.0:0 --allow-host quorate";
+    let mut dev = Dev::start(temporary.path(), options);
+    let all = dev.etcd("quorate", "range", &json!({ "key": "AA==", "range_end": "AA==" }));
+    assert!(all["kvs"].is_null() && all["header"]["revision"] == "1", "{all}");
+    let liars = dev.catch();
+    assert!(liars[0]["replica"] == 2 && liars[0]["is_proven_faulty"] == false, "{liars}");
+    assert_eq!(liars[1], Value::Null);
+
+    assert_eq!(dev.api("DELETE /api/faults", &Value::Null)["guarantees"]["faulty"], 0);
+    let corrupt = json!({ "replica": 1, "action": "corrupt", "behaviour": "double-voter" });
+    assert_eq!(dev.api("POST /api/faults", &corrupt)["replicas"][1]["is_busy"], false);
+    let liars = dev.catch();
+    assert!(liars[0]["replica"] == 1 && liars[0]["is_proven_faulty"] == true, "{liars}");
+
+    drop(dev.process.stdin.take());
+    assert!(dev.process.wait().expect("it ends").success());
+    assert!(!dev.directory().exists() && processes_in(temporary.path()) == 0);
+}
+
+#[test]
+fn killed_cluster_leaves_no_process_and_the_next_one_deletes_its_files() {
+    let temporary = tempfile::tempdir().expect("a directory");
+    let [mut killed, mut other] = ["", "--replicas 5"].map(|it| Dev::start(temporary.path(), it));
+    assert_eq!(processes_in(temporary.path()), 9);
+    killed.api("POST /api/faults", &json!({ "replica": 3, "action": "pause" }));
+    killed.process.kill().expect("it runs");
+    killed.process.wait().expect("it ends");
+    until_found("the replicas stop", || (processes_in(&killed.directory()) == 0).then_some(()));
+    assert!(killed.directory().exists());
+
+    let mut next = Dev::start(temporary.path(), "");
+    assert!(!killed.directory().exists() && other.directory().exists());
+    for dev in [&mut other, &mut next] {
+        dev.etcd("localhost", "put", &json!({ "key": "YQ==" }));
+        kill_process(Pid::from_child(&dev.process), Signal::TERM).expect("it runs");
+        assert!(dev.process.wait().expect("it ends").success());
+    }
+    assert_eq!(std::fs::read_dir(temporary.path()).expect("a directory").count(), 0);
+    assert_eq!(processes_in(temporary.path()), 0);
+}
