@@ -1,4 +1,5 @@
-# Scrapes the replica and the gateway on this host. The alerts and the dashboard rely on the names of these jobs.
+# Scrapes the services on this host; delete the jobs of those that you do not run.
+# The alerts and the dashboard rely on the names of these jobs.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s
@@ -12,3 +13,9 @@ scrape_configs:
   - job_name: quorate-gateway
     static_configs:
       - targets: ["127.0.0.1:2379"]
+  - job_name: quorate-ledger
+    static_configs:
+      - targets: ["127.0.0.1:7400"]
+  - job_name: quorate-snapshots
+    static_configs:
+      - targets: ["127.0.0.1:7401"]

@@ -19,68 +19,97 @@ podman run --detach --name host --network host --systemd always --cap-add SYS_AD
     --security-opt seccomp=unconfined --security-opt apparmor=unconfined --security-opt unmask=ALL \
     --rootfs "$root" /lib/systemd/systemd --unit=basic.target >/dev/null
 as_root() { podman exec host "$@"; }
-as_quorate() { podman exec --workdir /etc/quorate host runuser -u quorate -- sh -ec "$1"; }
+as_operator() { podman exec --workdir /etc/quorate host sh -ec "$1"; }
 show_logs() { as_root journalctl --no-pager --lines 30; }
 property() { as_root systemctl show --value --property "$1" "$2"; }
 await "systemd has booted" 60 as_root systemctl is-active basic.target
 
-say "installing the package, and founding a cluster as docs/operations.md says"
+say "installing the package, and founding a cluster as docs/founding.md says"
 as_root dpkg --install /srv/quorate.deb
-as_root systemd-analyze verify --man=no quorate.service quorate-gateway.service
-as_quorate "quorate party new acme --address localhost:7100 --dir /etc/quorate" >/dev/null
+as_root systemd-analyze verify --man=no quorate{,-gateway,-ledger,-snapshots}.service
 # The other parties run outside the container.
 others=(bolt cora dune)
-for id in 1 2 3; do
-    party=${others[id - 1]}
-    (cd "$directory" && "$QUORATE" party new "$party" --address "localhost:710$id" --dir "$party" >/dev/null)
-    install -m 644 "$directory/$party.party" "$root/etc/quorate"
-done
-as_quorate "quorate party assemble *.party --name trade --dir out
-    quorate party join out/cluster.toml --dir /etc/quorate --data /var/lib/quorate" >/dev/null
-for id in 1 2 3; do
-    party=$directory/${others[id - 1]}
-    "$QUORATE" party join "$root/etc/quorate/out/cluster.toml" --dir "$party" --admin-port "720$id" >/dev/null
-    "$QUORATE" node --config "$party/config/replica.toml" >"$directory/log-$id" 2>&1 &
-    pids[id]=$!
-done
-as_root systemctl enable --now quorate quorate-gateway
+create_parties() {
+    as_operator "quorate party new acme --address localhost:7100 --dir /etc/quorate" >/dev/null
+    for id in 1 2 3; do
+        party=${others[id - 1]}
+        (cd "$directory" && rm -rf "$party"{,.party} && "$QUORATE" party new "$party" --address "localhost:710$id" --dir "$party" >/dev/null)
+        install -m 644 "$directory/$party.party" "$root/etc/quorate"
+    done
+}
+start_parties() {
+    as_operator "quorate party join out/cluster.toml --dir /etc/quorate --data /var/lib/quorate" >/dev/null
+    for id in 1 2 3; do
+        party=$directory/${others[id - 1]}
+        "$QUORATE" party join "$root/etc/quorate/out/cluster.toml" --dir "$party" --admin-port "720$id" >/dev/null
+        "$QUORATE" node --config "$party/config/replica.toml" >"$directory/log-$id" 2>&1 &
+        pids[id]=$!
+    done
+    as_root systemctl enable --now quorate{,-gateway,-ledger,-snapshots}
+}
+create_parties
+as_operator "quorate party assemble *.party --name trade --dir out" >/dev/null
+start_parties
 is_ready() { curl --fail --silent 127.0.0.1:7200/readyz; }
 await "the replica serves" 120 is_ready
-prints "written" as_quorate "quorate put acme/greeting hello --config config/client.toml"
+prints "written" as_operator "quorate put acme/greeting hello --config config/client.toml"
 await "the gateway serves" 60 etcdctl put acme/etcd works
-[[ ! -e $root/etc/quorate/keys/replica.key ]] || fail "the first voting key must be deleted"
+[[ ! -e $root/etc/quorate/keys/replica.key && ! -e $root/var/lib/quorate-replica/replica.key ]] ||
+    fail "the first voting key must be deleted"
 
-say "the sandbox hides the keys that a service does not need"
-sees() { as_root nsenter --mount --target "$(property MainPID "$1")" test -s "$2"; }
-sees quorate /etc/quorate/keys/replica-tls.key
-! sees quorate /etc/quorate/keys/admin.key || fail "the replica can read the admin key"
-sees quorate-gateway /etc/quorate/keys/client.key
-! sees quorate-gateway /etc/quorate/keys/replica-tls.key || fail "the gateway can read the replica's key"
-! sees quorate-gateway /var/lib/quorate/states.redb || fail "the gateway can read the replica's data"
+say "a compromised replica reads no other key, and changes nothing that others trust"
+# As the replica's user, in the host's view of the files, and in that of its unit.
+escaped() { as_root runuser -u quorate -- sh -c "$1" 2>/dev/null; }
+confined() { as_root nsenter --mount --target "$(property MainPID quorate)" runuser -u quorate -- sh -c "$1" 2>/dev/null; }
+confined "cat /run/credentials/quorate.service/replica-tls.key /etc/quorate/config/cluster.toml" >/dev/null
+escaped "touch /var/lib/quorate-replica/cluster.toml"
+gateway=$(property MainPID quorate-gateway)
+for file in /etc/quorate/keys/{admin,client,client-tls}.key /var/lib/quorate-{gateway,ledger,snapshots}/cluster.toml \
+    "/proc/$gateway/root/run/credentials/quorate-gateway.service/client.key"; do
+    as_root test -s "$file"
+    if escaped "cat $file" || confined "cat $file"; then fail "the replica can read $file"; fi
+done
+for attack in "mv /etc/quorate/keys /etc/quorate/moved" "mv /etc/quorate/config /etc/quorate/moved" \
+    "cat /run/credentials/quorate-gateway.service/client.key" "kill $gateway" \
+    "echo >>/etc/quorate/config/"{cluster,client,replica}.toml "touch /etc/quorate/"{config,keys}/new \
+    "touch /var/lib/quorate-gateway/new"; do
+    if escaped "$attack" || confined "$attack"; then fail "the replica can: $attack"; fi
+done
+! as_root runuser -u quorate-gateway -- ls /var/lib/quorate &>/dev/null || fail "the gateway can read the replica's data"
 
-say "the replica keeps cluster.toml current, and restarts after a crash"
-as_root systemctl stop quorate-gateway
+say "the ledger and the snapshots need no script"
+await "the ledger has the write" 60 prints works as_operator \
+    "quorate ledger show /var/lib/quorate-ledger/ledger --key acme/etcd --cluster config/cluster.toml"
+await "a valid snapshot" 120 as_operator \
+    "quorate snapshot verify /var/lib/quorate-snapshots/snapshots/*.snapshot --cluster config/cluster.toml"
+for port in 7400 7401; do prints "_time_seconds 1" curl --silent "127.0.0.1:$port/metrics"; done
+
+say "each service saves new epochs, and the replica restarts after a crash"
 as_party() { "$QUORATE" "${@:2}" --config "$directory/$1/config/client.toml"; }
 as_party dune member move 3 --address localhost:7113 --admin-key "$directory/dune/keys/admin.key" >/dev/null
 digest=$(as_party dune proposal show dune/1 -o json | jq -r .digest)
 for party in bolt cora; do
     as_party "$party" proposal approve dune/1 --digest "$digest" --admin-key "$directory/$party/keys/admin.key" >/dev/null
 done
-await "cluster.toml has the new address" 120 grep -q localhost:7113 "$root/etc/quorate/config/cluster.toml"
+for service in replica gateway ledger snapshots; do
+    await "the $service has saved the new address" 120 grep -q localhost:7113 "$root/var/lib/quorate-$service/cluster.toml"
+done
+! grep -q localhost:7113 "$root/etc/quorate/config/cluster.toml" || fail "a service has written the configuration"
+as_root systemctl stop quorate-gateway
 as_root systemctl kill --signal KILL quorate
 await "systemd restarts the replica" 60 prints 1 property NRestarts quorate
 await "the replica serves again" 120 is_ready
 
 say "the gateway runs with a client of its own, as docs/etcd.md and docs/install.md say"
-fingerprint=$(as_quorate "quorate client new app --owner acme --cluster config/cluster.toml --dir /etc/quorate/app" |
+fingerprint=$(as_operator "quorate client new app --owner acme --cluster config/cluster.toml --dir /etc/quorate/app" |
     sed -n 's/^Fingerprint: //p')
-as_quorate "quorate client add app app.request --fingerprint $fingerprint --allow rw: --admin-key keys/admin.key \
+as_operator "quorate client add app app.request --fingerprint $fingerprint --allow rw: --admin-key keys/admin.key \
     --config config/client.toml" >/dev/null
 digest=$(as_party bolt proposal show acme/1 -o json | jq -r .digest)
 for party in bolt cora; do
     as_party "$party" proposal approve acme/1 --digest "$digest" --admin-key "$directory/$party/keys/admin.key" >/dev/null
 done
-as_quorate "quorate client join app --id 4 --dir /etc/quorate/app" >/dev/null
+as_operator "quorate client join app --id 4 --dir /etc/quorate/app" >/dev/null
 sed -n '/^# systemctl edit quorate-gateway/,/^Environment=.OPTIONS/p' docs/install.md |
     install -D /dev/stdin "$root/etc/systemd/system/quorate-gateway.service.d/override.conf"
 as_root systemctl daemon-reload
@@ -91,12 +120,28 @@ say "an upgrade restarts nothing, and unusable files cause no restart"
 before=$(property MainPID quorate)
 prints "one replica at a time" as_root dpkg --install /srv/quorate.deb
 prints "$before" property MainPID quorate
-chmod 644 "$root/etc/quorate/keys/replica-tls.key"
+echo "unknown = 1" >>"$root/etc/quorate/config/replica.toml"
 as_root systemctl restart quorate
 await "the unit fails" 60 prints failed property SubState quorate
 prints 7 property ExecMainStatus quorate
-chmod 600 "$root/etc/quorate/keys/replica-tls.key"
+sed -i '$d' "$root/etc/quorate/config/replica.toml"
 as_root systemctl start quorate
+
+say "a restore, as docs/backup.md says"
+await "the ledger has the last write" 60 prints '"any"' as_operator \
+    "quorate ledger show /var/lib/quorate-ledger/ledger --key any --cluster config/cluster.toml"
+end_all
+# shellcheck disable=SC2016
+as_root bash -ec "$(sed -n '/^   systemctl disable --now quorate quorate-gateway/,/^   ```/{/```/!p}' docs/backup.md)"
+rm -r "$root/etc/systemd/system/quorate-gateway.service.d"
+as_root systemctl daemon-reload
+create_parties
+as_operator "quorate snapshot restore /var/lib/old-quorate/quorate-snapshots/snapshots/*.snapshot /var/lib/old-quorate/quorate-ledger/ledger \
+    --cluster /etc/quorate-old/config/cluster.toml --name trade --party *.party --dir out" >/dev/null
+start_parties
+await "the restored cluster has the data" 120 prints works etcdctl get acme/etcd
+await "its ledger begins with the first batch" 60 as_operator \
+    "quorate ledger verify /var/lib/quorate-ledger/ledger --require-from 1 --cluster config/cluster.toml"
 
 say "a purge stops the replica, and keeps keys and data"
 prints "Kept /var/lib/quorate" as_root dpkg --purge quorate
