@@ -39,8 +39,8 @@ spec:
         # the pod's loopback, and restarting the gateway would not repair the cluster.
         - name: gateway
           restartPolicy: Always
-          image: localhost/quorate:0.2.0
-          args: [gateway, --config, /etc/quorate/config/client.toml]
+          image: localhost/quorate:0.3.0
+          args: [gateway, --config, /etc/quorate/config/client.toml, --state-dir, /var/lib/quorate]
           resources:
             requests: { cpu: 100m, memory: 384Mi }
           securityContext:
@@ -50,6 +50,7 @@ spec:
           volumeMounts:
             - { name: quorate-config, mountPath: /etc/quorate/config, readOnly: true }
             - { name: quorate-keys, mountPath: /etc/quorate/keys, readOnly: true }
+            - { name: quorate-state, mountPath: /var/lib/quorate }
       containers:
         - name: billing
           image: localhost/billing
@@ -66,3 +67,5 @@ spec:
               - configMap: { name: quorate-cluster }
         - name: quorate-keys
           secret: { secretName: billing-quorate, defaultMode: 288 } # 0440
+        - name: quorate-state
+          emptyDir: {}

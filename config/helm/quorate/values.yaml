@@ -1,4 +1,4 @@
-# One release runs one replica. "Kubernetes" in docs/install.md has the steps.
+# One release runs one party's replica, and its other services if you enable them. "Kubernetes" in docs/install.md has the steps.
 
 image:
   # Required: the repository to which you have pushed the image.
@@ -9,7 +9,7 @@ image:
   pullSecrets: []
 
 # Required: the text of cluster.toml, e.g. with --set-file cluster=config/cluster.toml. It contains no secrets.
-# The replica copies it to an empty volume, and keeps that copy current.
+# Each pod adds later epochs to a copy of its own. A change of this value restarts all pods.
 cluster: ""
 # Required: `cluster_id` in the replica.toml that `quorate party join` wrote. A copy with another id is refused.
 clusterId: ""
@@ -46,18 +46,20 @@ service:
   port: 7100
   annotations: {}
 
-# Covers the pods of all releases in this namespace that have the same `group`, so enable it in only one of them.
-# With a single replica here, `maxUnavailable: 0` makes a drain wait until you have asked the other parties.
+# Covers the replicas of all releases in this namespace that have the same `group`, so enable it in only one of them.
 podDisruptionBudget:
   enabled: false
-  maxUnavailable: 1
+  # Required: the number of these replicas, minus those that a drain may evict. That is 3 for all of a cluster of four.
+  # With a single replica here, 1 makes a drain wait until you have asked the other parties.
+  minAvailable: null
 
 # Releases of the same Quorate cluster share a group. Their pods prefer different nodes.
 group: quorate
 
-# A gateway for etcd clients in the replica's pod. For one in an application's pod, see config/helm/sidecar.yaml.
+# A gateway for etcd clients in pods of its own. For one in an application's pod, see config/helm/sidecar.yaml.
 gateway:
   enabled: false
+  replicas: 1
   # `id` in the client.toml that `quorate party join` wrote.
   clientId: null
   # An existing Secret with client.key and client-tls.key.
@@ -70,10 +72,36 @@ gateway:
   resources:
     requests: { cpu: 100m, memory: 384Mi }
 
+# Saves the ledger on a volume of its own. `clientId` and `secret` are as for the gateway; the client must read all keys.
+ledger:
+  enabled: false
+  clientId: null
+  secret: ""
+  # Further options of `quorate ledger follow`, e.g. [--allow-gap].
+  args: []
+  # The ledger grows with every write, and nothing is ever deleted.
+  persistence: { size: 50Gi, storageClass: "" }
+  # It needs as much memory as the replica.
+  resources:
+    requests: { cpu: 100m, memory: 512Mi }
+
+# Saves verified snapshots on a volume of its own, with a client as for the ledger.
+snapshots:
+  enabled: false
+  clientId: null
+  secret: ""
+  every: 6h
+  keep: 8
+  args: []
+  # Room for `keep` + 1 snapshots, each about as large as the data and the history.
+  persistence: { size: 30Gi, storageClass: "" }
+  resources:
+    requests: { cpu: 100m, memory: 512Mi }
+
 podAnnotations: {}
 podLabels: {}
 priorityClassName: ""
 nodeSelector: {}
 tolerations: []
-# Replaces the preference for different nodes.
+# Replaces the replica's preference for different nodes.
 affinity: {}

@@ -1,163 +1,179 @@
 # shellcheck shell=bash
-. tests/external/packages/common.sh
+# Follows "Kubernetes" in docs/install.md.
+: "${packages:?run tests/external/packages/run.sh}"
+. tests/external/local-cluster.sh
+. tests/external/packages/kubelet.sh
+repository=$PWD chart=$(echo "$packages"/*.tgz) parties=(acme bolt cora dune)
+mkdir -p "$packages/../kubelet" && mount -t tmpfs -o mode=755 tmpfs "$packages/../kubelet" && cd "$packages/../kubelet" || exit
+directory=$PWD
+touch log-none
+trap '(($? == 0)) || { kubectl get pods; kubectl get events | tail; tail -n 5 logs/kubelet logs/node/pods/*/*/*.log; } >&2' EXIT
+tar --extract --file "$packages"/quorate-[0-9]*.tar.gz --strip-components 1
+QUORATE=$directory/bin/quorate
+isolate
+start_node
 
-say "starting an API server, which keeps its data in another Quorate cluster"
-make_cluster 1
-start_all
-start_gateway
-echo "secret,admin,1,system:masters" >"$directory/tokens"
-openssl genrsa -out "$directory/accounts.key" 2048 2>/dev/null
-kube-apiserver --etcd-servers "http://127.0.0.1:$((base_port + 12))" --bind-address 127.0.0.1 \
-    --advertise-address 10.0.0.1 --cert-dir "$directory/certs" --token-auth-file "$directory/tokens" \
-    --service-cluster-ip-range 10.0.0.0/24 --service-account-issuer https://kubernetes.default.svc \
-    --service-account-key-file "$directory/accounts.key" --service-account-signing-key-file "$directory/accounts.key" \
-    --disable-admission-plugins ServiceAccount >"$directory/log-api" 2>&1 &
-pids[20]=$!
-export KUBECONFIG=$directory/kubeconfig KUBECACHEDIR=$directory/cache
-{
-    kubectl config set-cluster test --server https://127.0.0.1:6443 --insecure-skip-tls-verify
-    kubectl config set-credentials admin --token secret
-    kubectl config set-context test --cluster test --user admin --namespace quorate
-    kubectl config use-context test
-} >/dev/null
+prints() { [[ $("${@:2}" 2>&1) == *"$1"* ]]; }
+setting() { sed -n "s/^$1 = //p" "$2" | tr -d '"'; }
+rolled_out() { kubectl rollout status "$1" --timeout 240s >/dev/null; }
+upgrade() { helm upgrade "$1" "$chart" --reuse-values "${@:2}" >/dev/null; }
+waits() { await "$1 waits for a key" 180 prints Waiting kubectl logs "$1-0" -c prepare; }
+receive() { kubectl exec -i "$1-0" -c prepare -- quorate volume receive "$2" <"$1/$3"; }
+application() { kubectl exec deployment/billing -c billing -- etcdctl --command-timeout 60s "$@"; }
+healthy() {
+    await "$1" 240 prints '"health":"healthy"' "$QUORATE" status -o json --config acme/config/client.toml
+    kubectl wait --for condition=Ready pod --selector app.kubernetes.io/component=replica --timeout 120s >/dev/null
+}
+drain() { kubectl drain node --pod-selector app.kubernetes.io/component=replica --timeout 20s 2>&1 || true; }
 
-parties=(acme bolt cora dune)
-mkdir "$directory/parties"
+create_parties() {
+    for party in "${parties[@]}"; do
+        "$QUORATE" party new "$party" --address "$party.quorate.svc.cluster.local:$1" --dir "$party" >/dev/null
+    done
+}
+
+# The smaller request lets all pods fit on two cores.
+install_replica() {
+    kubectl create secret generic "$1-replica" --from-file "$1/keys/replica-tls.key"
+    helm install "$1" "$chart" --set image.repository=localhost/quorate --set-file "cluster=$1/config/cluster.toml" \
+        --set-string "clusterId=$(setting cluster_id "$1/config/replica.toml")" \
+        --set "replica.id=$(setting id "$1/config/replica.toml"),replica.secret=$1-replica" \
+        --set "replica.address=$(setting address "$1/config/replica.toml"),replica.resources.requests.cpu=100m" >/dev/null
+}
+
+join_and_install() {
+    for party in "${parties[@]}"; do
+        "$QUORATE" party join out/cluster.toml --dir "$party" >/dev/null
+        install_replica "$party"
+    done
+    for party in "${parties[@]}"; do waits "$party"; done
+}
+
+say "the founders agree on a wrong port, and correct it after the first start"
+create_parties 7101
+"$QUORATE" party assemble ./*.party --name trade --dir out >/dev/null
+join_and_install
+for party in "${parties[@]}"; do receive "$party" first-key keys/replica.key; done
 for party in "${parties[@]}"; do
-    (cd "$directory/parties" && "$QUORATE" party new "$party" --address "$party:7100" --dir "$party" >/dev/null)
+    await "$party has started" 120 prints started kubectl logs "$party-0"
+    sed -i s/:7101/:7100/ "$party/config/cluster.toml"
+    upgrade "$party" --set-file "cluster=$party/config/cluster.toml"
 done
-"$QUORATE" party assemble --name trade "$directory"/parties/*.party --dir "$directory/parties/out" >/dev/null
-load_image
-podman network create --subnet 10.89.0.0/24 pods >/dev/null
-await "the API server serves" 240 kubectl get --raw /readyz
-kubectl create namespace quorate
-kubectl label namespace quorate pod-security.kubernetes.io/enforce=restricted
+healthy "the cluster is founded"
 
-say "installing one release for each party"
+say "the other services have pods of their own, and cannot stop the replica"
+replica=$(kubectl get pod acme-0 --output 'jsonpath={.metadata.uid}')
+kubectl create secret generic acme-client --from-file acme/keys/client.key --from-file acme/keys/client-tls.key
+options=(--set "podDisruptionBudget.enabled=true,podDisruptionBudget.minAvailable=3,snapshots.every=20s,snapshots.keep=2")
+for service in gateway ledger snapshots; do
+    options+=(--set "$service.enabled=true,$service.clientId=0,$service.secret=acme-client")
+done
+upgrade acme "${options[@]}"
+rolled_out deployment/acme-gateway
+kubectl exec deployment/acme-gateway -- quorate put acme/greeting hello
+upgrade acme --set gateway.tlsSecret=acme-tls
+address=$(kubectl get service acme-gateway --output 'jsonpath={.spec.clusterIP}')
+mkdir tls
+openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=authority -keyout ca.key -out tls/ca.crt 2>/dev/null
+openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=gateway -addext "subjectAltName=IP:$address" \
+    -addext basicConstraints=CA:FALSE -CA tls/ca.crt -CAkey ca.key -keyout tls/tls.key -out tls/tls.crt 2>/dev/null
+kubectl create secret generic acme-tls --from-file tls
+get=(etcdctl --endpoints "https://$address:2379" --cacert tls/ca.crt get acme/greeting)
+await "the gateway serves with TLS" 240 prints hello "${get[@]}" --cert tls/tls.crt --key tls/tls.key
+! "${get[@]}" --command-timeout 1s &>/dev/null || fail "the gateway serves a client without a certificate"
+prints "$replica" kubectl get pod acme-0 --output json || fail "the replica has restarted"
+! prints acme-client kubectl get pod acme-0 --output json || fail "the replica's pod has the client's keys"
+
+say "an application writes through its sidecar from now on"
+kubectl create secret generic billing-quorate --from-file bolt/keys/client.key --from-file bolt/keys/client-tls.key
+kubectl create configmap quorate-cluster --from-file bolt/config/cluster.toml
+sed "s/ id = 4/ id = 1/; s/cluster_id = .*/$(grep ^cluster_id bolt/config/client.toml)/; s|localhost/billing|&:1|" \
+    "$repository/config/helm/sidecar.yaml" | kubectl apply --filename -
+rolled_out deployment/billing
+await "a read through the sidecar" 60 prints hello application get acme/greeting
+write() {
+    for ((n = 0; ; n++)); do
+        [[ ! -e stop ]] || return 0
+        if application put "bolt/n/$n" x >/dev/null; then echo "bolt/n/$n" >>written; else echo "$n" >>failed; fi
+    done
+}
+daemon write
+writer=$!
+
+say "a drain evicts one replica, and none while another has no pod"
+[[ $(drain | grep -c 'evicted$') == 1 ]] || fail "a drain must evict exactly one replica"
+kubectl uncordon node
+healthy "the evicted replica is back"
+kubectl scale statefulset dune --replicas 0
+kubectl wait --for delete pod/dune-0 --timeout 120s
+await "the budget has noticed it" 60 prints '"currentHealthy": 3' kubectl get pdb acme --output json
+! prints " evicted" drain || fail "a drain has taken the quorum"
+kubectl uncordon node
+kubectl scale statefulset dune --replicas 1
+healthy "the stopped replica is back"
+
 for party in "${parties[@]}"; do
-    own=$directory/parties/$party
-    "$QUORATE" party join "$directory/parties/out/cluster.toml" --dir "$own" >/dev/null
-    kubectl create secret generic "$party-keys" --from-file "$own/keys/replica-tls.key" \
-        --from-file "$own/keys/client.key" --from-file "$own/keys/client-tls.key"
-    options=(--set "image.repository=localhost/quorate,replica.secret=$party-keys"
-        --set-string "clusterId=$(sed -n 's/^cluster_id = "\(.*\)"/\1/p' "$own/config/replica.toml")"
-        --set "replica.id=$(sed -n 's/^id = //p' "$own/config/replica.toml")")
-    [[ $party != acme ]] || options+=(--set "gateway.enabled=true,gateway.secret=acme-keys,podDisruptionBudget.enabled=true"
-        --set "gateway.clientId=$(sed -n 's/^id = //p' "$own/config/client.toml")")
-    helm install "$party" "$packages"/*.tgz --set-file "cluster=$own/config/cluster.toml" "${options[@]}" >/dev/null
+    upgrade "$party" --set-string podAnnotations.round=1
+    rolled_out "statefulset/$party"
+    healthy "$party has restarted"
 done
 
-# No controller creates pods here, so this submits the pod of a workload, after a filter of jq.
-admit() {
-    kubectl get "$1" --output json |
-        jq '{apiVersion: "v1", kind: "Pod", metadata: {name: "pod"}, spec: .spec.template.spec}
-            | .spec.volumes += [{name: "data", persistentVolumeClaim: {claimName: "data"}}] | '"${2:-.}" |
-        kubectl create --dry-run=server --filename -
-}
-say "the pods meet the restricted Pod Security Standard"
-admit statefulset/acme
-prints "violates PodSecurity" admit statefulset/acme 'del(.spec.securityContext)'
-kubectl apply --filename config/helm/sidecar.yaml
-admit deployment/billing
+say "a pod with a new volume waits, until 'recover' is set"
+kubectl delete pvc data-dune-0 --wait=false
+kubectl delete pod dune-0
+waits dune
+upgrade dune --set recover=true
+rolled_out statefulset/dune
+healthy "dune has recovered"
 
-# Writes the ConfigMaps and Secrets of a release as a kubelet does: links to files of root and the pod's group.
-write_volumes() {
-    local pod=$directory/pods/$1 name kind object mode key
-    mkdir -p "$pod/data"
-    chgrp -R 65532 "$pod/data" && chmod -R g+rwX "$pod/data" && chmod g+s "$pod/data"
-    kubectl get statefulset "$1" --output 'jsonpath={.spec.template.spec}' >"$pod/spec"
-    while read -r name kind object mode; do
-        rm -rf "${pod:?}/$name" && mkdir -p "$pod/$name/..data"
-        kubectl get "$kind" "$object" --output json >"$pod/object"
-        for key in $(jq -r --arg name "$name" --slurpfile object "$pod/object" '.volumes[] | select(.name == $name)
-            | (.secret.items // [] | map(.key)) as $items | if $items == [] then $object[0].data | keys[] else $items[] end' "$pod/spec"); do
-            jq -j --arg key "$key" 'if .kind == "Secret" then .data[$key] | @base64d else .data[$key] end' \
-                "$pod/object" | install -g 65532 -m "$(printf %o "$mode")" /dev/stdin "$pod/$name/..data/$key"
-            ln -s "..data/$key" "$pod/$name/$key"
-        done
-    done < <(jq -r '.volumes[] | if .secret then "\(.name) secret \(.secret.secretName) \(.secret.defaultMode)"
-        else "\(.name) configmap \(.configMap.name) \(.configMap.defaultMode)" end' "$pod/spec")
-}
+say "a replica is replaced"
+as_party() { "$QUORATE" "${@:2}" --config "$1/config/client.toml" --admin-key "$1/keys/admin.key" -o json; }
+fingerprint=$("$QUORATE" member new --dir echo --cluster acme/config/cluster.toml --id 4 \
+    --address echo.quorate.svc.cluster.local:7100 -o json | jq --raw-output .fingerprint)
+digest=$(as_party dune member replace 3 replica-4.member --fingerprint "$fingerprint" | jq --raw-output .digest)
+for party in bolt cora; do as_party "$party" proposal approve dune/1 --digest "$digest" >/dev/null; done
+install_replica echo
+waits echo
+receive echo first-key keys/replica.key
+await "the old replica has stopped" 300 prints "stopped: " kubectl logs dune-0 --previous
+helm uninstall dune
+kubectl delete pvc data-dune-0
+healthy "the new replica votes"
 
-# Starts a container as the StatefulSet describes it: the release, the container, options of podman.
-run_container() {
-    local pod=$directory/pods/$1 arguments
-    mapfile -t arguments < <(jq -r --arg name "$2" --arg pod "$pod" '
-        "--user=\(.securityContext.runAsUser):\(.securityContext.runAsGroup)",
-        ((.initContainers + .containers)[] | select(.name == $name)
-            | (.volumeMounts[] | "--volume=\($pod)/\(.name)/\(.subPath // ""):\(.mountPath):\(if .readOnly then "ro" else "rw" end)"),
-              (.env[]? | "--env=\(.name)=\(.value)"), .image, .args[])' "$pod/spec")
-    podman run --detach --name "$1-$2" --read-only --read-only-tmpfs=false --cap-drop ALL \
-        --security-opt no-new-privileges "${@:3}" "${arguments[@]}" >/dev/null
-}
+touch stop
+wait "$writer"
+kubectl delete pod --selector app.kubernetes.io/component=replica
+healthy "all deleted pods are back"
+application get --prefix --keys-only bolt/n/ | sort >stored
+[[ -s written && -z $(sort written | comm -23 - stored) ]] || fail "acknowledged writes are missing"
+[[ ! -e failed ]] || fail "$(wc -l <failed) writes failed while only one replica was down"
+say "all $(wc -l <written) writes were acknowledged, and are stored"
 
-prepare() {
-    write_volumes "$1"
-    podman rm --force --ignore "$1-prepare" >/dev/null
-    run_container "$1" prepare --network none
-}
+say "the ledger and a snapshot have the last write"
+last=$(tail -n 1 written)
+await "the ledger has it" 120 prints "\"$last\"" kubectl exec acme-ledger-0 -- \
+    quorate ledger show /var/lib/quorate/ledger --key "$last"
+kubectl exec acme-ledger-0 -- quorate ledger verify /var/lib/quorate/ledger --require-from 1 >/dev/null
+prints quorate_snapshot_time_seconds kubectl get --raw /api/v1/namespaces/quorate/pods/acme-snapshots-0:7400/proxy/metrics
+saved() { kubectl logs acme-snapshots-0 | grep --count '^Saved'; }
+has_saved() { (($(saved) >= $1)); }
+# The next one may have begun before the last write.
+await "two more snapshots" 240 has_saved $(($(saved) + 2))
+mkdir restored
+cp "$(find volumes -name '*.snapshot' | sort | tail -n 1)" restored/old.snapshot
 
-declare -A addresses=([acme]=10.89.0.10 [bolt]=10.89.0.11 [cora]=10.89.0.12 [dune]=10.89.0.13)
-
-# As for a Service, DNS resolves the name of the release to an address that never changes.
-start_replica() {
-    [[ $(timeout 60 podman wait "$1-prepare") == 0 ]] || fail "$1: the init container failed"
-    run_container "$1" replica --network pods --network-alias "$1" --ip "${addresses[$1]}"
-}
-
-probe() {
-    local path
-    path=$(jq -r ".containers[0].$2.httpGet.path" "$directory/pods/$1/spec")
-    curl --fail --silent --max-time 5 "${addresses[$1]}:7200$path"
-}
-
-say "first start: each pod waits for its first voting key"
+say "the restored cluster takes its first keys only after its state"
+helm uninstall acme bolt cora echo
+kubectl delete deployment billing
+kubectl delete pvc,secret --all
+cd restored || exit
+create_parties 7100
+"$QUORATE" snapshot restore old.snapshot --cluster ../acme/config/cluster.toml --name trade --party ./*.party --dir out >/dev/null
+join_and_install
 for party in "${parties[@]}"; do
-    prepare "$party"
-    await "$party waits" 60 prints Waiting podman logs "$party-prepare"
-    podman exec --interactive "$party-prepare" quorate volume receive first-key <"$directory/parties/$party/keys/replica.key"
+    prints base-state receive "$party" first-key keys/replica.key || fail "the key was accepted without the state"
+    receive "$party" base-state config/base.state
+    receive "$party" first-key keys/replica.key
 done
-start_replica acme
-await "a replica without a quorum is alive" 60 probe acme livenessProbe
-! probe acme readinessProbe || fail "a replica without a quorum is ready"
-for party in bolt cora dune; do start_replica "$party"; done
-for party in "${parties[@]}"; do await "$party is ready" 120 probe "$party" readinessProbe; done
-[[ ! -e $directory/pods/acme/data/keys/replica.key ]] || fail "the first voting key must be deleted"
-run_container acme gateway --network container:acme-replica
-in_pod() { nsenter --net --target "$(podman inspect --format '{{.State.Pid}}' acme-replica)" "$@"; }
-await "the gateway serves" 60 in_pod etcdctl put acme/greeting hello
-
-say "a new pod starts with the same volume"
-podman rm --force dune-replica >/dev/null
-prepare dune
-start_replica dune
-await "dune is ready again" 120 probe dune readinessProbe
-
-say "a new pod with an empty volume waits, until 'recover' is set"
-podman rm --force dune-replica >/dev/null
-rm -r "$directory/pods/dune/data"
-prepare dune
-await "dune waits" 60 prints Waiting podman logs dune-prepare
-helm upgrade dune "$packages"/*.tgz --reuse-values --set recover=true >/dev/null
-prepare dune
-start_replica dune
-await "dune has recovered" 240 probe dune readinessProbe
-await "all replicas vote" 240 prints '"health":"healthy"' podman exec acme-gateway quorate status -o json
-prints hello in_pod etcdctl get acme/greeting
-
-say "with gateway.tlsSecret, the gateway serves other pods, if they have a certificate"
-mkdir "$directory/tls"
-openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=authority \
-    -keyout "$directory/ca.key" -out "$directory/tls/ca.crt" 2>/dev/null
-openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=gateway -addext "subjectAltName=IP:${addresses[acme]}" \
-    -addext basicConstraints=CA:FALSE -CA "$directory/tls/ca.crt" -CAkey "$directory/ca.key" \
-    -keyout "$directory/tls/tls.key" -out "$directory/tls/tls.crt" 2>/dev/null
-kubectl create secret generic acme-tls --from-file "$directory/tls"
-helm upgrade acme "$packages"/*.tgz --reuse-values --set gateway.tlsSecret=acme-tls >/dev/null
-podman rm --force --depend acme-replica >/dev/null
-prepare acme
-start_replica acme
-run_container acme gateway --network container:acme-replica
-get=(etcdctl --endpoints "https://${addresses[acme]}:2379" --cacert "$directory/tls/ca.crt" get acme/greeting)
-await "the gateway serves with TLS" 60 prints hello "${get[@]}" --cert "$directory/tls/tls.crt" --key "$directory/tls/tls.key"
-! "${get[@]}" --command-timeout 1s >/dev/null 2>&1 || fail "the gateway serves a client without a certificate"
+healthy "the restored cluster runs"
+"$QUORATE" get "$last" --config acme/config/client.toml

@@ -5,17 +5,17 @@
 #        tests/external/packages/run.sh lint        checks alerts, chart, units and workflows; needs no packages
 #        tests/external/packages/run.sh [TEST...]   tests what `cargo xtask dist` has built; needs root
 #
-# Tests: tarball   checksums, man pages, completions, and host names without the host's libraries
-#        debian    lintian; founds a cluster with the package under a real systemd; upgrades and purges it
+# Tests: tarball   checksums, the edition for tests and its image, man pages, completions, and host names without the host's libraries
+#        debian    lintian; founds a cluster with the package under a real systemd; attacks, upgrades, restores and purges it
 #        compose   starts the Compose file; checks the alerts and the dashboard with a real Prometheus
-#        helm      installs the chart in a real API server, and runs the containers of its pods with podman
+#        helm      runs the chart on a real kubelet: drains, restarts and a lost volume under load; needs cgroup v1
 #
 # The tests run in their own network and mount namespaces, with their own container storage.
 # Tools come from Debian and conda-forge.
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
-packages=$target/packages
+packages=$target/packages script=tests/external/packages/run.sh
 export PATH=$target/tools/packaging/bin:$PATH:/usr/sbin
 
 # Each argument is PROGRAM:PACKAGE.
@@ -45,12 +45,12 @@ from_conda() {
 
 # Debian's packages of these tools would install and start services, so they are only unpacked.
 unpack_from_debian() {
-    local package=$1 program=$2 directory=$target/tools/packaging
-    ! command -v "$program" >/dev/null || return 0
+    local package=$1 program directory=$target/tools/packaging
+    ! command -v "$2" >/dev/null || return 0
     mkdir -p "$directory/bin" "$directory/$package"
     (cd "$directory/$package" &&
         { apt-get -qq download "$package" || { apt-get -qq update && apt-get -qq download "$package"; }; } &&
-        dpkg-deb --extract ./*.deb . && ln -s "$PWD/usr/bin/$program" ../bin/)
+        dpkg-deb --extract ./*.deb . && for program in "${@:2}"; do ln -s "$PWD/usr/bin/$program" ../bin/; done)
 }
 
 install_for_lint() {
@@ -60,10 +60,13 @@ install_for_lint() {
 
 install_all() {
     install_for_lint && unpack_from_debian prometheus prometheus &&
-        from_conda docker-compose:docker-compose kube-apiserver:kubernetes-server=1.34.3 kubectl:kubernetes-client=1.34.3 &&
+        from_conda docker-compose:docker-compose kube-apiserver:kubernetes-server=1.34.3 kubectl:kubernetes-client=1.34.3 \
+            kubelet:kubernetes-node=1.34.3 etcd:etcd &&
+        unpack_from_debian containerd containerd ctr containerd-shim-runc-v2 &&
         from_debian podman:podman runc:runc /usr/lib/podman/netavark:netavark /usr/lib/podman/aardvark-dns:aardvark-dns \
             iptables:iptables ip:iproute2 lintian:lintian man:man-db jq:jq curl:curl openssl:openssl \
-            etcdctl:etcd-client strip:binutils
+            etcdctl:etcd-client strip:binutils /usr/lib/cni/bridge:containernetworking-plugins dnsmasq:dnsmasq-base \
+            busybox:busybox-static
 }
 
 unavailable() {
@@ -78,7 +81,8 @@ lint() {
     promtool check config config/prometheus/prometheus.yml
     promtool test rules config/prometheus/alerts.test.yml
     helm lint --strict --quiet "${chart[@]}"
-    helm lint --strict --quiet "${chart[@]}" --set recover=true,podDisruptionBudget.enabled=true \
+    helm lint --strict --quiet "${chart[@]}" --set recover=true,podDisruptionBudget.enabled=true,podDisruptionBudget.minAvailable=3 \
+        --set ledger.enabled=true,ledger.clientId=0,ledger.secret=keys,snapshots.enabled=true,snapshots.clientId=0,snapshots.secret=keys \
         --set gateway.enabled=true,gateway.clientId=0,gateway.secret=keys,gateway.tlsSecret=tls
     for unit in config/systemd/*.service; do
         systemd-analyze security --offline=true --threshold=29 "$unit" | tail -n 1
@@ -93,6 +97,27 @@ lint() {
     fi
 }
 
+# Runs a command for at most half an hour, in a new child of each cgroup of this process.
+in_own_cgroups() {
+    local controller path group groups=() status=0
+    while IFS=: read -r _ controller path; do
+        controller=${controller#name=}
+        group=/sys/fs/cgroup/${controller:-unified}$path/quorate-test-$$
+        mkdir "$group" && groups+=("$group")
+        [[ $controller != cpuset ]] || cp "$group"/../cpuset.{cpus,mems} "$group"
+    done </proc/self/cgroup
+    (
+        for group in "${groups[@]}"; do echo "$BASHPID" >"$group/cgroup.procs"; done
+        exec timeout --foreground --signal KILL 30m "$@"
+    ) || status=$?
+    # The kernel needs a moment to end the processes of a namespace.
+    for _ in {1..30}; do
+        [[ -z $(find "${groups[@]}" -depth -type d ! -delete -print 2>/dev/null) ]] && break
+        sleep 1
+    done
+    return "$status"
+}
+
 case ${1:-} in
     install) install_all || unavailable; exit ;;
     lint) install_for_lint || unavailable; lint; exit ;;
@@ -105,7 +130,17 @@ if [[ -z ${QUORATE_IS_ISOLATED:-} ]]; then
     [[ -e $packages/SHA256SUMS ]] || { echo "no packages: run 'cargo xtask dist' first" >&2; exit 1; }
     ((EUID == 0)) || { echo "the tests need root, for namespaces and containers" >&2; exit 1; }
     install_all || unavailable
-    for test in "$@"; do QUORATE_IS_ISOLATED=1 unshare --net --mount tests/external/packages/run.sh "$test"; done
+    export QUORATE_IS_ISOLATED=1
+    for test in "$@"; do
+        if [[ $test != helm ]]; then
+            unshare --net --mount "$script" "$test"
+        elif [[ -d /sys/fs/cgroup/memory ]]; then
+            in_own_cgroups unshare --net --mount --pid --cgroup --uts --ipc --kill-child --mount-proc "$script" helm
+        else
+            # The only declared skip.
+            echo "SKIPPED helm: its kubelet is confined by cgroup v1, and this host has only v2" >&2
+        fi
+    done
     exit
 fi
 # shellcheck source=/dev/null

@@ -1,6 +1,6 @@
-{{/* Leaves room for the suffixes of the pod's revision label and of the gateway's Service. */}}
+{{/* Leaves room for the suffixes of the pod's revision label and of the services' names. */}}
 {{- define "quorate.name" -}}
-{{ .Release.Name | trunc 52 | trimSuffix "-" }}
+{{ .Release.Name | trunc 42 | trimSuffix "-" }}
 {{- end }}
 
 {{- define "quorate.selector" -}}
@@ -8,8 +8,10 @@ app.kubernetes.io/name: quorate
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- end }}
 
+{{/* The replicas of all releases for one cluster. */}}
 {{- define "quorate.group" -}}
 app.kubernetes.io/name: quorate
+app.kubernetes.io/component: replica
 app.kubernetes.io/part-of: {{ .Values.group | quote }}
 {{- end }}
 
@@ -48,11 +50,44 @@ admin = "{{ .Values.listenHost }}:7200"
 {{ .Values.replica.config }}
 {{- end }}
 
-{{- define "quorate.clientConfig" -}}
-cluster = "/var/lib/quorate/config/cluster.toml"
-cluster_id = {{ quote .Values.clusterId }}
-id = {{ int .Values.gateway.clientId }}
-key = "/etc/quorate/keys/client.key"
-tls_key = "/etc/quorate/keys/client-tls.key"
-insecure_key_permissions = true
+{{/* What all pods share. */}}
+{{- define "quorate.pod" -}}
+automountServiceAccountToken: false
+enableServiceLinks: false
+securityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: { type: RuntimeDefault }
+{{- with .Values.image.pullSecrets }}
+imagePullSecrets:
+  {{- range . }}
+  - name: {{ quote . }}
+  {{- end }}
+{{- end }}
+{{- with .Values.priorityClassName }}
+priorityClassName: {{ quote . }}
+{{- end }}
+{{- with .Values.nodeSelector }}
+nodeSelector: {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- with .Values.tolerations }}
+tolerations: {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- end }}
+
+{{/* A volume claim: its name, and its `persistence`. */}}
+{{- define "quorate.claim" -}}
+{{- $persistence := index . 1 -}}
+metadata:
+  name: {{ index . 0 }}
+spec:
+  accessModes: [ReadWriteOnce]
+  {{- with $persistence.storageClass }}
+  storageClassName: {{ quote . }}
+  {{- end }}
+  resources:
+    requests: { storage: {{ quote $persistence.size }} }
 {{- end }}

@@ -6,6 +6,3 @@ metadata:
 data:
   cluster.toml: | {{- .Values.cluster | nindent 4 }}
   replica.toml: | {{- include "quorate.replicaConfig" . | nindent 4 }}
-  {{- if .Values.gateway.enabled }}
-  client.toml: | {{- include "quorate.clientConfig" . | nindent 4 }}
-  {{- end }}

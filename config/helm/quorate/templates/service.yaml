@@ -10,7 +10,9 @@ spec:
   type: {{ .Values.service.type }}
   # A replica becomes ready only after its peers have reached it.
   publishNotReadyAddresses: true
-  selector: {{- include "quorate.selector" . | nindent 4 }}
+  selector:
+    {{- include "quorate.selector" . | nindent 4 }}
+    app.kubernetes.io/component: replica
   ports:
     - { name: replica, port: {{ .Values.service.port }}, targetPort: replica }
 {{- if and .Values.gateway.enabled .Values.gateway.tlsSecret }}
@@ -21,9 +23,9 @@ metadata:
   name: {{ include "quorate.name" . }}-gateway
   labels: {{- include "quorate.labels" . | nindent 4 }}
 spec:
-  # The gateway works with the other replicas while this one is not ready.
-  publishNotReadyAddresses: true
-  selector: {{- include "quorate.selector" . | nindent 4 }}
+  selector:
+    {{- include "quorate.selector" . | nindent 4 }}
+    app.kubernetes.io/component: gateway
   ports:
     - { name: etcd, port: 2379, targetPort: etcd }
 {{- end }}

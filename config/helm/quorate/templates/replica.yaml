@@ -10,43 +10,23 @@ spec:
   # Lets an upgrade replace a pod that is not ready, such as one that waits for `recover`.
   podManagementPolicy: Parallel
   selector:
-    matchLabels: {{- include "quorate.selector" . | nindent 6 }}
+    matchLabels:
+      {{- include "quorate.selector" . | nindent 6 }}
+      app.kubernetes.io/component: replica
   template:
     metadata:
       labels:
         {{- include "quorate.labels" . | nindent 8 }}
+        app.kubernetes.io/component: replica
         {{- with .Values.podLabels }}{{ toYaml . | nindent 8 }}{{ end }}
       annotations:
         kubectl.kubernetes.io/default-container: replica
-        checksum/config: {{ print (include "quorate.replicaConfig" .) (include "quorate.clientConfig" .) | sha256sum }}
+        checksum/config: {{ print (include "quorate.replicaConfig" .) .Values.cluster | sha256sum }}
         {{- with .Values.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
     spec:
-      automountServiceAccountToken: false
-      enableServiceLinks: false
+      {{- include "quorate.pod" . | nindent 6 }}
       # A primary hands over before it stops, which takes at most one view-change timeout.
       terminationGracePeriodSeconds: 60
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 65532
-        runAsGroup: 65532
-        fsGroup: 65532
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: { type: RuntimeDefault }
-      {{- with .Values.image.pullSecrets }}
-      imagePullSecrets:
-        {{- range . }}
-        - name: {{ quote . }}
-        {{- end }}
-      {{- end }}
-      {{- with .Values.priorityClassName }}
-      priorityClassName: {{ quote . }}
-      {{- end }}
-      {{- with .Values.nodeSelector }}
-      nodeSelector: {{- toYaml . | nindent 8 }}
-      {{- end }}
-      {{- with .Values.tolerations }}
-      tolerations: {{- toYaml . | nindent 8 }}
-      {{- end }}
       affinity:
         {{- with .Values.affinity }}
         {{- toYaml . | nindent 8 }}
@@ -99,34 +79,6 @@ spec:
             - { name: config, mountPath: /etc/quorate/config, readOnly: true }
             - { name: replica-keys, mountPath: /etc/quorate/keys, readOnly: true }
             - { name: data, mountPath: /var/lib/quorate }
-        {{- if .Values.gateway.enabled }}
-        - name: gateway
-          {{- include "quorate.container" . | nindent 10 }}
-          args:
-            - gateway
-            {{- if .Values.gateway.tlsSecret }}
-            - {{ printf "--listen=%s:2379" .Values.listenHost | quote }}
-            - --tls-cert=/etc/quorate/tls/tls.crt
-            - --tls-key=/etc/quorate/tls/tls.key
-            - --tls-client-ca=/etc/quorate/tls/ca.crt
-            {{- end }}
-            {{- range .Values.gateway.args }}
-            - {{ quote . }}
-            {{- end }}
-          env:
-            - { name: QUORATE_CONFIG, value: /etc/quorate/config/client.toml }
-          ports:
-            - { name: etcd, containerPort: 2379 }
-          resources: {{- toYaml .Values.gateway.resources | nindent 12 }}
-          volumeMounts:
-            - { name: config, mountPath: /etc/quorate/config, readOnly: true }
-            - { name: client-keys, mountPath: /etc/quorate/keys, readOnly: true }
-            # Only cluster.toml: the data directory has the voting key.
-            - { name: data, mountPath: /var/lib/quorate/config, subPath: config }
-            {{- if .Values.gateway.tlsSecret }}
-            - { name: gateway-tls, mountPath: /etc/quorate/tls, readOnly: true }
-            {{- end }}
-        {{- end }}
       volumes:
         - name: config
           configMap: { name: {{ include "quorate.name" . }} }
@@ -135,24 +87,5 @@ spec:
             secretName: {{ quote .Values.replica.secret }}
             defaultMode: 288 # 0440
             items: [{ key: replica-tls.key, path: replica-tls.key }]
-        {{- if .Values.gateway.enabled }}
-        - name: client-keys
-          secret:
-            secretName: {{ quote .Values.gateway.secret }}
-            defaultMode: 288
-            items: [{ key: client.key, path: client.key }, { key: client-tls.key, path: client-tls.key }]
-        {{- with .Values.gateway.tlsSecret }}
-        - name: gateway-tls
-          secret: { secretName: {{ quote . }}, defaultMode: 288 }
-        {{- end }}
-        {{- end }}
   volumeClaimTemplates:
-    - metadata:
-        name: data
-      spec:
-        accessModes: [ReadWriteOnce]
-        {{- with .Values.persistence.storageClass }}
-        storageClassName: {{ quote . }}
-        {{- end }}
-        resources:
-          requests: { storage: {{ quote .Values.persistence.size }} }
+    - {{- include "quorate.claim" (list "data" .Values.persistence) | nindent 6 }}

@@ -1,0 +1,116 @@
+{{/* The services that are clients of the cluster. They share no pod and no volume with the replica. */}}
+{{- range $component := list "gateway" "ledger" "snapshots" }}
+{{- $own := get $.Values $component }}
+{{- if $own.enabled }}
+{{- $name := printf "%s-%s" (include "quorate.name" $) $component }}
+{{- $isGateway := eq $component "gateway" }}
+---
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ $name }}
+  labels: {{- include "quorate.labels" $ | nindent 4 }}
+data:
+  cluster.toml: | {{- $.Values.cluster | nindent 4 }}
+  client.toml: |
+    cluster = "cluster.toml"
+    cluster_id = {{ quote $.Values.clusterId }}
+    id = {{ int $own.clientId }}
+    key = "/etc/quorate/keys/client.key"
+    tls_key = "/etc/quorate/keys/client-tls.key"
+    # The files of a Secret are links, and belong to root.
+    insecure_key_permissions = true
+---
+apiVersion: apps/v1
+kind: {{ ternary "Deployment" "StatefulSet" $isGateway }}
+metadata:
+  name: {{ $name }}
+  labels: {{- include "quorate.labels" $ | nindent 4 }}
+spec:
+  replicas: {{ $own.replicas | default 1 }}
+  {{- if not $isGateway }}
+  serviceName: {{ $name }}
+  podManagementPolicy: Parallel
+  {{- end }}
+  selector:
+    matchLabels:
+      {{- include "quorate.selector" $ | nindent 6 }}
+      app.kubernetes.io/component: {{ $component }}
+  template:
+    metadata:
+      labels:
+        {{- include "quorate.labels" $ | nindent 8 }}
+        app.kubernetes.io/component: {{ $component }}
+        {{- with $.Values.podLabels }}{{ toYaml . | nindent 8 }}{{ end }}
+      annotations:
+        checksum/config: {{ print $.Values.cluster $.Values.clusterId $own.clientId | sha256sum }}
+        {{- with $.Values.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
+    spec:
+      {{- include "quorate.pod" $ | nindent 6 }}
+      containers:
+        - name: {{ $component }}
+          {{- include "quorate.container" $ | nindent 10 }}
+          args:
+            {{- if $isGateway }}
+            - gateway
+            {{- if $own.tlsSecret }}
+            - {{ printf "--listen=%s:2379" $.Values.listenHost | quote }}
+            - --tls-cert=/etc/quorate/tls/tls.crt
+            - --tls-key=/etc/quorate/tls/tls.key
+            - --tls-client-ca=/etc/quorate/tls/ca.crt
+            {{- end }}
+            {{- else }}
+            {{- if eq $component "ledger" }}
+            - ledger
+            - follow
+            {{- else }}
+            - snapshot
+            - schedule
+            - {{ printf "--every=%s" $own.every | quote }}
+            - {{ printf "--keep=%d" (int $own.keep) | quote }}
+            {{- end }}
+            - /var/lib/quorate/{{ $component }}
+            - {{ printf "--metrics=%s:7400" $.Values.listenHost | quote }}
+            {{- end }}
+            - --state-dir=/var/lib/quorate
+            {{- range $own.args }}
+            - {{ quote . }}
+            {{- end }}
+          env:
+            - { name: QUORATE_CONFIG, value: /etc/quorate/config/client.toml }
+          ports:
+            - {{ ternary "{ name: etcd, containerPort: 2379 }" "{ name: metrics, containerPort: 7400 }" $isGateway }}
+          {{- if $own.tlsSecret }}
+          readinessProbe:
+            tcpSocket: { port: etcd }
+            periodSeconds: 5
+          {{- end }}
+          resources: {{- toYaml $own.resources | nindent 12 }}
+          volumeMounts:
+            - { name: config, mountPath: /etc/quorate/config, readOnly: true }
+            - { name: keys, mountPath: /etc/quorate/keys, readOnly: true }
+            - { name: state, mountPath: /var/lib/quorate }
+            {{- if $own.tlsSecret }}
+            - { name: tls, mountPath: /etc/quorate/tls, readOnly: true }
+            {{- end }}
+      volumes:
+        - name: config
+          configMap: { name: {{ $name }} }
+        - name: keys
+          secret:
+            secretName: {{ quote $own.secret }}
+            defaultMode: 288 # 0440
+            items: [{ key: client.key, path: client.key }, { key: client-tls.key, path: client-tls.key }]
+        {{- with $own.tlsSecret }}
+        - name: tls
+          secret: { secretName: {{ quote . }}, defaultMode: 288 }
+        {{- end }}
+  {{- if $isGateway }}
+        - name: state
+          emptyDir: {}
+  {{- else }}
+  volumeClaimTemplates:
+    - {{- include "quorate.claim" (list "state" $own.persistence) | nindent 6 }}
+  {{- end }}
+{{- end }}
+{{- end }}
