@@ -49,7 +49,7 @@ printf '[storage]\ndriver = "overlay"\ngraphroot = "%s"\nrunroot = "%s"\n' "$dir
 unset http_proxy https_proxy HTTP_PROXY HTTPS_PROXY
 
 mkdir "$directory/tarball"
-tar --extract --file "$packages"/*.tar.gz --directory "$directory/tarball" --strip-components 1
+tar --extract --file "$packages"/quorate-[0-9]*.tar.gz --directory "$directory/tarball" --strip-components 1
 QUORATE=$directory/tarball/bin/quorate
 
 # Requires that a command prints a text: the text, the command.
@@ -60,4 +60,4 @@ prints() {
     [[ $output == *"$text"* ]] || { say "'$*' should print '$text', but printed: $output"; return 1; }
 }
 
-load_image() { podman load --quiet --input "$packages"/*-image-*.tar >/dev/null; }
+load_image() { podman load --quiet --input "$packages/${1:-quorate}"-[0-9]*-image-*.tar >/dev/null; }

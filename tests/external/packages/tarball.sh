@@ -4,6 +4,29 @@
 (cd "$packages" && sha256sum --check --quiet SHA256SUMS)
 prints "quorate " "$QUORATE" --version
 
+say "the build names its binary and its dependencies, and has no path of its machine"
+digest=$(sha256sum <"$QUORATE" | cut -d ' ' -f 1)
+grep --quiet --line-regexp "bin/quorate: $digest" "$packages/BUILD-INFO"
+jq --exit-status --arg digest "$digest" '.metadata.component.hashes[0].content == $digest
+    and any(.components[]; .name == "ed25519-dalek")' "$packages"/quorate-[0-9]*.cdx.json >/dev/null
+! grep --quiet --fixed-strings -e "$PWD" -e /registry/src/ "$QUORATE" || fail "the binary has a path of this machine"
+
+say "only the edition for tests can misbehave"
+for command in demo dev byzantine-node; do prints "unrecognized subcommand" "$QUORATE" "$command"; done
+mkdir "$directory/dev"
+tar --extract --file "$packages"/quorate-dev-*.tar.gz --directory "$directory/dev" --strip-components 1
+prints "nothing was lost" "$directory/dev/bin/quorate" demo --once --dir "$directory/demo"
+
+say "its image serves through published ports, as docs/dev.md says"
+load_image quorate-dev
+# shellcheck disable=SC2046
+podman run $(sed -n '/^docker run/,/[^\\]$/{s/^docker run//; s/\\$//; p}' docs/dev.md) >/dev/null
+await "it prints its addresses" 60 prints '"gateway"' podman logs quorate
+etcdctl put greeting hello
+token=$(podman logs quorate | jq --raw-output .token)
+prints '"liars":[]' curl --silent --header "Authorization: Bearer $token" localhost:7080/api/liars
+podman stop quorate >/dev/null
+
 say "each command has a man page"
 commands=$("$QUORATE" -h | sed -n 's/^  \([a-z][a-z-]*\)  .*/\1/p')
 [[ -n $commands ]] || fail "the help lists no commands"

@@ -1,24 +1,25 @@
 //! Builds the files of a release. `tests/external/packages/run.sh` tests them, and docs/install.md describes them.
 
+mod binary;
 mod debian;
-mod licenses;
+mod dependencies;
 
 use crate::Result;
-use crate::process::{CommandExt, cargo, is_installed, scratch_directory, target_directory};
+use crate::process::{CommandExt, is_installed, scratch_directory, target_directory};
 use clap::Args;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Build the tarball, Debian package, container image and Helm chart in target/packages
+/// Build the tarballs, container images, Debian package and Helm chart in target/packages
 #[derive(Args)]
 pub struct Options {
     /// Cargo profile of the binary
     #[arg(long, default_value = "dist")]
     profile: String,
-    /// Package this statically linked binary instead of building one
-    #[arg(long, value_name = "FILE")]
-    binary: Option<PathBuf>,
+    /// Build only the production binary, and print its SHA-256; needs no packaging tools
+    #[arg(long)]
+    only_binary: bool,
     /// Fail unless this Git tag names the version
     #[arg(long)]
     tag: Option<String>,
@@ -29,9 +30,53 @@ const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// Selects the production build, which has no test tooling.
 pub const PRODUCTION: &str = "--package quorate --no-default-features --features gateway,console";
 
-const TOOLS: [&str; 7] = ["dpkg-deb", "gzip", "helm", "podman", "readelf", "strip", "tar"];
+const TOOLS: [&str; 5] = ["dpkg-deb", "gzip", "helm", "podman", "tar"];
 
+const UNITS: [&str; 4] = ["quorate", "quorate-gateway", "quorate-ledger", "quorate-snapshots"];
+
+/// The pages that an operator may need without a network.
+const OPERATOR_PAGES: [&str; 8] = [
+    "install",
+    "founding",
+    "operations",
+    "governance",
+    "monitoring",
+    "runbooks",
+    "backup",
+    "configuration",
+];
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Edition {
+    Production,
+    /// Also has `demo`, `dev` and byzantine replicas.
+    Dev,
+}
+
+impl Edition {
+    fn name(self) -> &'static str {
+        match self {
+            Edition::Production => "quorate",
+            Edition::Dev => "quorate-dev",
+        }
+    }
+
+    fn features(self) -> &'static str {
+        match self {
+            Edition::Production => PRODUCTION,
+            Edition::Dev => "--package quorate",
+        }
+    }
+
+    /// The name of the tarball, and of its directory.
+    fn tarball(self) -> String {
+        format!("{}-{VERSION}-linux-{}", self.name(), std::env::consts::ARCH)
+    }
+}
+
+/// The files of one edition.
 struct Release {
+    edition: Edition,
     /// The files to install, as below `/usr` or `/usr/local`.
     tree: PathBuf,
     scratch: PathBuf,
@@ -50,68 +95,54 @@ pub fn run(options: &Options) -> Result {
             format!("the tag is {tag}, but Cargo.toml has {VERSION}: tag v{VERSION}").into()
         );
     }
+    let time = match std::env::var("SOURCE_DATE_EPOCH") {
+        Ok(time) => time,
+        Err(_) => Command::new("git").words("log -1 --format=%ct").read()?.trim().to_owned(),
+    };
+    let (scratch, build) = (scratch_directory("dist")?, binary::describe_build(&options.profile)?);
+    if options.only_binary {
+        let binary = binary::build(Edition::Production, &options.profile, &time, &scratch)?;
+        println!("{build}bin/quorate: {}", sha256(&binary)?);
+        return Ok(());
+    }
     if let Some(tool) = TOOLS.iter().find(|tool| !is_installed(tool)) {
         let fix = "run `tests/external/packages/run.sh install`, and add target/tools/packaging/bin to PATH";
         return Err(format!("{tool} is missing; {fix}").into());
     }
-    let binary = match options.binary.clone() {
-        Some(binary) => binary,
-        None => build(&options.profile)?,
-    };
-    let release = Release::new()?;
-    release.stage(&binary)?;
-    release.tarball()?;
-    debian::build(&release)?;
-    release.image()?;
+    let output = target_directory()?.join("packages");
+    if output.exists() {
+        fs::remove_dir_all(&output)?;
+    }
+    fs::create_dir(&output)?;
+    let architecture = Command::new("dpkg").arg("--print-architecture").read()?;
+    for edition in [Edition::Production, Edition::Dev] {
+        let binary = binary::build(edition, &options.profile, &time, &scratch)?;
+        let (tree, architecture) = (scratch.join(edition.tarball()), architecture.trim().into());
+        let (scratch, output, time) = (scratch.clone(), output.clone(), time.clone());
+        let release = Release { edition, tree, scratch, output, time, architecture };
+        release.stage(&binary)?;
+        release.tarball()?;
+        if edition == Edition::Production {
+            debian::build(&release)?;
+            let info = format!("{build}bin/quorate: {}\n", sha256(&binary)?);
+            fs::write(release.output.join("BUILD-INFO"), info)?;
+        }
+        release.image()?;
+    }
     let mut chart = Command::new("helm");
     chart.words("package config/helm/quorate --version").args([VERSION, "--app-version", VERSION]);
-    chart.arg("--destination").arg(&release.output).read()?;
-    let sums = checksums("sha256sum", &release.output)?;
-    fs::write(release.output.join("SHA256SUMS"), &sums)?;
-    print!("{}:\n{sums}", release.output.display());
+    chart.arg("--destination").arg(&output).read()?;
+    let sums = checksums("sha256sum", &output)?;
+    fs::write(output.join("SHA256SUMS"), &sums)?;
+    print!("{}:\n{sums}", output.display());
     Ok(())
 }
 
-/// Only the last step links, so the dependencies are shared with other builds of this profile.
-fn build(profile: &str) -> Result<PathBuf> {
-    let resolver = std::path::absolute("scripts/xtask/src/dist/files_and_dns.c")?;
-    cargo("rustc --locked --bin quorate")
-        .words(PRODUCTION)
-        .args(["--profile", profile, "--", "-Ctarget-feature=+crt-static"])
-        .arg(format!("-Clink-arg={}", resolver.display()))
-        .run()?;
-    let directory = if profile == "dev" { "debug" } else { profile };
-    Ok(target_directory()?.join(directory).join("quorate"))
-}
-
 impl Release {
-    fn new() -> Result<Release> {
-        let (scratch, output) = (scratch_directory("dist")?, target_directory()?.join("packages"));
-        if output.exists() {
-            fs::remove_dir_all(&output)?;
-        }
-        fs::create_dir(&output)?;
-        let time = match std::env::var("SOURCE_DATE_EPOCH") {
-            Ok(time) => time,
-            Err(_) => Command::new("git").words("log -1 --format=%ct").read()?.trim().to_owned(),
-        };
-        let architecture = Command::new("dpkg").arg("--print-architecture").read()?.trim().into();
-        Ok(Release { tree: scratch.join(name()), scratch, output, time, architecture })
-    }
-
     fn stage(&self, built: &Path) -> Result {
-        let headers = Command::new("readelf").arg("--program-headers").arg(built).read()?;
-        if headers.contains("INTERP") {
-            let built = built.display();
-            return Err(format!("{built} is linked dynamically; omit --binary to build one").into());
-        }
         let binary = self.tree.join("bin/quorate");
         fs::create_dir_all(self.tree.join("bin"))?;
-        Command::new("strip")
-            .words("--remove-section=.comment -o")
-            .arg(&binary)
-            .arg(built)
-            .run()?;
+        fs::copy(built, &binary)?;
 
         let manual = self.tree.join("share/man/man1");
         fs::create_dir_all(&manual)?;
@@ -125,38 +156,51 @@ impl Release {
             let script = Command::new(&binary).args(["completions", shell]).read()?;
             write(&self.tree.join(path), script)?;
         }
-        write(&self.tree.join("share/doc/quorate/THIRD-PARTY"), licenses::of_dependencies()?)?;
-        for (from, to) in [
-            ("config/systemd/quorate.service", "lib/systemd/system/quorate.service"),
-            (
-                "config/systemd/quorate-gateway.service",
-                "lib/systemd/system/quorate-gateway.service",
-            ),
-            ("config/systemd/sysusers.conf", "lib/sysusers.d/quorate.conf"),
-            ("config/prometheus/alerts.yml", "share/quorate/prometheus/alerts.yml"),
-            ("config/prometheus/prometheus.yml", "share/quorate/prometheus/prometheus.yml"),
-            ("config/grafana/quorate.json", "share/quorate/grafana/quorate.json"),
-            ("config/container/compose.yaml", "share/quorate/compose.yaml"),
-            ("docs/install.md", "share/doc/quorate/install.md"),
-            ("docs/operations.md", "share/doc/quorate/operations.md"),
-            ("docs/configuration.md", "share/doc/quorate/configuration.md"),
-            ("LICENSE", "share/doc/quorate/LICENSE"),
-        ] {
-            write(&self.tree.join(to), read(from)?)?;
+        let linked = dependencies::list(self.edition)?;
+        let texts = dependencies::license_texts(&linked)?;
+        write(&self.tree.join("share/doc/quorate/THIRD-PARTY"), texts)?;
+        let bill = self.output.join(format!("{}-{VERSION}.cdx.json", self.edition.name()));
+        write(&bill, dependencies::bill_of_materials(&linked, &sha256(built)?))?;
+        for (from, to) in self.files() {
+            write(&self.tree.join(to), read(&from)?)?;
         }
         normalize_modes(&self.tree)
+    }
+
+    /// Files of the repository, and where they are installed. The edition for tests has no units.
+    fn files(&self) -> Vec<(String, String)> {
+        let page = |name| (format!("docs/{name}.md"), format!("share/doc/quorate/{name}.md"));
+        let mut files = vec![("LICENSE".into(), "share/doc/quorate/LICENSE".into())];
+        if self.edition == Edition::Dev {
+            files.push(page("dev"));
+            return files;
+        }
+        files.extend(OPERATOR_PAGES.map(page));
+        files.extend(UNITS.map(|unit| {
+            (format!("config/systemd/{unit}.service"), format!("lib/systemd/system/{unit}.service"))
+        }));
+        let others = [
+            ("systemd/sysusers.conf", "lib/sysusers.d/quorate.conf"),
+            ("prometheus/alerts.yml", "share/quorate/prometheus/alerts.yml"),
+            ("prometheus/prometheus.yml", "share/quorate/prometheus/prometheus.yml"),
+            ("grafana/quorate.json", "share/quorate/grafana/quorate.json"),
+            ("container/compose.yaml", "share/quorate/compose.yaml"),
+        ];
+        files.extend(others.map(|(from, to)| (format!("config/{from}"), to.into())));
+        files
     }
 
     fn tarball(&self) -> Result {
         let mut tar = Command::new("tar");
         tar.words("--create --format=gnu --sort=name --owner=0 --group=0 --numeric-owner");
         tar.arg(format!("--mtime=@{}", self.time)).arg("--use-compress-program=gzip --no-name");
-        tar.arg("--file").arg(self.output.join(format!("{}.tar.gz", name())));
-        tar.current_dir(&self.scratch).arg(name()).run()
+        tar.arg("--file").arg(self.output.join(format!("{}.tar.gz", self.edition.tarball())));
+        tar.current_dir(&self.scratch).arg(self.edition.tarball()).run()
     }
 
     fn image(&self) -> Result {
-        let image = format!("localhost/quorate:{VERSION}");
+        let name = self.edition.name();
+        let image = format!("localhost/{name}:{VERSION}");
         fs::create_dir(self.tree.join("empty"))?;
         Command::new("podman")
             .words("build --quiet --format docker --file config/container/Containerfile")
@@ -164,15 +208,14 @@ impl Release {
             .arg(format!("VERSION={VERSION}"))
             .arg(&self.tree)
             .read()?;
-        let archive =
-            self.output.join(format!("quorate-{VERSION}-image-{}.tar", self.architecture));
+        let archive = self.output.join(format!("{name}-{VERSION}-image-{}.tar", self.architecture));
         Command::new("podman").words("save --quiet --output").arg(archive).arg(image).run()
     }
 }
 
-/// The name of the tarball, and of its directory.
-fn name() -> String {
-    format!("quorate-{VERSION}-linux-{}", std::env::consts::ARCH)
+fn sha256(file: &Path) -> Result<String> {
+    let line = Command::new("sha256sum").arg(file).read()?;
+    Ok(line.split(' ').next().unwrap_or_default().to_owned())
 }
 
 fn read(path: &str) -> Result<String> {
