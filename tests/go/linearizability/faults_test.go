@@ -25,6 +25,8 @@ type nemesis struct {
 	t       *testing.T
 	cluster *servers.Cluster
 	load    *load
+	// These are paused instead of killed, so that a leak of memory shows.
+	spared nodes
 }
 
 type fault struct {
@@ -46,13 +48,17 @@ var otherFaults = []fault{
 	{"kill a gateway", nemesis.killGateway},
 	{"pause a gateway", nemesis.pauseGateway},
 	{"split the cluster in halves", nemesis.split},
+	{"slow down all links", nemesis.slowDown},
 }
 
 // Starts a cluster and its load.
 func startNemesis(t *testing.T, byzantine map[servers.Node]string) nemesis {
 	cluster := servers.StartCluster(t, servers.Options{Gateways: gateways, Byzantine: byzantine, Partitionable: true})
-	addresses := [gateways]string{cluster.Address(servers.Gateway(0)), cluster.Address(servers.Gateway(1))}
-	n := nemesis{t, cluster, startLoad(t, addresses)}
+	return nemesis{t: t, cluster: cluster}.withNewLoad("")
+}
+
+func (n nemesis) withNewLoad(prefix string) nemesis {
+	n.load = startLoad(n.t, [gateways]string{n.cluster.Address(servers.Gateway(0)), n.cluster.Address(servers.Gateway(1))}, prefix)
 	n.awaitProgress()
 	return n
 }
@@ -106,6 +112,10 @@ func (n nemesis) awaitTimeoutsOf(gateway int) {
 }
 
 func (n nemesis) kill(replica servers.Node) {
+	if slices.Contains(n.spared, replica) {
+		n.pause(replica)
+		return
+	}
 	n.cluster.Kill(replica)
 	n.awaitProgress()
 	n.cluster.Start(replica)
@@ -119,6 +129,9 @@ func (n nemesis) pause(replica servers.Node) {
 
 func (n nemesis) killGateway() {
 	victim, other := drawGateways()
+	if slices.Contains(n.spared, servers.Gateway(victim)) {
+		victim, other = other, victim
+	}
 	n.cluster.Kill(servers.Gateway(victim))
 	n.awaitProgressOf(other)
 	n.cluster.Start(servers.Gateway(victim))
@@ -144,6 +157,13 @@ func (n nemesis) isolatePrimary() {
 	n.cut(nodes{roles[0], servers.Gateway(victim)}, append(roles[1:], servers.Gateway(other)))
 	n.awaitProgressOf(other)
 	n.awaitTimeoutsOf(victim)
+	n.cluster.Network.Heal()
+}
+
+func (n nemesis) slowDown() {
+	n.cluster.Network.SlowDown()
+	n.awaitProgress()
+	n.awaitProgress()
 	n.cluster.Network.Heal()
 }
 

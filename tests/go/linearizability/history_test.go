@@ -40,8 +40,8 @@ func TestHistoryUnderFaults(t *testing.T) {
 		n.injectAll(slices.Concat(replicaFaults, otherFaults))
 	}
 	history := n.load.finish()
-	requireLinearizable(t, history)
-	t.Run("StaleReadIsRejected", func(t *testing.T) { requireRejected(t, withStaleRead(t, history)) })
+	requireLinearizable(t, model, history)
+	t.Run("StaleReadIsRejected", func(t *testing.T) { requireRejected(t, model, withStaleRead(t, history)) })
 }
 
 // A replica that has signed lies cannot return with its log. So it stays byzantine, and no other replica fails.
@@ -54,9 +54,9 @@ func TestHistoryWithByzantinePrimary(t *testing.T) {
 		}
 		t.Run(behaviour, func(t *testing.T) {
 			n := startNemesis(t, map[servers.Node]string{firstPrimary: behaviour})
-			servers.Await(t, "the primary deviates", func() bool { return n.cluster.HasDeviated(firstPrimary) })
+			servers.Await(t, "the primary deviates", func() bool { return n.cluster.Deviations(firstPrimary) > 0 })
 			n.injectAll(otherFaults)
-			requireLinearizable(t, n.load.finish())
+			requireLinearizable(t, model, n.load.finish())
 		})
 	}
 }
@@ -65,11 +65,11 @@ func TestHistoryWithByzantinePrimary(t *testing.T) {
 func TestHistoryOfEtcd(t *testing.T) {
 	t.Parallel()
 	address := servers.StartEtcd(t)
-	l := startLoad(t, [gateways]string{address, address})
+	l := startLoad(t, [gateways]string{address, address}, "")
 	servers.Await(t, "etcd completes operations", func() bool { return l.completed[0].Load() >= 200 })
 	history := l.finish()
-	requireLinearizable(t, history)
-	requireRejected(t, withStaleRead(t, history))
+	requireLinearizable(t, model, history)
+	requireRejected(t, model, withStaleRead(t, history))
 }
 
 // A history without some outcome would say nothing about it.
@@ -91,7 +91,7 @@ func requireVariety(t *testing.T, history []porcupine.Operation) {
 	}
 }
 
-func requireLinearizable(t *testing.T, history []porcupine.Operation) {
+func requireLinearizable(t *testing.T, model porcupine.Model, history []porcupine.Operation) {
 	requireVariety(t, history)
 	result := porcupine.CheckOperationsTimeout(model, history, servers.Patience)
 	if result == porcupine.Ok {
@@ -108,7 +108,7 @@ func requireLinearizable(t *testing.T, history []porcupine.Operation) {
 	t.Fatalf("the history is not linearizable; %s shows it", page.Name())
 }
 
-func requireRejected(t *testing.T, history []porcupine.Operation) {
+func requireRejected(t *testing.T, model porcupine.Model, history []porcupine.Operation) {
 	if result := porcupine.CheckOperationsTimeout(model, history, servers.Patience); result != porcupine.Illegal {
 		t.Fatalf("Porcupine's result for a history with a stale read is %s", result)
 	}

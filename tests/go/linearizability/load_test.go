@@ -6,6 +6,7 @@ import (
 	"math"
 	"math/rand/v2"
 	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -36,6 +37,7 @@ var burstInterval = 200 * time.Millisecond
 // A load is a set of clients that record their history.
 type load struct {
 	t       *testing.T
+	prefix  string
 	began   time.Time
 	stop    func()
 	running sync.WaitGroup
@@ -44,25 +46,45 @@ type load struct {
 	openWrites        atomic.Int64
 	mutex             sync.Mutex
 	history           []porcupine.Operation
-	watches           pb.WatchClient
+	connections       [gateways]*grpc.ClientConn
+	// The revision before its first write.
+	first int64
 }
 
-func startLoad(t *testing.T, addresses [gateways]string) *load {
+// Plain gRPC, because etcd's client would repeat requests. A request waits for a gateway that restarts.
+func connect(t *testing.T, address string) *grpc.ClientConn {
+	reconnect := backoff.Config{BaseDelay: 50 * time.Millisecond, Multiplier: 1, MaxDelay: 50 * time.Millisecond}
+	connection, err := grpc.NewClient(address, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithNoProxy(),
+		grpc.WithConnectParams(grpc.ConnectParams{Backoff: reconnect, MinConnectTimeout: servers.Patience}),
+		grpc.WithDefaultCallOptions(grpc.WaitForReady(true), grpc.MaxCallRecvMsgSize(math.MaxInt32)))
+	servers.Check(t, err)
+	t.Cleanup(func() { connection.Close() })
+	return connection
+}
+
+// Repeats a request until it succeeds.
+func insist[Request, Response any](t *testing.T, call func(context.Context, Request, ...grpc.CallOption) (Response, error), r Request) (got Response) {
+	servers.Await(t, fmt.Sprintf("%T succeeds", r), func() bool {
+		ctx, cancel := context.WithTimeout(t.Context(), servers.Patience)
+		defer cancel()
+		var err error
+		got, err = call(ctx, r)
+		return err == nil
+	})
+	return got
+}
+
+func startLoad(t *testing.T, addresses [gateways]string, prefix string) *load {
 	ctx, stop := context.WithCancel(t.Context())
-	l := &load{t: t, began: time.Now(), stop: stop}
+	l := &load{t: t, prefix: prefix, began: time.Now(), stop: stop}
 	for gateway, address := range addresses {
-		// Plain gRPC, because etcd's client would repeat requests. A request waits for a gateway that restarts.
-		reconnect := backoff.Config{BaseDelay: 50 * time.Millisecond, Multiplier: 1, MaxDelay: 50 * time.Millisecond}
-		connection, err := grpc.NewClient(address, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithNoProxy(),
-			grpc.WithConnectParams(grpc.ConnectParams{Backoff: reconnect, MinConnectTimeout: servers.Patience}),
-			grpc.WithDefaultCallOptions(grpc.WaitForReady(true)))
-		servers.Check(t, err)
-		t.Cleanup(func() { connection.Close() })
-		l.watches = pb.NewWatchClient(connection)
-		for index := range clientsPerGateway {
-			c := &client{load: l, id: gateway*clientsPerGateway + index, gateway: gateway, kv: pb.NewKVClient(connection)}
-			l.running.Go(func() { c.run(ctx) })
-		}
+		l.connections[gateway] = connect(t, address)
+	}
+	l.first = insist(t, pb.NewKVClient(l.connections[0]).Range, &pb.RangeRequest{Key: l.name(0)}).Header.Revision
+	for id := range gateways * clientsPerGateway {
+		gateway := id / clientsPerGateway
+		c := &client{load: l, id: id, gateway: gateway, kv: pb.NewKVClient(l.connections[gateway])}
+		l.running.Go(func() { c.run(ctx) })
 	}
 	t.Cleanup(l.running.Wait)
 	return l
@@ -76,7 +98,10 @@ func (l *load) finish() []porcupine.Operation {
 	l.running.Wait()
 	l.t.Logf("%d operations completed, and %d writes have an unknown outcome",
 		l.completed[0].Load()+l.completed[1].Load(), l.openWrites.Load())
-	placeOpenWrites(l.t, l.history, l.watches)
+	l.placeOpenWrites()
+	for _, connection := range l.connections {
+		connection.Close()
+	}
 	end := l.now() + 1
 	return append(l.history, porcupine.Operation{Input: request{kind: endOfHistory}, Output: response{}, Call: end, Return: end})
 }
@@ -154,26 +179,27 @@ func (c *client) remember(r request, result response) {
 	}
 }
 
-func name(key int) []byte { return []byte(strconv.Itoa(key)) }
+func (l *load) name(key int) []byte { return []byte(l.prefix + strconv.Itoa(key)) }
 
 func (c *client) send(r request) (response, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), requestTimeout)
 	defer cancel()
+	l := c.load
 	switch r.kind {
 	case get:
-		got, err := c.kv.Range(ctx, &pb.RangeRequest{Key: name(r.key)})
+		got, err := c.kv.Range(ctx, &pb.RangeRequest{Key: l.name(r.key)})
 		return c.convert(got.GetHeader(), got.GetKvs()...), err
 	case list:
-		got, err := c.kv.Range(ctx, &pb.RangeRequest{Key: name(r.key), RangeEnd: name(keys)})
+		got, err := c.kv.Range(ctx, &pb.RangeRequest{Key: l.name(r.key), RangeEnd: l.name(keys)})
 		return c.convert(got.GetHeader(), got.GetKvs()...), err
 	case put:
-		got, err := c.kv.Put(ctx, putRequest(r.key, r.value))
+		got, err := c.kv.Put(ctx, l.putRequest(r.key, r.value))
 		return c.convert(got.GetHeader(), got.GetPrevKv()), err
 	case remove:
-		got, err := c.kv.DeleteRange(ctx, &pb.DeleteRangeRequest{Key: name(r.key), PrevKv: true})
+		got, err := c.kv.DeleteRange(ctx, &pb.DeleteRangeRequest{Key: l.name(r.key), PrevKv: true})
 		return c.convert(got.GetHeader(), got.GetPrevKvs()...), err
 	}
-	got, err := c.kv.Txn(ctx, swapRequest(r))
+	got, err := c.kv.Txn(ctx, l.swapRequest(r))
 	var found []*mvccpb.KeyValue
 	for _, part := range got.GetResponses() {
 		found = append(append(found, part.GetResponsePut().GetPrevKv()), part.GetResponseRange().GetKvs()...)
@@ -183,20 +209,20 @@ func (c *client) send(r request) (response, error) {
 	return result, err
 }
 
-func putRequest(key int, value string) *pb.PutRequest {
-	return &pb.PutRequest{Key: name(key), Value: []byte(value), PrevKv: true}
+func (l *load) putRequest(key int, value string) *pb.PutRequest {
+	return &pb.PutRequest{Key: l.name(key), Value: []byte(value), PrevKv: true}
 }
 
-func swapRequest(r request) *pb.TxnRequest {
+func (l *load) swapRequest(r request) *pb.TxnRequest {
 	return &pb.TxnRequest{
 		Compare: []*pb.Compare{
-			{Key: name(r.key), Target: pb.Compare_MOD, TargetUnion: &pb.Compare_ModRevision{ModRevision: r.expected}},
+			{Key: l.name(r.key), Target: pb.Compare_MOD, TargetUnion: &pb.Compare_ModRevision{ModRevision: r.expected}},
 		},
 		Success: []*pb.RequestOp{
-			{Request: &pb.RequestOp_RequestPut{RequestPut: putRequest(r.key, r.value)}},
-			{Request: &pb.RequestOp_RequestPut{RequestPut: putRequest(r.nextKey(), r.value)}},
+			{Request: &pb.RequestOp_RequestPut{RequestPut: l.putRequest(r.key, r.value)}},
+			{Request: &pb.RequestOp_RequestPut{RequestPut: l.putRequest(r.nextKey(), r.value)}},
 		},
-		Failure: []*pb.RequestOp{{Request: &pb.RequestOp_RequestRange{RequestRange: &pb.RangeRequest{Key: name(r.key)}}}},
+		Failure: []*pb.RequestOp{{Request: &pb.RequestOp_RequestRange{RequestRange: &pb.RangeRequest{Key: l.name(r.key)}}}},
 	}
 }
 
@@ -206,7 +232,7 @@ func (c *client) convert(header *pb.ResponseHeader, found ...*mvccpb.KeyValue) r
 		if kv == nil {
 			continue
 		}
-		key, err := strconv.ParseUint(string(kv.Key), 10, 8)
+		key, err := strconv.ParseUint(strings.TrimPrefix(string(kv.Key), c.load.prefix), 10, 8)
 		if err != nil || key >= keys || (result.items[key] != item{}) {
 			c.load.t.Errorf("a response has an invented or repeated key: %v", kv)
 			continue

@@ -7,7 +7,7 @@ import (
 	"github.com/anishathalye/porcupine"
 )
 
-// The keys are "0", "1" and so on. They are few, so that operations conflict.
+// The keys are "0", "1" and so on, after a prefix. They are few, so that operations conflict.
 const keys = 4
 
 // The zero item is a key that does not exist.
@@ -122,4 +122,16 @@ var model = porcupine.Model{
 		return fmt.Sprintf("%v %d %q if %d -> %+v", r.kind, r.key, r.value, r.expected, output)
 	},
 	DescribeState: func(s any) string { return fmt.Sprintf("%+v", s) },
+}
+
+// The same for a store in which others write other keys. So revisions may be skipped, but never go back.
+func sharedModel() porcupine.Model {
+	shared := model
+	shared.Step = func(current, input, output any) (bool, any) {
+		before, r, observed := current.(state), input.(request), output.(response)
+		_, expected := before.apply(r)
+		before.revision += max(0, observed.revision-expected.revision)
+		return step(before, r, observed)
+	}
+	return shared
 }

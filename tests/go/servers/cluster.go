@@ -2,6 +2,7 @@ package servers
 
 import (
 	"fmt"
+	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -19,9 +20,11 @@ const (
 	basePort      = 21000
 	adminBasePort = 21100
 	proxyBasePort = 21200
+	// For replicas that join, by their ID.
+	joinedBasePort = 21300
 )
 
-// A Node is a replica or a gateway. The replicas come first, so the number of a replica is its ID.
+// A Node is a replica or a gateway. The replicas come first, so the number of a replica is its ID until it is replaced.
 type Node int
 
 // Gateway returns the node of a gateway, counted from 0.
@@ -44,6 +47,9 @@ type Options struct {
 	Byzantine map[Node]string
 	// Whether all connections to replicas pass through Cluster.Network.
 	Partitionable bool
+	// Parameters of the cluster, as NAME=VALUE, and lines for the table [storage] of each replica.
+	Parameters []string
+	Storage    string
 }
 
 // A Cluster is a set of real processes. Only the goroutine of its test may call its methods.
@@ -54,33 +60,40 @@ type Cluster struct {
 	directory string
 	host      string
 	processes []*process
+	storage   string
+	// The configuration file of each node, and the ID of each replica.
+	configs []string
+	ids     [Replicas]int
 }
 
 // StartCluster starts an empty cluster with default settings, and waits until its correct nodes serve.
 func StartCluster(t testing.TB, options Options) *Cluster {
-	c := &Cluster{t: t, binary: os.Getenv("QUORATE"), directory: t.TempDir(), host: randomLoopbackHost()}
+	c := &Cluster{t: t, binary: os.Getenv("QUORATE"), directory: t.TempDir(), host: randomLoopbackHost(), storage: options.Storage}
 	if c.binary == "" {
 		t.Fatal("QUORATE is not set; set it to the absolute path of the binary, or use tests/go/run.sh")
 	}
-	output, err := exec.Command(c.binary, "init", "--dir", c.directory, "--clients", strconv.Itoa(options.Gateways),
-		"--host", c.host, "--base-port", strconv.Itoa(basePort)).CombinedOutput()
-	if err != nil {
-		t.Fatalf("quorate init: %v\n%s", err, output)
+	arguments := []string{"init", "--dir", ".", "--clients", strconv.Itoa(options.Gateways), "--host", c.host, "--base-port", strconv.Itoa(basePort)}
+	for _, parameter := range options.Parameters {
+		arguments = append(arguments, "--set", parameter)
 	}
+	c.Run(arguments...)
 	if options.Partitionable {
 		c.Network = newNetwork(t)
 	}
 	nodes := Gateway(options.Gateways)
 	for node := range nodes {
+		name := strings.Replace(node.String(), "gateway", "client", 1)
+		c.configs = append(c.configs, filepath.Join(c.directory, "config", name+".toml"))
 		c.configure(node)
 		c.processes = append(c.processes, newProcess(t, c.directory, node.String()))
 	}
 	for replica := range Node(Replicas) {
-		c.launch(replica, options.Byzantine[replica])
+		c.ids[replica] = int(replica)
+		c.Launch(replica, options.Byzantine[replica])
 	}
 	for node := range nodes {
 		if !node.isReplica() {
-			c.launch(node, "")
+			c.Launch(node, "")
 		}
 		// A byzantine replica may never be ready, for example if it hides from its peers.
 		if options.Byzantine[node] == "" {
@@ -102,27 +115,44 @@ func (c *Cluster) adminAddress(node Node) string {
 	return c.Address(node)
 }
 
-func (c *Cluster) configFile(node Node) string {
-	name := strings.Replace(node.String(), "gateway", "client", 1)
-	return filepath.Join(c.directory, "config", name+".toml")
+// Run runs a command in the cluster's directory, and returns its standard output.
+func (c *Cluster) Run(arguments ...string) []byte {
+	c.t.Helper()
+	var errors strings.Builder
+	command := exec.Command(c.binary, arguments...)
+	command.Dir, command.Stderr = c.directory, &errors
+	output, err := command.Output()
+	if err != nil {
+		c.t.Fatalf("quorate %v: %v\n%s%s", arguments, err, output, errors.String())
+	}
+	return output
+}
+
+func (c *Cluster) clusterFile(node Node) string {
+	return filepath.Join(c.directory, "config", "cluster-of-"+node.String()+".toml")
 }
 
 // Gives a node its own copy of the cluster file. The addresses in it are no part of the cluster's ID, so they can
 // name the proxies of this node.
 func (c *Cluster) configure(node Node) {
-	cluster, config := c.read(filepath.Join(c.directory, "config", "cluster.toml")), c.read(c.configFile(node))
+	cluster := c.read(filepath.Join(c.directory, "config", "cluster.toml"))
 	for replica := range Node(Replicas) {
 		if c.Network != nil && replica != node {
 			proxy := c.address(proxyBasePort + Replicas*int(node) + int(replica))
-			c.Network.addProxy(link{node, replica}, proxy, c.Address(replica))
+			c.Network.addProxy(proxy, c.Address(replica), func(net.Conn) link { return link{node, replica} })
 			cluster = strings.Replace(cluster, strconv.Quote(c.Address(replica)), strconv.Quote(proxy), 1)
 		}
 	}
-	clusterFile := filepath.Join(c.directory, "config", "cluster-of-"+node.String()+".toml")
-	config = replaceSetting(config, "cluster", clusterFile)
+	Check(c.t, os.WriteFile(c.clusterFile(node), []byte(cluster), 0o600))
+	c.editConfig(node)
+}
+
+func (c *Cluster) editConfig(node Node) {
+	config := replaceSetting(c.read(c.configs[node]), "cluster", c.clusterFile(node))
 	config = replaceSetting(config, "admin", c.adminAddress(node))
-	Check(c.t, os.WriteFile(clusterFile, []byte(cluster), 0o600))
-	Check(c.t, os.WriteFile(c.configFile(node), []byte(config), 0o600))
+	config = replaceSetting(config, "listen", c.Address(node))
+	config = strings.Replace(config, "[storage]\n", "[storage]\n"+c.storage+"\n", 1)
+	Check(c.t, os.WriteFile(c.configs[node], []byte(config), 0o600))
 }
 
 func (c *Cluster) read(file string) string {
@@ -132,17 +162,18 @@ func (c *Cluster) read(file string) string {
 }
 
 func replaceSetting(config, name, value string) string {
-	return regexp.MustCompile(`(?m)^`+name+` = .*$`).ReplaceAllLiteralString(config, name+" = "+strconv.Quote(value))
+	return regexp.MustCompile(`(?m)^(# )?`+name+` = .*$`).ReplaceAllLiteralString(config, name+" = "+strconv.Quote(value))
 }
 
-func (c *Cluster) launch(node Node, behaviour string) {
+// Launch is like StartByzantine, but does not wait.
+func (c *Cluster) Launch(node Node, behaviour string) {
 	arguments := []string{"node"}
 	if !node.isReplica() {
 		arguments = []string{"gateway", "--listen", c.Address(node)}
 	} else if behaviour != "" {
 		arguments = []string{"byzantine-node", "--behaviour", behaviour}
 	}
-	c.processes[node].start(c.binary, append(arguments, "--config", c.configFile(node))...)
+	c.processes[node].start(c.binary, append(arguments, "--config", c.configs[node])...)
 }
 
 func (c *Cluster) awaitReady(node Node) {
@@ -155,7 +186,7 @@ func (c *Cluster) Start(node Node) { c.StartByzantine(node, "") }
 
 // StartByzantine is like Start, but the replica has this behaviour.
 func (c *Cluster) StartByzantine(replica Node, behaviour string) {
-	c.launch(replica, behaviour)
+	c.Launch(replica, behaviour)
 	c.awaitReady(replica)
 }
 
@@ -191,9 +222,9 @@ func (c *Cluster) WrongAnswers() (sum int) {
 	return sum
 }
 
-// HasDeviated reports whether a byzantine replica has dropped, changed or added a message. It logs each such deviation.
-func (c *Cluster) HasDeviated(replica Node) bool {
-	return strings.Contains(c.read(c.processes[replica].log.Name()), "deviated from the protocol")
+// Deviations returns how many dropped, changed or added messages a byzantine replica has logged, in all its runs.
+func (c *Cluster) Deviations(replica Node) int {
+	return strings.Count(c.read(c.processes[replica].log.Name()), "deviated from the protocol")
 }
 
 // Primary waits until a replica reports that it is the primary of the highest view, and returns it.

@@ -3,7 +3,9 @@ package servers
 import (
 	"net"
 	"sync"
+	"sync/atomic"
 	"testing"
+	"time"
 )
 
 // The connections that one node opens to a replica.
@@ -17,6 +19,7 @@ type Network struct {
 	healed  *sync.Cond
 	isCut   map[link]bool
 	stalled int
+	isSlow  atomic.Bool
 }
 
 func newNetwork(t testing.TB) *Network {
@@ -37,8 +40,12 @@ func (n *Network) Cut(left, right []Node) {
 	}
 }
 
+// SlowDown limits each connection to 10 Mbit/s, and delays each of its writes by 10 ms.
+func (n *Network) SlowDown() { n.isSlow.Store(true) }
+
 // Heal restores all links.
 func (n *Network) Heal() {
+	n.isSlow.Store(false)
 	n.mutex.Lock()
 	defer n.mutex.Unlock()
 	clear(n.isCut)
@@ -62,7 +69,7 @@ func (n *Network) awaitLink(l link) {
 	}
 }
 
-func (n *Network) addProxy(l link, address, target string) {
+func (n *Network) addProxy(address, target string, linkOf func(net.Conn) link) {
 	listener, err := net.Listen("tcp", address)
 	Check(n.t, err)
 	n.t.Cleanup(func() { listener.Close() })
@@ -72,7 +79,7 @@ func (n *Network) addProxy(l link, address, target string) {
 			if err != nil {
 				return
 			}
-			go n.connect(l, incoming, target)
+			go n.connect(linkOf(incoming), incoming, target)
 		}
 	}()
 }
@@ -93,6 +100,9 @@ func (n *Network) forward(l link, from, to net.Conn) {
 	buffer := make([]byte, 32<<10)
 	for {
 		count, readError := from.Read(buffer)
+		if n.isSlow.Load() {
+			time.Sleep(10*time.Millisecond + time.Duration(count)*800*time.Nanosecond)
+		}
 		n.awaitLink(l)
 		if _, writeError := to.Write(buffer[:count]); readError != nil || writeError != nil {
 			return

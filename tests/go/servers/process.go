@@ -12,6 +12,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -55,6 +56,8 @@ type process struct {
 	log     *os.File
 	command *exec.Cmd
 	exited  chan struct{}
+	// Of its latest run. Proxies read it, too.
+	pid atomic.Int64
 }
 
 func newProcess(t testing.TB, directory, name string) *process {
@@ -78,6 +81,7 @@ func (p *process) start(binary string, arguments ...string) {
 	command.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	Check(p.t, command.Start())
 	p.command, p.exited = command, exited
+	p.pid.Store(int64(command.Process.Pid))
 	go func() {
 		command.Wait()
 		close(exited)
