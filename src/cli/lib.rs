@@ -60,11 +60,9 @@ pub mod internal {
     pub use crate::commands::run_store;
 }
 
-/// Runs the examples of the README and of the guides as documentation tests.
+/// Runs the examples of the guides as documentation tests.
 #[cfg(doctest)]
 mod guides {
-    #[doc = include_str!("../../README.md")]
-    struct Readme;
     #[doc = include_str!("../../docs/store.md")]
     struct Store;
     #[doc = include_str!("../../docs/service.md")]

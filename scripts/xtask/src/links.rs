@@ -77,7 +77,7 @@ fn paths(text: &str) -> impl Iterator<Item = &str> {
 }
 
 /// The pages that any text names, as links from the root. A section is named by its anchor, or as in
-/// "Lost quorum" in docs/operations.md.
+/// "Lost quorum" in docs/backup.md.
 fn mentions(text: &str) -> impl Iterator<Item = String> {
     text.match_indices("docs/").filter_map(|(start, _)| {
         let (before, rest) = text.split_at(start);
@@ -123,10 +123,10 @@ mod tests {
 
     #[test]
     fn pages_and_sections_are_found_in_code() {
-        let text = r#"See docs/etcd.md. "follow \"Lost quorum\" in docs/operations.md", docs/images
-            runbook_url: https://forge.example/docs/operations.md#replica-down"#;
+        let text = r#"See docs/etcd.md. "follow \"Lost quorum\" in docs/backup.md", docs/images
+            runbook_url: https://forge.example/docs/runbooks.md#replica-down"#;
         let expected =
-            ["docs/etcd.md", "docs/operations.md#lost-quorum", "docs/operations.md#replica-down"];
+            ["docs/etcd.md", "docs/backup.md#lost-quorum", "docs/runbooks.md#replica-down"];
         assert_eq!(mentions(text).collect::<Vec<_>>(), expected);
     }
 }

@@ -411,7 +411,7 @@ fn unimplemented(path: &str) -> Response<Body> {
     let advice = match path.trim_start_matches("/etcdserverpb.").split_once('/') {
         Some(("Auth", _)) => "clients have keys instead of passwords: use 'quorate client'",
         Some(("Cluster", _)) => "to change the replicas, use 'quorate member'",
-        Some((_, "Snapshot")) => "to export the data, see \"Back up\" in docs/operations.md",
+        Some((_, "Snapshot")) => "to export the data, see \"Back up\" in docs/backup.md",
         Some((_, "Hash" | "HashKV")) => {
             "replicas compare their states at each checkpoint: 'quorate status' verifies the result"
         }

@@ -76,7 +76,7 @@ impl Cause {
             Cause::KeysLost(lost) => format!(
                 "replicas {} report that they have lost their voting keys, and the rest is no \
                  quorum. This does not end by itself: stop them and put their data back, or \
-                 follow \"Lost quorum\" in docs/operations.md",
+                 follow \"Lost quorum\" in docs/backup.md",
                 replicas.names(lost.iter().copied())
             ),
             Cause::Partition(sides) => {
@@ -105,7 +105,7 @@ impl Cause {
                 });
                 format!(
                     "the link from replica {} is saturated, to {}: add bandwidth or write less; see \
-                     \"Saturated link\" in docs/operations.md",
+                     \"Saturated link\" in docs/runbooks.md",
                     replicas.name(*replica),
                     links.collect::<Vec<_>>().join(", to ")
                 )
@@ -135,7 +135,7 @@ impl Cause {
             Cause::PastDivergence { replica, seq } => format!(
                 "replica {} reports that its state differed from the certified one at checkpoint \
                  {seq}, so it may have given wrong results: follow \"Diverged replica\" in \
-                 docs/operations.md",
+                 docs/runbooks.md",
                 replicas.name(*replica)
             ),
             Cause::PastEvidence { accused, holders } => format!(
