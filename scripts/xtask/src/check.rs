@@ -25,8 +25,7 @@ pub fn run(options: &Options) -> Result {
     println!("== seeded bugs");
     check_seeded_bugs()?;
     println!("== fixtures");
-    let releases = crates::releases()?;
-    crates::check_fixtures(&releases)?;
+    crates::check_fixtures()?;
     println!("== lints");
     cargo("clippy --quiet --workspace --all-targets -- --deny warnings").run()?;
     println!("== lints of the production build");
@@ -45,9 +44,6 @@ pub fn run(options: &Options) -> Result {
         return Err("cargo-deny is missing; run `cargo install --locked cargo-deny`".into());
     }
     cargo("deny --log-level error check bans licenses sources").words(advisories).run()?;
-    if releases.is_empty() {
-        println!("SKIPPED fixtures: this clone has no release tag to compare them with");
-    }
     if advisories.is_empty() {
         println!("SKIPPED advisories: they need `--advisories` and a network");
     }

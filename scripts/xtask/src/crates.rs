@@ -2,6 +2,7 @@
 
 use crate::Result;
 use crate::process::{CommandExt, cargo};
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -37,22 +38,24 @@ fn package_of(file: &Path) -> Result<Option<PathBuf>> {
     Ok(directory.ancestors().find(|it| it.join("Cargo.toml").exists()).map(Path::to_owned))
 }
 
-/// The release tags that the clone has.
-pub fn releases() -> Result<Vec<String>> {
-    let tags = Command::new("git").words("tag --list v[0-9]* --merged HEAD").read()?;
-    Ok(tags.lines().map(str::to_owned).collect())
-}
+/// The digests of the released fixtures. Lines are only ever added.
+const FIXTURE_SUMS: &str = "tests/fixtures/SHA256SUMS";
 
-/// Refuses changes to the fixtures of these releases.
-pub fn check_fixtures(releases: &[String]) -> Result {
-    for tag in releases {
-        let diff =
-            format!("diff --name-only --no-renames --diff-filter=a {tag} -- tests/fixtures/v*");
-        let changed = Command::new("git").words(&diff).read()?;
-        if !changed.trim().is_empty() {
-            let fix = format!("restore these fixtures of {tag}; see docs/compatibility.md");
-            return Err(format!("{fix}:\n{changed}").into());
+/// Refuses changes to released fixtures. It needs no Git tag, and no history.
+pub fn check_fixtures() -> Result {
+    let fix = "restore them; see docs/compatibility.md";
+    let mut check = Command::new("sha256sum");
+    check.words("--check --strict --quiet").arg(FIXTURE_SUMS);
+    check.run().map_err(|_| format!("these released fixtures have changed; {fix}"))?;
+    let sums = std::fs::read_to_string(FIXTURE_SUMS)?;
+    let listed: Vec<_> = sums.lines().filter_map(|line| Some(line.split_once("  ")?.1)).collect();
+    let versions = listed.iter().filter_map(|file| file.split('/').nth(2));
+    let directories: BTreeSet<_> = versions.map(|it| format!("tests/fixtures/{it}")).collect();
+    let found = Command::new("find").args(directories).words("-type f").read()?;
+    match found.lines().find(|file| !listed.contains(file)) {
+        Some(file) => {
+            Err(format!("{file} belongs to a released version; add it to {FIXTURE_SUMS}").into())
         }
+        None => Ok(()),
     }
-    Ok(())
 }
