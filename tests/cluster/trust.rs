@@ -189,6 +189,18 @@ fn commands_print_the_id_that_tells_forks_apart() {
     }
 }
 
+/// Any user of the host can take these locks.
+#[test]
+fn readers_cannot_keep_a_cluster_file_old() {
+    let cluster = Cluster::create_files(frequent_checkpoints());
+    let (path, [chain, _]) = (&cluster.layout.cluster, forked_chains(&cluster));
+    let locks =
+        [path.clone(), path.with_file_name("")].map(|it| fs::File::open(it).expect("readable"));
+    locks.iter().for_each(|file| file.lock_shared().expect("a lock"));
+    quorate_config::install_epochs(path, cluster.layout.id, chain.proofs.clone()).expect("saved");
+    assert!(ClusterFile::load(path).expect("a valid file").epoch_proofs == chain.proofs);
+}
+
 #[test]
 fn join_and_volume_install_later_epochs_but_no_fork() {
     let cluster = Cluster::create_files(frequent_checkpoints());

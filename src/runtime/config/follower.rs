@@ -4,8 +4,10 @@ use super::ClusterFile;
 use quorate_core::crypto::ClusterId;
 use quorate_durable::{self as durable, OtherOwner};
 use quorate_message::{ActiveEpoch, EpochProof, Member};
+use rustix::fs::OFlags;
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,8 +19,8 @@ const LOCK_PAUSE: Duration = Duration::from_millis(10);
 /// The cluster file could not be updated. Running processes are not affected.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the members have changed, but {path} cannot be updated ({error}): replace it with the \
-     cluster.toml of a replica, or the next start relies on the previous members"
+    "the members have changed, but {path} cannot be updated ({error}): replace it with a \
+     current one of your party, or the next start relies on the previous members"
 )]
 pub struct FollowError {
     path: PathBuf,
@@ -82,17 +84,21 @@ pub fn install_epochs(
 ) -> Result<(), InstallError> {
     // A link must stay a link.
     let path = path.canonicalize()?;
-    let _lock = lock(path.parent().unwrap_or(&path))?;
-    let current = ClusterFile::load(&path).map_err(io::Error::other)?;
-    if current.id() != cluster {
-        return Err(InstallError::OtherCluster(current.id()));
-    }
-    current.require_same_history(&epoch_proofs)?;
-    if current.epoch_proofs.len() >= epoch_proofs.len() {
+    let load_if_older = || {
+        let current = ClusterFile::load(&path).map_err(io::Error::other)?;
+        if current.id() != cluster {
+            return Err(InstallError::OtherCluster(current.id()));
+        }
+        current.require_same_history(&epoch_proofs)?;
+        Ok((current.epoch_proofs.len() < epoch_proofs.len()).then_some(current))
+    };
+    if load_if_older()?.is_none() {
         return Ok(());
     }
     // A rename would ignore that the file is read-only.
-    OpenOptions::new().write(true).open(&path)?;
+    let owner = OpenOptions::new().write(true).open(&path)?.metadata()?.uid();
+    let _lock = lock(&path, owner)?;
+    let Some(current) = load_if_older()? else { return Ok(()) };
     let text = ClusterFile { epoch_proofs, ..current }.to_text();
     Ok(durable::replace(&path, text.as_bytes(), OtherOwner::Refused)?)
 }
@@ -106,15 +112,21 @@ impl ClusterFile {
     }
 }
 
-/// Excludes other writers. It locks the directory, because the file itself is replaced.
-fn lock(directory: &Path) -> io::Result<File> {
-    let directory = File::open(directory)?;
+/// Excludes other writers, by a private file beside the cluster file. Any user could lock a public one for good.
+fn lock(path: &Path, owner: u32) -> io::Result<File> {
+    let mut options = OpenOptions::new();
+    options.append(true).create(true).mode(0o600);
+    let lock = options
+        .custom_flags(OFlags::NOFOLLOW.bits().cast_signed())
+        .open(path.with_extension("lock"))?;
+    // Root may update the file of another user.
+    fchown(&lock, Some(owner), None)?;
     for _ in 0..LOCK_ATTEMPTS {
-        match directory.try_lock() {
-            Ok(()) => return Ok(directory),
+        match lock.try_lock() {
+            Ok(()) => return Ok(lock),
             Err(TryLockError::WouldBlock) => std::thread::sleep(LOCK_PAUSE),
             Err(TryLockError::Error(error)) => return Err(error),
         }
     }
-    Err(io::Error::other("another process has locked its directory"))
+    Err(io::Error::other("another process has locked it"))
 }
