@@ -122,3 +122,13 @@ fn follower_shows_that_it_is_current_while_the_cluster_is_idle() {
     until_found("a current batch", || time().filter(|time| *time >= began));
     assert!(metric(address, "quorate_ledger_seq ") > Some(0));
 }
+
+#[test]
+fn taken_metrics_port_stops_no_backup() {
+    let cluster = Cluster::create_files(frequent_checkpoints());
+    let _processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    let taken = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let address = taken.local_addr().expect("an address");
+    let options = format!("--once --metrics {address} --timeout 2m --config config/client-0.toml");
+    expect_exit(&cluster.layout, 0, &format!("ledger follow ledger {options}"));
+}

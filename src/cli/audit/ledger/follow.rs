@@ -75,7 +75,7 @@ impl Follow {
         let (mut gaps, directory) = (Vec::new(), self.directory.display());
         let config = globals.service_config(&self.directories)?;
         let seq = download::run(globals, config, service, async |client, bar, stops| {
-            let metrics = self.serve_metrics(client).await?;
+            let metrics = self.serve_metrics(client);
             let ledger = Ledger::open(client, &self.directory)?;
             let mut ledger = ledger.allow_gaps(self.allow_gap).pace(self.bandwidth.pace(bar));
             let followed = tokio::select! {
@@ -92,11 +92,11 @@ impl Follow {
         globals.output().print(&text, &FollowJson { seq, gaps })
     }
 
-    async fn serve_metrics(&self, client: &Client) -> Result<Metrics, Failure> {
+    fn serve_metrics(&self, client: &Client) -> Metrics {
         let (metrics, mut registry) = (Metrics::default(), Registry::with_prefix("quorate_ledger"));
         registry.register("seq", "Number of the last saved batch", metrics.seq.clone());
         registry.register("time_seconds", "Agreed time of that batch", metrics.time.clone());
-        self.metrics.serve(registry).await?;
+        self.metrics.serve(registry);
         if self.metrics.is_set() {
             let client = client.clone();
             tokio::spawn(async move {
@@ -105,7 +105,7 @@ impl Follow {
                 }
             });
         }
-        Ok(metrics)
+        metrics
     }
 
     async fn follow(

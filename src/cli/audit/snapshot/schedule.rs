@@ -12,6 +12,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use quorate_client::Client;
 use quorate_client::internal::{Pace, SavedSnapshot, save_snapshot};
+use quorate_core::crypto::ClusterId;
 use quorate_core::types::{Span, Timestamp};
 use quorate_durable::Access;
 use quorate_state::RawService;
@@ -31,7 +32,7 @@ const FIRST_RETRY: Span = Span::seconds(10);
 
 /// Save a verified snapshot at an interval, until interrupted
 ///
-/// Each file is named after its time. The oldest ones are deleted only after a new one was saved, so
+/// Each file is named after its time and its cluster. The oldest ones are deleted only after a new one was saved, so
 /// the directory needs room for one more than --keep. Other files stay. Failures are retried.
 #[derive(Args)]
 #[command(after_help = "Examples:
@@ -76,9 +77,10 @@ struct Metrics {
 impl Schedule {
     pub fn run(&self, globals: &Globals, service: Arc<dyn RawService>) -> Result<(), Failure> {
         let config = globals.service_config(&self.directories)?;
-        let snapshots = Snapshots::open(&self.directory).map_err(|error| self.unusable(&error))?;
+        let snapshots = Snapshots::open(&self.directory, config.cluster.id())
+            .map_err(|error| self.unusable(&error))?;
         download::run(globals, config, service, async |client, bar, stops| {
-            let (metrics, pace) = (self.serve_metrics().await?, self.bandwidth.pace(bar));
+            let (metrics, pace) = (self.serve_metrics(), self.bandwidth.pace(bar));
             let repeat = self.repeat(client, &pace, &snapshots, &metrics, globals.output());
             tokio::select! {
                 Err(failure) = repeat => Err(failure),
@@ -87,14 +89,15 @@ impl Schedule {
         })
     }
 
-    async fn serve_metrics(&self) -> Result<Metrics, Failure> {
+    fn serve_metrics(&self) -> Metrics {
         let (metrics, interval) = (Metrics::default(), Gauge::<i64>::default());
         interval.set(seconds(Timestamp(self.every.0)));
         let mut registry = Registry::with_prefix("quorate_snapshot");
         registry.register("time_seconds", "Time of the latest snapshot", metrics.time.clone());
         registry.register("interval_seconds", "Time between two snapshots", interval);
         registry.register("failures", "Failed attempts", metrics.failures.clone());
-        self.metrics.serve(registry).await.map(|()| metrics)
+        self.metrics.serve(registry);
+        metrics
     }
 
     async fn repeat(
@@ -143,18 +146,20 @@ impl Schedule {
 /// The directory of a schedule, which it has locked.
 struct Snapshots<'a> {
     directory: &'a Path,
+    /// After a restore, the snapshots of the old cluster neither count nor are deleted.
+    cluster: ClusterId,
     _lock: File,
 }
 
 impl Snapshots<'_> {
     /// Deletes the incomplete snapshots that a killed process has left.
-    fn open(directory: &Path) -> io::Result<Snapshots<'_>> {
+    fn open(directory: &Path, cluster: ClusterId) -> io::Result<Snapshots<'_>> {
         quorate_durable::create_dir_all(directory, Access::Private)?;
         let lock = File::open(directory)?;
         lock.try_lock().map_err(io::Error::other)?;
-        let snapshots = Snapshots { directory, _lock: lock };
+        let snapshots = Snapshots { directory, cluster, _lock: lock };
         for name in snapshots.names()? {
-            if parse_name(&name).is_some_and(|(_, rest)| rest.ends_with(".partial")) {
+            if snapshots.parse_name(&name).is_some_and(|(_, rest)| rest.ends_with(".partial")) {
                 fs::remove_file(directory.join(name))?;
             }
         }
@@ -167,14 +172,14 @@ impl Snapshots<'_> {
     }
 
     fn path(&self, time: Timestamp) -> PathBuf {
-        self.directory.join(name_of(time))
+        self.directory.join(self.name_of(time))
     }
 
     /// The times of the snapshots, in order. Those that a wrong clock has dated in the future do not count: they
     /// would postpone new snapshots, and displace them.
     fn list(&self) -> io::Result<Vec<Timestamp>> {
         let (names, now) = (self.names()?, now());
-        let parsed = names.iter().filter_map(|name| parse_name(name));
+        let parsed = names.iter().filter_map(|name| self.parse_name(name));
         let past = parsed.filter(|(time, rest)| rest.is_empty() && *time <= now);
         let mut times = Vec::from_iter(past.map(|(time, _)| time));
         times.sort_unstable();
@@ -186,46 +191,51 @@ impl Snapshots<'_> {
         let mut old = self.list()?.into_iter().rev().skip(count.get());
         old.try_for_each(|time| quorate_durable::remove(&self.path(time)))
     }
-}
 
-/// Has no colons, which `scp` and `tar` would misread.
-fn name_of(time: Timestamp) -> String {
-    format!("{}.snapshot", Timestamp(time.0 - time.0 % MIN_INTERVAL.0)).replace(':', "-")
-}
+    /// Has no colons, which `scp` and `tar` would misread.
+    fn name_of(&self, time: Timestamp) -> String {
+        let time = Timestamp(time.0 - time.0 % MIN_INTERVAL.0).to_string().replace(':', "-");
+        format!("{time}.{}.snapshot", self.cluster.0.short())
+    }
 
-/// The time in a name that begins as [`name_of`] writes it, and the rest of the name.
-fn parse_name(name: &str) -> Option<(Timestamp, &str)> {
-    let (date, time) = name.split_once('.')?.0.split_once('T')?;
-    let time = format!("{date}T{}", time.replace('-', ":")).parse().ok()?;
-    Some((time, name.strip_prefix(&name_of(time))?))
+    /// The time in a name that begins as [`Snapshots::name_of`] writes it, and the rest of the name.
+    fn parse_name<'n>(&self, name: &'n str) -> Option<(Timestamp, &'n str)> {
+        let (date, time) = name.split_once('.')?.0.split_once('T')?;
+        let time = format!("{date}T{}", time.replace('-', ":")).parse().ok()?;
+        Some((time, name.strip_prefix(&self.name_of(time))?))
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use quorate_core::types::Digest;
 
     #[test]
     fn only_own_old_snapshots_are_deleted() {
         let directory = tempfile::tempdir().expect("a directory");
+        let cluster = ClusterId(Digest([1; 32]));
+        let with_id = |name: &str| name.replace("ID", &cluster.0.short());
         let kept = [
-            "2020-01-01T00-00-00Z.snapshot.gz",
-            "2020-01-01T00:00:00Z.snapshot",
-            "2020-01-02T00-00-00Z.snapshot",
-            "2020-01-03T00-00-00Z.snapshot",
-            "9000-01-01T00-00-00Z.snapshot",
+            "2019-01-01T00-00-00Z.other.snapshot",
+            "2020-01-01T00-00-00Z.ID.snapshot.gz",
+            "2020-01-01T00:00:00Z.ID.snapshot",
+            "2020-01-02T00-00-00Z.ID.snapshot",
+            "2020-01-03T00-00-00Z.ID.snapshot",
+            "9000-01-01T00-00-00Z.ID.snapshot",
             "monday.snapshot",
             "monday.snapshot.abc.partial",
         ];
         let deleted =
-            ["2020-01-01T23-59-59Z.snapshot", "2020-01-04T00-00-00Z.snapshot.abc.partial"];
+            ["2020-01-01T23-59-59Z.ID.snapshot", "2020-01-04T00-00-00Z.ID.snapshot.abc.partial"];
         for name in kept.iter().chain(&deleted) {
-            fs::write(directory.path().join(name), "").expect("a writable disk");
+            fs::write(directory.path().join(with_id(name)), "").expect("a writable disk");
         }
-        let snapshots = Snapshots::open(directory.path()).expect("a directory");
-        assert!(Snapshots::open(directory.path()).is_err());
+        let snapshots = Snapshots::open(directory.path(), cluster).expect("a directory");
+        assert!(Snapshots::open(directory.path(), cluster).is_err());
         snapshots.keep(NonZeroUsize::new(2).expect("not 0")).expect("a writable disk");
         let mut names = snapshots.names().expect("a directory");
         names.sort();
-        assert_eq!(names, kept);
+        assert_eq!(names, kept.map(with_id));
     }
 }
