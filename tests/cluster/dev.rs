@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 
-/// It stops when it is dropped, because its standard input closes.
+/// It stops when it is dropped or waited for, because its standard input closes.
 struct Dev {
     process: Child,
     printed: Value,
@@ -94,8 +94,12 @@ fn killed_cluster_leaves_no_process_and_the_next_one_deletes_its_files() {
     until_found("the replicas stop", || (processes_in(&killed.directory()) == 0).then_some(()));
     assert!(killed.directory().exists());
 
+    let kept = temporary.path().join("quorate-dev-kept");
+    let mut next = Dev::start(temporary.path(), &format!("--dir {}", kept.display()));
+    assert!(next.process.wait().expect("it ends").success());
     let mut next = Dev::start(temporary.path(), "");
     assert!(!killed.directory().exists() && other.directory().exists());
+    std::fs::remove_dir_all(kept).expect("it was kept");
     for dev in [&mut other, &mut next] {
         dev.etcd("localhost", "put", &json!({ "key": "YQ==" }));
         kill_process(Pid::from_child(&dev.process), Signal::TERM).expect("it runs");
@@ -103,4 +107,16 @@ fn killed_cluster_leaves_no_process_and_the_next_one_deletes_its_files() {
     }
     assert_eq!(std::fs::read_dir(temporary.path()).expect("a directory").count(), 0);
     assert_eq!(processes_in(temporary.path()), 0);
+}
+
+#[test]
+fn behaviour_of_a_primary_gets_its_turn() {
+    let temporary = tempfile::tempdir().expect("a directory");
+    let mut dev = Dev::start(temporary.path(), "");
+    let corrupt = json!({ "replica": 0, "action": "corrupt", "behaviour": "slow-primary" });
+    dev.api("POST /api/faults", &corrupt);
+    let status = dev.api("GET /api/cluster", &Value::Null);
+    // On a slow machine, the console's own probe may have ended that turn already.
+    assert!(status["reported"]["view"].as_u64() >= Some(4), "{status}");
+    assert!(dev.process.wait().expect("it ends").success());
 }

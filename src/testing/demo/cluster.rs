@@ -16,7 +16,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::sync::Mutex;
-use tokio::task::block_in_place;
+use tokio::task::{JoinHandle, block_in_place};
 
 /// Replaces the current fault of a replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -69,6 +69,8 @@ struct State {
     replicas: Vec<Replica>,
     /// The number of actions so far. What was observed before the latest one is out of date.
     actions: u64,
+    /// The task that makes the latest byzantine replica the primary.
+    turns: Option<JoinHandle<()>>,
     was_unsafe: bool,
     is_stopped: bool,
 }
@@ -153,6 +155,7 @@ impl Cluster {
             processes: Processes::new(binary.to_path_buf(), layout)?,
             replicas: vec![Replica::STOPPED; members.len()],
             actions: 0,
+            turns: None,
             was_unsafe: false,
             is_stopped: false,
         });
@@ -184,7 +187,7 @@ impl Cluster {
         block_in_place(|| state.apply(id, action, &member.data))?;
         state.was_unsafe |= !state.guarantees(self.committee).has_safety;
         if matches!(action, Action::Corrupt(name) if needs_primary(name)) {
-            tokio::spawn(Arc::clone(self).make_primary(id, state.actions));
+            state.turns = Some(tokio::spawn(Arc::clone(self).make_primary(id, state.actions)));
         }
         Ok(())
     }
@@ -206,7 +209,7 @@ impl Cluster {
         ((0..).zip(&state.replicas).map(report).collect(), state.guarantees(self.committee))
     }
 
-    /// Waits until each replica that was started answers.
+    /// Waits until each replica that was started answers, and one that misbehaves only as primary has become that.
     pub(crate) async fn await_starts(&self) -> Result<(), DemoError> {
         let starts = async {
             while self.state.lock().await.is_starting()? {
@@ -327,6 +330,11 @@ impl State {
         let _ = self.require_alive(id);
         let replica = &mut self.replicas[usize::from(id)];
         let must_stop = matches!(action, Action::Kill | Action::Wipe | Action::Corrupt(_));
+        if matches!(action, Action::Corrupt(name) if needs_primary(name)) {
+            // A primary hands over first, so that its next turn is known to be a later one.
+            self.processes.resume(id);
+            self.processes.terminate(id);
+        }
         if must_stop || replica.behaviour().is_some() {
             self.processes.kill(id);
             (replica.latest, replica.is_starting) = (Action::Kill, false);
@@ -369,12 +377,12 @@ impl State {
         Ok(())
     }
 
-    /// Whether a replica has not answered yet. Fails if one has ended instead.
+    /// Whether a replica has not answered yet, or waits for its turn. Fails if one has ended instead.
     fn is_starting(&mut self) -> Result<bool, DemoError> {
         let starting = (0..).zip(&self.replicas).filter(|(_, replica)| replica.is_starting);
         let starting: Vec<u16> = starting.map(|(id, _)| id).collect();
         starting.iter().try_for_each(|id| self.require_alive(*id))?;
-        Ok(!starting.is_empty())
+        Ok(!starting.is_empty() || self.turns.as_ref().is_some_and(|turns| !turns.is_finished()))
     }
 
     /// Fails once for a process that has ended by itself. From then on it counts as killed.

@@ -18,6 +18,9 @@ const DEFAULT: &str = "quorate-demo";
 
 const TEMPORARY_PREFIX: &str = "quorate-dev-";
 
+/// Marks a temporary directory, once it is locked.
+const TEMPORARY_MARK: &str = "temporary";
+
 /// Highest suffix of a default directory.
 const MAX_SUFFIX: u32 = 32;
 
@@ -71,6 +74,9 @@ impl DemoDirectory {
         let is_temporary = purpose == Purpose::Tests && wanted.is_none();
         let temporary = is_temporary.then(create_temporary).transpose()?;
         let (directory, lock) = choose(wanted.or(temporary.as_ref().map(TempDir::path)))?;
+        if is_temporary {
+            write(&directory.join(TEMPORARY_MARK), "")?;
+        }
         // The demo shows a proposal that waits for approvals. A test makes its changes with one key.
         let (admins, history_bytes) = match purpose {
             Purpose::Demo => (3, 16 << 20),
@@ -139,9 +145,8 @@ fn create_temporary() -> Result<TempDir, DemoError> {
             && entry
                 .metadata()
                 .is_ok_and(|it| it.is_dir() && it.uid() == rustix::process::geteuid().as_raw());
-        // A directory gets its configuration only after it is locked.
         if is_ours
-            && entry.path().join(CONFIG).exists()
+            && entry.path().join(TEMPORARY_MARK).exists()
             && let Ok(lock) = File::open(entry.path().join(LOCK_FILE))
             && lock.try_lock().is_ok()
         {

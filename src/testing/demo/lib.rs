@@ -18,7 +18,7 @@ use cluster::{Action, Cluster};
 use directory::{DemoClient, DemoDirectory};
 use load::Load;
 use quorate_byzantine::find_behaviour;
-use quorate_client::internal::{ClientConfig, probe};
+use quorate_client::internal::ClientConfig;
 use quorate_client::{Client, ClientBuilder, KeyValueClient};
 use quorate_console::Console;
 use quorate_core::types::Span;
@@ -73,7 +73,6 @@ pub struct Demo {
 pub struct Servers {
     pub console: Console,
     pub gateway: SocketAddr,
-    gateway_client: Client,
     controls: Arc<Controls>,
     load: Arc<Load>,
 }
@@ -106,31 +105,26 @@ impl Demo {
         Ok(servers)
     }
 
-    /// Starts the replicas, these with a byzantine behaviour, and then the gateway and the console. Returns when the
-    /// cluster serves, unless it has too many liars for that.
+    /// Starts the replicas, these with a byzantine behaviour, and then the gateway and the console. It sends no request,
+    /// so a faulty primary is still in office for the first one.
     pub async fn start_empty(
         &self,
         byzantine: &[(u16, String)],
         addresses: Addresses,
     ) -> Result<Servers, DemoError> {
-        for id in self.cluster.ids() {
-            let action = match byzantine.iter().rfind(|(liar, _)| *liar == id) {
-                Some((_, behaviour)) => Action::Corrupt(find_behaviour(behaviour)?.name),
-                None => Action::Heal,
-            };
-            self.cluster.apply(id, action).await?;
+        for id in self.cluster.ids().filter(|id| byzantine.iter().all(|(liar, _)| liar != id)) {
+            self.cluster.apply(id, Action::Heal).await?;
+        }
+        // They come last, because any later action would cancel a liar's turn as the primary.
+        for (id, behaviour) in byzantine {
+            self.cluster.apply(*id, Action::Corrupt(find_behaviour(behaviour)?.name)).await?;
         }
         self.cluster.await_starts().await?;
         // A liar may hide from its peers.
         if byzantine.is_empty() {
             self.cluster.settle().await?;
         }
-        let servers = self.serve(addresses).await?;
-        if self.cluster.report().await.1.has_safety {
-            let serves = async || Ok(probe(&servers.gateway_client, TIMEOUT).await);
-            wait_until("the cluster did not execute a request", serves).await?;
-        }
-        Ok(servers)
+        self.serve(addresses).await
     }
 
     async fn serve(&self, addresses: Addresses) -> Result<Servers, DemoError> {
@@ -151,9 +145,9 @@ impl Demo {
         let config = ClientConfig::load(directory.client(DemoClient::Console))?;
         let console = quorate_console::start(config, options, controls.router()).await?;
         console.report_wrong_answers_of(client.client().clone());
-        console.report_wrong_answers_of(gateway_client.clone());
+        console.report_wrong_answers_of(gateway_client);
         controls.draw_with(console.marker());
-        Ok(Servers { console, gateway, gateway_client, controls, load })
+        Ok(Servers { console, gateway, controls, load })
     }
 
     /// Returns the gateway's address and its client.

@@ -17,8 +17,8 @@ use std::sync::Arc;
 
 /// Start an empty cluster for your tests, and print its addresses as JSON
 ///
-/// Starts the replicas, an etcd gateway and the console, on free ports. Prints one line when the
-/// cluster serves, and runs until it is stopped. An HTTP API injects and heals faults, and tells which
+/// Starts the replicas, an etcd gateway and the console, on free ports. Prints one line when all
+/// have started, and runs until it is stopped. An HTTP API injects and heals faults, and tells which
 /// replica was caught lying: see docs/dev.md.
 #[derive(Args)]
 #[command(after_help = "Examples:
