@@ -10,7 +10,7 @@ use std::process::Command;
 const TOOLCHAIN: [&str; 5] = ["rustc", "cargo", "cc", "ld", "strip"];
 
 /// Returns the path of the stripped binary, which is in `scratch`.
-pub fn build(edition: Edition, profile: &str, time: &str, scratch: &Path) -> Result<PathBuf> {
+pub fn build(edition: Edition, profile: &str, scratch: &Path) -> Result<PathBuf> {
     if let Some(name) = ["RUSTFLAGS", "CARGO_ENCODED_RUSTFLAGS"].into_iter().find(is_set) {
         return Err(format!("{name} would change the binary; unset it").into());
     }
@@ -39,7 +39,8 @@ pub fn build(edition: Edition, profile: &str, time: &str, scratch: &Path) -> Res
         .arg("--target-dir")
         .arg(&directory)
         .env("CFLAGS", options("-ffile-prefix-map").join(" "))
-        .env("SOURCE_DATE_EPOCH", time)
+        // For `__DATE__` in C. A constant, because Cargo would keep objects with an earlier value.
+        .env("SOURCE_DATE_EPOCH", "0")
         .env("CARGO_INCREMENTAL", "0")
         .args(["--profile", profile, "--", "-Ctarget-feature=+crt-static"])
         .arg(format!("-Clink-arg={}", resolver.display()))

@@ -101,7 +101,7 @@ pub fn run(options: &Options) -> Result {
     };
     let (scratch, build) = (scratch_directory("dist")?, binary::describe_build(&options.profile)?);
     if options.only_binary {
-        let binary = binary::build(Edition::Production, &options.profile, &time, &scratch)?;
+        let binary = binary::build(Edition::Production, &options.profile, &scratch)?;
         println!("{build}bin/quorate: {}", sha256(&binary)?);
         return Ok(());
     }
@@ -116,7 +116,7 @@ pub fn run(options: &Options) -> Result {
     fs::create_dir(&output)?;
     let architecture = Command::new("dpkg").arg("--print-architecture").read()?;
     for edition in [Edition::Production, Edition::Dev] {
-        let binary = binary::build(edition, &options.profile, &time, &scratch)?;
+        let binary = binary::build(edition, &options.profile, &scratch)?;
         let (tree, architecture) = (scratch.join(edition.tarball()), architecture.trim().into());
         let (scratch, output, time) = (scratch.clone(), output.clone(), time.clone());
         let release = Release { edition, tree, scratch, output, time, architecture };
