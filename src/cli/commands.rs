@@ -122,6 +122,14 @@ pub fn binary_name() -> &'static str {
     SERVICE_BINARY.get().map_or("quorate", String::as_str)
 }
 
+/// The command that starts a replica. Only root can read the keys of the packaged one, which must not run as root.
+pub fn start_command(config: &str) -> String {
+    match config {
+        "/etc/quorate/config/replica.toml" => "systemctl enable --now quorate".to_owned(),
+        _ => format!("{} node --config {config}", binary_name()),
+    }
+}
+
 pub fn store_definition() -> Command {
     let command = StoreCommand::augment_subcommands(Command::new("quorate"));
     help::complete(Globals::augment_args(command))

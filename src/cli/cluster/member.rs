@@ -2,8 +2,9 @@
 
 use super::proposing::{Proposing, query_overview};
 use super::requests::{Fingerprint, NewRequest, require_writable};
+use crate::commands::start_command;
 use crate::globals::Globals;
-use crate::{Failure, binary_name, files};
+use crate::{Failure, files};
 use clap::{Args, Subcommand};
 use comfy_table::{Table, presets::NOTHING};
 use quorate_admin::governance::PublicFile;
@@ -143,19 +144,19 @@ impl New {
         let (cluster, epoch) = (installed.id().0, installed.describe_epoch());
         let mut written = NewRequest::new(&file, request.fingerprint(), &dir);
         written.cluster = Some(cluster);
-        let (binary, config) = (binary_name(), config.display());
+        let start = start_command(&config.to_string_lossy());
         let text = format!(
             "{written}
 The replica is for cluster {cluster},
 in {epoch}.
 
 Next steps:
-  Compare both ids with 'quorate config check cluster.toml' at a running replica.
+  Compare both ids with 'quorate config check cluster.toml' at the other parties.
   Tell the administrators the fingerprint over another channel. With the file, one of them runs either:
     quorate member add {file} --admin-key FILE
     quorate member replace OLD {file} --admin-key FILE
   When that is executed, start the replica here:
-    {binary} node --config {config}
+    {start}
 "
         );
         globals.output().print(&text, &written)

@@ -155,7 +155,7 @@ impl ClusterFile {
         }
         let what = format!(
             "`cluster_id` is {id:?}, but {} describes cluster {found}: that file was replaced or \
-             edited; get the cluster.toml of a running replica. Change `cluster_id` only to move to \
+             edited; get a current cluster.toml of your party. Change `cluster_id` only to move to \
              another cluster, such as a restored one, after comparing its id with the other parties",
             path.display()
         );
@@ -321,7 +321,7 @@ impl RawOrigin {
 impl RawEpoch {
     fn decode(&self) -> Result<EpochProof, &'static str> {
         let proof = unhex(&self.proof).and_then(|bytes| wire::decode(&bytes, wire::MAX_BYTES).ok());
-        proof.ok_or("an epoch proof is damaged: replace the file with that of a running replica")
+        proof.ok_or("an epoch proof is damaged: replace the file with a current one of your party")
     }
 }
 

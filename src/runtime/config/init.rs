@@ -119,7 +119,7 @@ pub enum InitError {
     /// A new replica has the number of a member.
     #[error(
         "the cluster file has another member with the number {0}: choose another number or, if that \
-         member has left, use the cluster.toml of a running replica"
+         member has left, use a current cluster.toml"
     )]
     NumberInUse(u16),
     /// A file cannot be written.

@@ -43,7 +43,7 @@ pub enum BadDirectory {
     /// An epoch proof is invalid.
     #[error(
         "its epoch proofs are invalid ({0:?}): the file was changed; replace it with the cluster.toml \
-         of a running replica"
+         of your party"
     )]
     EpochProofs(Reject),
 }

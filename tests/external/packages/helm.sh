@@ -154,7 +154,7 @@ last=$(tail -n 1 written)
 await "the ledger has it" 120 prints "\"$last\"" kubectl exec acme-ledger-0 -- \
     quorate ledger show /var/lib/quorate/ledger --key "$last"
 kubectl exec acme-ledger-0 -- quorate ledger verify /var/lib/quorate/ledger --require-from 1 >/dev/null
-prints quorate_snapshot_time_seconds kubectl get --raw /api/v1/namespaces/quorate/pods/acme-snapshots-0:7400/proxy/metrics
+prints quorate_snapshot_time_seconds curl --silent acme-snapshots:7400/metrics
 saved() { kubectl logs acme-snapshots-0 | grep --count '^Saved'; }
 has_saved() { (($(saved) >= $1)); }
 # The next one may have begun before the last write.

@@ -20,6 +20,21 @@ data:
     tls_key = "/etc/quorate/keys/client-tls.key"
     # The files of a Secret are links, and belong to root.
     insecure_key_permissions = true
+{{- if not $isGateway }}
+---
+# Scrape this name, so that a missing pod raises the alert.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $name }}
+  labels: {{- include "quorate.labels" $ | nindent 4 }}
+spec:
+  selector:
+    {{- include "quorate.selector" $ | nindent 4 }}
+    app.kubernetes.io/component: {{ $component }}
+  ports:
+    - { name: metrics, port: 7400, targetPort: metrics }
+{{- end }}
 ---
 apiVersion: apps/v1
 kind: {{ ternary "Deployment" "StatefulSet" $isGateway }}

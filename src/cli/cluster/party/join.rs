@@ -1,6 +1,7 @@
 //! `quorate party join`: checks the cluster file, and writes a party's configuration.
 
 use crate::audit::restore::show_progress;
+use crate::commands::start_command;
 use crate::globals::Globals;
 use crate::{Failure, binary_name};
 use clap::Args;
@@ -96,7 +97,7 @@ impl fmt::Display for JoinedParty {
             writeln!(out, "Wrote the configuration of {party}.\n")?;
         }
         writeln!(out, "Next steps:\n  Compare {compared}.\n  Only if all have the same:")?;
-        writeln!(out, "    {binary} node --config {replica_config}")?;
+        writeln!(out, "    {}", start_command(replica_config))?;
         writeln!(out, "    {binary} status --config {client_config}")
     }
 }

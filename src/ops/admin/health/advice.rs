@@ -45,7 +45,7 @@ impl Advice {
             }
             Advice::OldClusterFile => {
                 "if replicas were replaced or moved, this cluster.toml may be too old: replace it \
-                 with that of a running replica"
+                 with a current one of your party"
             }
             Advice::LostQuorum => {
                 "if the data of these replicas is gone for good, do not touch the other disks, and \
