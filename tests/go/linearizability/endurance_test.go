@@ -72,13 +72,18 @@ func (n nemesis) replaceLiar(behaviour string) {
 	n.cluster.Kill(liar)
 	before := n.cluster.Deviations(liar)
 	n.cluster.Launch(liar, behaviour)
+	hasDeviated := func() bool { return n.cluster.Deviations(liar) > before }
 	for range 3 * servers.Replicas {
 		n.awaitProgress()
-		if primary := n.cluster.Primary(); primary != liar && n.cluster.Deviations(liar) == before {
-			n.pause(primary)
+		if primary := n.cluster.Primary(); primary != liar && !hasDeviated() {
+			// Once the liar deviates, this is one fault too many. So the pause must not wait for progress.
+			view := n.cluster.Metric(primary, "quorate_view")
+			n.cluster.Pause(primary)
+			servers.Await(n.t, "the view changes", func() bool { return hasDeviated() || n.cluster.Metric(liar, "quorate_view") != view })
+			n.cluster.Resume(primary)
 		}
 	}
-	servers.Await(n.t, "the liar deviates", func() bool { return n.cluster.Deviations(liar) > before })
+	servers.Await(n.t, "the liar deviates", hasDeviated)
 	n.injectAll(otherFaults)
 	n.cluster.Kill(liar)
 	n.cluster.Replace(liar)
