@@ -7,7 +7,7 @@ directory=$(mktemp -d)
 ip link set lo up
 mount -t tmpfs -o mode=755 tmpfs "$directory"
 touch "$directory/log-none"
-for directory in /run/containers /run/netns; do mkdir -p "$directory" && mount -t tmpfs tmpfs "$directory"; done
+for private in /run/containers /run/netns; do mkdir -p "$private" && mount -t tmpfs tmpfs "$private"; done
 
 show_logs() {
     local container

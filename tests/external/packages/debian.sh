@@ -5,10 +5,10 @@ lintian --fail-on error "$packages"/*.deb
 
 say "booting systemd on a throwaway copy of this host's programs"
 root=$directory/root
-for directory in usr etc var/lib/dpkg; do
-    mkdir -p "$root/$directory" "$directory/upper/$directory" "$directory/staging/$directory"
-    mount -t overlay overlay "$root/$directory" \
-        -o "lowerdir=/$directory,upperdir=$directory/upper/$directory,workdir=$directory/staging/$directory"
+for part in usr etc var/lib/dpkg; do
+    mkdir -p "$root/$part" "$directory/upper/$part" "$directory/staging/$part"
+    mount -t overlay overlay "$root/$part" \
+        -o "lowerdir=/$part,upperdir=$directory/upper/$part,workdir=$directory/staging/$part"
 done
 for link in /bin /sbin /lib /lib64; do [[ ! -L $link ]] || cp -P "$link" "$root"; done
 mkdir -p "$root"/{srv,root,var/log} && mkdir -m 1777 "$root/var/tmp"
@@ -23,6 +23,8 @@ as_operator() { podman exec --workdir /etc/quorate host sh -ec "$1"; }
 show_logs() { as_root journalctl --no-pager --lines 30; }
 property() { as_root systemctl show --value --property "$1" "$2"; }
 await "systemd has booted" 60 as_root systemctl is-active basic.target
+# Credentials need this. Outside a container, systemd does it by itself.
+as_root mount --make-rshared /
 
 say "installing the package, and founding a cluster as docs/founding.md says"
 as_root dpkg --install /srv/quorate.deb
