@@ -58,7 +58,7 @@ await() {
             tail -n 5 "$directory"/log-* >&2
             fail "$what: not in time"
         fi
-        sleep 0.02
+        sleep "${await_pause:-0.02}"
     done
 }
 

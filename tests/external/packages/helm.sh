@@ -5,10 +5,10 @@
 . tests/external/packages/kubelet.sh
 repository=$PWD chart=$(echo "$packages"/*.tgz) parties=(acme bolt cora dune)
 mkdir -p "$packages/../kubelet" && mount -t tmpfs -o mode=755 tmpfs "$packages/../kubelet" && cd "$packages/../kubelet" || exit
-directory=$PWD
+directory=$PWD await_pause=1
 touch log-none
 trap '(($? == 0)) || { kubectl get pods; kubectl get events | tail; tail -n 5 logs/kubelet logs/node/pods/*/*/*.log; } >&2' EXIT
-tar --extract --file "$packages"/quorate-[0-9]*.tar.gz --strip-components 1
+tar --extract --file "$packages"/quorate-[0-9]*.tar.gz --strip-components 1 --wildcards "*/bin/quorate"
 QUORATE=$directory/bin/quorate
 isolate
 start_node
