@@ -39,6 +39,11 @@ impl Chain {
         while let Some(epoch_proof) = chain.read(Epoch(epoch_proofs.len() as u64 + 1))? {
             epoch_proofs.push(epoch_proof);
         }
+        // A process that was killed before its sync has left a file that a power failure would still remove.
+        if !epoch_proofs.is_empty() {
+            let synced = chain.files.sync_directory(&chain.directory);
+            synced.map_err(|error| StorageError::from_io("syncing", &chain.directory, error))?;
+        }
         Ok((chain, epoch_proofs))
     }
 
