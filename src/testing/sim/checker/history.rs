@@ -384,7 +384,7 @@ impl Checker {
                 // The past does not change. A slow replica may know revisions that others have deleted.
                 let from = if is_about_latest(operation) { known } else { 0 };
                 (from..=self.replay.executed())
-                    .any(|seq| self.replay.query(operation, seq) == answer.result)
+                    .any(|seq| self.replay.reply(operation, seq) == answer.result)
             }
         };
         if !is_correct {

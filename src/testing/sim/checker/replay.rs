@@ -14,8 +14,7 @@ use quorate_kv::{Action, KvOperation, KvOutcome, KvRefusal, KvResult, LeaseId};
 use quorate_message::{
     Batch, Command, Configuration, Genesis, Item, ItemKey, Parameters, Request, TimerReport,
 };
-use quorate_state::KeyRange;
-use quorate_state::SessionSummary;
+use quorate_state::{Denial, KeyRange, SessionSummary};
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -221,7 +220,7 @@ impl Replay {
             Some(denial) => {
                 (KvResult::Refused(KvRefusal::Denied(denial)).to_bytes().into(), changed)
             }
-            None => (self.query(operation, at), changed.max(self.last_change(operation, at))),
+            None => (self.reply(operation, at), changed.max(self.last_change(operation, at))),
         }
     }
 
@@ -314,6 +313,7 @@ impl Replay {
                 }
             },
         };
+        let result = self.bounded(result);
         session.keep(number, result.len());
         let answer = Answer { seq: self.executed, time, result };
         self.answers.insert((client, name(request, operation), number), answer);
@@ -379,6 +379,21 @@ impl Replay {
     /// Returns the result of a query after a number.
     pub fn query(&self, operation: &[u8], at: u64) -> Blob {
         self.store.query(operation, at).to_bytes().into()
+    }
+
+    /// Returns what a replica answers to a query after a number.
+    pub fn reply(&self, operation: &[u8], at: u64) -> Blob {
+        self.bounded(self.query(operation, at))
+    }
+
+    /// Replaces a result above the limit by a refusal. No simulated command changes that limit.
+    fn bounded(&self, result: Blob) -> Blob {
+        let (bytes, limit) = (result.len() as u64, self.limits().result_bytes);
+        if bytes <= limit {
+            return result;
+        }
+        let denial = Denial::ResultTooLarge { bytes, limit };
+        KvResult::Refused(KvRefusal::Denied(denial)).to_bytes().into()
     }
 
     /// Returns the last number up to `at` that changed any key that a query may read.
