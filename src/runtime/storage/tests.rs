@@ -13,6 +13,7 @@ use tempfile::TempDir;
 
 mod damage;
 mod directory;
+mod epoch_proofs;
 mod room;
 mod states;
 mod writing;
