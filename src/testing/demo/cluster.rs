@@ -297,7 +297,7 @@ impl Cluster {
         }
     }
 
-    /// Restarts each primary gracefully (VC-21), until a replica has had its turn. Ends with the next
+    /// Restarts each primary gracefully (VC-21), until a replica's turn begins. Ends with the next
     /// action, and does nothing if another replica is faulty.
     async fn make_primary(self: Arc<Self>, id: u16, actions: u64) {
         let size = self.members.len() as u64;
@@ -312,11 +312,15 @@ impl Cluster {
                 }
                 let Some(Status { epoch, view, primary, .. }) = status else { continue };
                 let views_ahead = (u64::from(id) + size - u64::from(primary)) % size;
-                if (epoch, view) >= *goal.get_or_insert((epoch, view + views_ahead)) {
+                let goal = *goal.get_or_insert((epoch, view + views_ahead));
+                if (epoch, view) < goal {
+                    block_in_place(|| state.processes.terminate(primary));
+                    block_in_place(|| state.start(primary)).ok()?;
+                }
+                // The replicas may never settle in that view: some behaviours withhold the new-view.
+                if (epoch, view + 1) >= goal {
                     return Some(());
                 }
-                block_in_place(|| state.processes.terminate(primary));
-                block_in_place(|| state.start(primary)).ok()?;
             }
         };
         // Otherwise the replica gets its turn when the terms before it end.

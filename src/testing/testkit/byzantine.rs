@@ -189,7 +189,9 @@ fn describe_message(message: &PeerMessage) -> String {
             format!("a new-view for view {view} with {} pre-prepares", pre_prepares.len())
         }
         PeerMessage::Status(status) => {
-            format!("a status with view {} and executed number {}", status.view, status.executed)
+            let (view, executed) = (status.view, status.executed);
+            let transfer = if status.awaits_transfer { ", waiting for a transfer" } else { "" };
+            format!("a status with view {view} and executed number {executed}{transfer}")
         }
         PeerMessage::Relay(_) => "a client's request".to_owned(),
         PeerMessage::NextKey(_) => "a voting key for the next epoch".to_owned(),
