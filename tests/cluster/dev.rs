@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Stdio};
+use std::process::{Child, Command, Stdio};
 
 /// It stops when it is dropped or waited for, because its standard input closes.
 struct Dev {
@@ -94,12 +94,17 @@ fn killed_cluster_leaves_no_process_and_the_next_one_deletes_its_files() {
     until_found("the replicas stop", || (processes_in(&killed.directory()) == 0).then_some(()));
     assert!(killed.directory().exists());
 
-    let kept = temporary.path().join("quorate-dev-kept");
-    let mut next = Dev::start(temporary.path(), &format!("--dir {}", kept.display()));
+    let [reused, copy] = ["reused", "copy"].map(|name| {
+        let path = temporary.path().join(format!("quorate-dev-{name}"));
+        let copied = Command::new("cp").arg("-a").arg(killed.directory()).arg(&path).status();
+        assert!(copied.expect("cp runs").success());
+        path
+    });
+    let mut next = Dev::start(temporary.path(), &format!("--dir {}", reused.display()));
     assert!(next.process.wait().expect("it ends").success());
     let mut next = Dev::start(temporary.path(), "");
     assert!(!killed.directory().exists() && other.directory().exists());
-    std::fs::remove_dir_all(kept).expect("it was kept");
+    [reused, copy].iter().for_each(|path| std::fs::remove_dir_all(path).expect("it was kept"));
     for dev in [&mut other, &mut next] {
         dev.etcd("localhost", "put", &json!({ "key": "YQ==" }));
         kill_process(Pid::from_child(&dev.process), Signal::TERM).expect("it runs");
@@ -113,10 +118,13 @@ fn killed_cluster_leaves_no_process_and_the_next_one_deletes_its_files() {
 fn behaviour_of_a_primary_gets_its_turn() {
     let temporary = tempfile::tempdir().expect("a directory");
     let mut dev = Dev::start(temporary.path(), "");
-    let corrupt = json!({ "replica": 0, "action": "corrupt", "behaviour": "slow-primary" });
+    let corrupt = json!({ "replica": 0, "action": "corrupt", "behaviour": "staller" });
     dev.api("POST /api/faults", &corrupt);
-    let status = dev.api("GET /api/cluster", &Value::Null);
-    // On a slow machine, the console's own probe may have ended that turn already.
-    assert!(status["reported"]["view"].as_u64() >= Some(4), "{status}");
+    let log = dev.directory().join("logs/replica-0.log");
+    until_found("it withholds its new-view", || {
+        let log = std::fs::read_to_string(&log).expect("a log");
+        log.contains("instead of a new-view").then_some(())
+    });
+    dev.etcd("localhost", "put", &json!({ "key": "YQ==" }));
     assert!(dev.process.wait().expect("it ends").success());
 }

@@ -18,7 +18,7 @@ const DEFAULT: &str = "quorate-demo";
 
 const TEMPORARY_PREFIX: &str = "quorate-dev-";
 
-/// Marks a temporary directory, once it is locked.
+/// Marks a temporary directory, once it is locked. It holds the directory's name, so that a copy is not marked.
 const TEMPORARY_MARK: &str = "temporary";
 
 /// Highest suffix of a default directory.
@@ -75,7 +75,8 @@ impl DemoDirectory {
         let temporary = is_temporary.then(create_temporary).transpose()?;
         let (directory, lock) = choose(wanted.or(temporary.as_ref().map(TempDir::path)))?;
         if is_temporary {
-            write(&directory.join(TEMPORARY_MARK), "")?;
+            let name = directory.file_name().unwrap_or_default().to_string_lossy();
+            write(&directory.join(TEMPORARY_MARK), &name)?;
         }
         // The demo shows a proposal that waits for approvals. A test makes its changes with one key.
         let (admins, history_bytes) = match purpose {
@@ -146,7 +147,8 @@ fn create_temporary() -> Result<TempDir, DemoError> {
                 .metadata()
                 .is_ok_and(|it| it.is_dir() && it.uid() == rustix::process::geteuid().as_raw());
         if is_ours
-            && entry.path().join(TEMPORARY_MARK).exists()
+            && fs::read_to_string(entry.path().join(TEMPORARY_MARK))
+                .is_ok_and(|name| entry.file_name() == *name)
             && let Ok(lock) = File::open(entry.path().join(LOCK_FILE))
             && lock.try_lock().is_ok()
         {
@@ -194,6 +196,8 @@ fn claim(directory: &Path) -> Result<(PathBuf, File), ClaimError> {
     for part in [CONFIG, KEYS, RELAYED, "data", "logs"] {
         remove_directory(&directory.join(part))?;
     }
+    fs::remove_file(directory.join(TEMPORARY_MARK))
+        .or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })?;
     fs::create_dir(directory.join(RELAYED))?;
     Ok((directory.canonicalize()?, lock))
 }
