@@ -202,6 +202,19 @@ fn readers_cannot_keep_a_cluster_file_old() {
 }
 
 #[test]
+#[ignore = "needs root, to give a file to another user"]
+fn root_gives_away_no_file_that_was_moved_to_the_name_of_the_lock() {
+    use std::os::unix::fs::{MetadataExt, chown};
+    let cluster = Cluster::create_files(frequent_checkpoints());
+    let (path, [chain, _]) = (&cluster.layout.cluster, forked_chains(&cluster));
+    let lock = path.with_extension("lock");
+    chown(path, Some(5001), None).expect("root");
+    fs::write(&lock, "a key of root").expect("a writable disk");
+    quorate_config::install_epochs(path, cluster.layout.id, chain.proofs.clone()).expect("saved");
+    assert_eq!(lock.metadata().expect("it exists").uid(), 0);
+}
+
+#[test]
 fn join_and_volume_install_later_epochs_but_no_fork() {
     let cluster = Cluster::create_files(frequent_checkpoints());
     let (layout, first, [real, fork]) =

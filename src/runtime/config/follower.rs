@@ -114,13 +114,18 @@ impl ClusterFile {
 
 /// Excludes other writers, by a private file beside the cluster file. Any user could lock a public one for good.
 fn lock(path: &Path, owner: u32) -> io::Result<File> {
+    let path = path.with_extension("lock");
     let mut options = OpenOptions::new();
-    options.append(true).create(true).mode(0o600);
-    let lock = options
-        .custom_flags(OFlags::NOFOLLOW.bits().cast_signed())
-        .open(path.with_extension("lock"))?;
-    // Root may update the file of another user.
-    fchown(&lock, Some(owner), None)?;
+    options.append(true).mode(0o600).custom_flags(OFlags::NOFOLLOW.bits().cast_signed());
+    let lock = match options.clone().create_new(true).open(&path) {
+        // Root may update the file of another user. It gives away only a lock that it has just created.
+        Ok(new) => fchown(&new, Some(owner), None).map(|()| new).inspect_err(|_| {
+            // The owner could not open it.
+            let _ = std::fs::remove_file(&path);
+        })?,
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => options.open(&path)?,
+        Err(error) => return Err(error),
+    };
     for _ in 0..LOCK_ATTEMPTS {
         match lock.try_lock() {
             Ok(()) => return Ok(lock),
