@@ -11,6 +11,9 @@ use tempfile::NamedTempFile;
 /// Bytes after which a file is synced. One long sync at the end could stall replicas on the same disk.
 const SYNC_BYTES: usize = 32 << 20;
 
+const RANDOM_CHARACTERS: usize = 6;
+const EXTENSION: &str = ".partial";
+
 /// An unbuffered temporary file beside its destination. Dropping it before [`PartialFile::commit`] deletes it.
 #[derive(Debug)]
 pub struct PartialFile {
@@ -44,7 +47,8 @@ impl PartialFile {
         options.write(true).create_new(true).mode(0o666 & access.mask());
         let temporary = tempfile::Builder::new()
             .prefix(&prefix)
-            .suffix(".partial")
+            .rand_bytes(RANDOM_CHARACTERS)
+            .suffix(EXTENSION)
             .make_in(parent(path), |path| options.open(path))?;
         Ok(PartialFile {
             temporary,
@@ -53,6 +57,12 @@ impl PartialFile {
             may_replace: true,
             unsynced_bytes: 0,
         })
+    }
+
+    /// Whether a partial file's name can have this text after the name of its destination.
+    pub fn is_suffix(text: &str) -> bool {
+        let random = text.strip_prefix('.').and_then(|rest| rest.strip_suffix(EXTENSION));
+        random.is_some_and(|random| random.len() == RANDOM_CHARACTERS)
     }
 
     pub(crate) fn file(&self) -> &File {

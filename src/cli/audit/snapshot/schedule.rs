@@ -14,7 +14,7 @@ use quorate_client::Client;
 use quorate_client::internal::{Pace, SavedSnapshot, save_snapshot};
 use quorate_core::crypto::ClusterId;
 use quorate_core::types::{Span, Timestamp};
-use quorate_durable::Access;
+use quorate_durable::{Access, PartialFile};
 use quorate_state::RawService;
 use serde::Serialize;
 use std::convert::Infallible;
@@ -159,7 +159,7 @@ impl Snapshots<'_> {
         lock.try_lock().map_err(io::Error::other)?;
         let snapshots = Snapshots { directory, cluster, _lock: lock };
         for name in snapshots.names()? {
-            if snapshots.parse_name(&name).is_some_and(|(_, rest)| rest.ends_with(".partial")) {
+            if snapshots.parse_name(&name).is_some_and(|(_, rest)| PartialFile::is_suffix(rest)) {
                 fs::remove_file(directory.join(name))?;
             }
         }
@@ -219,6 +219,7 @@ mod tests {
         let kept = [
             "2019-01-01T00-00-00Z.other.snapshot",
             "2020-01-01T00-00-00Z.ID.snapshot.gz",
+            "2020-01-01T00-00-00Z.ID.snapshot.gz.partial",
             "2020-01-01T00:00:00Z.ID.snapshot",
             "2020-01-02T00-00-00Z.ID.snapshot",
             "2020-01-03T00-00-00Z.ID.snapshot",
@@ -227,7 +228,7 @@ mod tests {
             "monday.snapshot.abc.partial",
         ];
         let deleted =
-            ["2020-01-01T23-59-59Z.ID.snapshot", "2020-01-04T00-00-00Z.ID.snapshot.abc.partial"];
+            ["2020-01-01T23-59-59Z.ID.snapshot", "2020-01-04T00-00-00Z.ID.snapshot.aBc123.partial"];
         for name in kept.iter().chain(&deleted) {
             fs::write(directory.path().join(with_id(name)), "").expect("a writable disk");
         }
