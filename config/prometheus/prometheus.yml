@@ -15,7 +15,7 @@ scrape_configs:
       - targets: ["127.0.0.1:2379"]
   - job_name: quorate-ledger
     static_configs:
-      - targets: ["127.0.0.1:7400"]
+      - targets: ["127.0.0.1:740"]
   - job_name: quorate-snapshots
     static_configs:
-      - targets: ["127.0.0.1:7401"]
+      - targets: ["127.0.0.1:741"]

@@ -6,7 +6,7 @@ use clap::{Args, Command, FromArgMatches, Subcommand};
 use quorate_kv::{KeyValue, KvOperation};
 use quorate_session::statement::Encoding;
 use quorate_state::RawService;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::{Arc, OnceLock};
 
@@ -124,10 +124,11 @@ pub fn binary_name() -> &'static str {
 
 /// The command that starts a replica. Only root can read the keys of the packaged one, which must not run as root.
 pub fn start_command(config: &str) -> String {
-    match config {
-        "/etc/quorate/config/replica.toml" => "systemctl enable --now quorate".to_owned(),
-        _ => format!("{} node --config {config}", binary_name()),
+    let packaged = Path::new("/etc/quorate/config/replica.toml");
+    if std::fs::canonicalize(config).is_ok_and(|path| path == packaged) {
+        return "systemctl enable --now quorate".to_owned();
     }
+    format!("{} node --config {config}", binary_name())
 }
 
 pub fn store_definition() -> Command {

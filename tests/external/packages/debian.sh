@@ -40,7 +40,7 @@ create_parties() {
     done
 }
 start_parties() {
-    as_operator "quorate party join out/cluster.toml --dir /etc/quorate --data /var/lib/quorate" >/dev/null
+    prints "systemctl enable" as_operator "quorate party join out/cluster.toml --dir . --data /var/lib/quorate"
     for id in 1 2 3; do
         party=$directory/${others[id - 1]}
         "$QUORATE" party join "$root/etc/quorate/out/cluster.toml" --dir "$party" --admin-port "720$id" >/dev/null
@@ -84,7 +84,12 @@ await "the ledger has the write" 60 prints works as_operator \
     "quorate ledger show /var/lib/quorate-ledger/ledger --key acme/etcd --cluster config/cluster.toml"
 await "a valid snapshot" 120 as_operator \
     "quorate snapshot verify /var/lib/quorate-snapshots/snapshots/*.snapshot --cluster config/cluster.toml"
-for port in 7400 7401; do prints "_time_seconds 1" curl --silent "127.0.0.1:$port/metrics"; done
+for port in 740 741; do prints "_time_seconds 1" curl --silent "127.0.0.1:$port/metrics"; done
+takes_port() { escaped "perl -MIO::Socket::INET -e 'IO::Socket::INET->new(LocalPort => $1, Listen => 1, ReuseAddr => 1) or die'"; }
+as_root systemctl stop quorate-ledger
+takes_port 7400
+! takes_port 740 || fail "the replica can fake the metrics of the ledger"
+as_root systemctl start quorate-ledger
 
 say "each service saves new epochs, and the replica restarts after a crash"
 as_party() { "$QUORATE" "${@:2}" --config "$directory/$1/config/client.toml"; }
