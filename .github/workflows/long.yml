@@ -13,7 +13,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [tests, go, endurance, packages, torture, simulation, fuzzers, seeded-bugs, minimum-rust]
+        part: [tests, go, applications, endurance, packages, torture, simulation, fuzzers, seeded-bugs, minimum-rust]
     runs-on: ubuntu-24.04
     timeout-minutes: 300
     steps:
@@ -22,7 +22,7 @@ jobs:
           persist-credentials: false
       - uses: ./.github/micromamba
       - uses: actions/setup-go@v5
-        if: matrix.part == 'go' || matrix.part == 'endurance'
+        if: matrix.part == 'go' || matrix.part == 'applications' || matrix.part == 'endurance'
         with:
           go-version-file: tests/go/go.mod
           cache: false

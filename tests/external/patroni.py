@@ -9,10 +9,11 @@ Usage: tests/external/patroni.py [kills]          (10 by default; each takes abo
 
 By environment: QUORATE (the program; built if not given), BASE_PORT (24100).
 
-Needs root: PostgreSQL runs as the user postgres. Installs postgresql-15 and patroni from the
+Needs root: PostgreSQL runs as the user postgres. Installs PostgreSQL and patroni from the
 distribution where they are missing. Ends only what it started, and all of that.
 """
 
+import glob
 import os
 import shutil
 import signal
@@ -26,7 +27,6 @@ import urllib.request
 
 ROOT = os.path.abspath(os.path.join(os.path.dirname(__file__), "../.."))
 BASE_PORT = int(os.environ.get("BASE_PORT", "24100"))
-BIN = "/usr/lib/postgresql/15/bin"
 NAMES = ["one", "two"]
 CONFIG = """
 scope: orders
@@ -71,7 +71,7 @@ class Cluster:
             listen = ["--listen", f"127.0.0.1:{ports['gateway']}"]
             self.start(f"gateway {name}", [quorate, "gateway", "--http-api", *config, *listen])
             with open(f"{directory}/{name}.yml", "w") as file:
-                file.write(CONFIG.format(name=name, directory=directory, bin=BIN, **ports))
+                file.write(CONFIG.format(name=name, directory=directory, bin=programs(), **ports))
 
     def rest(self, name):
         return BASE_PORT + 30 + NAMES.index(name)
@@ -137,7 +137,7 @@ class Cluster:
             time.sleep(0.2)
 
     def sql(self, name, text):
-        command = [f"{BIN}/psql", "-qtAX", "-h", "127.0.0.1", "-p", str(self.port(name)), "-U", "postgres", "-c", text]
+        command = [f"{programs()}/psql", "-qtAX", "-h", "127.0.0.1", "-p", str(self.port(name)), "-U", "postgres", "-c", text]
         environment = {**os.environ, "PGCONNECT_TIMEOUT": "2"}
         done = subprocess.run(command, capture_output=True, text=True, env=environment, timeout=30)
         return done.stdout.strip() if done.returncode == 0 else None
@@ -211,8 +211,13 @@ def run(cluster, kills):
     say(f"never two leaders; none of {len(writer.acknowledged)} rows was lost (timeline {timeline})")
 
 
+def programs():
+    """The directory with the programs of the distribution's PostgreSQL."""
+    return os.path.dirname(max(glob.glob("/usr/lib/postgresql/*/bin/initdb")))
+
+
 def main():
-    packages = [name for name in ["postgresql-15", "patroni"]
+    packages = [name for name in ["postgresql", "patroni"]
                 if subprocess.run(["dpkg", "-s", name], capture_output=True).returncode]
     if packages:
         subprocess.run(["apt-get", "update", "-qq"], check=True)
