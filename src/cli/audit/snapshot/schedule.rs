@@ -225,7 +225,7 @@ mod tests {
             "2020-01-03T00-00-00Z.ID.snapshot",
             "9000-01-01T00-00-00Z.ID.snapshot",
             "monday.snapshot",
-            "monday.snapshot.abc.partial",
+            "monday.snapshot.aBc123.partial",
         ];
         let deleted =
             ["2020-01-01T23-59-59Z.ID.snapshot", "2020-01-04T00-00-00Z.ID.snapshot.aBc123.partial"];
