@@ -4,22 +4,33 @@
 Usage: verify-receipt.py RECEIPT CLUSTER.toml
 
 Prints the proven facts as JSON. Bytes appear as a string if they are UTF-8, and otherwise as {"hex": "..."}.
-Exit status: 0 for a valid receipt, 4 for an invalid one, 2 for wrong usage or an unreadable file.
+Exit status: 0 for a valid receipt, 4 for an invalid one, 2 for wrong usage or an unreadable file, 7 for a file
+of another protocol version.
 """
 
 import datetime
 import functools
 import hashlib
 import json
+import re
 import sys
 import tomllib
 from types import SimpleNamespace as Record
 
 MAX_FILE_BYTES = 64 << 20
+VERSION = 2
 
 
 class InvalidReceipt(Exception):
     """The receipt proves nothing."""
+
+
+class OtherVersion(InvalidReceipt):
+    """A file has another protocol version. It may be valid, but this script cannot tell."""
+
+    def __init__(self, kind, version):
+        super().__init__(f"this {kind} has protocol version {version}, but this script reads only version {VERSION}: "
+                         "another release wrote it. Use the script of that release")
 
 
 class InputError(Exception):
@@ -134,8 +145,19 @@ class Reader:
         return value
 
 
+def read_header(r):
+    """Checks the version first, so that a genuine receipt of another version is not called invalid."""
+    if r.data.startswith(b"quorate receipt5"):
+        raise OtherVersion("receipt", 1)
+    header = re.match(rb"quorate receipt ([1-9][0-9]{0,4})\n", r.data)
+    require(header, f"the file does not start with 'quorate receipt {VERSION}'")
+    if int(header[1]) != VERSION:
+        raise OtherVersion("receipt", int(header[1]))
+    r.take(header.end())
+
+
 def read_file(r):
-    require(r.take(16) == b"quorate receipt5", "the file does not start with 'quorate receipt5'")
+    read_header(r)
     return Record(cluster=r.take(32), request=read_request(r), signature=r.take(64), result=r.bytes(),
                   proofs=r.list(read_proof), claim=r.with_encoding(read_claim), votes=r.list(read_vote))
 
@@ -176,6 +198,11 @@ def read_member(r):
 
 def parse_cluster(toml):
     """Returns the members of epoch 0, and the proofs that end epochs 0, 1, and so on. The file is trusted."""
+    parameters = toml.get("parameters", {})
+    # Only version 1 may omit the setting.
+    version = parameters.get("protocol_version", 1) if isinstance(parameters, dict) else None
+    if "replica" in toml and str(version) != str(VERSION):
+        raise OtherVersion("cluster file", version)
     try:
         members = [Record(replica=t["id"], name=t["name"].encode(), key=bytes.fromhex(t["key"]))
                    for t in toml["replica"]]
@@ -368,6 +395,9 @@ def main(arguments):
     except InputError as error:
         print(error, file=sys.stderr)
         return 2
+    except OtherVersion as error:
+        print(error, file=sys.stderr)
+        return 7
     except InvalidReceipt as error:
         print(f"invalid receipt: {error}", file=sys.stderr)
         return 4

@@ -1,6 +1,7 @@
 //! This binary must read the files that a cluster of each protocol version has written. They are in `tests/fixtures`.
 
 mod create;
+mod refused;
 
 use crate::support::{ReplicaProcesses, copy_directory, quorate, until_found};
 use quorate_config::{ClusterFile, base_file, ports};
@@ -35,7 +36,7 @@ fn directory(version: u16) -> PathBuf {
 
 /// Runs a check on a copy of the fixtures of each version, with the content of `expected.json`.
 fn for_each_version(check: impl Fn(&Path, &Value)) {
-    for version in version::RELEASED {
+    for version in version::BUILT_IN {
         let copy = tempfile::tempdir().expect("a directory");
         let passed = catch_unwind(AssertUnwindSafe(|| {
             copy_directory(&directory(version), copy.path());
@@ -45,7 +46,7 @@ fn for_each_version(check: impl Fn(&Path, &Value)) {
         assert!(
             passed.is_ok(),
             "A format or a rule of execution of protocol version {version} has changed, which breaks existing \
-             clusters. Undo the change, or add a version: see docs/compatibility.md. Never edit a fixture."
+             clusters. See tests/fixtures/README.md for what to do."
         );
     }
 }
@@ -106,11 +107,12 @@ fn stored_states(directory: &Path) -> Value {
     (0..4).map::<Value, _>(states).collect()
 }
 
-/// The id of the cluster if its file lists no parameters. So their defaults are part of the format.
+/// The id of the cluster if its file lists no parameters but its version. So their defaults are part of the format.
 fn id_with_default_parameters(directory: &Path) -> Value {
     let path = directory.join("cluster.toml");
     let mut table: toml::Table = fs::read_to_string(&path).expect("text").parse().expect("TOML");
-    table.remove("parameters").expect("a table");
+    let parameters = table["parameters"].as_table_mut().expect("a table");
+    parameters.retain(|name, _| name == "protocol_version");
     ClusterFile::parse(&path, &table.to_string()).expect("a valid file").id().0.to_string().into()
 }
 

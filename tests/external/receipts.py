@@ -67,7 +67,8 @@ def judge(binary, receipt, cluster, directory, case):
     (directory / "cluster.toml").write_text(cluster)
     command = [binary, "receipt", "verify", directory / "receipt", "--cluster", directory / "cluster.toml"]
     run = subprocess.run([*command, "-o", "json"], capture_output=True, text=True, errors="replace", timeout=60)
-    if run.returncode not in (0, 4):
+    # A changed header may name another protocol version.
+    if run.returncode not in (0, 4) and "this receipt has protocol version" not in run.stderr:
         sys.exit(f"{case}: the binary exited with {run.returncode}: {run.stderr.strip()}")
     by_binary = {fact: json.loads(run.stdout)["proven"][fact] for fact in FACTS} if run.returncode == 0 else None
     try:
@@ -81,8 +82,18 @@ def judge(binary, receipt, cluster, directory, case):
     return by_script
 
 
+def check_version_1_is_refused(current):
+    old = ROOT / "tests/fixtures/refused-v1"
+    for receipt, cluster in [(old, old), (old, current), (current, old)]:
+        command = [sys.executable, ROOT / "scripts/verify-receipt.py", receipt / "receipt", cluster / "cluster.toml"]
+        run = subprocess.run(command, capture_output=True, text=True, timeout=60)
+        if run.returncode != 7 or "has protocol version 1" not in run.stderr:
+            sys.exit(f"version 1: the script exited with {run.returncode}: {run.stderr.strip()}")
+
+
 def main(binary, directory):
     paths = sorted(ROOT.glob("tests/fixtures/v*/cluster/receipt*")) or sys.exit("no receipts in tests/fixtures")
+    check_version_1_is_refused(paths[0].parent)
     # A transaction whose comparison failed has a result that is no refusal, either.
     assert verifier.describe((1).to_bytes(8, "little"), bytes(16), [])["outcome"] == "not interpreted"
     mutants = valid = 0

@@ -1,6 +1,6 @@
 //! `quorate evidence`: evidence against faulty replicas, from the cluster or from a file.
 
-use super::offline::OfflineArgs;
+use super::offline::{OfflineArgs, unverified};
 use crate::globals::{Globals, on_runtime};
 use crate::output::Output;
 use crate::{Exit, Failure, files};
@@ -145,7 +145,7 @@ fn show(globals: &Globals, id: &str, save: Option<&Path>) -> Result<(), Failure>
 fn verify(globals: &Globals, file: &Path, offline: &OfflineArgs) -> Result<(), Failure> {
     let verifier = Verifier::new(offline.genesis(globals)?, Ed25519);
     let conflict = verify_evidence(&verifier, &files::read(file)?)
-        .map_err(|error| Failure::not_verified(format!("{}: {error}", file.display())))?;
+        .map_err(|error| unverified(file, &error))?;
     let report = conflict.report();
     globals.output().show(&report)
 }
@@ -174,7 +174,7 @@ impl From<DismissError> for Failure {
     fn from(error: DismissError) -> Failure {
         match error {
             DismissError::NotFound | DismissError::CurrentEpoch => Failure::refused(error),
-            DismissError::Io(_) => Failure::local(error),
+            DismissError::Io(_) | DismissError::Storage(_) => Failure::local(error),
         }
     }
 }

@@ -9,10 +9,10 @@ use quorate_config::ClusterFile;
 use quorate_core::panic_guard::catch_panic;
 use quorate_ledger::{Audit, FileError};
 use quorate_message::VerifiedGenesis;
-use quorate_session::statement::Report;
+use quorate_session::statement::{Report, VerifyError};
 use quorate_state::RawService;
 use std::fmt::Display;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 // The genesis never comes from the files that are checked: their author could have made it up.
@@ -63,6 +63,16 @@ impl From<FileError> for Failure {
     fn from(error: FileError) -> Failure {
         Failure::new(if error.is_invalid() { Exit::NotVerified } else { Exit::Local }, error)
     }
+}
+
+/// The failure for a receipt, a proof or evidence that was not verified.
+pub fn unverified(file: &Path, error: &VerifyError) -> Failure {
+    let exit = match error {
+        // The file may be genuine, so a script must not take it for a forgery.
+        VerifyError::Version(_) => Exit::Local,
+        _ => Exit::NotVerified,
+    };
+    Failure::new(exit, format!("{}: {error}", file.display()))
 }
 
 /// The failure for files without a state or batch. The subject includes its verb.

@@ -1,6 +1,6 @@
 //! `quorate receipt`: verifies receipts and proofs offline.
 
-use super::offline::OfflineArgs;
+use super::offline::{OfflineArgs, unverified};
 use crate::globals::Globals;
 use crate::{Failure, files};
 use clap::{Args, Subcommand};
@@ -48,9 +48,7 @@ impl Verify {
     pub fn run(&self, globals: &Globals) -> Result<(), Failure> {
         let verifier = ReceiptVerifier::from_genesis(self.offline.genesis(globals)?);
         let bytes = files::read(&self.file)?;
-        let statement = verifier
-            .verify(&bytes)
-            .map_err(|error| Failure::not_verified(format!("{}: {error}", self.file.display())))?;
+        let statement = verifier.verify(&bytes).map_err(|error| unverified(&self.file, &error))?;
         globals.output().show(&statement.report())
     }
 }

@@ -34,7 +34,7 @@ impl From<PublicFileError> for Failure {
     fn from(error: PublicFileError) -> Failure {
         use PublicFileError as E;
         match error {
-            E::Read(..) => Failure::local(error),
+            E::Read(..) | E::Version(..) => Failure::local(error),
             E::Malformed { .. } | E::Forged(_) => Failure::not_verified(error),
         }
     }
@@ -48,7 +48,9 @@ impl From<SetupError> for Failure {
             E::Init(I::Host(_) | I::Ports(_) | I::Config(_) | I::Clients(_)) | E::OldParty(_) => {
                 Failure::usage(error)
             }
-            E::Received(ConfigError::Read { .. }) => Failure::local(error),
+            E::Received(ConfigError::Read { .. } | ConfigError::Version { .. }) => {
+                Failure::local(error)
+            }
             E::Received(_) | E::Clients(_) | E::Update { error: InstallError::Fork, .. } => {
                 Failure::not_verified(error)
             }

@@ -145,7 +145,7 @@ impl From<&SigningDomain> for SigningDomain {
     }
 }
 
-/// The domain tag of a signature: the kind of message and the protocol version (ID-2).
+/// The domain tag of a signature: the kind of message (ID-2).
 ///
 /// Its length is fixed, so no tag is a prefix of another.
 pub type Tag = [u8; 16];

@@ -1,6 +1,7 @@
 //! The vocabulary of all other crates: numbers and times, the wire encoding, keys and signatures.
 
 pub mod crypto;
+pub mod format;
 pub mod hex;
 #[cfg(feature = "testing")]
 pub mod model;

@@ -5,8 +5,9 @@
 use super::epoch::EpochProof;
 use super::vote::Evidence;
 use bincode::{Decode, Encode};
+use quorate_core::format::{DecodeError, Format};
 use quorate_core::types::ReplicaId;
-use quorate_core::wire::{self, List, Malformed};
+use quorate_core::wire::{self, List};
 
 /// Evidence for holders of the genesis, who do not know the epoch (EP-9).
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
@@ -16,18 +17,15 @@ pub struct SavedEvidence {
     pub evidence: Evidence,
 }
 
-/// Magic bytes and format version at the start of an evidence file.
-const FILE_HEADER: &[u8; 17] = b"quorate evidence2";
-
 impl SavedEvidence {
     /// Encodes the record for a file.
     pub fn to_bytes(&self) -> Vec<u8> {
-        [FILE_HEADER, wire::encode(self).as_slice()].concat()
+        [Format::Evidence.header().into_bytes(), wire::encode(self)].concat()
     }
 
     /// Decodes a file without verifying it; `None` if it does not start like an evidence file.
-    pub fn from_bytes(bytes: &[u8]) -> Option<Result<SavedEvidence, Malformed>> {
-        Some(wire::decode(bytes.strip_prefix(FILE_HEADER)?, wire::MAX_BYTES))
+    pub fn from_bytes(bytes: &[u8]) -> Option<Result<SavedEvidence, DecodeError>> {
+        Format::Evidence.decode(bytes)
     }
 }
 

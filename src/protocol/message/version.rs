@@ -1,16 +1,17 @@
 //! The protocol versions that this binary supports (EP-15). `docs/compatibility.md` says what a version covers.
 
+use quorate_core::format;
 use quorate_core::types::Digest;
 
-/// The versions of releases that this binary supports, in ascending order.
-pub const RELEASED: [u16; 1] = [1];
+/// The versions that every build of this binary supports, in ascending order.
+pub const BUILT_IN: [u16; 1] = [format::VERSION];
 
 /// The version of new clusters.
-pub const DEFAULT: u16 = RELEASED[RELEASED.len() - 1];
+pub const DEFAULT: u16 = BUILT_IN[BUILT_IN.len() - 1];
 
 /// The versions that this process supports, in ascending order.
 pub fn supported() -> Vec<u16> {
-    let versions = RELEASED.into_iter();
+    let versions = BUILT_IN.into_iter();
     #[cfg(feature = "testing")]
     let versions = versions.chain(testing::is_enabled().then_some(testing::VERSION));
     versions.collect()
@@ -18,7 +19,7 @@ pub fn supported() -> Vec<u16> {
 
 /// Whether this process supports a version.
 pub fn is_supported(version: u16) -> bool {
-    RELEASED.contains(&version) || supported().contains(&version)
+    BUILT_IN.contains(&version) || supported().contains(&version)
 }
 
 /// The highest version that this process supports.

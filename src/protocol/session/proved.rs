@@ -11,8 +11,9 @@
 use super::epoch_proofs::{explain, verifier_after};
 use bincode::{Decode, Encode};
 use quorate_core::crypto::Scheme;
+use quorate_core::format::{DecodeError, Format};
 use quorate_core::types::{ClientId, Seq, Timestamp};
-use quorate_core::wire::{self, Blob, List, Malformed};
+use quorate_core::wire::{self, Blob, List};
 use quorate_message::epoch::{PROTOCOL, agreed_time};
 use quorate_message::{CheckpointCertificate, EpochProof, Reject, Verified, Verifier};
 use quorate_state::state::system_key;
@@ -42,9 +43,6 @@ impl ProvedAnswer {
         self.certificate.seq()
     }
 }
-
-/// The first bytes of each saved proof, with the version of the format.
-const HEAD: &[u8; 14] = b"quorate proof2";
 
 /// An answer with its proof, to be saved in a file and shown to others.
 ///
@@ -76,15 +74,15 @@ impl SavedProof {
 
     /// Encodes the proof for a file.
     pub fn to_bytes(&self) -> Vec<u8> {
-        let mut bytes = HEAD.to_vec();
+        let mut bytes = Format::Proof.header().into_bytes();
         wire::encode_into(self, &mut bytes);
         bytes
     }
 
     /// Decodes a proof; `None` if the bytes do not start like one.
     #[doc(hidden)]
-    pub fn from_bytes(bytes: &[u8]) -> Option<Result<SavedProof, Malformed>> {
-        Some(wire::decode(bytes.strip_prefix(HEAD)?, wire::MAX_BYTES))
+    pub fn from_bytes(bytes: &[u8]) -> Option<Result<SavedProof, DecodeError>> {
+        Format::Proof.decode(bytes)
     }
 
     /// Verifies the proof, and computes the answer.

@@ -11,18 +11,13 @@
 use super::epoch_proofs::{explain, verifier_after};
 use bincode::{Decode, Encode};
 use quorate_core::crypto::{ClusterId, PublicKey, Scheme};
+use quorate_core::format::{Format, VersionError};
 use quorate_core::name::Name;
 use quorate_core::types::{
     ClientId, Digest, Epoch, ReplicaId, RequestNumber, Seq, SessionId, Timestamp,
 };
 use quorate_core::wire::{self, Blob, List, Malformed};
 use quorate_message::{EpochProof, ReceiptCertificate, Reject, Request, Signed, Verifier};
-
-/// The first bytes of each encoded receipt.
-const HEAD: &[u8; 15] = b"quorate receipt";
-
-/// The version of the format; it follows the head.
-const VERSION: u8 = b'5';
 
 /// The proof that an operation was executed, to be saved and shown to others.
 ///
@@ -62,21 +57,14 @@ impl Receipt {
 
     /// Encodes the receipt for a file or a message.
     pub fn to_bytes(&self) -> Vec<u8> {
-        let mut bytes = HEAD.to_vec();
-        bytes.push(VERSION);
+        let mut bytes = Format::Receipt.header().into_bytes();
         wire::encode_into(self, &mut bytes);
         bytes
     }
 
     /// Decodes a receipt. Does not verify it.
     pub fn from_bytes(bytes: &[u8]) -> Result<Receipt, ReceiptFormatError> {
-        let (version, content) = bytes
-            .strip_prefix(HEAD)
-            .and_then(<[u8]>::split_first)
-            .ok_or(ReceiptFormatError::NoHead)?;
-        if *version != VERSION {
-            return Err(ReceiptFormatError::OtherVersion);
-        }
+        let content = Format::Receipt.strip_header(bytes)?.ok_or(ReceiptFormatError::NoHead)?;
         wire::decode(content, wire::MAX_BYTES).map_err(ReceiptFormatError::Malformed)
     }
 }
@@ -93,12 +81,9 @@ pub enum ReceiptFormatError {
     /// The bytes do not start like a receipt.
     #[error("this is no receipt; check the name of the file")]
     NoHead,
-    /// The receipt has another version of the format.
-    #[error(
-        "this receipt has another version of the format; verify it with the version of quorate \
-         that wrote it"
-    )]
-    OtherVersion,
+    /// The receipt has another protocol version. It may be valid.
+    #[error(transparent)]
+    OtherVersion(#[from] VersionError),
     /// The bytes after the head are damaged.
     #[error("this receipt is damaged: part of the file is missing or was changed ({0})")]
     Malformed(Malformed),

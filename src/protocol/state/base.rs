@@ -1,6 +1,6 @@
 //! The **base**: what a restored cluster keeps of an earlier cluster's state (RS-3).
 //!
-//! It has the service's data, the clients' records, the policies and the timers, all stamped 0. Its file is a magic
+//! It has the service's data, the clients' records, the policies and the timers, all stamped 0. Its file is a header
 //! line, and then the entries in the order of their keys. Each key and value follows its length, which has four
 //! little-endian bytes. The genesis names the digest of the tree, so the file needs no checksum.
 
@@ -12,12 +12,11 @@ use super::timers::{self, Timer};
 use super::tree::{Entry, KeyRange, Stamps, Tree};
 use super::work::Meter;
 use super::{RawService, Snapshot};
+use quorate_core::format::{Format, MAX_HEADER_BYTES, VersionError};
 use quorate_core::types::{ClientId, Digest, MAX_CLIENTS, Seq};
 use quorate_core::wire::{self, Blob, MAX_BYTES};
 use std::collections::BTreeSet;
 use std::io::{self, BufRead, Read, Write};
-
-const MAGIC: &[u8] = b"quorate base 1\n";
 
 /// The data, clients, policies and timers with which a restored cluster starts.
 #[derive(Clone, Debug)]
@@ -33,6 +32,8 @@ pub enum BaseError {
     Malformed,
     #[error("it was changed, or belongs to another cluster")]
     Digest,
+    #[error(transparent)]
+    Version(#[from] VersionError),
     #[error(transparent)]
     Io(io::Error),
 }
@@ -81,11 +82,9 @@ impl Base {
 
     /// Reads the file of the base with this digest.
     pub fn read(mut input: impl BufRead, digest: Digest) -> Result<Base, BaseError> {
-        let mut magic = [0; MAGIC.len()];
-        input.read_exact(&mut magic)?;
-        if magic != MAGIC {
-            return Err(BaseError::Malformed);
-        }
+        let mut header = Vec::new();
+        input.by_ref().take(MAX_HEADER_BYTES as u64).read_until(b'\n', &mut header)?;
+        Format::Base.strip_header(&header)?.ok_or(BaseError::Malformed)?;
         let mut result = Ok(());
         let entries = std::iter::from_fn(|| {
             read_entry(&mut input).map_err(|error| result = Err(error)).ok().flatten()
@@ -106,7 +105,7 @@ impl Base {
 
     /// Writes the file.
     pub fn write(&self, out: &mut impl Write) -> io::Result<()> {
-        out.write_all(MAGIC)?;
+        out.write_all(Format::Base.header().as_bytes())?;
         for (key, entry) in self.tree.range(&KeyRange::all()) {
             for bytes in [key, &entry.value] {
                 let length = u32::try_from(bytes.len()).map_err(io::Error::other)?;
@@ -121,7 +120,7 @@ impl Base {
     pub fn file_bytes(&self) -> u64 {
         let entries = self.tree.range(&KeyRange::all());
         let sizes = entries.map(|(key, entry)| (8 + key.len() + entry.value.len()) as u64);
-        MAGIC.len() as u64 + sizes.sum::<u64>()
+        Format::Base.header().len() as u64 + sizes.sum::<u64>()
     }
 
     pub fn digest(&self) -> Digest {

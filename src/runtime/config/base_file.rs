@@ -2,7 +2,7 @@
 
 use super::{ConfigError, InitError, beside, regular, wrong};
 use quorate_message::Origin;
-use quorate_state::Base;
+use quorate_state::{Base, BaseError};
 use std::io::{self, BufReader, BufWriter, Read, Write};
 use std::path::{Path, PathBuf};
 
@@ -29,15 +29,15 @@ pub fn load(
     };
     let total = file.metadata().map_or(0, |metadata| metadata.len());
     let file = Counting { inner: file, done: 0, total, progress };
-    Base::read(BufReader::with_capacity(BUFFER_BYTES, file), origin.base).map(Some).map_err(
-        |error| {
+    match Base::read(BufReader::with_capacity(BUFFER_BYTES, file), origin.base) {
+        Ok(base) => Ok(Some(base)),
+        Err(BaseError::Version(error)) => Err(ConfigError::Version { path, error }),
+        Err(error) => {
+            let problem = format!("this is not the state that the cluster file names ({error})");
             let fix = "copy it again, or repeat 'quorate snapshot restore'";
-            wrong(
-                &path,
-                format!("this is not the state that the cluster file names ({error}): {fix}"),
-            )
-        },
-    )
+            Err(wrong(&path, format!("{problem}: {fix}")))
+        }
+    }
 }
 
 /// Writes the base beside a cluster file, and returns its path. `progress` is as for [`load`].

@@ -4,13 +4,14 @@ use super::parameter_table::ParameterTable;
 use super::parse::{Kind, parse};
 use super::{ConfigError, Grant, read, template, wrong};
 use quorate_core::crypto::{ClusterId, Ed25519, PublicKey};
+use quorate_core::format::{Format, RETIRED_VERSION, VersionError};
 use quorate_core::hex::unhex;
 use quorate_core::name::Name;
 use quorate_core::types::{ClientId, Digest, Seq};
 use quorate_core::wire;
 use quorate_message::address::is_address;
 use quorate_message::genesis::{ClientProfile, Genesis};
-use quorate_message::{Admins, EpochProof, Origin, Parameters, VerifiedGenesis};
+use quorate_message::{Admins, EpochProof, Origin, Parameters, VerifiedGenesis, version};
 use quorate_net::Directory;
 use quorate_net::directory::BadDirectory;
 use quorate_state::Rights;
@@ -164,6 +165,7 @@ impl ClusterFile {
 
     /// Parses and checks the text of a file. Errors name the path.
     pub fn parse(path: &Path, text: &str) -> Result<ClusterFile, ConfigError> {
+        require_version(path, text)?;
         let raw: RawCluster = parse(Kind::Cluster, path, text)?;
         let file = raw.checked().map_err(|what| wrong(path, what))?;
         file.directory_of(path)?;
@@ -226,6 +228,35 @@ impl ClusterFile {
     /// The same as [`ClusterFile::directory`], with errors that name the path.
     pub fn directory_of(&self, path: &Path) -> Result<Directory, ConfigError> {
         self.directory().map_err(|error| ConfigError::Cluster { path: path.to_path_buf(), error })
+    }
+}
+
+/// Refuses the file of a cluster that this binary cannot serve, before its other settings are read: they may
+/// differ between versions.
+///
+/// The file names the version with which the cluster was founded. The cluster may have switched to a later one since
+/// (EP-15), so this binary need not support that version. But no cluster can switch from the retired version, and
+/// none can switch to a lower one.
+fn require_version(path: &Path, text: &str) -> Result<(), ConfigError> {
+    let Some(found) = declared_version(text) else { return Ok(()) };
+    if found == RETIRED_VERSION || found > version::highest() {
+        let error = VersionError { format: Format::Cluster, found };
+        return Err(ConfigError::Version { path: path.to_owned(), error });
+    }
+    Ok(())
+}
+
+/// `None` if the text is no cluster file, or its version is no number. The parser then explains the mistake.
+fn declared_version(text: &str) -> Option<u16> {
+    let table: toml::Table = toml::from_str(text).ok()?;
+    if Kind::in_table(&table) != Some(Kind::Cluster) {
+        return None;
+    }
+    match table.get("parameters").and_then(|parameters| parameters.get("protocol_version")) {
+        // Only in that version is the setting optional.
+        None => Some(RETIRED_VERSION),
+        Some(toml::Value::String(number)) => number.parse().ok(),
+        Some(number) => number.as_integer()?.try_into().ok(),
     }
 }
 

@@ -39,6 +39,7 @@ pub use keys::{KeyError, KeyFiles, Keys, ReplicaKeys};
 pub use service::ServiceDirectories;
 pub use warning::ConfigWarning;
 
+use quorate_core::format::VersionError;
 use quorate_net::directory::BadDirectory;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -81,6 +82,14 @@ pub enum ConfigError {
         found: &'static str,
         /// Required kind.
         wanted: &'static str,
+    },
+    /// The file has another protocol version. It may be valid.
+    #[error("{path}: {error}")]
+    Version {
+        /// Path of the file.
+        path: PathBuf,
+        /// The version, and what to do.
+        error: VersionError,
     },
     /// A value is invalid.
     #[error("{path}: {what}")]

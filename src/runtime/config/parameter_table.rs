@@ -5,7 +5,7 @@ use quorate_message::parameters::{Parameter, ParameterValue, Parameters};
 use serde::de::{Deserialize, DeserializeSeed, Deserializer, Error, MapAccess, Visitor};
 use std::fmt;
 
-/// Missing parameters have their defaults.
+/// Missing parameters have their defaults. `ClusterFile::parse` requires `protocol_version`.
 #[derive(Default)]
 pub(crate) struct ParameterTable(pub Parameters);
 

@@ -19,7 +19,7 @@ impl Kind {
         Ok(Kind::in_table(&table).unwrap_or(Kind::Cluster))
     }
 
-    fn in_table(table: &toml::Table) -> Option<Kind> {
+    pub(super) fn in_table(table: &toml::Table) -> Option<Kind> {
         let has = |key: &str| table.contains_key(key);
         if has("data") || has("admin") {
             Some(Kind::Replica)

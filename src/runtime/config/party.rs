@@ -5,10 +5,12 @@ use super::parse::printable_message;
 use super::template::{quoted, quoted_list};
 use super::{ConfigError, Grant, read, wrong};
 use quorate_core::crypto::{Check, Ed25519, PublicKey, Scheme, SecretKey, Signature, Signer};
+use quorate_core::format::{self, Format, RETIRED_VERSION, VersionError};
 use quorate_core::hex::{hex, unhex};
 use quorate_core::name::Name;
 use quorate_message::{PartyKeys, PartyRequest};
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -81,6 +83,9 @@ pub struct PartyFile {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RawParty {
+    /// [`require_version`] has checked it.
+    #[serde(rename = "protocol_version")]
+    _version: u16,
     name: String,
     address: String,
     allow: Vec<String>,
@@ -108,6 +113,8 @@ impl PartyFile {
     /// Loads a file, and verifies its signatures.
     pub fn load(path: &Path) -> Result<PartyFile, ConfigError> {
         let text = read(path)?;
+        require_version(&text)
+            .map_err(|error| ConfigError::Version { path: path.to_owned(), error })?;
         let raw: RawParty = toml::from_str(&text).map_err(|error| {
             let what = printable_message(&error);
             wrong(path, format!("not a party file ({what}): 'quorate party new' writes one"))
@@ -146,6 +153,7 @@ impl PartyFile {
             "# A party of a Quorate cluster. This file contains no secrets: send it to the\n\
              # other parties. Do not edit it: each key has signed all fields.\n\n",
         );
+        text += &format!("protocol_version = {}\n", format::VERSION);
         for (field, value) in self.founder.fields() {
             text += &format!("{field} = {value}\n");
         }
@@ -157,6 +165,21 @@ impl PartyFile {
         }
         text
     }
+}
+
+/// Refuses a party file of another version, before its fields and signatures are read.
+fn require_version(text: &str) -> Result<(), VersionError> {
+    /// What the party files of all versions have in common.
+    #[derive(Deserialize)]
+    struct Declared {
+        /// Only the retired version lacks it.
+        protocol_version: Option<u16>,
+        #[serde(rename = "signatures")]
+        _signatures: IgnoredAny,
+    }
+    // The caller explains why another text is no party file.
+    let Ok(declared) = toml::from_str::<Declared>(text) else { return Ok(()) };
+    Format::Party.require_version(declared.protocol_version.unwrap_or(RETIRED_VERSION))
 }
 
 impl RawParty {

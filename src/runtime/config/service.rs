@@ -51,13 +51,17 @@ fn move_to(directory: &Path, file: &Path) -> PathBuf {
 /// Replaces a service's copy of a cluster file by the configured one, and returns the result.
 ///
 /// Only the copy's later epochs stay: they are verified, while its addresses are not. A copy that is damaged, or
-/// belongs to another cluster, has none.
+/// belongs to another cluster, has none. A copy of another protocol version is refused: it may hold the latest
+/// epochs of a cluster that another release still serves.
 pub(crate) fn refresh_copy(
     mut configured: ClusterFile,
     path: &Path,
 ) -> Result<ClusterFile, ConfigError> {
     let failed = |error| ConfigError::Copy { path: path.to_owned(), error };
-    let copy = ClusterFile::load(path).ok().filter(|copy| copy.id() == configured.id());
+    let copy = match ClusterFile::load(path) {
+        Err(error @ ConfigError::Version { .. }) => return Err(error),
+        loaded => loaded.ok().filter(|copy| copy.id() == configured.id()),
+    };
     if let Some(copy) = &copy {
         copy.require_same_history(&configured.epoch_proofs).map_err(failed)?;
         if copy.epoch_proofs.len() > configured.epoch_proofs.len() {

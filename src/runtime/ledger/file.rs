@@ -71,10 +71,15 @@ impl FileError {
 
     /// Whether the contents are invalid. Otherwise they could not be read or written.
     pub fn is_invalid(&self) -> bool {
-        use Problem::{Io, Locked, NoSegments, NotAFile, Replay};
+        use Problem::{Format, Io, Locked, NoSegments, NotAFile, Replay};
         !matches!(
             self.problem,
-            Io(_) | NotAFile | NoSegments | Locked | Replay(ReplayError::Version(..))
+            Io(_)
+                | NotAFile
+                | NoSegments
+                | Locked
+                | Format(FormatError::Version(_))
+                | Replay(ReplayError::Version(..))
         )
     }
 }

@@ -11,6 +11,7 @@
 //! Only [`Replay`](crate::Replay) finds forgeries.
 
 use quorate_core::crypto::ClusterId;
+use quorate_core::format::{self, Format, VersionError};
 use quorate_core::types::{Digest, ReplicaId};
 use quorate_core::wire::{self, MAX_BYTES, Malformed};
 use quorate_message::LedgerRecord;
@@ -18,8 +19,8 @@ use std::io::{self, Read, Seek, SeekFrom, Write};
 
 const MAGIC: &[u8; 14] = b"quorate ledger";
 
-/// The version of the format.
-pub const VERSION: u8 = 1;
+/// The protocol version, as the header stores it.
+const VERSION: u8 = format::VERSION as u8;
 
 const HEADER_BYTES: usize = MAGIC.len() + 2 + CHECKSUM_BYTES;
 const LABEL_BYTES: usize = 3;
@@ -51,9 +52,7 @@ impl Header {
     fn from_bytes(bytes: &[u8]) -> Result<Header, FormatError> {
         let rest = bytes.strip_prefix(MAGIC).ok_or(FormatError::NoHeader)?;
         let [version, kind, cluster @ ..] = rest else { return Err(FormatError::NoHeader) };
-        if *version != VERSION {
-            return Err(FormatError::Version(*version));
-        }
+        Format::Ledger.require_version(u16::from(*version))?;
         let kinds = [Kind::Snapshot, Kind::Disk, Kind::Ledger];
         let kind = *kinds.get(usize::from(*kind)).ok_or(FormatError::NoHeader)?;
         let cluster = cluster.try_into().map_err(|_| FormatError::Truncated { offset: 0 })?;
@@ -106,10 +105,8 @@ impl DiskLabel {
 pub enum FormatError {
     #[error("not a snapshot or ledger, or its first bytes are damaged: check the file name")]
     NoHeader,
-    #[error(
-        "the file has format version {0}, but this binary reads {VERSION}: use another release"
-    )]
-    Version(u8),
+    #[error(transparent)]
+    Version(#[from] VersionError),
     #[error("the file is incomplete after byte {offset}: it was cut off, so use another copy")]
     Truncated { offset: u64 },
     #[error(

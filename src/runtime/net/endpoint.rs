@@ -250,11 +250,17 @@ impl Endpoint {
         let written = writer.write(&[hello]).await;
         let answer: HelloResponse = first_message(&mut reader).await?;
         written.map_err(failed)?;
+        let version = self.shared.directory.protocol_version();
         let process = match answer {
             HelloResponse::Welcome(hello) => {
-                let version = self.shared.directory.protocol_version();
                 self.shared.hello.check(&hello, principal, version)?;
                 hello.process
+            }
+            // The reason of an outdated replica asks us to upgrade, although it is the one that must.
+            HelloResponse::Refused(hello, _) if hello.is_older_than(version) => {
+                let supported = hello.versions.0;
+                let mismatch = Refusal::VersionMismatch { principal, supported, version };
+                return Err(Refusal::RefusedByPeer(mismatch.to_string()));
             }
             HelloResponse::Refused(_, reason) => {
                 return Err(Refusal::RefusedByPeer(sanitize(&reason)));

@@ -18,10 +18,10 @@ const MAX_TEXT_BYTES: usize = 1 << 10;
 /// Digests of the parts of a cluster file that must be equal.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 pub(crate) struct Fingerprints {
-    name: Blob,
-    replicas: Digest,
-    clients: Digest,
-    parameters: Digest,
+    pub name: Blob,
+    pub replicas: Digest,
+    pub clients: Digest,
+    pub parameters: Digest,
 }
 
 impl Fingerprints {
@@ -117,6 +117,11 @@ impl Hello {
             process,
             fingerprints: Fingerprints::of(directory),
         }
+    }
+
+    /// Whether the peer supports neither this protocol version nor a later one.
+    pub fn is_older_than(&self, version: u16) -> bool {
+        self.versions.iter().all(|offered| *offered < version)
     }
 
     /// Checks the peer's hello against the member whose TLS key it has shown, and the protocol

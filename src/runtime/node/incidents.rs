@@ -189,10 +189,14 @@ pub enum DismissError {
         "cannot use the data directory ({0}): run this command on the replica's host, as its user"
     )]
     Io(#[from] io::Error),
+    /// The data directory has another protocol version.
+    #[error(transparent)]
+    Storage(#[from] quorate_storage::StorageError),
 }
 
 /// Dismisses incidents, whether the node runs or not. Returns the new paths of their files.
 pub fn dismiss(data: &Path, what: Dismissal) -> Result<Vec<PathBuf>, DismissError> {
+    quorate_storage::require_version(data)?;
     let (mut dismissed, mut refusal) = (Vec::new(), DismissError::NotFound);
     for (path, kept) in read_all(data)? {
         match (kept.incident, what) {

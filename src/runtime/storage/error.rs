@@ -1,5 +1,6 @@
 //! Storage errors, as an operator reads them.
 
+use quorate_core::format::{Format, RETIRED_VERSION, VersionError};
 use quorate_core::types::{ReplicaId, Seq};
 use rustix::io::Errno;
 use std::io;
@@ -170,10 +171,7 @@ pub enum StorageError {
         cluster: String,
     },
     /// Another version of this program wrote the data.
-    #[error(
-        "{} has format {found}, but this program reads format {expected}: use the version that wrote it",
-        path.display()
-    )]
+    #[error("{}: {}", path.display(), describe_other_version(*found, *expected))]
     OtherVersion {
         path: PathBuf,
         /// The version found.
@@ -240,6 +238,17 @@ impl StorageError {
             _ => StorageError::Failed { doing, path, error },
         }
     }
+}
+
+/// The files of a data directory number their own formats. All lower numbers belong to the retired protocol version.
+fn describe_other_version(found: u32, expected: u32) -> String {
+    if found < expected {
+        return VersionError { format: Format::DataDirectory, found: RETIRED_VERSION }.to_string();
+    }
+    format!(
+        "this file has format {found}, but this binary reads format {expected}: a later release wrote \
+         it. Use that release, or a newer one"
+    )
 }
 
 /// Describes why the file cannot be written, and the fix.

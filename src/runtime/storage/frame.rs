@@ -35,8 +35,8 @@ pub(super) const SECTOR_BYTES: usize = 512;
 /// The last byte of a body. A frame that ends in zeros was written in part.
 pub(super) const END: u8 = 0xa5;
 
-/// Version of this format.
-pub(super) const VERSION: u32 = 2;
+/// Version of this format. The manifest has it too, where it stands for the whole data directory.
+pub(super) const VERSION: u32 = 3;
 
 const MAGIC: &[u8; 8] = b"QUORLOG\0";
 const HEADER_FIELDS: usize = 8 + 4 + 4 + 32 + 16 + 8 + 4;
@@ -74,6 +74,15 @@ fn read_u64(bytes: &[u8], at: usize) -> u64 {
     u64::from_le_bytes(bytes[at..at + 8].try_into().expect("8 bytes"))
 }
 
+/// Checks the version with which a [`Name`] begins.
+pub(super) fn require_version(name: &[u8]) -> Result<(), BadHeader> {
+    let version = name.first_chunk().ok_or(BadHeader::NotALog)?;
+    match u32::from_le_bytes(*version) {
+        VERSION => Ok(()),
+        other => Err(BadHeader::OtherVersion(other)),
+    }
+}
+
 impl Name {
     /// Appends the fields that begin a segment's header and the manifest.
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
@@ -85,10 +94,7 @@ impl Name {
 
     /// Reads the 56 bytes that [`Name::encode`] wrote.
     pub(super) fn decode(bytes: &[u8]) -> Result<Name, BadHeader> {
-        match read_u32(bytes, 0) {
-            VERSION => {}
-            other => return Err(BadHeader::OtherVersion(other)),
-        }
+        require_version(bytes)?;
         let replica = u16::try_from(read_u32(bytes, 4)).map_err(|_| BadHeader::NotALog)?;
         let cluster = bytes[8..40].try_into().expect("32 bytes");
         let random = bytes[40..56].try_into().expect("16 bytes");

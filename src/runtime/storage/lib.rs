@@ -173,6 +173,8 @@ impl Storage {
         if directory.exists() && !directory.is_dir() {
             return Err(StorageError::NotADirectory { path: directory.to_owned() });
         }
+        // Taking the lock already writes to the directory.
+        require_version(directory)?;
         ensure_directory(&OsFileSystem, directory)?;
         lock::require_private(directory)?;
         let lock = Lock::take(directory)?;
@@ -309,6 +311,15 @@ impl Storage {
     /// Number of states that are queued for writing.
     pub fn states_waiting(&self) -> usize {
         self.state_writer.waiting()
+    }
+}
+
+/// Refuses a data directory of another protocol version, and changes nothing in it.
+pub fn require_version(directory: &Path) -> Result<(), StorageError> {
+    match manifest::Manifest::read(&OsFileSystem, &directory.join("log")) {
+        Err(error @ StorageError::OtherVersion { .. }) => Err(error),
+        // Opening the directory reports all other problems, in the order that helps an operator most.
+        _ => Ok(()),
     }
 }
 

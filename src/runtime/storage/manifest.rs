@@ -1,8 +1,11 @@
 //! The list of the log's segments, so that a missing one is noticed.
+//!
+//! The manifest also tells the version of the data directory. So in every version, it begins with the magic bytes and
+//! the version, and ends with a checksum of all bytes before it.
 
 use super::error::StorageError;
 use super::file_system::FileSystem;
-use super::frame::{BadHeader, Name, VERSION};
+use super::frame::{BadHeader, Name, VERSION, require_version};
 use std::path::{Path, PathBuf};
 
 const MAGIC: &[u8; 8] = b"QUORMAN\0";
@@ -74,11 +77,15 @@ impl Manifest {
     }
 
     fn decode(bytes: &[u8]) -> Result<Manifest, BadHeader> {
-        let fields = bytes.strip_prefix(MAGIC).filter(|_| bytes.len() == BYTES);
-        let fields = fields.ok_or(BadHeader::NotALog)?;
-        let (covered, checksum) = bytes.split_at(BYTES - 4);
-        if crc32fast::hash(covered).to_le_bytes() != checksum {
+        let (covered, checksum) = bytes.split_last_chunk().ok_or(BadHeader::NotALog)?;
+        let fields = covered.strip_prefix(MAGIC).ok_or(BadHeader::NotALog)?;
+        if crc32fast::hash(covered).to_le_bytes() != *checksum {
             return Err(BadHeader::WrongChecksum);
+        }
+        // Another version may have other fields.
+        require_version(fields)?;
+        if bytes.len() != BYTES {
+            return Err(BadHeader::NotALog);
         }
         let number = |at: usize| {
             u64::from_le_bytes(fields[at..at + 8].try_into().expect("a slice of eight"))

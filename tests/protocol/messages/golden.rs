@@ -101,12 +101,12 @@ fn encodings_match_the_fixtures_of_each_version() {
     if std::env::var_os("QUORATE_CREATE_FIXTURES").is_some() && !latest.exists() {
         create(&latest, &vectors);
     }
-    for version in version::RELEASED {
+    for version in version::BUILT_IN {
         let differences = differences(&directory(version), &vectors);
         assert!(
             differences.is_empty(),
             "{}\nThe wire format of protocol version {version} has changed, which breaks existing logs and peers. \
-             Undo the change, or add a version: see docs/compatibility.md. Never edit a fixture.",
+             See tests/fixtures/README.md for what to do.",
             differences.join("\n")
         );
     }

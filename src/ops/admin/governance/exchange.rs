@@ -2,6 +2,7 @@
 
 use quorate_config::regular;
 use quorate_core::crypto::{Check, ClusterId, Ed25519, Scheme};
+use quorate_core::format::{Format, VersionError};
 use quorate_core::hex::{hex, unhex};
 use quorate_core::wire::{self, Wire};
 use quorate_message::command::MAX_COMMAND_BYTES;
@@ -14,6 +15,8 @@ const MAX_FILE_BYTES: u64 = 64 << 20;
 pub enum PublicFileError {
     #[error("cannot read {0} ({1}): check the path and the permissions")]
     Read(PathBuf, std::io::Error),
+    #[error("{0}: {1}")]
+    Version(PathBuf, VersionError),
     #[error("{path} is no {kind}, or is damaged: pass a file from {writer}")]
     Malformed { path: PathBuf, kind: &'static str, writer: &'static str },
     #[error(
@@ -22,14 +25,14 @@ pub enum PublicFileError {
     Forged(PathBuf),
 }
 
-/// A value that is sent as a text file: a line that names its kind, and its encoding in hexadecimal.
+/// A value that is sent as a text file: a line that names its kind and version, and its encoding in hexadecimal.
 pub trait PublicFile: Wire {
-    const KIND: &str;
+    const FORMAT: Format;
     /// The command that writes such a file.
     const WRITER: &str;
 
     fn to_text(&self) -> String {
-        format!("quorate {}\n{}\n", Self::KIND, hex(&wire::encode(self)))
+        format!("{}{}\n", Self::FORMAT.header(), hex(&wire::encode(self)))
     }
 
     /// The signatures that must be valid. None if the value is malformed.
@@ -37,21 +40,26 @@ pub trait PublicFile: Wire {
 
     /// Loads the file, and verifies its signatures.
     fn load(path: &Path, cluster: &ClusterId) -> Result<Self, PublicFileError> {
-        let (kind, writer) = (Self::KIND, Self::WRITER);
         let bytes = regular::read(path, MAX_FILE_BYTES)
             .map_err(|error| PublicFileError::Read(path.into(), error))?;
-        let value: Self = str::from_utf8(&bytes)
-            .ok()
-            .and_then(|text| unhex(text.strip_prefix(&format!("quorate {kind}"))?.trim()))
+        let content = Self::FORMAT
+            .strip_header(&bytes)
+            .map_err(|error| PublicFileError::Version(path.into(), error))?;
+        let value: Self = content
+            .and_then(|content| unhex(str::from_utf8(content).ok()?.trim()))
             .and_then(|bytes| wire::decode(&bytes, 2 * MAX_COMMAND_BYTES).ok())
-            .ok_or_else(|| PublicFileError::Malformed { path: path.into(), kind, writer })?;
+            .ok_or_else(|| PublicFileError::Malformed {
+                path: path.into(),
+                kind: Self::FORMAT.name(),
+                writer: Self::WRITER,
+            })?;
         let is_valid = value.signatures(cluster).is_some_and(|checks| Ed25519.verify_all(&checks));
         is_valid.then_some(value).ok_or_else(|| PublicFileError::Forged(path.into()))
     }
 }
 
 impl PublicFile for SignedProposal {
-    const KIND: &str = "proposal";
+    const FORMAT: Format = Format::Proposal;
     const WRITER: &str = "--save";
 
     fn signatures(&self, cluster: &ClusterId) -> Option<Vec<Check>> {
@@ -60,7 +68,7 @@ impl PublicFile for SignedProposal {
 }
 
 impl PublicFile for ClientRequest {
-    const KIND: &str = "client request";
+    const FORMAT: Format = Format::ClientRequest;
     const WRITER: &str = "'quorate client new'";
 
     fn signatures(&self, cluster: &ClusterId) -> Option<Vec<Check>> {
@@ -69,7 +77,7 @@ impl PublicFile for ClientRequest {
 }
 
 impl PublicFile for ReplicaRequest {
-    const KIND: &str = "member request";
+    const FORMAT: Format = Format::MemberRequest;
     const WRITER: &str = "'quorate member new'";
 
     fn signatures(&self, cluster: &ClusterId) -> Option<Vec<Check>> {
@@ -78,7 +86,7 @@ impl PublicFile for ReplicaRequest {
 }
 
 impl PublicFile for AdminRequest {
-    const KIND: &str = "admin request";
+    const FORMAT: Format = Format::AdminRequest;
     const WRITER: &str = "'quorate admin new'";
 
     fn signatures(&self, _: &ClusterId) -> Option<Vec<Check>> {

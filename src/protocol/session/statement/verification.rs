@@ -4,6 +4,7 @@ use crate::epoch_proofs::verifier_after;
 use crate::proved::{InvalidProof, SavedProof};
 use crate::receipt::{self, InvalidReceipt, ProvedOperation, Receipt, ReceiptFormatError};
 use quorate_core::crypto::{ClusterId, PublicKey, Scheme};
+use quorate_core::format::{DecodeError, VersionError};
 use quorate_core::name::Name;
 use quorate_core::types::{Epoch, ReplicaId, Seq, Timestamp};
 use quorate_core::wire::Malformed;
@@ -69,7 +70,10 @@ pub struct ProvedConflict {
 pub enum VerifyError {
     /// The file is neither a proof nor a readable receipt.
     #[error(transparent)]
-    Format(#[from] ReceiptFormatError),
+    Format(ReceiptFormatError),
+    /// The file has another protocol version. It may be valid, so this is no verdict.
+    #[error(transparent)]
+    Version(VersionError),
     /// The file does not start like an evidence file.
     #[error("not an evidence file: save one with 'quorate evidence show ID --save FILE'")]
     NotEvidence,
@@ -85,6 +89,24 @@ pub enum VerifyError {
     /// The evidence is invalid.
     #[error("the record is invalid ({0:?}): it belongs to another cluster or was modified")]
     Evidence(Reject),
+}
+
+impl From<ReceiptFormatError> for VerifyError {
+    fn from(error: ReceiptFormatError) -> VerifyError {
+        match error {
+            ReceiptFormatError::OtherVersion(error) => VerifyError::Version(error),
+            error => VerifyError::Format(error),
+        }
+    }
+}
+
+impl From<DecodeError> for VerifyError {
+    fn from(error: DecodeError) -> VerifyError {
+        match error {
+            DecodeError::Version(error) => VerifyError::Version(error),
+            DecodeError::Malformed(error) => VerifyError::Malformed(error),
+        }
+    }
 }
 
 /// Verifies a receipt file or a proof file of the key-value store. The verifier is that of epoch 0.

@@ -425,9 +425,10 @@ fn decoding_error_tells_what_is_wrong() {
     assert_eq!(Receipt::from_bytes(b"quorate receipt"), Err(ReceiptFormatError::NoHead));
     assert_eq!(Receipt::from_bytes(&bytes[1..]), Err(ReceiptFormatError::NoHead));
     let mut later = bytes.clone();
-    later[15] += 1;
-    assert_eq!(Receipt::from_bytes(&later), Err(ReceiptFormatError::OtherVersion));
-    for length in 16..bytes.len() {
+    let header_bytes = "quorate receipt 2\n".len();
+    later[header_bytes - 2] += 1;
+    assert!(matches!(Receipt::from_bytes(&later), Err(ReceiptFormatError::OtherVersion(_))));
+    for length in header_bytes..bytes.len() {
         let cut = Receipt::from_bytes(&bytes[..length]);
         assert!(matches!(cut, Err(ReceiptFormatError::Malformed(_))), "{length}");
     }

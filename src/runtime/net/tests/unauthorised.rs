@@ -3,7 +3,7 @@
 use super::support::*;
 use crate::hello::{Hello, HelloResponse, MAX_HELLO_BYTES};
 use crate::tls::PROTOCOL;
-use crate::{Acceptor, Limits, Principal};
+use crate::{Acceptor, DialError, Endpoint, Limits, Principal};
 use quorate_core::crypto::ClusterId;
 use quorate_core::types::{Digest, ReplicaId};
 use quorate_core::wire;
@@ -242,6 +242,7 @@ async fn invalid_hello_is_refused_with_reason() {
     };
     cases.push((changed(|hello| hello.principal = replica(2)), "identity_mismatch"));
     cases.push((changed(|hello| hello.versions = vec![7, 8].into()), "version_mismatch"));
+    cases.push((changed(|hello| hello.versions = vec![1].into()), "version_mismatch"));
     cases.push((changed(|hello| hello.versions = vec![].into()), "version_mismatch"));
     cases.push((changed(|hello| hello.cluster = ClusterId(Digest::of(b"x"))), "cluster_mismatch"));
     for (first, cause) in cases {
@@ -260,30 +261,51 @@ async fn invalid_hello_is_refused_with_reason() {
     assert!(matches!(answer, Some(HelloResponse::Welcome(_))), "{answer:?}");
 }
 
+/// Dials a replica that answers with these bytes. Returns the dialer, and why it has no connection.
+async fn dial_replica_that_answers(answer: &[u8]) -> (Endpoint, DialError) {
+    let listener = tokio::net::TcpListener::bind(anywhere()).await.expect("a free port");
+    let cluster = TestCluster {
+        addresses: std::array::from_fn(|_| {
+            listener.local_addr().expect("a bound port").to_string()
+        }),
+        ..TestCluster::default()
+    };
+    let honest = cluster.endpoint(replica(0));
+    let config = std::sync::Arc::clone(&honest.shared.server);
+    let endpoint = cluster.endpoint(client(0));
+    let faulty = async {
+        let (stream, _) = listener.accept().await.expect("a connection");
+        let acceptor = tokio_rustls::TlsAcceptor::from(config);
+        let mut stream = acceptor.accept(stream).await.expect("both keys are listed");
+        stream.write_all(answer).await.expect("the connection is open");
+        stream.flush().await.expect("the connection is open");
+        stream
+    };
+    let (dialed, _stream) = tokio::join!(endpoint.dial(ReplicaId(0)), faulty);
+    let error = dialed.expect_err("no connection");
+    (endpoint, error)
+}
+
 /// A dialed replica must send a valid answer.
 #[tokio::test]
 async fn dialed_replica_that_answers_with_garbage_is_refused() {
     for answer in [framed(b"garbage"), u32::MAX.to_le_bytes().to_vec()] {
-        let listener = tokio::net::TcpListener::bind(anywhere()).await.expect("a free port");
-        let cluster = TestCluster {
-            addresses: std::array::from_fn(|_| {
-                listener.local_addr().expect("a bound port").to_string()
-            }),
-            ..TestCluster::default()
-        };
-        let honest = cluster.endpoint(replica(0));
-        let config = std::sync::Arc::clone(&honest.shared.server);
-        let endpoint = cluster.endpoint(client(0));
-        let faulty = async {
-            let (stream, _) = listener.accept().await.expect("a connection");
-            let acceptor = tokio_rustls::TlsAcceptor::from(config);
-            let mut stream = acceptor.accept(stream).await.expect("both keys are listed");
-            stream.write_all(&answer).await.expect("the connection is open");
-            stream.flush().await.expect("the connection is open");
-            stream
-        };
-        let (dialed, _stream) = tokio::join!(endpoint.dial(ReplicaId(0)), faulty);
-        dialed.expect_err("an invalid answer");
+        let (endpoint, _) = dial_replica_that_answers(&answer).await;
         assert_eq!(endpoint.refusals().get("bad_hello"), Some(&1));
+    }
+}
+
+/// S17: a replica of version 1 says that the dialer must upgrade. The dialer does not repeat that advice.
+#[tokio::test]
+async fn dialed_replica_of_version_1_is_named_as_the_outdated_side() {
+    let hello = Hello { versions: vec![1].into(), ..hello_of(&TestCluster::default(), replica(0)) };
+    let reason =
+        "client 0 supports the protocol versions [2], but the cluster uses 1: upgrade its binary";
+    for answer in
+        [HelloResponse::Refused(hello.clone(), reason.into()), HelloResponse::Welcome(hello)]
+    {
+        let (_, error) = dial_replica_that_answers(&framed(&wire::encode(&answer))).await;
+        let text = error.to_string();
+        assert!(text.contains("replica 0 supports the protocol versions [1]"), "{text}");
     }
 }
