@@ -69,6 +69,11 @@ impl Server {
         self.budgets.wait_within_budget(from.into()).await;
     }
 
+    /// Charges a client for a frame that the node handles itself.
+    pub fn charge_for_frame(&self, from: ClientId, bytes: usize) {
+        self.budgets.charge(Source::Client(from), cost_of_message(bytes));
+    }
+
     /// Tells the replica that a part of a large frame has arrived (TR-3), unless the peer's queue is full.
     pub fn note_sending(&self, from: ReplicaId) {
         let event = Event::Input(Input::Sending(from));

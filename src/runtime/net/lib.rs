@@ -15,11 +15,12 @@
 //! | [`acceptor`], [`endpoint`] | incoming and outgoing connections |
 //! | [`refusal`] | reasons to refuse a connection |
 //! | [`peer_connection`] | a permanent connection to one replica |
+//! | [`heartbeat`] | what a replica tells a client about itself twice a second |
 //! | [`PeerConnections`] | the connections to all replicas |
 //! | [`http_listener`], [`host`] | connection limits and host names of the HTTP servers |
 //! | [`alarm`] | a timer for deadlines that move often |
 //!
-//! This module does not interpret frames and reads no files.
+//! This module does not interpret protocol messages and reads no files.
 
 pub mod acceptor;
 pub mod admission;
@@ -29,6 +30,7 @@ pub mod directory;
 mod disconnection;
 pub mod endpoint;
 pub mod frame;
+pub mod heartbeat;
 pub mod hello;
 pub mod host;
 pub mod http_listener;

@@ -3,6 +3,7 @@
 //! Frames to send wait in an outbox, even while the peer is unreachable. They are not interpreted.
 
 use super::{Connection, DialError, DisconnectCause, Disconnection, Endpoint, Refusal};
+use crate::heartbeat::{self, Heard};
 use crate::saturation::Saturation;
 use bytes::Bytes;
 use quorate_core::crypto::PublicKey;
@@ -56,6 +57,7 @@ pub struct PeerConnection {
     /// When the replica was last found to be sending (TR-3).
     sent_at: Arc<Mutex<Option<Instant>>>,
     saturation: Mutex<Saturation>,
+    heartbeats: heartbeat::Listener,
 }
 
 impl PeerConnection {
@@ -70,6 +72,7 @@ impl PeerConnection {
             capacity: Arc::new(Semaphore::new(MAX_RECEIVED_BYTES)),
             sent_at: Arc::default(),
             saturation: Mutex::default(),
+            heartbeats: heartbeat::Listener::default(),
         }
     }
 
@@ -96,6 +99,11 @@ impl PeerConnection {
     /// When the replica was last found to be sending (TR-3).
     pub fn sent_at(&self) -> Option<Instant> {
         *self.sent_at.lock()
+    }
+
+    /// What has arrived from the replica (TR-4).
+    pub fn heard(&self) -> Heard {
+        self.heartbeats.heard()
     }
 
     /// The rate at which the replica takes data, if that limits the sender.
@@ -155,6 +163,9 @@ impl PeerConnection {
                     Ok(None) => return "the peer closed it".to_owned(),
                     Err(error) => return error.to_string(),
                 };
+                if self.heartbeats.on_frame(&frame).await {
+                    continue;
+                }
                 if received.send(self.received(tls_key, frame).await).await.is_err() {
                     return "this node is stopping".to_owned();
                 }

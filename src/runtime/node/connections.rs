@@ -3,6 +3,7 @@
 //! A new connection of a replica, or of a process of a client, replaces the earlier one.
 
 use super::Published;
+use super::heartbeats::Heartbeats;
 use super::metrics::Metrics;
 use super::recorder::{Cursor, Recorder};
 use super::report;
@@ -12,6 +13,7 @@ use quorate_core::types::{ClientId, ClientProcess, ReplicaId};
 use quorate_driver::{ReceiveError, Server};
 use quorate_message::Reject;
 use quorate_net::client_query::ClientQuery;
+use quorate_net::heartbeat;
 use quorate_net::refusal::Counters;
 use quorate_net::status::ClientsStatus;
 use quorate_net::{
@@ -21,6 +23,7 @@ use quorate_replica::Remote;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
+use tokio::sync::Notify;
 use tokio::task::{AbortHandle, JoinSet};
 
 /// The parts of the node that connections use.
@@ -30,6 +33,7 @@ pub(super) struct ConnectionContext {
     pub(super) server: Arc<Server>,
     pub(super) metrics: Arc<Metrics>,
     pub(super) published: Arc<Published>,
+    pub(super) heartbeats: Arc<Heartbeats>,
     pub(super) recorder: Arc<Recorder>,
     /// Connections closed because of what the peer sent.
     pub(super) violations: Arc<Counters>,
@@ -100,7 +104,7 @@ async fn serve(connection: Connection, context: ConnectionContext) {
     let serving = async {
         let first = incoming.next_frame().await?;
         match principal {
-            Principal::Replica(id) => incoming.receive_all(Remote::Replica(id), first).await,
+            Principal::Replica(id) => incoming.receive_from_replica(id, first).await,
             Principal::Client(client) => {
                 incoming.serve_client(ClientProcess { client, process }, first, writer).await
             }
@@ -138,17 +142,41 @@ impl Incoming<'_> {
         if ClientQuery::decode(&first).is_some() {
             return self.answer_queries(from.client, first, writer).await;
         }
-        let mut open = self.context.server.outboxes().open(from);
+        let context = self.context;
+        let mut open = context.server.outboxes().open(from);
+        let wants_heartbeats = Notify::new();
+        let heartbeats = async {
+            wants_heartbeats.notified().await;
+            context.heartbeats.send_to(&open.outbox).await
+        };
         tokio::select! {
-            result = self.receive_all(Remote::Client(from), first) => result,
+            result = self.receive_from_client(from, first, &wants_heartbeats) => result,
+            result = heartbeats => result,
             result = write_all(&open.outbox, writer) => result,
             _ = &mut open.ended => Err(CloseReason::Replaced),
         }
     }
 
-    async fn receive_all(&mut self, from: Remote, mut frame: Bytes) -> Served {
+    async fn receive_from_replica(&mut self, from: ReplicaId, mut frame: Bytes) -> Served {
         loop {
-            self.context.server.receive(from, frame).await?;
+            self.context.server.receive(Remote::Replica(from), frame).await?;
+            frame = self.next_frame().await?;
+        }
+    }
+
+    async fn receive_from_client(
+        &mut self,
+        from: ClientProcess,
+        mut frame: Bytes,
+        wants_heartbeats: &Notify,
+    ) -> Served {
+        loop {
+            if frame == heartbeat::REQUEST {
+                self.context.server.charge_for_frame(from.client, frame.len());
+                wants_heartbeats.notify_one();
+            } else {
+                self.context.server.receive(Remote::Client(from), frame).await?;
+            }
             frame = self.next_frame().await?;
         }
     }

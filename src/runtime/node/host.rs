@@ -2,6 +2,7 @@
 
 use super::clock::Clock;
 use super::first_key::FirstKey;
+use super::heartbeats::Heartbeats;
 use super::incidents::Incidents;
 use super::interceptor::Interceptor;
 use super::metrics::Metrics;
@@ -37,6 +38,7 @@ pub(super) struct NodeHost {
     pub(super) monitor: Monitor,
     pub(super) incidents: Incidents,
     pub(super) published: Arc<Published>,
+    pub(super) heartbeats: Arc<Heartbeats>,
     pub(super) recorder: Arc<Recorder>,
     pub(super) publish_due: Instant,
     /// When the replica had handled the inputs of the current step.
@@ -293,6 +295,7 @@ impl NodeHost {
         status.no_progress_ms = milliseconds(self.monitor.measure_wait(now, &status));
         self.monitor.record_progress(now, &status);
         self.monitor.report_foreign_key(&status);
+        self.heartbeats.assess(&status, replica.epoch().committee());
         self.published.set_status(status);
     }
 

@@ -41,6 +41,7 @@
 // | `host` | runs the event loop of `quorate-driver`, and observes it |
 // | `platform` | clocks and threads for the driver |
 // | `connections` | passes the frames of replicas and clients to the driver |
+// | `heartbeats` | tells clients whether the replica can serve |
 // | `interceptor` | an extension point: sees and may change all messages |
 // | `admin`, `admin_listener` | HTTP interface for operators |
 // | `report`, `metrics`, `causes` | data for operators |
@@ -63,6 +64,7 @@ mod connections;
 mod error;
 mod file_limit;
 mod first_key;
+mod heartbeats;
 mod host;
 mod incidents;
 mod interceptor;

@@ -20,7 +20,7 @@ const MEASURED_SYNCS: usize = 5;
 /// The latest messages of a peer.
 #[derive(Clone, Copy, Default)]
 pub(super) struct LatestFromPeer {
-    /// When its last message arrived.
+    /// When its last message arrived, or a part of a large one.
     pub(super) received_at: Option<Instant>,
     /// View, executed number and stable checkpoint in its last status.
     pub(super) status: Option<(u64, u64, u64)>,
@@ -120,6 +120,9 @@ impl Monitor {
 
     /// Observes an input before the replica handles it.
     pub(super) fn on_input(&mut self, now: Instant, input: &Input) {
+        if let Input::Sending(from) = input {
+            self.peers.entry(*from).or_default().received_at = Some(now);
+        }
         let Input::Peer { from, epoch, message } = input else { return };
         let latest = self.peers.entry(*from).or_default();
         latest.received_at = Some(now);

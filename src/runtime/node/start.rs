@@ -5,6 +5,7 @@ use super::clock::Clock;
 use super::connections::{self, ConnectionContext};
 use super::file_limit::fit_connections;
 use super::first_key::FirstKey;
+use super::heartbeats::Heartbeats;
 use super::host::NodeHost;
 use super::incidents::Incidents;
 use super::metrics::Metrics;
@@ -147,6 +148,7 @@ async fn assemble(
     let incidents = Incidents::open(&config.data, &replica)
         .map_err(|error| NodeError::Incidents(config.data.clone(), error))?;
     let published = Arc::new(Published::new(cluster, status, incidents.evidence(&replica)));
+    let heartbeats = Arc::new(Heartbeats::new(config.settings));
     let recorder = Arc::new(Recorder::new(clock));
     let mut tasks = JoinSet::new();
     let (checker, responder) = (Arc::clone(&server), Arc::clone(&server));
@@ -166,6 +168,7 @@ async fn assemble(
         metrics: Arc::clone(&metrics),
         monitor: Monitor::new(Arc::clone(&metrics)),
         published: Arc::clone(&published),
+        heartbeats: Arc::clone(&heartbeats),
         recorder: Arc::clone(&recorder),
         incidents,
         publish_due: Instant(0),
@@ -193,6 +196,7 @@ async fn assemble(
         server: Arc::clone(&server),
         metrics: Arc::clone(&metrics),
         published: Arc::clone(&published),
+        heartbeats,
         recorder,
     };
     tasks.spawn_on(connections::accept(acceptor, context), &io_runtime);
