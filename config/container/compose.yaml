@@ -42,7 +42,7 @@ services:
     command: node --config config/replica-3.toml --recover
   gateway:
     <<: *service
-    command: gateway --config config/client-0.toml --http-api --listen 127.0.0.1:${QUORATE_GATEWAY_PORT:-2379}
+    command: gateway --config config/client-0.toml --listen 127.0.0.1:${QUORATE_GATEWAY_PORT:-2379}
     environment:
       # For `docker compose exec gateway quorate status`.
       QUORATE_CONFIG: config/client-0.toml

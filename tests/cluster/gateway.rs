@@ -32,7 +32,7 @@ async fn connect(cluster: &Cluster, client: usize) -> Gateway {
     let builder = cluster.client_builder(client).expect("a client");
     let id = builder.directory().cluster();
     let client = KeyValueClient::new(builder.connect().await.expect("a configuration"));
-    Gateway::new(client, id, Options { has_json: true, ..Options::default() })
+    Gateway::new(client, id, Options::default())
 }
 
 fn put(key: &str, value: &str) -> pb::PutRequest {
@@ -536,11 +536,62 @@ async fn json_has_the_form_that_patroni_reads_and_is_closed_to_web_pages() {
         ("HEAD /v3/lease/grant", "Host: localhost", 404),
         ("PUT /v3/lease/grant", "Host: localhost", 405),
         ("POST /v3/lease/grant", "Host: localhost\r\nOrigin: null", 403),
+        ("POST /v3beta/lease/grant", "Host: localhost\r\nOrigin: null", 403),
+        ("POST /quorate/v1/policies", "Host: localhost\r\nOrigin: http://localhost", 403),
+        ("POST /v3beta/lease/grant", "Host: rebound.example", 403),
+        ("POST /quorate/v1/policies", "Host: rebound.example", 403),
         ("GET /metrics", "Host: rebound.example", 403),
         ("HEAD /metrics", "Host: 127.0.0.1:2379", 200),
     ] {
         assert_eq!(send_http(address, request, headers, b"").code, status, "{request} {headers}");
     }
+    cluster.shutdown().await.expect("a regular end");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn http_request_succeeds_only_if_all_of_it_was_carried_out() {
+    let cluster = Cluster::builder().start().await.expect("a cluster");
+    let builder = cluster.client_builder(0).expect("a client");
+    let (address, client) = crate::health::start_gateway(builder).await;
+    let post = |path: &str, content_type: &str, body: &str| {
+        let headers = format!("Host: localhost\r\nContent-Type: {content_type}");
+        send_http(address, &format!("POST {path}"), &headers, body.as_bytes())
+    };
+    // YQ== is "a", and Yg== is "b".
+    let put = r#"{"key":"YQ=="}"#;
+    let two_puts = r#"{"key":"YQ=="} {"key":"Yg=="}"#;
+    let json = "application/json";
+    for (path, content_type, body, code) in [
+        ("/", json, put, 404),
+        ("/health", json, put, 404),
+        ("/v2/keys/a", json, put, 404),
+        ("/v3alpha/kv/put", json, put, 404),
+        ("//v3/kv/put", json, put, 404),
+        ("/v3/kv/putt", json, put, 404),
+        ("/etcdserverpb.KV/Put", json, put, 404),
+        ("/etcdserverpb.KV/Put", "application/grpc", put, 505),
+        ("/etcdserverpb.KV/Put", "application/grpc-web", put, 415),
+        ("/etcdserverpb.KV/Put", "application/grpc+json", put, 415),
+        ("/v3/kv/put", json, two_puts, 400),
+        ("/quorate/v1/kv/put", json, two_puts, 400),
+        ("/v3/lease/keepalive", json, r#"{"ID":1} {"ID":"#, 400),
+    ] {
+        assert_eq!(post(path, content_type, body).code, code, "{path} {content_type} {body}");
+    }
+    assert_eq!(client.revision().await.expect("a revision"), 1, "nothing was written");
+
+    // curl sends this content type by default.
+    let form = "application/x-www-form-urlencoded";
+    for path in ["/v3/kv/put", "/v3beta/kv/put", "/quorate/v1/kv/put"] {
+        assert_eq!(post(path, form, put).code, 200, "{path}");
+    }
+    assert_eq!(client.revision().await.expect("a revision"), 4);
+
+    let renewed = post("/v3/lease/keepalive", json, "{\"ID\":1}\n{\"ID\":2}{\"ID\":3}\n").text();
+    assert_eq!(renewed.matches("result").count(), 3, "{renewed}");
+    let watches =
+        r#"{"create_request":{"key":"Yg=="}} {"create_request":{"key":"Yw==","watch_id":7}}"#;
+    read_stream(address, "/v3/watch", watches, r#""watch_id":"7"}}"#).await;
     cluster.shutdown().await.expect("a regular end");
 }
 

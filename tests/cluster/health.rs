@@ -157,6 +157,10 @@ async fn health_checks_agree_at_the_data_limit_and_deletes_still_work() {
         wait_for_page(gateway, "/health", 503, "NOSPACE").await;
         wait_for_page(gateway, "/health?exclude=NOSPACE", 200, "true").await;
         wait_for_page(gateway, "/readyz", 200, "true").await;
+        let disarm = br#"{"action":"DEACTIVATE","alarm":"NOSPACE"}"#;
+        let line = "POST /v3/maintenance/alarm";
+        let refused = crate::support::send_http(gateway, line, "Host: localhost", disarm);
+        assert_eq!(refused.code, 400, "{}", refused.text());
     }
     client.delete(b"key").await.expect("deleted");
     wait_for_status(&cluster.layout, |status| status["health"] == "healthy").await;

@@ -38,6 +38,8 @@ mod members;
 mod mirror;
 mod multi_core;
 mod operators;
+#[cfg(feature = "gateway")]
+mod outages;
 mod packaging;
 mod receipts;
 mod recipes;

@@ -88,7 +88,7 @@ mod metrics {
         let cluster = cluster.start().await.expect("a cluster");
         let builder = cluster.client_builder(0).expect("a client");
         let (gateway, client) = crate::health::start_gateway(builder).await;
-        send_http(gateway, "POST /etcdserverpb.KV/Range", "Host: localhost", b"");
+        send_http(gateway, "POST /v3/kv/range", "Host: localhost", b"");
         let mut missing = named(Some("gateway"));
         until("the gateway exports all metrics", async || {
             client.put(b"key", b"value").await.expect("written");

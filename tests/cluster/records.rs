@@ -137,7 +137,7 @@ fn base64(text: &str) -> String {
 /// Serves client 0.
 fn serve(runtime: &Runtime, cluster: &Cluster, has_consent: bool) -> (Gateway, SocketAddr) {
     runtime.block_on(async {
-        let options = Options { has_json: true, has_consent, ..Options::default() };
+        let options = Options { has_consent, ..Options::default() };
         let gateway = Gateway::new(cluster.client(0).await, cluster.layout.id, options);
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let (address, served) = (listener.local_addr().expect("an address"), gateway.clone());

@@ -153,7 +153,7 @@ async fn wait_until_executed(processes: &Processes, executed: u64) {
 
 /// State of a network link.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Link {
+pub enum Link {
     /// Data arrives.
     Open,
     /// Data arrives late.
@@ -165,13 +165,13 @@ enum Link {
 }
 
 /// A proxy in front of one replica. It carries the encrypted connections of all others.
-struct Proxy {
+pub struct Proxy {
     link: watch::Sender<Link>,
     _task: JoinSet<()>,
 }
 
 impl Proxy {
-    async fn start(listen: SocketAddr, target: SocketAddr) -> Proxy {
+    pub async fn start(listen: SocketAddr, target: SocketAddr) -> Proxy {
         let listener = TcpListener::bind(listen).await.expect("a free port");
         let link = watch::Sender::new(Link::Open);
         let state = link.subscribe();
@@ -187,7 +187,7 @@ impl Proxy {
         Proxy { link, _task: task }
     }
 
-    fn set(&self, link: Link) {
+    pub fn set(&self, link: Link) {
         self.link.send_replace(link);
     }
 }

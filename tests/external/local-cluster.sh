@@ -73,7 +73,7 @@ start_all() {
 # Starts a gateway at BASE_PORT + 12.
 start_gateway() {
     "$QUORATE" gateway --config "$directory/cluster/config/client-0.toml" \
-        --listen "127.0.0.1:$((base_port + 12))" --http-api >"$directory/log-gateway" 2>&1 &
+        --listen "127.0.0.1:$((base_port + 12))" >"$directory/log-gateway" 2>&1 &
     pids[12]=$!
     await "the gateway serves" 30 grep -q "^Serving" "$directory/log-gateway"
 }

@@ -69,7 +69,7 @@ class Cluster:
             ports = {"rest": self.rest(name), "port": self.port(name), "gateway": BASE_PORT + 20 + index}
             config = ["--config", f"{directory}/cluster/config/client-{index}.toml"]
             listen = ["--listen", f"127.0.0.1:{ports['gateway']}"]
-            self.start(f"gateway {name}", [quorate, "gateway", "--http-api", *config, *listen])
+            self.start(f"gateway {name}", [quorate, "gateway", *config, *listen])
             with open(f"{directory}/{name}.yml", "w") as file:
                 file.write(CONFIG.format(name=name, directory=directory, bin=programs(), **ports))
 

@@ -67,7 +67,7 @@ gateway:
   # An existing Secret with tls.crt, tls.key and ca.crt. With it, the gateway gets a Service, and requires client
   # certificates from that CA. Without it, the gateway listens on loopback, for `kubectl port-forward`.
   tlsSecret: ""
-  # Further options, e.g. [--http-api].
+  # Further options, e.g. [--consent].
   args: []
   resources:
     requests: { cpu: 100m, memory: 384Mi }

@@ -24,7 +24,7 @@ use tokio::net::TcpListener;
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate gateway
-  quorate gateway --listen 127.0.0.1:12379 --http-api")]
+  quorate gateway --listen 127.0.0.1:12379")]
 pub struct Serve {
     /// Address to listen on
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:2379", value_parser = resolve)]
@@ -32,9 +32,6 @@ pub struct Serve {
     /// URL to advertise to clients, e.g. https://10.0.0.7:2379 [default: the address they connected to]
     #[arg(long, value_name = "URL")]
     advertise: Vec<String>,
-    /// Also serve HTTP/JSON: etcd's API under /v3/, e.g. for Patroni, and receipts under /quorate/v1/
-    #[arg(long)]
-    http_api: bool,
     /// Let applications propose and approve changes in the name of this client's party
     #[arg(long)]
     consent: bool,
@@ -92,7 +89,6 @@ impl Serve {
             let client = builder.connect().await?;
             let options = Options {
                 advertise: self.advertise.clone(),
-                has_json: self.http_api,
                 has_consent: self.consent,
                 mirror_bytes: self.mirror.0.try_into().unwrap_or(usize::MAX),
                 serializable_age: self.serializable_age.map(Into::into),

@@ -8,6 +8,7 @@ use super::api::mvccpb::{self, event::EventType};
 use super::convert::{key_value, signed};
 use super::errors;
 use super::previous::{Interest, PreviousValues};
+use super::stalls::{Progress, Stalls};
 use super::subscribers::{Inbox, Position, Subscriber, Subscribers};
 use prost::Message;
 use quorate_client::{Error, KeyValueClient, ReadMode, Watch};
@@ -70,8 +71,22 @@ impl From<Event> for Change {
 }
 
 impl Change {
+    /// Converts events. On a slow link, their previous values may take long, so each event counts as progress.
+    pub(super) async fn of_all(
+        client: &KeyValueClient,
+        events: Vec<Event>,
+        progress: &Progress,
+    ) -> Vec<Change> {
+        let mut changes = Vec::with_capacity(events.len());
+        for event in events {
+            changes.push(Change::of(client, event).await);
+            progress.note_step();
+        }
+        changes
+    }
+
     /// Converts an event. Reads the previous value if the event leaves it out, because both are large.
-    pub(super) async fn of(client: &KeyValueClient, mut event: Event) -> Change {
+    async fn of(client: &KeyValueClient, mut event: Event) -> Change {
         if event.previous.as_ref().is_some_and(|previous| previous.version == 0) {
             event.previous = loop {
                 match client.get_at(&event.key, event.revision - 1).await {
@@ -231,6 +246,8 @@ impl Drop for Subscription {
 pub(super) struct Feed {
     keys: KeyRange,
     recent: Mutex<Recent>,
+    /// The feed owns this, so that it also stalls if its task has failed.
+    progress: Arc<Progress>,
     /// Dropping this stops the task that adds the changes.
     _stop: oneshot::Sender<()>,
 }
@@ -303,6 +320,7 @@ impl Feed {
         recent.changes.extend(changes);
         recent.through = through;
         recent.evict();
+        self.progress.note_revision(through);
     }
 
     /// Forgets the changes before a revision, because their history was deleted.
@@ -321,12 +339,14 @@ impl Feed {
         recent.subscribers.all().for_each(|subscriber| subscriber.add_unseen(first, last));
         (recent.after, recent.through, recent.changes, recent.bytes) =
             (after, after, VecDeque::new(), 0);
+        self.progress.note_revision(after);
     }
 
     /// Ends the feed, because the cluster has refused its keys.
     pub(super) fn forbid(&self) {
         let mut recent = self.recent.lock();
         recent.is_forbidden = true;
+        self.progress.note_end();
         recent.subscribers.all().for_each(|subscriber| subscriber.inbox.wake(subscriber.watch));
     }
 
@@ -342,12 +362,14 @@ pub(super) struct Feeds {
     news: watch::Sender<()>,
     /// Limits the tasks that read the history for watches. The client library allows some hundred watches.
     pub(super) histories: Arc<Semaphore>,
+    pub(super) stalls: Arc<Stalls>,
 }
 
 impl Feeds {
     pub(super) fn new(client: KeyValueClient) -> Feeds {
         let histories = Arc::new(Semaphore::new(MAX_HISTORIES));
-        Feeds { client, feeds: Mutex::default(), news: watch::Sender::new(()), histories }
+        let stalls = Stalls::observe(client.client().clone());
+        Feeds { client, feeds: Mutex::default(), news: watch::Sender::new(()), histories, stalls }
     }
 
     /// Tells whenever a feed has changed.
@@ -379,8 +401,15 @@ impl Feeds {
         }
         let recent = Recent { after: latest, through: latest, ..Recent::default() };
         let (stop, stopped) = oneshot::channel();
-        let feed = Arc::new(Feed { keys: range, recent: Mutex::new(recent), _stop: stop });
-        let follow = follow(Arc::downgrade(&feed), self.client.clone(), self.news.clone());
+        let progress = self.stalls.track(latest);
+        let feed = Arc::new(Feed {
+            keys: range,
+            recent: Mutex::new(recent),
+            progress: Arc::clone(&progress),
+            _stop: stop,
+        });
+        let follow =
+            follow(Arc::downgrade(&feed), progress, self.client.clone(), self.news.clone());
         self.feeds.lock().push(Arc::downgrade(&feed));
         let kept = Arc::clone(&feed);
         let unused = async move {
@@ -432,7 +461,12 @@ impl Feeds {
 }
 
 /// Adds the changes to a feed.
-async fn follow(feed: Weak<Feed>, client: KeyValueClient, news: watch::Sender<()>) {
+async fn follow(
+    feed: Weak<Feed>,
+    progress: Arc<Progress>,
+    client: KeyValueClient,
+    news: watch::Sender<()>,
+) {
     let Some(mut watch) = feed.upgrade().map(|feed| feed.watch(&client)) else { return };
     // A restart loses what has arrived of the next revision. So each one waits until the previous one has delivered.
     let (mut update_at, mut may_restart) = (Instant::now() + FIRST_UPDATE, true);
@@ -446,16 +480,12 @@ async fn follow(feed: Weak<Feed>, client: KeyValueClient, news: watch::Sender<()
                 }
                 continue;
             }
-            next = watch.next_revisions() => next,
+            next = watch.next_revisions_in_steps(|| progress.note_step()) => next,
         };
         let Some(feed) = feed.upgrade() else { return };
         match next {
             Ok((events, through)) => {
-                let mut changes = Vec::with_capacity(events.len());
-                for event in events {
-                    changes.push(Change::of(&client, event).await);
-                }
-                feed.add(changes, through);
+                feed.add(Change::of_all(&client, events, &progress).await, through);
                 may_restart = true;
             }
             // The history was deleted during an outage. The watches will notice it, too.
@@ -486,7 +516,12 @@ mod tests {
     use super::*;
 
     fn feed() -> Feed {
-        Feed { keys: KeyRange::all(), recent: Mutex::default(), _stop: oneshot::channel().0 }
+        Feed {
+            keys: KeyRange::all(),
+            recent: Mutex::default(),
+            progress: Arc::new(Progress::new(0)),
+            _stop: oneshot::channel().0,
+        }
     }
 
     fn change(revision: u64, key: &str) -> Change {

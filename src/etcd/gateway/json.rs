@@ -6,6 +6,7 @@
 
 use super::Gateway;
 use super::api::DEFINITIONS;
+use super::outage::REQUIRE_LEADER;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use http::{HeaderValue, Request, Response, StatusCode, header};
@@ -16,7 +17,7 @@ use prost_reflect::{
     DescriptorPool, DynamicMessage, MessageDescriptor, MethodDescriptor, SerializeOptions,
 };
 use quorate_core::wire::Blob;
-use serde::de::{DeserializeOwned, Error as _};
+use serde::de::{DeserializeOwned, Error as _, IgnoredAny};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::Value;
 use std::convert::Infallible;
@@ -26,35 +27,41 @@ use tonic::body::Body;
 use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
 
-/// Paths with the services and methods that they stand for.
+/// What the paths begin with. etcd still serves its older prefix, too.
+const PREFIXES: [&str; 2] = ["/v3/", "/v3beta/"];
+
+/// The header that stands for the metadata with which a client of gRPC requires a leader.
+const REQUIRE_LEADER_HEADER: &str = "grpc-metadata-hasleader";
+
+/// Paths after their prefix, with the services and methods that they stand for.
 const PATHS: [(&str, &str, &str); 27] = [
-    ("/v3/kv/range", "etcdserverpb.KV", "Range"),
-    ("/v3/kv/put", "etcdserverpb.KV", "Put"),
-    ("/v3/kv/deleterange", "etcdserverpb.KV", "DeleteRange"),
-    ("/v3/kv/txn", "etcdserverpb.KV", "Txn"),
-    ("/v3/kv/compaction", "etcdserverpb.KV", "Compact"),
-    ("/v3/watch", "etcdserverpb.Watch", "Watch"),
-    ("/v3/lease/grant", "etcdserverpb.Lease", "LeaseGrant"),
-    ("/v3/lease/revoke", "etcdserverpb.Lease", "LeaseRevoke"),
-    ("/v3/kv/lease/revoke", "etcdserverpb.Lease", "LeaseRevoke"),
-    ("/v3/lease/keepalive", "etcdserverpb.Lease", "LeaseKeepAlive"),
-    ("/v3/lease/timetolive", "etcdserverpb.Lease", "LeaseTimeToLive"),
-    ("/v3/kv/lease/timetolive", "etcdserverpb.Lease", "LeaseTimeToLive"),
-    ("/v3/lease/leases", "etcdserverpb.Lease", "LeaseLeases"),
-    ("/v3/kv/lease/leases", "etcdserverpb.Lease", "LeaseLeases"),
-    ("/v3/cluster/member/list", "etcdserverpb.Cluster", "MemberList"),
-    ("/v3/maintenance/alarm", "etcdserverpb.Maintenance", "Alarm"),
-    ("/v3/maintenance/status", "etcdserverpb.Maintenance", "Status"),
-    ("/v3/maintenance/defragment", "etcdserverpb.Maintenance", "Defragment"),
-    ("/v3/auth/status", "etcdserverpb.Auth", "AuthStatus"),
-    ("/v3/auth/authenticate", "etcdserverpb.Auth", "Authenticate"),
-    ("/v3/lock/lock", "v3lockpb.Lock", "Lock"),
-    ("/v3/lock/unlock", "v3lockpb.Lock", "Unlock"),
-    ("/v3/election/campaign", "v3electionpb.Election", "Campaign"),
-    ("/v3/election/proclaim", "v3electionpb.Election", "Proclaim"),
-    ("/v3/election/leader", "v3electionpb.Election", "Leader"),
-    ("/v3/election/observe", "v3electionpb.Election", "Observe"),
-    ("/v3/election/resign", "v3electionpb.Election", "Resign"),
+    ("kv/range", "etcdserverpb.KV", "Range"),
+    ("kv/put", "etcdserverpb.KV", "Put"),
+    ("kv/deleterange", "etcdserverpb.KV", "DeleteRange"),
+    ("kv/txn", "etcdserverpb.KV", "Txn"),
+    ("kv/compaction", "etcdserverpb.KV", "Compact"),
+    ("watch", "etcdserverpb.Watch", "Watch"),
+    ("lease/grant", "etcdserverpb.Lease", "LeaseGrant"),
+    ("lease/revoke", "etcdserverpb.Lease", "LeaseRevoke"),
+    ("kv/lease/revoke", "etcdserverpb.Lease", "LeaseRevoke"),
+    ("lease/keepalive", "etcdserverpb.Lease", "LeaseKeepAlive"),
+    ("lease/timetolive", "etcdserverpb.Lease", "LeaseTimeToLive"),
+    ("kv/lease/timetolive", "etcdserverpb.Lease", "LeaseTimeToLive"),
+    ("lease/leases", "etcdserverpb.Lease", "LeaseLeases"),
+    ("kv/lease/leases", "etcdserverpb.Lease", "LeaseLeases"),
+    ("cluster/member/list", "etcdserverpb.Cluster", "MemberList"),
+    ("maintenance/alarm", "etcdserverpb.Maintenance", "Alarm"),
+    ("maintenance/status", "etcdserverpb.Maintenance", "Status"),
+    ("maintenance/defragment", "etcdserverpb.Maintenance", "Defragment"),
+    ("auth/status", "etcdserverpb.Auth", "AuthStatus"),
+    ("auth/authenticate", "etcdserverpb.Auth", "Authenticate"),
+    ("lock/lock", "v3lockpb.Lock", "Lock"),
+    ("lock/unlock", "v3lockpb.Lock", "Unlock"),
+    ("election/campaign", "v3electionpb.Election", "Campaign"),
+    ("election/proclaim", "v3electionpb.Election", "Proclaim"),
+    ("election/leader", "v3electionpb.Election", "Leader"),
+    ("election/observe", "v3electionpb.Election", "Observe"),
+    ("election/resign", "v3electionpb.Election", "Resign"),
 ];
 
 /// Lines of a stream that wait for the client.
@@ -62,6 +69,17 @@ const MAX_LINES: usize = 16;
 
 static POOL: LazyLock<DescriptorPool> =
     LazyLock::new(|| DescriptorPool::decode(DEFINITIONS).expect("the build has checked them"));
+
+/// Whether a path belongs to etcd's JSON API.
+pub(super) fn is_etcd_path(path: &str) -> bool {
+    PREFIXES.iter().any(|prefix| path.starts_with(prefix))
+}
+
+/// Whether a path of gRPC names one of the methods in [`DEFINITIONS`].
+pub(super) fn is_method(path: &str) -> bool {
+    let names = path.strip_prefix('/').and_then(|names| names.split_once('/'));
+    names.is_some_and(|(service, name)| find_method(service, name).is_some())
+}
 
 /// Answers a request with JSON.
 pub(super) async fn respond(gateway: &Gateway, request: Request<Body>) -> Response<Body> {
@@ -137,21 +155,29 @@ fn response(status: StatusCode, body: Body) -> Response<Body> {
 }
 
 fn method(path: &str) -> Option<MethodDescriptor> {
-    let (_, service, method) = PATHS.iter().find(|(known, ..)| *known == path)?;
-    POOL.get_service_by_name(service)?.methods().find(|other| other.name() == *method)
+    let path = PREFIXES.iter().find_map(|prefix| path.strip_prefix(prefix))?;
+    let (_, service, name) = PATHS.iter().find(|(known, ..)| *known == path)?;
+    find_method(service, name)
+}
+
+fn find_method(service: &str, name: &str) -> Option<MethodDescriptor> {
+    POOL.get_service_by_name(service)?.methods().find(|method| method.name() == name)
 }
 
 async fn call(gateway: &Gateway, request: Request<Body>) -> Result<Response<Body>, Status> {
     let method = method(request.uri().path()).ok_or_else(|| Status::not_found("Not Found"))?;
     let (parts, body) = request.into_parts();
-    let message = from_json(method.input(), &read_body(gateway, body).await?)?;
+    let frames = frames_of(&method, &read_body(gateway, body).await?)?;
     let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
-    let mut inner = Request::new(Body::new(Full::new(framed(&message))));
+    let mut inner = Request::new(Body::new(Full::new(frames)));
     *inner.method_mut() = http::Method::POST;
     *inner.uri_mut() = path.parse().map_err(|_| Status::internal("invalid path"))?;
     *inner.extensions_mut() = parts.extensions;
     let grpc = HeaderValue::from_static("application/grpc");
     inner.headers_mut().insert(header::CONTENT_TYPE, grpc);
+    if let Some(value) = parts.headers.get(REQUIRE_LEADER_HEADER) {
+        inner.headers_mut().insert(REQUIRE_LEADER, value.clone());
+    }
     let mut answers = Messages::of(gateway.dispatch(inner).await, method.output());
     let first = answers.next().await?;
     if !method.is_server_streaming() {
@@ -177,20 +203,46 @@ async fn call(gateway: &Gateway, request: Request<Body>) -> Result<Response<Body
     Ok(response(StatusCode::OK, Body::new(StreamBody::new(ReceiverStream::new(receiver)))))
 }
 
+/// Parses a body with exactly one object. A further one would be a request that is not carried out.
 fn from_json(kind: MessageDescriptor, body: &[u8]) -> Result<DynamicMessage, Status> {
     let body = if body.trim_ascii().is_empty() { b"{}" } else { body };
+    // As in etcd, so that clients may send the fields of later versions.
     let options = prost_reflect::DeserializeOptions::new().deny_unknown_fields(false);
     let mut json = serde_json::Deserializer::from_slice(body);
-    DynamicMessage::deserialize_with_options(kind, &mut json, &options)
-        .map_err(|error| Status::invalid_argument(error.to_string()))
+    let message = DynamicMessage::deserialize_with_options(kind, &mut json, &options);
+    let message = message.map_err(|error| Status::invalid_argument(error.to_string()))?;
+    json.end().map_err(|error| {
+        Status::invalid_argument(format!("{error}: this method takes one object for each request"))
+    })?;
+    Ok(message)
 }
 
-fn framed(message: &DynamicMessage) -> Bytes {
-    let mut frame = BytesMut::with_capacity(5 + message.encoded_len());
-    frame.put_u8(0);
-    frame.put_u32(u32::try_from(message.encoded_len()).unwrap_or(u32::MAX));
-    frame.put(message.encode_to_vec().as_slice());
-    frame.freeze()
+/// The body of a call of gRPC, with a message for each object. All are parsed before any is carried out.
+fn frames_of(method: &MethodDescriptor, body: &[u8]) -> Result<Bytes, Status> {
+    let mut frames = BytesMut::new();
+    let mut rest = body;
+    loop {
+        let length =
+            if method.is_client_streaming() { first_value_length(rest) } else { rest.len() };
+        let (object, after) = rest.split_at(length);
+        let message = from_json(method.input(), object)?;
+        frames.put_u8(0);
+        frames.put_u32(u32::try_from(message.encoded_len()).unwrap_or(u32::MAX));
+        frames.put(message.encode_to_vec().as_slice());
+        rest = after.trim_ascii_start();
+        if rest.is_empty() {
+            return Ok(frames.freeze());
+        }
+    }
+}
+
+/// The length of the JSON value at the start of a text. If there is none, that of the whole text.
+fn first_value_length(text: &[u8]) -> usize {
+    let mut values = serde_json::Deserializer::from_slice(text).into_iter::<IgnoredAny>();
+    match values.next() {
+        Some(Ok(IgnoredAny)) => values.byte_offset(),
+        Some(Err(_)) | None => text.len(),
+    }
 }
 
 /// The messages of an answer of gRPC.

@@ -5,6 +5,7 @@ use super::api::etcdserverpb::kv_server::Kv;
 use super::api::mvccpb::KeyValue;
 use super::convert::{self, signed};
 use super::mirror::{self, Excerpt, Page};
+use super::outage::Effect;
 use super::revisions::Check;
 use super::select::select;
 use super::{Gateway, errors};
@@ -322,6 +323,7 @@ impl Kv for Gateway {
         request: Request<pb::RangeRequest>,
     ) -> Result<Response<pb::RangeResponse>, Status> {
         let request = request.get_ref();
+        self.fail_health_read_if_stalled(request)?;
         if let Some(rest) = self.virtual_key(&request.key) {
             return Box::pin(self.read_virtual(rest, request)).await.map(Response::new);
         }
@@ -386,6 +388,7 @@ impl Kv for Gateway {
         request: Request<pb::TxnRequest>,
     ) -> Result<Response<pb::TxnResponse>, Status> {
         let operation = convert::transaction(request.get_ref())?;
+        Effect::of(&request).set_possible(!operation.is_read());
         let response = match self.execute_if_small(operation).await? {
             Some(done) => self.txn_response(done),
             None => Box::pin(self.large_txn(request.get_ref())).await,

@@ -102,7 +102,10 @@ impl Lease for Gateway {
             let gateway = gateway.clone();
             // The stream is not polled while its client reads nothing. A renewal that stopped with it would keep its
             // place in the queue of the gateway's client.
-            let renewal = tokio::spawn(async move { gateway.renew(request?.id).await });
+            let renewal =
+                tokio::spawn(
+                    async move { gateway.unless_overdue(gateway.renew(request?.id)).await? },
+                );
             async move { renewal.await.unwrap_or_else(|_| Err(errors::timeout())) }
         });
         // Many renewals at the same time share a request to the cluster. The first error ends the stream.

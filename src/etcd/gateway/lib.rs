@@ -18,6 +18,9 @@
 //! | `subscribers` | which watches a change matches |
 //! | `previous` | the keys whose changes include the previous value |
 //! | `lease`, `locks` | leases, locks and elections |
+//! | `quorum` | whether the cluster has a quorum |
+//! | `outage` | how calls end while it has none |
+//! | `stalls` | whether the watches have stalled |
 //! | `maintenance` | members, status and health |
 //! | `json` | the same methods with JSON |
 //! | `receipts`, `consent` | what etcd lacks: receipts, policies and change requests |
@@ -34,11 +37,14 @@ mod locks;
 mod maintenance;
 mod metrics;
 mod mirror;
+mod outage;
 mod previous;
+mod quorum;
 mod receipts;
 mod revisions;
 mod select;
 mod server;
+mod stalls;
 mod subscribers;
 mod watch;
 
@@ -52,6 +58,7 @@ use quorate_client::KeyValueClient;
 use quorate_client::internal::current_epoch;
 use quorate_core::crypto::ClusterId;
 use quorate_core::types::Digest;
+use quorum::Quorum;
 use revisions::Revisions;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -94,8 +101,6 @@ const ETCD_VERSION: &str = "3.7.1";
 pub struct Options {
     /// The addresses that clients are told to use. If there are none, they are told the one they have used.
     pub advertise: Vec<String>,
-    /// Whether to serve JSON under `/v3/` and `/quorate/v1/`, too.
-    pub has_json: bool,
     /// Whether applications may propose and approve changes in the name of the client's party.
     pub has_consent: bool,
     /// Maximum memory of the copy of the data from which reads are answered; 0 for none. The default is 256 MiB.
@@ -109,7 +114,6 @@ impl Default for Options {
     fn default() -> Options {
         Options {
             advertise: Vec::new(),
-            has_json: false,
             has_consent: false,
             mirror_bytes: 256 << 20,
             serializable_age: None,
@@ -144,6 +148,7 @@ struct Inner {
     /// The revision of the latest compaction through this gateway.
     compacted: AtomicU64,
     options: Options,
+    quorum: Quorum,
     revisions: Revisions,
     feeds: Arc<Feeds>,
     mirror: Mirror,
@@ -168,6 +173,7 @@ impl Gateway {
             cluster: etcd_cluster_id(cluster),
             highest: AtomicU64::new(0),
             compacted: AtomicU64::new(0),
+            quorum: Quorum::follow(client.client().clone()),
             revisions: Revisions::new(client.clone(), mirror.clone(), options.serializable_age),
             options,
             feeds,

@@ -8,6 +8,7 @@ use super::convert::{key_value, signed};
 use super::feed::{Missing, PAUSE};
 use super::kv::AnswerStream;
 use super::lease::new_lease;
+use super::outage::Effect;
 use super::{Gateway, errors};
 use bytes::Bytes;
 use quorate_client::Error;
@@ -98,38 +99,48 @@ impl Gateway {
         }
         let (id, ttl) = (new_lease()?, Span::seconds(60));
         let grant = LeaseOperation::Grant(LeaseId(id.cast_unsigned()), ttl);
-        self.execute(KvOperation::Lease(grant)).await.map(|_| id)
+        self.unless_overdue(self.execute(KvOperation::Lease(grant))).await?.map(|_| id)
     }
 
     /// Creates a key for a lease under a name, and waits until it leads. Returns the key, and the revision at
     /// which it was created. If the client gives up, the key leaves the queue, so that others need not wait.
-    async fn lead(&self, name: Bytes, lease: i64, value: Bytes) -> Result<(Vec<u8>, u64), Status> {
+    async fn lead(
+        &self,
+        name: Bytes,
+        lease: i64,
+        value: Bytes,
+        effect: Effect,
+    ) -> Result<(Vec<u8>, u64), Status> {
         let (sender, leads) = oneshot::channel();
         let gateway = self.clone();
         tokio::spawn(async move {
             let mut sender = sender;
             let client = &gateway.0.client;
             let queue = gateway.0.queues.of(&name, Group::Lease(lease));
-            let _turn = tokio::select! {
-                turn = queue.lock() => turn,
-                () = sender.closed() => return,
+            let enter = async {
+                let turn = tokio::select! {
+                    turn = queue.lock() => turn,
+                    () = sender.closed() => return Err(errors::timeout()),
+                };
+                let write = || client.enter_queue(&name, LeaseId(lease.cast_unsigned()), &value);
+                let entry = errors::patiently(write).await.map_err(|error| errors::of(&error))?;
+                Ok((turn, entry))
             };
-            let entered = errors::patiently(|| {
-                client.enter_queue(&name, LeaseId(lease.cast_unsigned()), &value)
-            })
-            .await;
-            let entry = match entered {
-                Ok(entry) => entry,
-                Err(error) => {
+            let (_turn, entry) = match gateway.unless_overdue(enter).await.flatten() {
+                Ok(entered) => entered,
+                Err(status) => {
                     // An error means that the client does not wait any more.
-                    let _ = sender.send(Err(errors::of(&error)));
+                    let _ = sender.send(Err(status));
                     return;
                 }
             };
+            // A waiter whose call ends leaves the queue below. One that was told its turn keeps its key.
+            effect.set_possible(false);
             let leads = tokio::select! {
                 leads = gateway.await_turn(&name, &entry) => leads,
                 () = sender.closed() => Err(errors::timeout()),
             };
+            effect.set_possible(true);
             let has_failed = leads.is_err();
             let is_gone = sender.send(leads.map(|created| (entry.key.clone(), created))).is_err();
             if has_failed || is_gone {
@@ -256,9 +267,10 @@ impl Lock for Gateway {
         &self,
         request: Request<lock::LockRequest>,
     ) -> Result<Response<lock::LockResponse>, Status> {
+        let effect = Effect::of(&request);
         let lock::LockRequest { name, lease } = request.into_inner();
         let lease = self.lease_or_new(lease).await?;
-        let (key, created) = self.lead(name, lease, Bytes::new()).await?;
+        let (key, created) = self.lead(name, lease, Bytes::new(), effect).await?;
         // A read at this revision shows what the previous holder has written.
         let revision = self.0.revisions.latest().await.unwrap_or(created);
         Ok(Response::new(lock::LockResponse { header: self.header(revision), key: key.into() }))
@@ -283,9 +295,10 @@ impl Election for Gateway {
         &self,
         request: Request<el::CampaignRequest>,
     ) -> Result<Response<el::CampaignResponse>, Status> {
+        let effect = Effect::of(&request);
         let el::CampaignRequest { name, lease, value } = request.into_inner();
         let lease = self.lease_or_new(lease).await?;
-        let (key, rev) = self.lead(name.clone(), lease, value).await?;
+        let (key, rev) = self.lead(name.clone(), lease, value, effect).await?;
         let leader = Some(el::LeaderKey { name, key: key.into(), rev: signed(rev), lease });
         let header = self.header(self.highest_revision().max(rev));
         Ok(Response::new(el::CampaignResponse { header, leader }))

@@ -10,7 +10,7 @@ use super::api::health::health_server::Health;
 use super::convert::signed;
 use super::kv::AnswerStream;
 use super::server::Authority;
-use super::{ETCD_VERSION, Gateway, errors};
+use super::{ETCD_VERSION, Gateway, errors, stalls};
 use quorate_client::internal::{current_epoch, probe};
 use quorate_kv::{KvOperation, KvOutcome, KvResult};
 use quorate_net::status::{MAX_REQUEST_WAIT, is_data_full};
@@ -23,12 +23,17 @@ use tonic::{Request, Response, Status};
 /// Time for which the result of a probe answers further health checks. It limits the load that they cause.
 const PROBE_VALIDITY: Duration = Duration::from_secs(1);
 
-/// What a probe has found.
+/// The key that `etcdctl endpoint health` reads.
+const HEALTH_KEY: &[u8] = b"health";
+
+/// What a health check has found.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Condition {
     Healthy,
     /// Reads and deletes work, but large writes are refused. This is etcd's alarm `NOSPACE`.
     Full,
+    /// Requests may work, but watches and locks do not.
+    Stalled,
     Unavailable,
 }
 
@@ -41,8 +46,31 @@ struct Size {
 }
 
 impl Gateway {
-    /// The condition of the cluster. Concurrent checks share one probe.
+    /// The condition of this gateway, which all health checks report.
     pub(super) async fn condition(&self) -> Condition {
+        if !self.0.quorum.is_present() {
+            return Condition::Unavailable;
+        }
+        if self.0.feeds.stalls.is_stalled() {
+            return Condition::Stalled;
+        }
+        self.probe_cluster().await
+    }
+
+    /// `etcdctl endpoint health` calls no health check, but reads one key. That read would not notice a stall.
+    pub(super) fn fail_health_read_if_stalled(
+        &self,
+        read: &pb::RangeRequest,
+    ) -> Result<(), Status> {
+        let is_health_read = read.key == HEALTH_KEY && read.range_end.is_empty();
+        if is_health_read && self.0.feeds.stalls.is_stalled() {
+            return Err(Status::unavailable(stalls::ADVICE));
+        }
+        Ok(())
+    }
+
+    /// Sends the cluster a test request. Concurrent checks share one probe.
+    async fn probe_cluster(&self) -> Condition {
         let mut last = Arc::clone(&self.0.last_probe).lock_owned().await;
         if let Some((_, condition)) = last.filter(|(ended, _)| ended.elapsed() < PROBE_VALIDITY) {
             return condition;
@@ -65,9 +93,9 @@ impl Gateway {
         probing.await.unwrap_or(Condition::Unavailable)
     }
 
-    /// Whether the cluster executes requests. A full one does: its clients must be able to delete keys.
+    /// Whether the gateway serves requests and watches. With a full store it does: clients must be able to delete keys.
     async fn is_serving(&self) -> bool {
-        self.condition().await != Condition::Unavailable
+        matches!(self.condition().await, Condition::Healthy | Condition::Full)
     }
 
     async fn size(&self) -> Result<Size, Status> {
@@ -132,9 +160,12 @@ impl Maintenance for Gateway {
                 "alarms cannot be activated: to stop writes, use 'quorate client rights'",
             ));
         }
-        // The alarm ends by itself, so deactivating it changes nothing.
-        let is_query = request.get_ref().action() == pb::alarm_request::AlarmAction::Get;
-        let is_full = is_query && self.size().await?.is_full;
+        let is_full = self.size().await?.is_full;
+        if is_full && request.get_ref().action() == pb::alarm_request::AlarmAction::Deactivate {
+            return Err(Status::failed_precondition(
+                "the store is still full, and the alarm ends by itself when there is room: delete keys",
+            ));
+        }
         let alarm = pb::AlarmMember { member_id: 1, alarm: pb::AlarmType::Nospace.into() };
         let header = self.header(self.highest_revision());
         Ok(Response::new(pb::AlarmResponse {
@@ -149,12 +180,14 @@ impl Maintenance for Gateway {
     ) -> Result<Response<pb::StatusResponse>, Status> {
         let Size { revision, data_bytes: data, history_bytes, is_full } = self.size().await?;
         let total = data.saturating_add(history_bytes);
+        let alarm = is_full.then_some("memberID:1 alarm:NOSPACE");
+        let stall = self.0.feeds.stalls.is_stalled().then_some(stalls::ADVICE);
         Ok(Response::new(pb::StatusResponse {
             header: self.header(revision),
             version: ETCD_VERSION.to_owned(),
             db_size: signed(total),
             db_size_in_use: signed(data),
-            errors: Vec::from_iter(is_full.then(|| "memberID:1 alarm:NOSPACE".to_owned())),
+            errors: alarm.into_iter().chain(stall).map(str::to_owned).collect(),
             leader: 1,
             raft_index: revision,
             raft_applied_index: revision,

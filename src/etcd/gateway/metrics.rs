@@ -1,6 +1,7 @@
 //! The metrics of a gateway.
 
 use super::errors::LIMIT_HEADER;
+use super::json::is_method;
 use http::HeaderMap;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
@@ -48,6 +49,8 @@ pub(super) struct Metrics {
     pub(super) mirror_hits: Counter,
     pub(super) mirror_misses: Counter,
     pub(super) mirror_bytes: Gauge,
+    pub(super) has_quorum: Gauge,
+    pub(super) watches_stalled: Gauge,
 }
 
 fn histogram() -> Histogram {
@@ -77,6 +80,12 @@ impl Default for Metrics {
         registry.register("mirror_misses", "Reads answered by the cluster", mirror_misses.clone());
         let mirror_bytes = Gauge::default();
         registry.register("mirror_bytes", "Memory of the mirror", mirror_bytes.clone());
+        let has_quorum = Gauge::default();
+        let help = "1 if the gateway reaches a quorum of replicas that can serve";
+        registry.register("has_quorum", help, has_quorum.clone());
+        let watches_stalled = Gauge::default();
+        let help = "1 if the gateway's watches are behind the cluster, and make no progress";
+        registry.register("watches_stalled", help, watches_stalled.clone());
         Metrics {
             registry,
             requests,
@@ -87,6 +96,8 @@ impl Default for Metrics {
             mirror_hits,
             mirror_misses,
             mirror_bytes,
+            has_quorum,
+            watches_stalled,
         }
     }
 }
@@ -95,8 +106,10 @@ impl Metrics {
     /// Counts a request. `path` is that of its method.
     pub(super) fn count(&self, path: &str, answer: &HeaderMap, duration: Duration) {
         let code = Status::from_header_map(answer).map_or(Code::Ok, |status| status.code());
-        // Clients choose the path, so unknown ones get no metric of their own.
-        let method = if code == Code::Unimplemented { "unknown" } else { path.trim_matches('/') };
+        // Clients choose the path, so unknown ones get no metric of their own. An outage refuses those, too.
+        let is_known =
+            code != Code::Unimplemented && (code != Code::Unavailable || is_method(path));
+        let method = if is_known { path.trim_matches('/') } else { "unknown" };
         let (method, code) = (method.to_owned(), format!("{code:?}"));
         self.durations
             .get_or_create(&Method { method: method.clone() })

@@ -8,7 +8,8 @@
 use super::errors;
 use super::feed::Feed;
 use super::mirror::Mirror;
-use quorate_client::{Error, KeyValueClient};
+use quorate_client::internal::request_timeout;
+use quorate_client::{Error, KeyValueClient, ReadFailure};
 use quorate_core::sync::Mutex;
 use quorate_core::types::{self, Span};
 use quorate_kv::KvOperation;
@@ -17,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 
 /// Maximum reads that wait for the same check.
 const MAX_WAITING: usize = 4_096;
@@ -45,6 +46,7 @@ pub(super) struct Revisions {
     /// The last check and its round trip. None if all reads need a new check.
     recent: Option<Arc<Mutex<(RecentCheck, Duration)>>>,
     began: Instant,
+    timeout: Duration,
 }
 
 impl Revisions {
@@ -54,6 +56,7 @@ impl Revisions {
         mirror: Mirror,
         max_age: Option<Duration>,
     ) -> Revisions {
+        let timeout = request_timeout(client.client());
         let (sender, reads) = mpsc::channel(MAX_WAITING);
         let (to_order, undecided) = mpsc::channel(MAX_WAITING);
         tokio::spawn(send_checks(client.clone(), mirror.clone(), reads, to_order));
@@ -63,7 +66,7 @@ impl Revisions {
         }));
         let recent =
             |age| Arc::new(Mutex::new((RecentCheck::new(Span::from(age)), Duration::ZERO)));
-        Revisions { reads: sender, recent: max_age.map(recent), began: Instant::now() }
+        Revisions { reads: sender, recent: max_age.map(recent), began: Instant::now(), timeout }
     }
 
     fn now(&self) -> types::Instant {
@@ -73,8 +76,13 @@ impl Revisions {
     /// The result of a check that is sent after this call.
     pub(super) async fn check(&self) -> Result<Check, Error> {
         let ((sender, answer), sent) = (oneshot::channel(), self.now());
-        self.reads.send(sender).await.map_err(|_| Error::Closed)?;
-        let check = answer.await.unwrap_or(Err(Error::Closed))?;
+        let checked = async {
+            self.reads.send(sender).await.map_err(|_| Error::Closed)?;
+            answer.await.unwrap_or(Err(Error::Closed))
+        };
+        // An ordered check waits for the previous one, and each has the full timeout.
+        let late = |_| Error::ReadFailure(ReadFailure::TimedOut);
+        let check = timeout(self.timeout, checked).await.map_err(late)??;
         if let Some(recent) = &self.recent {
             let (recent, round_trip) = &mut *recent.lock();
             recent.record(sent, &check.confirmed);

@@ -10,7 +10,7 @@ use super::api::health::health_server::{self, HealthServer};
 use super::api::v3electionpb::election_server::{self, ElectionServer};
 use super::api::v3lockpb::lock_server::{self, LockServer};
 use super::maintenance::Condition;
-use super::{ETCD_VERSION, Gateway, api, json, receipts};
+use super::{ETCD_VERSION, Gateway, api, json, receipts, stalls};
 use http::{Method, Request, Response, StatusCode, Uri, Version, header};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
@@ -272,16 +272,15 @@ impl Gateway {
         if let Some(authority) = authority {
             request.extensions_mut().insert(authority);
         }
-        match self.0.options.has_json {
-            true if path.starts_with("/v3/") => json::respond(self, request).await,
-            true if path.starts_with(receipts::PREFIX) => {
-                Box::pin(receipts::respond(self, request)).await
-            }
-            false if path.starts_with(receipts::PREFIX) => refusal(
-                StatusCode::NOT_FOUND,
-                "this gateway serves no JSON: start it with --http-api\n",
-            ),
-            _ => self.dispatch(request).await,
+        if json::is_etcd_path(&path) {
+            return json::respond(self, request).await;
+        }
+        if path.starts_with(receipts::PREFIX) {
+            return Box::pin(receipts::respond(self, request)).await;
+        }
+        match refusal_unless_grpc(&request) {
+            Some(refusal) => refusal,
+            None => self.dispatch(request).await,
         }
     }
 
@@ -310,6 +309,7 @@ impl Gateway {
             Condition::Unavailable => {
                 "the cluster executes no requests: 'quorate status' names the cause"
             }
+            Condition::Stalled => stalls::ADVICE,
             Condition::Full if uri.path() == "/health" && !is_excluded => "ALARM NOSPACE",
             Condition::Full | Condition::Healthy => "",
         }
@@ -336,6 +336,8 @@ impl Gateway {
             "/metrics" => {
                 let client = self.0.client.client();
                 self.0.metrics.mirror_bytes.set(self.0.mirror.bytes() as i64);
+                self.0.metrics.has_quorum.set(self.0.quorum.is_present().into());
+                self.0.metrics.watches_stalled.set(self.0.feeds.stalls.is_stalled().into());
                 let text = self.0.metrics.text(&wrong_answers(client), &current_epoch(client));
                 (StatusCode::OK, "text/plain; version=0.0.4", text)
             }
@@ -348,9 +350,18 @@ impl Gateway {
         response
     }
 
-    /// Calls a method of gRPC.
+    /// Answers a call of gRPC, and counts it.
     pub(super) async fn dispatch(&self, request: Request<Body>) -> Response<Body> {
-        let (path, began) = (request.uri().path().to_owned(), Instant::now());
+        let path = request.uri().path().to_owned();
+        let began = Instant::now();
+        let answer = self.call_until_outage(request).await;
+        self.0.metrics.count(&path, answer.headers(), began.elapsed());
+        answer
+    }
+
+    /// Passes a call of gRPC to its method.
+    pub(super) async fn call_method(&self, request: Request<Body>) -> Response<Body> {
+        let path = request.uri().path().to_owned();
         let gateway = self.clone();
         let answer = match path.split('/').nth(1).unwrap_or_default() {
             kv_server::SERVICE_NAME => {
@@ -385,7 +396,6 @@ impl Gateway {
         }) {
             answer = unimplemented(&path);
         }
-        self.0.metrics.count(&path, answer.headers(), began.elapsed());
         answer
     }
 }
@@ -404,6 +414,29 @@ impl Service<Request<Body>> for Gateway {
         let gateway = self.clone();
         Box::pin(async move { Ok(gateway.dispatch(request).await) })
     }
+}
+
+/// gRPC reports its errors with the HTTP status 200, which any other client would take for a success. So only
+/// clients of gRPC may get its responses.
+fn refusal_unless_grpc(request: &Request<Body>) -> Option<Response<Body>> {
+    let content_type = request.headers().get(header::CONTENT_TYPE);
+    let content_type = content_type.and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let media_type = content_type.split(';').next().unwrap_or_default().trim();
+    if !media_type.starts_with("application/grpc") {
+        let why =
+            "not found: send JSON to a path under /v3/ or /quorate/v1/, or use a gRPC client\n";
+        return Some(refusal(StatusCode::NOT_FOUND, why));
+    }
+    if !matches!(media_type, "application/grpc" | "application/grpc+proto") {
+        let why =
+            "unsupported content type: use application/grpc, or send JSON to a path under /v3/\n";
+        return Some(refusal(StatusCode::UNSUPPORTED_MEDIA_TYPE, why));
+    }
+    if request.version() != Version::HTTP_2 {
+        let why = "gRPC needs HTTP/2: check that no proxy on the way uses HTTP/1\n";
+        return Some(refusal(StatusCode::HTTP_VERSION_NOT_SUPPORTED, why));
+    }
+    None
 }
 
 /// Refuses a method that the gateway lacks, and names the alternative.

@@ -21,7 +21,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
+use tokio::time::{Instant, MissedTickBehavior, interval};
 use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status, Streaming};
 
@@ -39,9 +39,6 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Time within which a requested progress report is sent, or else left out.
 const MAX_PROGRESS_DELAY: Duration = Duration::from_millis(100);
-
-/// Time without a quorum after which the streams end that require a leader.
-const MAX_OUTAGE: Duration = Duration::from_secs(10);
 
 /// The ID in answers that belong to no watch.
 const NO_WATCH: i64 = -1;
@@ -127,7 +124,6 @@ struct Watches {
     /// The highest revision of a sent change. Clients may take a report of progress as a place to continue,
     /// so it must not be lower.
     sent: u64,
-    requires_leader: bool,
 }
 
 /// Why a stream ends: the client is gone, or an error.
@@ -416,6 +412,7 @@ impl Watches {
         watcher.source = Source::History(task);
         let client = self.gateway.0.client.clone();
         let permits = Arc::clone(&self.gateway.0.feeds.histories);
+        let stalls = Arc::clone(&self.gateway.0.feeds.stalls);
         let unstarted = watcher.past_changes(&client);
         self.histories.spawn(async move {
             let (mut history, permit) = match history {
@@ -424,14 +421,12 @@ impl Watches {
                     (unstarted, Arc::clone(&permits).acquire_owned().await.expect("it is open"))
                 }
             };
+            // Only the wait for the cluster is tracked. Between two parts, the watch waits for its client.
+            let progress = stalls.track(history.revision());
             let found = loop {
-                match history.next_revisions().await {
+                match history.next_revisions_in_steps(|| progress.note_step()).await {
                     Ok((events, through)) => {
-                        let mut changes = Vec::with_capacity(events.len());
-                        for event in events {
-                            changes.push(Change::of(&client, event).await);
-                        }
-                        break Ok((changes, through));
+                        break Ok((Change::of_all(&client, events, &progress).await, through));
                     }
                     Err(error) if errors::is_final(&error) => break Err(error),
                     Err(_) => tokio::time::sleep(PAUSE).await,
@@ -503,12 +498,8 @@ impl Watches {
         Ok(())
     }
 
-    /// Reports the progress of watches without changes. Ends the stream if it needs a quorum and there is none.
+    /// Reports the progress of watches without changes.
     async fn report_progress(&mut self) -> End {
-        if self.requires_leader {
-            let latest = timeout(MAX_OUTAGE, self.gateway.0.revisions.latest()).await;
-            latest.map_err(|_| errors::no_leader())?.map_err(|_| errors::no_leader())?;
-        }
         let mut idle = Vec::new();
         for (id, watcher) in &mut self.watchers {
             let is_active = std::mem::take(&mut watcher.is_active);
@@ -542,7 +533,6 @@ impl Watch for Gateway {
         &self,
         request: Request<Streaming<pb::WatchRequest>>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        let requires_leader = request.metadata().get("hasleader").is_some();
         let (answers, receiver) = mpsc::channel(MAX_ANSWERS);
         let watches = Watches {
             gateway: self.clone(),
@@ -555,7 +545,6 @@ impl Watch for Gateway {
             tasks: 0,
             wanted: None,
             sent: 0,
-            requires_leader,
         };
         tokio::spawn(async move {
             if let Err(status) = watches.run(request.into_inner()).await {

@@ -4,6 +4,7 @@ use crate::Client;
 use crate::task::Command;
 use quorate_core::types::ClientId;
 use quorate_message::ActiveEpoch;
+use quorate_net::PeerConnection;
 use quorate_session::WrongAnswers;
 use quorate_state::clients;
 use std::sync::Arc;
@@ -31,6 +32,18 @@ pub async fn await_late_answers(client: &Client) {
         // An error means that the client is closed.
         let _ = finished.await;
     }
+}
+
+/// The connections to the members of the [current epoch](current_epoch). None if the client is closed.
+pub fn member_connections(client: &Client) -> Option<Vec<Arc<PeerConnection>>> {
+    let peers = client.peers.upgrade()?;
+    let members = current_epoch(client).committee().replicas();
+    Some(members.filter_map(|member| peers.to(member)).collect())
+}
+
+/// How long each request waits for its outcome.
+pub fn request_timeout(client: &Client) -> Duration {
+    client.timeout
 }
 
 /// The latest epoch that the client has verified.

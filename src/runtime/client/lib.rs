@@ -112,6 +112,7 @@ pub use watch::Watch;
 pub mod internal {
     pub use crate::config::ClientConfig;
     pub use crate::health::{await_late_answers, current_epoch, probe, wrong_answers};
+    pub use crate::health::{member_connections, request_timeout};
     pub use crate::lease::Entry;
     pub use crate::ledger::{Pace, SavedSnapshot, save_snapshot};
     pub use crate::survey::{ClockOffset, NoResponse, Responses, Survey, TraceReader, is_refused};

@@ -105,6 +105,15 @@ impl Watch {
     /// revision that they cover. There may be none: then the watch has only learned that.
     #[doc(hidden)]
     pub async fn next_revisions(&mut self) -> Result<(Vec<Event>, u64), Error> {
+        self.next_revisions_in_steps(|| {}).await
+    }
+
+    /// Like [`Watch::next_revisions`], and calls `on_step` whenever the watch advances, also within a revision.
+    #[doc(hidden)]
+    pub async fn next_revisions_in_steps(
+        &mut self,
+        on_step: impl Fn(),
+    ) -> Result<(Vec<Event>, u64), Error> {
         let known = self.position.through;
         loop {
             let through = self.position.through;
@@ -112,7 +121,11 @@ impl Watch {
             if complete > 0 || through > known {
                 return Ok((self.events.drain(..complete).collect(), through));
             }
+            let before = self.position;
             poll_fn(|context| self.poll_fetch(context)).await?;
+            if self.position > before {
+                on_step();
+            }
         }
     }
 

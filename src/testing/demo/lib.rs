@@ -170,7 +170,6 @@ impl Demo {
         let urls = addresses.hosts.iter().map(|host| format!("http://{host}:{}", address.port()));
         let options = quorate_gateway::Options {
             advertise: urls.collect(),
-            has_json: true,
             has_consent: true,
             ..Default::default()
         };

@@ -53,7 +53,7 @@ start_etcd "http://$etcd"
 
 make_cluster 1
 for id in 0 1 2 3; do start "$id"; done
-"$QUORATE" gateway --config "$directory/cluster/config/client-0.toml" --listen "$gateway" --http-api \
+"$QUORATE" gateway --config "$directory/cluster/config/client-0.toml" --listen "$gateway" \
     >"$directory/gateway.log" 2>&1 &
 pids[11]=$!
 await "etcd serves" 30 etcdctl --endpoints "$etcd" endpoint health
