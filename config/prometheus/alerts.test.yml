@@ -247,6 +247,25 @@ tests:
               runbook_url: docs/runbooks.md#gateway-down
   - interval: 1m
     input_series:
+      - { series: 'quorate_gateway_has_quorum{job="quorate-gateway",instance="cut-off"}', values: 0x30 }
+      - { series: 'quorate_gateway_has_quorum{job="quorate-gateway",instance="good"}', values: 1x30 }
+      - { series: 'quorate_gateway_watches_stalled{job="quorate-gateway",instance="stalled"}', values: 1x30 }
+      - { series: 'quorate_gateway_watches_stalled{job="quorate-gateway",instance="good"}', values: 0x30 }
+    alert_rule_test:
+      - { alertname: QuorateGatewayCannotServe, eval_time: 0m, exp_alerts: [] }
+      - alertname: QuorateGatewayCannotServe
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: { severity: critical, job: quorate-gateway, instance: cut-off }
+            exp_annotations:
+              summary: The gateway cut-off has no quorum, or its watches have stalled.
+              runbook_url: docs/runbooks.md#gateway-cannot-serve
+          - exp_labels: { severity: critical, job: quorate-gateway, instance: stalled }
+            exp_annotations:
+              summary: The gateway stalled has no quorum, or its watches have stalled.
+              runbook_url: docs/runbooks.md#gateway-cannot-serve
+  - interval: 1m
+    input_series:
       - { series: 'quorate_ledger_time_seconds{job="quorate-ledger",instance="bad"}', values: 0x30 }
       - { series: 'quorate_ledger_time_seconds{job="quorate-ledger",instance="good"}', values: 0+60x30 }
       - { series: 'up{job="quorate-ledger",instance="down"}', values: 0x30 }

@@ -127,6 +127,13 @@ groups:
         annotations:
           summary: "The gateway {{ $labels.instance }} does not answer."
           runbook_url: docs/runbooks.md#gateway-down
+      - alert: QuorateGatewayCannotServe
+        expr: quorate_gateway_has_quorum == 0 or quorate_gateway_watches_stalled == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "The gateway {{ $labels.instance }} has no quorum, or its watches have stalled."
+          runbook_url: docs/runbooks.md#gateway-cannot-serve
       # The follower orders a request each minute, so the time also advances in an idle cluster.
       - alert: QuorateLedgerBehind
         expr: time() - quorate_ledger_time_seconds > 300 or up{job="quorate-ledger"} == 0
