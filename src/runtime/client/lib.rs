@@ -70,6 +70,7 @@ mod error;
 mod health;
 mod items;
 mod key_value;
+mod known_epochs;
 mod lease;
 mod ledger;
 mod pacing;
@@ -113,6 +114,7 @@ pub mod internal {
     pub use crate::config::ClientConfig;
     pub use crate::health::{await_late_answers, current_epoch, probe, wrong_answers};
     pub use crate::health::{member_connections, request_timeout};
+    pub use crate::known_epochs::{KnownEpochs, learn_current_epoch};
     pub use crate::lease::Entry;
     pub use crate::ledger::{Pace, SavedSnapshot, save_snapshot};
     pub use crate::survey::{ClockOffset, NoResponse, Responses, Survey, TraceReader, is_refused};

@@ -14,7 +14,7 @@ use quorate_core::sync::Mutex;
 use quorate_core::types::{ClientId, Epoch, Instant, ReplicaId, RequestNumber, Span};
 use quorate_core::wire::{self, Blob};
 use quorate_message::batch::Lane;
-use quorate_message::{ActiveEpoch, LedgerQuery, LedgerResponse, Member, ToClient};
+use quorate_message::{ActiveEpoch, EpochProof, LedgerQuery, LedgerResponse, Member, ToClient};
 use quorate_net::{
     Alarm, ConnectionState, DisconnectCause, Disconnection, Endpoint, PeerConnections, Received,
 };
@@ -73,6 +73,7 @@ pub(super) enum Command {
     Ledger(ReplicaId, LedgerQuery, oneshot::Sender<LedgerResponse>),
     Watch(Arc<Subscription>, ReplyTo<WatchProgress>),
     AwaitLateAnswers(oneshot::Sender<()>),
+    EpochProofs(oneshot::Sender<Vec<EpochProof>>),
     Close(oneshot::Sender<()>),
 }
 
@@ -198,6 +199,9 @@ impl Driver {
                             Command::AwaitLateAnswers(done) => {
                                 self.await_late_answers(&mut frames).await;
                                 let _ = done.send(());
+                            }
+                            Command::EpochProofs(reply) => {
+                                let _ = reply.send(self.session.epoch_proofs());
                             }
                             Command::Close(done) => {
                                 closed = Some(done);

@@ -1,0 +1,44 @@
+//! The epochs with which a long-running process verifies the files of others (EP-9).
+//!
+//! Replicas that have left may have kept their voting keys. A verifier refuses their forgeries only if it knows
+//! where their epoch ended, so the cluster file that the process read at its start is not enough.
+
+use crate::health::current_epoch;
+use crate::task::Command;
+use crate::{Client, Error};
+use quorate_core::crypto::Ed25519;
+use quorate_core::types::ClientId;
+use quorate_message::{EpochProof, VerifiedGenesis};
+use quorate_state::clients;
+use std::sync::Arc;
+use tokio::sync::oneshot;
+
+/// Makes the client learn the current epoch. An idle client hears of no change.
+pub async fn learn_current_epoch(client: &Client) -> Result<(), Error> {
+    // Only replicas of the client's latest epoch can complete a read. This one needs no rights.
+    let empty_page = clients::query(ClientId(u32::MAX));
+    client.read(empty_page).await.map(drop)
+}
+
+/// The genesis, and the proofs of all epochs that a client has followed.
+pub struct KnownEpochs {
+    genesis: Arc<VerifiedGenesis>,
+    proofs: Vec<EpochProof>,
+}
+
+impl KnownEpochs {
+    /// Asks no replica; see [`learn_current_epoch`].
+    pub async fn of(client: &Client) -> Result<KnownEpochs, Error> {
+        let (reply, proofs) = oneshot::channel();
+        client.commands.send(Command::EpochProofs(reply)).await.map_err(|_| Error::Closed)?;
+        let proofs = proofs.await.map_err(|_| Error::Closed)?;
+        let genesis = Arc::clone(current_epoch(client).genesis());
+        Ok(KnownEpochs { genesis, proofs })
+    }
+
+    /// What a current cluster file would prove. It checks signatures, so call it where a thread may block.
+    pub fn into_genesis(self) -> Arc<VerifiedGenesis> {
+        let genesis = self.genesis.with_epoch_proofs(self.proofs, Ed25519);
+        genesis.expect("the session has verified these proofs")
+    }
+}
