@@ -1,49 +1,143 @@
 #!/usr/bin/env python3
-"""Verifies a Quorate receipt. Written from docs/receipts.md alone; the step numbers refer to that page.
+"""Verifies a Quorate receipt, and prints the facts that it proves as JSON.
 
-Usage: verify-receipt.py RECEIPT CLUSTER.toml
+Only the cluster id is trusted, so get it from the parties. The receipt and the cluster file may
+come from anyone. State the key and the value that you expect: a refused put has a receipt, too.
 
-Prints the proven facts as JSON. Bytes appear as a string if they are UTF-8, and otherwise as {"hex": "..."}.
-Exit status: 0 for a valid receipt, 4 for an invalid one, 2 for wrong usage or an unreadable file, 7 for a file
-of another protocol version.
+Bytes appear as a string if they are UTF-8, and otherwise as {"hex": "..."}.
+
+Exit status:
+  0  the receipt is genuine, and proves what you expect
+  2  wrong usage
+  4  the receipt is not genuine, or proves something else
+  7  a file is unreadable or of another protocol version, or the cluster file is malformed
 """
 
+# This script shares no code with Quorate. It follows docs/receipts.md, and has the same parts:
+#
+#   1. Signatures   Ed25519
+#   2. Format       turns bytes into records, and believes none of them
+#   3. Verify       from the cluster id to "this operation had this result"
+#   4. Interpret    from the operation and its result to "these keys were changed"
+#   5. Expect       compares that with what the user wanted to know
+#   6. Command line
+
+import argparse
 import datetime
 import functools
 import hashlib
+import itertools
 import json
+import os
 import re
 import sys
 import tomllib
 from types import SimpleNamespace as Record
 
-MAX_FILE_BYTES = 64 << 20
-VERSION = 2
 
-
-class InvalidReceipt(Exception):
-    """The receipt proves nothing."""
-
-
-class OtherVersion(InvalidReceipt):
-    """A file has another protocol version. It may be valid, but this script cannot tell."""
-
-    def __init__(self, kind, version):
-        super().__init__(f"this {kind} has protocol version {version}, but this script reads only version {VERSION}: "
-                         "another release wrote it. Use the script of that release")
+class NotProvenError(Exception):
+    """The receipt does not prove what the user wanted to know."""
 
 
 class InputError(Exception):
-    """A file is unreadable or cluster.toml is malformed, so there is no verdict on the receipt."""
+    """A file is unusable, so there is no verdict on the receipt."""
 
 
 def require(condition, problem):
     if not condition:
-        raise InvalidReceipt(problem)
+        raise NotProvenError(problem)
 
 
 def H(data):
     return hashlib.sha256(data).digest()
+
+
+# 1. Signatures
+#
+# Ed25519 by ZIP 215. Points are in the extended coordinates (X, Y, Z, T) of RFC 8032, 5.1.4.
+
+P = 2**255 - 19
+L = 2**252 + 27742317777372353535851937790883648493
+D = -121665 * pow(121666, -1, P) % P
+NEUTRAL = (0, 1, 1, 0)
+
+
+def add(p, q):
+    x1, y1, z1, t1 = p
+    x2, y2, z2, t2 = q
+    a = (y1 - x1) * (y2 - x2) % P
+    b = (y1 + x1) * (y2 + x2) % P
+    c = 2 * D * t1 * t2 % P
+    d = 2 * z1 * z2 % P
+    e = b - a
+    f = d - c
+    g = d + c
+    h = b + a
+    return e * f % P, g * h % P, f * g % P, e * h % P
+
+
+def multiply(scalar, point):
+    product = NEUTRAL
+    for bit in f"{scalar:b}":
+        product = add(product, product)
+        if bit == "1":
+            product = add(product, point)
+    return product
+
+
+def are_equal(p, q):
+    x1, y1, z1, _ = p
+    x2, y2, z2, _ = q
+    return (x1 * z2 - x2 * z1) % P == 0 and (y1 * z2 - y2 * z1) % P == 0
+
+
+def decode_point(data):
+    """None if there is no such point. Unlike RFC 8032, ZIP 215 accepts y >= P, and a signed 0."""
+    sign, y = divmod(int.from_bytes(data, "little"), 2**255)
+    square = (y * y - 1) * pow(D * y * y + 1, -1, P) % P
+    x = pow(square, (P + 3) // 8, P)
+    if x * x % P != square:
+        x = x * pow(2, (P - 1) // 4, P) % P
+    if x * x % P != square:
+        return None
+    if x % 2 != sign:
+        x = -x % P
+    return x, y % P, 1, x * y % P
+
+
+BASE = decode_point((4 * pow(5, -1, P) % P).to_bytes(32, "little"))
+
+
+@functools.cache
+def is_signed(key, message, signature):
+    """Checks the cofactored equation [8][s]B = [8](R + [k]A)."""
+    a = decode_point(key)
+    r = decode_point(signature[:32])
+    s = int.from_bytes(signature[32:], "little")
+    if a is None or r is None or s >= L:
+        return False
+    k = int.from_bytes(hashlib.sha512(signature[:32] + key + message).digest(), "little") % L
+    return are_equal(multiply(8 * s, BASE), multiply(8, add(r, multiply(k, a))))
+
+
+@functools.cache
+def is_strong(key):
+    """Whether the key is a point of order L. Anyone can sign for a point of small order."""
+    point = decode_point(key)
+    if point is None or are_equal(point, NEUTRAL):
+        return False
+    return are_equal(multiply(L, point), NEUTRAL)
+
+
+# 2. Format
+#
+# Python evaluates arguments in order, so the fields of a record are read as they are written.
+
+VERSION = 2
+HEADER = f"quorate receipt {VERSION}\n".encode()
+HIDDEN_NODE = 0
+LEAF_NODE = 2
+BRANCH_NODE = 3
 
 
 def encode(number, size):
@@ -54,88 +148,49 @@ def counted(data):
     return encode(len(data), 8) + data
 
 
-# Ed25519 by ZIP 215. Points are in the extended coordinates (X, Y, Z, T) of RFC 8032, section 5.1.4.
-
-P = 2**255 - 19
-L = 2**252 + 27742317777372353535851937790883648493
-D = -121665 * pow(121666, -1, P) % P
-
-
-def add(p, q):
-    a, b = (p[1] - p[0]) * (q[1] - q[0]) % P, (p[1] + p[0]) * (q[1] + q[0]) % P
-    c, d = 2 * D * p[3] * q[3] % P, 2 * p[2] * q[2] % P
-    e, f, g, h = b - a, d - c, d + c, b + a
-    return e * f % P, g * h % P, f * g % P, e * h % P
-
-
-def multiply(scalar, point):
-    product = (0, 1, 1, 0)
-    for bit in f"{scalar:b}":
-        product = add(product, product)
-        if bit == "1":
-            product = add(product, point)
-    return product
-
-
-def decode_point(data):
-    """Returns None if there is no such point. Unlike RFC 8032, ZIP 215 accepts y >= P, and x = 0 with a sign."""
-    sign, y = divmod(int.from_bytes(data, "little"), 2**255)
-    square = (y * y - 1) * pow(D * y * y + 1, -1, P) % P
-    x = pow(square, (P + 3) // 8, P)
-    if x * x % P != square:
-        x = x * pow(2, (P - 1) // 4, P) % P
-    if x * x % P != square:
-        return None
-    x = x if x % 2 == sign else -x % P
-    return x, y % P, 1, x * y % P
-
-
-BASE = decode_point(encode(4 * pow(5, -1, P) % P, 32))
-
-
-@functools.cache
-def is_signed(key, message, signature):
-    """Checks the cofactored equation [8][s]B = [8](R + [k]A)."""
-    a, r, s = decode_point(key), decode_point(signature[:32]), int.from_bytes(signature[32:], "little")
-    if a is None or r is None or s >= L:
-        return False
-    k = int.from_bytes(hashlib.sha512(signature[:32] + key + message).digest(), "little") % L
-    (x1, y1, z1, _), (x2, y2, z2, _) = multiply(8 * s, BASE), multiply(8, add(r, multiply(k, a)))
-    return (x1 * z2 - x2 * z1) % P == 0 and (y1 * z2 - y2 * z1) % P == 0
-
-
-# The notation and the format. Python evaluates arguments from left to right, so fields are read as they are written.
+def listed(elements):
+    return encode(len(elements), 8) + b"".join(elements)
 
 
 class Reader:
     def __init__(self, data):
-        self.data, self.offset = data, 0
+        self.data = data
+        self.offset = 0
 
     def take(self, size):
-        require(size <= len(self.data) - self.offset, f"the data ends inside the field at byte {self.offset}")
+        start = self.offset
+        require(size <= len(self.data) - start, f"the data ends inside the field at byte {start}")
         self.offset += size
-        return self.data[self.offset - size : self.offset]
+        return self.data[start : self.offset]
 
     def uint(self, bits):
         return int.from_bytes(self.take(bits // 8), "little")
 
+    def u64(self):
+        return self.uint(64)
+
     def tag(self, *allowed, bits=32):
+        start = self.offset
         tag = self.uint(bits)
-        require(tag in allowed, f"unexpected tag {tag} at byte {self.offset - bits // 8}")
+        require(tag in allowed, f"unexpected tag {tag} at byte {start}")
         return tag
 
+    def flag(self):
+        return self.tag(0, 1, bits=8) == 1
+
     def bytes(self):
-        return self.take(self.uint(64))
+        return self.take(self.u64())
 
     def list(self, read):
         # Every element consumes input, so a forged count fails at the end of the data.
-        return [read(self) for _ in range(self.uint(64))]
+        return [read(self) for _ in range(self.u64())]
 
     def opt(self, read):
-        return read(self) if self.tag(0, 1, bits=8) else None
+        return read(self) if self.flag() else None
 
     def with_encoding(self, read):
-        start, record = self.offset, read(self)
+        start = self.offset
+        record = read(self)
         record.encoding = self.data[start : self.offset]
         return record
 
@@ -145,31 +200,61 @@ class Reader:
         return value
 
 
+def require_version(kind, version):
+    """A file of another version may be genuine, so it gets no verdict."""
+    if str(version) != str(VERSION):
+        raise InputError(
+            f"this {kind} has protocol version {version!a}, but this script reads only version "
+            f"{VERSION}: another release wrote it. Use the script of that release"
+        )
+
+
 def read_header(r):
-    """Checks the version first, so that a genuine receipt of another version is not called invalid."""
     if r.data.startswith(b"quorate receipt5"):
-        raise OtherVersion("receipt", 1)
+        require_version("receipt", 1)
     header = re.match(rb"quorate receipt ([1-9][0-9]{0,4})\n", r.data)
-    require(header, f"the file does not start with 'quorate receipt {VERSION}'")
-    if int(header[1]) != VERSION:
-        raise OtherVersion("receipt", int(header[1]))
-    r.take(header.end())
+    is_header = header and int(header[1]) < 2**16
+    require(is_header, f"the file does not start with {HEADER.decode()!r}")
+    require_version("receipt", int(header[1]))
+    r.take(len(HEADER))
 
 
 def read_file(r):
     read_header(r)
-    return Record(cluster=r.take(32), request=read_request(r), signature=r.take(64), result=r.bytes(),
-                  proofs=r.list(read_proof), claim=r.with_encoding(read_claim), votes=r.list(read_vote))
+    return Record(
+        cluster=r.take(32),
+        details=r.take(32),
+        request=read_request(r),
+        signature=r.take(64),
+        result=r.bytes(),
+        proofs=r.list(read_proof),
+        claim=r.with_encoding(read_claim),
+        votes=r.list(read_vote),
+    )
 
 
 def read_request(r):
-    return Record(client=r.uint(32), key=r.take(32), session=r.take(24), first=r.uint(64), acknowledged=r.uint(64),
-                  operations=r.list(Reader.bytes))
+    return Record(
+        client=r.uint(32),
+        key=r.take(32),
+        session=r.take(24),
+        first=r.u64(),
+        acknowledged=r.u64(),
+        operations=r.list(Reader.bytes),
+    )
 
 
 def read_claim(r):
-    return Record(client=r.uint(32), client_name=r.take(32), party=r.take(32), number=r.uint(64), seq=r.uint(64),
-                  time=r.uint(64), operation=r.take(32), result=r.take(32))
+    return Record(
+        client=r.uint(32),
+        client_name=r.take(32),
+        party=r.take(32),
+        number=r.u64(),
+        seq=r.u64(),
+        time=r.u64(),
+        operation=r.take(32),
+        result=r.take(32),
+    )
 
 
 def read_vote(r):
@@ -177,146 +262,472 @@ def read_vote(r):
 
 
 def read_proof(r):
-    return Record(seq=r.uint(64), root=r.take(32), votes=r.list(read_vote), nodes=r.list(read_node))
+    return Record(seq=r.u64(), root=r.take(32), votes=r.list(read_vote), nodes=r.list(read_node))
 
 
 def read_node(r):
-    match r.tag(0, 1, 2, 3):
-        case 0: return Record(tag=0, digest=r.take(32))
-        case 1: return Record(tag=1, key=r.bytes(), stamp=r.uint(64), value_digest=r.take(32))
-        case 2: return Record(tag=2, key=r.bytes(), stamp=r.uint(64), value=r.bytes())
-        case 3: return Record(tag=3, stamp=r.uint(64), prefix=r.bytes(), slots=r.uint(32))
+    tag = r.tag(HIDDEN_NODE, LEAF_NODE, BRANCH_NODE)
+    if tag == HIDDEN_NODE:
+        return Record(tag=tag, digest=r.take(32))
+    if tag == LEAF_NODE:
+        return Record(tag=tag, key=r.bytes(), stamp=r.u64(), value=r.bytes())
+    return Record(tag=tag, stamp=r.u64(), prefix=r.bytes(), slots=r.uint(32))
 
 
 def read_epoch(r):
-    return Record(number=r.uint(64), previous=r.take(32), start=r.uint(64), members=r.list(read_member))
+    return Record(number=r.u64(), previous=r.take(32), start=r.u64(), members=r.list(read_member))
 
 
 def read_member(r):
-    return Record(replica=r.uint(16), name=r.bytes(), tls_key=r.take(32), key=r.take(32), address=r.bytes())
+    return Record(
+        replica=r.uint(16),
+        name=r.bytes(),
+        tls_key=r.take(32),
+        key=r.take(32),
+        address=r.bytes(),
+    )
 
 
-def parse_cluster(toml):
-    """Returns the members of epoch 0, and the proofs that end epochs 0, 1, and so on. The file is trusted."""
-    parameters = toml.get("parameters", {})
-    # Only version 1 may omit the setting.
-    version = parameters.get("protocol_version", 1) if isinstance(parameters, dict) else None
-    if "replica" in toml and str(version) != str(VERSION):
-        raise OtherVersion("cluster file", version)
+def parse_cluster_file(text):
+    """Returns the founding members and the epoch proofs, which steps 1 and 3 authenticate."""
     try:
-        members = [Record(replica=t["id"], name=t["name"].encode(), key=bytes.fromhex(t["key"]))
-                   for t in toml["replica"]]
-        require(all(type(m.replica) is int and len(m.key) == 32 for m in members), "bad replica id or key")
-        require(0 < len(members) == len({m.replica for m in members}), "no replicas, or a duplicate id")
-        return members, [Reader(bytes.fromhex(t["proof"])).to_end(read_proof) for t in toml.get("epoch", [])]
-    except (AttributeError, InvalidReceipt, KeyError, TypeError, ValueError) as error:
-        raise InputError(f"malformed [[replica]] or [[epoch]] tables in cluster.toml: {error!r}") from None
+        tables = tomllib.loads(text)
+        # Only version 1 may omit the setting.
+        require_version("cluster file", tables["parameters"].get("protocol_version", 1))
+        founders = [
+            Record(replica=number, name=table["name"].encode(), key=bytes.fromhex(table["key"]))
+            for number, table in enumerate(tables["replica"])
+        ]
+        # With other lengths, different keys could have the same concatenation, and so the same id.
+        require(all(len(founder.key) == 32 for founder in founders), "a key must have 32 bytes")
+        proofs = [
+            Reader(bytes.fromhex(table["proof"])).to_end(read_proof)
+            for table in tables.get("epoch", [])
+        ]
+    except (AttributeError, KeyError, NotProvenError, RecursionError, TypeError, ValueError) as error:
+        raise InputError(f"the cluster file is malformed: {error!r}") from None
+    return Record(founders=founders, proofs=proofs)
 
 
-# "Quorums" and "Verify".
+# 3. Verify
+
+
+def verify(receipt, cluster_file, cluster_id):
+    """Returns the operation, its result, and what else the replicas have signed."""
+    file = Reader(receipt).to_end(read_file)
+    claim = file.claim
+
+    first_epoch = derive_first_epoch(file, cluster_file.founders, cluster_id)
+    epoch = follow_proofs(first_epoch, file.proofs)
+    epoch_end = find_end(first_epoch, file.proofs, cluster_file.proofs)
+    if epoch_end is not None:
+        # Replicas that have left may have kept their keys.
+        require(claim.seq <= epoch_end, f"epoch {epoch.number} ended before seq {claim.seq}")
+
+    signers = certify(epoch, file.votes, b"quorate1 receipt", claim.encoding)
+    require(0 < claim.seq < 2**63 - 1, "the claim has an impossible seq")
+    require(claim.number > 0, "the claim has an impossible number")
+    require(unpad_name(claim.client_name), "the claim has an impossible client name")
+
+    require_client_signature(file.request, file.signature, cluster_id)
+    operation = find_operation(file.request, claim)
+    require(claim.result == H(file.result), "the claim is for another result")
+
+    return Record(
+        operation=operation,
+        result=file.result,
+        claim=claim,
+        epoch=epoch.number,
+        epoch_end=epoch_end,
+        signers=signers,
+    )
+
+
+def derive_first_epoch(file, founders, cluster_id):
+    """Step 1. The only place where keys become trusted without a signature."""
+    require(file.cluster == cluster_id, "the receipt names another cluster")
+    keys = listed([founder.key for founder in founders])
+    names = listed([counted(founder.name) for founder in founders])
+    require(
+        H(b"quorate1 genesis" + keys + names + file.details) == cluster_id,
+        "the replicas in the cluster file do not lead to the cluster id: a file is forged",
+    )
+    return Record(number=0, id=cluster_id, members=founders)
 
 
 def certify(epoch, votes, tag, body):
-    """Returns the members who signed."""
-    n, members = len(epoch.members), {member.replica: member for member in epoch.members}
-    quorum = (n + (n - 1) // 3) // 2 + 1
-    where = f"'{tag.decode()}' in epoch {epoch.number}"
-    require(0 < n == len(members), f"epoch {epoch.number} has no members, or a duplicate member")
-    require(len(votes) == quorum, f"{len(votes)} votes for {where}, but the quorum is {quorum}")
-    require(all(a.replica < b.replica for a, b in zip(votes, votes[1:])), f"the votes for {where} do not ascend")
+    """Requires the signatures of a quorum, and returns the members who signed."""
+    members = {member.replica: member for member in epoch.members}
+    tolerated_faults = (len(members) - 1) // 3
+    quorum = (len(members) + tolerated_faults) // 2 + 1
+    subject = f"{tag.decode()!r} in epoch {epoch.number}"
+    require(len(votes) == quorum, f"{len(votes)} votes for {subject}, but the quorum is {quorum}")
+    require(is_ascending(votes), f"the votes for {subject} do not ascend")
     for vote in votes:
-        require(vote.replica in members, f"replica {vote.replica} voted for {where}, but is not a member")
-        require(is_signed(members[vote.replica].key, tag + epoch.id + body + encode(vote.replica, 2), vote.signature),
-                f"bad signature of replica {vote.replica} for {where}")
+        require(vote.replica in members, f"replica {vote.replica} may not vote for {subject}")
+        message = tag + epoch.id + body + encode(vote.replica, 2)
+        require(
+            is_signed(members[vote.replica].key, message, vote.signature),
+            f"bad signature of replica {vote.replica} for {subject}",
+        )
     return [members[vote.replica] for vote in votes]
 
 
-def digest_tree(nodes):
-    """Walks the preorder backwards, without recursion: a branch finds its subtrees on the stack, the first on top."""
+def is_ascending(records):
+    """Strictly, so that no replica counts twice."""
+    return all(one.replica < other.replica for one, other in itertools.pairwise(records))
+
+
+def follow_proofs(epoch, proofs):
+    """Step 2. Returns the epoch to which the proofs lead."""
+    for proof in proofs:
+        certify(epoch, proof.votes, b"quorate1 checkpt", encode(proof.seq, 8) + proof.root)
+        configuration = reveal_configuration(proof)
+        successor = read_epoch(Reader(configuration))
+        problem = f"the proof that ends epoch {epoch.number} does not contain the next epoch"
+        require(successor.number == epoch.number + 1, problem)
+        require(successor.previous == epoch.id, problem)
+        require(successor.start == proof.seq, problem)
+        require(4 <= len(successor.members) <= 100, problem)
+        require(is_ascending(successor.members), problem)
+        successor.id = H(b"quorate1 epoch__" + configuration)
+        epoch = successor
+    return epoch
+
+
+def reveal_configuration(proof):
+    """Returns the one value that an epoch proof shows of the state with the digest `root`."""
+    leaves = [node for node in proof.nodes if node.tag == LEAF_NODE]
+    keys = [leaf.key for leaf in leaves]
+    require(keys == [b"\0configuration"], "an epoch proof must show exactly the configuration")
+
+    # In reversed preorder, a branch finds its subtrees on the stack, with the first one on top.
     stack = []
-    for node in reversed(nodes):
-        if node.tag == 0:
-            stack.append(node.digest)
-        elif node.tag in (1, 2):
-            value_digest = node.value_digest if node.tag == 1 else H(b"quorate tree value" + node.value)
-            stack.append(H(b"quorate tree leaf" + encode(node.stamp, 8) + counted(node.key) + value_digest))
+    for node in reversed(proof.nodes):
+        if node.tag == HIDDEN_NODE:
+            stack.append(Record(digest=node.digest, has_leaf=False))
+        elif node.tag == LEAF_NODE:
+            stack.append(Record(digest=digest_leaf(node), has_leaf=True))
         else:
-            require(node.slots.bit_count() <= len(stack), "a branch in an epoch proof lacks subtrees")
-            subtrees = b"".join(stack.pop() for _ in range(node.slots.bit_count()))
-            fields = encode(node.stamp, 8) + counted(node.prefix) + encode(node.slots, 4)
-            stack.append(H(b"quorate tree branch" + fields + subtrees))
-    require(len(stack) == 1, "the nodes of an epoch proof are not one tree")
-    return stack[0]
+            count = node.slots.bit_count()
+            require(count <= len(stack), "a branch of an epoch proof lacks subtrees")
+            subtrees = [stack.pop() for _ in range(count)]
+            has_leaf = any(subtree.has_leaf for subtree in subtrees)
+            require(has_leaf, "a branch of an epoch proof does not lead to the configuration")
+            stack.append(Record(digest=digest_branch(node, subtrees), has_leaf=True))
+    digests = [tree.digest for tree in stack]
+    require(digests == [proof.root], "the nodes of an epoch proof do not match its root")
+    return leaves[0].value
 
 
-def follow_proof(epoch, proof):
-    """Step 2. Returns the next epoch."""
-    where = f"the proof that ends epoch {epoch.number}"
-    certify(epoch, proof.votes, b"quorate1 checkpt", encode(proof.seq, 8) + proof.root)
-    require(digest_tree(proof.nodes) == proof.root, f"the nodes of {where} do not match its root")
-    leaves = [node for node in proof.nodes if node.tag == 2]
-    require([leaf.key for leaf in leaves] == [b"\0configuration"], f"{where} must reveal exactly the configuration")
-    successor = read_epoch(Reader(leaves[0].value))
-    require((successor.number, successor.previous, successor.start) == (epoch.number + 1, epoch.id, proof.seq),
-            f"{where} does not contain the next epoch")
-    successor.id = H(b"quorate1 epoch__" + leaves[0].value)
-    return successor
+def digest_leaf(node):
+    value_digest = H(b"quorate tree value" + node.value)
+    return H(b"quorate tree leaf" + encode(node.stamp, 8) + counted(node.key) + value_digest)
+
+
+def digest_branch(node, subtrees):
+    fields = encode(node.stamp, 8) + counted(node.prefix) + encode(node.slots, 4)
+    return H(b"quorate tree branch" + fields + b"".join(subtree.digest for subtree in subtrees))
+
+
+def find_end(first_epoch, receipt_proofs, known_proofs):
+    """Step 3. Returns the last seq of the receipt's epoch, if the cluster file proves one."""
+    try:
+        follow_proofs(first_epoch, known_proofs)
+    except NotProvenError as error:
+        raise InputError(f"the epoch proofs of the cluster file are invalid: {error}") from None
+    for number, (claimed, known) in enumerate(zip(receipt_proofs, known_proofs)):
+        is_same = claimed.seq == known.seq and claimed.root == known.root
+        require(is_same, f"the cluster file proves another end of epoch {number}")
+    later_proofs = known_proofs[len(receipt_proofs) :]
+    return later_proofs[0].seq if later_proofs else None
 
 
 def abridge(operation):
     return encode(len(operation), 8) + (H(operation) if len(operation) > 256 else operation)
 
 
-def verify(receipt_bytes, cluster_toml_dict):
-    """Returns the proven facts. Raises InvalidReceipt, or InputError if cluster.toml is malformed."""
-    members, ends = parse_cluster(cluster_toml_dict)
-    file = Reader(bytes(receipt_bytes)).to_end(read_file)
-    request, claim, warnings = file.request, file.claim, []
+def require_client_signature(request, signature, cluster_id):
+    """Step 5."""
+    body = encode(request.client, 4) + request.key + request.session
+    body += encode(request.first, 8) + encode(request.acknowledged, 8)
+    body += listed([abridge(operation) for operation in request.operations])
+    require(is_strong(request.key), "the request has a weak key")
+    require(
+        is_signed(request.key, b"quorate1 request" + cluster_id + body, signature),
+        "bad signature of the client on the request",
+    )
 
-    # Steps 1 and 2.
-    epoch = Record(number=0, id=file.cluster, members=members)
-    for proof in file.proofs:
-        epoch = follow_proof(epoch, proof)
 
-    # Step 3.
-    for number, (proof, end) in enumerate(zip(file.proofs, ends)):
-        require((proof.seq, proof.root) == (end.seq, end.root), f"cluster.toml has another end of epoch {number}")
-    if epoch.number < len(ends):
-        ended = f"epoch {epoch.number} ended at seq {ends[epoch.number].seq}"
-        require(claim.seq <= ends[epoch.number].seq, f"the claim has seq {claim.seq}, but {ended}")
-        warnings.append(f"{ended}; replicas that kept its keys could have signed this receipt later")
-
-    # Step 4.
-    signers = certify(epoch, file.votes, b"quorate1 receipt", claim.encoding)
-
-    # Step 5.
-    abridged = [abridge(operation) for operation in request.operations]
-    signed = (encode(request.client, 4) + request.key + request.session + encode(request.first, 8)
-              + encode(request.acknowledged, 8) + encode(len(abridged), 8) + b"".join(abridged))
-    require(is_signed(request.key, b"quorate1 request" + file.cluster + signed, file.signature),
-            "bad signature of the client on the request")
-
-    # Step 6.
-    index = claim.number - request.first
+def find_operation(request, claim):
+    """Step 6. Returns the operation of the request for which the replicas have signed."""
     require(request.client == claim.client, "the request and the claim have different clients")
-    require(0 <= index < len(abridged), f"the request does not contain operation {claim.number}")
-    require(claim.operation == H(request.session + request.key + abridged[index]), "the claim is for another operation")
-    require(claim.result == H(file.result), "the claim is for another result")
-
-    return {"valid": True, "cluster": file.cluster.hex(), "client": claim.client,
-            "client_name": show(claim.client_name.rstrip(b"\0")), "party": show(claim.party.rstrip(b"\0")) or None,
-            "seq": claim.seq, "time": show_time(claim.time), "epoch": epoch.number,
-            "signed_by": [show(member.name) for member in signers], "warnings": warnings,
-            **describe(request.operations[index], file.result, warnings)}
+    index = claim.number - request.first
+    require(0 <= index < len(request.operations), f"the request has no operation {claim.number}")
+    operation = request.operations[index]
+    digest = H(request.session + request.key + abridge(operation))
+    require(claim.operation == digest, "the claim is for another operation")
+    return operation
 
 
-# "Read the operation". Nothing below affects whether a receipt is valid.
+def unpad_name(padded):
+    """None if the bytes are not a name."""
+    name = re.fullmatch(rb"([a-z][a-z0-9-]*)\0*", padded)
+    return name and name[1].decode()
 
-CHANGE_ACTIONS = ["propose", "approve", "withdraw", "show"]
+
+# 4. Interpret
+
+DONE = "done"
+DONE_WITHOUT_RESULT = "done, but the result was too large to be kept"
+REFUSED = "refused"
+UNKNOWN = "unknown"
+
+# How the store and how other services say "result too large". Two u64 follow: size and limit.
+TOO_LARGE = [encode(1, 4) + encode(16, 4) + encode(4, 4), b"\1" + encode(0, 4) + encode(4, 4)]
+MAX_REFUSAL_BYTES = 64 << 10
+# How the results of votes on a blocked and on a refused proposal begin.
+FUTILE_VOTES = (bytes(8) + encode(1, 4), bytes(8) + encode(3, 4))
+
 STATUSES = ["open", "executed", "withdrawn", "rejected", "stale", "superseded"]
 
 
+def find_outcome(operation, result):
+    if result[:-16] in TOO_LARGE:
+        size = Reader(result[-16:]).u64()
+        # With a tiny limit, the dropped result may itself have been a refusal.
+        return DONE_WITHOUT_RESULT if size > MAX_REFUSAL_BYTES else UNKNOWN
+    if operation.startswith(b"quorate1 clients") and len(operation) == 20:
+        return DONE
+    if operation.startswith(b"quorate1 command") and result.startswith(FUTILE_VOTES):
+        return REFUSED
+    return {b"\0": DONE, b"\1": REFUSED}.get(result[:1], UNKNOWN)
+
+
+def interpret(operation, result):
+    """Returns the outcome, the puts and deletes that were executed, and the change request."""
+    effects = Record(outcome=find_outcome(operation, result), changes=[], request=None)
+    if effects.outcome in (REFUSED, UNKNOWN):
+        return effects
+    try:
+        match Reader(operation).uint(32):
+            case 0:
+                action = Reader(operation[4:]).to_end(read_action)
+                effects.changes = [action] if action.kind in ("put", "delete") else []
+            case 1:
+                blocks = Reader(operation[4:]).to_end(lambda r: r.list(read_block))
+                matches = Reader(result).to_end(read_transaction_result)
+                effects.changes = follow_branches(blocks, matches)
+            case 9:
+                effects.request = Reader(result).to_end(read_consent_result)
+                # Until then, the edits are only a proposal.
+                if effects.request.status == "executed":
+                    effects.changes = effects.request.edits
+    except NotProvenError:
+        # The result was dropped, or has another form. So the receipt proves no change.
+        pass
+    return effects
+
+
+def follow_branches(blocks, matches):
+    """`matches` tells whether the conditions held, for each block that the store entered."""
+    changes = []
+    remaining = [Record(kind="nested", block=0)]
+    while remaining:
+        action = remaining.pop()
+        if action.kind == "nested":
+            require(action.block < len(blocks) and matches, "the result does not fit")
+            block = blocks[action.block]
+            branch = block.then if matches.pop(0) else block.otherwise
+            remaining.extend(reversed(branch))
+        elif action.kind != "get":
+            changes.append(action)
+    return changes
+
+
+def read_keys(r):
+    return Record(start=r.bytes(), end=r.opt(Reader.bytes))
+
+
+def read_action(r):
+    match r.tag(0, 1, 2, 3):
+        case 0:
+            read_keys(r)
+            r.take(17)  # revision, limit, content, counts_all
+            r.opt(lambda r: r.take(32))  # filter
+            r.opt(lambda r: r.take(5))  # sort
+            return Record(kind="get")
+        case 1:
+            return Record(
+                kind="put",
+                key=r.bytes(),
+                value=r.opt(Reader.bytes),
+                lease=r.opt(Reader.u64),
+                returns_previous=r.flag(),
+            )
+        case 2:
+            return Record(kind="delete", keys=read_keys(r), returns_previous=r.flag())
+        case 3:
+            return Record(kind="nested", block=r.uint(32))
+
+
+def read_block(r):
+    r.list(skip_condition)
+    return Record(then=r.list(read_action), otherwise=r.list(read_action))
+
+
+def skip_condition(r):
+    read_keys(r)
+    if r.tag(0, 1, 2, 3, 4) == 0:
+        r.bytes()
+    else:
+        r.u64()
+    r.tag(0, 1, 2, 3)
+
+
+def skip_result_head(r, outcome_tag):
+    r.tag(0)
+    r.u64()  # the revision of the store
+    r.tag(outcome_tag)
+
+
+def read_transaction_result(r):
+    skip_result_head(r, outcome_tag=3)
+    return r.list(read_has_matched)
+
+
+def read_has_matched(r):
+    has_matched = r.flag()
+    r.list(skip_action_outcome)
+    return has_matched
+
+
+def skip_action_outcome(r):
+    match r.tag(0, 1, 2, 4):
+        case 0:
+            r.list(skip_item)
+            r.u64()
+            r.opt(Reader.bytes)
+        case 1:
+            r.opt(skip_item)
+        case 2:
+            r.u64()
+            r.list(skip_item)
+        case 4:
+            r.uint(32)
+
+
+def skip_item(r):
+    r.bytes()  # key
+    r.bytes()  # value
+    r.take(36)  # revisions, version, lease, writer
+
+
+def read_consent_result(r):
+    skip_result_head(r, outcome_tag=10)
+    request = Record(
+        number=r.u64(),
+        prefix=r.bytes(),
+        policy=r.tag(2),
+        needed=r.uint(16),
+        parties=r.list(Reader.bytes),
+        since=r.u64(),
+        proposer=r.bytes(),
+        time=r.u64(),
+        first_key=r.bytes(),
+        key_count=r.uint(32),
+        status=STATUSES[r.tag(*range(len(STATUSES)))],
+    )
+    request.revision = r.u64() if request.status == "executed" else None
+    request.consents = r.list(lambda r: Record(party=r.bytes(), client=r.uint(32), seq=r.u64()))
+    request.withdrawn = r.list(Reader.bytes)
+    request.edits = r.list(read_edit)
+    return request
+
+
+def read_edit(r):
+    key = r.bytes()
+    value = r.opt(Reader.bytes)
+    r.opt(Reader.u64)  # the revision that it replaces
+    if value is None:
+        return Record(kind="delete", keys=Record(start=key, end=key + b"\0"))
+    return Record(kind="put", key=key, value=value, lease=0)
+
+
+# 5. Expect
+
+
+def require_expected(effects, expected):
+    """`expected` has `is_refusal`, `key` and `value`. A key without a value must be deleted."""
+    require(effects.outcome != UNKNOWN, "the result does not show whether the operation was done")
+    if expected.is_refusal:
+        require(effects.outcome == REFUSED, "the operation was not refused")
+        return
+    require(effects.outcome != REFUSED, "the operation was REFUSED; see --expect-refusal")
+    if expected.key is None:
+        return
+
+    if effects.request:
+        status = effects.request.status
+        require(status == "executed", f"the change request was NOT executed: it is {status}")
+    changes = [change for change in effects.changes if covers(change, expected.key)]
+    require(changes, "the receipt shows no change of the expected key")
+    for change in changes:
+        if expected.value is None:
+            require(change.kind == "delete", "the key was written, and not deleted")
+        else:
+            require(change.kind == "put", "the key was deleted")
+            require(change.value == expected.value, "the receipt does not show the expected value")
+
+
+def covers(change, key):
+    if change.kind == "put":
+        return change.key == key
+    return change.keys.start <= key and (change.keys.end is None or key < change.keys.end)
+
+
+# 6. Command line
+
+MAX_FILE_BYTES = 64 << 20
+
+
+def judge(receipt, cluster_text, cluster_id, expected):
+    """Returns the facts to print. Raises NotProvenError or InputError."""
+    proven = verify(receipt, parse_cluster_file(cluster_text), cluster_id)
+    effects = interpret(proven.operation, proven.result)
+    require_expected(effects, expected)
+    return {
+        "valid": True,
+        "cluster": cluster_id.hex(),
+        "client": proven.claim.client,
+        "client_name": unpad_name(proven.claim.client_name),
+        "party": unpad_name(proven.claim.party),
+        "seq": proven.claim.seq,
+        "time": show_time(proven.claim.time),
+        "epoch": proven.epoch,
+        "signed_by": [show(signer.name) for signer in proven.signers],
+        "outcome": effects.outcome,
+        "change_request": effects.request and show_request(effects.request),
+        "changes": [show_change(change) for change in effects.changes],
+        "warnings": list(find_warnings(proven, expected)),
+        "operation_hex": proven.operation.hex(),
+        "result_hex": proven.result.hex(),
+    }
+
+
+def find_warnings(proven, expected):
+    if expected.key is None and not expected.is_refusal:
+        yield "no key was expected: only what is listed in 'changes' is proven to be written"
+    danger = "a quorum that kept its keys could have signed this receipt later"
+    if proven.epoch_end is None:
+        yield f"if epoch {proven.epoch} has ended and the cluster file omits that, {danger}"
+    else:
+        yield f"epoch {proven.epoch} ENDED at seq {proven.epoch_end}: {danger}"
+
+
 def show(data):
+    if data is None:
+        return None
     try:
         return data.decode()
     except UnicodeDecodeError:
@@ -324,82 +735,92 @@ def show(data):
 
 
 def show_time(microseconds):
-    # datetime ends in the year 9999, but the calendar repeats every 400 years, which are 146097 days.
+    # datetime ends in the year 9999, but the calendar repeats every 400 years, or 146097 days.
     cycles, rest = divmod(microseconds, 146097 * 86400 * 10**6)
     time = datetime.datetime(1970, 1, 1) + datetime.timedelta(microseconds=rest)
     year = time.year + 400 * cycles
     return f"{'+' if year > 9999 else ''}{year}-{time:%m-%dT%H:%M:%S.%f}Z"
 
 
-def read_put(r):
-    key, value, lease, _ = r.bytes(), r.opt(Reader.bytes), r.opt(lambda r: r.uint(64)), r.tag(0, 1, bits=8)
-    return {"key": show(key), **({"keeps_value": True} if value is None else {"value": show(value)}), "lease": lease}
+def show_change(change):
+    if change.kind == "put":
+        # None stands for a value or a lease that the put has kept.
+        return {"put": show(change.key), "value": show(change.value), "lease": change.lease}
+    if change.keys.end == change.keys.start + b"\0":
+        return {"delete": show(change.keys.start)}
+    return {"delete_from": show(change.keys.start), "until_excluding": show(change.keys.end)}
 
 
-def read_edit(r):
-    key, value, replaces = r.bytes(), r.opt(Reader.bytes), r.opt(lambda r: r.uint(64))
-    return {"key": show(key), **({"deletes": True} if value is None else {"value": show(value)}), "replaces": replaces}
+def show_request(request):
+    return {
+        "number": request.number,
+        "status": request.status,
+        "executed_at_revision": request.revision,
+        "prefix": show(request.prefix),
+        "needed": request.needed,
+        "parties": [show(party) for party in request.parties],
+        "consents": [show(consent.party) for consent in request.consents],
+        "withdrawn": [show(party) for party in request.withdrawn],
+        "proposed_edits": [show_change(edit) for edit in request.edits],
+    }
 
 
-def read_change_request(r):
-    head = Record(number=r.uint(64), prefix=r.bytes(), tag=r.tag(2), needed=r.uint(16), parties=r.list(Reader.bytes),
-                  since=r.uint(64), proposer=r.bytes(), time=r.uint(64), first_key=r.bytes(), key_count=r.uint(32))
-    status = STATUSES[r.tag(*range(len(STATUSES)))]
-    revision = r.uint(64) if status == "executed" else None
-    consents = r.list(lambda r: Record(party=r.bytes(), client=r.uint(32), seq=r.uint(64)))
-    withdrawn, edits = r.list(Reader.bytes), r.list(read_edit)
-    return {"status": status, "consents": [show(consent.party) for consent in consents], "edits": edits,
-            "change_request": head.number, "prefix": show(head.prefix), "needed": head.needed,
-            "parties": [show(party) for party in head.parties], "withdrawn": [show(party) for party in withdrawn],
-            "key_count": head.key_count, "executed_revision": revision}
-
-
-def describe(operation_bytes, result_bytes, warnings):
-    """Interprets only the operations that the page lists. Others are never "done": a transaction may have taken either branch."""
-    is_refused = not operation_bytes.startswith(b"quorate1 ") and result_bytes.startswith(encode(1, 4))
-    raw = {"outcome": "refused" if is_refused else "not interpreted", "operation_hex": operation_bytes.hex(),
-           "result_hex": result_bytes.hex()}
-    operation, result = Reader(operation_bytes), Reader(result_bytes)
-    match (operation.uint(32), operation.uint(32)) if len(operation_bytes) >= 8 else None:
-        case (0, 1): name = "put"
-        case (9, action) if action < len(CHANGE_ACTIONS): name = CHANGE_ACTIONS[action]
-        case _: return raw
-    try:
-        if result.tag(0, 1) == 1:
-            return {"operation": name, **raw}
-        revision = result.uint(64)
-        result.tag(1 if name == "put" else 10)
-        facts = operation.to_end(read_put) if name == "put" else result.to_end(read_change_request)
-        return {"operation": name, "outcome": "done", **facts, "store_revision": revision}
-    except InvalidReceipt as error:
-        warnings.append(f"cannot decode the operation or its result: {error}")
-        return raw
-
-
-def load(path, parse):
+def load(path):
     try:
         with open(path, "rb") as file:
             data = file.read(MAX_FILE_BYTES + 1)
-        if len(data) > MAX_FILE_BYTES:
-            raise ValueError(f"it is larger than {MAX_FILE_BYTES} bytes")
-        return parse(data)
-    except (MemoryError, OSError, RecursionError, ValueError) as error:
+    except OSError as error:
         raise InputError(f"cannot read {path!r}: {error}") from None
+    if len(data) > MAX_FILE_BYTES:
+        raise InputError(f"{path!r} is larger than {MAX_FILE_BYTES} bytes")
+    return data
+
+
+def parse_cluster_id(text):
+    if not re.fullmatch(r"[0-9a-fA-F]{64}", text):
+        raise argparse.ArgumentTypeError("a cluster id has 64 hexadecimal digits")
+    return bytes.fromhex(text)
+
+
+def parse_arguments(arguments):
+    parser = argparse.ArgumentParser(
+        description=__doc__,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+        allow_abbrev=False,
+    )
+    parser.add_argument("receipt", metavar="RECEIPT")
+    parser.add_argument("--cluster", metavar="FILE", required=True, help="a current cluster.toml")
+    parser.add_argument("--cluster-id", metavar="ID", required=True, type=parse_cluster_id)
+
+    subject = parser.add_mutually_exclusive_group()
+    subject.add_argument("--expect-key", dest="key", metavar="KEY", type=os.fsencode)
+    subject.add_argument("--expect-key-hex", dest="key", metavar="HEX", type=bytes.fromhex)
+    subject.add_argument("--expect-refusal", dest="is_refusal", action="store_true")
+
+    change = parser.add_mutually_exclusive_group()
+    change.add_argument("--expect-value", dest="value", metavar="VALUE", type=os.fsencode)
+    change.add_argument("--expect-value-file", dest="value", metavar="FILE", type=load)
+    change.add_argument("--expect-absent", dest="is_absent", action="store_true")
+
+    options = parser.parse_args(arguments)
+    has_key = options.key is not None
+    has_change = options.value is not None or options.is_absent
+    if has_key != has_change:
+        parser.error("expect a key with a value, a key that is absent, or only a refusal")
+    return options
 
 
 def main(arguments):
     try:
-        if len(arguments) != 2:
-            raise InputError("usage: verify-receipt.py RECEIPT CLUSTER.toml")
-        facts = verify(load(arguments[0], bytes), load(arguments[1], lambda data: tomllib.loads(data.decode())))
+        options = parse_arguments(arguments)
+        receipt = load(options.receipt)
+        cluster_text = load(options.cluster).decode(errors="replace")
+        facts = judge(receipt, cluster_text, options.cluster_id, expected=options)
     except InputError as error:
         print(error, file=sys.stderr)
-        return 2
-    except OtherVersion as error:
-        print(error, file=sys.stderr)
         return 7
-    except InvalidReceipt as error:
-        print(f"invalid receipt: {error}", file=sys.stderr)
+    except NotProvenError as error:
+        print(f"NOT proven: {error}", file=sys.stderr)
         return 4
     print(json.dumps(facts, indent=2))
     return 0

@@ -69,6 +69,9 @@ impl Auditor {
         let mut command = quorate();
         command.current_dir(&self.directory).args(line.split(' '));
         command.args(["--cluster", "cluster.toml"]);
+        if !line.starts_with("snapshot restore") {
+            command.args(["--cluster-id", &self.file.id().0.to_string()]);
+        }
         command
     }
 

@@ -613,7 +613,7 @@ fn limited_client_is_refused_beyond_its_rights() {
     assert!(billing(1, "watch other").contains("has no right to read"));
 
     billing(1, "put other 1 --receipt refusal");
-    let verify = "receipt verify refusal --cluster config/cluster.toml";
+    let verify = "receipt verify refusal --expect-refusal --config config/client-0.toml";
     let offline = expect_exit(&cluster.layout, 0, verify);
     assert!(offline.contains("reason: permission denied"), "{offline}");
     assert!(offline.contains("client name: \"billing\"\n  party: \"admin-0\""), "{offline}");
@@ -692,9 +692,9 @@ fn clients_and_receipts_of_first_day_remain_valid_for_twelve_epochs() {
     }
     put("b", "last");
     assert_eq!(value(b"b"), "1".into());
-    let file = path(&cluster.layout.cluster);
+    let config = path(&cluster.layout.clients[0]);
     for name in ["first", "last"] {
-        let verify = ["receipt", "verify", &receipt(name), "--cluster", &file];
+        let verify = ["receipt", "verify", &receipt(name), "--config", &config];
         assert!(quorate().args(verify).output().expect("the binary starts").status.success());
     }
 }
@@ -736,14 +736,18 @@ fn errors_about_unusable_files_and_hosts_give_advice() {
     let made = Command::new("mkfifo").arg(&pipe).status();
     assert!(made.is_ok_and(|status| status.success()));
     let cluster = Cluster::create_files(Parameters::default());
-    let cluster = cluster.layout.cluster.display().to_string();
+    let config = cluster.layout.clients[0].display().to_string();
     let pipe = pipe.display().to_string();
     let mistakes = [
         (&["init", "--dir", "/proc/x"][..], 7, "choose a --dir with free space"),
         (&["init", "--dir", "x", "--host", ""], 2, "--host \"\" is not a host"),
         (&["init", "--dir", "x", "--host", "node.example:99"], 2, "set by --base-port"),
-        (&["receipt", "verify", &pipe, "--cluster", &cluster], 7, "it is not a regular file"),
-        (&["receipt", "verify", "x", "--cluster", &pipe], 7, "it is not a regular file"),
+        (&["receipt", "verify", &pipe, "--config", &config], 7, "it is not a regular file"),
+        (
+            &["receipt", "verify", "x", "--cluster", &pipe, "--config", &config],
+            7,
+            "it is not a regular file",
+        ),
         (&["get", "key", "--config", "/dev/zero"], 7, "it is not a regular file"),
     ];
     for (arguments, code, message) in mistakes {

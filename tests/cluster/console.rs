@@ -1,5 +1,6 @@
 //! The API of `quorate console`, against real clusters.
 
+use crate::receipts::end_first_epoch;
 use crate::support::{
     Cluster, expect_exit, frequent_checkpoints, quorate, replica_processes, send_http,
     start_processes, until_found,
@@ -229,6 +230,46 @@ fn check_proof(console: &Console) {
     proof[value] ^= 1;
     let forged = console.call("POST /api/verify", &proof).json();
     assert_eq!((&forged["is_valid"], &forged["facts"]), (&json!(false), &json!([])));
+}
+
+#[test]
+fn receipt_is_valid_only_for_what_is_expected() {
+    let cluster = Cluster::create_files(frequent_checkpoints());
+    let processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    processes.expect(0, "put a 1 --receipt written");
+    processes.expect(1, "put a 2 --lease 7 --receipt refused");
+    let console = Console::start(&cluster.layout.clients[0], &[]);
+    for (name, query, is_valid) in [
+        ("written", "", true),
+        ("written", "?expect_key=61&expect_value=31", true),
+        ("written", "?expect_key=61&expect_value=32", false),
+        ("refused", "", false),
+        ("refused", "?expect_key=61&expect_value=32", false),
+        ("refused", "?expect_refusal=true", true),
+    ] {
+        let file = std::fs::read(cluster.layout.directory.join(name)).expect("a receipt");
+        let verdict = console.call(&format!("POST /api/verify{query}"), &file).json();
+        assert_eq!(verdict["is_valid"], is_valid, "{name}{query}: {verdict}");
+    }
+}
+
+/// EP-9
+#[test]
+fn running_console_refuses_forgery_of_an_ended_epoch() {
+    let cluster = Cluster::create_files(frequent_checkpoints());
+    let processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    let console = Console::start(&cluster.layout.clients[0], &[]);
+    let receipts = end_first_epoch(&cluster, &processes);
+    let verify = |file: &[u8]| {
+        until_found("the cluster answers in time", || {
+            let verdict = console.call("POST /api/verify", file).json();
+            (verdict["is_epoch_current"] == true).then_some(verdict)
+        })
+    };
+    assert_eq!(verify(&receipts.forged)["is_valid"], false);
+    let genuine = verify(&receipts.genuine);
+    assert_eq!(genuine["is_valid"], true);
+    assert!(genuine["facts"].to_string().contains("ENDED"), "{genuine}");
 }
 
 #[test]

@@ -148,12 +148,21 @@ fn ledger_and_snapshots_execute_to_the_same_state() {
 #[test]
 fn signed_files_still_verify() {
     for_each_version(|directory, _| {
+        let file =
+            ClusterFile::load(&directory.join("cluster.toml")).expect("a valid cluster file");
+        let id = file.id().0;
         for (line, content) in [
             ("receipt verify receipt", "paid"),
             ("receipt verify receipt-of-consent", "status: executed"),
-            ("receipt verify receipt-of-refusal", "refused"),
+            ("receipt verify receipt-of-refusal --expect-refusal", "refused"),
             ("receipt verify proof", "paid"),
             ("evidence verify evidence", "replica-3"),
+        ] {
+            let output =
+                run(directory, &format!("{line} --cluster cluster.toml --cluster-id {id}"));
+            assert!(output.contains(content), "{line}: {output}");
+        }
+        for (line, content) in [
             ("proposal show proposal", "approved by admin-0: 1 of 1"),
             ("snapshot restore --dir new snapshot ledger", "new/config"),
         ] {

@@ -37,8 +37,7 @@ fn status_and_evidence_name_faulty_and_missing_replicas() {
     let shown = run_client(&directory, &["evidence", "show", id, "--save", "lie"]);
     assert_eq!(shown.status.code(), Some(0));
     assert_eq!(text(&shown).matches("signature: ").count(), 2);
-    let verify = ["evidence", "verify", "lie", "--cluster", "cluster/config/cluster.toml"];
-    assert_eq!(quorate(&directory, &verify).status.code(), Some(0));
+    assert_eq!(run_client(&directory, &["evidence", "verify", "lie"]).status.code(), Some(0));
 
     let status = || {
         let output = run_client(&directory, &["status", "-o", "json"]);
@@ -96,10 +95,7 @@ fn receipts_and_proofs_are_verified_without_running_cluster() {
     assert!(age.contains("value proved at checkpoint") && age.contains(" ago"), "{age}");
     assert_eq!(text(&proved), "value");
     drop(processes);
-    let verify = |file: &str| {
-        let cluster = "cluster/config/cluster.toml";
-        quorate(&directory, &["receipt", "verify", file, "--cluster", cluster, "-o", "json"])
-    };
+    let verify = |file: &str| run_client(&directory, &["receipt", "verify", file, "-o", "json"]);
     let facts = [
         ("put", "/client_name", "client-0"),
         ("put", "/result/type", "written"),
@@ -262,8 +258,8 @@ fn json_output_is_one_object_for_file_errors() {
     };
     let local = (Some("local".to_owned()), Some(7));
     assert_eq!(json(&["get", "key", "--config", "nothing"]), local);
-    assert_eq!(json(&["receipt", "verify", "nothing", "--cluster", "nothing"]), local);
-    assert_eq!(json(&["evidence", "verify", "nothing", "--cluster", "nothing"]), local);
+    assert_eq!(json(&["receipt", "verify", "nothing", "--config", "nothing"]), local);
+    assert_eq!(json(&["evidence", "verify", "nothing", "--config", "nothing"]), local);
     assert_eq!(json(&["bench", "--dir", "nothing"]), local);
     assert_eq!(json(&["config", "check", "nothing"]), (None, Some(7)));
     let usage = (Some("usage".to_owned()), Some(2));

@@ -1,12 +1,52 @@
 //! A third party verifies receipts and proofs with the stable API of the client, and no running replica.
 
-use crate::support::{Cluster, expect_exit, frequent_checkpoints, start_processes, until_found};
-use quorate_client::verify::{NoTxnError, ReceiptVerifier, Statement, VerifyError};
-use quorate_client::{Action, Compare, KvRefusal};
+use crate::support::{
+    Cluster, ReplicaProcesses, expect_exit, frequent_checkpoints, start_processes, until_found,
+};
+use quorate_client::verify::{Expectation, NoTxnError, ReceiptVerifier, Statement, VerifyError};
+use quorate_client::{Action, Compare, KvRefusal, Receipt};
+use quorate_core::types::{ReplicaId, Seq};
+use quorate_message::{self as message, ReceiptCertificate, Verified};
 
 fn verifier_of(cluster: &Cluster) -> ReceiptVerifier {
-    let path = cluster.layout.directory.join("config/cluster.toml");
-    ReceiptVerifier::from_file(path).expect("a valid cluster file")
+    let layout = &cluster.layout;
+    ReceiptVerifier::from_file(&layout.cluster, layout.id).expect("a valid cluster file")
+}
+
+/// Two receipts that are signed with the voting keys of epoch 0.
+pub struct ReceiptsOfEndedEpoch {
+    pub genuine: Vec<u8>,
+    /// Made by replicas that kept their keys, for a number far above the end of the epoch.
+    pub forged: Vec<u8>,
+}
+
+/// Saves a receipt, and waits until the cluster has begun epoch 1.
+pub fn end_first_epoch(cluster: &Cluster, processes: &ReplicaProcesses) -> ReceiptsOfEndedEpoch {
+    processes.expect(0, "put debt 1000 --receipt epoch-0.receipt");
+    processes.expect(0, "config set batch_items=500 --admin-key keys/admin-0.key");
+    until_found("epoch 1", || (processes.json("member list")["epoch"] == 1).then_some(()));
+
+    let path = cluster.layout.directory.join("epoch-0.receipt");
+    let genuine = std::fs::read(path).expect("a receipt");
+    let mut forged = Receipt::from_bytes(&genuine).expect("a receipt");
+    let claim = &forged.certificate;
+    let votes = [0, 1, 2].map(|id: u16| {
+        let vote = message::Receipt {
+            client: claim.client(),
+            names: claim.names(),
+            number: claim.number(),
+            seq: Seq(1_000_000),
+            time: claim.time(),
+            operation: claim.operation(),
+            result: claim.result(),
+            by: ReplicaId(id),
+        };
+        Verified::sign(vote, cluster.layout.id.domain(), &cluster.voting_key(id.into()))
+    });
+    let committee = cluster.client_config(0).directory.genesis().committee();
+    let certificate = ReceiptCertificate::new(committee, &votes[0].body, &votes);
+    forged.certificate = certificate.expect("a quorum").into_inner();
+    ReceiptsOfEndedEpoch { genuine, forged: forged.to_bytes() }
 }
 
 /// Replaces the value "paid" in a file.
@@ -30,23 +70,30 @@ fn receipt_proves_only_what_was_executed() {
     drop(processes);
 
     let verifier = verifier_of(&cluster);
-    let verify = |file: &[u8]| match verifier.verify(file) {
+    let expect = |file: &[u8], expected| match verifier.verify(file, &expected) {
         Ok(Statement::Executed(receipt)) => receipt,
         other => panic!("not a valid receipt: {other:?}"),
     };
+    let verify = |file: &[u8]| expect(file, Expectation::Success);
     assert_eq!(verify(&written).client_name, "client-0".parse().expect("a name"));
     assert_eq!(verify(&written).txn().expect("a put").actions, [Action::put(b"invoice", b"paid")]);
-    assert!(matches!(verify(&refused).txn(), Err(NoTxnError::Refused(KvRefusal::NoLease { .. }))));
+    let unexpected = verifier.verify(&refused, &Expectation::Success);
+    assert!(matches!(unexpected, Err(VerifyError::Unexpected(_))));
+    let refusal = expect(&refused, Expectation::Refusal);
+    assert!(matches!(refusal.txn(), Err(NoTxnError::Refused(KvRefusal::NoLease { .. }))));
     let txn = verify(&unmatched).txn().expect("a transaction");
     assert_eq!((txn.has_matched, txn.compares), (false, vec![Compare::absent(b"invoice")]));
     assert_eq!(txn.actions, [Action::delete(b"b")]);
 
-    assert!(matches!(verifier.verify(&tamper(&written)), Err(VerifyError::Receipt(_))));
+    assert!(matches!(
+        verifier.verify(&tamper(&written), &Expectation::Success),
+        Err(VerifyError::Receipt(_))
+    ));
     let other = Cluster::create_files(frequent_checkpoints());
-    assert!(verifier_of(&other).verify(&written).is_err());
+    assert!(verifier_of(&other).verify(&written, &Expectation::Success).is_err());
 
     let line = "receipt verify written --config config/client-0.toml";
-    let statement = verifier.verify(&written).expect("a valid receipt");
+    let statement = verifier.verify(&written, &Expectation::Success).expect("a valid receipt");
     assert_eq!(expect_exit(&cluster.layout, 0, line), statement.to_string());
     let other = other.layout.directory.join("config/cluster.toml");
     expect_exit(&cluster.layout, 4, &format!("{line} --cluster {}", other.display()));
@@ -68,7 +115,68 @@ fn proof_proves_only_the_stored_value() {
     drop(processes);
 
     let verifier = verifier_of(&cluster);
-    let Ok(Statement::Stored(proof)) = verifier.verify(&file) else { panic!("an invalid proof") };
+    let Ok(Statement::Stored(proof)) = verifier.verify(&file, &Expectation::Success) else {
+        panic!("an invalid proof")
+    };
     assert_eq!(proof.items[0].value, "paid".into());
-    assert!(matches!(verifier.verify(&tamper(&file)), Err(VerifyError::Proof(_))));
+    assert!(matches!(
+        verifier.verify(&tamper(&file), &Expectation::Success),
+        Err(VerifyError::Proof(_))
+    ));
+}
+
+#[test]
+fn command_exits_with_0_only_for_what_is_expected() {
+    let cluster = Cluster::create_files(frequent_checkpoints());
+    let processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    processes.expect(0, "put invoice paid --receipt written");
+    processes.expect(1, "put invoice paid --lease 7 --receipt refused");
+    for (code, arguments) in [
+        (0, "written --expect-key invoice --expect-value paid"),
+        (4, "written --expect-key invoice --expect-value void"),
+        (4, "written --expect-refusal"),
+        (2, "written --expect-key invoice"),
+        (2, "written --expect-value paid"),
+        (4, "refused"),
+        (4, "refused --expect-key invoice --expect-value paid"),
+        (0, "refused --expect-refusal"),
+    ] {
+        processes.expect(code, &format!("receipt verify {arguments}"));
+    }
+}
+
+/// A forger runs a cluster of its own, and supplies its cluster file along with what it has signed.
+#[test]
+fn cluster_file_counts_only_with_the_expected_id() {
+    let forger = Cluster::create_files(frequent_checkpoints());
+    let processes = start_processes(&forger, &[0, 1, 2, 3]);
+    processes.expect(0, "put invoice paid --receipt receipt");
+    processes.expect(0, "ledger follow ledger --once");
+    processes.expect(0, "snapshot save snapshot");
+    drop(processes);
+
+    let real = Cluster::create_files(frequent_checkpoints());
+    assert!(ReceiptVerifier::from_file(&forger.layout.cluster, real.layout.id).is_err());
+    let run = |code, command: &str, trust: &str| {
+        expect_exit(
+            &forger.layout,
+            code,
+            &format!("{command} --cluster config/cluster.toml {trust}"),
+        )
+    };
+    let real_id = format!("--cluster-id {}", real.layout.id.0);
+    let real_config = format!("--config {}", real.layout.clients[0].display());
+    for command in [
+        "receipt verify receipt",
+        "snapshot verify snapshot",
+        "ledger verify ledger",
+        "ledger show ledger",
+        "ledger compare ledger ledger",
+    ] {
+        assert!(run(2, command, "").contains("--cluster-id"));
+        assert!(run(4, command, &real_id).contains("it is forged"));
+        assert!(run(4, command, &real_config).contains("it is forged"));
+        run(0, command, &format!("--cluster-id {}", forger.layout.id.0));
+    }
+    assert!(run(4, "evidence verify any", &real_id).contains("it is forged"));
 }

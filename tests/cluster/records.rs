@@ -1,5 +1,6 @@
 //! Two parties share records: through the command line, and through a gateway.
 
+use crate::receipts::end_first_epoch;
 use crate::support::{
     Cluster, ReplicaProcesses, TEST_TIMEOUT, expect_exit, frequent_checkpoints, send_http,
     start_processes, until_found,
@@ -60,7 +61,9 @@ fn parties_change_a_record_only_together() {
     );
 
     assert_eq!(
-        processes.json("consent propose --put deal/fee 100 --put deal/term 1y")["waits_for"],
+        processes.json(
+            "consent propose --put deal/fee 100 --put deal/term 1y --receipt proposed.receipt"
+        )["waits_for"],
         json!(["bolt"])
     );
     assert_has(&processes.expect(0, "consent list"), &["no request waits"]);
@@ -69,11 +72,10 @@ fn parties_change_a_record_only_together() {
         &as_bolt(&cluster, 0, "consent approve 1 --receipt deal.receipt"),
         &["was executed"],
     );
-    let proven = expect_exit(
-        &cluster.layout,
-        0,
-        "receipt verify deal.receipt --cluster config/cluster.toml",
-    );
+    let fee = "--expect-key deal/fee --expect-value 100";
+    let pending = processes.expect(4, &format!("receipt verify proposed.receipt {fee}"));
+    assert_has(&pending, &["change request that was NOT executed"]);
+    let proven = processes.expect(0, &format!("receipt verify deal.receipt {fee}"));
     assert_has(
         &proven,
         &["party: \"bolt\"", "status: executed", "party: \"admin-0\"", "value: \"100\""],
@@ -162,7 +164,14 @@ fn gateway_returns_and_verifies_receipts() {
         let (found, response) = post(address, method, &request);
         assert_eq!(found, code, "{response}");
         assert_eq!(response["kvs"][0]["value"] == base64("paid"), method == "kv/range");
-        let (_, report) = post(address, "verify", &json!({ "receipt": response["receipt"] }));
+        let verify = |expect_refusal: bool| {
+            let request =
+                json!({ "receipt": response["receipt"], "expect_refusal": expect_refusal });
+            post(address, "verify", &request)
+        };
+        let is_refusal = result == "refused";
+        assert_eq!(verify(!is_refusal).0, 400, "{result}");
+        let (_, report) = verify(is_refusal);
         assert!(
             report["proven"]["result"]["type"] == result && report["proven"]["party"] == "admin-0",
             "{report}"
@@ -179,6 +188,48 @@ fn gateway_returns_and_verifies_receipts() {
     assert_eq!(post(address, "policies", &json!({})).1, processes.json("policy list"));
     let (code, refusal) = post(address, "consent/approve", &json!({ "number": 1 }));
     assert!(code == 403 && refusal.to_string().contains("--consent"), "{refusal}");
+}
+
+#[test]
+fn gateway_verifies_what_its_caller_expects() {
+    let cluster = Cluster::create_files(frequent_checkpoints());
+    let _processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    let runtime = Runtime::new().expect("threads");
+    let (_, address) = serve(&runtime, &cluster, false);
+    let (_, put) = post(address, "kv/put", &json!({ "key": base64("a"), "value": base64("paid") }));
+    for (code, mut request) in [
+        (200, json!({ "expect_key": base64("a"), "expect_value": base64("paid") })),
+        (400, json!({ "expect_key": base64("a"), "expect_value": base64("void") })),
+        (400, json!({ "expect_key": base64("a"), "expect_absent": true })),
+        (400, json!({ "expect_value": base64("paid") })),
+        (200, json!({ "cluster_id": cluster.layout.id.0.to_string() })),
+        (400, json!({ "cluster_id": "0".repeat(64) })),
+    ] {
+        request["receipt"] = put["receipt"].clone();
+        let (found, response) = post(address, "verify", &request);
+        assert_eq!(found, code, "{request}: {response}");
+    }
+}
+
+/// EP-9. The gateway sends nothing between its start and the first verification.
+#[test]
+fn idle_gateway_refuses_forgery_of_an_ended_epoch() {
+    let cluster = Cluster::create_files(frequent_checkpoints());
+    let processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    let runtime = Runtime::new().expect("threads");
+    let (_, address) = serve(&runtime, &cluster, false);
+    let receipts = end_first_epoch(&cluster, &processes);
+    let verify =
+        |file| post(address, "verify", &json!({ "receipt": BASE64_STANDARD.encode(file) }));
+
+    let (code, refusal) = verify(receipts.forged);
+    assert_eq!(code, 400, "{refusal}");
+    assert_has(&refusal.to_string(), &["contradicts the end of an epoch"]);
+
+    let (code, report) = verify(receipts.genuine);
+    assert_eq!(code, 200, "{report}");
+    assert_eq!(report["current_epoch"], 1);
+    assert_has(&report["not_proven"].to_string(), &["ENDED"]);
 }
 
 #[test]

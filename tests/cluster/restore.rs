@@ -135,7 +135,7 @@ async fn two_disks_restore_keys_clients_and_leases_after_an_epoch_change() {
         writer.put_with_lease(b"long", b"", LONG_LEASE).await.expect("a quorum").revision;
     lose_quorum(&mut old);
 
-    expect_exit(layout, 0, "snapshot verify a.snap --cluster config/cluster.toml");
+    expect_exit(layout, 0, "snapshot verify a.snap --config config/client-0.toml");
     let good = fs::read(layout.directory.join("b.snap")).expect("a snapshot");
     let mut bad = good.clone();
     bad[good.len() / 2] ^= 1;
@@ -188,7 +188,7 @@ async fn two_disks_restore_keys_clients_and_leases_after_an_epoch_change() {
     require_keys(&reader, 0..13).await;
     let past = reader.get_at(b"paid", revision).await;
     assert!(matches!(past, Err(Error::Service(KvRefusal::Compacted))), "{past:?}");
-    expect_exit(&layout, 4, "receipt verify ../old.receipt --cluster config/cluster.toml");
+    expect_exit(&layout, 4, "receipt verify ../old.receipt --config config/client-0.toml");
     // An application keeps its keys and its rights, and needs only the new cluster file and its id.
     fs::copy(&layout.cluster, files.layout.directory.join("billing/config/cluster.toml"))
         .expect("a copy");
@@ -331,18 +331,18 @@ async fn ledger_undoes_a_mistake_but_not_a_later_revocation() {
             .await;
     }
     new.expect(0, "ledger follow ledger --once");
-    expect_exit(&layout, 0, "snapshot verify first.snap --cluster config/cluster.toml");
+    expect_exit(&layout, 0, "snapshot verify first.snap --config config/client-0.toml");
     // RS-6: the ledger has the base, so only its first start needs the file.
     fs::remove_file(layout.directory.join("config/base.state")).expect("a base");
     new.expect(0, "ledger follow ledger --once");
-    expect_exit(&layout, 0, "ledger verify ledger --require-from 1 --cluster config/cluster.toml");
+    expect_exit(&layout, 0, "ledger verify ledger --require-from 1 --config config/client-0.toml");
     expect_exit(
         &layout,
         0,
         "snapshot restore --dir again ledger --cluster config/cluster.toml --until-seq 1",
     );
     new.expect(0, "ledger follow late --once");
-    expect_exit(&layout, 4, "ledger verify late --require-from 1 --cluster config/cluster.toml");
+    expect_exit(&layout, 4, "ledger verify late --require-from 1 --config config/client-0.toml");
     let reader = client(&layout.clients[0]).await;
     require_keys(&reader, 0..12).await;
     assert!(reader.get(&[b'k', 12]).await.expect("a quorum").found.is_none());

@@ -111,7 +111,7 @@ async fn removed_founders_cannot_pose_as_the_cluster() {
     let error = client.get(b"debt").await.expect_err("no member runs").to_string();
     assert!(error.contains("replica 7"), "{error}");
     for kind in ["receipt", "ledger", "snapshot"] {
-        let verify = format!("{kind} verify forged.{kind} --cluster config/cluster.toml");
+        let verify = format!("{kind} verify forged.{kind} --config config/client-0.toml");
         let error = expect_exit(&cluster.layout, 4, &verify);
         assert!(error.contains("ContradictsClusterFile"), "{error}");
     }
@@ -250,7 +250,8 @@ async fn backups_of_an_ended_epoch_are_marked() {
     founders.expect(0, "ledger follow ledger --once");
     founders.expect(0, "snapshot save snapshot");
     Chain::of(&cluster).extend(&cluster, replace_all).save(&cluster);
-    let run = |line| expect_exit(layout, 0, &format!("{line} --cluster config/cluster.toml"));
+    let files = "--cluster config/cluster.toml --config config/client-0.toml";
+    let run = |line| expect_exit(layout, 0, &format!("{line} {files}"));
     let restored = run("snapshot restore --dir new snapshot");
     assert!(restored.contains("the cluster file proves that an epoch began"), "{restored}");
     for shown in [restored, run("ledger verify ledger"), run("snapshot verify snapshot")] {

@@ -1,46 +1,538 @@
 #!/usr/bin/env python3
-"""Checks that the binary and scripts/verify-receipt.py agree on the fixtures' receipts and on mutants of them.
+"""Checks that the binary and scripts/verify-receipt.py give the same, correct verdicts.
 
-Usage: tests/external/receipts.py [BINARY]
+Usage: tests/external/receipts.py [BINARY]      target/debug/quorate by default
+
+A cluster on loopback signs a receipt of each kind of operation. Both verifiers judge these under
+true and false expectations, then forgeries of them, and then randomly damaged fixtures.
 """
 
+import base64
+import contextlib
+import copy
+import hashlib
 import importlib.util
+import io
 import json
+import os
 import random
 import re
+import shlex
 import subprocess
 import sys
 import tempfile
+import time
 import tomllib
+import urllib.error
+import urllib.request
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[2]
-FACTS = ["client", "client_name", "party", "seq", "cluster"]
-FLIPS, VOTE_BYTES = 150, 66
-# What the script must say about the operation of each fixture.
-OPERATIONS = {
-    "receipt": {"operation": "put", "outcome": "done", "key": "invoice", "value": "paid"},
-    "receipt-of-consent": {"operation": "propose", "outcome": "done", "status": "executed", "consents": ["admin-0"],
-                           "edits": [{"key": "deal/fee", "value": "100", "replaces": 0}]},
-    "receipt-of-refusal": {"operation": "put", "outcome": "refused", "key": None, "value": None},
-}
-
 sys.dont_write_bytecode = True
-spec = importlib.util.spec_from_file_location("verifier", ROOT / "scripts/verify-receipt.py")
-verifier = importlib.util.module_from_spec(spec)
-spec.loader.exec_module(verifier)
+
+from tutorial import reserve_port  # noqa: E402
+
+ROOT = Path(__file__).resolve().parents[2]
+BINARY = Path(sys.argv[1] if len(sys.argv) > 1 else ROOT / "target/debug/quorate").resolve()
+FACTS = ["client", "client_name", "party", "seq", "cluster"]
+FLIPS = 150
+VOTE_BYTES = 66
+# Only a broken cluster takes this long.
+DEADLINE_SECONDS = 300
+
+VALID = 0
+USAGE = 2
+NOT_PROVEN = 4
+UNUSABLE = 7
+
+spec = importlib.util.spec_from_file_location("script", ROOT / "scripts/verify-receipt.py")
+script = importlib.util.module_from_spec(spec)
+spec.loader.exec_module(script)
+encode = script.encode
+counted = script.counted
+listed = script.listed
+
+
+# Running the verifiers.
+
+
+def run_binary(arguments):
+    command = [BINARY, "receipt", "verify", *arguments, "-o", "json"]
+    run = subprocess.run(command, capture_output=True, text=True, errors="replace")
+    facts = json.loads(run.stdout)["proven"] if run.returncode == VALID else None
+    return run.returncode, facts, run.stderr
+
+
+def run_script(arguments):
+    """Runs in this process, so that the script's cache of signatures speeds up the mutants."""
+    output = io.StringIO()
+    errors = io.StringIO()
+    with contextlib.redirect_stdout(output), contextlib.redirect_stderr(errors):
+        try:
+            code = script.main(arguments)
+        except SystemExit as exit:
+            code = exit.code
+    facts = json.loads(output.getvalue()) if code == VALID else None
+    return code, facts, errors.getvalue()
+
+
+def judge(case, expected_code, receipt, cluster_text, options):
+    """Requires this exit code of both verifiers, and the same facts. Returns those of the script."""
+    Path("judged.receipt").write_bytes(receipt)
+    Path("judged.toml").write_text(cluster_text)
+    arguments = ["judged.receipt", "--cluster", "judged.toml", *shlex.split(options)]
+    binary_code, binary_facts, binary_errors = run_binary(arguments)
+    script_code, script_facts, script_errors = run_script(arguments)
+    if not binary_code == script_code == expected_code:
+        sys.exit(
+            f"{case}, with {options}: expected exit code {expected_code}\n"
+            f"  binary: {binary_code} {binary_errors}\n  script: {script_code} {script_errors}"
+        )
+    if expected_code == VALID and any(binary_facts[fact] != script_facts[fact] for fact in FACTS):
+        sys.exit(f"{case}: the facts differ\n  binary: {binary_facts}\n  script: {script_facts}")
+    return script_facts
+
+
+# A cluster.
+
+
+def quorate(line, check=True):
+    run = subprocess.run([BINARY, *shlex.split(line)], capture_output=True, text=True)
+    if check and run.returncode != 0:
+        sys.exit(f"quorate {line}: {run.stderr}")
+    return run.stdout
+
+
+def wait_until(description, condition):
+    deadline = time.monotonic() + DEADLINE_SECONDS
+    while not condition():
+        if time.monotonic() > deadline:
+            sys.exit(f"timeout: {description}")
+        time.sleep(0.1)
+
+
+def to_base64(text):
+    return base64.b64encode(text.encode()).decode()
+
+
+class Cluster:
+    """Four replicas and a gateway. Client 0 has all rights, and a second party has the client `app`."""
+
+    def __init__(self, resources):
+        self.resources = resources
+        quorate("init --dir . --set checkpoint_interval=8 --set window=16 --set result_bytes=1MiB")
+        for path in Path("config").glob("*.toml"):
+            addresses = r'(?m)^((?:address|admin) = "127\.0\.0\.1:)\d+'
+            path.write_text(re.sub(addresses, self.with_free_port, path.read_text()))
+        self.id = tomllib.loads(Path("config/client-0.toml").read_text())["cluster_id"]
+        self.first_file = Path("config/cluster.toml").read_text()
+        # A replica erases this key. A faulty one does not.
+        self.kept_keys = [Key.load(f"keys/replica-{replica}.key") for replica in range(3)]
+        for replica in range(4):
+            self.start(f"node --config config/replica-{replica}.toml")
+        self.gateway = f"127.0.0.1:{reserve_port(resources)}"
+        self.start(f"gateway --listen {self.gateway} {self.client_options()}")
+        wait_until("the gateway serves", self.is_serving)
+
+    def with_free_port(self, address):
+        return address[1] + reserve_port(self.resources)
+
+    def start(self, line):
+        command = [BINARY, *shlex.split(line)]
+        process = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+        self.resources.callback(process.wait)
+        self.resources.callback(process.kill)
+
+    def client_options(self, config="config/client-0.toml"):
+        return f"--config {config} --timeout {DEADLINE_SECONDS}s"
+
+    def run(self, line):
+        return json.loads(quorate(f"{line} -o json {self.client_options()}"))
+
+    def receipt(self, line, config="config/client-0.toml"):
+        """The receipt of a command, which may be refused."""
+        path = Path("new.receipt")
+        path.unlink(missing_ok=True)
+
+        def is_saved():
+            quorate(f"{line} --receipt {path} {self.client_options(config)}", check=False)
+            return path.exists()
+
+        # Replicas that lag refuse the connection of a new client.
+        wait_until(line, is_saved)
+        return path.read_bytes()
+
+    def post(self, method, request):
+        url = f"http://{self.gateway}/quorate/v1/{method}"
+        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        try:
+            return json.load(opener.open(url, json.dumps(request).encode()))
+        except urllib.error.HTTPError as refusal:
+            return json.load(refusal)
+
+    def is_serving(self):
+        with contextlib.suppress(OSError):
+            return "policies" in self.post("policies", {})
+
+    def http_receipt(self, method, **request):
+        response = self.post(f"kv/{method}", request)
+        return base64.b64decode(response.get("receipt") or sys.exit(f"{method}: {response}"))
+
+    def add_second_party(self):
+        first_key = "--admin-key keys/admin-0.key"
+        request = self.run("admin new bolt --dir bolt")
+        confirmed = f"{request['file']} --fingerprint {request['fingerprint']}"
+        self.run(f"admin add {confirmed} --approvals 1 --force {first_key}")
+        self.run("client add app --dir app --allow rw:deal/ --admin-key bolt/keys/admin.key")
+        self.run(f"policy set deal/ consent --parties bolt,admin-0 --needed 2 --force {first_key}")
+
+    def end_epoch(self):
+        self.run("config set batch_items=500 --admin-key keys/admin-0.key")
+        wait_until("epoch 1", lambda: self.run("member list")["epoch"] == 1)
+
+    def current_file(self):
+        def has_epoch():
+            self.run("member list")
+            return "[[epoch]]" in Path("config/cluster.toml").read_text()
+
+        wait_until("the cluster file has an epoch proof", has_epoch)
+        return Path("config/cluster.toml").read_text()
+
+
+# Genuine receipts, under true and false expectations.
+
+
+def written(key, value):
+    return f"--expect-key {key} --expect-value {shlex.quote(value)}"
+
+
+def absent(key):
+    return f"--expect-key {key} --expect-absent"
+
+
+def check(cluster, case, receipt, proves=(), does_not_prove=(), is_refusal=False):
+    def expect(code, options):
+        options = f"--cluster-id {cluster.id} {options}"
+        return judge(case, code, receipt, cluster.first_file, options)
+
+    expect(NOT_PROVEN, "" if is_refusal else "--expect-refusal")
+    for options in proves:
+        expect(VALID, options)
+    for options in does_not_prove:
+        expect(NOT_PROVEN, options)
+    return expect(VALID, "--expect-refusal" if is_refusal else "")
+
+
+def check_plain_operations(cluster):
+    put = cluster.receipt("put a 1")
+    wrong = [written("a", "2"), written("a", ""), written("b", "1"), absent("a")]
+    facts = check(cluster, "put", put, [written("a", "1")], wrong)
+    assert facts["changes"] == [{"put": "a", "value": "1", "lease": 0}], facts
+
+    for options in ["--expect-key a", "--expect-value 1", "--expect-absent", f"{absent('a')} --expect-refusal"]:
+        judge("half an expectation", USAGE, put, cluster.first_file, f"--cluster-id {cluster.id} {options}")
+
+    check(cluster, "empty value", cluster.receipt("put e ''"), [written("e", "")], [absent("e")])
+    check(cluster, "read", cluster.receipt("get a"), [], [written("a", "1"), absent("a")])
+    kept = cluster.http_receipt("put", key=to_base64("a"), ignore_value=True)
+    check(cluster, "put that keeps the value", kept, [], [written("a", ""), written("a", "1"), absent("a")])
+    check(cluster, "delete", cluster.receipt("del e"), [absent("e")], [absent("ee"), written("e", "")])
+    check(cluster, "range delete", cluster.receipt("del x/ --prefix"), [absent("x/1")], [absent("x0")])
+
+    Path("binary").write_bytes(b"\0\xff\n")
+    Path("shorter").write_bytes(b"\0\xff")
+    binary = cluster.http_receipt("put", key="AP8=", value="AP8K")
+    key = "--expect-key-hex 00ff --expect-value-file"
+    check(cluster, "binary key and value", binary, [f"{key} binary"], [f"{key} shorter"])
+
+
+def check_refusals(cluster):
+    for case, receipt in {
+        "missing lease": cluster.receipt("put a 2 --lease 7"),
+        "no right": cluster.receipt("put a 2", "app/config/app.toml"),
+        "policy": cluster.receipt("txn 'put a 2' 'put deal/a 2'"),
+        "unknown change request": cluster.receipt("consent withdraw 99"),
+    }.items():
+        check(cluster, case, receipt, [], [written("a", "2")], is_refusal=True)
+
+
+def check_transactions(cluster):
+    failed = cluster.receipt("txn 'if absent a' 'put t then' 'put u then' else 'put t else' 'del v'")
+    wrong = [written("t", "then"), written("u", "then")]
+    check(cluster, "else branch", failed, [written("t", "else"), absent("v")], wrong)
+
+    def put(key, value):
+        return {"request_put": {"key": to_base64(key), "value": to_base64(value), "prev_kv": True}}
+
+    def branch_on_a(value, success, failure):
+        condition = {"key": to_base64("a"), "target": "VALUE", "value": to_base64(value)}
+        return {"compare": [condition], "success": success, "failure": failure}
+
+    # The results of reads and previous values lie between the flags that tell the branches.
+    read = {"key": to_base64("a"), "range_end": to_base64("z"), "limit": 1}
+    read.update(sort_order="DESCEND", sort_target="MOD", min_mod_revision=1)
+    delete = {"request_delete_range": {"key": to_base64("t"), "prev_kv": True}}
+    innermost = branch_on_a("other", [put("x", "then")], [put("x", "else")])
+    first = branch_on_a("1", [{"request_range": read}, {"request_txn": innermost}], [put("w", "else")])
+    second = branch_on_a("1", [put("y", "then"), delete], [put("y", "else")])
+    actions = [put("a", "1"), {"request_txn": first}, {"request_txn": second}]
+    nested = cluster.http_receipt("txn", **branch_on_a("1", actions, [put("z", "else")]))
+    right = [written("a", "1"), written("x", "else"), written("y", "then"), absent("t")]
+    wrong = [written("x", "then"), written("y", "else"), written("w", "else"), written("z", "else")]
+    check(cluster, "nested transactions", nested, right, wrong)
+
+
+def check_change_requests(cluster):
+    fee = written("deal/fee", "100")
+    proposed = cluster.receipt("consent propose --put deal/fee 100", "app/config/app.toml")
+    facts = check(cluster, "open request", proposed, [], [fee])
+    assert facts["changes"] == [] and facts["change_request"]["status"] == "open", facts
+
+    executed = cluster.receipt("consent approve 1")
+    facts = check(cluster, "executed request", executed, [fee], [written("deal/fee", "0")])
+    assert facts["change_request"]["consents"] == ["bolt", "admin-0"], facts
+
+    cluster.run("consent propose --delete deal/fee")
+    check(cluster, "withdrawn request", cluster.receipt("consent withdraw 2"), [], [absent("deal/fee")])
+    cluster.run("consent propose --delete deal/fee")
+    deleted = cluster.receipt("consent approve 3", "app/config/app.toml")
+    check(cluster, "executed deletion", deleted, [absent("deal/fee")], [fee, absent("deal/fee2")])
+
+
+def check_dropped_result(cluster):
+    cluster.http_receipt("put", key=to_base64("big"), value=to_base64("x" * (1 << 20)))
+    put = cluster.http_receipt("put", key=to_base64("big"), value=to_base64("small"), prev_kv=True)
+    assert cluster.run("get big")["value"] == "small"
+    facts = check(cluster, "result too large", put, [written("big", "small")], [written("big", "x")])
+    assert facts["outcome"] == script.DONE_WITHOUT_RESULT, facts
+
+
+# Forgeries.
+
+
+class Key:
+    def __init__(self, seed):
+        hashed = int.from_bytes(hashlib.sha512(seed).digest()[:32], "little")
+        self.secret = hashed & (2**254 - 8) | 2**254
+        self.public = encode_multiple(self.secret)
+
+    @staticmethod
+    def load(path):
+        pkcs8 = base64.b64decode("".join(Path(path).read_text().splitlines()[1:-1]))
+        return Key(pkcs8[16:48])
+
+    def sign(self, message):
+        nonce = int.from_bytes(os.urandom(64), "little") % script.L
+        r = encode_multiple(nonce)
+        k = int.from_bytes(hashlib.sha512(r + self.public + message).digest(), "little")
+        return r + encode((nonce + k * self.secret) % script.L, 32)
+
+
+def encode_multiple(scalar):
+    x, y, z, _ = script.multiply(scalar, script.BASE)
+    inverse = pow(z, -1, script.P)
+    sign = x * inverse % script.P % 2
+    return encode(y * inverse % script.P | sign << 255, 32)
+
+
+def decode(receipt):
+    return script.Reader(receipt).to_end(script.read_file)
+
+
+def encode_request(request, encode_operation):
+    head = encode(request.client, 4) + request.key + request.session
+    numbers = encode(request.first, 8) + encode(request.acknowledged, 8)
+    return head + numbers + listed([encode_operation(operation) for operation in request.operations])
+
+
+def encode_claim(claim):
+    client = encode(claim.client, 4) + claim.client_name + claim.party
+    numbers = encode(claim.number, 8) + encode(claim.seq, 8) + encode(claim.time, 8)
+    return client + numbers + claim.operation + claim.result
+
+
+def encode_votes(votes):
+    return listed([encode(vote.replica, 2) + vote.signature for vote in votes])
+
+
+def encode_node(node):
+    tag = encode(node.tag, 4)
+    if node.tag == script.HIDDEN_NODE:
+        return tag + node.digest
+    if node.tag == script.LEAF_NODE:
+        return tag + counted(node.key) + encode(node.stamp, 8) + counted(node.value)
+    return tag + encode(node.stamp, 8) + counted(node.prefix) + encode(node.slots, 4)
+
+
+def encode_proof(proof):
+    nodes = listed([encode_node(node) for node in proof.nodes])
+    return encode(proof.seq, 8) + proof.root + encode_votes(proof.votes) + nodes
+
+
+def encode_file(file):
+    head = script.HEADER + file.cluster + file.details
+    request = encode_request(file.request, counted) + file.signature
+    proofs = listed([encode_proof(proof) for proof in file.proofs])
+    return head + request + counted(file.result) + proofs + encode_claim(file.claim) + encode_votes(file.votes)
+
+
+def sign_request(file, key):
+    file.request.key = key.public
+    body = encode_request(file.request, script.abridge)
+    file.signature = key.sign(b"quorate1 request" + file.cluster + body)
+
+
+def vote(keys, message):
+    return [
+        script.Record(replica=replica, signature=key.sign(message + encode(replica, 2)))
+        for replica, key in enumerate(keys)
+    ]
+
+
+def certify(file, keys, epoch_id):
+    """Signs for the file's first operation and its result, and returns the receipt."""
+    request = file.request
+    file.claim.operation = script.H(request.session + request.key + script.abridge(request.operations[0]))
+    file.claim.result = script.H(file.result)
+    file.votes = vote(keys, b"quorate1 receipt" + epoch_id + encode_claim(file.claim))
+    return encode_file(file)
+
+
+def check_forged_cluster_file(cluster, genuine):
+    """The forger has no key of the cluster, but supplies the cluster file."""
+    trusted = f"--cluster-id {cluster.id}"
+    keys = [Key(os.urandom(32)) for _ in range(3)]
+    forged_file = cluster.first_file
+    for replica, key in zip(tomllib.loads(forged_file)["replica"], keys):
+        forged_file = forged_file.replace(replica["key"], key.public.hex())
+    file = decode(genuine)
+    file.request.operations[0] = file.request.operations[0].replace(b"1000", b"0000")
+    sign_request(file, keys[0])
+    forged = certify(file, keys, file.cluster)
+    judge("other keys", NOT_PROVEN, forged, forged_file, trusted)
+    judge("no id", USAGE, forged, forged_file, "")
+    judge("short id", USAGE, genuine, cluster.first_file, trusted[:-2])
+    judge("other id", NOT_PROVEN, genuine, cluster.first_file, f"--cluster-id {'0' * 64}")
+    renamed = cluster.first_file.replace('"replica-1"', '"bank"')
+    judge("other names", NOT_PROVEN, genuine, renamed, trusted)
+
+
+def check_signed_again(cluster, genuine):
+    """A client can change all of its request but the operation that the replicas have signed for."""
+    for case, change in {
+        "all is acknowledged": lambda request: setattr(request, "acknowledged", request.first),
+        "many operations": lambda request: request.operations.extend([b""] * 1000),
+        "a malformed command": lambda request: request.operations.append(b"quorate1 command?"),
+    }.items():
+        file = decode(genuine)
+        change(file.request)
+        sign_request(file, Key.load("keys/client-0.key"))
+        check(cluster, case, encode_file(file), [written("debt", "1000")], [written("debt", "0")])
+
+
+def check_faulty_quorum(cluster, genuine):
+    """Both verifiers read the same into results and claims that correct replicas rarely or never sign."""
+
+    def signed(operation=None, result=None, **claim):
+        file = decode(genuine)
+        file.request.operations[0] = operation or file.request.operations[0]
+        file.result = file.result if result is None else result
+        vars(file.claim).update(claim)
+        sign_request(file, Key.load("keys/client-0.key"))
+        return certify(file, cluster.kept_keys, file.cluster)
+
+    command = b"quorate1 command" + encode(2, 4)
+    refused_vote = bytes(8) + encode(3, 4) + encode(0, 4) + encode(0, 8)
+    check(cluster, "refused command", signed(command, encode(1, 4) + encode(0, 4)), is_refusal=True)
+    check(cluster, "refused proposal", signed(command, refused_vote), is_refusal=True)
+    check(cluster, "denied by a service", signed(b"\0deposit", b"\1" + bytes(8)), is_refusal=True)
+    check(cluster, "list of one client", signed(b"quorate1 clients" + bytes(4), encode(1, 8)))
+    for too_large in script.TOO_LARGE:
+        check(cluster, "large result", signed(result=too_large + encode(1 << 20, 8) + encode(99, 8)))
+
+    for case, receipt in {
+        "dropped result of a refusal's size": signed(result=script.TOO_LARGE[0] + encode(5000, 8) * 2),
+        "empty result": signed(result=b""),
+        "seq 0": signed(seq=0),
+        "huge seq": signed(seq=2**63 - 1),
+        "hostile name": signed(client_name=b"a\nb".ljust(32, b"\0")),
+    }.items():
+        for options in ["", "--expect-refusal"]:
+            judge(case, NOT_PROVEN, receipt, cluster.first_file, f"--cluster-id {cluster.id} {options}")
+
+    file = decode(genuine)
+    file.request.key = encode(1, 32)
+    file.signature = encode(1, 32) + bytes(32)
+    weak = certify(file, cluster.kept_keys, file.cluster)
+    judge("weak key", NOT_PROVEN, weak, cluster.first_file, f"--cluster-id {cluster.id}")
+
+
+def check_ended_epoch(cluster, of_epoch_0):
+    """A quorum has kept its keys of epoch 0."""
+    trusted = f"--cluster-id {cluster.id}"
+    of_epoch_1 = cluster.receipt("put debt 900")
+    current_file = cluster.current_file()
+    assert judge("epoch 1", VALID, of_epoch_1, cluster.first_file, trusted)["epoch"] == 1
+    assert "ENDED" in str(judge("epoch 0", VALID, of_epoch_0, current_file, trusted)["warnings"])
+
+    file = decode(of_epoch_0)
+    file.claim.seq = 1_000_000
+    late = certify(file, cluster.kept_keys, file.cluster)
+    judge("above the end", NOT_PROVEN, late, current_file, trusted)
+    facts = judge("above an unknown end", VALID, late, cluster.first_file, trusted)
+    assert "if epoch 0 has ended" in str(facts["warnings"]), facts
+
+    # The quorum signs a state that has nothing but another configuration.
+    proof = copy.deepcopy(decode(of_epoch_1).proofs[0])
+    leaf = next(node for node in proof.nodes if node.tag == script.LEAF_NODE)
+    for member, key in zip(script.read_epoch(script.Reader(leaf.value)).members, cluster.kept_keys):
+        leaf.value = leaf.value.replace(member.key, key.public)
+    root = script.Record(tag=script.BRANCH_NODE, stamp=proof.seq, prefix=b"", slots=0b10)
+    proof.nodes = [root, leaf]
+    proof.root = script.digest_branch(root, [script.Record(digest=script.digest_leaf(leaf))])
+    proof.votes = vote(cluster.kept_keys, b"quorate1 checkpt" + file.cluster + encode(proof.seq, 8) + proof.root)
+    file.proofs = [proof]
+    invented = certify(file, cluster.kept_keys, script.H(b"quorate1 epoch__" + leaf.value))
+    judge("invented epoch", NOT_PROVEN, invented, current_file, trusted)
+    judge("invented epoch, old file", VALID, invented, cluster.first_file, trusted)
+
+    # An outsider moves the end of the epoch in the cluster file.
+    end = decode(of_epoch_1).proofs[0]
+    end.seq = 1_000_000
+    moved = f'{cluster.first_file}\n[[epoch]]\nproof = "{encode_proof(end).hex()}"\n'
+    judge("unsigned end", UNUSABLE, late, moved, trusted)
+
+
+def check_live_cluster(resources):
+    cluster = Cluster(resources)
+    genuine = cluster.receipt("put debt 1000")
+    assert encode_file(decode(genuine)) == genuine
+    cluster.add_second_party()
+    check_plain_operations(cluster)
+    check_change_requests(cluster)
+    check_refusals(cluster)
+    check_transactions(cluster)
+    check_dropped_result(cluster)
+    check_forged_cluster_file(cluster, genuine)
+    check_signed_again(cluster, genuine)
+    check_faulty_quorum(cluster, genuine)
+    cluster.end_epoch()
+    check_ended_epoch(cluster, genuine)
+    print("both verifiers are right about all kinds of operations and forgeries")
+
+
+# Damaged fixtures.
 
 
 def mutate(receipt, rng):
     """Yields pairs of a description and a mutant."""
     fields = []
 
-    class FieldRecorder(verifier.Reader):
+    class FieldRecorder(script.Reader):
         def take(self, size):
             fields.append(range(self.offset, self.offset + size))
             return super().take(size)
 
-    votes_start = len(receipt) - VOTE_BYTES * len(verifier.read_file(FieldRecorder(receipt)).votes)
+    votes_start = len(receipt) - VOTE_BYTES * len(script.read_file(FieldRecorder(receipt)).votes)
     # An even spread alone would miss short fields.
     offsets = [rng.choice(field) for field in fields if field]
     spread = max(FLIPS - len(offsets), 0)
@@ -61,60 +553,47 @@ def mutate(receipt, rng):
             yield f"votes {i} and {i + 1} {name}", receipt[: votes_start - 8] + count + b"".join(changed)
 
 
-def judge(binary, receipt, cluster, directory, case):
-    """Returns the facts on which both verifiers agree, or None if both reject the receipt."""
-    (directory / "receipt").write_bytes(receipt)
-    (directory / "cluster.toml").write_text(cluster)
-    command = [binary, "receipt", "verify", directory / "receipt", "--cluster", directory / "cluster.toml"]
-    run = subprocess.run([*command, "-o", "json"], capture_output=True, text=True, errors="replace", timeout=60)
-    # A changed header may name another protocol version.
-    if run.returncode not in (0, 4) and "this receipt has protocol version" not in run.stderr:
-        sys.exit(f"{case}: the binary exited with {run.returncode}: {run.stderr.strip()}")
-    by_binary = {fact: json.loads(run.stdout)["proven"][fact] for fact in FACTS} if run.returncode == 0 else None
-    try:
-        proven = verifier.verify(receipt, tomllib.loads(cluster))
-        by_script, reason = {fact: proven[fact] for fact in FACTS}, None
-    except verifier.InvalidReceipt as error:
-        by_script, reason = None, error
-    if by_binary != by_script:
-        sys.exit(f"{case}: the verifiers disagree\n"
-                 f"  binary: {by_binary or run.stderr.strip()}\n  script: {by_script or reason}")
-    return by_script
-
-
-def check_version_1_is_refused(current):
+def check_version_1_gets_no_verdict(current):
     old = ROOT / "tests/fixtures/refused-v1"
-    for receipt, cluster in [(old, old), (old, current), (current, old)]:
-        command = [sys.executable, ROOT / "scripts/verify-receipt.py", receipt / "receipt", cluster / "cluster.toml"]
-        run = subprocess.run(command, capture_output=True, text=True, timeout=60)
-        if run.returncode != 7 or "has protocol version 1" not in run.stderr:
-            sys.exit(f"version 1: the script exited with {run.returncode}: {run.stderr.strip()}")
+    options = f"--cluster-id {decode((current / 'receipt').read_bytes()).cluster.hex()}"
+    for of_receipt, of_cluster in [(old, old), (old, current), (current, old)]:
+        receipt = (of_receipt / "receipt").read_bytes()
+        judge("version 1", UNUSABLE, receipt, (of_cluster / "cluster.toml").read_text(), options)
 
 
-def main(binary, directory):
+def check_fixtures():
+    expectations = {
+        "receipt": written("invoice", "paid"),
+        "receipt-of-consent": written("deal/fee", "100"),
+        "receipt-of-refusal": "--expect-refusal",
+    }
     paths = sorted(ROOT.glob("tests/fixtures/v*/cluster/receipt*")) or sys.exit("no receipts in tests/fixtures")
-    check_version_1_is_refused(paths[0].parent)
-    # A transaction whose comparison failed has a result that is no refusal, either.
-    assert verifier.describe((1).to_bytes(8, "little"), bytes(16), [])["outcome"] == "not interpreted"
-    mutants = valid = 0
+    check_version_1_gets_no_verdict(paths[0].parent)
+    mutants = 0
     for path in paths:
-        receipt, complete = path.read_bytes(), path.with_name("cluster.toml").read_text()
+        receipt = path.read_bytes()
+        options = f"--cluster-id {decode(receipt).cluster.hex()} {expectations[path.name]}"
+        complete = path.with_name("cluster.toml").read_text()
         stripped = re.sub(r"(?ms)^\[\[epoch\]\].*?(?=^\[|\Z)", "", complete)
         assert tomllib.loads(stripped) == {k: v for k, v in tomllib.loads(complete).items() if k != "epoch"}
-        shown = verifier.verify(receipt, tomllib.loads(complete))
-        if any(shown.get(fact) != value for fact, value in OPERATIONS[path.name].items()):
-            sys.exit(f"{path}: the script shows {shown}")
-        for variant, cluster in [("with epochs", complete), ("without epochs", stripped)]:
+        for variant, cluster_text in [("with epochs", complete), ("without epochs", stripped)]:
             case = f"{path.relative_to(ROOT)}, {variant}"
-            facts = judge(binary, receipt, cluster, directory, case) or sys.exit(f"{case}: both verifiers reject it")
+            judge(case, VALID, receipt, cluster_text, options)
             for change, mutant in mutate(receipt, random.Random(case)):
-                verdict = judge(binary, mutant, cluster, directory, f"{case}, {change}")
-                if verdict not in (None, facts):
-                    sys.exit(f"{case}, {change}: valid with other facts: {verdict}")
-                mutants, valid = mutants + 1, valid + (verdict is not None)
-    print(f"both verifiers agree on {len(paths)} receipt(s) and {mutants} mutants, of which {valid} are still valid")
+                names_version = re.match(rb"quorate receipt(5| [13-9]\n)", mutant)
+                code = UNUSABLE if names_version else NOT_PROVEN
+                judge(f"{case}, {change}", code, mutant, cluster_text, options)
+                mutants += 1
+    print(f"both verifiers accept {len(paths)} fixtures, and refuse {mutants} mutants of them")
+
+
+def main():
+    os.environ.pop("QUORATE_CONFIG", None)
+    with tempfile.TemporaryDirectory() as directory, contextlib.chdir(directory):
+        with contextlib.ExitStack() as resources:
+            check_live_cluster(resources)
+        check_fixtures()
 
 
 if __name__ == "__main__":
-    with tempfile.TemporaryDirectory() as temporary:
-        main(sys.argv[1] if len(sys.argv) > 1 else ROOT / "target/debug/quorate", Path(temporary))
+    main()

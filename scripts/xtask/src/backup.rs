@@ -104,8 +104,8 @@ impl Experiment {
             println!("| `{name}` | {time:.1?} | {} MiB | {ratio:.2} |", peak_bytes >> 20);
         };
         print("snapshot save", save);
-        let mut verify = cluster.quorate("snapshot verify --cluster");
-        print("snapshot verify", self.measure(verify.arg(&genesis).arg(&file))?);
+        let mut verify = cluster.quorate("snapshot verify --config");
+        print("snapshot verify", self.measure(verify.arg(cluster.config_file(READER)).arg(&file))?);
         let mut restore = cluster.quorate("snapshot restore --dir");
         restore.arg(cluster.directory.join("restored")).arg("--cluster").arg(&genesis);
         print("snapshot restore", self.measure(restore.arg(&file))?);
@@ -151,8 +151,8 @@ impl Experiment {
         follow.arg(cluster.config_file(READER)).arg(&ledger).read()?;
         let writes = cluster.statistic("revision")?;
         drop(replicas);
-        let mut verify = cluster.quorate("ledger verify --require-from 1 --cluster");
-        let usage = self.measure(verify.arg(cluster.config_file("cluster")).arg(&ledger))?;
+        let mut verify = cluster.quorate("ledger verify --require-from 1 --config");
+        let usage = self.measure(verify.arg(cluster.config_file(READER)).arg(&ledger))?;
         Ok(writes as f64 / usage.time.as_secs_f64())
     }
 

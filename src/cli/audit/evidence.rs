@@ -50,7 +50,7 @@ Exits with 1 if there is no such record.")]
     },
     /// Verify a saved record offline
     #[command(after_help = "Examples:
-  quorate evidence verify replica-1.evidence --cluster cluster.toml
+  quorate evidence verify replica-1.evidence --cluster cluster.toml --cluster-id $ID
 
 Exits with 4 if verification fails.")]
     Verify {

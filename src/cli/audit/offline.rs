@@ -5,7 +5,9 @@ use crate::{Exit, Failure};
 use clap::Args;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use quorate_admin::audit::{AuditError, Totals};
-use quorate_config::ClusterFile;
+use quorate_client::internal::ClientConfig;
+use quorate_config::{ClusterFile, ConfigError};
+use quorate_core::crypto::ClusterId;
 use quorate_core::panic_guard::catch_panic;
 use quorate_ledger::{Audit, FileError};
 use quorate_message::VerifiedGenesis;
@@ -16,27 +18,45 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 // The genesis never comes from the files that are checked: their author could have made it up.
+// The same author may have supplied the cluster file, so a cluster id must vouch for it.
 #[derive(Args)]
 pub struct OfflineArgs {
     /// The cluster file, cluster.toml [default: from the configuration]
     #[arg(long, value_name = "FILE")]
     cluster: Option<PathBuf>,
+    /// The cluster id that the parties have published [default: from the configuration]
+    #[arg(long, value_name = "ID")]
+    cluster_id: Option<ClusterId>,
 }
 
 impl OfflineArgs {
-    pub fn cluster_file(&self, globals: &Globals) -> Result<ClusterFile, Failure> {
-        match (&self.cluster, globals.config_path()) {
-            (Some(cluster), _) => Ok(ClusterFile::load(cluster)?),
-            (None, Ok(_)) => Ok(globals.config()?.cluster),
-            (None, Err(_)) => {
-                Err(Failure::usage("no cluster file: add --cluster FILE or --config FILE"))
-            }
+    pub fn genesis(&self, globals: &Globals) -> Result<Arc<VerifiedGenesis>, Failure> {
+        let path = match &self.cluster {
+            Some(path) => path.clone(),
+            None => configuration(globals, NO_CLUSTER_FILE)?.cluster_path,
+        };
+        let expected = match self.cluster_id {
+            Some(id) => id,
+            None => configuration(globals, NO_CLUSTER_ID)?.cluster.id(),
+        };
+        match ClusterFile::load_expected(&path, expected) {
+            Ok(file) => file.verified().map_err(Failure::local),
+            Err(error @ ConfigError::OtherCluster { .. }) => Err(Failure::not_verified(error)),
+            Err(error) => Err(error.into()),
         }
     }
+}
 
-    pub fn genesis(&self, globals: &Globals) -> Result<Arc<VerifiedGenesis>, Failure> {
-        self.cluster_file(globals)?.verified().map_err(Failure::local)
-    }
+pub const NO_CLUSTER_FILE: &str = "no cluster file: add --cluster FILE or --config FILE";
+
+// This message must not show the id of the file, or users would copy it from there.
+const NO_CLUSTER_ID: &str = "no cluster id, and anyone can make up a cluster file: add --cluster-id \
+    with the id that the parties have published, or --config FILE if you are a client of the cluster";
+
+/// The client's configuration, in place of an option that is missing.
+pub fn configuration(globals: &Globals, missing: &str) -> Result<ClientConfig, Failure> {
+    globals.config_path().map_err(|_| Failure::usage(missing))?;
+    globals.config()
 }
 
 /// Verifies all records, with a progress bar, and reports what they prove.

@@ -2,21 +2,27 @@
 
 use super::offline::{OfflineArgs, unverified};
 use crate::globals::Globals;
+use crate::kv::args::{Hex, parse_hex, text_or_hex};
 use crate::{Failure, files};
 use clap::{Args, Subcommand};
-use quorate_client::verify::ReceiptVerifier;
+use quorate_client::verify::{Expectation, ReceiptVerifier, UnexpectedError, VerifyError};
+use quorate_core::wire::Blob;
+use quorate_session::statement::ExpectationOptions;
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
 
 /// Verify receipts and proofs offline
 #[derive(Subcommand)]
 #[command(after_help = "Examples:
-  quorate receipt verify invoice-7.receipt --cluster cluster.toml
-  quorate receipt verify invoice-7.proof --cluster cluster.toml -o json")]
+  quorate receipt verify invoice-7.receipt --cluster cluster.toml --cluster-id $ID
+  quorate receipt verify invoice-7.proof --config client.toml -o json")]
 pub enum Command {
     /// Verify a receipt or a proof
     ///
-    /// Needs only the cluster file, and contacts no replica. The output has two parts: what the file
-    /// proves, and what it does not.
+    /// Needs only the cluster file and the cluster id, and contacts no replica. State the key and the value
+    /// that you expect: a genuine receipt may prove something else than its sender claims. The output has
+    /// two parts: what the file proves, and what it does not.
     Verify(Verify),
 }
 
@@ -28,27 +34,84 @@ impl Command {
     }
 }
 
-/// Verifies a receipt or the proof of a read with only the cluster file.
+/// Verifies a receipt or the proof of a read with only the cluster file and its id.
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate put invoice/7 paid --receipt invoice-7.receipt
-  quorate receipt verify invoice-7.receipt --cluster cluster.toml
+  quorate receipt verify invoice-7.receipt --cluster cluster.toml --cluster-id $ID \\
+      --expect-key invoice/7 --expect-value paid
   quorate get invoice/7 --read proved --receipt invoice-7.proof
-  quorate receipt verify invoice-7.proof --cluster cluster.toml -o json
+  quorate receipt verify invoice-7.proof --config client.toml -o json
 
-Exits with 4 if verification fails.")]
+Exits with 4 if the file is not genuine, or does not prove what you expect. That includes the
+receipt of a refusal, unless you pass --expect-refusal.")]
 pub struct Verify {
     /// File with the receipt or proof
     file: PathBuf,
     #[command(flatten)]
     offline: OfflineArgs,
+    #[command(flatten)]
+    expected: ExpectationArgs,
+}
+
+#[derive(Args)]
+struct ExpectationArgs {
+    /// Require that the operation wrote or deleted this key, or that the proof covers it
+    #[arg(long, value_name = "KEY")]
+    expect_key: Option<OsString>,
+    /// The expected key in hexadecimal, for binary keys
+    #[arg(long, value_name = "HEX", value_parser = parse_hex, conflicts_with = "expect_key")]
+    expect_key_hex: Option<Hex>,
+    /// Require that the key got exactly this value
+    #[arg(long, value_name = "VALUE")]
+    expect_value: Option<OsString>,
+    /// Read the expected value from this file, for binary or large values
+    #[arg(long, value_name = "FILE", conflicts_with = "expect_value")]
+    expect_value_file: Option<PathBuf>,
+    /// Require that the operation deleted the key, or that the proof shows its absence
+    #[arg(long)]
+    expect_absent: bool,
+    /// Require that the operation was refused
+    #[arg(long)]
+    expect_refusal: bool,
+}
+
+impl ExpectationArgs {
+    fn to_expectation(&self) -> Result<Expectation, Failure> {
+        let value = match &self.expect_value_file {
+            Some(path) => Some(files::read(path)?),
+            None => self.expect_value.clone().map(OsString::into_vec),
+        };
+        let options = ExpectationOptions {
+            key: text_or_hex(&self.expect_key, &self.expect_key_hex).map(Blob::from),
+            value: value.map(Blob::from),
+            is_absent: self.expect_absent,
+            is_refusal: self.expect_refusal,
+        };
+        Expectation::try_from(options).map_err(Failure::usage)
+    }
 }
 
 impl Verify {
     pub fn run(&self, globals: &Globals) -> Result<(), Failure> {
+        let expected = self.expected.to_expectation()?;
         let verifier = ReceiptVerifier::from_genesis(self.offline.genesis(globals)?);
         let bytes = files::read(&self.file)?;
-        let statement = verifier.verify(&bytes).map_err(|error| unverified(&self.file, &error))?;
-        globals.output().show(&statement.report())
+        let statement = verifier.verify(&bytes, &expected).map_err(|error| self.explain(&error))?;
+        globals.output().show(&statement.report_meeting(&expected))
+    }
+
+    fn explain(&self, error: &VerifyError) -> Failure {
+        let advice = match error {
+            VerifyError::Unexpected(UnexpectedError::Refused { .. }) => {
+                "; to see the refusal, pass only --expect-refusal"
+            }
+            VerifyError::Unexpected(UnexpectedError::UnknownEnding) => {
+                "; look the operation up with 'quorate ledger show'"
+            }
+            VerifyError::Unexpected(_) => "; to see what it proves, omit the --expect options",
+            _ => return unverified(&self.file, error),
+        };
+        Failure::not_verified(format!("{}: {error}{advice}", self.file.display()))
     }
 }

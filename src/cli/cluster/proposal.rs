@@ -2,7 +2,7 @@
 
 use super::proposing::{print_proposal, with_carrier};
 use super::requests::confirm;
-use crate::audit::offline::OfflineArgs;
+use crate::audit::offline::{NO_CLUSTER_FILE, configuration};
 use crate::globals::Globals;
 use crate::{Failure, files};
 use clap::{Args, Subcommand};
@@ -79,8 +79,9 @@ pub struct Source {
     /// Id of a proposal, e.g. acme/7, or a file that --save wrote
     #[arg(value_name = "ID|FILE")]
     proposal: PathBuf,
-    #[command(flatten)]
-    offline: OfflineArgs,
+    /// The cluster file, cluster.toml [default: from the configuration]
+    #[arg(long, value_name = "FILE")]
+    cluster: Option<PathBuf>,
 }
 
 #[derive(Args)]
@@ -132,7 +133,10 @@ impl Source {
     }
 
     fn load(&self, globals: &Globals) -> Result<(ClusterFile, Review), Failure> {
-        let file = self.offline.cluster_file(globals)?;
+        let file = match &self.cluster {
+            Some(path) => ClusterFile::load(path)?,
+            None => configuration(globals, NO_CLUSTER_FILE)?.cluster,
+        };
         let review = match self.id() {
             None => Review::of_file(SignedProposal::load(&self.proposal, &file.id())?, &file),
             Some(id) if globals.config()?.cluster.id() != file.id() => {

@@ -87,6 +87,8 @@ fn each_command_has_valid_examples() {
         if !command.has_subcommands() && !help.contains(full_name(command)) {
             problems.push(format!("{} has no example", full_name(command)));
         }
+        // A whole cluster id would make the examples hard to read.
+        let help = help.replace("$ID", &"0".repeat(64));
         for line in help.replace("\\\n", "").lines().filter(|it| it.starts_with("  quorate ")) {
             let words = shlex::split(line).expect("a line for a shell").into_iter();
             let words = words.take_while(|word| !word.starts_with(['|', '<', '>', '&']));

@@ -6,13 +6,13 @@ use super::{Gateway, consent, convert, errors};
 use http::{Request, Response};
 use quorate_admin::governance::policies::ListedPolicy;
 use quorate_admin::governance::{QueryError, policies};
-use quorate_client::internal::current_epoch;
-use quorate_client::verify::ReceiptVerifier;
-use quorate_client::{Error, Receipted, Written};
+use quorate_client::internal::{KnownEpochs, current_epoch, learn_current_epoch};
+use quorate_client::verify::{ClusterId, Expectation, ReceiptVerifier};
+use quorate_client::{Client, Error, Receipted, Written};
 use quorate_kv::{Action, KvOperation, KvOutcome, Range};
+use quorate_session::statement::ExpectationOptions;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use std::sync::Arc;
 use tokio::sync::Semaphore;
 use tonic::Status;
 use tonic::body::Body;
@@ -38,6 +38,13 @@ impl From<Value> for Reply {
 #[serde(deny_unknown_fields)]
 struct ToVerify {
     receipt: Base64,
+    cluster_id: Option<String>,
+    expect_key: Option<Base64>,
+    expect_value: Option<Base64>,
+    #[serde(default)]
+    expect_absent: bool,
+    #[serde(default)]
+    expect_refusal: bool,
 }
 
 pub(super) async fn respond(gateway: &Gateway, request: Request<Body>) -> Response<Body> {
@@ -154,19 +161,50 @@ fn reply(
     }
 }
 
-/// The object of `quorate receipt verify -o json`, with the current epoch.
-async fn verify(gateway: &Gateway, ToVerify { receipt }: ToVerify) -> Result<Value, Status> {
-    let epoch = current_epoch(gateway.0.client.client());
-    let verifier = ReceiptVerifier::from_genesis(Arc::clone(epoch.genesis()));
+/// The object of `quorate receipt verify -o json`, with the current epoch. Fails whenever that command does.
+async fn verify(gateway: &Gateway, request: ToVerify) -> Result<Value, Status> {
+    let client = gateway.0.client.client();
+    let options = ExpectationOptions {
+        key: request.expect_key.map(|key| key.0),
+        value: request.expect_value.map(|value| value.0),
+        is_absent: request.expect_absent,
+        is_refusal: request.expect_refusal,
+    };
+    let expected = Expectation::try_from(options).map_err(invalid)?;
+    if let Some(id) = &request.cluster_id {
+        require_cluster(client, id)?;
+    }
+    // A program reads no caveat, so it gets no verdict that may rest on an ended epoch.
+    learn_current_epoch(client).await.map_err(|error| errors::of(&error))?;
     let permit = VERIFICATIONS.acquire().await;
+    let epochs = KnownEpochs::of(client).await.map_err(|error| errors::of(&error))?;
     let verified = tokio::task::spawn_blocking(move || {
         let _permit = permit;
-        verifier.verify(&receipt.0).map(|statement| json!(statement.report()))
+        let genesis = epochs.into_genesis();
+        let current_epoch = genesis.latest_epoch().number();
+        let verifier = ReceiptVerifier::from_genesis(genesis);
+        let statement = verifier.verify(&request.receipt.0, &expected).map_err(invalid)?;
+        let mut report = json!(statement.report());
+        report["current_epoch"] = json!(current_epoch);
+        Ok(report)
     });
-    let verified = verified.await.map_err(|error| Status::internal(error.to_string()))?;
-    let mut report = verified.map_err(|error| Status::invalid_argument(error.to_string()))?;
-    report["current_epoch"] = json!(epoch.number());
-    Ok(report)
+    verified.await.map_err(|error| Status::internal(error.to_string()))?
+}
+
+fn require_cluster(client: &Client, expected: &str) -> Result<(), Status> {
+    let expected: ClusterId = expected.parse().map_err(invalid)?;
+    let own = current_epoch(client).cluster();
+    if own != expected {
+        return Err(invalid(format!(
+            "this gateway serves the cluster {}, and not the expected one: ask a gateway of that cluster",
+            own.0
+        )));
+    }
+    Ok(())
+}
+
+fn invalid(problem: impl ToString) -> Status {
+    Status::invalid_argument(problem.to_string())
 }
 
 async fn list_policies(gateway: &Gateway) -> Result<Value, Status> {

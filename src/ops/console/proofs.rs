@@ -9,12 +9,16 @@ use axum::extract::{FromRequest, Query, Request, State};
 use axum::http::StatusCode;
 use axum::http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
 use axum::response::{IntoResponse, Response};
+use quorate_client::internal::{KnownEpochs, learn_current_epoch};
 use quorate_client::{Freshness, KeyRange, Range};
 use quorate_core::crypto::Ed25519;
+use quorate_core::wire::Blob;
 use quorate_message::Verifier;
 use quorate_session::receipt::ReceiptFormatError;
-use quorate_session::statement::{self, Report, Statement, VerifyError};
-use serde::Serialize;
+use quorate_session::statement::{
+    self, Expectation, ExpectationOptions, Report, Statement, VerifyError,
+};
+use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
@@ -44,12 +48,44 @@ pub(super) async fn get_proof(
     Ok((headers, proof.to_bytes()).into_response())
 }
 
+/// What the file must prove. The key and the value are in hexadecimal.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Expected {
+    expect_key: Option<String>,
+    expect_value: Option<String>,
+    #[serde(default)]
+    expect_absent: bool,
+    #[serde(default)]
+    expect_refusal: bool,
+}
+
+impl Expected {
+    fn parse(&self) -> Result<Expectation, ApiError> {
+        let parse_bytes = |hex: &str| parse_key(hex).map(Blob::from);
+        let options = ExpectationOptions {
+            key: self.expect_key.as_deref().map(parse_bytes).transpose()?,
+            value: self.expect_value.as_deref().map(parse_bytes).transpose()?,
+            is_absent: self.expect_absent,
+            is_refusal: self.expect_refusal,
+        };
+        Expectation::try_from(options)
+            .map_err(|error| ApiError::new(StatusCode::BAD_REQUEST, "usage", error.to_string()))
+    }
+}
+
 #[derive(Default, Serialize)]
 pub(super) struct Verification {
+    /// Whether the file is genuine, and proves what was expected.
     is_valid: bool,
     kind: Option<FileKind>,
+    /// What a genuine file proves, even if that was not expected.
     facts: Vec<(String, String)>,
     problem: Option<String>,
+    /// The first line of the command's output, for a valid file.
+    verdict: Option<String>,
+    /// Whether the cluster has just confirmed that the console knows the latest epoch.
+    is_epoch_current: bool,
 }
 
 #[derive(Serialize)]
@@ -62,8 +98,10 @@ enum FileKind {
 
 pub(super) async fn verify_file(
     State(context): State<Arc<Context>>,
+    Query(expected): Query<Expected>,
     request: Request,
 ) -> Result<Json<Verification>, ApiError> {
+    let expected = expected.parse()?;
     let permit = VERIFICATIONS.acquire().await.map_err(ApiError::internal)?;
     let file = Bytes::from_request(request, &()).await.map_err(|rejection| {
         let message = format!(
@@ -72,21 +110,20 @@ pub(super) async fn verify_file(
         );
         ApiError::new(rejection.status(), "usage", message)
     })?;
+    // Operators need to verify evidence during an outage, too. The page then warns.
+    let client = context.store.client();
+    let is_epoch_current = learn_current_epoch(client).await.is_ok();
+    let epochs = KnownEpochs::of(client).await?;
     let verification = tokio::task::spawn_blocking(move || {
         let _permit = permit;
-        match verify(&context.observer.verifier, &file) {
-            Ok((kind, report)) => Verification {
-                is_valid: true,
-                kind: Some(kind),
-                facts: report.to_rows(),
-                problem: None,
-            },
-            Err(error) => {
-                Verification { problem: Some(explain(&error)), ..Verification::default() }
-            }
-        }
+        let verifier = Verifier::new(epochs.into_genesis(), Ed25519);
+        verify(&verifier, &file, &expected).unwrap_or_else(|error| Verification {
+            problem: Some(explain(&error)),
+            ..Verification::default()
+        })
     });
-    Ok(Json(verification.await.map_err(ApiError::internal)?))
+    let verification = verification.await.map_err(ApiError::internal)?;
+    Ok(Json(Verification { is_epoch_current, ..verification }))
 }
 
 fn explain(error: &VerifyError) -> String {
@@ -98,15 +135,38 @@ fn explain(error: &VerifyError) -> String {
     }
 }
 
-fn verify(verifier: &Verifier<Ed25519>, file: &[u8]) -> Result<(FileKind, Report), VerifyError> {
+fn verify(
+    verifier: &Verifier<Ed25519>,
+    file: &[u8],
+    expected: &Expectation,
+) -> Result<Verification, VerifyError> {
     match statement::verify_evidence(verifier, file) {
         Err(VerifyError::NotEvidence) => {}
-        result => return Ok((FileKind::Evidence, result?.report())),
+        result => {
+            let is_unexpected = *expected != Expectation::Success;
+            let problem = is_unexpected.then(|| "evidence proves nothing about keys".to_owned());
+            return Ok(Verification::of_genuine(FileKind::Evidence, &result?.report(), problem));
+        }
     }
     let statement = statement::verify(verifier, file)?;
     let kind = match statement {
         Statement::Executed(_) => FileKind::Receipt,
         Statement::Stored(_) => FileKind::Proof,
     };
-    Ok((kind, statement.report()))
+    let problem = statement.require(expected).err().map(|error| error.to_string());
+    Ok(Verification::of_genuine(kind, &statement.report_meeting(expected), problem))
+}
+
+impl Verification {
+    fn of_genuine(kind: FileKind, report: &Report, problem: Option<String>) -> Verification {
+        let is_valid = problem.is_none();
+        Verification {
+            is_valid,
+            kind: Some(kind),
+            facts: report.to_rows(),
+            problem,
+            verdict: is_valid.then(|| report.verdict()),
+            ..Verification::default()
+        }
+    }
 }

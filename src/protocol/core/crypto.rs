@@ -22,6 +22,7 @@ mod voting;
 pub use ed25519::Ed25519;
 pub use voting::{SignerFactory, VotingSecret, ed25519_signer};
 
+use crate::hex::unhex;
 use crate::types::Digest;
 use crate::wire;
 use bincode::{Decode, Encode};
@@ -125,6 +126,23 @@ pub struct ClusterId(pub Digest);
 /// What a signature is valid for (ID-2): one epoch for replicas, the whole cluster for clients and admins.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Encode, Decode)]
 pub struct SigningDomain(pub Digest);
+
+/// The text is not a whole cluster id.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error(
+    "a cluster id has 64 hexadecimal digits: pass the whole id that the parties have published"
+)]
+pub struct ClusterIdError;
+
+impl std::str::FromStr for ClusterId {
+    type Err = ClusterIdError;
+
+    fn from_str(text: &str) -> Result<ClusterId, ClusterIdError> {
+        let bytes = unhex(text).ok_or(ClusterIdError)?;
+        let digest = bytes.try_into().map_err(|_| ClusterIdError)?;
+        Ok(ClusterId(Digest(digest)))
+    }
+}
 
 impl ClusterId {
     /// The domain of the signatures of clients and admins, and of the votes of epoch 0.

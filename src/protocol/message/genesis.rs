@@ -108,13 +108,24 @@ pub struct Genesis {
 }
 
 impl Genesis {
-    /// The id of the cluster.
+    /// The id of the cluster (ID-2).
+    ///
+    /// It has two levels, so that a verifier of receipts can derive it from the voting keys and names
+    /// that it uses, without understanding the rest of the genesis.
     pub fn cluster(&self) -> ClusterId {
+        let keys = wire::encode(&self.replicas);
+        let names = wire::encode(&self.replica_names);
+        let details = self.digest_details();
+        ClusterId(Digest::of_parts(&[b"quorate1 genesis", &keys, &names, &details.0]))
+    }
+
+    /// The digest of everything but the replicas' voting keys and names.
+    fn digest_details(&self) -> Digest {
         let Genesis {
             name,
-            replicas,
+            replicas: _,
             identities,
-            replica_names,
+            replica_names: _,
             clients,
             client_identities,
             client_profiles,
@@ -122,11 +133,9 @@ impl Genesis {
             parameters,
             origin,
         } = self;
-        let replicas = (replicas, identities, replica_names);
         let clients = (clients, client_identities, client_profiles);
-        let members = wire::encode(&(name, replicas, clients, admins, parameters));
-        let origin = origin.as_ref().map(wire::encode).unwrap_or_default();
-        ClusterId(Digest::of_parts(&[b"quorate1 genesis", &members, &origin]))
+        let details = wire::encode(&(name, identities, clients, admins, parameters, origin));
+        Digest::of_parts(&[b"quorate1 details", &details])
     }
 
     /// Checks the members, the keys and the parameters.
@@ -205,6 +214,7 @@ pub struct VerifiedGenesis {
     genesis: Genesis,
     committee: Committee,
     cluster: ClusterId,
+    details: Digest,
     /// From epoch 1 on.
     proven: Vec<(Arc<EpochProof>, Configuration)>,
 }
@@ -214,7 +224,9 @@ impl Genesis {
     pub fn checked(self) -> Result<Arc<VerifiedGenesis>, BadGenesis> {
         let committee = self.check()?;
         let cluster = self.cluster();
-        Ok(Arc::new(VerifiedGenesis { genesis: self, committee, cluster, proven: Vec::new() }))
+        let details = self.digest_details();
+        let proven = Vec::new();
+        Ok(Arc::new(VerifiedGenesis { genesis: self, committee, cluster, details, proven }))
     }
 }
 
@@ -227,6 +239,11 @@ impl VerifiedGenesis {
     /// The id of the cluster.
     pub fn cluster(&self) -> ClusterId {
         self.cluster
+    }
+
+    /// The digest that the cluster id covers besides the replicas' voting keys and names.
+    pub fn details(&self) -> Digest {
+        self.details
     }
 
     /// Verifies the epoch proofs of a cluster file, from epoch 1 on.

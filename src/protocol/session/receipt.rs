@@ -10,14 +10,14 @@
 
 use super::epoch_proofs::{explain, verifier_after};
 use bincode::{Decode, Encode};
-use quorate_core::crypto::{ClusterId, PublicKey, Scheme};
+use quorate_core::crypto::{Check, ClusterId, PublicKey, Scheme};
 use quorate_core::format::{Format, VersionError};
 use quorate_core::name::Name;
 use quorate_core::types::{
     ClientId, Digest, Epoch, ReplicaId, RequestNumber, Seq, SessionId, Timestamp,
 };
 use quorate_core::wire::{self, Blob, List, Malformed};
-use quorate_message::{EpochProof, ReceiptCertificate, Reject, Request, Signed, Verifier};
+use quorate_message::{Body, EpochProof, ReceiptCertificate, Reject, Request, Signed, Verifier};
 
 /// The proof that an operation was executed, to be saved and shown to others.
 ///
@@ -39,6 +39,9 @@ use quorate_message::{EpochProof, ReceiptCertificate, Reject, Request, Signed, V
 pub struct Receipt {
     /// The cluster for which all have signed.
     pub cluster: ClusterId,
+    /// The digest of the genesis without the replicas' voting keys and names. With it, a verifier derives
+    /// the cluster id from the keys that it uses (ID-2).
+    pub genesis_details: Digest,
     /// The client's request, with the operation among others.
     pub request: Signed<Request>,
     /// The result of the operation, in the service's encoding.
@@ -130,9 +133,12 @@ pub enum InvalidReceipt {
     /// The receipt names another cluster.
     #[error("the receipt belongs to another cluster, {}, or was changed: check --cluster", .0.0)]
     OtherCluster(ClusterId),
+    /// The receipt's digest of the genesis does not lead to its cluster id.
+    #[error("the digest of the genesis is wrong: the receipt was changed")]
+    OtherGenesis,
     /// The key that the request names did not sign it.
-    #[error("the client's signature is invalid ({0:?}): the receipt was changed")]
-    Request(Reject),
+    #[error("the client's signature is invalid: the receipt was changed")]
+    Request,
     /// The epoch proofs do not prove the keys of an epoch.
     #[error("the epoch proofs are invalid ({0:?}): the receipt {cause}", cause = explain(*.0))]
     EpochProofs(Reject),
@@ -167,13 +173,15 @@ pub fn verify<S: Scheme>(
     verifier: &Verifier<S>,
     receipt: &Receipt,
 ) -> Result<ProvedOperation, InvalidReceipt> {
-    let Receipt { cluster, request, result, epoch_proofs, certificate } = receipt;
+    let Receipt { cluster, genesis_details, request, result, epoch_proofs, certificate } = receipt;
     if *cluster != verifier.epoch().cluster() {
         return Err(InvalidReceipt::OtherCluster(*cluster));
     }
+    if *genesis_details != verifier.epoch().genesis().details() {
+        return Err(InvalidReceipt::OtherGenesis);
+    }
     let verifier = verifier_after(verifier, epoch_proofs).map_err(InvalidReceipt::EpochProofs)?;
-    // Later epochs may allow larger requests.
-    let request = verifier.request(request.clone()).map_err(InvalidReceipt::Request)?;
+    let key = require_signature(&verifier, request)?;
     let certificate =
         verifier.certificate(certificate.clone()).map_err(InvalidReceipt::Certificate)?;
     let (requested_by, certified_for) = (request.body.client, certificate.client());
@@ -188,9 +196,6 @@ pub fn verify<S: Scheme>(
     if Digest::of(result) != certificate.result() {
         return Err(InvalidReceipt::OtherResult);
     }
-    // Anybody can sign for a weak key, and no client has one.
-    let key =
-        request.body.key.listed().map_err(|_| InvalidReceipt::Request(Reject::BadSignature))?;
     let epoch = verifier.epoch();
     let names = certificate.names();
     let client_name = names.client().ok_or(InvalidReceipt::Certificate(Reject::Malformed))?;
@@ -211,4 +216,19 @@ pub fn verify<S: Scheme>(
         voters: certificate.voters().collect(),
         voter_names: epoch.names_of(certificate.voters()),
     })
+}
+
+/// Returns the key that signed the request.
+///
+/// The limits of requests are not checked. They protect the replicas, whose certificate already proves that
+/// they executed the operation.
+fn require_signature<S: Scheme>(
+    verifier: &Verifier<S>,
+    request: &Signed<Request>,
+) -> Result<PublicKey, InvalidReceipt> {
+    // Anybody can sign for a weak key, and no client has one.
+    let key = request.body.key.listed().map_err(|_| InvalidReceipt::Request)?;
+    let statement = request.body.statement(verifier.epoch().cluster().domain());
+    let check = Check { key, statement, signature: request.signature };
+    if verifier.scheme().verify(&check) { Ok(key) } else { Err(InvalidReceipt::Request) }
 }

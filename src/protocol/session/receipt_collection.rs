@@ -11,13 +11,14 @@ use super::outcome::{Done, ReceiptFailure, Recipient, Ticket, TicketOutcome};
 use super::output::Output;
 use super::receipt;
 use super::settings::Settings;
-use quorate_core::crypto::{ClusterId, Scheme};
+use quorate_core::crypto::Scheme;
 use quorate_core::types::{
     ClientId, Committee, Digest, Epoch, Instant, ReplicaId, RequestNumber, Seq, Span,
 };
 use quorate_core::wire::List;
 use quorate_message::{
     ClientMessage, EpochProof, Receipt, ReceiptCertificate, Reject, Request, Signed, Verified,
+    VerifiedGenesis,
 };
 use std::collections::BTreeMap;
 
@@ -204,9 +205,9 @@ impl ReceiptCollector {
         let quorum = self.committee.quorum();
         if pending.expected.iter().all(|expected| expected.matching().len() >= quorum) {
             let pending = self.close(first).expect("the bundle was found above");
-            let cluster = epochs.latest().cluster();
+            let genesis = epochs.latest().genesis();
             let epoch_proofs = epochs.epoch_proofs_to(self.epoch);
-            let receipts = Ok(pending.receipts(cluster, self.committee, epoch_proofs));
+            let receipts = Ok(pending.receipts(genesis, self.committee, epoch_proofs));
             let ExecutedBundle { ticket, done, .. } = pending.bundle;
             out.report(ticket, TicketOutcome::Receipted { done, receipts });
         }
@@ -293,7 +294,7 @@ impl Pending {
     /// Builds one receipt for each operation. All of them must have `Q` signatures.
     fn receipts(
         &self,
-        cluster: ClusterId,
+        genesis: &VerifiedGenesis,
         committee: Committee,
         epoch_proofs: List<EpochProof>,
     ) -> Vec<receipt::Receipt> {
@@ -303,7 +304,8 @@ impl Pending {
             let first = matching.first().expect("a quorum is not empty").body;
             let certificate = ReceiptCertificate::new(committee, &first, matching);
             receipt::Receipt {
-                cluster,
+                cluster: genesis.cluster(),
+                genesis_details: genesis.details(),
                 request: request.clone(),
                 result: done.result.clone(),
                 epoch_proofs: epoch_proofs.clone(),

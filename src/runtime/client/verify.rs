@@ -1,19 +1,20 @@
-//! Verifies receipts and proofs offline, with only the cluster file.
+//! Verifies receipts and proofs offline, with only the cluster file and the cluster's id.
 //!
 //! ```no_run
-//! # fn example() -> Result<(), Box<dyn std::error::Error>> {
-//! use quorate_client::verify::{ReceiptVerifier, Statement};
+//! # fn example(published_id: &str) -> Result<(), Box<dyn std::error::Error>> {
+//! use quorate_client::verify::{Expectation, ReceiptVerifier, Statement};
 //!
-//! let verifier = ReceiptVerifier::from_file("cluster.toml")?;
-//! match verifier.verify(&std::fs::read("invoice-7.receipt")?)? {
-//!     Statement::Executed(receipt) => println!("at {}: {:?}", receipt.time, receipt.txn()?.actions),
-//!     Statement::Stored(proof) => println!("at {}: {:?}", proof.time, proof.items),
+//! let verifier = ReceiptVerifier::from_file("cluster.toml", published_id.parse()?)?;
+//! let paid = Expectation::Value { key: "invoice/7".into(), value: "paid".into() };
+//! match verifier.verify(&std::fs::read("invoice-7.receipt")?, &paid)? {
+//!     Statement::Executed(receipt) => println!("written at {}", receipt.time),
+//!     Statement::Stored(proof) => println!("stored at {}", proof.time),
 //! }
 //! # Ok(()) }
 //! ```
 //!
-//! A valid file may prove something else than its sender claims: even a refused write has a receipt. So check
-//! the contents of the [`Statement`]. If it has an `epoch_end`, replicas that kept their old voting keys could
+//! A genuine file may prove something else than its sender claims: even a refused write has a receipt. So state
+//! an [`Expectation`]. If the [`Statement`] has an `epoch_end`, replicas that kept their old voting keys could
 //! have made the file later.
 
 use quorate_config::{ClusterFile, ConfigError};
@@ -22,20 +23,27 @@ use quorate_message::{VerifiedGenesis, Verifier};
 use std::path::Path;
 use std::sync::Arc;
 
-pub use quorate_core::crypto::{ClusterId, PublicKey};
+pub use quorate_core::crypto::{ClusterId, ClusterIdError, PublicKey};
 pub use quorate_core::name::Name;
 pub use quorate_core::types::{ClientId, Epoch, ReplicaId};
 pub use quorate_session::receipt::ProvedOperation;
-pub use quorate_session::statement::{NoTxnError, ProvedKeys, ProvedTxn, Statement, VerifyError};
+pub use quorate_session::statement::{
+    Expectation, NoTxnError, ProvedKeys, ProvedTxn, Statement, UnexpectedError, VerifyError,
+};
 
 /// Verifies the receipts and proofs of one cluster. It needs no key, connection or async runtime.
 pub struct ReceiptVerifier(Verifier<Ed25519>);
 
 impl ReceiptVerifier {
-    /// Loads a `cluster.toml`. It decides whose signatures count, so do not take it from a receipt's sender.
-    pub fn from_file(path: impl AsRef<Path>) -> Result<ReceiptVerifier, ConfigError> {
+    /// Loads a `cluster.toml`, and requires that it describes this cluster.
+    ///
+    /// The id decides whose signatures count, so get it from the parties, and not from a receipt's sender.
+    pub fn from_file(
+        path: impl AsRef<Path>,
+        cluster: ClusterId,
+    ) -> Result<ReceiptVerifier, ConfigError> {
         let path = path.as_ref();
-        let genesis = ClusterFile::load(path)?.verified();
+        let genesis = ClusterFile::load_expected(path, cluster)?.verified();
         let genesis = genesis.map_err(|error| ConfigError::Cluster { path: path.into(), error })?;
         Ok(ReceiptVerifier::from_genesis(genesis))
     }
@@ -46,7 +54,10 @@ impl ReceiptVerifier {
     }
 
     /// Verifies the bytes of a [`Receipt`](crate::Receipt) or a [`Proof`](crate::Proof), and returns what they prove.
-    pub fn verify(&self, file: &[u8]) -> Result<Statement, VerifyError> {
-        quorate_session::statement::verify(&self.0, file)
+    /// Fails unless that is what was expected.
+    pub fn verify(&self, file: &[u8], expected: &Expectation) -> Result<Statement, VerifyError> {
+        let statement = quorate_session::statement::verify(&self.0, file)?;
+        statement.require(expected)?;
+        Ok(statement)
     }
 }

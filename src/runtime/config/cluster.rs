@@ -163,6 +163,16 @@ impl ClusterFile {
         Err(wrong(config, what))
     }
 
+    /// Loads a file that may come from anyone, and requires that it describes this cluster.
+    pub fn load_expected(path: &Path, expected: ClusterId) -> Result<ClusterFile, ConfigError> {
+        let file = ClusterFile::load(path)?;
+        let found = file.id();
+        if found != expected {
+            return Err(ConfigError::OtherCluster { path: path.into(), found, expected });
+        }
+        Ok(file)
+    }
+
     /// Parses and checks the text of a file. Errors name the path.
     pub fn parse(path: &Path, text: &str) -> Result<ClusterFile, ConfigError> {
         require_version(path, text)?;

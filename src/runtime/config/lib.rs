@@ -39,6 +39,7 @@ pub use keys::{KeyError, KeyFiles, Keys, ReplicaKeys};
 pub use service::ServiceDirectories;
 pub use warning::ConfigWarning;
 
+use quorate_core::crypto::ClusterId;
 use quorate_core::format::VersionError;
 use quorate_net::directory::BadDirectory;
 use std::io;
@@ -90,6 +91,21 @@ pub enum ConfigError {
         path: PathBuf,
         /// The version, and what to do.
         error: VersionError,
+    },
+    /// A cluster file does not have the id that the user expects.
+    #[error(
+        "{path} describes cluster {}, and not {}: it is forged, edited, or of another cluster; get \
+         the parties' cluster.toml",
+        found.0.short(),
+        expected.0
+    )]
+    OtherCluster {
+        /// Path of the file.
+        path: PathBuf,
+        /// The id that follows from the file.
+        found: ClusterId,
+        /// The id that the user expects.
+        expected: ClusterId,
     },
     /// A value is invalid.
     #[error("{path}: {what}")]

@@ -115,10 +115,15 @@ describe('the console of a demo', () => {
     });
     const proof = await readFile(await (await downloading).path());
     const verifier = region('Verify a file');
-    await verifier.locator('input').setInputFiles({ name: 'limit.proof', mimeType: 'application/octet-stream', buffer: proof });
-    await verifier.getByText('Valid proof.').waitFor();
+    await verifier.locator('input[type=file]').setInputFiles({ name: 'limit.proof', mimeType: 'application/octet-stream', buffer: proof });
+    await verifier.getByText('The proof is valid.').waitFor();
     await verifier.getByText('config/payments/daily-limit').first().waitFor();
     await checkLayout(page, 'data');
+
+    await verifier.getByLabel('Expected key').fill('config/payments/daily-limit');
+    await verifier.getByLabel('Expected value').fill('unlimited');
+    await verifier.locator('input[type=file]').setInputFiles({ name: 'limit.proof', mimeType: 'application/octet-stream', buffer: proof });
+    await verifier.getByText('Not what you expect.').waitFor();
 
     const changed = Buffer.from(proof.toString('latin1').replace(/9000|7500|5000/, '9999'), 'latin1');
     assert.notDeepEqual(changed, proof);

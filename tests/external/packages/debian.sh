@@ -81,9 +81,9 @@ done
 
 say "the ledger and the snapshots need no script"
 await "the ledger has the write" 60 prints works as_operator \
-    "quorate ledger show /var/lib/quorate-ledger/ledger --key acme/etcd --cluster config/cluster.toml"
+    "quorate ledger show /var/lib/quorate-ledger/ledger --key acme/etcd --config config/client.toml"
 await "a valid snapshot" 120 as_operator \
-    "quorate snapshot verify /var/lib/quorate-snapshots/snapshots/*.snapshot --cluster config/cluster.toml"
+    "quorate snapshot verify /var/lib/quorate-snapshots/snapshots/*.snapshot --config config/client.toml"
 for port in 740 741; do prints "_time_seconds 1" curl --silent "127.0.0.1:$port/metrics"; done
 takes_port() { escaped "perl -MIO::Socket::INET -e 'IO::Socket::INET->new(LocalPort => $1, Listen => 1, ReuseAddr => 1) or die'"; }
 as_root systemctl stop quorate-ledger
@@ -136,7 +136,7 @@ as_root systemctl start quorate
 
 say "a restore, as docs/backup.md says"
 await "the ledger has the last write" 60 prints '"any"' as_operator \
-    "quorate ledger show /var/lib/quorate-ledger/ledger --key any --cluster config/cluster.toml"
+    "quorate ledger show /var/lib/quorate-ledger/ledger --key any --config config/client.toml"
 end_all
 # shellcheck disable=SC2016
 as_root bash -ec "$(sed -n '/^   systemctl disable --now quorate quorate-gateway/,/^   ```/{/```/!p}' docs/backup.md)"
@@ -148,7 +148,7 @@ as_operator "quorate snapshot restore /var/lib/old-quorate/quorate-snapshots/sna
 start_parties
 await "the restored cluster has the data" 120 prints works etcdctl get acme/etcd
 await "its ledger begins with the first batch" 60 as_operator \
-    "quorate ledger verify /var/lib/quorate-ledger/ledger --require-from 1 --cluster config/cluster.toml"
+    "quorate ledger verify /var/lib/quorate-ledger/ledger --require-from 1 --config config/client.toml"
 
 say "a purge stops the replica, and keeps keys and data"
 prints "Kept /var/lib/quorate" as_root dpkg --purge quorate

@@ -59,7 +59,7 @@ func (c *Cluster) FollowLedger() (verify func() string) {
 	return func() string {
 		follower.kill()
 		c.Run(append(follow, "--once")...)
-		return string(c.Run("ledger", "verify", "ledger", "--require-from", "1", "--cluster", c.clusterFile(Gateway(0))))
+		return string(c.Run("ledger", "verify", "ledger", "--require-from", "1", "--config", c.configs[Gateway(0)]))
 	}
 }
 

@@ -5,6 +5,7 @@
 //! those of the simulator, which makes it affordable to try every byte; `tests/protocol/messages` covers Ed25519.
 
 mod evidence;
+mod expectations;
 mod proofs;
 mod receipts;
 mod support;

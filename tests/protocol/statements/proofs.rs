@@ -27,7 +27,7 @@ const STORE: [(&str, &str, u64, u64, u64); 4] = [
     ("b", "y", 8, 8, 1),
 ];
 
-fn proof_file(cluster: &Cluster, query: &KvOperation) -> Vec<u8> {
+pub fn proof_file(cluster: &Cluster, query: &KvOperation) -> Vec<u8> {
     let history = [
         KvOperation::put(b"a/1", b"paid"),
         KvOperation::put(b"a/2", b""),

@@ -26,7 +26,7 @@ use std::sync::Arc;
 const SESSION: SessionId = SessionId::first(ProcessId(7));
 
 /// A store at revision 4, whose client 0 asks for receipts.
-struct Store {
+pub struct Store {
     cluster: Cluster,
     state: State,
     client: ClientId,
@@ -40,7 +40,7 @@ const PAID: &str = r#"key: "a/1" value: "paid" create revision: 2 mod revision: 
 const OPEN: &str = r#"key: "a/2" value: "open" create revision: 4 mod revision: 4 version: 1 lease: none written by client: 0"#;
 
 impl Store {
-    fn new(cluster: Cluster) -> Store {
+    pub fn new(cluster: Cluster) -> Store {
         let state = State::genesis(Arc::new(KeyValue), Limits::default(), [0, 1].map(ClientId));
         let command_result = Err(CommandRefusal::Size);
         let mut store = Store { cluster, state, client: ClientId(0), executed: 0, command_result };
@@ -54,7 +54,7 @@ impl Store {
     }
 
     /// Executes an operation in a batch of its own, one second after the previous one.
-    fn execute(&mut self, operation: &[u8], key: PublicKey) -> Receipt {
+    pub fn execute(&mut self, operation: &[u8], key: PublicKey) -> Receipt {
         self.executed += 1;
         let (client, first, seq) =
             (self.client, RequestNumber(self.executed), Seq(200 + self.executed));
@@ -98,6 +98,7 @@ impl Store {
         };
         Receipt {
             cluster: epoch.cluster(),
+            genesis_details: epoch.genesis().details(),
             request: Signed::sign(request, &epoch.cluster(), &ModelSigner(key)),
             result: kept.result.clone(),
             epoch_proofs: self.cluster.epoch_proofs.clone(),

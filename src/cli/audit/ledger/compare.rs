@@ -20,8 +20,8 @@ use std::sync::Arc;
 /// evidence that 'quorate evidence verify' accepts.
 #[derive(Args)]
 #[command(after_help = "Examples:
-  quorate ledger compare ours theirs --cluster cluster.toml
-  quorate ledger compare ours theirs --cluster cluster.toml --evidence-dir fork
+  quorate ledger compare ours theirs --cluster cluster.toml --cluster-id $ID
+  quorate ledger compare ours theirs --config client.toml --evidence-dir fork
 
 Exits with 4 if there is a fork or a ledger is invalid, and with 1 if some batches cannot be compared.")]
 pub struct Compare {

@@ -18,9 +18,9 @@ use std::sync::Arc;
 #[derive(Subcommand)]
 #[command(after_help = "Examples:
   quorate ledger follow audit
-  quorate ledger verify audit --cluster cluster.toml
-  quorate ledger show audit --key contract/1 --cluster cluster.toml
-  quorate ledger compare ours theirs --cluster cluster.toml")]
+  quorate ledger verify audit --cluster cluster.toml --cluster-id $ID
+  quorate ledger show audit --key contract/1 --config client.toml
+  quorate ledger compare ours theirs --config client.toml")]
 pub enum Command {
     Follow(follow::Follow),
     Verify(verify::Verify),

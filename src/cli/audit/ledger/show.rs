@@ -29,9 +29,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// shown, and the last entry says how far the ledger reaches.
 #[derive(Args)]
 #[command(after_help = "Examples:
-  quorate ledger show audit --key contract/1 --cluster cluster.toml
-  quorate ledger show audit --client billing --since 2h --cluster cluster.toml
-  quorate ledger show audit --follow -o json --cluster cluster.toml
+  quorate ledger show audit --key contract/1 --cluster cluster.toml --cluster-id $ID
+  quorate ledger show audit --client billing --since 2h --config client.toml
+  quorate ledger show audit --follow -o json --config client.toml
 
 With -o json, prints one object per line. Exits with 4 if verification fails, or if the ledger is
 empty or lacks required batches.")]

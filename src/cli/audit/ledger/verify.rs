@@ -14,11 +14,11 @@ use std::sync::Arc;
 ///
 /// Checks the signatures of replicas and clients, the order and the epochs, executes all batches again, and
 /// compares the state with each certified checkpoint. Reports the gaps, and how far the ledger reaches.
-/// Needs only the cluster file, and contacts no replica.
+/// Needs only the cluster file and the cluster id, and contacts no replica.
 #[derive(Args)]
 #[command(after_help = "Examples:
-  quorate ledger verify audit --cluster cluster.toml
-  quorate ledger verify audit --cluster cluster.toml --require-from 1 --require-through 5000
+  quorate ledger verify audit --cluster cluster.toml --cluster-id $ID
+  quorate ledger verify audit --config client.toml --require-from 1 --require-through 5000
 
 Exits with 4 if verification fails, or if the ledger is empty or lacks required batches.")]
 pub struct Verify {

@@ -15,7 +15,7 @@ use std::sync::Arc;
 #[derive(Subcommand)]
 #[command(after_help = "Examples:
   quorate snapshot save monday.snapshot
-  quorate snapshot verify monday.snapshot --cluster cluster.toml")]
+  quorate snapshot verify monday.snapshot --cluster cluster.toml --cluster-id $ID")]
 pub enum Command {
     Save(save::Save),
     Schedule(schedule::Schedule),

@@ -14,11 +14,11 @@ use std::sync::Arc;
 /// Verify a snapshot offline
 ///
 /// Checks every byte and signature, and executes the batches after the certified state. Needs only the
-/// cluster file, and contacts no replica.
+/// cluster file and the cluster id, and contacts no replica.
 #[derive(Args)]
 #[command(after_help = "Examples:
-  quorate snapshot verify monday.snapshot --cluster cluster.toml
-  quorate snapshot verify monday.snapshot --cluster cluster.toml -o json
+  quorate snapshot verify monday.snapshot --cluster cluster.toml --cluster-id $ID
+  quorate snapshot verify monday.snapshot --config client.toml -o json
 
 Exits with 4 if verification fails, or if the snapshot is empty or ends too early.")]
 pub struct Verify {

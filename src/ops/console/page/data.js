@@ -158,12 +158,22 @@ function keyFacts(key, { item, history, is_history_complete: isComplete }, downl
   ];
 }
 
-async function verify(file) {
+/** The query that states what the file must prove. Without a key, anything but a refusal is valid. */
+function expectation(key, value) {
+  if (key === '' && value === '') return '';
+  return `?expect_key=${toHex(key)}&expect_value=${toHex(value)}`;
+}
+
+async function verify(file, query) {
   if (file.size > MAX_FILE_BYTES) return notice('bad', 'Not checked.', `${file.name} is too large to be a proof, a receipt or evidence.`);
   try {
-    const result = await post('verify', file);
-    if (!result.is_valid) return notice('bad', 'Not valid.', `${file.name}: ${result.problem}`);
-    return [notice('good', `Valid ${result.kind}.`, file.name), h('div.rows', facts(result.facts))];
+    const result = await post(`verify${query}`, file);
+    if (result.kind === null) return notice('bad', 'Not valid.', `${file.name}: ${result.problem}`);
+    return [
+      result.is_valid ? notice('good', result.verdict, file.name) : notice('bad', 'Not what you expect.', `${file.name}: ${result.problem}`),
+      !result.is_epoch_current && notice('warn', 'The cluster did not answer.', 'If its epoch has changed meanwhile, replicas that have left could have made this file.'),
+      h('div.rows', facts(result.facts)),
+    ];
   } catch (error) {
     return notice('warn', 'Not checked.', error.message);
   }
@@ -172,11 +182,19 @@ async function verify(file) {
 function verifier() {
   const outcome = h('div.stack', { role: 'status' });
   let latest = null;
+  // A verdict must not stay beside an expectation for which it was not given.
+  const oninput = () => {
+    latest = null;
+    patch(outcome, []);
+  };
+  const field = (label) => h('input', { type: 'search', 'aria-label': label, placeholder: `${label} (optional)`, spellcheck: 'false', oninput });
+  const key = field('Expected key');
+  const value = field('Expected value');
   const check = async (file) => {
     if (!file) return;
     latest = file;
     patch(outcome, loading('Verifying…'));
-    const result = await verify(file);
+    const result = await verify(file, expectation(key.value, value.value));
     if (latest === file) patch(outcome, result);
   };
   const onchange = async ({ target }) => {
@@ -184,8 +202,8 @@ function verifier() {
     target.value = '';
   };
   const zone = h('label.drop', h('input.unseen', { type: 'file', onchange }),
-    h('strong', 'Drop a proof, a receipt or evidence'), h('span.muted', 'or choose a file. No replica is asked.'));
-  const element = card('Verify a file', null, zone, outcome);
+    h('strong', 'Drop a proof, a receipt or evidence'), h('span.muted', 'or choose a file. It is not sent to any replica.'));
+  const element = card('Verify a file', null, key, value, zone, outcome);
   // The whole view accepts the file: a near miss would make the browser leave the page to open it.
   const onDrag = (event) => {
     if (!element.isConnected || !event.dataTransfer.types.includes('Files')) return;

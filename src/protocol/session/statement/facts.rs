@@ -1,5 +1,6 @@
 //! The report of each kind of statement: what it proves, and what it does not.
 
+use super::effects::Ending;
 use super::report::{Describe, Fields, Report, Value, fields, or_else};
 use super::verification::{ProvedConflict, ProvedKeys, Statement};
 use super::{commands, evidence, operations};
@@ -65,7 +66,25 @@ fn report_receipt(receipt: &ProvedOperation) -> Report {
         current_state: "Later operations may have changed it.",
         policy: "Only a change request names the policy that its keys had then.",
     };
-    report_signed("receipt", *epoch_end, proven, not_proven)
+    report_signed("receipt", *epoch_end, proven, not_proven).with_verdict(verdict_on(receipt))
+}
+
+/// Many readers stop at the first line, so it names each case in which the requested write did not happen.
+fn verdict_on(receipt: &ProvedOperation) -> &'static str {
+    match receipt.ending() {
+        Ending::Refused => "The receipt proves that the operation was REFUSED.",
+        Ending::Unknown => "The receipt does NOT show whether the operation was carried out.",
+        Ending::DoneWithoutResult => {
+            "The receipt is valid, but the result was too large to be kept."
+        }
+        Ending::Done if receipt.has_unexecuted_request() => {
+            "The receipt is valid, but its change request was NOT executed."
+        }
+        Ending::Done if receipt.has_failed_conditions() => {
+            "The receipt is valid, but the conditions of its transaction FAILED."
+        }
+        Ending::Done => "The receipt is valid.",
+    }
 }
 
 fn report_proof(proof: &ProvedKeys) -> Report {
@@ -101,7 +120,12 @@ pub fn report_signed(
     proven: Fields,
     not_proven: Fields,
 ) -> Report {
-    let Some(end) = epoch_end else { return Report::new(kind, proven, not_proven) };
+    let Some(end) = epoch_end else {
+        // The cluster id does not cover the epoch proofs, so anyone can remove them from a cluster file.
+        let later_epochs = "This epoch may have ended without the verifier knowing. A quorum that\n\
+            kept its voting keys could then have made this file.";
+        return Report::new(kind, proven, not_proven.and(fields! { later_epochs }));
+    };
     let time_of_signing = "This epoch has ENDED. If a quorum of its replicas kept their voting\n\
         keys, they could have made this file later. If in doubt, compare it\n\
         with a ledger that reaches into the current epoch.";

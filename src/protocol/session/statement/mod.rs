@@ -3,6 +3,7 @@
 //! [`verify`] and [`verify_evidence`] turn a file into a statement that contains only proven facts.
 //! Nothing that an unsigned byte of the file selects is part of it. A statement becomes a
 //! [`Report`], and both the text and the JSON output are rendered from that report.
+//! [`Statement::require`] tells whether a statement proves what the user wanted to know.
 //!
 //! A report is built by exhaustive destructuring, without `..` and without wildcard arms. So a new
 //! field or variant of an operation or a result does not compile until the report shows it.
@@ -22,8 +23,10 @@
 #![deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 
 mod commands;
+mod effects;
 mod evidence;
 mod executed;
+mod expectation;
 mod facts;
 mod operations;
 mod policies;
@@ -32,6 +35,7 @@ mod txn;
 mod verification;
 
 pub use executed::Encoding;
+pub use expectation::{Expectation, ExpectationOptions, ExpectationOptionsError, UnexpectedError};
 pub use facts::report_signed;
 pub use report::{Describe, Fields, Report, Value, or_else};
 pub use txn::{NoTxnError, ProvedTxn};

@@ -6,12 +6,14 @@
 
 use super::policies::{self, describe_request};
 use super::report::{Describe, Fields, Value, fields, or_else};
+use crate::receipt::ProvedOperation;
 use quorate_core::wire::Blob;
 use quorate_kv::{
     Action, Block, BlockOutcome, Compare, Content, Delete, Event, Field, Filter, Item, KvOperation,
     KvOutcome, KvRefusal, KvResult, LeaseId, LeaseOperation, LimitError, Put, Range, Relation,
     Sort, Target, Watch,
 };
+use quorate_message::Command;
 use quorate_state::{Denial, KeyRange};
 use std::collections::BTreeMap;
 
@@ -350,9 +352,29 @@ fn describe_limit(limit: &LimitError) -> (&'static str, Fields) {
     }
 }
 
+/// A few words on why the operation of a receipt was refused.
+pub(super) fn refusal_reason(receipt: &ProvedOperation) -> &'static str {
+    match KvResult::from_bytes(&receipt.result) {
+        Ok(KvResult::Refused(refusal)) if !Command::is_one(&receipt.operation) => {
+            explain_refusal(&refusal).0
+        }
+        Ok(_) | Err(_) => "not by the key-value store",
+    }
+}
+
 fn describe_refusal(refusal: &KvRefusal) -> Fields {
+    let (reason, details) = explain_refusal(refusal);
+    // The operation took effect, so it must not be shown as refused.
+    if let KvRefusal::Denied(Denial::ResultTooLarge { .. }) = refusal {
+        return fields! { type: reason }.and(details);
+    }
+    fields! { type: "refused", reason }.and(details)
+}
+
+/// The reason for a refusal, and its details.
+fn explain_refusal(refusal: &KvRefusal) -> (&'static str, Fields) {
     let lease = |lease: &LeaseId| fields! { lease: Value::Lease(*lease) };
-    let (reason, details) = match refusal {
+    match refusal {
         KvRefusal::Unreadable => ("malformed operation", fields! {}),
         KvRefusal::KeyEmpty => ("empty key", fields! {}),
         KvRefusal::WriteAsQuery => ("write sent as a query", fields! {}),
@@ -385,11 +407,9 @@ fn describe_refusal(refusal: &KvRefusal) -> Fields {
             Denial::QueryTooLarge { bytes, limit } => {
                 ("query too large", fields! { bytes, limit_bytes: limit })
             }
-            // The operation took effect, so it must not be shown as refused.
             Denial::ResultTooLarge { bytes, limit } => {
-                return fields! { type: "executed, result too large", bytes, limit_bytes: limit };
+                ("executed, result too large", fields! { bytes, limit_bytes: limit })
             }
         },
-    };
-    fields! { type: "refused", reason }.and(details)
+    }
 }

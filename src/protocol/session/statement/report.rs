@@ -145,6 +145,11 @@ impl Report {
         Report { verdict: Some(verdict), ..self }
     }
 
+    /// The first line of the text.
+    pub fn verdict(&self) -> String {
+        self.verdict.map_or_else(|| format!("The {} is valid.", self.kind), Into::into)
+    }
+
     /// Adds, as not proven, the replicas that presented an evidence record.
     pub fn with_holders(mut self, holders: &[ReplicaId], names: &[Name]) -> Report {
         self.not_proven =
@@ -172,8 +177,8 @@ impl Report {
 /// The report for people. It consists of printable ASCII and newlines, and truncates nothing.
 impl fmt::Display for Report {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Report { kind, proven, not_proven, verdict } = self;
-        let mut lines = vec![verdict.map_or_else(|| format!("The {kind} is valid."), Into::into)];
+        let Report { kind: _, proven, not_proven, verdict: _ } = self;
+        let mut lines = vec![self.verdict()];
         for (title, fields) in [("Proven:", proven), ("NOT proven:", not_proven)] {
             lines.extend([String::new(), title.to_owned()]);
             lines.extend(indented(fields.lines()));

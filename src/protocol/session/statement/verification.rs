@@ -1,5 +1,6 @@
 //! Verifies files with only the cluster file, and returns the facts that they prove.
 
+use super::expectation::UnexpectedError;
 use crate::epoch_proofs::verifier_after;
 use crate::proved::{InvalidProof, SavedProof};
 use crate::receipt::{self, InvalidReceipt, ProvedOperation, Receipt, ReceiptFormatError};
@@ -65,7 +66,7 @@ pub struct ProvedConflict {
     pub evidence: Verified<Evidence>,
 }
 
-/// Why a file proves nothing.
+/// Why a file proves nothing, or not what was expected.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum VerifyError {
     /// The file is neither a proof nor a readable receipt.
@@ -89,6 +90,9 @@ pub enum VerifyError {
     /// The evidence is invalid.
     #[error("the record is invalid ({0:?}): it belongs to another cluster or was modified")]
     Evidence(Reject),
+    /// The file is genuine, but proves something else.
+    #[error(transparent)]
+    Unexpected(#[from] UnexpectedError),
 }
 
 impl From<ReceiptFormatError> for VerifyError {

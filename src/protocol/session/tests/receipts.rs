@@ -351,7 +351,7 @@ fn changed_receipt_is_rejected_with_exact_reason() {
 
     let mut other = valid.clone();
     other.request.body.operations = vec!["b".into()].into();
-    assert_eq!(error_of(&other), InvalidReceipt::Request(Reject::BadSignature));
+    assert_eq!(error_of(&other), InvalidReceipt::Request);
 
     // The client can sign another operation, but the replicas certified the executed one.
     let mut other = valid.clone();
@@ -381,8 +381,21 @@ fn changed_receipt_is_rejected_with_exact_reason() {
     let verdict = verify(&other_cluster, &valid);
     assert_eq!(verdict, Err(InvalidReceipt::OtherCluster(valid.cluster)));
     let renamed = Receipt { cluster: other_cluster.epoch().cluster(), ..valid };
-    let verdict = verify(&other_cluster, &renamed);
-    assert_eq!(verdict, Err(InvalidReceipt::Request(Reject::BadSignature)));
+    assert_eq!(verify(&other_cluster, &renamed), Err(InvalidReceipt::OtherGenesis));
+    let genesis_details = other_cluster.epoch().genesis().details();
+    let verdict = verify(&other_cluster, &Receipt { genesis_details, ..renamed });
+    assert_eq!(verdict, Err(InvalidReceipt::Request));
+}
+
+/// Other verifiers need not know the limits of requests, which depend on the parameters.
+#[test]
+fn request_that_its_client_signs_again_proves_the_same() {
+    let valid = receipt();
+    let request = Request { acknowledged: valid.request.body.first, ..valid.request.body.clone() };
+    let request = Signed::sign(request, &genesis(4).cluster(), &client_key());
+    let signed_again = Receipt { request, ..valid.clone() };
+    let proved = verify(&verifier(4), &valid).expect("a valid receipt");
+    assert_eq!(verify(&verifier(4), &signed_again), Ok(proved));
 }
 
 #[test]
@@ -393,6 +406,7 @@ fn receipt_of_one_client_does_not_prove_request_of_another() {
     both.client_identities.0.push(second.public());
     both.client_profiles = message::ClientProfile::sequence(2);
     let cluster = both.cluster();
+    let verifier = Verifier::new(both.checked().expect("a valid genesis"), Ed25519);
     let request = Request {
         client: ClientId(1),
         key: second.public(),
@@ -408,12 +422,12 @@ fn receipt_of_one_client_does_not_prove_request_of_another() {
     });
     let receipt = Receipt {
         cluster,
+        genesis_details: verifier.epoch().genesis().details(),
         request: Signed::sign(request, &cluster, &second),
         result: "fine".into(),
         epoch_proofs: List::default(),
         certificate: certificate(body(0, 1, 9, "a", "fine"), members.to_vec()),
     };
-    let verifier = Verifier::new(both.checked().expect("a valid genesis"), Ed25519);
     let expected = InvalidReceipt::OtherClient { requested_by: ClientId(1), certified_for: ME };
     assert_eq!(verify(&verifier, &receipt), Err(expected));
 }
@@ -554,6 +568,7 @@ proptest! {
         };
         let receipt = Receipt {
             cluster: genesis(replicas).cluster(),
+            genesis_details: verifier(replicas).epoch().genesis().details(),
             request: Signed::sign(request, &genesis(replicas).cluster(), &client_key()),
             result: "a lie".into(),
             epoch_proofs: List::default(),

@@ -1,0 +1,165 @@
+//! What a proved operation did: whether it was refused, and which keys it changed.
+//!
+//! `docs/receipts.md` specifies these rules, and `scripts/verify-receipt.py` implements them, too.
+
+use crate::receipt::ProvedOperation;
+use quorate_core::wire::{self, Blob};
+use quorate_kv::{
+    Action, Block, BlockOutcome, ChangeRequest, Edit, KvOperation, KvOutcome, KvRefusal, KvResult,
+    RequestStatus,
+};
+use quorate_message::{Command, CommandResult, ProposalStatus, Response};
+use quorate_state::{Denial, KeyRange, clients};
+
+/// The first byte of a result. The store, commands and the adapter of other services all use these.
+const DONE: u8 = 0;
+const REFUSED: u8 = 1;
+
+/// The tag of `ServiceError::Denied`, which other services return for a [`Denial`].
+const SERVICE_DENIED: u32 = 0;
+
+/// No refusal is larger: it names at most two keys.
+const MAX_REFUSAL_BYTES: u64 = 64 << 10;
+
+/// How an operation ended.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Ending {
+    Done,
+    /// It was carried out, but the replicas dropped its result for exceeding `result_bytes`.
+    DoneWithoutResult,
+    Refused,
+    /// The result does not tell.
+    Unknown,
+}
+
+/// A change that an operation has certainly made.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) enum KeyChange {
+    /// The value is `None` if the put kept the previous one, which the receipt does not show.
+    Put {
+        key: Blob,
+        value: Option<Blob>,
+    },
+    Delete(KeyRange),
+}
+
+impl ProvedOperation {
+    pub(super) fn ending(&self) -> Ending {
+        if let Some(bytes) = size_of_dropped_result(&self.result) {
+            // With a tiny `result_bytes`, the dropped result may itself have been a refusal.
+            let may_be_refusal = bytes <= MAX_REFUSAL_BYTES;
+            return if may_be_refusal { Ending::Unknown } else { Ending::DoneWithoutResult };
+        }
+        // Nobody is refused the list of clients, and its first byte is part of a count.
+        if clients::decode_query(&self.operation).is_some() {
+            return Ending::Done;
+        }
+        if Command::is_one(&self.operation) && is_vote_on_refused_proposal(&self.result) {
+            return Ending::Refused;
+        }
+        match self.result.first() {
+            Some(&DONE) => Ending::Done,
+            Some(&REFUSED) => Ending::Refused,
+            Some(_) | None => Ending::Unknown,
+        }
+    }
+
+    /// The puts and deletes that were executed. Reads, and branches that did not run, have none.
+    pub(super) fn changes(&self) -> Vec<KeyChange> {
+        let Ok(operation) = KvOperation::from_bytes(&self.operation) else { return Vec::new() };
+        match (operation, self.store_outcome()) {
+            (KvOperation::Do(action), _) => {
+                let is_done = matches!(self.ending(), Ending::Done | Ending::DoneWithoutResult);
+                change_by_action(&action).filter(|_| is_done).into_iter().collect()
+            }
+            (KvOperation::Txn(blocks), Some(KvOutcome::Txn(outcomes))) => {
+                changes_by_transaction(&blocks, &outcomes).unwrap_or_default()
+            }
+            (KvOperation::Consent(_), Some(KvOutcome::Request(request, edits)))
+                if is_executed(&request) =>
+            {
+                edits.iter().map(change_by_edit).collect()
+            }
+            _ => Vec::new(),
+        }
+    }
+
+    /// Whether the result shows a change request whose edits were not made.
+    pub(super) fn has_unexecuted_request(&self) -> bool {
+        matches!(self.store_outcome(), Some(KvOutcome::Request(request, _)) if !is_executed(&request))
+    }
+
+    /// Whether the result is that of a transaction that ran its `else` branch.
+    pub(super) fn has_failed_conditions(&self) -> bool {
+        let Some(KvOutcome::Txn(outcomes)) = self.store_outcome() else { return false };
+        outcomes.first().is_some_and(|outcome| !outcome.has_matched)
+    }
+
+    fn store_outcome(&self) -> Option<KvOutcome> {
+        KvOperation::from_bytes(&self.operation).ok()?;
+        match KvResult::from_bytes(&self.result).ok()? {
+            KvResult::Done { revision: _, outcome } => Some(outcome),
+            KvResult::Refused(_) => None,
+        }
+    }
+}
+
+/// The size of the true result, if the replicas stored "result too large" in its place.
+fn size_of_dropped_result(result: &[u8]) -> Option<u64> {
+    let denial = if let Ok(KvResult::Refused(KvRefusal::Denied(denial))) =
+        KvResult::from_bytes(result)
+    {
+        denial
+    } else if let Ok((REFUSED, SERVICE_DENIED, denial)) = wire::decode(result, wire::MAX_BYTES) {
+        denial
+    } else {
+        return None;
+    };
+    let Denial::ResultTooLarge { bytes, limit: _ } = denial else { return None };
+    Some(bytes)
+}
+
+/// The replicas count such a vote, but do not make the changes that it asks for.
+fn is_vote_on_refused_proposal(result: &[u8]) -> bool {
+    let result = wire::decode::<CommandResult>(result, wire::MAX_BYTES);
+    let Ok(Ok(Response::Voted(standing))) = result else { return false };
+    matches!(standing.status, ProposalStatus::Blocked(_) | ProposalStatus::Refused(_))
+}
+
+fn is_executed(request: &ChangeRequest) -> bool {
+    matches!(request.status, RequestStatus::Executed(_))
+}
+
+fn change_by_action(action: &Action) -> Option<KeyChange> {
+    match action {
+        Action::Put(put) => Some(KeyChange::Put { key: put.key.clone(), value: put.value.clone() }),
+        Action::Delete(delete) => Some(KeyChange::Delete(delete.keys.clone())),
+        Action::Range(_) | Action::Nested(_) => None,
+    }
+}
+
+fn change_by_edit(edit: &Edit) -> KeyChange {
+    match &edit.value {
+        Some(value) => KeyChange::Put { key: edit.key.clone(), value: Some(value.clone()) },
+        None => KeyChange::Delete(KeyRange::single(&edit.key)),
+    }
+}
+
+/// Follows the branches that ran. `None` if the outcomes do not fit the blocks.
+fn changes_by_transaction(blocks: &[Block], outcomes: &[BlockOutcome]) -> Option<Vec<KeyChange>> {
+    let mut changes = Vec::new();
+    // The store lists the outcomes in the order in which it entered the blocks.
+    let mut outcomes = outcomes.iter();
+    let outermost = Action::Nested(0);
+    let mut remaining = vec![&outermost];
+    while let Some(action) = remaining.pop() {
+        let Action::Nested(number) = action else {
+            changes.extend(change_by_action(action));
+            continue;
+        };
+        let block = blocks.get(usize::try_from(*number).ok()?)?;
+        let branch = if outcomes.next()?.has_matched { &block.then } else { &block.otherwise };
+        remaining.extend(branch.iter().rev());
+    }
+    Some(changes)
+}

@@ -1,0 +1,180 @@
+//! A genuine file meets an expectation only if the store really did, or held, what is expected.
+
+use crate::proofs::proof_file;
+use crate::receipts::Store;
+use crate::support::{Cluster, client_key};
+use quorate_core::wire::{self, Blob, List};
+use quorate_kv::{Action, Block, Compare, Delete, KvOperation, KvRefusal, KvResult, LeaseId, Put};
+use quorate_message::{Command, CommandRefusal, CommandResult, ProposalStatus, Response, Standing};
+use quorate_session::statement::{self, Expectation, Statement, UnexpectedError};
+use quorate_state::{Denial, KeyRange, clients};
+
+fn value(key: &str, value: &str) -> Expectation {
+    Expectation::Value { key: key.into(), value: value.into() }
+}
+
+fn absence(key: &str) -> Expectation {
+    Expectation::Absence { key: key.into() }
+}
+
+/// Executes an operation in a store where "a/1" is "refunded" and "a/2" is "open".
+fn execute_bytes(operation: &[u8]) -> Statement {
+    let mut store = Store::new(Cluster::new());
+    let file = store.execute(operation, client_key()).to_bytes();
+    statement::verify(&Cluster::new().verifier, &file).expect("a genuine receipt")
+}
+
+fn execute(operation: &KvOperation) -> Statement {
+    execute_bytes(&operation.to_bytes())
+}
+
+/// The statement that replicas would sign if the operation had this result.
+fn with_result(operation: &[u8], result: Vec<u8>) -> Statement {
+    let Statement::Executed(mut receipt) = execute_bytes(operation) else { panic!("a proof") };
+    receipt.result = result.into();
+    Statement::Executed(receipt)
+}
+
+fn block(condition: Compare, then: Vec<Action>, otherwise: Vec<Action>) -> Block {
+    Block { compares: vec![condition].into(), then: then.into(), otherwise: otherwise.into() }
+}
+
+#[track_caller]
+fn assert_refusal(statement: &Statement) {
+    let verdict = statement.require(&Expectation::Success);
+    assert!(matches!(verdict, Err(UnexpectedError::Refused { .. })), "{verdict:?}");
+    assert_eq!(statement.require(&Expectation::Refusal), Ok(()));
+    assert!(statement.to_string().starts_with("The receipt proves that the operation was REFUSED"));
+}
+
+#[test]
+fn put_proves_only_its_key_and_value() {
+    let put = execute(&KvOperation::put(b"b", b"paid"));
+    assert_eq!(put.require(&value("b", "paid")), Ok(()));
+    assert_eq!(put.require(&value("b", "pai")), Err(UnexpectedError::OtherChange));
+    assert_eq!(put.require(&value("c", "paid")), Err(UnexpectedError::KeyNotChanged));
+    assert_eq!(put.require(&absence("b")), Err(UnexpectedError::OtherChange));
+    assert_eq!(put.require(&Expectation::Refusal), Err(UnexpectedError::NotRefused));
+}
+
+#[test]
+fn put_that_keeps_the_value_proves_no_value() {
+    let put = Put { key: "a/1".into(), value: None, lease: None, returns_previous: true };
+    let put = execute(&KvOperation::Do(Action::Put(put)));
+    for expected in [value("a/1", ""), value("a/1", "refunded"), absence("a/1")] {
+        assert_eq!(put.require(&expected), Err(UnexpectedError::OtherChange));
+    }
+}
+
+#[test]
+fn delete_proves_the_absence_of_its_range() {
+    let delete = Delete { keys: KeyRange::prefix(b"a/"), returns_previous: true };
+    let delete = execute(&KvOperation::Do(Action::Delete(delete)));
+    assert_eq!(delete.require(&absence("a/1")), Ok(()));
+    assert_eq!(delete.require(&absence("a0")), Err(UnexpectedError::KeyNotChanged));
+    assert_eq!(delete.require(&value("a/1", "refunded")), Err(UnexpectedError::OtherChange));
+}
+
+#[test]
+fn read_proves_no_write() {
+    let read = execute(&KvOperation::get(b"a/1"));
+    assert_eq!(read.require(&Expectation::Success), Ok(()));
+    assert_eq!(read.require(&value("a/1", "refunded")), Err(UnexpectedError::KeyNotChanged));
+}
+
+#[test]
+fn transaction_proves_only_the_branches_that_ran() {
+    let put = |key: &str, value: &str| Action::put(key.as_bytes(), value.as_bytes());
+    // The store enters the blocks in the order 0, 3, 4, 2.
+    let blocks = vec![
+        block(
+            Compare::absent(b"a/1"),
+            vec![put("x", "then"), Action::Nested(1)],
+            vec![put("x", "else"), Action::Nested(3), Action::Nested(2)],
+        ),
+        block(Compare::exists(b"a/1"), vec![put("skipped", "then")], vec![put("skipped", "else")]),
+        block(Compare::absent(b"a/1"), vec![put("y", "then")], vec![put("y", "else")]),
+        block(Compare::exists(b"a/1"), vec![Action::Nested(4)], Vec::new()),
+        block(Compare::exists(b"a/1"), vec![put("z", "then")], vec![Action::delete(b"z")]),
+    ];
+    let txn = execute(&KvOperation::Txn(blocks.into()));
+    for expected in [value("x", "else"), value("y", "else"), value("z", "then")] {
+        assert_eq!(txn.require(&expected), Ok(()), "{expected:?}");
+    }
+    for expected in [value("x", "then"), value("y", "then"), absence("z")] {
+        assert_eq!(txn.require(&expected), Err(UnexpectedError::OtherChange), "{expected:?}");
+    }
+    assert_eq!(txn.require(&value("skipped", "then")), Err(UnexpectedError::KeyNotChanged));
+    assert!(txn.report().verdict().contains("FAILED"));
+}
+
+#[test]
+fn refused_write_proves_only_a_refusal() {
+    let lease = Some(LeaseId(7));
+    let put = Put { key: "b".into(), value: Some("1".into()), lease, returns_previous: false };
+    let twice = vec![Action::put(b"b", b"1"), Action::put(b"b", b"2")];
+    let twice = vec![block(Compare::absent(b"b"), twice, Vec::new())];
+    for operation in [KvOperation::Do(Action::Put(put)), KvOperation::Txn(twice.into())] {
+        let refused = execute(&operation);
+        assert_refusal(&refused);
+        assert!(refused.require(&value("b", "1")).is_err());
+    }
+}
+
+#[test]
+fn refusals_of_commands_and_of_other_services_are_refusals() {
+    let command = Command::Overview.to_operation();
+    assert_refusal(&execute_bytes(&command));
+
+    let status = ProposalStatus::Refused(CommandRefusal::Size);
+    let vote: CommandResult = Ok(Response::Voted(Standing { status, approvers: List::default() }));
+    assert_refusal(&with_result(&command, wire::encode(&vote)));
+
+    let denied_by_service = wire::encode(&(1_u8, 0_u32, Denial::Unlisted));
+    assert_refusal(&with_result(b"\0deposit", denied_by_service));
+}
+
+/// Its result begins with the count 1, which looks like the tag of a refusal.
+#[test]
+fn list_of_one_client_is_no_refusal() {
+    let list = execute_bytes(&clients::query(quorate_core::types::ClientId(1)));
+    let Statement::Executed(receipt) = &list else { panic!("a proof") };
+    assert_eq!(receipt.result.first(), Some(&1));
+    assert_eq!(list.require(&Expectation::Success), Ok(()));
+}
+
+#[test]
+fn dropped_result_proves_only_what_the_operation_alone_tells() {
+    let dropped = |operation: &KvOperation, bytes| {
+        let denial = Denial::ResultTooLarge { bytes, limit: 100 };
+        with_result(&operation.to_bytes(), KvResult::Refused(KvRefusal::Denied(denial)).to_bytes())
+    };
+    let put = KvOperation::put(b"b", b"1");
+    assert_eq!(dropped(&put, 1 << 20).require(&value("b", "1")), Ok(()));
+    let verdict = dropped(&put, 1 << 20).require(&Expectation::Refusal);
+    assert_eq!(verdict, Err(UnexpectedError::NotRefused));
+
+    let txn = KvOperation::compare_and_set(b"b", None, b"1");
+    let verdict = dropped(&txn, 1 << 20).require(&value("b", "1"));
+    assert_eq!(verdict, Err(UnexpectedError::ResultDropped));
+
+    // A result of this size may have been a refusal.
+    for expected in [Expectation::Success, Expectation::Refusal, value("b", "1")] {
+        assert_eq!(dropped(&put, 5_000).require(&expected), Err(UnexpectedError::UnknownEnding));
+    }
+}
+
+#[test]
+fn proof_proves_only_the_keys_in_its_range() {
+    let cluster = Cluster::new();
+    let file = proof_file(&cluster, &KvOperation::list_prefix(b"a/", 1));
+    let proof = statement::verify(&cluster.verifier, &file).expect("a genuine proof");
+    let Statement::Stored(keys) = &proof else { panic!("a receipt") };
+    let stored: Blob = keys.items[0].value.clone();
+    assert_eq!(proof.require(&Expectation::Value { key: "a/1".into(), value: stored }), Ok(()));
+    assert_eq!(proof.require(&value("a/1", "forged")), Err(UnexpectedError::OtherContent));
+    assert_eq!(proof.require(&absence("a/1")), Err(UnexpectedError::OtherContent));
+    assert_eq!(proof.require(&absence("a/0")), Ok(()));
+    assert_eq!(proof.require(&absence("a/9")), Err(UnexpectedError::KeyNotCovered));
+    assert_eq!(proof.require(&Expectation::Refusal), Err(UnexpectedError::NotRefused));
+}
