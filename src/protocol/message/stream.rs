@@ -38,7 +38,7 @@ pub struct Grant {
     /// How much more the stream may spend.
     pub credit: u64,
     /// Whether the stream carries large events in full (RD-13).
-    pub is_source: bool,
+    pub is_carrier: bool,
 }
 
 /// A message of a stream.
@@ -69,7 +69,7 @@ pub enum StreamedEvent {
 }
 
 impl StreamedEvent {
-    /// An event as streams other than the source carry it.
+    /// An event as replicas other than the carriers send it.
     pub fn abridged(event: &Blob) -> StreamedEvent {
         if event.len() <= MAX_INLINE_BYTES {
             return StreamedEvent::Full(event.clone());
@@ -77,7 +77,7 @@ impl StreamedEvent {
         StreamedEvent::Digest(Digest::of(event), u32::try_from(event.len()).unwrap_or(u32::MAX))
     }
 
-    /// The credit that the event uses. It is the same in both forms, so that no stream runs far ahead of the source.
+    /// The credit that the event uses. It is the same in both forms, so that no stream runs far ahead of the carriers.
     pub fn cost(&self) -> u64 {
         match self {
             StreamedEvent::Full(event) => StreamedEvent::cost_of(event),

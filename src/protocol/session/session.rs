@@ -138,7 +138,7 @@ impl<S: Scheme> Session<S> {
             views: Views::default(),
             requests: Requests::new(author, config),
             reads: Reads::new(committee, settings, nonce, parameters.max_extension(committee)),
-            watches: Watches::new(committee, settings.retry_interval, nonce),
+            watches: Watches::new(committee, nonce),
             receipts: ReceiptCollector::new(client, committee, settings),
             out: Output::default(),
         };
@@ -265,7 +265,8 @@ impl<S: Scheme> Session<S> {
     /// Compares the streams of these watches, if the epoch is confirmed (EP-14).
     fn believe(&mut self, now: Instant, ids: impl IntoIterator<Item = WatchId>) {
         if self.confirmation.is_valid(now) {
-            ids.into_iter().for_each(|id| self.watches.believe(now, id, &mut self.out));
+            ids.into_iter().for_each(|id| self.watches.believe(id, &mut self.out));
+            self.watches.check_carriers(now, &self.reads.arrivals, &mut self.out);
             self.reads.on_believed(self.watches.reached(), &mut self.out);
         }
     }
@@ -356,9 +357,7 @@ impl<S: Scheme> Session<S> {
             }
             ToClient::Page(page) => {
                 let id = WatchId(page.stream.watch);
-                self.watches
-                    .on_page(now, from, page, &mut self.out)
-                    .map(|()| self.believe(now, [id]))
+                self.watches.on_page(from, page, &mut self.out).map(|()| self.believe(now, [id]))
             }
             ToClient::Marker(sent, waiting) => {
                 self.requests.on_marker(now, from, sent, &waiting, &mut self.out);
@@ -459,8 +458,7 @@ impl<S: Scheme> Session<S> {
     pub fn on_tick(&mut self, now: Instant) {
         self.requests.on_tick(now, &mut self.out);
         self.reads.on_tick(now, &mut self.out);
-        let late = self.watches.on_tick(now, &mut self.out);
-        self.believe(now, late);
+        self.watches.on_tick(now, &self.reads.arrivals, &mut self.out);
         self.confirm_if_busy(now);
         self.receipts.on_tick(now, self.requests.may_be_expired(), &mut self.out);
         self.advance(now);

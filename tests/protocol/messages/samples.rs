@@ -371,7 +371,7 @@ impl Samples {
                 from: Position { through: 7, events: 2 },
                 spent: 300,
                 credit: 1_000,
-                is_source: false,
+                is_carrier: false,
             }),
             ClientMessage::CancelWatch(RequestNumber(5)),
             ClientMessage::Marker(Instant(500), world::SESSION),

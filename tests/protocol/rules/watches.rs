@@ -22,7 +22,7 @@ fn grant(prefix: &str) -> Grant {
         from: Position::after(1),
         spent: 0,
         credit: MAX_CREDIT,
-        is_source: true,
+        is_carrier: true,
     }
 }
 
@@ -120,13 +120,13 @@ fn expensive_page_is_repeated_only_if_the_client_has_seen_that_it_is_lost() {
 }
 
 #[test]
-fn only_the_source_sends_large_events() {
+fn only_carriers_send_large_events() {
     let mut solo = Solo::new(1);
     write(&mut solo, "a", "small");
     write(&mut solo, "a", &"x".repeat(300));
     let full = send(&mut solo, grant("a")).events;
     let stream = StreamId { watch: RequestNumber(2), restarts: 1 };
-    let other = send(&mut solo, Grant { stream, is_source: false, ..grant("a") }).events;
+    let other = send(&mut solo, Grant { stream, is_carrier: false, ..grant("a") }).events;
     let StreamedEvent::Full(large) = &full[1].1 else { panic!("{full:?}") };
     let digest = StreamedEvent::Digest(Digest::of(large), large.len() as u32);
     assert_eq!(*other, [full[0].clone(), (3, digest)]);

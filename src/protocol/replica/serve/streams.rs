@@ -59,7 +59,7 @@ struct Stream {
     spent: u64,
     /// The stream has credit while it has spent less than this.
     limit: u64,
-    is_source: bool,
+    is_carrier: bool,
     /// The arrival of the last grant; none if the client has cancelled the stream.
     granted: Option<Instant>,
     /// Whether the last grant is not answered yet.
@@ -123,7 +123,7 @@ impl Streams {
     }
 
     fn grant(&mut self, from: ClientProcess, grant: Grant, now: Instant) -> Result<(), Reject> {
-        let Grant { stream: id, topic, from: position, spent, credit, is_source } = grant;
+        let Grant { stream: id, topic, from: position, spent, credit, is_carrier } = grant;
         let key = (from, id.watch);
         if !self.all.contains_key(&key) {
             self.reserve(from.client, &topic)?;
@@ -134,7 +134,7 @@ impl Streams {
             position,
             spent,
             limit: spent,
-            is_source,
+            is_carrier,
             granted: None,
             owes_page: false,
             is_deferred: false,
@@ -151,7 +151,7 @@ impl Streams {
         stream.position = stream.position.max(position);
         stream.spent = stream.spent.max(spent);
         stream.limit = stream.limit.max(spent.saturating_add(credit.min(MAX_CREDIT)));
-        (stream.is_source, stream.granted, stream.owes_page) = (is_source, Some(now), true);
+        (stream.is_carrier, stream.granted, stream.owes_page) = (is_carrier, Some(now), true);
         self.index.wake_watch(stream.entry);
         Ok(())
     }
@@ -260,7 +260,7 @@ impl Replica {
     /// Sends or defers the next page of a stream. Returns what the stream waits for, and the work.
     fn send_page(&mut self, to: ClientProcess, stream: &mut Stream) -> (Awaited, Work) {
         let owes_page = std::mem::take(&mut stream.owes_page);
-        let Stream { id, position: from, spent, is_source, .. } = *stream;
+        let Stream { id, position: from, spent, is_carrier, .. } = *stream;
         let (epoch, events, through) = (self.epoch.number(), List::default(), from.through);
         let empty = Page { stream: id, epoch, spent, from, events, through, is_refused: false };
         let max_bytes = stream.limit.saturating_sub(spent).min(self.epoch.parameters.result_bytes);
@@ -282,11 +282,11 @@ impl Replica {
             let cap = Work::of_time(self.epoch.parameters.operation_work);
             self.out.defer_answer(DeferredAnswer::to_query(to, move || {
                 let (changes, work) = read(&topic, cap).unwrap_or((None, cap));
-                (work, vec![ToClient::Page(fill_page(empty, changes.as_ref(), is_source))])
+                (work, vec![ToClient::Page(fill_page(empty, changes.as_ref(), is_carrier))])
             }));
             return (AWAITS_GRANT, MAX_INLINE_WORK);
         };
-        let mut page = fill_page(empty, changes.as_ref(), is_source);
+        let mut page = fill_page(empty, changes.as_ref(), is_carrier);
         // An empty answer to a grant is free, so that it causes no further grant.
         if !owes_page || !page.events.is_empty() {
             let events: u64 = page.events.iter().map(|(_, event)| event.cost()).sum();
@@ -302,12 +302,12 @@ impl Replica {
 }
 
 /// Adds changes to an empty page. Without changes, the page is a refusal.
-fn fill_page(empty: Page, changes: Option<&Changes>, is_source: bool) -> Page {
+fn fill_page(empty: Page, changes: Option<&Changes>, is_carrier: bool) -> Page {
     let Some(Changes { events, through, .. }) = changes else {
         return Page { is_refused: true, ..empty };
     };
     let streamed = |event: &Blob| {
-        if is_source { StreamedEvent::Full(event.clone()) } else { StreamedEvent::abridged(event) }
+        if is_carrier { StreamedEvent::Full(event.clone()) } else { StreamedEvent::abridged(event) }
     };
     let events = events.iter().map(|(revision, event)| (*revision, streamed(event))).collect();
     Page { events, through: *through, ..empty }
@@ -325,7 +325,7 @@ mod tests {
             from: Position::after(1),
             spent: 0,
             credit: MAX_CREDIT,
-            is_source: false,
+            is_carrier: false,
         }
     }
 

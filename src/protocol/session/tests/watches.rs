@@ -9,6 +9,9 @@ use quorate_state::stream::{Position, Topic};
 
 const WATCH: WatchId = WatchId(READ);
 
+/// The first carriers among four replicas, which follow from [`NONCE`].
+const CARRIERS: [u16; 2] = [3, 0];
+
 /// A client with a watch after revision 1.
 pub(super) fn watching(credit: u64) -> TestClient {
     let mut client = TestClient::new();
@@ -137,32 +140,142 @@ fn periodic_grant_lets_a_slow_stream_skip_what_is_believed() {
     assert_eq!(places.collect::<Vec<_>>(), [(1, 9); 4]);
 }
 
+fn large_event() -> String {
+    "x".repeat(1_000)
+}
+
+/// The page with which a replica that is no carrier reports [`large_event`] in revision 2.
+fn digest_page() -> Page {
+    let digest = StreamedEvent::abridged(&large_event().as_str().into());
+    Page { events: vec![(2, digest)].into(), ..page(1, &[], 2) }
+}
+
+impl TestClient {
+    /// Waits until a replica that was no carrier at first becomes one. Returns its grant, and how long that took.
+    fn wait_for_new_carrier(&mut self, sending: &[u16]) -> (Span, u16, Grant) {
+        let began = self.now;
+        for _ in 0..1_000 {
+            sending.iter().for_each(|by| self.session.on_sending(self.now, ReplicaId(*by)));
+            self.wait_for_deadline();
+            let is_new = |(to, grant): &(u16, Grant)| grant.is_carrier && !CARRIERS.contains(to);
+            if let Some((to, grant)) = self.grants().into_iter().find(is_new) {
+                return (self.now.since(began), to, grant);
+            }
+        }
+        panic!("no carrier was replaced");
+    }
+}
+
 /// RD-13
 #[test]
-fn silent_or_lying_source_is_replaced_by_the_first_replica_with_the_digest() {
-    let (mut client, large) = (watching(MAX_CREDIT), "x".repeat(512 << 10));
-    let digest = vec![(2, StreamedEvent::abridged(&large.as_str().into()))];
-    let abridged = Page { events: digest.into(), ..page(1, &[], 2) };
-    for by in [3, 2, 1] {
-        client.stream(by, abridged.clone());
-        client.wait(Span(1));
+fn weak_quorum_of_replicas_carries_large_events() {
+    for (replicas, expected) in [(4, 2), (7, 3)] {
+        let mut client = TestClient::with_replicas(replicas);
+        start_watch(&mut client, 1, MAX_CREDIT);
+        let carriers = client.grants().into_iter().filter(|(_, grant)| grant.is_carrier);
+        assert_eq!(carriers.count(), expected);
     }
-    let [(3, first)] = &client.grants()[..] else { panic!("there was no source") };
-    assert!(first.is_source && first.from == Position::after(1));
-    client.stream(3, Page { stream: first.stream, ..page(1, &[(2, &"y".repeat(512 << 10))], 2) });
-    assert_eq!((client.progress(), client.grants()), (None, vec![]));
+}
 
-    let waited = client.wait_for_deadline();
-    assert!((Span::seconds(1)..Span::milliseconds(1_010)).contains(&waited), "{waited:?}");
-    let [(3, demoted), (2, second)] = &client.grants()[..] else { panic!("a new source") };
-    assert!(!demoted.is_source && demoted.stream == first.stream && second.is_source);
-    client.stream(2, Page { stream: second.stream, ..page(1, &[(2, &large)], 2) });
-    assert_eq!(client.progress(), events(&[&large], 2));
+/// RD-13
+#[test]
+fn faulty_carrier_does_not_delay_an_event() {
+    let mut false_length = digest_page();
+    false_length.events.0.push((2, StreamedEvent::Digest(Digest::default(), u32::MAX)));
+    let forged = page(1, &[(2, &"y".repeat(1_000))], 2);
+    for lie in [false_length, forged, digest_page()] {
+        let mut client = watching(MAX_CREDIT);
+        client.stream(CARRIERS[0], lie);
+        client.stream(1, digest_page());
+        client.stream(CARRIERS[1], page(1, &[(2, &large_event())], 2));
+        assert_eq!(client.progress(), events(&[&large_event()], 2));
+    }
+}
 
-    client.grants();
-    start_watch(&mut client, 1, MAX_CREDIT);
-    let sources = client.grants().into_iter().filter(|(_, grant)| grant.is_source);
-    assert_eq!(sources.map(|(to, _)| to).collect::<Vec<_>>(), [2]);
+/// RD-13: one carrier has only claimed a huge event, or is silent. The other one is correct, but far behind.
+#[test]
+fn silent_and_lagging_carriers_together_delay_an_event_by_a_second() {
+    let mut false_length = digest_page();
+    false_length.events.0.push((2, StreamedEvent::Digest(Digest::default(), u32::MAX)));
+    for lie in [None, Some(false_length)] {
+        let mut client = watching(MAX_CREDIT);
+        lie.into_iter().for_each(|lie| client.stream(CARRIERS[0], lie));
+        client.stream(CARRIERS[1], page(1, &[], 1));
+        client.stream(1, digest_page());
+        client.stream(2, digest_page());
+        assert_eq!(client.progress(), None);
+
+        // A trickle of the faulty carrier buys it no time.
+        let (waited, carrier, grant) = client.wait_for_new_carrier(&CARRIERS[..1]);
+        assert_eq!(waited, Span::seconds(1));
+        assert_eq!(grant.from, Position::after(1));
+        client.stream(carrier, Page { stream: grant.stream, ..page(1, &[(2, &large_event())], 2) });
+        assert_eq!(client.progress(), events(&[&large_event()], 2));
+    }
+}
+
+/// RD-13
+#[test]
+fn carriers_that_fill_a_slow_link_get_ten_seconds_and_their_events_still_count() {
+    let mut client = watching(MAX_CREDIT);
+    client.stream(1, digest_page());
+    client.stream(2, digest_page());
+    let (waited, ..) = client.wait_for_new_carrier(&CARRIERS);
+    assert_eq!(waited, Span::seconds(10));
+    client.stream(CARRIERS[0], page(1, &[(2, &large_event())], 2));
+    assert_eq!(client.progress(), events(&[&large_event()], 2));
+}
+
+/// RD-13: the carriers deliver each event, but too slowly for the watch to keep up.
+#[test]
+fn short_delays_of_the_carriers_add_up() {
+    let mut client = watching(MAX_CREDIT);
+    let large = large_event();
+    let mut is_replaced_after = |revision| {
+        let whole = page(revision - 1, &[(revision, &large)], revision);
+        let digest = vec![(revision, StreamedEvent::abridged(&large.as_str().into()))];
+        let abridged = Page { events: digest.into(), ..whole.clone() };
+        client.stream(1, abridged.clone());
+        client.stream(2, abridged);
+        client.wait(Span::milliseconds(50));
+        client.stream(CARRIERS[0], whole);
+        assert_eq!(client.progress(), events(&[&large], revision));
+        client.grants().iter().any(|(to, grant)| *to == CARRIERS[0] && !grant.is_carrier)
+    };
+    assert_eq!((2..100).find(|revision| is_replaced_after(*revision)), Some(21));
+}
+
+/// Starts watches, in each of which these replicas claim an event of 1 MiB that is not the next one. Returns how many
+/// of those events the session keeps for the first of the replicas.
+fn count_kept_events(client: &mut TestClient, replicas: &[u16]) -> usize {
+    let event = StreamedEvent::Digest(Digest::default(), 1 << 20);
+    let mut kept = 0;
+    for _ in 0..100 {
+        let WatchId(watch) = start_watch(client, 1, MAX_CREDIT);
+        let stream = StreamId { watch, restarts: 1 };
+        let claim = Page { stream, events: vec![(9, event.clone())].into(), ..page(1, &[], 1) };
+        let deliver = |by: &u16| client.deliver(*by, ToClient::Page(claim.clone()));
+        let verdicts: Vec<_> = replicas.iter().map(deliver).collect();
+        kept += usize::from(verdicts[0].is_ok());
+    }
+    kept
+}
+
+/// RD-12
+#[test]
+fn one_replica_holds_little_more_memory_than_the_others_in_all_watches() {
+    assert_eq!(count_kept_events(&mut TestClient::new(), &[0, 1]), 100);
+
+    let mut client = TestClient::new();
+    assert_eq!(count_kept_events(&mut client, &[0]), 16);
+    let credits = |client: &mut TestClient| {
+        client.grants();
+        start_watch(client, 1, MAX_CREDIT);
+        Vec::from_iter(client.grants().into_iter().map(|(_, grant)| grant.credit))
+    };
+    assert_eq!(credits(&mut client), [0, MAX_CREDIT, MAX_CREDIT, MAX_CREDIT]);
+    client.session.cancel_watch(WATCH);
+    assert_eq!(credits(&mut client), [MAX_CREDIT; 4]);
 }
 
 /// RD-8

@@ -3,20 +3,27 @@
 //! | file | contains |
 //! | --- | --- |
 //! | `stream` | what one replica has sent, and its credit |
-//! | `watch` | which events are believed, and which replica is the source |
+//! | `watch` | which events are believed |
+//! | `carriers` | which replicas send large events in full |
+//! | `holdings` | how much memory one replica may occupy in all watches |
 
+mod carriers;
+mod holdings;
 mod stream;
 mod watch;
 
+use super::arrivals::Arrivals;
 use super::outcome::{Recipient, SubmitError};
 use super::output::Output;
-use quorate_core::types::{Committee, Instant, Nonce, ReplicaId, RequestNumber, Span};
+use carriers::Carriers;
+use holdings::Holdings;
+use quorate_core::types::{Committee, Instant, Nonce, ReplicaId, RequestNumber};
 use quorate_core::wire::Blob;
 use quorate_message::stream::Page;
 use quorate_message::{ClientMessage, Reject};
 use quorate_state::stream::{Position, Topic};
-use std::collections::BTreeMap;
-use watch::{Rules, Watch};
+use std::collections::{BTreeMap, BTreeSet};
+use watch::Watch;
 
 /// Maximum watches of a process.
 pub const MAX_WATCHES: usize = 512;
@@ -35,21 +42,41 @@ pub enum WatchProgress {
     Refused,
 }
 
+/// What all watches of a session know about the replicas.
+struct Senders {
+    committee: Committee,
+    carriers: Carriers,
+    holdings: Holdings,
+}
+
+impl Senders {
+    /// The credit of a replica's stream in a watch with this credit.
+    fn credit_of(&self, replica: ReplicaId, credit: u64) -> u64 {
+        if self.holdings.is_full(replica, self.committee) { 0 } else { credit }
+    }
+}
+
 /// All watches of a process.
 pub(super) struct Watches {
-    rules: Rules,
+    senders: Senders,
     next: RequestNumber,
     open: BTreeMap<WatchId, Watch>,
-    /// The source that was chosen last. New watches begin with it.
-    source: Option<ReplicaId>,
+    /// The watches that lack an event on which the streams agree.
+    awaiting_carriers: BTreeSet<WatchId>,
     /// The highest revision that a watch has believed. A correct replica has reached it.
     reached: u64,
 }
 
 impl Watches {
-    pub(super) fn new(committee: Committee, retry_interval: Span, nonce: Nonce) -> Watches {
-        let (rules, next) = (Rules { committee, retry_interval }, RequestNumber(nonce.0));
-        Watches { rules, next, open: BTreeMap::new(), source: None, reached: 0 }
+    pub(super) fn new(committee: Committee, nonce: Nonce) -> Watches {
+        let carriers = Carriers::new(committee, nonce.0);
+        Watches {
+            senders: Senders { committee, carriers, holdings: Holdings::default() },
+            next: RequestNumber(nonce.0),
+            open: BTreeMap::new(),
+            awaiting_carriers: BTreeSet::new(),
+            reached: 0,
+        }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -73,44 +100,74 @@ impl Watches {
         }
         let id = WatchId(self.next);
         self.next = RequestNumber(self.next.0.wrapping_add(1));
-        let mut watch = Watch::new(id.0, topic, from, credit, self.source);
-        watch.restart_streams(now, self.rules.committee, out);
+        let mut watch = Watch::new(id.0, topic, from, credit);
+        watch.restart_streams(now, &self.senders, out);
         self.open.insert(id, watch);
         Ok(id)
     }
 
     pub(super) fn cancel(&mut self, id: WatchId, out: &mut Output) {
-        if self.open.remove(&id).is_some() {
-            out.send(Recipient::All, ClientMessage::CancelWatch(id.0));
-        }
+        let Some(watch) = self.open.remove(&id) else { return };
+        watch.held().for_each(|(replica, held)| self.senders.holdings.subtract(replica, held));
+        self.awaiting_carriers.remove(&id);
+        out.send(Recipient::All, ClientMessage::CancelWatch(id.0));
     }
 
     /// Forgets all that is not believed yet, and subscribes at the members of a new epoch (EP-19).
     pub(super) fn begin_epoch(&mut self, now: Instant, committee: Committee, out: &mut Output) {
-        self.rules.committee = committee;
-        self.open.values_mut().for_each(|watch| watch.restart_streams(now, committee, out));
+        let carriers = Carriers::new(committee, self.next.0);
+        self.senders = Senders { committee, carriers, holdings: Holdings::default() };
+        self.awaiting_carriers.clear();
+        self.open.values_mut().for_each(|watch| watch.restart_streams(now, &self.senders, out));
     }
 
     /// Keeps a page of the latest epoch. It counts in the next [`Watches::believe`].
     pub(super) fn on_page(
         &mut self,
-        now: Instant,
         from: ReplicaId,
         page: Page,
         out: &mut Output,
     ) -> Result<(), Reject> {
-        let watch = self.open.get_mut(&WatchId(page.stream.watch)).ok_or(Reject::Unrequested)?;
-        watch.on_page(now, from, page, self.rules, out)
+        let id = WatchId(page.stream.watch);
+        let verdict = self.change(id, |watch, senders| watch.on_page(from, page, senders, out));
+        verdict.unwrap_or(Err(Reject::Unrequested))
     }
 
     /// Believes what the streams of a watch agree on. The epoch must be confirmed.
-    pub(super) fn believe(&mut self, now: Instant, id: WatchId, out: &mut Output) {
-        let Some(watch) = self.open.get_mut(&id) else { return };
-        let source = watch.source();
-        self.reached = self.reached.max(watch.believe(now, self.rules, out));
-        if watch.source() != source {
-            self.source = watch.source();
+    pub(super) fn believe(&mut self, id: WatchId, out: &mut Output) {
+        let reached = self.change(id, |watch, senders| watch.believe(senders, out));
+        self.reached = self.reached.max(reached.unwrap_or(0));
+    }
+
+    /// Replaces a carrier if the watches have waited too long for large events (RD-13).
+    pub(super) fn check_carriers(&mut self, now: Instant, arrivals: &Arrivals, out: &mut Output) {
+        let is_behind = !self.awaiting_carriers.is_empty();
+        let Some(replaced) = self.senders.carriers.set_behind(now, is_behind, arrivals) else {
+            return;
+        };
+        for id in self.ids() {
+            self.change(id, |watch, senders| watch.on_carrier_replaced(replaced, senders, out));
         }
+    }
+
+    /// Changes the streams of a watch, and updates the totals of all watches. None if the watch is not open.
+    fn change<T>(
+        &mut self,
+        id: WatchId,
+        change: impl FnOnce(&mut Watch, &Senders) -> T,
+    ) -> Option<T> {
+        let watch = self.open.get_mut(&id)?;
+        let before: Vec<(ReplicaId, u64)> = watch.held().collect();
+        let result = change(watch, &self.senders);
+        let holdings = &mut self.senders.holdings;
+        before.into_iter().for_each(|(replica, held)| holdings.subtract(replica, held));
+        watch.held().for_each(|(replica, held)| holdings.add(replica, held));
+        if watch.awaits_carriers() {
+            self.awaiting_carriers.insert(id);
+        } else {
+            self.awaiting_carriers.remove(&id);
+        }
+        Some(result)
     }
 
     pub(super) fn ids(&self) -> Vec<WatchId> {
@@ -121,13 +178,14 @@ impl Watches {
         self.open.get_mut(&id)?.take_progress()
     }
 
-    /// Sends the grants that are due. Returns the watches whose source is late.
-    pub(super) fn on_tick(&mut self, now: Instant, out: &mut Output) -> Vec<WatchId> {
-        let late = |(id, watch): (&WatchId, &mut Watch)| watch.on_tick(now, out).then_some(*id);
-        self.open.iter_mut().filter_map(late).collect()
+    /// Sends the grants that are due, and replaces a carrier if that is.
+    pub(super) fn on_tick(&mut self, now: Instant, arrivals: &Arrivals, out: &mut Output) {
+        self.check_carriers(now, arrivals, out);
+        self.open.values_mut().for_each(|watch| watch.on_tick(now, &self.senders, out));
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        self.open.values().map(Watch::next_deadline).min()
+        let grants = self.open.values().map(Watch::next_deadline);
+        grants.chain(self.senders.carriers.next_update()).min()
     }
 }

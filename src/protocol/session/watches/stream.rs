@@ -1,10 +1,8 @@
 //! The stream of one replica for one watch, as the client sees it.
 
-use quorate_core::types::{Instant, Span};
 use quorate_core::wire::Blob;
 use quorate_message::Reject;
 use quorate_message::stream::{Page, StreamedEvent};
-use quorate_message::transport::transfer_time;
 use quorate_state::stream::Position;
 use std::collections::VecDeque;
 
@@ -16,9 +14,17 @@ pub(super) struct Claim {
     pub(super) abridged: StreamedEvent,
     /// None if the replica has sent only the digest.
     pub(super) event: Option<Blob>,
-    pub(super) arrived: Instant,
-    /// When a correct source on a slow link has delivered the event, too (RD-13).
-    pub(super) due: Instant,
+}
+
+impl Claim {
+    fn new(position: Position, streamed: StreamedEvent) -> Claim {
+        match streamed {
+            StreamedEvent::Full(event) => {
+                Claim { position, abridged: StreamedEvent::abridged(&event), event: Some(event) }
+            }
+            StreamedEvent::Digest(..) => Claim { position, abridged: streamed, event: None },
+        }
+    }
 }
 
 /// A replica's claim that the events from the believed position up to `end` are exactly these.
@@ -46,14 +52,19 @@ impl Stream {
         self.claims.front()
     }
 
+    /// Whether the replica has sent only the digest of some event.
+    pub(super) fn has_digests(&self) -> bool {
+        self.claims.iter().any(|claim| claim.event.is_none())
+    }
+
     /// The revision up to which the replica claims that there are no further events.
     pub(super) fn quiet_through(&self) -> u64 {
         self.first_claim().map_or(self.end.through, |claim| claim.position.through)
     }
 
-    /// The time that a source gets for all these claims.
-    pub(super) fn patience(&self, retry_interval: Span) -> Span {
-        retry_interval.plus(transfer_time(self.held))
+    /// The credit that the claims use.
+    pub(super) fn held(&self) -> u64 {
+        self.held
     }
 
     /// The part of a watch's credit that the claims leave free.
@@ -62,39 +73,30 @@ impl Stream {
     }
 
     /// Adds a page that begins at or before the end.
-    pub(super) fn add(
-        &mut self,
-        now: Instant,
-        page: Page,
-        credit: u64,
-        retry_interval: Span,
-    ) -> Result<(), Reject> {
-        let (mut position, mut new) = (page.from, Vec::new());
+    pub(super) fn add(&mut self, page: Page, credit: u64) -> Result<(), Reject> {
+        let mut position = page.from;
+        let mut new = Vec::new();
         for (revision, event) in page.events {
             position = position.after_event(revision).ok_or(Reject::Malformed)?;
-            new.extend((position > self.end).then_some((position, event)));
+            if position > self.end {
+                new.push((position, event));
+            }
         }
-        // The last event may exceed the credit (RD-12). A replica only estimates the cost of the others.
-        let within = new
-            .iter()
-            .rev()
-            .skip(1)
-            .fold(0, |sum: u64, (_, event)| sum.saturating_add(event.cost()));
-        if !new.is_empty() && (self.room(credit) == 0 || within > credit.saturating_mul(2)) {
-            return Err(Reject::TooLarge);
+        if let Some((_, before_last)) = new.split_last() {
+            // The last event may exceed the credit, or a large one would never be sent (RD-12). A replica only
+            // estimates the cost of the others, so they get a margin.
+            let cost: u64 = before_last.iter().map(|(_, event)| event.cost()).sum();
+            if self.room(credit) == 0 || cost > 2 * credit {
+                return Err(Reject::TooLarge);
+            }
         }
-        let costs = new.iter().map(|(_, event)| event.cost());
-        self.held = costs.fold(self.held, u64::saturating_add);
-        let due = now.plus(self.patience(retry_interval));
-        for (position, streamed) in new {
-            let (abridged, event) = match streamed {
-                StreamedEvent::Full(event) => (StreamedEvent::abridged(&event), Some(event)),
-                digest @ StreamedEvent::Digest(..) => (digest, None),
-            };
-            self.claims.push_back(Claim { position, abridged, event, arrived: now, due });
+        for (position, event) in new {
+            self.held += event.cost();
+            self.claims.push_back(Claim::new(position, event));
         }
         self.end = self.end.max(position).max(Position::after(page.through));
-        (self.spent, self.is_refused) = (self.spent.max(page.spent), page.is_refused);
+        self.spent = self.spent.max(page.spent);
+        self.is_refused = page.is_refused;
         Ok(())
     }
 
@@ -102,7 +104,7 @@ impl Stream {
     pub(super) fn skip_to(&mut self, believed: Position) {
         let passed = self.claims.partition_point(|claim| claim.position <= believed);
         for claim in self.claims.drain(..passed) {
-            self.held = self.held.saturating_sub(claim.abridged.cost());
+            self.held -= claim.abridged.cost();
         }
         self.end = self.end.max(believed);
     }

@@ -1,10 +1,10 @@
 //! One watch: compares the streams of the replicas, and grants them credit.
 
-use super::WatchProgress;
 use super::stream::{Claim, Stream};
+use super::{Senders, WatchProgress};
 use crate::outcome::Recipient;
 use crate::output::Output;
-use quorate_core::types::{Committee, Instant, ReplicaId, RequestNumber, Span};
+use quorate_core::types::{Instant, ReplicaId, RequestNumber, Span};
 use quorate_core::wire::Blob;
 use quorate_message::stream::{Grant, MAX_CREDIT, Page, StreamId, StreamedEvent};
 use quorate_message::{ClientMessage, Reject};
@@ -14,54 +14,35 @@ use std::collections::BTreeMap;
 /// Maximum time between two grants to a stream (RD-12).
 const GRANT_INTERVAL: Span = Span::seconds(3);
 
-/// What all watches of a session share.
-#[derive(Clone, Copy)]
-pub(super) struct Rules {
-    pub(super) committee: Committee,
-    pub(super) retry_interval: Span,
-}
-
 /// What `W` streams say about the next event.
 enum NextEvent {
     Unknown,
     Agreed(Position, Blob),
-    /// They agree on its digest. If the source has not delivered it by then, this replica replaces it.
-    Missing {
-        due: Instant,
-        candidate: ReplicaId,
-    },
+    /// They agree on its digest, but no carrier has delivered it.
+    Missing,
 }
 
 pub(super) struct Watch {
     number: RequestNumber,
     topic: Topic,
-    /// The credit of each stream, and the bound of `ready`.
+    /// The credit of each stream, and the bound of `ready_cost`.
     credit: u64,
     streams: BTreeMap<ReplicaId, Stream>,
     /// The streams that were started so far. So no two of them have the same id.
     restarts: u64,
     believed: Position,
-    /// The believed events that the caller has not taken, and their cost.
-    ready: (Vec<Blob>, u64),
+    /// The believed events that the caller has not taken.
+    ready: Vec<Blob>,
+    ready_cost: u64,
     /// The position that the caller knows.
     taken: Position,
     is_refused: bool,
-    source: Option<ReplicaId>,
-    /// The source is not replaced before this time.
-    source_kept_until: Instant,
-    /// When the source is late with the next event.
-    source_due: Option<Instant>,
+    awaits_carriers: bool,
     grants_due: Instant,
 }
 
 impl Watch {
-    pub(super) fn new(
-        number: RequestNumber,
-        topic: Topic,
-        from: Position,
-        credit: u64,
-        source: Option<ReplicaId>,
-    ) -> Watch {
+    pub(super) fn new(number: RequestNumber, topic: Topic, from: Position, credit: u64) -> Watch {
         Watch {
             number,
             topic,
@@ -69,56 +50,62 @@ impl Watch {
             streams: BTreeMap::new(),
             restarts: 0,
             believed: from,
-            ready: (Vec::new(), 0),
+            ready: Vec::new(),
+            ready_cost: 0,
             taken: from,
             is_refused: false,
-            source,
-            source_kept_until: Instant(0),
-            source_due: None,
+            awaits_carriers: false,
             grants_due: Instant(0),
         }
     }
 
-    pub(super) fn source(&self) -> Option<ReplicaId> {
-        self.source
+    /// Whether the streams agree on the digest of the next event, and no carrier has delivered it.
+    pub(super) fn awaits_carriers(&self) -> bool {
+        self.awaits_carriers
+    }
+
+    /// The credit that each replica's events use.
+    pub(super) fn held(&self) -> impl Iterator<Item = (ReplicaId, u64)> {
+        self.streams.iter().map(|(replica, stream)| (*replica, stream.held()))
     }
 
     /// Starts a stream at each member, from the believed position.
-    pub(super) fn restart_streams(&mut self, now: Instant, members: Committee, out: &mut Output) {
+    pub(super) fn restart_streams(&mut self, now: Instant, senders: &Senders, out: &mut Output) {
         self.restarts += 1;
         let stream = |replica| (replica, Stream::new(self.restarts, self.believed));
-        self.streams = members.replicas().map(stream).collect();
+        self.streams = senders.committee.replicas().map(stream).collect();
         self.is_refused = false;
-        self.grant_all(now, out);
+        self.awaits_carriers = false;
+        self.grant_all(now, senders, out);
     }
 
     pub(super) fn on_page(
         &mut self,
-        now: Instant,
         from: ReplicaId,
         page: Page,
-        rules: Rules,
+        senders: &Senders,
         out: &mut Output,
     ) -> Result<(), Reject> {
         let stream = self.streams.get_mut(&from);
         let stream = stream.filter(|stream| stream.restarts == page.stream.restarts);
         let stream = stream.ok_or(Reject::Unrequested)?;
         if page.from <= stream.end {
-            return stream.add(now, page, self.credit, rules.retry_interval);
+            return stream.add(page, senders.credit_of(from, self.credit));
         }
-        // An earlier page was lost.
+        // An earlier page was lost. Counting this one would confirm a liar who omits the lost events.
         self.restarts += 1;
         stream.restarts = self.restarts;
-        self.grant(from, out);
+        self.grant(from, senders, out);
         Ok(())
     }
 
     /// Believes all that `W` streams agree on, and returns their credit. Returns the highest revision that they
     /// have shown to exist in this call, or else 0.
-    pub(super) fn believe(&mut self, now: Instant, rules: Rules, out: &mut Output) -> u64 {
-        let (weak_quorum, mut reached) = (rules.committee.weak_quorum(), 0);
-        self.source_due = None;
-        while self.ready.1 < self.credit {
+    pub(super) fn believe(&mut self, senders: &Senders, out: &mut Output) -> u64 {
+        let weak_quorum = senders.committee.weak_quorum();
+        let mut reached = 0;
+        self.awaits_carriers = false;
+        while self.ready_cost < self.credit {
             let quiet_through = self.quiet_through(weak_quorum);
             if quiet_through > self.believed.through {
                 reached = quiet_through;
@@ -128,22 +115,19 @@ impl Watch {
             match self.next_event(weak_quorum) {
                 NextEvent::Unknown => break,
                 NextEvent::Agreed(position, event) => {
-                    self.ready.1 += StreamedEvent::cost_of(&event);
-                    self.ready.0.push(event);
+                    self.ready_cost += StreamedEvent::cost_of(&event);
+                    self.ready.push(event);
                     self.advance_to(position);
                 }
-                NextEvent::Missing { due, candidate } => {
-                    self.source_due = self.source_deadline(due).filter(|due| now < *due);
-                    if self.source_due.is_none() {
-                        self.replace_source(now, candidate, rules, out);
-                    }
+                NextEvent::Missing => {
+                    self.awaits_carriers = true;
                     break;
                 }
             }
         }
         let refusals = self.streams.values().filter(|stream| stream.is_refused).count();
         self.is_refused = refusals >= weak_quorum;
-        self.grant_freed_credit(out);
+        self.grant_freed_credit(senders, out);
         reached
     }
 
@@ -162,99 +146,91 @@ impl Watch {
     fn next_event(&self, weak_quorum: usize) -> NextEvent {
         let next = self.believed.after_event(self.believed.through.saturating_add(1));
         let claims = || {
-            let first = self.streams.iter().filter_map(|(id, it)| Some((*id, it.first_claim()?)));
-            first.filter(|(_, claim)| Some(claim.position) == next)
+            let first = self.streams.values().filter_map(Stream::first_claim);
+            first.filter(|claim| Some(claim.position) == next)
         };
-        for (_, claim) in claims() {
-            let mut equal: Vec<(ReplicaId, &Claim)> =
-                claims().filter(|(_, other)| other.abridged == claim.abridged).collect();
-            if equal.len() < weak_quorum {
+        for claim in claims() {
+            let is_equal = |other: &&Claim| other.abridged == claim.abridged;
+            if claims().filter(is_equal).count() < weak_quorum {
                 continue;
             }
-            if let Some(event) = equal.iter().find_map(|(_, claim)| claim.event.clone()) {
-                return NextEvent::Agreed(claim.position, event);
-            }
-            // A faulty replica can neither bring this time forward nor put it off alone.
-            equal.sort_by_key(|(_, claim)| claim.due);
-            let due = equal[weak_quorum - 1].1.due;
-            equal.sort_by_key(|(id, claim)| (Some(*id) == self.source, claim.arrived));
-            return NextEvent::Missing { due, candidate: equal[0].0 };
+            return match claims().filter(is_equal).find_map(|claim| claim.event.clone()) {
+                Some(event) => NextEvent::Agreed(claim.position, event),
+                None => NextEvent::Missing,
+            };
         }
         NextEvent::Unknown
     }
 
-    /// Until when the source may deliver an event that is due at this time. None if no source can deliver it.
-    fn source_deadline(&self, due: Instant) -> Option<Instant> {
-        let source = self.streams.get(&self.source?)?;
-        (!source.is_refused).then(|| due.max(self.source_kept_until))
-    }
-
-    /// RD-13. The events that the previous source has sent still count when they arrive.
-    fn replace_source(
+    /// Tells the replicas their new roles. The events that the replaced carrier has sent still count when they arrive.
+    pub(super) fn on_carrier_replaced(
         &mut self,
-        now: Instant,
-        candidate: ReplicaId,
-        rules: Rules,
+        replaced: ReplicaId,
+        senders: &Senders,
         out: &mut Output,
     ) {
-        self.restarts += 1;
-        let stream = Stream::new(self.restarts, self.believed);
-        let replaced = self.streams.insert(candidate, stream).expect("the candidate has a stream");
-        self.source_kept_until = now.plus(replaced.patience(rules.retry_interval));
-        self.source_due = Some(self.source_kept_until);
-        let previous = self.source.replace(candidate).filter(|previous| *previous != candidate);
-        previous.into_iter().chain([candidate]).for_each(|replica| self.grant(replica, out));
+        self.grant(replaced, senders, out);
+        for carrier in senders.carriers.all() {
+            // A replica sends an event again only in a new stream.
+            if let Some(stream) = self.streams.get_mut(&carrier)
+                && stream.has_digests()
+            {
+                self.restarts += 1;
+                *stream = Stream::new(self.restarts, self.believed);
+            }
+            self.grant(carrier, senders, out);
+        }
     }
 
     /// Grants credit to the streams for which half of it has become free.
-    fn grant_freed_credit(&mut self, out: &mut Output) {
-        let is_due = |stream: &Stream| {
-            let freed = stream.spent.saturating_add(stream.room(self.credit));
-            !stream.is_refused && freed.saturating_sub(stream.limit) > self.credit / 2
+    fn grant_freed_credit(&mut self, senders: &Senders, out: &mut Output) {
+        let is_due = |replica: &ReplicaId| {
+            let stream = &self.streams[replica];
+            let room = stream.room(senders.credit_of(*replica, self.credit));
+            let freed = stream.spent.saturating_add(room).saturating_sub(stream.limit);
+            !stream.is_refused && freed > self.credit / 2
         };
-        let due = self.streams.iter().filter(|(_, stream)| is_due(stream));
-        let due: Vec<ReplicaId> = due.map(|(replica, _)| *replica).collect();
-        due.into_iter().for_each(|replica| self.grant(replica, out));
+        let due: Vec<ReplicaId> = self.streams.keys().copied().filter(is_due).collect();
+        due.into_iter().for_each(|replica| self.grant(replica, senders, out));
     }
 
-    fn grant_all(&mut self, now: Instant, out: &mut Output) {
+    fn grant_all(&mut self, now: Instant, senders: &Senders, out: &mut Output) {
         self.grants_due = now.plus(GRANT_INTERVAL);
-        let replicas: Vec<ReplicaId> = self.streams.keys().copied().collect();
-        replicas.into_iter().for_each(|replica| self.grant(replica, out));
+        senders.committee.replicas().for_each(|replica| self.grant(replica, senders, out));
     }
 
-    fn grant(&mut self, to: ReplicaId, out: &mut Output) {
+    fn grant(&mut self, to: ReplicaId, senders: &Senders, out: &mut Output) {
         let Some(stream) = self.streams.get_mut(&to) else { return };
-        let (spent, credit) = (stream.spent, stream.room(self.credit));
-        stream.limit = spent.saturating_add(credit);
+        let credit = stream.room(senders.credit_of(to, self.credit));
+        stream.limit = stream.spent.saturating_add(credit);
         let grant = Grant {
             stream: StreamId { watch: self.number, restarts: stream.restarts },
             topic: self.topic.clone(),
             from: stream.end,
-            spent,
+            spent: stream.spent,
             credit,
-            is_source: self.source == Some(to),
+            is_carrier: senders.carriers.has(to),
         };
         out.send(Recipient::One(to), ClientMessage::Grant(grant));
     }
 
     pub(super) fn take_progress(&mut self) -> Option<WatchProgress> {
-        if std::mem::replace(&mut self.taken, self.believed) < self.believed {
-            let (events, _) = std::mem::take(&mut self.ready);
-            return Some(WatchProgress::Events(events, self.believed));
+        if self.taken < self.believed {
+            self.taken = self.believed;
+            self.ready_cost = 0;
+            return Some(WatchProgress::Events(std::mem::take(&mut self.ready), self.believed));
         }
         self.is_refused.then_some(WatchProgress::Refused)
     }
 
-    /// Sends the grants that are due. Returns whether the source is late.
-    pub(super) fn on_tick(&mut self, now: Instant, out: &mut Output) -> bool {
+    /// Sends the grants that are due.
+    pub(super) fn on_tick(&mut self, now: Instant, senders: &Senders, out: &mut Output) {
         if self.grants_due <= now {
-            self.grant_all(now, out);
+            self.grant_all(now, senders, out);
         }
-        self.source_due.take_if(|due| *due <= now).is_some()
     }
 
     pub(super) fn next_deadline(&self) -> Instant {
-        self.source_due.map_or(self.grants_due, |due| due.min(self.grants_due))
+        self.grants_due
     }
 }

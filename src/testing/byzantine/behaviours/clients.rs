@@ -1,7 +1,7 @@
 //! False answers to clients.
 
 use super::{Behaviour, ByzantineReplica, Outbound, OutboundReply, forgery};
-use quorate_core::types::{Seq, Span};
+use quorate_core::types::{Digest, Seq, Span};
 use quorate_core::wire::Blob;
 use quorate_kv::{KvOutcome, KvRefusal, KvResult, LeaseId};
 use quorate_message::stream::{Page, StreamedEvent};
@@ -116,16 +116,17 @@ impl Behaviour for FalseResults {
     }
 }
 
-/// Omits, repeats or withholds events, or claims revisions that the page does not cover.
+/// Omits, repeats or withholds events, invents a huge one, or claims revisions that the page does not cover.
 fn falsify_page(sender: &mut ByzantineReplica, page: &mut Page) {
     let events = &mut page.events.0;
-    match sender.random.below(8) {
+    match sender.random.below(9) {
         0 => events.clear(),
         1 => drop(events.pop()),
         2 => events.extend(events.last().cloned()),
         3 => page.through += 1 + sender.random.below(1_000),
         4 => page.is_refused = true,
-        // The digests are true, so this replica may become the source.
+        5 => events.push((page.through + 1, StreamedEvent::Digest(Digest::default(), u32::MAX))),
+        // The digests are true, but as a carrier this replica withholds the events.
         _ => {
             for (_, event) in events {
                 if let StreamedEvent::Full(full) = event {

@@ -252,7 +252,7 @@ impl World {
             },
             spent: if random.in_thousand(100) { u64::MAX - 1 } else { 0 },
             credit: u64::MAX,
-            is_source: random.in_thousand(500),
+            is_carrier: random.in_thousand(500),
         };
         let from = ClientProcess { client: id, process: session.process };
         let message = Rc::new(ClientMessage::Grant(grant));
