@@ -62,8 +62,7 @@ struct QuorumRead {
     answers: Tally<QuorumAnswer>,
     /// The results of a read of all replicas.
     results: Vec<Blob>,
-    /// When the read is ordered instead. The first answer brings this forward: before that,
-    /// connections may still be opening.
+    /// When the read is ordered instead. See [`QuorumRead::end_by`].
     until: Instant,
     asked: Instant,
     /// How long the last answer took.
@@ -83,6 +82,16 @@ impl QuorumRead {
     /// Whether the read is ordered if the replicas do not agree.
     fn can_be_ordered(&self) -> bool {
         matches!(self.query, Query::Latest | Query::Past)
+    }
+
+    /// Brings the end of the wait forward, once `W` replicas have answered.
+    ///
+    /// Fewer answers may all be from faulty replicas, which need no time to make them up. The correct ones may be far
+    /// away, or their connections may still be opening.
+    fn end_by(&mut self, end: Instant, committee: Committee) {
+        if self.answers.count() >= committee.weak_quorum() {
+            self.until = self.until.min(end);
+        }
     }
 
     /// The results of a read of all replicas, if a quorum has answered.
@@ -140,6 +149,19 @@ struct ProofRead {
     awaits_epoch_proofs: bool,
     /// The newest checkpoint among proofs that were too old.
     too_old: Option<(Seq, Timestamp)>,
+}
+
+impl ProofRead {
+    /// Whether the read should wait for a proof that is arriving, although its timeout has expired (TR-3).
+    ///
+    /// A faulty replica can trickle a proof for ever. So the next replica is asked, too, unless a correct one is among the
+    /// senders or there is none left to ask. The earlier ones may still finish first.
+    fn awaits_transfer(&self, arrivals: &Arrivals, committee: Committee, now: Instant) -> bool {
+        let awaited = self.asked.iter().filter(|replica| !self.answered.contains(replica));
+        let senders = awaited.filter(|replica| arrivals.is_sending(**replica, now)).count();
+        let has_asked_all = committee.replicas().all(|replica| self.asked.contains(&replica));
+        senders >= committee.weak_quorum() || senders > 0 && has_asked_all
+    }
 }
 
 /// A quorum read that is to be ordered instead.
@@ -378,7 +400,7 @@ impl Reads {
                 read.results.push(result);
                 let has_quorum = read.results.len() >= quorum;
                 let timeout = if has_quorum { spread } else { self.settings.read_timeout };
-                read.until = read.until.min(now.plus(timeout));
+                read.end_by(now.plus(timeout), self.committee);
                 let is_complete = read.answers.count() == self.committee.size();
                 let is_told = read.tells_revision(self.committee, self.believed);
                 if has_quorum && (is_complete || matching >= quorum || is_told) {
@@ -387,7 +409,7 @@ impl Reads {
                 return Ok(());
             }
         };
-        read.until = read.until.min(now.plus(timeout));
+        read.end_by(now.plus(timeout), self.committee);
         if matching >= needed {
             if read.query == Query::Past {
                 let wrong = read.answers.replicas_where(|answer| {
@@ -439,7 +461,7 @@ impl Reads {
         if let Some(read) = self.by_quorum.get_mut(&number) {
             read.check_sender(from)?;
             read.answers.record(from, None);
-            read.until = read.until.min(now.plus(self.settings.read_timeout));
+            read.end_by(now.plus(self.settings.read_timeout), self.committee);
             self.ask_others_if_needed(number, out);
             self.order_if_quorum_is_impossible(number);
             return Ok(());
@@ -600,9 +622,9 @@ impl Reads {
         for read in self.with_proof.values_mut().filter(|read| read.until <= now) {
             let Some(&source) = read.asked.last() else { continue };
             self.slow.insert(source, now.plus(SLOW_FOR));
-            let end = self.arrivals.extend(now, read.asked_at, None);
-            read.until =
-                end.filter(|_| self.arrivals.is_sending(source, now)).unwrap_or(read.until);
+            if read.awaits_transfer(&self.arrivals, self.committee, now) {
+                read.until = self.arrivals.extend(now, read.asked_at, None).unwrap_or(read.until);
+            }
         }
     }
 

@@ -12,14 +12,14 @@ pub struct Settings {
     pub max_retry_interval: Span,
     /// How long the caller waits for an outcome.
     pub timeout: Span,
-    /// How long a quorum read waits after its first answer, before it is ordered (RD-2).
+    /// How long a quorum read waits after the answers of `f + 1` replicas, before it is ordered (RD-2).
     pub read_timeout: Span,
     /// How long one replica has to send a proof, before the next one is asked.
     pub proof_timeout: Span,
 }
 
 impl Settings {
-    /// How long a quorum read waits for its first answer, before it is ordered. Longer than for
+    /// How long a quorum read waits for the first `f + 1` answers, before it is ordered. Longer than for
     /// further answers, because connections may still be opening.
     pub(super) fn first_answer_timeout(&self) -> Span {
         self.read_timeout.times(10).min(Span(self.timeout.0 / 2))

@@ -99,15 +99,15 @@ fn retry_follows_the_latency_up_to_a_limit() {
 
 #[test]
 fn read_waits_for_arriving_answers_but_not_long_for_one_replica() {
-    // Replica 0 answers after a second. `E` is twelve seconds.
-    for (senders, expected) in [(0..0, 1_300), (3..4, 3_000), (1..4, 12_000)] {
+    // Replicas 0 and 1 answer after a second. `E` is twelve seconds.
+    for (senders, expected) in [(0..0, 1_300), (3..4, 3_000), (2..4, 12_000)] {
         let mut client = TestClient::with_defaults();
         client.read("get");
         client.wait(Span::seconds(1));
         let (epoch, operation, result) = (Epoch::FIRST, Digest::of(b"get"), Blob::from("found"));
         let answer =
             ToClient::ReadAnswer { number: READ, epoch, operation, result, changed: Seq(1) };
-        assert_eq!(client.deliver(0, answer), Ok(()));
+        (0..2).for_each(|by| assert_eq!(client.deliver(by, answer.clone()), Ok(())));
         let until_ordered = client.milliseconds_until(|client| {
             senders.clone().for_each(|from| client.session.on_sending(client.now, ReplicaId(from)));
             let outgoing = client.session.take_outgoing();

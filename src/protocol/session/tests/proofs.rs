@@ -287,3 +287,27 @@ fn list_proof_must_cover_the_range_up_to_last_key() {
     let without_the_first = check(list_proof(&list(&1u32.to_be_bytes(), 2)), &two);
     assert!(matches!(without_the_first, Err(InvalidProof::Content(_))), "{without_the_first:?}");
 }
+
+/// TR-3
+#[test]
+fn replica_that_trickles_its_proof_does_not_keep_the_next_one_from_being_asked() {
+    let mut genesis = genesis(4);
+    genesis.parameters.bundle_bytes = 1 << 20;
+    let domain = genesis.cluster().domain();
+    let mut client = TestClient::with_genesis(genesis, SETTINGS);
+    read_proved(&mut client, "key", Freshness::default());
+    assert_eq!(asked(&mut client), [FIRST]);
+    client.session.on_sending(client.now, ReplicaId(FIRST));
+    client.wait(SETTINGS.proof_timeout);
+    assert_eq!(asked(&mut client), [0]);
+
+    // One of two senders is correct, so the link is slow. A third copy would only take longer.
+    client.session.on_sending(client.now, ReplicaId(0));
+    client.wait(SETTINGS.proof_timeout);
+    assert_eq!(asked(&mut client), []);
+    let tree = state("value");
+    let (_, content, time) = proof_of(&tree, "key");
+    let signed = certificate_by(CHECKPOINT, tree.digest(), &domain, [0, 1, 2].map(replica_key));
+    assert_eq!(client.deliver(FIRST, message((signed, content, time))), Ok(()));
+    assert!(matches!(client.only_outcome().1, TicketOutcome::Read(_)));
+}

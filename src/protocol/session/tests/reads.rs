@@ -172,14 +172,18 @@ fn read_without_answers_is_ordered_after_timeout() {
 
 /// K8
 #[test]
-fn read_timeout_starts_with_first_answer() {
-    for first in [answer("x", 7), ToClient::NotReady(READ)] {
+fn read_timeout_starts_with_the_answers_of_a_weak_quorum() {
+    for early in [answer("x", 7), ToClient::NotReady(READ)] {
         let mut client = TestClient::new();
         client.read("get");
         client.session.take_outgoing();
-        client.wait(SETTINGS.read_timeout);
-        assert!(!is_ordered(&mut client), "connections may still be opening");
-        assert_eq!(client.deliver(0, first), Ok(()));
+        assert_eq!(client.deliver(0, early), Ok(()));
+        client.wait(SETTINGS.read_timeout.times(2));
+        assert!(
+            !is_ordered(&mut client),
+            "a faulty replica may have answered long before the others can"
+        );
+        assert_eq!(client.deliver(1, answer("x", 7)), Ok(()));
         assert_eq!(client.wait_for_deadline(), SETTINGS.read_timeout);
         assert!(is_ordered(&mut client));
     }

@@ -25,6 +25,12 @@ pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// Time for which a replica is not asked after a forged record. Later, another one may have its number.
 const FORGERY_PAUSE: Duration = Duration::from_secs(60);
 
+/// For how long a replica counts as sending after a part of a large message has arrived.
+const SENDING_FOR: Duration = Duration::from_secs(1);
+
+/// A sender that may be faulty gets this many times as long as a correct one has needed.
+const MAX_SPREAD_FACTOR: u32 = 3;
+
 /// The response of one replica. No response is like one without records.
 pub(super) struct Answer {
     pub(super) from: ReplicaId,
@@ -39,6 +45,8 @@ struct Source {
     /// Its place in the order of turns: when it was last asked, plus the charge for that query.
     turn: Option<Instant>,
     paused_until: Option<Instant>,
+    /// How long its last response took.
+    response_time: Option<Duration>,
     is_forbidden: bool,
 }
 
@@ -79,13 +87,34 @@ impl Sources {
         open.filter(|sent| !self.time_left(replica, **sent, OVERDUE).is_zero()).count()
     }
 
-    /// Returns how much longer a query may take. Its timeout starts again while large responses of its replica arrive,
-    /// for a limited time (TR-3).
+    /// Returns how much longer a query may take at least. An expired timeout starts again while large responses of its
+    /// replica arrive, for a limited time (TR-3).
     pub(super) fn time_left(&self, of: ReplicaId, asked: Instant, timeout: Duration) -> Duration {
-        let limit = asked + Duration::from(current_epoch(&self.client).max_extension());
-        let sent = self.client.peers.upgrade().and_then(|peers| peers.to(of)?.sent_at());
-        let start = sent.map_or(asked, |sent| Instant::from(sent).clamp(asked, limit));
+        let start = match self.sent_at(of) {
+            Some(sent) if asked.elapsed() >= timeout => {
+                sent.clamp(asked, asked + self.max_extension())
+            }
+            _ => asked,
+        };
         timeout.saturating_sub(start.elapsed())
+    }
+
+    /// When a part of a large message last arrived from a replica.
+    fn sent_at(&self, replica: ReplicaId) -> Option<Instant> {
+        let peers = self.client.peers.upgrade()?;
+        peers.to(replica)?.sent_at().map(Instant::from)
+    }
+
+    fn max_extension(&self) -> Duration {
+        let epoch = current_epoch(&self.client);
+        let committee = epoch.committee();
+        let is_sending =
+            |id: &ReplicaId| self.sent_at(*id).is_some_and(|at| at.elapsed() < SENDING_FOR);
+        let senders = committee.replicas().filter(is_sending).count();
+        let response_time = |id| self.replicas.get(&id)?.response_time;
+        let response_times = committee.replicas().filter_map(response_time).collect();
+        let longest = Duration::from(epoch.max_extension());
+        justified_extension(committee, senders, response_times).min(longest)
     }
 
     pub(super) fn ask(&mut self, to: ReplicaId, query: LedgerQuery) {
@@ -121,6 +150,7 @@ impl Sources {
         let source = self.replicas.entry(from).or_default();
         source.open.retain(|other| *other != sent);
         if let Some(response) = &response {
+            source.response_time = Some(sent.elapsed());
             source.is_forbidden = matches!(response, LedgerResponse::Forbidden);
         }
         let committee = self.committee();
@@ -176,5 +206,41 @@ impl Sources {
         }
         self.check_cluster().await?;
         Err(LedgerError::Stalled)
+    }
+}
+
+/// For how long an arriving response may put off its timeout.
+///
+/// A faulty replica can trickle a response for ever, so only `W` replicas together can show that the link is slow: they
+/// are all sending now, or their last responses took long.
+fn justified_extension(
+    committee: Committee,
+    senders: usize,
+    mut response_times: Vec<Duration>,
+) -> Duration {
+    if senders >= committee.weak_quorum() {
+        return Duration::MAX;
+    }
+    response_times.sort_unstable_by(|one, other| other.cmp(one));
+    let credible = response_times.get(committee.faults()).copied().unwrap_or_default();
+    credible * MAX_SPREAD_FACTOR
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// TR-3
+    #[test]
+    fn one_replica_cannot_extend_the_wait_for_its_response() {
+        let committee = Committee::new(4).expect("a valid size");
+        let extension = |senders, milliseconds: &[u64]| {
+            let times = milliseconds.iter().copied().map(Duration::from_millis).collect();
+            justified_extension(committee, senders, times)
+        };
+        assert_eq!(extension(1, &[9_000]), Duration::ZERO);
+        assert_eq!(extension(1, &[2, 9_000, 3, 1]), Duration::from_millis(9));
+        assert_eq!(extension(1, &[2, 900, 800, 1]), Duration::from_millis(2_400));
+        assert_eq!(extension(2, &[]), Duration::MAX);
     }
 }
