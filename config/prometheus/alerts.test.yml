@@ -234,6 +234,18 @@ tests:
               runbook_url: docs/runbooks.md#wrong-answers
   - interval: 1m
     input_series:
+      - { series: 'quorate_gateway_replica_offences_total{job="quorate-gateway",instance="bad",name="cora",cause="flood"}', values: 0x15 1+1x15 }
+      - { series: 'quorate_gateway_replica_offences_total{job="quorate-gateway",instance="good",name="cora",cause="oversized"}', values: 0x15 1x15 }
+    alert_rule_test:
+      - alertname: QuorateReplicaSuspended
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: { severity: critical, job: quorate-gateway, instance: bad, name: cora, cause: flood }
+            exp_annotations:
+              summary: "The gateway bad keeps disconnecting replica cora: flood."
+              runbook_url: docs/runbooks.md#suspended-replica
+  - interval: 1m
+    input_series:
       - { series: 'up{job="quorate-gateway",instance="bad"}', values: 0x30 }
       - { series: 'up{job="quorate-gateway",instance="good"}', values: 1x30 }
     alert_rule_test:

@@ -120,6 +120,12 @@ groups:
         annotations:
           summary: "Replica {{ $labels.name }} gave wrong answers to the gateway {{ $labels.instance }}."
           runbook_url: docs/runbooks.md#wrong-answers
+      - alert: QuorateReplicaSuspended
+        expr: increase(quorate_gateway_replica_offences_total[15m]) > 2
+        labels: { severity: critical }
+        annotations:
+          summary: "The gateway {{ $labels.instance }} keeps disconnecting replica {{ $labels.name }}: {{ $labels.cause }}."
+          runbook_url: docs/runbooks.md#suspended-replica
       - alert: QuorateGatewayDown
         expr: up{job="quorate-gateway"} == 0
         for: 2m

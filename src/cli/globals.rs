@@ -4,7 +4,9 @@ use crate::output::Output;
 use crate::serve::directories::Directories;
 use crate::{Failure, files};
 use clap::Args;
-use quorate_client::internal::{ClientConfig, await_late_answers, current_epoch, wrong_answers};
+use quorate_client::internal::{
+    ClientConfig, Offences, await_late_answers, current_epoch, offences, wrong_answers,
+};
 use quorate_client::{Client, ClientBuilder, KeyValueClient, Receipted, Written};
 use quorate_core::types::Span;
 use quorate_kv::{KvOperation, KvOutcome};
@@ -64,8 +66,13 @@ impl Globals {
     ) -> Result<T, Failure> {
         on_runtime(async {
             let client = builder.connect().await?;
-            let result = work(&client).await;
+            let mut warned = Offences::new();
+            let result = tokio::select! {
+                result = work(&client) => result,
+                never = keep_warning_of_offences(&client, &mut warned) => never,
+            };
             warn_of_wrong_answers(&client).await;
+            warn_of_offences(&client, &mut warned);
             client.close().await;
             result
         })
@@ -152,6 +159,29 @@ async fn warn_of_wrong_answers(client: &Client) {
             current_epoch(client).label(replica)
         );
     }
+}
+
+/// Names each replica that the client disconnects when it happens, because some commands never end.
+async fn keep_warning_of_offences(client: &Client, warned: &mut Offences) -> ! {
+    let mut changes = offences(client);
+    while changes.changed().await.is_ok() {
+        warn_of_offences(client, warned);
+    }
+    std::future::pending().await
+}
+
+/// Names the replicas that the client has disconnected since the last warning.
+fn warn_of_offences(client: &Client, warned: &mut Offences) {
+    let current = offences(client).borrow().clone();
+    for (key @ (replica, offence), count) in &current {
+        if warned.get(key) != Some(count) {
+            let replica = current_epoch(client).label(*replica);
+            note!(
+                "quorate: warning: disconnected {replica} for a while: {offence}; tell its operator"
+            );
+        }
+    }
+    *warned = current;
 }
 
 /// Runs a future on a new runtime.

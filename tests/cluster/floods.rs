@@ -2,7 +2,9 @@
 //! memory must stay below the limits stated here.
 
 use crate::connections::{as_client, as_replica};
-use crate::support::{Cluster, POLL_INTERVAL, SESSION, peer_frame, start_processes, until, within};
+use crate::support::{
+    self, Cluster, POLL_INTERVAL, SESSION, peer_frame, start_processes, until, within,
+};
 use bytes::Bytes;
 use quorate_client::KeyValueClient;
 use quorate_core::types::{ClientId, Epoch, Nonce, RequestNumber, Seq};
@@ -158,7 +160,7 @@ async fn replica_that_sends_length_bombs_and_floods_needs_limited_memory() {
     let relayed = PeerMessage::Relay(Signed::sign(body, &config.directory.cluster(), &key));
     let largest = peer_frame(&relayed);
     // Without optimization, decoding is slow, and the sender then waits minutes for its budget.
-    for _ in 0..if crate::support::is_debug_build() { 1 } else { 3 } {
+    for _ in 0..if support::is_debug_build() { 1 } else { 3 } {
         let mut faulty = as_replica(&cluster, 3, VICTIM).await;
         faulty.writer.write(&[largest.clone(), largest.clone()]).await.expect("an open connection");
         // The replica closes the connection at a larger frame.
@@ -174,12 +176,7 @@ async fn replica_that_sends_length_bombs_and_floods_needs_limited_memory() {
 
 /// Peak memory of the replica's process, in bytes.
 fn peak_memory(processes: &Processes) -> u64 {
-    let process = processes.process(VICTIM).expect("the replica runs");
-    let path = format!("/proc/{process}/status");
-    let text = std::fs::read_to_string(path).expect("the process runs");
-    let line = text.lines().find_map(|line| line.strip_prefix("VmHWM:")).expect("a peak");
-    let kib: u64 = line.trim().trim_end_matches(" kB").parse().expect("a number");
-    kib << 10
+    support::peak_memory(processes.process(VICTIM).expect("the replica runs"))
 }
 
 /// Requires that the peak memory grew by at most `max` bytes.

@@ -242,7 +242,8 @@ async fn replica_that_lies_to_clients_is_named() {
             client.put(b"key", b"value").await.expect("written");
             let page = block_in_place(|| admin::get(gateway, "/metrics"));
             page.is_ok_and(|(_, text)| {
-                text.contains("wrong_answers_total{replica=\"2\",name=\"replica-2\"}")
+                let series = "wrong_answers_total{replica=\"2\",name=\"replica-2\"}";
+                text.lines().any(|line| line.contains(series) && !line.ends_with(" 0"))
             })
         })
         .await;

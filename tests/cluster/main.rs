@@ -30,6 +30,8 @@ mod founding;
 mod gateway;
 mod governance;
 mod health;
+#[cfg(all(target_os = "linux", feature = "gateway"))]
+mod hostile_replica;
 mod incidents;
 #[cfg(feature = "demo")]
 mod json_reference;

@@ -292,6 +292,15 @@ impl ReplicaProcesses {
     }
 }
 
+/// The peak memory of a process, in bytes.
+#[cfg(target_os = "linux")]
+pub fn peak_memory(process: u32) -> u64 {
+    let text = fs::read_to_string(format!("/proc/{process}/status")).expect("the process runs");
+    let line = text.lines().find_map(|line| line.strip_prefix("VmHWM:")).expect("a peak");
+    let kib: u64 = line.trim().trim_end_matches(" kB").parse().expect("a number");
+    kib << 10
+}
+
 /// Whether the replicas are built without optimization.
 pub fn is_debug_build() -> bool {
     Path::new(env!("CARGO_BIN_EXE_quorate")).ends_with("debug/quorate")

@@ -179,7 +179,7 @@ impl Gateway {
             feeds,
             mirror,
             queues: Queues::default(),
-            metrics: Metrics::default(),
+            metrics: Metrics::new(client.client()),
             last_probe: Default::default(),
             client,
         }))

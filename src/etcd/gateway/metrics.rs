@@ -9,9 +9,8 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::{Registry, Unit};
-use quorate_client::internal::ActiveEpoch;
-use quorate_session::WrongAnswers;
-use std::sync::atomic::Ordering;
+use quorate_client::Client;
+use quorate_client::internal::ReplicaMetrics;
 use std::time::Duration;
 use tonic::{Code, Status};
 
@@ -31,19 +30,12 @@ struct Limit {
     limit: String,
 }
 
-#[derive(Clone, PartialEq, Eq, Hash, Debug, EncodeLabelSet)]
-struct Replica {
-    replica: u64,
-    name: String,
-}
-
 /// The metrics of a gateway.
 pub(super) struct Metrics {
     registry: Registry,
     requests: Family<Request, Counter>,
     durations: Family<Method, Histogram>,
     refusals: Family<Limit, Counter>,
-    wrong_answers: Family<Replica, Counter>,
     /// The number of open connections.
     pub(super) connections: Gauge,
     pub(super) mirror_hits: Counter,
@@ -57,8 +49,8 @@ fn histogram() -> Histogram {
     Histogram::new(exponential_buckets(0.000_25, 2.0, 16))
 }
 
-impl Default for Metrics {
-    fn default() -> Metrics {
+impl Metrics {
+    pub(super) fn new(client: &Client) -> Metrics {
         let mut registry = Registry::with_prefix("quorate_gateway");
         let (requests, connections) = (Family::default(), Gauge::default());
         let durations = Family::new_with_constructor(histogram as fn() -> Histogram);
@@ -72,9 +64,7 @@ impl Default for Metrics {
             "Requests that exceeded a limit, by its name",
             refusals.clone(),
         );
-        let wrong_answers = Family::default();
-        let help = "Answers of a replica that contradicted the agreed history";
-        registry.register("wrong_answers", help, wrong_answers.clone());
+        registry.register_collector(ReplicaMetrics::of(client));
         let (mirror_hits, mirror_misses) = (Counter::default(), Counter::default());
         registry.register("mirror_hits", "Reads answered from memory", mirror_hits.clone());
         registry.register("mirror_misses", "Reads answered by the cluster", mirror_misses.clone());
@@ -91,7 +81,6 @@ impl Default for Metrics {
             requests,
             durations,
             refusals,
-            wrong_answers,
             connections,
             mirror_hits,
             mirror_misses,
@@ -100,9 +89,7 @@ impl Default for Metrics {
             watches_stalled,
         }
     }
-}
 
-impl Metrics {
     /// Counts a request. `path` is that of its method.
     pub(super) fn count(&self, path: &str, answer: &HeaderMap, duration: Duration) {
         let code = Status::from_header_map(answer).map_or(Code::Ok, |status| status.code());
@@ -121,13 +108,7 @@ impl Metrics {
     }
 
     /// All metrics in the text format of Prometheus.
-    pub(super) fn text(&self, wrong_answers: &WrongAnswers, epoch: &ActiveEpoch) -> String {
-        for (replica, total) in wrong_answers {
-            let name = epoch.member(*replica).map(|it| it.name.to_string()).unwrap_or_default();
-            let counter =
-                self.wrong_answers.get_or_create(&Replica { replica: replica.0.into(), name });
-            counter.inner().fetch_max(*total, Ordering::Relaxed);
-        }
+    pub(super) fn text(&self) -> String {
         let mut text = String::new();
         // Writing to a string cannot fail.
         let _ = prometheus_client::encoding::text::encode(&mut text, &self.registry);

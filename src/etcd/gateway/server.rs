@@ -16,7 +16,6 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
-use quorate_client::internal::{current_epoch, wrong_answers};
 use quorate_net::host::is_allowed_host;
 use quorate_net::http_listener::{self, HttpLimits, MAX_HEAD_BYTES, Trust};
 use rustix::process::{Resource, getrlimit};
@@ -334,11 +333,10 @@ impl Gateway {
                 (StatusCode::OK, "application/json", json::to_text(&version))
             }
             "/metrics" => {
-                let client = self.0.client.client();
                 self.0.metrics.mirror_bytes.set(self.0.mirror.bytes() as i64);
                 self.0.metrics.has_quorum.set(self.0.quorum.is_present().into());
                 self.0.metrics.watches_stalled.set(self.0.feeds.stalls.is_stalled().into());
-                let text = self.0.metrics.text(&wrong_answers(client), &current_epoch(client));
+                let text = self.0.metrics.text();
                 (StatusCode::OK, "text/plain; version=0.0.4", text)
             }
             _ => (StatusCode::NOT_FOUND, "text/plain", "not found\n".to_owned()),

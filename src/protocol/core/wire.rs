@@ -8,8 +8,8 @@
 //!
 //! Only this module configures bincode. Other modules derive or implement its traits.
 
-use bincode::de::read::Reader;
-use bincode::de::{BorrowDecode, BorrowDecoder, Decode, Decoder};
+use bincode::de::read::{Reader, SliceReader};
+use bincode::de::{BorrowDecode, BorrowDecoder, Decode, Decoder, DecoderImpl};
 use bincode::enc::write::SizeWriter;
 use bincode::enc::{Encode, Encoder, EncoderImpl};
 use bincode::error::{DecodeError, EncodeError};
@@ -19,6 +19,14 @@ use std::sync::Arc;
 
 /// Maximum bytes of an encoded value. Connections apply lower limits to each kind of message.
 pub const MAX_BYTES: usize = 64 << 20;
+
+/// What [`decode_untrusted`] may allocate for each byte of its input. A list of empty blobs needs five.
+const MEMORY_PER_BYTE: usize = 8;
+
+/// What it may allocate besides, so that a short encoding of a large type is no problem.
+const MEMORY_SLACK: usize = 64 << 10;
+
+const MAX_MEMORY: usize = MEMORY_PER_BYTE * MAX_BYTES + MEMORY_SLACK;
 
 const CONFIGURATION: bincode::config::Configuration<
     bincode::config::LittleEndian,
@@ -55,6 +63,9 @@ pub enum Malformed {
         /// The number of bytes after the value.
         extra: usize,
     },
+    /// The value would take far more memory than its encoding.
+    #[error("the value needs too much memory for its size")]
+    TooMuchMemory,
     /// The input is not an encoding of this type.
     #[error("malformed value: {0}")]
     Unreadable(String),
@@ -91,6 +102,34 @@ pub fn decode<T: Decode<()>>(bytes: &[u8], limit: usize) -> Result<T, Malformed>
         0 => Ok(value),
         extra => Err(Malformed::Trailing { extra }),
     }
+}
+
+/// Like [`decode`], but stops before the value takes more than eight times the memory of its encoding.
+///
+/// A list of five-byte values that each take 150 bytes in memory would turn a frame into gigabytes. Correct replicas send
+/// clients nothing like that.
+pub fn decode_untrusted<T: Decode<()>>(bytes: &[u8]) -> Result<T, Malformed> {
+    if bytes.len() > MAX_BYTES {
+        return Err(Malformed::TooLarge { bytes: bytes.len(), limit: MAX_BYTES });
+    }
+    let configuration = CONFIGURATION.with_limit::<MAX_MEMORY>();
+    let mut decoder = DecoderImpl::new(SliceReader::new(bytes), configuration, ());
+    // The limit of bincode is a constant, so we use up the part that this input is not entitled to.
+    let allowed = MEMORY_PER_BYTE * bytes.len() + MEMORY_SLACK;
+    let decoded =
+        decoder.claim_bytes_read(MAX_MEMORY - allowed).and_then(|()| T::decode(&mut decoder));
+    match decoded {
+        Ok(value) if decoder.reader().peek_read(1).is_none() => Ok(value),
+        Ok(_) => Err(Malformed::Unreadable("extra bytes after the end of the value".to_owned())),
+        Err(DecodeError::LimitExceeded) => Err(Malformed::TooMuchMemory),
+        Err(error) => Err(Malformed::Unreadable(error.to_string())),
+    }
+}
+
+/// Decodes a value from the first bytes, and ignores the others.
+pub fn decode_beginning<T: Decode<()>>(bytes: &[u8]) -> Result<T, Malformed> {
+    let decoded = bincode::decode_from_slice(bytes, CONFIGURATION);
+    decoded.map(|(value, _)| value).map_err(|error| Malformed::Unreadable(error.to_string()))
 }
 
 /// Reads a length, and refuses it if the remaining input is shorter.
@@ -169,6 +208,8 @@ impl<C, T: Decode<C>> Decode<C> for List<T> {
     fn decode<D: Decoder<Context = C>>(decoder: &mut D) -> Result<Self, DecodeError> {
         const { assert!(size_of::<T>() > 0, "elements must have a size") };
         let claimed = claimed_length(decoder)?;
+        // Only `decode_untrusted` has a limit that this counts against.
+        decoder.claim_bytes_read(claimed.saturating_mul(size_of::<T>()))?;
         // Start small: an element may take one byte of input but many bytes of memory.
         let mut items = Vec::with_capacity(claimed.min(64));
         for _ in 0..claimed {
@@ -258,6 +299,8 @@ impl Encode for Blob {
 impl<C> Decode<C> for Blob {
     fn decode<D: Decoder<Context = C>>(decoder: &mut D) -> Result<Self, DecodeError> {
         let claimed = claimed_length(decoder)?;
+        let reference_counts = 2 * size_of::<usize>();
+        decoder.claim_bytes_read(reference_counts + claimed)?;
         let reader = decoder.reader();
         let bytes = reader
             .peek_read(claimed)
@@ -310,6 +353,20 @@ mod tests {
             assert!(decode::<List<u64>>(&bytes, LIMIT).is_err(), "{claimed}");
             assert!(decode::<List<List<u64>>>(&bytes, LIMIT).is_err(), "{claimed}");
         }
+    }
+
+    /// Fault D1.
+    #[test]
+    fn untrusted_input_takes_memory_in_proportion_to_its_size() {
+        let inflating: List<Option<[u64; 16]>> = List(vec![None; 100_000]);
+        let decoded = decode_untrusted::<List<Option<[u64; 16]>>>(&encode(&inflating));
+        assert_eq!(decoded, Err(Malformed::TooMuchMemory));
+
+        let empty_blobs = List(vec![Blob::default(); 100_000]);
+        let mut bytes = encode(&empty_blobs);
+        assert_eq!(decode_untrusted(&bytes), Ok(empty_blobs));
+        bytes.push(0);
+        assert!(decode_untrusted::<List<Blob>>(&bytes).is_err());
     }
 
     #[test]

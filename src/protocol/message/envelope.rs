@@ -260,7 +260,7 @@ pub enum VerifiedClientMessage {
     CancelWatch(RequestNumber),
 }
 
-/// A message from a replica to a client.
+/// A message from a replica to a client. [`ResponseHead`](crate::ResponseHead) repeats the beginning of each variant.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 pub enum ToClient {
     /// The result of an ordered operation.

@@ -27,6 +27,7 @@ pub mod parameters;
 pub mod proposal;
 mod reject;
 mod requests;
+pub mod response;
 pub mod stream;
 pub mod transport;
 pub mod unverified;
@@ -66,6 +67,7 @@ pub use proposal::{
 };
 pub use reject::Reject;
 pub use requests::{AdminRequest, ClientRequest, PartyKeys, PartyRequest, ReplicaRequest};
+pub use response::ResponseHead;
 pub use transport::{Marker, Offer};
 pub use unverified::{Received, UnverifiedMessage};
 pub use verified::Verified;

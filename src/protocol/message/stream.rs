@@ -59,6 +59,13 @@ pub struct Page {
     pub is_refused: bool,
 }
 
+impl Page {
+    /// The credit that the events use.
+    pub fn cost(&self) -> u64 {
+        self.events.iter().map(|(_, event)| event.cost()).sum()
+    }
+}
+
 /// An event as a page carries it.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 pub enum StreamedEvent {

@@ -40,6 +40,16 @@ impl<S: Scheme> Epochs<S> {
         self.later.last().map_or(&self.first, |last| &last.epoch)
     }
 
+    /// All known epochs, from the first one.
+    pub(super) fn all(&self) -> impl Iterator<Item = &ActiveEpoch> {
+        std::iter::once(&*self.first).chain(self.later.iter().map(|later| &*later.epoch))
+    }
+
+    /// Whether this replica was asked for epoch proofs, and has not answered.
+    pub(super) fn expects_proofs(&self, from: ReplicaId) -> bool {
+        self.asked.get(&from).is_some_and(|(_, is_open)| *is_open)
+    }
+
     /// Whether a checkpoint that was signed in this epoch belongs to the latest one, or begins it.
     pub(super) fn is_current(&self, epoch: Epoch, certificate: &CheckpointCertificate) -> bool {
         epoch == self.latest().number()

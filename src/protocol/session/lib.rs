@@ -65,6 +65,7 @@
 //! [`Session::stay_ready`], it does so in advance. Its numbers continue across sessions.
 //! It sends up to `client_window` numbers above the lowest open one (CL-4).
 
+mod answers;
 mod arrivals;
 mod birth;
 mod confirmation;

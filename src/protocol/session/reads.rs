@@ -1,5 +1,6 @@
 //! Reads that are not ordered: quorum reads (RD-2) and proved reads (RD-6).
 
+use super::answers::{KeptResult, MAX_KEPT_BYTES};
 use super::arrivals::Arrivals;
 use super::outcome::{
     Freshness, ReadFailure, ReadResponse, ReadSource, Recipient, ReplicaResponses, Ticket,
@@ -54,7 +55,7 @@ pub enum Query {
 
 /// A replica's answer to a quorum read: the result or its digest, and when the data last changed.
 /// `None` if the replica cannot answer now.
-type QuorumAnswer = Option<(Blob, Seq)>;
+type QuorumAnswer = Option<(KeptResult, Seq)>;
 
 struct QuorumRead {
     operation: Blob,
@@ -82,6 +83,18 @@ impl QuorumRead {
     /// Whether the read is ordered if the replicas do not agree.
     fn can_be_ordered(&self) -> bool {
         matches!(self.query, Query::Latest | Query::Past)
+    }
+
+    /// The results that the replicas have sent.
+    fn kept_results(&self) -> impl Iterator<Item = &KeptResult> {
+        self.answers.answers().flatten().map(|(result, _)| result)
+    }
+
+    /// The replicas whose results are kept in full, and meet a condition.
+    fn replicas_with(&self, condition: impl Fn(&Blob) -> bool) -> BTreeSet<ReplicaId> {
+        self.answers.replicas_where(|answer| {
+            answer.as_ref().and_then(|(result, _)| result.full()).is_some_and(&condition)
+        })
     }
 
     /// Brings the end of the wait forward, once `W` replicas have answered.
@@ -351,6 +364,26 @@ impl Reads {
         Ticket::Proof(number)
     }
 
+    /// Whether this replica's answer to a quorum read can end it, or show that the replica lies.
+    pub(super) fn expects_answer(&self, from: ReplicaId, number: RequestNumber) -> bool {
+        match self.by_quorum.get(&number) {
+            Some(read) => read.check_sender(from).is_ok(),
+            None => self.accepted.lacks_answer(from, number),
+        }
+    }
+
+    /// Whether this replica was asked for a proof, and has not answered.
+    pub(super) fn expects_proof(&self, from: ReplicaId, number: RequestNumber) -> bool {
+        let read = self.with_proof.get(&number);
+        read.is_some_and(|read| read.asked.contains(&from) && !read.answered.contains(&from))
+    }
+
+    /// The bytes of the results that the open reads keep in full. Shared memory counts for each replica.
+    pub(super) fn kept_bytes(&self) -> usize {
+        let kept = self.by_quorum.values().flat_map(QuorumRead::kept_results);
+        kept.filter_map(KeptResult::full).map(|result| result.len()).sum()
+    }
+
     /// Handles an answer to a quorum read.
     pub(super) fn on_answer(
         &mut self,
@@ -361,7 +394,7 @@ impl Reads {
         (result, changed): (Blob, Seq),
         out: &mut Output,
     ) -> Result<(), Reject> {
-        let Some(read) = self.by_quorum.get_mut(&number) else {
+        let Some(read) = self.by_quorum.get(&number) else {
             if self.accepted.note_late_answer(from, number, &result) {
                 out.count_wrong_answer(from);
             }
@@ -374,10 +407,10 @@ impl Reads {
         if !read.can_be_ordered() && result.len() > MAX_STATE_BYTES {
             return Err(Reject::TooLarge);
         }
-        // Comparing is much faster than hashing. Equal results are kept once.
-        let known = read.answers.answers().flatten().find(|(known, _)| *known == result);
-        let compared = known.map_or(&result, |(known, _)| known).clone();
-        let matching = read.answers.record(from, Some((compared, changed)));
+        let room = || MAX_KEPT_BYTES.saturating_sub(self.kept_bytes());
+        let kept = KeptResult::new(&result, read.kept_results(), room);
+        let read = self.by_quorum.get_mut(&number).expect("the read was found above");
+        let matching = read.answers.record(from, Some((kept, changed)));
         let (weak_quorum, quorum) = (self.committee.weak_quorum(), self.committee.quorum());
         let passed = now.since(read.asked);
         read.last_answer = passed;
@@ -412,17 +445,12 @@ impl Reads {
         read.end_by(now.plus(timeout), self.committee);
         if matching >= needed {
             if read.query == Query::Past {
-                let wrong = read.answers.replicas_where(|answer| {
-                    answer.as_ref().is_some_and(|(other, _)| contradicts_revision(&result, other))
-                });
+                let wrong = read.replicas_with(|other| contradicts_revision(&result, other));
                 wrong.into_iter().for_each(|replica| out.count_wrong_answer(replica));
             }
             if read.query == Query::Latest {
-                let wrong = read.answers.replicas_where(|answer| {
-                    answer.as_ref().is_some_and(|(other, _)| {
-                        contradicts_latest(&read.operation, &result, other)
-                    })
-                });
+                let wrong =
+                    read.replicas_with(|other| contradicts_latest(&read.operation, &result, other));
                 wrong.into_iter().for_each(|replica| out.count_wrong_answer(replica));
                 let answered = read.answers.replicas_where(|_| true);
                 self.accepted.add(number, read.operation.clone(), result.clone(), answered);

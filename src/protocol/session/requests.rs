@@ -450,6 +450,11 @@ impl Requests {
         });
     }
 
+    /// Whether a reply about this number can settle an operation, or show that its sender lies.
+    pub(super) fn expects_reply(&self, number: RequestNumber) -> bool {
+        self.open.contains_key(&number) || self.accepted.has(number)
+    }
+
     /// Handles a replica's reply about one operation.
     pub(super) fn on_reply(
         &mut self,

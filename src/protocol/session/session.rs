@@ -20,10 +20,10 @@ use quorate_core::types::{
 use quorate_core::wire::Blob;
 use quorate_message as message;
 use quorate_message::stream::Page;
-use quorate_message::transport::SMALL_BYTES;
+use quorate_message::transport::{MAX_OFFERED, SMALL_BYTES};
 use quorate_message::{
     ActiveEpoch, CheckpointCertificate, ClientMessage, EpochProof, Parameters, Receipt, Reject,
-    Signed, ToClient, VerifiedGenesis,
+    ResponseHead, Signed, ToClient, VerifiedGenesis,
 };
 use quorate_state::stream::{Position, Topic};
 use quorate_state::tree::Proof;
@@ -109,7 +109,7 @@ pub struct Session<S> {
     stays_ready: bool,
     views: Views,
     pub(super) requests: Requests,
-    reads: Reads,
+    pub(super) reads: Reads,
     watches: Watches,
     receipts: ReceiptCollector,
     out: Output,
@@ -300,6 +300,33 @@ impl<S: Scheme> Session<S> {
         was_open
     }
 
+    /// Maximum bytes of a message from a correct replica. The ledger has batches of all epochs, so each one counts.
+    pub fn max_response_bytes(&self) -> usize {
+        let limit = |epoch: &ActiveEpoch| epoch.parameters.max_response_bytes(epoch.committee());
+        self.epochs.all().map(limit).max().expect("there is a first epoch")
+    }
+
+    /// Whether a message with this beginning can be of any use. If not, the caller need not decode it (LI-7).
+    pub fn expects(&self, from: ReplicaId, head: ResponseHead) -> bool {
+        match head {
+            ResponseHead::Reply(client, number) => {
+                client == self.client && self.requests.expects_reply(number)
+            }
+            ResponseHead::ReadAnswer(number) => self.reads.expects_answer(from, number),
+            ResponseHead::Proved(number) => self.reads.expects_proof(from, number),
+            ResponseHead::EpochProofs => self.epochs.expects_proofs(from),
+            ResponseHead::Page(stream) => self.watches.expects_page(from, stream),
+            ResponseHead::Marker => self.requests.has_open(),
+            ResponseHead::Ledger(_) => false,
+            // These have a few fields of fixed size, so they are no more expensive than their beginning.
+            ResponseHead::NotReady
+            | ResponseHead::Refused
+            | ResponseHead::Session
+            | ResponseHead::Receipt
+            | ResponseHead::Confirmed => true,
+        }
+    }
+
     /// Handles a message of a replica. A rejected message has no effect.
     pub fn on_message(
         &mut self,
@@ -359,6 +386,8 @@ impl<S: Scheme> Session<S> {
                 let id = WatchId(page.stream.watch);
                 self.watches.on_page(from, page, &mut self.out).map(|()| self.believe(now, [id]))
             }
+            // Each open request is looked up in that list.
+            ToClient::Marker(_, waiting) if waiting.len() > MAX_OFFERED => Err(Reject::TooLarge),
             ToClient::Marker(sent, waiting) => {
                 self.requests.on_marker(now, from, sent, &waiting, &mut self.out);
                 Ok(())

@@ -4,7 +4,7 @@
 //! do not depend on how far a replica has executed are compared. Refusals do depend on that.
 
 use quorate_core::types::{Digest, ReplicaId, RequestNumber, Seq};
-use quorate_core::wire::{self, Blob};
+use quorate_core::wire::{self, Blob, Malformed};
 use quorate_kv::{Action, KvOperation, KvOutcome, KvResult};
 use quorate_message::{Reply, ReplyOutcome};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -37,6 +37,10 @@ impl AcceptedResults {
         }
         let accepted = Accepted { operation: reply.operation, seq: reply.seq, result, counted };
         self.0.insert(reply.number, accepted);
+    }
+
+    pub(super) fn has(&self, number: RequestNumber) -> bool {
+        self.0.contains_key(&number)
     }
 
     /// Returns whether a late reply is this replica's first one that contradicts an accepted result.
@@ -84,6 +88,11 @@ impl AcceptedReads {
         self.0.back().is_some_and(|read| !read.answered.contains(&replica))
     }
 
+    /// Whether this read is remembered, and lacks the answer of this replica.
+    pub(super) fn lacks_answer(&self, replica: ReplicaId, number: RequestNumber) -> bool {
+        self.0.iter().any(|read| read.number == number && !read.answered.contains(&replica))
+    }
+
     /// Returns whether a late answer is this replica's first one, and contradicts the accepted result.
     pub(super) fn note_late_answer(
         &mut self,
@@ -111,7 +120,7 @@ pub(super) fn contradicts_latest(operation: &Blob, accepted: &Blob, other: &Blob
     else {
         return false;
     };
-    match KvResult::from_bytes(other) {
+    match wire::decode_untrusted(other) {
         Ok(KvResult::Done { outcome: KvOutcome::Range { items: others, .. }, .. }) => {
             items.iter().zip(&*others).any(|(item, other)| {
                 item.key == other.key
@@ -132,9 +141,11 @@ pub(super) fn contradicts_revision(accepted: &Blob, other: &Blob) -> bool {
     let Ok(KvResult::Done { outcome: expected, .. }) = KvResult::from_bytes(accepted) else {
         return false;
     };
-    match KvResult::from_bytes(other) {
+    match wire::decode_untrusted(other) {
         Ok(KvResult::Done { outcome, .. }) => outcome != expected,
         Ok(KvResult::Refused(_)) => false,
+        // A true result of many empty ranges could look like that, too.
+        Err(Malformed::TooMuchMemory) => false,
         Err(_) => true,
     }
 }

@@ -10,7 +10,7 @@ use quorate_core::crypto::Ed25519;
 use quorate_core::types::{ClientId, ReplicaId, Span};
 use quorate_kv::KeyValue;
 use quorate_message::ToClient;
-use quorate_net::{Directory, Endpoint, Limits};
+use quorate_net::{Directory, Endpoint, Limits, Recipient};
 use quorate_service::Service;
 use quorate_service::internal::into_raw;
 use quorate_session::{Session, Settings, Setup};
@@ -103,7 +103,7 @@ impl ClientBuilder {
         ClientBuilder { service, ..self }
     }
 
-    /// Calls a function with each message of a replica before the session checks it, for example to
+    /// Calls a function with each expected message of a replica before the session checks it, for example to
     /// show which replica is faulty. Do not rely on the content: a single replica may misbehave.
     #[doc(hidden)]
     pub fn observer(
@@ -138,8 +138,11 @@ impl ClientBuilder {
         session.stay_ready();
 
         let (sender, frames) = mpsc::channel(MAX_FRAMES);
-        let connections = Connections { peers: Arc::default(), endpoint, frames: sender };
-        connections.peers.update_from_directory(&connections.endpoint, Some(&connections.frames));
+        let recipient = Recipient::new(sender, session.max_response_bytes());
+        let connections = Connections { peers: Arc::default(), endpoint, recipient };
+        connections
+            .peers
+            .update_from_directory(&connections.endpoint, Some(&connections.recipient));
         let (commands, receiver) = mpsc::channel(MAX_COMMANDS);
         let (data, data_receiver) = mpsc::channel(MAX_COMMANDS);
         let began = tokio::time::Instant::now();
@@ -148,6 +151,7 @@ impl ClientBuilder {
         let mut driver = Driver::new(session, connections, began, self.observer);
         driver.cluster_file = self.cluster_file;
         let wrong_answers = Arc::clone(&driver.wrong_answers);
+        let offences = driver.offences.subscribe();
         let epoch = Arc::clone(&driver.epoch);
         driver.spawn(Channels { commands: receiver, data: data_receiver, frames });
         Ok(Client {
@@ -159,6 +163,7 @@ impl ClientBuilder {
             service: self.service,
             epoch,
             wrong_answers,
+            offences,
             peers,
             cluster_path: self.cluster_path,
         })

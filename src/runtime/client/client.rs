@@ -2,6 +2,7 @@
 
 use super::callers::{Call, ReplyTo};
 use super::error::Error;
+use super::guard::Offences;
 use super::subscriptions::Subscription;
 use super::task::{Command, Submission};
 use quorate_core::sync::Mutex;
@@ -19,7 +20,7 @@ use quorate_state::clients::{self, ClientRecord};
 use std::path::Path;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 
 /// A session with a cluster: the connections to all replicas, and the requests in progress.
 ///
@@ -35,6 +36,7 @@ pub struct Client {
     pub(super) service: Arc<dyn RawService>,
     pub(super) epoch: Arc<Mutex<Arc<ActiveEpoch>>>,
     pub(super) wrong_answers: Arc<Mutex<WrongAnswers>>,
+    pub(super) offences: watch::Receiver<Offences>,
     /// The driver owns the connections.
     pub(super) peers: Weak<PeerConnections>,
     /// The base of a restored cluster lies beside this file.

@@ -34,7 +34,7 @@ impl fmt::Display for DisconnectedReplicas {
             }
             let separator = if index == 0 { "" } else { "; " };
             match why.cause {
-                DisconnectCause::Dialing | DisconnectCause::Ended => {
+                DisconnectCause::Dialing | DisconnectCause::Ended | DisconnectCause::Suspended => {
                     write!(out, "{separator}{label}: {why}")?;
                 }
                 // The messages of failed attempts name the replica.

@@ -1,6 +1,7 @@
 //! What a client observes about the health of the cluster.
 
 use crate::Client;
+use crate::guard::Offences;
 use crate::task::Command;
 use quorate_core::types::ClientId;
 use quorate_message::ActiveEpoch;
@@ -9,7 +10,7 @@ use quorate_session::WrongAnswers;
 use quorate_state::clients;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 
 /// Whether the cluster executes a request within this time.
 ///
@@ -22,6 +23,11 @@ pub async fn probe(client: &Client, timeout: Duration) -> bool {
 /// The answers that have contradicted the agreed history since the client connected.
 pub fn wrong_answers(client: &Client) -> WrongAnswers {
     client.wrong_answers.lock().clone()
+}
+
+/// How often the client has disconnected each replica for what it sent. The receiver tells of each change.
+pub fn offences(client: &Client) -> watch::Receiver<Offences> {
+    client.offences.clone()
 }
 
 /// Waits briefly for the replicas whose answers to the last request were not needed, so that

@@ -67,12 +67,15 @@ mod config;
 mod consent;
 mod election;
 mod error;
+mod guard;
 mod health;
 mod items;
 mod key_value;
 mod known_epochs;
 mod lease;
 mod ledger;
+#[cfg(feature = "metrics")]
+mod metrics;
 mod pacing;
 mod subscriptions;
 mod survey;
@@ -112,11 +115,14 @@ pub use watch::Watch;
 #[doc(hidden)]
 pub mod internal {
     pub use crate::config::ClientConfig;
-    pub use crate::health::{await_late_answers, current_epoch, probe, wrong_answers};
+    pub use crate::guard::{Offence, Offences};
+    pub use crate::health::{await_late_answers, current_epoch, offences, probe, wrong_answers};
     pub use crate::health::{member_connections, request_timeout};
     pub use crate::known_epochs::{KnownEpochs, learn_current_epoch};
     pub use crate::lease::Entry;
     pub use crate::ledger::{Pace, SavedSnapshot, save_snapshot};
+    #[cfg(feature = "metrics")]
+    pub use crate::metrics::ReplicaMetrics;
     pub use crate::survey::{ClockOffset, NoResponse, Responses, Survey, TraceReader, is_refused};
     pub use quorate_message::ActiveEpoch;
 }

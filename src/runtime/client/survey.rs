@@ -179,18 +179,21 @@ impl Survey {
 
     /// Opens a connection over which a replica reports its protocol steps.
     pub async fn trace(&self, replica: ReplicaId) -> Result<TraceReader, NoResponse> {
-        QueryConnection::open(&self.endpoint, replica).await.map(TraceReader)
+        let limit = ClientQuery::Trace.max_response_bytes(&self.epoch());
+        QueryConnection::open(&self.endpoint, replica, limit).await.map(TraceReader)
     }
 
     async fn ask<T: DeserializeOwned + Send + 'static>(
         &self,
         inquiry: ClientQuery,
     ) -> Responses<Timed<T>> {
+        let limit = inquiry.max_response_bytes(&self.epoch());
         let mut queries = JoinSet::new();
         for replica in self.endpoint.directory().replicas().into_keys() {
             let (endpoint, timeout) = (self.endpoint.clone(), self.timeout);
             queries.spawn(async move {
-                let answer = tokio::time::timeout(timeout, ask_one(&endpoint, replica, inquiry));
+                let answer =
+                    tokio::time::timeout(timeout, ask_one(&endpoint, replica, inquiry, limit));
                 let late = || {
                     NoResponse::new(format_args!(
                         "{} does not respond within {timeout:?}: it is stopped or overloaded",
@@ -211,8 +214,9 @@ async fn ask_one<T: DeserializeOwned>(
     endpoint: &Endpoint,
     replica: ReplicaId,
     inquiry: ClientQuery,
+    max_response_bytes: usize,
 ) -> Result<Timed<T>, NoResponse> {
-    let mut connection = QueryConnection::open(endpoint, replica).await?;
+    let mut connection = QueryConnection::open(endpoint, replica, max_response_bytes).await?;
     let (asked, began) = (SystemTime::now(), Instant::now());
     let decode = |frame: &[u8]| {
         let round_trip = began.elapsed();
@@ -238,8 +242,12 @@ struct QueryConnection {
 }
 
 impl QueryConnection {
-    async fn open(endpoint: &Endpoint, replica: ReplicaId) -> Result<QueryConnection, NoResponse> {
-        let connection = endpoint.dial(replica).await.map_err(|error| NoResponse {
+    async fn open(
+        endpoint: &Endpoint,
+        replica: ReplicaId,
+        max_response_bytes: usize,
+    ) -> Result<QueryConnection, NoResponse> {
+        let mut connection = endpoint.dial(replica).await.map_err(|error| NoResponse {
             why: error.to_string(),
             cause: match &error {
                 DialError::Unreachable { error, .. } => Some(error.to_string()),
@@ -251,6 +259,7 @@ impl QueryConnection {
                 ConnectionState::Refused(_) | ConnectionState::KeyRefused(_)
             ),
         })?;
+        connection.reader.set_limit(max_response_bytes);
         Ok(QueryConnection { connection, label: endpoint.label(replica) })
     }
 

@@ -1,10 +1,13 @@
 //! The task that drives a session: passes it the time, messages and requests, and sends what it
 //! returns. The session alone decides which answers to accept.
 
+mod receive;
+
 use super::builder::MessageObserver;
 use super::bundling::Bundler;
 use super::callers::{Call, Pending, ReplyTo, share_results};
 use super::error::{DisconnectedReplicas, Error};
+use super::guard::{Guard, Offence, Offences};
 use super::ledger::LedgerQueries;
 use super::subscriptions::{Subscription, Subscriptions};
 use bytes::Bytes;
@@ -14,7 +17,7 @@ use quorate_core::sync::Mutex;
 use quorate_core::types::{ClientId, Epoch, Instant, ReplicaId, RequestNumber, Span};
 use quorate_core::wire::{self, Blob};
 use quorate_message::batch::Lane;
-use quorate_message::{ActiveEpoch, EpochProof, LedgerQuery, LedgerResponse, Member, ToClient};
+use quorate_message::{ActiveEpoch, EpochProof, LedgerQuery, LedgerResponse, Member};
 use quorate_net::{
     Alarm, ConnectionState, DisconnectCause, Disconnection, Endpoint, PeerConnections, Received,
 };
@@ -24,7 +27,7 @@ use quorate_state::{Refusal, clients};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 
 /// Interval at which a client with open requests looks at the state of its connections.
 const CONNECTION_CHECK: Span = Span::milliseconds(50);
@@ -71,6 +74,8 @@ pub(super) enum Command {
         deadline: Instant,
     },
     Ledger(ReplicaId, LedgerQuery, oneshot::Sender<LedgerResponse>),
+    /// A response to a ledger query has turned out to be forged.
+    ReportForgery(ReplicaId),
     Watch(Arc<Subscription>, ReplyTo<WatchProgress>),
     AwaitLateAnswers(oneshot::Sender<()>),
     EpochProofs(oneshot::Sender<Vec<EpochProof>>),
@@ -88,14 +93,14 @@ pub(super) struct Connections {
     pub(super) peers: Arc<PeerConnections>,
     pub(super) endpoint: Endpoint,
     /// Receives the frames of all replicas.
-    pub(super) frames: mpsc::Sender<Received>,
+    pub(super) recipient: quorate_net::Recipient,
 }
 
 impl Connections {
     /// Connects to the members of an epoch, and disconnects from all others.
     fn follow(&self, epoch: &ActiveEpoch) {
         self.endpoint.directory().set_replicas(epoch.members.iter().map(Member::contact), epoch);
-        self.peers.update_from_directory(&self.endpoint, Some(&self.frames));
+        self.peers.update_from_directory(&self.endpoint, Some(&self.recipient));
     }
 }
 
@@ -128,6 +133,9 @@ pub(super) struct Driver {
     pub(super) epoch: Arc<Mutex<Arc<ActiveEpoch>>>,
     /// The totals since the start, shared with the client.
     pub(super) wrong_answers: Arc<Mutex<WrongAnswers>>,
+    guard: Guard,
+    /// The totals since the start, shared with the client.
+    pub(super) offences: watch::Sender<Offences>,
 }
 
 impl Driver {
@@ -157,6 +165,8 @@ impl Driver {
             cluster_file: None,
             member_check: None,
             wrong_answers: Arc::new(Mutex::new(WrongAnswers::new())),
+            guard: Guard::default(),
+            offences: watch::Sender::default(),
         }
     }
 
@@ -192,6 +202,7 @@ impl Driver {
                             Command::Ledger(to, query, reply) => {
                                 self.ledger_queries.send(&self.connections.peers, to, query, reply);
                             }
+                            Command::ReportForgery(by) => self.suspend(by, Offence::BadSignature),
                             Command::Watch(subscription, reply) => {
                                 let (now, session) = (self.now(), &mut self.session);
                                 self.subscriptions.request(now, session, &subscription, reply);
@@ -277,31 +288,6 @@ impl Driver {
                 let at = Span::from(at.saturating_duration_since(self.began.into_std()));
                 self.session.on_sending(Instant(at.0), peer.to());
             }
-        }
-    }
-
-    fn on_frame(&mut self, Received { from, tls_key, frame, .. }: Received) {
-        let Ok(message) = wire::decode::<ToClient>(&frame, wire::MAX_BYTES) else {
-            tracing::debug!(%from, "the replica sent a malformed message");
-            return;
-        };
-        // The frame may have waited while the members changed.
-        if self.session.epoch().member(from).is_none_or(|member| member.identity != tls_key) {
-            tracing::debug!(%from, "dropped a message of a replica that has left");
-            return;
-        }
-        if let ToClient::Reply(reply) = &message {
-            self.last_replies.insert(from, reply.number);
-        }
-        if let Some(observer) = &self.observer {
-            observer(from, &message);
-        }
-        if let ToClient::Ledger(nonce, response) = message {
-            return self.ledger_queries.on_response(from, nonce, response);
-        }
-        let now = self.now();
-        if let Err(reject) = self.session.on_message(now, from, message) {
-            tracing::trace!(%from, ?reject, "rejected a message");
         }
     }
 
@@ -400,6 +386,7 @@ impl Driver {
         if self.followed != (epoch.number(), is_confirmed) {
             self.followed = (epoch.number(), is_confirmed);
             self.bundlers.iter_mut().for_each(|bundler| bundler.begin_epoch(&epoch.parameters));
+            self.connections.recipient.set_max_frame_bytes(self.session.max_response_bytes());
             self.connections.follow(epoch);
             *self.epoch.lock() = Arc::clone(epoch);
             let file = self.cluster_file.as_mut().filter(|_| is_confirmed);
@@ -702,7 +689,7 @@ mod tests {
     use quorate_core::types::{Nonce, ProcessId, Seq, SessionId, View};
     use quorate_core::wire::List;
     use quorate_kv::KeyValue;
-    use quorate_message::{Genesis, Parameters, Reply, ReplyOutcome, VerifiedGenesis};
+    use quorate_message::{Genesis, Parameters, Reply, ReplyOutcome, ToClient, VerifiedGenesis};
     use quorate_net::{Directory, Identity, Limits, PeerConnection, Principal};
     use quorate_session::{Settings, Setup};
 
@@ -750,7 +737,7 @@ mod tests {
         Connections {
             peers: Arc::new(PeerConnections::idle((0..4).map(ReplicaId))),
             endpoint: endpoint.expect("a listed key"),
-            frames: mpsc::channel(1).0,
+            recipient: quorate_net::Recipient::new(mpsc::channel(1).0, wire::MAX_BYTES),
         }
     }
 

@@ -8,7 +8,10 @@
 
 use super::status::EvidenceRecord;
 use crate::hello;
+use crate::trace::MAX_REPORT_BYTES;
 use bytes::Bytes;
+use quorate_message::ActiveEpoch;
+use quorate_message::response::max_epoch_proof_bytes;
 use serde::Serialize;
 use serde_json::Value;
 
@@ -18,6 +21,13 @@ pub(crate) const PREFIX: &[u8; 16] = b"quorate inquiry1";
 
 /// Maximum bytes of evidence records in one response.
 const MAX_RECORDS_BYTES: usize = 16 << 20;
+
+/// Maximum bytes of a status, besides the proofs of the epochs that the client knows. That leaves room for a thousand
+/// further epochs of a small cluster.
+const MAX_STATUS_BYTES: usize = 4 << 20;
+
+/// Maximum values in a response. Each one takes far more memory than its text, which may be a single digit.
+const MAX_VALUES: usize = 20_000;
 
 /// A query of a client.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -39,6 +49,19 @@ impl ClientQuery {
             ClientQuery::Trace => b"trace",
         };
         [PREFIX, word].concat().into()
+    }
+
+    /// Maximum bytes of a correct replica's response to a client that knows this epoch.
+    pub fn max_response_bytes(self, epoch: &ActiveEpoch) -> usize {
+        match self {
+            ClientQuery::Status => {
+                let epochs = usize::try_from(epoch.number().0).unwrap_or(usize::MAX);
+                let hex_digits = 2 * max_epoch_proof_bytes(epoch.committee());
+                epochs.saturating_mul(hex_digits).saturating_add(MAX_STATUS_BYTES)
+            }
+            ClientQuery::Evidence => MAX_RECORDS_BYTES + MAX_STATUS_BYTES,
+            ClientQuery::Trace => PREFIX.len() + MAX_REPORT_BYTES,
+        }
     }
 
     /// Decodes a query; none if the frame is something else.
@@ -73,6 +96,10 @@ pub fn records_that_fit(records: &[EvidenceRecord]) -> Vec<&EvidenceRecord> {
 /// Decodes a response. Its texts are safe to print on a terminal.
 pub fn decode_response<T: serde::de::DeserializeOwned>(frame: &[u8]) -> Result<T, BadResponse> {
     let text = frame.strip_prefix(PREFIX).ok_or(BadResponse::NotAResponse)?;
+    // Each value but the first follows one of these characters. Those within texts count, too, but texts are short.
+    if text.iter().filter(|byte| b",[{".contains(byte)).count() > MAX_VALUES {
+        return Err(BadResponse::Invalid("too many values".to_owned()));
+    }
     let invalid = |error: serde_json::Error| BadResponse::Invalid(error.to_string());
     let mut value = serde_json::from_slice(text).map_err(invalid)?;
     sanitize(&mut value);
@@ -139,6 +166,13 @@ mod tests {
         for text in texts {
             assert_eq!(text, " [2J [Hall is well   31m");
         }
+    }
+
+    /// Fault D1: each zero would take 32 bytes.
+    #[test]
+    fn refuses_a_response_of_very_many_values() {
+        let frame = encode_response(&vec![0; MAX_VALUES + 1]);
+        assert!(matches!(decode_response::<Value>(&frame), Err(BadResponse::Invalid(_))));
     }
 
     #[test]

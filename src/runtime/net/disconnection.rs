@@ -31,6 +31,8 @@ pub enum DisconnectCause {
     Refused(Box<Refusal>),
     /// An established connection ended.
     Ended,
+    /// This client has ended the connection for a while, because of what the replica sent.
+    Suspended,
 }
 
 impl Disconnection {

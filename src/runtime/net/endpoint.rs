@@ -267,8 +267,8 @@ impl Endpoint {
             }
         };
         // No idle timeout: a replica may have nothing to send to peers that dialed it. TCP detects
-        // a dead peer. No frame limit: the answer to a status query is not a protocol message.
-        reader.admit(wire::MAX_BYTES, None, None);
+        // a dead peer.
+        reader.admit(self.shared.directory.max_frame_bytes(principal), None, None);
         Ok(Connection { principal, process, tls_key, address, reader, writer })
     }
 }

@@ -141,6 +141,11 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         self.alarm = Alarm::default();
     }
 
+    /// Changes the maximum bytes of a frame. After [`FrameError::TooLarge`], a higher limit lets that frame pass.
+    pub fn set_limit(&mut self, limit: usize) {
+        self.limit = limit;
+    }
+
     /// Returns the next frame, or `None` if the peer closed the connection. Cancel-safe.
     pub async fn next(&mut self) -> Result<Option<Bytes>, FrameError> {
         loop {

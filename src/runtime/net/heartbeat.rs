@@ -14,9 +14,6 @@ pub const INTERVAL: Duration = Duration::from_millis(500);
 /// heartbeat: its first four bytes are the number of its kind.
 pub const REQUEST: &[u8] = b"quorate heartbeats";
 
-/// Pause after a heartbeat that came early, so that a flood of them costs the client no CPU time.
-const PAUSE_AFTER_EARLY: Duration = Duration::from_millis(5);
-
 /// What a replica claims about itself.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Standing {
@@ -40,7 +37,8 @@ impl Standing {
         })
     }
 
-    fn decode(frame: &[u8]) -> Option<Standing> {
+    /// None if the frame is no heartbeat.
+    pub fn decode(frame: &[u8]) -> Option<Standing> {
         Standing::ALL.into_iter().find(|standing| standing.frame() == frame)
     }
 }
@@ -54,20 +52,17 @@ pub struct Heard {
     pub heartbeat: Option<(Standing, Instant)>,
 }
 
-/// Takes the heartbeats out of the frames of one replica.
+/// Notes the heartbeats among the frames of one replica.
 #[derive(Default)]
 pub(crate) struct Listener(Mutex<Heard>);
 
 impl Listener {
-    /// Notes a frame. Returns whether it is a heartbeat, which needs no further handling.
-    pub(crate) async fn on_frame(&self, frame: &[u8]) -> bool {
-        self.0.lock().frames += 1;
-        let Some(standing) = Standing::decode(frame) else { return false };
-        let previous = self.0.lock().heartbeat.replace((standing, Instant::now()));
-        if previous.is_some_and(|(_, arrived)| arrived.elapsed() < INTERVAL / 10) {
-            tokio::time::sleep(PAUSE_AFTER_EARLY).await;
+    pub(crate) fn on_frame(&self, frame: &[u8]) {
+        let mut heard = self.0.lock();
+        heard.frames += 1;
+        if let Some(standing) = Standing::decode(frame) {
+            heard.heartbeat = Some((standing, Instant::now()));
         }
-        true
     }
 
     pub(crate) fn heard(&self) -> Heard {
@@ -79,24 +74,14 @@ impl Listener {
 mod tests {
     use super::*;
 
-    #[tokio::test]
-    async fn other_frames_are_counted_and_leave_the_standing_unchanged() {
+    #[test]
+    fn other_frames_are_counted_and_leave_the_standing_unchanged() {
         let listener = Listener::default();
         for standing in Standing::ALL {
-            assert!(listener.on_frame(&standing.frame()).await);
-            assert!(!listener.on_frame(b"quorate serving, or not").await);
+            listener.on_frame(&standing.frame());
+            listener.on_frame(b"quorate serving, or not");
             assert_eq!(listener.heard().heartbeat.map(|(latest, _)| latest), Some(standing));
         }
         assert_eq!(listener.heard().frames, 6);
-    }
-
-    #[tokio::test]
-    async fn flood_of_heartbeats_is_read_slowly() {
-        let listener = Listener::default();
-        let began = Instant::now();
-        for _ in 0..=20 {
-            listener.on_frame(&Standing::Serving.frame()).await;
-        }
-        assert!(began.elapsed() >= PAUSE_AFTER_EARLY * 10);
     }
 }

@@ -55,7 +55,7 @@ pub use disconnection::{DisconnectCause, Disconnection};
 pub use endpoint::{Connection, DialError, Endpoint};
 pub use frame::{FrameError, FrameReader, FrameWriter};
 pub use identity::Identity;
-pub use peer_connection::{ConnectionState, PeerConnection, Received};
+pub use peer_connection::{ConnectionState, PeerConnection, Received, Recipient};
 pub use peer_connections::PeerConnections;
 pub use quorate_core::types::Principal;
 pub use quorate_link::{Limits, Outbox, Piece, Room, limits};

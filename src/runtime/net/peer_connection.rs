@@ -5,19 +5,43 @@
 use super::{Connection, DialError, DisconnectCause, Disconnection, Endpoint, Refusal};
 use crate::heartbeat::{self, Heard};
 use crate::saturation::Saturation;
+use crate::{FrameError, FrameReader};
 use bytes::Bytes;
 use quorate_core::crypto::PublicKey;
 use quorate_core::sync::Mutex;
 use quorate_core::types::{ReplicaId, Span};
 use quorate_link::{Backoff, Outbox, Room};
+use std::fmt::Display;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Instant;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc};
 
 /// Maximum bytes of received frames per connection that are not processed yet; one larger frame is
-/// allowed.
-const MAX_RECEIVED_BYTES: usize = 16 << 20;
+/// allowed. The frames of other replicas may have to wait behind them.
+const MAX_RECEIVED_BYTES: usize = 4 << 20;
+
+/// Where the connections of a client put the frames of the replicas.
+#[derive(Clone)]
+pub struct Recipient {
+    frames: mpsc::Sender<Received>,
+    max_frame_bytes: Arc<AtomicUsize>,
+}
+
+impl Recipient {
+    pub fn new(frames: mpsc::Sender<Received>, max_frame_bytes: usize) -> Recipient {
+        Recipient { frames, max_frame_bytes: Arc::new(AtomicUsize::new(max_frame_bytes)) }
+    }
+
+    /// Changes the limit, also for open connections.
+    pub fn set_max_frame_bytes(&self, bytes: usize) {
+        self.max_frame_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    fn max_frame_bytes(&self) -> usize {
+        self.max_frame_bytes.load(Ordering::Relaxed)
+    }
+}
 
 /// A received frame. It counts against the connection's limit until it is dropped.
 pub struct Received {
@@ -25,8 +49,20 @@ pub struct Received {
     pub from: ReplicaId,
     /// The sender's TLS key. Later, another replica may have the same number.
     pub tls_key: PublicKey,
-    pub frame: Bytes,
+    pub frame: Result<Bytes, OversizedFrameError>,
+    /// The number of reads from the socket that the frame took.
+    pub reads: usize,
     _permit: OwnedSemaphorePermit,
+}
+
+/// A frame exceeded the recipient's limit. It was not read, and its connection has ended.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct OversizedFrameError;
+
+/// A pause in which there is no connection, and its reason.
+struct Suspension {
+    length: Duration,
+    why: Disconnection,
 }
 
 /// State of the connection to a replica.
@@ -58,6 +94,9 @@ pub struct PeerConnection {
     sent_at: Arc<Mutex<Option<Instant>>>,
     saturation: Mutex<Saturation>,
     heartbeats: heartbeat::Listener,
+    /// A suspension that has not begun yet. `suspended` tells the connection's task about it.
+    suspension: Mutex<Option<Suspension>>,
+    suspended: Notify,
 }
 
 impl PeerConnection {
@@ -73,6 +112,8 @@ impl PeerConnection {
             sent_at: Arc::default(),
             saturation: Mutex::default(),
             heartbeats: heartbeat::Listener::default(),
+            suspension: Mutex::default(),
+            suspended: Notify::new(),
         }
     }
 
@@ -111,10 +152,33 @@ impl PeerConnection {
         self.saturation.lock().kbit_per_second(Instant::now())
     }
 
-    /// Connects and reconnects forever, and passes received frames to `received`.
+    /// Ends the connection, and opens no other one for this long.
+    pub fn suspend(&self, length: Duration, offence: impl Display) {
+        let message = format!("disconnected for {}: {offence}", Span::from(length));
+        let why = Disconnection::new(DisconnectCause::Suspended, message);
+        *self.suspension.lock() = Some(Suspension { length, why });
+        self.suspended.notify_one();
+    }
+
+    /// Connects and reconnects forever, and passes received frames to the recipient.
     ///
-    /// Without `received`, any frame from the replica ends the connection.
-    pub async fn run(&self, endpoint: &Endpoint, received: Option<mpsc::Sender<Received>>) -> ! {
+    /// Without a recipient, any frame from the replica ends the connection.
+    pub async fn run(&self, endpoint: &Endpoint, recipient: Option<Recipient>) -> ! {
+        loop {
+            tokio::select! {
+                biased;
+                () = self.suspended.notified() => {}
+                never = self.stay_connected(endpoint, recipient.as_ref()) => never,
+            }
+            let suspension = self.suspension.lock().take();
+            if let Some(Suspension { length, why }) = suspension {
+                self.set_disconnected(ConnectionState::Unreachable(why));
+                tokio::time::sleep(length).await;
+            }
+        }
+    }
+
+    async fn stay_connected(&self, endpoint: &Endpoint, recipient: Option<&Recipient>) -> ! {
         let mut backoff = Backoff::default();
         loop {
             let mut lasted = Span::ZERO;
@@ -123,7 +187,7 @@ impl PeerConnection {
                     let start = Instant::now();
                     tracing::info!(peer = endpoint.label(self.to), "connected");
                     self.set_connected();
-                    let reason = self.transfer(connection, received.as_ref()).await;
+                    let reason = self.transfer(connection, recipient).await;
                     self.report_disconnected(
                         endpoint,
                         ConnectionState::Unreachable(Disconnection::new(
@@ -141,34 +205,18 @@ impl PeerConnection {
     }
 
     /// Transfers frames in both directions until the connection ends, and returns the reason.
-    async fn transfer(
-        &self,
-        connection: Connection,
-        received: Option<&mpsc::Sender<Received>>,
-    ) -> String {
+    async fn transfer(&self, connection: Connection, recipient: Option<&Recipient>) -> String {
         let Connection { tls_key, mut reader, mut writer, .. } = connection;
         let sent_at = Arc::clone(&self.sent_at);
         reader.observe_arrivals(move || *sent_at.lock() = Some(Instant::now()));
         let reading = async {
-            let Some(received) = received else {
-                return match reader.closed().await {
-                    Ok(true) => "the peer closed it".to_owned(),
-                    Ok(false) => "the peer sent an unexpected message".to_owned(),
-                    Err(error) => error.to_string(),
-                };
-            };
-            loop {
-                let frame = match reader.next().await {
-                    Ok(Some(frame)) => frame,
-                    Ok(None) => return "the peer closed it".to_owned(),
-                    Err(error) => return error.to_string(),
-                };
-                if self.heartbeats.on_frame(&frame).await {
-                    continue;
-                }
-                if received.send(self.received(tls_key, frame).await).await.is_err() {
-                    return "this node is stopping".to_owned();
-                }
+            if let Some(recipient) = recipient {
+                return self.receive_all(tls_key, &mut reader, recipient).await;
+            }
+            match reader.closed().await {
+                Ok(true) => "the peer closed it".to_owned(),
+                Ok(false) => "the peer sent an unexpected message".to_owned(),
+                Err(error) => error.to_string(),
             }
         };
         let writing = async {
@@ -187,13 +235,52 @@ impl PeerConnection {
         }
     }
 
+    /// Passes frames to the recipient until the connection ends, and returns the reason.
+    async fn receive_all(
+        &self,
+        tls_key: PublicKey,
+        reader: &mut FrameReader,
+        recipient: &Recipient,
+    ) -> String {
+        loop {
+            reader.set_limit(recipient.max_frame_bytes());
+            let frame = match reader.next().await {
+                Ok(Some(frame)) => frame,
+                Ok(None) => return "the peer closed it".to_owned(),
+                // A new epoch has raised the limit while we waited for this frame.
+                Err(FrameError::TooLarge { claimed, .. })
+                    if claimed <= recipient.max_frame_bytes() =>
+                {
+                    continue;
+                }
+                Err(error @ FrameError::TooLarge { .. }) => {
+                    let oversized = self.received(tls_key, Err(OversizedFrameError), 0).await;
+                    // An error means that this node is stopping.
+                    let _ = recipient.frames.send(oversized).await;
+                    return error.to_string();
+                }
+                Err(error) => return error.to_string(),
+            };
+            self.heartbeats.on_frame(&frame);
+            let received = self.received(tls_key, Ok(frame), reader.reads_of_last()).await;
+            if recipient.frames.send(received).await.is_err() {
+                return "this node is stopping".to_owned();
+            }
+        }
+    }
+
     /// Waits until the connection's limit allows this frame.
-    async fn received(&self, tls_key: PublicKey, frame: Bytes) -> Received {
-        let bytes =
-            u32::try_from(frame.len().min(MAX_RECEIVED_BYTES)).expect("the limit fits in 32 bits");
+    async fn received(
+        &self,
+        tls_key: PublicKey,
+        frame: Result<Bytes, OversizedFrameError>,
+        reads: usize,
+    ) -> Received {
+        let bytes = frame.as_ref().map_or(0, Bytes::len).min(MAX_RECEIVED_BYTES);
+        let bytes = u32::try_from(bytes).expect("the limit fits in 32 bits");
         let permit = Arc::clone(&self.capacity).acquire_many_owned(bytes).await;
         let _permit = permit.expect("the semaphore is never closed");
-        Received { from: self.to, tls_key, frame, _permit }
+        Received { from: self.to, tls_key, frame, reads, _permit }
     }
 
     pub fn set_connected(&self) {
@@ -262,13 +349,16 @@ mod tests {
         let connection = PeerConnection::new(ReplicaId(1), Room::DISCONNECTED, Arc::default());
         let frame = Bytes::from(vec![0; MAX_RECEIVED_BYTES / 2]);
         let mut context = Context::from_waker(Waker::noop());
-        let mut receive =
-            |bytes: &Bytes| match pin!(connection.received(PublicKey([0; 32]), bytes.clone()))
-                .poll(&mut context)
-            {
-                Poll::Ready(received) => Some(received),
-                Poll::Pending => None,
-            };
+        let mut receive = |bytes: &Bytes| match pin!(connection.received(
+            PublicKey([0; 32]),
+            Ok(bytes.clone()),
+            1
+        ))
+        .poll(&mut context)
+        {
+            Poll::Ready(received) => Some(received),
+            Poll::Pending => None,
+        };
         let first = receive(&frame).expect("there is room");
         let second = receive(&frame).expect("there is room");
         assert!(receive(&Bytes::from_static(b"x")).is_none());
@@ -276,9 +366,6 @@ mod tests {
         assert!(receive(&Bytes::from_static(b"x")).is_some());
         drop(second);
         let larger = Bytes::from(vec![0; MAX_RECEIVED_BYTES + 1]);
-        assert_eq!(
-            receive(&larger).expect("a single larger frame is allowed").frame.len(),
-            larger.len()
-        );
+        assert!(receive(&larger).is_some(), "a single larger frame is allowed");
     }
 }

@@ -1,13 +1,12 @@
 //! The connections of a node to the replicas, which follow changes of the members.
 
-use super::{Endpoint, Listed, PeerConnection, Principal, Received, Room};
+use super::{Endpoint, Listed, PeerConnection, Principal, Recipient, Room};
 use quorate_core::crypto::PublicKey;
 use quorate_core::sync::RwLock;
 use quorate_core::types::ReplicaId;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 /// One connection to each replica of the directory.
@@ -29,11 +28,7 @@ impl PeerConnections {
     /// Connects to the new replicas of the endpoint's directory, and disconnects from those that it
     /// does not list any more. See [`PeerConnection::run`]. A replica with another address stays connected: that
     /// address may be an older one.
-    pub fn update_from_directory(
-        &self,
-        endpoint: &Endpoint,
-        received: Option<&mpsc::Sender<Received>>,
-    ) {
+    pub fn update_from_directory(&self, endpoint: &Endpoint, recipient: Option<&Recipient>) {
         let mut listed = endpoint.directory().replicas();
         if let Principal::Replica(own) = endpoint.principal() {
             listed.remove(&own);
@@ -50,9 +45,9 @@ impl PeerConnections {
                 let connection =
                     Arc::new(PeerConnection::new(id, room, Arc::clone(&self.was_connected)));
                 let (task, endpoint) = (Arc::clone(&connection), endpoint.clone());
-                let received = received.cloned();
+                let recipient = recipient.cloned();
                 let mut running = JoinSet::new();
-                running.spawn(async move { task.run(&endpoint, received).await });
+                running.spawn(async move { task.run(&endpoint, recipient).await });
                 Running { tls_key, connection, _task: running }
             });
         }

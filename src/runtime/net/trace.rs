@@ -13,7 +13,7 @@ use quorate_core::wire::{self, Blob, List};
 pub const MAX_EVENTS: usize = 4_096;
 
 /// Maximum bytes of a report.
-const MAX_REPORT_BYTES: usize = 128 * MAX_EVENTS;
+pub(crate) const MAX_REPORT_BYTES: usize = 128 * MAX_EVENTS;
 
 /// Maximum bytes of the reason for a complaint that are shown.
 const MAX_REASON_BYTES: usize = 100;

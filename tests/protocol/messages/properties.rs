@@ -12,6 +12,7 @@ use quorate_core::types::{
     Span, Timestamp, View,
 };
 use quorate_core::wire::{self, Blob, List, Malformed, Wire};
+use quorate_message::ResponseHead;
 use quorate_message::{
     Batch, Checkpoint, CheckpointCertificate, ClientMessage, Commit, CommitCertificate,
     Endorsement, EpochProof, Evidence, Fetch, FutureTime, Genesis, Item, Marker, NewView, NextKey,
@@ -492,6 +493,30 @@ fn for_any<T: Wire + PartialEq + Debug>(cases: u32, values: impl Strategy<Value 
 #[test]
 fn peer_messages_have_one_encoding() {
     for_any(200, peer_message());
+}
+
+/// LI-7
+#[test]
+fn client_decodes_each_response_and_finds_its_query_in_the_first_bytes() {
+    for message in Samples::new().to_client() {
+        let expected = match &message {
+            ToClient::Reply(reply) => ResponseHead::Reply(reply.client, reply.number),
+            ToClient::ReadAnswer { number, .. } => ResponseHead::ReadAnswer(*number),
+            ToClient::Proved { number, .. } => ResponseHead::Proved(*number),
+            ToClient::NotReady(_) => ResponseHead::NotReady,
+            ToClient::Refused(..) => ResponseHead::Refused,
+            ToClient::Session { .. } => ResponseHead::Session,
+            ToClient::Receipt(..) => ResponseHead::Receipt,
+            ToClient::EpochProofs(_) => ResponseHead::EpochProofs,
+            ToClient::Confirmed(..) => ResponseHead::Confirmed,
+            ToClient::Marker(..) => ResponseHead::Marker,
+            ToClient::Ledger(nonce, _) => ResponseHead::Ledger(*nonce),
+            ToClient::Page(page) => ResponseHead::Page(page.stream),
+        };
+        let frame = wire::encode(&message);
+        assert_eq!(ResponseHead::of(&frame), Ok(expected));
+        assert_eq!(wire::decode_untrusted(&frame), Ok(message));
+    }
 }
 
 /// D2

@@ -9,7 +9,7 @@ use clap::Args;
 use indicatif::ProgressBar;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
-use quorate_client::internal::probe;
+use quorate_client::internal::{ReplicaMetrics, probe};
 use quorate_client::{Client, Ledger, LedgerError, LedgerEvent, Seq};
 use quorate_state::RawService;
 use serde::Serialize;
@@ -96,6 +96,7 @@ impl Follow {
         let (metrics, mut registry) = (Metrics::default(), Registry::with_prefix("quorate_ledger"));
         registry.register("seq", "Number of the last saved batch", metrics.seq.clone());
         registry.register("time_seconds", "Agreed time of that batch", metrics.time.clone());
+        registry.register_collector(ReplicaMetrics::of(client));
         self.metrics.serve(registry);
         if self.metrics.is_set() {
             let client = client.clone();

@@ -11,7 +11,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use quorate_client::Client;
-use quorate_client::internal::{Pace, SavedSnapshot, save_snapshot};
+use quorate_client::internal::{Pace, ReplicaMetrics, SavedSnapshot, save_snapshot};
 use quorate_core::crypto::ClusterId;
 use quorate_core::types::{Span, Timestamp};
 use quorate_durable::{Access, PartialFile};
@@ -80,7 +80,7 @@ impl Schedule {
         let snapshots = Snapshots::open(&self.directory, config.cluster.id())
             .map_err(|error| self.unusable(&error))?;
         download::run(globals, config, service, async |client, bar, stops| {
-            let (metrics, pace) = (self.serve_metrics(), self.bandwidth.pace(bar));
+            let (metrics, pace) = (self.serve_metrics(client), self.bandwidth.pace(bar));
             let repeat = self.repeat(client, &pace, &snapshots, &metrics, globals.output());
             tokio::select! {
                 Err(failure) = repeat => Err(failure),
@@ -89,13 +89,14 @@ impl Schedule {
         })
     }
 
-    fn serve_metrics(&self) -> Metrics {
+    fn serve_metrics(&self, client: &Client) -> Metrics {
         let (metrics, interval) = (Metrics::default(), Gauge::<i64>::default());
         interval.set(seconds(Timestamp(self.every.0)));
         let mut registry = Registry::with_prefix("quorate_snapshot");
         registry.register("time_seconds", "Time of the latest snapshot", metrics.time.clone());
         registry.register("interval_seconds", "Time between two snapshots", interval);
         registry.register("failures", "Failed attempts", metrics.failures.clone());
+        registry.register_collector(ReplicaMetrics::of(client));
         self.metrics.serve(registry);
         metrics
     }

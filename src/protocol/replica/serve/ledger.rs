@@ -4,17 +4,13 @@ use super::deferred::DeferredAnswer;
 use crate::Replica;
 use crate::epoch::epochs::epoch_proofs_after;
 use quorate_core::types::{ClientProcess, Epoch, Nonce, Seq};
+use quorate_core::wire;
+use quorate_message::response::LEDGER_BATCHES_BYTES;
 use quorate_message::{
     CheckpointCertificate, CommitCertificate, LEDGER_PART_BYTES, LedgerQuery, LedgerRecord,
     LedgerResponse, ToClient,
 };
 use quorate_state::tree::Path;
-
-/// A response gets no further batch once it has this many bytes.
-const MAX_BATCHES_BYTES: usize = 1 << 20;
-
-/// Bytes that each batch counts for its certificate.
-const CERTIFICATE_BYTES: usize = 512;
 
 /// The records that a client wants from the replica's archive.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -71,7 +67,7 @@ impl Replica {
             LedgerQuery::Batches { epoch, after, certified } => {
                 let end = self.end_of(epoch);
                 let last = end.map_or(self.executed(), |end| end.min(self.executed()));
-                let range = ArchiveRange { after, last, certified, bytes: MAX_BATCHES_BYTES };
+                let range = ArchiveRange { after, last, certified, bytes: LEDGER_BATCHES_BYTES };
                 let records = if end.is_some_and(|end| end <= after) {
                     self.epoch_records(epoch)
                 } else if after < last && self.entries.executable(after.next()).is_none() {
@@ -126,8 +122,9 @@ impl Replica {
                 break;
             };
             let batch = self.entries.batch(decided.digest()).cloned();
-            bytes += CERTIFICATE_BYTES + batch.as_ref().map_or(0, |batch| batch.size());
-            records.push(LedgerRecord::Decided(CommitCertificate::clone(decided), batch));
+            let certificate = CommitCertificate::clone(decided);
+            bytes += wire::size(&certificate) + batch.as_ref().map_or(0, |batch| batch.size());
+            records.push(LedgerRecord::Decided(certificate, batch));
         }
         records
     }

@@ -289,8 +289,7 @@ impl Replica {
         let mut page = fill_page(empty, changes.as_ref(), is_carrier);
         // An empty answer to a grant is free, so that it causes no further grant.
         if !owes_page || !page.events.is_empty() {
-            let events: u64 = page.events.iter().map(|(_, event)| event.cost()).sum();
-            page.spent = spent.saturating_add(events.max(work.0 / WORK_PER_CREDIT));
+            page.spent = spent.saturating_add(page.cost().max(work.0 / WORK_PER_CREDIT));
         }
         stream.spent = page.spent;
         self.out.reply(to, ToClient::Page(page));

@@ -222,3 +222,43 @@ fn number_of_open_reads_is_limited() {
     client.wait(SETTINGS.timeout);
     client.read("get");
 }
+
+/// LI-7
+#[test]
+fn large_lies_in_many_reads_take_bounded_memory_and_the_reads_succeed() {
+    const MEBIBYTE: usize = 1 << 20;
+    let parameters = Parameters::default();
+    let mut client = TestClient::with_genesis(Genesis { parameters, ..genesis(4) }, SETTINGS);
+    let large_answer = |ticket: &Ticket, byte: u8| {
+        let Ticket::Read(number) = *ticket else { panic!("a read") };
+        let operation = Digest::of(b"get");
+        let result = vec![byte; MEBIBYTE].into();
+        ToClient::ReadAnswer { number, epoch: Epoch::FIRST, operation, result, changed: Seq(1) }
+    };
+    let tickets: Vec<Ticket> = (0..40).map(|_| client.read("get")).collect();
+    for ticket in &tickets {
+        assert_eq!(client.deliver(3, large_answer(ticket, b'!')), Ok(()));
+    }
+    assert_eq!(client.session.reads.kept_bytes(), 16 * MEBIBYTE);
+
+    let last = tickets.last().expect("there are reads");
+    (0..3).for_each(|by| assert_eq!(client.deliver(by, large_answer(last, b'x')), Ok(())));
+    let (_, TicketOutcome::Read(read)) = client.only_outcome() else { panic!("a result") };
+    assert!(*read.result == [b'x'; MEBIBYTE]);
+}
+
+/// LI-7
+#[test]
+fn only_the_first_answer_of_a_replica_to_a_recent_read_is_worth_decoding() {
+    let mut client = TestClient::new();
+    let expects = |client: &TestClient, by| {
+        client.session.expects(ReplicaId(by), quorate_message::ResponseHead::ReadAnswer(READ))
+    };
+    assert!(!expects(&client, 0));
+    client.read("get");
+    for by in 0..4 {
+        assert!(expects(&client, by), "the last one may turn out to lie");
+        let _ = client.deliver(by, answer("x", 7));
+        assert!(!expects(&client, by));
+    }
+}

@@ -19,7 +19,7 @@ use carriers::Carriers;
 use holdings::Holdings;
 use quorate_core::types::{Committee, Instant, Nonce, ReplicaId, RequestNumber};
 use quorate_core::wire::Blob;
-use quorate_message::stream::Page;
+use quorate_message::stream::{Page, StreamId};
 use quorate_message::{ClientMessage, Reject};
 use quorate_state::stream::{Position, Topic};
 use std::collections::{BTreeMap, BTreeSet};
@@ -119,6 +119,12 @@ impl Watches {
         self.senders = Senders { committee, carriers, holdings: Holdings::default() };
         self.awaiting_carriers.clear();
         self.open.values_mut().for_each(|watch| watch.restart_streams(now, &self.senders, out));
+    }
+
+    /// Whether a replica's stream with this id is open.
+    pub(super) fn expects_page(&self, from: ReplicaId, stream: StreamId) -> bool {
+        let watch = self.open.get(&WatchId(stream.watch));
+        watch.is_some_and(|watch| watch.has_stream(from, stream.restarts))
     }
 
     /// Keeps a page of the latest epoch. It counts in the next [`Watches::believe`].

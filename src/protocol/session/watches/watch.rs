@@ -79,6 +79,10 @@ impl Watch {
         self.grant_all(now, senders, out);
     }
 
+    pub(super) fn has_stream(&self, replica: ReplicaId, restarts: u64) -> bool {
+        self.streams.get(&replica).is_some_and(|stream| stream.restarts == restarts)
+    }
+
     pub(super) fn on_page(
         &mut self,
         from: ReplicaId,

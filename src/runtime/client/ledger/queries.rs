@@ -32,6 +32,11 @@ impl LedgerQueries {
         peer.outbox().push(frame.into(), Priority::Urgent);
     }
 
+    /// Whether somebody waits for this response.
+    pub(crate) fn expects(&self, from: ReplicaId, nonce: Nonce) -> bool {
+        self.open.get(&(from, nonce)).is_some_and(|reply| !reply.is_closed())
+    }
+
     pub(crate) fn on_response(&mut self, from: ReplicaId, nonce: Nonce, response: LedgerResponse) {
         if let Some(reply) = self.open.remove(&(from, nonce)) {
             // An error means that the caller no longer waits.

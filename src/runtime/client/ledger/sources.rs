@@ -176,11 +176,12 @@ impl Sources {
         source.paused_until = source.paused_until.max(Some(Instant::now() + pause));
     }
 
-    /// Avoids a replica that sent a forged record, and counts its wrong answer.
+    /// Avoids and disconnects a replica that sent a forged record, and counts its wrong answer.
     pub(super) fn distrust(&mut self, replica: ReplicaId) {
         self.pause(replica, FORGERY_PAUSE);
         *self.client.wrong_answers.lock().entry(replica).or_default() += 1;
-        tracing::warn!(%replica, "a replica sent a forged record: it is faulty; tell its operator");
+        // If the driver has no room for the report, the pause still protects this download.
+        let _ = self.client.commands.try_send(Command::ReportForgery(replica));
     }
 
     pub(super) fn is_faulty(&self, replica: ReplicaId) -> bool {

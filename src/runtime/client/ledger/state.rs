@@ -192,7 +192,10 @@ impl Download<'_> {
         self.asked.remove(&path);
         match response {
             LedgerResponse::Records(mut records) => match records.0.pop() {
-                Some(LedgerRecord::Part(_, part)) => return self.add_part(from, path, part),
+                // Further records would only be padding, for which this client has paid.
+                Some(LedgerRecord::Part(_, part)) if records.is_empty() => {
+                    return self.add_part(from, path, part);
+                }
                 Some(_) => self.sources.distrust(from),
                 None => {}
             },

@@ -43,6 +43,7 @@ mod primaries;
 mod promises;
 mod proof_trace;
 mod replay;
+mod responses;
 mod risks;
 mod sessions;
 mod signatures;

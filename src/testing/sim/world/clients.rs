@@ -9,13 +9,13 @@ use crate::plan::Plan;
 use quorate_core::model::Signatures;
 use quorate_core::random::Random;
 use quorate_core::types::{ClientId, ClientProcess, Instant, ProcessId, ReplicaId, Seq, Span};
-use quorate_core::wire::Blob;
+use quorate_core::wire::{self, Blob};
 use quorate_kv::random_operations as operations;
 use quorate_kv::{
     Action as Read, KeyValue, KvOperation, KvOutcome, KvRefusal, KvResult, LeaseId, LeaseOperation,
     Range,
 };
-use quorate_message::{ClientMessage, TimerReport, ToClient};
+use quorate_message::{ClientMessage, ResponseHead, TimerReport, ToClient};
 use quorate_session as client;
 use quorate_session::{
     Done, Freshness, Query, ReadFailure, ReadSource, Recipient, Session, Ticket, TicketOutcome,
@@ -191,6 +191,9 @@ impl World {
         to: ClientProcess,
         message: ToClient,
     ) {
+        let frame = wire::encode(&message);
+        let head = ResponseHead::of(&frame).expect("each message has a beginning");
+        self.checker.check_response_frame(from, &frame);
         if to.process == FOLLOWER {
             return self.deliver_to_party(from, message);
         }
@@ -201,9 +204,13 @@ impl World {
             }
             let known = session.epoch().number();
             self.checker.record_delivery(id, from, &message);
-            // Rejected messages have no effect on the session.
-            if session.on_message(self.now, from, message.clone()).is_ok() {
-                self.checker.check_accepted(id.client, known, &message);
+            // Like a real client, the process drops what it does not expect. Rejected messages have no effect, either.
+            if !session.expects(from, head) {
+                continue;
+            }
+            match session.on_message(self.now, from, message.clone()) {
+                Ok(()) => self.checker.check_accepted(id.client, known, &message),
+                Err(reject) => self.checker.check_rejected(from, &message, reject),
             }
             self.process_client_output(index);
         }

@@ -1,0 +1,226 @@
+//! Decides when a client disconnects a replica that abuses its connection (LI-7).
+//!
+//! Quorums keep a faulty replica from deceiving a client, but not from wasting its CPU time. So a replica is
+//! disconnected for a while if it sends what no correct one does: see [`Offence`].
+//!
+//! A flood is the hard case, because a busy client gets any number of responses from correct replicas, too. But
+//! whatever a client accepts must come from `f + 1` replicas, so correct ones send about equally much. Each replica
+//! therefore has a budget that grows with the traffic of the `(f + 1)`-th busiest one. Faulty replicas cannot raise that
+//! above the traffic of a correct one.
+
+use quorate_core::crypto::PublicKey;
+use quorate_core::types::{Committee, Instant, ReplicaId, Span};
+use std::collections::BTreeMap;
+use std::fmt;
+
+/// The replicas' traffic is compared at this interval.
+const INTERVAL: Span = Span::milliseconds(250);
+
+/// A replica may cost this many times as much as the `(f + 1)`-th busiest one.
+const MAX_FACTOR: u64 = 2;
+
+/// Beyond that, it may use one sixteenth of a core: about 6,000 messages or 30 MB per second.
+const OWN_SHARE: u64 = 16;
+
+/// The most CPU time that a replica can save up. It covers the backlog of a correct one that was paused.
+const RESERVE: Span = Span::milliseconds(500);
+
+/// Estimated CPU time for a message, without its bytes.
+const MESSAGE_COST: Span = Span::microseconds(10);
+
+/// Bytes that are received and examined in a microsecond.
+const BYTES_PER_MICROSECOND: u64 = 500;
+
+/// The first suspension is short, in case a correct replica was mistaken for a faulty one. Each further one takes twice
+/// as long.
+const MIN_SUSPENSION: Span = Span::seconds(1);
+const MAX_SUSPENSION: Span = Span::seconds(64);
+
+/// Time without an offence after which the next suspension is short again.
+const FORGIVEN_AFTER: Span = Span::seconds(600);
+
+/// Why a client has disconnected a replica.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Offence {
+    /// A frame above the limit that follows from the cluster's parameters.
+    Oversized,
+    /// A frame that is no message, or would take too much memory to decode.
+    Malformed,
+    /// A bad signature, or a record of the ledger that does not match its signatures.
+    BadSignature,
+    /// Much more traffic than the other replicas send.
+    Flood,
+}
+
+impl Offence {
+    /// All offences.
+    pub const ALL: [Offence; 4] =
+        [Offence::Oversized, Offence::Malformed, Offence::BadSignature, Offence::Flood];
+
+    /// The value of the label `cause` in metrics.
+    pub fn name(self) -> &'static str {
+        match self {
+            Offence::Oversized => "oversized",
+            Offence::Malformed => "malformed",
+            Offence::BadSignature => "bad_signature",
+            Offence::Flood => "flood",
+        }
+    }
+}
+
+impl fmt::Display for Offence {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(match self {
+            Offence::Oversized => {
+                "it sent a message above the size limit; unless that limit was raised since this \
+                 client's cluster file was saved, it is faulty"
+            }
+            Offence::Malformed => "it sent an invalid message, so it is faulty",
+            Offence::BadSignature => "it sent a bad signature, so it is faulty",
+            Offence::Flood => "it sent far more than the other replicas, so it is probably faulty",
+        })
+    }
+}
+
+/// How often a client has disconnected each replica, by cause.
+pub type Offences = BTreeMap<(ReplicaId, Offence), u64>;
+
+/// The estimated CPU time for a message that has this many bytes, and took this many reads from its socket.
+pub(super) fn cost_of(bytes: u64, reads: usize) -> Span {
+    MESSAGE_COST.plus(Span(bytes / BYTES_PER_MICROSECOND)).plus(Span(reads as u64))
+}
+
+struct Account {
+    /// The CPU time that the replica may still use.
+    balance: Span,
+    /// What it has cost since the last comparison.
+    spent: Span,
+}
+
+impl Default for Account {
+    fn default() -> Account {
+        Account { balance: RESERVE, spent: Span::ZERO }
+    }
+}
+
+#[derive(Clone, Copy)]
+struct Suspension {
+    until: Instant,
+    length: Span,
+}
+
+/// What each replica has cost a client, and which ones are suspended.
+#[derive(Default)]
+pub(super) struct Guard {
+    accounts: BTreeMap<ReplicaId, Account>,
+    compared_at: Instant,
+    /// The latest suspension of each replica. It is found by the key, because a successor may get the same number.
+    suspensions: BTreeMap<PublicKey, Suspension>,
+}
+
+impl Guard {
+    pub(super) fn charge(&mut self, replica: ReplicaId, cost: Span) {
+        let account = self.accounts.entry(replica).or_default();
+        account.spent = account.spent.plus(cost);
+    }
+
+    /// Settles the accounts, if that is due. Returns the replicas that have exceeded their budget.
+    pub(super) fn find_floods(&mut self, now: Instant, committee: Committee) -> Vec<ReplicaId> {
+        let elapsed = now.since(self.compared_at);
+        if elapsed < INTERVAL {
+            return Vec::new();
+        }
+        self.compared_at = now;
+        self.accounts.retain(|replica, _| committee.has(*replica));
+        let mut costs: Vec<Span> = self.accounts.values().map(|account| account.spent).collect();
+        costs.sort_unstable_by(|one, other| other.cmp(one));
+        let usual = costs.get(committee.faults()).copied().unwrap_or(Span::ZERO);
+        let income = usual.times(MAX_FACTOR).plus(Span(elapsed.0 / OWN_SHARE));
+
+        let mut flooding = Vec::new();
+        for (replica, account) in &mut self.accounts {
+            let available = account.balance.plus(income);
+            let spent = std::mem::take(&mut account.spent);
+            if spent > available {
+                flooding.push(*replica);
+            }
+            account.balance = available.minus(spent).min(RESERVE);
+        }
+        flooding
+    }
+
+    /// Suspends the replica with this TLS key, and returns for how long. None if it is suspended already.
+    pub(super) fn suspend(&mut self, now: Instant, replica: PublicKey) -> Option<Span> {
+        if self.is_suspended(now, replica) {
+            return None;
+        }
+        self.suspensions.retain(|_, last| now.since(last.until) < FORGIVEN_AFTER);
+        let length = match self.suspensions.get(&replica) {
+            Some(last) => last.length.times(2).min(MAX_SUSPENSION),
+            None => MIN_SUSPENSION,
+        };
+        self.suspensions.insert(replica, Suspension { until: now.plus(length), length });
+        Some(length)
+    }
+
+    pub(super) fn is_suspended(&self, now: Instant, replica: PublicKey) -> bool {
+        self.suspensions.get(&replica).is_some_and(|last| now < last.until)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MEGABYTE: u64 = 1_000_000;
+
+    /// Each replica sends so many megabytes per second, for so many seconds. Returns the first one that is found to flood.
+    fn first_flood(phases: &[(u64, &[u64])]) -> Option<u16> {
+        let mut guard = Guard::default();
+        let mut now = Instant(0);
+        for (seconds, rates) in phases {
+            let committee = Committee::new(rates.len() as u16).expect("a valid size");
+            for _ in 0..4 * seconds {
+                now = now.plus(INTERVAL);
+                for (replica, rate) in committee.replicas().zip(*rates) {
+                    guard.charge(replica, cost_of(rate * MEGABYTE / 4, 1));
+                }
+                if let Some(replica) = guard.find_floods(now, committee).first() {
+                    return Some(replica.0);
+                }
+            }
+        }
+        None
+    }
+
+    #[test]
+    fn no_amount_of_traffic_is_a_flood_if_a_correct_replica_sends_it_too() {
+        assert_eq!(first_flood(&[(60, &[900, 900, 900, 900])]), None);
+        assert_eq!(first_flood(&[(60, &[900, 0, 500, 0])]), None, "two replicas are asked");
+    }
+
+    #[test]
+    fn backlog_of_a_paused_replica_is_no_flood() {
+        assert_eq!(first_flood(&[(10, &[20, 20, 20, 0]), (1, &[0, 0, 0, 200])]), None);
+    }
+
+    #[test]
+    fn faulty_replicas_can_neither_save_up_for_a_flood_nor_cover_each_other() {
+        assert_eq!(first_flood(&[(600, &[50, 50, 50, 0]), (1, &[50, 50, 50, 500])]), Some(3));
+        assert_eq!(first_flood(&[(5, &[1, 1, 1, 1, 1, 200, 200])]), Some(5));
+    }
+
+    #[test]
+    fn suspensions_grow_until_the_replica_has_behaved_for_a_while() {
+        let mut guard = Guard::default();
+        let replica = PublicKey([1; 32]);
+        let mut now = Instant(0);
+        for seconds in [1, 2, 4, 8, 16, 32, 64, 64] {
+            assert_eq!(guard.suspend(now, replica), Some(Span::seconds(seconds)));
+            assert_eq!(guard.suspend(now, replica), None, "its waiting frames do not count again");
+            assert!(!guard.is_suspended(now, PublicKey([2; 32])));
+            now = now.plus(Span::seconds(seconds));
+        }
+        assert_eq!(guard.suspend(now.plus(FORGIVEN_AFTER), replica), Some(MIN_SUSPENSION));
+    }
+}

@@ -1,0 +1,103 @@
+//! Takes the frames of the replicas, any `f` of which may try to exhaust this client (LI-7).
+//!
+//! Each step lets through only what the next one can afford:
+//!
+//! 1. The connection reads no frame above the limit of the cluster's parameters.
+//! 2. A response that nobody waits for is dropped after its first bytes.
+//! 3. Decoding takes memory in proportion to the frame.
+//! 4. The session checks the content. A bad signature ends the connection, so it is paid for only once.
+//!
+//! The sender is charged for each frame, and the [guard](crate::guard) decides when that becomes a flood.
+
+use super::Driver;
+use crate::guard::{Offence, cost_of};
+use quorate_core::types::{Instant, ReplicaId};
+use quorate_core::wire;
+use quorate_message::{Reject, ResponseHead, ToClient};
+use quorate_net::Received;
+use quorate_net::heartbeat::Standing;
+use std::time::Duration;
+
+impl Driver {
+    pub(super) fn on_frame(&mut self, Received { from, tls_key, frame, reads, .. }: Received) {
+        // The frame may have waited while the members changed.
+        if self.session.epoch().member(from).is_none_or(|member| member.identity != tls_key) {
+            tracing::debug!(%from, "dropped a message of a replica that has left");
+            return;
+        }
+        let now = self.now();
+        if self.guard.is_suspended(now, tls_key) {
+            return;
+        }
+        let frame = frame.map_err(|_| Offence::Oversized);
+        match frame.and_then(|frame| self.take_frame(now, from, &frame)) {
+            Ok(bytes) => self.guard.charge(from, cost_of(bytes, reads)),
+            Err(offence) => self.suspend(from, offence),
+        }
+        for replica in self.guard.find_floods(now, self.session.epoch().committee()) {
+            self.suspend(replica, Offence::Flood);
+        }
+    }
+
+    /// Passes a frame to whoever waits for it. Returns the bytes for which its sender is charged.
+    fn take_frame(&mut self, now: Instant, from: ReplicaId, frame: &[u8]) -> Result<u64, Offence> {
+        let bytes = frame.len() as u64;
+        // The connection has noted it already.
+        if Standing::decode(frame).is_some() {
+            return Ok(bytes);
+        }
+        let head = ResponseHead::of(frame).map_err(|_| Offence::Malformed)?;
+        if let ResponseHead::Reply(_, number) = head {
+            self.last_replies.insert(from, number);
+        }
+        let is_expected = match head {
+            ResponseHead::Ledger(nonce) => self.ledger_queries.expects(from, nonce),
+            _ => self.session.expects(from, head),
+        };
+        if !is_expected {
+            // This is no offence: a correct replica often answers after enough others have.
+            return Ok(bytes);
+        }
+        let message: ToClient = wire::decode_untrusted(frame).map_err(|_| Offence::Malformed)?;
+        if let Some(observer) = &self.observer {
+            observer(from, &message);
+        }
+
+        // The guard compares the traffic of the replicas. So it must not count what this client has asked of only
+        // some of them: the records of the ledger, a proof, and events in full instead of their digests.
+        let charged = match message {
+            ToClient::Ledger(nonce, response) => {
+                self.ledger_queries.on_response(from, nonce, response);
+                return Ok(0);
+            }
+            ToClient::Page(ref page) => page.cost().max(bytes),
+            _ => bytes,
+        };
+        match self.session.on_message(now, from, message) {
+            Ok(()) if matches!(head, ResponseHead::Proved(_)) => Ok(0),
+            Ok(()) => Ok(charged),
+            Err(Reject::BadSignature) => Err(Offence::BadSignature),
+            Err(reject) => {
+                tracing::trace!(%from, ?reject, "rejected a message");
+                Ok(charged)
+            }
+        }
+    }
+
+    /// Disconnects a member for a while, and names it in the log and the metrics.
+    pub(super) fn suspend(&mut self, replica: ReplicaId, offence: Offence) {
+        let now = self.now();
+        let Some(member) = self.session.epoch().member(replica) else { return };
+        let Some(length) = self.guard.suspend(now, member.identity) else { return };
+        if let Some(peer) = self.connections.peers.to(replica) {
+            peer.suspend(Duration::from(length), offence);
+        }
+        self.offences.send_modify(|offences| *offences.entry((replica, offence)).or_default() += 1);
+        tracing::warn!(
+            %replica,
+            name = member.name.as_str(),
+            cause = offence.name(),
+            "disconnected a replica for {length}: {offence}; tell its operator"
+        );
+    }
+}
