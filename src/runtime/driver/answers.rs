@@ -4,10 +4,13 @@
 //! cannot delay a replica that catches up. Within both groups, recipients take turns. The worker
 //! makes one answer at a time and charges its cost to the recipient's budget. A recipient that is
 //! over its budget, or reads too slowly, waits while the others are served.
+//!
+//! The pages of a process's watches count as another recipient. So its other answers, such as the confirmations without
+//! which it accepts no lease renewal, never wait behind them.
 
-use crate::Server;
 use crate::budget::cost_of_message;
 use crate::event::principal_of;
+use crate::{Server, Source};
 use quorate_core::sync::Mutex;
 use quorate_core::types::{Instant, Span};
 use quorate_replica::{DeferredAnswer, Outgoing, Remote};
@@ -29,10 +32,30 @@ pub(crate) struct Answers {
     filled: Notify,
 }
 
+/// Who has a queue of answers.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+struct Recipient {
+    remote: Remote,
+    is_for_pages: bool,
+}
+
+impl Recipient {
+    fn is_client(self) -> bool {
+        matches!(self.remote, Remote::Client(_))
+    }
+
+    fn budget(self) -> Source {
+        match self.remote {
+            Remote::Replica(replica) => Source::Peer(replica),
+            Remote::Client(process) => Source::paying_for(process.client, self.is_for_pages),
+        }
+    }
+}
+
 struct Queues<T> {
-    waiting: BTreeMap<Remote, VecDeque<(Instant, T)>>,
+    waiting: BTreeMap<Recipient, VecDeque<(Instant, T)>>,
     /// Recipients with waiting answers, in the order of their turns.
-    turns: VecDeque<Remote>,
+    turns: VecDeque<Recipient>,
     /// Whether the last answer went to a client.
     was_client: bool,
     max_waiting: usize,
@@ -47,14 +70,15 @@ impl Answers {
 impl Server {
     /// Queues an answer, unless too many wait for the same recipient.
     pub(crate) fn submit_answer(&self, answer: DeferredAnswer) {
-        self.answers.queues.lock().put(answer.to(), answer, self.platform.now().instant);
+        let to = Recipient { remote: answer.to(), is_for_pages: answer.is_page() };
+        self.answers.queues.lock().put(to, answer, self.platform.now().instant);
         self.answers.filled.notify_one();
     }
 
     /// The number of waiting answers for each recipient, and the arrival of the oldest.
     pub fn waiting_answers(&self) -> Vec<(Remote, usize, Instant)> {
         let queues = self.answers.queues.lock();
-        queues.waiting.iter().map(|(to, queue)| (*to, queue.len(), queue[0].0)).collect()
+        queues.waiting.iter().map(|(to, queue)| (to.remote, queue.len(), queue[0].0)).collect()
     }
 
     /// Runs the worker until the future is dropped. It needs a thread of its own.
@@ -63,7 +87,7 @@ impl Server {
     pub async fn run_answers(&self, on_send: impl Fn(Outgoing, &mut dyn FnMut(Outgoing))) {
         loop {
             let (to, answer) = self.next_answer().await;
-            if matches!(to, Remote::Client(id) if !self.outboxes.is_connected(id)) {
+            if matches!(to.remote, Remote::Client(id) if !self.outboxes.is_connected(id)) {
                 continue;
             }
             let (began, mut sent) = (self.platform.cpu_time(), 0);
@@ -73,13 +97,13 @@ impl Server {
             }
             let time = self.platform.cpu_time().minus(began);
             let cost = time.plus(cost_of_message(sent)).max(work.time());
-            self.budgets.charge(principal_of(to).into(), cost);
+            self.budgets.charge(to.budget(), cost);
             self.platform.spend(cost).await;
         }
     }
 
     /// Waits for an answer whose recipient is ready.
-    async fn next_answer(&self) -> (Remote, DeferredAnswer) {
+    async fn next_answer(&self) -> (Recipient, DeferredAnswer) {
         let Answers { queues, filled } = &self.answers;
         loop {
             let old = queues.lock().take_old(self.platform.now().instant);
@@ -101,8 +125,8 @@ impl Server {
     }
 
     /// Whether a recipient is within its budget and reads fast enough.
-    fn is_ready(&self, to: Remote) -> bool {
-        !self.outboxes.is_busy(to) && self.budgets.excess(principal_of(to).into()).is_zero()
+    fn is_ready(&self, to: Recipient) -> bool {
+        !self.outboxes.is_busy(to.remote) && self.budgets.excess(to.budget()).is_zero()
     }
 }
 
@@ -113,9 +137,11 @@ impl<T> Queues<T> {
     }
 
     /// Adds an answer, unless too many wait for the same recipient.
-    fn put(&mut self, to: Remote, answer: T, now: Instant) {
-        let of_principal =
-            self.waiting.iter().filter(|(other, _)| principal_of(**other) == principal_of(to));
+    fn put(&mut self, to: Recipient, answer: T, now: Instant) {
+        let of_principal = self
+            .waiting
+            .iter()
+            .filter(|(other, _)| principal_of(other.remote) == principal_of(to.remote));
         let own = self.waiting.get(&to).map_or(0, VecDeque::len);
         if own >= RESERVED
             && of_principal.map(|(_, queue)| queue.len()).sum::<usize>() >= self.max_waiting
@@ -131,11 +157,11 @@ impl<T> Queues<T> {
 
     /// Takes the next answer for a recipient that is ready. Prefers replicas after a client's
     /// answer, and clients after a replica's.
-    fn take(&mut self, is_ready: impl Fn(Remote) -> bool) -> Option<(Remote, T)> {
+    fn take(&mut self, is_ready: impl Fn(Recipient) -> bool) -> Option<(Recipient, T)> {
         let ready = self.turns.iter().enumerate().filter(|(_, to)| is_ready(**to));
-        let (place, _) = ready.min_by_key(|(_, to)| is_client(**to) == self.was_client)?;
+        let (place, _) = ready.min_by_key(|(_, to)| to.is_client() == self.was_client)?;
         let to = self.turns.remove(place)?;
-        self.was_client = is_client(to);
+        self.was_client = to.is_client();
         let queue = self.waiting.get_mut(&to).expect("a recipient with a turn has a queue");
         let (_, answer) = queue.pop_front().expect("no queue is empty");
         if queue.is_empty() {
@@ -160,20 +186,33 @@ impl<T> Queues<T> {
     }
 }
 
-fn is_client(to: Remote) -> bool {
-    matches!(to, Remote::Client(_))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use quorate_core::types::{ClientId, ClientProcess, ProcessId, ReplicaId};
 
     const MAX_WAITING: usize = 64;
-    const PEER: Remote = Remote::Replica(ReplicaId(1));
+    const PEER: Recipient =
+        Recipient { remote: Remote::Replica(ReplicaId(1)), is_for_pages: false };
 
-    fn client(id: u32) -> Remote {
-        Remote::Client(ClientProcess { client: ClientId(id), process: ProcessId(0) })
+    fn process_of(client: u32, process: u128) -> Recipient {
+        let process = ClientProcess { client: ClientId(client), process: ProcessId(process) };
+        Recipient { remote: Remote::Client(process), is_for_pages: false }
+    }
+
+    fn client(id: u32) -> Recipient {
+        process_of(id, 0)
+    }
+
+    /// LI-2
+    #[test]
+    fn answer_neither_waits_behind_pages_nor_for_their_budget() {
+        let mut queues = Queues::new(MAX_WAITING);
+        let pages = Recipient { is_for_pages: true, ..client(0) };
+        (0..2 * MAX_WAITING).for_each(|_| queues.put(pages, "page", Instant(0)));
+        queues.put(client(0), "confirmation", Instant(0));
+        let taken = queues.take(|to| to.budget() != pages.budget());
+        assert_eq!(taken, Some((client(0), "confirmation")));
     }
 
     /// X6
@@ -192,10 +231,10 @@ mod tests {
     #[test]
     fn processes_of_a_client_share_one_limit() {
         let (mut queues, now) = (Queues::new(MAX_WAITING), Instant(0));
-        for process in (0..2 * MAX_WAITING as u128).map(|number| ProcessId(number % 8)) {
-            queues.put(Remote::Client(ClientProcess { client: ClientId(0), process }), (), now);
+        for number in 0..2 * MAX_WAITING as u128 {
+            queues.put(process_of(0, number % 8), (), now);
         }
-        let sibling = Remote::Client(ClientProcess { client: ClientId(0), process: ProcessId(8) });
+        let sibling = process_of(0, 8);
         (0..9).for_each(|_| queues.put(sibling, (), now));
         queues.put(client(1), (), now);
         assert_eq!(queues.take_old(now.plus(MAX_AGE)).len(), MAX_WAITING + RESERVED + 1);

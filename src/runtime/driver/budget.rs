@@ -13,7 +13,7 @@
 //! ([`IDLE_GRANT`]).
 //!
 //! Requests that a replica relays have a budget of their own. So clients cannot use up the budget
-//! for the replica's votes.
+//! for the replica's votes. So do the pages of a client's watches, which must not use up the budget for its lease renewals.
 //!
 //! Correct senders never send a bad signature. It ends the connections of its sender and costs
 //! [`PENALTY`], which delays the sender's next connection.
@@ -110,7 +110,7 @@ struct Account {
     long_work: Arc<Semaphore>,
 }
 
-/// The budgets of all senders: at most two for each listed replica, and one for each client.
+/// The budgets of all senders: at most two for each listed replica or client.
 pub(crate) struct Budgets {
     platform: Arc<dyn Platform>,
     reserves: Mutex<Reserves>,
@@ -221,7 +221,7 @@ impl Budgets {
     fn reserve_of(&self, source: Source) -> Span {
         let reserve = match source {
             Source::Peer(_) => self.reserves().replica,
-            Source::Relayed(_) | Source::Client(_) => self.reserves().client,
+            Source::Relayed(_) | Source::Client(_) | Source::Streams(_) => self.reserves().client,
         };
         reserve.times(regain_factor(source))
     }
@@ -240,7 +240,7 @@ impl Budgets {
 fn regain_factor(source: Source) -> u64 {
     match source {
         Source::Peer(_) => REPLICA_SHARE,
-        Source::Relayed(_) | Source::Client(_) => CLIENT_SHARE,
+        Source::Relayed(_) | Source::Client(_) | Source::Streams(_) => CLIENT_SHARE,
     }
 }
 

@@ -7,6 +7,7 @@ use crate::budget::cost_of_bytes;
 use crate::event::{Event, input_of, principal_of};
 use crate::{Disk, Outlet, Server, Source, Stage, Step};
 use quorate_core::types::{Epoch, Instant, Principal, Span};
+use quorate_message::ToClient;
 use quorate_message::{ActiveEpoch, UnverifiedMessage};
 use quorate_replica::{
     DeferredAnswer, Effects, Input, Notice, Now, Outgoing, Participation, Record, Remote, Replica,
@@ -287,7 +288,8 @@ impl Outlet for ServerOutlet<'_> {
             Outgoing::Client(to, message) => {
                 let cost = cost_of_bytes(message.result_bytes());
                 if cost > Span::ZERO {
-                    budgets.charge(Source::Client(to.client), cost);
+                    let is_page = matches!(message, ToClient::Page(_));
+                    budgets.charge(Source::paying_for(to.client, is_page), cost);
                 }
             }
             Outgoing::Reserved(view, up_to) => {

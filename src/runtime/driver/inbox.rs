@@ -31,9 +31,16 @@ pub enum Source {
     Relayed(ReplicaId),
     /// A client's messages.
     Client(ClientId),
+    /// The streams of a client's watches. They send nothing, but have a budget of their own for their pages.
+    Streams(ClientId),
 }
 
 impl Source {
+    /// The budget that pays for a response to a client.
+    pub(crate) fn paying_for(client: ClientId, is_page: bool) -> Source {
+        if is_page { Source::Streams(client) } else { Source::Client(client) }
+    }
+
     fn is_client(self) -> bool {
         matches!(self, Source::Client(_))
     }
@@ -42,7 +49,7 @@ impl Source {
     pub(crate) fn principal(self) -> Principal {
         match self {
             Source::Peer(id) | Source::Relayed(id) => Principal::Replica(id),
-            Source::Client(id) => Principal::Client(id),
+            Source::Client(id) | Source::Streams(id) => Principal::Client(id),
         }
     }
 }

@@ -168,7 +168,7 @@ fn stream_ends_when_it_is_cancelled_or_gets_no_grants() {
     assert_eq!(solo.replica().streams(), 0);
 }
 
-/// LI-2: each byte of the watched key has a neighbour. So each examination of its streams is charged.
+/// LI-2: each byte of the watched key has a neighbour. So each examination of its streams is expensive.
 #[test]
 fn streams_are_examined_only_when_their_keys_change() {
     let (mut solo, key) = (Solo::new(1), "k".repeat(250));
@@ -180,13 +180,35 @@ fn streams_are_examined_only_when_their_keys_change() {
         send(&mut solo, Grant { stream, from, ..grant(&key) });
     }
     let mut examine = |key: &str| {
+        // The grants have used up the client's share of the event loop.
+        solo.pass(Span::seconds(1));
         let mut out = write(&mut solo, key, "");
         let in_first_step = pages(&out).len();
         out.extend(solo.pass(Span::milliseconds(1)));
-        let charged = out.notices.iter().filter(|it| matches!(it, Notice::Worked(..))).count();
-        (charged, pages(&out).len(), in_first_step)
+        (pages(&out).len(), in_first_step)
     };
-    assert_eq!(examine(&format!("{}j", &key[..249])), (0, 0, 0));
-    let (charged, sent, in_first_step) = examine(&key);
-    assert!((charged, sent) == (200, 200) && in_first_step < 50, "{charged} {in_first_step}");
+    assert_eq!(examine(&format!("{}j", &key[..249])), (0, 0));
+    let (sent, in_first_step) = examine(&key);
+    assert!(sent == 200 && in_first_step < 50, "{sent} {in_first_step}");
+}
+
+/// LI-2: 500 watches catch up on 128 changes each. If the budget for the client's requests paid for that, its lease
+/// renewals would wait.
+#[test]
+fn watches_that_catch_up_leave_the_budget_for_requests_alone() {
+    let mut solo = Solo::new(1);
+    let puts: Vec<_> = (0..128).map(|key| put(&format!("a{key}"), "")).collect();
+    let operations: Vec<&[u8]> = puts.iter().map(Vec::as_slice).collect();
+    solo.decide(0, 1, &solo.batch_of(&[&solo.request(2, 1, 0, &operations)]));
+    let mut inline = 0;
+    for watch in (0..500).map(RequestNumber) {
+        let grant = Grant { stream: StreamId { watch, restarts: 1 }, ..grant("a") };
+        let out = solo.client(WATCHER, ClientMessage::Grant(grant));
+        assert!(!out.notices.iter().any(|notice| matches!(notice, Notice::Worked(..))));
+        let [page] = &pages(&out)[..] else { panic!("one page") };
+        assert_eq!(page.events.len(), 128);
+        // A page of the worker uses up all credit.
+        inline += usize::from(page.spent < MAX_CREDIT);
+    }
+    assert!((1..150).contains(&inline), "the event loop has made {inline} pages");
 }

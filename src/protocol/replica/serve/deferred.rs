@@ -6,6 +6,7 @@
 
 use crate::outgoing::{Outgoing, Remote, To};
 use quorate_core::types::{ClientProcess, Epoch, ReplicaId};
+use quorate_message::stream::Page;
 use quorate_message::{PeerMessage, ToClient};
 use quorate_state::Work;
 use std::fmt;
@@ -13,12 +14,20 @@ use std::fmt;
 /// An answer that is not computed yet.
 pub struct DeferredAnswer {
     to: Remote,
+    is_page: bool,
     make: Box<dyn FnOnce() -> (Work, Vec<Outgoing>) + Send>,
     /// The messages, if a simulation has computed them early.
     pub(crate) made: Vec<Outgoing>,
 }
 
 impl DeferredAnswer {
+    fn new(
+        to: Remote,
+        make: impl FnOnce() -> (Work, Vec<Outgoing>) + Send + 'static,
+    ) -> DeferredAnswer {
+        DeferredAnswer { to, is_page: false, make: Box::new(make), made: Vec::new() }
+    }
+
     pub(crate) fn to_client(
         client: ClientProcess,
         make: impl FnOnce() -> Vec<ToClient> + Send + 'static,
@@ -36,7 +45,19 @@ impl DeferredAnswer {
             let outgoing = |message| Outgoing::Client(client, message);
             (work, messages.into_iter().map(outgoing).collect())
         };
-        DeferredAnswer { to: Remote::Client(client), make: Box::new(make), made: Vec::new() }
+        DeferredAnswer::new(Remote::Client(client), make)
+    }
+
+    /// Creates the next page of a stream, which also returns its work.
+    pub(crate) fn page(
+        client: ClientProcess,
+        make: impl FnOnce() -> (Work, Page) + Send + 'static,
+    ) -> DeferredAnswer {
+        let make = move || {
+            let (work, page) = make();
+            (work, vec![ToClient::Page(page)])
+        };
+        DeferredAnswer { is_page: true, ..DeferredAnswer::to_query(client, make) }
     }
 
     /// Creates an answer to a replica in this epoch.
@@ -49,11 +70,16 @@ impl DeferredAnswer {
             let outgoing = |message| Outgoing::Peer(To::Peer(replica), epoch, Box::new(message));
             (Work(0), make().into_iter().map(outgoing).collect())
         };
-        DeferredAnswer { to: Remote::Replica(replica), make: Box::new(make), made: Vec::new() }
+        DeferredAnswer::new(Remote::Replica(replica), make)
     }
 
     pub fn to(&self) -> Remote {
         self.to
+    }
+
+    /// Whether it belongs to a watch. Pages must stay in order, but other answers may overtake them.
+    pub fn is_page(&self) -> bool {
+        self.is_page
     }
 
     /// Computes the messages to send.
@@ -70,8 +96,9 @@ impl DeferredAnswer {
 
     #[cfg(feature = "testing")]
     pub(crate) fn made_early(self) -> DeferredAnswer {
-        let (to, (work, made)) = (self.to, self.make_counted());
-        DeferredAnswer { to, make: Box::new(move || (work, Vec::new())), made }
+        let DeferredAnswer { to, is_page, .. } = self;
+        let (work, made) = self.make_counted();
+        DeferredAnswer { to, is_page, make: Box::new(move || (work, Vec::new())), made }
     }
 }
 

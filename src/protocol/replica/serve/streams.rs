@@ -5,11 +5,15 @@
 //!
 //! The event loop makes cheap pages itself. The worker makes the others, and the replica does not learn where
 //! they end. So a deferred page uses up all credit, and the client's next grant tells the position.
+//!
+//! Pages are not paid from the budget for the client's requests. Otherwise watches that catch up would use it up, and
+//! the client's lease renewals would wait until it has lost its locks. Instead, the event loop gives the pages of each
+//! client a small share of its time, and the worker has a budget for the rest.
 
 use super::deferred::DeferredAnswer;
 use super::reads::{PLAIN_READ, WORK_PER_STEP};
 use super::watches::{WatchId, Watches};
-use crate::{Notice, Replica};
+use crate::Replica;
 use quorate_core::types::{ClientId, ClientProcess, Instant, RateLimit, RequestNumber, Span};
 use quorate_core::wire::{self, Blob, List};
 use quorate_message::stream::{Grant, MAX_CREDIT, Page, STREAM_LIFETIME, StreamId, StreamedEvent};
@@ -28,7 +32,13 @@ const LIMIT: Usage = Usage { streams: 1 << 14, bytes: 32 << 20 };
 /// The work above which a page is deferred.
 const MAX_INLINE_WORK: Work = Work(WORK_PER_STEP.0 / 2);
 
-/// The work that uses one byte of credit. It bounds what a stream costs before a grant waits for the budget (LI-2).
+/// The event loop spends at most one sixteenth of its time on the pages of a client. The worker makes the others.
+const INLINE_SHARE: u64 = 16;
+
+/// How far a client's pages may run ahead of that share.
+const INLINE_RESERVE: Span = Span::milliseconds(250);
+
+/// The work that uses one byte of credit. It bounds what a stream costs before the client must ask for more.
 const WORK_PER_CREDIT: u64 = 8;
 
 /// Average time between two pages of one client that no grant has asked for. Later pages have more events each.
@@ -49,6 +59,14 @@ impl Usage {
     fn has_room(self, bytes: usize, limit: Usage) -> bool {
         self.streams < limit.streams && self.bytes + bytes <= limit.bytes
     }
+}
+
+/// What the streams of one client have recently cost the event loop.
+#[derive(Default)]
+struct Rates {
+    pages: RateLimit,
+    /// The work beyond that of a plain read, which `pages` covers.
+    inline_work: RateLimit,
 }
 
 struct Stream {
@@ -81,7 +99,7 @@ pub(super) struct Streams {
     usage: BTreeMap<ClientId, Usage>,
     total: Usage,
     /// Of the clients that have streams.
-    page_rates: BTreeMap<ClientId, RateLimit>,
+    rates: BTreeMap<ClientId, Rates>,
     /// The streams that wait for their turn.
     delayed: BTreeSet<(Instant, StreamKey)>,
 }
@@ -109,7 +127,7 @@ impl Streams {
     /// A grant pays only for the page that answers it (LI-2), and one write can wake all streams of a client.
     fn take_turn(&mut self, key: StreamKey, stream: &mut Stream, now: Instant) -> bool {
         if stream.turn.is_none() && !stream.owes_page {
-            let rate = self.page_rates.entry(key.0.client).or_default();
+            let rate = &mut self.rates.entry(key.0.client).or_default().pages;
             rate.charge(now, PAGE_INTERVAL);
             let wait = rate.excess(now, PAGE_INTERVAL.times(LIMIT_EACH.streams as u64));
             if wait > Span::ZERO {
@@ -120,6 +138,17 @@ impl Streams {
         }
         stream.turn.take_if(|turn| *turn <= now);
         stream.turn.is_none() || stream.owes_page
+    }
+
+    /// Whether the event loop may try to make another page for this client.
+    fn may_work_inline(&self, client: ClientId, now: Instant) -> bool {
+        let rates = self.rates.get(&client);
+        rates.is_none_or(|rates| rates.inline_work.excess(now, INLINE_RESERVE) == Span::ZERO)
+    }
+
+    fn charge_inline_work(&mut self, client: ClientId, work: Work, now: Instant) {
+        let cost = work.minus(PLAIN_READ).time().times(INLINE_SHARE);
+        self.rates.entry(client).or_default().inline_work.charge(now, cost);
     }
 
     fn grant(&mut self, from: ClientProcess, grant: Grant, now: Instant) -> Result<(), Reject> {
@@ -182,7 +211,7 @@ impl Streams {
         }
         if self.usage[&client] == Usage::default() {
             self.usage.remove(&client);
-            self.page_rates.remove(&client);
+            self.rates.remove(&client);
         }
     }
 
@@ -249,9 +278,7 @@ impl Replica {
                 continue;
             }
             let (awaited, work) = self.send_page(to, &mut stream);
-            if work > PLAIN_READ {
-                self.out.notice(Notice::Worked(to.client, work.minus(PLAIN_READ).time()));
-            }
+            self.reads.streams.charge_inline_work(to.client, work, now);
             spent = spent.plus(work.max(PLAIN_READ));
             self.reads.streams.put_back(key, stream, granted, awaited);
         }
@@ -265,26 +292,27 @@ impl Replica {
         let empty = Page { stream: id, epoch, spent, from, events, through, is_refused: false };
         let max_bytes = stream.limit.saturating_sub(spent).min(self.epoch.parameters.result_bytes);
         if max_bytes == 0 {
-            let message = ToClient::Page(empty);
             if owes_page && stream.is_deferred {
-                self.out.defer_answer(DeferredAnswer::to_client(to, move || vec![message]));
+                self.out.defer_answer(DeferredAnswer::page(to, move || (Work(0), empty)));
             } else if owes_page {
-                self.out.reply(to, message);
+                self.out.reply(to, ToClient::Page(empty));
             }
             return (AWAITS_GRANT, Work(0));
         }
         let reader = self.executor.state().reader();
         let read = move |topic: &Topic, cap| reader.changes(cap, to.client, topic, from, max_bytes);
-        let Some((changes, work)) = read(&stream.topic, MAX_INLINE_WORK) else {
+        let may_work_inline = self.reads.streams.may_work_inline(to.client, self.now.instant);
+        let inline = if may_work_inline { read(&stream.topic, MAX_INLINE_WORK) } else { None };
+        let Some((changes, work)) = inline else {
             (stream.spent, stream.is_deferred) = (spent.saturating_add(MAX_CREDIT), true);
             let (topic, empty) = (stream.topic.clone(), Page { spent: stream.spent, ..empty });
             // A page may have to pass all changes of the largest operation.
             let cap = Work::of_time(self.epoch.parameters.operation_work);
-            self.out.defer_answer(DeferredAnswer::to_query(to, move || {
+            self.out.defer_answer(DeferredAnswer::page(to, move || {
                 let (changes, work) = read(&topic, cap).unwrap_or((None, cap));
-                (work, vec![ToClient::Page(fill_page(empty, changes.as_ref(), is_carrier))])
+                (work, fill_page(empty, changes.as_ref(), is_carrier))
             }));
-            return (AWAITS_GRANT, MAX_INLINE_WORK);
+            return (AWAITS_GRANT, if may_work_inline { MAX_INLINE_WORK } else { Work(0) });
         };
         let mut page = fill_page(empty, changes.as_ref(), is_carrier);
         // An empty answer to a grant is free, so that it causes no further grant.
