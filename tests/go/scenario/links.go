@@ -113,6 +113,20 @@ func list(ctx context.Context, client *clientv3.Client) error {
 	return err
 }
 
+// Receives what fill has written as the events of a watch.
+func watchHistory(ctx context.Context, client *clientv3.Client) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	received := 0
+	for response := range client.Watch(ctx, fillPrefix, clientv3.WithPrefix(), clientv3.WithRev(1)) {
+		received += len(response.Events)
+		if received >= *keys {
+			return nil
+		}
+	}
+	return fmt.Errorf("the watch has ended after %d events of %d", received, *keys)
+}
+
 func fill(client *clientv3.Client) report {
 	for number := range *keys {
 		_, err := client.Put(context.Background(), fmt.Sprint(fillPrefix, number), randomValue(*valueBytes))

@@ -22,12 +22,12 @@ import (
 
 var (
 	applications = flag.String("applications", "", "NAMESPACE=HOST:PORT for each application, separated by commas: its network namespace, and its server")
-	operation    = flag.String("operation", "write", "fill, write, big-put or list; for several applications: busy or idle")
+	operation    = flag.String("operation", "write", "fill, write, big-put, list or watch; for several applications: busy or idle")
 	rate         = flag.Int("rate", 10, "puts per second")
 	inFlight     = flag.Int("in-flight", 2, "maximum puts in flight")
 	keys         = flag.Int("keys", 20, "number of keys")
 	valueBytes   = flag.Int("value-bytes", 100, "size of a value")
-	duration     = flag.Duration("duration", 10*time.Second, "duration of the puts; for big-put and list, the time limit")
+	duration     = flag.Duration("duration", 10*time.Second, "duration of the puts; for big-put, list and watch, the time limit")
 )
 
 // For everything but -duration.
@@ -63,6 +63,8 @@ func run(clients []*clientv3.Client) report {
 		return writeBeside(clients[0], bigPut)
 	case "list":
 		return writeBeside(clients[0], list)
+	case "watch":
+		return writeBeside(clients[0], watchHistory)
 	case "busy":
 		return busy(clients)
 	case "idle":

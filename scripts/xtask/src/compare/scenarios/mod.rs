@@ -39,6 +39,7 @@ pub enum Scenario {
     SlowBackup,
     BigPuts,
     SlowList,
+    SlowWatch,
     Dark,
     Busy,
     Down,

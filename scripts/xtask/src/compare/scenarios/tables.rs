@@ -29,6 +29,9 @@ fn describe(scenario: Scenario) -> (&'static str, &'static [(&'static str, &'sta
         Scenario::SlowList => {
             ("an application at 10 Mbit/s lists 5 MB", &[("request_s", "the list, s"), TRAFFIC])
         }
+        Scenario::SlowWatch => {
+            ("an application at 10 Mbit/s watches 5 MB", &[("request_s", "the events, s"), TRAFFIC])
+        }
         Scenario::Dark => ("the primary's host goes dark", &[PAUSE]),
         Scenario::Busy => ("50 puts/s", BUSY),
         Scenario::Down => ("50 puts/s, Oregon is down", BUSY),

@@ -47,7 +47,8 @@ impl Trial {
             Scenario::CatchUp => self.catch_up(testbed),
             Scenario::SlowBackup => slow_backup(testbed),
             Scenario::BigPuts => big_puts(testbed),
-            Scenario::SlowList => slow_list(testbed),
+            Scenario::SlowList => slow_read(testbed, "list"),
+            Scenario::SlowWatch => slow_read(testbed, "watch"),
             Scenario::Dark => dark(testbed),
             Scenario::Busy => busy(testbed),
             Scenario::Down => {
@@ -116,11 +117,12 @@ fn big_puts(testbed: &Testbed) -> Result<Value> {
     load(testbed, "-operation write -rate 10 -in-flight 8 -value-bytes 1000000 -duration 20s")
 }
 
-fn slow_list(testbed: &mut Testbed) -> Result<Value> {
+fn slow_read(testbed: &mut Testbed, operation: &str) -> Result<Value> {
     load(testbed, "-operation fill -keys 80 -value-bytes 62500")?;
     APPLICATION.limit(10)?;
     testbed.restart_gateways()?;
-    load_with_traffic(testbed, "-operation list -keys 80 -rate 2 -duration 40s", &[APPLICATION])
+    let arguments = format!("-operation {operation} -keys 80 -rate 2 -duration 40s");
+    load_with_traffic(testbed, &arguments, &[APPLICATION])
 }
 
 /// New puts keep starting, so the pause does not include the timeout of a put that was lost.
