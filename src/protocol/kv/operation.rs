@@ -460,8 +460,8 @@ pub enum KvRefusal {
     Policy(#[from] PolicyError),
     /// The data of the party's limited clients would exceed their common limit.
     #[error(
-        "the data of this party's limited clients would exceed {limit} bytes: delete keys, give this \
-         client its own quota with 'quorate client rights', or raise 'quorate config set party_percent'"
+        "the data of this party's limited clients would exceed {limit} bytes: delete keys, or \
+         raise 'quorate config set party_percent'"
     )]
     PartyQuota {
         /// The maximum, in bytes.

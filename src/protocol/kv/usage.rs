@@ -61,8 +61,8 @@ fn party_bytes(snapshot: &Snapshot<'_>, owner: &Owner) -> u64 {
     stored.and_then(|value| wire::decode(value.read(), 8).ok()).unwrap_or(0)
 }
 
-/// Requires that the client of an operation stays within its quota. `added` has the bytes that the data of each
-/// client gains or loses. An operation that does not add to a quota needs no room in it.
+/// Requires that the client of an operation stays within its own quota, and within that of its party. `added` has
+/// the bytes that the data of each client gains or loses. An operation that does not add to a quota needs no room in it.
 pub(super) fn require_room(
     snapshot: &Snapshot<'_>,
     context: &Context,
@@ -70,7 +70,7 @@ pub(super) fn require_room(
 ) -> Result<(), KvRefusal> {
     let Some(own) = added.get(&context.client).filter(|own| **own > 0) else { return Ok(()) };
     if let Some(limit) = context.space.client {
-        return Usage::of(snapshot, context.client).require_room(own.unsigned_abs(), limit);
+        Usage::of(snapshot, context.client).require_room(own.unsigned_abs(), limit)?;
     }
     let Some(limit) = context.space.party else { return Ok(()) };
     let is_counted = |usage: &Usage| usage.party.as_ref() == Some(&context.owner);

@@ -52,7 +52,7 @@ pub fn rights(granted: &Rights) -> String {
         max_rate.map_or("no rate limit".into(), |rate| format!("at most {rate} writes a second")),
     );
     parts.push(match max_bytes {
-        Some(bytes) => format!("a quota of {bytes} bytes"),
+        Some(bytes) => format!("a quota of {bytes} bytes within its party's quota"),
         None if granted.use_party_quota() => "shares its party's quota".into(),
         None => "no quota".into(),
     });

@@ -118,7 +118,9 @@ pub fn new_party(options: &PartyOptions, output: &Path) -> Result<PartyFile, Fou
     require_address(&options.address).map_err(FoundingError::Option)?;
     // TOML has no larger integers.
     if options.max_bytes.is_some_and(|bytes| i64::try_from(bytes).is_err()) {
-        return Err(FoundingError::Option("--max-bytes is too large: omit it for no quota".into()));
+        return Err(FoundingError::Option(
+            "--max-bytes is too large: omit it to have only the party's quota".into(),
+        ));
     }
     if let Some(Err(reason)) = options.admin_key.map(PublicKey::listed) {
         return Err(FoundingError::Option(format!("invalid admin key: {reason}")));

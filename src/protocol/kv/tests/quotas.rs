@@ -33,15 +33,28 @@ fn clients_of_a_party_share_a_quota() {
 }
 
 #[test]
-fn client_with_all_rights_or_its_own_quota_leaves_that_of_its_party() {
-    for exempt in [Rights::default(), Rights { max_bytes: Some(20_000), ..rights("k", true) }] {
+fn only_client_with_all_rights_and_no_quota_leaves_that_of_its_party() {
+    let mut store = limited();
+    store.set_rights(ACME, Rights::default());
+    assert_eq!([ACME, ACME].map(|client| store.put(client, "k3", VALUE)), [Ok(()), Ok(())]);
+    assert_eq!(store.put(ACME_TOO, "k4", VALUE), Ok(()));
+    store.run(ACME_TOO, &KvOperation::delete(b"k4")).expect("a deletion");
+    store.set_rights(ACME, rights("k", true));
+    assert_eq!(store.put(ACME, "k5", ""), FULL, "its keys count again");
+}
+
+#[test]
+fn quota_of_a_client_applies_in_addition_to_that_of_its_party() {
+    for granted in [rights("k", true), Rights::default()] {
         let mut store = limited();
-        store.set_rights(ACME, exempt);
-        assert_eq!([ACME, ACME].map(|it| store.put(it, "k3", VALUE)), [Ok(()), Ok(())]);
-        assert_eq!(store.put(ACME_TOO, "k4", VALUE), Ok(()));
-        store.run(ACME_TOO, &KvOperation::delete(b"k4")).expect("a deletion");
-        store.set_rights(ACME, rights("k", true));
-        assert_eq!(store.put(ACME, "k5", ""), FULL, "its keys count again");
+        store.set_rights(ACME, Rights { max_bytes: Some(40_000), ..granted.clone() });
+        assert_eq!(store.put(ACME, "k3", VALUE), FULL);
+        assert_eq!(store.put(ACME, "k4", ""), Ok(()));
+        assert_eq!(store.put(ACME_TOO, "k3", VALUE), FULL, "its keys still count for the party");
+
+        store.run(ACME_TOO, &KvOperation::delete(b"k2")).expect("a deletion");
+        store.set_rights(ACME, Rights { max_bytes: Some(5_000), ..granted });
+        assert_eq!(store.put(ACME, "k3", VALUE), Err(KvRefusal::Quota { limit: 5_000 }));
     }
 }
 

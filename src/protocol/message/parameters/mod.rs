@@ -64,7 +64,7 @@ parameters! {
     result_bytes: Size(u64) = (1_536 + 64) << 10,
     /// Maximum bytes of all keys and values.
     data_bytes: Size(u64) = 2 << 30,
-    /// Percentage of `data_bytes` for all clients of a party that have neither all rights nor their own quota (CM-12).
+    /// Percentage of `data_bytes` for all clients of a party together; one with all rights and no quota is exempt (CM-12).
     party_percent: Count(u64) = 25,
     /// Bytes of earlier values, above which the oldest are deleted.
     history_bytes: Size(u64) = 512 << 20,
