@@ -109,22 +109,17 @@ fn send(recorder: &mut Recorder, client: u32, operation: &[u8]) -> u64 {
 
 /// The vote with which the only administrator changes a client.
 fn approved(recorder: &Recorder, serial: u64, change: ClientChange) -> Vec<u8> {
-    approved_by_last((&recorder.solo.genesis.admins, 0), recorder, serial, Change::Client(change))
+    approved_by_last(&recorder.solo.genesis.admins, recorder, serial, Change::Client(change))
 }
 
 /// The vote of the last of these administrators, whose keys count down from 99.
-fn approved_by_last(
-    (admins, admins_version): (&Admins, u64),
-    recorder: &Recorder,
-    serial: u64,
-    change: Change,
-) -> Vec<u8> {
+fn approved_by_last(admins: &Admins, recorder: &Recorder, serial: u64, change: Change) -> Vec<u8> {
     let last = admins.names.len() - 1;
     let mut signed = SignedProposal::new(ChangeProposal {
         id: ProposalId { proposer: admins.names[last].clone(), serial },
         expires: Timestamp(recorder.solo.wall().0 + Span::seconds(60).0),
         admins: admins.clone(),
-        admins_version,
+        basis: quorate_execution::basis_of(recorder.solo.replica().state()),
         changes: vec![change].into(),
     });
     let key = client_key(99 - last as u32);
@@ -609,7 +604,7 @@ fn client_filter_shows_what_others_did_to_the_client() {
     send(&mut recorder, 0, &vote);
     let dune = AdminRequest::new("dune".parse().expect("a name"), &client_key(98));
     let mut admins = recorder.solo.genesis.admins.clone();
-    let vote = approved_by_last((&admins, 0), &recorder, 2, Change::SetAdmin(dune.clone()));
+    let vote = approved_by_last(&admins, &recorder, 2, Change::SetAdmin(dune.clone()));
     send(&mut recorder, 0, &vote);
     admins.names.0.push(dune.name.clone());
     admins.keys.0.push(dune.key);
@@ -621,7 +616,7 @@ fn client_filter_shows_what_others_did_to_the_client() {
     ));
     let add = Change::Client(ClientChange::Add { request, rights: from });
     for (serial, change) in [(1, add), (2, Change::RemoveAdmin(dune.name))] {
-        let vote = approved_by_last((&admins, 1), &recorder, serial, change);
+        let vote = approved_by_last(&admins, &recorder, serial, change);
         send(&mut recorder, 0, &vote);
     }
     let auditor = Auditor::of(&recorder.solo);

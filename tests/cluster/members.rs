@@ -49,16 +49,18 @@ impl Admin {
     }
 
     async fn propose(&self, change: Change) -> ProposalStatus {
-        let Overview { admins, admins_version, next_serials, time, .. } = self.overview().await;
+        let Overview { admins, basis, next_serials, time, .. } = self.overview().await;
         let id = ProposalId { proposer: admins.names[0].clone(), serial: next_serials[0] };
         let (expires, changes) = (Timestamp(time.0 + 3_600_000_000), vec![change].into());
         let mut signed =
-            SignedProposal::new(ChangeProposal { id, expires, admins, admins_version, changes });
+            SignedProposal::new(ChangeProposal { id, expires, admins, basis, changes });
         signed.vote(Verdict::Approve, &self.cluster, &self.key);
-        let Response::Voted(standing) = self.send(Command::Vote(signed)).await else {
-            panic!("no vote")
-        };
-        standing.status
+        let result = within("a vote", self.client.command(&Command::Vote(signed))).await;
+        match result.expect("an answer") {
+            Ok(Response::Voted(standing)) => standing.status,
+            Ok(other) => panic!("no vote: {other:?}"),
+            Err(not_opened) => ProposalStatus::Refused(not_opened),
+        }
     }
 
     async fn change(&self, change: Change) {

@@ -17,7 +17,7 @@ use std::path::PathBuf;
 /// List, show, approve or withdraw proposed changes
 ///
 /// The commands 'party', 'member', 'client', 'admin', 'policy' and 'config set' create proposals. A proposal is executed
-/// as soon as enough administrators have approved it.
+/// as soon as enough administrators have approved it. It becomes stale if something that it depends on is changed first.
 #[derive(Subcommand)]
 pub enum Command {
     /// List the open proposals
@@ -192,16 +192,14 @@ impl fmt::Display for ProposalList {
         let mut table = Table::new();
         table.load_style(NOTHING).set_header(["ID", "STATUS", "APPROVED BY", "EXPIRES", "CHANGES"]);
         for report in &self.proposals {
-            let summary = |text: String| text.split("; ").next().unwrap_or_default().to_owned();
-            let changes = report.proposal.changes.iter().map(|change| summary(change.to_string()));
             table.add_row([
                 report.proposal.id.to_string(),
                 report.status_word().into(),
                 report.approvals(),
                 report.proposal.expires.rounded().to_string(),
-                Vec::from_iter(changes).join("\n"),
+                report.titles().join("\n"),
             ]);
         }
-        writeln!(out, "{table}")
+        writeln!(out, "{}", table.trim_fmt())
     }
 }

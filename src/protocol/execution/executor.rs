@@ -5,7 +5,7 @@
 //! into the state's tree. So its digest covers everything that later execution depends on (CP-3).
 
 use super::time_correction::TimeCorrection;
-use crate::governance::{Governance, entries};
+use crate::governance::{Governance, entries, history};
 use crate::next_epoch::NextEpoch;
 use bincode::{Decode, Encode};
 use quorate_core::crypto::PublicKey;
@@ -18,7 +18,7 @@ use quorate_message::epoch::{CONFIGURATION, PROTOCOL};
 use quorate_message::origin::ClientConflict;
 use quorate_message::{
     Batch, ChangeRecord, Command, Configuration, ExecutedOperation, FutureTime, Item, NextKey,
-    Parameters, Reject, ReplyOutcome, Request, TimerReport, VerifiedGenesis, version,
+    Parameters, Reject, ReplyOutcome, Request, Subject, TimerReport, VerifiedGenesis, version,
 };
 use quorate_state::work::{BATCH_CAP, Work};
 use quorate_state::{
@@ -172,7 +172,11 @@ impl Executor {
         for (client, record) in (0..).map(ClientId).zip(clients) {
             state.set_client(client, record, Seq::GENESIS);
         }
-        entries::begin(&mut state, &genesis.admins);
+        let start = Moment { seq: Seq::GENESIS, time: Timestamp::default() };
+        state.with_registry(start, |registry| {
+            entries::begin(registry, &genesis.admins);
+            history::begin(registry, &genesis.cluster());
+        });
         let agreed = Agreed {
             seq: Seq::GENESIS,
             time: Timestamp::default(),
@@ -263,7 +267,7 @@ impl Executor {
                 Item::NextKey(next) => {
                     if self.accepts_next_key(&next.body, self.agreed.time) {
                         executed.planned = true;
-                        self.agreed.next_epoch.announce(&next.body, self.agreed.time);
+                        self.announce(&next.body);
                     }
                     ItemOutcome::Executed
                 }
@@ -291,6 +295,19 @@ impl Executor {
             self.seal(&mut executed);
         }
         executed
+    }
+
+    /// Executes an announcement that has an effect. With its first one, an admitted replica joins.
+    fn announce(&mut self, next: &NextKey) {
+        let Agreed { seq, time, chain, .. } = self.agreed;
+        // An approval to cancel the admission must not remove a member. Nor may an approval to remove a
+        // party leave it this replica (GV-8).
+        if self.agreed.next_epoch.learner(next.replica).is_some() {
+            self.state.with_registry(Moment { seq, time }, |registry| {
+                history::record(registry, chain, vec![Subject::Members].into());
+            });
+        }
+        self.agreed.next_epoch.announce(next, time);
     }
 
     /// Whether a report of timers would have an effect now.
@@ -357,7 +374,12 @@ impl Executor {
         let step = std::mem::replace(&mut self.agreed.time, time).distance(time);
         self.agreed.next_epoch.set_time_back(step);
         let moment = Moment { seq: self.agreed.seq, time };
-        self.state.set_time_back(moment, step, |registry| entries::set_time_back(registry, step));
+        self.state.set_time_back(moment, step);
+        self.state.with_registry(moment, |registry| {
+            entries::set_time_back(registry, step);
+            // The expiry of a proposal is signed, and cannot move. So all proposals so far become stale.
+            history::record(registry, self.agreed.chain, vec![Subject::Time].into());
+        });
         step
     }
 
@@ -419,12 +441,13 @@ impl Executor {
             operations: &request.operations,
         };
         let earlier_changes = executed.changes.len();
+        let chain = self.agreed.chain;
         let Agreed { next_epoch: plan, changes: count, .. } = &mut self.agreed;
         let (current, log) = (&self.configuration, &mut executed.changes);
         let execute_command = |operation: &[u8], registry: &mut Registry<'_>| {
             let command = Command::from_operation(operation)?;
             let command = command.expect("the signatures were verified, so it can be decoded");
-            let mut governance = Governance { registry, plan, current, count, log };
+            let mut governance = Governance { registry, plan, current, chain, count, log };
             Some(wire::encode(&governance.execute(command, request.client, request.key)))
         };
         for result in self.state.execute_with(&moment, reference, execute_command) {

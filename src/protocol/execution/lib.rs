@@ -27,4 +27,5 @@ pub use executor::{
     Agreed, Executed, ExecutedItem, Executor, ItemOutcome, NotAState, OperationReply,
 };
 pub use governance::entries::changes_after;
+pub use governance::history::basis_of;
 pub use next_epoch::NextEpoch;

@@ -161,7 +161,7 @@ impl NextEpoch {
         self.members.iter().find(|planned| planned.member.id == replica)
     }
 
-    fn learner(&self, replica: ReplicaId) -> Option<&Learner> {
+    pub(crate) fn learner(&self, replica: ReplicaId) -> Option<&Learner> {
         self.learners.iter().find(|learner| learner.id == replica)
     }
 
@@ -272,23 +272,21 @@ impl NextEpoch {
         Ok(())
     }
 
-    /// Requires that the plan has this replica, with this name and key (GV-2).
-    fn require_known(&self, replica: &ReplicaRef) -> Result<ReplicaId, CommandRefusal> {
-        let member = self.planned(replica.id).map(|it| (&it.member.name, it.member.identity));
-        let learner = self.learner(replica.id).map(|it| (&it.name, it.identity));
-        match member.or(learner) {
-            None => Err(CommandRefusal::NotAMember(replica.id)),
-            Some(known) if known == (&replica.name, replica.identity) => Ok(replica.id),
-            Some(_) => Err(CommandRefusal::Stale),
+    /// A member of the next epoch, or an admitted replica.
+    pub(crate) fn find(&self, id: ReplicaId) -> Result<ReplicaRef, CommandRefusal> {
+        if let Some(Planned { member, .. }) = self.planned(id) {
+            return Ok(ReplicaRef { id, name: member.name.clone(), identity: member.identity });
         }
+        let learner = self.learner(id).ok_or(CommandRefusal::NotAMember(id))?;
+        Ok(ReplicaRef { id, name: learner.name.clone(), identity: learner.identity })
     }
 
     pub(crate) fn remove(
         &mut self,
-        replica: &ReplicaRef,
+        replica: ReplicaId,
         current: &Configuration,
     ) -> Result<(), CommandRefusal> {
-        let replica = self.require_known(replica)?;
+        self.find(replica)?;
         // Its admission may have replaced another member. The cluster would become smaller unnoticed.
         if self.planned(replica).is_some() && current.member(replica).is_none() {
             return Err(CommandRefusal::Joining(replica));
@@ -309,26 +307,17 @@ impl NextEpoch {
 
     pub(crate) fn move_member(
         &mut self,
-        replica: &ReplicaRef,
+        replica: ReplicaId,
         address: &Blob,
     ) -> Result<(), CommandRefusal> {
         require_address(address)?;
-        let replica = self.require_known(replica)?;
         let planned = self.members.0.iter_mut().find(|planned| planned.member.id == replica);
         planned.ok_or(CommandRefusal::NotAMember(replica))?.member.address = address.clone();
         Ok(())
     }
 
-    pub(crate) fn set_parameters(
-        &mut self,
-        from: &Parameters,
-        to: &Parameters,
-    ) -> Result<(), CommandRefusal> {
-        if *from != self.parameters {
-            return Err(CommandRefusal::Stale);
-        }
-        self.parameters = *to;
-        Ok(())
+    pub(crate) fn set_parameters(&mut self, parameters: Parameters) {
+        self.parameters = parameters;
     }
 
     pub(crate) fn admit(
@@ -336,10 +325,9 @@ impl NextEpoch {
         replica: &ReplicaRef,
         owner: Owner,
         address: &Blob,
-        replaces: Option<&ReplicaRef>,
+        replaces: Option<ReplicaId>,
         current: &Configuration,
     ) -> Result<(), CommandRefusal> {
-        let replaces = replaces.map(|replaced| self.require_known(replaced)).transpose()?;
         let ReplicaRef { id, name, identity } = replica.clone();
         let learner = Learner { id, name, owner, identity, address: address.clone(), replaces };
         require_address(&learner.address)?;

@@ -5,6 +5,7 @@
 pub use super::admins::MAX_ADMINS;
 
 use super::admins::Admins;
+use super::basis::{Basis, Staleness};
 use super::epoch::{Configuration, Contact, Member};
 use super::parameters::Parameters;
 use super::proposal::{Applied, MAX_CHANGES, ProposalId, ProposalStatus, SignedProposal, Standing};
@@ -103,8 +104,8 @@ pub struct Overview {
     /// The agreed time.
     pub time: Timestamp,
     pub admins: Admins,
-    /// How often the administrators have changed.
-    pub admins_version: u64,
+    /// The basis of a proposal that is written now (GV-8).
+    pub basis: Basis,
     /// The serial number of each administrator's next proposal.
     pub next_serials: List<u64>,
 }
@@ -126,17 +127,17 @@ pub enum CommandRefusal {
          {next}: propose the change again"
     )]
     WrongSerial { next: u64 },
-    #[error(
-        "the proposal names other administrators than the current ones, or is from before a correction of the \
-         agreed time, so no vote was recorded: propose the change again"
-    )]
-    Superseded,
+    #[error("the proposal is stale, because {0}. No vote was recorded: propose the change again")]
+    Stale(Staleness),
     #[error("the proposal has expired, or expires in more than 30 days: propose the change again")]
     Expiry,
     #[error("rate limit for commands exceeded; retry in {} ms", retry_after.0.div_ceil(1_000))]
     RateLimited { retry_after: Span },
-    #[error("the change names a value, owner or key that is not the current one: propose it again")]
-    Stale,
+    #[error(
+        "the proposal names administrators, a value, an owner or a key other than the current ones, so no \
+         vote was recorded: propose the change again"
+    )]
+    Misstated,
     #[error(
         "only the owner may do this: a party installs its own keys and those of its clients, and a \
          client can only revoke itself. Administrators pass --admin-key"

@@ -10,6 +10,7 @@
 
 pub mod address;
 mod admins;
+pub mod basis;
 pub mod batch;
 pub mod bodies;
 pub mod certificate;
@@ -38,6 +39,7 @@ pub mod version;
 mod vote;
 
 pub use admins::Admins;
+pub use basis::{Basis, Staleness, Subject};
 pub use batch::{Batch, Item, ItemKey};
 pub use bodies::{
     Author, Body, Checkpoint, ClientNames, Commit, Confirmation, FutureTime, MAX_REPORTED_TIMERS,

@@ -1,9 +1,11 @@
 //! Proposals, and the votes of administrators (GV-2).
 //!
 //! A proposal contains everything that it depends on: the administrators, names and replaced values. So it
-//! is shown from its bytes alone, and one that misstates any of them is never executed.
+//! is shown from its bytes alone, and one that misstates any of them is never opened. It also names its
+//! [`Basis`], so that its approvals count only until one of them changes.
 
 use super::admins::{Admins, MAX_ADMINS};
+use super::basis::{Basis, Staleness};
 use super::command::CommandRefusal;
 use super::parameters::Parameters;
 use super::reject::Reject;
@@ -139,8 +141,8 @@ pub struct ChangeProposal {
     pub expires: Timestamp,
     /// The administrators who decide on it.
     pub admins: Admins,
-    /// How often the administrators had changed before.
-    pub admins_version: u64,
+    /// The state for which it was written (GV-8).
+    pub basis: Basis,
     pub changes: List<Change>,
 }
 
@@ -305,8 +307,8 @@ pub enum ProposalStatus {
     /// Its proposer has withdrawn it.
     Withdrawn,
     Expired,
-    /// The administrators have changed, or the agreed time was set back (TM-6).
-    Superseded,
+    /// The state is no longer the one that its approvers saw (GV-8).
+    Stale(Staleness),
 }
 
 impl ProposalStatus {

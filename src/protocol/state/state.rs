@@ -546,17 +546,16 @@ impl State {
         }
     }
 
-    /// Moves debts and the ends of keys back with the agreed time (TM-6). `protocol` does the same for its entries.
-    pub fn set_time_back(
-        &mut self,
-        at: Moment,
-        step: Span,
-        protocol: impl FnOnce(&mut Registry<'_>),
-    ) {
+    /// Moves debts and the ends of keys back with the agreed time (TM-6).
+    pub fn set_time_back(&mut self, at: Moment, step: Span) {
         self.accounts.set_time_back(&mut self.tree, step, at.seq);
+        self.with_registry(at, |registry| registry.set_time_back(step));
+    }
+
+    /// Changes the protocol's entries outside of a command.
+    pub fn with_registry(&mut self, at: Moment, change: impl FnOnce(&mut Registry<'_>)) {
         let mut registry = Registry::new(&*self.service, &self.tree, at, Span::ZERO);
-        registry.set_time_back(step);
-        protocol(&mut registry);
+        change(&mut registry);
         self.adopt(registry.finish(), at.seq);
     }
 

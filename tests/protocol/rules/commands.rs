@@ -5,7 +5,7 @@ use quorate_core::name::Name;
 use quorate_core::types::{ClientId, RequestNumber, Span, Timestamp};
 use quorate_core::wire::{self, Blob};
 use quorate_message::{
-    Applied, Change, ChangeProposal, ClientChange, ClientRequest, Command, CommandRefusal,
+    Applied, Basis, Change, ChangeProposal, ClientChange, ClientRequest, Command, CommandRefusal,
     CommandResult, Overview, ProposalId, ProposalStatus, ReplyOutcome, Request, Response, Signed,
     SignedProposal, Verdict,
 };
@@ -109,13 +109,24 @@ pub fn signed(
     Command::Vote(signed)
 }
 
-/// A proposal of the only first administrator, with its approval.
+/// A proposal of the only first administrator for the first state, with its approval.
 pub fn approved(cluster: &Cluster, serial: u64, now: Timestamp, change: Change) -> Command {
+    approved_for(Basis::first(&cluster.genesis.cluster()), cluster, serial, now, change)
+}
+
+/// The same for a later state.
+pub fn approved_for(
+    basis: Basis,
+    cluster: &Cluster,
+    serial: u64,
+    now: Timestamp,
+    change: Change,
+) -> Command {
     let proposal = ChangeProposal {
         id: ProposalId { proposer: name("admin-0"), serial },
         expires: Timestamp(now.0 + Span::seconds(86_400).0),
         admins: cluster.genesis.admins.clone(),
-        admins_version: 0,
+        basis,
         changes: vec![change].into(),
     };
     signed(cluster, &proposal, Verdict::Approve, &[&client_key(99)])
@@ -123,10 +134,10 @@ pub fn approved(cluster: &Cluster, serial: u64, now: Timestamp, change: Change) 
 
 /// The only first administrator makes a change.
 pub fn administer(solo: &mut Solo, change: Change) -> Result<Applied, CommandRefusal> {
-    let serial = overview(solo).next_serials[0];
-    let command = approved(solo, serial, solo.wall(), change);
-    match send(solo, &command) {
-        Ok(Response::Voted(standing)) => match standing.status {
+    let Overview { basis, next_serials, .. } = overview(solo);
+    let command = approved_for(basis, solo, next_serials[0], solo.wall(), change);
+    match send(solo, &command)? {
+        Response::Voted(standing) => match standing.status {
             ProposalStatus::Executed(applied) => Ok(applied),
             ProposalStatus::Refused(refusal) => Err(refusal),
             other => panic!("{other:?}"),

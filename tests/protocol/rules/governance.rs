@@ -1,15 +1,18 @@
 //! Attacks of a faulty party and a thief on proposals and ownership (GV, CM-6, CM-11).
 
+mod stale;
+
 use crate::commands::{
     self, administer, key, keys_for, name, overview, party, revoke, send, send_as, set_rights,
     signed,
 };
 use quorate_core::crypto::{SecretKey, Signer};
 use quorate_core::types::{ClientId, ReplicaId, Span, Timestamp};
+use quorate_kv::KvOperation;
 use quorate_message::{
     AdminRequest, Batch, Change, ChangeProposal, ClientChange, Command, CommandRefusal, FutureTime,
     Item, Parameters, PartyKeys, PartyRequest, ProposalId, ProposalStatus, Reject, ReplicaRef,
-    Response, TimerReport, Verdict,
+    Response, Staleness, Subject, TimerReport, Verdict,
 };
 use quorate_replica::Notice;
 use quorate_state::{ClientRefusal, KeyRange, Owner, Policy, PolicyRefusal, Right, Rights};
@@ -35,7 +38,7 @@ fn write(solo: &mut Solo, proposer: &str, changes: Vec<Change>) -> ChangeProposa
         id: ProposalId { proposer: name(proposer), serial },
         expires: Timestamp(overview.time.0 + Span::seconds(60).0),
         admins: overview.admins,
-        admins_version: overview.admins_version,
+        basis: overview.basis,
         changes: changes.into(),
     }
 }
@@ -91,6 +94,11 @@ fn rights(prefix: &str) -> Rights {
     Rights { keys: vec![right].into(), max_rate: Some(10), max_bytes: Some(1_000) }
 }
 
+fn execute(solo: &mut Solo, operation: &KvOperation) {
+    let request = commands::next_request(solo, 0, &client_key(0), &operation.to_bytes());
+    commands::order(solo, &request);
+}
+
 fn is_listed(solo: &Solo, client: u32) -> bool {
     solo.replica().state().client(ClientId(client)).is_some()
 }
@@ -133,7 +141,7 @@ fn votes_do_not_count_for_another_proposal_with_the_same_id() {
 }
 
 #[test]
-fn withdrawn_expired_and_superseded_proposals_are_never_executed() {
+fn withdrawn_expired_and_stale_proposals_are_never_executed() {
     let mut solo = consortium();
     let open = |solo: &mut Solo| {
         let proposal = write(solo, "bolt", revoke_three());
@@ -159,12 +167,18 @@ fn withdrawn_expired_and_superseded_proposals_are_never_executed() {
         Ok(ProposalStatus::Refused(CommandRefusal::Expiry))
     );
 
-    // The same administrators return, with another version.
+    // The same administrators return.
     let (third, unopened) = (open(&mut solo), write(&mut solo, "dune", revoke_three()));
     pass(&mut solo, HONEST, vec![Change::SetNeeded(2)]).expect("allowed");
     pass(&mut solo, HONEST, vec![Change::SetNeeded(3)]).expect("allowed");
-    assert_eq!(approve(&mut solo, &third, &ALL), Ok(ProposalStatus::Superseded));
-    assert_eq!(approve(&mut solo, &unopened, &ALL), Err(CommandRefusal::Superseded));
+    assert_eq!(
+        approve(&mut solo, &third, &ALL),
+        Ok(ProposalStatus::Stale(Staleness::Changed(Subject::Admins)))
+    );
+    assert_eq!(
+        approve(&mut solo, &unopened, &ALL),
+        Err(CommandRefusal::Stale(Staleness::Changed(Subject::Admins)))
+    );
     assert!(is_listed(&solo, 3));
 }
 
@@ -212,14 +226,15 @@ fn only_enough_approvals_under_the_current_key_of_an_approver_retry() {
     pass(&mut solo, by, vec![own]).expect("allowed");
     let rotation = Change::Client(rotate(&solo, "bolt", party("bolt"), 70));
     pass(&mut solo, &["bolt"], vec![rotation]).expect("the owner");
-    let proposal = write(&mut solo, "bolt", vec![Change::Remove(replica(7, "new"))]);
+    let proposal = write(&mut solo, "bolt", set_policy(&None, &Some(Policy::Owned)));
+    execute(&mut solo, &KvOperation::put(b"p/obstacle", b""));
     assert!(matches!(approve(&mut solo, &proposal, by), Ok(ProposalStatus::Blocked(_))));
-    pass(&mut solo, HONEST, vec![admit(7, "new")]).expect("allowed");
+    execute(&mut solo, &KvOperation::delete(b"p/obstacle"));
     let mut is_executed = |seed, verdict, voters: &[&str]| {
         let keys: Vec<SecretKey> = voters.iter().copied().map(admin_key).collect();
         let command = signed(&solo, &proposal, verdict, &keys.iter().collect::<Vec<_>>());
         send_as(&mut solo, 4, &key(seed), &command).expect("open");
-        solo.replica().agreed().next_epoch.learners().is_empty()
+        !solo.replica().state().policies().is_empty()
     };
     assert!(!is_executed(70, Verdict::Withdraw, &["dune"]));
     assert!(!is_executed(70, Verdict::Approve, &["bolt"]));
@@ -274,9 +289,9 @@ fn proposal_that_misstates_anything_is_not_executed() {
     let mut solo = consortium();
     let mut alone = write(&mut solo, "dune", revoke_three());
     alone.admins.needed = 1;
-    assert_eq!(approve(&mut solo, &alone, &["dune"]), Err(CommandRefusal::Superseded));
+    assert_eq!(approve(&mut solo, &alone, &["dune"]), Err(CommandRefusal::Misstated));
     let as_owner = vec![Change::Client(revoke("client-3", party("dune")))];
-    assert_eq!(pass(&mut solo, &["dune"], as_owner), Err(CommandRefusal::Stale));
+    assert_eq!(pass(&mut solo, &["dune"], as_owner), Err(CommandRefusal::Misstated));
     // This would be shown as a change of nothing.
     let (to, none) = (Parameters { data_bytes: 1, ..solo.genesis.parameters }, rights("x"));
     for lie in [
@@ -288,19 +303,24 @@ fn proposal_that_misstates_anything_is_not_executed() {
             to: none,
         }),
     ] {
-        assert_eq!(pass(&mut solo, HONEST, vec![lie]), Err(CommandRefusal::Stale));
+        assert_eq!(pass(&mut solo, HONEST, vec![lie]), Err(CommandRefusal::Misstated));
     }
+    // The second change would be shown as a change of nothing, and undo the first one.
+    let from = solo.genesis.parameters;
+    let twice = [to, from].map(|to| Change::SetParameters { from, to });
+    assert_eq!(pass(&mut solo, HONEST, twice.into()), Err(CommandRefusal::Misstated));
 }
 
 /// GV-4
 #[test]
 fn blocked_proposal_changes_nothing_and_only_a_new_approval_retries_it() {
     let mut solo = consortium();
-    let changes = [revoke_three(), vec![Change::Remove(replica(7, "new"))]].concat();
+    let changes = [revoke_three(), set_policy(&None, &Some(Policy::Owned))].concat();
+    execute(&mut solo, &KvOperation::put(b"p/obstacle", b""));
     let proposal = write(&mut solo, "bolt", changes);
-    let blocked = Ok(ProposalStatus::Blocked(CommandRefusal::NotAMember(ReplicaId(7))));
+    let blocked = Ok(ProposalStatus::Blocked(PolicyRefusal::NotEmpty.into()));
     assert_eq!(approve(&mut solo, &proposal, HONEST), blocked);
-    pass(&mut solo, HONEST, vec![admit(7, "new")]).expect("allowed");
+    execute(&mut solo, &KvOperation::delete(b"p/obstacle"));
     assert_eq!(approve(&mut solo, &proposal, HONEST), blocked, "any client can copy these votes");
     assert!(is_listed(&solo, 3));
     assert!(matches!(approve(&mut solo, &proposal, &["dune"]), Ok(ProposalStatus::Executed(_))));
@@ -482,9 +502,16 @@ fn correction_of_the_agreed_time_revives_and_extends_no_proposal() {
     let correction = Batch::new(solo.wall(), reports);
     solo.decide(0, seq, &correction);
     assert_eq!(solo.replica().agreed().time, solo.wall());
-    assert_eq!(approve(&mut solo, &never_opened, &ALL), Err(CommandRefusal::Superseded));
+    let corrected = Staleness::Changed(Subject::Time);
+    assert_eq!(
+        approve(&mut solo, &never_opened, &ALL),
+        Err(CommandRefusal::Stale(corrected.clone()))
+    );
     for proposal in &proposals {
-        assert_eq!(approve(&mut solo, proposal, &ALL), Ok(ProposalStatus::Superseded));
+        assert_eq!(
+            approve(&mut solo, proposal, &ALL),
+            Ok(ProposalStatus::Stale(corrected.clone()))
+        );
     }
     assert_eq!(pass(&mut solo, &ALL[1..], revoke_three()), Ok(()));
 
@@ -512,7 +539,7 @@ fn consent_policy_changes_only_with_its_own_consent() {
     for misstated in [None, Some(Policy::Owned), consent(1, &["cora", "dune"])] {
         assert_eq!(
             pass(&mut solo, HONEST, set_policy(&misstated, &None)),
-            Err(CommandRefusal::Stale)
+            Err(CommandRefusal::Misstated)
         );
     }
     let [weaken, lift] = [consent(1, &["cora"]), None].map(|to| {
@@ -523,7 +550,7 @@ fn consent_policy_changes_only_with_its_own_consent() {
     assert!(matches!(approve(&mut solo, &lift, &["dune"]), Ok(ProposalStatus::Executed(_))));
     assert_eq!(
         approve(&mut solo, &weaken, &["dune"]),
-        Ok(ProposalStatus::Blocked(CommandRefusal::Stale))
+        Ok(ProposalStatus::Stale(Staleness::Changed(Subject::Policy("p/".into()))))
     );
     assert_eq!(solo.replica().state().policies(), []);
 }

@@ -1,6 +1,6 @@
 //! Tests of changes of members, and of new members (EP-10 to EP-14).
 
-use crate::commands::{administer, approved, send};
+use crate::commands::{administer, approved, approved_for, overview, send};
 use quorate_core::crypto::Ed25519;
 use quorate_core::name::Name;
 use quorate_core::types::{
@@ -52,7 +52,8 @@ fn finish_epoch(solo: &mut Solo, members: std::ops::Range<u16>) -> Vec<Arc<Epoch
 fn refused_proposal_has_no_effect_later() {
     let mut solo = Solo::of(6, 1);
     administer(&mut solo, Change::Remove(replica(5))).expect("allowed");
-    let second = approved(&solo, 2, solo.wall(), Change::Remove(replica(4)));
+    let basis = overview(&mut solo).basis;
+    let second = approved_for(basis, &solo, 2, solo.wall(), Change::Remove(replica(4)));
     let refused = send(&mut solo, &second);
     finish_epoch(&mut solo, 0..5);
     assert_eq!(solo.epoch.number(), Epoch(1));
@@ -343,7 +344,8 @@ fn epoch_proof_has_quorum_of_the_epoch_that_ends() {
 }
 
 fn change(world: &mut World, number: u64, change: Change) {
-    let command = approved(&world.cluster, number, world::START_TIME, change);
+    let basis = quorate_execution::basis_of(world.replica(1).state());
+    let command = approved_for(basis, &world.cluster, number, world::START_TIME, change);
     let request = world.request(3, number, number - 1, &[&command.to_operation()]);
     world.submit_to_all(&request);
     world.pass(Span::seconds(1));

@@ -363,7 +363,7 @@ fn changed_receipt_of_admin_operation_is_invalid_or_true() {
         id,
         expires: Timestamp(0),
         admins: admins.clone(),
-        admins_version: 0,
+        basis: quorate_message::Basis::first(&store.cluster.epoch.cluster()),
         changes,
     };
     let (digest, mut signed) = (proposal.digest(), SignedProposal::new(proposal));
@@ -373,9 +373,10 @@ fn changed_receipt_of_admin_operation_is_invalid_or_true() {
         &command.to_operation(),
         &format!(
             r#"type: vote proposal: "admin-0/7" digest: {digest} expires: 1970-01-01T00:00:00Z
-            claimed admins: names: - "admin-0" keys: - {} needed: 1 admins version: 0
+            claimed admins: names: - "admin-0" keys: - {} needed: 1 basis: position: 0 chain: {}
             changes: - "require 2 approvals for each change" approvals: - "admin-0" withdrawals: none"#,
             key(13),
+            store.cluster.epoch.cluster().0,
         ),
         r#"type: refused reason: "a cluster must have 4 to 100 replicas""#,
     );
@@ -405,7 +406,7 @@ fn changed_receipt_of_admin_operation_is_invalid_or_true() {
         end: None,
         time: Timestamp(0),
         admins,
-        admins_version: 0,
+        basis: quorate_message::Basis::first(&store.cluster.epoch.cluster()),
         next_serials: vec![1].into(),
     })));
     let file = store.execute(&command.to_operation(), client_key()).to_bytes();

@@ -149,7 +149,7 @@ pub enum RefusedError {
     AlreadyExecuted,
     #[error(
         "{}: {id} is not open yet, because its proposer's next serial number is {next}. It can \
-         still be executed until {expires}, unless the administrators change: submit this file again as \
+         still be executed until {expires}, unless it becomes stale: submit this file again as \
          soon as 'quorate proposal list' shows it",
         if *is_withdrawal { "NOT withdrawn" } else { "no vote was recorded" }
     )]

@@ -39,7 +39,7 @@ impl Proposer {
             id: ProposalId { proposer: proposer.clone(), serial: overview.next_serials[index] },
             expires: Timestamp(overview.time.0.saturating_add(self.lifetime.0)),
             admins: admins.clone(),
-            admins_version: overview.admins_version,
+            basis: overview.basis,
             changes: plan(Planner { overview, file, proposer })?.into(),
         };
         if proposal.changes.len() > MAX_CHANGES {

@@ -17,7 +17,7 @@ use serde::{Serialize, Serializer};
 /// Changes with a longer description may scroll out of sight, so they are repeated in short.
 const SCREEN_BYTES: usize = 1_000;
 
-/// Maximum length of a line in that repetition.
+/// Maximum length of a line in that repetition, and in a list.
 const SHORT_LINE_BYTES: usize = 160;
 
 /// A proposal, with what is known about it.
@@ -55,7 +55,11 @@ impl ProposalReport {
         let after = powers.after(&self.proposal);
         let (consequences, known) = (after.consequences(), powers.consequences().warnings);
         let mut warnings = warnings::of(&self.proposal, |client| after.owner_of(client).cloned());
-        warnings.extend(consequences.warnings.iter().filter(|it| !known.contains(it)).cloned());
+        for warning in &consequences.warnings {
+            if !known.contains(warning) && !warnings.contains(warning) {
+                warnings.push(warning.clone());
+            }
+        }
         ProposalReport { warnings, consequences: Some(consequences), ..self }
     }
 
@@ -68,7 +72,7 @@ impl ProposalReport {
             Some(ProposalStatus::Refused(_)) => "refused",
             Some(ProposalStatus::Withdrawn) => "withdrawn",
             Some(ProposalStatus::Expired) => "expired",
-            Some(ProposalStatus::Superseded) => "superseded",
+            Some(ProposalStatus::Stale(_)) => "stale",
         }
     }
 
@@ -82,12 +86,21 @@ impl ProposalReport {
         )
     }
 
+    /// One short line for each change. A list shows these, so that no proposal can hide the others.
+    pub fn titles(&self) -> Vec<String> {
+        let title = |change: &Change| {
+            let text = change.to_string();
+            truncated(text.split("; ").next().unwrap_or_default())
+        };
+        self.proposal.changes.iter().map(title).collect()
+    }
+
     /// The proposal, and who has approved it.
     pub fn text(&self, file: &ClusterFile) -> String {
-        let ChangeProposal { id, expires, admins, admins_version, changes } = &self.proposal;
+        let ChangeProposal { id, expires, admins, basis: _, changes } = &self.proposal;
         let mut text = format!("Proposal {id}, expires {}\n", expires.rounded());
         text += &format!("cluster {} ({})\n", file.name.escape_debug(), file.id().0);
-        text += &format!("administrators (list {admins_version}): {}\n\n", names(&admins.names));
+        text += &format!("administrators: {}\n\n", names(&admins.names));
         for change in changes {
             text += &format!(
                 "  {}\n",
@@ -161,11 +174,10 @@ impl ProposalReport {
             Some(ProposalStatus::Expired) => {
                 format!("Proposal {id} has expired: propose the change again.")
             }
-            Some(ProposalStatus::Superseded) => {
-                format!(
-                    "Proposal {id} is closed, because the administrators have changed or the agreed time was corrected: propose it again."
-                )
-            }
+            Some(ProposalStatus::Stale(staleness)) => format!(
+                "Proposal {id} is stale, because {staleness}. Its approvals no longer count: propose the \
+                 change again."
+            ),
         }
     }
 
@@ -216,7 +228,10 @@ impl Serialize for ProposalReport {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let (proposal, applied) = (&self.proposal, self.applied());
         let refusal = match &self.status {
-            Some(ProposalStatus::Blocked(why) | ProposalStatus::Refused(why)) => Some(why),
+            Some(ProposalStatus::Blocked(why) | ProposalStatus::Refused(why)) => {
+                Some(why.to_string())
+            }
+            Some(ProposalStatus::Stale(why)) => Some(why.to_string()),
             _ => None,
         };
         let json = ProposalJson {
@@ -229,7 +244,7 @@ impl Serialize for ProposalReport {
             approvals: proposal.needed(),
             change_number: applied.map(|applied| applied.number),
             client_ids: applied.iter().flat_map(|it| &it.clients).map(|id| id.0).collect(),
-            refusal: refusal.map(ToString::to_string),
+            refusal,
             warnings: &self.warnings,
             consequences: self.consequences.as_ref(),
         };
@@ -240,13 +255,17 @@ impl Serialize for ProposalReport {
 /// A change in a few lines, however long its rights are.
 fn shortened(change: &Change) -> String {
     let text = change.to_string();
-    let lines = text.split("; ").map(|line| match line.split_at_checked(SHORT_LINE_BYTES) {
-        Some((start, _)) if !matches!(change, Change::SetParameters { .. }) => {
-            format!("{start} ...")
-        }
+    if matches!(change, Change::SetParameters { .. }) {
+        return text;
+    }
+    Vec::from_iter(text.split("; ").map(truncated)).join("\n    ")
+}
+
+fn truncated(line: &str) -> String {
+    match line.split_at_checked(SHORT_LINE_BYTES) {
+        Some((start, rest)) if !rest.is_empty() => format!("{start} ..."),
         _ => line.to_owned(),
-    });
-    lines.collect::<Vec<_>>().join("\n    ")
+    }
 }
 
 /// What an operator does after a change was executed.
@@ -283,4 +302,26 @@ fn next_step(change: &Change, applied: &Applied, binary: &str) -> Option<String>
             return None;
         }
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_core::types::Digest;
+    use quorate_message::{Admins, Basis, ProposalId};
+
+    /// A list pads each row to its widest one.
+    #[test]
+    fn title_of_a_change_with_a_huge_prefix_is_short() {
+        let change = Change::SetPolicy { prefix: vec![0; 40_000].into(), from: None, to: None };
+        let proposal = ChangeProposal {
+            id: ProposalId { proposer: "cora".parse().expect("a name"), serial: 1 },
+            expires: Timestamp(0),
+            admins: Admins::default(),
+            basis: Basis { position: 0, chain: Digest::default() },
+            changes: vec![change].into(),
+        };
+        let titles = ProposalReport::new(&SignedProposal::new(proposal), None).titles();
+        assert!(titles[0].starts_with("lift the policy") && titles[0].len() < 200);
+    }
 }

@@ -43,7 +43,7 @@ impl<'a, 'tree> Draft<'a, 'tree> {
         proposal: Option<&'a ChangeProposal>,
         number: u64,
     ) -> Self {
-        let (admins, _) = entries::admins(&registry);
+        let admins = entries::admins(&registry);
         Draft {
             registry,
             plan,
@@ -74,15 +74,18 @@ impl<'a, 'tree> Draft<'a, 'tree> {
                     replica,
                     owner.unwrap_or_default(),
                     address,
-                    replaces.as_ref(),
+                    replaces.as_ref().map(|old| old.id),
                     self.current,
                 )
             }
-            Change::Remove(replica) => self.plan.remove(replica, self.current),
-            Change::Move(replica, address) => self.plan.move_member(replica, address),
-            Change::SetParameters { from, to } => self.plan.set_parameters(from, to),
+            Change::Remove(replica) => self.plan.remove(replica.id, self.current),
+            Change::Move(replica, address) => self.plan.move_member(replica.id, address),
+            Change::SetParameters { to, .. } => {
+                self.plan.set_parameters(*to);
+                Ok(())
+            }
             Change::AddParty { party, replica, replaces } => {
-                self.add_party(party, *replica, replaces.as_ref())
+                self.add_party(party, *replica, replaces.as_ref().map(|old| old.id))
             }
             Change::SetAdmin(request) => match self.admins.position(&request.name) {
                 None => {
@@ -107,11 +110,7 @@ impl<'a, 'tree> Draft<'a, 'tree> {
                 Ok(())
             }
             Change::Client(change) => self.change_client(change),
-            Change::SetPolicy { prefix, from, to } => {
-                // The stated policy decides whose consent is needed.
-                ensure(self.registry.policy(prefix) == *from, CommandRefusal::Stale)?;
-                self.set_policy(prefix, to.as_ref())
-            }
+            Change::SetPolicy { prefix, to, .. } => self.set_policy(prefix, to.as_ref()),
         }
     }
 
@@ -148,7 +147,7 @@ impl<'a, 'tree> Draft<'a, 'tree> {
         &mut self,
         party: &PartyRequest,
         id: ReplicaId,
-        replaces: Option<&ReplicaRef>,
+        replaces: Option<ReplicaId>,
     ) -> Outcome {
         let PartyRequest { name, address, rights, keys, .. } = party;
         self.add_admin(name, keys.admin)?;
@@ -190,16 +189,13 @@ impl<'a, 'tree> Draft<'a, 'tree> {
                 self.keyed.push(client);
                 self.registry.replace_keys(client, request.keys, *overlap)?;
             }
-            ClientChange::SetRights { name, from, to } => {
+            ClientChange::SetRights { name, to, .. } => {
                 let (client, record) = self.find(name)?;
                 ensure(!record.is_revoked, ClientRefusal::Unknown)?;
-                ensure(record.rights == *from, CommandRefusal::Stale)?;
                 self.registry.set_rights(client, to.clone())?;
             }
-            ClientChange::Revoke { name, owner } => {
+            ClientChange::Revoke { name, .. } => {
                 let (client, record) = self.find(name)?;
-                // The stated owner decides how many must approve.
-                ensure(record.owner == *owner, CommandRefusal::Stale)?;
                 ensure(!record.is_party_client(), CommandRefusal::PartyClient)?;
                 self.registry.revoke(client);
             }
@@ -220,10 +216,10 @@ impl<'a, 'tree> Draft<'a, 'tree> {
         mut self,
         mut plan: NextEpoch,
     ) -> Result<(Registry<'tree>, NextEpoch, Applied), CommandRefusal> {
-        let (before, version) = entries::admins(&self.registry);
+        let before = entries::admins(&self.registry);
         if self.admins != before {
             ensure(self.admins.are_valid() && self.admins.needed > 0, CommandRefusal::Admins)?;
-            entries::set_admins(&mut self.registry, &self.admins, version + 1);
+            entries::set_admins(&mut self.registry, &self.admins);
         }
         // A later change of the same proposal may have admitted a replica of a removed party.
         for name in before.names.iter().filter(|name| !self.admins.names.contains(name)) {

@@ -2,15 +2,17 @@
 //!
 //! | name | value |
 //! | --- | --- |
-//! | `governance/admins` | the administrators, and their version |
+//! | `governance/admins` | the administrators |
 //! | `governance/author/NAME` | the [`Author`] of an administrator; it stays, so the name is not used again |
 //! | `governance/proposal/NAME/SLOT` | one of a proposer's last proposals |
 //! | `governance/changes` | the number of changes that needed enough administrators |
 //! | `governance/change/SLOT` | one of the last of these |
+//!
+//! The module `history` has two more.
 
 use bincode::{Decode, Encode};
 use quorate_core::name::Name;
-use quorate_core::types::{Seq, Span, Timestamp};
+use quorate_core::types::{Span, Timestamp};
 use quorate_core::wire::{self, Blob, Wire};
 use quorate_message::proposal::KEPT_PROPOSALS;
 use quorate_message::{
@@ -31,33 +33,32 @@ const COST: Span = Span::seconds(1);
 /// How many of them an author may make together.
 const BURST: u64 = 100;
 
-fn decode<T: Wire>(value: &Blob) -> T {
+pub(super) fn decode<T: Wire>(value: &Blob) -> T {
     wire::decode(value, wire::MAX_BYTES).expect("only this module writes these entries")
 }
 
-fn load<T: Wire>(registry: &Registry<'_>, name: &str) -> Option<T> {
+pub(super) fn load<T: Wire>(registry: &Registry<'_>, name: &str) -> Option<T> {
     registry.system(name.as_bytes()).map(decode)
 }
 
-fn store(registry: &mut Registry<'_>, name: &str, value: &impl Encode) {
+pub(super) fn store(registry: &mut Registry<'_>, name: &str, value: &impl Encode) {
     registry.set_system(name.as_bytes(), wire::encode(value).into());
 }
 
 /// Writes the first administrators.
-pub(crate) fn begin(state: &mut State, admins: &Admins) {
-    let mut set =
-        |name: &str, value: Vec<u8>| state.set_system(name.as_bytes(), value.into(), Seq::GENESIS);
-    set(ADMINS, wire::encode(&(admins, 0_u64)));
-    admins.names.iter().for_each(|name| set(&author_entry(name), wire::encode(&Author::NEW)));
+pub(crate) fn begin(registry: &mut Registry<'_>, admins: &Admins) {
+    set_admins(registry, admins);
+    for name in &admins.names {
+        Author::NEW.store(registry, name);
+    }
 }
 
-/// The administrators, and their version, which each proposal names (GV-2).
-pub(super) fn admins(registry: &Registry<'_>) -> (Admins, u64) {
+pub(super) fn admins(registry: &Registry<'_>) -> Admins {
     load(registry, ADMINS).unwrap_or_default()
 }
 
-pub(super) fn set_admins(registry: &mut Registry<'_>, admins: &Admins, version: u64) {
-    store(registry, ADMINS, &(admins, version));
+pub(super) fn set_admins(registry: &mut Registry<'_>, admins: &Admins) {
+    store(registry, ADMINS, admins);
 }
 
 /// Whether an administrator has or had this name.
@@ -122,16 +123,11 @@ impl StoredProposal {
 }
 
 /// Follows a correction of the agreed time (TM-6).
-///
-/// The expiry of a proposal is signed, and cannot move. So all proposals so far are superseded, also
-/// those that were never opened.
 pub(crate) fn set_time_back(registry: &mut Registry<'_>, step: Span) {
     registry.update_system(b"governance/author/", |value| {
         let author: Author = decode(value);
         wire::encode(&Author { paid_until: author.paid_until.minus(step), ..author }).into()
     });
-    let (admins, version) = admins(registry);
-    set_admins(registry, &admins, version + 1);
 }
 
 fn change_entry(index: u64) -> String {

@@ -3,24 +3,29 @@
 //! # Invariants
 //!
 //! - A proposal is executed at most once, and only with approvals of the current administrators.
+//! - An approval counts only for the state that its approver saw (GV-8).
 //! - Only its owner installs keys under a name, and no name is used twice.
 //! - All clients of a removed party are revoked.
 //!
 //! | file | contents |
 //! | --- | --- |
 //! | `mod` | commands, and the life of a proposal |
+//! | `claims` | whether a proposal describes the state correctly |
+//! | `history` | whether the state has changed since a proposal was written |
 //! | `changes` | who may make each change, and its effect |
 //! | `entries` | the entries in the replicated state |
 
 mod changes;
+mod claims;
 pub(crate) mod entries;
+pub(crate) mod history;
 
 use crate::next_epoch::NextEpoch;
 use changes::Draft;
 use entries::{Author, StoredProposal};
 use quorate_core::crypto::PublicKey;
 use quorate_core::name::Name;
-use quorate_core::types::ClientId;
+use quorate_core::types::{ClientId, Digest};
 use quorate_core::wire::List;
 use quorate_message::proposal::{KEPT_PROPOSALS, MAX_LIFETIME};
 use quorate_message::{
@@ -38,6 +43,8 @@ pub(crate) struct Governance<'a, 'tree> {
     pub(crate) registry: &'a mut Registry<'tree>,
     pub(crate) plan: &'a mut NextEpoch,
     pub(crate) current: &'a Configuration,
+    /// The hash chain up to the current batch.
+    pub(crate) chain: Digest,
     /// The number of changes that were ever executed.
     pub(crate) count: &'a mut u64,
     /// Receives the executed changes.
@@ -76,7 +83,7 @@ impl Governance<'_, '_> {
     }
 
     fn overview(&self) -> Overview {
-        let (admins, admins_version) = entries::admins(self.registry);
+        let admins = entries::admins(self.registry);
         let next_serial = |name| Author::load(self.registry, name).next_serial;
         Overview {
             configuration: self.current.clone(),
@@ -88,7 +95,7 @@ impl Governance<'_, '_> {
             time: self.registry.moment().time,
             next_serials: admins.names.iter().map(next_serial).collect(),
             admins,
-            admins_version,
+            basis: history::latest(self.registry),
         }
     }
 
@@ -102,10 +109,10 @@ impl Governance<'_, '_> {
         let mut stored = StoredProposal::load(self.registry, id)?;
         let proposal = &stored.signed.proposal;
         if stored.status.is_open() {
-            if proposal.admins_version != entries::admins(self.registry).1 {
-                stored.status = ProposalStatus::Superseded;
-            } else if proposal.expires <= self.registry.moment().time {
+            if proposal.expires <= self.registry.moment().time {
                 stored.status = ProposalStatus::Expired;
+            } else if let Err(staleness) = history::require_fresh(self.registry, proposal) {
+                stored.status = ProposalStatus::Stale(staleness);
             }
         }
         Some(stored)
@@ -114,9 +121,11 @@ impl Governance<'_, '_> {
     /// Uses up the proposal's serial number, and all lower ones of its proposer (GV-3).
     fn open(&mut self, signed: &SignedProposal) -> Result<StoredProposal, CommandRefusal> {
         let (proposal, time) = (&signed.proposal, self.registry.moment().time);
-        let (admins, version) = entries::admins(self.registry);
-        if (&proposal.admins, proposal.admins_version) != (&admins, version) {
-            return Err(CommandRefusal::Superseded);
+        history::require_fresh(self.registry, proposal).map_err(CommandRefusal::Stale)?;
+        // The votes were verified with the keys that the proposal itself lists.
+        let admins = entries::admins(self.registry);
+        if proposal.admins != admins {
+            return Err(CommandRefusal::Misstated);
         }
         let ProposalId { proposer, serial } = &proposal.id;
         let mut author = Author::load(self.registry, proposer);
@@ -133,6 +142,7 @@ impl Governance<'_, '_> {
         {
             return Err(CommandRefusal::NotOpened);
         }
+        claims::require_true(&proposal.changes, self.registry, self.plan)?;
         author.pay(time)?;
         author.next_serial = serial + 1;
         author.store(self.registry, proposer);
@@ -190,9 +200,12 @@ impl Governance<'_, '_> {
         let by = Approvers::Admins(proposal.id.clone(), approvers);
         match self.apply(proposal.changes.clone(), Some(proposal), by) {
             Ok(record) => {
-                // No single party can push these out of the state (GV-7).
+                // What a party decides alone must not push other changes out of the state (GV-7). Nor may
+                // it make proposals stale: it could escape each revocation by rotating a key (GV-8).
                 if !proposal.is_owners_decision() {
                     entries::keep_change(self.registry, &record);
+                    let changed = proposal.changes.iter().flat_map(Change::subjects);
+                    history::record(self.registry, self.chain, changed.collect());
                 }
                 ProposalStatus::Executed(record.applied)
             }

@@ -64,7 +64,7 @@ impl Parties {
 
     fn command<T>(&mut self, change: impl FnOnce(&mut Registry<'_>) -> T) -> T {
         let (at, mut result) = (self.next(), None);
-        self.state.set_time_back(at, Span::ZERO, |registry| result = Some(change(registry)));
+        self.state.with_registry(at, |registry| result = Some(change(registry)));
         result.expect("it was called")
     }
 

@@ -5,7 +5,7 @@ use super::report::{Describe, Fields, Value, fields, or_else};
 use quorate_core::wire::{self, Blob};
 use quorate_message::parameters::ParameterValue;
 use quorate_message::{
-    Admins, Applied, Approvers, ChangeProposal, ChangeRecord, Command, CommandResult,
+    Admins, Applied, Approvers, Basis, ChangeProposal, ChangeRecord, Command, CommandResult,
     Configuration, Learner, Member, NextMember, Overview, Parameters, ProposalStatus, Response,
     SignedProposal, Standing, Verdict,
 };
@@ -49,13 +49,13 @@ fn describe_command(command: &Command) -> Fields {
 
 /// The votes were verified with a request. Only the result shows whether the administrators are genuine.
 fn describe_proposal(signed: &SignedProposal) -> Fields {
-    let ChangeProposal { id, expires, admins, admins_version, changes } = &signed.proposal;
+    let ChangeProposal { id, expires, admins, basis, changes } = &signed.proposal;
     fields! {
         proposal: text(id),
         digest: signed.proposal.digest(),
         expires,
         claimed_admins: admins,
-        admins_version,
+        basis,
         changes: Value::from_iter(changes.iter().map(text)),
         approvals: signed.voters(Verdict::Approve),
         withdrawals: signed.voters(Verdict::Withdraw),
@@ -78,7 +78,7 @@ fn describe_status(status: &ProposalStatus) -> Fields {
         ProposalStatus::Refused(refusal) => fields! { status: "refused", reason: text(refusal) },
         ProposalStatus::Withdrawn => fields! { status: "withdrawn" },
         ProposalStatus::Expired => fields! { status: "expired" },
-        ProposalStatus::Superseded => fields! { status: "superseded" },
+        ProposalStatus::Stale(staleness) => fields! { status: "stale", reason: text(staleness) },
     }
 }
 
@@ -127,6 +127,7 @@ macro_rules! describe_structs {
 
 describe_structs! {
     Admins { names, keys, needed }
+    Basis { position, chain }
     ClientKeys { signing, tls, until: or_else(until, "no end") }
     Applied { number, seq, clients, also_revoked }
     ClientRecord { name, owner, keys, rights, is_revoked }
@@ -136,7 +137,7 @@ describe_structs! {
     NextMember { member, owner, has_announced }
     Overview {
         configuration, next, learners, next_parameters, is_ending, end: or_else(end, "not decided"),
-        time, admins, admins_version, next_serials,
+        time, admins, basis, next_serials,
     }
     Right { keys, read, write }
     Rights {

@@ -151,21 +151,15 @@ impl Clients {
                 record.keys.0.truncate(4);
                 Ok(id(index))
             }
-            ClientChange::SetRights { from, to, .. } => {
+            ClientChange::SetRights { to, .. } => {
                 let record =
                     index.map(|index| &mut self.records[index]).filter(|it| !it.is_revoked);
                 let record = record.ok_or(ClientRefusal::Unknown)?;
-                if record.rights != *from {
-                    return Err(CommandRefusal::Stale);
-                }
                 record.rights = to.clone();
                 Ok(None)
             }
-            ClientChange::Revoke { owner, .. } => {
+            ClientChange::Revoke { .. } => {
                 let record = &mut self.records[index.ok_or(ClientRefusal::Unknown)?];
-                if record.owner != *owner {
-                    return Err(CommandRefusal::Stale);
-                }
                 revoke(record);
                 Ok(None)
             }

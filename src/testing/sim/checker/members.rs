@@ -3,9 +3,11 @@
 //! The model shares encodings with the replicas, but no rule.
 
 mod governance;
+mod history;
 
 use super::clients::Clients;
 use governance::Governance;
+use history::{Event, History};
 use quorate_core::crypto::{PublicKey, SigningDomain};
 use quorate_core::name::Name;
 use quorate_core::types::{ClientId, Digest, Epoch, ReplicaId, Seq};
@@ -79,6 +81,7 @@ pub struct Members {
     genesis: Genesis,
     clients: Clients,
     governance: Governance,
+    history: History,
     /// Agreed time of the first change that ends the current epoch.
     changed_at: Option<u64>,
     /// Last number of the current epoch, once it is known.
@@ -231,9 +234,6 @@ impl Draft {
                     return Err(CommandRefusal::NotAMember(*id));
                 }
             }
-            Change::SetParameters { from, .. } if *from != self.parameters => {
-                return Err(CommandRefusal::Stale);
-            }
             Change::SetParameters { to, .. } => self.parameters = *to,
             other => unreachable!("no simulated operator proposes {other:?}"),
         }
@@ -297,6 +297,7 @@ impl Members {
             genesis: genesis.clone(),
             clients: Clients::new(genesis),
             governance: Governance::new(&genesis.admins),
+            history: History::new(genesis.cluster().0),
             changed_at: None,
             end: None,
         }
@@ -305,6 +306,11 @@ impl Members {
     /// Returns a model of the same cluster in epoch 0.
     pub fn begun_anew(&self) -> Members {
         Members::new(&self.genesis)
+    }
+
+    /// Begins a batch. `chain` is the hash chain that includes it.
+    pub fn begin_batch(&mut self, chain: Digest) {
+        self.history.chain = chain;
     }
 
     pub fn has_admins(&self) -> bool {
@@ -351,6 +357,7 @@ impl Members {
             let mut draft = self.draft.clone();
             if draft.join(next) && draft.check(present).is_ok() {
                 self.draft = draft;
+                self.history.push(Event::Joined);
                 self.changed_at.get_or_insert(time);
             }
             return;

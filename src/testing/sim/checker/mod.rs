@@ -652,6 +652,11 @@ impl Checker {
         self.replay.members.policy().as_ref().map(|it| it.policy.clone())
     }
 
+    /// The basis of a proposal after the agreed history so far.
+    pub fn basis(&self) -> quorate_message::Basis {
+        self.replay.members.basis()
+    }
+
     pub fn has_had_policy(&self) -> bool {
         self.replay.members.has_had_policy()
     }

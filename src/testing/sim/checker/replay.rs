@@ -12,7 +12,8 @@ use quorate_core::wire::{self, Blob};
 use quorate_kv::model::Store;
 use quorate_kv::{Action, KvOperation, KvOutcome, KvRefusal, KvResult, LeaseId};
 use quorate_message::{
-    Batch, Command, Configuration, Genesis, Item, ItemKey, Parameters, Request, TimerReport,
+    Batch, Command, CommandRefusal, CommandResult, Configuration, Genesis, Item, ItemKey,
+    Parameters, ProposalStatus, Request, Response, Standing, TimerReport,
 };
 use quorate_state::{Denial, KeyRange, SessionSummary};
 use std::collections::{BTreeMap, BTreeSet};
@@ -120,6 +121,9 @@ impl Replay {
         let time = self.summaries[self.summaries.len() - 1].time;
         let proposed = batch.map_or(time, Batch::time);
         let mut time = time.max(proposed);
+        let previous_chain = self.summaries[self.summaries.len() - 1].chain;
+        let chain = Digest::of_parts(&[&previous_chain.0, &digest.0]);
+        self.members.begin_batch(chain);
         let (mut operations, mut is_skipping) = (0, false);
         for item in batch.into_iter().flat_map(Batch::items) {
             is_skipping |= operations >= MIN_OPERATIONS_BEFORE_SKIP
@@ -167,7 +171,7 @@ impl Replay {
         let before = &self.summaries[self.summaries.len() - 1];
         let summary = StateSummary {
             time,
-            chain: Digest::of_parts(&[&before.chain.0, &digest.0]),
+            chain,
             sessions: self
                 .sessions
                 .iter()
@@ -301,6 +305,7 @@ impl Replay {
             Some(Ok(command)) => {
                 let (from, at) = ((client, request.key), (self.executed, time.0));
                 let result = self.members.execute(&command, from, at, &self.store);
+                self.count_stale_proposal(&result);
                 self.inform_store();
                 wire::encode(&result).into()
             }
@@ -328,6 +333,16 @@ impl Replay {
             self.members.clients().records(),
             self.executed,
         );
+    }
+
+    fn count_stale_proposal(&mut self, result: &CommandResult) {
+        match result {
+            Err(CommandRefusal::Stale(_)) => self.events.count("stale proposal not opened"),
+            Ok(Response::Voted(Standing { status: ProposalStatus::Stale(_), .. })) => {
+                self.events.count("open proposal became stale");
+            }
+            _ => {}
+        }
     }
 
     fn count_policy_event(&mut self, result: &KvResult) {

@@ -273,7 +273,8 @@ fn proposal_of(change: Change) -> SignedProposal {
     let admins = genesis().admins;
     let id = ProposalId { proposer: admins.names[0].clone(), serial: 1 };
     let (expires, changes) = (quorate_core::types::Timestamp(1 << 40), vec![change].into());
-    SignedProposal::new(ChangeProposal { id, expires, admins, admins_version: 0, changes })
+    let basis = quorate_message::Basis::first(&genesis().cluster());
+    SignedProposal::new(ChangeProposal { id, expires, admins, basis, changes })
 }
 
 /// Executes a request with a command of the administrator, and the announcements of all replicas.

@@ -83,6 +83,8 @@ const READS: &[&str] = &[
     "bundle of several operations",
     "command SetAdmins",
     "command SetPolicy",
+    "stale proposal not opened",
+    "open proposal became stale",
     "refused by a policy",
     "change request executed",
     "change request withdrawn",

@@ -62,6 +62,9 @@ pub(super) struct PlannedChange {
     progress: Progress,
     /// The proposal, once the client knows the administrators.
     proposal: Option<ChangeProposal>,
+    /// A copy of the proposal with the next serial number. It gets its other approvals only when the proposal was
+    /// executed, and must be stale then, whatever the state looks like (GV-8).
+    leftover: Option<ChangeProposal>,
     /// Whether the proposer's vote has opened it.
     is_opened: bool,
     /// Whether it was executed. The client then asks whether the epoch ends.
@@ -76,6 +79,7 @@ impl PlannedChange {
             change,
             progress: Progress::Open,
             proposal: None,
+            leftover: None,
             is_opened: false,
             is_executed: false,
             admitted: None,
@@ -168,12 +172,14 @@ impl World {
         ))
     }
 
-    /// Draws votes that were public before: the approvals of an executed proposal, or that of a proposer.
+    /// Draws votes that were public before: the approvals of an executed proposal or of its leftover copy, or that
+    /// of a proposer.
     fn draw_replay(&mut self) -> Option<SignedProposal> {
         let known: Vec<&PlannedChange> =
             self.changes.iter().filter(|it| it.proposal.is_some()).collect();
         let planned = self.links.random.pick(&known)?;
-        let proposal = planned.proposal.clone()?;
+        let leftover = planned.leftover.clone().filter(|_| self.links.random.in_thousand(500));
+        let proposal = leftover.filter(|_| planned.is_executed).or(planned.proposal.clone())?;
         let keys =
             if planned.is_executed { ADMIN_KEYS.to_vec() } else { vec![proposer_key(&proposal)] };
         Some(self.sign_votes(proposal, Verdict::Approve, &keys))
@@ -215,7 +221,10 @@ impl World {
         let expires =
             Timestamp(self.nodes[0].clock.read(self.now).wall.0.saturating_add(LIFETIME.0));
         let changes = vec![Change::Client(change)].into();
-        let proposal = ChangeProposal { id, expires, admins, admins_version: 0, changes };
+        let mut basis = self.checker.basis();
+        // It may name a state that does not exist yet.
+        basis.position += u64::from(self.links.random.in_thousand(100));
+        let proposal = ChangeProposal { id, expires, admins, basis, changes };
         Command::Vote(self.sign_votes(proposal, verdict, &ADMIN_KEYS[1..2]))
     }
 
@@ -280,7 +289,7 @@ impl World {
             MemberChange::SetAdmins { without, needed } => {
                 let signers = ADMIN_KEYS.map(|key| self.plan.signatures.signer(key));
                 let new = signers.iter().find(|signer| !admins.keys.contains(&signer.key()));
-                let name = Name::numbered("later", overview.admins_version);
+                let name = Name::numbered("later", overview.basis.position);
                 vec![
                     Change::RemoveAdmin(admins.names[1 + usize::from(without % 2)].clone()),
                     Change::SetAdmin(AdminRequest::new(
@@ -326,7 +335,7 @@ impl World {
             },
             expires: Timestamp(overview.time.0 + LIFETIME.0),
             admins,
-            admins_version: overview.admins_version,
+            basis: overview.basis,
             changes: changes.into(),
         }
     }
@@ -400,6 +409,7 @@ impl World {
         let refusal = match status {
             ProposalStatus::Open if !self.changes[index].is_opened => {
                 self.changes[index].is_opened = true;
+                self.leave_copy(index);
                 return self.change_members(index);
             }
             // The policy names parties that have left.
@@ -417,7 +427,7 @@ impl World {
                 };
             }
             ProposalStatus::Blocked(refusal) | ProposalStatus::Refused(refusal) => refusal,
-            ProposalStatus::Superseded => CommandRefusal::Superseded,
+            ProposalStatus::Stale(staleness) => CommandRefusal::Stale(staleness),
             ProposalStatus::Expired => CommandRefusal::Expiry,
             other => {
                 return self
@@ -428,9 +438,9 @@ impl World {
         self.changes[index].proposal = None;
         match refusal {
             CommandRefusal::WrongSerial { .. }
-            | CommandRefusal::Superseded
+            | CommandRefusal::Misstated
             | CommandRefusal::Expiry
-            | CommandRefusal::Stale
+            | CommandRefusal::Stale(_)
             | CommandRefusal::RateLimited { .. }
             | CommandRefusal::Joining(_)
             | CommandRefusal::TooManyChanges(_) => {
@@ -446,6 +456,22 @@ impl World {
             other => self
                 .checker
                 .fail_client(format!("the proposal of {change:?} is refused: {other:?}")),
+        }
+    }
+
+    /// Writes a copy of a proposal that has just been opened. Some copies are opened, too; the others stay files.
+    fn leave_copy(&mut self, index: usize) {
+        let planned = &mut self.changes[index];
+        // With one copy for each change, copies cannot keep taking the serial numbers of other proposals.
+        let is_first = planned.leftover.is_none();
+        let Some(mut copy) = planned.proposal.clone().filter(|_| is_first) else { return };
+        copy.id.serial += 1;
+        planned.leftover = Some(copy.clone());
+        if self.links.random.in_thousand(600) {
+            let proposer = proposer_key(&copy);
+            let vote = Command::Vote(self.sign_votes(copy, Verdict::Approve, &[proposer]));
+            let client = (index + 1) % self.clients.len();
+            self.submit_extra(client, Purpose::Check, vec![vote.to_operation()]);
         }
     }
 

@@ -4,16 +4,17 @@
 //! it should not, gives another result.
 
 use super::Members;
+use super::history::Event;
 use quorate_core::crypto::PublicKey;
 use quorate_core::name::Name;
 use quorate_core::types::{ClientId, Seq, Span, Timestamp};
 use quorate_core::wire::Blob;
 use quorate_kv::model::Store;
 use quorate_message::{
-    Admins, Applied, Change, ChangeProposal, ClientChange, Command, CommandRefusal, CommandResult,
-    Overview, ProposalStatus, Response, SignedProposal, Standing, Verdict,
+    Admins, Applied, Basis, Change, ChangeProposal, ClientChange, Command, CommandRefusal,
+    CommandResult, Overview, ProposalStatus, Response, SignedProposal, Standing, Verdict,
 };
-use quorate_state::{ClientRefusal, Owner, Policy, PolicyRefusal, Protection};
+use quorate_state::{ClientRecord, ClientRefusal, Owner, Policy, PolicyRefusal, Protection};
 use std::collections::{BTreeMap, BTreeSet};
 
 const SECOND: u64 = 1_000_000;
@@ -42,7 +43,6 @@ impl Opened {
 #[derive(Debug)]
 pub(super) struct Governance {
     admins: Admins,
-    version: u64,
     /// The proposals of each administrator, in order.
     opened: BTreeMap<Name, Vec<Opened>>,
     /// The time that the changes of each administrator have used up (GV-6).
@@ -58,7 +58,6 @@ impl Governance {
         let (opened, paid) = (BTreeMap::new(), BTreeMap::new());
         Governance {
             admins: admins.clone(),
-            version: 0,
             opened,
             paid,
             executed: 0,
@@ -81,7 +80,9 @@ impl Governance {
         *paid = time.max(*paid) + SECOND;
         Ok(())
     }
+}
 
+impl Members {
     /// Finds the proposal among the last 16 of its proposer, or opens it (GV-3). Returns its index.
     fn find_or_open(
         &mut self,
@@ -89,26 +90,27 @@ impl Governance {
         time: u64,
     ) -> Result<usize, CommandRefusal> {
         let (proposal, name) = (&signed.proposal, &signed.proposal.id.proposer);
-        let next = self.next_serial(name);
-        let known = self
-            .opened
-            .get(name)
-            .and_then(|all| all.iter().position(|it| it.proposal == *proposal));
+        let next = self.governance.next_serial(name);
+        let earlier = self.governance.opened.get(name);
+        let known = earlier.and_then(|all| all.iter().position(|old| old.proposal == *proposal));
         if let Some(index) = known.filter(|_| proposal.id.serial + 16 >= next) {
             return Ok(index);
         }
-        if proposal.admins != self.admins || proposal.admins_version != self.version {
-            return Err(CommandRefusal::Superseded);
+        if let Some(staleness) = self.history.staleness(proposal) {
+            return Err(CommandRefusal::Stale(staleness));
+        } else if proposal.admins != self.governance.admins {
+            return Err(CommandRefusal::Misstated);
         } else if proposal.id.serial < next {
             return Err(CommandRefusal::WrongSerial { next });
         } else if signed
             .votes
             .iter()
-            .all(|vote| self.admins.names[usize::from(vote.admin)] != *name)
+            .all(|vote| proposal.admins.names[usize::from(vote.admin)] != *name)
         {
             return Err(CommandRefusal::NotOpened);
         }
-        self.pay(name, time)?;
+        proposal.changes.iter().try_for_each(|change| self.require_true(change))?;
+        self.governance.pay(name, time)?;
         let is_timely = (time + 1..=time + 30 * 86_400 * SECOND).contains(&proposal.expires.0);
         let status = if is_timely {
             ProposalStatus::Open
@@ -116,13 +118,45 @@ impl Governance {
             ProposalStatus::Refused(CommandRefusal::Expiry)
         };
         let (approved, withdrawn) = (BTreeSet::new(), BTreeSet::new());
-        let all = self.opened.entry(name.clone()).or_default();
+        let all = self.governance.opened.entry(name.clone()).or_default();
         all.push(Opened { proposal: proposal.clone(), approved, withdrawn, status });
         Ok(all.len() - 1)
     }
-}
 
-impl Members {
+    /// GV-2. No simulated operator misstates the name or key of a replica.
+    fn require_true(&self, change: &Change) -> Result<(), CommandRefusal> {
+        let is_true = match change {
+            Change::Remove(old) | Change::Admit { replaces: Some(old), .. } => {
+                let is_admitted = self.draft.learners.iter().any(|learner| learner.id == old.id);
+                if !is_admitted && !self.draft.members.contains_key(&old.id) {
+                    return Err(CommandRefusal::NotAMember(old.id));
+                }
+                true
+            }
+            Change::SetParameters { from, .. } => *from == self.draft.parameters,
+            Change::SetPolicy { from, .. } => {
+                from.as_ref() == self.policy().as_ref().map(|current| &current.policy)
+            }
+            Change::Client(ClientChange::SetRights { name, from, .. }) => {
+                let record = self.client_named(name).filter(|record| !record.is_revoked);
+                record.ok_or(ClientRefusal::Unknown)?.rights == *from
+            }
+            Change::Client(ClientChange::Revoke { name, owner }) => {
+                self.client_named(name).ok_or(ClientRefusal::Unknown)?.owner == *owner
+            }
+            _ => true,
+        };
+        if is_true { Ok(()) } else { Err(CommandRefusal::Misstated) }
+    }
+
+    fn client_named(&self, name: &Name) -> Option<&ClientRecord> {
+        self.clients.records().iter().find(|record| record.name == name.to_blob())
+    }
+
+    pub fn basis(&self) -> Basis {
+        self.history.latest()
+    }
+
     /// Executes a command in a request that this client signed with this key.
     pub fn execute(
         &mut self,
@@ -159,9 +193,8 @@ impl Members {
         to: &Option<Policy>,
         store: &Store,
     ) -> Result<Option<Protection>, CommandRefusal> {
-        if self.policy().as_ref().map(|it| &it.policy) != from.as_ref() {
-            return Err(CommandRefusal::Stale);
-        }
+        let current = self.policy().as_ref().map(|current| &current.policy);
+        assert_eq!(current, from.as_ref(), "a proposal is stale once its policy has changed");
         let Some(policy) = to.clone() else { return Ok(None) };
         let stays_consent =
             matches!((from, &policy), (Some(Policy::Consent { .. }), Policy::Consent { .. }));
@@ -179,11 +212,11 @@ impl Members {
         for time in times.chain(self.governance.paid.values_mut()) {
             *time = time.saturating_sub(from - to);
         }
-        self.governance.version += 1;
+        self.history.push(Event::TimeSetBack);
     }
 
     fn overview(&self, time: u64) -> Overview {
-        let Governance { admins, version, .. } = &self.governance;
+        let admins = &self.governance.admins;
         Overview {
             configuration: self.present().clone(),
             next: self.draft.members.iter().map(|(id, next)| next.summary(*id)).collect(),
@@ -193,7 +226,7 @@ impl Members {
             end: self.end.map(Seq),
             time: Timestamp(time),
             admins: admins.clone(),
-            admins_version: *version,
+            basis: self.history.latest(),
             next_serials: admins
                 .names
                 .iter()
@@ -210,13 +243,13 @@ impl Members {
         store: &Store,
     ) -> Result<Standing, CommandRefusal> {
         let (proposal, proposer) = (&signed.proposal, &signed.proposal.id.proposer);
-        let index = self.governance.find_or_open(signed, at.1)?;
+        let index = self.find_or_open(signed, at.1)?;
         let mut opened = self.governance.opened[proposer][index].clone();
         if matches!(opened.status, ProposalStatus::Open | ProposalStatus::Blocked(_)) {
-            if proposal.admins_version != self.governance.version {
-                opened.status = ProposalStatus::Superseded;
-            } else if proposal.expires.0 <= at.1 {
+            if proposal.expires.0 <= at.1 {
                 opened.status = ProposalStatus::Expired;
+            } else if let Some(staleness) = self.history.staleness(proposal) {
+                opened.status = ProposalStatus::Stale(staleness);
             } else {
                 self.count_votes(&mut opened, signed, at, store);
             }
@@ -256,7 +289,12 @@ impl Members {
             opened.status = ProposalStatus::Open;
         } else if has_new_approval {
             opened.status = match self.apply(changes, &party, at, store) {
-                Ok(applied) => ProposalStatus::Executed(applied),
+                Ok(applied) => {
+                    if !changes.iter().all(is_own) {
+                        self.history.push(Event::Approved(changes.to_vec()));
+                    }
+                    ProposalStatus::Executed(applied)
+                }
                 Err(refusal) if needed == 1 => ProposalStatus::Refused(refusal),
                 Err(refusal) => ProposalStatus::Blocked(refusal),
             };
@@ -325,7 +363,6 @@ impl Members {
             self.changed_at.get_or_insert(time);
         }
         let governance = &mut self.governance;
-        governance.version += u64::from(admins != governance.admins);
         governance.executed += 1;
         governance.has_had_policy |= policy.is_some();
         governance.policy = policy;

@@ -1,0 +1,81 @@
+//! Makes an approval valid only for the state that its approver saw (GV-8).
+//!
+//! A comparison of values cannot do that: a policy that was lifted and set again looks as it did. So the state
+//! keeps a short history of *what* was changed. A proposal names the latest entry at the time at which it was
+//! written, its basis. It is stale as soon as a later entry has one of the subjects on which it depends. Nothing
+//! removes an entry that follows a known basis, so a stale proposal never becomes valid again.
+//!
+//! | name | value |
+//! | --- | --- |
+//! | `governance/basis` | the latest [`Basis`] |
+//! | `governance/history/SLOT` | one of the last entries |
+
+use super::entries::{decode, load, store};
+use bincode::{Decode, Encode};
+use quorate_core::crypto::ClusterId;
+use quorate_core::types::Digest;
+use quorate_core::wire::List;
+use quorate_message::basis::MAX_LATER_CHANGES;
+use quorate_message::{Basis, ChangeProposal, Staleness, Subject};
+use quorate_state::{Registry, State};
+
+const LATEST: &str = "governance/basis";
+
+#[derive(Encode, Decode)]
+struct Entry {
+    /// The basis of proposals that are written after this change.
+    basis: Basis,
+    changed: List<Subject>,
+}
+
+fn entry_name(position: u64) -> String {
+    format!("governance/history/{}", position % (MAX_LATER_CHANGES + 1))
+}
+
+fn append(registry: &mut Registry<'_>, entry: &Entry) {
+    store(registry, &entry_name(entry.basis.position), entry);
+    store(registry, LATEST, &entry.basis);
+}
+
+/// Starts the history of a new or restored cluster.
+pub(crate) fn begin(registry: &mut Registry<'_>, cluster: &ClusterId) {
+    append(registry, &Entry { basis: Basis::first(cluster), changed: List::default() });
+}
+
+pub(super) fn latest(registry: &Registry<'_>) -> Basis {
+    load(registry, LATEST).expect("the first state has a basis")
+}
+
+/// The basis of a proposal that is written for this state.
+pub fn basis_of(state: &State) -> Basis {
+    decode(state.system(LATEST.as_bytes()).expect("the first state has a basis"))
+}
+
+/// Makes all proposals so far stale that depend on one of these subjects, also those that were never opened.
+/// `chain` is the hash chain up to the current batch.
+pub(crate) fn record(registry: &mut Registry<'_>, chain: Digest, changed: List<Subject>) {
+    let position = latest(registry).position + 1;
+    append(registry, &Entry { basis: Basis { position, chain }, changed });
+}
+
+/// Requires that nothing on which a proposal depends has changed after its basis.
+pub(super) fn require_fresh(
+    registry: &Registry<'_>,
+    proposal: &ChangeProposal,
+) -> Result<(), Staleness> {
+    let entry_at = |position| load::<Entry>(registry, &entry_name(position));
+    let basis = proposal.basis;
+    if entry_at(basis.position).is_none_or(|entry| entry.basis != basis) {
+        return Err(Staleness::UnknownBasis);
+    }
+    let dependencies = proposal.dependencies();
+    let is_dependency =
+        |changed: &Subject| dependencies.iter().any(|subject| subject.overlaps(changed));
+    for position in basis.position + 1..=latest(registry).position {
+        let entry = entry_at(position).expect("the oldest entry is replaced first");
+        if let Some(subject) = entry.changed.into_iter().find(is_dependency) {
+            return Err(Staleness::Changed(subject));
+        }
+    }
+    Ok(())
+}
