@@ -61,7 +61,7 @@ pub struct Set {
         required_if_eq("policy", "consent")
     )]
     parties: Vec<Name>,
-    /// How many of them must consent [default: all]
+    /// How many of them must consent [default: all, which gives each of them a veto]
     #[arg(long, value_name = "N", requires = "parties")]
     needed: Option<u16>,
     #[command(flatten)]

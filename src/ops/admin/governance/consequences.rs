@@ -1,6 +1,6 @@
 //! Says who has which power in a cluster: for its founders, for the approvers of a proposal, and in the console.
 
-use super::{QueryError, queries};
+use super::{QueryError, queries, warnings};
 use quorate_client::Client;
 use quorate_config::ClusterFile;
 use quorate_core::name::Name;
@@ -35,6 +35,8 @@ pub struct Consequences {
     /// The clients that may write keys without their party's prefix, `NAME/`.
     outside_writers: Vec<OutsideWriter>,
     party_quota_bytes: u64,
+    #[serde(skip)]
+    store_bytes: u64,
     #[serde(skip)]
     pub warnings: Vec<String>,
 }
@@ -151,10 +153,14 @@ impl Powers {
         let outside = outside.map(|(name, (owner, rights))| OutsideWriter {
             client: name.escape_ascii().to_string(),
             owner: owner.to_string(),
-            has_quota: has_quota(rights),
+            has_quota: rights.use_party_quota(),
         });
         let mut warnings = self.describe_dominance(&counts, tolerated_faults);
+        warnings.extend(self.describe_large_quotas(tolerated_faults));
         warnings.extend(self.describe_frozen_prefixes());
+        for Protection { prefix, policy, .. } in self.policies() {
+            warnings.extend(warnings::of_single_party(prefix, policy, &self.parties));
+        }
         let owned =
             |(owner, count): (Owner, usize)| OwnedReplicas { owner: owner.to_string(), count };
         Consequences {
@@ -165,6 +171,7 @@ impl Powers {
                 self.parameters.data_bytes,
                 self.parameters.party_percent,
             ),
+            store_bytes: self.parameters.data_bytes,
             warnings,
         }
     }
@@ -191,6 +198,22 @@ impl Powers {
         counts.iter().filter_map(describe).collect()
     }
 
+    /// A quota reserves nothing. So the store must hold those of the faulty parties, and one more.
+    fn describe_large_quotas(&self, tolerated: usize) -> Option<String> {
+        let faulty = tolerated.min(self.parties.len().saturating_sub(1)) as u64;
+        let percent = self.parameters.party_percent;
+        let safe_percent = 100 / (faulty + 1);
+        if percent <= safe_percent {
+            return None;
+        }
+        let taken = percent.saturating_mul(faulty).min(100);
+        let who = if faulty == 1 { "one party".into() } else { format!("{faulty} parties") };
+        Some(format!(
+            "{who} can fill {taken}% of the store, and so stop the writes of others before they reach their \
+             quota: set party_percent to at most {safe_percent}"
+        ))
+    }
+
     fn describe_frozen_prefixes(&self) -> impl Iterator<Item = String> {
         let frozen = self.policies().filter(|it| !it.policy.is_met_by(&self.parties));
         frozen.map(|Protection { prefix, policy, .. }| {
@@ -215,10 +238,6 @@ pub(super) fn writes_outside(owner: &Owner, rights: &Rights) -> bool {
     written.any(|right| !own.as_ref().is_some_and(|own| own.covers(&right.keys)))
 }
 
-pub(super) fn has_quota(rights: &Rights) -> bool {
-    rights.max_bytes.is_some() || rights.use_party_quota()
-}
-
 impl Consequences {
     /// The facts without the warnings, one line each.
     pub fn lines(&self) -> Vec<String> {
@@ -236,8 +255,9 @@ impl Consequences {
             ),
             format!("have no quota, and can fill the store: {}", name_clients(unlimited)),
             format!(
-                "each party's clients with limited rights share {}",
-                Size(self.party_quota_bytes)
+                "all other clients of a party share {}, of the store's {}",
+                Size(self.party_quota_bytes),
+                Size(self.store_bytes)
             ),
         ]
     }

@@ -1,7 +1,7 @@
 //! Points out what an approver could easily overlook. The warnings depend only on the bytes that votes sign,
 //! so an administrator without a connection gets them, too.
 
-use super::consequences::{has_quota, writes_outside};
+use super::consequences::writes_outside;
 use quorate_core::name::Name;
 use quorate_core::wire::Blob;
 use quorate_message::describe::{self, quote};
@@ -23,8 +23,15 @@ pub(super) fn of(
         Change::Client(ClientChange::SetRights { name, to, .. }) => {
             rights_warnings(name, owner_of(name).as_ref(), to)
         }
-        Change::SetPolicy { prefix, from: Some(from), to } => {
-            Vec::from_iter(of_policy(prefix, from, to.as_ref()))
+        Change::SetPolicy { prefix, from, to } => {
+            let mut warnings = Vec::new();
+            if let Some(from) = from {
+                warnings.extend(of_policy(prefix, from, to.as_ref()));
+            }
+            if let Some(to) = to {
+                warnings.extend(of_single_party(prefix, to, &proposal.admins.names));
+            }
+            warnings
         }
         _ => Vec::new(),
     };
@@ -38,8 +45,10 @@ pub(crate) fn rights_warnings(name: &Name, owner: Option<&Owner>, rights: &Right
         warnings
             .push(format!("{name} gets a range of keys that is not a prefix: check where it ends"));
     }
-    if !has_quota(rights) {
+    if !rights.use_party_quota() {
         warnings.push(format!("{name} gets all rights and no quota: it can change every key without a policy, and fill the store"));
+    } else if rights.are_unlimited() {
+        warnings.push(format!("{name} gets all rights: it can change every key without a policy"));
     } else if writes_outside(owner.unwrap_or(&Owner::Nobody), rights) {
         warnings.push(match owner.and_then(Owner::party) {
             Some(party) => {
@@ -47,6 +56,31 @@ pub(crate) fn rights_warnings(name: &Name, owner: Option<&Owner>, rights: &Right
             }
             None => format!("{name} may write keys: check that they are its party's"),
         });
+    }
+    warnings
+}
+
+/// Points out what a single party can do under a consent policy: block every change, or make any.
+/// `current` are the parties of the cluster. A removed party cannot consent, so the others become indispensable.
+pub(super) fn of_single_party(prefix: &Blob, policy: &Policy, current: &[Name]) -> Vec<String> {
+    let Policy::Consent { needed, parties } = policy else { return Vec::new() };
+    let able = Vec::from_iter(parties.iter().filter(|party| current.contains(party)).cloned());
+    let prefix = quote(prefix);
+    let subject = match &able[..] {
+        [] => return Vec::new(),
+        [only] => only.to_string(),
+        several => format!("each of {}", describe::names(several)),
+    };
+    let mut warnings = Vec::new();
+    if able.len() == usize::from(*needed) {
+        warnings.push(format!(
+            "{subject} has a VETO over the keys under {prefix}: if it refuses, loses its admin key or is \
+             removed, this policy can never be lifted or changed, and the keys may be frozen for ever. To \
+             avoid that, a policy names more parties than it needs"
+        ));
+    }
+    if *needed == 1 {
+        warnings.push(format!("{subject} can change the keys under {prefix} ALONE"));
     }
     warnings
 }
@@ -95,6 +129,20 @@ mod tests {
     fn consent(needed: u16, parties: &str) -> Policy {
         let parties = parties.split(' ').map(|party| party.parse().expect("a name"));
         Policy::Consent { needed, parties: parties.collect() }
+    }
+
+    #[test]
+    fn party_has_a_veto_if_the_other_current_parties_are_too_few() {
+        let current = consent(1, "a b c").parties().to_vec();
+        let warnings = |needed, parties| {
+            of_single_party(&"p/".into(), &consent(needed, parties), &current).join("\n")
+        };
+        assert_eq!(warnings(2, "a b c"), "");
+        assert!(warnings(3, "a b c").starts_with("each of a, b, c has a VETO"));
+        assert!(warnings(2, "a b removed").starts_with("each of a, b has a VETO"));
+        assert!(warnings(1, "c").starts_with("c has a VETO"));
+        assert!(warnings(1, "c").ends_with("c can change the keys under \"p/\" ALONE"));
+        assert_eq!(warnings(1, "a b"), "each of a, b can change the keys under \"p/\" ALONE");
     }
 
     #[test]
