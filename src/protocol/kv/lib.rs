@@ -37,8 +37,8 @@ mod records;
 mod usage;
 
 pub use consent::{
-    ChangeRequest, Consent, ConsentOperation, Edit, MAX_EDITS, MAX_REQUEST_BYTES, MAX_REQUESTS,
-    REQUESTS_PREFIX, RequestStatus,
+    ChangeRequest, Consent, ConsentOperation, Edit, MAX_EDITS, MAX_KEPT_REQUESTS,
+    MAX_LISTED_REQUESTS, MAX_REQUEST_BYTES, MAX_REQUESTS, REQUESTS_PREFIX, RequestStatus,
 };
 pub use history::{entry_key, events_of, key_of};
 pub use lease::MIN_TTL;

@@ -3,7 +3,8 @@
 use super::{Error, KeyValueClient, ReadMode};
 use quorate_core::wire::Blob;
 use quorate_kv::{
-    ChangeRequest, ConsentOperation, Edit, KvOperation, KvOutcome, KvRefusal, RequestStatus,
+    ChangeRequest, ConsentOperation, Edit, KvOperation, KvOutcome, KvRefusal, MAX_KEPT_REQUESTS,
+    MAX_LISTED_REQUESTS, RequestStatus,
 };
 
 /// A change request with its edits.
@@ -84,10 +85,14 @@ impl KeyValueClient {
         let mut all: Vec<ChangeRequest> = Vec::new();
         loop {
             let list = ConsentOperation::List(all.last().map_or(0, |last| last.number));
-            match self.read(KvOperation::Consent(list), ReadMode::Quorum).await?.1 {
-                KvOutcome::Requests(next) if next.is_empty() => return Ok(all),
-                KvOutcome::Requests(next) => all.extend(next),
-                _ => return Err(Error::Unreadable),
+            let (_, outcome) = self.read(KvOperation::Consent(list), ReadMode::Quorum).await?;
+            let KvOutcome::Requests(page) = outcome else { return Err(Error::Unreadable) };
+            let is_last = page.len() < MAX_LISTED_REQUESTS;
+            all.extend(page);
+            // Parties that keep proposing can prevent an empty page for ever. Any request beyond the
+            // store's limit was proposed after this call began.
+            if is_last || all.len() >= MAX_KEPT_REQUESTS {
+                return Ok(all);
             }
         }
     }

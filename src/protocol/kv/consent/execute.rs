@@ -1,19 +1,18 @@
 //! The rules of change requests. Nothing is written until the whole operation has succeeded.
 
 use super::entries::{self, Header};
-use super::{ChangeRequest, Consent, ConsentOperation, Edit, MAX_REQUESTS, RequestStatus};
+use super::{
+    ChangeRequest, Consent, ConsentOperation, Edit, MAX_KEPT_REQUESTS, MAX_LISTED_REQUESTS,
+    MAX_REQUESTS, RequestStatus,
+};
 use crate::evaluate::{Changes, Evaluation};
 use crate::policy::Clients;
 use crate::{Action, KvOutcome, KvRefusal, PolicyError, Summary, history};
 use quorate_core::name::Name;
 use quorate_core::types::ClientId;
 use quorate_core::wire::List;
-use quorate_state::policy::MAX_PARTIES;
 use quorate_state::work::ITEM;
 use quorate_state::{Context, Data, Denial, Policy, Protection, Snapshot, Touched};
-
-/// Maximum requests in one answer to a list.
-const MAX_LISTED: usize = 128;
 
 /// The requests as one client finds them.
 struct Requests<'a> {
@@ -134,7 +133,7 @@ impl<'a> Requests<'a> {
             self.require_right(&header.request.protection, false).ok()?;
             Some(self.refresh(header).request)
         });
-        visible.take(MAX_LISTED).collect()
+        visible.take(MAX_LISTED_REQUESTS).collect()
     }
 
     fn propose(
@@ -196,7 +195,7 @@ impl<'a> Requests<'a> {
         let is_own = |header: &Header| header.request.proposer == *party;
         if kept.iter().filter(|header| is_own(header)).count() >= MAX_REQUESTS {
             kept.retain(is_own);
-        } else if kept.len() < MAX_REQUESTS * MAX_PARTIES {
+        } else if kept.len() < MAX_KEPT_REQUESTS {
             return Ok(None);
         }
         let mut requests = kept.into_iter().map(|header| self.refresh(header).request);

@@ -21,6 +21,7 @@ use quorate_core::name::Name;
 use quorate_core::types::{ClientId, Seq, Timestamp};
 use quorate_core::wire::{Blob, List};
 use quorate_state::Protection;
+use quorate_state::policy::MAX_PARTIES;
 use std::collections::BTreeSet;
 
 /// A gateway shows requests as keys with this prefix. The store has none there, so that nobody can fake them (PO-2).
@@ -35,6 +36,12 @@ pub const MAX_REQUEST_BYTES: usize = 256 << 10;
 /// Requests that the store keeps for each proposing party. It drops the oldest closed one to make room.
 pub const MAX_REQUESTS: usize = 64;
 
+/// Requests that the store keeps in all.
+pub const MAX_KEPT_REQUESTS: usize = MAX_REQUESTS * MAX_PARTIES;
+
+/// Maximum requests in one response to [`ConsentOperation::List`].
+pub const MAX_LISTED_REQUESTS: usize = 128;
+
 /// An operation on change requests. Reads need the right to read the policy's whole prefix. The others also
 /// need the right to write it, and a client of a party that the policy names.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -47,7 +54,7 @@ pub enum ConsentOperation {
     Withdraw(u64),
     /// Asks for a request with its edits.
     Show(u64),
-    /// Asks for the next requests after this number. After the last one, the list is empty.
+    /// Asks for the next requests after this number. Only the last response has fewer than [`MAX_LISTED_REQUESTS`].
     List(u64),
 }
 
