@@ -125,6 +125,13 @@ pub fn print_to_reader(bytes: &[u8]) -> Result<Reader, Failure> {
     }
 }
 
+/// Asks the user at the terminal. Only the answer "yes" confirms.
+pub fn is_confirmed(question: &str) -> bool {
+    note!("{question} Type 'yes':");
+    let mut answer = String::new();
+    std::io::stdin().read_line(&mut answer).is_ok() && answer.trim() == "yes"
+}
+
 /// The time by the local clock.
 pub fn now() -> Timestamp {
     let elapsed = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();

@@ -1,5 +1,6 @@
 //! Request files for new keys, and the confirmation that precedes a signature.
 
+use crate::output::is_confirmed;
 use crate::{Failure, files};
 use clap::Args;
 use quorate_core::types::Digest;
@@ -89,10 +90,9 @@ pub fn confirm(
             "nothing was signed: read the text above, and confirm it with --{option} and its {option}"
         )));
     }
-    note!("Sign this? Compare new keys and fingerprints with their owners first. Type 'yes':");
-    let mut answer = String::new();
-    match std::io::stdin().read_line(&mut answer) {
-        Ok(_) if answer.trim() == "yes" => Ok(()),
-        _ => Err(Failure::refused("nothing was signed")),
+    if is_confirmed("Sign this? Compare new keys and fingerprints with their owners first.") {
+        Ok(())
+    } else {
+        Err(Failure::refused("nothing was signed"))
     }
 }

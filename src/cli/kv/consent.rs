@@ -3,6 +3,7 @@
 use super::args::{bytes, read_value};
 use crate::Failure;
 use crate::globals::Globals;
+use crate::output::is_confirmed;
 use clap::{Args, Subcommand};
 use comfy_table::{Table, presets::NOTHING};
 use quorate_admin::items::{ListedRequest, RequestReport, quote_truncated};
@@ -11,6 +12,7 @@ use quorate_kv::{ConsentOperation, KvOperation};
 use quorate_message::describe::names;
 use serde::Serialize;
 use std::ffi::OsString;
+use std::io::IsTerminal;
 use std::path::PathBuf;
 
 /// Propose, review and approve changes of keys under a consent policy
@@ -43,11 +45,18 @@ pub enum Command {
     Propose(Propose),
     /// Consent to a request; the last consent that it needs executes it
     ///
-    /// A number always stands for the same change.
+    /// On a terminal, it shows the request and asks first. In a script it does not, because a number always stands
+    /// for the same change.
     #[command(after_help = "Examples:
   quorate consent approve 7
   quorate consent approve 7 --receipt contract.receipt")]
-    Approve(Decide),
+    Approve {
+        #[command(flatten)]
+        request: Decide,
+        /// Do not show the request, and do not ask
+        #[arg(long)]
+        yes: bool,
+    },
     /// Take your party's consent back, or decline to give it
     ///
     /// This is final. It closes the request if your party proposed it, or if too few parties are left.
@@ -93,16 +102,14 @@ impl Command {
     pub fn run(self, globals: &Globals) -> Result<(), Failure> {
         let (operation, file) = match self {
             Command::List { all } => return list(globals, all),
-            Command::Show { number } => {
-                let report = globals.run(async |store| {
-                    RequestReport::fetch(store, store.request(number).await?).await
-                })?;
-                return globals.output().show(&report);
-            }
+            Command::Show { number } => return globals.output().show(&fetch(globals, number)?),
             Command::Propose(command) => {
                 (ConsentOperation::Propose(command.edits()?.into()), command.receipt)
             }
-            Command::Approve(Decide { number, receipt }) => {
+            Command::Approve { request: Decide { number, receipt }, yes } => {
+                if !yes && std::io::stdin().is_terminal() {
+                    confirm(&fetch(globals, number)?)?;
+                }
                 (ConsentOperation::Approve(number), receipt)
             }
             Command::Withdraw(Decide { number, receipt }) => {
@@ -128,6 +135,23 @@ impl Propose {
         let puts =
             self.put.chunks(2).map(|pair| Ok(Edit::put(&bytes(&pair[0]), &read_value(&pair[1])?)));
         puts.chain(self.delete.iter().map(|key| Ok(Edit::delete(&bytes(key))))).collect()
+    }
+}
+
+fn fetch(globals: &Globals, number: u64) -> Result<RequestReport, Failure> {
+    globals.run(async |store| RequestReport::fetch(store, store.request(number).await?).await)
+}
+
+/// Asks the user whether to consent. An approval of a closed request changes nothing, so it needs no question.
+fn confirm(report: &RequestReport) -> Result<(), Failure> {
+    if report.request.status != RequestStatus::Open {
+        return Ok(());
+    }
+    note!("{report}");
+    if is_confirmed("Consent to this for your party?") {
+        Ok(())
+    } else {
+        Err(Failure::refused("no consent was given"))
     }
 }
 
@@ -158,7 +182,7 @@ fn list(globals: &Globals, all: bool) -> Result<(), Failure> {
     let text = match &requests[..] {
         [] if all => "no requests\n".into(),
         [] => "no request waits for your party; --all lists the others\n".into(),
-        requests => format!("{}\n", table(requests)),
+        requests => format!("{}\n", table(requests).trim_fmt()),
     };
     globals
         .output()

@@ -1,7 +1,7 @@
 //! Change requests with their diffs. A party approves what it reads here, so nothing is truncated, and no
 //! byte of a key or value can pose as output.
 
-use super::{KeyJson, ValueJson};
+use super::{KeyJson, ValueJson, quote_truncated};
 use crate::governance::policies::ListedPolicy;
 use quorate_client::{
     ChangeRequest, Edit, Error, KeyValueClient, Replaced, RequestStatus, Requested,
@@ -19,6 +19,9 @@ const CONTEXT_LINES: usize = 3;
 
 /// Maximum characters of a value on one line. A line that the terminal wraps could begin with any sign.
 const LINE_WIDTH: usize = 72;
+
+/// Diffs with more rows may not fit on a screen, so a summary follows them.
+const SCREEN_ROWS: usize = 16;
 
 /// After this time, a diff is still correct, but no longer minimal.
 const MAX_DIFF_TIME: Duration = Duration::from_millis(200);
@@ -104,17 +107,36 @@ impl RequestReport {
     /// For each edit, a title and the lines of its diff.
     pub fn diffs(&self) -> impl Iterator<Item = (String, Vec<DiffLine>)> {
         self.edits.iter().map(|(edit, replaced)| {
-            let (verb, old) = match replaced {
-                Replaced::Nothing => ("create", &[][..]),
-                Replaced::Value(old) => ("change", &old[..]),
-                Replaced::Compacted => ("replace a compacted value of", &[][..]),
+            let old = match replaced {
+                Replaced::Value(old) => &old[..],
+                Replaced::Nothing | Replaced::Compacted => &[],
             };
-            let verb = if edit.value.is_none() { "delete" } else { verb };
-            (
-                format!("{verb} {}", quote(&edit.key)),
-                diff(old, edit.value.as_deref().unwrap_or_default()),
-            )
+            let new = edit.value.as_deref().unwrap_or_default();
+            let title = format!("{} {}", verb(edit, replaced), quote(&edit.key));
+            (title, diff(old, new))
         })
+    }
+
+    /// Repeats each edit in one line, because a long value can push the others out of sight.
+    fn write_summary(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(out, "\nThe same edits in short:")?;
+        for (edit, replaced) in &self.edits {
+            write!(out, "  {} {}", verb(edit, replaced), quote_truncated(&edit.key))?;
+            if let Some(value) = &edit.value {
+                write!(out, ", new length {}", value.len())?;
+            }
+            writeln!(out)?;
+        }
+        Ok(())
+    }
+}
+
+fn verb(edit: &Edit, replaced: &Replaced) -> &'static str {
+    match replaced {
+        _ if edit.value.is_none() => "delete",
+        Replaced::Nothing => "create",
+        Replaced::Value(_) => "change",
+        Replaced::Compacted => "replace a compacted value of",
     }
 }
 
@@ -155,6 +177,13 @@ fn wrap(sign: char, line: &[u8]) -> Vec<DiffLine> {
         }
     }
     lines.push(DiffLine { sign, text: current });
+    // Nobody sees a space at the end of a line.
+    for line in &mut lines {
+        if line.text.len() > 1 && line.text.ends_with(' ') {
+            line.text.pop();
+            line.text.push_str("\\x20");
+        }
+    }
     lines
 }
 
@@ -165,13 +194,14 @@ impl fmt::Display for RequestReport {
             (&listed, &listed.policy.text);
         writeln!(out, "Request {number}, proposed by {proposer} at {}", time.rounded())?;
         writeln!(out, "keys under {prefix} need the {policy}")?;
+        let mut rows = 0;
         for (title, lines) in self.diffs() {
             writeln!(out, "\n{title}")?;
             lines.iter().try_for_each(|line| writeln!(out, "  {line}"))?;
+            rows += 1 + title.len().div_ceil(LINE_WIDTH) + lines.len();
         }
-        // A long value must not push the other keys out of sight.
-        if self.edits.len() > 1 {
-            writeln!(out, "\nThese were {} keys.", self.edits.len())?;
+        if rows > SCREEN_ROWS {
+            self.write_summary(out)?;
         }
         writeln!(out, "\napproved by {}", names(&listed.approved_by))?;
         if !listed.withdrawn_by.is_empty() {
@@ -235,6 +265,11 @@ mod tests {
         let old = "1\n2\n3\n4\n5\nprice 7\n";
         let lines = diff(old.as_bytes(), old.replace("7\n", "9").as_bytes());
         assert_eq!(lines, ["@ line 3", "  3", "  4", "  5", "- price 7\\n", "+ price 9"]);
+    }
+
+    #[test]
+    fn space_at_the_end_of_a_line_is_visible() {
+        assert_eq!(diff(b"fee 1", b"fee 1  "), ["- fee 1", "+ fee 1 \\x20"]);
     }
 
     #[test]
