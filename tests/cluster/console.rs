@@ -18,14 +18,14 @@ use tokio::runtime::Runtime;
 
 const HOSTILE_KEY: &[u8] = b"<img src=x onerror=alert(1)>\xff\x00";
 
-struct Console {
+pub struct Console {
     process: Child,
     address: String,
     token: String,
 }
 
 impl Console {
-    fn start(config: &Path, options: &[&str]) -> Console {
+    pub fn start(config: &Path, options: &[&str]) -> Console {
         let mut command = quorate();
         command.args(["console", "--listen", "127.0.0.1:0", "--config"]).arg(config).args(options);
         command.args(["-o", "json"]);
@@ -51,7 +51,7 @@ impl Console {
     }
 
     /// Repeats a request until the response has this code. On a slow machine, the cluster may time out.
-    fn expect(&self, code: u16, path: &str) -> Response {
+    pub fn expect(&self, code: u16, path: &str) -> Response {
         until_found(path, || {
             let response = self.call(&format!("GET {path}"), b"");
             (response.code == code).then_some(response)
@@ -174,7 +174,8 @@ fn shows_a_cluster_with_a_liar() {
     );
     let diff =
         json!([{"kind": "remove", "text": "window = 32"}, {"kind": "add", "text": "window = 64"}]);
-    assert_eq!(proposal["diffs"][0]["lines"], diff);
+    let details = console.expect(200, "/api/proposal?id=admin-0/1").json();
+    assert_eq!(details["diffs"][0]["lines"], diff);
 }
 
 /// One batch has all five phases.

@@ -1,18 +1,22 @@
 //! Two parties share records: through the command line, and through a gateway.
 
+use crate::console::Console;
 use crate::receipts::end_first_epoch;
 use crate::support::{
     Cluster, ReplicaProcesses, TEST_TIMEOUT, expect_exit, frequent_checkpoints, send_http,
     start_processes, until_found,
 };
 use base64::prelude::{BASE64_STANDARD, Engine};
+use quorate_client::Edit;
 use quorate_gateway::api::etcdserverpb as pb;
 use quorate_gateway::api::etcdserverpb::kv_client::KvClient;
 use quorate_gateway::{Gateway, Options, Security};
+use quorate_kv::MAX_REQUESTS;
 use serde_json::{Value, json};
 use std::net::SocketAddr;
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
+use tokio::task::JoinSet;
 
 const KEY: &str = "--admin-key keys/admin-0.key";
 const BOTH_KEYS: &str = "--admin-key keys/admin-0.key --admin-key bolt/keys/admin.key";
@@ -104,6 +108,93 @@ fn parties_change_a_record_only_together() {
 
     processes.expect(0, &format!("policy lift deal/ {BOTH_KEYS}"));
     processes.expect(0, "del deal/ --prefix");
+}
+
+#[test]
+fn leftover_proposal_is_shown_as_stale_and_lifts_no_later_policy() {
+    let (_cluster, processes) = start();
+    let leftover = processes.json(&format!("policy lift deal/ {KEY}"));
+    let id = leftover["id"].as_str().expect("an id");
+    let digest = leftover["digest"].as_str().expect("a digest");
+    processes.expect(0, &format!("policy lift deal/ {BOTH_KEYS}"));
+    processes.expect(0, &format!("policy set deal/ consent --parties bolt,admin-0 {KEY}"));
+
+    let approval =
+        format!("proposal approve {id} --digest {digest} --admin-key bolt/keys/admin.key");
+    let reason = "is stale, because the policy of \"deal/\" has changed since it was written";
+    assert_has(&processes.expect(1, &approval), &[reason, "propose the change again"]);
+    assert_eq!(processes.json(&format!("proposal show {id}"))["status"], "stale");
+    assert_has(&processes.expect(0, "policy list"), &["deal/"]);
+}
+
+#[test]
+fn approvers_are_warned_of_a_veto_and_of_quotas_that_fill_the_store() {
+    let (_cluster, processes) = start();
+    let shown =
+        |line: &str, file: &str| processes.expect(0, &format!("{line} --save {file} {KEY}"));
+    let veto = shown("policy set solo/ consent --parties bolt", "veto");
+    assert_has(&veto, &["WARNING: bolt has a VETO", "WARNING: bolt can change the keys"]);
+    assert_eq!(veto.matches("VETO").count(), 1, "{veto}");
+    assert_has(&processes.expect(0, "proposal show veto"), &["WARNING: bolt has a VETO"]);
+    assert_has(
+        &shown("config set party_percent=100", "percent"),
+        &["WARNING: one party can fill 100% of the store"],
+    );
+    assert_has(
+        &shown("client rights app --allow rw: --max-bytes 2GiB", "rights"),
+        &["within its party's quota", "WARNING: app gets all rights"],
+    );
+}
+
+#[test]
+fn flood_of_one_party_hides_no_request_from_the_console() {
+    let (cluster, processes) = start();
+    as_bolt(&cluster, 0, "consent propose --put deal/fee 120");
+    let runtime = Runtime::new().expect("threads");
+    runtime.block_on(async {
+        let flooder = cluster.client(0).await;
+        for index in 0..21 {
+            let edit = Edit::put(format!("deal/{index}").as_bytes(), &vec![b'\n'; 100_000]);
+            flooder.propose(vec![edit]).await.expect("an open request");
+        }
+    });
+    let console = Console::start(&cluster.layout.clients[0], &[]);
+    let listed = console.expect(200, "/api/requests").json().to_string();
+    assert!(listed.contains("deal/fee") && listed.len() < 20_000, "{} bytes", listed.len());
+    let diff = &console.expect(200, "/api/request?number=2").json()["diffs"][0];
+    assert_eq!(diff["lines"].as_array().map(Vec::len), Some(200));
+    assert_eq!(diff["omitted_lines"], 99_800);
+
+    let shown = processes.expect(0, "consent show 2");
+    let end = Vec::from_iter(shown.lines().rev().take(6)).join("\n");
+    assert_has(&end, &["create \"deal/0\", new length 100000"]);
+}
+
+#[test]
+fn list_of_requests_does_not_chase_a_party_that_keeps_proposing() {
+    let (cluster, _processes) = start();
+    let runtime = Runtime::new().expect("threads");
+    runtime.block_on(async {
+        let mut flood = JoinSet::new();
+        for _ in 0..16 {
+            let flooder = cluster.client(0).await;
+            flood.spawn(async move {
+                for _ in 0..12 {
+                    let opened = flooder.propose(vec![Edit::put(b"deal/a", b"")]).await;
+                    let number = opened.expect("an open request").request.number;
+                    flooder.withdraw(number).await.expect("withdrawn");
+                }
+            });
+        }
+        let reader = cluster.client(1).await;
+        while !flood.is_empty() {
+            let listed = reader.requests().await.expect("a list");
+            assert!(listed.len() <= MAX_REQUESTS, "{} requests of one party", listed.len());
+            while let Some(finished) = flood.try_join_next() {
+                finished.expect("the flood succeeds");
+            }
+        }
+    });
 }
 
 #[test]

@@ -31,7 +31,7 @@ impl ApiError {
         ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, "local", message)
     }
 
-    fn refused(message: impl Display) -> ApiError {
+    pub(super) fn refused(message: impl Display) -> ApiError {
         ApiError::new(StatusCode::CONFLICT, "refused", message)
     }
 }

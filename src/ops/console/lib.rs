@@ -6,19 +6,22 @@
 //! | `attention` | runs background work only while a page is open |
 //! | `monitor`, `cluster`, `wrong_answers` | the health of the cluster, as `status` derives it |
 //! | `tracer`, `clock`, `timeline` | the replicas' protocol steps, merged into one diagram |
-//! | `data`, `history`, `proofs`, `proposals` | the data and governance views |
+//! | `data`, `history`, `proofs` | the data view |
+//! | `proposals`, `requests`, `diffs` | the governance view |
 
 mod assets;
 mod attention;
 mod clock;
 mod cluster;
 mod data;
+mod diffs;
 mod error;
 mod guard;
 mod history;
 mod monitor;
 mod proofs;
 mod proposals;
+mod requests;
 mod server;
 mod timeline;
 mod token;
@@ -190,6 +193,9 @@ fn routes(context: Arc<Context>) -> Router {
         .route("/api/proof", get(proofs::get_proof))
         .route("/api/verify", post(proofs::verify_file).layer(file_limit))
         .route("/api/proposals", get(proposals::list_proposals))
+        .route("/api/proposal", get(proposals::get_proposal))
+        .route("/api/requests", get(requests::list_requests))
+        .route("/api/request", get(requests::get_request))
         .with_state(context)
 }
 

@@ -1,19 +1,19 @@
-//! The proposals and change requests that the cluster keeps, as diffs; and the policies.
+//! The policies, the powers of the parties, and the proposals that the cluster keeps.
+//!
+//! As for change requests, the list has only headers, and the page fetches the details of one proposal.
 
+use super::diffs::{Diff, describe_change};
 use super::{ApiError, Context};
 use axum::Json;
-use axum::extract::State;
-use axum::response::{IntoResponse, Response};
+use axum::extract::{Query, State};
 use quorate_admin::governance::policies::ListedPolicy;
 use quorate_admin::governance::{Powers, ProposalReport, Review, fetch_all};
-use quorate_admin::items::{DiffLine, ListedRequest, RequestReport};
+use quorate_client::Client;
 use quorate_client::internal::current_epoch;
-use quorate_client::{Error, KeyValueClient, KvRefusal, RequestStatus};
-use quorate_core::crypto::ClusterId;
 use quorate_core::name::Name;
-use quorate_message::parameters::Difference;
-use quorate_message::{Change, ClientChange, ProposalStatus, SignedProposal, Verdict};
-use serde::Serialize;
+use quorate_core::types::Timestamp;
+use quorate_message::{Admins, CommandRefusal, ProposalStatus, SignedProposal, Verdict};
+use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -22,170 +22,120 @@ use tokio::sync::Mutex;
 /// How long a response is reused, for each ordered query that it took. These count against the client's rate.
 const REUSE_PER_QUERY: Duration = Duration::from_secs(1);
 
-/// Maximum change requests on the page: the open ones first, and then the latest.
-const MAX_REQUESTS: usize = 20;
-
-/// The last response, and when it expires.
 #[derive(Default)]
-pub(super) struct Cache(Mutex<Option<(Proposals, Instant)>>);
+pub(super) struct Cache(Mutex<Option<Arc<Fetched>>>);
+
+/// What the cluster has answered.
+struct Fetched {
+    admins: Admins,
+    powers: Powers,
+    /// The open ones first, and then the latest.
+    proposals: Vec<(SignedProposal, ProposalStatus)>,
+    expires: Instant,
+}
 
 #[derive(Serialize)]
-struct Proposals {
+pub(super) struct Proposals {
     threshold: u16,
     admins: Vec<Name>,
     powers: Vec<String>,
     warnings: Vec<String>,
     policies: Vec<[String; 2]>,
-    proposals: Vec<ShownProposal>,
-    requests: Vec<ShownRequest>,
-    more_requests: usize,
+    proposals: Vec<ProposalHeader>,
 }
 
 #[derive(Serialize)]
-struct ShownRequest {
-    #[serde(flatten)]
-    request: ListedRequest,
-    diffs: Vec<Diff>,
-}
-
-/// The object of `proposal show`, and what only the page needs.
-#[derive(Serialize)]
-struct ShownProposal {
-    #[serde(flatten)]
-    report: ProposalReport,
+struct ProposalHeader {
+    id: String,
     proposer: Name,
-    withdrawals: Vec<Name>,
+    status: &'static str,
+    expires: Timestamp,
+    titles: Vec<String>,
+    approved_by: Vec<Name>,
+    withdrawn_by: Vec<Name>,
+    approvals: u16,
+}
+
+#[derive(Deserialize)]
+pub(super) struct OneProposal {
+    id: String,
+}
+
+#[derive(Serialize)]
+pub(super) struct ProposalDetails {
     diffs: Vec<Diff>,
+    warnings: Vec<String>,
     afterwards: Vec<String>,
+    /// What has become of it. None while it only waits for approvals.
+    outcome: Option<String>,
     approve_command: String,
 }
 
-#[derive(Serialize)]
-struct Diff {
-    title: String,
-    lines: Vec<Line>,
-}
-
-#[derive(Serialize)]
-struct Line {
-    kind: LineKind,
-    text: String,
-}
-
-#[derive(Clone, Copy, Serialize)]
-#[serde(rename_all = "lowercase")]
-enum LineKind {
-    Add,
-    Remove,
-    Same,
+impl Cache {
+    async fn get(&self, client: &Client) -> Result<Arc<Fetched>, ApiError> {
+        let mut cached = self.0.lock().await;
+        if let Some(fetched) = cached.as_ref().filter(|fetched| Instant::now() < fetched.expires) {
+            return Ok(Arc::clone(fetched));
+        }
+        let (overview, mut proposals) = fetch_all(client).await?;
+        let powers = Powers::fetch(client).await?;
+        proposals
+            .sort_by_key(|(signed, status)| Reverse((status.is_open(), signed.proposal.expires)));
+        let queries = u32::try_from(proposals.len() + 3).unwrap_or(u32::MAX);
+        let expires = Instant::now() + REUSE_PER_QUERY * queries;
+        let fetched = Arc::new(Fetched { admins: overview.admins, powers, proposals, expires });
+        *cached = Some(Arc::clone(&fetched));
+        Ok(fetched)
+    }
 }
 
 pub(super) async fn list_proposals(
     State(context): State<Arc<Context>>,
-) -> Result<Response, ApiError> {
-    let mut cached = context.proposals.0.lock().await;
-    if let Some((proposals, expires)) = &*cached
-        && Instant::now() < *expires
-    {
-        return Ok(Json(proposals).into_response());
-    }
-    let client = context.store.client();
-    let ((overview, mut kept), powers) = (fetch_all(client).await?, Powers::fetch(client).await?);
-    let (requests, more_requests) = fetch_requests(&context.store).await?;
-    let (consequences, cluster) = (powers.consequences(), current_epoch(client).cluster());
-    let queries = u32::try_from(kept.len() + 3).unwrap_or(u32::MAX);
-    kept.sort_by_key(|(signed, status)| Reverse((status.is_open(), signed.proposal.expires)));
-    let proposals = Proposals {
-        threshold: overview.admins.needed,
-        admins: overview.admins.names.0,
+) -> Result<Json<Proposals>, ApiError> {
+    let fetched = context.proposals.get(context.store.client()).await?;
+    let consequences = fetched.powers.consequences();
+    let headers = fetched.proposals.iter().map(|(signed, status)| header(signed, status));
+    Ok(Json(Proposals {
+        threshold: fetched.admins.needed,
+        admins: fetched.admins.names.to_vec(),
         powers: consequences.lines(),
         warnings: consequences.warnings,
-        policies: powers.policies().map(|it| ListedPolicy::new(it).text).collect(),
-        proposals: kept.into_iter().map(|it| describe_proposal(it, cluster, &powers)).collect(),
-        requests,
-        more_requests,
-    };
-    let (proposals, _) = cached.insert((proposals, Instant::now() + REUSE_PER_QUERY * queries));
-    Ok(Json(proposals).into_response())
+        policies: fetched.powers.policies().map(|policy| ListedPolicy::new(policy).text).collect(),
+        proposals: headers.collect(),
+    }))
 }
 
-/// Also returns the number of those that are left out.
-async fn fetch_requests(store: &KeyValueClient) -> Result<(Vec<ShownRequest>, usize), Error> {
-    let mut all = store.requests().await?;
-    all.sort_by_key(|request| Reverse((request.status == RequestStatus::Open, request.number)));
-    let mut shown = Vec::new();
-    for request in all.iter().take(MAX_REQUESTS) {
-        let report = match store.request(request.number).await {
-            // Its proposer has replaced it meanwhile.
-            Err(Error::Service(KvRefusal::Policy(_))) => continue,
-            requested => RequestReport::fetch(store, requested?).await?,
-        };
-        let diffs = report.diffs().map(describe_edit).collect();
-        shown.push(ShownRequest { request: ListedRequest::new(&report.request), diffs });
+fn header(signed: &SignedProposal, status: &ProposalStatus) -> ProposalHeader {
+    let proposal = &signed.proposal;
+    let report = ProposalReport::new(signed, Some(status.clone()));
+    ProposalHeader {
+        id: proposal.id.to_string(),
+        proposer: proposal.id.proposer.clone(),
+        status: report.status_word(),
+        expires: proposal.expires,
+        titles: report.titles(),
+        approved_by: report.approvers,
+        withdrawn_by: signed.voters(Verdict::Withdraw).0,
+        approvals: proposal.needed(),
     }
-    Ok((shown, all.len().saturating_sub(MAX_REQUESTS)))
 }
 
-fn describe_edit((title, lines): (String, Vec<DiffLine>)) -> Diff {
-    let line = |DiffLine { sign, text }| {
-        let kind = match sign {
-            '+' => LineKind::Add,
-            '-' => LineKind::Remove,
-            _ => LineKind::Same,
-        };
-        Line { kind, text }
-    };
-    Diff { title, lines: lines.into_iter().map(line).collect() }
-}
-
-fn describe_proposal(
-    (signed, status): (SignedProposal, ProposalStatus),
-    cluster: ClusterId,
-    powers: &Powers,
-) -> ShownProposal {
-    let Review { signed, report, .. } = Review::new(signed, Some(status), cluster, Some(powers));
-    ShownProposal {
-        proposer: signed.proposal.id.proposer.clone(),
-        withdrawals: signed.voters(Verdict::Withdraw).0,
+pub(super) async fn get_proposal(
+    State(context): State<Arc<Context>>,
+    Query(OneProposal { id }): Query<OneProposal>,
+) -> Result<Json<ProposalDetails>, ApiError> {
+    let client = context.store.client();
+    let fetched = context.proposals.get(client).await?;
+    let found = fetched.proposals.iter().find(|(signed, _)| signed.proposal.id.to_string() == id);
+    let (signed, status) = found.ok_or_else(|| ApiError::refused(CommandRefusal::NoProposal))?;
+    let cluster = current_epoch(client).cluster();
+    let Review { report, .. } =
+        Review::new(signed.clone(), Some(status.clone()), cluster, Some(&fetched.powers));
+    Ok(Json(ProposalDetails {
         diffs: signed.proposal.changes.iter().map(describe_change).collect(),
-        afterwards: report.consequences.as_ref().map(|it| it.lines()).unwrap_or_default(),
+        afterwards: report.consequences.iter().flat_map(|after| after.lines()).collect(),
+        outcome: (*status != ProposalStatus::Open).then(|| report.outcome()),
         approve_command: report.approve_command(),
-        report,
-    }
-}
-
-/// The lines of `proposal show`. A change that names the previous value shows both.
-fn describe_change(change: &Change) -> Diff {
-    let text = change.to_string();
-    let mut parts = text.split("; ").map(str::to_owned);
-    let mut title = parts.next().unwrap_or_default();
-    let lines: Vec<(LineKind, String)> = match change {
-        Change::SetParameters { from, to } => {
-            title = "set parameters".to_owned();
-            let both = |Difference { name, from, to }| {
-                [
-                    (LineKind::Remove, format!("{name} = {from}")),
-                    (LineKind::Add, format!("{name} = {to}")),
-                ]
-            };
-            from.diff(*to).flat_map(both).collect()
-        }
-        Change::Client(ClientChange::SetRights { .. }) | Change::SetPolicy { .. } => {
-            [LineKind::Remove, LineKind::Add].into_iter().zip(parts).collect()
-        }
-        Change::Remove(_)
-        | Change::RemoveAdmin(_)
-        | Change::Client(ClientChange::Revoke { .. }) => {
-            parts.map(|line| (LineKind::Remove, line)).collect()
-        }
-        Change::Admit { .. }
-        | Change::Move(..)
-        | Change::AddParty { .. }
-        | Change::SetAdmin(_)
-        | Change::SetNeeded(_)
-        | Change::Client(ClientChange::Add { .. } | ClientChange::Rotate { .. }) => {
-            parts.map(|line| (LineKind::Add, line)).collect()
-        }
-    };
-    Diff { title, lines: lines.into_iter().map(|(kind, text)| Line { kind, text }).collect() }
+        warnings: report.warnings,
+    }))
 }

@@ -140,6 +140,8 @@ describe('the console of a demo', () => {
     await tab('Governance').click();
     const proposal = page.locator('.proposal');
     await proposal.getByText('1 of 2 approvals').waitFor();
+    await proposal.getByRole('button', { name: 'Show diff' }).click();
+    await proposal.locator('.diff').waitFor();
     assert.match((await proposal.locator('ins').allTextContents()).join('\n'), /config\//);
     assert.match(await proposal.locator('.command code').textContent(), /proposal approve/);
     await checkLayout(page, 'governance');
@@ -152,9 +154,31 @@ describe('the console of a demo', () => {
     await runQuorate(cwd, 'consent propose --put contracts/fee 120', 'legal/config/legal.toml');
     const request = page.locator('.request');
     await request.getByText('1 of 2 approvals').waitFor();
+    await request.getByRole('button', { name: 'Show diff' }).click();
     assert.match(await request.locator('ins').textContent(), /120/);
     assert.match(await page.locator('table', { hasText: 'Prefix' }).textContent(), /contracts\/.*2 of admin-0, admin-1, admin-2/);
     await checkLayout(page, 'consent');
+  });
+
+  test("keeps a party's request in sight while another party floods", async () => {
+    const cwd = join(directory, 'demo');
+    await runQuorate(cwd, 'client add flood --dir flood --allow rw:contracts/ --admin-key keys/admin-1.key --admin-key keys/admin-0.key');
+    for (let index = 0; index < 21; index += 1) {
+      await runQuorate(cwd, `consent propose --put contracts/${index} ${'\n'.repeat(100_000)}`, 'flood/config/flood.toml');
+    }
+    const flood = region('Change requests of admin-1');
+    await flood.getByRole('button', { name: 'Show all 21' }).waitFor();
+    assert.equal(await flood.locator('.request').count(), 5);
+    assert.match(await region('Change requests of admin-0').textContent(), /contracts\/fee/);
+
+    await flood.getByRole('button', { name: 'Show diff' }).first().click();
+    await flood.getByText('This diff is incomplete.').waitFor();
+    assert.equal(await page.locator('ins').count(), 200);
+    await flood.getByRole('button', { name: 'Hide diff' }).click();
+    await flood.getByRole('button', { name: 'Show all 21' }).click();
+    assert.equal(await flood.locator('.request').count(), 21);
+    await flood.getByRole('button', { name: 'Show fewer' }).click();
+    await checkLayout(page, 'consent-flood');
   });
 
   test('explains a batch to someone with only a keyboard', async () => {

@@ -1,35 +1,83 @@
-// The Governance view: policies, proposals and change requests, with their diffs and approvals. Voting needs an admin key, which the console never has.
+// The Governance view: policies, proposals and change requests, with their approvals. Voting needs an admin key, which the console never has.
+//
+// No party can hide what the others ask for: each has its own card with a few headers, and only the entry that
+// the user selects has a diff.
 
-import { get, poll } from './api.js';
-import { button, card, columns, empty, h, loading, notice, patch, pill, plural, table, verifiedTag } from './dom.js';
+import { ApiError, get, poll } from './api.js';
+import { button, card, columns, empty, h, loading, notice, patch, pill, plural, table } from './dom.js';
 
 const SIGNS = { add: '+', remove: '−', same: ' ' };
+const POLL_PAUSE_MS = 3000;
+/** The entries that a card shows until the user asks for all. */
+const FIRST_ENTRIES = 5;
 
 export function openGovernance(root, signal) {
-  const [problem, content] = [h('div', { role: 'alert' }), h('div.stack', loading('Reading proposals…'))];
-  root.append(problem, content);
-  let [governance, copied] = [null, null];
-  const copy = async (command) => {
-    copied = await navigator.clipboard.writeText(command).then(() => command, () => null);
-    draw();
+  const problems = { proposals: h('div', { role: 'alert' }), requests: h('div', { role: 'alert' }) };
+  const content = h('div.stack', loading('Reading proposals…'));
+  root.append(problems.proposals, problems.requests, content);
+
+  /** The last response for each list. */
+  const lists = { proposals: null, requests: null };
+  const view = {
+    /** The titles of the cards that show all their entries. */
+    expanded: new Set(),
+    /** The selected entry: its `key` and `status`, and its `details` or an `error` once they have arrived. */
+    selected: null,
+    copied: null,
+    expand(title) {
+      if (!view.expanded.delete(title)) view.expanded.add(title);
+      draw();
+    },
+    select(entry) {
+      const isSelected = view.selected?.key === entry.key;
+      view.selected = isSelected ? null : { key: entry.key };
+      draw();
+    },
+    async copy(command) {
+      view.copied = await navigator.clipboard.writeText(command).then(() => command, () => null);
+      draw();
+    },
   };
-  const draw = () => patch(content, governance && [
-    rules(governance),
-    policies(governance),
-    governance.proposals.map((each) => proposal(each, governance.admins, copied, copy)),
-    governance.proposals.length === 0 && h('div.card', empty('No open proposals',
-      'Administrators propose changes of members, clients, policies and parameters. See ', h('code', 'quorate proposal --help'), '.')),
-    governance.requests.map((each) => request(each, copied, copy)),
-    governance.more_requests > 0 && h('p.muted', `${plural(governance.more_requests, 'other request')}: see `, h('code', 'quorate consent list --all'), '.'),
-  ]);
-  poll(signal, 3000, async () => {
-    governance = await get('proposals', {}, signal);
-    patch(problem);
-    draw();
-  }, (error) => {
-    patch(problem, notice('bad', 'Cannot read the proposals.', error.message));
-    draw();
-  });
+
+  /** Fetches the details of the selected entry: once, and again if its status changes. */
+  async function fetchDetails(entries) {
+    const { selected } = view;
+    const entry = entries.find(({ key }) => key === selected?.key);
+    if (!entry || selected.status === entry.status) return;
+    selected.status = entry.status;
+    try {
+      selected.details = await get(entry.path, entry.query, signal);
+      selected.error = null;
+    } catch (error) {
+      if (!(error instanceof ApiError)) throw error;
+      selected.error = error.message;
+    }
+    if (!signal.aborted) draw();
+  }
+
+  function draw() {
+    const governance = lists.proposals;
+    const proposals = governance?.proposals.map((each) => proposalEntry(each, governance.admins)) ?? [];
+    const requests = lists.requests?.requests.map(requestEntry) ?? [];
+    patch(content,
+      governance && [rules(governance), policies(governance)],
+      cardsByProposer('Proposals', proposals, view),
+      governance && proposals.length === 0 && h('div.card', empty('No open proposals',
+        'Administrators propose changes of members, clients, policies and parameters. See ', h('code', 'quorate proposal --help'), '.')),
+      cardsByProposer('Change requests', requests, view));
+    fetchDetails([...proposals, ...requests]);
+  }
+
+  for (const list of Object.keys(lists)) {
+    poll(signal, POLL_PAUSE_MS, async () => {
+      lists[list] = await get(list, {}, signal);
+      patch(problems[list]);
+      draw();
+    }, (error) => {
+      patch(problems[list], notice('bad', `Cannot read the ${list}.`, error.message));
+      draw();
+    });
+  }
 }
 
 function rules({ threshold, admins, powers, warnings }) {
@@ -48,20 +96,21 @@ function policies({ policies: all }) {
     : table('Policies', columns('Prefix', 'Policy'), all.map(([prefix, policy]) => h('tr', h('td', h('code', prefix)), h('td', policy)))));
 }
 
-function votes({ approved_by: approvals, withdrawals, approvals: needed }, admins) {
+function votes({ approvals, withdrawals, needed, voters }) {
   const vote = (name) => {
     if (withdrawals.includes(name)) return pill('warn', 'voted to withdraw');
     return approvals.includes(name) ? pill('good', 'approved') : h('span.muted', 'no vote');
   };
   return h('div.votes',
-    h('strong', `${approvals.length} of ${plural(needed, 'approval')}`),
     h('progress', { max: needed, value: approvals.length, 'aria-label': 'Approvals' }),
-    h('ul.list', admins.map((name) => h('li', h('span.clip', name), vote(name)))));
+    h('ul.list', voters.map((name) => h('li', h('span.clip', name), vote(name)))));
 }
 
-function diff({ title, lines }) {
-  return h('div.diff', h('h3', title), lines.map(({ kind, text }) =>
-    h('div', { class: kind }, h('span.sign', SIGNS[kind]), h({ add: 'ins', remove: 'del' }[kind] ?? 'span', text))));
+function diff({ title, lines, omitted_lines: omitted }) {
+  return h('div.diff', h('h3', title),
+    lines.map(({ kind, text }) =>
+      h('div', { class: kind }, h('span.sign', SIGNS[kind]), h({ add: 'ins', remove: 'del' }[kind] ?? 'span', text))),
+    omitted > 0 && h('div', h('strong', `… and ${plural(omitted, 'more line')}`)));
 }
 
 function expiry({ expires }) {
@@ -69,29 +118,90 @@ function expiry({ expires }) {
   return expires.startsWith('@') ? 'never' : new Date(expires).toLocaleString([], { dateStyle: 'medium', timeStyle: 'short' });
 }
 
-function proposal(each, admins, copied, copy) {
-  const command = each.approve_command;
-  const isOpen = each.status === 'open' || each.status === 'blocked';
-  return h('article.card.proposal', { 'data-key': each.id },
-    h('header', h('h2', 'Proposal ', h('code', each.id)), pill(isOpen ? 'info' : 'idle', each.status), verifiedTag()),
-    h('p.muted', `Proposed by ${each.proposer}. ${isOpen ? `Expires: ${expiry(each)}.` : ''}`),
-    each.warnings.map((text) => notice('warn', 'Warning:', text)),
-    h('div.parts', h('div.stack', each.diffs.map(diff)), votes(each, admins)),
-    each.afterwards.length > 0 && [h('h3', 'If it is executed now'), lines(each.afterwards)],
-    isOpen && copyable(command, copied, copy));
+function proposalEntry(proposal, admins) {
+  const isOpen = proposal.status === 'open' || proposal.status === 'blocked';
+  return {
+    key: `proposal ${proposal.id}`,
+    kind: 'proposal',
+    name: proposal.id,
+    proposer: proposal.proposer,
+    status: proposal.status,
+    isOpen,
+    summary: proposal.titles.join('; '),
+    note: isOpen && `Expires: ${expiry(proposal)}.`,
+    approvals: proposal.approved_by,
+    withdrawals: proposal.withdrawn_by,
+    needed: proposal.approvals,
+    voters: admins,
+    path: 'proposal',
+    query: { id: proposal.id },
+  };
 }
 
-function copyable(command, copied, copy) {
+function requestEntry(request) {
+  const others = request.key_count - 1;
+  return {
+    key: `request ${request.number}`,
+    kind: 'request',
+    name: `${request.number}`,
+    proposer: request.proposer,
+    status: request.status,
+    isOpen: request.status === 'open',
+    summary: others > 0 ? `${request.first_key} and ${plural(others, 'more key')}` : request.first_key,
+    note: request.revision !== null && `Executed at revision ${request.revision}.`,
+    approvals: request.approved_by,
+    withdrawals: request.withdrawn_by,
+    needed: request.policy.needed,
+    voters: request.policy.parties,
+    path: 'request',
+    query: { number: request.number },
+    showCommand: `quorate consent show ${request.number}`,
+    approveCommand: `quorate consent approve ${request.number}`,
+  };
+}
+
+function cardsByProposer(heading, entries, view) {
+  const proposers = [...new Set(entries.map((entry) => entry.proposer))].sort();
+  return proposers.map((proposer) => {
+    const title = `${heading} of ${proposer}`;
+    const own = entries.filter((entry) => entry.proposer === proposer);
+    const isExpanded = view.expanded.has(title);
+    const shown = own.filter((entry, index) => isExpanded || index < FIRST_ENTRIES || entry.key === view.selected?.key);
+    return card(title, 'verified',
+      shown.map((entry) => entryRow(entry, view)),
+      own.length > FIRST_ENTRIES && h('div', button(isExpanded ? 'Show fewer' : `Show all ${own.length}`, () => view.expand(title))));
+  });
+}
+
+function entryRow(entry, view) {
+  const isSelected = view.selected?.key === entry.key;
+  return h('article.entry', { class: entry.kind, 'data-key': entry.key },
+    h('div.row',
+      h('code', entry.name),
+      pill(entry.isOpen ? 'info' : 'idle', entry.status),
+      h('span.summary', entry.summary),
+      h('span.muted', `${entry.approvals.length} of ${plural(entry.needed, 'approval')}`),
+      button(isSelected ? 'Hide diff' : 'Show diff', () => view.select(entry), { 'aria-expanded': String(isSelected) })),
+    isSelected && entryDetails(entry, view));
+}
+
+function entryDetails(entry, view) {
+  const { details, error } = view.selected;
+  if (error) return notice('bad', 'Cannot read the diff.', error);
+  if (!details) return loading('Reading the diff…');
+  const { diffs, warnings = [], afterwards = [], outcome } = details;
+  const isIncomplete = diffs.some((each) => each.omitted_lines > 0);
+  return h('div.stack',
+    entry.note && h('p.muted', entry.note),
+    outcome && h('p', outcome),
+    warnings.map((text) => notice('warn', 'Warning:', text)),
+    isIncomplete && notice('warn', 'This diff is incomplete.', `Read all of it with '${entry.showCommand}' before you approve.`),
+    h('div.parts', h('div.stack', diffs.map(diff)), votes(entry)),
+    afterwards.length > 0 && [h('h3', 'If it is executed now'), lines(afterwards)],
+    entry.isOpen && copyable(details.approve_command ?? entry.approveCommand, view));
+}
+
+function copyable(command, view) {
   return h('div.command', h('code', command),
-    navigator.clipboard && button(copied === command ? 'Copied' : 'Copy', () => copy(command), { 'aria-live': 'polite' }));
-}
-
-function request(each, copied, copy) {
-  const [isOpen, { needed, parties }] = [each.status === 'open', each.policy];
-  return h('article.card.request', { 'data-key': `request ${each.number}` },
-    h('header', h('h2', 'Change request ', h('code', `${each.number}`)), pill(isOpen ? 'info' : 'idle', each.status), verifiedTag()),
-    h('p.muted', `Proposed by ${each.proposer}.${each.revision === null ? '' : ` Executed at revision ${each.revision}.`}`),
-    h('div.parts', h('div.stack', each.diffs.map(diff)),
-      votes({ approved_by: each.approved_by, withdrawals: each.withdrawn_by, approvals: needed }, parties)),
-    isOpen && copyable(`quorate consent approve ${each.number}`, copied, copy));
+    navigator.clipboard && button(view.copied === command ? 'Copied' : 'Copy', () => view.copy(command), { 'aria-live': 'polite' }));
 }
