@@ -65,7 +65,7 @@ fn save(
 ) {
     let (digest, tree) = (tree.digest(), tree.clone());
     let began = Instant::now();
-    storage.save(Save { seq: Seq(seq), digest, tree });
+    storage.save(Save { seq: Seq(seq), digest, tree, is_fetched: false });
     assert_eq!(reports.recv().expect("it is saved"), (Seq(seq), digest));
     println!("{name}: {:?}", began.elapsed());
 }

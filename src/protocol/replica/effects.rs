@@ -154,6 +154,9 @@ pub struct Save {
     pub digest: Digest,
     /// The state. It shares its nodes with the replica's own copy.
     pub tree: Tree,
+    /// Whether a state transfer has brought it. A quorum has certified such a state, and the replica has dropped its
+    /// other unsaved states. So the states that still wait for the disk need not be written (SY-4).
+    pub is_fetched: bool,
 }
 
 /// Allows the deletion of old log records and states (CP-2).
@@ -520,8 +523,8 @@ impl Effects {
         self.parts.checks.push(batch);
     }
 
-    pub(super) fn save(&mut self, seq: Seq, digest: Digest, tree: Tree) {
-        self.outputs().saves.push(Save { seq, digest, tree });
+    pub(super) fn save(&mut self, save: Save) {
+        self.outputs().saves.push(save);
     }
 
     pub(super) fn compact(&mut self, mut compaction: Compaction) {

@@ -380,6 +380,12 @@ impl Replica {
             waiting: self.mempool.pool().held(),
             wanted: self.fetches.len(),
             checkpoints: self.checkpoints.held(),
+            unsaved_states: self.checkpoints.unsaved().count(),
+            unsaved_above_window: self
+                .checkpoints
+                .unsaved()
+                .filter(|seq| *seq > self.window_end())
+                .count(),
             evidence: self.evidence().len(),
             queries: self.reads.held(),
         }
@@ -458,6 +464,10 @@ pub struct MemoryUsage {
     pub wanted: usize,
     /// States at checkpoints, checkpoint certificates, and votes on checkpoints.
     pub checkpoints: usize,
+    /// States that wait for the disk; at most one for each checkpoint of the window, and a fetched one.
+    pub unsaved_states: usize,
+    /// Those of them that are above the window. Only a fetched state can be, so there is at most one (SY-4).
+    pub unsaved_above_window: usize,
     /// Evidence against faulty replicas.
     pub evidence: usize,
     /// Waiting reads; limited for each client and in total.

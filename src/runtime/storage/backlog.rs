@@ -21,6 +21,12 @@ impl Backlog {
     /// Adds a job. It may replace an older one, or be dropped.
     pub(super) fn add(&mut self, job: Job) {
         match &job {
+            // The replica has dropped the queued states, and has voted for none of them (SY-4). Writing them first
+            // would need room for all of them, which a disk that was just full may never get.
+            Job::Save(save) if save.is_fetched => {
+                self.jobs.retain(|job| !matches!(job, Job::Save(_)));
+                self.states = 0;
+            }
             Job::Save(_) => {
                 if self.states == MAX_STATES {
                     self.drop_oldest(|job| matches!(job, Job::Save(_)));
@@ -83,7 +89,12 @@ mod tests {
 
     fn state(seq: u64) -> Job {
         let tree = Tree::new();
-        Job::Save(Save { seq: Seq(seq), digest: tree.digest(), tree })
+        Job::Save(Save { seq: Seq(seq), digest: tree.digest(), tree, is_fetched: false })
+    }
+
+    fn fetched_state(seq: u64) -> Job {
+        let tree = Tree::new();
+        Job::Save(Save { seq: Seq(seq), digest: tree.digest(), tree, is_fetched: true })
     }
 
     fn numbers(jobs: &[Job]) -> Vec<u64> {
@@ -103,6 +114,28 @@ mod tests {
         let taken = backlog.take(usize::MAX);
         assert_eq!(numbers(&taken), (200 - MAX_STATES as u64..200).collect::<Vec<_>>());
         assert!(backlog.is_empty() && backlog.states() == 0);
+    }
+
+    /// SY-4. The state at 40 is wrong, and the fetched one corrects it.
+    #[test]
+    fn fetched_state_replaces_the_states_before_it() {
+        let mut backlog = Backlog::default();
+        for job in [state(8), Job::Forget(Seq(4)), state(40), fetched_state(32), state(40)] {
+            backlog.add(job);
+        }
+        assert_eq!(backlog.states(), 2);
+        assert_eq!(numbers(&backlog.take(usize::MAX)), [1_004, 32, 40]);
+    }
+
+    /// SY-4
+    #[test]
+    fn fetched_state_replaces_the_states_of_a_failed_write() {
+        let mut backlog = Backlog::default();
+        backlog.add(state(8));
+        let taken = backlog.take(usize::MAX);
+        backlog.add(fetched_state(32));
+        backlog.put_back(taken);
+        assert_eq!(numbers(&backlog.take(usize::MAX)), [32]);
     }
 
     #[test]

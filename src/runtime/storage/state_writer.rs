@@ -299,7 +299,7 @@ mod tests {
 
     fn save_job(seq: u64) -> Job {
         let tree = Tree::new();
-        Job::Save(Save { seq: Seq(seq), digest: tree.digest(), tree })
+        Job::Save(Save { seq: Seq(seq), digest: tree.digest(), tree, is_fetched: false })
     }
 
     fn throttle(queue: &Queue, left: Duration) -> Throttle<'_> {

@@ -1,4 +1,4 @@
-//! Synchronisation of replicas that are behind: rules SY-1 to SY-3.
+//! Synchronisation of replicas that are behind: rules SY-1 to SY-4.
 
 use quorate_core::types::{Digest, ReplicaId, Seq, Span};
 use quorate_message::{Fetch, PeerMessage, Reject};
@@ -203,6 +203,73 @@ fn only_differing_state_parts_are_fetched() {
     let mut part = Behind::with_executed(1, 32);
     let some = part.finish();
     assert!(parts_asked(&some).len() < parts_asked(&all).len());
+}
+
+/// Lets the other replicas go on to a later checkpoint, and tells the replica that is behind. Returns whether it
+/// begins to fetch that state.
+fn others_advance(behind: &mut Behind, seq: u64) -> bool {
+    behind.donor.advance_to(seq);
+    behind.target = seq;
+    let digest = behind.donor.disk.states[&Seq(seq)].digest();
+    let certificate = behind.solo.certified(seq, digest);
+    let from = behind.solo.others()[0];
+    behind.solo.status_from(from, 0, seq, seq);
+    behind.solo.pass(Span::seconds(2));
+    behind.asked = parts_asked(&behind.solo.peer(from, PeerMessage::Stable(certificate)));
+    behind.solo.replica().is_in_transfer()
+}
+
+/// SY-4, S7: each fetched state would stay in memory.
+#[test]
+fn no_state_is_fetched_until_the_previous_one_is_saved() {
+    let mut behind = Behind::new(1);
+    behind.solo.holds_saves = true;
+    behind.finish();
+    assert!(!others_advance(&mut behind, 80));
+    assert!(!others_advance(&mut behind, 120));
+
+    behind.solo.write_states();
+    assert!(others_advance(&mut behind, 160));
+    behind.finish();
+    behind.solo.write_states();
+    assert_eq!(behind.solo.stable(), 160);
+}
+
+/// SY-4, CP-2: otherwise, a replica whose disk is slower than its peers would never delete a state.
+#[test]
+fn fetched_state_becomes_stable_although_a_later_one_is_certified_while_it_is_saved() {
+    let mut behind = Behind::new(1);
+    behind.solo.holds_saves = true;
+    behind.finish();
+    let later = behind.solo.certified(80, Digest::of(b"later"));
+    behind.solo.peer(2, PeerMessage::Stable(later));
+
+    behind.solo.write_states();
+    assert_eq!(behind.solo.stable(), 40);
+}
+
+/// SY-4, CP-1: the disk may have been writing a state when the replica dropped it.
+#[test]
+fn fetched_state_replaces_only_unsaved_states() {
+    let mut behind = Behind::new(1);
+    behind.finish();
+    behind.solo.holds_saves = true;
+    let mut saves = Vec::new();
+    for seq in 41..=56 {
+        let batch = behind.donor.batch(seq);
+        behind.donor.decide(0, seq, &batch);
+        saves.extend(behind.solo.decide(0, seq, &batch).saves);
+    }
+    assert!(others_advance(&mut behind, 120));
+    behind.finish();
+    assert_eq!(behind.solo.replica().memory_usage().unsaved_states, 1);
+
+    let out = behind.solo.saved(saves[0].clone());
+    assert_eq!(out.checkpoints(), [], "no vote for a state that it has dropped");
+    let fetch = Fetch::Part(Seq(40), quorate_state::tree::Path::root(), None, 1 << 18);
+    let out = behind.solo.peer(2, PeerMessage::Fetch(fetch));
+    let parts = out.pick(|message| matches!(message, PeerMessage::Part(..)).then_some(()));
+    assert_eq!(parts.len(), 1, "it still serves its stable state");
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use super::tally::{Counted, Tally};
 use crate::serve::deferred::DeferredAnswer;
 use crate::sync::fetches::{Missing, Whereabouts};
-use crate::{Compaction, Notice, Record, Replica, To};
+use crate::{Compaction, Notice, Record, Replica, Save, To};
 use quorate_core::types::{ClientId, Digest, Instant, ReplicaId, Seq, Span};
 use quorate_message::{
     Checkpoint, CheckpointCertificate, LedgerRecord, PeerMessage, Reject, Signed, Verified,
@@ -60,12 +60,15 @@ pub(crate) struct Checkpoints {
     /// The highest certificate seen. The stable checkpoint may be lower, until this replica has the
     /// state on disk.
     best: Option<Verified<CheckpointCertificate>>,
-    /// Lower certificates than `best`. This replica may have their states on disk earlier.
+    /// Certificates that `best` has replaced, and that of a fetched state. This replica may have their states on disk
+    /// earlier.
     superseded: BTreeMap<Seq, Verified<CheckpointCertificate>>,
     /// This replica's states, at most `L/K + 2`.
     ///
     /// The oldest is that of the stable checkpoint before the current one.
     own: BTreeMap<Seq, OwnCheckpoint>,
+    /// The checkpoint of the last state that this replica has fetched in this epoch.
+    last_fetched: Seq,
     /// The state that each peer fetches. It shares memory with the own states.
     fetched: BTreeMap<Fetcher, FetchedState>,
     /// States that peers no longer fetch, to be freed.
@@ -141,6 +144,11 @@ impl Checkpoints {
         own.is_some_and(|own| own.saved && own.digest == certificate.digest())
     }
 
+    /// Whether the disk has the last fetched state, or a later one. True if no state was fetched.
+    pub(crate) fn is_fetched_state_saved(&self) -> bool {
+        self.last_saved() >= self.last_fetched
+    }
+
     /// The latest state that this replica can restore from its own disk.
     fn last_saved(&self) -> Seq {
         let mut own = self.own.iter().rev();
@@ -156,6 +164,11 @@ impl Checkpoints {
     pub(crate) fn held(&self) -> usize {
         let votes = self.votes.values().map(Tally::held).sum::<usize>();
         self.own.len() + self.fetched.len() + self.superseded.len() + votes
+    }
+
+    /// The states that are not on disk yet.
+    pub(crate) fn unsaved(&self) -> impl Iterator<Item = Seq> {
+        self.own.iter().filter(|(_, own)| !own.saved).map(|(seq, _)| *seq)
     }
 
     /// The state at a checkpoint, for a peer that fetches it. From the first request on, it is kept
@@ -302,10 +315,8 @@ impl Checkpoints {
         }
     }
 
-    /// Keeps a fetched state, which ends a divergence. Drops the own states that may be wrong.
-    ///
-    /// The certificate stays even if a higher one is known. Otherwise, a replica that fetches states
-    /// more slowly than its peers make them would never have a stable checkpoint.
+    /// Keeps a fetched state, which ends a divergence. Drops the own states that may be wrong, and those that are
+    /// not on disk yet (SY-4).
     pub(crate) fn add_fetched_state(
         &mut self,
         certificate: Verified<CheckpointCertificate>,
@@ -313,10 +324,15 @@ impl Checkpoints {
     ) {
         let (seq, had_diverged) = (certificate.seq(), mem::take(&mut self.diverged));
         self.own.retain(|number, _| *number < seq && (!had_diverged || *number <= self.stable));
+        // Dropping an unsaved state is safe, as is a crash before its write. This replica has not voted for it
+        // (CP-1), and has deleted no log record because of it (CP-2). Nobody needs that vote any more, because a
+        // quorum has certified the fetched state.
+        self.own.retain(|_, own| own.saved);
         self.add_state(seq, tree, false);
-        if self.highest_certified() > seq {
-            self.superseded.insert(seq, certificate);
-        }
+        self.last_fetched = seq;
+        // A higher certificate may come before the state is on disk, so this one must stay. Otherwise, a replica
+        // that fetches or saves states more slowly than its peers make them would never have a stable checkpoint.
+        self.superseded.insert(seq, certificate);
     }
 }
 
@@ -325,7 +341,7 @@ impl Replica {
     /// (CP-1).
     pub(crate) fn on_own_checkpoint(&mut self, seq: Seq, tree: Tree) {
         let digest = self.checkpoints.add_state(seq, tree.clone(), false);
-        self.out.save(seq, digest, tree);
+        self.out.save(Save { seq, digest, tree, is_fetched: false });
         self.compare_with_certificates();
     }
 

@@ -316,6 +316,12 @@ impl Replica {
 
     /// Begins a state transfer, unless it would not help. Returns whether it did.
     fn skip_to_best_checkpoint(&mut self) -> bool {
+        // The window moves only when the fetched state is on disk, so another state would not help before (SY-4).
+        // Keeping both would cost memory without a bound while the disk is full. Replacing the first would let a
+        // slow disk finish only states that are already dropped, so no checkpoint would ever become stable.
+        if !self.checkpoints.is_fetched_state_saved() {
+            return false;
+        }
         let is_stuck = self.transfer.is_none() && !self.can_execute_next();
         let best = self.checkpoints.best().filter(|best| is_stuck && best.seq() > self.executed());
         best.cloned().map(|best| self.begin_transfer(best)).is_some()

@@ -1,4 +1,4 @@
-//! State transfer: fetches the state of a stable checkpoint (SY-1 to SY-3).
+//! State transfer: fetches the state of a stable checkpoint (SY-1 to SY-4).
 //!
 //! This replica fetches only the parts that differ, from several peers at once. It checks each part
 //! against the certified digest on arrival. Its peers keep the state for it meanwhile, however fast
@@ -9,7 +9,7 @@ use super::sources::{Attempts, Download, MAX_OPEN, Sources};
 use crate::observation::observe;
 use crate::serve::agreed_timers::AgreedTimers;
 use crate::serve::deferred::DeferredAnswer;
-use crate::{Notice, Replica, To};
+use crate::{Notice, Replica, Save, To};
 use quorate_core::types::{Instant, ReplicaId, Seq, Span};
 use quorate_core::wire;
 use quorate_message::parameters;
@@ -250,7 +250,7 @@ impl Replica {
             self.agreed_timers = AgreedTimers::new(self.executor.state(), self.now.instant);
         }
         self.checkpoints.add_fetched_state(transfer.target, tree.clone());
-        self.out.save(seq, digest, tree);
+        self.out.save(Save { seq, digest, tree, is_fetched: true });
         self.out.notice(Notice::TransferDone(seq));
         self.report_skipped_changes(previous.agreed().changes);
         self.reads.wake_all_watches();

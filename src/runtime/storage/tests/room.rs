@@ -5,6 +5,11 @@ use std::sync::mpsc::{self, Receiver};
 
 const STATES: &str = "/states.redb";
 
+const LARGE_BYTES: usize = 512 << 10;
+
+/// The unit of the simulated disk's free space.
+const PAGE_BYTES: usize = 4 << 10;
+
 fn open(files: &SimulatedFiles) -> Result<States, StorageError> {
     let files = Arc::new(files.restart());
     States::open(files, Path::new(STATES), identity(), 1 << 20, Seq::GENESIS)
@@ -26,7 +31,7 @@ fn save(seq: u64) -> (Job, Digest) {
     let mut tree = Tree::new();
     tree.put(&[7; 20], seq.to_le_bytes().to_vec().into(), Seq(seq));
     let digest = tree.digest();
-    (Job::Save(Save { seq: Seq(seq), digest, tree }), digest)
+    (Job::Save(Save { seq: Seq(seq), digest, tree, is_fetched: false }), digest)
 }
 
 /// S7: opening the database needs space too.
@@ -48,6 +53,32 @@ fn full_disk_delays_saving_of_states() {
     state_writer.work();
     assert!(!state_writer.has_work());
     assert_eq!(reports.recv().expect("a report").expect("there is room"), (Seq(10), digest));
+}
+
+/// A state that shares no value with the others.
+fn large_state(seq: u64, is_fetched: bool) -> Save {
+    let mut tree = Tree::new();
+    tree.put(b"key", vec![seq as u8; LARGE_BYTES].into(), Seq(seq));
+    Save { seq: Seq(seq), digest: tree.digest(), tree, is_fetched }
+}
+
+/// S7, SY-4: the disk needs room only for the fetched state, and not for all that have waited.
+#[test]
+fn writer_continues_when_there_is_room_for_the_fetched_state() {
+    let files = SimulatedFiles::new(0);
+    let (mut state_writer, reports) = state_writer(&files, false);
+    files.set_free(Some(0), true);
+    for seq in 1..=32 {
+        state_writer.push(Job::Save(large_state(seq, false)));
+    }
+    state_writer.work();
+    let fetched = large_state(100, true);
+    state_writer.push(Job::Save(fetched.clone()));
+
+    files.set_free(Some(16 * LARGE_BYTES / PAGE_BYTES), true);
+    state_writer.work();
+    let saved = Vec::from_iter(reports.try_iter().flatten());
+    assert_eq!(saved, [(fetched.seq, fetched.digest)]);
 }
 
 /// S7: a full disk.

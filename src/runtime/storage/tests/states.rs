@@ -23,7 +23,7 @@ fn carry_out(states: &mut States, jobs: &[Job]) {
 }
 
 fn job(seq: u64, tree: &Tree) -> Job {
-    Job::Save(Save { seq: Seq(seq), digest: tree.digest(), tree: tree.clone() })
+    Job::Save(Save { seq: Seq(seq), digest: tree.digest(), tree: tree.clone(), is_fetched: false })
 }
 
 fn put(tree: &mut Tree, key: u64, value: u64, seq: u64) {

@@ -123,6 +123,7 @@ impl Checker {
             ("waiting requests", held.waiting, n * (2 * 4 * client_window * clients + 2 * n)),
             ("requested batches", held.wanted, 3 * window),
             ("checkpoints", held.checkpoints, 2 * checkpoints + 2 * n * checkpoints),
+            ("unsaved states above the window", held.unsaved_above_window, 1),
             ("evidence", held.evidence, 64),
             ("waiting reads", held.queries, 1_024 * clients),
         ];

@@ -149,6 +149,10 @@ impl quorate_driver::Disk for Disk {
     fn save(&mut self, save: Save) {
         // Other states from this number on were wrong.
         self.durable.states.retain(|seq, tree| *seq < save.seq || tree.digest() == save.digest);
+        if save.is_fetched {
+            // The storage need not write the states that still wait (SY-4).
+            self.process().saving.clear();
+        }
         self.process().saving.insert(save.seq, save.tree.clone());
         self.archived.expect_write();
         self.storage().save(save);

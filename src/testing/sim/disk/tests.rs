@@ -22,7 +22,7 @@ fn start(disk: &mut Disk) -> Option<String> {
 /// CP-5: a transfer replaces it by a state with the same number. Simulated replicas never diverge.
 fn save_diverged_state(disk: &mut Disk, mut tree: Tree, seq: Seq) {
     (0..9u64).for_each(|key| _ = tree.put(&key.to_be_bytes(), vec![2; 9_000].into(), seq));
-    disk.save(Save { seq, digest: tree.digest(), tree });
+    disk.save(Save { seq, digest: tree.digest(), tree, is_fetched: false });
     disk.work(Worker::States);
 }
 
@@ -46,7 +46,12 @@ fn step(disk: &mut Disk, tree: &mut Tree, seq: u64, random: &mut Random) {
             }
             let value = vec![1; 1 + random.below(9_000) as usize];
             tree.put(&random.below(9).to_le_bytes(), value.into(), Seq(seq));
-            disk.save(Save { seq: Seq(seq), digest: tree.digest(), tree: tree.clone() });
+            disk.save(Save {
+                seq: Seq(seq),
+                digest: tree.digest(),
+                tree: tree.clone(),
+                is_fetched: false,
+            });
         }
         10 => disk.work(Worker::States),
         _ => {

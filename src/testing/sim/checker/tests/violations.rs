@@ -394,6 +394,10 @@ pub(super) const VIOLATIONS: &[(&str, Invariant, Violate)] = &[
         let held = quorate_replica::MemoryUsage { slots: 9, ..Default::default() };
         checker.record_observation(r(0), Observation { held, ..Observation::default() });
     }),
+    ("two fetched states that wait for the disk", Invariant::Bounds, |checker| {
+        let held = quorate_replica::MemoryUsage { unsaved_above_window: 2, ..Default::default() };
+        checker.record_observation(r(0), Observation { held, ..Observation::default() });
+    }),
     ("too many vote guard entries", Invariant::Bounds, |checker| {
         let held = quorate_replica::MemoryUsage { signed_votes: 100, ..Default::default() };
         checker.record_observation(
