@@ -2,10 +2,12 @@
 
 use crate::globals::Globals;
 use crate::{Failure, audit, cluster, help, kv, serve, tools};
+use clap::error::ErrorKind;
 use clap::{Args, Command, FromArgMatches, Subcommand};
 use quorate_kv::{KeyValue, KvOperation};
 use quorate_session::statement::Encoding;
 use quorate_state::RawService;
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::{Arc, OnceLock};
@@ -147,9 +149,30 @@ fn service_definition(name: &'static str) -> Command {
 
 /// Parses the command line. Exits after a usage error, and after printing the help.
 fn parse<C: FromArgMatches>(definition: Command) -> (C, Globals) {
-    let matches = definition.get_matches();
+    let matches = definition.try_get_matches().unwrap_or_else(|error| {
+        let arguments = Vec::from_iter(std::env::args_os().skip(1));
+        if error.kind() == ErrorKind::DisplayHelp && may_expect_verdict(&arguments) {
+            let problem = "nothing was verified, because an argument asks for help: pass --help \
+                alone, or write ./NAME for a file whose name begins with '-'\n";
+            clap::Error::raw(ErrorKind::ArgumentConflict, problem).exit();
+        }
+        error.exit()
+    });
     let command = C::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     (command, Globals::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()))
+}
+
+/// Whether the caller may take the exit code 0 for "verified".
+///
+/// The help exits with 0, and a file that its sender named `-hotfix.receipt` asks for the help.
+fn may_expect_verdict(arguments: &[OsString]) -> bool {
+    let has_any =
+        |words: &[&str]| words.iter().any(|word| arguments.contains(&OsString::from(word)));
+    let is_verifier =
+        has_any(&["receipt", "evidence", "snapshot", "ledger"]) && has_any(&["verify", "compare"]);
+    // Two words name the command.
+    let asks_only_for_help = arguments.len() == 3 && has_any(&["-h", "--help", "help"]);
+    is_verifier && !asks_only_for_help
 }
 
 /// Runs the command line of a binary that serves this service, and returns the exit code.

@@ -1,6 +1,6 @@
 //! How a command fails: its message, its exit code and its name in JSON.
 
-use crate::output::{Output, json_in_ascii};
+use crate::output::{Output, escape_controls, json_in_ascii};
 use quorate_admin::governance::AdminKeyError;
 use quorate_client::{ConnectError, Error};
 use quorate_config::{ConfigError, KeyError};
@@ -122,7 +122,9 @@ impl Failure {
         if output == Output::Json && !self.has_answer {
             say!("{}", json_in_ascii(&self));
         }
-        note!("{}: {}", crate::binary_name(), self.message);
+        // The message may name files that others have sent.
+        let lines = Vec::from_iter(self.message.split('\n').map(escape_controls));
+        note!("{}: {}", crate::binary_name(), lines.join("\n"));
         ExitCode::from(self.exit as u8)
     }
 }

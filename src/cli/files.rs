@@ -1,6 +1,7 @@
 //! Reads and writes receipts, proofs and evidence records.
 
 use crate::Failure;
+use crate::output::escape_controls;
 use quorate_config::regular;
 use quorate_durable::{self as durable, Access, OtherOwner, PartialFile};
 use std::io::{self, ErrorKind, Read};
@@ -40,10 +41,15 @@ fn write_failure(path: &Path, error: &io::Error, effect: &str) -> Failure {
 
 pub fn read(path: &Path) -> Result<Vec<u8>, Failure> {
     let failed = |error| {
-        let path = path.display();
+        let path = printable(path);
         Failure::local(format!("cannot read {path} ({error}): check the path and the permissions"))
     };
     regular::read(path, MAX_FILE_BYTES).map_err(failed)
+}
+
+/// A file's name on one line. Its sender may have chosen it to look like a verdict.
+pub fn printable(path: &Path) -> String {
+    escape_controls(&path.to_string_lossy())
 }
 
 /// Reads a file; `-` is standard input.

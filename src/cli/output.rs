@@ -94,6 +94,19 @@ pub fn json_in_ascii(value: &impl Serialize) -> String {
     text
 }
 
+/// Makes control characters visible, so that a terminal does not obey them.
+pub fn escape_controls(text: &str) -> String {
+    let mut escaped = String::new();
+    for character in text.chars() {
+        if character.is_control() {
+            escaped.extend(character.escape_default());
+        } else {
+            escaped.push(character);
+        }
+    }
+    escaped
+}
+
 /// Prints raw bytes; on a terminal, adds a missing newline.
 pub fn print_value(value: &[u8]) -> Result<(), Failure> {
     print(value)?;
