@@ -1,13 +1,13 @@
 //! What the commands share that check receipts, snapshots and ledgers offline.
 
 use crate::globals::Globals;
-use crate::{Exit, Failure};
+use crate::{Exit, Failure, files};
 use clap::Args;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use quorate_admin::audit::{AuditError, Totals};
 use quorate_client::internal::ClientConfig;
 use quorate_config::{ClusterFile, ConfigError};
-use quorate_core::crypto::ClusterId;
+use quorate_core::crypto::{ClusterId, Ed25519};
 use quorate_core::panic_guard::catch_panic;
 use quorate_ledger::{Audit, FileError};
 use quorate_message::VerifiedGenesis;
@@ -39,12 +39,39 @@ impl OfflineArgs {
             Some(id) => id,
             None => configuration(globals, NO_CLUSTER_ID)?.cluster.id(),
         };
-        match ClusterFile::load_expected(&path, expected) {
-            Ok(file) => file.verified().map_err(Failure::local),
-            Err(error @ ConfigError::OtherCluster { .. }) => Err(Failure::not_verified(error)),
-            Err(error) => Err(error.into()),
+        let mut file = match ClusterFile::load_expected(&path, expected) {
+            Ok(file) => file,
+            Err(error @ ConfigError::OtherCluster { .. }) => {
+                return Err(Failure::not_verified(error));
+            }
+            Err(error) => return Err(error.into()),
+        };
+        if self.cluster.is_some() && globals.config_path().is_ok() {
+            let own = globals.config()?.cluster;
+            if own.id() == expected {
+                file = with_most_epochs(own, file, &path)?;
+            }
         }
+        file.verified().map_err(Failure::local)
     }
+}
+
+/// Chooses between two files of one cluster. The id does not cover the epoch proofs, so the sender of a file
+/// may have removed some, or have had the quorum of an ended epoch sign others (EP-9).
+fn with_most_epochs(
+    own: ClusterFile,
+    given: ClusterFile,
+    given_path: &Path,
+) -> Result<ClusterFile, Failure> {
+    let known = own.verified().map_err(Failure::local)?;
+    if known.with_epoch_proofs(given.epoch_proofs.clone(), Ed25519).is_err() {
+        return Err(Failure::not_verified(format!(
+            "{} contradicts the epochs that your configuration knows, so one of them is forged: omit \
+             --cluster, and compare the epoch's id from 'quorate config check' with the parties",
+            files::printable(given_path)
+        )));
+    }
+    Ok(if given.epoch_proofs.len() > own.epoch_proofs.len() { given } else { own })
 }
 
 pub const NO_CLUSTER_FILE: &str = "no cluster file: add --cluster FILE or --config FILE";
@@ -92,7 +119,7 @@ pub fn unverified(file: &Path, error: &VerifyError) -> Failure {
         VerifyError::Version(_) => Exit::Local,
         _ => Exit::NotVerified,
     };
-    Failure::new(exit, format!("{}: {error}", file.display()))
+    Failure::new(exit, format!("{}: {error}", files::printable(file)))
 }
 
 /// The failure for files without a state or batch. The subject includes its verb.
