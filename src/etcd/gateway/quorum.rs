@@ -8,7 +8,7 @@
 //! Time is counted in ticks of this task. If the gateway's own process is paused, it does not blame the replicas.
 
 use quorate_client::Client;
-use quorate_client::internal::{current_epoch, member_connections, probe};
+use quorate_client::internal::{current_epoch, follow_epochs, member_connections, probe};
 use quorate_core::types::{Committee, ReplicaId};
 use quorate_core::wire::Priority;
 use quorate_kv::KvOperation;
@@ -35,12 +35,13 @@ const MAX_DOUBTFUL_TICKS: u32 = 4;
 pub(super) struct Quorum(watch::Receiver<bool>);
 
 impl Quorum {
-    /// Follows the heartbeats until all clones are dropped.
+    /// Follows the heartbeats, and the epochs that say whose heartbeats count, until all clones are dropped.
     pub(super) fn follow(client: Client) -> Quorum {
         let (sender, receiver) = watch::channel(true);
         tokio::spawn(async move {
             tokio::select! {
                 () = follow(&client, &sender) => {}
+                () = follow_epochs(client.clone()) => {}
                 () = sender.closed() => {}
             }
         });

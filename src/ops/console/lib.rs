@@ -40,7 +40,7 @@ use monitor::Monitor;
 use quorate_admin::evidence::Accused;
 use quorate_admin::health::Observer;
 use quorate_admin::items::Writers;
-use quorate_client::internal::ClientConfig;
+use quorate_client::internal::{ClientConfig, follow_epochs};
 use quorate_client::{Client, ClientBuilder, ConnectError, KeyValueClient};
 use quorate_config::ConfigError;
 use quorate_core::sync::Mutex;
@@ -158,6 +158,7 @@ pub async fn start(
     tasks.spawn(server::serve(listener, guard.protect(assets::routes(), api)));
     tasks.spawn(monitor::run(Arc::clone(&context)));
     tasks.spawn(tracer::run(Arc::clone(&context)));
+    tasks.spawn(follow_epochs(context.store.client().clone()));
     Ok(Console { url: format!("http://{address}/#token={token}"), context, _tasks: tasks })
 }
 

@@ -8,16 +8,38 @@ use crate::task::Command;
 use crate::{Client, Error};
 use quorate_core::crypto::Ed25519;
 use quorate_core::types::ClientId;
+use quorate_core::wire::Blob;
 use quorate_message::{EpochProof, VerifiedGenesis};
 use quorate_state::clients;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// Makes the client learn the current epoch. An idle client hears of no change.
+/// Pause between two questions for the current epoch.
+const FOLLOW_INTERVAL: Duration = Duration::from_secs(3);
+
+/// Makes the client learn each epoch soon after it begins. Never returns.
+///
+/// An idle client hears of no change. If it asked only when it needs to know, the quorum of an ended epoch
+/// could by then have taken the place of the cluster.
+pub async fn follow_epochs(client: Client) {
+    loop {
+        tokio::time::sleep(FOLLOW_INTERVAL).await;
+        // The responses name the current epoch. This kind of read is never ordered, and the next round repeats
+        // one that has failed.
+        let _ = client.read_each(empty_page()).await;
+    }
+}
+
+/// Makes the client learn the current epoch now.
 pub async fn learn_current_epoch(client: &Client) -> Result<(), Error> {
-    // Only replicas of the client's latest epoch can complete a read. This one needs no rights.
-    let empty_page = clients::query(ClientId(u32::MAX));
-    client.read(empty_page).await.map(drop)
+    // Only replicas of the client's latest epoch can complete a read.
+    client.read(empty_page()).await.map(drop)
+}
+
+/// A cheap query that needs no rights.
+fn empty_page() -> Blob {
+    clients::query(ClientId(u32::MAX))
 }
 
 /// The genesis, and the proofs of all epochs that a client has followed.

@@ -118,7 +118,7 @@ pub mod internal {
     pub use crate::guard::{Offence, Offences};
     pub use crate::health::{await_late_answers, current_epoch, offences, probe, wrong_answers};
     pub use crate::health::{member_connections, request_timeout};
-    pub use crate::known_epochs::{KnownEpochs, learn_current_epoch};
+    pub use crate::known_epochs::{KnownEpochs, follow_epochs, learn_current_epoch};
     pub use crate::lease::Entry;
     pub use crate::ledger::{Pace, SavedSnapshot, save_snapshot};
     #[cfg(feature = "metrics")]
