@@ -3,6 +3,7 @@
 
 Only the cluster id is trusted, so get it from the parties. The receipt and the cluster file may
 come from anyone. State the key and the value that you expect: a refused put has a receipt, too.
+If the change needs the approval of several parties, name them with --expect-consent.
 
 Bytes appear as a string if they are UTF-8, and otherwise as {"hex": "..."}.
 
@@ -212,10 +213,13 @@ def require_version(kind, version):
 def read_header(r):
     if r.data.startswith(b"quorate receipt5"):
         require_version("receipt", 1)
-    header = re.match(rb"quorate receipt ([1-9][0-9]{0,4})\n", r.data)
-    is_header = header and int(header[1]) < 2**16
+    if r.data.startswith(b"quorate proof2"):
+        require_version("proof", 1)
+    header = re.match(rb"quorate (receipt|proof) ([1-9][0-9]{0,4})\n", r.data)
+    is_header = header and int(header[2]) < 2**16
     require(is_header, f"the file does not start with {HEADER.decode()!r}")
-    require_version("receipt", int(header[1]))
+    require_version(header[1].decode(), int(header[2]))
+    require(header[1] == b"receipt", "this is the proof of a read: only the binary verifies those")
     r.take(len(HEADER))
 
 
@@ -479,21 +483,27 @@ def unpad_name(padded):
 # 4. Interpret
 
 DONE = "done"
-DONE_WITHOUT_RESULT = "done, but the result was too large to be kept"
+DONE_WITHOUT_RESULT = "done without a result"
 REFUSED = "refused"
 UNKNOWN = "unknown"
 
 # How the store and how other services say "result too large". Two u64 follow: size and limit.
-TOO_LARGE = [encode(1, 4) + encode(16, 4) + encode(4, 4), b"\1" + encode(0, 4) + encode(4, 4)]
+STORE_TOO_LARGE = encode(1, 4) + encode(16, 4) + encode(4, 4)
+SERVICE_TOO_LARGE = b"\1" + encode(0, 4) + encode(4, 4)
 MAX_REFUSAL_BYTES = 64 << 10
 # How the results of votes on a blocked and on a refused proposal begin.
 FUTILE_VOTES = (bytes(8) + encode(1, 4), bytes(8) + encode(3, 4))
+# How the result of another service's operation begins if that service returned an error.
+SERVICE_ERROR = b"\0" + encode(1, 4)
 
 STATUSES = ["open", "executed", "withdrawn", "rejected", "stale", "superseded"]
 
 
 def find_outcome(operation, result):
-    if result[:-16] in TOO_LARGE:
+    if result[:-16] == SERVICE_TOO_LARGE:
+        # The errors of another service can have any size.
+        return UNKNOWN
+    if result[:-16] == STORE_TOO_LARGE:
         size = Reader(result[-16:]).u64()
         # With a tiny limit, the dropped result may itself have been a refusal.
         return DONE_WITHOUT_RESULT if size > MAX_REFUSAL_BYTES else UNKNOWN
@@ -501,12 +511,15 @@ def find_outcome(operation, result):
         return DONE
     if operation.startswith(b"quorate1 command") and result.startswith(FUTILE_VOTES):
         return REFUSED
+    if operation.startswith(b"\0") and result.startswith(SERVICE_ERROR):
+        return REFUSED
     return {b"\0": DONE, b"\1": REFUSED}.get(result[:1], UNKNOWN)
 
 
 def interpret(operation, result):
     """Returns the outcome, the puts and deletes that were executed, and the change request."""
-    effects = Record(outcome=find_outcome(operation, result), changes=[], request=None)
+    outcome = find_outcome(operation, result)
+    effects = Record(outcome=outcome, changes=[], request=None, has_failed_condition=False)
     if effects.outcome in (REFUSED, UNKNOWN):
         return effects
     try:
@@ -517,6 +530,7 @@ def interpret(operation, result):
             case 1:
                 blocks = Reader(operation[4:]).to_end(lambda r: r.list(read_block))
                 matches = Reader(result).to_end(read_transaction_result)
+                effects.has_failed_condition = not all(matches)
                 effects.changes = follow_branches(blocks, matches)
             case 9:
                 effects.request = Reader(result).to_end(read_consent_result)
@@ -657,8 +671,8 @@ def read_edit(r):
 # 5. Expect
 
 
-def require_expected(effects, expected):
-    """`expected` has `is_refusal`, `key` and `value`. A key without a value must be deleted."""
+def require_expected(effects, client, expected):
+    """`expected` has `is_refusal`, `key`, `value` and `consent`. A key without a value is deleted."""
     require(effects.outcome != UNKNOWN, "the result does not show whether the operation was done")
     if expected.is_refusal:
         require(effects.outcome == REFUSED, "the operation was not refused")
@@ -679,6 +693,34 @@ def require_expected(effects, expected):
             require(change.kind == "put", "the key was deleted")
             require(change.value == expected.value, "the receipt does not show the expected value")
 
+    for party in expected.consent or []:
+        require(effects.request, f'the client "{client}" made the change ALONE, without a change request')
+        has_consented = party in find_consenting_parties(effects.request)
+        require(has_consented, f'the change was made WITHOUT the consent of "{party}"')
+
+
+def find_consenting_parties(request):
+    return [consent.party.decode(errors="replace") for consent in request.consents]
+
+
+def find_verdict(effects, client, expected):
+    """The first line of the binary's output, for a receipt that meets the expectation."""
+    if expected.key is not None:
+        proves = "The receipt is valid, and proves the expected change."
+        if not effects.request:
+            return f'{proves} The client "{client}" made it ALONE.'
+        parties = ", ".join(f'"{party}"' for party in find_consenting_parties(effects.request))
+        return f"{proves} It has the consent of {parties}."
+    if effects.outcome == REFUSED:
+        return "The receipt proves that the operation was REFUSED."
+    if effects.outcome == DONE_WITHOUT_RESULT:
+        return "The receipt is valid, but the result was too large to be kept."
+    if effects.request and effects.request.status != "executed":
+        return "The receipt is valid, but its change request was NOT executed."
+    if effects.has_failed_condition:
+        return "The receipt is valid, but a condition of its transaction FAILED."
+    return "The receipt is valid."
+
 
 def covers(change, key):
     if change.kind == "put":
@@ -695,18 +737,22 @@ def judge(receipt, cluster_text, cluster_id, expected):
     """Returns the facts to print. Raises NotProvenError or InputError."""
     proven = verify(receipt, parse_cluster_file(cluster_text), cluster_id)
     effects = interpret(proven.operation, proven.result)
-    require_expected(effects, expected)
+    client = unpad_name(proven.claim.client_name)
+    require_expected(effects, client, expected)
+    verdict = find_verdict(effects, client, expected)
+    if proven.epoch_end is not None:
+        verdict += " Its epoch has ENDED, so replicas that kept their keys could have forged it."
     return {
-        "valid": True,
+        "verdict": verdict,
         "cluster": cluster_id.hex(),
         "client": proven.claim.client,
-        "client_name": unpad_name(proven.claim.client_name),
+        "client_name": client,
         "party": unpad_name(proven.claim.party),
         "seq": proven.claim.seq,
         "time": show_time(proven.claim.time),
         "epoch": proven.epoch,
+        "epoch_ended_at_seq": proven.epoch_end,
         "signed_by": [show(signer.name) for signer in proven.signers],
-        "outcome": effects.outcome,
         "change_request": effects.request and show_request(effects.request),
         "changes": [show_change(change) for change in effects.changes],
         "warnings": list(find_warnings(proven, expected)),
@@ -718,11 +764,9 @@ def judge(receipt, cluster_text, cluster_id, expected):
 def find_warnings(proven, expected):
     if expected.key is None and not expected.is_refusal:
         yield "no key was expected: only what is listed in 'changes' is proven to be written"
-    danger = "a quorum that kept its keys could have signed this receipt later"
     if proven.epoch_end is None:
+        danger = "a quorum that kept its keys could have signed this receipt later"
         yield f"if epoch {proven.epoch} has ended and the cluster file omits that, {danger}"
-    else:
-        yield f"epoch {proven.epoch} ENDED at seq {proven.epoch_end}: {danger}"
 
 
 def show(data):
@@ -782,6 +826,38 @@ def parse_cluster_id(text):
     return bytes.fromhex(text)
 
 
+def parse_hex(text):
+    if not re.fullmatch(r"([0-9a-fA-F]{2})*", text):
+        raise argparse.ArgumentTypeError("expected two hexadecimal digits per byte, e.g. 00ff")
+    return bytes.fromhex(text)
+
+
+def parse_parties(text):
+    parties = text.split(",")
+    if not all(re.fullmatch(r"[a-z][a-z0-9-]{0,31}", party) for party in parties):
+        raise argparse.ArgumentTypeError("expected the names of parties, e.g. acme,bolt")
+    return parties
+
+
+def require_unambiguous(parser, arguments):
+    """argparse would drop the first of two expectations, and exit with 0 for a file named -h."""
+    if arguments in (["-h"], ["--help"]):
+        return
+    seen = set()
+    for argument in itertools.takewhile(lambda argument: argument != "--", arguments):
+        if argument == "-" or not argument.startswith("-"):
+            continue
+        option, _, value = argument.partition("=")
+        if not re.fullmatch(r"--(cluster|expect)[a-z-]*", option):
+            advice = "pass --help alone, a file as ./NAME, and a value as --OPTION=VALUE"
+            parser.error(f"unexpected argument {argument!a}: {advice}")
+        if option in seen:
+            parser.error(f"{option} cannot be used more than once")
+        if value == "--":
+            parser.error(f"argparse would drop the value '--' of {option}: pass it in another form")
+        seen.add(option)
+
+
 def parse_arguments(arguments):
     parser = argparse.ArgumentParser(
         description=__doc__,
@@ -794,7 +870,7 @@ def parse_arguments(arguments):
 
     subject = parser.add_mutually_exclusive_group()
     subject.add_argument("--expect-key", dest="key", metavar="KEY", type=os.fsencode)
-    subject.add_argument("--expect-key-hex", dest="key", metavar="HEX", type=bytes.fromhex)
+    subject.add_argument("--expect-key-hex", dest="key", metavar="HEX", type=parse_hex)
     subject.add_argument("--expect-refusal", dest="is_refusal", action="store_true")
 
     change = parser.add_mutually_exclusive_group()
@@ -802,10 +878,15 @@ def parse_arguments(arguments):
     change.add_argument("--expect-value-file", dest="value", metavar="FILE", type=load)
     change.add_argument("--expect-absent", dest="is_absent", action="store_true")
 
-    options = parser.parse_args(arguments)
+    parser.add_argument("--expect-consent", dest="consent", metavar="PARTIES", type=parse_parties)
+
+    require_unambiguous(parser, arguments)
+    options, unexpected = parser.parse_known_args(arguments)
+    if unexpected:
+        parser.error(f"unexpected argument {unexpected[0]!a}")
     has_key = options.key is not None
     has_change = options.value is not None or options.is_absent
-    if has_key != has_change:
+    if has_key != has_change or (options.consent and not has_key):
         parser.error("expect a key with a value, a key that is absent, or only a refusal")
     return options
 

@@ -244,6 +244,8 @@ fn receipt_is_valid_only_for_what_is_expected() {
         ("written", "", true),
         ("written", "?expect_key=61&expect_value=31", true),
         ("written", "?expect_key=61&expect_value=32", false),
+        ("written", "?expect_key=61&expect_value=31&expect_consent=admin-0", false),
+        ("written", "?expect_key=61&expect_value=31&expect_proof=true", false),
         ("refused", "", false),
         ("refused", "?expect_key=61&expect_value=32", false),
         ("refused", "?expect_refusal=true", true),
@@ -270,7 +272,8 @@ fn running_console_refuses_forgery_of_an_ended_epoch() {
     assert_eq!(verify(&receipts.forged)["is_valid"], false);
     let genuine = verify(&receipts.genuine);
     assert_eq!(genuine["is_valid"], true);
-    assert!(genuine["facts"].to_string().contains("ENDED"), "{genuine}");
+    assert!(genuine["verdict"].to_string().contains("ENDED"), "{genuine}");
+    assert_eq!(genuine["has_warning"], true);
 }
 
 #[test]

@@ -123,6 +123,11 @@ fn proof_proves_only_the_stored_value() {
         verifier.verify(&tamper(&file), &Expectation::Success),
         Err(VerifyError::Proof(_))
     ));
+
+    let line = "receipt verify proof --config config/client-0.toml --expect-key invoice --expect-value paid";
+    assert!(expect_exit(&cluster.layout, 4, line).contains("--expect-proof"));
+    expect_exit(&cluster.layout, 0, &format!("{line} --expect-proof"));
+    expect_exit(&cluster.layout, 2, &format!("{line} --expect-proof --expect-consent admin-0"));
 }
 
 #[test]
@@ -143,6 +148,23 @@ fn command_exits_with_0_only_for_what_is_expected() {
     ] {
         processes.expect(code, &format!("receipt verify {arguments}"));
     }
+}
+
+#[test]
+fn name_of_a_file_cannot_pose_as_a_verdict() {
+    let cluster = Cluster::create_files(frequent_checkpoints());
+    for command in
+        ["receipt verify", "evidence verify", "snapshot verify", "ledger verify", "ledger compare"]
+    {
+        let run = |code, arguments: &str| {
+            expect_exit(&cluster.layout, code, &format!("{command} {arguments}"))
+        };
+        run(0, "--help");
+        run(2, "-hotfix");
+        run(2, "-h --config config/client-0.toml");
+    }
+    let line = "ledger verify \x1b[2Jmissing --config config/client-0.toml";
+    assert!(expect_exit(&cluster.layout, 7, line).contains(r"\u{1b}[2Jmissing"));
 }
 
 /// A forger runs a cluster of its own, and supplies its cluster file along with what it has signed.

@@ -293,12 +293,32 @@ fn gateway_verifies_what_its_caller_expects() {
         (400, json!({ "expect_key": base64("a"), "expect_value": base64("void") })),
         (400, json!({ "expect_key": base64("a"), "expect_absent": true })),
         (400, json!({ "expect_value": base64("paid") })),
+        (400, json!({ "expect_key": null, "expect_value": null })),
+        (400, json!({ "expect_keys": base64("a") })),
+        (400, json!({ "cluster_id": null })),
         (200, json!({ "cluster_id": cluster.layout.id.0.to_string() })),
         (400, json!({ "cluster_id": "0".repeat(64) })),
     ] {
         request["receipt"] = put["receipt"].clone();
         let (found, response) = post(address, "verify", &request);
         assert_eq!(found, code, "{request}: {response}");
+    }
+    let receipt = json!({ "receipt": put["receipt"] });
+    assert_eq!(post(address, "verify?expect_key=eA==&expect_value=eA==", &receipt).0, 400);
+
+    let paid = json!({ "receipt": put["receipt"], "expect_key": base64("a"), "expect_value": base64("paid") });
+    assert_has(&post(address, "verify", &paid).1["verdict"].to_string(), &["client-0", "ALONE"]);
+    for (field, value, problem) in [
+        ("expect_consent", json!(["admin-0"]), "ALONE"),
+        ("expect_consent", json!([]), "names no party"),
+        ("expect_consent", json!(null), "is null"),
+        ("expect_proof", json!(true), "not the proof of a read"),
+    ] {
+        let mut request = paid.clone();
+        request[field] = value;
+        let (code, refusal) = post(address, "verify", &request);
+        assert_eq!(code, 400, "{request}: {refusal}");
+        assert_has(&refusal.to_string(), &[problem]);
     }
 }
 
@@ -320,7 +340,7 @@ fn idle_gateway_refuses_forgery_of_an_ended_epoch() {
     let (code, report) = verify(receipts.genuine);
     assert_eq!(code, 200, "{report}");
     assert_eq!(report["current_epoch"], 1);
-    assert_has(&report["not_proven"].to_string(), &["ENDED"]);
+    assert_has(&report["verdict"].to_string(), &["ENDED"]);
 }
 
 #[test]

@@ -18,6 +18,7 @@ import os
 import random
 import re
 import shlex
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -33,7 +34,7 @@ from tutorial import reserve_port  # noqa: E402
 
 ROOT = Path(__file__).resolve().parents[2]
 BINARY = Path(sys.argv[1] if len(sys.argv) > 1 else ROOT / "target/debug/quorate").resolve()
-FACTS = ["client", "client_name", "party", "seq", "cluster"]
+FACTS = ["verdict", "client", "client_name", "party", "seq", "cluster"]
 FLIPS = 150
 VOTE_BYTES = 66
 # Only a broken cluster takes this long.
@@ -58,8 +59,10 @@ listed = script.listed
 def run_binary(arguments):
     command = [BINARY, "receipt", "verify", *arguments, "-o", "json"]
     run = subprocess.run(command, capture_output=True, text=True, errors="replace")
-    facts = json.loads(run.stdout)["proven"] if run.returncode == VALID else None
-    return run.returncode, facts, run.stderr
+    if run.returncode != VALID:
+        return run.returncode, None, run.stderr
+    report = json.loads(run.stdout)
+    return VALID, {"verdict": report["verdict"], **report["proven"]}, run.stderr
 
 
 def run_script(arguments):
@@ -185,6 +188,14 @@ class Cluster:
         self.run("client add app --dir app --allow rw:deal/ --admin-key bolt/keys/admin.key")
         self.run(f"policy set deal/ consent --parties bolt,admin-0 --needed 2 --force {first_key}")
 
+    def start_idle(self, command):
+        """Starts a server that nobody uses. Returns its own copy of the cluster file."""
+        for directory in ["config", "keys"]:
+            shutil.copytree(directory, Path(command, directory))
+        address = f"127.0.0.1:{reserve_port(self.resources)}"
+        self.start(f"{command} --listen {address} --config {command}/config/client-0.toml")
+        return Path(command, "config/cluster.toml")
+
     def end_epoch(self):
         self.run("config set batch_items=500 --admin-key keys/admin-0.key")
         wait_until("epoch 1", lambda: self.run("member list")["epoch"] == 1)
@@ -230,6 +241,8 @@ def check_plain_operations(cluster):
 
     for options in ["--expect-key a", "--expect-value 1", "--expect-absent", f"{absent('a')} --expect-refusal"]:
         judge("half an expectation", USAGE, put, cluster.first_file, f"--cluster-id {cluster.id} {options}")
+    alone = judge("put", VALID, put, cluster.first_file, f"--cluster-id {cluster.id} {written('a', '1')}")
+    assert 'The client "client-0" made it ALONE' in alone["verdict"], alone
 
     check(cluster, "empty value", cluster.receipt("put e ''"), [written("e", "")], [absent("e")])
     check(cluster, "read", cluster.receipt("get a"), [], [written("a", "1"), absent("a")])
@@ -243,6 +256,30 @@ def check_plain_operations(cluster):
     binary = cluster.http_receipt("put", key="AP8=", value="AP8K")
     key = "--expect-key-hex 00ff --expect-value-file"
     check(cluster, "binary key and value", binary, [f"{key} binary"], [f"{key} shorter"])
+
+
+def check_options(cluster):
+    put = cluster.http_receipt("put", key=to_base64("n"), value=to_base64("-5"))
+    for code, options in [
+        (VALID, "--expect-key n --expect-value=-5"),
+        (VALID, "--expect-key-hex 6E --expect-value=-5"),
+        (USAGE, "--expect-key n --expect-value -5"),
+        (USAGE, "--expect-key-hex ' 6e' --expect-value=-5"),
+        (USAGE, "--expect-key n --expect-value=other --expect-value=-5"),
+        (USAGE, f"--cluster-id {cluster.id}"),
+        (USAGE, "--expect-consent bolt"),
+        (USAGE, "--expect-key n --expect-value=-5 --expect-consent ''"),
+        (USAGE, "--expect-key n --expect-value=-5 --expect-consent=--"),
+        (USAGE, "--expect-key n --expect-value=-5 --expect-consent bolt --expect-consent bolt"),
+        (USAGE, "-h"),
+        (USAGE, "--help"),
+    ]:
+        judge("options", code, put, cluster.first_file, f"--cluster-id {cluster.id} {options}")
+
+    Path("\x1b[2J\nvalid").write_text("no receipt")
+    for run in [run_binary, run_script]:
+        _, _, errors = run(["\x1b[2J\nvalid", "--cluster", "judged.toml", "--cluster-id", cluster.id])
+        assert errors.removesuffix("\n").isprintable(), repr(errors)
 
 
 def check_refusals(cluster):
@@ -278,18 +315,23 @@ def check_transactions(cluster):
     nested = cluster.http_receipt("txn", **branch_on_a("1", actions, [put("z", "else")]))
     right = [written("a", "1"), written("x", "else"), written("y", "then"), absent("t")]
     wrong = [written("x", "then"), written("y", "else"), written("w", "else"), written("z", "else")]
-    check(cluster, "nested transactions", nested, right, wrong)
+    facts = check(cluster, "nested transactions", nested, right, wrong)
+    assert "FAILED" in facts["verdict"], facts
 
 
-def check_change_requests(cluster):
+def check_change_requests(cluster, before_policy):
     fee = written("deal/fee", "100")
     proposed = cluster.receipt("consent propose --put deal/fee 100", "app/config/app.toml")
-    facts = check(cluster, "open request", proposed, [], [fee])
+    facts = check(cluster, "open request", proposed, [], [fee, f"{fee} --expect-consent bolt"])
+    assert "NOT executed" in facts["verdict"], facts
     assert facts["changes"] == [] and facts["change_request"]["status"] == "open", facts
 
     executed = cluster.receipt("consent approve 1")
-    facts = check(cluster, "executed request", executed, [fee], [written("deal/fee", "0")])
+    consented = [f"{fee} --expect-consent {parties}" for parties in ["bolt", "admin-0,bolt"]]
+    wrong = [written("deal/fee", "0"), f"{fee} --expect-consent bolt,cora"]
+    facts = check(cluster, "executed request", executed, [fee, *consented], wrong)
     assert facts["change_request"]["consents"] == ["bolt", "admin-0"], facts
+    check(cluster, "put before the policy", before_policy, [fee], [*consented, f"{fee} --expect-consent admin-0"])
 
     cluster.run("consent propose --delete deal/fee")
     check(cluster, "withdrawn request", cluster.receipt("consent withdraw 2"), [], [absent("deal/fee")])
@@ -303,7 +345,7 @@ def check_dropped_result(cluster):
     put = cluster.http_receipt("put", key=to_base64("big"), value=to_base64("small"), prev_kv=True)
     assert cluster.run("get big")["value"] == "small"
     facts = check(cluster, "result too large", put, [written("big", "small")], [written("big", "x")])
-    assert facts["outcome"] == script.DONE_WITHOUT_RESULT, facts
+    assert "too large" in facts["verdict"], facts
 
 
 # Forgeries.
@@ -446,11 +488,15 @@ def check_faulty_quorum(cluster, genuine):
     check(cluster, "refused proposal", signed(command, refused_vote), is_refusal=True)
     check(cluster, "denied by a service", signed(b"\0deposit", b"\1" + bytes(8)), is_refusal=True)
     check(cluster, "list of one client", signed(b"quorate1 clients" + bytes(4), encode(1, 8)))
-    for too_large in script.TOO_LARGE:
-        check(cluster, "large result", signed(result=too_large + encode(1 << 20, 8) + encode(99, 8)))
+    check(cluster, "error of a service", signed(b"\0deposit", b"\0\1\0\0\0"), is_refusal=True)
+    check(cluster, "output of a service", signed(b"\0deposit", b"\0\0\0\0\0"))
+    check(cluster, "query of a service", signed(b"\1balance", b"\0\1\0\0\0"))
+    large = encode(1 << 20, 8) + encode(99, 8)
+    check(cluster, "large result", signed(result=script.STORE_TOO_LARGE + large))
 
     for case, receipt in {
-        "dropped result of a refusal's size": signed(result=script.TOO_LARGE[0] + encode(5000, 8) * 2),
+        "dropped result of a refusal's size": signed(result=script.STORE_TOO_LARGE + encode(5000, 8) * 2),
+        "dropped result of a service": signed(b"\0deposit", script.SERVICE_TOO_LARGE + large),
         "empty result": signed(result=b""),
         "seq 0": signed(seq=0),
         "huge seq": signed(seq=2**63 - 1),
@@ -472,7 +518,8 @@ def check_ended_epoch(cluster, of_epoch_0):
     of_epoch_1 = cluster.receipt("put debt 900")
     current_file = cluster.current_file()
     assert judge("epoch 1", VALID, of_epoch_1, cluster.first_file, trusted)["epoch"] == 1
-    assert "ENDED" in str(judge("epoch 0", VALID, of_epoch_0, current_file, trusted)["warnings"])
+    assert "ENDED" in judge("epoch 0", VALID, of_epoch_0, current_file, trusted)["verdict"]
+    assert "ENDED" in judge("epoch 0", VALID, of_epoch_0, current_file, f"{trusted} {written('debt', '1000')}")["verdict"]
 
     file = decode(of_epoch_0)
     file.claim.seq = 1_000_000
@@ -495,6 +542,20 @@ def check_ended_epoch(cluster, of_epoch_0):
     judge("invented epoch", NOT_PROVEN, invented, current_file, trusted)
     judge("invented epoch, old file", VALID, invented, cluster.first_file, trusted)
 
+    # The sender's cluster file must not replace the epochs that the verifier's configuration knows.
+    invented_file = f'{cluster.first_file}\n[[epoch]]\nproof = "{encode_proof(proof).hex()}"\n'
+    for code, receipt, sent_file in [
+        (VALID, of_epoch_1, cluster.first_file),
+        (NOT_PROVEN, late, cluster.first_file),
+        (NOT_PROVEN, invented, invented_file),
+    ]:
+        Path("sent.receipt").write_bytes(receipt)
+        Path("sent.toml").write_text(sent_file)
+        for options in ["", trusted]:
+            line = f"sent.receipt --cluster sent.toml --config config/client-0.toml {options}"
+            found, _, errors = run_binary(line.split())
+            assert found == code, f"{line}: {found} {errors}"
+
     # An outsider moves the end of the epoch in the cluster file.
     end = decode(of_epoch_1).proofs[0]
     end.seq = 1_000_000
@@ -506,9 +567,13 @@ def check_live_cluster(resources):
     cluster = Cluster(resources)
     genuine = cluster.receipt("put debt 1000")
     assert encode_file(decode(genuine)) == genuine
+    idle_files = [cluster.start_idle("gateway"), cluster.start_idle("console")]
+    before_policy = cluster.receipt("put deal/fee 100")
+    cluster.run("del deal/fee")
     cluster.add_second_party()
     check_plain_operations(cluster)
-    check_change_requests(cluster)
+    check_options(cluster)
+    check_change_requests(cluster, before_policy)
     check_refusals(cluster)
     check_transactions(cluster)
     check_dropped_result(cluster)
@@ -517,6 +582,8 @@ def check_live_cluster(resources):
     check_faulty_quorum(cluster, genuine)
     cluster.end_epoch()
     check_ended_epoch(cluster, genuine)
+    for path in idle_files:
+        wait_until(f"an idle server records epoch 1 in {path}", lambda: "[[epoch]]" in path.read_text())
     print("both verifiers are right about all kinds of operations and forgeries")
 
 
@@ -559,6 +626,7 @@ def check_version_1_gets_no_verdict(current):
     for of_receipt, of_cluster in [(old, old), (old, current), (current, old)]:
         receipt = (of_receipt / "receipt").read_bytes()
         judge("version 1", UNUSABLE, receipt, (of_cluster / "cluster.toml").read_text(), options)
+    judge("proof of version 1", UNUSABLE, (old / "proof").read_bytes(), (current / "cluster.toml").read_text(), options)
 
 
 def check_fixtures():

@@ -4,8 +4,8 @@ use super::offline::{OfflineArgs, unverified};
 use crate::globals::Globals;
 use crate::kv::args::{Hex, parse_hex, text_or_hex};
 use crate::{Failure, files};
-use clap::{Args, Subcommand};
-use quorate_client::verify::{Expectation, ReceiptVerifier, UnexpectedError, VerifyError};
+use clap::{ArgAction, Args, Subcommand};
+use quorate_client::verify::{Expectation, Name, ReceiptVerifier, UnexpectedError, VerifyError};
 use quorate_core::wire::Blob;
 use quorate_session::statement::ExpectationOptions;
 use std::ffi::OsString;
@@ -40,6 +40,8 @@ impl Command {
   quorate put invoice/7 paid --receipt invoice-7.receipt
   quorate receipt verify invoice-7.receipt --cluster cluster.toml --cluster-id $ID \\
       --expect-key invoice/7 --expect-value paid
+  quorate receipt verify fee.receipt --config client.toml \\
+      --expect-key contracts/fee --expect-value 120 --expect-consent acme,bolt
   quorate get invoice/7 --read proved --receipt invoice-7.proof
   quorate receipt verify invoice-7.proof --config client.toml -o json
 
@@ -56,7 +58,7 @@ pub struct Verify {
 
 #[derive(Args)]
 struct ExpectationArgs {
-    /// Require that the operation wrote or deleted this key, or that the proof covers it
+    /// Require that the operation wrote or deleted this key
     #[arg(long, value_name = "KEY")]
     expect_key: Option<OsString>,
     /// The expected key in hexadecimal, for binary keys
@@ -68,10 +70,16 @@ struct ExpectationArgs {
     /// Read the expected value from this file, for binary or large values
     #[arg(long, value_name = "FILE", conflicts_with = "expect_value")]
     expect_value_file: Option<PathBuf>,
-    /// Require that the operation deleted the key, or that the proof shows its absence
+    /// Require that the operation deleted the key
     #[arg(long)]
     expect_absent: bool,
-    /// Require that the operation was refused
+    /// Require that at least these parties approved the change, in a change request that was executed
+    #[arg(long, value_name = "PARTIES", value_delimiter = ',', action = ArgAction::Set)]
+    expect_consent: Option<Vec<Name>>,
+    /// Require the proof of a read instead of a receipt: the key had the value, or none, at some checkpoint
+    #[arg(long)]
+    expect_proof: bool,
+    /// Require that the operation was refused, whichever it was
     #[arg(long)]
     expect_refusal: bool,
 }
@@ -85,7 +93,9 @@ impl ExpectationArgs {
         let options = ExpectationOptions {
             key: text_or_hex(&self.expect_key, &self.expect_key_hex).map(Blob::from),
             value: value.map(Blob::from),
+            consent: self.expect_consent.clone(),
             is_absent: self.expect_absent,
+            is_proof: self.expect_proof,
             is_refusal: self.expect_refusal,
         };
         Expectation::try_from(options).map_err(Failure::usage)
@@ -109,9 +119,12 @@ impl Verify {
             VerifyError::Unexpected(UnexpectedError::UnknownEnding) => {
                 "; look the operation up with 'quorate ledger show'"
             }
+            VerifyError::Unexpected(UnexpectedError::NotReceipt) => {
+                "; ask for a receipt, or pass --expect-proof if any earlier state of the key will do"
+            }
             VerifyError::Unexpected(_) => "; to see what it proves, omit the --expect options",
             _ => return unverified(&self.file, error),
         };
-        Failure::not_verified(format!("{}: {error}{advice}", self.file.display()))
+        Failure::not_verified(format!("{}: {error}{advice}", files::printable(&self.file)))
     }
 }

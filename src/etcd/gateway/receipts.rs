@@ -7,11 +7,11 @@ use http::{Request, Response};
 use quorate_admin::governance::policies::ListedPolicy;
 use quorate_admin::governance::{QueryError, policies};
 use quorate_client::internal::{KnownEpochs, current_epoch, learn_current_epoch};
-use quorate_client::verify::{ClusterId, Expectation, ReceiptVerifier};
+use quorate_client::verify::{ClusterId, Expectation, Name, ReceiptVerifier};
 use quorate_client::{Client, Error, Receipted, Written};
 use quorate_kv::{Action, KvOperation, KvOutcome, Range};
 use quorate_session::statement::ExpectationOptions;
-use serde::Deserialize;
+use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;
 use tonic::Status;
@@ -38,13 +38,29 @@ impl From<Value> for Reply {
 #[serde(deny_unknown_fields)]
 struct ToVerify {
     receipt: Base64,
+    #[serde(default, deserialize_with = "not_null")]
     cluster_id: Option<String>,
+    #[serde(default, deserialize_with = "not_null")]
     expect_key: Option<Base64>,
+    #[serde(default, deserialize_with = "not_null")]
     expect_value: Option<Base64>,
+    #[serde(default, deserialize_with = "not_null")]
+    expect_consent: Option<Vec<String>>,
     #[serde(default)]
     expect_absent: bool,
     #[serde(default)]
+    expect_proof: bool,
+    #[serde(default)]
     expect_refusal: bool,
+}
+
+/// A null is usually a variable that the caller forgot to set. It must not switch a check off.
+fn not_null<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+    field: D,
+) -> Result<Option<T>, D::Error> {
+    let problem = "a field is null: give it a value, or omit it";
+    let value = Option::deserialize(field)?.ok_or_else(|| serde::de::Error::custom(problem))?;
+    Ok(Some(value))
 }
 
 pub(super) async fn respond(gateway: &Gateway, request: Request<Body>) -> Response<Body> {
@@ -57,6 +73,12 @@ pub(super) async fn respond(gateway: &Gateway, request: Request<Body>) -> Respon
 async fn call(gateway: &Gateway, request: Request<Body>) -> Result<Reply, Status> {
     let (parts, body) = request.into_parts();
     let body = json::read_body(gateway, body).await?;
+    // If it were ignored, an expectation in the query would check nothing.
+    if parts.uri.query().is_some() {
+        return Err(invalid(
+            "this method takes no query string: put all fields into the JSON body",
+        ));
+    }
     let path = parts.uri.path().strip_prefix(PREFIX).unwrap_or_default();
     match path.split_once('/').unwrap_or((path, "")) {
         ("kv", method) => execute(gateway, method, &body).await,
@@ -167,14 +189,17 @@ async fn verify(gateway: &Gateway, request: ToVerify) -> Result<Value, Status> {
     let options = ExpectationOptions {
         key: request.expect_key.map(|key| key.0),
         value: request.expect_value.map(|value| value.0),
+        consent: request.expect_consent.as_deref().map(parse_parties).transpose()?,
         is_absent: request.expect_absent,
+        is_proof: request.expect_proof,
         is_refusal: request.expect_refusal,
     };
     let expected = Expectation::try_from(options).map_err(invalid)?;
     if let Some(id) = &request.cluster_id {
         require_cluster(client, id)?;
     }
-    // A program reads no caveat, so it gets no verdict that may rest on an ended epoch.
+    // The end of an epoch refutes forgeries for later numbers. Those for its own numbers cannot be told from
+    // genuine files, so the verdict only says that the epoch has ended.
     learn_current_epoch(client).await.map_err(|error| errors::of(&error))?;
     let permit = VERIFICATIONS.acquire().await;
     let epochs = KnownEpochs::of(client).await.map_err(|error| errors::of(&error))?;
@@ -184,11 +209,15 @@ async fn verify(gateway: &Gateway, request: ToVerify) -> Result<Value, Status> {
         let current_epoch = genesis.latest_epoch().number();
         let verifier = ReceiptVerifier::from_genesis(genesis);
         let statement = verifier.verify(&request.receipt.0, &expected).map_err(invalid)?;
-        let mut report = json!(statement.report());
+        let mut report = json!(statement.report_meeting(&expected));
         report["current_epoch"] = json!(current_epoch);
         Ok(report)
     });
     verified.await.map_err(|error| Status::internal(error.to_string()))?
+}
+
+fn parse_parties(names: &[String]) -> Result<Vec<Name>, Status> {
+    names.iter().map(|name| name.parse::<Name>().map_err(invalid)).collect()
 }
 
 fn require_cluster(client: &Client, expected: &str) -> Result<(), Status> {

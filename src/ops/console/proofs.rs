@@ -12,6 +12,7 @@ use axum::response::{IntoResponse, Response};
 use quorate_client::internal::{KnownEpochs, learn_current_epoch};
 use quorate_client::{Freshness, KeyRange, Range};
 use quorate_core::crypto::Ed25519;
+use quorate_core::name::Name;
 use quorate_core::wire::Blob;
 use quorate_message::Verifier;
 use quorate_session::receipt::ReceiptFormatError;
@@ -54,8 +55,12 @@ pub(super) async fn get_proof(
 pub(super) struct Expected {
     expect_key: Option<String>,
     expect_value: Option<String>,
+    /// Parties, separated by commas.
+    expect_consent: Option<String>,
     #[serde(default)]
     expect_absent: bool,
+    #[serde(default)]
+    expect_proof: bool,
     #[serde(default)]
     expect_refusal: bool,
 }
@@ -66,12 +71,21 @@ impl Expected {
         let options = ExpectationOptions {
             key: self.expect_key.as_deref().map(parse_bytes).transpose()?,
             value: self.expect_value.as_deref().map(parse_bytes).transpose()?,
+            consent: self.expect_consent.as_deref().map(parse_parties).transpose()?,
             is_absent: self.expect_absent,
+            is_proof: self.expect_proof,
             is_refusal: self.expect_refusal,
         };
-        Expectation::try_from(options)
-            .map_err(|error| ApiError::new(StatusCode::BAD_REQUEST, "usage", error.to_string()))
+        Expectation::try_from(options).map_err(wrong_usage)
     }
+}
+
+fn parse_parties(names: &str) -> Result<Vec<Name>, ApiError> {
+    names.split(',').map(|name| name.trim().parse::<Name>().map_err(wrong_usage)).collect()
+}
+
+fn wrong_usage(problem: impl ToString) -> ApiError {
+    ApiError::new(StatusCode::BAD_REQUEST, "usage", problem.to_string())
 }
 
 #[derive(Default, Serialize)]
@@ -84,6 +98,8 @@ pub(super) struct Verification {
     problem: Option<String>,
     /// The first line of the command's output, for a valid file.
     verdict: Option<String>,
+    /// Whether the verdict warns, e.g. of an ended epoch or of a request that was not executed.
+    has_warning: bool,
     /// Whether the cluster has just confirmed that the console knows the latest epoch.
     is_epoch_current: bool,
 }
@@ -166,6 +182,7 @@ impl Verification {
             facts: report.to_rows(),
             problem,
             verdict: is_valid.then(|| report.verdict()),
+            has_warning: report.has_warning(),
             ..Verification::default()
         }
     }

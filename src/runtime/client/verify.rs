@@ -2,14 +2,16 @@
 //!
 //! ```no_run
 //! # fn example(published_id: &str) -> Result<(), Box<dyn std::error::Error>> {
-//! use quorate_client::verify::{Expectation, ReceiptVerifier, Statement};
+//! use quorate_client::verify::{Expectation, ReceiptVerifier};
 //!
 //! let verifier = ReceiptVerifier::from_file("cluster.toml", published_id.parse()?)?;
-//! let paid = Expectation::Value { key: "invoice/7".into(), value: "paid".into() };
-//! match verifier.verify(&std::fs::read("invoice-7.receipt")?, &paid)? {
-//!     Statement::Executed(receipt) => println!("written at {}", receipt.time),
-//!     Statement::Stored(proof) => println!("stored at {}", proof.time),
-//! }
+//! let fee = Expectation::Change {
+//!     key: "contracts/fee".into(),
+//!     value: Some("120".into()),
+//!     consent: vec!["acme".parse()?, "bolt".parse()?],
+//! };
+//! let statement = verifier.verify(&std::fs::read("fee.receipt")?, &fee)?;
+//! print!("{statement}");
 //! # Ok(()) }
 //! ```
 //!

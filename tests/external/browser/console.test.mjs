@@ -122,8 +122,10 @@ describe('the console of a demo', () => {
 
     await verifier.getByLabel('Expected key').fill('config/payments/daily-limit');
     await verifier.getByLabel('Expected value').fill('unlimited');
+    await verifier.getByLabel('Expected kind of file').selectOption('proof');
     await verifier.locator('input[type=file]').setInputFiles({ name: 'limit.proof', mimeType: 'application/octet-stream', buffer: proof });
     await verifier.getByText('Not what you expect.').waitFor();
+    await verifier.getByText('the key was not as expected').waitFor();
 
     const changed = Buffer.from(proof.toString('latin1').replace(/9000|7500|5000/, '9999'), 'latin1');
     assert.notDeepEqual(changed, proof);

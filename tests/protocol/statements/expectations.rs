@@ -10,11 +10,15 @@ use quorate_session::statement::{self, Expectation, Statement, UnexpectedError};
 use quorate_state::{Denial, KeyRange, clients};
 
 fn value(key: &str, value: &str) -> Expectation {
-    Expectation::Value { key: key.into(), value: value.into() }
+    Expectation::Change { key: key.into(), value: Some(value.into()), consent: Vec::new() }
 }
 
 fn absence(key: &str) -> Expectation {
-    Expectation::Absence { key: key.into() }
+    Expectation::Change { key: key.into(), value: None, consent: Vec::new() }
+}
+
+fn content(key: &str, value: Option<Blob>) -> Expectation {
+    Expectation::Content { key: key.into(), value }
 }
 
 /// Executes an operation in a store where "a/1" is "refunded" and "a/2" is "open".
@@ -171,10 +175,13 @@ fn proof_proves_only_the_keys_in_its_range() {
     let proof = statement::verify(&cluster.verifier, &file).expect("a genuine proof");
     let Statement::Stored(keys) = &proof else { panic!("a receipt") };
     let stored: Blob = keys.items[0].value.clone();
-    assert_eq!(proof.require(&Expectation::Value { key: "a/1".into(), value: stored }), Ok(()));
-    assert_eq!(proof.require(&value("a/1", "forged")), Err(UnexpectedError::OtherContent));
-    assert_eq!(proof.require(&absence("a/1")), Err(UnexpectedError::OtherContent));
-    assert_eq!(proof.require(&absence("a/0")), Ok(()));
-    assert_eq!(proof.require(&absence("a/9")), Err(UnexpectedError::KeyNotCovered));
+    assert_eq!(proof.require(&content("a/1", Some(stored))), Ok(()));
+    let forged = content("a/1", Some("forged".into()));
+    assert_eq!(proof.require(&forged), Err(UnexpectedError::OtherContent));
+    assert_eq!(proof.require(&content("a/1", None)), Err(UnexpectedError::OtherContent));
+    assert_eq!(proof.require(&content("a/0", None)), Ok(()));
+    assert_eq!(proof.require(&content("a/9", None)), Err(UnexpectedError::KeyNotCovered));
+    // The key never existed, so nobody deleted it.
+    assert_eq!(proof.require(&absence("a/0")), Err(UnexpectedError::NotReceipt));
     assert_eq!(proof.require(&Expectation::Refusal), Err(UnexpectedError::NotRefused));
 }

@@ -159,9 +159,15 @@ function keyFacts(key, { item, history, is_history_complete: isComplete }, downl
 }
 
 /** The query that states what the file must prove. Without a key, anything but a refusal is valid. */
-function expectation(key, value) {
-  if (key === '' && value === '') return '';
-  return `?expect_key=${toHex(key)}&expect_value=${toHex(value)}`;
+function expectation({ key, value, consent, isProof }) {
+  const fields = new URLSearchParams();
+  if (key !== '' || value !== '') {
+    fields.set('expect_key', toHex(key));
+    fields.set('expect_value', toHex(value));
+  }
+  if (consent !== '') fields.set('expect_consent', consent);
+  if (isProof) fields.set('expect_proof', 'true');
+  return `?${fields}`;
 }
 
 async function verify(file, query) {
@@ -169,8 +175,9 @@ async function verify(file, query) {
   try {
     const result = await post(`verify${query}`, file);
     if (result.kind === null) return notice('bad', 'Not valid.', `${file.name}: ${result.problem}`);
+    const tone = result.has_warning ? 'warn' : 'good';
     return [
-      result.is_valid ? notice('good', result.verdict, file.name) : notice('bad', 'Not what you expect.', `${file.name}: ${result.problem}`),
+      result.is_valid ? notice(tone, result.verdict, file.name) : notice('bad', 'Not what you expect.', `${file.name}: ${result.problem}`),
       !result.is_epoch_current && notice('warn', 'The cluster did not answer.', 'If its epoch has changed meanwhile, replicas that have left could have made this file.'),
       h('div.rows', facts(result.facts)),
     ];
@@ -190,11 +197,15 @@ function verifier() {
   const field = (label) => h('input', { type: 'search', 'aria-label': label, placeholder: `${label} (optional)`, spellcheck: 'false', oninput });
   const key = field('Expected key');
   const value = field('Expected value');
+  const consent = field('Expected consent, e.g. acme,bolt');
+  const kind = h('select', { 'aria-label': 'Expected kind of file', oninput },
+    h('option', { value: 'receipt' }, 'Expect the key in a receipt'), h('option', { value: 'proof' }, 'Expect the key in the proof of a read'));
   const check = async (file) => {
     if (!file) return;
     latest = file;
     patch(outcome, loading('Verifying…'));
-    const result = await verify(file, expectation(key.value, value.value));
+    const query = expectation({ key: key.value, value: value.value, consent: consent.value, isProof: kind.value === 'proof' });
+    const result = await verify(file, query);
     if (latest === file) patch(outcome, result);
   };
   const onchange = async ({ target }) => {
@@ -203,7 +214,7 @@ function verifier() {
   };
   const zone = h('label.drop', h('input.unseen', { type: 'file', onchange }),
     h('strong', 'Drop a proof, a receipt or evidence'), h('span.muted', 'or choose a file. It is not sent to any replica.'));
-  const element = card('Verify a file', null, key, value, zone, outcome);
+  const element = card('Verify a file', null, key, value, consent, kind, zone, outcome);
   // The whole view accepts the file: a near miss would make the browser leave the page to open it.
   const onDrag = (event) => {
     if (!element.isConnected || !event.dataTransfer.types.includes('Files')) return;

@@ -3,6 +3,7 @@
 //! `docs/receipts.md` specifies these rules, and `scripts/verify-receipt.py` implements them, too.
 
 use crate::receipt::ProvedOperation;
+use quorate_core::name::Name;
 use quorate_core::wire::{self, Blob};
 use quorate_kv::{
     Action, Block, BlockOutcome, ChangeRequest, Edit, KvOperation, KvOutcome, KvRefusal, KvResult,
@@ -18,7 +19,13 @@ const REFUSED: u8 = 1;
 /// The tag of `ServiceError::Denied`, which other services return for a [`Denial`].
 const SERVICE_DENIED: u32 = 0;
 
-/// No refusal is larger: it names at most two keys.
+/// The first byte of an operation of another service. A query has another one.
+const SERVICE_OPERATION: u8 = 0;
+
+/// How the result of such an operation begins if the service returned `Err`. No result of the store does.
+const SERVICE_ERROR: [u8; 5] = [DONE, 1, 0, 0, 0];
+
+/// No refusal of the store is larger: it names at most two keys.
 const MAX_REFUSAL_BYTES: u64 = 64 << 10;
 
 /// How an operation ended.
@@ -45,16 +52,19 @@ pub(super) enum KeyChange {
 
 impl ProvedOperation {
     pub(super) fn ending(&self) -> Ending {
-        if let Some(bytes) = size_of_dropped_result(&self.result) {
-            // With a tiny `result_bytes`, the dropped result may itself have been a refusal.
-            let may_be_refusal = bytes <= MAX_REFUSAL_BYTES;
-            return if may_be_refusal { Ending::Unknown } else { Ending::DoneWithoutResult };
+        if let Some(ending) = ending_of_dropped_result(&self.result) {
+            return ending;
         }
         // Nobody is refused the list of clients, and its first byte is part of a count.
         if clients::decode_query(&self.operation).is_some() {
             return Ending::Done;
         }
         if Command::is_one(&self.operation) && is_vote_on_refused_proposal(&self.result) {
+            return Ending::Refused;
+        }
+        if self.operation.first() == Some(&SERVICE_OPERATION)
+            && self.result.starts_with(&SERVICE_ERROR)
+        {
             return Ending::Refused;
         }
         match self.result.first() {
@@ -89,10 +99,16 @@ impl ProvedOperation {
         matches!(self.store_outcome(), Some(KvOutcome::Request(request, _)) if !is_executed(&request))
     }
 
-    /// Whether the result is that of a transaction that ran its `else` branch.
+    /// The parties that consented to the changes. `None` unless a change request made them.
+    pub(super) fn consenting_parties(&self) -> Option<Vec<Name>> {
+        let KvOutcome::Request(request, _) = self.store_outcome()? else { return None };
+        is_executed(&request).then(|| request.approvers())
+    }
+
+    /// Whether the result is that of a transaction that ran an `else` branch, at any depth.
     pub(super) fn has_failed_conditions(&self) -> bool {
         let Some(KvOutcome::Txn(outcomes)) = self.store_outcome() else { return false };
-        outcomes.first().is_some_and(|outcome| !outcome.has_matched)
+        outcomes.iter().any(|outcome| !outcome.has_matched)
     }
 
     fn store_outcome(&self) -> Option<KvOutcome> {
@@ -104,19 +120,20 @@ impl ProvedOperation {
     }
 }
 
-/// The size of the true result, if the replicas stored "result too large" in its place.
-fn size_of_dropped_result(result: &[u8]) -> Option<u64> {
-    let denial = if let Ok(KvResult::Refused(KvRefusal::Denied(denial))) =
+/// `None` unless the replicas stored "result too large" in place of the true result.
+fn ending_of_dropped_result(result: &[u8]) -> Option<Ending> {
+    if let Ok(KvResult::Refused(KvRefusal::Denied(Denial::ResultTooLarge { bytes, limit: _ }))) =
         KvResult::from_bytes(result)
     {
-        denial
-    } else if let Ok((REFUSED, SERVICE_DENIED, denial)) = wire::decode(result, wire::MAX_BYTES) {
-        denial
-    } else {
-        return None;
-    };
-    let Denial::ResultTooLarge { bytes, limit: _ } = denial else { return None };
-    Some(bytes)
+        // With a tiny `result_bytes`, the dropped result may itself have been a refusal.
+        let may_be_refusal = bytes <= MAX_REFUSAL_BYTES;
+        return Some(if may_be_refusal { Ending::Unknown } else { Ending::DoneWithoutResult });
+    }
+    // The errors of another service can have any size.
+    let of_service = wire::decode::<(u8, u32, Denial)>(result, wire::MAX_BYTES);
+    let is_dropped =
+        matches!(of_service, Ok((REFUSED, SERVICE_DENIED, Denial::ResultTooLarge { .. })));
+    is_dropped.then_some(Ending::Unknown)
 }
 
 /// The replicas count such a vote, but do not make the changes that it asks for.

@@ -8,6 +8,7 @@ use super::operations::refusal_reason;
 use super::report::Report;
 use super::verification::{ProvedKeys, Statement};
 use crate::receipt::ProvedOperation;
+use quorate_core::name::Name;
 use quorate_core::wire::Blob;
 
 /// What a receipt or a proof must prove.
@@ -16,12 +17,20 @@ use quorate_core::wire::Blob;
 pub enum Expectation {
     /// Anything but a refusal. The caller must still read what the statement says.
     Success,
-    /// The operation was refused.
+    /// An operation was refused. It may be any operation.
     Refusal,
-    /// A receipt's operation wrote this value to this key, or a proof's checkpoint had it there.
-    Value { key: Blob, value: Blob },
-    /// A receipt's operation deleted this key if it existed, or a proof's checkpoint did not have it.
-    Absence { key: Blob },
+    /// A receipt: its operation changed this key.
+    Change {
+        key: Blob,
+        /// The value that it wrote. `None` if it deleted the key, which need not have existed.
+        value: Option<Blob>,
+        /// Parties that approved it in a change request. If there are none, one client may have acted alone.
+        consent: Vec<Name>,
+    },
+    /// The proof of a read: the key had this value, or none, at some checkpoint.
+    ///
+    /// That is weaker than a change. For example, every key was absent before it was written.
+    Content { key: Blob, value: Option<Blob> },
 }
 
 /// An [`Expectation`] as the command line, the gateway and the console receive it.
@@ -29,35 +38,54 @@ pub enum Expectation {
 pub struct ExpectationOptions {
     pub key: Option<Blob>,
     pub value: Option<Blob>,
+    pub consent: Option<Vec<Name>>,
     pub is_absent: bool,
+    pub is_proof: bool,
     pub is_refusal: bool,
 }
 
 /// The options do not describe one expectation.
 #[doc(hidden)]
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error(
-    "the expectation is incomplete or contradictory: expect a key with a value, a key that is \
-     absent, or only a refusal"
-)]
-pub struct ExpectationOptionsError;
+pub enum ExpectationOptionsError {
+    #[error(
+        "the expectation is incomplete or contradictory: expect a key with a value, a key that is \
+         absent, or only a refusal"
+    )]
+    Unclear,
+    #[error("the expected consent names no party: name at least one")]
+    NoParty,
+    #[error("the proof of a read shows no consent: expect either a proof or a consent")]
+    ConsentInProof,
+}
 
 impl TryFrom<ExpectationOptions> for Expectation {
     type Error = ExpectationOptionsError;
 
     fn try_from(options: ExpectationOptions) -> Result<Expectation, ExpectationOptionsError> {
-        match (options.key, options.value, options.is_absent, options.is_refusal) {
-            (None, None, false, false) => Ok(Expectation::Success),
-            (None, None, false, true) => Ok(Expectation::Refusal),
-            (Some(key), Some(value), false, false) => Ok(Expectation::Value { key, value }),
-            (Some(key), None, true, false) => Ok(Expectation::Absence { key }),
-            _ => Err(ExpectationOptionsError),
+        let ExpectationOptions { key, value, consent, is_absent, is_proof, is_refusal } = options;
+        let Some(key) = key else {
+            if value.is_some() || consent.is_some() || is_absent || is_proof {
+                return Err(ExpectationOptionsError::Unclear);
+            }
+            return Ok(if is_refusal { Expectation::Refusal } else { Expectation::Success });
+        };
+        if is_refusal || value.is_some() == is_absent {
+            return Err(ExpectationOptionsError::Unclear);
+        }
+        match consent {
+            None if is_proof => Ok(Expectation::Content { key, value }),
+            None => Ok(Expectation::Change { key, value, consent: Vec::new() }),
+            Some(_) if is_proof => Err(ExpectationOptionsError::ConsentInProof),
+            // An empty list is the caller's mistake, and would check nothing.
+            Some(consent) if consent.is_empty() => Err(ExpectationOptionsError::NoParty),
+            Some(consent) => Ok(Expectation::Change { key, value, consent }),
         }
     }
 }
 
 /// Why a genuine file does not prove what was expected.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum UnexpectedError {
     #[error("the receipt proves that the operation was REFUSED ({reason})")]
@@ -74,6 +102,14 @@ pub enum UnexpectedError {
     KeyNotChanged,
     #[error("the operation changed the key, but the receipt does not show the expected change")]
     OtherChange,
+    #[error("the client \"{client}\" made the change ALONE, without a change request")]
+    MadeAlone { client: Name },
+    #[error("the change was made WITHOUT the consent of \"{party}\"")]
+    MissingConsent { party: Name },
+    #[error("the file is the proof of a read, which shows no change")]
+    NotReceipt,
+    #[error("the file is a receipt, and not the proof of a read")]
+    NotProof,
     #[error("the proof does not cover the expected key")]
     KeyNotCovered,
     #[error("the proof shows that the key was not as expected")]
@@ -92,13 +128,27 @@ impl Statement {
     /// The report of a statement that meets this expectation.
     #[doc(hidden)]
     pub fn report_meeting(&self, expected: &Expectation) -> Report {
-        let verdict = match (expected, self) {
-            (Expectation::Success | Expectation::Refusal, _) => return self.report(),
-            (_, Statement::Executed(_)) => "The receipt is valid, and proves the expected change.",
-            (_, Statement::Stored(_)) => "The proof is valid, and shows the key as expected.",
-        };
-        self.report().with_verdict(verdict)
+        let report = self.report();
+        match (expected, self) {
+            (Expectation::Success | Expectation::Refusal, _) => report,
+            (_, Statement::Executed(receipt)) => report.with_verdict(verdict_on_change(receipt)),
+            (_, Statement::Stored(_)) => {
+                report.with_verdict("The proof is valid, and shows the key as expected.")
+            }
+        }
     }
+}
+
+/// Names who made the change, because a put from before its key's policy looks like any other.
+fn verdict_on_change(receipt: &ProvedOperation) -> String {
+    let authors = match receipt.consenting_parties() {
+        Some(parties) => {
+            let parties = Vec::from_iter(parties.iter().map(|party| format!("\"{party}\"")));
+            format!("It has the consent of {}.", parties.join(", "))
+        }
+        None => format!("The client \"{}\" made it ALONE.", receipt.client_name),
+    };
+    format!("The receipt is valid, and proves the expected change. {authors}")
 }
 
 fn require_of_receipt(
@@ -111,8 +161,19 @@ fn require_of_receipt(
         (Ending::Refused, _) => Err(UnexpectedError::Refused { reason: refusal_reason(receipt) }),
         (_, Expectation::Refusal) => Err(UnexpectedError::NotRefused),
         (_, Expectation::Success) => Ok(()),
-        (_, Expectation::Value { key, value }) => require_change(receipt, key, Some(value)),
-        (_, Expectation::Absence { key }) => require_change(receipt, key, None),
+        (_, Expectation::Content { .. }) => Err(UnexpectedError::NotProof),
+        (_, Expectation::Change { key, value, consent }) => {
+            require_change(receipt, key, value.as_ref())?;
+            consent.iter().try_for_each(|party| require_consent(receipt, party))
+        }
+    }
+}
+
+fn require_consent(receipt: &ProvedOperation, party: &Name) -> Result<(), UnexpectedError> {
+    match receipt.consenting_parties() {
+        Some(parties) if parties.contains(party) => Ok(()),
+        Some(_) => Err(UnexpectedError::MissingConsent { party: party.clone() }),
+        None => Err(UnexpectedError::MadeAlone { client: receipt.client_name.clone() }),
     }
 }
 
@@ -151,8 +212,8 @@ fn require_of_proof(proof: &ProvedKeys, expected: &Expectation) -> Result<(), Un
     match expected {
         Expectation::Success => Ok(()),
         Expectation::Refusal => Err(UnexpectedError::NotRefused),
-        Expectation::Value { key, value } => require_content(proof, key, Some(value)),
-        Expectation::Absence { key } => require_content(proof, key, None),
+        Expectation::Change { .. } => Err(UnexpectedError::NotReceipt),
+        Expectation::Content { key, value } => require_content(proof, key, value.as_ref()),
     }
 }
 

@@ -66,12 +66,16 @@ fn report_receipt(receipt: &ProvedOperation) -> Report {
         current_state: "Later operations may have changed it.",
         policy: "Only a change request names the policy that its keys had then.",
     };
-    report_signed("receipt", *epoch_end, proven, not_proven).with_verdict(verdict_on(receipt))
+    let report = report_signed("receipt", *epoch_end, proven, not_proven);
+    match warning_about(receipt) {
+        Some(warning) => report.with_warning(warning),
+        None => report,
+    }
 }
 
 /// Many readers stop at the first line, so it names each case in which the requested write did not happen.
-fn verdict_on(receipt: &ProvedOperation) -> &'static str {
-    match receipt.ending() {
+fn warning_about(receipt: &ProvedOperation) -> Option<&'static str> {
+    Some(match receipt.ending() {
         Ending::Refused => "The receipt proves that the operation was REFUSED.",
         Ending::Unknown => "The receipt does NOT show whether the operation was carried out.",
         Ending::DoneWithoutResult => {
@@ -81,10 +85,10 @@ fn verdict_on(receipt: &ProvedOperation) -> &'static str {
             "The receipt is valid, but its change request was NOT executed."
         }
         Ending::Done if receipt.has_failed_conditions() => {
-            "The receipt is valid, but the conditions of its transaction FAILED."
+            "The receipt is valid, but a condition of its transaction FAILED."
         }
-        Ending::Done => "The receipt is valid.",
-    }
+        Ending::Done => return None,
+    })
 }
 
 fn report_proof(proof: &ProvedKeys) -> Report {
@@ -130,7 +134,7 @@ pub fn report_signed(
         keys, they could have made this file later. If in doubt, compare it\n\
         with a ledger that reaches into the current epoch.";
     let proven = proven.and(fields! { epoch_ended_at_sequence_number: end });
-    Report::new(kind, proven, fields! { time_of_signing }.and(not_proven))
+    Report::new(kind, proven, fields! { time_of_signing }.and(not_proven)).in_ended_epoch()
 }
 
 impl ProvedConflict {

@@ -1,6 +1,6 @@
 //! A tree of named values, and its two renderings.
 //!
-//! Words come only from `&'static str`. Bytes from a file can only be a [`Value::Bytes`], which is
+//! Words come only from `&'static str`, and a verdict may add validated names. Bytes from a file can only be a [`Value::Bytes`], which is
 //! always quoted and escaped. So a key, a value or a name cannot pose as output.
 
 use quorate_core::crypto::{ClusterId, PublicKey, Signature, SigningDomain};
@@ -20,13 +20,16 @@ use std::fmt;
 const QUOTED_WIDTH: usize = 48;
 
 /// A statement as it is shown: the proven facts, and what a reader must not conclude from them.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Report {
     /// The kind of file.
     kind: &'static str,
-    /// The first line of the text, unless it only says that the file is valid.
-    #[serde(skip)]
-    verdict: Option<&'static str>,
+    /// What the file shows, as the start of the verdict.
+    finding: String,
+    /// Whether the finding is one that a reader must not overlook.
+    is_warning: bool,
+    /// Whether the file was signed in an epoch that has ended.
+    has_epoch_ended: bool,
     proven: Fields,
     not_proven: Fields,
 }
@@ -137,17 +140,38 @@ impl Fields {
 
 impl Report {
     pub fn new(kind: &'static str, proven: Fields, not_proven: Fields) -> Report {
-        Report { kind, verdict: None, proven, not_proven }
+        let finding = format!("The {kind} is valid.");
+        Report { kind, finding, is_warning: false, has_epoch_ended: false, proven, not_proven }
     }
 
-    /// Replaces the first line of the text.
-    pub fn with_verdict(self, verdict: &'static str) -> Report {
-        Report { verdict: Some(verdict), ..self }
+    /// Says more than that the file is valid.
+    pub fn with_verdict(self, finding: impl Into<String>) -> Report {
+        Report { finding: finding.into(), is_warning: false, ..self }
     }
 
-    /// The first line of the text.
+    /// Says that a valid file does not show what a reader would assume.
+    pub(super) fn with_warning(self, finding: &'static str) -> Report {
+        Report { finding: finding.into(), is_warning: true, ..self }
+    }
+
+    pub(super) fn in_ended_epoch(self) -> Report {
+        Report { has_epoch_ended: true, ..self }
+    }
+
+    /// The first line of the text, and `verdict` in JSON.
     pub fn verdict(&self) -> String {
-        self.verdict.map_or_else(|| format!("The {} is valid.", self.kind), Into::into)
+        if !self.has_epoch_ended {
+            return self.finding.clone();
+        }
+        format!(
+            "{} Its epoch has ENDED, so replicas that kept their keys could have forged it.",
+            self.finding
+        )
+    }
+
+    /// Whether the verdict must not be shown as plain success.
+    pub fn has_warning(&self) -> bool {
+        self.is_warning || self.has_epoch_ended
     }
 
     /// Adds, as not proven, the replicas that presented an evidence record.
@@ -159,9 +183,8 @@ impl Report {
 
     /// The report for a table: each name with the text of its value, which may have several lines.
     pub fn to_rows(&self) -> Vec<(String, String)> {
-        let Report { kind: _, proven, not_proven, verdict: _ } = self;
         let mut rows = Vec::new();
-        for (prefix, fields) in [("", proven), ("NOT proven: ", not_proven)] {
+        for (prefix, fields) in [("", &self.proven), ("NOT proven: ", &self.not_proven)] {
             rows.extend(fields.0.iter().map(|(name, value)| {
                 let text = match value.text() {
                     Text::Inline(text) => text,
@@ -177,13 +200,23 @@ impl Report {
 /// The report for people. It consists of printable ASCII and newlines, and truncates nothing.
 impl fmt::Display for Report {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Report { kind: _, proven, not_proven, verdict: _ } = self;
         let mut lines = vec![self.verdict()];
-        for (title, fields) in [("Proven:", proven), ("NOT proven:", not_proven)] {
+        for (title, fields) in [("Proven:", &self.proven), ("NOT proven:", &self.not_proven)] {
             lines.extend([String::new(), title.to_owned()]);
             lines.extend(indented(fields.lines()));
         }
         writeln!(out, "{}", lines.join("\n"))
+    }
+}
+
+impl Serialize for Report {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut object = serializer.serialize_map(None)?;
+        object.serialize_entry("kind", self.kind)?;
+        object.serialize_entry("verdict", &self.verdict())?;
+        object.serialize_entry("proven", &self.proven)?;
+        object.serialize_entry("not_proven", &self.not_proven)?;
+        object.end()
     }
 }
 
