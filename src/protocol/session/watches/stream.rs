@@ -6,6 +6,9 @@ use quorate_message::stream::{Page, StreamedEvent};
 use quorate_state::stream::Position;
 use std::collections::VecDeque;
 
+/// The room for claims that an empty stream may keep.
+const MAX_SPARE_CLAIMS: usize = 64;
+
 /// An event that a replica has sent, and that is not believed yet.
 pub(super) struct Claim {
     /// The position after the event.
@@ -106,6 +109,37 @@ impl Stream {
         for claim in self.claims.drain(..passed) {
             self.held -= claim.abridged.cost();
         }
+        // The credit is free again, so the memory must be, too. Otherwise a faulty replica could inflate the
+        // queues of all watches, one after another.
+        if self.claims.capacity() > MAX_SPARE_CLAIMS + 4 * self.claims.len() {
+            self.claims.shrink_to(2 * self.claims.len());
+        }
         self.end = self.end.max(believed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_core::types::{Epoch, RequestNumber};
+    use quorate_message::stream::{MAX_CREDIT, StreamId};
+
+    #[test]
+    fn claims_that_are_passed_leave_no_memory_behind() {
+        let from = Position::after(1);
+        let page = Page {
+            stream: StreamId { watch: RequestNumber(1), restarts: 1 },
+            epoch: Epoch::FIRST,
+            spent: 0,
+            from,
+            events: vec![(2, StreamedEvent::Full(Blob::default())); 16_000].into(),
+            through: 1,
+            is_refused: false,
+        };
+        let mut stream = Stream::new(1, from);
+        assert_eq!(stream.add(page, MAX_CREDIT), Ok(()));
+        stream.skip_to(Position::after(2));
+        assert_eq!(stream.held(), 0);
+        assert!(stream.claims.capacity() <= MAX_SPARE_CLAIMS);
     }
 }
