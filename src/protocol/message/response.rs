@@ -1,8 +1,8 @@
 //! What a client knows about a replica's message before it decodes it (LI-7).
 
-use crate::Parameters;
 use crate::stream::{MAX_CREDIT, StreamId};
 use crate::verify::MAX_EPOCH_PROOFS;
+use crate::{Parameters, Reject};
 use bincode::Decode;
 use quorate_core::types::{ClientId, Committee, Nonce, RequestNumber};
 use quorate_core::wire::{self, Malformed};
@@ -40,6 +40,20 @@ impl ResponseHead {
     /// Decodes the beginning of a frame.
     pub fn of(frame: &[u8]) -> Result<ResponseHead, Malformed> {
         wire::decode_beginning(frame)
+    }
+}
+
+impl Reject {
+    /// Whether a client that rejects a response for this reason has found a signature, certificate or proof to be
+    /// false. A correct replica may be late, behind or in another epoch, but it never sends one of these.
+    pub fn is_forgery(self) -> bool {
+        matches!(
+            self,
+            Reject::BadSignature
+                | Reject::BadCertificate
+                | Reject::BadEpochProof
+                | Reject::WrongPart
+        )
     }
 }
 

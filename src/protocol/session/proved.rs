@@ -109,12 +109,14 @@ impl SavedProof {
         service: &dyn RawService,
     ) -> Result<ProvedAnswer, InvalidProof> {
         let SavedProof { client, operation, epoch_proofs, certificate, content, protocol } = self;
+        let certificate = verifier.certificate(certificate).map_err(InvalidProof::Certificate)?;
+        let root = certificate.digest();
+        // Building a tree of invented keys can take seconds, so they must be genuine first.
+        content.require_root(root).map_err(InvalidProof::Content)?;
         // The keys in the proof determine the range that the operation reads. The proof must be
         // complete for that range (RD-7).
         let range = service.proved_range(&operation, &Snapshot::new(&content.claimed()));
         let range = data::data_range(&range.ok_or(InvalidProof::NoSuchProof)?);
-        let certificate = verifier.certificate(certificate).map_err(InvalidProof::Certificate)?;
-        let root = certificate.digest();
         let entries = content.verify(root, &range).map_err(InvalidProof::Content)?;
         let record = KeyRange::single(&system_key(PROTOCOL));
         let record = protocol.verify(root, &record).map_err(InvalidProof::Time)?;

@@ -46,7 +46,7 @@ pub enum Offence {
     Oversized,
     /// A frame that is no message, or would take too much memory to decode.
     Malformed,
-    /// A bad signature, or a record of the ledger that does not match its signatures.
+    /// A bad signature, or a proof or record of the ledger that does not match its signatures.
     BadSignature,
     /// Much more traffic than the other replicas send.
     Flood,
@@ -76,7 +76,7 @@ impl fmt::Display for Offence {
                  client's cluster file was saved, it is faulty"
             }
             Offence::Malformed => "it sent an invalid message, so it is faulty",
-            Offence::BadSignature => "it sent a bad signature, so it is faulty",
+            Offence::BadSignature => "it sent a bad signature or a false proof, so it is faulty",
             Offence::Flood => "it sent far more than the other replicas, so it is probably faulty",
         })
     }

@@ -82,8 +82,14 @@ impl Proof {
                 }
             }
         })?;
+        self.require_root(root)?;
+        Ok(content)
+    }
+
+    /// Requires that the proof was made from the tree with this digest, for whichever range.
+    pub fn require_root(&self, root: Digest) -> Result<(), ProofError> {
         match outline::digests(&self.items)?.first() {
-            Some(digest) if *digest == root => Ok(content),
+            Some(digest) if *digest == root => Ok(()),
             _ => Err(ProofError::WrongRoot),
         }
     }

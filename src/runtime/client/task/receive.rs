@@ -5,7 +5,7 @@
 //! 1. The connection reads no frame above the limit of the cluster's parameters.
 //! 2. A response that nobody waits for is dropped after its first bytes.
 //! 3. Decoding takes memory in proportion to the frame.
-//! 4. The session checks the content. A bad signature ends the connection, so it is paid for only once.
+//! 4. The session checks the content. A bad signature or proof ends the connection, so it is paid for only once.
 //!
 //! The sender is charged for each frame, and the [guard](crate::guard) decides when that becomes a flood.
 
@@ -13,7 +13,7 @@ use super::Driver;
 use crate::guard::{Offence, cost_of};
 use quorate_core::types::{Instant, ReplicaId};
 use quorate_core::wire;
-use quorate_message::{Reject, ResponseHead, ToClient};
+use quorate_message::{ResponseHead, ToClient};
 use quorate_net::Received;
 use quorate_net::heartbeat::Standing;
 use std::time::Duration;
@@ -76,7 +76,7 @@ impl Driver {
         match self.session.on_message(now, from, message) {
             Ok(()) if matches!(head, ResponseHead::Proved(_)) => Ok(0),
             Ok(()) => Ok(charged),
-            Err(Reject::BadSignature) => Err(Offence::BadSignature),
+            Err(reject) if reject.is_forgery() => Err(Offence::BadSignature),
             Err(reject) => {
                 tracing::trace!(%from, ?reject, "rejected a message");
                 Ok(charged)

@@ -28,7 +28,7 @@ impl Checker {
 
     /// Checks why a session has rejected a message.
     pub fn check_rejected(&mut self, from: ReplicaId, message: &ToClient, reject: Reject) {
-        if reject == Reject::BadSignature && !self.faulty.contains(&from) {
+        if reject.is_forgery() && !self.faulty.contains(&from) {
             self.fail(Invariant::Clients, format!("a client blames {from:?} for {message:?}"));
         }
     }
