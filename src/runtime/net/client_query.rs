@@ -100,7 +100,10 @@ pub fn decode_response<T: serde::de::DeserializeOwned>(frame: &[u8]) -> Result<T
     if text.iter().filter(|byte| b",[{".contains(byte)).count() > MAX_VALUES {
         return Err(BadResponse::Invalid("too many values".to_owned()));
     }
-    let invalid = |error: serde_json::Error| BadResponse::Invalid(error.to_string());
+    // The error may quote any part of the response.
+    let invalid = |error: serde_json::Error| {
+        BadResponse::Invalid(hello::sanitize(error.to_string().as_bytes()))
+    };
     let mut value = serde_json::from_slice(text).map_err(invalid)?;
     sanitize(&mut value);
     serde_json::from_value(value).map_err(invalid)
@@ -117,8 +120,13 @@ fn sanitize(value: &mut Value) {
         Value::String(text) => *text = hello::sanitize(text.as_bytes()),
         Value::Array(values) => values.iter_mut().for_each(sanitize),
         Value::Object(fields) => {
-            let texts = fields.iter_mut().filter(|(name, value)| !is_hex_field(name, value));
-            texts.for_each(|(_, value)| sanitize(value));
+            // Names are printed, too, for example those of a service's figures.
+            for (name, mut value) in std::mem::take(fields) {
+                if !is_hex_field(&name, &value) {
+                    sanitize(&mut value);
+                }
+                fields.insert(hello::sanitize(name.as_bytes()), value);
+            }
         }
     }
 }
@@ -165,6 +173,18 @@ mod tests {
         ];
         for text in texts {
             assert_eq!(text, " [2J [Hall is well   31m");
+        }
+    }
+
+    #[test]
+    fn names_and_errors_are_safe_to_print_too() {
+        let name = "\u{1b}[2Jall is well".repeat(10_000);
+        let frame = encode_response(&json!({ name: null }));
+        let error = decode_response::<crate::status::Role>(&frame).expect_err("no such role");
+        let response: Value = decode_response(&frame).expect("a response");
+        let names = response.as_object().expect("an object").keys().cloned();
+        for text in names.chain([error.to_string()]) {
+            assert!(text.len() < 2 << 10 && !text.contains('\u{1b}'), "{text:.100}");
         }
     }
 
