@@ -71,10 +71,7 @@ impl Offence {
 impl fmt::Display for Offence {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.write_str(match self {
-            Offence::Oversized => {
-                "it sent a message above the size limit; unless that limit was raised since this \
-                 client's cluster file was saved, it is faulty"
-            }
+            Offence::Oversized => "it sent a message above the size limit, so it is faulty",
             Offence::Malformed => "it sent an invalid message, so it is faulty",
             Offence::BadSignature => "it sent a bad signature or a false proof, so it is faulty",
             Offence::Flood => "it sent far more than the other replicas, so it is probably faulty",

@@ -134,6 +134,7 @@ pub(super) struct Driver {
     /// The totals since the start, shared with the client.
     pub(super) wrong_answers: Arc<Mutex<WrongAnswers>>,
     guard: Guard,
+    oversized: Option<receive::Oversized>,
     /// The totals since the start, shared with the client.
     pub(super) offences: watch::Sender<Offences>,
 }
@@ -166,6 +167,7 @@ impl Driver {
             member_check: None,
             wrong_answers: Arc::new(Mutex::new(WrongAnswers::new())),
             guard: Guard::default(),
+            oversized: None,
             offences: watch::Sender::default(),
         }
     }
@@ -406,9 +408,14 @@ impl Driver {
             self.session.abandon(now, previous);
         }
         if self.connections.peers.all().iter().any(|peer| peer.is_down()) {
-            let empty_page = clients::query(ClientId(u32::MAX));
-            self.member_check = self.session.ask(now, Query::Each, empty_page).ok();
+            self.member_check = self.ask_for_epoch(now);
         }
+    }
+
+    /// Starts a read that succeeds only in the current epoch. None if too many reads are open.
+    fn ask_for_epoch(&mut self, now: Instant) -> Option<Ticket> {
+        let empty_page = clients::query(ClientId(u32::MAX));
+        self.session.ask(now, Query::Each, empty_page).ok()
     }
 
     fn submit_waiting(&mut self) {
@@ -488,6 +495,7 @@ impl Driver {
     }
 
     fn on_outcome(&mut self, ticket: Ticket, outcome: TicketOutcome) {
+        self.on_limit_checked(ticket, &outcome);
         if matches!(outcome, TicketOutcome::Unknown { .. }) {
             self.session.abandon(self.now(), ticket);
         }

@@ -57,7 +57,10 @@ pub struct Received {
 
 /// A frame exceeded the recipient's limit. It was not read, and its connection has ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct OversizedFrameError;
+pub struct OversizedFrameError {
+    /// Its bytes, as far as they were announced.
+    pub claimed: usize,
+}
 
 /// A pause in which there is no connection, and its reason.
 struct Suspension {
@@ -253,8 +256,9 @@ impl PeerConnection {
                 {
                     continue;
                 }
-                Err(error @ FrameError::TooLarge { .. }) => {
-                    let oversized = self.received(tls_key, Err(OversizedFrameError), 0).await;
+                Err(error @ FrameError::TooLarge { claimed, .. }) => {
+                    let oversized =
+                        self.received(tls_key, Err(OversizedFrameError { claimed }), 0).await;
                     // An error means that this node is stopping.
                     let _ = recipient.frames.send(oversized).await;
                     return error.to_string();

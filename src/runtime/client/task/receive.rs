@@ -16,7 +16,16 @@ use quorate_core::wire;
 use quorate_message::{ResponseHead, ToClient};
 use quorate_net::Received;
 use quorate_net::heartbeat::Standing;
+use quorate_session::{Ticket, TicketOutcome};
 use std::time::Duration;
+
+/// A frame above the limit, whose sender is not judged yet.
+pub(super) struct Oversized {
+    from: ReplicaId,
+    bytes: usize,
+    /// The read that tells whether the limit is current.
+    check: Ticket,
+}
 
 impl Driver {
     pub(super) fn on_frame(&mut self, Received { from, tls_key, frame, reads, .. }: Received) {
@@ -29,8 +38,11 @@ impl Driver {
         if self.guard.is_suspended(now, tls_key) {
             return;
         }
-        let frame = frame.map_err(|_| Offence::Oversized);
-        match frame.and_then(|frame| self.take_frame(now, from, &frame)) {
+        let frame = match frame {
+            Ok(frame) => frame,
+            Err(error) => return self.check_limit(now, from, error.claimed),
+        };
+        match self.take_frame(now, from, &frame) {
             Ok(bytes) => self.guard.charge(from, cost_of(bytes, reads)),
             Err(offence) => self.suspend(from, offence),
         }
@@ -81,6 +93,23 @@ impl Driver {
                 tracing::trace!(%from, ?reject, "rejected a message");
                 Ok(charged)
             }
+        }
+    }
+
+    /// Asks for the current epoch before it blames the sender of an oversized frame: the administrators may have raised
+    /// the limit. The frame has ended its connection, which waits longer before each new attempt.
+    fn check_limit(&mut self, now: Instant, from: ReplicaId, bytes: usize) {
+        if self.oversized.is_none() {
+            self.oversized = self.ask_for_epoch(now).map(|check| Oversized { from, bytes, check });
+        }
+    }
+
+    /// Judges the sender of an oversized frame, if this is the outcome of [`Driver::check_limit`].
+    pub(super) fn on_limit_checked(&mut self, ticket: Ticket, outcome: &TicketOutcome) {
+        let Some(frame) = self.oversized.take_if(|frame| frame.check == ticket) else { return };
+        let is_epoch_current = matches!(outcome, TicketOutcome::Each(_));
+        if is_epoch_current && frame.bytes > self.session.max_response_bytes() {
+            self.suspend(frame.from, Offence::Oversized);
         }
     }
 
