@@ -24,6 +24,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 use tokio::task::JoinSet;
 
+/// For how long [`Survey::evidence_of_quorum`] waits for the other replicas.
+const WAIT_AFTER_QUORUM: Duration = Duration::from_millis(500);
+
 /// The response of each replica, or why it gave none.
 pub type Responses<T> = BTreeMap<ReplicaId, Result<T, NoResponse>>;
 
@@ -143,7 +146,8 @@ impl Survey {
         &self,
     ) -> (Responses<Status>, BTreeMap<ReplicaId, ClockOffset>) {
         loop {
-            let mut answers: Responses<Timed<Status>> = self.ask(ClientQuery::Status).await;
+            let mut answers: Responses<Timed<Status>> =
+                self.ask(ClientQuery::Status, self.timeout).await;
             let epoch_proofs =
                 answers.values().flatten().filter_map(|timed| timed.response.epoch_proofs());
             // Only the members of the latest known epoch can prove a later one.
@@ -174,7 +178,13 @@ impl Survey {
 
     /// Asks each replica for its evidence of misbehaviour (EV-1).
     pub async fn evidence(&self) -> Responses<Vec<EvidenceRecord>> {
-        without_times(self.ask(ClientQuery::Evidence).await)
+        without_times(self.ask(ClientQuery::Evidence, self.timeout).await)
+    }
+
+    /// Like [`Survey::evidence`], but waits only briefly for the others once a quorum has responded. So a replica that
+    /// claims evidence and then hangs does not cost another timeout.
+    pub async fn evidence_of_quorum(&self) -> Responses<Vec<EvidenceRecord>> {
+        without_times(self.ask(ClientQuery::Evidence, WAIT_AFTER_QUORUM).await)
     }
 
     /// Opens a connection over which a replica reports its protocol steps.
@@ -183,9 +193,11 @@ impl Survey {
         QueryConnection::open(&self.endpoint, replica, limit).await.map(TraceReader)
     }
 
+    /// Asks all replicas. Leaves out those that take `wait_after_quorum` longer than a quorum.
     async fn ask<T: DeserializeOwned + Send + 'static>(
         &self,
         inquiry: ClientQuery,
+        wait_after_quorum: Duration,
     ) -> Responses<Timed<T>> {
         let limit = inquiry.max_response_bytes(&self.epoch());
         let mut queries = JoinSet::new();
@@ -206,7 +218,20 @@ impl Survey {
                 )
             });
         }
-        queries.join_all().await.into_iter().collect()
+        let quorum = self.epoch().committee().quorum();
+        let mut responses = Responses::new();
+        while responses.values().flatten().count() < quorum {
+            let Some(joined) = queries.join_next().await else { break };
+            responses.extend([joined.expect("a query does not panic")]);
+        }
+        let rest = async {
+            while let Some(joined) = queries.join_next().await {
+                responses.extend([joined.expect("a query does not panic")]);
+            }
+        };
+        // An error means that some replicas are left out.
+        let _ = tokio::time::timeout(wait_after_quorum, rest).await;
+        responses
     }
 }
 

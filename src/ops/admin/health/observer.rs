@@ -67,7 +67,8 @@ impl Observer {
 
     /// Fetches the evidence that the replicas hold, and returns the valid records.
     pub async fn fetch_evidence(&self) -> Vec<Record> {
-        let (answers, verifier) = (self.survey.evidence().await, self.verifier.clone());
+        let answers = self.survey.evidence_of_quorum().await;
+        let verifier = self.verifier.clone();
         let epoch = self.survey.epoch();
         // A faulty replica can send records that take seconds to verify, which must not delay the probes.
         let verify =
