@@ -3,11 +3,13 @@
 //! Replicas 0 to 2 and the victim are processes of the real binary. The attacker has only the keys of replica 3.
 
 use crate::support::{
-    Cluster, ReplicaProcesses, TEST_TIMEOUT, peak_memory, send_http, start_processes, until, within,
+    Cluster, ReplicaProcesses, TEST_TIMEOUT, connect, peak_memory, send_http, start_processes,
+    until, within,
 };
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
+use quorate_client::internal::{Offences, offences};
 use quorate_config::ports;
 use quorate_core::types::{ClientId, Digest, Epoch, Nonce, ReplicaId, RequestNumber};
 use quorate_core::wire::{self, Blob};
@@ -274,6 +276,28 @@ async fn status_refuses_a_response_of_millions_of_values() {
         String::from_utf8_lossy(&output.stdout).contains("too many values")
     })
     .await;
+}
+
+/// The defences must not hit correct replicas, whose response is only too large for what the client knows.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn client_with_an_old_cluster_file_blames_nobody_for_a_value_above_its_limit() {
+    let cluster = Cluster::create_files(Parameters::default());
+    let processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    let outdated = cluster.client_builder(1);
+    let limits = "result_bytes=8MiB bundle_bytes=8MiB batch_bytes=9MiB client_kept_bytes=20MiB";
+    let change = format!("config set {limits} --force --admin-key keys/admin-0.key");
+    block_in_place(|| processes.expect(0, &change));
+    let writer = cluster.client(0).await;
+    let value = vec![7; 6 * MIB];
+    until("the limits are raised", async || {
+        writer.put(b"small", b"").await.is_ok() && writer.put(b"large", &value).await.is_ok()
+    })
+    .await;
+
+    let reader = connect(outdated).await;
+    let item = reader.get(b"large").await.expect("read").found.expect("it was written");
+    assert!(*item.value == *value);
+    assert_eq!(*offences(reader.client()).borrow(), Offences::new());
 }
 
 /// Requires that an attack stays within the bounds above, and that the gateway names its sender for this cause.
