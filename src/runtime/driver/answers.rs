@@ -222,7 +222,7 @@ mod tests {
         (0..3).flat_map(|id| [client(id); 2]).for_each(|to| queues.put(to, (), now));
         (0..3).for_each(|_| queues.put(PEER, (), now));
         let mut next = || queues.take(|to| to != client(1)).map(|(to, ())| to);
-        let taken: Vec<Remote> = std::iter::from_fn(&mut next).collect();
+        let taken: Vec<Recipient> = std::iter::from_fn(&mut next).collect();
         let [first, last] = [client(0), client(2)];
         assert_eq!(taken, [first, PEER, last, PEER, first, PEER, last]);
     }
