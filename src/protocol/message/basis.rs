@@ -1,12 +1,13 @@
 //! The state for which a proposal was written, and the parts of that state on which it depends (GV-8).
 
 use super::describe::quote;
-use super::proposal::{Change, ChangeProposal};
+use super::proposal::{Change, ChangeProposal, ClientChange};
 use bincode::{Decode, Encode};
 use quorate_core::crypto::ClusterId;
 use quorate_core::name::Name;
 use quorate_core::types::{Digest, ReplicaId};
 use quorate_core::wire::Blob;
+use quorate_state::{KeyRange, Policy, Rights};
 use std::fmt;
 
 /// How many changes may follow the basis of a proposal. The state remembers no older basis.
@@ -45,22 +46,14 @@ pub enum Subject {
     Client(Name),
     /// The policies of all keys with this prefix, or their absence.
     Policy(Blob),
-}
-
-impl Subject {
-    /// Whether a change of one subject affects the other.
-    pub fn overlaps(&self, other: &Subject) -> bool {
-        match (self, other) {
-            (Subject::Policy(one), Subject::Policy(other)) => {
-                one.starts_with(other) || other.starts_with(one)
-            }
-            _ => self == other,
-        }
-    }
+    /// The protection that the policy of this prefix gave. It ends when the policy is lifted or replaced.
+    Protection(Blob),
+    /// The need for this party's consent. It begins with each policy that names the party.
+    Consent(Name),
 }
 
 impl Change {
-    /// What an approver of this change has judged, and what its execution changes.
+    /// What the execution of this change alters.
     pub fn subjects(&self) -> Vec<Subject> {
         match self {
             Change::Admit { replica, replaces, .. } => {
@@ -77,23 +70,64 @@ impl Change {
                 subjects
             }
             Change::SetAdmin(_) | Change::SetNeeded(_) => vec![Subject::Admins],
-            // The party would keep a replica that it got later, and a later policy could be left with
-            // too few parties.
-            Change::RemoveAdmin(_) => {
-                vec![Subject::Admins, Subject::Members, Subject::Policy(Blob::default())]
-            }
+            // The party would keep a replica that it got later.
+            Change::RemoveAdmin(_) => vec![Subject::Admins, Subject::Members],
             Change::Client(change) => vec![Subject::Client(change.name().clone())],
-            Change::SetPolicy { prefix, .. } => vec![Subject::Policy(prefix.clone())],
+            Change::SetPolicy { prefix, from, to } => {
+                let mut subjects = vec![Subject::Policy(prefix.clone())];
+                if from.is_some() {
+                    subjects.push(Subject::Protection(prefix.clone()));
+                }
+                let parties = to.iter().flat_map(Policy::parties);
+                subjects.extend(parties.cloned().map(Subject::Consent));
+                subjects
+            }
+        }
+    }
+
+    /// Whether an approver of this change has relied on a subject.
+    fn depends_on(&self, subject: &Subject) -> bool {
+        match subject {
+            Subject::Policy(other) => {
+                let Change::SetPolicy { prefix, .. } = self else { return false };
+                prefix.starts_with(other) || other.starts_with(prefix)
+            }
+            // The policy may be all that made it safe to let this client write.
+            Subject::Protection(prefix) => {
+                self.granted_rights().is_some_and(|rights| may_write_under(rights, prefix))
+            }
+            // The policy could be left with too few parties. No other policy counts: the party could
+            // have it executed to escape its removal.
+            Subject::Consent(party) => matches!(self, Change::RemoveAdmin(name) if name == party),
+            _ => self.subjects().contains(subject),
+        }
+    }
+
+    fn granted_rights(&self) -> Option<&Rights> {
+        match self {
+            Change::AddParty { party, .. } => Some(&party.rights),
+            Change::Client(ClientChange::Add { rights, .. }) => Some(rights),
+            Change::Client(ClientChange::SetRights { to, .. }) => Some(to),
+            _ => None,
         }
     }
 }
 
+/// Whether these rights allow writing at least one key with this prefix.
+fn may_write_under(rights: &Rights, prefix: &[u8]) -> bool {
+    let protected = KeyRange::prefix(prefix);
+    let overlaps = |keys: &KeyRange| {
+        let first_common = prefix.max(&keys.from[..]);
+        keys.contains(first_common) && protected.contains(first_common)
+    };
+    rights.keys.iter().any(|right| right.write && overlaps(&right.keys))
+}
+
 impl ChangeProposal {
-    /// The subjects whose change makes this proposal stale.
-    pub fn dependencies(&self) -> Vec<Subject> {
-        let mut subjects = vec![Subject::Admins, Subject::Time];
-        subjects.extend(self.changes.iter().flat_map(Change::subjects));
-        subjects
+    /// Whether a change of this subject makes the proposal stale.
+    pub fn depends_on(&self, subject: &Subject) -> bool {
+        matches!(subject, Subject::Admins | Subject::Time)
+            || self.changes.iter().any(|change| change.depends_on(subject))
     }
 }
 
@@ -122,6 +156,10 @@ impl fmt::Display for Staleness {
             Subject::Replica(id) => write!(out, "replica {id} was changed"),
             Subject::Client(name) => write!(out, "client {name} was changed"),
             Subject::Policy(prefix) => write!(out, "the policy of {} has changed", quote(prefix)),
+            Subject::Protection(prefix) => {
+                write!(out, "the policy of {} was lifted or replaced", quote(prefix))
+            }
+            Subject::Consent(party) => write!(out, "a consent policy that names {party} was set"),
         }?;
         write!(out, " since it was written")
     }

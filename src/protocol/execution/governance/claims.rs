@@ -17,9 +17,7 @@ pub(super) fn require_true(
 ) -> Result<(), CommandRefusal> {
     for (index, change) in changes.iter().enumerate() {
         // The second of two such changes would undo the first one, and not show that.
-        let repeats =
-            |earlier: &Change| replaces_a_value(earlier) && earlier.subjects() == change.subjects();
-        let is_repeated = replaces_a_value(change) && changes[..index].iter().any(repeats);
+        let is_repeated = changes[..index].iter().any(|earlier| replace_one_value(earlier, change));
         if is_repeated || !is_true(change, registry, plan)? {
             return Err(CommandRefusal::Misstated);
         }
@@ -27,13 +25,18 @@ pub(super) fn require_true(
     Ok(())
 }
 
-fn replaces_a_value(change: &Change) -> bool {
-    matches!(
-        change,
-        Change::SetParameters { .. }
-            | Change::SetPolicy { .. }
-            | Change::Client(ClientChange::SetRights { .. })
-    )
+fn replace_one_value(first: &Change, second: &Change) -> bool {
+    match (first, second) {
+        (Change::SetParameters { .. }, Change::SetParameters { .. }) => true,
+        (Change::SetPolicy { prefix, .. }, Change::SetPolicy { prefix: other, .. }) => {
+            prefix == other
+        }
+        (
+            Change::Client(ClientChange::SetRights { name, .. }),
+            Change::Client(ClientChange::SetRights { name: other, .. }),
+        ) => name == other,
+        _ => false,
+    }
 }
 
 /// Fails if the change names a replica or client that does not exist.

@@ -68,9 +68,7 @@ pub(super) fn require_fresh(
     if entry_at(basis.position).is_none_or(|entry| entry.basis != basis) {
         return Err(Staleness::UnknownBasis);
     }
-    let dependencies = proposal.dependencies();
-    let is_dependency =
-        |changed: &Subject| dependencies.iter().any(|subject| subject.overlaps(changed));
+    let is_dependency = |changed: &Subject| proposal.depends_on(changed);
     for position in basis.position + 1..=latest(registry).position {
         let entry = entry_at(position).expect("the oldest entry is replaced first");
         if let Some(subject) = entry.changed.into_iter().find(is_dependency) {

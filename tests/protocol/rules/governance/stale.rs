@@ -142,7 +142,60 @@ fn approvals_to_remove_a_party_do_not_freeze_a_later_policy() {
     let mut solo = consortium();
     let leftovers = Leftovers::of(&mut solo, &[Change::RemoveAdmin(name("dune"))]);
     make(&mut solo, &set_policy(&None, &consent(2, &["cora", "dune"])));
-    leftovers.assert_stale(&mut solo, Subject::Policy("p/".into()));
+    leftovers.assert_stale(&mut solo, Subject::Consent(name("dune")));
+}
+
+/// The party could have collected approvals for such policies, and choose when they are executed.
+#[test]
+fn removal_of_a_party_outlasts_policies_that_do_not_name_it() {
+    let mut solo = consortium();
+    let leftovers = Leftovers::of(&mut solo, &[Change::RemoveAdmin(name("dune"))]);
+    make(&mut solo, &[protect("dune/")]);
+    make(&mut solo, &[lift("dune/")]);
+    make(&mut solo, &set_policy(&None, &consent(1, &["bolt", "cora"])));
+    assert_executes(&mut solo, &leftovers.opened);
+}
+
+#[test]
+fn approvals_of_write_rights_end_with_the_policy_of_those_keys() {
+    let replace = Change::SetPolicy {
+        prefix: "p/a/".into(),
+        from: Some(Policy::WriteOnce),
+        to: Some(Policy::Owned),
+    };
+    for (granted, end) in [("p/", lift("p/a/")), ("p/a/b/", lift("p/a/")), ("p/a/", replace)] {
+        let mut solo = consortium();
+        make(&mut solo, &[protect("p/a/")]);
+        let wider = Leftovers::of(&mut solo, &[change_rights(Rights::default(), rights(granted))]);
+        let addition = Change::Client(add(&solo, "new", party("bolt"), 60, rights(granted)));
+        let added = Leftovers::of(&mut solo, &[addition]);
+        make(&mut solo, &[end]);
+        wider.assert_stale(&mut solo, Subject::Protection("p/a/".into()));
+        added.assert_stale(&mut solo, Subject::Protection("p/a/".into()));
+    }
+}
+
+#[test]
+fn approvals_of_rights_outlast_a_first_policy_and_those_of_keys_that_they_do_not_write() {
+    let mut solo = consortium();
+    let mut granted = rights("p/");
+    granted.keys.0.push(Right { keys: KeyRange::all(), read: true, write: false });
+    let leftovers = Leftovers::of(&mut solo, &[change_rights(Rights::default(), granted)]);
+    make(&mut solo, &[protect("p/")]);
+    // These are the ranges that end where `p/` begins, and begin where it ends.
+    for neighbour in ["p.", "p0"] {
+        make(&mut solo, &[protect(neighbour)]);
+        make(&mut solo, &[lift(neighbour)]);
+    }
+    assert_executes(&mut solo, &leftovers.opened);
+}
+
+#[test]
+fn proposal_cannot_set_one_policy_twice() {
+    let mut solo = consortium();
+    let changes = [set_policy(&None, &consent(1, &["cora"])), vec![protect("p/")]].concat();
+    let proposal = write(&mut solo, "bolt", changes);
+    assert_eq!(approve(&mut solo, &proposal, &ALL), Err(CommandRefusal::Misstated));
 }
 
 /// An administrator without a connection cannot check the basis of a file.

@@ -1,7 +1,8 @@
 //! Model of stale proposals (GV-8). It keeps whole changes, and compares them in pairs.
 
 use quorate_core::types::Digest;
-use quorate_message::{Basis, Change, ChangeProposal, Staleness, Subject};
+use quorate_message::{Basis, Change, ChangeProposal, ClientChange, Staleness, Subject};
+use quorate_state::{KeyRange, Policy};
 
 /// Something that may make proposals stale.
 #[derive(Debug)]
@@ -58,15 +59,39 @@ fn conflict(done: &Change, waiting: &[Change]) -> Option<Subject> {
     if matches!(done, Change::SetAdmin(_) | Change::RemoveAdmin(_) | Change::SetNeeded(_)) {
         return Some(Subject::Admins);
     }
+    if let Change::SetPolicy { prefix, from, to } = done {
+        if waiting.iter().any(|change| matches!(change, Change::SetPolicy { .. })) {
+            return Some(Subject::Policy(prefix.clone()));
+        }
+        if from.is_some() && waiting.iter().any(|change| lets_write(change, prefix)) {
+            return Some(Subject::Protection(prefix.clone()));
+        }
+        let Some(Policy::Consent { parties, .. }) = to else { return None };
+        let removed =
+            parties.iter().find(|party| waiting.contains(&Change::RemoveAdmin((*party).clone())));
+        return removed.cloned().map(Subject::Consent);
+    }
     waiting.iter().find_map(|waiting| match (done, waiting) {
         _ if counts_members(done) && counts_members(waiting) => Some(Subject::Members),
         (Change::SetParameters { .. }, Change::SetParameters { .. }) => Some(Subject::Parameters),
         (Change::Client(one), Change::Client(other)) if one.name() == other.name() => {
             Some(Subject::Client(one.name().clone()))
         }
-        (Change::SetPolicy { prefix, .. }, Change::SetPolicy { .. } | Change::RemoveAdmin(_)) => {
-            Some(Subject::Policy(prefix.clone()))
-        }
         _ => None,
     })
+}
+
+/// Whether a change lets a client write a key with this prefix. Simulations add no party.
+fn lets_write(change: &Change, prefix: &[u8]) -> bool {
+    let Change::Client(
+        ClientChange::Add { rights, .. } | ClientChange::SetRights { to: rights, .. },
+    ) = change
+    else {
+        return false;
+    };
+    let reaches_prefix = |keys: &KeyRange| keys.contains(prefix) || keys.from.starts_with(prefix);
+    rights
+        .keys
+        .iter()
+        .any(|right| right.write && !right.keys.is_empty() && reaches_prefix(&right.keys))
 }
