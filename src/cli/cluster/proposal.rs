@@ -7,7 +7,9 @@ use crate::globals::Globals;
 use crate::{Failure, files};
 use clap::{Args, Subcommand};
 use comfy_table::{Table, presets::NOTHING};
-use quorate_admin::governance::{AdminKey, ProposalReport, PublicFile, Review, fetch_all};
+use quorate_admin::governance::{
+    AdminKey, OversizedProposal, ProposalReport, PublicFile, Review, fetch_all,
+};
 use quorate_config::ClusterFile;
 use quorate_message::{ProposalId, SignedProposal, Verdict};
 use serde::Serialize;
@@ -98,10 +100,12 @@ impl Command {
         match self {
             Command::List { all } => {
                 let (_, kept) = globals.with_client(async |client| Ok(fetch_all(client).await?))?;
-                let shown = kept.into_iter().filter(|(_, status)| all || status.is_open());
+                let shown = kept.readable.into_iter().filter(|(_, status)| all || status.is_open());
                 let shown =
                     shown.map(|(signed, status)| ProposalReport::new(&signed, Some(status)));
-                globals.output().show(&ProposalList { proposals: shown.collect() })
+                let mut too_large = kept.too_large;
+                too_large.retain(|proposal| all || proposal.is_open);
+                globals.output().show(&ProposalList { proposals: shown.collect(), too_large })
             }
             Command::Show { source, save } => {
                 let (file, review) = source.load(globals)?;
@@ -182,11 +186,12 @@ impl Voting {
 #[derive(Serialize)]
 struct ProposalList {
     proposals: Vec<ProposalReport>,
+    too_large: Vec<OversizedProposal>,
 }
 
 impl fmt::Display for ProposalList {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.proposals.is_empty() {
+        if self.proposals.is_empty() && self.too_large.is_empty() {
             return writeln!(out, "no proposals");
         }
         let mut table = Table::new();
@@ -199,6 +204,10 @@ impl fmt::Display for ProposalList {
                 report.proposal.expires.rounded().to_string(),
                 report.titles().join("\n"),
             ]);
+        }
+        for proposal in &self.too_large {
+            let status = if proposal.is_open { "open" } else { "closed" };
+            table.add_row([proposal.id.as_str(), status, "?", "?", proposal.problem.as_str()]);
         }
         writeln!(out, "{}", table.trim_fmt())
     }

@@ -7,7 +7,7 @@ use super::{ApiError, Context};
 use axum::Json;
 use axum::extract::{Query, State};
 use quorate_admin::governance::policies::ListedPolicy;
-use quorate_admin::governance::{Powers, ProposalReport, Review, fetch_all};
+use quorate_admin::governance::{OversizedProposal, Powers, ProposalReport, Review, fetch_all};
 use quorate_client::Client;
 use quorate_client::internal::current_epoch;
 use quorate_core::name::Name;
@@ -31,6 +31,7 @@ struct Fetched {
     powers: Powers,
     /// The open ones first, and then the latest.
     proposals: Vec<(SignedProposal, ProposalStatus)>,
+    too_large: Vec<OversizedProposal>,
     expires: Instant,
 }
 
@@ -42,6 +43,7 @@ pub(super) struct Proposals {
     warnings: Vec<String>,
     policies: Vec<[String; 2]>,
     proposals: Vec<ProposalHeader>,
+    too_large: Vec<OversizedProposal>,
 }
 
 #[derive(Serialize)]
@@ -77,13 +79,16 @@ impl Cache {
         if let Some(fetched) = cached.as_ref().filter(|fetched| Instant::now() < fetched.expires) {
             return Ok(Arc::clone(fetched));
         }
-        let (overview, mut proposals) = fetch_all(client).await?;
+        let (overview, kept) = fetch_all(client).await?;
+        let mut proposals = kept.readable;
+        let too_large = kept.too_large;
         let powers = Powers::fetch(client).await?;
         proposals
             .sort_by_key(|(signed, status)| Reverse((status.is_open(), signed.proposal.expires)));
-        let queries = u32::try_from(proposals.len() + 3).unwrap_or(u32::MAX);
+        let queries = u32::try_from(proposals.len() + too_large.len() + 3).unwrap_or(u32::MAX);
         let expires = Instant::now() + REUSE_PER_QUERY * queries;
-        let fetched = Arc::new(Fetched { admins: overview.admins, powers, proposals, expires });
+        let fetched =
+            Arc::new(Fetched { admins: overview.admins, powers, proposals, too_large, expires });
         *cached = Some(Arc::clone(&fetched));
         Ok(fetched)
     }
@@ -102,6 +107,7 @@ pub(super) async fn list_proposals(
         warnings: consequences.warnings,
         policies: fetched.powers.policies().map(|policy| ListedPolicy::new(policy).text).collect(),
         proposals: headers.collect(),
+        too_large: fetched.too_large.clone(),
     }))
 }
 

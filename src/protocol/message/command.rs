@@ -208,6 +208,12 @@ pub enum CommandRefusal {
     /// The policies cannot be changed like this.
     #[error(transparent)]
     Policy(#[from] PolicyRefusal),
+    /// The response to [`Command::Show`] would exceed `result_bytes`.
+    #[error(
+        "the proposal is too large to show: it has {bytes} bytes, and a result at most {limit}. Raise \
+         the limit with 'quorate config set result_bytes=SIZE'"
+    )]
+    ProposalTooLarge { bytes: u64, limit: u64, is_open: bool },
 }
 
 /// The result of a command.

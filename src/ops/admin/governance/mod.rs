@@ -28,7 +28,7 @@ pub use error::{ArgumentError, GovernanceError, RefusedError};
 pub use exchange::{PublicFile, PublicFileError};
 pub use planner::Planner;
 pub use proposer::Proposer;
-pub use queries::{QueryError, fetch_all, overview, policies};
+pub use queries::{KeptProposals, OversizedProposal, QueryError, fetch_all, overview, policies};
 pub use report::ProposalReport;
 pub use review::Review;
 pub(crate) use warnings::rights_warnings;

@@ -6,6 +6,7 @@ use quorate_message::{
     Command, CommandRefusal, Overview, ProposalId, ProposalStatus, Response, SignedProposal,
 };
 use quorate_state::Protection;
+use serde::Serialize;
 
 #[derive(Debug, thiserror::Error)]
 pub enum QueryError {
@@ -50,21 +51,40 @@ pub(super) async fn fetch(
     }
 }
 
-/// Queries all proposals that the cluster keeps, open or closed.
-pub async fn fetch_all(
-    client: &Client,
-) -> Result<(Overview, Vec<(SignedProposal, ProposalStatus)>), QueryError> {
-    let (overview, mut kept) = (overview(client).await?, Vec::new());
+/// All proposals that the cluster keeps, open or closed.
+#[derive(Debug, Default)]
+pub struct KeptProposals {
+    pub readable: Vec<(SignedProposal, ProposalStatus)>,
+    pub too_large: Vec<OversizedProposal>,
+}
+
+/// A proposal that does not fit into a result.
+#[derive(Clone, Debug, Serialize)]
+pub struct OversizedProposal {
+    pub id: String,
+    pub is_open: bool,
+    /// Its size, and how to raise the limit.
+    pub problem: String,
+}
+
+/// Queries all proposals that the cluster keeps.
+pub async fn fetch_all(client: &Client) -> Result<(Overview, KeptProposals), QueryError> {
+    let overview = overview(client).await?;
+    let mut kept = KeptProposals::default();
     for (proposer, next) in overview.admins.names.iter().zip(&overview.next_serials) {
         for serial in next.saturating_sub(KEPT_PROPOSALS).max(1)..*next {
-            let show = Command::Show(ProposalId { proposer: proposer.clone(), serial });
-            let response = match client.command(&show).await? {
+            let id = ProposalId { proposer: proposer.clone(), serial };
+            match client.command(&Command::Show(id.clone())).await? {
+                Ok(Response::Proposal(signed, status)) => kept.readable.push((signed, status)),
+                Ok(_) => return Err(Error::Unreadable.into()),
                 // The proposer skipped the number, or has replaced the proposal meanwhile.
-                Err(CommandRefusal::NoProposal) => continue,
-                result => result.map_err(QueryError::Refused)?,
-            };
-            if let Response::Proposal(signed, status) = response {
-                kept.push((signed, status));
+                Err(CommandRefusal::NoProposal) => {}
+                // One party's proposal must not hide those of the others.
+                Err(refusal @ CommandRefusal::ProposalTooLarge { is_open, .. }) => {
+                    let problem = refusal.to_string();
+                    kept.too_large.push(OversizedProposal { id: id.to_string(), is_open, problem });
+                }
+                Err(refusal) => return Err(refusal.into()),
             }
         }
     }

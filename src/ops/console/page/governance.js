@@ -58,13 +58,15 @@ export function openGovernance(root, signal) {
   function draw() {
     const governance = lists.proposals;
     const proposals = governance?.proposals.map((each) => proposalEntry(each, governance.admins)) ?? [];
+    const tooLarge = governance?.too_large ?? [];
     const requests = lists.requests?.requests.map(requestEntry) ?? [];
     patch(content,
       governance && [rules(governance), policies(governance)],
       cardsByProposer('Proposals', proposals, view),
-      governance && proposals.length === 0 && h('div.card', empty('No open proposals',
+      governance && proposals.length === 0 && tooLarge.length === 0 && h('div.card', empty('No open proposals',
         'Administrators propose changes of members, clients, policies and parameters. See ', h('code', 'quorate proposal --help'), '.')),
-      cardsByProposer('Change requests', requests, view));
+      cardsByProposer('Change requests', requests, view),
+      tooLarge.length > 0 && oversizedProposals(tooLarge));
     fetchDetails([...proposals, ...requests]);
   }
 
@@ -94,6 +96,12 @@ function policies({ policies: all }) {
   return card('Policies', 'verified', all.length === 0
     ? h('p.muted', 'No prefix has a policy, so any client with write access can change its keys. See ', h('code', 'quorate policy --help'), '.')
     : table('Policies', columns('Prefix', 'Policy'), all.map(([prefix, policy]) => h('tr', h('td', h('code', prefix)), h('td', policy)))));
+}
+
+function oversizedProposals(all) {
+  const title = 'Proposals that are too large';
+  const row = ({ id, is_open: isOpen, problem }) => h('tr', h('td', h('code', id)), h('td', isOpen ? 'open' : 'closed'), h('td', problem));
+  return card(title, 'verified', table(title, columns('Proposal', 'Status', 'Problem'), all.map(row)));
 }
 
 function votes({ approvals, withdrawals, needed, voters }) {

@@ -26,7 +26,7 @@ use entries::{Author, StoredProposal};
 use quorate_core::crypto::PublicKey;
 use quorate_core::name::Name;
 use quorate_core::types::{ClientId, Digest};
-use quorate_core::wire::List;
+use quorate_core::wire::{self, List};
 use quorate_message::proposal::{KEPT_PROPOSALS, MAX_LIFETIME};
 use quorate_message::{
     Applied, Approvers, Change, ChangeProposal, ChangeRecord, ClientChange, Command,
@@ -66,9 +66,7 @@ impl Governance<'_, '_> {
             Command::Overview => Response::Overview(Box::new(self.overview())),
             Command::Show(id) => {
                 self.charge_sender()?;
-                let StoredProposal { signed, status } =
-                    self.find(&id).ok_or(CommandRefusal::NoProposal)?;
-                Response::Proposal(signed, status)
+                self.show(&id)?
             }
             Command::Policies => {
                 self.charge_sender()?;
@@ -80,6 +78,20 @@ impl Governance<'_, '_> {
     fn charge_sender(&mut self) -> Result<(), CommandRefusal> {
         let charged = self.registry.charge_sender();
         charged.map_err(|retry_after| CommandRefusal::RateLimited { retry_after })
+    }
+
+    fn show(&self, id: &ProposalId) -> CommandResult {
+        let stored = self.find(id).ok_or(CommandRefusal::NoProposal)?;
+        let is_open = stored.status.is_open();
+        let result = Ok(Response::Proposal(stored.signed, stored.status));
+        // The proposer chooses the size. A larger result would be replaced by a refusal of the service,
+        // which the client cannot tell from a broken cluster.
+        let bytes = wire::encode(&result).len() as u64;
+        let limit = self.current.parameters.result_bytes;
+        if bytes > limit {
+            return Err(CommandRefusal::ProposalTooLarge { bytes, limit, is_open });
+        }
+        result
     }
 
     fn overview(&self) -> Overview {
