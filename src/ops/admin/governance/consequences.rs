@@ -10,31 +10,43 @@ use quorate_core::wire::Blob;
 use quorate_message::{Change, ChangeProposal, ClientChange, Parameters, ReplicaRef, describe};
 use quorate_state::{ClientRecord, KeyRange, Owner, Protection, Rights, party_bytes};
 use serde::Serialize;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 /// Maximum clients that the text names in one line. A proposal's own clients also have a warning each.
 const MAX_NAMED: usize = 12;
 
-/// What gives parties power. Admitted replicas count as members.
+/// What gives parties power.
 #[derive(Clone, Debug)]
 pub struct Powers {
     parties: Vec<Name>,
-    /// The owner of each replica, and the member that leaves when it joins.
-    replicas: BTreeMap<ReplicaId, (Owner, Option<ReplicaId>)>,
+    /// The owner of each member.
+    members: BTreeMap<ReplicaId, Owner>,
+    admitted: BTreeMap<ReplicaId, Admission>,
     /// The clients that were not revoked, by name.
     clients: BTreeMap<Blob, (Owner, Rights)>,
     policies: BTreeMap<Blob, Protection>,
     parameters: Parameters,
 }
 
+/// A replica that may join. Its owner decides when, and whether at all.
+#[derive(Clone, Debug)]
+struct Admission {
+    owner: Owner,
+    /// The member that leaves when it joins.
+    replaces: Option<ReplicaId>,
+}
+
 #[derive(Clone, Debug, Serialize)]
 pub struct Consequences {
+    /// The replicas once all admitted ones have joined.
     replicas: Vec<OwnedReplicas>,
     tolerated_faults: usize,
     /// The clients that may write keys without their party's prefix, `NAME/`.
     outside_writers: Vec<OutsideWriter>,
     party_quota_bytes: u64,
+    #[serde(skip)]
+    has_admissions: bool,
     #[serde(skip)]
     store_bytes: u64,
     #[serde(skip)]
@@ -61,10 +73,11 @@ impl Powers {
         clients: &[ClientRecord],
         policies: Vec<Protection>,
     ) -> Powers {
-        let owners = file.replicas.iter().map(|it| (file.admins.owner_of(&it.name), None));
+        let owners = file.replicas.iter().map(|replica| file.admins.owner_of(&replica.name));
         Powers {
             parties: file.admins.names.to_vec(),
-            replicas: (0..).map(ReplicaId).zip(owners).collect(),
+            members: (0..).map(ReplicaId).zip(owners).collect(),
+            admitted: BTreeMap::new(),
             clients: by_name(clients.iter().cloned()),
             policies: policies.into_iter().map(|it| (it.prefix.clone(), it)).collect(),
             parameters: file.parameters,
@@ -75,11 +88,14 @@ impl Powers {
     pub async fn fetch(client: &Client) -> Result<Powers, QueryError> {
         let (overview, policies) =
             (queries::overview(client).await?, queries::policies(client).await?);
-        let members = overview.next.into_iter().map(|it| (it.member.id, (it.owner, None)));
-        let learners = overview.learners.into_iter().map(|it| (it.id, (it.owner, it.replaces)));
+        let members = overview.next.into_iter().map(|next| (next.member.id, next.owner));
+        let admitted = overview.learners.into_iter().map(|learner| {
+            (learner.id, Admission { owner: learner.owner, replaces: learner.replaces })
+        });
         Ok(Powers {
             parties: overview.admins.names.0,
-            replicas: members.chain(learners).collect(),
+            members: members.collect(),
+            admitted: admitted.collect(),
             clients: by_name(client.clients().await?.into_iter().map(|(_, record)| record)),
             policies: policies.into_iter().map(|it| (it.prefix.clone(), it)).collect(),
             parameters: overview.next_parameters,
@@ -90,13 +106,16 @@ impl Powers {
     pub fn after(&self, proposal: &ChangeProposal) -> Powers {
         let mut powers = self.clone();
         proposal.changes.iter().for_each(|change| powers.apply(change, &proposal.id.proposer));
+        // The removal of a party cancels its admissions, also those of the same proposal.
+        let is_current = |party: &Name| powers.parties.contains(party);
+        powers.admitted.retain(|_, admission| admission.owner.party().is_none_or(is_current));
         powers
     }
 
     fn apply(&mut self, change: &Change, proposer: &Name) {
         let mut admit = |id, owner: &Name, replaces: &Option<ReplicaRef>| {
             let replaces = replaces.as_ref().map(|old| old.id);
-            self.replicas.insert(id, (Owner::Party(owner.clone()), replaces));
+            self.admitted.insert(id, Admission { owner: Owner::Party(owner.clone()), replaces });
         };
         match change {
             Change::Admit { replica, replaces, .. } => admit(replica.id, proposer, replaces),
@@ -106,7 +125,10 @@ impl Powers {
                 self.clients.insert(party.name.to_blob(), client);
                 self.parties.push(party.name.clone());
             }
-            Change::Remove(replica) => _ = self.replicas.remove(&replica.id),
+            Change::Remove(replica) => {
+                self.members.remove(&replica.id);
+                self.admitted.remove(&replica.id);
+            }
             Change::SetAdmin(request) if self.parties.contains(&request.name) => {}
             Change::SetAdmin(request) => self.parties.push(request.name.clone()),
             Change::RemoveAdmin(name) => {
@@ -145,9 +167,8 @@ impl Powers {
     }
 
     pub fn consequences(&self) -> Consequences {
-        let counts = self.count_replicas();
-        let size = u16::try_from(counts.values().sum::<usize>()).ok().and_then(Committee::new);
-        let tolerated_faults = size.map_or(0, Committee::faults);
+        let counts = self.count_replicas(|_| true);
+        let tolerated_faults = tolerated_faults(counts.values().sum());
         let outside =
             self.clients.iter().filter(|(_, (owner, rights))| writes_outside(owner, rights));
         let outside = outside.map(|(name, (owner, rights))| OutsideWriter {
@@ -155,7 +176,7 @@ impl Powers {
             owner: owner.to_string(),
             has_quota: rights.use_party_quota(),
         });
-        let mut warnings = self.describe_dominance(&counts, tolerated_faults);
+        let mut warnings = self.describe_dominance();
         warnings.extend(self.describe_large_quotas(tolerated_faults));
         warnings.extend(self.describe_frozen_prefixes());
         for Protection { prefix, policy, .. } in self.policies() {
@@ -171,31 +192,57 @@ impl Powers {
                 self.parameters.data_bytes,
                 self.parameters.party_percent,
             ),
+            has_admissions: !self.admitted.is_empty(),
             store_bytes: self.parameters.data_bytes,
             warnings,
         }
     }
 
-    fn count_replicas(&self) -> BTreeMap<Owner, usize> {
-        let mut counts =
-            BTreeMap::from_iter(self.parties.iter().map(|it| (Owner::Party(it.clone()), 0)));
-        let is_replaced = |id| self.replicas.values().any(|(_, replaces)| *replaces == Some(id));
-        for (_, (owner, _)) in self.replicas.iter().filter(|(id, _)| !is_replaced(**id)) {
-            *counts.entry(owner.clone()).or_default() += 1;
+    /// The members of each owner after some of the admitted replicas have joined.
+    fn count_replicas(&self, joins: impl Fn(&Admission) -> bool) -> BTreeMap<Owner, usize> {
+        let mut members = self.members.clone();
+        for (id, admission) in self.admitted.iter().filter(|(_, admission)| joins(admission)) {
+            if let Some(replaced) = admission.replaces {
+                members.remove(&replaced);
+            }
+            members.insert(*id, admission.owner.clone());
+        }
+        let parties = self.parties.iter().cloned().map(Owner::Party);
+        let mut counts = BTreeMap::from_iter(parties.map(|owner| (owner, 0)));
+        for owner in members.into_values() {
+            *counts.entry(owner).or_default() += 1;
         }
         counts
     }
 
-    /// A cluster with one administrator makes no promise to others, so it needs no warning.
-    fn describe_dominance(&self, counts: &BTreeMap<Owner, usize>, tolerated: usize) -> Vec<String> {
-        let size: usize = counts.values().sum();
-        let describe = |(owner, count): (&Owner, &usize)| {
-            let party = owner.party().filter(|_| *count > tolerated && self.parties.len() > 1)?;
-            Some(format!(
-                "{party} has {count} of the {size} replicas, but only {tolerated} may be faulty: the others must trust it"
-            ))
-        };
-        counts.iter().filter_map(describe).collect()
+    fn describe_dominance(&self) -> Vec<String> {
+        // A cluster with one administrator makes no promise to others, so it needs no warning.
+        if self.parties.len() <= 1 {
+            return Vec::new();
+        }
+        // A removed party keeps its members until their successors have joined.
+        let mut owners = BTreeSet::from_iter(self.members.values());
+        owners.extend(self.admitted.values().map(|admission| &admission.owner));
+        owners.into_iter().filter_map(|owner| self.describe_largest_share(owner)).collect()
+    }
+
+    /// A party has the most power when its own admitted replicas have joined, and no others.
+    fn describe_largest_share(&self, owner: &Owner) -> Option<String> {
+        let party = owner.party()?;
+        let counts = self.count_replicas(|admission| admission.owner == *owner);
+        let count = *counts.get(owner)?;
+        let size = counts.values().sum();
+        let tolerated = tolerated_faults(size);
+        if count <= tolerated {
+            return None;
+        }
+        let others_may_join = self.admitted.values().any(|admission| admission.owner != *owner);
+        let condition =
+            if others_may_join { " until the admitted replicas of other parties join" } else { "" };
+        Some(format!(
+            "{party} has {count} of the {size} replicas{condition}, but only {tolerated} may be faulty: \
+             the others must trust it"
+        ))
     }
 
     /// A quota reserves nothing. So the store must hold those of the faulty parties, and one more.
@@ -220,10 +267,15 @@ impl Powers {
             format!(
                 "too few parties are left for the {}, so neither the keys under {} nor that policy can ever change",
                 describe::policy(policy),
-                describe::quote(prefix)
+                warnings::short_prefix(prefix)
             )
         })
     }
+}
+
+fn tolerated_faults(replicas: usize) -> usize {
+    let committee = u16::try_from(replicas).ok().and_then(Committee::new);
+    committee.map_or(0, Committee::faults)
 }
 
 fn by_name(clients: impl Iterator<Item = ClientRecord>) -> BTreeMap<Blob, (Owner, Rights)> {
@@ -243,9 +295,11 @@ impl Consequences {
     pub fn lines(&self) -> Vec<String> {
         let replicas = self.replicas.iter().map(|it| format!("{} {}", it.owner, it.count));
         let unlimited = self.outside_writers.iter().filter(|writer| !writer.has_quota);
+        let condition =
+            if self.has_admissions { ", once all admitted replicas have joined" } else { "" };
         vec![
             format!(
-                "replicas: {}; {} may be faulty",
+                "replicas: {}; {} may be faulty{condition}",
                 Vec::from_iter(replicas).join(", "),
                 self.tolerated_faults
             ),
@@ -277,5 +331,56 @@ fn name_clients<'a>(clients: impl Iterator<Item = &'a OutsideWriter>) -> String 
 impl fmt::Display for Consequences {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.lines().iter().try_for_each(|line| writeln!(out, "  {line}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_core::types::{Digest, Timestamp};
+    use quorate_message::{Admins, Basis, ProposalId};
+
+    fn name(text: &str) -> Name {
+        text.parse().expect("a name")
+    }
+
+    /// Each entry is the owner of one replica.
+    fn powers(members: &[&str], admitted: &[&str]) -> Powers {
+        let parties = BTreeSet::from_iter(members.iter().chain(admitted).copied());
+        let owner = |party: &&str| Owner::Party(name(party));
+        let admissions =
+            admitted.iter().map(owner).map(|owner| Admission { owner, replaces: None });
+        Powers {
+            parties: parties.into_iter().map(name).collect(),
+            members: (0..).map(ReplicaId).zip(members.iter().map(owner)).collect(),
+            admitted: (50..).map(ReplicaId).zip(admissions).collect(),
+            clients: BTreeMap::new(),
+            policies: BTreeMap::new(),
+            parameters: Parameters::default(),
+        }
+    }
+
+    #[test]
+    fn admitted_replicas_of_others_do_not_hide_a_party_with_too_many() {
+        let members = ["acme", "bolt", "cora", "dune"];
+        assert_eq!(powers(&members, &["echo", "fern"]).consequences().warnings, [""; 0]);
+        let warnings = powers(&members, &["echo", "fern", "cora"]).consequences().warnings;
+        assert_eq!(warnings.len(), 1, "{warnings:?}");
+        assert!(warnings[0].starts_with("cora has 2 of the 5 replicas until"), "{warnings:?}");
+    }
+
+    #[test]
+    fn admissions_of_a_removed_party_are_not_counted() {
+        let before = powers(&["acme", "bolt", "cora", "dune", "cora"], &["echo", "fern"]);
+        let removal = ChangeProposal {
+            id: ProposalId { proposer: name("acme"), serial: 1 },
+            expires: Timestamp(0),
+            admins: Admins::default(),
+            basis: Basis { position: 0, chain: Digest::default() },
+            changes: vec![Change::RemoveAdmin(name("echo"))].into(),
+        };
+        let lines = before.after(&removal).consequences().lines();
+        let expected = "replicas: acme 1, bolt 1, cora 2, dune 1, fern 1; 1 may be faulty";
+        assert!(lines[0].starts_with(expected), "{lines:?}");
     }
 }

@@ -14,8 +14,10 @@ use quorate_message::{
 use quorate_state::Policy;
 use serde::{Serialize, Serializer};
 
-/// Changes with a longer description may scroll out of sight, so they are repeated in short.
-const SCREEN_BYTES: usize = 1_000;
+/// A longer text may scroll the changes out of sight, so they are repeated in short at its end.
+const SCREEN_ROWS: usize = 20;
+
+const SCREEN_COLUMNS: usize = 80;
 
 /// Maximum length of a line in that repetition, and in a list.
 const SHORT_LINE_BYTES: usize = 160;
@@ -53,10 +55,14 @@ impl ProposalReport {
             return self;
         };
         let after = powers.after(&self.proposal);
-        let (consequences, known) = (after.consequences(), powers.consequences().warnings);
+        let consequences = after.consequences();
+        let mut known = powers.consequences().warnings;
         let mut warnings = warnings::of(&self.proposal, |client| after.owner_of(client).cloned());
         for warning in &consequences.warnings {
-            if !known.contains(warning) && !warnings.contains(warning) {
+            // Long prefixes are shortened, so one known warning must not stand for a second prefix.
+            if let Some(index) = known.iter().position(|old| old == warning) {
+                known.swap_remove(index);
+            } else if !warnings.contains(warning) {
                 warnings.push(warning.clone());
             }
         }
@@ -101,6 +107,7 @@ impl ProposalReport {
         let mut text = format!("Proposal {id}, expires {}\n", expires.rounded());
         text += &format!("cluster {} ({})\n", file.name.escape_debug(), file.id().0);
         text += &format!("administrators: {}\n\n", names(&admins.names));
+        let header_bytes = text.len();
         for change in changes {
             text += &format!(
                 "  {}\n",
@@ -115,10 +122,6 @@ impl ProposalReport {
             {
                 text += "    replaces its current key\n";
             }
-        }
-        if changes.iter().map(|change| change.to_string().len()).sum::<usize>() > SCREEN_BYTES {
-            text += "\nThe same changes in short:\n";
-            text.extend(changes.iter().map(|change| format!("  {}\n", shortened(change))));
         }
         let changes_admins = |change: &Change| {
             matches!(
@@ -138,7 +141,13 @@ impl ProposalReport {
         }
         text.extend(self.consequences.iter().map(|it| format!("\nIf it is executed now:\n{it}")));
         text.extend(self.warnings.iter().map(|warning| format!("\nWARNING: {warning}\n")));
-        text + &format!("\ndigest {}\napproved by {}\n", self.proposal.digest(), self.approvals())
+        text += &format!("\ndigest {}\napproved by {}\n", self.proposal.digest(), self.approvals());
+        // This comes last, so that it is on the screen when the approver is asked.
+        if count_rows(&text[header_bytes..]) > SCREEN_ROWS {
+            text += "\nThe same changes in short:\n";
+            text.extend(changes.iter().map(|change| format!("  {}\n", shortened(change))));
+        }
+        text
     }
 
     /// The command that approves exactly this proposal.
@@ -250,6 +259,10 @@ impl Serialize for ProposalReport {
         };
         json.serialize(serializer)
     }
+}
+
+fn count_rows(text: &str) -> usize {
+    text.lines().map(|line| line.len().div_ceil(SCREEN_COLUMNS).max(1)).sum()
 }
 
 /// A change in a few lines, however long its rights are.
