@@ -458,10 +458,10 @@ pub enum KvRefusal {
     /// A policy forbids the operation.
     #[error(transparent)]
     Policy(#[from] PolicyError),
-    /// The data of the party's limited clients would exceed their common limit.
+    /// The data of the clients that share a party's quota would exceed it.
     #[error(
-        "the data of this party's limited clients would exceed {limit} bytes: delete keys, or \
-         raise 'quorate config set party_percent'"
+        "the data of the clients that share this party's quota would exceed {limit} bytes: delete \
+         keys, or raise 'quorate config set party_percent'"
     )]
     PartyQuota {
         /// The maximum, in bytes.

@@ -21,7 +21,7 @@ pub struct Limits {
     pub operation_bytes: u64,
     /// Maximum bytes of the service's data.
     pub data_bytes: u64,
-    /// The percentage of those that the limited clients of one party may use together (CM-12).
+    /// The percentage of those that make up the quota of each party (CM-12).
     pub party_percent: u64,
     /// Bytes of earlier versions of the data, above which the oldest are deleted.
     pub history_bytes: u64,
@@ -31,7 +31,7 @@ pub struct Limits {
     pub leases: u64,
 }
 
-/// The bytes that the limited clients of one party may use together (CM-12).
+/// The bytes in the quota of each party (CM-12).
 pub fn party_bytes(data_bytes: u64, party_percent: u64) -> u64 {
     let bytes = u128::from(data_bytes) * u128::from(party_percent) / 100;
     bytes.try_into().unwrap_or(u64::MAX)

@@ -1,4 +1,4 @@
-//! Tests of the quota that the limited clients of a party share (CM-12).
+//! Tests of the quota that the clients of a party share (CM-12).
 
 use super::policies::{ACME, ACME_TOO, BOLT, Parties, name, rights};
 use super::*;
