@@ -12,8 +12,10 @@ use quorate_gateway::api::etcdserverpb as pb;
 use quorate_gateway::api::etcdserverpb::kv_client::KvClient;
 use quorate_gateway::{Gateway, Options, Security};
 use quorate_kv::MAX_REQUESTS;
+use quorate_message::Parameters;
 use serde_json::{Value, json};
 use std::net::SocketAddr;
+use std::process::Command;
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
@@ -144,6 +146,75 @@ fn approvers_are_warned_of_a_veto_and_of_quotas_that_fill_the_store() {
         &shown("client rights app --allow rw: --max-bytes 2GiB", "rights"),
         &["within its party's quota", "WARNING: app gets all rights"],
     );
+}
+
+#[test]
+fn long_prefix_does_not_scroll_the_change_away() {
+    let (_cluster, processes) = start();
+    // Each of its 256 bytes is shown as four characters.
+    let prefix = "é".repeat(128);
+    let line = format!("policy set {prefix} consent --parties bolt --save long {KEY}");
+    processes.expect(0, &line);
+    let shown = processes.expect(0, "proposal show long");
+    let warnings = Vec::from_iter(shown.lines().filter(|line| line.starts_with("WARNING: bolt")));
+    assert_eq!(warnings.len(), 2, "{shown}");
+    assert!(warnings.iter().all(|line| line.contains("\"...") && line.len() < 320), "{shown}");
+    let (_, end) = shown.split_once("in short:").expect("a repetition");
+    assert!(end.contains("set the policy") && !end.contains("WARNING"), "{shown}");
+}
+
+#[test]
+fn proposal_above_the_limit_of_results_hides_no_other() {
+    let cluster =
+        Cluster::create_files(Parameters { result_bytes: 8 << 10, ..frequent_checkpoints() });
+    let processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    let bolt = processes.request("admin new bolt --dir bolt");
+    processes.expect(0, &format!("admin add {bolt} --approvals 2 --force {KEY}"));
+    processes.expect(0, &format!("client rights client-1 --allow r:{} {KEY}", "x".repeat(6_000)));
+    processes.expect(0, &format!("policy set honest/ owned {KEY}"));
+
+    let remedy = "quorate config set result_bytes";
+    assert_has(&processes.expect(0, "proposal list"), &["honest/", "admin-0/2", remedy]);
+    assert_has(&processes.expect(1, "proposal show admin-0/2"), &[remedy]);
+    let console = Console::start(&cluster.layout.clients[0], &[]);
+    let listed = console.expect(200, "/api/proposals").json();
+    assert_has(&listed["proposals"].to_string(), &["honest/"]);
+    assert_has(&listed["too_large"].to_string(), &["admin-0/2", remedy]);
+}
+
+/// Runs the recipe in docs/records.md.
+#[test]
+fn repeated_registration_of_a_name_keeps_its_first_seal() {
+    let cluster = Cluster::create_files(frequent_checkpoints());
+    let processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    let page = include_str!("../../docs/records.md");
+    let recipe = page.split("```").find_map(|block| block.strip_prefix("sh\nseal() {"));
+    let recipe = recipe.expect("a recipe");
+    let timeout = TEST_TIMEOUT.as_secs();
+    let script = format!(
+        r#"set -e
+        quorate() {{
+            if [[ $HELD && $2 == */names/* ]]; then return 3; fi
+            "$0" "$@" --config config/client-0.toml --timeout {timeout}s
+        }}
+        seal() {{{recipe}
+        if HELD=yes register acme shop; then exit 1; fi
+        first=$(cat *.salt)
+        register acme shop
+        register acme shop
+        rm *.salt*
+        register acme shop
+        printf '\n%s %s' "$first" "$(seal acme shop "$first")""#
+    );
+    let mut bash = Command::new("bash");
+    bash.current_dir(&cluster.layout.directory);
+    let output = bash.args(["-c", &script, env!("CARGO_BIN_EXE_quorate")]).output().expect("bash");
+    assert!(output.status.success(), "{output:?}");
+    let printed = String::from_utf8_lossy(&output.stdout);
+    let last_line = printed.lines().last().expect("a line");
+    let (salt, seal) = last_line.split_once(' ').expect("two words");
+    assert_eq!(processes.json("get acme/names/shop")["value"], salt);
+    assert_eq!(processes.json(&format!("get acme/seals/{seal}"))["value"], "sealed");
 }
 
 #[test]
