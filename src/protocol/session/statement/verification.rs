@@ -99,7 +99,9 @@ impl From<ReceiptFormatError> for VerifyError {
     fn from(error: ReceiptFormatError) -> VerifyError {
         match error {
             ReceiptFormatError::OtherVersion(error) => VerifyError::Version(error),
-            error => VerifyError::Format(error),
+            ReceiptFormatError::NoHead | ReceiptFormatError::Malformed(_) => {
+                VerifyError::Format(error)
+            }
         }
     }
 }
