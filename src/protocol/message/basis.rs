@@ -50,11 +50,20 @@ pub enum Subject {
     Protection(Blob),
     /// The need for this party's consent. It begins with each policy that names the party.
     Consent(Name),
+    /// Who may write the keys that these rights cover. It changes when they are granted.
+    Writers(Rights),
 }
 
 impl Change {
     /// What the execution of this change alters.
     pub fn subjects(&self) -> Vec<Subject> {
+        let mut subjects = self.named_subjects();
+        subjects.extend(self.granted_rights().cloned().map(Subject::Writers));
+        subjects
+    }
+
+    /// The subjects that the change names itself.
+    fn named_subjects(&self) -> Vec<Subject> {
         match self {
             Change::Admit { replica, replaces, .. } => {
                 let mut subjects = vec![Subject::Members, Subject::Replica(replica.id)];
@@ -96,10 +105,15 @@ impl Change {
             Subject::Protection(prefix) => {
                 self.granted_rights().is_some_and(|rights| may_write_under(rights, prefix))
             }
+            // The same in the other order: the approvers have judged the end of the policy for fewer writers.
+            Subject::Writers(rights) => {
+                let Change::SetPolicy { prefix, from: Some(_), .. } = self else { return false };
+                may_write_under(rights, prefix)
+            }
             // The policy could be left with too few parties. No other policy counts: the party could
             // have it executed to escape its removal.
             Subject::Consent(party) => matches!(self, Change::RemoveAdmin(name) if name == party),
-            _ => self.subjects().contains(subject),
+            _ => self.named_subjects().contains(subject),
         }
     }
 
@@ -159,6 +173,7 @@ impl fmt::Display for Staleness {
             Subject::Protection(prefix) => {
                 write!(out, "the policy of {} was lifted or replaced", quote(prefix))
             }
+            Subject::Writers(_) => write!(out, "a client was allowed to write these keys"),
             Subject::Consent(party) => write!(out, "a consent policy that names {party} was set"),
         }?;
         write!(out, " since it was written")

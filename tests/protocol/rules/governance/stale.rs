@@ -175,6 +175,17 @@ fn approvals_of_write_rights_end_with_the_policy_of_those_keys() {
     }
 }
 
+/// The new writer would otherwise complete the lift, and rewrite what only the policy has protected from it.
+#[test]
+fn approvals_to_lift_a_policy_end_when_another_client_may_write_its_keys() {
+    let mut solo = consortium();
+    make(&mut solo, &[protect("p/a/")]);
+    let leftovers = Leftovers::of(&mut solo, &[lift("p/a/")]);
+    make(&mut solo, &[change_rights(Rights::default(), rights("q/"))]);
+    make(&mut solo, &[change_rights(rights("q/"), rights("p/"))]);
+    leftovers.assert_stale(&mut solo, Subject::Writers(rights("p/")));
+}
+
 #[test]
 fn approvals_of_rights_outlast_a_first_policy_and_those_of_keys_that_they_do_not_write() {
     let mut solo = consortium();

@@ -2,7 +2,7 @@
 
 use quorate_core::types::Digest;
 use quorate_message::{Basis, Change, ChangeProposal, ClientChange, Staleness, Subject};
-use quorate_state::{KeyRange, Policy};
+use quorate_state::{KeyRange, Policy, Rights};
 
 /// Something that may make proposals stale.
 #[derive(Debug)]
@@ -71,24 +71,32 @@ fn conflict(done: &Change, waiting: &[Change]) -> Option<Subject> {
             parties.iter().find(|party| waiting.contains(&Change::RemoveAdmin((*party).clone())));
         return removed.cloned().map(Subject::Consent);
     }
-    waiting.iter().find_map(|waiting| match (done, waiting) {
+    let same_subject = waiting.iter().find_map(|waiting| match (done, waiting) {
         _ if counts_members(done) && counts_members(waiting) => Some(Subject::Members),
         (Change::SetParameters { .. }, Change::SetParameters { .. }) => Some(Subject::Parameters),
         (Change::Client(one), Change::Client(other)) if one.name() == other.name() => {
             Some(Subject::Client(one.name().clone()))
         }
         _ => None,
-    })
+    });
+    let exposes_keys = |change: &Change| matches!(change, Change::SetPolicy { prefix, from: Some(_), .. } if lets_write(done, prefix));
+    let granted = rights_in(done).filter(|_| waiting.iter().any(exposes_keys));
+    same_subject.or(granted.cloned().map(Subject::Writers))
 }
 
-/// Whether a change lets a client write a key with this prefix. Simulations add no party.
+/// The rights that a change grants. Simulations add no party.
+fn rights_in(change: &Change) -> Option<&Rights> {
+    match change {
+        Change::Client(
+            ClientChange::Add { rights, .. } | ClientChange::SetRights { to: rights, .. },
+        ) => Some(rights),
+        _ => None,
+    }
+}
+
+/// Whether a change lets a client write a key with this prefix.
 fn lets_write(change: &Change, prefix: &[u8]) -> bool {
-    let Change::Client(
-        ClientChange::Add { rights, .. } | ClientChange::SetRights { to: rights, .. },
-    ) = change
-    else {
-        return false;
-    };
+    let Some(rights) = rights_in(change) else { return false };
     let reaches_prefix = |keys: &KeyRange| keys.contains(prefix) || keys.from.starts_with(prefix);
     rights
         .keys
