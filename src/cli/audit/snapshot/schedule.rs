@@ -80,7 +80,8 @@ impl Schedule {
         let snapshots = Snapshots::open(&self.directory, config.cluster.id())
             .map_err(|error| self.unusable(&error))?;
         download::run(globals, config, service, async |client, bar, stops| {
-            let (metrics, pace) = (self.serve_metrics(client), self.bandwidth.pace(bar));
+            let metrics = self.serve_metrics(client);
+            let pace = self.bandwidth.pace(bar);
             let repeat = self.repeat(client, &pace, &snapshots, &metrics, globals.output());
             tokio::select! {
                 Err(failure) = repeat => Err(failure),

@@ -180,7 +180,9 @@ impl Streams {
         stream.position = stream.position.max(position);
         stream.spent = stream.spent.max(spent);
         stream.limit = stream.limit.max(spent.saturating_add(credit.min(MAX_CREDIT)));
-        (stream.is_carrier, stream.granted, stream.owes_page) = (is_carrier, Some(now), true);
+        stream.is_carrier = is_carrier;
+        stream.granted = Some(now);
+        stream.owes_page = true;
         self.index.wake_watch(stream.entry);
         Ok(())
     }
