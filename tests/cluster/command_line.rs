@@ -742,6 +742,7 @@ fn errors_about_unusable_files_and_hosts_give_advice() {
         (&["init", "--dir", "/proc/x"][..], 7, "choose a --dir with free space"),
         (&["init", "--dir", "x", "--host", ""], 2, "--host \"\" is not a host"),
         (&["init", "--dir", "x", "--host", "node.example:99"], 2, "set by --base-port"),
+        (&["init", "--dir", "x", "--set", "protocol_version=1"], 2, "omit the option"),
         (&["receipt", "verify", &pipe, "--config", &config], 7, "it is not a regular file"),
         (
             &["receipt", "verify", "x", "--cluster", &pipe, "--config", &config],

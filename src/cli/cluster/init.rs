@@ -7,10 +7,11 @@ use quorate_admin::founding::SetupError;
 use quorate_config::paths::CONFIG;
 use quorate_config::{ClusterFile, InitOptions, Layout, Ports};
 use quorate_core::types::{Committee, Digest};
-use quorate_message::Parameters;
 use quorate_message::parameters::Assignment;
+use quorate_message::{Parameters, version};
 use serde::Serialize;
 use std::path::PathBuf;
+use std::slice;
 
 /// Create a trial cluster on this machine
 ///
@@ -40,8 +41,20 @@ pub struct NewCluster {
     #[arg(long, value_name = "DIR")]
     pub dir: PathBuf,
     /// Parameter of the new cluster, e.g. window=1024; may be repeated
-    #[arg(long, value_name = "NAME=VALUE")]
+    #[arg(long, value_name = "NAME=VALUE", value_parser = parse_first_parameter)]
     pub set: Vec<Assignment>,
+}
+
+/// Refuses a protocol version that this binary cannot write. The new file would be taken for that of another release.
+fn parse_first_parameter(text: &str) -> Result<Assignment, String> {
+    let assignment = text.parse::<Assignment>().map_err(|error| error.to_string())?;
+    if Parameters::default().with(slice::from_ref(&assignment)).are_supported() {
+        return Ok(assignment);
+    }
+    Err(format!(
+        "this binary does not support that protocol version: omit the option to get version {}",
+        version::DEFAULT
+    ))
 }
 
 #[derive(Args)]
