@@ -8,7 +8,7 @@ use quorate_kv::{Action, KvOperation, KvResult, Range, entry_key};
 use quorate_message::epoch::PROTOCOL;
 use quorate_message::{Checkpoint, CheckpointCertificate, Verified, Verifier};
 use quorate_state::state::system_key;
-use quorate_state::tree::Proof;
+use quorate_state::tree::{Proof, ProofError};
 use quorate_state::{
     Context, Data, KeyRange, Limits, Moment, RawService, RequestRef, Snapshot, Space, State, Tree,
     data,
@@ -240,6 +240,16 @@ fn proof_can_be_verified_without_session() {
     let nothing = wire::decode::<Proof>(&[0; 8], 8).expect("an empty proof");
     let checked = check((certificate, nothing, protocol), &get("key"));
     assert!(matches!(checked, Err(InvalidProof::Content(_))), "{checked:?}");
+}
+
+/// The service needs a tree of the keys in the proof, which takes seconds to build if a liar invents many (LI-7).
+#[test]
+fn false_proof_is_refused_before_the_service_sees_its_keys() {
+    let (certificate, _, protocol) = proof_of(&state("value"), "key");
+    let (_, invented, _) = proof_of(&state("a lie"), "key");
+    // If the service were asked, it would refuse this operation with another error.
+    let checked = verify((certificate, invented, protocol), &put("key", ""));
+    assert_eq!(checked.err(), Some(InvalidProof::Content(ProofError::WrongRoot)));
 }
 
 /// RD-7
