@@ -1,14 +1,12 @@
 //! An admin key: a private key in a file, or one that only `ssh-agent` can use.
 
 use super::RefusedError;
+use super::ssh::{self, Agent, PublicKeyError};
 use quorate_config::{KeyError, keys, regular};
 use quorate_core::crypto::{Check, Ed25519, PublicKey, Scheme, SecretKey, Signature, Signer};
 use quorate_core::name::Name;
 use quorate_message::Admins;
-use ssh_agent_lib::blocking::Client as Agent;
-use ssh_agent_lib::proto::{PublicCredential, SignRequest};
-use ssh_agent_lib::ssh_key;
-use ssh_key::public::{Ed25519PublicKey, KeyData};
+use std::io;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
@@ -77,14 +75,13 @@ impl AdminKey {
     pub fn in_agent(path: &Path) -> Result<AdminKey, AdminKeyError> {
         let bytes = regular::read(path, MAX_FILE_BYTES)
             .map_err(|error| KeyError::Read { path: path.into(), error })?;
-        let parsed = str::from_utf8(&bytes).ok().and_then(|text| text.parse().ok());
-        let parsed: ssh_key::PublicKey =
-            parsed.ok_or_else(|| AdminKeyError::NotPublic(path.into()))?;
-        let Some(key) = parsed.key_data().ed25519() else {
-            let algorithm = parsed.algorithm().to_string();
-            return Err(AdminKeyError::Algorithm { path: path.into(), algorithm });
-        };
-        Ok(AdminKey { path: path.into(), holder: Holder::Agent(PublicKey(key.0)) })
+        let key = ssh::parse_public_key(&bytes).map_err(|error| match error {
+            PublicKeyError::Malformed => AdminKeyError::NotPublic(path.into()),
+            PublicKeyError::Algorithm(algorithm) => {
+                AdminKeyError::Algorithm { path: path.into(), algorithm }
+            }
+        })?;
+        Ok(AdminKey { path: path.into(), holder: Holder::Agent(key) })
     }
 
     pub fn public(&self) -> PublicKey {
@@ -122,21 +119,15 @@ impl AgentSigner<'_> {
     fn ask(&self, statement: &[u8]) -> Result<Signature, AdminKeyError> {
         let socket = std::env::var_os("SSH_AUTH_SOCK").filter(|socket| !socket.is_empty());
         let socket = PathBuf::from(socket.ok_or_else(|| AdminKeyError::NoAgent(self.path.into()))?);
-        let unreachable =
-            |reason: String| AdminKeyError::Unreachable { socket: socket.clone(), reason };
-        let stream =
-            UnixStream::connect(&socket).map_err(|error| unreachable(error.to_string()))?;
-        let (mut agent, key) = (Agent::new(stream), KeyData::Ed25519(Ed25519PublicKey(self.key.0)));
-        let held = agent.request_identities().map_err(|error| unreachable(error.to_string()))?;
-        if !held.iter().any(|identity| *identity.credential.key_data() == key) {
+        let unreachable = |error: io::Error| AdminKeyError::Unreachable {
+            socket: socket.clone(),
+            reason: error.to_string(),
+        };
+        let mut agent = Agent(UnixStream::connect(&socket).map_err(unreachable)?);
+        if !agent.has_key(self.key).map_err(unreachable)? {
             return Err(AdminKeyError::NotLoaded(self.path.into()));
         }
-        let request = SignRequest {
-            credential: PublicCredential::Key(key),
-            data: statement.into(),
-            flags: 0,
-        };
-        let signature = agent.sign(request).ok().and_then(|it| it.as_bytes().try_into().ok());
+        let signature = agent.sign(self.key, statement).map_err(unreachable)?;
         let is_valid = |signature: &Signature| {
             Ed25519.verify(&Check {
                 key: self.key,
@@ -144,8 +135,7 @@ impl AgentSigner<'_> {
                 signature: *signature,
             })
         };
-        let signature = signature.map(Signature).filter(is_valid);
-        signature.ok_or_else(|| AdminKeyError::Declined(self.path.into()))
+        signature.filter(is_valid).ok_or_else(|| AdminKeyError::Declined(self.path.into()))
     }
 }
 

@@ -19,6 +19,7 @@ mod proposer;
 mod queries;
 mod report;
 mod review;
+mod ssh;
 mod warnings;
 
 pub use admin_key::{AdminKey, AdminKeyError};
