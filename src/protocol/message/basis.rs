@@ -105,10 +105,12 @@ impl Change {
             Subject::Protection(prefix) => {
                 self.granted_rights().is_some_and(|rights| may_write_under(rights, prefix))
             }
-            // The same in the other order: the approvers have judged the end of the policy for fewer writers.
+            // The approvers have judged the policy for fewer writers. Its end would expose the keys to a new one.
+            // A consent policy would shut that writer out, and only the named parties could lift it.
             Subject::Writers(rights) => {
-                let Change::SetPolicy { prefix, from: Some(_), .. } = self else { return false };
-                may_write_under(rights, prefix)
+                let Change::SetPolicy { prefix, from, to } = self else { return false };
+                let concerns_writers = from.is_some() || matches!(to, Some(Policy::Consent { .. }));
+                concerns_writers && may_write_under(rights, prefix)
             }
             // The policy could be left with too few parties. No other policy counts: the party could
             // have it executed to escape its removal.

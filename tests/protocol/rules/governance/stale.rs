@@ -186,6 +186,16 @@ fn approvals_to_lift_a_policy_end_when_another_client_may_write_its_keys() {
     leftovers.assert_stale(&mut solo, Subject::Writers(rights("p/")));
 }
 
+/// The named party could otherwise take a prefix for good that was given to another one since.
+#[test]
+fn approvals_of_a_first_consent_policy_end_when_another_client_may_write_its_keys() {
+    let mut solo = consortium();
+    let leftovers = Leftovers::of(&mut solo, &set_policy(&None, &consent(1, &["dune"])));
+    let grant = set_rights(&solo, 3, rights("p/"));
+    make(&mut solo, &[grant]);
+    leftovers.assert_stale(&mut solo, Subject::Writers(rights("p/")));
+}
+
 #[test]
 fn approvals_of_rights_outlast_a_first_policy_and_those_of_keys_that_they_do_not_write() {
     let mut solo = consortium();

@@ -79,8 +79,14 @@ fn conflict(done: &Change, waiting: &[Change]) -> Option<Subject> {
         }
         _ => None,
     });
-    let exposes_keys = |change: &Change| matches!(change, Change::SetPolicy { prefix, from: Some(_), .. } if lets_write(done, prefix));
-    let granted = rights_in(done).filter(|_| waiting.iter().any(exposes_keys));
+    let concerns_writer = |change: &Change| match change {
+        Change::SetPolicy { prefix, from: Some(_), .. }
+        | Change::SetPolicy { prefix, to: Some(Policy::Consent { .. }), .. } => {
+            lets_write(done, prefix)
+        }
+        _ => false,
+    };
+    let granted = rights_in(done).filter(|_| waiting.iter().any(concerns_writer));
     same_subject.or(granted.cloned().map(Subject::Writers))
 }
 
