@@ -157,7 +157,7 @@ pub(super) fn describe(
 fn level(verdict: Verdict) -> Level {
     match verdict {
         Verdict::Healthy => Level::Healthy,
-        Verdict::Degraded | Verdict::Full => Level::Degraded,
+        Verdict::Starting | Verdict::Degraded | Verdict::Full => Level::Degraded,
         Verdict::Stalled | Verdict::NoQuorum => Level::Unavailable,
         Verdict::FaultLimitExceeded => Level::Unsafe,
     }

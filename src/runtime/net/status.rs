@@ -433,7 +433,7 @@ pub fn status_with(id: u16, fields: &serde_json::Value) -> Status {
         .collect();
     let mut status = serde_json::json!({
         "clock_ms": 0, "no_progress_ms": 0,
-        "id": id, "version": "0", "cluster": "", "uptime_ms": 1, "view": 0, "active": true,
+        "id": id, "version": "0", "cluster": "", "uptime_ms": 60_000, "view": 0, "active": true,
         "primary": 0, "role": if id == 0 { "primary" } else { "backup" },
         "participation": "voting", "run_state": "running", "executed": 7, "stable": 0,
         "stable_certificate": null, "in_state_transfer": false, "diverged": false,

@@ -74,7 +74,7 @@ impl ShowStatus {
 }
 
 fn require_available(Checkup { health, is_refused, .. }: &Checkup) -> Result<(), Failure> {
-    if health.verdict.is_available() {
+    if health.is_available() {
         return Ok(());
     }
     let (exit, message) = if *is_refused {
@@ -83,6 +83,8 @@ fn require_available(Checkup { health, is_refused, .. }: &Checkup) -> Result<(),
         (Exit::NotAuthorised, message)
     } else if health.verdict == Verdict::Full {
         (Exit::NoQuorum, "the cluster is full")
+    } else if health.verdict == Verdict::Starting {
+        (Exit::NoQuorum, "the cluster is still starting")
     } else {
         (Exit::NoQuorum, "the cluster is not available")
     };

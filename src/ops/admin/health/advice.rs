@@ -61,7 +61,13 @@ pub(super) fn advise(
     verdict: Verdict,
     committee: Committee,
 ) -> Vec<Advice> {
-    let repairs = rows.iter().filter_map(|row| Some(Advice::Replica(row.id, row.problem?)));
+    // The headline of a starting cluster has the only advice: to wait.
+    let needs_advice =
+        |row: &&Row| verdict != Verdict::Starting || row.problem != Some(Problem::Starting);
+    let repairs = rows
+        .iter()
+        .filter(needs_advice)
+        .filter_map(|row| Some(Advice::Replica(row.id, row.problem?)));
     let may_be_lost = |row: &&Row| match &row.answer {
         Ok(status) => status.participation == Participation::AwaitingNextEpoch,
         Err(silence) => !silence.is_refusal,
@@ -87,6 +93,7 @@ fn describe_repair(id: ReplicaId, problem: Problem, health: &Health) -> String {
     let recovery_wait_ms = row.answer.as_ref().map_or(0, |status| status.recovery_wait_ms);
     let inspect = "stop it, and check whether its host is compromised";
     match problem {
+        Problem::Starting => format!("replica {name} is starting: wait"),
         Problem::Refused => format!("replica {name} and this client refuse each other: {error}"),
         Problem::Unreachable => {
             let address = replicas.addresses.get(&id).map_or("its address", String::as_str);

@@ -11,6 +11,7 @@ mod problem;
 mod replicas;
 mod report;
 mod row;
+mod startup;
 #[cfg(test)]
 mod tests;
 mod tolerance;
@@ -38,6 +39,8 @@ use std::collections::BTreeMap;
 pub enum Verdict {
     /// Requests are executed, and nothing needs attention.
     Healthy,
+    /// The replicas have just started, and are still connecting. Requests may be executed already.
+    Starting,
     /// Requests are executed, but a replica has a problem, or there is a [`Cause`].
     Degraded,
     /// Requests are executed, but writes that add data are refused.
@@ -48,12 +51,6 @@ pub enum Verdict {
     NoQuorum,
     /// This client has seen more than `f` replicas misbehave.
     FaultLimitExceeded,
-}
-
-impl Verdict {
-    pub fn is_available(self) -> bool {
-        matches!(self, Verdict::Healthy | Verdict::Degraded)
-    }
 }
 
 /// What this client has observed.
@@ -96,25 +93,28 @@ impl Health {
         replicas: Replicas,
     ) -> Health {
         let (committee, is_probe_executed) = (epoch.committee(), observed.is_probe_executed);
-        let rows = row::assess_replicas(&observed, verifier, committee);
+        let mut rows = row::assess_replicas(&observed, verifier, committee);
         let service = service_numbers(&observed.answers, committee);
         let participating = rows.iter().filter(|row| row.problem.is_none()).count();
         let data_bytes = service.get("data_bytes").copied();
         let mut causes =
             causes::find_causes(&rows, data_bytes, is_probe_executed, committee, &epoch.parameters);
+        let is_starting = startup::explain(&mut rows, &mut causes, committee);
         let past = observed.accused.past.into_iter();
         causes.extend(past.map(|(accused, holders)| Cause::PastEvidence { accused, holders }));
-        let byzantine = rows.iter().filter(|row| row.problem.is_some_and(Problem::is_byzantine));
+        let byzantine =
+            rows.iter().filter(|row| row.problem.is_some_and(Problem::is_byzantine)).count();
         let has_quorum = participating >= committee.quorum();
         let verdict = match is_probe_executed {
-            _ if byzantine.count() > committee.faults() => Verdict::FaultLimitExceeded,
+            _ if byzantine > committee.faults() => Verdict::FaultLimitExceeded,
             true if causes.iter().any(|cause| matches!(cause, Cause::Full { .. })) => Verdict::Full,
+            _ if is_starting && byzantine == 0 => Verdict::Starting,
             true if participating == committee.size() && causes.is_empty() => Verdict::Healthy,
             true => Verdict::Degraded,
             false if has_quorum => Verdict::Stalled,
             false => Verdict::NoQuorum,
         };
-        let diagnosis = if is_probe_executed && has_quorum {
+        let diagnosis = if is_probe_executed && has_quorum || verdict == Verdict::Starting {
             Vec::new()
         } else {
             diagnosis::diagnose(&rows, committee, &replicas)
@@ -139,6 +139,17 @@ impl Health {
         }
     }
 
+    /// Whether the cluster executes all requests, and its answers can be trusted.
+    pub fn is_available(&self) -> bool {
+        match self.verdict {
+            Verdict::Healthy | Verdict::Degraded => true,
+            Verdict::Starting => self.is_probe_executed,
+            Verdict::Full | Verdict::Stalled | Verdict::NoQuorum | Verdict::FaultLimitExceeded => {
+                false
+            }
+        }
+    }
+
     /// The clients, if the reports of a weak quorum match.
     pub fn clients(&self) -> Option<&ClientsStatus> {
         let reports =
@@ -149,11 +160,7 @@ impl Health {
 
     /// Number of replicas that can be stopped now, whichever they are.
     pub fn failures_tolerated(&self) -> usize {
-        if self.verdict.is_available() || self.verdict == Verdict::Full {
-            self.spare_replicas
-        } else {
-            0
-        }
+        if self.is_available() || self.verdict == Verdict::Full { self.spare_replicas } else { 0 }
     }
 
     /// The health in one line.
@@ -168,6 +175,10 @@ impl Health {
         let count = format!("{participating} of {size} replicas participating");
         match self.verdict {
             Verdict::Healthy => format!("healthy: all {size} replicas participating; {tolerates}"),
+            Verdict::Starting => {
+                "starting: the replicas are connecting to each other; ask again in a few seconds"
+                    .to_owned()
+            }
             Verdict::Degraded if participating < quorum => format!(
                 "degraded: {count}; requests are still executed, but depend on a replica with a problem"
             ),

@@ -8,6 +8,8 @@ use std::fmt;
 /// Why a replica does not participate.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Problem {
+    /// It has just started together with the cluster, and is still connecting.
+    Starting,
     Unreachable,
     /// Its host accepts connections, but the replica does not respond.
     Unresponsive,
@@ -59,6 +61,7 @@ impl Problem {
 impl fmt::Display for Problem {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.write_str(match self {
+            Problem::Starting => "starting",
             Problem::Unreachable => "unreachable",
             Problem::Unresponsive => "unresponsive",
             Problem::Behind(_) => "behind",

@@ -72,7 +72,7 @@ impl Serialize for Checkup {
         let json = CheckupJson {
             cluster: self.cluster.0,
             health: health.verdict,
-            available: health.verdict.is_available(),
+            available: health.is_available(),
             test_request_ms: self.probe_ms,
             causes: causes.collect(),
             failures_tolerated: health.failures_tolerated(),

@@ -162,6 +162,37 @@ fn partition_has_sides_and_is_no_byzantine_fault_even_if_a_replica_denies_it() {
     }
 }
 
+/// The reports of four replicas with these ages, none of which is connected to another.
+fn unconnected(uptimes_ms: [u64; 4]) -> [Value; 4] {
+    [0, 1, 2, 3].map(|id| {
+        let mut report = without(id, &[0, 1, 2, 3]);
+        report["uptime_ms"] = uptimes_ms[usize::from(id)].into();
+        report
+    })
+}
+
+#[test]
+fn new_replicas_without_connections_are_starting_and_no_partition() {
+    for is_probe_executed in [true, false] {
+        let health = judge(observe(is_probe_executed, unconnected([300, 200, 100, u64::MAX])));
+        assert_eq!((health.verdict, health.is_available()), (Verdict::Starting, is_probe_executed));
+        assert_eq!(health.rows[0].problem, Some(Problem::Starting));
+        assert!(health.causes.is_empty() && health.diagnosis.is_empty());
+    }
+    assert_eq!(health(all(json!({ "uptime_ms": 100 }))).verdict, Verdict::Healthy);
+}
+
+#[test]
+fn start_hides_neither_the_outage_of_an_older_cluster_nor_a_liar() {
+    let older = judge(observe(false, unconnected([10_000, 10_000, 0, 0])));
+    assert_eq!(older.verdict, Verdict::NoQuorum);
+    assert!(matches!(older.causes[..], [Cause::Partition(_)]));
+
+    let mut observed = observe(true, unconnected([0; 4]));
+    observed.wrong_answers.insert(ReplicaId(1), 1);
+    assert_eq!(judge(observed).verdict, Verdict::Degraded);
+}
+
 #[test]
 fn replicas_that_are_down_are_no_partition() {
     let reports = [without(0, &[2, 3]), without(1, &[2, 3]), json!({}), json!({})];

@@ -1,0 +1,42 @@
+//! Tells a cluster that is starting from one that is broken.
+//!
+//! Replicas start one after another, and each needs a moment to connect to the others. Until then, their reports look
+//! exactly like those of a network partition, and only their age tells the difference.
+
+use super::{Cause, Problem, Row};
+use quorate_core::types::Committee;
+use quorate_net::status::{NotReady, Participation, highest_credible};
+
+/// For how long after their start replicas may still be connecting. After that, the usual diagnosis applies.
+const STARTUP_MS: u64 = 10_000;
+
+/// Replaces the findings that the start of the cluster explains. Returns whether there were any.
+pub(super) fn explain(rows: &mut [Row], causes: &mut Vec<Cause>, committee: Committee) -> bool {
+    let uptime_ms = |row: &Row| row.answer.as_ref().ok().map(|status| status.uptime_ms);
+    // Faulty replicas that claim to be new must not be able to pass an outage off as a start.
+    let cluster_age_ms = highest_credible(rows.iter().filter_map(uptime_ms), committee.faults());
+    if cluster_age_ms.is_none_or(|ms| ms >= STARTUP_MS) {
+        return false;
+    }
+    let mut is_starting = false;
+    for row in rows {
+        let is_new = uptime_ms(row).is_some_and(|ms| ms < STARTUP_MS);
+        if is_new && row.problem.is_some_and(ends_once_connected) {
+            row.problem = Some(Problem::Starting);
+            is_starting = true;
+        }
+    }
+    let found = causes.len();
+    causes.retain(|cause| !matches!(cause, Cause::Partition(_) | Cause::CutLinks(_)));
+    is_starting || causes.len() < found
+}
+
+fn ends_once_connected(problem: Problem) -> bool {
+    matches!(
+        problem,
+        Problem::UnreachableForPeers
+            | Problem::NotReady(
+                NotReady::CutOff { .. } | NotReady::NotVoting(Participation::Starting)
+            )
+    )
+}
