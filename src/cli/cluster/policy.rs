@@ -6,7 +6,7 @@ use crate::globals::Globals;
 use clap::{Args, Subcommand, ValueEnum};
 use comfy_table::{Table, presets::NOTHING};
 use quorate_admin::governance::policies;
-use quorate_admin::governance::policies::ListedPolicy;
+use quorate_admin::governance::policies::{ListedPolicy, own_client};
 use quorate_client::{Blob, KeyRange, Policy, Protection, Range, ReadMode};
 use quorate_core::name::Name;
 use quorate_kv::Content;
@@ -16,7 +16,7 @@ use std::fmt;
 
 /// List, set or lift the policies that protect prefixes
 ///
-/// A policy binds every client, also one with all rights. It grants no rights.
+/// A policy binds every client, also one with all rights.
 #[derive(Subcommand)]
 pub enum Command {
     /// List all policies
@@ -25,11 +25,12 @@ pub enum Command {
     List,
     /// Propose a policy for an empty prefix, or other parties for a consent policy
     ///
+    /// The same proposal lets the own client of each party in --parties read and write the prefix.
     /// Policies cannot overlap, and protected keys cannot have a lease. A consent policy is replaced only
     /// if the approvals include its own consent.
     #[command(after_help = "Examples:
   quorate policy set audit/ write-once --admin-key keys/admin.key
-  quorate policy set names/ owned --admin-key keys/admin.key
+  quorate policy set names/ owned --parties acme,bolt --admin-key keys/admin.key
   quorate policy set contracts/ consent --parties acme,bolt,cora --needed 2 --admin-key keys/admin.key")]
     Set(Set),
     /// Propose to lift the policy of a prefix
@@ -53,7 +54,7 @@ pub struct Set {
     prefix: Blob,
     /// The kind of policy
     policy: Kind,
-    /// The parties whose consent counts
+    /// The parties that may write the prefix; under a consent policy, those whose consent counts
     #[arg(
         long,
         value_name = "NAME,...",
@@ -64,6 +65,9 @@ pub struct Set {
     /// How many of them must consent [default: all, which gives each of them a veto]
     #[arg(long, value_name = "N", requires = "parties")]
     needed: Option<u16>,
+    /// Set only the policy, e.g. because the parties consent with other clients than their own
+    #[arg(long, requires = "parties")]
+    no_rights: bool,
     #[command(flatten)]
     proposing: Proposing,
 }
@@ -105,15 +109,18 @@ impl Command {
 
 impl Set {
     fn run(self, globals: &Globals) -> Result<(), Failure> {
-        let Set { prefix, policy, mut parties, needed, proposing } = self;
+        let Set { prefix, policy, mut parties, needed, no_rights, proposing } = self;
         parties.sort();
+        parties.dedup();
         let policy = match policy {
             Kind::Consent => Policy::Consent {
                 needed: needed.unwrap_or(parties.len().try_into().unwrap_or(u16::MAX)),
-                parties: parties.into(),
+                parties: parties.clone().into(),
             },
-            _ if !parties.is_empty() => {
-                return Err(Failure::usage("only a consent policy names parties: omit --parties"));
+            _ if needed.is_some() || no_rights => {
+                return Err(Failure::usage(
+                    "--needed and --no-rights are only for a consent policy: omit them",
+                ));
             }
             Kind::WriteOnce => Policy::WriteOnce,
             Kind::Owned => Policy::Owned,
@@ -128,7 +135,19 @@ impl Set {
         if !old.is_some_and(|old| *old == policy || policy.may_take_over_from(old)) {
             require_empty(globals, &prefix)?;
         }
-        proposing.run(globals, |planner| planner.change_policy(&current, prefix, Some(policy)))
+        let writers = if no_rights { Vec::new() } else { parties };
+        let clients = globals.with_client(async |client| Ok(client.clients().await?))?;
+        let clients = Vec::from_iter(clients.into_iter().map(|(_, record)| record));
+        proposing.run(globals, |planner| {
+            let changes = planner.set_policy_for(&current, prefix, policy, &writers, &clients)?;
+            for party in writers.iter().filter(|party| own_client(party, &clients).is_none()) {
+                note!(
+                    "{party} has no client of its own name, so none of its clients gets a right: see \
+                     'quorate client rights --help'"
+                );
+            }
+            Ok(changes)
+        })
     }
 }
 

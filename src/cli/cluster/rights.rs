@@ -2,9 +2,10 @@
 
 use crate::Failure;
 use clap::Args;
+use quorate_admin::governance::rights::{with_right, without_right};
 use quorate_config::Grant;
 use quorate_core::size::Size;
-use quorate_state::Rights;
+use quorate_state::{ClientRefusal, Right, Rights, Touched};
 
 #[derive(Args)]
 pub struct RightsArgs {
@@ -23,16 +24,80 @@ pub struct RightsArgs {
 
 impl RightsArgs {
     pub fn grants(&self) -> Result<Vec<Grant>, Failure> {
-        for grant in self.allow.iter().filter(|grant| grant.ends_with_star()) {
-            note!(
-                "WARNING: '*' is no wildcard, so {grant} covers only keys with a literal '*': omit it"
-            );
-        }
+        warn_of_stars(&self.allow);
         Grant::combine(&self.allow).map_err(Failure::usage)
     }
 
     pub fn rights(&self) -> Result<Rights, Failure> {
         let max_bytes = self.max_bytes.map(|size| size.0);
         Ok(Rights { max_rate: self.max_rate, max_bytes, ..Grant::rights(&self.grants()?) })
+    }
+}
+
+/// Either all new rights of a client, or what differs from its current ones.
+#[derive(Args)]
+#[command(mut_arg("allow", |allow| allow.required(false).required_unless_present_any(EDITS)))]
+pub struct RightsEdit {
+    /// Add this right, and keep the others; may be repeated
+    #[arg(long, value_name = "RIGHT", conflicts_with = "allow")]
+    add: Vec<Grant>,
+    /// Remove this right, written as in 'quorate client list', and keep the others; may be repeated
+    #[arg(long, value_name = "RIGHT", conflicts_with = "allow")]
+    remove: Vec<Grant>,
+    #[command(flatten)]
+    all: RightsArgs,
+}
+
+/// The options that change a part of the rights.
+const EDITS: [&str; 4] = ["add", "remove", "max_rate", "max_bytes"];
+
+impl RightsEdit {
+    pub fn apply_to(&self, current: &Rights) -> Result<Rights, Failure> {
+        if !self.all.allow.is_empty() {
+            return self.all.rights();
+        }
+        if self.add.contains(&Grant::NONE) || self.remove.contains(&Grant::NONE) {
+            return Err(Failure::usage("to remove all rights, pass --allow none"));
+        }
+        warn_of_stars(&self.add);
+        let mut rights = current.clone();
+        for right in Grant::rights(&self.remove).keys {
+            rights = without_right(&rights, &right).ok_or_else(|| not_held(&right, current))?;
+        }
+        for right in Grant::rights(&self.add).keys {
+            rights = with_right(&rights, right);
+        }
+        rights.max_rate = self.all.max_rate.or(current.max_rate);
+        rights.max_bytes = self.all.max_bytes.map(|size| size.0).or(current.max_bytes);
+        if !rights.are_valid() {
+            return Err(Failure::usage(ClientRefusal::Rights));
+        }
+        // The user wants to take access away, and must not believe that this has worked.
+        for removed in Grant::rights(&self.remove).keys.iter().filter(|right| right.write) {
+            if rights.allow(&Touched { keys: removed.keys.clone(), is_written: true }) {
+                let removed = Grant::describe(removed);
+                note!(
+                    "WARNING: the client's other rights still let it write the keys of {removed}"
+                );
+            }
+        }
+        Ok(rights)
+    }
+}
+
+fn not_held(right: &Right, current: &Rights) -> Failure {
+    let held = Vec::from_iter(current.keys.iter().map(Grant::describe));
+    Failure::usage(format!(
+        "the client has no right {}: --remove takes one of its rights as a whole, and it has {}",
+        Grant::describe(right),
+        if held.is_empty() { "none".to_owned() } else { held.join(" ") }
+    ))
+}
+
+fn warn_of_stars(grants: &[Grant]) {
+    for grant in grants.iter().filter(|grant| grant.ends_with_star()) {
+        note!(
+            "WARNING: '*' is no wildcard, so {grant} covers only keys with a literal '*': omit it"
+        );
     }
 }

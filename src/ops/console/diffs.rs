@@ -1,5 +1,6 @@
 //! The diffs of one proposal or change request, of a size that a browser can draw.
 
+use quorate_admin::governance::rights::RightsChange;
 use quorate_admin::items::DiffLine;
 use quorate_message::parameters::Difference;
 use quorate_message::{Change, ClientChange};
@@ -62,7 +63,12 @@ pub(super) fn describe_change(change: &Change) -> Diff {
             };
             from.diff(*to).flat_map(both).collect()
         }
-        Change::Client(ClientChange::SetRights { .. }) | Change::SetPolicy { .. } => {
+        Change::Client(ClientChange::SetRights { name, from, to }) => {
+            let change = RightsChange { client: name, from, to };
+            let removed = change.removed().into_iter().map(|right| (LineKind::Remove, right));
+            removed.chain(change.added().into_iter().map(|right| (LineKind::Add, right))).collect()
+        }
+        Change::SetPolicy { .. } => {
             [LineKind::Remove, LineKind::Add].into_iter().zip(parts).collect()
         }
         Change::Remove(_)

@@ -7,7 +7,9 @@ use super::{ApiError, Context};
 use axum::Json;
 use axum::extract::{Query, State};
 use quorate_admin::governance::policies::ListedPolicy;
-use quorate_admin::governance::{OversizedProposal, Powers, ProposalReport, Review, fetch_all};
+use quorate_admin::governance::{
+    Consequences, OversizedProposal, Powers, ProposalReport, Review, fetch_all,
+};
 use quorate_client::Client;
 use quorate_client::internal::current_epoch;
 use quorate_core::name::Name;
@@ -39,11 +41,26 @@ struct Fetched {
 pub(super) struct Proposals {
     threshold: u16,
     admins: Vec<Name>,
-    powers: Vec<String>,
+    powers: PowersTable,
     warnings: Vec<String>,
     policies: Vec<[String; 2]>,
     proposals: Vec<ProposalHeader>,
     too_large: Vec<OversizedProposal>,
+}
+
+/// Who has which power, as the command line shows it.
+#[derive(Serialize)]
+struct PowersTable {
+    titles: [&'static str; 3],
+    rows: Vec<[String; 3]>,
+    notes: Vec<String>,
+}
+
+impl PowersTable {
+    fn of(consequences: &Consequences) -> PowersTable {
+        let rows = consequences.rows();
+        PowersTable { titles: Consequences::COLUMNS, rows, notes: consequences.notes() }
+    }
 }
 
 #[derive(Serialize)]
@@ -67,7 +84,7 @@ pub(super) struct OneProposal {
 pub(super) struct ProposalDetails {
     diffs: Vec<Diff>,
     warnings: Vec<String>,
-    afterwards: Vec<String>,
+    afterwards: Option<PowersTable>,
     /// What has become of it. None while it only waits for approvals.
     outcome: Option<String>,
     approve_command: String,
@@ -103,7 +120,7 @@ pub(super) async fn list_proposals(
     Ok(Json(Proposals {
         threshold: fetched.admins.needed,
         admins: fetched.admins.names.to_vec(),
-        powers: consequences.lines(),
+        powers: PowersTable::of(&consequences),
         warnings: consequences.warnings,
         policies: fetched.powers.policies().map(|policy| ListedPolicy::new(policy).text).collect(),
         proposals: headers.collect(),
@@ -139,7 +156,7 @@ pub(super) async fn get_proposal(
         Review::new(signed.clone(), Some(status.clone()), cluster, Some(&fetched.powers));
     Ok(Json(ProposalDetails {
         diffs: signed.proposal.changes.iter().map(describe_change).collect(),
-        afterwards: report.consequences.iter().flat_map(|after| after.lines()).collect(),
+        afterwards: report.consequences.as_ref().map(PowersTable::of),
         outcome: (*status != ProposalStatus::Open).then(|| report.outcome()),
         approve_command: report.approve_command(),
         warnings: report.warnings,

@@ -40,9 +40,13 @@ pub fn right(Right { keys, read, write }: &Right) -> String {
     }
 }
 
-/// What a client may do: `may read all keys, no rate limit, no quota`. Rights to write come last, where a long
-/// list cannot push them out of sight.
+/// What a client may do: `may read all keys, no rate limit, no quota`.
 pub fn rights(granted: &Rights) -> String {
+    each_right(granted).join(", ")
+}
+
+/// Each right and limit of a client. Rights to write come last, where a long list cannot push them out of sight.
+pub fn each_right(granted: &Rights) -> Vec<String> {
     let Rights { keys, max_rate, max_bytes } = granted;
     let (writes, reads): (Vec<&Right>, Vec<&Right>) = keys.iter().partition(|keys| keys.write);
     let mut parts =
@@ -56,7 +60,7 @@ pub fn rights(granted: &Rights) -> String {
         None if granted.use_party_quota() => "shares its party's quota".into(),
         None => "no quota".into(),
     });
-    parts.join(", ")
+    parts
 }
 
 /// A policy: `write-once`, `owned` or `consent of 2 of acme, bolt, cora`.

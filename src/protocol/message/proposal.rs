@@ -18,8 +18,11 @@ use quorate_core::wire::{self, Blob, List};
 use quorate_state::{Owner, Policy, Rights};
 use std::fmt;
 
-/// Maximum changes in a proposal.
+/// Maximum changes in a proposal, besides changes of rights. Each may bring signatures that all replicas verify.
 pub const MAX_CHANGES: usize = 4;
+
+/// Maximum changes of rights in a proposal. A policy can come with the rights for all parties that it names.
+pub const MAX_RIGHTS_CHANGES: usize = MAX_ADMINS;
 
 /// The proposals that the state keeps for each proposer (GV-3).
 pub const KEPT_PROPOSALS: u64 = 16;
@@ -147,6 +150,14 @@ pub struct ChangeProposal {
 }
 
 impl ChangeProposal {
+    /// Whether it exceeds [`MAX_CHANGES`] or [`MAX_RIGHTS_CHANGES`].
+    pub fn has_too_many_changes(&self) -> bool {
+        let changes_rights =
+            |change: &&Change| matches!(change, Change::Client(ClientChange::SetRights { .. }));
+        let of_rights = self.changes.iter().filter(changes_rights).count();
+        of_rights > MAX_RIGHTS_CHANGES || self.changes.len() - of_rights > MAX_CHANGES
+    }
+
     /// The digest that votes sign.
     pub fn digest(&self) -> Digest {
         Digest::of_parts(&[b"quorate1 propose", &wire::encode(self)])
@@ -260,7 +271,7 @@ impl SignedProposal {
     pub fn checks(&self, cluster: &ClusterId) -> Result<Vec<Check>, Reject> {
         let SignedProposal { proposal, votes } = self;
         let ChangeProposal { id, admins, changes, .. } = proposal;
-        if admins.keys.len() > MAX_ADMINS || changes.len() > MAX_CHANGES {
+        if admins.keys.len() > MAX_ADMINS || proposal.has_too_many_changes() {
             return Err(Reject::TooLarge);
         }
         let is_well_formed = !changes.is_empty()

@@ -373,6 +373,49 @@ fn published_request_cannot_be_used_for_another_name_or_owner() {
     assert_eq!(solo.verifier.request(request).err(), Some(Reject::BadSignature));
 }
 
+/// GV-2
+#[test]
+fn proposal_changes_the_rights_of_many_clients_but_makes_few_other_changes() {
+    let mut solo = consortium();
+    let mut judge = |of_rights: usize, others: usize| {
+        let mut changes = vec![set_rights(&solo, 3, rights("p/")); of_rights];
+        changes.extend(vec![Change::SetNeeded(3); others]);
+        let proposal = write(&mut solo, "dune", changes);
+        let command = signed(&solo, &proposal, Verdict::Approve, &[&admin_key("dune")]);
+        let request = solo.request(1, 1, 0, &[&command.to_operation()]);
+        solo.verifier.request(request).err()
+    };
+    assert_eq!(judge(16, 4), None);
+    assert_eq!(judge(17, 0), Some(Reject::TooLarge));
+    assert_eq!(judge(0, 5), Some(Reject::TooLarge));
+}
+
+/// Rights without their policy would let one party write alone.
+#[test]
+fn rights_that_come_with_a_policy_are_granted_only_together_with_it() {
+    let mut solo = consortium();
+    let rights_of_all = |solo: &Solo| {
+        [1, 2, 3]
+            .map(|id| solo.replica().state().client(ClientId(id)).expect("a client").rights.clone())
+    };
+    let before = rights_of_all(&solo);
+    let mut changes = Vec::from([1, 2, 3].map(|client| set_rights(&solo, client, rights("p/"))));
+    for prefix in ["p/", "q/"] {
+        changes.push(Change::SetPolicy {
+            prefix: prefix.into(),
+            from: None,
+            to: Some(Policy::Owned),
+        });
+    }
+    execute(&mut solo, &KvOperation::put(b"p/squatted", b""));
+    assert_eq!(pass(&mut solo, HONEST, changes.clone()), Err(PolicyRefusal::NotEmpty.into()));
+    assert_eq!(rights_of_all(&solo), before);
+
+    execute(&mut solo, &KvOperation::delete(b"p/squatted"));
+    assert_eq!(pass(&mut solo, HONEST, changes), Ok(()));
+    assert_eq!(rights_of_all(&solo), [rights("p/"), rights("p/"), rights("p/")]);
+}
+
 #[test]
 fn owner_rotates_and_revokes_alone_but_grants_nothing_alone() {
     let mut solo = consortium();

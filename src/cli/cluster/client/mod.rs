@@ -4,7 +4,7 @@ mod keys;
 mod list;
 
 use super::proposing::{Proposing, with_carrier};
-use super::rights::RightsArgs;
+use super::rights::{RightsArgs, RightsEdit};
 use crate::Failure;
 use crate::globals::Globals;
 use clap::{Subcommand, ValueEnum};
@@ -72,16 +72,18 @@ pub enum Command {
         #[command(flatten)]
         proposing: Proposing,
     },
-    /// Propose to replace all rights and limits of a client
+    /// Propose to change the rights or limits of a client
     ///
-    /// The new rights take effect with the client's next operation.
+    /// --add, --remove, --max-rate and --max-bytes change only what they name. --allow replaces all rights, and
+    /// removes the limits that you do not repeat. The new rights take effect with the client's next operation.
     #[command(after_help = "Examples:
+  quorate client rights billing --add rw:invoices/ --admin-key keys/admin.key
   quorate client rights billing --allow r: --max-rate 100 --admin-key keys/admin.key")]
     Rights {
         /// Name of the client
         name: Name,
         #[command(flatten)]
-        rights: RightsArgs,
+        rights: RightsEdit,
         #[command(flatten)]
         proposing: Proposing,
     },
@@ -132,7 +134,8 @@ impl Command {
             }
             Command::Revoke { name, proposing } => revoke(globals, name, proposing),
             Command::Rights { name, rights, proposing } => {
-                let (to, (_, record)) = (rights.rights()?, find(globals, &name)?);
+                let (_, record) = find(globals, &name)?;
+                let to = rights.apply_to(&record.rights)?;
                 let change = ClientChange::SetRights { name, from: record.rights, to };
                 proposing.run(globals, |planner| planner.change_client(change))
             }

@@ -1,6 +1,7 @@
 //! Says who has which power in a cluster: for its founders, for the approvers of a proposal, and in the console.
 
 use super::{QueryError, queries, warnings};
+use comfy_table::{Table, presets::NOTHING};
 use quorate_client::Client;
 use quorate_config::ClusterFile;
 use quorate_core::name::Name;
@@ -291,25 +292,33 @@ pub(super) fn writes_outside(owner: &Owner, rights: &Rights) -> bool {
 }
 
 impl Consequences {
-    /// The facts without the warnings, one line each.
-    pub fn lines(&self) -> Vec<String> {
-        let replicas = self.replicas.iter().map(|it| format!("{} {}", it.owner, it.count));
-        let unlimited = self.outside_writers.iter().filter(|writer| !writer.has_quota);
+    /// The columns of [`Consequences::rows`].
+    pub const COLUMNS: [&str; 3] = ["Party", "Replicas", "Clients that write outside its prefix"];
+
+    /// One row for each owner of a replica, or of a client that may write outside its party's prefix.
+    pub fn rows(&self) -> Vec<[String; 3]> {
+        let mut counts =
+            BTreeMap::from_iter(self.outside_writers.iter().map(|writer| (&writer.owner, 0)));
+        counts.extend(self.replicas.iter().map(|owned| (&owned.owner, owned.count)));
+        let row = |(owner, count): (&String, usize)| {
+            let clients = self.outside_writers.iter().filter(|writer| writer.owner == *owner);
+            [owner.clone(), count.to_string(), name_clients(clients.collect())]
+        };
+        counts.into_iter().map(row).collect()
+    }
+
+    /// The facts that hold for all parties, one sentence each.
+    pub fn notes(&self) -> Vec<String> {
+        let replicas: usize = self.replicas.iter().map(|owned| owned.count).sum();
         let condition =
             if self.has_admissions { ", once all admitted replicas have joined" } else { "" };
         vec![
             format!(
-                "replicas: {}; {} may be faulty{condition}",
-                Vec::from_iter(replicas).join(", "),
+                "{} of the {replicas} replicas may be faulty{condition}.",
                 self.tolerated_faults
             ),
             format!(
-                "may write outside their party's prefix: {}",
-                name_clients(self.outside_writers.iter())
-            ),
-            format!("have no quota, and can fill the store: {}", name_clients(unlimited)),
-            format!(
-                "all other clients of a party share {}, of the store's {}",
+                "A party's quota is {} of the store's {}.",
                 Size(self.party_quota_bytes),
                 Size(self.store_bytes)
             ),
@@ -317,10 +326,16 @@ impl Consequences {
     }
 }
 
-fn name_clients<'a>(clients: impl Iterator<Item = &'a OutsideWriter>) -> String {
-    let names = Vec::from_iter(clients.map(|it| format!("{} (of {})", it.client, it.owner)));
+fn name_clients(mut clients: Vec<&OutsideWriter>) -> String {
+    // Those without a quota come first, so that others cannot push them out of the list.
+    clients.sort_by_key(|writer| writer.has_quota);
+    let name = |writer: &&OutsideWriter| {
+        let remark = if writer.has_quota { "" } else { " (no quota: can fill the store)" };
+        format!("{}{remark}", writer.client)
+    };
+    let names = Vec::from_iter(clients.iter().map(name));
     match names.split_at_checked(MAX_NAMED) {
-        _ if names.is_empty() => "no clients".into(),
+        _ if names.is_empty() => "-".into(),
         Some((first, rest)) if !rest.is_empty() => {
             format!("{}, and {} more: see 'quorate client list'", first.join(", "), rest.len())
         }
@@ -330,7 +345,12 @@ fn name_clients<'a>(clients: impl Iterator<Item = &'a OutsideWriter>) -> String 
 
 impl fmt::Display for Consequences {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.lines().iter().try_for_each(|line| writeln!(out, "  {line}"))
+        let mut table = Table::new();
+        table.load_style(NOTHING).set_header(Consequences::COLUMNS.map(str::to_uppercase));
+        table.add_rows(self.rows());
+        // The table has a margin of its own.
+        table.trim_fmt().lines().try_for_each(|row| writeln!(out, " {row}"))?;
+        self.notes().iter().try_for_each(|note| writeln!(out, "  {note}"))
     }
 }
 
@@ -379,8 +399,10 @@ mod tests {
             basis: Basis { position: 0, chain: Digest::default() },
             changes: vec![Change::RemoveAdmin(name("echo"))].into(),
         };
-        let lines = before.after(&removal).consequences().lines();
-        let expected = "replicas: acme 1, bolt 1, cora 2, dune 1, fern 1; 1 may be faulty";
-        assert!(lines[0].starts_with(expected), "{lines:?}");
+        let consequences = before.after(&removal).consequences();
+        let counts =
+            consequences.rows().into_iter().map(|[party, count, _]| format!("{party} {count}"));
+        assert_eq!(Vec::from_iter(counts), ["acme 1", "bolt 1", "cora 2", "dune 1", "fern 1"]);
+        assert_eq!(consequences.tolerated_faults, 1);
     }
 }

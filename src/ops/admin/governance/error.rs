@@ -178,6 +178,13 @@ pub enum ArgumentError {
     )]
     TooManyChanges,
     #[error(
+        "the proposal is too large, because it lists all rights of each client that it changes: change \
+         the rights in separate proposals, e.g. after 'quorate policy set --no-rights'"
+    )]
+    TooLarge,
+    #[error("the client already has these rights and limits")]
+    SameRights,
+    #[error(
         "time_tolerance must be from 1s to 60s: with a lower value, replicas could reject every batch"
     )]
     TimeTolerance,

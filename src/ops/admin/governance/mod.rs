@@ -19,6 +19,7 @@ mod proposer;
 mod queries;
 mod report;
 mod review;
+pub mod rights;
 mod ssh;
 mod warnings;
 

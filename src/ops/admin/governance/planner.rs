@@ -96,6 +96,9 @@ impl Planner<'_> {
         {
             self.require_proposer(owner)?;
         }
+        if matches!(&change, ClientChange::SetRights { from, to, .. } if from == to) {
+            return Err(ArgumentError::SameRights.into());
+        }
         Ok(vec![Change::Client(change)])
     }
 

@@ -6,10 +6,15 @@ use super::{
 use quorate_client::Client;
 use quorate_core::name::Name;
 use quorate_core::types::{Span, Timestamp};
-use quorate_message::proposal::{KEPT_PROPOSALS, MAX_CHANGES};
+use quorate_core::wire;
+use quorate_message::command::MAX_COMMAND_BYTES;
+use quorate_message::proposal::KEPT_PROPOSALS;
 use quorate_message::{
     Change, ChangeProposal, Command, ProposalId, Response, SignedProposal, Verdict,
 };
+
+/// Room in a command for the votes of all administrators.
+const VOTES_BYTES: usize = 2 << 10;
 
 /// The administrator who proposes a change.
 pub struct Proposer {
@@ -42,8 +47,11 @@ impl Proposer {
             basis: overview.basis,
             changes: plan(Planner { overview, file, proposer })?.into(),
         };
-        if proposal.changes.len() > MAX_CHANGES {
+        if proposal.has_too_many_changes() {
             return Err(ArgumentError::TooManyChanges.into());
+        }
+        if wire::size(&proposal) + VOTES_BYTES > MAX_COMMAND_BYTES {
+            return Err(ArgumentError::TooLarge.into());
         }
         self.require_room(carrier.client, &proposal.id).await?;
         checks::online(carrier, &proposal, self.force).await?;

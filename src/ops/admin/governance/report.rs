@@ -2,6 +2,7 @@
 //! its consequences are those for the cluster as it is now.
 
 use super::checks::admins_after;
+use super::rights::{self, RightsChange};
 use super::{Consequences, Powers, RefusedError, warnings};
 use quorate_config::ClusterFile;
 use quorate_core::name::Name;
@@ -108,7 +109,10 @@ impl ProposalReport {
         text += &format!("cluster {} ({})\n", file.name.escape_debug(), file.id().0);
         text += &format!("administrators: {}\n\n", names(&admins.names));
         let header_bytes = text.len();
-        for change in changes {
+        // All changes take effect together, so their order does not matter to the reader.
+        let of_rights = Vec::from_iter(changes.iter().filter_map(RightsChange::of));
+        let others = || changes.iter().filter(|change| RightsChange::of(change).is_none());
+        for change in others() {
             text += &format!(
                 "  {}\n",
                 change.to_string().replace("; ", "\n    ").replace(", may ", ",\n      may ")
@@ -122,6 +126,10 @@ impl ProposalReport {
             {
                 text += "    replaces its current key\n";
             }
+        }
+        if !of_rights.is_empty() {
+            text += "  change these rights of clients, and keep their others:\n";
+            text.extend(rights::table(&of_rights).lines().map(|row| format!("   {row}\n")));
         }
         let changes_admins = |change: &Change| {
             matches!(
@@ -145,7 +153,9 @@ impl ProposalReport {
         // This comes last, so that it is on the screen when the approver is asked.
         if count_rows(&text[header_bytes..]) > SCREEN_ROWS {
             text += "\nThe same changes in short:\n";
-            text.extend(changes.iter().map(|change| format!("  {}\n", shortened(change))));
+            // There may be 16 changes of rights, but only four others.
+            text.extend(of_rights.iter().map(|change| format!("  {}\n", rights_in_short(change))));
+            text.extend(others().map(|change| format!("  {}\n", shortened(change))));
         }
         text
     }
@@ -272,6 +282,17 @@ fn shortened(change: &Change) -> String {
         return text;
     }
     Vec::from_iter(text.split("; ").map(truncated)).join("\n    ")
+}
+
+/// A change of rights in one line, which begins with what gives the most power.
+fn rights_in_short(change: &RightsChange<'_>) -> String {
+    let mut added = change.added();
+    // An attacker could put harmless rights first, but a right to more keys has a shorter prefix.
+    added.sort_by_key(|right| (!right.contains("write"), right.len()));
+    let removed = change.removed().len();
+    let counts = format!("remove {removed}, add {}", added.len());
+    let line = format!("change the rights of client {}: {counts}", change.client);
+    if added.is_empty() { line } else { truncated(&format!("{line}: {}", added.join(", "))) }
 }
 
 fn truncated(line: &str) -> String {

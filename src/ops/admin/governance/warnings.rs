@@ -6,7 +6,7 @@ use quorate_core::name::Name;
 use quorate_core::wire::Blob;
 use quorate_message::describe::{self, quote};
 use quorate_message::{Change, ChangeProposal, ClientChange};
-use quorate_state::{KeyRange, Owner, Policy, Rights};
+use quorate_state::{KeyRange, Owner, Policy, Right, Rights};
 
 /// Maximum characters of a prefix in a warning. Long warnings would scroll the others out of sight.
 const MAX_PREFIX_CHARACTERS: usize = 48;
@@ -31,8 +31,8 @@ pub(super) fn of(
         Change::Client(ClientChange::Add { request, rights }) => {
             rights_warnings(&request.name, Some(&request.owner), rights)
         }
-        Change::Client(ClientChange::SetRights { name, to, .. }) => {
-            rights_warnings(name, owner_of(name).as_ref(), to)
+        Change::Client(ClientChange::SetRights { name, from, to }) => {
+            rights_warnings(name, owner_of(name).as_ref(), &new_power(from, to, proposal))
         }
         Change::SetPolicy { prefix, from, to } => {
             let mut warnings = Vec::new();
@@ -47,6 +47,25 @@ pub(super) fn of(
         _ => Vec::new(),
     };
     proposal.changes.iter().flat_map(of_change).collect()
+}
+
+/// The part of new rights that gives a client power. A warning with every ordinary change would teach approvers to
+/// ignore warnings. So this leaves out the rights that it had before, and those under a consent policy of the same
+/// proposal, which has warnings of its own.
+fn new_power(from: &Rights, to: &Rights, proposal: &ChangeProposal) -> Rights {
+    // Whether such a client can fill the store also depends on its quota, which may be all that changes.
+    if to.are_unlimited() {
+        return to.clone();
+    }
+    let needs_consent = |right: &Right| {
+        proposal.changes.iter().any(|change| {
+            matches!(change, Change::SetPolicy { prefix, to: Some(Policy::Consent { .. }), .. }
+                if right.keys == KeyRange::prefix(prefix))
+        })
+    };
+    let mut gained = to.clone();
+    gained.keys.0.retain(|right| !from.keys.contains(right) && !needs_consent(right));
+    gained
 }
 
 /// Points out dangerous rights of a client.

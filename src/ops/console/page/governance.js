@@ -86,11 +86,15 @@ function rules({ threshold, admins, powers, warnings }) {
   return card('Administrators', 'verified',
     h('p', 'A change of the cluster needs the approval of ', h('strong', `${threshold} of ${plural(admins.length, 'administrator')}`), '.'),
     h('div.row', admins.map((name) => h('span.chip', name))),
-    lines(powers),
+    powersTable('Parties', powers),
     warnings.map((text) => notice('warn', 'Warning:', text)));
 }
 
-const lines = (all) => h('ul.list', all.map((text) => h('li', text)));
+function powersTable(title, { titles, rows, notes }) {
+  return h('div.stack',
+    table(title, columns(...titles), rows.map((cells) => h('tr', cells.map((cell) => h('td', cell))))),
+    h('p.muted', notes.join(' ')));
+}
 
 function policies({ policies: all }) {
   return card('Policies', 'verified', all.length === 0
@@ -197,7 +201,7 @@ function entryDetails(entry, view) {
   const { details, error } = view.selected;
   if (error) return notice('bad', 'Cannot read the diff.', error);
   if (!details) return loading('Reading the diff…');
-  const { diffs, warnings = [], afterwards = [], outcome } = details;
+  const { diffs, warnings = [], afterwards, outcome } = details;
   const isIncomplete = diffs.some((each) => each.omitted_lines > 0);
   return h('div.stack',
     entry.note && h('p.muted', entry.note),
@@ -205,7 +209,7 @@ function entryDetails(entry, view) {
     warnings.map((text) => notice('warn', 'Warning:', text)),
     isIncomplete && notice('warn', 'This diff is incomplete.', `Read all of it with '${entry.showCommand}' before you approve.`),
     h('div.parts', h('div.stack', diffs.map(diff)), votes(entry)),
-    afterwards.length > 0 && [h('h3', 'If it is executed now'), lines(afterwards)],
+    afterwards && [h('h3', 'If it is executed now'), powersTable('Parties afterwards', afterwards)],
     entry.isOpen && copyable(details.approve_command ?? entry.approveCommand, view));
 }
 

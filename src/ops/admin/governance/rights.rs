@@ -1,0 +1,108 @@
+//! Changes of a client's rights: what an approver needs to see of one, and how to add or remove a single right.
+//!
+//! A proposal names all rights from before and after the change (GV-2). People think of the difference.
+
+use comfy_table::{Table, presets::NOTHING};
+use quorate_core::name::Name;
+use quorate_message::{Change, ClientChange, describe};
+use quorate_state::{Right, Rights, Touched};
+
+/// The rights with one more. They stay the same if they allow all of it already.
+pub fn with_right(rights: &Rights, right: Right) -> Rights {
+    let mut rights = rights.clone();
+    let allows = |is_written| rights.allow(&Touched { keys: right.keys.clone(), is_written });
+    let is_new = right.read && !allows(false) || right.write && !allows(true);
+    if is_new {
+        rights.keys.0.push(right);
+    }
+    rights
+}
+
+/// The rights without one of their entries. None if they do not list exactly this one.
+pub fn without_right(rights: &Rights, right: &Right) -> Option<Rights> {
+    let mut rest = rights.clone();
+    rest.keys.0.retain(|listed| listed != right);
+    (rest != *rights).then_some(rest)
+}
+
+/// The change of one client's rights.
+pub struct RightsChange<'a> {
+    pub client: &'a Name,
+    pub from: &'a Rights,
+    pub to: &'a Rights,
+}
+
+impl<'a> RightsChange<'a> {
+    /// None for any other kind of change.
+    pub fn of(change: &'a Change) -> Option<RightsChange<'a>> {
+        let Change::Client(ClientChange::SetRights { name, from, to }) = change else {
+            return None;
+        };
+        Some(RightsChange { client: name, from, to })
+    }
+
+    /// The rights and limits that end.
+    pub fn removed(&self) -> Vec<String> {
+        only_in(self.from, self.to)
+    }
+
+    /// The rights and limits that begin.
+    pub fn added(&self) -> Vec<String> {
+        only_in(self.to, self.from)
+    }
+}
+
+fn only_in(rights: &Rights, other: &Rights) -> Vec<String> {
+    let others = describe::each_right(other);
+    let mut all = describe::each_right(rights);
+    all.retain(|right| !others.contains(right));
+    all
+}
+
+/// One row for each right or limit that ends or begins. What a client gets comes after what it loses, so that a
+/// long list cannot push it out of sight.
+pub(super) fn table(changes: &[RightsChange<'_>]) -> String {
+    let mut table = Table::new();
+    table.load_style(NOTHING).set_header(["CLIENT", "CHANGE", "RIGHT OR LIMIT"]);
+    for change in changes {
+        let client = change.client.as_str();
+        let removed = change.removed();
+        let added = change.added();
+        table.add_rows(removed.iter().map(|right| [client, "remove", right]));
+        table.add_rows(added.iter().map(|right| [client, "add", right]));
+        if removed.is_empty() && added.is_empty() {
+            table.add_row([client, "none"]);
+        }
+    }
+    table.trim_fmt()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_config::Grant;
+
+    fn rights(grants: &str) -> Rights {
+        Grant::rights(&Vec::from_iter(grants.split(' ').map(|text| text.parse().expect("a right"))))
+    }
+
+    fn right(grant: &str) -> Right {
+        rights(grant).keys[0].clone()
+    }
+
+    #[test]
+    fn right_is_added_unless_the_others_cover_it() {
+        let held = Rights { max_rate: Some(5), ..rights("r: w:a/") };
+        assert_eq!(with_right(&held, right("rw:a/b/")), held);
+        let expected = Rights { max_rate: Some(5), ..rights("r: w:a/ rw:b/") };
+        assert_eq!(with_right(&held, right("rw:b/")), expected);
+    }
+
+    #[test]
+    fn difference_includes_the_quota_that_all_rights_lift() {
+        let client = "acme".parse().expect("a name");
+        let change = RightsChange { client: &client, from: &rights("r:"), to: &rights("r: rw:") };
+        assert_eq!(change.removed(), ["shares its party's quota"]);
+        assert_eq!(change.added(), ["may read and write all keys", "no quota"]);
+    }
+}
