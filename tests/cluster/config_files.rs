@@ -309,7 +309,7 @@ fn is_entry(line: &str) -> bool {
 
 #[test]
 fn examples_equal_the_output_of_init() {
-    let examples = Path::new(env!("CARGO_MANIFEST_DIR")).join("config");
+    let examples = Path::new(env!("CARGO_MANIFEST_DIR")).join("config/examples");
     let text = fs::read_to_string(examples.join("cluster.toml")).expect("an example");
     let cluster = ClusterFile::load(&examples.join("cluster.toml")).expect("a good example");
     assert_eq!(text, template::cluster(&cluster));
@@ -320,7 +320,7 @@ fn examples_equal_the_output_of_init() {
 /// An operator may start from the examples and replace their public keys by own ones.
 #[test]
 fn examples_load_with_new_keys() {
-    let examples = Path::new(env!("CARGO_MANIFEST_DIR")).join("config");
+    let examples = Path::new(env!("CARGO_MANIFEST_DIR")).join("config/examples");
     let directory = tempfile::tempdir().expect("a directory");
     let mut text = fs::read_to_string(examples.join("cluster.toml")).expect("an example");
     let cluster = ClusterFile::load(&examples.join("cluster.toml")).expect("a good example");

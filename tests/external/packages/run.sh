@@ -75,8 +75,8 @@ unavailable() {
 }
 
 lint() {
-    local unit version chart=(config/helm/quorate --set-file cluster=config/cluster.toml
-        --set-string "clusterId=$(sed -n 's/^cluster_id = "\(.*\)"/\1/p' config/replica-0.toml)"
+    local unit version chart=(config/helm/quorate --set-file cluster=config/examples/cluster.toml
+        --set-string "clusterId=$(sed -n 's/^cluster_id = "\(.*\)"/\1/p' config/examples/replica-0.toml)"
         --set "image.repository=quorate,replica.id=0,replica.secret=keys")
     promtool check config config/prometheus/prometheus.yml
     promtool test rules config/prometheus/alerts.test.yml
