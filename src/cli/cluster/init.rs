@@ -6,6 +6,7 @@ use clap::Args;
 use quorate_admin::founding::SetupError;
 use quorate_config::paths::CONFIG;
 use quorate_config::{ClusterFile, InitOptions, Layout, Ports};
+use quorate_core::name::Name;
 use quorate_core::types::{Committee, Digest};
 use quorate_message::parameters::Assignment;
 use quorate_message::{Parameters, version};
@@ -20,6 +21,7 @@ use std::slice;
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate init --dir demo
+  quorate init --dir demo --parties acme,bolt,cora,dune
   quorate init --dir demo --replicas 7 --clients 20 --name payments
   quorate init --dir demo --host 10.0.0.5 --base-port 9000")]
 pub struct Init {
@@ -30,6 +32,10 @@ pub struct Init {
     name: String,
     #[command(flatten)]
     trial: Trial,
+    /// Found the cluster from these parties. Each gets a replica, an admin key, and a client that may write only
+    /// under the party's name
+    #[arg(long, value_name = "NAME,...", value_delimiter = ',', conflicts_with = "replicas")]
+    parties: Vec<Name>,
     /// Succeed without a change if the directory already has a trial cluster, e.g. in a container that starts again
     #[arg(long)]
     if_missing: bool,
@@ -63,10 +69,9 @@ pub struct Trial {
     #[arg(long, value_name = "N", default_value_t = 4,
           value_parser = clap::value_parser!(u16).range(4..=100))]
     replicas: u16,
-    /// Number of clients
-    #[arg(long, value_name = "N", default_value_t = 2,
-          value_parser = clap::value_parser!(u32).range(0..=100_000))]
-    clients: u32,
+    /// Number of clients with all rights [default: 2, or none in a cluster of parties]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=100_000))]
+    clients: Option<u32>,
     /// Host name or address of all replicas
     #[arg(long, default_value = "127.0.0.1")]
     host: String,
@@ -89,7 +94,11 @@ impl Init {
             let text = format!("Kept cluster {} in {}.\n", cluster.short(), self.new.dir.display());
             return globals.output().print(&text, &CreatedTrial { cluster });
         }
-        let options = self.trial.options(&self.new, &self.name);
+        let mut options = self.trial.options(&self.new, &self.name);
+        if !self.parties.is_empty() {
+            options.clients = self.trial.clients.unwrap_or(0);
+            options = options.with_parties(&self.parties).map_err(SetupError::Founding)?;
+        }
         let layout = quorate_config::init(&options).map_err(SetupError::Init)?;
         let text = describe_trial(&options, &layout, first_request);
         globals.output().print(&text, &CreatedTrial { cluster: layout.id.0 })
@@ -109,7 +118,7 @@ impl Trial {
             directory: new.dir.clone(),
             name: name.into(),
             replicas: self.replicas,
-            clients: self.clients,
+            clients: self.clients.unwrap_or(InitOptions::default().clients),
             host: self.host.clone(),
             ports: Ports::From(self.base_port),
             parameters: Parameters::default().with(&new.set),
@@ -119,12 +128,15 @@ impl Trial {
 }
 
 pub fn describe_trial(
-    InitOptions { name, replicas, clients, .. }: &InitOptions,
+    InitOptions { name, replicas, clients: unlimited, parties, .. }: &InitOptions,
     layout: &Layout,
     (command, arguments): (&str, &str),
 ) -> String {
     let faults = Committee::new(*replicas).expect("clap checked the range").faults();
-    let (binary, id, dir) = (binary_name(), layout.id.0.short(), layout.directory.display());
+    let binary = binary_name();
+    let id = layout.id.0.short();
+    let dir = layout.directory.display();
+    let clients = layout.clients.len();
     let mut text = format!(
         "Created cluster {id} ({name}): {replicas} replicas, tolerates {faults} faulty, {clients} clients.\n\n\
          Next steps:\n  {binary} config check {dir}/config/*.toml\n"
@@ -133,6 +145,13 @@ pub fn describe_trial(
         text += &format!("  {binary} node --config {}\n", replica.display());
     }
     if let Some(client) = layout.clients.first() {
+        // The first client of a party may write only under the party's name.
+        let arguments = match (parties.first(), arguments.strip_prefix(' ')) {
+            (Some((party, _)), Some(rest)) if *unlimited == 0 && command == "put" => {
+                format!(" {party}/{rest}")
+            }
+            _ => arguments.to_owned(),
+        };
         text += &format!("  {binary} {command} --config {}{arguments}\n", client.display());
     }
     text + "\nThis machine has all private keys, so use this cluster only for trials. For production,\n\

@@ -37,7 +37,7 @@ pub enum FoundingError {
     )]
     Count(usize),
     /// Two parties have the same name.
-    #[error("two parties have the name {0}: pass each file once, or let one choose another name")]
+    #[error("two parties have the name {0}: name each party once, or let one choose another name")]
     SameName(Name),
     /// Two parties have the same address.
     #[error("{0} and {1} have the same address, {2}: each replica needs its own")]
@@ -223,18 +223,13 @@ pub fn publish(directory: &Path, file: &ClusterFile) -> Result<PathBuf, Founding
 /// The rules that both [`assemble`] and [`join`] check: a party does not trust the one that ran [`assemble`].
 fn check_founders(cluster: &str, founders: &[Founder]) -> Result<Committee, FoundingError> {
     cluster.parse::<Name>()?;
-    let (mut names, mut addresses, mut keys) = (BTreeSet::new(), BTreeMap::new(), BTreeMap::new());
+    let names = Vec::from_iter(founders.iter().map(|founder| founder.name().clone()));
+    let committee = check_names(&names)?;
+    let mut addresses = BTreeMap::new();
+    let mut keys = BTreeMap::new();
     for founder in founders {
-        let (name, address) = (founder.name(), &founder.replica.address);
-        // Output uses these for replicas without a name, and for no approval at all.
-        if name.as_str() == "nobody" || name.as_str().starts_with("replica-") {
-            return Err(FoundingError::Option(format!(
-                "the name {name} is reserved: choose another"
-            )));
-        }
-        if !names.insert(name) {
-            return Err(FoundingError::SameName(name.clone()));
-        }
+        let name = founder.name();
+        let address = &founder.replica.address;
         if let Some(other) = addresses.insert(canonical_address(address), name) {
             return Err(FoundingError::SameAddress(other.clone(), name.clone(), address.clone()));
         }
@@ -244,8 +239,25 @@ fn check_founders(cluster: &str, founders: &[Founder]) -> Result<Committee, Foun
             }
         }
     }
-    let count = u16::try_from(founders.len()).ok().filter(|_| founders.len() <= MAX_ADMINS);
-    count.and_then(Committee::new).ok_or(FoundingError::Count(founders.len()))
+    Ok(committee)
+}
+
+/// Requires the right number of parties, each with a name of its own.
+pub(super) fn check_names(names: &[Name]) -> Result<Committee, FoundingError> {
+    let mut seen = BTreeSet::new();
+    for name in names {
+        // Output uses these for replicas without a name, and for no approval at all.
+        if name.as_str() == "nobody" || name.as_str().starts_with("replica-") {
+            return Err(FoundingError::Option(format!(
+                "the name {name} is reserved: choose another"
+            )));
+        }
+        if !seen.insert(name) {
+            return Err(FoundingError::SameName(name.clone()));
+        }
+    }
+    let count = u16::try_from(names.len()).ok().filter(|_| names.len() <= MAX_ADMINS);
+    count.and_then(Committee::new).ok_or(FoundingError::Count(names.len()))
 }
 
 /// The parties of a cluster file. None if it has an entry that belongs to no party.

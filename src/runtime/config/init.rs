@@ -1,11 +1,13 @@
 //! Writes the files of a trial cluster, and of later replicas and clients, with new keys.
 
 use super::cluster::{ClientEntry, ReplicaEntry};
+use super::founding::{FoundingError, check_names};
+use super::party::default_grants;
 use super::paths::{CONFIG, KEYS, paths};
 use super::{ClusterFile, ConfigError, Grant, KeyError, keys, template};
 use quorate_core::crypto::{ClusterId, PublicKey, SecretKey};
 use quorate_core::name::Name;
-use quorate_core::types::{MAX_REPLICAS, MIN_REPLICAS, ReplicaId};
+use quorate_core::types::{Committee, MAX_REPLICAS, MIN_REPLICAS, ReplicaId};
 use quorate_durable::{self as durable, Access};
 use quorate_message::address::is_host;
 use quorate_message::origin::ClientConflict;
@@ -24,10 +26,12 @@ pub struct InitOptions {
     pub name: String,
     /// Number of replicas.
     pub replicas: u16,
-    /// Number of clients.
+    /// Number of clients with all rights.
     pub clients: u32,
     /// Number of administrators. More than half of them must approve a change.
     pub admins: u16,
+    /// The parties, with the rights of their own clients; see [`InitOptions::with_parties`].
+    pub parties: Vec<(Name, Vec<Grant>)>,
     /// Host of all replicas. Their addresses may be changed later.
     pub host: String,
     /// Ports of the replicas.
@@ -62,6 +66,7 @@ impl Default for InitOptions {
             replicas: MIN_REPLICAS,
             clients: 2,
             admins: 1,
+            parties: Vec::new(),
             host: "127.0.0.1".to_string(),
             ports: Ports::From(7100),
             parameters: Parameters::default(),
@@ -83,7 +88,7 @@ pub struct Layout {
     pub cluster: PathBuf,
     /// Path of each replica's file.
     pub replicas: Vec<PathBuf>,
-    /// Path of each client's file.
+    /// Path of each client's file: first those with all rights, then those of the parties.
     pub clients: Vec<PathBuf>,
     /// Path of each administrator's private key.
     pub admins: Vec<PathBuf>,
@@ -147,17 +152,17 @@ pub enum InitError {
 }
 
 /// The new keys of a replica or client, and the stem of its file names.
-struct NewParty {
+struct NewKeys {
     stem: String,
     key: SecretKey,
     tls_key: SecretKey,
 }
 
-impl NewParty {
-    fn new(stem: String) -> Result<NewParty, InitError> {
+impl NewKeys {
+    fn new(stem: String) -> Result<NewKeys, InitError> {
         let key = keys::generate().map_err(InitError::Randomness)?;
         let tls_key = keys::generate().map_err(InitError::Randomness)?;
-        Ok(NewParty { stem, key, tls_key })
+        Ok(NewKeys { stem, key, tls_key })
     }
 
     fn public(&self) -> (PublicKey, PublicKey) {
@@ -181,31 +186,25 @@ impl NewParty {
 /// Makes new keys, and writes the files of a cluster, its replicas and its clients. Writes nothing
 /// if one of the files exists, or if the options are invalid.
 pub fn init(options: &InitOptions) -> Result<Layout, InitError> {
-    init_with(options, |_| ())
-}
-
-/// Like [`init`], but `edit` may first change the names, which the cluster id covers.
-pub fn init_with(
-    options: &InitOptions,
-    edit: impl FnOnce(&mut ClusterFile),
-) -> Result<Layout, InitError> {
     if !is_host(&options.host) {
         return Err(InitError::Host(options.host.clone()));
     }
     let ports = options.all_ports()?;
-    let replicas = (0..options.replicas).map(|id| NewParty::new(format!("replica-{id}")));
-    let replicas: Vec<NewParty> = replicas.collect::<Result<_, _>>()?;
-    let clients = (0..options.clients).map(|id| NewParty::new(format!("client-{id}")));
-    let clients: Vec<NewParty> = clients.collect::<Result<_, _>>()?;
+    let replicas = (0..options.replicas).map(|id| NewKeys::new(format!("replica-{id}")));
+    let replicas: Vec<NewKeys> = replicas.collect::<Result<_, _>>()?;
+    let client_labels = (0..options.clients).map(|id| id.to_string()).chain(options.party_labels());
+    let clients = client_labels.map(|label| NewKeys::new(format!("client-{label}")));
+    let clients: Vec<NewKeys> = clients.collect::<Result<_, _>>()?;
 
     let admins = (0..options.admins).map(|_| keys::generate().map_err(InitError::Randomness));
     let admins: Vec<SecretKey> = admins.collect::<Result<_, _>>()?;
-    let admin_path = |id: u16| options.directory.join(KEYS).join(format!("admin-{id}.key"));
+    let admin_path = |id: u16| {
+        let label = options.party_labels().nth(id.into()).unwrap_or_else(|| id.to_string());
+        options.directory.join(KEYS).join(format!("admin-{label}.key"))
+    };
 
     let cluster = options.directory.join(CONFIG).join("cluster.toml");
-    let mut file = options.listing(&replicas, &clients, &admins, &ports);
-    edit(&mut file);
-    let text = file.to_text();
+    let text = options.listing(&replicas, &clients, &admins, &ports).to_text();
     let parsed = ClusterFile::parse(&cluster, &text)?;
     if options.origin.is_some() {
         parsed.genesis().clients_at_start(&options.restored_clients, options.has_policies)?;
@@ -304,6 +303,31 @@ pub(super) fn require_free_number(
 }
 
 impl InitOptions {
+    /// Founds the cluster from parties, as `quorate party assemble` does. Each has one replica, an admin key, and a
+    /// client that writes under the party's name. A quorum of them must approve a change.
+    pub fn with_parties(self, names: &[Name]) -> Result<InitOptions, FoundingError> {
+        check_names(names)?;
+        let count = u16::try_from(names.len()).expect("the number was checked");
+        let parties = names.iter().map(|name| (name.clone(), default_grants(name))).collect();
+        Ok(InitOptions { replicas: count, admins: count, parties, ..self })
+    }
+
+    /// What the files of each party are named after.
+    fn party_labels(&self) -> impl Iterator<Item = String> {
+        self.parties.iter().map(|(name, _)| name.to_string())
+    }
+
+    fn list_admins(&self, secrets: &[SecretKey]) -> Admins {
+        let keys = secrets.iter().map(SecretKey::public).collect();
+        if self.parties.is_empty() {
+            let majority = if secrets.is_empty() { 0 } else { self.admins / 2 + 1 };
+            return Admins::numbered(keys, majority);
+        }
+        let quorum = Committee::new(self.replicas).map_or(0, Committee::quorum);
+        let needed = u16::try_from(quorum).expect("a quorum is no larger than the committee");
+        Admins { keys, names: self.parties.iter().map(|(name, _)| name.clone()).collect(), needed }
+    }
+
     fn all_ports(&self) -> Result<Vec<(u16, u16)>, InitError> {
         let too_few = || InitError::Ports(self.replicas);
         match &self.ports {
@@ -321,30 +345,32 @@ impl InitOptions {
 
     fn listing(
         &self,
-        replicas: &[NewParty],
-        clients: &[NewParty],
+        replicas: &[NewKeys],
+        clients: &[NewKeys],
         admins: &[SecretKey],
         ports: &[(u16, u16)],
     ) -> ClusterFile {
-        let replica = |(id, (party, (port, _))): (u16, (&NewParty, &(u16, u16)))| {
+        let replica = |(id, (party, (port, _))): (u16, (&NewKeys, &(u16, u16)))| {
             let (key, tls_key) = party.public();
-            let name = Name::numbered("replica", id);
+            let name = match self.parties.get(usize::from(id)) {
+                Some((name, _)) => name.clone(),
+                None => Name::numbered("replica", id),
+            };
             ReplicaEntry { name, address: format!("{}:{port}", self.host), key, tls_key }
         };
-        let client = |(id, party): (u32, &NewParty)| {
+        let with_all_rights =
+            (0..self.clients).map(|id| (Name::numbered("client", id), vec![Grant::everything()]));
+        let profiles = with_all_rights.chain(self.parties.iter().cloned());
+        let client = |((name, allow), party): ((Name, Vec<Grant>), &NewKeys)| {
             let (key, tls_key) = party.public();
-            let (name, allow) = (Name::numbered("client", id), vec![Grant::everything()]);
             ClientEntry { name, allow, max_rate: None, max_bytes: None, key, tls_key }
         };
         ClusterFile {
             name: self.name.clone(),
             parameters: self.parameters,
-            admins: Admins::numbered(
-                admins.iter().map(SecretKey::public).collect(),
-                if admins.is_empty() { 0 } else { self.admins / 2 + 1 },
-            ),
+            admins: self.list_admins(admins),
             replicas: (0..).zip(replicas.iter().zip(ports)).map(replica).collect(),
-            clients: (0..).zip(clients).map(client).collect(),
+            clients: profiles.zip(clients).map(client).collect(),
             epoch_proofs: Vec::new(),
             origin: self.origin.clone(),
         }

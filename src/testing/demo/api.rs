@@ -22,8 +22,8 @@ use std::sync::{Arc, OnceLock};
 pub(crate) struct Controls {
     cluster: Arc<Cluster>,
     load: Arc<Load>,
-    /// The gateway's client.
-    gateway: Client,
+    /// The clients of the gateways.
+    gateways: Vec<Client>,
     marker: OnceLock<Marker>,
 }
 
@@ -80,8 +80,12 @@ struct Liar {
 }
 
 impl Controls {
-    pub(crate) fn new(cluster: Arc<Cluster>, load: Arc<Load>, gateway: Client) -> Arc<Controls> {
-        Arc::new(Controls { cluster, load, gateway, marker: OnceLock::new() })
+    pub(crate) fn new(
+        cluster: Arc<Cluster>,
+        load: Arc<Load>,
+        gateways: Vec<Client>,
+    ) -> Arc<Controls> {
+        Arc::new(Controls { cluster, load, gateways, marker: OnceLock::new() })
     }
 
     pub(crate) fn router(self: &Arc<Self>) -> Router {
@@ -182,7 +186,9 @@ async fn heal_all(controls: State<Arc<Controls>>) -> Result<Json<DemoReport>, Ap
 
 async fn list_liars(State(controls): State<Arc<Controls>>) -> Result<Json<Liars>, ApiError> {
     let marker = controls.marker.get().ok_or(DemoError::Stopped)?;
-    await_late_answers(&controls.gateway).await;
+    for gateway in &controls.gateways {
+        await_late_answers(gateway).await;
+    }
     let (wrong_answers, proven) = marker.find_liars().await;
     let judge = |id| Liar {
         replica: id,

@@ -5,7 +5,7 @@
 
 use crate::{DemoError, Purpose};
 use quorate_config::paths::{CONFIG, KEYS};
-use quorate_config::{ClusterFile, InitOptions, Layout, Ports, ports};
+use quorate_config::{ClusterFile, Grant, InitOptions, Layout, Ports, ports};
 use quorate_core::types::Span;
 use quorate_message::Parameters;
 use std::fs::{self, File, Permissions, TryLockError};
@@ -29,19 +29,23 @@ const LOCK_FILE: &str = "demo.lock";
 /// Holds the replicas' configurations that lead through the relays.
 const RELAYED: &str = "relayed";
 
-const REPLICA_NAMES: [&str; 10] =
-    ["alpha", "bravo", "charlie", "delta", "echo", "foxtrot", "golf", "hotel", "india", "juliett"];
+/// A cluster of `n` replicas has the first `n` of these parties.
+const PARTY_NAMES: [&str; 10] =
+    ["acme", "bolt", "cora", "dune", "echo", "fern", "gale", "halo", "iris", "jade"];
 
-/// In the order of [`DemoClient`].
-const CLIENT_NAMES: [&str; 5] = ["alice", "deployer", "load", "gateway", "console"];
-
+/// Who uses the cluster.
 #[derive(Clone, Copy)]
 pub(crate) enum DemoClient {
+    /// The user's commands and the default gateway, which have all rights.
     User,
-    Deployer,
-    Load,
-    Gateway,
-    Console,
+    /// The own client of the party with this number.
+    Party(usize),
+}
+
+impl DemoClient {
+    pub(crate) const DEPLOYER: DemoClient = DemoClient::Party(1);
+    pub(crate) const LOAD: DemoClient = DemoClient::Party(2);
+    pub(crate) const CONSOLE: DemoClient = DemoClient::Party(3);
 }
 
 pub(crate) struct DemoDirectory {
@@ -78,35 +82,36 @@ impl DemoDirectory {
             let name = directory.file_name().unwrap_or_default().to_string_lossy();
             write(&directory.join(TEMPORARY_MARK), &name)?;
         }
-        // The demo shows a proposal that waits for approvals. A test makes its changes with one key.
-        let (admins, history_bytes) = match purpose {
-            Purpose::Demo => (3, 16 << 20),
-            Purpose::Tests => (1, Parameters::default().history_bytes),
-        };
+        let names = PARTY_NAMES.iter().take(replicas.into());
+        let names = Vec::from_iter(names.map(|name| name.parse().expect("a valid name")));
         let options = InitOptions {
             directory,
-            replicas,
-            clients: CLIENT_NAMES.len() as u32,
-            admins,
-            ports: Ports::Given(ports::free(usize::from(replicas))),
-            parameters: Parameters { history_bytes, ..parameters() },
+            ports: Ports::Given(ports::free(names.len())),
+            parameters: parameters(),
             ..InitOptions::default()
         };
-        let rename = |file: &mut ClusterFile| {
-            let replicas =
-                file.replicas.iter_mut().map(|replica| &mut replica.name).zip(REPLICA_NAMES);
-            let clients = file.clients.iter_mut().map(|client| &mut client.name).zip(CLIENT_NAMES);
-            for (name, readable) in replicas.chain(clients) {
-                *name = readable.parse().expect("a valid name");
+        let mut options = options.with_parties(&names)?;
+        match purpose {
+            // The user plays the first party, and should be able to try any key.
+            Purpose::Demo => {
+                options.clients = 0;
+                options.parties[0].1 = vec![Grant::everything()];
+                options.parameters.history_bytes = 16 << 20;
             }
-        };
-        let layout = quorate_config::init_with(&options, rename)?;
+            // Tests may check what a party must not do, so the client with all rights belongs to none of them.
+            Purpose::Tests => options.clients = 1,
+        }
+        let layout = quorate_config::init(&options)?;
         let file = ClusterFile::load(&layout.cluster)?;
         Ok(DemoDirectory { layout, file, _temporary: temporary, _lock: lock })
     }
 
     pub(crate) fn client(&self, client: DemoClient) -> &Path {
-        &self.layout.clients[client as usize]
+        let first_party = self.layout.clients.len() - self.layout.admins.len();
+        match client {
+            DemoClient::User => &self.layout.clients[0],
+            DemoClient::Party(number) => &self.layout.clients[first_party + number],
+        }
     }
 
     /// Writes a configuration with which a replica finds the others at the addresses in `file`.

@@ -9,6 +9,8 @@ use std::path::PathBuf;
 pub enum DemoError {
     #[error("there is no replica {id}: the IDs are 0 to {}", replicas - 1)]
     NoSuchReplica { id: u16, replicas: usize },
+    #[error("there is no party {name}: the parties are {}", parties.join(", "))]
+    NoSuchParty { name: String, parties: Vec<String> },
     #[error("use at least 4 replicas")]
     TooFewReplicas,
     #[error("the cluster has stopped: start it again")]
@@ -39,7 +41,7 @@ pub enum DemoError {
     Spawn(PathBuf, io::Error),
     #[error("cannot listen at 127.0.0.1 ({0}): check 'ulimit -n'")]
     Listen(io::Error),
-    #[error("cannot listen at {0} ({1}): choose another address with --gateway")]
+    #[error("cannot listen at {0} ({1}): choose another address for that gateway")]
     Gateway(SocketAddr, io::Error),
     #[error("cannot open the sample proposal: {0}")]
     SampleProposal(String),
@@ -49,6 +51,8 @@ pub enum DemoError {
     Config(#[from] quorate_config::ConfigError),
     #[error(transparent)]
     Connect(#[from] quorate_client::ConnectError),
+    #[error(transparent)]
+    Founding(#[from] quorate_config::founding::FoundingError),
     #[error(transparent)]
     Init(#[from] quorate_config::InitError),
     #[error(transparent)]

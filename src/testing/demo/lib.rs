@@ -23,6 +23,7 @@ use quorate_client::{Client, ClientBuilder, KeyValueClient};
 use quorate_console::Console;
 use quorate_core::types::Span;
 use quorate_gateway::{Gateway, Security};
+use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -56,6 +57,8 @@ pub enum Purpose {
 /// Where the gateway and the console listen. Port 0 picks a free port.
 pub struct Addresses {
     pub gateway: SocketAddr,
+    /// The parties that get a gateway of their own, which has only their client's rights.
+    pub party_gateways: BTreeMap<String, SocketAddr>,
     pub console: SocketAddr,
     /// Names by which HTTP requests may reach them, besides `localhost`.
     pub hosts: Vec<String>,
@@ -69,10 +72,20 @@ pub struct Demo {
     narrator: Narrator,
 }
 
+/// The files of one party.
+pub struct Party<'a> {
+    pub name: &'a str,
+    pub replica: u16,
+    /// The configuration of its own client.
+    pub config: &'a Path,
+    pub admin_key: &'a Path,
+}
+
 /// What runs beside the replicas.
 pub struct Servers {
     pub console: Console,
     pub gateway: SocketAddr,
+    pub party_gateways: BTreeMap<String, SocketAddr>,
     controls: Arc<Controls>,
     load: Arc<Load>,
 }
@@ -96,7 +109,12 @@ impl Demo {
         let Demo { binary, directory, cluster, narrator } = self;
         tour::show(binary, directory, cluster, narrator).await?;
         let at = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        let addresses = |port| Addresses { gateway: at(port), console: at(0), hosts: Vec::new() };
+        let addresses = |port| Addresses {
+            gateway: at(port),
+            party_gateways: BTreeMap::new(),
+            console: at(0),
+            hosts: Vec::new(),
+        };
         let servers = match self.serve(addresses(ETCD_PORT)).await {
             Err(DemoError::Gateway(..)) => self.serve(addresses(0)).await?,
             servers => servers?,
@@ -129,12 +147,22 @@ impl Demo {
 
     async fn serve(&self, addresses: Addresses) -> Result<Servers, DemoError> {
         let Demo { directory, cluster, .. } = self;
-        let (gateway, gateway_client) = self.start_gateway(&addresses).await?;
-        let client = connect(client_builder(directory, DemoClient::Load)?.timeout(load::TIMEOUT));
+        let hosts = &addresses.hosts;
+        let (gateway, client) =
+            self.start_gateway(DemoClient::User, addresses.gateway, hosts).await?;
+        let mut gateway_clients = vec![client];
+        let mut party_gateways = BTreeMap::new();
+        for (name, wanted) in &addresses.party_gateways {
+            let party = DemoClient::Party(self.find_party(name)?);
+            let (address, client) = self.start_gateway(party, *wanted, hosts).await?;
+            party_gateways.insert(name.clone(), address);
+            gateway_clients.push(client);
+        }
+        let client = connect(client_builder(directory, DemoClient::LOAD)?.timeout(load::TIMEOUT));
         let client = client.await?;
         let load = Load::start(client.clone());
         let controls =
-            Controls::new(Arc::clone(cluster), Arc::clone(&load), gateway_client.clone());
+            Controls::new(Arc::clone(cluster), Arc::clone(&load), gateway_clients.clone());
         let options = quorate_console::Options {
             listen: addresses.console,
             allows_remote: true,
@@ -142,21 +170,23 @@ impl Demo {
             is_demo: true,
             ..Default::default()
         };
-        let config = ClientConfig::load(directory.client(DemoClient::Console))?;
+        let config = ClientConfig::load(directory.client(DemoClient::CONSOLE))?;
         let console = quorate_console::start(config, options, controls.router()).await?;
         console.report_wrong_answers_of(client.client().clone());
-        console.report_wrong_answers_of(gateway_client);
+        gateway_clients.into_iter().for_each(|client| console.report_wrong_answers_of(client));
         controls.draw_with(console.marker());
-        Ok(Servers { console, gateway, controls, load })
+        Ok(Servers { console, gateway, party_gateways, controls, load })
     }
 
     /// Returns the gateway's address and its client.
     async fn start_gateway(
         &self,
-        addresses: &Addresses,
+        identity: DemoClient,
+        wanted: SocketAddr,
+        hosts: &[String],
     ) -> Result<(SocketAddr, Client), DemoError> {
-        let cannot_listen = |error| DemoError::Gateway(addresses.gateway, error);
-        let mut listener = TcpListener::bind(addresses.gateway).await.map_err(cannot_listen)?;
+        let cannot_listen = |error| DemoError::Gateway(wanted, error);
+        let mut listener = TcpListener::bind(wanted).await.map_err(cannot_listen)?;
         let mut address = listener.local_addr().map_err(cannot_listen)?;
         // A gateway without TLS refuses to listen elsewhere, and a production build has no way around that.
         if !address.ip().is_loopback() {
@@ -167,13 +197,13 @@ impl Demo {
         if address.ip().is_unspecified() {
             address.set_ip(Ipv4Addr::LOCALHOST.into());
         }
-        let urls = addresses.hosts.iter().map(|host| format!("http://{host}:{}", address.port()));
+        let urls = hosts.iter().map(|host| format!("http://{host}:{}", address.port()));
         let options = quorate_gateway::Options {
             advertise: urls.collect(),
             has_consent: true,
             ..Default::default()
         };
-        let config = client_config(&self.directory, DemoClient::Gateway)?;
+        let config = client_config(&self.directory, identity)?;
         let client = connect(ClientBuilder::from_config(&config)?).await?;
         let gateway = Gateway::new(client.clone(), self.directory.layout.id, options);
         let narrator = Arc::clone(&self.narrator);
@@ -203,9 +233,22 @@ impl Demo {
         self.directory.client(DemoClient::User)
     }
 
-    /// The key that approves changes, if there is only one.
-    pub fn admin_key(&self) -> &Path {
-        &self.directory.layout.admins[0]
+    /// The parties, in the order of their replicas.
+    pub fn parties(&self) -> impl Iterator<Item = Party<'_>> {
+        self.cluster.ids().map(|replica| Party {
+            name: self.cluster.name(replica),
+            replica,
+            config: self.directory.client(DemoClient::Party(replica.into())),
+            admin_key: &self.directory.layout.admins[usize::from(replica)],
+        })
+    }
+
+    /// The number of the party with this name.
+    pub fn find_party(&self, name: &str) -> Result<usize, DemoError> {
+        self.parties().position(|party| party.name == name).ok_or_else(|| {
+            let parties = self.parties().map(|party| party.name.to_owned()).collect();
+            DemoError::NoSuchParty { name: name.to_owned(), parties }
+        })
     }
 
     /// Kills all replicas.

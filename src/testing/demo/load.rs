@@ -43,7 +43,8 @@ struct Write {
 }
 
 fn key(number: u64) -> Vec<u8> {
-    format!("load/{}", number % KEYS).into_bytes()
+    // The load runs as cora, which writes under its own name.
+    format!("cora/load/{}", number % KEYS).into_bytes()
 }
 
 fn value(number: u64) -> Vec<u8> {

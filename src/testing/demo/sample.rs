@@ -7,20 +7,24 @@ use quorate_client::KeyValueClient;
 use std::path::Path;
 use tokio::process::Command;
 
-/// Writes a few keys with a history, as the user and as another client.
+/// Writes a few keys with a history, as two parties.
 pub(crate) async fn write_keys(
     directory: &DemoDirectory,
     user: &KeyValueClient,
 ) -> Result<(), DemoError> {
-    let deployer = connect(client_builder(directory, DemoClient::Deployer)?).await?;
+    let deployer = connect(client_builder(directory, DemoClient::DEPLOYER)?).await?;
     for (client, key, value) in [
-        (&deployer, "releases/payments", r#"{"version": "1.4.0", "instances": 3}"#),
-        (&deployer, "services/payments/1", "10.0.1.17:8443"),
-        (&deployer, "services/payments/2", "10.0.2.41:8443"),
-        (user, "config/payments/daily-limit", "5000"),
-        (&deployer, "releases/payments", r#"{"version": "1.5.0", "instances": 3}"#),
-        (user, "config/payments/daily-limit", "7500"),
-        (user, "releases/payments", r#"{"version": "1.4.0", "instances": 3, "rollback": true}"#),
+        (&deployer, "bolt/releases/payments", r#"{"version": "1.4.0", "instances": 3}"#),
+        (&deployer, "bolt/services/payments/1", "10.0.1.17:8443"),
+        (&deployer, "bolt/services/payments/2", "10.0.2.41:8443"),
+        (user, "acme/payments/daily-limit", "5000"),
+        (&deployer, "bolt/releases/payments", r#"{"version": "1.5.0", "instances": 3}"#),
+        (user, "acme/payments/daily-limit", "7500"),
+        (
+            user,
+            "bolt/releases/payments",
+            r#"{"version": "1.4.0", "instances": 3, "rollback": true}"#,
+        ),
     ] {
         client.put(key.as_bytes(), value.as_bytes()).await?;
     }
@@ -28,14 +32,14 @@ pub(crate) async fn write_keys(
     Ok(())
 }
 
-/// Opens a proposal that one of three administrators has approved, so that it needs another one.
+/// Opens a proposal that only its proposer has approved, so that it waits for other parties.
 pub(crate) async fn open_proposal(
     binary: &Path,
     directory: &DemoDirectory,
 ) -> Result<(), DemoError> {
     let mut command = Command::new(binary);
-    command.args(["client", "rights", "deployer", "--timeout", "120s"]);
-    command.args(["--allow", "r:config/", "--allow", "rw:releases/", "--allow", "rw:services/"]);
+    command.args(["policy", "set", "contracts/", "consent", "--timeout", "120s"]);
+    command.args(["--parties", "acme,bolt,cora", "--needed", "2"]);
     command.arg("--config").arg(directory.client(DemoClient::User));
     command.arg("--admin-key").args(directory.layout.admins.first());
     let output = command

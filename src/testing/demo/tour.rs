@@ -54,7 +54,12 @@ impl<'a> Tour<'a> {
         narrator: &'a Narrator,
     ) -> Result<Tour<'a>, DemoError> {
         let names: Vec<&str> = cluster.ids().map(|id| cluster.name(id)).collect();
-        narrate!(narrator, "Starting {} replicas: {}.", names.len(), names.join(", "));
+        narrate!(
+            narrator,
+            "Starting {} replicas, one for each party: {}.",
+            names.len(),
+            names.join(", ")
+        );
         narrate!(narrator, "Any {} of them may crash or lie.", cluster.committee.faults());
         for id in cluster.ids() {
             cluster.apply(id, Action::Heal).await?;

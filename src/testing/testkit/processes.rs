@@ -324,7 +324,11 @@ pub fn existing_layout(directory: &Path) -> Result<Option<Layout>, ConfigError> 
         directory: directory.to_path_buf(),
         id: file.id(),
         replicas: named("replica", file.replicas.len()),
-        clients: named("client", file.clients.len()),
+        // The clients of parties are named after them, and may not write every key.
+        clients: named("client", file.clients.len())
+            .into_iter()
+            .take_while(|path| path.exists())
+            .collect(),
         admins: Vec::new(),
         cluster,
     }))

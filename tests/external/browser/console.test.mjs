@@ -95,10 +95,10 @@ describe('the console of a demo', () => {
 
   test('shows a key\'s history and writers', async () => {
     await page.getByLabel('Key prefix').fill('');
-    await region('Keys').getByRole('button', { name: 'config/payments/daily-limit' }).click();
+    await region('Keys').getByRole('button', { name: 'acme/payments/daily-limit' }).click();
     const history = page.getByRole('group', { name: 'History' }).locator('tbody tr');
     await history.filter({ hasText: '5000' }).waitFor();
-    await put('config/payments/daily-limit', '9000');
+    await put('acme/payments/daily-limit', '9000');
     await history.filter({ hasText: '9000' }).waitFor();
     assert.deepEqual(await history.locator('td:nth-child(2)').allTextContents(), ['9000', '7500', '5000']);
     const [gatewayClient, user, sameUser] = await history.locator('td:nth-child(3)').allTextContents();
@@ -111,16 +111,16 @@ describe('the console of a demo', () => {
       await button('Download proof').click();
       if ((await page.getByText(/^(Proof saved|No proof)\.$/).textContent()) === 'Proof saved.') return true;
       // A proof needs a checkpoint, which the demo's load alone would reach only slowly.
-      for (let batches = 0; batches < 16; batches += 1) await put('load/0', 'filler');
+      for (let batches = 0; batches < 16; batches += 1) await put('cora/load/0', 'filler');
     });
     const proof = await readFile(await (await downloading).path());
     const verifier = region('Verify a file');
     await verifier.locator('input[type=file]').setInputFiles({ name: 'limit.proof', mimeType: 'application/octet-stream', buffer: proof });
     await verifier.getByText('The proof is valid.').waitFor();
-    await verifier.getByText('config/payments/daily-limit').first().waitFor();
+    await verifier.getByText('acme/payments/daily-limit').first().waitFor();
     await checkLayout(page, 'data');
 
-    await verifier.getByLabel('Expected key').fill('config/payments/daily-limit');
+    await verifier.getByLabel('Expected key').fill('acme/payments/daily-limit');
     await verifier.getByLabel('Expected value').fill('unlimited');
     await verifier.getByLabel('Expected kind of file').selectOption('proof');
     await verifier.locator('input[type=file]').setInputFiles({ name: 'limit.proof', mimeType: 'application/octet-stream', buffer: proof });
@@ -141,37 +141,38 @@ describe('the console of a demo', () => {
   test('shows a proposal with its diff and approvals', async () => {
     await tab('Governance').click();
     const proposal = page.locator('.proposal');
-    await proposal.getByText('1 of 2 approvals').waitFor();
+    await proposal.getByText('1 of 3 approvals').waitFor();
     await proposal.getByRole('button', { name: 'Show diff' }).click();
     await proposal.locator('.diff').waitFor();
-    assert.match((await proposal.locator('ins').allTextContents()).join('\n'), /config\//);
+    assert.match((await proposal.locator('ins').allTextContents()).join('\n'), /may read and write keys under "contracts\/"/);
+    assert.doesNotMatch(await page.locator('main').textContent(), /nobody/);
+    assert.match(await proposal.locator('table').textContent(), /bolt1bolt/);
     assert.match(await proposal.locator('.command code').textContent(), /proposal approve/);
     await checkLayout(page, 'governance');
   });
 
   test('shows a policy, and who has consented to a change', async () => {
-    const [cwd, keys] = [join(directory, 'demo'), '--admin-key keys/admin-0.key --admin-key keys/admin-1.key'];
-    await runQuorate(cwd, `client add legal --dir legal --allow rw:contracts/ ${keys}`);
-    await runQuorate(cwd, `policy set contracts/ consent --parties admin-0,admin-1,admin-2 --needed 2 ${keys}`);
-    await runQuorate(cwd, 'consent propose --put contracts/fee 120', 'legal/config/legal.toml');
+    const cwd = join(directory, 'demo');
+    const keys = ['acme', 'bolt', 'dune'].map((party) => `--admin-key keys/admin-${party}.key`).join(' ');
+    await runQuorate(cwd, `policy set contracts/ consent --parties acme,bolt,cora --needed 2 ${keys}`);
+    await runQuorate(cwd, 'consent propose --put contracts/fee 120');
     const request = page.locator('.request');
     await request.getByText('1 of 2 approvals').waitFor();
     await request.getByRole('button', { name: 'Show diff' }).click();
     assert.match(await request.locator('ins').textContent(), /120/);
-    assert.match(await page.locator('table', { hasText: 'Prefix' }).textContent(), /contracts\/.*2 of admin-0, admin-1, admin-2/);
+    assert.match(await page.locator('table', { hasText: 'Policy' }).textContent(), /contracts\/.*2 of acme, bolt, cora/);
     await checkLayout(page, 'consent');
   });
 
   test("keeps a party's request in sight while another party floods", async () => {
     const cwd = join(directory, 'demo');
-    await runQuorate(cwd, 'client add flood --dir flood --allow rw:contracts/ --admin-key keys/admin-1.key --admin-key keys/admin-0.key');
     for (let index = 0; index < 21; index += 1) {
-      await runQuorate(cwd, `consent propose --put contracts/${index} ${'\n'.repeat(100_000)}`, 'flood/config/flood.toml');
+      await runQuorate(cwd, `consent propose --put contracts/${index} ${'\n'.repeat(100_000)}`, 'config/client-bolt.toml');
     }
-    const flood = region('Change requests of admin-1');
+    const flood = region('Change requests of bolt');
     await flood.getByRole('button', { name: 'Show all 21' }).waitFor();
     assert.equal(await flood.locator('.request').count(), 5);
-    assert.match(await region('Change requests of admin-0').textContent(), /contracts\/fee/);
+    assert.match(await region('Change requests of acme').textContent(), /contracts\/fee/);
 
     await flood.getByRole('button', { name: 'Show diff' }).first().click();
     await flood.getByText('This diff is incomplete.').waitFor();

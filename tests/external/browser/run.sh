@@ -38,7 +38,7 @@ install() {
 install || { echo "cannot install Chromium, Node.js or Playwright" >&2; exit 1; }
 [[ ${1:-} != --install ]] || exit 0
 if [[ -z ${QUORATE:-} ]]; then
-    cargo build --quiet --bins
+    cargo build --quiet --package quorate --package quorate-sim
     QUORATE=$target/debug/quorate
 fi
 

@@ -87,7 +87,7 @@ export async function checkLayout(page, name) {
 }
 
 /** Runs a command in the directory of a demo, by default as its first client. */
-export const runQuorate = (cwd, line, config = 'config/client-0.toml') =>
+export const runQuorate = (cwd, line, config = 'config/client-acme.toml') =>
   promisify(execFile)(resolvePath(QUORATE), [...line.split(' '), '--config', config, '--timeout', `${TIMEOUT_MS}ms`], { cwd });
 
 /** Starts `quorate demo`. `ready` resolves to the addresses that it prints. */

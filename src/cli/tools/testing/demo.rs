@@ -134,6 +134,7 @@ impl From<DemoError> for Failure {
         match error {
             DemoError::Client(error) => error.into(),
             DemoError::NoSuchReplica { .. }
+            | DemoError::NoSuchParty { .. }
             | DemoError::TooFewReplicas
             | DemoError::Behaviour(_) => Failure::usage(error),
             DemoError::Stopped => Failure::refused(error),

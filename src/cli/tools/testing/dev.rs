@@ -11,24 +11,27 @@ use clap::Args;
 use quorate_core::types::MIN_REPLICAS;
 use quorate_demo::{Addresses, Demo, Purpose};
 use serde::Serialize;
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 /// Start an empty cluster for your tests, and print its addresses as JSON
 ///
-/// Starts the replicas, an etcd gateway and the console, on free ports. Prints one line when all
+/// The cluster belongs to the parties acme, bolt, cora and dune, each with a replica, a client and an
+/// admin key. Starts the replicas, an etcd gateway and the console, on free ports. Prints one line when all
 /// have started, and runs until it is stopped. An HTTP API injects and heals faults, and tells which
 /// replica was caught lying: see docs/dev.md.
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate dev
   quorate dev --byzantine 2=client-liar --until-stdin-closes
+  quorate dev --party-gateway acme --party-gateway bolt
   quorate dev --gateway 0.0.0.0:2379 --console 0.0.0.0:7080
 
 For the list of behaviours: quorate byzantine-node --list")]
 pub struct Dev {
-    /// Number of replicas
+    /// Number of replicas, and of parties
     #[arg(long, value_name = "N", default_value_t = MIN_REPLICAS, value_parser = clap::value_parser!(u16).range(4..=10))]
     replicas: u16,
     /// Start this replica with a byzantine behaviour, e.g. 2=client-liar
@@ -37,6 +40,9 @@ pub struct Dev {
     /// Address of the gateway; anyone who reaches it can read and write all keys
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:0", value_parser = resolve)]
     gateway: SocketAddr,
+    /// Also start a gateway with only this party's rights, optionally at an address; may be repeated
+    #[arg(long, value_name = "PARTY[=HOST:PORT]", value_parser = parse_party_gateway)]
+    party_gateway: Vec<(String, SocketAddr)>,
     /// Address of the console and of the fault API
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:0", value_parser = resolve)]
     console: SocketAddr,
@@ -58,7 +64,20 @@ struct Running<'a> {
     api: String,
     token: &'a str,
     config: String,
+    parties: BTreeMap<&'a str, RunningParty>,
+}
+
+#[derive(Serialize)]
+struct RunningParty {
+    replica: u16,
+    config: String,
     admin_key: String,
+    gateway: Option<SocketAddr>,
+}
+
+fn parse_party_gateway(text: &str) -> Result<(String, SocketAddr), String> {
+    let (party, address) = text.split_once('=').unwrap_or((text, "127.0.0.1:0"));
+    Ok((party.to_owned(), resolve(address)?))
 }
 
 impl Dev {
@@ -83,18 +102,34 @@ impl Dev {
 
     /// Returns only after a failure.
     async fn serve(&self, demo: &Demo) -> Result<(), Failure> {
-        let hosts = self.allow_host.clone();
-        let addresses = Addresses { gateway: self.gateway, console: self.console, hosts };
+        for (party, _) in &self.party_gateway {
+            demo.find_party(party)?;
+        }
+        let addresses = Addresses {
+            gateway: self.gateway,
+            party_gateways: self.party_gateway.iter().cloned().collect(),
+            console: self.console,
+            hosts: self.allow_host.clone(),
+        };
         let servers = demo.start_empty(&self.byzantine, addresses).await?;
         let console = servers.console.url();
         let (site, token) = console.split_once("/#token=").expect("the URL has the token");
+        let parties = demo.parties().map(|party| {
+            let running = RunningParty {
+                replica: party.replica,
+                config: party.config.display().to_string(),
+                admin_key: party.admin_key.display().to_string(),
+                gateway: servers.party_gateways.get(party.name).copied(),
+            };
+            (party.name, running)
+        });
         print_json(&Running {
             gateway: servers.gateway,
             console,
             api: format!("{site}/api"),
             token,
             config: demo.client_config().display().to_string(),
-            admin_key: demo.admin_key().display().to_string(),
+            parties: parties.collect(),
         })?;
         std::future::pending().await
     }
