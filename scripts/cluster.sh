@@ -1,0 +1,233 @@
+#!/usr/bin/env bash
+# Runs a cluster of four replicas from this checkout, each in a process of its own.
+#
+# This script only calls the real commands, and prints them. On real hosts, each party creates its own keys and runs
+# one of these replicas: see docs/founding.md.
+set -euo pipefail
+
+usage() {
+    cat <<'END'
+Usage: scripts/cluster.sh COMMAND
+
+  start                    start the replicas that do not run; the first start creates keys/ and config/
+  status                   show the processes, and the health of the cluster
+  stop [ID]                stop all replicas, or one of 0 to 3; the data stays in data/
+  byzantine ID BEHAVIOUR   restart a replica as a malicious one, e.g. 'byzantine 2 client-liar'
+  restart ID               restart a replica as an honest one
+  reset                    stop all replicas, and DELETE their keys, configuration and data
+
+Variables:
+  QUORATE        the binary to run [default: target/release/quorate, which is built if needed]
+  QUORATE_PORT   for a new cluster: replica N listens on this port + N, and its admin port is 100 higher [default: 7100]
+END
+}
+
+readonly IDS=(0 1 2 3)
+readonly PARTIES=(acme bolt cora dune)
+# Marks the cluster as this script's, so that it never deletes the keys of another one.
+readonly NAME=checkout
+readonly MAX_WAIT_SECONDS=120
+
+fail() {
+    echo "cluster.sh: $1" >&2
+    exit "${2:-1}"
+}
+
+build() {
+    [[ -z ${QUORATE:-} ]] || return 0
+    command -v cargo >/dev/null || fail "cargo is not installed: get Rust from https://rustup.rs"
+    [[ -x $quorate ]] || echo "Building Quorate. The first time, that takes a few minutes."
+    cargo build --release --bin quorate
+}
+
+create_cluster() {
+    # Quorate refuses private keys that other users could read or replace, and git does not keep a directory's mode.
+    chmod 700 keys
+    local parties
+    parties=$(IFS=,; echo "${PARTIES[*]}")
+    local arguments=(init --dir . --name "$NAME" --parties "$parties" --base-port "${QUORATE_PORT:-7100}")
+    echo "+ quorate ${arguments[*]}"
+    "$quorate" "${arguments[@]}" >/dev/null
+}
+
+# Prints the process id of a running replica. The system may have given a saved id to another process since, so that
+# process must also have this replica's configuration among its arguments.
+process_of() {
+    local process
+    process=$(cat "data/replica-$1.pid" 2>/dev/null) &&
+        grep -qszxF "$PWD/config/replica-$1.toml" "/proc/$process/cmdline" &&
+        echo "$process"
+}
+
+is_running() { process_of "$1" >/dev/null; }
+
+# Prints the behaviour of a running byzantine replica, and nothing for any other one.
+behaviour_of() {
+    is_running "$1" || return 0
+    tr '\0' '\n' <"/proc/$(process_of "$1")/cmdline" | sed -n '/^--behaviour$/{n;p}'
+}
+
+address_of() { sed -n 's/^address = "\(.*\)"/\1/p' config/cluster.toml | sed -n "$(($1 + 1))p"; }
+admin_address_of() { sed -n 's/^admin = "\(.*\)"/\1/p' "config/replica-$1.toml"; }
+is_listening() { (: <"/dev/tcp/${1%:*}/${1##*:}") 2>/dev/null; }
+
+require_free_ports() {
+    local address
+    for address in "$(address_of "$1")" "$(admin_address_of "$1")"; do
+        if is_listening "$address"; then
+            fail "replica $1 needs $address, but another program listens there. Stop that program. Or delete this
+cluster, and create one on other ports: scripts/cluster.sh reset && QUORATE_PORT=8100 scripts/cluster.sh start"
+        fi
+    done
+}
+
+# Starts a replica in the background, with the command `node` or `byzantine-node ...`. Waits until it listens.
+start_replica() {
+    local id=$1 log=data/replica-$1.log
+    shift
+    echo "+ quorate $* --config config/replica-$id.toml 2>>$log &"
+    # In a session of its own, the replica outlives this terminal. It must not inherit this script's lock.
+    setsid "$quorate" "$@" --config "$PWD/config/replica-$id.toml" </dev/null >>"$log" 2>&1 9<&- &
+    local process=$! deadline=$((SECONDS + MAX_WAIT_SECONDS))
+    echo "$process" >"data/replica-$id.pid"
+    until is_listening "$(admin_address_of "$id")"; do
+        kill -0 "$process" 2>/dev/null || fail "replica $id did not start. The end of $log:"$'\n'"$(tail -n 5 "$log")"
+        ((SECONDS < deadline)) || fail "replica $id is still starting: see $log"
+        sleep 0.05
+    done
+}
+
+stop_replica() {
+    local process deadline=$((SECONDS + MAX_WAIT_SECONDS))
+    process=$(process_of "$1") || return 0
+    # SIGTERM lets a primary hand over first. A paused process handles it only after SIGCONT.
+    kill -TERM "$process"
+    kill -CONT "$process" 2>/dev/null || true
+    # An exiting process loses its arguments before it closes its ports.
+    while is_running "$1" || grep -qs '^State:.[RSD]' "/proc/$process/status"; do
+        ((SECONDS < deadline)) || fail "replica $1 does not stop: see data/replica-$1.log, or run 'kill -9 $process'"
+        sleep 0.05
+    done
+    rm -f "data/replica-$1.pid"
+    echo "Stopped replica $1 (${PARTIES[$1]})."
+}
+
+cluster_status() { "$quorate" status --config config/client-acme.toml; }
+
+# Prints the first line of the status, as soon as the replicas have connected to each other.
+await_cluster() {
+    local report deadline=$((SECONDS + MAX_WAIT_SECONDS))
+    until report=$(cluster_status 2>&1) && [[ ${report%%$'\n'*} != *": starting:"* ]]; do
+        ((SECONDS < deadline)) || fail "the replicas run, but the cluster is not available:"$'\n'"$report"
+        sleep 0.1
+    done
+    echo "${report%%$'\n'*}"
+}
+
+start() {
+    local id stopped=()
+    for id in "${IDS[@]}"; do
+        is_running "$id" || stopped+=("$id")
+    done
+    ((${#stopped[@]} > 0)) || fail "the cluster is already running: see 'scripts/cluster.sh status', or stop it first"
+    build
+    [[ -e config/cluster.toml ]] || create_cluster
+    mkdir -p data
+    for id in "${stopped[@]}"; do require_free_ports "$id"; done
+    for id in "${stopped[@]}"; do start_replica "$id" node; done
+    await_cluster
+    cat <<END
+
+Send a request, signed by the client of acme:
+
+  export PATH=$(printf %q "${quorate%/*}"):\$PATH QUORATE_CONFIG=$(printf %q "$PWD/config/client-acme.toml")
+  quorate put acme/greeting hello
+  quorate get acme/greeting
+END
+}
+
+restart() {
+    local id=$1
+    shift
+    stop_replica "$id"
+    require_free_ports "$id"
+    start_replica "$id" "$@"
+}
+
+byzantine() {
+    local id=$1 behaviour=$2 other
+    "$quorate" byzantine-node --list | awk 'NR > 1 { print $1 }' | grep -xF -- "$behaviour" >/dev/null ||
+        fail "there is no behaviour '$behaviour': see 'quorate byzantine-node --list'" 2
+    for other in "${IDS[@]}"; do
+        if [[ $other != "$id" ]] && { ! is_running "$other" || [[ -n $(behaviour_of "$other") ]]; }; then
+            echo "WARNING: replica $other is stopped or byzantine, too. Four replicas tolerate only one fault." >&2
+        fi
+    done
+    restart "$id" byzantine-node --behaviour "$behaviour"
+    echo "Replica $id (${PARTIES[$id]}) is byzantine. To undo that: scripts/cluster.sh restart $id"
+}
+
+status() {
+    local id process behaviour is_any_running=
+    for id in "${IDS[@]}"; do
+        if process=$(process_of "$id"); then
+            is_any_running=yes
+            behaviour=$(behaviour_of "$id")
+            echo "replica $id (${PARTIES[$id]}): process $process${behaviour:+, byzantine: $behaviour}, log data/replica-$id.log"
+        else
+            echo "replica $id (${PARTIES[$id]}): stopped"
+        fi
+    done
+    # 3 is also what `quorate status` returns for a cluster that is unavailable.
+    [[ -n $is_any_running ]] || fail "the cluster is stopped: run 'scripts/cluster.sh start'" 3
+    echo
+    cluster_status
+}
+
+stop() {
+    local id
+    for id in "$@"; do stop_replica "$id"; done
+}
+
+reset() {
+    [[ -e config/cluster.toml ]] || { echo "There is no cluster."; return; }
+    local id party
+    for id in "${IDS[@]}"; do
+        party=${PARTIES[$id]}
+        rm -rf "data/replica-$id"{,.log,.pid} "config/"{"replica-$id","client-$party"}.toml
+        rm -f "keys/"{"replica-$id","client-$party"}{,-tls}.key "keys/admin-$party.key"
+    done
+    rmdir data 2>/dev/null || true
+    # This comes last, so that an interrupted reset can be repeated.
+    rm -f config/cluster.toml{.*,}
+    echo "Deleted the cluster's keys, configuration and data."
+}
+
+require_cluster() { [[ -e config/cluster.toml ]] || fail "there is no cluster yet: run 'scripts/cluster.sh start'"; }
+require_id() { [[ $1 == [0-3] ]] || fail "there is no replica '$1': the ids are 0 to 3" 2; }
+
+if [[ -n ${QUORATE:-} ]]; then
+    quorate=$(type -P "$QUORATE") || fail "QUORATE=$QUORATE is no executable file: correct it, or unset it" 2
+    quorate=$(realpath --no-symlinks "$quorate")
+fi
+cd -P "$(dirname "$(realpath "$0")")/.."
+: "${quorate:=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}/release/quorate")}"
+
+if [[ -e config/cluster.toml ]] && ! grep -qx "name = \"$NAME\"" config/cluster.toml; then
+    fail "this script did not create config/cluster.toml, and leaves it alone: move that cluster's files away first"
+fi
+# Two of these scripts at once could lose track of a process.
+exec 9<scripts
+flock --nonblock 9 || fail "another scripts/cluster.sh is at work in this checkout: wait until it has finished"
+
+case "${1:-} $#" in
+    'start 1') start ;;
+    'status 1') require_cluster; status ;;
+    'stop 1') stop "${IDS[@]}" ;;
+    'stop 2') require_id "$2"; stop "$2" ;;
+    'restart 2') require_id "$2"; require_cluster; build; restart "$2" node ;;
+    'byzantine 3') require_id "$2"; require_cluster; build; byzantine "$2" "$3" ;;
+    'reset 1') stop "${IDS[@]}"; reset ;;
+    'help 1' | '--help 1' | '-h 1') usage ;;
+    *) usage >&2; exit 2 ;;
+esac

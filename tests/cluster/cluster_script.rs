@@ -1,0 +1,144 @@
+//! `scripts/cluster.sh`, in a checkout of its own.
+
+use crate::demo::processes_in;
+use crate::support::{TEST_TIMEOUT, quorate, until_found};
+use std::fs;
+use std::net::TcpListener;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output};
+use tempfile::TempDir;
+
+struct Checkout {
+    directory: TempDir,
+    base_port: u16,
+    /// Keeps other tests away from the ports.
+    _claim: TcpListener,
+}
+
+impl Checkout {
+    fn new() -> Checkout {
+        let directory =
+            tempfile::Builder::new().prefix("a checkout").tempdir().expect("a directory");
+        for name in ["config", "keys", "scripts"] {
+            let path = directory.path().join(name);
+            fs::create_dir(&path).expect("a writable disk");
+            fs::set_permissions(path, fs::Permissions::from_mode(0o755)).expect("our directory");
+        }
+        // A copy could not be executed while a child of another test still has it open for writing.
+        let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts/cluster.sh");
+        let copied = Command::new("cp").arg(script).arg(directory.path().join("scripts")).status();
+        assert!(copied.expect("cp runs").success());
+
+        // The script needs ports at fixed distances, so these lie below the range of `ports::free`.
+        let bind = |port: u16| TcpListener::bind(("127.0.0.1", port)).ok();
+        let claim = |first: u16| {
+            let claim = bind(first + 4)?;
+            let are_free =
+                (first..first + 4).all(|port| bind(port).and(bind(port + 100)).is_some());
+            are_free.then_some((first, claim))
+        };
+        let (base_port, _claim) =
+            (10_000..11_800).step_by(200).find_map(claim).expect("free ports");
+        Checkout { directory, base_port, _claim }
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.directory.path().join(name)
+    }
+
+    fn script(&self, line: &str) -> Command {
+        let mut command = Command::new(self.path("scripts/cluster.sh"));
+        command.args(line.split_whitespace()).current_dir("/");
+        command.env("QUORATE", env!("CARGO_BIN_EXE_quorate"));
+        command.env("QUORATE_PORT", self.base_port.to_string());
+        command
+    }
+
+    #[track_caller]
+    fn expect(&self, code: i32, line: &str) -> String {
+        text_of(code, self.script(line).output().expect("the script starts"))
+    }
+
+    #[track_caller]
+    fn as_acme(&self, code: i32, line: &str) -> String {
+        let mut command = quorate();
+        command.args(line.split(' ')).arg(format!("--timeout={}s", TEST_TIMEOUT.as_secs()));
+        command.env("QUORATE_CONFIG", self.path("config/client-acme.toml"));
+        text_of(code, command.output().expect("the binary starts"))
+    }
+}
+
+impl Drop for Checkout {
+    fn drop(&mut self) {
+        let _ = self.script("stop").output();
+    }
+}
+
+#[track_caller]
+fn text_of(code: i32, output: Output) -> String {
+    assert_eq!(output.status.code(), Some(code), "{output:?}");
+    String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
+}
+
+#[test]
+fn cluster_keeps_its_data_through_a_stop_and_outvotes_a_liar() {
+    let checkout = Checkout::new();
+    assert!(checkout.expect(0, "start").contains("quorate put acme/greeting hello"));
+    assert_eq!(processes_in(checkout.directory.path()), 4);
+    checkout.as_acme(0, "put acme/greeting hello");
+    assert!(checkout.as_acme(1, "put bolt/price 1").contains("permission denied"));
+    assert!(checkout.expect(1, "start").contains("already running"));
+
+    checkout.expect(0, "stop");
+    assert_eq!(processes_in(checkout.directory.path()), 0);
+    assert!(checkout.expect(3, "status").contains("the cluster is stopped"));
+    checkout.expect(0, "start");
+    assert!(checkout.as_acme(0, "get acme/greeting").starts_with("hello"));
+
+    assert!(checkout.expect(2, "byzantine 2 saint").contains("no behaviour 'saint'"));
+    assert_eq!(processes_in(checkout.directory.path()), 4);
+    checkout.expect(0, "byzantine 2 client-liar");
+    until_found("the client names the liar", || {
+        let printed = checkout.as_acme(0, "get acme/greeting");
+        assert!(printed.starts_with("hello"), "{printed}");
+        printed.contains("replica 2 (cora) gave a wrong answer").then_some(())
+    });
+    let is_byzantine = || {
+        let status = checkout.script("status").output().expect("the script starts");
+        String::from_utf8_lossy(&status.stdout).contains("byzantine: client-liar")
+    };
+    assert!(is_byzantine());
+    checkout.expect(0, "restart 2");
+    assert!(!is_byzantine());
+
+    fs::write(checkout.path("keys/other.key"), "").expect("a writable disk");
+    checkout.expect(0, "reset");
+    let files = |name| fs::read_dir(checkout.path(name)).expect("a directory").count();
+    assert_eq!((files("config"), files("keys"), files(".")), (0, 1, 3));
+    assert_eq!(processes_in(checkout.directory.path()), 0);
+}
+
+#[test]
+fn script_leaves_ports_processes_and_clusters_of_others_alone() {
+    let checkout = Checkout::new();
+    let taken = TcpListener::bind(("127.0.0.1", checkout.base_port + 102)).expect("a free port");
+    let refusal = checkout.expect(1, "start");
+    let address = taken.local_addr().expect("an address");
+    assert!(refusal.contains(&format!("replica 2 needs {address}")), "{refusal}");
+    assert_eq!(processes_in(checkout.directory.path()), 0);
+
+    // After a reboot, a saved process id may belong to anything.
+    let mut other = Command::new("sleep").arg("600").spawn().expect("sleep starts");
+    fs::write(checkout.path("data/replica-0.pid"), other.id().to_string())
+        .expect("a writable disk");
+    checkout.expect(0, "reset");
+    let has_survived = other.try_wait().expect("our child").is_none();
+    other.kill().and_then(|()| other.wait()).expect("our child");
+    assert!(has_survived);
+
+    let by_hand = quorate().args(["init", "--dir"]).arg(checkout.directory.path()).output();
+    text_of(0, by_hand.expect("the binary starts"));
+    assert!(checkout.expect(1, "reset").contains("did not create config/cluster.toml"));
+    assert!(checkout.path("keys/replica-0.key").exists());
+}
