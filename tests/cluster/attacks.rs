@@ -68,6 +68,7 @@ static ONE_ATTACK: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 /// T6, X6
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn writes_stay_fast_under_forged_certificates() {
     attack_by_replica(40, |cluster| {
         vec![peer_frame(&PeerMessage::ViewChange(view_change(cluster, 230, [FAULTY; 3])))]
@@ -77,6 +78,7 @@ async fn writes_stay_fast_under_forged_certificates() {
 
 /// T6, X6: all 1,537 signatures are valid.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn writes_stay_fast_under_repeated_view_changes() {
     attack_by_replica(100, |cluster| {
         vec![peer_frame(&PeerMessage::ViewChange(view_change(cluster, 512, [0, 1, 2])))]
@@ -86,6 +88,7 @@ async fn writes_stay_fast_under_repeated_view_changes() {
 
 /// D1, X6: an empty operation takes more memory than bytes in the frame.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn writes_stay_fast_under_requests_of_many_empty_operations() {
     attack_by_replica(60, |cluster| {
         let request = Request {
@@ -108,6 +111,7 @@ async fn writes_stay_fast_under_requests_of_many_empty_operations() {
 
 /// T6, X6: requests of a few bytes for megabytes of state and decided batches.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn writes_stay_fast_under_fetches() {
     let _alone = ONE_ATTACK.lock().await;
     let cluster = Cluster::create_files(Parameters::default());
@@ -132,6 +136,7 @@ async fn writes_stay_fast_under_fetches() {
 
 /// K6, X6: the client asks for receipts of large results, and repeats a request.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn writes_stay_fast_under_requests_for_stored_results() {
     let _alone = ONE_ATTACK.lock().await;
     let cluster = Cluster::create_files(Parameters::default());
@@ -145,6 +150,7 @@ async fn writes_stay_fast_under_requests_for_stored_results() {
 
 /// K2, X6
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn writes_stay_fast_under_forged_requests() {
     let _alone = ONE_ATTACK.lock().await;
     let cluster = Cluster::create_files(Parameters::default());
@@ -157,6 +163,7 @@ async fn writes_stay_fast_under_forged_requests() {
 
 /// CM-2, X6: the signature is valid, but no client has the key.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn writes_stay_fast_under_requests_of_unlisted_key() {
     let _alone = ONE_ATTACK.lock().await;
     let cluster = Cluster::create_files(Parameters::default());
@@ -170,6 +177,7 @@ async fn writes_stay_fast_under_requests_of_unlisted_key() {
 
 /// K6, X6: the client reads a large value, and sorts all keys, and asks for a proof of a long list.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn writes_stay_fast_under_proofs_and_large_reads() {
     let _alone = ONE_ATTACK.lock().await;
     let cluster = Cluster::create_files_for_clients(3);
@@ -214,6 +222,7 @@ async fn writes_stay_fast_under_ordered_scans() {
 
 /// LI-2, X6: each request has 256 operations. It is ordered without effect, and can be sent again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn writes_stay_fast_under_refused_bundles() {
     let _alone = ONE_ATTACK.lock().await;
     let cluster = Cluster::create_files(Parameters::default());
@@ -224,6 +233,7 @@ async fn writes_stay_fast_under_refused_bundles() {
 
 /// NC-2, X6: the primary learns these requests only from the backups, which suspect it if it drops them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn primary_drops_nothing_of_a_flood_at_the_backups() {
     flood_backups_until(|dropped, _| dropped == 0).await;
 }
@@ -273,6 +283,7 @@ async fn flood_backups_until(is_acceptable: fn(u64, u64) -> bool) {
 
 /// K6, X6: a client repeatedly asks for a large evidence record about the faulty replica.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn writes_stay_fast_under_requests_for_status_and_evidence() {
     let _alone = ONE_ATTACK.lock().await;
     let cluster = Cluster::create_files(Parameters::default());
@@ -296,6 +307,7 @@ async fn writes_stay_fast_under_requests_for_status_and_evidence() {
 
 /// K6, X1: a stranger repeats the first bytes of a client's handshake, and cannot finish it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn writes_stay_fast_under_replayed_handshakes() {
     let _alone = ONE_ATTACK.lock().await;
     let cluster = Cluster::create_files(Parameters::default());

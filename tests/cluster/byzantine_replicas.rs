@@ -17,6 +17,7 @@ const CORRECT: [u16; 3] = [0, 2, 3];
 /// Simulated clusters meet all behaviours in every run of the tests. Real ones meet a quarter of them:
 /// `QUORATE_QUARTER` is 0 to 3.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn cluster_tolerates_a_quarter_of_byzantine_behaviours() {
     let first = std::env::var("QUORATE_QUARTER").map_or(0, |text| text.parse().expect("0 to 3"));
     assert!(first < 4, "QUORATE_QUARTER is 0 to 3");

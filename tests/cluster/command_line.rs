@@ -341,6 +341,7 @@ fn rejects_options_that_do_not_apply() {
 
 /// The commands of "Change the replicas" in docs/governance.md.
 #[test]
+#[ignore = "slow: CI runs it in a release build"]
 fn dead_machine_is_replaced_in_three_commands() {
     let cluster = Cluster::create_files(frequent_checkpoints());
     let mut processes = start_processes(&cluster, &[0, 1, 2, 3]);
@@ -401,6 +402,7 @@ fn dead_machine_is_replaced_in_three_commands() {
 
 /// The commands of "Administrators" in docs/governance.md.
 #[test]
+#[ignore = "slow: CI runs it in a release build"]
 fn change_needs_both_of_two_administrators() {
     let cluster = Cluster::create_files(frequent_checkpoints());
     let processes = start_processes(&cluster, &[0, 1, 2, 3]);
@@ -479,6 +481,7 @@ fn change_needs_both_of_two_administrators() {
 
 /// The commands of "Clients" in docs/governance.md.
 #[test]
+#[ignore = "slow: CI runs it in a release build"]
 fn client_is_added_gets_new_keys_and_is_revoked() {
     let cluster = Cluster::create_files(frequent_checkpoints());
     let processes = start_processes(&cluster, &[0, 1, 2, 3]);
@@ -660,6 +663,7 @@ fn client_gets_new_keys_under_load_without_failed_write() {
 
 /// EP-9: clients and verifiers need only the cluster file of the first day.
 #[test]
+#[ignore = "slow: CI runs it in a release build"]
 fn clients_and_receipts_of_first_day_remain_valid_for_twelve_epochs() {
     const EPOCHS: u64 = 12;
     let cluster = Cluster::create_files(frequent_checkpoints());

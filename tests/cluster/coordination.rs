@@ -20,6 +20,7 @@ use tokio::task::JoinSet;
 
 /// One client writes in bursts, and replica 0, the first primary, stops in between.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn watch_returns_each_change_once_and_in_order() {
     let mut cluster = Cluster::start(frequent_checkpoints()).await;
     let (writer, reader) = (cluster.client(0).await, cluster.client(1).await);
@@ -186,6 +187,7 @@ const DECEIVER: u16 = 2;
 /// `QUORATE_SOAK=SECONDS` runs a soak test: 1,000 watches, 100 locks with two contenders each, and the primary
 /// is killed every ten seconds. The memory of the replicas must not grow after the first quarter.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn lying_replica_forges_no_change_and_no_lock() {
     let soak = std::env::var("QUORATE_SOAK").ok().map(|text| text.parse().expect("seconds"));
     let (readers, watches_each, locks) = if soak.is_some() { (10, 100, 100) } else { (3, 10, 2) };

@@ -2,6 +2,7 @@
 
 use crate::demo::processes_in;
 use crate::support::{quorate, send_http, until_found};
+use base64::prelude::{BASE64_STANDARD, Engine};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader};
@@ -84,6 +85,69 @@ fn cluster_starts_empty_and_names_its_liars() {
 }
 
 #[test]
+fn parties_share_a_record_after_one_proposal() {
+    let temporary = tempfile::tempdir().expect("a directory");
+    let mut dev = Dev::start(temporary.path(), "--party-gateway acme --party-gateway dune");
+    let parties = &dev.printed["parties"];
+    assert!(parties["bolt"]["gateway"].is_null() && parties["dune"]["replica"] == 3, "{parties}");
+    let field = |party: &str, name: &str| parties[party][name].as_str().expect("a text");
+    let run = |party: &str, code: i32, line: &str| {
+        let mut command = quorate();
+        command.args(line.split(' ')).args([
+            "--timeout",
+            "300s",
+            "--config",
+            field(party, "config"),
+        ]);
+        let output = command.output().expect("the binary starts");
+        assert_eq!(output.status.code(), Some(code), "{line}: {output:?}");
+        String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
+    };
+    let call = |party: &str, path: &str, body: Value| {
+        let address = field(party, "gateway").parse().expect("an address");
+        send_http(address, &format!("POST {path}"), "Host: localhost", body.to_string().as_bytes())
+    };
+    let keys =
+        ["acme", "bolt", "cora"].map(|party| format!("--admin-key {}", field(party, "admin_key")));
+    let keys = keys.join(" ");
+
+    let acme_key = json!({ "key": BASE64_STANDARD.encode("acme/a") });
+    assert_eq!(call("acme", "/v3/kv/put", acme_key.clone()).code, 200);
+    assert_eq!(call("dune", "/v3/kv/put", acme_key.clone()).code, 403);
+    dev.etcd("localhost", "put", &acme_key);
+
+    let set = format!("policy set deal/ consent --parties acme,bolt,cora,dune --needed 2 {keys}");
+    let shown = run("acme", 0, &set);
+    assert!(shown.contains("dune    add     may read and write keys under \"deal/\""), "{shown}");
+    assert!(shown.contains("Executed as change 1.") && !shown.contains("WARNING"), "{shown}");
+    assert!(run("acme", 2, &set).contains("already has this policy"));
+    assert!(run("bolt", 1, "put deal/fee 0").contains("only by consent"));
+    run("bolt", 0, "consent propose --put deal/fee 120");
+    let approved = call("dune", "/quorate/v1/consent/approve", json!({ "number": 1 }));
+    assert_eq!(approved.json()["status"], "executed");
+
+    // A policy without consent grants rights to the named parties, too.
+    run("acme", 0, &format!("policy set names/ owned --parties bolt,cora {keys}"));
+    run("bolt", 0, "put names/shop bolt");
+    assert!(!run("cora", 1, "put names/shop cora").contains("no right"));
+    assert!(run("dune", 1, "put names/other dune").contains("no right"));
+
+    run("acme", 0, &format!("client rights bolt --max-rate 500 {keys}"));
+    run("acme", 0, &format!("client rights bolt --add rw:x/ --remove rw:names/ {keys}"));
+    let listed: Value = run("acme", 0, "client list -o json").parse().expect("JSON");
+    let bolt = &listed["clients"][2];
+    assert_eq!(bolt["rights"], json!(["rw:bolt/", "r:", "rw:deal/", "rw:x/"]));
+    assert_eq!(bolt["max_rate"], 500);
+    let not_held = run("acme", 2, &format!("client rights bolt --remove w:x/ {keys}"));
+    assert!(not_held.contains("it has rw:bolt/ r: rw:deal/ rw:x/"), "{not_held}");
+    assert!(
+        run("acme", 2, &format!("client rights bolt --add r:x/ {keys}")).contains("already has")
+    );
+    assert!(dev.process.wait().expect("it ends").success());
+}
+
+#[test]
+#[ignore = "slow: CI runs it in a release build"]
 fn killed_cluster_leaves_no_process_and_the_next_one_deletes_its_files() {
     let temporary = tempfile::tempdir().expect("a directory");
     let [mut killed, mut other] = ["", "--replicas 5"].map(|it| Dev::start(temporary.path(), it));
@@ -115,6 +179,7 @@ fn killed_cluster_leaves_no_process_and_the_next_one_deletes_its_files() {
 }
 
 #[test]
+#[ignore = "slow: CI runs it in a release build"]
 fn behaviour_of_a_primary_gets_its_turn() {
     let temporary = tempfile::tempdir().expect("a directory");
     let mut dev = Dev::start(temporary.path(), "");

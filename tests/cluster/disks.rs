@@ -46,6 +46,7 @@ async fn torn_end_of_log_is_cut_off_and_reported() {
 
 /// S2.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn node_refuses_damaged_or_missing_log_and_recovers() {
     let mut scenario = Scenario::begin().await;
     scenario.processes.terminate(FAULTY);
@@ -122,6 +123,7 @@ async fn damaged_state_is_replaced_or_refused_with_advice() {
 
 /// S10.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn node_refuses_old_backup_or_empty_disk() {
     let mut scenario = Scenario::begin().await;
     scenario.processes.terminate(FAULTY);
@@ -286,6 +288,7 @@ async fn replica_with_full_disk_stops_until_there_is_space() {
 /// programs.
 #[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn failed_sync_ends_node_until_restart() {
     let cluster = Cluster::create_files(frequent_checkpoints());
     for replica in &cluster.layout.replicas {

@@ -34,6 +34,7 @@ const OPEN_CONNECTIONS: usize = 10_000;
 
 /// K6, X1: meanwhile, other replicas restart, and clients connect.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn flood_of_strangers_needs_little_memory_and_blocks_no_party() {
     raise_file_limit();
     let cluster = Cluster::create_files(Parameters::default());
@@ -72,6 +73,7 @@ async fn flood_of_strangers_needs_little_memory_and_blocks_no_party() {
 
 /// K6, X6: each client has many connections, asks for large results, and reads none.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn clients_that_read_no_answers_need_limited_memory() {
     raise_file_limit();
     let clients = count("FLOOD_CLIENTS", 2);
@@ -105,6 +107,7 @@ async fn clients_that_read_no_answers_need_limited_memory() {
 
 /// D1, D2, T6.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn replica_that_sends_length_bombs_and_floods_needs_limited_memory() {
     let cluster = Cluster::create_files(Parameters::default());
     let mut processes = start_processes(&cluster, &[0, 1, 2]);

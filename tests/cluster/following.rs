@@ -108,6 +108,7 @@ async fn snapshot_before_the_first_checkpoint_survives_failed_saves() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn snapshot_and_ledger_are_complete_under_load_with_a_liar_and_a_new_epoch() {
     let cluster = Cluster::create_files(frequent_checkpoints());
     let mut processes = replica_processes(&cluster);
@@ -171,6 +172,7 @@ async fn snapshot_and_ledger_are_complete_under_load_with_a_liar_and_a_new_epoch
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn killed_follower_resumes_after_a_restart_of_the_cluster() {
     let cluster = Cluster::create_files(frequent_checkpoints());
     let mut processes = start_processes(&cluster, &[0, 1, 2, 3]);
@@ -213,6 +215,7 @@ async fn killed_follower_resumes_after_a_restart_of_the_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn gap_stops_a_follower_unless_it_is_allowed() {
     let cluster = Cluster::create_files(frequent_checkpoints());
     for replica in &cluster.layout.replicas {

@@ -293,7 +293,7 @@ fn four_parties_found_and_govern_a_cluster_and_no_private_key_leaves_its_host() 
             &format!("{name} (you): replica {index}"),
             "approval of 3 of the 4 parties",
             "bolt may read all keys, may read and write keys under \"bolt/\", no rate limit, a quota of 100000",
-            "replicas: acme 1, bolt 1, cora 1, dune 1; 1 may be faulty",
+            "dune   1         -\n  1 of the 4 replicas may be faulty",
         ] {
             assert!(shown.contains(expected) && !shown.contains("WARNING"), "{shown}");
         }
@@ -443,7 +443,7 @@ fn join_refuses_an_altered_own_entry_and_shows_all_other_changes() {
     let changed = text.replace("rw:dune/", "rw:").replace("approvals = 3", "approvals = 1");
     let shown = join(0, changed.replace("\nwindow = 512", "\nwindow = 256"));
     for expected in [
-        "may write outside their party's prefix: dune",
+        "dune   1         dune (no quota",
         "WARNING: dune gets all rights and no quota",
         "WARNING: any 1 of the parties can take over",
         "window = 256 (default: 512)",

@@ -296,6 +296,7 @@ async fn mixed_transaction(padding: usize) -> String {
 
 /// The replicas answer the small one themselves.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn transaction_with_large_results_answers_like_a_small_one() {
     assert_eq!(mixed_transaction(400_000).await, mixed_transaction(0).await);
 }
@@ -337,6 +338,7 @@ async fn watch_with_too_long_a_key_is_refused_beside_an_open_one() {
 /// A watch that learned of other keys' revisions only with each grant, after 3 seconds, would not
 /// finish these rounds in time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn watch_of_limited_gateway_keeps_up_with_other_keys_and_survives_compaction() {
     let (cluster, gateway, limited) = start_limited(None).await;
     let (send, mut responses) = watch_stream(&limited).await;
@@ -366,6 +368,7 @@ async fn watch_of_limited_gateway_keeps_up_with_other_keys_and_survives_compacti
 
 /// The grants use up the burst of the gateway's rate.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn lock_requests_above_the_rate_wait_instead_of_failing() {
     let (cluster, _, limited) = start_limited(Some(5)).await;
     let mut leases = LeaseClient::new(limited.clone());

@@ -83,8 +83,8 @@ fn printed_rights_sizes_and_parameters_are_accepted_as_input() {
         let list = processes.expect(0, "client list");
         let row = Vec::from_iter(list.lines().last().expect("a row").split_whitespace());
         assert_eq!(row[1..6], [name, "admin-0", printed, "5", "1GiB"]);
-        processes.json(&format!("client rights {name} {} {KEY}", options(printed)));
-        assert_eq!(processes.expect(0, "client list"), list);
+        let same = processes.expect(2, &format!("client rights {name} {} {KEY}", options(printed)));
+        assert!(same.contains("already has these rights"), "{same}");
 
         let new = format!("party new {name} --dir party-{name} --address 127.0.0.1:1");
         let [first, again] =

@@ -77,6 +77,7 @@ async fn clock_within_the_tolerance_is_a_warning() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn all_health_checks_fail_if_clocks_stop_the_writes() {
     let cluster = start_with_clocks([0, 100, 200, 300]).await;
     wait_for_status(&cluster.layout, |status| {
@@ -113,6 +114,7 @@ async fn hung_replica_is_told_from_a_stopped_one() {
 
 /// Each side has wrong addresses for the other one. The client reaches all replicas.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn partition_is_reported_with_its_sides() {
     let mut cluster = Cluster::create_files(frequent_checkpoints());
     let addresses: Vec<String> = (0..4).map(|id| cluster.config(id).address).collect();
@@ -181,6 +183,7 @@ pub async fn start_without_data(cluster: &mut Cluster, ids: &[usize], directory:
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn too_many_lost_keys_are_no_reason_to_wait_and_the_old_disks_still_work() {
     let mut cluster = Cluster::start(frequent_checkpoints()).await;
     let client = cluster.client(1).await;

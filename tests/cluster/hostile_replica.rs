@@ -95,18 +95,21 @@ fn inflating_response(nonce: Nonce, bytes: usize) -> Bytes {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn gateway_withstands_frames_of_the_maximum_size() {
     let attack = |_: &Cluster| Flood(vec![inflating_response(Nonce(0), wire::MAX_BYTES)]);
     attack_gateway(attack, "oversized").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn gateway_withstands_large_responses_that_nobody_asked_for() {
     let attack = |_: &Cluster| Flood(vec![inflating_response(Nonce(0), 4 * MIB)]);
     attack_gateway(attack, "flood").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn gateway_withstands_a_flood_of_small_messages() {
     let attack = |_: &Cluster| Flood(vec![frame(&ToClient::NotReady(RequestNumber(1))); 1_000]);
     attack_gateway(attack, "flood").await;
@@ -132,6 +135,7 @@ impl Attack for BadSignatures {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn gateway_withstands_bad_signatures() {
     let attack = |cluster: &Cluster| {
         let body = Confirmation { client: ClientId(0), nonce: Nonce(0), by: ReplicaId(3) };
@@ -244,6 +248,7 @@ impl Attack for FutureEvents {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn gateway_withstands_large_events_that_nobody_confirms() {
     attack_gateway(|_| FutureEvents::default(), "flood").await;
 }
@@ -341,6 +346,7 @@ async fn client_suspends_a_replica_that_sends_a_false_proof() {
 
 /// The defences must not hit correct replicas, whose response is only too large for what the client knows.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn client_with_an_old_cluster_file_blames_nobody_for_a_value_above_its_limit() {
     let cluster = Cluster::create_files(Parameters::default());
     let processes = start_processes(&cluster, &[0, 1, 2, 3]);

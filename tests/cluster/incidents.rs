@@ -58,6 +58,7 @@ async fn large_evidence_survives_a_restart_and_cannot_be_dismissed_in_its_epoch(
 
 /// EV-1
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn accused_cannot_erase_evidence_by_ending_the_epoch() {
     let mut cluster = start_with_evidence().await;
     cluster.wait_until_executed(0).await;

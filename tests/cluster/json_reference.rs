@@ -1,6 +1,6 @@
 //! Generates `docs/json.md` from the output of real commands, and requires that it is current.
 //!
-//! To rewrite the page: `SNAPSHOTS=overwrite cargo test --lib --test cluster reference`.
+//! To rewrite the page: `SNAPSHOTS=overwrite cargo test --lib --test cluster reference -- --include-ignored`.
 
 mod script;
 mod shape;
@@ -37,6 +37,7 @@ fn leaf_commands(command: &str) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "slow: CI runs it in a release build"]
 fn page_shows_what_every_command_prints() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let read = |name: &str| {

@@ -7,6 +7,8 @@ mod audit;
 mod byzantine_replicas;
 mod changes;
 mod clients;
+#[cfg(all(target_os = "linux", feature = "demo"))]
+mod cluster_script;
 mod command_line;
 mod config_files;
 mod connections;
@@ -30,11 +32,16 @@ mod founding;
 mod gateway;
 mod governance;
 mod health;
+// The simulator's checker of linearizability. A dependency on the simulator would compile all of it.
+#[path = "../../src/testing/sim/history.rs"]
+mod history;
 #[cfg(all(target_os = "linux", feature = "gateway"))]
 mod hostile_replica;
 mod incidents;
 #[cfg(feature = "demo")]
 mod json_reference;
+#[cfg(feature = "testing")]
+mod malicious_replica;
 mod members;
 #[cfg(feature = "gateway")]
 mod mirror;

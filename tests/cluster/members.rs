@@ -128,6 +128,7 @@ fn lists_members(path: &Path, members: &[u16]) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn idle_client_updates_its_own_file_and_works_without_one() {
     let mut cluster = Cluster::start(frequent_checkpoints()).await;
     let copy = cluster.layout.directory.join("idle.toml");
@@ -155,6 +156,7 @@ async fn put_with_receipt(client: &KeyValueClient, key: &[u8]) -> Receipt {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn all_replicas_are_replaced_while_clients_write() {
     let mut cluster = Cluster::start(frequent_checkpoints()).await;
     let writer = cluster.client(0).await;
@@ -218,6 +220,7 @@ async fn all_replicas_are_replaced_while_clients_write() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn cluster_grows_to_seven_and_shrinks_with_other_parameters() {
     let mut cluster = Cluster::start(frequent_checkpoints()).await;
     let client = cluster.client(0).await;
@@ -251,6 +254,7 @@ async fn cluster_grows_to_seven_and_shrinks_with_other_parameters() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn open_watch_ends_when_its_client_is_revoked() {
     let cluster = Cluster::start(frequent_checkpoints()).await;
     let admin = Admin::connect(&cluster).await;
@@ -303,6 +307,7 @@ async fn outsider_cannot_fake_a_revocation() {
 
 /// They stop each time that they are started, so they write nothing of that epoch.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn replicas_stop_before_an_epoch_that_needs_a_newer_program() {
     let mut cluster = Cluster::start(frequent_checkpoints()).await;
     let admin = Admin::connect(&cluster).await;

@@ -84,6 +84,7 @@ fn list() -> pb::RangeRequest {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn reads_through_two_gateways_see_each_write_and_never_go_back() {
     let cluster = start().await;
     let (one, other) =
@@ -127,6 +128,7 @@ async fn reads_through_two_gateways_see_each_write_and_never_go_back() {
 
 /// Batches of several revisions arrive while checks overlap.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn mirror_loses_no_change_under_concurrent_reads_and_writes() {
     let cluster = start().await;
     let gateway = std::sync::Arc::new(Served::new(&cluster, 0, LARGE).await);
@@ -154,6 +156,7 @@ async fn mirror_loses_no_change_under_concurrent_reads_and_writes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn mirror_follows_large_values_leases_and_compactions() {
     let cluster = start().await;
     let (cold, warm) = (Served::new(&cluster, 0, 0).await, Served::new(&cluster, 1, LARGE).await);
@@ -196,6 +199,7 @@ async fn mirror_follows_large_values_leases_and_compactions() {
 
 /// Nothing is written after the rights change, so only the revision check can tell the gateway.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn long_list_ends_although_compactions_overtake_it() {
     const KEYS: usize = 40;
     let cluster = start().await;
@@ -241,6 +245,7 @@ async fn mirror_answers_a_page_although_later_keys_of_the_list_have_changed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn mirror_serves_no_keys_whose_rights_were_removed() {
     let cluster = start().await;
     let gateway = Served::new(&cluster, 1, LARGE).await;
@@ -264,6 +269,7 @@ async fn mirror_serves_no_keys_whose_rights_were_removed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn data_above_the_limit_is_read_partly_from_the_mirror() {
     const LIMIT: usize = 100_000;
     let cluster = start().await;
@@ -286,6 +292,7 @@ async fn data_above_the_limit_is_read_partly_from_the_mirror() {
 
 /// Without replicas, only a read that needs no check is answered.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn serializable_reads_see_own_writes_and_need_no_replica_within_their_maximum_age() {
     let cluster = start().await;
     let mut gateways = Vec::new();

@@ -30,6 +30,7 @@ async fn caller_runtime_serves_many_requests_at_once() {
 
 /// A stopped node has freed its addresses and synced its data.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn nodes_on_caller_runtime_restart_during_writes() {
     let mut cluster = start().await;
     let client = cluster.client(0).await;

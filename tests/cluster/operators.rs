@@ -213,6 +213,7 @@ fn write_is_reported_as_done_if_its_result_cannot_be_written() {
 }
 
 #[test]
+#[ignore = "slow: CI runs it in a release build"]
 fn json_output_is_one_object_for_each_outcome() {
     let directory = directory();
     let mut processes = processes(&directory, &[]);

@@ -177,6 +177,7 @@ fn set_for_all_replicas(cluster: &Cluster, setting: &str) {
 
 /// TR-4. The replicas keep their connections open, and no application sends anything when the outage begins.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn calls_that_require_a_leader_are_refused_while_two_replicas_hang() {
     let cluster = Cluster::create_files(Parameters::default());
     let processes = start_processes(&cluster, &[0, 1, 2, 3]);
@@ -271,6 +272,7 @@ async fn write_that_was_sent_into_a_partition_times_out_and_is_executed_later() 
 
 /// TR-4. Replica 3 tells its peers and the gateway that all is well, and never votes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn liar_does_not_hide_an_outage_for_longer_than_view_changes_take() {
     let mut cluster = Cluster::create_files(Parameters::default());
     set_for_all_replicas(&cluster, "max_view_change_timeout = \"2s\"");
@@ -293,6 +295,7 @@ async fn liar_does_not_hide_an_outage_for_longer_than_view_changes_take() {
 
 /// The second read arrives while the ordered check of the first is in flight.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn calls_that_require_no_leader_end_at_the_timeout() {
     const TIMEOUT: Duration = Duration::from_secs(20);
     let mut cluster = Cluster::start(Parameters::default()).await;
@@ -323,6 +326,7 @@ async fn calls_that_require_no_leader_end_at_the_timeout() {
 
 /// TR-4. The view change takes twice as long as a gateway needs to notice an outage.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn long_view_change_is_no_outage() {
     let cluster = Cluster::create_files(Parameters::default());
     set_for_all_replicas(&cluster, "view_change_timeout = \"10s\"");
@@ -337,6 +341,7 @@ async fn long_view_change_is_no_outage() {
 
 /// TR-4. At 64 KiB/s, the write takes 16 seconds to reach the replicas, and so does its event on the way back.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn slow_link_is_neither_an_outage_nor_a_stall() {
     let cluster = Cluster::start(Parameters::default()).await;
     let mut proxies = Vec::new();
@@ -375,6 +380,7 @@ fn is_page(_: ReplicaId, message: &Outgoing) -> bool {
 
 /// Reads and writes keep working. Only the second gateway's watch reads the history.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn all_health_checks_fail_while_watches_are_stalled() {
     let mut cluster = Cluster::create_files(Parameters::default());
     let lost_pages = start_lossy(&mut cluster, is_page).await;
@@ -417,6 +423,7 @@ async fn all_health_checks_fail_while_watches_are_stalled() {
 
 /// A second gateway, whose pages are lost, shows when the first one would have reported a stall.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn application_that_does_not_read_its_watch_is_no_stall() {
     let mut cluster = Cluster::create_files(Parameters::default());
     let lost_pages = start_lossy(&mut cluster, |sender, message| {

@@ -116,6 +116,7 @@ async fn lose_disk(cluster: &mut ReplicaProcesses, id: u16) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn two_disks_restore_keys_clients_and_leases_after_an_epoch_change() {
     let files = Cluster::create_files(frequent_checkpoints());
     let (mut old, layout) = (start_processes(&files, &[0, 1, 2, 3]), &files.layout);
@@ -212,6 +213,7 @@ async fn two_disks_restore_keys_clients_and_leases_after_an_epoch_change() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn parties_restore_two_disks_from_before_the_first_checkpoint() {
     let files = Cluster::create_files(frequent_checkpoints());
     let (mut old, layout) = (start_processes(&files, &[0, 1, 2, 3]), &files.layout);
@@ -295,6 +297,7 @@ async fn parties_restore_two_disks_from_before_the_first_checkpoint() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn ledger_undoes_a_mistake_but_not_a_later_revocation() {
     let files = Cluster::create_files(frequent_checkpoints());
     let (mut old, layout) = (start_processes(&files, &[0, 1, 2, 3]), &files.layout);

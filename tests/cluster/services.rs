@@ -38,6 +38,7 @@ pub fn free_addresses() -> [SocketAddr; 2] {
 }
 
 #[test]
+#[ignore = "slow: CI runs it in a release build"]
 fn services_save_epochs_in_their_own_directories() {
     let cluster = Cluster::create_files(frequent_checkpoints());
     let root = &cluster.layout.directory;
@@ -83,6 +84,7 @@ fn services_save_epochs_in_their_own_directories() {
 }
 
 #[test]
+#[ignore = "slow: CI runs it in a release build"]
 fn schedule_keeps_the_latest_snapshots_through_an_outage() {
     let cluster = Cluster::create_files(frequent_checkpoints());
     let [address, _] = free_addresses();

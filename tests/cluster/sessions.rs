@@ -55,6 +55,7 @@ fn commands_share_one_configuration_and_write_no_files() {
 
 /// CL-2: all clients are connected together, and use the same request numbers.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn sixty_four_clients_use_one_key_together() {
     let cluster = Cluster::start(Parameters::default()).await;
     let mut tasks = JoinSet::new();
@@ -97,6 +98,7 @@ async fn evicted_client_continues() {
 
 /// CL-15: the busy client writes between any two commands. A killed command's request may come late.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn commands_that_exit_or_are_killed_do_not_disturb_a_busy_client() {
     const COMMANDS: u64 = 40;
     let cluster =

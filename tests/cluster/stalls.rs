@@ -21,6 +21,7 @@ const PAUSE: Duration = Duration::from_secs(10);
 
 /// S14.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn paused_replicas_block_no_writes_and_catch_up() {
     let cluster = Cluster::create_files(frequent_checkpoints());
     let mut processes = start_processes(&cluster, &[0, 1, 2, 3]);
@@ -48,6 +49,7 @@ async fn paused_replicas_block_no_writes_and_catch_up() {
 /// B5, X6: a replica that is far behind fetches much, but must not be taken for a flood. It
 /// fetches decided batches in the first round, and a state in the second.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn replica_catches_up_after_many_large_writes() {
     let value = vec![7; 512 << 10];
     for parameters in [Parameters::default(), frequent_checkpoints()] {
@@ -66,6 +68,7 @@ async fn replica_catches_up_after_many_large_writes() {
 
 /// X1, X6, N1, N2.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn cluster_survives_slow_cut_and_half_open_connections() {
     let cluster = Cluster::create_files(frequent_checkpoints());
     let mut proxies = Vec::new();

@@ -11,6 +11,7 @@ use std::time::Duration;
 const ROUNDING_MS: u64 = 50;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn status_shows_when_backup_will_complain() {
     let mut cluster = start("view_change_timeout = \"5s\"").await;
     let client = cluster.client(0).await;

@@ -4,6 +4,7 @@
 //! `QUORATE_ROUNDS` is the number of rounds (default 20), and `QUORATE_SEED` the seed of the
 //! random choices.
 
+use crate::history::{Action, Event, Judgement, judge};
 use crate::support::{
     Cluster, frequent_checkpoints, replace_in_file, start_processes, stored_states, until, within,
 };
@@ -12,7 +13,6 @@ use quorate_core::random::Random;
 use quorate_core::types::{Instant, Span};
 use quorate_core::wire::Blob;
 use quorate_kv::Item;
-use quorate_sim::history::{Action, Event, Judgement, judge};
 use quorate_testkit::internal::{Processes, admin};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -28,6 +28,7 @@ const TASKS: usize = 4;
 const OPERATIONS_PER_KEYS: u64 = 24;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn no_acknowledged_write_is_lost_under_random_kills() {
     let number = |name| std::env::var(name).ok().map(|text: String| text.parse().expect(name));
     let rounds: u64 = number("QUORATE_ROUNDS").unwrap_or(20);

@@ -32,6 +32,7 @@ const TURN: Duration = Duration::from_millis(700);
 
 /// S11, X5: the other replicas reach one copy at a time. Each copy is the primary for a while.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn two_copies_of_one_replica_do_not_harm_others() {
     let cluster = Cluster::create_files(frequent_checkpoints());
     let config = cluster.config(usize::from(TWIN));

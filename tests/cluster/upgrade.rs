@@ -155,6 +155,7 @@ fn check_old_release_is_refused(processes: &mut ReplicaProcesses) {
 
 /// S17
 #[test]
+#[ignore = "slow: CI runs it in a release build"]
 fn loaded_cluster_is_upgraded_and_switches_to_the_next_protocol_version() {
     let cluster = Cluster::create_files(frequent_checkpoints());
     let mut processes = start_processes(&cluster, &[0, 1, 2, 3]);

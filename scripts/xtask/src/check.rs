@@ -34,7 +34,7 @@ pub fn run(options: &Options) -> Result {
         .words("--lib --bins -- --deny warnings")
         .run()?;
     println!("== API docs");
-    cargo("doc --quiet --no-deps --document-private-items")
+    cargo("doc --quiet --no-deps --document-private-items --workspace --exclude xtask --exclude quorate-benches")
         .env("RUSTDOCFLAGS", "--deny warnings")
         .run()?;
     println!("== packages");

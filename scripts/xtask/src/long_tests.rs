@@ -67,7 +67,7 @@ pub fn soak(options: &Soak) -> Result {
 pub fn torture(options: &Torture) -> Result {
     let seed = options.seed.map(|seed| ("QUORATE_SEED", seed.to_string()));
     let name = "no_acknowledged_write_is_lost_under_random_kills";
-    let test = format!("test --release --package quorate --test cluster -- {name}");
+    let test = format!("test --release --package quorate --test cluster -- --ignored {name}");
     // A filter that matches no test succeeds.
     if !cargo(&test).arg("--list").read()?.contains(name) {
         return Err(format!("there is no test {name}; correct its name in {}", file!()).into());

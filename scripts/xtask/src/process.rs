@@ -80,7 +80,7 @@ impl Binary {
         if let Some(binary) = &self.binary {
             return Ok(binary.clone());
         }
-        cargo(&format!("build --bin {name} --profile {profile}")).run()?;
+        cargo(&format!("build --package {name} --profile {profile}")).run()?;
         Ok(target_directory()?.join(profile).join(name))
     }
 }

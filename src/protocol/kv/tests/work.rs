@@ -232,6 +232,7 @@ fn deep_keys_count_for_their_users_and_not_for_their_neighbours() {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn full_lease_expires_in_one_revision_that_can_be_watched_after_its_keys_were_deepened() {
     let mut store = Shared::without_quota();
     let prefix = [&b"t/"[..], &[0x11; 996]].concat();
@@ -493,6 +494,7 @@ fn counting_visits_only_the_keys_that_have_changed_since() {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn client_with_all_rights_deletes_100_000_keys_that_can_still_be_counted_and_watched() {
     let mut store = Shared::without_quota();
     load(&mut store, 100_000);

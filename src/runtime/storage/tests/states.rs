@@ -382,6 +382,7 @@ fn damaged_value_is_refused() {
 
 /// Changes random keys and adds keys at the end.
 #[test]
+#[ignore = "slow without optimization"]
 fn large_snapshot_is_rewritten_in_pieces() {
     let directory = directory();
     let path = directory.path().join("states.redb");

@@ -1,0 +1,16 @@
+//! The test that the README shows.
+
+use quorate_testkit::Cluster;
+
+#[tokio::test]
+async fn write_survives_a_malicious_primary() -> Result<(), Box<dyn std::error::Error>> {
+    // Replica 0 is the first primary. It proposes different orders to different replicas.
+    let cluster = Cluster::builder().byzantine(0, "equivocating").start().await?;
+    let client = cluster.key_value().await?;
+
+    client.put(b"price", b"42").await?;
+
+    let item = client.get(b"price").await?.found.expect("it was written");
+    assert_eq!(*item.value, *b"42");
+    Ok(cluster.shutdown().await?)
+}
