@@ -1,20 +1,24 @@
 #!/usr/bin/env python3
-"""Runs the commands of the tutorial and of the release guide, each in one shell and a temporary directory, and checks their output.
+"""Runs the commands of the README, the tutorial and the release guide, each page in one shell, and checks their output.
 
-Usage: tests/external/tutorial.py [BINARY]      target/debug/quorate by default
+Usage: tests/external/tutorial.py [BINARY]      the two guides, in temporary directories; target/debug/quorate by default
+       tests/external/tutorial.py --readme      the README, in this checkout; its commands build what they need
 
 The pages have these kinds of fenced blocks:
 
-  sh          commands that must all succeed
-  sh fails    the same, but the last command must fail
-  sh repeat   a check without effects, which is repeated until it succeeds with the shown output
-  python      a program that must succeed; `python file NAME` is saved instead
-  text        lines that the previous block must print in this order, among others; `...` matches any text
+  sh               commands that must all succeed
+  sh fails         the same, but the last command must fail
+  sh repeat        a check without effects, which is repeated until it succeeds with the shown output
+  sh first         the README's two commands: the demo, which is ended as with Ctrl-C, and `cargo test`, which .ci/run runs
+  python           a program that must succeed; `python file NAME` is saved instead
+  rust file NAME   a quotation from that file
+  text             lines that the previous block must print in this order, among others; `...` matches any text
 
-Only the ports are changed, to free ones. Needs etcdctl.
+Only the ports are changed, to free ones. The guides need etcdctl.
 """
 
 import contextlib
+import functools
 import os
 import re
 import select
@@ -30,13 +34,14 @@ from dataclasses import dataclass
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-PAGES = ["docs/tutorial.md", "docs/release-guide.md"]
+GUIDES = ["docs/tutorial.md", "docs/release-guide.md"]
 BLOCK = re.compile(r"^```([^\n]*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 PORT = re.compile(r"(?:(?<=127\.0\.0\.1:)|(?<=--admin-port ))\d+")
 # A slow machine may change the primary at any time.
 ROLE_AND_VIEW = re.compile(r"\b(primary|backup) \d+\b")
-# Only a broken block takes this long.
+# Only a broken block takes this long, unless it has to compile Quorate.
 DEADLINE_SECONDS = 300
+BUILD_DEADLINE_SECONDS = 3600
 
 
 class TutorialError(Exception):
@@ -58,6 +63,11 @@ def parse(page):
         line = page.count("\n", 0, block.start()) + 1
         if kind in ("sh", "sh fails", "sh repeat"):
             steps.append(Step(line, kind, text))
+        elif kind == "sh first":
+            steps.append(demo_step(line, text))
+        elif kind.startswith("rust file "):
+            if text not in (ROOT / kind.split()[-1]).read_text():
+                raise TutorialError(f"line {line}: this block differs from {kind.split()[-1]}")
         elif kind == "python" or kind.startswith("python file "):
             command = "python3 -" if kind == "python" else f"cat >{kind.split()[-1]}"
             steps.append(Step(line, "sh", f"{command} <<'END'\n{text}END\n"))
@@ -70,11 +80,25 @@ def parse(page):
     return steps
 
 
-def reserve_port(resources):
+def demo_step(line, text):
+    """Runs the first of the README's two commands until it has printed its URL."""
+    demo, tests = (command.partition("#")[0].strip() for command in text.splitlines())
+    if tests != "cargo test":
+        raise TutorialError(f"line {line}: .ci/run runs `cargo test`, and not `{tests}`")
+    commands = f"""
+        log=$(mktemp)
+        {demo} >"$log" 2>&1 & demo=$!
+        while kill -0 $demo && ! grep -q '^Console: ' "$log"; do sleep 0.1; done
+        kill -INT $demo; wait $demo; cat "$log"; rm "$log"
+    """
+    return Step(line, "sh", commands.strip() + "\n", "Console: http://...\nAll replicas have stopped.")
+
+
+def reserve_port(resources, port=0):
     """The kernel gives a bound port to nobody else, but a server with SO_REUSEADDR can listen on it."""
     holder = resources.enter_context(socket.socket())
     holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-    holder.bind(("127.0.0.1", 0))
+    holder.bind(("127.0.0.1", port))
     return str(holder.getsockname()[1])
 
 
@@ -95,13 +119,11 @@ def find_missing_line(shown, output):
 class Shell:
     """One bash in a process group of its own, which also contains all that it starts."""
 
-    def __init__(self, directory, binary):
-        self.home, self.output = directory / "home", directory / "output"
-        self.home.mkdir()
-        (directory / "quorate").symlink_to(binary)
-        environment = {k: v for k, v in os.environ.items() if not k.startswith(("QUORATE_", "ETCDCTL_"))}
-        environment.update(PATH=f"{directory}:{ROOT}/scripts:{os.environ['PATH']}", no_proxy="*")
-        environment.update(ETCDCTL_COMMAND_TIMEOUT=f"{DEADLINE_SECONDS}s")
+    def __init__(self, directory, home, variables):
+        self.home = home
+        self.output = directory / "output"
+        environment = {k: v for k, v in os.environ.items() if not k.startswith(("QUORATE", "ETCDCTL_"))}
+        environment.update(variables, no_proxy="*", ETCDCTL_COMMAND_TIMEOUT=f"{DEADLINE_SECONDS}s")
         self.bash = subprocess.Popen(
             ["bash", "-o", "pipefail"], cwd=self.home, env=environment, text=True, preexec_fn=os.setpgrp,
             stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL,
@@ -115,7 +137,8 @@ class Shell:
             "echo $failures $last\n"
         )
         self.bash.stdin.flush()
-        is_ready = select.select([self.bash.stdout], [], [], DEADLINE_SECONDS)[0]
+        deadline = BUILD_DEADLINE_SECONDS if "cargo " in commands else DEADLINE_SECONDS
+        is_ready = select.select([self.bash.stdout], [], [], deadline)[0]
         result = self.bash.stdout.readline().split() if is_ready else []
         if not result:
             raise TutorialError(f"these commands hang, or are invalid:\n{commands}")
@@ -149,11 +172,14 @@ def check(shell, step):
         time.sleep(0.1)
 
 
-def run(name, binary, resources):
+def run_guide(name, binary, resources):
     page = (ROOT / name).read_text()
     ports = {port: reserve_port(resources) for port in set(PORT.findall(page))}
     steps = parse(PORT.sub(lambda port: ports[port[0]], page))
-    shell = Shell(Path(resources.enter_context(tempfile.TemporaryDirectory())), binary)
+    directory = Path(resources.enter_context(tempfile.TemporaryDirectory()))
+    (directory / "home").mkdir()
+    (directory / "quorate").symlink_to(binary)
+    shell = Shell(directory, directory / "home", {"PATH": f"{directory}:{ROOT}/scripts:{os.environ['PATH']}"})
     resources.callback(shell.kill)
     for step in steps:
         check(shell, step)
@@ -163,20 +189,54 @@ def run(name, binary, resources):
     print(f"{name}: all {len(steps)} blocks of commands work as shown")
 
 
+def reserve_cluster_ports(resources):
+    """Returns a value for QUORATE_PORT. Four replicas use the four ports from it on, and those 100 higher."""
+    for first in range(7100, 9900, 200):
+        with contextlib.ExitStack() as holders, contextlib.suppress(OSError):
+            for port in [*range(first, first + 4), *range(first + 100, first + 104)]:
+                reserve_port(holders, port)
+            resources.push(holders.pop_all())
+            return str(first)
+    raise TutorialError("no ports are free")
+
+
+def run_readme(resources):
+    if (ROOT / "config/cluster.toml").exists():
+        raise TutorialError("its commands would delete the cluster in this checkout; run `scripts/cluster.sh reset` first")
+    steps = parse((ROOT / "README.md").read_text())
+    directory = Path(resources.enter_context(tempfile.TemporaryDirectory()))
+    shell = Shell(directory, ROOT, {"QUORATE_PORT": reserve_cluster_ports(resources)})
+    # The replicas are not in the shell's process group.
+    resources.callback(subprocess.run, [ROOT / "scripts/cluster.sh", "reset"], stdout=subprocess.DEVNULL)
+    resources.callback(shell.kill)
+    changes = shell.run("git status --porcelain\n")
+    for step in steps:
+        check(shell, step)
+        if shell.run("git status --porcelain\n") != changes:
+            raise TutorialError(f"line {step.line}: these commands change the output of `git status`")
+    print(f"README.md: all {len(steps)} blocks of commands work as shown")
+
+
+def run_page(name, run):
+    try:
+        with contextlib.ExitStack() as resources:
+            run(resources)
+    except TutorialError as error:
+        sys.exit(f"{name}: {error}")
+
+
 def main():
+    for stop in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        signal.signal(stop, lambda *_: sys.exit(130))
+    if sys.argv[1:] == ["--readme"]:
+        return run_page("README.md", run_readme)
     binary = Path(sys.argv[1] if len(sys.argv) > 1 else ROOT / "target/debug/quorate").resolve()
     if not binary.is_file():
         sys.exit(f"{binary} does not exist; run `cargo build`\n\n{__doc__}")
     if not shutil.which("etcdctl"):
         sys.exit("the tutorial needs etcdctl; install the package etcd-client")
-    for stop in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-        signal.signal(stop, lambda *_: sys.exit(130))
-    for name in PAGES:
-        try:
-            with contextlib.ExitStack() as resources:
-                run(name, binary, resources)
-        except TutorialError as error:
-            sys.exit(f"{name}: {error}")
+    for name in GUIDES:
+        run_page(name, functools.partial(run_guide, name, binary))
 
 
 if __name__ == "__main__":
