@@ -162,7 +162,8 @@ fn long_prefix_does_not_scroll_the_change_away() {
     assert_eq!(warnings.len(), 2, "{shown}");
     assert!(warnings.iter().all(|line| line.contains("\"...") && line.len() < 320), "{shown}");
     let (_, end) = shown.split_once("in short:").expect("a repetition");
-    assert!(end.contains("set the policy") && !end.contains("WARNING"), "{shown}");
+    assert!(end.contains("set the policy") && end.contains("WARNING: bolt"), "{shown}");
+    assert!(end.len() < 1_200, "{shown}");
 }
 
 #[test]

@@ -135,6 +135,8 @@ impl Set {
         if !old.is_some_and(|old| *old == policy || policy.may_take_over_from(old)) {
             require_empty(globals, &prefix)?;
         }
+        let named_before = old.map_or(&[][..], Policy::parties);
+        let dropped = Vec::from_iter(named_before.iter().filter(|party| !parties.contains(party)));
         let writers = if no_rights { Vec::new() } else { parties };
         let clients = globals.with_client(async |client| Ok(client.clients().await?))?;
         let clients = Vec::from_iter(clients.into_iter().map(|(_, record)| record));
@@ -143,6 +145,12 @@ impl Set {
             for party in writers.iter().filter(|party| own_client(party, &clients).is_none()) {
                 note!(
                     "{party} has no client of its own name, so none of its clients gets a right: see \
+                     'quorate client rights --help'"
+                );
+            }
+            for party in &dropped {
+                note!(
+                    "the clients of {party} can no longer consent, but keep their rights: see \
                      'quorate client rights --help'"
                 );
             }

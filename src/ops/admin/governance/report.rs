@@ -129,7 +129,7 @@ impl ProposalReport {
         }
         if !of_rights.is_empty() {
             text += "  change these rights of clients, and keep their others:\n";
-            text.extend(rights::table(&of_rights).lines().map(|row| format!("   {row}\n")));
+            text.extend(rights::table(&of_rights).iter().map(|row| format!("    {row}\n")));
         }
         let changes_admins = |change: &Change| {
             matches!(
@@ -148,14 +148,29 @@ impl ProposalReport {
             );
         }
         text.extend(self.consequences.iter().map(|it| format!("\nIf it is executed now:\n{it}")));
-        text.extend(self.warnings.iter().map(|warning| format!("\nWARNING: {warning}\n")));
-        text += &format!("\ndigest {}\napproved by {}\n", self.proposal.digest(), self.approvals());
-        // This comes last, so that it is on the screen when the approver is asked.
-        if count_rows(&text[header_bytes..]) > SCREEN_ROWS {
-            text += "\nThe same changes in short:\n";
-            // There may be 16 changes of rights, but only four others.
-            text.extend(of_rights.iter().map(|change| format!("  {}\n", rights_in_short(change))));
-            text.extend(others().map(|change| format!("  {}\n", shortened(change))));
+        let warnings = String::from_iter(
+            self.warnings.iter().map(|warning| format!("\nWARNING: {warning}\n")),
+        );
+        let votes =
+            format!("\ndigest {}\napproved by {}\n", self.proposal.digest(), self.approvals());
+
+        // The approver is asked below this text, and the proposer decides how long it is. So the last screen has
+        // all changes and warnings, or else says that it does not.
+        let mut last_screen = warnings + &votes;
+        if count_rows(&text[header_bytes..]) + count_rows(&last_screen) > SCREEN_ROWS {
+            let mut summary = String::from("\nThe same changes in short:\n");
+            summary
+                .extend(of_rights.iter().map(|change| format!("  {}\n", rights_in_short(change))));
+            summary.extend(others().map(|change| format!("  {}\n", shortened(change))));
+            last_screen.insert_str(0, &summary);
+        }
+        text += &last_screen;
+        if count_rows(&last_screen) > SCREEN_ROWS {
+            text += &format!(
+                "WARNING: this does not fit on one screen: scroll up, and read all of it (changes: {}, warnings: {})\n",
+                changes.len(),
+                self.warnings.len()
+            );
         }
         text
     }
@@ -341,8 +356,33 @@ fn next_step(change: &Change, applied: &Applied, binary: &str) -> Option<String>
 #[cfg(test)]
 mod tests {
     use super::*;
+    use quorate_config::Grant;
     use quorate_core::types::Digest;
     use quorate_message::{Admins, Basis, ProposalId};
+    use quorate_state::Rights;
+
+    #[test]
+    fn many_changes_do_not_scroll_a_warning_away_unnoticed() {
+        let grant = |(number, right): (u16, &str)| {
+            let to = Grant::rights(&[right.parse().expect("a right")]);
+            let name = Name::numbered("client", number);
+            Change::Client(ClientChange::SetRights { name, from: Rights::default(), to })
+        };
+        let rights = ["rw:"].into_iter().chain(["r:harmless/"; 15]);
+        let proposal = ChangeProposal {
+            id: ProposalId { proposer: Name::numbered("admin", 0_u16), serial: 1 },
+            expires: Timestamp(0),
+            admins: Admins::default(),
+            basis: Basis { position: 0, chain: Digest::default() },
+            changes: (0..).zip(rights).map(grant).collect(),
+        };
+        let example = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../config/examples/cluster.toml");
+        let file = ClusterFile::load(example.as_ref()).expect("a valid example");
+        let text = ProposalReport::new(&SignedProposal::new(proposal), None).text(&file);
+        let end = Vec::from_iter(text.lines().rev().take(6)).join("\n");
+        assert!(end.contains("WARNING: client-0 gets all rights"), "{text}");
+        assert!(end.contains("(changes: 16, warnings: 1)"), "{text}");
+    }
 
     /// A list pads each row to its widest one.
     #[test]

@@ -2,7 +2,6 @@
 //!
 //! A proposal names all rights from before and after the change (GV-2). People think of the difference.
 
-use comfy_table::{Table, presets::NOTHING};
 use quorate_core::name::Name;
 use quorate_message::{Change, ClientChange, describe};
 use quorate_state::{Right, Rights, Touched};
@@ -61,20 +60,24 @@ fn only_in(rights: &Rights, other: &Rights) -> Vec<String> {
 
 /// One row for each right or limit that ends or begins. What a client gets comes after what it loses, so that a
 /// long list cannot push it out of sight.
-pub(super) fn table(changes: &[RightsChange<'_>]) -> String {
-    let mut table = Table::new();
-    table.load_style(NOTHING).set_header(["CLIENT", "CHANGE", "RIGHT OR LIMIT"]);
+///
+/// The last column is not padded, because a proposer can make one of its cells very long.
+pub(super) fn table(changes: &[RightsChange<'_>]) -> Vec<String> {
+    let names = changes.iter().map(|change| change.client.as_str());
+    let width = names.chain(["CLIENT"]).map(str::len).max().unwrap_or(0);
+    let row = |client: &str, verb: &str, right: &str| format!("{client:width$}  {verb:6}  {right}");
+    let mut rows = vec![row("CLIENT", "CHANGE", "RIGHT OR LIMIT")];
     for change in changes {
         let client = change.client.as_str();
         let removed = change.removed();
         let added = change.added();
-        table.add_rows(removed.iter().map(|right| [client, "remove", right]));
-        table.add_rows(added.iter().map(|right| [client, "add", right]));
+        rows.extend(removed.iter().map(|right| row(client, "remove", right)));
+        rows.extend(added.iter().map(|right| row(client, "add", right)));
         if removed.is_empty() && added.is_empty() {
-            table.add_row([client, "none"]);
+            rows.push(row(client, "add", "nothing"));
         }
     }
-    table.trim_fmt()
+    rows
 }
 
 #[cfg(test)]

@@ -32,7 +32,7 @@ pub(super) fn of(
             rights_warnings(&request.name, Some(&request.owner), rights)
         }
         Change::Client(ClientChange::SetRights { name, from, to }) => {
-            rights_warnings(name, owner_of(name).as_ref(), &new_power(from, to, proposal))
+            rights_warnings(name, owner_of(name).as_ref(), &new_power(name, from, to, proposal))
         }
         Change::SetPolicy { prefix, from, to } => {
             let mut warnings = Vec::new();
@@ -50,17 +50,17 @@ pub(super) fn of(
 }
 
 /// The part of new rights that gives a client power. A warning with every ordinary change would teach approvers to
-/// ignore warnings. So this leaves out the rights that it had before, and those under a consent policy of the same
-/// proposal, which has warnings of its own.
-fn new_power(from: &Rights, to: &Rights, proposal: &ChangeProposal) -> Rights {
+/// ignore warnings. So this leaves out the rights that it had before, and those that a party's own client gets
+/// together with a consent policy that names it. That policy has warnings of its own.
+fn new_power(client: &Name, from: &Rights, to: &Rights, proposal: &ChangeProposal) -> Rights {
     // Whether such a client can fill the store also depends on its quota, which may be all that changes.
     if to.are_unlimited() {
         return to.clone();
     }
     let needs_consent = |right: &Right| {
         proposal.changes.iter().any(|change| {
-            matches!(change, Change::SetPolicy { prefix, to: Some(Policy::Consent { .. }), .. }
-                if right.keys == KeyRange::prefix(prefix))
+            matches!(change, Change::SetPolicy { prefix, to: Some(Policy::Consent { parties, .. }), .. }
+                if right.keys == KeyRange::prefix(prefix) && parties.contains(client))
         })
     };
     let mut gained = to.clone();
