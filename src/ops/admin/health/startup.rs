@@ -5,23 +5,22 @@
 
 use super::{Cause, Problem, Row};
 use quorate_core::types::Committee;
-use quorate_net::status::{NotReady, Participation, highest_credible};
+use quorate_net::status::{NotReady, Participation};
 
 /// For how long after their start replicas may still be connecting. After that, the usual diagnosis applies.
 const STARTUP_MS: u64 = 10_000;
 
 /// Replaces the findings that the start of the cluster explains. Returns whether there were any.
 pub(super) fn explain(rows: &mut [Row], causes: &mut Vec<Cause>, committee: Committee) -> bool {
-    let uptime_ms = |row: &Row| row.answer.as_ref().ok().map(|status| status.uptime_ms);
-    // Faulty replicas that claim to be new must not be able to pass an outage off as a start.
-    let cluster_age_ms = highest_credible(rows.iter().filter_map(uptime_ms), committee.faults());
-    if cluster_age_ms.is_none_or(|ms| ms >= STARTUP_MS) {
+    let is_new = |row: &Row| row.answer.as_ref().is_ok_and(|status| status.uptime_ms < STARTUP_MS);
+    // With fewer, the others are down or have run for a while. Their outage must not pass for a start, even if
+    // some replicas restart again and again, or lie about their age.
+    if rows.iter().filter(|row| is_new(row)).count() < committee.quorum() {
         return false;
     }
     let mut is_starting = false;
     for row in rows {
-        let is_new = uptime_ms(row).is_some_and(|ms| ms < STARTUP_MS);
-        if is_new && row.problem.is_some_and(ends_once_connected) {
+        if is_new(row) && row.problem.is_some_and(ends_once_connected) {
             row.problem = Some(Problem::Starting);
             is_starting = true;
         }

@@ -188,6 +188,11 @@ fn start_hides_neither_the_outage_of_an_older_cluster_nor_a_liar() {
     assert_eq!(older.verdict, Verdict::NoQuorum);
     assert!(matches!(older.causes[..], [Cause::Partition(_)]));
 
+    let mut half_down = observe(false, unconnected([60_000, 0, 0, 0]));
+    let down = NoResponse { why: String::new(), cause: None, is_refusal: false, is_hung: false };
+    half_down.answers.extend([2, 3].map(|id| (ReplicaId(id), Err(down.clone()))));
+    assert_eq!(judge(half_down).verdict, Verdict::NoQuorum);
+
     let mut observed = observe(true, unconnected([0; 4]));
     observed.wrong_answers.insert(ReplicaId(1), 1);
     assert_eq!(judge(observed).verdict, Verdict::Degraded);
