@@ -13,7 +13,7 @@ Usage: scripts/cluster.sh COMMAND
   status                   show the processes, and the health of the cluster
   stop [ID]                stop all replicas, or one of 0 to 3; the data stays in data/
   byzantine ID BEHAVIOUR   restart a replica as a malicious one, e.g. 'byzantine 2 client-liar'
-  restart ID               restart a replica as an honest one
+  restart ID [OPTION...]   restart a replica as an honest one, with options of 'quorate node' such as --recover
   reset                    stop all replicas, and DELETE their keys, configuration and data
 
 Variables:
@@ -47,15 +47,17 @@ create_cluster() {
     parties=$(IFS=,; echo "${PARTIES[*]}")
     local arguments=(init --dir . --name "$NAME" --parties "$parties" --base-port "${QUORATE_PORT:-7100}")
     echo "+ quorate ${arguments[*]}"
-    "$quorate" "${arguments[@]}" >/dev/null
+    "$quorate" "${arguments[@]}" >/dev/null ||
+        fail "no cluster was created. If a file in keys/ or config/ is in the way, move it elsewhere"
 }
 
 # Prints the process id of a running replica. The system may have given a saved id to another process since, so that
-# process must also have this replica's configuration among its arguments.
+# process must also run in this checkout, with this replica's configuration.
 process_of() {
     local process
     process=$(cat "data/replica-$1.pid" 2>/dev/null) &&
-        grep -qszxF "$PWD/config/replica-$1.toml" "/proc/$process/cmdline" &&
+        [[ /proc/$process/cwd -ef . ]] &&
+        grep -qsz "/config/replica-$1\.toml$" "/proc/$process/cmdline" &&
         echo "$process"
 }
 
@@ -71,6 +73,19 @@ address_of() { sed -n 's/^address = "\(.*\)"/\1/p' config/cluster.toml | sed -n 
 admin_address_of() { sed -n 's/^admin = "\(.*\)"/\1/p' "config/replica-$1.toml"; }
 is_listening() { (: <"/dev/tcp/${1%:*}/${1##*:}") 2>/dev/null; }
 
+# A replica responds at its admin address only after it has opened its data.
+has_started() {
+    local address
+    address=$(admin_address_of "$1")
+    (
+        exec 3<>"/dev/tcp/${address%:*}/${address##*:}" &&
+            printf 'GET /livez HTTP/1.1\r\nHost: %s\r\n\r\n' "$address" >&3 &&
+            read -r -t 5 _ <&3
+    ) 2>/dev/null
+}
+
+fail_with_log() { fail "replica $1 has exited. The end of data/replica-$1.log:"$'\n'"$(tail -n 5 "data/replica-$1.log")"; }
+
 require_free_ports() {
     local address
     for address in "$(address_of "$1")" "$(admin_address_of "$1")"; do
@@ -81,7 +96,7 @@ cluster, and create one on other ports: scripts/cluster.sh reset && QUORATE_PORT
     done
 }
 
-# Starts a replica in the background, with the command `node` or `byzantine-node ...`. Waits until it listens.
+# Starts a replica in the background, with the command `node` or `byzantine-node ...`. Waits until it has started.
 start_replica() {
     local id=$1 log=data/replica-$1.log
     shift
@@ -90,8 +105,8 @@ start_replica() {
     setsid "$quorate" "$@" --config "$PWD/config/replica-$id.toml" </dev/null >>"$log" 2>&1 9<&- &
     local process=$! deadline=$((SECONDS + MAX_WAIT_SECONDS))
     echo "$process" >"data/replica-$id.pid"
-    until is_listening "$(admin_address_of "$id")"; do
-        kill -0 "$process" 2>/dev/null || fail "replica $id did not start. The end of $log:"$'\n'"$(tail -n 5 "$log")"
+    until has_started "$id"; do
+        kill -0 "$process" 2>/dev/null || fail_with_log "$id"
         ((SECONDS < deadline)) || fail "replica $id is still starting: see $log"
         sleep 0.05
     done
@@ -116,8 +131,9 @@ cluster_status() { "$quorate" status --config config/client-acme.toml; }
 
 # Prints the first line of the status, as soon as the replicas have connected to each other.
 await_cluster() {
-    local report deadline=$((SECONDS + MAX_WAIT_SECONDS))
+    local id report deadline=$((SECONDS + MAX_WAIT_SECONDS))
     until report=$(cluster_status 2>&1) && [[ ${report%%$'\n'*} != *": starting:"* ]]; do
+        for id in "${IDS[@]}"; do is_running "$id" || fail_with_log "$id"; done
         ((SECONDS < deadline)) || fail "the replicas run, but the cluster is not available:"$'\n'"$report"
         sleep 0.1
     done
@@ -150,6 +166,7 @@ restart() {
     local id=$1
     shift
     stop_replica "$id"
+    mkdir -p data
     require_free_ports "$id"
     start_replica "$id" "$@"
 }
@@ -195,7 +212,8 @@ reset() {
     for id in "${IDS[@]}"; do
         party=${PARTIES[$id]}
         rm -rf "data/replica-$id"{,.log,.pid} "config/"{"replica-$id","client-$party"}.toml
-        rm -f "keys/"{"replica-$id","client-$party"}{,-tls}.key "keys/admin-$party.key"
+        # An interrupted start may have left partial keys.
+        rm -f "keys/"{{"replica-$id","client-$party"}{,-tls},"admin-$party"}.key{,.*.partial}
     done
     rmdir data 2>/dev/null || true
     # This comes last, so that an interrupted reset can be repeated.
@@ -225,7 +243,7 @@ case "${1:-} $#" in
     'status 1') require_cluster; status ;;
     'stop 1') stop "${IDS[@]}" ;;
     'stop 2') require_id "$2"; stop "$2" ;;
-    'restart 2') require_id "$2"; require_cluster; build; restart "$2" node ;;
+    'restart '[2-9]) require_id "$2"; require_cluster; build; restart "$2" node "${@:3}" ;;
     'byzantine 3') require_id "$2"; require_cluster; build; byzantine "$2" "$3" ;;
     'reset 1') stop "${IDS[@]}"; reset ;;
     'help 1' | '--help 1' | '-h 1') usage ;;

@@ -112,6 +112,22 @@ fn cluster_keeps_its_data_through_a_stop_and_outvotes_a_liar() {
     checkout.expect(0, "restart 2");
     assert!(!is_byzantine());
 
+    checkout.expect(0, "stop 1");
+    fs::remove_dir_all(checkout.path("data/replica-1")).expect("a directory");
+    let refusal = checkout.expect(1, "restart 1");
+    assert!(refusal.contains("replica 1 has exited") && refusal.contains("--recover"), "{refusal}");
+    checkout.expect(0, "restart 1 --recover");
+
+    // The script must still find its processes in a checkout that was moved.
+    let elsewhere = tempfile::tempdir().expect("a directory");
+    fs::rename(checkout.directory.path(), elsewhere.path()).expect("one file system");
+    let stopped = Command::new(elsewhere.path().join("scripts/cluster.sh")).arg("stop").output();
+    // The replicas may have created directories at the old place.
+    let _ = fs::remove_dir_all(checkout.directory.path());
+    fs::rename(elsewhere.path(), checkout.directory.path()).expect("one file system");
+    assert!(text_of(0, stopped.expect("the script starts")).contains("Stopped replica 3"));
+
+    checkout.expect(0, "restart 0");
     fs::write(checkout.path("keys/other.key"), "").expect("a writable disk");
     checkout.expect(0, "reset");
     let files = |name| fs::read_dir(checkout.path(name)).expect("a directory").count();
