@@ -45,9 +45,8 @@ impl From<SetupError> for Failure {
         use {InitError as I, SetupError as E};
         match error {
             E::Founding(error) => error.into(),
-            E::Init(I::Host(_) | I::Ports(_) | I::Config(_) | I::Clients(_)) | E::OldParty(_) => {
-                Failure::usage(error)
-            }
+            E::Init(I::Host(_) | I::Ports(_) | I::SameFile(_) | I::Config(_) | I::Clients(_))
+            | E::OldParty(_) => Failure::usage(error),
             E::Received(ConfigError::Read { .. } | ConfigError::Version { .. }) => {
                 Failure::local(error)
             }

@@ -13,6 +13,7 @@ use quorate_message::address::is_host;
 use quorate_message::origin::ClientConflict;
 use quorate_message::{AdminRequest, Admins, EpochProof, Origin, Parameters, ReplicaRequest};
 use quorate_state::ClientRecord;
+use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -100,6 +101,9 @@ pub enum InitError {
     /// A file exists already.
     #[error("{0} exists already and is not overwritten: choose another --dir")]
     Exists(PathBuf),
+    /// The names of two parties lead to one file name.
+    #[error("two parties would both need the file {0}: give one of them another name")]
+    SameFile(PathBuf),
     /// There are too few ports.
     #[error("too few ports for {0} replicas: choose a lower --base-port")]
     Ports(u16),
@@ -213,8 +217,15 @@ pub fn init(options: &InitOptions) -> Result<Layout, InitError> {
     let directory = &options.directory;
     let all = replicas.iter().chain(&clients).flat_map(|party| party.paths(directory));
     let all = all.chain((0..options.admins).map(admin_path));
-    if let Some(existing) = [cluster.clone()].into_iter().chain(all).find(|path| path.exists()) {
-        return Err(InitError::Exists(existing));
+    let mut seen = BTreeSet::new();
+    for path in [cluster.clone()].into_iter().chain(all) {
+        if path.exists() {
+            return Err(InitError::Exists(path));
+        }
+        // The parties `a` and `a-tls` would both need `client-a-tls.key`.
+        if !seen.insert(path.clone()) {
+            return Err(InitError::SameFile(path));
+        }
     }
     create_key_directory(directory)?;
     write_new(&cluster, &text)?;
