@@ -234,7 +234,10 @@ fn find_cut_links(rows: &[Row], side: &BTreeSet<ReplicaId>) -> Vec<(ReplicaId, R
 /// it, so a faulty replica can neither hide a partition nor separate two correct replicas.
 fn find_sides(rows: &[Row]) -> Vec<BTreeSet<ReplicaId>> {
     let mut sides: Vec<Vec<&Row>> = Vec::new();
-    for row in rows.iter().filter(|row| row.answer.is_ok()) {
+    // A replica that is starting has had no time to connect.
+    for row in
+        rows.iter().filter(|row| row.answer.is_ok() && row.problem != Some(Problem::Starting))
+    {
         let is_connected =
             |other: &&Row| !row.cannot_reach(other.id) && !other.cannot_reach(row.id);
         let (joined, apart): (Vec<_>, Vec<_>) =

@@ -94,12 +94,13 @@ impl Health {
     ) -> Health {
         let (committee, is_probe_executed) = (epoch.committee(), observed.is_probe_executed);
         let mut rows = row::assess_replicas(&observed, verifier, committee);
+        startup::mark_starting(&mut rows);
         let service = service_numbers(&observed.answers, committee);
         let participating = rows.iter().filter(|row| row.problem.is_none()).count();
         let data_bytes = service.get("data_bytes").copied();
         let mut causes =
             causes::find_causes(&rows, data_bytes, is_probe_executed, committee, &epoch.parameters);
-        let is_starting = startup::explain(&mut rows, &mut causes, committee);
+        let is_starting = startup::is_cluster_starting(&rows, committee);
         let past = observed.accused.past.into_iter();
         causes.extend(past.map(|(accused, holders)| Cause::PastEvidence { accused, holders }));
         let byzantine =

@@ -8,7 +8,7 @@ use std::fmt;
 /// Why a replica does not participate.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Problem {
-    /// It has just started together with the cluster, and is still connecting.
+    /// It has just started, and is still connecting.
     Starting,
     Unreachable,
     /// Its host accepts connections, but the replica does not respond.

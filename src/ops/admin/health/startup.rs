@@ -1,33 +1,41 @@
-//! Tells a cluster that is starting from one that is broken.
+//! Tells replicas that are starting from those that are cut off.
 //!
-//! Replicas start one after another, and each needs a moment to connect to the others. Until then, their reports look
-//! exactly like those of a network partition, and only their age tells the difference.
+//! A new process needs a moment to connect to the others. Until then, the reports look exactly like those of a network
+//! partition, and only the replica's age tells the difference.
 
-use super::{Cause, Problem, Row};
+use super::{Problem, Row};
 use quorate_core::types::Committee;
 use quorate_net::status::{NotReady, Participation};
 
-/// For how long after their start replicas may still be connecting. After that, the usual diagnosis applies.
+/// For how long after its start a replica may still be connecting. After that, the usual diagnosis applies.
 const STARTUP_MS: u64 = 10_000;
 
-/// Replaces the findings that the start of the cluster explains. Returns whether there were any.
-pub(super) fn explain(rows: &mut [Row], causes: &mut Vec<Cause>, committee: Committee) -> bool {
-    let is_new = |row: &Row| row.answer.as_ref().is_ok_and(|status| status.uptime_ms < STARTUP_MS);
-    // With fewer, the others are down or have run for a while. Their outage must not pass for a start, even if
-    // some replicas restart again and again, or lie about their age.
-    if rows.iter().filter(|row| is_new(row)).count() < committee.quorum() {
-        return false;
-    }
-    let mut is_starting = false;
-    for row in rows {
-        if is_new(row) && row.problem.is_some_and(ends_once_connected) {
-            row.problem = Some(Problem::Starting);
-            is_starting = true;
+/// Marks the new replicas that are still connecting. One that lies about its age gains nothing, because it then
+/// does not count as participating.
+pub(super) fn mark_starting(rows: &mut [Row]) {
+    for index in 0..rows.len() {
+        let row = &rows[index];
+        let mut others = rows.iter().filter(|other| other.id != row.id && other.answer.is_ok());
+        let is_connecting = match row.problem {
+            Some(problem) => ends_once_connected(problem),
+            None => others.any(|other| !row.is_linked_to(other)),
+        };
+        if is_new(row) && is_connecting {
+            rows[index].problem = Some(Problem::Starting);
         }
     }
-    let found = causes.len();
-    causes.retain(|cause| !matches!(cause, Cause::Partition(_) | Cause::CutLinks(_)));
-    is_starting || causes.len() < found
+}
+
+/// Whether the cluster as a whole is starting.
+pub(super) fn is_cluster_starting(rows: &[Row], committee: Committee) -> bool {
+    // With fewer new replicas, the others are down or have run for a while. Their outage must not pass for a
+    // start, even if some replicas restart again and again, or lie about their age.
+    let new = rows.iter().filter(|row| is_new(row)).count();
+    new >= committee.quorum() && rows.iter().any(|row| row.problem == Some(Problem::Starting))
+}
+
+fn is_new(row: &Row) -> bool {
+    row.answer.as_ref().is_ok_and(|status| status.uptime_ms < STARTUP_MS)
 }
 
 fn ends_once_connected(problem: Problem) -> bool {

@@ -183,6 +183,15 @@ fn new_replicas_without_connections_are_starting_and_no_partition() {
 }
 
 #[test]
+fn restarted_replica_is_starting_and_no_partition() {
+    let mut restarted = without(0, &[1, 2, 3]);
+    restarted["uptime_ms"] = 100.into();
+    let health = health([restarted, without(1, &[0]), without(2, &[0]), without(3, &[0])]);
+    assert_degraded(&health, 0, "replica 0 is starting");
+    assert_eq!(health.causes, []);
+}
+
+#[test]
 fn start_hides_neither_the_outage_of_an_older_cluster_nor_a_liar() {
     let older = judge(observe(false, unconnected([10_000, 10_000, 0, 0])));
     assert_eq!(older.verdict, Verdict::NoQuorum);
