@@ -8,8 +8,11 @@ use quorate_client::internal::{
     ClientConfig, Offences, await_late_answers, current_epoch, offences, wrong_answers,
 };
 use quorate_client::{Client, ClientBuilder, KeyValueClient, Receipted, Written};
+use quorate_core::sync::Mutex;
+use quorate_core::types::ReplicaId;
 use quorate_core::types::Span;
 use quorate_kv::{KvOperation, KvOutcome};
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::runtime::Runtime;
@@ -153,7 +156,9 @@ impl Globals {
 
 async fn warn_of_wrong_answers(client: &Client) {
     await_late_answers(client).await;
-    for replica in wrong_answers(client).into_keys() {
+    // One command may connect several times.
+    static NAMED: Mutex<BTreeSet<ReplicaId>> = Mutex::new(BTreeSet::new());
+    for replica in wrong_answers(client).into_keys().filter(|id| NAMED.lock().insert(*id)) {
         note!(
             "quorate: warning: {} gave a wrong answer and was outvoted: it is faulty; tell its operator",
             current_epoch(client).label(replica)

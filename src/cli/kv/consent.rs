@@ -6,7 +6,7 @@ use crate::globals::Globals;
 use crate::output::is_confirmed;
 use clap::{Args, Subcommand};
 use comfy_table::{Table, presets::NOTHING};
-use quorate_admin::items::{ListedRequest, RequestReport, quote_truncated};
+use quorate_admin::items::{ListedRequest, RequestReport, describe_awaited, quote_truncated};
 use quorate_client::{ChangeRequest, Edit, RequestStatus, Requested};
 use quorate_kv::{ConsentOperation, KvOperation};
 use quorate_message::describe::names;
@@ -161,7 +161,7 @@ fn describe(request: &ChangeRequest) -> String {
         RequestStatus::Open => format!(
             "Request {number} is approved by {approvers}, and waits for {}.\nThey read it with 'quorate consent \
              show {number}', and consent with 'quorate consent approve {number}'.\n",
-            names(&request.awaited())
+            describe_awaited(request)
         ),
         RequestStatus::Executed(revision) => {
             format!(

@@ -65,6 +65,7 @@ fn describe_keys(keys: &KeyRange) -> String {
     let from = keys.from.escape_ascii();
     match &keys.until {
         _ if keys.is_single() => format!("the key \"{from}\""),
+        Some(_) if *keys == KeyRange::prefix(&keys.from) => format!("all keys under \"{from}\""),
         Some(until) => format!("all keys from \"{from}\" up to \"{}\"", until.escape_ascii()),
         None => format!("all keys from \"{from}\" on"),
     }

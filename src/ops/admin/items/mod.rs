@@ -10,6 +10,6 @@ mod writers;
 pub use events::PreviousValue;
 pub use json::{EventJson, ItemJson, KeyJson, ValueJson};
 pub use listing::Listing;
-pub use requests::{DiffLine, ListedRequest, RequestReport, summarize_request};
+pub use requests::{DiffLine, ListedRequest, RequestReport, describe_awaited, summarize_request};
 pub use text::{display_bytes, quote_truncated};
 pub use writers::Writers;

@@ -9,6 +9,7 @@ use quorate_client::{
 use quorate_core::name::Name;
 use quorate_core::types::Timestamp;
 use quorate_message::describe::{names, quote};
+use quorate_state::Policy;
 use serde::{Serialize, Serializer};
 use similar::{Algorithm, ChangeTag, capture_diff_slices_deadline, group_diff_ops};
 use std::fmt;
@@ -77,10 +78,26 @@ impl ListedRequest {
     }
 }
 
+/// Whose consent is missing: `bolt, cora` if both must consent, or `1 of bolt, cora`.
+pub fn describe_awaited(request: &ChangeRequest) -> String {
+    let awaited = request.awaited();
+    let needed = match &request.protection.policy {
+        Policy::Consent { needed, .. } => usize::from(*needed),
+        Policy::WriteOnce | Policy::Owned => 0,
+    };
+    let missing = needed.saturating_sub(request.approvers().len());
+    if (1..awaited.len()).contains(&missing) {
+        format!("{missing} of {}", names(&awaited))
+    } else {
+        names(&awaited)
+    }
+}
+
 /// An open request in one line.
 pub fn summarize_request(request: &ChangeRequest) -> String {
     let ChangeRequest { proposer, key_count, first_key, .. } = request;
-    let (first, awaited) = (quote(first_key), names(&request.awaited()));
+    let first = quote(first_key);
+    let awaited = describe_awaited(request);
     format!("proposed by {proposer}; keys: {key_count}, first {first}; waits for {awaited}")
 }
 
@@ -209,7 +226,7 @@ impl fmt::Display for RequestReport {
         }
         match self.request.status {
             RequestStatus::Open => {
-                writeln!(out, "Open; it waits for {}.", names(&listed.waits_for))
+                writeln!(out, "Open; it waits for {}.", describe_awaited(&self.request))
             }
             RequestStatus::Executed(revision) => writeln!(out, "Executed at revision {revision}."),
             closed => writeln!(out, "Closed: {}.", closed.explain()),

@@ -100,7 +100,10 @@ pub enum UnexpectedError {
     RequestNotExecuted,
     #[error("the operation did not change the expected key")]
     KeyNotChanged,
-    #[error("the operation changed the key, but the receipt does not show the expected change")]
+    #[error(
+        "the operation changed the key, but the receipt does not show the expected change: to see what it \
+         proves, verify it without expectations"
+    )]
     OtherChange,
     #[error("the client \"{client}\" made the change ALONE, without a change request")]
     MadeAlone { client: Name },
