@@ -73,14 +73,15 @@ address_of() { sed -n 's/^address = "\(.*\)"/\1/p' config/cluster.toml | sed -n 
 admin_address_of() { sed -n 's/^admin = "\(.*\)"/\1/p' "config/replica-$1.toml"; }
 is_listening() { (: <"/dev/tcp/${1%:*}/${1##*:}") 2>/dev/null; }
 
-# A replica responds at its admin address only after it has opened its data.
-has_started() {
-    local address
+# Prints the HTTP status of a replica's health check. It responds only after it has opened its data.
+health_check() {
+    local address code
     address=$(admin_address_of "$1")
     (
         exec 3<>"/dev/tcp/${address%:*}/${address##*:}" &&
-            printf 'GET /livez HTTP/1.1\r\nHost: %s\r\n\r\n' "$address" >&3 &&
-            read -r -t 5 _ <&3
+            printf 'GET %s HTTP/1.1\r\nHost: %s\r\n\r\n' "$2" "$address" >&3 &&
+            read -r -t 5 _ code _ <&3 &&
+            echo "$code"
     ) 2>/dev/null
 }
 
@@ -105,7 +106,7 @@ start_replica() {
     setsid "$quorate" "$@" --config "$PWD/config/replica-$id.toml" </dev/null >>"$log" 2>&1 9<&- &
     local process=$! deadline=$((SECONDS + MAX_WAIT_SECONDS))
     echo "$process" >"data/replica-$id.pid"
-    until has_started "$id"; do
+    until health_check "$id" /livez >/dev/null; do
         kill -0 "$process" 2>/dev/null || fail_with_log "$id"
         ((SECONDS < deadline)) || fail "replica $id is still starting: see $log"
         sleep 0.05
@@ -169,19 +170,27 @@ restart() {
     mkdir -p data
     require_free_ports "$id"
     start_replica "$id" "$@"
+    # Let it join the others, so that the next request meets it. Without a quorum, it cannot.
+    local deadline=$((SECONDS + 5))
+    until [[ $(health_check "$id" /readyz) == 200 ]] || ((SECONDS >= deadline)); do sleep 0.05; done
 }
 
 byzantine() {
-    local id=$1 behaviour=$2 other
-    "$quorate" byzantine-node --list | awk 'NR > 1 { print $1 }' | grep -xF -- "$behaviour" >/dev/null ||
-        fail "there is no behaviour '$behaviour': see 'quorate byzantine-node --list'" 2
+    local id=$1 behaviour=$2 other about
+    about=$("$quorate" byzantine-node --list | awk -v name="$behaviour" 'NR > 1 && $1 == name { $1 = ""; print }')
+    [[ -n $about ]] || fail "there is no behaviour '$behaviour': see 'quorate byzantine-node --list'" 2
     for other in "${IDS[@]}"; do
         if [[ $other != "$id" ]] && { ! is_running "$other" || [[ -n $(behaviour_of "$other") ]]; }; then
             echo "WARNING: replica $other is stopped or byzantine, too. Four replicas tolerate only one fault." >&2
         fi
     done
     restart "$id" byzantine-node --behaviour "$behaviour"
-    echo "Replica $id (${PARTIES[$id]}) is byzantine. To undo that: scripts/cluster.sh restart $id"
+    echo "Replica $id (${PARTIES[$id]}) is byzantine:$about."
+    if [[ $about == *primary* ]]; then
+        echo "It behaves until it is the primary, which 'scripts/cluster.sh status' shows. The replicas take turns, about a"
+        echo "minute each while requests arrive. To end a turn early, restart the current primary."
+    fi
+    echo "To undo that: scripts/cluster.sh restart $id"
 }
 
 status() {
@@ -217,7 +226,7 @@ reset() {
     done
     rmdir data 2>/dev/null || true
     # This comes last, so that an interrupted reset can be repeated.
-    rm -f config/cluster.toml{.*,}
+    rm -f config/cluster.{lock,toml.*,toml}
     echo "Deleted the cluster's keys, configuration and data."
 }
 
