@@ -17,9 +17,9 @@ pub(crate) async fn write_keys(
         (&deployer, "bolt/releases/payments", r#"{"version": "1.4.0", "instances": 3}"#),
         (&deployer, "bolt/services/payments/1", "10.0.1.17:8443"),
         (&deployer, "bolt/services/payments/2", "10.0.2.41:8443"),
-        (user, "acme/payments/daily-limit", "5000"),
+        (&deployer, "bolt/payments/daily-limit", "5000"),
         (&deployer, "bolt/releases/payments", r#"{"version": "1.5.0", "instances": 3}"#),
-        (user, "acme/payments/daily-limit", "7500"),
+        (user, "bolt/payments/daily-limit", "7500"),
         (
             user,
             "bolt/releases/payments",

@@ -95,14 +95,13 @@ describe('the console of a demo', () => {
 
   test('shows a key\'s history and writers', async () => {
     await page.getByLabel('Key prefix').fill('');
-    await region('Keys').getByRole('button', { name: 'acme/payments/daily-limit' }).click();
+    await region('Keys').getByRole('button', { name: 'bolt/payments/daily-limit' }).click();
     const history = page.getByRole('group', { name: 'History' }).locator('tbody tr');
     await history.filter({ hasText: '5000' }).waitFor();
-    await put('acme/payments/daily-limit', '9000');
+    await put('bolt/payments/daily-limit', '9000');
     await history.filter({ hasText: '9000' }).waitFor();
     assert.deepEqual(await history.locator('td:nth-child(2)').allTextContents(), ['9000', '7500', '5000']);
-    const [gatewayClient, user, sameUser] = await history.locator('td:nth-child(3)').allTextContents();
-    assert.ok(user === sameUser && user !== gatewayClient, `writers: ${gatewayClient}, ${user}, ${sameUser}`);
+    assert.deepEqual(await history.locator('td:nth-child(3)').allTextContents(), ['acme', 'acme', 'bolt']);
   });
 
   test('downloads a proof, verifies it, and refuses a changed one', async () => {
@@ -117,10 +116,10 @@ describe('the console of a demo', () => {
     const verifier = region('Verify a file');
     await verifier.locator('input[type=file]').setInputFiles({ name: 'limit.proof', mimeType: 'application/octet-stream', buffer: proof });
     await verifier.getByText('The proof is valid.').waitFor();
-    await verifier.getByText('acme/payments/daily-limit').first().waitFor();
+    await verifier.getByText('bolt/payments/daily-limit').first().waitFor();
     await checkLayout(page, 'data');
 
-    await verifier.getByLabel('Expected key').fill('acme/payments/daily-limit');
+    await verifier.getByLabel('Expected key').fill('bolt/payments/daily-limit');
     await verifier.getByLabel('Expected value').fill('unlimited');
     await verifier.getByLabel('Expected kind of file').selectOption('proof');
     await verifier.locator('input[type=file]').setInputFiles({ name: 'limit.proof', mimeType: 'application/octet-stream', buffer: proof });
@@ -143,7 +142,7 @@ describe('the console of a demo', () => {
     const proposal = page.locator('.proposal');
     await proposal.getByText('1 of 3 approvals').waitFor();
     await proposal.getByRole('button', { name: 'Show diff' }).click();
-    await proposal.locator('.diff').waitFor();
+    await proposal.locator('.diff').first().waitFor();
     assert.match((await proposal.locator('ins').allTextContents()).join('\n'), /may read and write keys under "contracts\/"/);
     assert.doesNotMatch(await page.locator('main').textContent(), /nobody/);
     assert.match(await proposal.locator('table').textContent(), /bolt1bolt/);
