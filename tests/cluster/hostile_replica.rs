@@ -323,7 +323,7 @@ async fn client_suspends_a_replica_that_sends_a_false_proof() {
         let domain = cluster.config(3).directory.cluster().domain();
         let vote = |id: u16| {
             let checkpoint = Checkpoint { seq, digest, by: ReplicaId(id) };
-            Verified::sign(checkpoint, &domain, &cluster.voting_key(id.into()))
+            Verified::sign(checkpoint, domain, &cluster.voting_key(id.into()))
         };
         let committee = Committee::new(4).expect("a valid size");
         let certificate = CheckpointCertificate::new(committee, seq, digest, &[0, 1, 2].map(vote));
