@@ -14,7 +14,7 @@ const BYZANTINE: u16 = 1;
 
 const CORRECT: [u16; 3] = [0, 2, 3];
 
-/// Simulated clusters meet all behaviours in every run of the tests. Real ones meet a quarter of them:
+/// Simulated clusters meet all behaviours in every run of CI. Real ones meet a quarter of them:
 /// `QUORATE_QUARTER` is 0 to 3.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: CI runs it in a release build"]
