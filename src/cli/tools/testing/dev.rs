@@ -29,6 +29,10 @@ use std::sync::Arc;
   quorate dev --party-gateway acme --party-gateway bolt
   quorate dev --gateway 0.0.0.0:2379 --console 0.0.0.0:7080
 
+The printed 'api' is a base URL. Send the header 'Authorization: Bearer TOKEN' to these paths below it:
+  GET, POST or DELETE /faults    list, inject or heal faults
+  GET /liars                     list the replicas that were caught
+
 For the list of behaviours: quorate byzantine-node --list")]
 pub struct Dev {
     /// Number of replicas, and of parties
