@@ -39,10 +39,11 @@ impl Chain {
         while let Some(epoch_proof) = chain.read(Epoch(epoch_proofs.len() as u64 + 1))? {
             epoch_proofs.push(epoch_proof);
         }
-        // A process that was killed before its sync has left a file that a power failure would still remove.
-        if !epoch_proofs.is_empty() {
-            let synced = chain.files.sync_directory(&chain.directory);
-            synced.map_err(|error| StorageError::from_io("syncing", &chain.directory, error))?;
+        // The previous process may have ended before its sync, or because the sync failed. A power
+        // failure would then still remove the last file. After a failure, another sync may succeed
+        // without storing anything, so the file is written again.
+        if let Some(last) = epoch_proofs.last() {
+            chain.write(Epoch(epoch_proofs.len() as u64), last)?;
         }
         Ok((chain, epoch_proofs))
     }

@@ -225,6 +225,12 @@ impl SimulatedFiles {
         self.machine.lock().good_operations = after;
     }
 
+    /// Whether a sync or another operation is still going to fail.
+    pub fn awaits_failure(&self) -> bool {
+        let machine = self.machine.lock();
+        machine.good_syncs.is_some() || machine.good_operations.is_some()
+    }
+
     /// Makes the disk ignore syncs. `false` writes everything and ends that.
     pub fn ignore_syncs(&self, ignores: bool) {
         let machine = &mut *self.machine.lock();

@@ -14,6 +14,7 @@ use tempfile::TempDir;
 mod damage;
 mod directory;
 mod epoch_proofs;
+mod every_fault;
 mod room;
 mod states;
 mod writing;

@@ -194,6 +194,38 @@ fn truncated_log_file_loses_no_record_before_others() {
     }
 }
 
+/// S1: a crash may both cut a file short and leave any of its sectors unwritten.
+#[test]
+fn large_torn_record_is_cut_off_at_any_length() {
+    const SEGMENT_BYTES: u64 = 1 << 13;
+    let files = SimulatedFiles::new(0);
+    let (mut log, _) = open(&files, SEGMENT_BYTES).expect("a new log");
+    let mut ends = Vec::new();
+    for records in [vec![vote(1)], (2..20).map(vote).collect()] {
+        log.append(None, &records).expect("the log accepts records");
+        log.sync().expect("the disk works");
+        ends.push(log.position().1);
+    }
+    let (path, _) = log.position();
+    drop(log);
+    let files = files.restart();
+    files.remove(&log_directory().join("synced")).expect("it exists");
+    let whole = bytes(&files, &path);
+    let (begin, end) = (ends[0], ends[1] - 16);
+    let shorter = (begin..end).step_by(61).map(|length| whole[..length].to_vec());
+    let with_hole = (begin.next_multiple_of(512)..end - 512).step_by(512).map(|sector| {
+        let mut bytes = whole.clone();
+        bytes[sector..sector + 512].fill(0);
+        bytes
+    });
+    for bytes in shorter.chain(with_hole) {
+        let files = files.copy(0);
+        files.put(&path, &bytes);
+        let (_, replayed) = open(&files, SEGMENT_BYTES).expect("a torn end is cut off");
+        assert_eq!(replayed.records, [vote(1)]);
+    }
+}
+
 /// S2: a valid record behind an invalid one proves that it is not a torn end.
 #[test]
 fn damage_before_last_record_is_refused() {
@@ -251,6 +283,42 @@ fn segment_of_another_log_is_refused() {
         let is_preallocated = path.ends_with("spare");
         assert_eq!(found.is_ok(), is_preallocated, "{}", path.display());
     }
+}
+
+/// S6: a whole file in the wrong place, or with more bytes at its end.
+#[test]
+fn file_with_the_content_of_another_is_refused() {
+    let sample = sample();
+    let paths = sample.files.paths();
+    for path in paths.iter().filter(|path| !path.ends_with("spare")) {
+        for other in paths.iter().filter(|other| *other != path) {
+            let found = sample.found(path, bytes(&sample.files, other));
+            assert!(found.is_err(), "{} as {}", other.display(), path.display());
+        }
+        let longer = [bytes(&sample.files, path), vec![1; 600]].concat();
+        let found = sample.found(path, longer);
+        assert!(found.is_err() || *path == sample.last, "a longer {}", path.display());
+    }
+}
+
+/// S6: the disk has lost a write, and so has kept what an earlier process wrote at that place.
+#[test]
+fn record_of_an_earlier_attempt_is_refused() {
+    let sample = sample();
+    let attempts = [[note(70), note(72)], [note(71), note(72)]].map(|records| {
+        let files = sample.files.copy(0);
+        let (mut log, _) = open(&files, SMALL).expect("an intact log");
+        let mut ends = Vec::new();
+        for record in records {
+            log.append(None, &[record]).expect("the log accepts records");
+            log.sync().expect("the disk works");
+            ends.push(log.position().1);
+        }
+        (bytes(&files, &sample.last), ends[0])
+    });
+    let [(earlier, end), (mut later, _)] = attempts;
+    later[..end].copy_from_slice(&earlier[..end]);
+    assert!(matches!(sample.found(&sample.last, later), Err(StorageError::Damaged { .. })));
 }
 
 #[test]

@@ -6,7 +6,7 @@ use quorate_core::types::Committee;
 use quorate_message::{Checkpoint, CheckpointCertificate, Verified};
 use quorate_state::KeyRange;
 
-fn epoch_proof() -> EpochProof {
+pub(super) fn epoch_proof() -> EpochProof {
     let (seq, state) = (Seq(8), Tree::new());
     let digest = state.digest();
     let votes = [0, 1, 2].map(|id| {

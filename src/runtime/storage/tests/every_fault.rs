@@ -1,0 +1,168 @@
+//! Goes through the life of a data directory, with each kind of fault at each file operation.
+//!
+//! The simulator draws its faults at random, and so rarely hits the one sync of a start. Here no
+//! operation is left out, and the same rules judge all of them.
+
+use super::epoch_proofs::epoch_proof;
+use super::writing::without_threads;
+use super::*;
+use std::sync::mpsc::{self, Receiver};
+
+const SEGMENT_BYTES: u64 = 1280;
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Fault {
+    Kill,
+    FailedOperation,
+    FailedSync,
+}
+
+/// What a replica relies on.
+#[derive(Clone, Debug, Default, PartialEq)]
+struct Kept {
+    highest_vote: Seq,
+    latest_state: Seq,
+    epoch_proofs: usize,
+}
+
+impl Kept {
+    fn found(found: &Found) -> Kept {
+        let votes: Vec<Seq> = found.records.iter().filter_map(Record::seq).collect();
+        assert!(votes.is_sorted_by(|vote, next| vote.next() == *next), "a gap in {votes:?}");
+        assert!(found.damaged.is_empty());
+        for (seq, tree) in &found.states {
+            assert_eq!(tree.digest(), state(*seq).digest);
+        }
+        Kept {
+            highest_vote: votes.last().copied().unwrap_or_default(),
+            latest_state: found.states.keys().last().copied().unwrap_or_default(),
+            epoch_proofs: found.epoch_proofs.len(),
+        }
+    }
+
+    fn includes(&self, other: &Kept) -> bool {
+        self.highest_vote >= other.highest_vote
+            && self.latest_state >= other.latest_state
+            && self.epoch_proofs >= other.epoch_proofs
+    }
+}
+
+fn state(seq: Seq) -> Save {
+    let mut tree = Tree::new();
+    tree.put(b"key", seq.0.to_le_bytes().to_vec().into(), seq);
+    Save { seq, digest: tree.digest(), tree, is_fetched: false }
+}
+
+struct Process {
+    storage: Storage,
+    saved: Receiver<Result<(Seq, Digest), StorageError>>,
+    found: Kept,
+}
+
+fn start(files: &SimulatedFiles) -> Result<Process, StorageError> {
+    let (report, saved) = mpsc::channel();
+    let on_saved = Box::new(move |outcome| drop(report.send(outcome)));
+    let options = without_threads(SEGMENT_BYTES);
+    let files = Arc::new(files.clone());
+    let opened = Storage::open_on(files, Path::new("/data"), identity(), options, on_saved);
+    let (storage, found) = opened?;
+    Ok(Process { storage, saved, found: Kept::found(&found) })
+}
+
+/// Starts, fills more than one segment, and takes a checkpoint. Notes what the storage has confirmed.
+fn live(files: &SimulatedFiles, confirmed: &mut Kept) -> Result<Process, StorageError> {
+    let mut process = start(files)?;
+    let storage = &mut process.storage;
+    *confirmed = process.found.clone();
+    for _ in 0..10 {
+        let seq = confirmed.highest_vote.next();
+        storage.append(None, &[vote(seq.0)])?;
+        storage.sync()?;
+        confirmed.highest_vote = seq;
+    }
+
+    let checkpoint = confirmed.highest_vote;
+    storage.save(state(checkpoint));
+    storage.work(Worker::States);
+    process.saved.try_recv().expect("a report")?;
+    confirmed.latest_state = checkpoint;
+
+    let epoch = Epoch(confirmed.epoch_proofs as u64 + 1);
+    storage.add_epoch_proof(epoch, &epoch_proof())?;
+    confirmed.epoch_proofs += 1;
+
+    let compaction =
+        Compaction { below: checkpoint, begins_epoch: true, head: vec![note(epoch.0)] };
+    storage.append(Some(compaction), &[vote(checkpoint.next().0)])?;
+    storage.sync()?;
+    confirmed.highest_vote = checkpoint.next();
+    Ok(process)
+}
+
+/// Tries the fault at each operation of the first and of the second life of a directory.
+fn try_everywhere(fault: Fault, seed: u64) {
+    let new = SimulatedFiles::new(0);
+    let used = SimulatedFiles::new(0);
+    let mut after_first_life = Kept::default();
+    live(&used, &mut after_first_life).expect("the disk works");
+    for (disk, confirmed) in [(new, Kept::default()), (used, after_first_life)] {
+        let mut step = 0;
+        while try_at(fault, step, &disk.copy(1000 * seed + step).restart(), confirmed.clone()) {
+            step += 1;
+        }
+        assert!(step > 10, "a life has many operations");
+    }
+}
+
+/// Returns whether the life was long enough for the fault to happen.
+fn try_at(fault: Fault, step: u64, files: &SimulatedFiles, mut confirmed: Kept) -> bool {
+    match fault {
+        Fault::Kill => files.end_after(step),
+        Fault::FailedOperation => files.fail_operation(Some(step)),
+        Fault::FailedSync => files.fail_sync(Some(step)),
+    }
+    let outcome = live(files, &mut confirmed);
+    let has_happened = files.has_ended() || (fault != Fault::Kill && !files.awaits_failure());
+    let files = files.restart();
+    files.fail_operation(None);
+    files.fail_sync(None);
+    let context = format!("{fault:?} at step {step}");
+    assert!(outcome.is_ok() || has_happened, "{context}: an error without a fault");
+
+    let restart = |files: &SimulatedFiles| {
+        start(&files.restart()).unwrap_or_else(|error| panic!("{context}: {error}"))
+    };
+    let after_power_failure = files.copy(step);
+    after_power_failure.lose_power(0);
+    let found = restart(&after_power_failure).found;
+    assert!(found.includes(&confirmed), "{context}: {confirmed:?}, but then {found:?}");
+
+    // A replica acts on what it finds at its start, so that must be on the disk, too.
+    let next = restart(&files);
+    assert!(next.found.includes(&confirmed), "{context}: {confirmed:?}, but then {:?}", next.found);
+    files.lose_power(0);
+    let found = restart(&files).found;
+    assert!(found.includes(&next.found), "{context}: {:?}, but then {found:?}", next.found);
+
+    live(&files.restart(), &mut confirmed).unwrap_or_else(|error| panic!("{context}: {error}"));
+    has_happened
+}
+
+#[test]
+#[ignore = "slow without optimization"]
+fn kill_loses_nothing_that_was_confirmed_or_found() {
+    try_everywhere(Fault::Kill, 0);
+}
+
+#[test]
+#[ignore = "slow without optimization"]
+fn failed_operation_loses_nothing_that_was_confirmed_or_found() {
+    try_everywhere(Fault::FailedOperation, 0);
+}
+
+#[test]
+#[ignore = "slow without optimization"]
+fn failed_sync_loses_nothing_that_was_confirmed_or_found() {
+    // The seed decides which of the data reaches the disk in spite of the failure.
+    (0..3).for_each(|seed| try_everywhere(Fault::FailedSync, seed));
+}
