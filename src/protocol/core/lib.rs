@@ -1,5 +1,7 @@
 //! The vocabulary of all other crates: numbers and times, the wire encoding, keys and signatures.
 
+#[cfg(feature = "testing")]
+pub mod audit;
 pub mod crypto;
 pub mod format;
 pub mod hex;

@@ -271,3 +271,32 @@ pub(super) fn execute(
     data.start_timer(id.0, lease.ttl);
     Ok(KvOutcome::Lease { ttl: lease.ttl, remaining: lease.ttl, keys: Default::default() })
 }
+
+/// Compares the keys and the weight of each lease with the keys that name it. Returns how many leases each client has.
+#[cfg(feature = "testing")]
+pub(super) fn audit(
+    snapshot: &Snapshot<'_>,
+    mut keys_by_lease: std::collections::BTreeMap<LeaseId, Vec<(&[u8], Record<'_>)>>,
+    audit: &mut quorate_core::audit::Audit,
+) -> std::collections::BTreeMap<ClientId, u64> {
+    let attached = snapshot.range(&KeyRange::prefix(&[KEYS])).count();
+    audit.recounted(
+        "the number of keys with a lease",
+        attached,
+        keys_by_lease.values().map(Vec::len).sum(),
+    );
+    let mut by_client = std::collections::BTreeMap::new();
+    for (entry, _) in snapshot.range(&KeyRange::prefix(&[LEASES])) {
+        let id = LeaseId(u64::from_be_bytes(*entry.last_chunk().expect("the number of a lease")));
+        let lease = find(snapshot, id).expect("the lease was just listed");
+        let keys = keys_by_lease.remove(&id).unwrap_or_default();
+        let names = keys.iter().map(|(key, _)| Blob::from(*key)).collect();
+        audit.recounted("the keys of a lease", keys_of(snapshot, id), names);
+        let of_keys: u64 =
+            keys.iter().map(|(key, record)| weight_of(key, record.value.len()).0).sum();
+        audit.recounted("the weight of a lease", lease.weight, EMPTY_WEIGHT.0 + of_keys);
+        *by_client.entry(lease.client).or_default() += 1;
+    }
+    audit.holds("the lease of each key exists", keys_by_lease.is_empty());
+    by_client
+}

@@ -19,6 +19,8 @@
 //! optional field is the byte 0, or the byte 1 followed by the field. An enum is the number of its variant
 //! in 4 bytes, from 0, followed by the fields. A `bool` is one byte. Trailing bytes are an error.
 
+#[cfg(feature = "testing")]
+pub mod audit;
 pub mod capacity;
 mod consent;
 mod evaluate;

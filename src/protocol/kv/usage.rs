@@ -146,3 +146,26 @@ pub(super) fn list(snapshot: &Snapshot<'_>) -> KvOutcome {
     });
     KvOutcome::Usage { clients: clients.collect(), parties: parties.collect() }
 }
+
+/// Compares the usage of all clients and parties with the bytes and leases that each client has.
+#[cfg(feature = "testing")]
+pub(super) fn audit(
+    snapshot: &Snapshot<'_>,
+    bytes: BTreeMap<ClientId, u64>,
+    leases: BTreeMap<ClientId, u64>,
+    audit: &mut quorate_core::audit::Audit,
+) {
+    let mut by_client = bytes.clone();
+    for (client, count) in leases {
+        *by_client.entry(client).or_default() += count * LEASE_BYTES;
+    }
+    let mut by_party = BTreeMap::new();
+    for (client, bytes) in bytes {
+        if let Some(party) = Usage::of(snapshot, client).party {
+            *by_party.entry(party).or_default() += bytes;
+        }
+    }
+    let KvOutcome::Usage { clients, parties } = list(snapshot) else { unreachable!() };
+    audit.recounted("the usage of the clients", clients.into_iter().collect(), by_client);
+    audit.recounted("the usage of the parties", parties.into_iter().collect(), by_party);
+}

@@ -436,12 +436,14 @@ impl Effects {
         &self.parts.after_sync.outputs.notices
     }
 
-    /// Counts the messages to peers, archive records, states and notices, none of which may get lost.
+    /// Counts the messages to peers, archive records and reads, states and notices, none of which may get lost.
     #[cfg(feature = "testing")]
     pub fn count_outputs(&self) -> usize {
-        let Outputs { messages, archive, saves, notices, .. } = &self.parts.after_sync.outputs;
+        let Outputs { messages, archive, archive_reads, saves, notices, .. } =
+            &self.parts.after_sync.outputs;
         let to_peers = messages.iter().filter(|it| matches!(it, Outgoing::Peer(..))).count();
-        self.parts.immediate.len() + to_peers + archive.len() + saves.len() + notices.len()
+        let for_disk = archive.len() + archive_reads.len() + saves.len();
+        self.parts.immediate.len() + to_peers + for_disk + notices.len()
     }
 
     pub fn records(&self) -> &[Record] {

@@ -473,3 +473,35 @@ pub struct MemoryUsage {
     /// Waiting reads; limited for each client and in total.
     pub queries: usize,
 }
+
+#[cfg(feature = "testing")]
+mod audit {
+    use super::*;
+    use quorate_core::audit::{Audit, Audited};
+    use quorate_core::fields;
+
+    impl Audited for Replica {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => Replica {
+                counted: epoch_proofs, retained, participation, vote_guard;
+                audited: views, entries, checkpoints, mempool, watchdog, peers, deliveries, sources,
+                    fetches, transfer, agreed_timers, checkers, reads;
+                single: epoch, voting_keys, executor, out;
+                fixed: id, committee, settings, start_nonce, work_since_tick, empty_batch_limit,
+                    vote_reservation, now, compact_below;
+            });
+            audit.at_most("epoch proofs", epoch_proofs.len(), audit.scale.epochs);
+            audit.at_most("retained records", retained.len(), 3 * audit.scale.window);
+            if let Participation::Starting { answered, asked_again, .. } = participation {
+                audit.one_per_replica("start answers", answered.len().max(asked_again.len()));
+            }
+            // While it starts, a replica also remembers the votes of earlier views.
+            if self.may_vote() {
+                vote_guard.audit(audit);
+            }
+            // Only a fetched state can be above the window (SY-4).
+            let above_window = checkpoints.unsaved().filter(|seq| *seq > self.window_end());
+            audit.at_most("unsaved states above the window", above_window.count(), 1);
+        }
+    }
+}

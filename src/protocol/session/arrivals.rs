@@ -46,3 +46,20 @@ impl Arrivals {
         Some(asked.plus(limit).min(now.plus(STEP))).filter(|end| *end > now)
     }
 }
+
+#[cfg(feature = "testing")]
+mod audit {
+    use super::*;
+    use quorate_core::audit::{Audit, Audited};
+    use quorate_core::fields;
+
+    impl Audited for Arrivals {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => Arrivals {
+                counted: last;
+                fixed: max_extension;
+            });
+            audit.one_per_replica("arrivals", last.len());
+        }
+    }
+}

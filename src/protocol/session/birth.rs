@@ -76,3 +76,28 @@ impl BirthQuery {
         Ok(born.filter(|born| round.bounds.count_where(|bound| bound < born) >= committee.quorum()))
     }
 }
+
+#[cfg(feature = "testing")]
+mod audit {
+    use super::*;
+    use quorate_core::audit::{Audit, Audited};
+    use quorate_core::fields;
+
+    impl Audited for BirthQuery {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => BirthQuery {
+                audited: round;
+                fixed: settings, nonce;
+            });
+        }
+    }
+
+    impl Audited for Round {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => Round {
+                audited: executed, bounds;
+                fixed: began, retry_at, pause;
+            });
+        }
+    }
+}

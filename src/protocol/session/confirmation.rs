@@ -104,3 +104,20 @@ impl Confirmation {
         Ok(())
     }
 }
+
+#[cfg(feature = "testing")]
+mod audit {
+    use super::*;
+    use quorate_core::audit::{Audit, Audited};
+    use quorate_core::fields;
+
+    impl Audited for Confirmation {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => Confirmation {
+                counted: confirmed;
+                fixed: is_needed, nonce, asked, retry_at, retry_interval, valid_until;
+            });
+            audit.one_per_replica("confirmations", confirmed.len());
+        }
+    }
+}

@@ -262,3 +262,30 @@ impl Delivery {
         self.members.replicas().collect()
     }
 }
+
+#[cfg(feature = "testing")]
+mod audit {
+    use super::*;
+    use quorate_core::audit::{Audit, Audited};
+    use quorate_core::fields;
+
+    impl Audited for Sent {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => Sent {
+                counted: copies;
+                single: request;
+                fixed: bytes, asked, retry_at, pause;
+            });
+            audit.one_per_replica("copies of a request", copies.len());
+        }
+    }
+
+    impl Audited for Delivery {
+        fn audit(&self, _: &mut Audit) {
+            fields!(audit, self => Delivery {
+                fixed: members, settings, max_extension, primary, is_primary_down, heard,
+                    large_done, pinged, last_marker, latency;
+            });
+        }
+    }
+}

@@ -121,3 +121,22 @@ impl<S: Scheme> Epochs<S> {
         Ok(())
     }
 }
+
+#[cfg(feature = "testing")]
+mod audit {
+    use super::*;
+    use quorate_core::audit::{Audit, Audited};
+    use quorate_core::fields;
+
+    impl<S> Audited for Epochs<S> {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => Epochs {
+                counted: later, asked;
+                single: scheme, first;
+                fixed: retry_interval;
+            });
+            audit.at_most("epoch proofs", later.len(), audit.scale.epochs);
+            audit.one_per_replica("queries for epoch proofs", asked.len());
+        }
+    }
+}

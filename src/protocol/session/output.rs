@@ -32,3 +32,21 @@ impl Output {
         self.outcomes.push((ticket, outcome));
     }
 }
+
+#[cfg(feature = "testing")]
+mod audit {
+    use super::*;
+    use quorate_core::audit::{Audit, Audited};
+    use quorate_core::fields;
+
+    impl Audited for Output {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => Output {
+                counted: outgoing, outcomes, wrong_answers;
+            });
+            audit.at_most("outgoing messages", outgoing.len(), MAX_OUTGOING);
+            audit.at_most("outcomes", outcomes.len(), 2 * crate::MAX_OUTCOMES);
+            audit.one_per_replica("counts of wrong answers", wrong_answers.len());
+        }
+    }
+}

@@ -694,3 +694,55 @@ impl Reads {
         by_quorum.chain(with_proof).chain(to_order).min()
     }
 }
+
+#[cfg(feature = "testing")]
+mod audit {
+    use super::*;
+    use quorate_core::audit::{Audit, Audited};
+    use quorate_core::fields;
+
+    impl Audited for Reads {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => Reads {
+                counted: by_quorum, with_proof, to_order, slow;
+                audited: arrivals, accepted;
+                fixed: committee, settings, next, round_trip, believed;
+            });
+            audit.at_most(
+                "open reads",
+                by_quorum.len() + with_proof.len() + to_order.len(),
+                MAX_READS,
+            );
+            audit.one_per_replica("slow replicas", slow.len());
+            by_quorum.audit(audit);
+            with_proof.audit(audit);
+        }
+    }
+
+    impl Audited for QuorumRead {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => QuorumRead {
+                counted: results, first_asked;
+                audited: answers;
+                single: operation;
+                fixed: digest, until, asked, last_answer, deadline, query, others_at, is_overdue;
+            });
+            audit.at_most("results of a read", results.len(), answers.count());
+            let largest = results.iter().map(|result| result.len()).max().unwrap_or(0);
+            audit.at_most("bytes in the state of a replica", largest, MAX_STATE_BYTES);
+            audit.one_per_replica("recipients of a read", first_asked.len());
+        }
+    }
+
+    impl Audited for ProofRead {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => ProofRead {
+                counted: asked, answered;
+                single: operation;
+                fixed: freshness, asked_at, until, awaits_epoch_proofs, too_old;
+            });
+            audit.one_per_replica("recipients of a proved read", asked.len());
+            audit.at_most("answers to a proved read", answered.len(), asked.len());
+        }
+    }
+}

@@ -65,6 +65,7 @@ const EARLY_RETRY_DIVISOR: u64 = 25;
 ///
 /// `W` replies are enough to accept an outcome. The other replicas may not have executed the
 /// bundle when they are first asked for receipts. A change of the epoch causes another early retry.
+#[derive(Clone, Copy)]
 enum EarlyRetry {
     /// There was no reason yet.
     NotDue,
@@ -313,5 +314,48 @@ impl Pending {
             }
         };
         self.expected.iter().zip(done).map(receipt).collect()
+    }
+}
+
+#[cfg(feature = "testing")]
+mod audit {
+    use super::*;
+    use quorate_core::audit::{Audit, Audited};
+    use quorate_core::fields;
+
+    impl Audited for ReceiptCollector {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => ReceiptCollector {
+                counted: pending, closed;
+                fixed: client, committee, epoch, settings;
+            });
+            audit.at_most(
+                "bundles without receipts",
+                pending.len() + closed.len(),
+                audit.scale.client_window,
+            );
+            pending.audit(audit);
+        }
+    }
+
+    impl Audited for Pending {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => Pending {
+                counted: bundle, expected;
+                fixed: retry_at, pause, early_retry;
+            });
+            audit.recounted("the number of expected receipts", expected.len(), bundle.done.len());
+            expected.iter().for_each(|receipt| receipt.audit(audit));
+        }
+    }
+
+    impl Audited for Expected {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => Expected {
+                counted: signed;
+                fixed: seq, operation, result;
+            });
+            audit.one_per_replica("signatures of a receipt", signed.len());
+        }
     }
 }

@@ -696,3 +696,68 @@ fn sign(
     let body = Request { client, key, session, first, acknowledged, operations };
     Signed::sign(body, &author.cluster, &*author.signer)
 }
+
+#[cfg(feature = "testing")]
+mod audit {
+    use super::*;
+    use quorate_core::audit::{Audit, Audited};
+    use quorate_core::fields;
+
+    impl Audited for Requests {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => Requests {
+                counted: bundles, open, without_room, awaiting_receipts, executed, expiries;
+                audited: delivery, accepted;
+                single: author;
+                fixed: config, used, sent_through, waiting_operations, waiting_bytes, active_at,
+                    min_born;
+            });
+            let window = audit.scale.client_window;
+            audit.at_most("open operations", open.len(), window + MAX_WAITING_OPERATIONS as usize);
+            audit.at_most(
+                "bundles that await receipts",
+                awaiting_receipts.len() + executed.len(),
+                window + bundles.len(),
+            );
+            audit.one_per_replica("reports of an expiry", expiries.len());
+            open.audit(audit);
+            bundles.audit(audit);
+
+            let unsettled = bundles.iter().flat_map(|(first, bundle)| {
+                let numbered = (first.0..).map(RequestNumber).zip(&bundle.outcomes);
+                numbered.filter(|(_, outcome)| outcome.is_none()).map(|(number, _)| number)
+            });
+            audit.recounted(
+                "the open numbers",
+                open.keys().copied().collect::<Vec<_>>(),
+                unsettled.collect(),
+            );
+            let are_open = without_room.iter().all(|first| bundles.contains_key(first));
+            audit.holds("only open bundles lack room", are_open);
+            let unsent = bundles.values().filter(|bundle| bundle.sent.is_none());
+            let operations = unsent.clone().map(|bundle| bundle.operations.len() as u64).sum();
+            audit.recounted("the number of queued operations", *waiting_operations, operations);
+            audit.recounted("the queued bytes", *waiting_bytes, unsent.map(Bundle::bytes).sum());
+        }
+    }
+
+    impl Audited for Bundle {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => Bundle {
+                counted: operations, outcomes;
+                audited: sent, refusals;
+                fixed: ticket, deadline, caller, receipts, declined;
+            });
+            audit.recounted("the number of outcomes", outcomes.len(), operations.len());
+        }
+    }
+
+    impl Audited for Operation {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => Operation {
+                audited: reports;
+                fixed: bundle, digest;
+            });
+        }
+    }
+}

@@ -661,3 +661,32 @@ impl<S: Scheme> Session<S> {
         }
     }
 }
+
+#[cfg(feature = "testing")]
+mod audit {
+    use super::*;
+    use quorate_core::audit::{Audit, Audited};
+    use quorate_core::fields;
+
+    impl<S: Scheme> Audited for Session<S> {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => Session {
+                counted: unconfirmed;
+                audited: confirmation, epochs, birth, views, requests, reads, watches, receipts,
+                    out;
+                single: service;
+                fixed: client, committee, settings, stays_ready;
+            });
+            audit.one_per_replica("senders of unconfirmed answers", unconfirmed.len());
+            for (_, waiting) in unconfirmed.values() {
+                audit.at_most("unconfirmed answers of a replica", waiting.len(), MAX_UNCONFIRMED);
+                let bytes = waiting.iter().map(ToClient::result_bytes).sum();
+                audit.at_most(
+                    "unconfirmed bytes",
+                    bytes,
+                    self.parameters().client_kept_bytes as usize,
+                );
+            }
+        }
+    }
+}

@@ -73,6 +73,22 @@ impl<T: Ord + Copy> Tally<T> {
     }
 }
 
+#[cfg(feature = "testing")]
+mod audit {
+    use super::*;
+    use quorate_core::audit::{Audit, Audited};
+    use quorate_core::fields;
+
+    impl<T> Audited for Tally<T> {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => Tally {
+                counted: answers;
+            });
+            audit.one_per_replica("answers", answers.len());
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

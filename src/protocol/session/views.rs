@@ -33,6 +33,22 @@ impl Views {
     }
 }
 
+#[cfg(feature = "testing")]
+mod audit {
+    use super::*;
+    use quorate_core::audit::{Audit, Audited};
+    use quorate_core::fields;
+
+    impl Audited for Views {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => Views {
+                audited: reported;
+                fixed: first;
+            });
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -150,6 +150,50 @@ pub(super) fn contradicts_revision(accepted: &Blob, other: &Blob) -> bool {
     }
 }
 
+#[cfg(feature = "testing")]
+mod audit {
+    use super::*;
+    use quorate_core::audit::{Audit, Audited};
+    use quorate_core::fields;
+
+    impl Audited for AcceptedResults {
+        fn audit(&self, audit: &mut Audit) {
+            let AcceptedResults(results) = self;
+            audit.at_most("accepted results", results.len(), MAX_ACCEPTED);
+            results.audit(audit);
+        }
+    }
+
+    impl Audited for Accepted {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => Accepted {
+                counted: counted;
+                fixed: operation, seq, result;
+            });
+            audit.one_per_replica("late replies", counted.len());
+        }
+    }
+
+    impl Audited for AcceptedReads {
+        fn audit(&self, audit: &mut Audit) {
+            let AcceptedReads(reads) = self;
+            audit.at_most("accepted reads", reads.len(), MAX_ACCEPTED_READS);
+            reads.iter().for_each(|read| read.audit(audit));
+        }
+    }
+
+    impl Audited for AcceptedRead {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => AcceptedRead {
+                counted: answered;
+                single: operation, result;
+                fixed: number;
+            });
+            audit.one_per_replica("late answers", answered.len());
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

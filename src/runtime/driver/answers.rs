@@ -186,6 +186,39 @@ impl<T> Queues<T> {
     }
 }
 
+#[cfg(feature = "testing")]
+mod audit {
+    use super::*;
+    use quorate_core::audit::{Audit, Audited};
+    use quorate_core::fields;
+
+    impl Audited for Answers {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => Answers {
+                counted: queues;
+                single: filled;
+            });
+            queues.lock().audit(audit);
+        }
+    }
+
+    impl<T> Audited for Queues<T> {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => Queues {
+                counted: waiting, turns;
+                fixed: was_client, max_waiting;
+            });
+            let mut in_turn: Vec<_> = turns.iter().collect();
+            in_turn.sort();
+            audit.recounted("the turns of waiting answers", in_turn, waiting.keys().collect());
+            audit.holds(
+                "each queue of answers has one",
+                waiting.values().all(|queue| !queue.is_empty()),
+            );
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -373,6 +373,57 @@ impl Taken {
     }
 }
 
+#[cfg(feature = "testing")]
+mod audit {
+    use super::*;
+    use quorate_core::audit::{Audit, Audited};
+    use quorate_core::fields;
+
+    impl<T> Audited for Inbox<T> {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => Inbox {
+                counted: queues;
+                single: filled;
+            });
+            queues.lock().audit(audit);
+        }
+    }
+
+    impl<T> Audited for Queues<T> {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => Queues {
+                counted: by_source, peers, clients, urgent;
+                single: clients_room;
+                fixed: room, max_clients_bytes, depth, clients_bytes, is_closed;
+            });
+            let mut actual = Depth::default();
+            let mut of_clients = 0;
+            for (source, queue) in by_source {
+                let bytes = queue.waiting.iter().map(|(_, weight)| weight.bytes).sum();
+                audit.recounted("the bytes in the inbox of a source", queue.bytes, bytes);
+                let turns = peers.iter().chain(clients).filter(|other| *other == source).count();
+                audit.recounted("the turns of a source", turns, queue.waiting.len().min(1));
+                actual.bytes += bytes;
+                if source.is_client() {
+                    actual.clients += queue.waiting.len();
+                    of_clients += bytes;
+                } else {
+                    actual.peers += queue.waiting.len();
+                }
+            }
+            audit.recounted("the depth of the inbox", *depth, actual);
+            audit.recounted("the clients' bytes in the inbox", *clients_bytes, of_clients);
+            audit.at_most("turns in the inbox", peers.len() + clients.len(), by_source.len());
+            // Only this node causes them: one for each checked batch, saved state and closed connection.
+            audit.at_most(
+                "urgent events",
+                urgent.len(),
+                8 * audit.scale.window * audit.scale.replicas,
+            );
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -109,3 +109,23 @@ impl Server {
         self.inbox.sizes()
     }
 }
+
+#[cfg(feature = "testing")]
+mod audit {
+    use super::*;
+    use quorate_core::audit::{Audit, Audited};
+    use quorate_core::fields;
+
+    /// The simulator reads the sizes in the outboxes itself.
+    impl Audited for Server {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => Server {
+                counted: inbox;
+                audited: answers;
+                single: platform, budgets, outboxes, checks, scheme, verifier;
+                fixed: limits;
+            });
+            inbox.audit(audit);
+        }
+    }
+}

@@ -80,6 +80,26 @@ impl Backlog {
     }
 }
 
+#[cfg(feature = "testing")]
+mod audit {
+    use super::*;
+    use quorate_core::audit::{Audit, Audited};
+    use quorate_core::fields;
+
+    impl Audited for Backlog {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => Backlog {
+                counted: jobs;
+                fixed: states;
+            });
+            let saves = jobs.iter().filter(|job| matches!(job, Job::Save(_))).count();
+            audit.recounted("the number of queued states", *states, saves);
+            audit.at_most("queued states", saves, MAX_STATES);
+            audit.at_most("other queued jobs", jobs.len() - saves, 1);
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -410,3 +410,16 @@ fn check_log_exists(files: &dyn FileSystem, states: &Path, log: &Path) -> Result
 fn exists(files: &dyn FileSystem, path: &Path) -> Result<bool, StorageError> {
     files.exists(path).map_err(|error| StorageError::fatal("checking for", path, error))
 }
+
+#[cfg(feature = "testing")]
+mod audit {
+    use super::*;
+    use quorate_core::audit::{Audit, Audited};
+
+    /// Reads the whole state database, so the simulator does it only now and then.
+    impl Audited for Storage {
+        fn audit(&self, audit: &mut Audit) {
+            self.state_writer.audit(audit);
+        }
+    }
+}

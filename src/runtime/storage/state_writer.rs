@@ -5,6 +5,8 @@
 use super::backlog::Backlog;
 use super::error::StorageError;
 use super::states::{Job, States};
+#[cfg(feature = "testing")]
+use quorate_core::audit::{Audit, Audited};
 use quorate_core::sync::{Mutex, ignore_poison};
 use quorate_core::types::{Digest, Seq};
 use std::sync::{Arc, Condvar};
@@ -40,6 +42,8 @@ pub type OnSaved = Box<dyn Fn(Result<(Seq, Digest), StorageError>) + Send>;
 pub(super) trait StateStore: Send {
     fn carry_out(&mut self, jobs: &[Job], pause: &mut dyn FnMut()) -> Result<(), StorageError>;
     fn reopen(&mut self) -> Result<(), StorageError>;
+    #[cfg(feature = "testing")]
+    fn audit(&self, _: &mut Audit) {}
 }
 
 impl StateStore for States {
@@ -49,6 +53,11 @@ impl StateStore for States {
 
     fn reopen(&mut self) -> Result<(), StorageError> {
         States::reopen(self)
+    }
+
+    #[cfg(feature = "testing")]
+    fn audit(&self, audit: &mut Audit) {
+        Audited::audit(self, audit);
     }
 }
 
@@ -361,6 +370,20 @@ mod tests {
                     interrupt(&queue);
                 }
             });
+        }
+    }
+}
+
+#[cfg(feature = "testing")]
+impl Audited for StateWriter {
+    fn audit(&self, audit: &mut Audit) {
+        let state = self.queue.state.lock();
+        state.backlog.audit(audit);
+        if let Worker::Caller(writer) = &self.worker
+            && !writer.is_full
+            && !state.is_closed
+        {
+            writer.states.audit(audit);
         }
     }
 }

@@ -543,6 +543,36 @@ impl Replica {
     }
 }
 
+#[cfg(feature = "testing")]
+mod audit {
+    use super::*;
+    use quorate_core::audit::Scale;
+    use quorate_core::audit::{Audit, Audited};
+    use quorate_core::fields;
+
+    impl Audited for Checkpoints {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => Checkpoints {
+                counted: superseded, own, votes, fetched, unused;
+                single: certificate, best, last_of_epoch;
+                fixed: stable, last_fetched, diverged;
+            });
+            let Scale { checkpoints, replicas, .. } = audit.scale;
+            audit.at_most("superseded certificates", superseded.len(), checkpoints);
+            // The states since the previous stable checkpoint stay, for peers that still fetch one.
+            audit.at_most("own checkpoints", own.len(), 2 * checkpoints);
+            audit.at_most("checkpoints with votes", votes.len(), checkpoints);
+            audit.at_most(
+                "states for fetchers",
+                fetched.len(),
+                replicas + audit.scale.clients * MAX_CLIENT_STATES,
+            );
+            audit.one_per_replica("states that fetchers have left", unused.len());
+            votes.audit(audit);
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

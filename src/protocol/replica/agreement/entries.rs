@@ -174,3 +174,23 @@ impl Entries {
         needed
     }
 }
+
+#[cfg(feature = "testing")]
+mod audit {
+    use super::*;
+    use quorate_core::audit::{Audit, Audited};
+    use quorate_core::fields;
+
+    impl Audited for Entries {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => Entries {
+                counted: prepared, decided, batches;
+                fixed: decided_through;
+            });
+            let window = audit.scale.window;
+            audit.at_most("prepared certificates", prepared.len(), window);
+            audit.at_most("commit certificates", decided.len(), window);
+            audit.at_most("batches", batches.len(), 3 * window);
+        }
+    }
+}

@@ -257,6 +257,23 @@ impl Replica {
     }
 }
 
+#[cfg(feature = "testing")]
+mod audit {
+    use super::*;
+    use quorate_core::audit::{Audit, Audited};
+    use quorate_core::fields;
+
+    impl Audited for CheckerTrust {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => CheckerTrust {
+                counted: distrusted, usual;
+            });
+            audit.one_per_replica("distrusted checkers", distrusted.len());
+            audit.one_per_replica("latencies of checkers", usual.len());
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

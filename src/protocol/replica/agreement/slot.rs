@@ -175,3 +175,20 @@ impl Slot {
         }
     }
 }
+
+#[cfg(feature = "testing")]
+mod audit {
+    use super::*;
+    use quorate_core::audit::{Audit, Audited};
+    use quorate_core::fields;
+
+    impl Audited for Slot {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => Slot {
+                audited: prepares, commits;
+                single: proposal, unaccepted, rejected;
+                fixed: voted_at, accepted_at, conflict_shown;
+            });
+        }
+    }
+}

@@ -85,3 +85,21 @@ impl<T: Vote> Tally<T> {
         assert!(counted.is_ok(), "this replica votes once in each tally");
     }
 }
+
+#[cfg(feature = "testing")]
+mod audit {
+    use super::*;
+    use quorate_core::audit::{Audit, Audited};
+    use quorate_core::fields;
+
+    impl<T> Audited for Tally<T> {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => Tally {
+                counted: votes;
+            });
+            audit.one_per_replica("voters", votes.len());
+            let most = votes.values().map(Vec::len).max().unwrap_or(0);
+            audit.at_most("votes of one replica", most, MAX_VOTES_PER_REPLICA);
+        }
+    }
+}

@@ -383,3 +383,49 @@ impl Views {
         }
     }
 }
+
+#[cfg(feature = "testing")]
+mod audit {
+    use super::*;
+    use quorate_core::audit::{Audit, Audited};
+    use quorate_core::fields;
+
+    impl Audited for Views {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => Views {
+                counted: view_changes, status;
+                single: entered;
+                fixed: id, committee, start, current;
+            });
+            audit.one_per_replica("view-changes", view_changes.len());
+            match status {
+                ViewStatus::Active(active) => active.audit(audit),
+                ViewStatus::Changing(changing) => changing.audit(audit),
+            }
+        }
+    }
+
+    impl Audited for Active {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => Active {
+                counted: slots, unaccepted_seqs;
+                fixed: next_seq, chosen_up_to;
+            });
+            audit.at_most("slots", slots.len(), audit.scale.window);
+            slots.audit(audit);
+            let has_slots = unaccepted_seqs.iter().all(|seq| slots.contains_key(seq));
+            audit.holds("each unaccepted proposal has a slot", has_slots);
+        }
+    }
+
+    impl Audited for Changing {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => Changing {
+                counted: early_votes;
+                fixed: missing_batches_since;
+            });
+            let limit = 2 * audit.scale.window * audit.scale.replicas;
+            audit.at_most("early votes", early_votes.len(), limit);
+        }
+    }
+}

@@ -153,6 +153,24 @@ impl VoteGuard {
     }
 }
 
+#[cfg(feature = "testing")]
+mod audit {
+    use super::*;
+    use quorate_core::audit::{Audit, Audited};
+    use quorate_core::fields;
+
+    impl Audited for VoteGuard {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => VoteGuard {
+                counted: signed;
+                single: signer;
+                fixed: domain, min_view, lost;
+            });
+            audit.at_most("entries of the vote guard", signed.len(), 4 * audit.scale.window + 2);
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

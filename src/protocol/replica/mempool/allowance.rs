@@ -42,6 +42,24 @@ impl Allowance {
     }
 }
 
+#[cfg(feature = "testing")]
+mod audit {
+    use super::*;
+    use quorate_core::audit::{Audit, Audited};
+    use quorate_core::fields;
+
+    impl Audited for Allowance {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => Allowance {
+                counted: proposed;
+                fixed: measured;
+            });
+            // Proposals that a fetched state has passed stay until the next execution.
+            audit.at_most("measured proposals", proposed.len(), 4 * audit.scale.window);
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

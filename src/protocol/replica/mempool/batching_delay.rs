@@ -112,3 +112,18 @@ impl BatchingDelay {
         seq.previous().since(replica.executed) < replica.settings.eager_batches.max(for_distance)
     }
 }
+
+#[cfg(feature = "testing")]
+mod audit {
+    use super::*;
+    use quorate_core::audit::{Audit, Audited};
+    use quorate_core::fields;
+
+    impl Audited for BatchingDelay {
+        fn audit(&self, _: &mut Audit) {
+            fields!(audit, self => BatchingDelay {
+                fixed: expected_clients, since, min_agreement;
+            });
+        }
+    }
+}

@@ -236,3 +236,18 @@ impl Mempool {
         )
     }
 }
+
+#[cfg(feature = "testing")]
+mod audit {
+    use super::*;
+    use quorate_core::audit::{Audit, Audited};
+    use quorate_core::fields;
+
+    impl Audited for Mempool {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => Mempool {
+                audited: pool, shares, delay, allowance, offers;
+            });
+        }
+    }
+}

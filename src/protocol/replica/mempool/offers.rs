@@ -100,3 +100,18 @@ fn is_first_open(key: ItemKey, replica: &Observation<'_>) -> bool {
     let ItemKey::Request(key) = key else { return true };
     replica.executor.state().status(key.client, key.session, key.first) == NumberStatus::Open
 }
+
+#[cfg(feature = "testing")]
+mod audit {
+    use super::*;
+    use quorate_core::audit::{Audit, Audited};
+    use quorate_core::fields;
+
+    impl Audited for Offers {
+        fn audit(&self, _: &mut Audit) {
+            fields!(audit, self => Offers {
+                fixed: due, last, repeats_before;
+            });
+        }
+    }
+}

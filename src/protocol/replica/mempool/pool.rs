@@ -548,6 +548,80 @@ fn lowest_key(client: ClientId, session: SessionId) -> ItemKey {
     ItemKey::Request(RequestKey { client, session, first, acknowledged: first, key, lane })
 }
 
+#[cfg(feature = "testing")]
+mod audit {
+    use super::*;
+    use quorate_core::audit::{Audit, Audited};
+    use quorate_core::fields;
+
+    impl Audited for Pool {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => Pool {
+                counted: queues, ready, held_back, arrived;
+                fixed: next, bytes, unproposed_bytes, unproposed, turn, max_bytes_each;
+            });
+            let requesters = 2 * audit.scale.replicas + Lane::ALL.len() * audit.scale.clients;
+            audit.at_most("queues of requests", queues.len(), requesters);
+            queues.audit(audit);
+
+            let sum = |of: fn(&Queue) -> usize| queues.values().map(of).sum::<usize>();
+            audit.recounted("the pool's bytes", *bytes, sum(|queue| queue.bytes));
+            audit.recounted(
+                "the pool's unproposed bytes",
+                *unproposed_bytes,
+                sum(|queue| queue.unproposed_bytes),
+            );
+            audit.recounted(
+                "the pool's unproposed items",
+                *unproposed,
+                sum(|queue| queue.unproposed.len()),
+            );
+            let arrivals = queues.values().flat_map(|queue| queue.arrived.clone());
+            audit.recounted("the order of arrival", arrived, &arrivals.collect());
+            let with_unproposed = queues.iter().filter(|(_, queue)| !queue.unproposed.is_empty());
+            let with_unproposed = with_unproposed.map(|(requester, _)| *requester);
+            audit.recounted("the ready requesters", ready, &with_unproposed.collect());
+            let are_ready = held_back.keys().all(|requester| ready.contains(requester));
+            audit.holds("only ready requesters are held back", are_ready);
+        }
+    }
+
+    impl Audited for Queue {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => Queue {
+                counted: items, arrived, unproposed, rooms;
+                fixed: bytes, unproposed_bytes, proposed_operations, timers_from,
+                    ordered_operations;
+            });
+            audit.holds("each queue has an item", !items.is_empty());
+            audit.at_most("rooms of a queue", rooms.len(), audit.scale.replicas + 1);
+            for (room, used) in rooms {
+                audit.at_most("items in a room", used.items, 4 * audit.scale.client_window);
+                let sizes = items.values().filter(|item| item.room == *room).map(|item| item.bytes);
+                audit.recounted(
+                    "the use of a room",
+                    (used.items, used.bytes),
+                    (sizes.clone().count(), sizes.sum()),
+                );
+            }
+
+            let all = items.iter().map(|(key, item)| (item.arrival, *key));
+            let open = all.clone().filter(|(_, key)| !items[key].proposed);
+            audit.recounted("a queue's order of arrival", arrived, &all.collect());
+            audit.recounted("a queue's unproposed items", unproposed, &open.collect());
+            let (proposed, open): (Vec<_>, Vec<_>) = items.values().partition(|item| item.proposed);
+            audit.recounted("a queue's bytes", *bytes, items.values().map(|item| item.bytes).sum());
+            audit.recounted(
+                "a queue's unproposed bytes",
+                *unproposed_bytes,
+                open.iter().map(|item| item.bytes).sum(),
+            );
+            let operations = proposed.iter().map(|pending| pending.item.operations()).sum();
+            audit.recounted("a queue's proposed operations", *proposed_operations, operations);
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

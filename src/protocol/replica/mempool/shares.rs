@@ -112,3 +112,21 @@ impl Shares {
         used.paused_until = used.paused_until.max(replica.now.plus(time));
     }
 }
+
+#[cfg(feature = "testing")]
+mod audit {
+    use super::*;
+    use quorate_core::audit::{Audit, Audited};
+    use quorate_message::batch::Lane;
+
+    impl Audited for Shares {
+        fn audit(&self, audit: &mut Audit) {
+            let Shares(uses) = self;
+            audit.at_most(
+                "shares of the ledger",
+                uses.len(),
+                Lane::ALL.len() * audit.scale.clients,
+            );
+        }
+    }
+}

@@ -190,3 +190,28 @@ impl Replica {
         self.enqueue_item(Item::TimerReport(report.into_inner()), Some(from))
     }
 }
+
+#[cfg(feature = "testing")]
+mod audit {
+    use super::*;
+    use quorate_core::audit::{Audit, Audited};
+    use quorate_core::fields;
+
+    impl Audited for AgreedTimers {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => AgreedTimers {
+                counted: running, ends;
+                single: report;
+                fixed: measured, updated, cleaned_at, followed, report_due;
+            });
+            // Those above `cleaned_at` still run in the state, which limits them.
+            audit.holds(
+                "stopped timers are forgotten",
+                running.len() <= (*cleaned_at).max(MIN_CLEANED),
+            );
+            let is_running =
+                |(end, id): &(Span, u64)| running.get(id).is_some_and(|(_, ends)| ends == end);
+            audit.holds("each end belongs to a measured timer", ends.iter().all(is_running));
+        }
+    }
+}

@@ -364,6 +364,44 @@ impl Replica {
     }
 }
 
+#[cfg(feature = "testing")]
+mod audit {
+    use super::*;
+    use quorate_core::audit::{Audit, Audited};
+    use quorate_core::fields;
+
+    impl Audited for Reads {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => Reads {
+                counted: barriers, pending, usage;
+                audited: watches, streams;
+                fixed: bytes;
+            });
+            // A replica keeps one for each view that it enters while it is behind.
+            audit.at_most("read barriers", barriers.len(), 100);
+            audit.at_most("waiting reads", pending.len(), MAX_QUERIES);
+            audit.at_most("reads that wait for a change", watches.len(), MAX_WATCHES);
+            audit.at_most("bytes of waiting reads", *bytes, MAX_QUERY_BYTES);
+            let is_in_order = pending.iter().is_sorted_by_key(|query| query.barrier);
+            audit.holds("reads wait in the order of their barriers", is_in_order);
+
+            let mut actual = BTreeMap::<ClientId, (usize, usize)>::new();
+            for waiting in pending.iter().chain(watches.all()) {
+                let (count, bytes) = actual.entry(waiting.from.client).or_default();
+                *count += 1;
+                *bytes += waiting.query.bytes();
+                audit.at_most("waiting reads of a client", *count, MAX_QUERIES_EACH);
+            }
+            audit.recounted("the waiting reads of the clients", usage, &actual);
+            audit.recounted(
+                "the bytes of waiting reads",
+                *bytes,
+                actual.values().map(|(_, bytes)| bytes).sum(),
+            );
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

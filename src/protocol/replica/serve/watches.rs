@@ -175,6 +175,36 @@ fn find(mut tree: &Subtree, key: &[u8]) -> Option<WatchId> {
     None
 }
 
+#[cfg(feature = "testing")]
+mod audit {
+    use super::*;
+    use quorate_core::audit::{Audit, Audited};
+    use quorate_core::fields;
+
+    impl<T> Watches<T> {
+        pub(in crate::serve) fn all(&self) -> impl Iterator<Item = &T> {
+            self.idle.values().map(|(watch, _)| watch).chain(&self.woken)
+        }
+    }
+
+    fn count_nodes(tree: &Subtree) -> usize {
+        tree.as_ref().map_or(0, |node| 1 + node.children.iter().map(count_nodes).sum::<usize>())
+    }
+
+    /// The owner limits the number of watches.
+    impl<T> Audited for Watches<T> {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => Watches {
+                counted: idle, index, woken;
+                fixed: added;
+            });
+            let ranges = idle.values().map(|(_, ranges)| ranges.len()).sum();
+            audit.recounted("the number of watched ranges", count_nodes(index), ranges);
+            audit.at_most("woken watches", woken.len(), *added as usize);
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

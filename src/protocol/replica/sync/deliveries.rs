@@ -148,3 +148,37 @@ impl Deliveries {
         }
     }
 }
+
+#[cfg(feature = "testing")]
+mod audit {
+    use super::*;
+    use quorate_core::audit::{Audit, Audited};
+    use quorate_core::fields;
+
+    impl Audited for Deliveries {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => Deliveries {
+                counted: recipients;
+                fixed: id;
+            });
+            audit.one_per_replica("recipients", recipients.len());
+            recipients.audit(audit);
+        }
+    }
+
+    impl Audited for Recipient {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => Recipient {
+                counted: untaken;
+                fixed: status, marker, marked, taken, repeated, start_query, untaken_bytes,
+                    is_beyond_window;
+            });
+            audit.at_most("untaken batches", untaken.len(), 2 * audit.scale.window);
+            audit.recounted(
+                "the untaken bytes",
+                *untaken_bytes,
+                untaken.iter().map(|batch| batch.bytes).sum(),
+            );
+        }
+    }
+}

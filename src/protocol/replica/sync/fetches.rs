@@ -14,7 +14,7 @@ use crate::{Replica, To};
 use quorate_core::types::{Digest, Instant, ReplicaId, Seq, Span};
 use quorate_message::transport::SMALL_BYTES;
 use quorate_message::{Fetch, PeerMessage, PrePrepare, Proposed, Reject, Signed, Verified};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum batches fetched at once, as a multiple of the window.
 const MAX_BATCHES_PER_NUMBER: u64 = 2;
@@ -39,14 +39,14 @@ pub(crate) enum Missing {
 pub(crate) struct Whereabouts {
     pub(crate) seq: Seq,
     /// The replicas that voted for the batch.
-    pub(crate) voters: Vec<ReplicaId>,
+    pub(crate) voters: BTreeSet<ReplicaId>,
     /// The primary whose proposal may still arrive.
     pub(crate) primary: Option<ReplicaId>,
 }
 
 impl Whereabouts {
     pub(crate) fn unknown(seq: Seq) -> Whereabouts {
-        Whereabouts { seq, voters: Vec::new(), primary: None }
+        Whereabouts { seq, voters: BTreeSet::new(), primary: None }
     }
 }
 
@@ -269,5 +269,42 @@ impl Replica {
         };
         !self.views.voters_for_missing_proposal(seq).is_empty()
             && self.entries.decided(seq).is_none_or(|it| is_worth_a_vote(it.digest()))
+    }
+}
+
+#[cfg(feature = "testing")]
+mod audit {
+    use super::*;
+    use quorate_core::audit::{Audit, Audited};
+    use quorate_core::fields;
+
+    impl Audited for Fetches {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => Fetches {
+                counted: missing;
+                fixed: due, decided_from;
+            });
+            audit.at_most("missing batches and proposals", missing.len(), 3 * audit.scale.window);
+            missing.audit(audit);
+        }
+    }
+
+    impl Audited for Search {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => Search {
+                audited: whereabouts, attempts;
+                fixed: since;
+            });
+        }
+    }
+
+    impl Audited for Whereabouts {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => Whereabouts {
+                counted: voters;
+                fixed: seq, primary;
+            });
+            audit.one_per_replica("possible sources", voters.len());
+        }
     }
 }

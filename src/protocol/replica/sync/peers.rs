@@ -236,3 +236,34 @@ impl Peers {
         is_due
     }
 }
+
+#[cfg(feature = "testing")]
+mod audit {
+    use super::*;
+    use quorate_core::audit::{Audit, Audited};
+    use quorate_core::fields;
+
+    impl Audited for Peers {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => Peers {
+                counted: peers;
+                fixed: created, status_due, view_fetch_due, view_changed;
+            });
+            audit.one_per_replica("peers", peers.len());
+            peers.audit(audit);
+        }
+    }
+
+    impl Audited for Peer {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => Peer {
+                counted: latest;
+                single: status;
+                fixed: heard, awaited_transfer, is_disconnected, caught_up_at, next_mark, helped,
+                    epoch_proofs_sent;
+            });
+            let LatestVotes(by_kind) = latest;
+            audit.at_most("latest votes of a peer", by_kind.len(), 6);
+        }
+    }
+}

@@ -287,6 +287,45 @@ impl Sources {
     }
 }
 
+#[cfg(feature = "testing")]
+mod audit {
+    use super::*;
+    use quorate_core::audit::{Audit, Audited};
+    use quorate_core::fields;
+
+    impl Audited for Sources {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => Sources {
+                counted: sources;
+                fixed: patience, examined;
+            });
+            audit.one_per_replica("sources", sources.len());
+            sources.audit(audit);
+        }
+    }
+
+    impl Audited for Source {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => Source {
+                counted: open;
+                fixed: last_bytes, delivered_at, piece_at, proposal_at, avoided_until, proposed;
+            });
+            for (download, _) in open {
+                let alike =
+                    open.iter().filter(|(other, _)| discriminant(other) == discriminant(download));
+                audit.at_most("open downloads of a kind from a source", alike.count(), MAX_OPEN);
+            }
+        }
+    }
+
+    impl Audited for Attempts {
+        fn audit(&self, audit: &mut Audit) {
+            let Attempts(by_source) = self;
+            audit.one_per_replica("sources that were tried", by_source.len());
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -294,3 +294,23 @@ impl Replica {
         }));
     }
 }
+
+#[cfg(feature = "testing")]
+mod audit {
+    use super::*;
+    use quorate_core::audit::{Audit, Audited};
+    use quorate_core::fields;
+
+    impl Audited for Transfer {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => Transfer {
+                counted: requested, excluded, brief;
+                single: target, assembly;
+            });
+            audit.at_most("requested parts", requested.len(), 64 * audit.scale.replicas);
+            requested.values().for_each(|request| request.attempts.audit(audit));
+            audit.one_per_replica("excluded sources", excluded.len());
+            audit.one_per_replica("sources of brief parts", brief.len());
+        }
+    }
+}

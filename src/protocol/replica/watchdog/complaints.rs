@@ -64,3 +64,20 @@ impl Complaints {
         views.into_iter().nth_back(members - 1)
     }
 }
+
+#[cfg(feature = "testing")]
+mod audit {
+    use super::*;
+    use quorate_core::audit::{Audit, Audited};
+    use quorate_core::fields;
+
+    impl Audited for Complaints {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => Complaints {
+                counted: wanted;
+                fixed: id, reason;
+            });
+            audit.one_per_replica("complaints", wanted.len());
+        }
+    }
+}

@@ -100,3 +100,21 @@ impl Accusations {
             && committee.replicas().filter(is_faulty).count() <= committee.faults()
     }
 }
+
+#[cfg(feature = "testing")]
+mod audit {
+    use super::*;
+    use quorate_core::audit::{Audit, Audited};
+    use quorate_core::fields;
+
+    impl Audited for Accusations {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => Accusations {
+                counted: records;
+                single: epoch;
+                fixed: tolerates_faulty_primaries;
+            });
+            audit.at_most("records of evidence", records.len(), MAX_EVIDENCE);
+        }
+    }
+}

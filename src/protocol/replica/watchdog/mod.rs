@@ -341,3 +341,21 @@ pub(crate) fn is_behind(replica: &Observation<'_>) -> bool {
         || replica.provable_through.max(certified) >= replica.window_end
         || ahead >= replica.epoch.committee().weak_quorum()
 }
+
+#[cfg(feature = "testing")]
+mod audit {
+    use super::*;
+    use quorate_core::audit::{Audit, Audited};
+    use quorate_core::fields;
+
+    impl Audited for Watchdog {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => Watchdog {
+                audited: complaints, timeouts, accusations;
+                fixed: restarted, last_progress, empty_batches_owed, term_left, grace_left,
+                    is_overdue, charged_until, waited_for_view, heavy_batch, heavy_batch_at,
+                    is_stopping;
+            });
+        }
+    }
+}

@@ -99,6 +99,23 @@ impl Timeouts {
     }
 }
 
+#[cfg(feature = "testing")]
+mod audit {
+    use super::*;
+    use quorate_core::audit::{Audit, Audited};
+    use quorate_core::fields;
+
+    impl Audited for Timeouts {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => Timeouts {
+                counted: agreement;
+                fixed: settings, view_change, shrunk;
+            });
+            audit.at_most("samples of the latency", agreement.0.len(), MAX_SAMPLES);
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -87,3 +87,20 @@ impl Carriers {
         self.counted_until.map(|since| since.plus(UPDATE_INTERVAL))
     }
 }
+
+#[cfg(feature = "testing")]
+mod audit {
+    use super::*;
+    use quorate_core::audit::{Audit, Audited};
+    use quorate_core::fields;
+
+    impl Audited for Carriers {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => Carriers {
+                counted: in_turn;
+                fixed: count, lag, counted_until;
+            });
+            audit.one_per_replica("carriers", in_turn.len());
+        }
+    }
+}

@@ -30,7 +30,20 @@ impl Holdings {
         held > MAX_EXCESS && held - MAX_EXCESS > usual()
     }
 
-    fn of(&self, replica: ReplicaId) -> u64 {
+    pub(super) fn of(&self, replica: ReplicaId) -> u64 {
         self.0.of(replica).copied().unwrap_or(0)
+    }
+}
+
+#[cfg(feature = "testing")]
+mod audit {
+    use super::*;
+    use quorate_core::audit::{Audit, Audited};
+
+    impl Audited for Holdings {
+        fn audit(&self, audit: &mut Audit) {
+            let Holdings(by_replica) = self;
+            by_replica.audit(audit);
+        }
     }
 }

@@ -195,3 +195,43 @@ impl Watches {
         grants.chain(self.senders.carriers.next_update()).min()
     }
 }
+
+#[cfg(feature = "testing")]
+mod audit {
+    use super::*;
+    use quorate_core::audit::{Audit, Audited};
+    use quorate_core::fields;
+
+    impl Audited for Watches {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => Watches {
+                counted: open, awaiting_carriers;
+                audited: senders;
+                fixed: next, reached;
+            });
+            audit.at_most("watches", open.len(), MAX_WATCHES);
+            open.audit(audit);
+            for replica in senders.committee.replicas() {
+                let streams = open.values().flat_map(Watch::held);
+                let held = streams.filter(|(of, _)| *of == replica).map(|(_, held)| held).sum();
+                audit.recounted("the holdings of a replica", senders.holdings.of(replica), held);
+            }
+            let awaiting =
+                open.iter().filter(|(_, watch)| watch.awaits_carriers()).map(|(id, _)| *id);
+            audit.recounted(
+                "the watches that await carriers",
+                awaiting_carriers,
+                &awaiting.collect(),
+            );
+        }
+    }
+
+    impl Audited for Senders {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => Senders {
+                audited: carriers, holdings;
+                fixed: committee;
+            });
+        }
+    }
+}

@@ -118,6 +118,36 @@ impl Stream {
     }
 }
 
+#[cfg(feature = "testing")]
+mod audit {
+    use super::*;
+    use quorate_core::audit::{Audit, Audited};
+    use quorate_core::fields;
+
+    impl Stream {
+        /// The last event may exceed the credit (RD-12).
+        pub(in crate::watches) fn held_before_last(&self) -> u64 {
+            self.held - self.claims.back().map_or(0, |claim| claim.abridged.cost())
+        }
+    }
+
+    impl Audited for Stream {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => Stream {
+                counted: claims;
+                fixed: restarts, held, end, spent, limit, is_refused;
+            });
+            let cost = claims.iter().map(|claim| claim.abridged.cost()).sum();
+            audit.recounted("the credit that a stream holds", *held, cost);
+            audit.at_most(
+                "spare claims",
+                claims.capacity(),
+                2 * MAX_SPARE_CLAIMS + 8 * claims.len(),
+            );
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -238,3 +238,37 @@ impl Watch {
         self.grants_due
     }
 }
+
+#[cfg(feature = "testing")]
+mod audit {
+    use super::*;
+    use quorate_core::audit::{Audit, Audited};
+    use quorate_core::fields;
+
+    impl Audited for Watch {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => Watch {
+                counted: streams, ready;
+                single: topic;
+                fixed: number, credit, restarts, believed, ready_cost, taken, is_refused,
+                    awaits_carriers, grants_due;
+            });
+            audit.one_per_replica("streams of a watch", streams.len());
+            for stream in streams.values() {
+                stream.audit(audit);
+                audit.at_most(
+                    "credit in a stream's events",
+                    stream.held_before_last() as usize,
+                    3 * *credit as usize,
+                );
+            }
+            audit.recounted(
+                "the cost of ready events",
+                *ready_cost,
+                ready.iter().map(|event| StreamedEvent::cost_of(event)).sum(),
+            );
+            let last = ready.last().map_or(0, |event| StreamedEvent::cost_of(event));
+            audit.at_most("credit in ready events", (ready_cost - last) as usize, *credit as usize);
+        }
+    }
+}

@@ -595,3 +595,43 @@ fn remove_deltas(
     transaction.open_table(DELTAS)?.retain_in(delta_rows(seqs.clone()), |_, _| false)?;
     Ok(transaction.open_table(STAMPED)?.retain_in(stamp_rows(seqs), |_, _| false)?)
 }
+
+#[cfg(feature = "testing")]
+mod audit {
+    use super::*;
+    use quorate_core::audit::{Audit, Audited};
+    use quorate_core::fields;
+
+    /// What was counted transaction by transaction must be what a start would count.
+    impl Audited for States {
+        fn audit(&self, audit: &mut Audit) {
+            let Some(database) = self.database.as_ref().filter(|_| !self.is_stale) else { return };
+            let transaction = database.begin_read().map_err(StoreError::from);
+            let Ok((found, loaded)) = transaction.and_then(|transaction| read_all(&transaction))
+            else {
+                return audit.holds("the stored states can be read", false);
+            };
+            audit.recounted("the damaged states", Vec::new(), loaded.damaged);
+            fields!(audit, &self.stored => Stored {
+                counted: trees, deltas, values;
+                single: rewrite;
+                fixed: snapshot;
+            });
+            audit.recounted("the checkpoint of the snapshot", *snapshot, found.snapshot);
+            audit.recounted("the stored states", digests(trees), digests(&found.trees));
+            audit.recounted("the deltas", sizes(deltas), sizes(&found.deltas));
+            values.compare(&found.values, audit);
+        }
+    }
+
+    fn digests(trees: &BTreeMap<Seq, Tree>) -> Vec<(Seq, Digest)> {
+        trees.iter().map(|(seq, tree)| (*seq, tree.digest())).collect()
+    }
+
+    fn sizes(deltas: &BTreeMap<Seq, Delta>) -> Vec<(Seq, u64, usize, usize)> {
+        let size = |(seq, delta): (&Seq, &Delta)| {
+            (*seq, delta.bytes, delta.added.len(), delta.replaced.len())
+        };
+        deltas.iter().map(size).collect()
+    }
+}

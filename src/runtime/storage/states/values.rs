@@ -212,3 +212,32 @@ impl Values {
         Ok(())
     }
 }
+
+#[cfg(feature = "testing")]
+impl Values {
+    /// Compares these counts with those that were just read from the database.
+    pub(super) fn compare(&self, found: &Values, audit: &mut quorate_core::audit::Audit) {
+        let places = |values: &Values| -> BTreeMap<_, _> {
+            let all = values.places.iter();
+            all.map(|(digest, place)| (*digest, (place.pack, place.bytes, place.references)))
+                .collect()
+        };
+        let packs = |values: &Values| -> Vec<_> {
+            values
+                .packs
+                .iter()
+                .map(|(number, pack)| (*number, pack.bytes, pack.live_bytes))
+                .collect()
+        };
+        audit.recounted("the places of large values", places(self), places(found));
+        audit.recounted("the packs of large values", packs(self), packs(found));
+        let live: u64 = found.packs.values().map(|pack| pack.live_bytes).sum();
+        let all: u64 = found.packs.values().map(|pack| pack.bytes).sum();
+        audit.at_most(
+            "dead bytes in packs",
+            (all - live) as usize,
+            (live / LIVE_PER_DEAD) as usize,
+        );
+        audit.at_most("bytes of an unwritten pack", self.content.len(), 0);
+    }
+}

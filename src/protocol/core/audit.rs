@@ -1,0 +1,105 @@
+//! Lets the simulator check the memory and the bookkeeping of a replica or a client (LI-1).
+//!
+//! A collection that nobody counts can grow without limit, and a count that is kept incrementally
+//! can drift. Either takes far longer than a simulated run to do harm. So each component states,
+//! beside its fields, how large they may be and what they must add up to. It lists them with
+//! [`fields!`](crate::fields), so a new field does not compile until it is accounted for.
+
+use std::collections::BTreeMap;
+use std::fmt::Debug;
+
+/// A component that can check its own fields.
+pub trait Audited {
+    fn audit(&self, audit: &mut Audit);
+}
+
+/// The numbers from which the limits follow. The simulator takes them from its own model.
+#[derive(Clone, Copy, Debug)]
+pub struct Scale {
+    /// Members, and replicas that may join or have left.
+    pub replicas: usize,
+    pub clients: usize,
+    /// The epochs that have begun.
+    pub epochs: usize,
+    /// The sequence numbers that may be in progress.
+    pub window: usize,
+    /// The checkpoints in and around a window.
+    pub checkpoints: usize,
+    /// The operations of a client that may be in progress.
+    pub client_window: usize,
+}
+
+/// Keeps the first problem that an audit finds.
+pub struct Audit {
+    pub scale: Scale,
+    problem: Option<String>,
+}
+
+impl Audit {
+    /// Audits a component. Returns the first problem.
+    pub fn of(component: &impl Audited, scale: Scale) -> Result<(), String> {
+        let mut audit = Audit { scale, problem: None };
+        component.audit(&mut audit);
+        audit.problem.map_or(Ok(()), Err)
+    }
+
+    pub fn at_most(&mut self, what: &str, count: usize, limit: usize) {
+        if count > limit {
+            self.problem.get_or_insert(format!("holds {count} {what}; the limit is {limit}"));
+        }
+    }
+
+    /// Requires that a collection has at most one entry for each replica.
+    pub fn one_per_replica(&mut self, what: &str, count: usize) {
+        self.at_most(what, count, self.scale.replicas);
+    }
+
+    /// Compares a count or an index that is kept incrementally with one that was just computed.
+    pub fn recounted<T: PartialEq + Debug>(&mut self, what: &str, kept: T, actual: T) {
+        if kept != actual {
+            self.problem
+                .get_or_insert(format!("has {kept:?} as {what}; a recount gives {actual:?}"));
+        }
+    }
+
+    pub fn holds(&mut self, claim: &str, holds: bool) {
+        if !holds {
+            self.problem.get_or_insert(format!("breaks the rule that {claim}"));
+        }
+    }
+}
+
+impl<T: Audited> Audited for Option<T> {
+    fn audit(&self, audit: &mut Audit) {
+        self.iter().for_each(|component| component.audit(audit));
+    }
+}
+
+impl<K, T: Audited> Audited for BTreeMap<K, T> {
+    fn audit(&self, audit: &mut Audit) {
+        self.values().for_each(|component| component.audit(audit));
+    }
+}
+
+/// Compiles only for a type that owns no memory.
+pub fn is_fixed<T: Copy>(_: &T) {}
+
+/// Takes a struct apart, and does not compile unless each field is in one of these groups:
+///
+/// - `counted`: collections. They become variables, and the caller states their limits.
+/// - `audited`: components, which audit themselves.
+/// - `single`: one message, key or configuration, whose size the verifier or the caller limits.
+/// - `fixed`: values that own no memory.
+#[macro_export]
+macro_rules! fields {
+    ($audit:ident, $value:expr => $type:ident {
+        $(counted: $($counted:ident),+;)?
+        $(audited: $($audited:ident),+;)?
+        $(single: $($single:ident),+;)?
+        $(fixed: $($fixed:ident),+;)?
+    }) => {
+        let $type { $($($counted,)+)? $($($audited,)+)? $($($single: _,)+)? $($($fixed,)+)? } = $value;
+        $($($crate::audit::Audited::audit($audited, $audit);)+)?
+        $($($crate::audit::is_fixed($fixed);)+)?
+    };
+}

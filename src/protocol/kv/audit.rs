@@ -1,0 +1,38 @@
+//! Recounts the sums and indexes that the store keeps incrementally.
+//!
+//! All replicas make the same mistake in them, so their digests agree. The mistake shows only when
+//! a quota or a limit is reached, or when a lease expires.
+
+use crate::records::Summary;
+use crate::{LeaseId, capacity, history, lease, usage};
+use quorate_core::audit::{Audit, Audited};
+use quorate_core::types::ClientId;
+use quorate_state::{KeyRange, Snapshot};
+use std::collections::BTreeMap;
+
+/// The data of the store, to be audited.
+pub struct Bookkeeping<'a>(pub &'a Snapshot<'a>);
+
+impl Audited for Bookkeeping<'_> {
+    fn audit(&self, audit: &mut Audit) {
+        let snapshot = self.0;
+        let mut bytes_by_client = BTreeMap::<ClientId, u64>::new();
+        let mut keys_by_lease = BTreeMap::<LeaseId, Vec<_>>::new();
+        for (key, record) in history::latest_in(snapshot, &KeyRange::all()) {
+            let bytes = capacity::stored_bytes(key, record.value.len(), record.lease);
+            *bytes_by_client.entry(record.owner).or_default() += bytes;
+            keys_by_lease.entry(record.lease).or_default().push((key, record));
+        }
+        keys_by_lease.remove(&LeaseId::NONE);
+        let leases_by_client = lease::audit(snapshot, keys_by_lease, audit);
+
+        let summary = Summary::of(snapshot);
+        audit.recounted(
+            "the bytes of the data",
+            summary.data_bytes,
+            bytes_by_client.values().sum(),
+        );
+        audit.recounted("the number of leases", summary.leases, leases_by_client.values().sum());
+        usage::audit(snapshot, bytes_by_client, leases_by_client, audit);
+    }
+}
