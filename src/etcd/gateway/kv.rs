@@ -15,6 +15,7 @@ use quorate_core::wire::Blob;
 use quorate_kv::{
     Action, Content, Field, KvOperation, KvOutcome, KvRefusal, LimitError, MAX_PAGE_BYTES, Range,
 };
+use quorate_session::mirror::keys_of_page;
 use quorate_state::KeyRange;
 use std::pin::Pin;
 use std::sync::atomic::Ordering;
@@ -59,19 +60,19 @@ impl<'a> Parts<'a> {
             return Ok(None);
         };
         let range = Range {
-            keys: KeyRange { from: from.clone(), ..self.range.keys.clone() },
+            keys: KeyRange { from, ..self.range.keys.clone() },
             limit: u32::try_from(limit.saturating_sub(self.items)).unwrap_or(u32::MAX),
             counts_all: false,
             ..self.range.clone()
         };
-        let found = self.read(range).await?;
+        let found = self.read(range.clone()).await?;
         self.next = found.next;
         let items: Vec<KeyValue> = found.items.into_iter().map(convert::key_value).collect();
         self.items += items.len() as u64;
-        if mirror::has_whole_pages(&self.range) {
-            let until = self.next.clone().or_else(|| self.range.keys.until.clone());
-            let (keys, revision) = (KeyRange { from, until }, self.range.revision);
-            self.gateway.0.mirror.offer(&Page { keys, revision, items: &items });
+        if let Some(keys) = keys_of_page(&range, self.next.as_ref())
+            && mirror::takes_pages_of(&self.range)
+        {
+            self.gateway.0.mirror.offer(&Page { keys, revision: range.revision, items: &items });
         }
         Ok(Some(items))
     }

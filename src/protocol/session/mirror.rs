@@ -2,7 +2,8 @@
 
 use super::outcome::ReplicaResponses;
 use quorate_core::types::{Instant, Span};
-use quorate_kv::{KvOperation, KvOutcome, KvResult, Range};
+use quorate_core::wire::Blob;
+use quorate_kv::{Action, Content, KvOperation, KvOutcome, KvResult, Range};
 use quorate_state::KeyRange;
 
 /// What the replicas have confirmed in a revision check.
@@ -69,6 +70,27 @@ impl RevisionCheck {
         };
         if copy.through >= needed { MirrorVerdict::Hit } else { MirrorVerdict::Behind }
     }
+}
+
+/// Whether a mirror may answer a read at all. The cluster answers the others, so that the errors are the same.
+pub fn is_usual(read: &Range) -> bool {
+    !read.keys.is_empty() && KvOperation::Do(Action::Range(read.clone())).check().is_ok()
+}
+
+/// Whether each page of a read has all items of the keys that it covers, with their values.
+pub fn has_complete_pages(read: &Range) -> bool {
+    read.content == Content::Items && read.filter.is_none() && read.sort.is_none()
+}
+
+/// The keys that a page of a read covers, if a mirror may keep it. `next` is where the next page begins.
+pub fn keys_of_page(read: &Range, next: Option<&Blob>) -> Option<KeyRange> {
+    let until = next.or(read.keys.until.as_ref()).cloned();
+    has_complete_pages(read).then(|| KeyRange { from: read.keys.from.clone(), until })
+}
+
+/// Whether a read returns just the first keys of its range, so that a copy of those can answer it.
+pub fn needs_only_first_keys(read: &Range) -> bool {
+    read.limit > 0 && read.sort.is_none() && read.filter.is_none() && read.content != Content::Count
 }
 
 fn first_revision(outcome: &KvOutcome) -> Option<u64> {

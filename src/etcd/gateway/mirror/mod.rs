@@ -17,8 +17,10 @@ use crate::revisions::Check;
 use prost::Message;
 use quorate_client::{Error, KeyValueClient, ReadMode};
 use quorate_core::sync::Mutex;
-use quorate_kv::{Action, Content, KvOperation, Range};
-use quorate_session::mirror::{MirrorVerdict, Validity};
+use quorate_kv::Range;
+use quorate_session::mirror::{
+    MirrorVerdict, Validity, has_complete_pages, is_usual, needs_only_first_keys,
+};
 use quorate_state::KeyRange;
 use segments::Segments;
 use std::sync::Arc;
@@ -110,8 +112,7 @@ impl Mirror {
 
     /// Looks up the beginning of a range, which has more items than its limit.
     pub(super) async fn look_up_page(&self, range: &Range, check: &Check) -> Option<Excerpt> {
-        let is_page = range.limit > 0 && range.sort.is_none() && range.filter.is_none();
-        if !is_page || range.content == Content::Count {
+        if !needs_only_first_keys(range) {
             return None;
         }
         let limit = range.limit as usize;
@@ -156,12 +157,10 @@ impl Mirror {
 
     /// The mirror's items of a range. Tells the task if they are missing.
     fn excerpt(&self, range: &Range, latest: u64) -> Option<Excerpt> {
-        // The cluster answers unusual requests, so that the errors are the same.
-        let is_valid = || KvOperation::Do(Action::Range(range.clone())).check().is_ok();
-        if self.shared.limit == 0 || range.keys.is_empty() || !is_valid() {
+        if self.shared.limit == 0 || !is_usual(range) {
             return None;
         }
-        let reads_ahead = range.limit > 0 || !has_whole_pages(range);
+        let reads_ahead = range.limit > 0 || !takes_pages_of(range);
         if let Some(active) = self.shared.active.lock().as_mut() {
             if !active.feed.keys().covers(&range.keys) {
                 return None;
@@ -179,10 +178,10 @@ impl Mirror {
     }
 }
 
-/// Whether the pages of a range should be offered to the mirror. Single keys would split the gaps that
-/// read-ahead fills.
-pub(super) fn has_whole_pages(range: &Range) -> bool {
-    range.content == Content::Items && range.filter.is_none() && !range.keys.is_single()
+/// Whether the pages of a read that misses enter the mirror. Single keys would split the gaps that read-ahead fills.
+pub(super) fn takes_pages_of(range: &Range) -> bool {
+    // The gateway sorts after it has read all pages.
+    has_complete_pages(&Range { sort: None, ..range.clone() }) && !range.keys.is_single()
 }
 
 /// Decides whether an excerpt may answer a read (RD-11).

@@ -7,7 +7,10 @@ use crate::feed::Change;
 use crate::select::select;
 use quorate_core::random::Random;
 use quorate_kv::model::Store;
-use quorate_kv::{Field, Filter, KvOutcome, KvResult, Sort, Watch, random_operations};
+use quorate_kv::{
+    Action, Content, Field, Filter, KvOperation, KvOutcome, KvResult, Sort, Watch,
+    random_operations,
+};
 use quorate_session::mirror::RevisionCheck;
 
 /// The model, with all its changes.
