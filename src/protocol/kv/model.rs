@@ -1,9 +1,13 @@
 //! Model of the key-value store: its whole content at each revision.
 //!
-//! It shares types and the checks of malformed operations with the store, but no other code.
+//! It shares types with the store, but no rule.
 
+mod form;
 mod policies;
 mod retention;
+mod room;
+
+pub use room::Room;
 
 use self::policies::Shared;
 use self::retention::{Retention, present_bytes};
@@ -33,6 +37,7 @@ pub struct Store {
     shared: Shared,
     /// The client of the next operation.
     pub caller: Caller,
+    pub room: Room,
 }
 
 /// The content at a revision, and how it came about.
@@ -45,7 +50,7 @@ struct Revision {
     writer: Option<ClientId>,
 }
 
-/// A client, with the rights that matter for leases.
+/// A client, with the rights that matter for leases and limits.
 #[derive(Clone, Copy, Debug)]
 pub struct Caller {
     pub id: ClientId,
@@ -53,6 +58,8 @@ pub struct Caller {
     pub has_all_rights: bool,
     /// Whether it may write any key.
     pub may_write: bool,
+    /// The maximum bytes of its keys and leases.
+    pub quota: Option<u64>,
 }
 
 /// A lease with its timer.
@@ -102,7 +109,8 @@ impl Store {
             changes: BTreeMap::new(),
             leases: BTreeMap::new(),
             shared: Shared::default(),
-            caller: Caller { id: ClientId(0), has_all_rights: true, may_write: true },
+            caller: Caller { id: ClientId(0), has_all_rights: true, may_write: true, quota: None },
+            room: Room::UNLIMITED,
         }
     }
 
@@ -161,6 +169,7 @@ impl Store {
             }
             Ok(operation) => self.run(&operation, &before, &mut after).and_then(|outcome| {
                 self.require_allowed(&before, &after)?;
+                self.require_room(&before, &after.keys)?;
                 Ok(outcome)
             }),
         };
@@ -227,6 +236,7 @@ impl Store {
                 if lease == LeaseId::NONE || self.leases.contains_key(&lease) {
                     return Err(KvRefusal::LeaseExists { lease });
                 }
+                self.require_room_for_lease(before, ttl)?;
                 let (ttl, epoch, reports) = (ttl.0.max(2_000_000), Epoch::FIRST, BTreeSet::new());
                 let new =
                     Lease { owner: self.caller, ttl, renewed: time, started: seq, epoch, reports };
@@ -432,6 +442,9 @@ impl Store {
             Action::Range(range) if range.revision > now.latest => Err(KvRefusal::Future),
             Action::Range(range) => Ok(read(range, self.keys_at(range.revision))),
             Action::Put(Put { key, value, lease, returns_previous }) => {
+                if !self.caller.has_all_rights {
+                    form::require_length(key, 1_000)?;
+                }
                 if let Some(lease) = lease.filter(|lease| *lease > LeaseId::NONE) {
                     self.require_lease(lease, true)?;
                 }
@@ -464,7 +477,7 @@ impl Store {
 
 fn checked(operation: &[u8]) -> Result<KvOperation, KvRefusal> {
     let operation = KvOperation::from_bytes(operation).map_err(|_| KvRefusal::Unreadable)?;
-    operation.check().map(|()| operation)
+    form::check(&operation).map(|()| operation)
 }
 
 pub fn is_within(keys: &KeyRange, key: &Blob) -> bool {

@@ -1,8 +1,11 @@
 //! Draws random operations of the key-value store, for simulated clients and for tests of the store.
 
+use crate::limits::LIMITED_TTL;
 use crate::{
     Action, Block, Compare, ConsentOperation, Content, Delete, Edit, Field, Filter, KvOperation,
-    LeaseId, LeaseOperation, Put, Range, Relation, Sort, Target, Watch,
+    LIMITED_KEY_BYTES, LeaseId, LeaseOperation, MAX_ACTIONS, MAX_BLOCKS, MAX_EDITS, MAX_KEY_BYTES,
+    MAX_LIST, MAX_RAISED_REVISION, MAX_REQUEST_BYTES, MAX_TTL, Put, REQUESTS_PREFIX, Range,
+    Relation, Sort, Target, Watch,
 };
 use quorate_core::random::Random;
 use quorate_core::types::Span;
@@ -48,6 +51,11 @@ pub fn draw_probe(random: &mut Random, prefix: &str) -> KvOperation {
     }
 }
 
+/// Draws a read of a range, with any content, limit, filter and order.
+pub fn draw_range(random: &mut Random, prefix: &str, latest: u64) -> Range {
+    Draw { random, prefix, latest, leases: &[] }.range()
+}
+
 /// Draws an operation for keys that may have a policy. `number` is about that of the latest change request.
 pub fn draw_shared(random: &mut Random, prefix: &str, latest: u64, number: u64) -> KvOperation {
     let number = number.saturating_sub(random.below(3));
@@ -68,6 +76,69 @@ pub fn draw_shared(random: &mut Random, prefix: &str, latest: u64, number: u64) 
         .clone(),
         _ => return draw(random, prefix, latest),
     })
+}
+
+/// Draws an operation in which one size or count is at a limit, or next to it.
+pub fn draw_at_limit(random: &mut Random) -> KvOperation {
+    let offset = random.below(3) as usize;
+    let near = |limit: usize| limit + offset - 1;
+    let limits = [1, LIMITED_KEY_BYTES, MAX_KEY_BYTES, MAX_KEY_BYTES + 1];
+    let key = vec![b'k'; near(*random.pick(&limits).expect("there are limits"))];
+    let reads = |count: usize| vec![Action::Range(Range::of(KeyRange::single(b"none"))); count];
+    let block = |then: Vec<Action>| Block {
+        compares: List::default(),
+        then: then.into(),
+        otherwise: List::default(),
+    };
+    let edit = |key: &[u8], value_bytes: usize| Edit {
+        key: key.into(),
+        value: Some(vec![0; value_bytes].into()),
+        replaces: None,
+    };
+    let propose = |edits: Vec<Edit>| KvOperation::Consent(ConsentOperation::Propose(edits.into()));
+    match random.below(15) {
+        0 => KvOperation::put(&key, b""),
+        1 => KvOperation::put(&REQUESTS_PREFIX.as_bytes()[offset.min(1)..], b""),
+        2 => KvOperation::get(&key),
+        3 => {
+            let mut bounds = [&b"a"[..], &key];
+            bounds.rotate_left(random.below(2) as usize);
+            let keys = KeyRange::between(bounds[0], bounds[1]);
+            KvOperation::Do(Action::Delete(Delete { keys, returns_previous: false }))
+        }
+        4 => KvOperation::Txn(vec![block(reads(near(MAX_LIST)))].into()),
+        5 => {
+            // The first block has four nested ones, and the last of them makes up the total.
+            let nested = (1..=4).map(Action::Nested).collect();
+            let rest = near(MAX_ACTIONS) - 4 - 3 * MAX_LIST;
+            let lists = [MAX_LIST, MAX_LIST, MAX_LIST, rest].map(reads);
+            KvOperation::Txn([nested].into_iter().chain(lists).map(block).collect())
+        }
+        6 => {
+            let outer = (1..near(MAX_BLOCKS) as u32).map(|next| vec![Action::Nested(next)]);
+            KvOperation::Txn(outer.chain([Vec::new()]).map(block).collect())
+        }
+        7 => {
+            let blocks = random.below(4);
+            let mut nested = |_| {
+                let count = random.below(3);
+                block((0..count).map(|_| Action::Nested(random.below(4) as u32)).collect())
+            };
+            KvOperation::Txn((0..blocks).map(&mut nested).collect())
+        }
+        8 | 9 => {
+            let limit = *random.pick(&[LIMITED_TTL, MAX_TTL]).expect("there are limits");
+            KvOperation::Lease(LeaseOperation::Grant(
+                LeaseId(8),
+                Span(near(limit.0 as usize) as u64),
+            ))
+        }
+        10 => propose(vec![edit(&key, 0)]),
+        11 => propose(vec![edit(b"k", 0); near(1)]),
+        12 => propose((0..near(MAX_EDITS) as u8).map(|index| edit(&[index], 0)).collect()),
+        13 => propose(vec![edit(b"k", near(MAX_REQUEST_BYTES) - 1)]),
+        _ => KvOperation::RaiseRevision(near(MAX_RAISED_REVISION as usize) as u64),
+    }
 }
 
 /// Moves a key from one lease to another, and ends both.

@@ -1,5 +1,6 @@
 //! Tests of the store alone, against a model, and in a state.
 
+mod limits;
 mod policies;
 mod quotas;
 mod work;
@@ -682,15 +683,19 @@ fn state() -> State {
 
 /// Executes an operation whose request number is `seq`.
 fn execute(state: &mut State, seq: u64, operation: &[u8]) -> Kept {
+    execute_as(state, CLIENT, Moment { seq: Seq(seq), time: Timestamp(seq) }, operation)
+}
+
+fn execute_as(state: &mut State, client: ClientId, at: Moment, operation: &[u8]) -> Kept {
+    let Seq(seq) = at.seq;
     let request = RequestRef {
-        client: CLIENT,
+        client,
         key: PublicKey([0; 32]),
         session: SessionId::first(ProcessId(0)),
         first: RequestNumber(seq),
         acknowledged: RequestNumber(seq - 1),
         operations: &vec![operation.into()].into(),
     };
-    let at = Moment { seq: Seq(seq), time: Timestamp(seq) };
     let mut executed = state.execute(&at, request);
     match executed.remove(0).outcome {
         ExecutionOutcome::Executed(kept) => kept,

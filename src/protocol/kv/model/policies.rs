@@ -61,10 +61,19 @@ impl Store {
         &self.shared.clients[client.0 as usize].0.owner
     }
 
+    /// The party against whose quota a client's keys count, if any.
+    pub(super) fn party_with_quota(&self, client: ClientId) -> Option<&Owner> {
+        let (ClientRecord { owner, rights, .. }, _) = self.shared.clients.get(client.0 as usize)?;
+        (rights.max_bytes.is_some() || !rights.are_unlimited()).then_some(owner)
+    }
+
     /// Checks the changes of an operation other than a request.
     pub(super) fn require_allowed(&self, before: &Keys, after: &Draft) -> Result<(), PolicyError> {
         let mut changed = after.order.clone();
         changed.sort();
+        if changed.iter().any(|key| key.starts_with(b"/quorate/consent/")) {
+            return Err(PolicyError::Reserved);
+        }
         for key in changed {
             let Some(Protection { policy, .. }) = self.protection(&key) else { continue };
             if after.keys.get(&key).is_some_and(|item| item.lease != LeaseId::NONE) {

@@ -404,7 +404,7 @@ proptest! {
             let operation = operations::draw_shared(random, "", latest, model.last_request());
             let has_all_rights = store.clients[client as usize].rights.are_unlimited();
             if has_all_rights || matches!(operation, KvOperation::Consent(_)) {
-                model.caller = Caller { id: ClientId(client), has_all_rights, may_write: true };
+                model.caller = Caller { id: ClientId(client), has_all_rights, may_write: true, quota: None };
                 let result = store.result(client, &operation);
                 let expected = model.execute(&operation.to_bytes(), store.seq * 10_000_000, store.seq);
                 prop_assert_eq!(result, expected, "{:?}", operation);

@@ -1,0 +1,74 @@
+//! Compares the store with its model where operations reach a limit or a quota.
+
+use super::*;
+use crate::model::{Caller, Room};
+use quorate_core::name::Name;
+use quorate_state::{ClientRecord, Owner, Right, Rights};
+
+/// Draws a client of one of two parties. All may use all keys, but some count as limited.
+fn draw_client(random: &mut Random) -> ClientRecord {
+    let right = |read, write| Right { keys: KeyRange::all(), read, write };
+    let is_limited = random.in_thousand(600);
+    let keys = if is_limited {
+        vec![right(true, false), right(false, true)]
+    } else {
+        vec![right(true, true)]
+    };
+    let max_bytes = random.in_thousand(400).then(|| draw_bytes(random));
+    ClientRecord {
+        owner: Owner::Party(Name::numbered("party", random.below(2))),
+        rights: Rights { keys: keys.into(), max_bytes, max_rate: None },
+        ..ClientRecord::default()
+    }
+}
+
+/// About the bytes of a few short keys, so that some sums are exactly this.
+fn draw_bytes(random: &mut Random) -> u64 {
+    let keys = random.between(1, 6);
+    200 * keys + random.between(keys, 3 * keys)
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 200, ..ProptestConfig::default() })]
+
+    #[test]
+    fn store_matches_model_at_its_limits(seed: u64) {
+        let random = &mut Random::new(seed);
+        let limits = Limits {
+            data_bytes: if random.in_thousand(500) { 2 * draw_bytes(random) } else { 1 << 20 },
+            party_percent: if random.in_thousand(500) { 50 } else { 100 },
+            leases: random.between(1, 5),
+            ..Limits::default()
+        };
+        let clients: Vec<ClientRecord> = (0..4).map(|_| draw_client(random)).collect();
+        let mut state = State::genesis(Arc::new(KeyValue), limits, []);
+        for (id, client) in (0..).map(ClientId).zip(&clients) {
+            state.set_client(id, client.clone(), Seq(0));
+        }
+        let mut model = Model::new(limits.history_bytes);
+        model.follow(&[], &clients, 0);
+        model.room = Room {
+            data_bytes: limits.data_bytes,
+            party_bytes: limits.data_bytes * u64::from(limits.party_percent) / 100,
+            leases: limits.leases,
+        };
+
+        for seq in 1..=60 {
+            let id = ClientId(random.below(4) as u32);
+            let rights = &clients[id.0 as usize].rights;
+            let has_all_rights = rights.keys.len() == 1;
+            model.caller = Caller { id, has_all_rights, may_write: true, quota: rights.max_bytes };
+            let operation = if random.in_thousand(100) {
+                operations::draw_at_limit(random)
+            } else {
+                operations::draw(random, "", model.revision_at(seq))
+            };
+            // The model has no debts, and an hour repays them.
+            let time = Timestamp(Span::seconds(3_600 * seq).0);
+            let bytes = operation.to_bytes();
+            let result = execute_as(&mut state, id, Moment { seq: Seq(seq), time }, &bytes).result;
+            let expected = model.execute(&bytes, time.0, seq);
+            prop_assert_eq!(KvResult::from_bytes(&result), Ok(expected), "{:?}", operation);
+        }
+    }
+}
