@@ -143,6 +143,7 @@ impl Search<'_> {
         for index in (0..self.plan.hostile.len()).rev() {
             self.try_change(|plan| _ = plan.hostile.remove(index));
         }
+        self.try_change(|plan| plan.authority = None);
         self.try_change(|plan| plan.has_lock = false);
         self.try_change(|plan| plan.twins = None);
         for replicas in 4..self.plan.replicas {
@@ -161,6 +162,10 @@ impl Search<'_> {
         self.try_change(|plan| plan.network.lost = 0);
         while self.plan.operations > 1 && self.try_change(|plan| plan.operations /= 2) {}
         self.try_change(|plan| plan.operations = plan.operations.saturating_sub(1).max(1));
+        while self
+            .try_change(|plan| plan.authority.iter_mut().for_each(|actors| actors.rounds /= 2))
+        {
+        }
         self.try_change(|plan| plan.keys = 1);
         self.try_change(|plan| plan.settings.term = quorate_core::types::Span::seconds(20));
         self.try_change(|plan| plan.heals_at.0 = plan.heals_at.0 * 2 / 3);

@@ -79,14 +79,16 @@ impl Behaviour for WrongResults {
     }
 }
 
-/// Mostly changes a bit of the first record. Else denies the records, or leaves out the first one.
+/// Mostly changes a bit of the first record. Else denies the records, or omits, repeats or reorders them.
 fn false_records(sender: &mut ByzantineReplica, mut records: Vec<LedgerRecord>) -> LedgerResponse {
-    match (sender.random.below(8), records.first_mut()) {
+    match (sender.random.below(10), records.first_mut()) {
         (0, _) | (_, None) => return LedgerResponse::Gone,
         (1, _) => return LedgerResponse::Forbidden,
         // An outdated claim, which keeps this replica a source of parts.
         (_, Some(LedgerRecord::State(certificate))) => *certificate = None,
         (2, _) => drop(records.remove(0)),
+        (3, _) => records.extend_from_within(..),
+        (4, _) => records.reverse(),
         (_, Some(first)) => match forgery::flip_bit(sender, first) {
             Some(forged) => *first = forged,
             None => records.clear(),

@@ -1,7 +1,7 @@
 //! False claims about other replicas and clients: lost disks, leases, requests and evidence.
 
 use super::{ByzantineReplica, Outbound};
-use quorate_core::types::{Digest, ReplicaId, Seq};
+use quorate_core::types::{Digest, ReplicaId, Seq, Timestamp};
 use quorate_core::wire::Blob;
 use quorate_kv::{KvOperation, LeaseOperation};
 use quorate_message::{
@@ -81,6 +81,67 @@ pub(super) fn end_leases(Outbound { sender, message, .. }: Outbound) -> Vec<Peer
     });
     let report = TimerReport { replica: sender.id, identity: own.identity, ended, future_time };
     vec![PeerMessage::TimerReport(sender.sign(report)), message]
+}
+
+/// Reports timers and announces keys for other replicas, with its own permanent key as theirs.
+///
+/// These signatures are valid. Only the replicated state knows that the key has no such authority.
+/// So as the primary, it also puts the claims into its batches.
+pub(super) fn speak_for_others(Outbound { sender, message, .. }: Outbound) -> Vec<PeerMessage> {
+    match &message {
+        PeerMessage::Status(_) if sender.random.in_thousand(200) => {
+            let choice = sender.random.any();
+            let claims = claims_for_others(sender, Timestamp(0), choice);
+            let relayed = claims.into_iter().map(|claim| match claim {
+                Item::Request(request) => PeerMessage::Relay(request),
+                Item::NextKey(next) => PeerMessage::NextKey(next),
+                Item::TimerReport(report) => PeerMessage::TimerReport(report),
+            });
+            relayed.chain([message.clone()]).collect()
+        }
+        PeerMessage::Propose(proposal, Some(batch)) if sender.is_me(proposal.body.by) => {
+            // All recipients must get the same batch.
+            let choice = u64::from(batch.digest().0[0]);
+            let claims = claims_for_others(sender, batch.time(), choice);
+            let items = batch.items().iter().cloned().chain(claims);
+            let items = items.take(sender.epoch.parameters.batch_items as usize).collect();
+            let batch = Batch::new(batch.time(), items);
+            let body = PrePrepare { digest: batch.digest(), ..proposal.body };
+            vec![PeerMessage::Propose(sender.sign(body), Some(batch))]
+        }
+        _ => vec![message],
+    }
+}
+
+/// Either a report or an announcement for each member, and for one replica that is none.
+fn claims_for_others(sender: &ByzantineReplica, time: Timestamp, choice: u64) -> Vec<Item> {
+    let started: BTreeMap<u64, Seq> = sender.sent.iter().flat_map(started_timers).collect();
+    let identity = sender.identity.key();
+    let claim = |replica| {
+        if choice.is_multiple_of(2) {
+            let ended = started.clone().into_iter().collect();
+            let future_time = Some(FutureTime { time, corrections: 0 });
+            return Item::TimerReport(sender.sign(TimerReport {
+                replica,
+                identity,
+                ended,
+                future_time,
+            }));
+        }
+        let replaces = sender.epoch.voting_key(replica).unwrap_or(identity);
+        let disk_was_lost = choice % 4 == 1;
+        Item::NextKey(sender.sign(NextKey {
+            replica,
+            identity,
+            replaces,
+            key: identity,
+            disk_was_lost,
+        }))
+    };
+    let stranger = ReplicaId(sender.committee().size() as u16);
+    let others =
+        sender.committee().replicas().filter(|replica| ![sender.id, stranger].contains(replica));
+    others.chain([stranger]).map(claim).collect()
 }
 
 /// The leases that a proposal grants or renews, each with the number of the proposal.

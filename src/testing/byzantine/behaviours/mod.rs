@@ -3,6 +3,7 @@
 mod alternating;
 mod checkpoints;
 mod clients;
+mod excess;
 mod false_claims;
 mod forgery;
 mod mutation;
@@ -305,6 +306,21 @@ pub fn behaviours() -> Vec<BehaviourKind> {
         ),
         role!("client-denier", "never answers clients", clients::Denier),
         role!("client-refuser", "refuses client requests for false reasons", clients::Refuser),
+        role!(
+            "exaggerator",
+            "falsifies one size, count or time in each unsigned message and reply",
+            excess::Exaggerator
+        ),
+        role!(
+            "stuffer",
+            "floods replicas and clients with valid messages that they might keep",
+            excess::Stuffer
+        ),
+        role!(
+            "impostor",
+            "ends leases and epochs in the names of others, signed with its own key",
+            Stateless(false_claims::speak_for_others)
+        ),
         role!(
             "mutator",
             "changes one field of some messages slightly, and signs them again",

@@ -11,7 +11,7 @@ use quorate_core::types::{
 };
 use quorate_core::wire::Blob;
 use quorate_message::{ActiveEpoch, ClientMessage, ReplyOutcome, ToClient};
-use quorate_session::Done;
+use quorate_session::{Done, Ticket};
 use quorate_state::Refusal;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,13 +29,21 @@ type Reports = BTreeSet<(Epoch, ReplicaId, Seq, Seq)>;
 enum Content {
     /// An operation was executed at this number, with the result that has this digest.
     Executed(Digest, Seq, Digest),
-    /// An operation was ordered and refused.
-    Refused(Refusal),
-    /// A request was not queued.
-    Dropped(Refusal),
+    /// The session has expired. This counts only until the process begins another one.
+    Expired,
     /// A read has this result, and this last change; none stands for any.
     Read(RequestNumber, Digest, Option<Seq>),
     Confirmed(Nonce),
+}
+
+/// A member's refusal of one number.
+struct Refused {
+    epoch: Epoch,
+    by: ReplicaId,
+    number: RequestNumber,
+    refusal: Refusal,
+    /// Whether the operation was ordered and then refused. Otherwise, its request was not queued.
+    is_ordered: bool,
 }
 
 /// What a client has sent and received since its start.
@@ -45,6 +53,10 @@ pub(super) struct Inbox {
     /// The latest epoch that the client knows.
     epoch: Epoch,
     senders: BTreeMap<(Content, Epoch), BTreeSet<ReplicaId>>,
+    /// All refusals besides expiries.
+    refusals: Vec<Refused>,
+    /// The highest number that a request has acknowledged.
+    acknowledged: RequestNumber,
     /// When the client first sent each nonce for a confirmation.
     nonces: BTreeMap<u64, Instant>,
     pub(super) confirmed_until: BTreeMap<Epoch, Instant>,
@@ -77,7 +89,12 @@ impl Checker {
         match message {
             ClientMessage::Request(request) => {
                 let born = request.body.session.born;
+                inbox.acknowledged = inbox.acknowledged.max(request.body.acknowledged);
                 if std::mem::replace(&mut inbox.born, born) != born {
+                    // A liar's report may have waited for a confirmation, and count for the new session.
+                    if let Some(senders) = inbox.senders.get_mut(&(Content::Expired, inbox.epoch)) {
+                        senders.retain(|sender| self.faulty.contains(sender));
+                    }
                     self.check_born(client, born);
                 }
                 self.record_request(&request.body);
@@ -108,17 +125,30 @@ impl Checker {
             senders.insert(from);
             senders.len()
         };
+        let refused = |number, refusal, is_ordered| Refused {
+            epoch: known,
+            by: from,
+            number,
+            refusal,
+            is_ordered,
+        };
         match message {
-            ToClient::Reply(reply) if reply.client == client.client => {
-                count(match &reply.outcome {
-                    ReplyOutcome::Executed(result) => {
-                        Content::Executed(reply.operation, reply.seq, Digest::of(result))
-                    }
-                    ReplyOutcome::Refused(refusal) => Content::Refused(*refusal),
-                });
+            ToClient::Reply(reply) if reply.client == client.client => match &reply.outcome {
+                ReplyOutcome::Executed(result) => {
+                    count(Content::Executed(reply.operation, reply.seq, Digest::of(result)));
+                }
+                ReplyOutcome::Refused(refusal) => {
+                    inbox.refusals.push(refused(reply.number, *refusal, true));
+                }
+            },
+            // Replicas report the same about numbers that the process has acknowledged itself.
+            ToClient::Refused(epoch, number, Refusal::Expired) => {
+                if *epoch == known && *number > inbox.acknowledged {
+                    count(Content::Expired);
+                }
             }
-            ToClient::Refused(epoch, _, refusal) if *epoch == known => {
-                count(Content::Dropped(*refusal));
+            ToClient::Refused(epoch, number, refusal) if *epoch == known => {
+                inbox.refusals.push(refused(*number, *refusal, false));
             }
             ToClient::ReadAnswer { number, epoch, result, changed, .. } if *epoch == known => {
                 let result = Digest::of(result);
@@ -156,12 +186,13 @@ impl Checker {
         self.inboxes.get(&client)?.confirmed_until.get(&epoch).copied()
     }
 
-    /// Whether `needed` members of one confirmed epoch have sent this.
-    fn was_told(&self, client: ClientProcess, content: Content, needed: Threshold) -> bool {
+    /// Whether `W` members of one confirmed epoch have sent this.
+    fn was_told(&self, client: ClientProcess, content: Content) -> bool {
         let Some(inbox) = self.inboxes.get(&client) else { return false };
         let mut epochs = inbox.senders.range((content, Epoch::FIRST)..=(content, inbox.epoch));
         epochs.any(|((_, epoch), senders)| {
-            senders.len() >= needed(self, *epoch) && self.confirmed_until(client, *epoch).is_some()
+            senders.len() >= self.weak_quorum(*epoch)
+                && self.confirmed_until(client, *epoch).is_some()
         })
     }
 
@@ -182,18 +213,35 @@ impl Checker {
     /// Checks that `W` members have sent a result (RP-1).
     pub(super) fn check_replies(&mut self, client: ClientProcess, operation: Digest, done: &Done) {
         let content = Content::Executed(operation, done.seq, Digest::of(&done.result));
-        if !self.was_told(client, content, Checker::weak_quorum) {
+        if !self.was_told(client, content) {
             self.fail_client(format!("{client:?} accepted {done:?} with too few replies"));
         }
     }
 
-    /// Checks that `W` members have ordered and refused an operation or reported its expiry, or that `Q`
-    /// dropped its request (CL-13).
-    pub(super) fn check_refusals(&mut self, client: ClientProcess, refusal: Refusal) {
-        let needed: Threshold =
-            if refusal == Refusal::Expired { Checker::weak_quorum } else { Checker::quorum };
-        let is_justified = self.was_told(client, Content::Refused(refusal), Checker::weak_quorum)
-            || self.was_told(client, Content::Dropped(refusal), needed);
+    /// Checks that `W` members have ordered and refused an operation of this ticket or reported the expiry
+    /// of its session, or that `Q` dropped its request (CL-13).
+    pub(super) fn check_refusals(
+        &mut self,
+        client: ClientProcess,
+        ticket: Ticket,
+        refusal: Refusal,
+    ) {
+        let numbers = match ticket {
+            Ticket::Submitted(first, last) => first..=last,
+            // The ticket of a read does not show the number under which it was ordered.
+            Ticket::Read(_) | Ticket::Proof(_) => RequestNumber(0)..=RequestNumber(u64::MAX),
+        };
+        let all = self.inboxes.get(&client).into_iter().flat_map(|inbox| &inbox.refusals);
+        let mut senders = BTreeMap::<(Epoch, bool), BTreeSet<ReplicaId>>::new();
+        for refused in all.filter(|one| one.refusal == refusal && numbers.contains(&one.number)) {
+            senders.entry((refused.epoch, refused.is_ordered)).or_default().insert(refused.by);
+        }
+        let are_enough = senders.into_iter().any(|((epoch, is_ordered), senders)| {
+            let needed = if is_ordered { self.weak_quorum(epoch) } else { self.quorum(epoch) };
+            senders.len() >= needed && self.confirmed_until(client, epoch).is_some()
+        });
+        let is_justified =
+            are_enough || refusal == Refusal::Expired && self.was_told(client, Content::Expired);
         if !is_justified {
             self.fail_client(format!("{client:?} gave up after too few refusals: {refusal:?}"));
         }
@@ -268,6 +316,3 @@ impl Checker {
         }
     }
 }
-
-/// Computes how many members of an epoch are enough.
-type Threshold = fn(&Checker, Epoch) -> usize;

@@ -1,13 +1,12 @@
 //! Model of the clients: who may send requests, and which keys they may use (CM).
-//!
-//! In simulations, only hostile clients are changed.
 
 use quorate_core::crypto::PublicKey;
+use quorate_core::name::Name;
 use quorate_core::types::{ClientId, Span, Timestamp};
 use quorate_core::wire::Blob;
 use quorate_kv::model::{Caller, is_within};
 use quorate_kv::{Action, KvOperation};
-use quorate_message::{ClientChange, ClientRequest, CommandRefusal, Genesis, Request};
+use quorate_message::Genesis;
 use quorate_state::{ClientKeys, ClientRecord, ClientRefusal, Denial, KeyRange, Owner, Rights};
 use std::collections::BTreeMap;
 
@@ -53,21 +52,19 @@ impl Clients {
         let rights = &self.records[id.0 as usize].rights;
         let covers_all = |access| is_allowed(rights, &KeyRange::all(), access);
         let has_all_rights = covers_all(Access::Read) && covers_all(Access::Write);
-        Caller { id, has_all_rights, may_write: rights.keys.iter().any(|right| right.write) }
+        let may_write = rights.keys.iter().any(|right| right.write);
+        Caller { id, has_all_rights, may_write, quota: rights.max_bytes }
     }
 
     pub fn is_revoked(&self, index: usize) -> bool {
         self.records.get(index).is_some_and(|record| record.is_revoked)
     }
 
-    /// Whether the client of a request has the key that the request names.
-    pub fn is_signed(&self, request: &Request, time: Timestamp) -> bool {
-        let record = self.records.get(request.client.0 as usize);
-        record.is_some_and(|record| {
-            record.keys.iter().any(|keys| {
-                keys.signing == request.key && keys.until.is_none_or(|until| until >= time)
-            })
-        })
+    /// Whether a client may sign with this key at this time.
+    pub fn has_key(&self, client: ClientId, key: PublicKey, time: Timestamp) -> bool {
+        let is_valid =
+            |keys: &ClientKeys| keys.signing == key && keys.until.is_none_or(|until| until >= time);
+        self.records.get(client.0 as usize).is_some_and(|record| record.keys.iter().any(is_valid))
     }
 
     /// Returns why a client may not execute an operation.
@@ -90,86 +87,83 @@ impl Clients {
         ends.chain(self.paid.values_mut()).for_each(|time| *time = time.saturating_sub(step));
     }
 
-    fn position(&self, name: &[u8]) -> Option<usize> {
-        self.records.iter().position(|record| *record.name == *name)
+    /// Finds a client, even if it was revoked.
+    pub fn named(&self, name: &Name) -> Option<&ClientRecord> {
+        self.records.iter().find(|record| record.name == name.to_blob())
     }
 
-    fn new_keys(&self, request: &ClientRequest) -> Result<ClientKeys, ClientRefusal> {
-        let [signing, tls] = request.keys;
-        let mut all = self.records.iter().flat_map(|record| &record.keys);
-        if all.any(|keys| keys.signing == signing || keys.tls == tls) {
+    /// Finds the number of a client that was not revoked.
+    fn index_of(&self, name: &Name) -> Result<usize, ClientRefusal> {
+        let is_it = |record: &ClientRecord| record.name == name.to_blob() && !record.is_revoked;
+        self.records.iter().position(is_it).ok_or(ClientRefusal::Unknown)
+    }
+
+    fn new_keys(&self, [signing, tls]: [PublicKey; 2]) -> Result<ClientKeys, ClientRefusal> {
+        let all = self.records.iter().flat_map(|record| &record.keys);
+        let mut used = all.flat_map(|keys| [keys.signing, keys.tls]);
+        if signing == tls || used.any(|key| key == signing || key == tls) {
             return Err(ClientRefusal::Key);
         }
         Ok(ClientKeys { signing, tls, until: None })
     }
 
-    /// Makes a change that `by` has started (CM-6). Returns the client if it got keys.
-    pub fn change(
+    pub fn add(
         &mut self,
-        change: &ClientChange,
-        by: &Owner,
+        name: &Name,
+        owner: &Owner,
+        keys: [PublicKey; 2],
+        rights: &Rights,
+    ) -> Result<ClientId, ClientRefusal> {
+        if self.named(name).is_some() {
+            return Err(ClientRefusal::NameUsed);
+        }
+        self.records.push(ClientRecord {
+            name: name.to_blob(),
+            owner: owner.clone(),
+            keys: vec![self.new_keys(keys)?].into(),
+            rights: valid(rights)?,
+            is_revoked: false,
+        });
+        Ok(ClientId(self.records.len() as u32 - 1))
+    }
+
+    /// CM-3
+    pub fn rotate(
+        &mut self,
+        name: &Name,
+        keys: [PublicKey; 2],
         time: u64,
-    ) -> Result<Option<ClientId>, CommandRefusal> {
-        let name = change.name().to_blob();
-        let index = self.position(&name);
-        let id = |index: usize| u32::try_from(index).ok().map(ClientId);
-        match change {
-            ClientChange::Add { request, .. } | ClientChange::Rotate { request, .. }
-                if request.owner != *by =>
-            {
-                Err(CommandRefusal::NotOwner)
-            }
-            ClientChange::Add { request, rights } => {
-                if index.is_some() {
-                    return Err(ClientRefusal::NameUsed.into());
-                }
-                let (keys, rights) = (vec![self.new_keys(request)?].into(), rights.clone());
-                self.records.push(ClientRecord {
-                    name,
-                    owner: by.clone(),
-                    keys,
-                    rights,
-                    is_revoked: false,
-                });
-                Ok(id(self.records.len() - 1))
-            }
-            ClientChange::Rotate { request, overlap } => {
-                let (index, new) = (index.ok_or(ClientRefusal::Unknown)?, self.new_keys(request));
-                let record = &mut self.records[index];
-                if record.owner != *by {
-                    return Err(CommandRefusal::NotOwner);
-                } else if record.is_revoked {
-                    return Err(ClientRefusal::Unknown.into());
-                }
-                let ends = time + overlap.0;
-                record.keys.0.retain(|keys| keys.until.is_none_or(|until| until.0 >= time));
-                for keys in &mut record.keys.0 {
-                    keys.until =
-                        Some(Timestamp(keys.until.map_or(ends, |until| until.0.min(ends))));
-                }
-                record.keys.0.insert(0, new?);
-                record.keys.0.truncate(4);
-                Ok(id(index))
-            }
-            ClientChange::SetRights { to, .. } => {
-                let record =
-                    index.map(|index| &mut self.records[index]).filter(|it| !it.is_revoked);
-                let record = record.ok_or(ClientRefusal::Unknown)?;
-                record.rights = to.clone();
-                Ok(None)
-            }
-            ClientChange::Revoke { .. } => {
-                let record = &mut self.records[index.ok_or(ClientRefusal::Unknown)?];
-                revoke(record);
-                Ok(None)
-            }
+        overlap: Span,
+    ) -> Result<ClientId, ClientRefusal> {
+        let index = self.index_of(name)?;
+        let new = self.new_keys(keys)?;
+        let all = &mut self.records[index].keys.0;
+        all.retain(|keys| overlap > Span::ZERO && keys.until.is_none_or(|until| until.0 >= time));
+        let ends = Timestamp(time + overlap.0);
+        for keys in all.iter_mut() {
+            keys.until = Some(keys.until.map_or(ends, |until| until.min(ends)));
+        }
+        all.insert(0, new);
+        all.truncate(4);
+        Ok(ClientId(index as u32))
+    }
+
+    pub fn set_rights(&mut self, name: &Name, rights: &Rights) -> Result<(), ClientRefusal> {
+        let index = self.index_of(name)?;
+        self.records[index].rights = valid(rights)?;
+        Ok(())
+    }
+
+    pub fn revoke(&mut self, name: &Name) {
+        if let Ok(index) = self.index_of(name) {
+            revoke(&mut self.records[index]);
         }
     }
 
     /// Revokes each client whose owner is gone (CM-11). Returns their number.
     ///
     /// It looks at all clients, so it also finds orphans that the replicas overlook.
-    pub fn revoke_orphans(&mut self, admins: &[quorate_core::name::Name]) -> u32 {
+    pub fn revoke_orphans(&mut self, admins: &[Name]) -> u32 {
         let mut count = 0;
         for record in &mut self.records {
             let is_orphan = matches!(&record.owner, Owner::Party(name) if !admins.contains(name));
@@ -180,6 +174,11 @@ impl Clients {
         }
         count
     }
+}
+
+/// Simulated rights are invalid in no other way.
+fn valid(rights: &Rights) -> Result<Rights, ClientRefusal> {
+    if rights.max_rate == Some(0) { Err(ClientRefusal::Rights) } else { Ok(rights.clone()) }
 }
 
 fn revoke(record: &mut ClientRecord) {

@@ -7,9 +7,10 @@ use crate::history as clients;
 use crate::history::Judgement;
 use quorate_core::types::{ClientId, ClientProcess, Digest, Epoch, ReplicaId, RequestNumber};
 use quorate_core::wire::Blob;
+use quorate_kv::audit::Bookkeeping;
 use quorate_kv::{Action, KeyValue, KvOperation, KvResult, Range, Summary, Watch};
 use quorate_message::{Receipt, ReplyOutcome, Signed, ToClient, VerifiedClientMessage};
-use quorate_replica::{Participation, Replica};
+use quorate_replica::{Notice, Participation, Replica};
 use quorate_session::receipt::Receipt as Receipted;
 use quorate_session::{
     Done, ReadFailure, ReadResponse, ReadSource, ReplicaResponses, Ticket, TicketOutcome,
@@ -87,6 +88,43 @@ impl Checker {
         }
     }
 
+    /// Compares a replica's plan for the next epoch with the model. Most of it has an effect only much later.
+    pub(super) fn check_plan(&mut self, id: ReplicaId, replica: &Replica) {
+        if replica.executed().0 != self.replay.executed() {
+            return;
+        }
+        let plan = &replica.agreed().next_epoch;
+        for (member, expected) in self.replay.members.planned() {
+            let found =
+                (plan.key_of(member), plan.has_announced(member), plan.earliest_recovery(member));
+            if found != expected {
+                let problem =
+                    format!("{id:?} plans {found:?} for {member:?}, expected {expected:?}");
+                self.fail(Invariant::Validity, problem);
+            }
+        }
+    }
+
+    /// Checks that a replica tells its operator of each change and correction in the batches that it executes.
+    pub(super) fn check_reported_changes(&mut self, id: ReplicaId, notices: &[Notice]) {
+        for notice in notices {
+            let Notice::Executed(seq, _) = notice else { continue };
+            let is_reported = |number| {
+                notices.iter().any(|notice| {
+                    matches!(notice, Notice::Changed(record) if (record.applied.seq, record.applied.number) == (*seq, number))
+                })
+            };
+            let tells_time = notices.iter().any(|notice| matches!(notice, Notice::TimeSetBack(_)));
+            let omits_time = self.replay.corrections.contains(&seq.0) && !tells_time;
+            if omits_time || !self.replay.changes_in(seq.0).all(is_reported) {
+                self.fail(
+                    Invariant::Validity,
+                    format!("{id:?} does not report all that {seq:?} has changed"),
+                );
+            }
+        }
+    }
+
     /// Compares a replica's whole data with the model.
     pub(super) fn check_content(&mut self, id: ReplicaId, replica: &Replica) {
         let seq = replica.executed().0;
@@ -100,6 +138,7 @@ impl Checker {
         }
         // Without regard to the rights of any client.
         let data = Snapshot::new(replica.state().tree());
+        self.audit_component(id, &Bookkeeping(&data));
         let content = KeyValue.query(ClientId(0), &operation, &data);
         self.compare_content(id, seq, &content);
         let (summary, expected) = (Summary::of(&data), self.replay.retained(seq));
@@ -154,8 +193,7 @@ impl Checker {
             ToClient::ReadAnswer { operation, result, changed, .. } => {
                 let operation = self.queries.get(operation);
                 operation.filter(|_| self.replay.executed() >= executed).is_none_or(|operation| {
-                    let (expected, since) = self.replay.read(client, operation, executed);
-                    expected == *result && (since..=executed).contains(&changed.0)
+                    self.replay.accepts_read(client, operation, executed, result, changed.0)
                 })
             }
             ToClient::Session { executed: reported, bound, .. } => {
@@ -166,6 +204,10 @@ impl Checker {
             }
             ToClient::Refused(_, number, Refusal::Expired) => {
                 self.may_report_expiry(to, *number, executed)
+            }
+            ToClient::Refused(_, _, Refusal::Unlisted) => {
+                let key = self.processes.get(&to).and_then(|process| process.key);
+                key.is_none_or(|key| !self.replay.has_key(client, key, executed))
             }
             ToClient::Proved { .. } => {
                 self.replay.executed() < executed || self.replay.may_read_all(client, executed)
@@ -257,12 +299,29 @@ impl Checker {
         if !self.honest.contains(&id) || self.may_lack_data(id) {
             return;
         }
+        let required = self.required_for_reads(id);
+        self.read_positions.entry((id, query)).or_default().push(required);
+    }
+
+    /// Checks what a replica would do with a read now. A real one rarely arrives at the critical moment.
+    pub(super) fn check_read_barrier(&mut self, id: ReplicaId, replica: &Replica) {
+        let Some(barrier) = replica.read_barrier() else { return };
+        let executed = self.executed.get(&id).copied().unwrap_or_default();
+        let barrier = barrier.max(executed).0;
+        let required = self.required_for_reads(id);
+        if barrier < required && !self.may_lack_data(id) {
+            let problem =
+                format!("{id:?} would answer a read at s{barrier}, before decided s{required}");
+            self.fail(Invariant::Clients, problem);
+        }
+    }
+
+    fn required_for_reads(&self, id: ReplicaId) -> u64 {
         let is_decided =
             |content: &VoteContent| self.may_be_quorum(content.0, &self.ledger.senders(content));
         let executed = self.executed.get(&id).copied().unwrap_or_default().0;
         let decided = self.ledger.committed_above(id, executed).filter(is_decided);
-        let required = decided.map(|(_, _, _, seq, _)| seq).max().unwrap_or_default();
-        self.read_positions.entry((id, query)).or_default().push(required);
+        decided.map(|(_, _, _, seq, _)| seq).max().unwrap_or_default()
     }
 
     /// Checks that an answer is recent enough.
@@ -308,7 +367,7 @@ impl Checker {
             }
             (_, TicketOutcome::Unknown { declined: Some(refusal) })
             | (_, TicketOutcome::ReadFailure(ReadFailure::Declined(refusal))) => {
-                self.check_refusals(client, *refusal);
+                self.check_refusals(client, ticket, *refusal);
             }
             (Ticket::Read(number), TicketOutcome::Each(answers)) => {
                 self.check_revision(client, number, known, answers)
@@ -384,7 +443,7 @@ impl Checker {
                 // The past does not change. A slow replica may know revisions that others have deleted.
                 let from = if is_about_latest(operation) { known } else { 0 };
                 (from..=self.replay.executed())
-                    .any(|seq| self.replay.reply(operation, seq) == answer.result)
+                    .any(|seq| self.replay.read(client.client, operation, seq).0 == answer.result)
             }
         };
         if !is_correct {
@@ -474,6 +533,7 @@ impl Checker {
     /// Checks a replica's whole data at the end of a run.
     pub fn inspect_last(&mut self, id: ReplicaId, replica: &Replica) {
         if self.honest.contains(&id) {
+            self.audit_component(id, replica);
             self.check_content(id, replica);
         }
     }

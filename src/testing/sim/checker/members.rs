@@ -2,25 +2,31 @@
 //!
 //! The model shares encodings with the replicas, but no rule.
 
+mod changes;
 mod governance;
 mod history;
 
 use super::clients::Clients;
 use governance::Governance;
+pub(super) use governance::Occasion;
 use history::{Event, History};
+use quorate_core::audit::Scale;
 use quorate_core::crypto::{PublicKey, SigningDomain};
 use quorate_core::name::Name;
-use quorate_core::types::{ClientId, Digest, Epoch, ReplicaId, Seq};
+use quorate_core::types::{ClientId, Digest, Epoch, ReplicaId, Seq, Timestamp};
 use quorate_core::wire::{self, Blob};
 use quorate_message::{
-    Change, CommandRefusal, Configuration, Genesis, Learner, Member, NextKey,
-    NextMember as Summary, Parameters,
+    Admins, CommandRefusal, Configuration, Genesis, Learner, Member, NextKey,
+    NextMember as Summary, Parameters, ReplicaRef,
 };
 use quorate_state::{Denial, Owner};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// For so long, an epoch waits for the keys of all members, in microseconds. A quorum is enough then.
 const KEY_WAIT: u64 = 120_000_000;
+
+/// The only invalid key in simulations. It has a small order, so anybody can sign with it.
+pub const WEAK_KEY: PublicKey = PublicKey([0; 32]);
 
 /// Computes `f` for a number of members.
 pub(super) fn max_faulty(members: usize) -> usize {
@@ -69,8 +75,14 @@ struct Draft {
     first: usize,
     /// The replicas that left with the epoch before.
     left: Vec<ReplicaId>,
+    /// The permanent keys of all replicas that were ever members.
+    identities: BTreeSet<PublicKey>,
+    /// How many replicas were admitted and have not joined, also if that was cancelled.
+    admissions: usize,
     parameters: Parameters,
 }
+
+type Planned = (Option<PublicKey>, bool, Option<Timestamp>);
 
 /// The model of all epochs.
 #[derive(Debug)]
@@ -104,12 +116,13 @@ impl NextMember {
 }
 
 impl Draft {
-    fn new(first: &Configuration) -> Draft {
+    fn new(first: &Configuration, admins: &Admins) -> Draft {
         let members = first.members.iter().map(|member| {
             let Member { id, name, identity, key, address } = member.clone();
             let (has_announced, has_new_disk, last_loss) = (false, false, None);
-            // No simulated replica has the name of a party, and there is never a single administrator.
-            let owner = Owner::Nobody;
+            let is_owner = |party: &&Name| **party == name || admins.names.len() == 1;
+            let owner =
+                admins.names.iter().find(is_owner).cloned().map_or(Owner::Nobody, Owner::Party);
             (
                 id,
                 NextMember {
@@ -129,12 +142,19 @@ impl Draft {
             learners: Vec::new(),
             first: first.members.len(),
             left: Vec::new(),
+            admissions: 0,
+            identities: first.members.iter().map(|member| member.identity).collect(),
             parameters: first.parameters,
         }
     }
 
-    fn new_disks(&self) -> usize {
-        self.members.values().filter(|member| member.has_new_disk).count()
+    /// The members that are new, have lost their disk, or have moved.
+    fn absent(&self, present: &Configuration) -> BTreeSet<ReplicaId> {
+        let is_absent = |(id, next): &(&ReplicaId, &NextMember)| {
+            let has_moved = |old: &Member| old.id == **id && old.address != next.address;
+            next.has_new_disk || present.members.iter().any(has_moved)
+        };
+        self.members.iter().filter(is_absent).map(|(id, _)| *id).collect()
     }
 
     /// Checks the limits for the next epoch.
@@ -149,18 +169,19 @@ impl Draft {
         if leaving.count() > max_faulty(present.members.len()) {
             return too_many(max_faulty(present.members.len()));
         }
-        let has_moved = |old: &&Member| {
-            self.members
-                .get(&old.id)
-                .is_some_and(|new| !new.has_new_disk && new.address != old.address)
-        };
-        let moved = present.members.iter().filter(has_moved).count();
-        if self.new_disks() + moved > max_faulty(self.members.len()) {
+        if self.absent(present).len() > max_faulty(self.members.len()) {
             return too_many(max_faulty(self.members.len()));
         }
-        // The simulator changes only these two parameters.
-        let Parameters { checkpoint_interval, window, .. } = self.parameters;
-        if checkpoint_interval == 0 || window < 2 * checkpoint_interval {
+        if self.parameters.client_sessions < present.parameters.client_sessions {
+            return Err(CommandRefusal::Parameters);
+        }
+        self.check_parameters()
+    }
+
+    /// The simulator changes only these parameters.
+    fn check_parameters(&self) -> Result<(), CommandRefusal> {
+        let Parameters { checkpoint_interval, window, client_sessions, .. } = self.parameters;
+        if checkpoint_interval == 0 || window < 2 * checkpoint_interval || client_sessions == 0 {
             return Err(CommandRefusal::Parameters);
         }
         Ok(())
@@ -190,86 +211,96 @@ impl Draft {
             last_loss,
         };
         self.members.insert(id, joined);
+        self.identities.insert(identity);
+        self.admissions -= 1;
         next.disk_was_lost
     }
 
-    fn change(
-        &mut self,
-        change: &Change,
-        by: &Owner,
-        present: &Configuration,
-    ) -> Result<(), CommandRefusal> {
-        match change {
-            Change::Admit { replica, address, replaces } => {
-                let replaces = replaces.as_ref().map(|old| old.id);
-                if let Some(old) = replaces.filter(|old| !self.members.contains_key(old)) {
-                    return Err(CommandRefusal::NotAMember(old));
-                }
-                let (name, identity, address) =
-                    (replica.name.clone(), replica.identity, address.clone());
-                return self.admit(
-                    &Learner {
-                        id: replica.id,
-                        name,
-                        owner: by.clone(),
-                        identity,
-                        address,
-                        replaces,
-                    },
-                    present,
-                );
-            }
-            Change::Remove(replica) => {
-                let id = &replica.id;
-                let is_present = present.members.iter().any(|member| member.id == *id);
-                if self.members.contains_key(id) && !is_present {
-                    return Err(CommandRefusal::Joining(*id));
-                }
-                let was_member = self.members.remove(id).is_some();
-                let learners = self.learners.len();
-                self.learners.retain(|learner| learner.id != *id);
-                let replacing = self.learners.iter_mut().filter(|new| new.replaces == Some(*id));
-                replacing.for_each(|new| new.replaces = None);
-                if !was_member && learners == self.learners.len() {
-                    return Err(CommandRefusal::NotAMember(*id));
-                }
-            }
-            Change::SetParameters { to, .. } => self.parameters = *to,
-            other => unreachable!("no simulated operator proposes {other:?}"),
+    /// Finds a member, or an admitted replica.
+    fn find(&self, id: ReplicaId) -> Result<ReplicaRef, CommandRefusal> {
+        let member = self.members.get(&id).map(|member| (&member.name, member.identity));
+        let learner = self.learners.iter().find(|learner| learner.id == id);
+        let found = member.or(learner.map(|learner| (&learner.name, learner.identity)));
+        let (name, identity) = found.ok_or(CommandRefusal::NotAMember(id))?;
+        Ok(ReplicaRef { id, name: name.clone(), identity })
+    }
+
+    fn remove(&mut self, id: ReplicaId, present: &Configuration) -> Result<(), CommandRefusal> {
+        self.find(id)?;
+        let is_present = present.members.iter().any(|member| member.id == id);
+        if self.members.remove(&id).is_some() && !is_present {
+            return Err(CommandRefusal::Joining(id));
         }
+        self.learners.retain(|learner| learner.id != id);
+        let replacing = self.learners.iter_mut().filter(|new| new.replaces == Some(id));
+        replacing.for_each(|new| new.replaces = None);
         Ok(())
     }
 
-    fn admit(&mut self, new: &Learner, present: &Configuration) -> Result<(), CommandRefusal> {
-        let present = present.members.iter().map(|member| (member.id, member.identity));
-        let next = self.members.iter().map(|(id, member)| (*id, member.identity));
-        let learners = self.learners.iter().map(|learner| (learner.id, learner.identity));
-        let known: Vec<_> = present.chain(next).chain(learners).collect();
-        let is_free =
-            (self.first..128).contains(&usize::from(new.id.0)) && !self.left.contains(&new.id);
-        if !is_free || known.iter().any(|(id, _)| *id == new.id) {
+    fn cancel_admissions(&mut self, party: &Name) {
+        self.learners.retain(|learner| learner.owner != Owner::Party(party.clone()));
+    }
+
+    fn move_member(&mut self, id: ReplicaId, address: &Blob) -> Result<(), CommandRefusal> {
+        require_port(address)?;
+        self.members.get_mut(&id).ok_or(CommandRefusal::NotAMember(id))?.address = address.clone();
+        Ok(())
+    }
+
+    fn admit(&mut self, new: Learner, present: &Configuration) -> Result<(), CommandRefusal> {
+        require_port(&new.address)?;
+        let is_free = (self.first..128).contains(&usize::from(new.id.0))
+            && !self.left.contains(&new.id)
+            && self.find(new.id).is_err()
+            && present.members.iter().all(|member| member.id != new.id);
+        if !is_free {
             return Err(CommandRefusal::InUse(new.id));
         }
-        if known.iter().any(|(_, key)| *key == new.identity) {
+        let is_admitted = self.learners.iter().any(|learner| learner.identity == new.identity);
+        if is_admitted || self.identities.contains(&new.identity) || new.identity == WEAK_KEY {
             return Err(CommandRefusal::BadKey(new.id));
         }
-        let is_replaced =
-            |old: &ReplicaId| self.learners.iter().any(|other| other.replaces == Some(*old));
-        if let Some(replaced) = new.replaces.filter(is_replaced) {
-            return Err(CommandRefusal::Replaced(replaced));
-        }
-        let members = self.members.iter().map(|(id, member)| (*id, &member.name));
-        for (id, name) in members.chain(self.learners.iter().map(|other| (other.id, &other.name))) {
-            if *name == new.name && new.replaces != Some(id) {
-                return Err(CommandRefusal::NameInUse(id));
+        if let Some(old) = new.replaces {
+            if !self.members.contains_key(&old) {
+                return Err(CommandRefusal::NotAMember(old));
+            }
+            if self.learners.iter().any(|other| other.replaces == Some(old)) {
+                return Err(CommandRefusal::Replaced(old));
             }
         }
+        self.require_unused(&new.name, new.replaces)?;
         if self.learners.len() >= self.members.len() {
             return Err(CommandRefusal::TooManyChanges(0));
         }
-        self.learners.push(new.clone());
+        self.learners.push(new);
+        self.admissions += 1;
+        if self.members.len() + self.learners.iter().filter(|new| new.replaces.is_none()).count()
+            < 4
+        {
+            return Err(CommandRefusal::Size);
+        }
+        self.check_parameters()
+    }
+
+    /// Requires that no replica has this name, except the one that is replaced.
+    fn require_unused(
+        &self,
+        name: &Name,
+        replaced: Option<ReplicaId>,
+    ) -> Result<(), CommandRefusal> {
+        let members = self.members.iter().map(|(id, member)| (*id, &member.name));
+        for (id, used) in members.chain(self.learners.iter().map(|other| (other.id, &other.name))) {
+            if used == name && replaced != Some(id) {
+                return Err(CommandRefusal::NameInUse(id));
+            }
+        }
         Ok(())
     }
+}
+
+/// Simulated addresses are wrong in no other way.
+fn require_port(address: &Blob) -> Result<(), CommandRefusal> {
+    if address.contains(&b':') { Ok(()) } else { Err(CommandRefusal::Address) }
 }
 
 impl Members {
@@ -292,7 +323,7 @@ impl Members {
             parameters: genesis.parameters,
         };
         Members {
-            draft: Draft::new(&first),
+            draft: Draft::new(&first, &genesis.admins),
             epochs: vec![first],
             genesis: genesis.clone(),
             clients: Clients::new(genesis),
@@ -311,6 +342,37 @@ impl Members {
     /// Begins a batch. `chain` is the hash chain that includes it.
     pub fn begin_batch(&mut self, chain: Digest) {
         self.history.chain = chain;
+    }
+
+    /// For each member of the next epoch: its key, whether it has announced that, and when it may lose a disk again.
+    pub fn planned(&self) -> Vec<(ReplicaId, Planned)> {
+        let plan = |(id, next): (&ReplicaId, &NextMember)| {
+            let loss = next.last_loss.filter(|_| !next.has_new_disk);
+            let recovery = loss.map(|(at, pause)| Timestamp(at + pause));
+            (*id, (Some(next.key), next.has_announced, recovery))
+        };
+        self.draft.members.iter().map(plan).collect()
+    }
+
+    /// The number of executed changes (GV-7).
+    pub fn changes(&self) -> u64 {
+        self.governance.executed
+    }
+
+    /// The largest sizes of all epochs, because a replica may still be in an earlier one.
+    pub fn scale(&self) -> Scale {
+        let largest = |of: fn(&Parameters) -> u64| {
+            self.epochs.iter().map(|epoch| of(&epoch.parameters)).max().unwrap_or(0) as usize
+        };
+        Scale {
+            replicas: self.draft.identities.len() + self.draft.admissions,
+            clients: self.clients.records().len(),
+            epochs: self.epochs.len(),
+            window: largest(|parameters| parameters.window),
+            checkpoints: largest(|parameters| parameters.window / parameters.checkpoint_interval)
+                + 3,
+            client_window: largest(|parameters| parameters.client_window),
+        }
     }
 
     pub fn has_admins(&self) -> bool {
@@ -352,7 +414,7 @@ impl Members {
     pub fn announce(&mut self, next: &NextKey, time: u64) {
         let present = &self.epochs[self.epochs.len() - 1];
         let max = max_faulty(self.draft.members.len());
-        let new_disks = self.draft.new_disks();
+        let absent = self.draft.absent(present);
         let Some(member) = self.draft.members.get_mut(&next.replica) else {
             let mut draft = self.draft.clone();
             if draft.join(next) && draft.check(present).is_ok() {
@@ -367,7 +429,8 @@ impl Members {
         }
         let is_rested = member.last_loss.is_none_or(|(at, pause)| time - at >= pause);
         let is_accepted = if next.disk_was_lost {
-            member.has_new_disk || is_rested && new_disks < max
+            member.has_new_disk
+                || is_rested && (absent.len() < max || absent.contains(&next.replica))
         } else {
             !member.has_announced
         };
@@ -411,11 +474,8 @@ impl Members {
         // The next primary in turn that has the state and did not move.
         let ids: Vec<ReplicaId> = self.draft.members.keys().copied().collect();
         let turns = (0..ids.len()).map(|turn| ids[(epoch as usize + turn) % ids.len()]);
-        let has_stayed = |id: &ReplicaId| {
-            let next = &self.draft.members[id];
-            let moved = |old: &Member| old.id == *id && old.address != next.address;
-            !next.has_new_disk && !present.members.iter().any(moved)
-        };
+        let absent = self.draft.absent(present);
+        let has_stayed = |id: &ReplicaId| !absent.contains(id);
         let next = Configuration {
             epoch: Epoch(epoch),
             primary: turns.into_iter().find(has_stayed).expect("a quorum has the state"),

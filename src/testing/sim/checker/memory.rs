@@ -1,12 +1,13 @@
 //! Checks that a replica, its queues and its results stay within the limits in `docs/threat-model.md` (LI-1).
 
-use super::{Checker, Invariant, Observation};
+use super::{Checker, Invariant};
+use quorate_core::audit::{Audit, Audited};
 use quorate_core::types::{ClientId, ClientProcess, Instant, ReplicaId, Span};
 use quorate_driver::{Limits, Source};
 use quorate_link::Room;
-use quorate_message::Parameters;
 use quorate_replica::{Effects, Outgoing, Remote, Replica};
 use std::collections::BTreeMap;
+use std::fmt::Debug;
 
 /// Results of 100 ms of work and one more batch, without its last request.
 const MAX_RESULT_BYTES: usize = 12_500_000 + 25_000_000;
@@ -104,31 +105,9 @@ impl Checker {
         }
     }
 
-    pub(super) fn check_bounds(&mut self, id: ReplicaId, now: &Observation) {
-        let held = &now.held;
-        let guarded = if now.may_vote { held.signed_votes } else { 0 };
-        let configuration = self.configuration(self.epoch_of(id));
-        let Parameters { checkpoint_interval, window, client_window, .. } =
-            configuration.parameters;
-        let n = configuration.members.len() as u64;
-        let clients = self.cluster.clients.len() as u64;
-        let checkpoints = window / checkpoint_interval + 3;
-        let bounds = [
-            ("slots", held.slots, window),
-            ("prepared certificates", held.prepared, window),
-            ("decided entries", held.decided, window),
-            ("batches", held.batches, 3 * window),
-            ("entries of the vote guard", guarded, 4 * window + 2),
-            ("view-changes", held.view_changes, n),
-            ("waiting requests", held.waiting, n * (2 * 4 * client_window * clients + 2 * n)),
-            ("requested batches", held.wanted, 3 * window),
-            ("checkpoints", held.checkpoints, 2 * checkpoints + 2 * n * checkpoints),
-            ("unsaved states above the window", held.unsaved_above_window, 1),
-            ("evidence", held.evidence, 64),
-            ("waiting reads", held.queries, 1_024 * clients),
-        ];
-        for (name, count, bound) in bounds {
-            self.check_bound(id, name, count, bound as usize);
-        }
+    /// Lets a replica, a client or a part of one check its memory and its bookkeeping.
+    pub fn audit_component(&mut self, name: impl Debug, component: &impl Audited) {
+        let outcome = Audit::of(component, self.replay.members.scale());
+        self.require(Invariant::Bounds, outcome.map_err(|problem| format!("{name:?} {problem}")));
     }
 }

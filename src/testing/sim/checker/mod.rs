@@ -14,7 +14,7 @@
 //! | `members` | computes the members and parameters of each epoch |
 //! | `disk` | data is on disk before a vote that depends on it is sent |
 //! | `exposure` | the same for every other output; exposed commits certify one batch |
-//! | `memory` | the replica, its queues and its results stay within their limits |
+//! | `memory` | the replica, its queues and its results stay within their limits; counts equal a recount |
 //! | `promises` | no later record or compaction takes that data back |
 //! | `vote_reservation` | votes that need no sync are reserved and written |
 //! | `primaries` | complaints, terms, and the end of views |
@@ -24,6 +24,7 @@
 //! | `timers` | no replica reports the end of a timer too early |
 //! | `history` | answers to clients match that history |
 //! | `watches` | so do pages, and the events that clients believe |
+//! | `mirror` | so does what a gateway would keep and answer |
 //! | `acceptance` | clients accept only what enough members have told them |
 //! | `risks` | recognises steps towards a fork, for the search |
 //! | `proof_trace` | exports the run, for the guards of the proof |
@@ -39,6 +40,7 @@ mod history;
 mod ledger;
 mod members;
 mod memory;
+mod mirror;
 mod primaries;
 mod promises;
 mod proof_trace;
@@ -55,6 +57,7 @@ mod watches;
 
 pub use disk::OnDisk;
 pub use ledger::Vote;
+pub use members::WEAK_KEY;
 
 pub use self::risks::Risks;
 use super::history::Event;
@@ -82,6 +85,9 @@ use replay::{Replay, StateSummary};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+/// An audit recounts everything, so it follows only one in this many inputs. Most leaks and wrong counts last.
+const AUDIT_EVERY: u64 = 13;
+
 /// An invariant of the protocol.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Invariant {
@@ -101,7 +107,7 @@ pub enum Invariant {
     Time,
     /// Clients accept only results of the agreed history.
     Clients,
-    /// Memory, log and votes stay within their limits.
+    /// Memory, log and votes stay within their limits, and what is counted incrementally equals a recount.
     Bounds,
     /// Clients are answered in time, and working primaries are kept.
     Progress,
@@ -216,6 +222,8 @@ pub struct Checker {
     /// Evidence that each replica sent. It was on disk by then.
     shown_evidence: BTreeMap<ReplicaId, Vec<Evidence>>,
     observations: BTreeMap<ReplicaId, Observation>,
+    /// How often any replica was inspected.
+    inspections: u64,
     latest_clock: Timestamp,
     measurements: timers::Measurements,
     batches: BTreeMap<Digest, Batch>,
@@ -286,6 +294,7 @@ impl Checker {
             start_answers: BTreeMap::new(),
             shown_evidence: BTreeMap::new(),
             observations: BTreeMap::new(),
+            inspections: 0,
             latest_clock: Timestamp(0),
             measurements: timers::Measurements::default(),
             batches: BTreeMap::new(),
@@ -479,6 +488,7 @@ impl Checker {
                     notice => self.check_notice(id, notice),
                 }
             }
+            self.check_reported_changes(id, effects.notices());
             for record in effects.records() {
                 self.check_record(id, record);
                 if let Record::Reserved(view, up_to) = record {
@@ -647,18 +657,30 @@ impl Checker {
         self.replay.client(client)
     }
 
-    /// The policy after the agreed history so far.
-    pub fn policy(&self) -> Option<quorate_state::Policy> {
-        self.replay.members.policy().as_ref().map(|it| it.policy.clone())
+    /// All clients after the agreed history so far, by number.
+    pub fn client_records(&self) -> &[quorate_state::ClientRecord] {
+        self.replay.members.clients().records()
+    }
+
+    /// The policies after the agreed history so far.
+    pub fn policies(&self) -> &[quorate_state::Protection] {
+        self.replay.members.policies()
+    }
+
+    /// The members and administrators after the agreed history so far.
+    pub fn overview(&self) -> quorate_message::Overview {
+        let summary = self.replay.summary(self.replay.executed());
+        self.replay.members.overview(summary.expect("each number has a summary").time.0)
+    }
+
+    /// The revision of the store after the agreed history so far.
+    pub fn revision(&self) -> u64 {
+        self.replay.revision_at(self.replay.executed())
     }
 
     /// The basis of a proposal after the agreed history so far.
     pub fn basis(&self) -> quorate_message::Basis {
         self.replay.members.basis()
-    }
-
-    pub fn has_had_policy(&self) -> bool {
-        self.replay.members.has_had_policy()
     }
 
     /// The number of the latest change request.
@@ -913,10 +935,18 @@ impl Checker {
             self.check_restored_evidence(id, replica.evidence());
             self.check_restored_view(id, observation.view);
         }
+        self.inspections += 1;
+        if self.inspections.is_multiple_of(AUDIT_EVERY) {
+            self.audit_component(id, replica);
+        }
         let (executed, instant) = (observation.executed, observation.instant);
         let before = self.record_observation(id, observation);
         if may_vote && !before.may_vote {
             self.check_start_answers(id);
+        }
+        let may_lower_barrier = !before.may_vote || before.is_content != is_content;
+        if may_vote && (may_lower_barrier || self.inspections.is_multiple_of(AUDIT_EVERY)) {
+            self.check_read_barrier(id, replica);
         }
         if may_vote && replica.is_active() {
             self.check_second_quorum(id, observation.view, executed);
@@ -935,6 +965,7 @@ impl Checker {
                 observation.executed,
                 &summarize(replica, self.cluster.clients.len()),
             );
+            self.check_plan(id, replica);
             if observation.executed.is_multiple_of(checkpoint_interval) {
                 self.check_content(id, replica);
                 self.check_session_entries(replica);
@@ -970,7 +1001,6 @@ impl Checker {
             let problem = format!("{id:?} went back from {before:?} to {now:?}");
             self.fail(Invariant::Monotony, problem);
         }
-        self.check_bounds(id, &now);
         before
     }
 

@@ -4,9 +4,10 @@
 //! shares encodings with the service, but no other code.
 
 use super::clients::Clients;
-use super::members::{Members, max_faulty, quorum};
+use super::members::{Members, Occasion, max_faulty, quorum};
 use super::sessions::{ClientSessions, Session};
 use crate::Coverage;
+use quorate_core::crypto::PublicKey;
 use quorate_core::types::{ClientId, ClientProcess, Digest, Epoch, ReplicaId, Seq, Timestamp};
 use quorate_core::wire::{self, Blob};
 use quorate_kv::model::Store;
@@ -37,6 +38,12 @@ pub struct StateSummary {
     pub sessions: Vec<(Seq, Vec<SessionSummary>)>,
 }
 
+struct ReadAnswer {
+    result: Blob,
+    /// The replica claims that the result has been the same since this number.
+    changed: u64,
+}
+
 pub struct Replay {
     pub(super) members: Members,
     /// The clients, by the sequence numbers that changed any of them.
@@ -55,6 +62,10 @@ pub struct Replay {
     future_times: BTreeMap<(Epoch, ReplicaId), u64>,
     /// The numbers of the batches that have set the agreed time back.
     pub(super) corrections: Vec<u64>,
+    /// The number of executed changes after each batch.
+    changes: Vec<u64>,
+    /// The answers of correct replicas to each read of a client, by the number that they had executed.
+    reads: BTreeMap<(ClientId, Blob), BTreeMap<u64, ReadAnswer>>,
     /// The first skipped request of each batch that has reached its cap of work.
     skipped: BTreeMap<Seq, ItemKey>,
 }
@@ -101,6 +112,8 @@ impl Replay {
             events: Coverage::default(),
             future_times: BTreeMap::new(),
             corrections: Vec::new(),
+            changes: vec![0],
+            reads: BTreeMap::new(),
             skipped: BTreeMap::new(),
         }
     }
@@ -180,6 +193,13 @@ impl Replay {
                 .collect(),
         };
         self.summaries.push(summary);
+        self.changes.push(self.members.changes());
+    }
+
+    /// The numbers of the changes that a batch has executed.
+    pub fn changes_in(&self, seq: u64) -> impl Iterator<Item = u64> + use<> {
+        let counts = self.changes.get(seq as usize - 1..=seq as usize);
+        counts.map_or(0..0, |counts| counts[0] + 1..counts[1] + 1)
     }
 
     /// Counts a member's report of a future time. Returns whether a quorum has made one within a minute (TM-6).
@@ -211,6 +231,42 @@ impl Replay {
         self.clients.range(..=seq).next_back().expect("the genesis has clients").1
     }
 
+    /// Whether a correct replica may give this answer to a read, after executing the number `at` (RD-2).
+    pub fn accepts_read(
+        &mut self,
+        client: ClientId,
+        operation: &Blob,
+        at: u64,
+        result: &Blob,
+        changed: u64,
+    ) -> bool {
+        // The model knows the change requests only as they are now. It judges them when they are read in order.
+        let decoded = KvOperation::from_bytes(operation);
+        if !matches!(decoded, Ok(KvOperation::Consent(_))) {
+            let (expected, since) = self.read(client, operation, at);
+            if expected != *result || !(since..=at).contains(&changed) {
+                return false;
+            }
+        }
+        let names_last_change = match decoded {
+            Ok(KvOperation::Do(Action::Range(range))) => range.revision == 0,
+            Ok(KvOperation::Txn(_) | KvOperation::Consent(_)) => true,
+            _ => false,
+        };
+        if !names_last_change {
+            return true;
+        }
+        // Clients rely on the claim that a result has not changed, so no other answer may contradict it.
+        let answers = self.reads.entry((client, operation.clone())).or_default();
+        let contradicts = |(other_at, other): (&u64, &ReadAnswer)| {
+            let overlaps = changed <= *other_at && other.changed <= at;
+            overlaps && other.result != *result
+        };
+        let is_consistent = !answers.iter().any(contradicts);
+        answers.insert(at, ReadAnswer { result: result.clone(), changed });
+        is_consistent
+    }
+
     /// Returns the answer to a client's read after a number, and the lowest last change that it may name (CM-5).
     pub fn read(&self, client: ClientId, operation: &[u8], at: u64) -> (Blob, u64) {
         let index = client.0 as usize;
@@ -226,6 +282,12 @@ impl Replay {
             }
             None => (self.reply(operation, at), changed.max(self.last_change(operation, at))),
         }
+    }
+
+    /// Whether a client may sign with this key after a number.
+    pub fn has_key(&self, client: ClientId, key: PublicKey, at: u64) -> bool {
+        let summary = self.summary(at);
+        summary.is_some_and(|summary| self.clients_at(at).has_key(client, key, summary.time))
     }
 
     /// Whether a client may read all keys after a number, as a proof requires (CM-5).
@@ -258,7 +320,7 @@ impl Replay {
     fn request(&mut self, request: &Request, time: Timestamp) {
         let client = request.client;
         let Ok(index) = usize::try_from(client.0) else { return };
-        let is_signed = self.members.clients().is_signed(request, time);
+        let is_signed = self.members.clients().has_key(client, request.key, time);
         if !is_signed || request.operations.is_empty() {
             return;
         }
@@ -300,12 +362,18 @@ impl Replay {
             self.refused.insert((client, number, self.executed));
             return false;
         }
+        // A command earlier in this request may have revoked its sender.
+        if self.members.clients().is_revoked(client.0 as usize) {
+            self.events.count("client revoked within its request");
+            return false;
+        }
         self.store.caller = self.members.clients().caller(client);
         let result: Blob = match Command::from_operation(operation) {
             Some(Ok(command)) => {
-                let (from, at) = ((client, request.key), (self.executed, time.0));
-                let result = self.members.execute(&command, from, at, &self.store);
-                self.count_stale_proposal(&result);
+                let (key, seq, store) = (request.key, self.executed, &self.store);
+                let at = Occasion { client, key, seq, time: time.0, store };
+                let result = self.members.execute(&command, at);
+                self.count_command(&result);
                 self.inform_store();
                 wire::encode(&result).into()
             }
@@ -328,21 +396,30 @@ impl Replay {
     }
 
     fn inform_store(&mut self) {
-        self.store.follow(
-            self.members.policy().as_slice(),
-            self.members.clients().records(),
-            self.executed,
-        );
+        self.store.follow(self.members.policies(), self.members.clients().records(), self.executed);
     }
 
-    fn count_stale_proposal(&mut self, result: &CommandResult) {
-        match result {
-            Err(CommandRefusal::Stale(_)) => self.events.count("stale proposal not opened"),
-            Ok(Response::Voted(Standing { status: ProposalStatus::Stale(_), .. })) => {
-                self.events.count("open proposal became stale");
+    /// Counts the status of a proposal and the reason of a refusal, each by its name.
+    fn count_command(&mut self, result: &CommandResult) {
+        let name = |text: String| text.split(['(', ' ']).next().unwrap_or_default().to_string();
+        let refusal = match result {
+            Ok(Response::Voted(Standing { status, .. })) => {
+                self.events.count(&format!("proposal {}", name(format!("{status:?}"))));
+                let (ProposalStatus::Blocked(refusal) | ProposalStatus::Refused(refusal)) = status
+                else {
+                    return;
+                };
+                refusal
             }
-            _ => {}
-        }
+            Ok(_) => return,
+            Err(refusal) => refusal,
+        };
+        let refusal = match refusal {
+            CommandRefusal::Client(refusal) => format!("Client{refusal:?}"),
+            CommandRefusal::Policy(refusal) => format!("Policy{refusal:?}"),
+            refusal => format!("{refusal:?}"),
+        };
+        self.events.count(&format!("refusal {}", name(refusal)));
     }
 
     fn count_policy_event(&mut self, result: &KvResult) {

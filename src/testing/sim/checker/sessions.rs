@@ -2,6 +2,7 @@
 
 use super::{Checker, Invariant, replay};
 use crate::Coverage;
+use quorate_core::crypto::PublicKey;
 use quorate_core::types::{ClientProcess, Digest, RequestNumber, Seq, SessionId};
 use quorate_core::wire::Blob;
 use quorate_message::{Parameters, Request};
@@ -124,6 +125,8 @@ impl ClientSessions {
 /// What a correct process has submitted and signed.
 #[derive(Default)]
 pub(super) struct Process {
+    /// The key with which it signs.
+    pub(super) key: Option<PublicKey>,
     /// The operations of its bundles, by number.
     submitted: BTreeMap<u64, Blob>,
     /// The operations of its quorum reads that it has not ordered.
@@ -148,6 +151,7 @@ impl Process {
 
     /// Records a signature. Returns false unless each submitted operation has one number and one session.
     fn sign(&mut self, request: &Request, number: u64, operation: &Blob) -> bool {
+        self.key = Some(request.key);
         self.names.insert(operation.clone(), replay::name(request, operation));
         if !self.submitted.contains_key(&number) {
             let Some(read) = self.reads.iter().position(|read| read == operation) else {

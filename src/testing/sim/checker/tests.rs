@@ -448,12 +448,10 @@ fn parameters_change_with_next_epoch() {
 #[test]
 fn command_without_administrator_has_no_effect() {
     let mut members = members::Members::new(&genesis());
-    let result = members.execute(
-        &Command::Vote(proposal_of(set_window())),
-        (ClientId(0), PublicKey([0; 32])),
-        (1, 1),
-        &quorate_kv::model::Store::new(0),
-    );
+    let store = &quorate_kv::model::Store::new(0);
+    let at =
+        members::Occasion { client: ClientId(0), key: PublicKey([0; 32]), seq: 1, time: 1, store };
+    let result = members.execute(&Command::Vote(proposal_of(set_window())), at);
     assert_eq!(result, Err(quorate_message::CommandRefusal::NotOpened));
     (1..20).for_each(|seq| members.end_batch(seq, 1 << 40));
     assert_eq!(members.present().epoch, Epoch::FIRST);

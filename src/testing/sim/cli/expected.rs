@@ -53,8 +53,50 @@ const FAULTS: &[&str] = &[
     "unsynced records lost",
 ];
 
-const RUNS: &[&str] =
-    &["a fault that moved", "a new epoch", "a changed client", "a lock that changed its holder"];
+const RUNS: &[&str] = &[
+    "a changed client",
+    "a checkup",
+    "a correct client that was revoked",
+    "a correct client with new keys",
+    "a fault that moved",
+    "a lock that changed its holder",
+    "a new epoch",
+];
+
+const PROPOSALS: &[&str] =
+    &["Blocked", "Executed", "Expired", "Open", "Refused", "Stale", "Withdrawn"];
+
+/// Why commands are refused. The rarest reasons are left out.
+const REFUSALS: &[&str] = &[
+    "Address",
+    "Admins",
+    "BadKey",
+    "ClientKey",
+    "ClientNameUsed",
+    "ClientRights",
+    "ClientUnknown",
+    "Expiry",
+    "InUse",
+    "Misstated",
+    "NameInUse",
+    "NoProposal",
+    "NotAMember",
+    "NotOpened",
+    "NotOwner",
+    "Parameters",
+    "PartyClient",
+    "PolicyNotEmpty",
+    "PolicyOverlap",
+    "PolicyParties",
+    "PolicyPrefix",
+    "PreviousKey",
+    "Size",
+    "Stale",
+    "WrongSerial",
+];
+
+const CHANGE_REQUESTS: &[&str] =
+    &["executed", "open", "rejected", "stale", "superseded", "withdrawn"];
 
 const EVENTS: &[&str] = &[
     "Entered",
@@ -82,12 +124,8 @@ const EVENTS: &[&str] = &[
 const READS: &[&str] = &[
     "bundle of several operations",
     "command SetAdmins",
-    "command SetPolicy",
-    "stale proposal not opened",
-    "open proposal became stale",
     "refused by a policy",
-    "change request executed",
-    "change request withdrawn",
+    "client revoked within its request",
     "run inputs that share a step",
     "bytes sent",
     "event Skipped",
@@ -183,6 +221,9 @@ pub fn expected() -> Vec<String> {
         .chain(CRASH_POINTS.iter().map(|moment| format!("fault crash at {moment:?}")))
         .chain(CLIENT_ATTACKS.iter().map(|hostility| format!("hostile client {hostility:?}")))
         .chain(prefixed("run", RUNS))
+        .chain(prefixed("proposal", PROPOSALS))
+        .chain(prefixed("refusal", REFUSALS))
+        .chain(prefixed("change request", CHANGE_REQUESTS))
         .chain(prefixed("event", EVENTS))
         .chain(prefixed("reject", REJECTS))
         .chain(prefixed("session", SESSIONS))

@@ -409,6 +409,11 @@ impl Disk {
         !self.is_failing && self.open.as_ref().is_some_and(|open| !open.will_crash)
     }
 
+    /// The storage, if reading it neither fails nor finds damage that was done on purpose.
+    pub fn readable_storage(&self) -> Option<&Storage> {
+        self.open_storage().filter(|_| self.is_readable() && !self.lost_state)
+    }
+
     /// Checks the latest response from the archive.
     pub fn check_unserved(&mut self) {
         let unserved = self.process().unserved.lock().take();

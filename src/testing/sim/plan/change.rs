@@ -26,18 +26,6 @@ pub enum MemberChange {
     Admit(Option<ReplicaId>),
     /// Changes a hostile client, by its index.
     Client(ClientEdit, usize),
-    /// Sets or lifts the policy of the keys that correct clients share.
-    SetPolicy(PolicyKind),
-}
-
-/// A policy. Consent policies name all administrators.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum PolicyKind {
-    None,
-    WriteOnce,
-    Owned,
-    /// Needs this many consents.
-    Consent(u16),
 }
 
 /// A change of a hostile client.
@@ -69,7 +57,6 @@ impl MemberChange {
             MemberChange::Client(ClientEdit::ReplaceKeys, _) => "ReplaceClientKeys",
             MemberChange::Client(ClientEdit::Restrict, _) => "RestrictClient",
             MemberChange::Client(ClientEdit::Slow, _) => "SlowClient",
-            MemberChange::SetPolicy(_) => "SetPolicy",
         }
     }
 
@@ -78,8 +65,7 @@ impl MemberChange {
             MemberChange::SetWindow { .. }
             | MemberChange::SetAdmins { .. }
             | MemberChange::Admit(None)
-            | MemberChange::Client(..)
-            | MemberChange::SetPolicy(_) => None,
+            | MemberChange::Client(..) => None,
             MemberChange::Remove(id) | MemberChange::Admit(Some(id)) => Some(id),
         }
     }
@@ -91,16 +77,12 @@ const CHANGING: u64 = 333;
 /// Runs with hostile clients in which one of them is changed, per thousand.
 const CHANGING_CLIENTS: u64 = 750;
 
-/// Runs with policies, per thousand.
-const SHARING: u64 = 120;
-
 /// Maximum replicas of a cluster with changes; larger ones take long to simulate.
 const MAX_CHANGING_CLUSTER: u16 = 10;
 
 /// Separate the random streams of the changes from that of the other parts of a plan.
 const CHANGES: u64 = 0x6368_616e_6765_7321;
 const CLIENT_CHANGES: u64 = 0x636c_6965_6e74_7321;
-const POLICY_CHANGES: u64 = 0x706f_6c69_6369_6573;
 
 fn max_faulty(replicas: u16) -> u16 {
     (replicas - 1) / 3
@@ -114,25 +96,7 @@ pub(super) fn draw_changes(
 ) -> Vec<(Instant, MemberChange)> {
     let mut changes = draw_member_changes(seed, plan, before);
     changes.extend(draw_client_changes(seed, plan, before));
-    changes.extend(draw_policy_changes(seed, plan, before));
     changes
-}
-
-/// Draws an early policy, and sometimes later ones.
-fn draw_policy_changes(seed: u64, plan: &Plan, before: Instant) -> Vec<(Instant, MemberChange)> {
-    use PolicyKind::{Consent, None, Owned, WriteOnce};
-    let mut random = Random::new(seed ^ POLICY_CHANGES);
-    if plan.replicas > MAX_CHANGING_CLUSTER || !random.in_thousand(SHARING) {
-        return Vec::new();
-    }
-    let (kinds, later) =
-        ([WriteOnce, Owned, Consent(1), Consent(2), Consent(2), None], random.below(3));
-    let draw = |index| {
-        let (at, kinds) =
-            if index == 0 { (0, &kinds[..5]) } else { (random.below(before.0), &kinds[..]) };
-        Some((Instant(at), MemberChange::SetPolicy(*random.pick(kinds)?)))
-    };
-    (0..=later).filter_map(draw).collect()
 }
 
 /// Draws changes of members and parameters. None reduces `f`.

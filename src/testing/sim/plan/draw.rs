@@ -74,6 +74,7 @@ pub(super) fn plan(random: &mut Random, options: &Options) -> Plan {
         twins: None,
         faults: Vec::new(),
         changes: Vec::new(),
+        authority: None,
         focus: [ReplicaId(0); 2],
         isolates_recovering: false,
         phases: Vec::new(),
@@ -270,7 +271,9 @@ const STATE_TRANSFER: [&str; 6] = [
     "state-denier",
     "certificate-forger",
 ];
-const CLIENT_FACING: [&str; 6] = [
+const CLIENT_FACING: [&str; 8] = [
+    "exaggerator",
+    "stuffer",
     "client-liar",
     "client-deceiver",
     "client-conspirator",
@@ -290,7 +293,7 @@ const VIEW_CHANGES: [&str; 7] = [
 /// Behaviours of the primary of a new view.
 const NEW_PRIMARIES: [&str; 5] =
     ["bogus-new-view", "stale-new-view", "two-new-views", "partial-new-view", FORGER];
-const EPOCHS: [&str; 3] = ["epoch-ender", "double-voter", "vote-replayer"];
+const EPOCHS: [&str; 4] = ["epoch-ender", "impostor", "double-voter", "vote-replayer"];
 const PROPOSALS: [&str; 8] = [
     "equivocating",
     "two-faced",

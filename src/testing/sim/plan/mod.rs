@@ -2,6 +2,7 @@
 //!
 //! A plan is a plain value. It can be changed and run again.
 
+mod authority;
 mod change;
 mod costs;
 mod direct;
@@ -10,7 +11,8 @@ mod fault;
 mod phase;
 mod restarts;
 
-pub use change::{ClientEdit, MemberChange, PolicyKind};
+pub use authority::{Authority, Theme};
+pub use change::{ClientEdit, MemberChange};
 pub use costs::{Link, Tcp};
 pub use fault::{CRASH_POINTS, CrashPoint, Fault, Stage};
 pub use phase::{
@@ -168,6 +170,8 @@ pub struct Plan {
     pub faults: Vec<(Instant, Fault)>,
     /// Changes of the members and parameters, and their times.
     pub changes: Vec<(Instant, MemberChange)>,
+    /// Parties that attempt changes of all kinds at random, instead of the planned ones.
+    pub authority: Option<Authority>,
     /// The two replicas that most faults and rules of a directed schedule name.
     pub focus: [ReplicaId; 2],
     /// Phases of a directed schedule; empty for a random one. Everything heals after the last
@@ -203,6 +207,9 @@ impl Plan {
             }
         }
         costs::draw(&mut random, &mut plan, options);
+        if !options.directed && options.control.is_none() && options.link_mbits.is_none() {
+            authority::draw(options.seed, &mut plan);
+        }
         plan
     }
 
@@ -242,8 +249,9 @@ impl Plan {
         is_later || self.byzantine_behaviours.iter().any(|(_, behaviour)| *behaviour == name)
     }
 
-    pub fn has_policies(&self) -> bool {
-        self.changes.iter().any(|(_, change)| matches!(change, MemberChange::SetPolicy(_)))
+    /// Whether the members or their number may change.
+    pub fn may_change_members(&self) -> bool {
+        !self.changes.is_empty() || self.authority.is_some()
     }
 
     /// Returns the largest window that any epoch may have.

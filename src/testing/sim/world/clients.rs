@@ -1,11 +1,11 @@
 //! Simulates the processes of correct clients: submits operations and checks their outcomes.
 
-use super::members::SHARED_KEYS;
 use super::party::FOLLOWER;
 use super::watches::Mirror;
 use super::{Purpose, Task, World};
 use crate::history::{Action, Event};
 use crate::plan::Plan;
+use quorate_core::crypto::{PublicKey, Signer};
 use quorate_core::model::Signatures;
 use quorate_core::random::Random;
 use quorate_core::types::{ClientId, ClientProcess, Instant, ProcessId, ReplicaId, Seq, Span};
@@ -27,6 +27,9 @@ use std::sync::Arc;
 
 /// A value of this size is stored apart from its key, in a pack.
 const PACKED_VALUE_BYTES: usize = 1 << 10;
+
+/// A session is audited in one of this many steps.
+const AUDIT_EVERY: u64 = 4;
 
 /// Maximum open requests of a client.
 const MAX_PENDING: usize = 3;
@@ -62,6 +65,10 @@ impl Pending {
 /// A process of a correct client.
 pub(super) struct Client {
     pub(super) id: ClientProcess,
+    /// The key with which the process signs.
+    key: PublicKey,
+    /// Whether the process has given up, because its client was revoked.
+    has_given_up: bool,
     pub(super) session: Session<Signatures>,
     pub(super) random: Random,
     /// Number of operations still to submit.
@@ -80,7 +87,13 @@ pub(super) struct Client {
 
 impl Client {
     pub(super) fn is_served(&self) -> bool {
-        self.left == 0 && self.pending.values().all(|request| request.is_extra)
+        let has_all_results =
+            self.left == 0 && self.pending.values().all(|request| request.is_extra);
+        has_all_results || self.has_given_up
+    }
+
+    pub(super) fn waits_for(&self, purpose: Purpose) -> bool {
+        self.pending.values().any(|request| request.purpose == purpose)
     }
 
     pub(super) fn describe(&self) -> String {
@@ -134,6 +147,8 @@ impl World {
         let at = Instant(random.below(500_000));
         self.clients.push(Client {
             id,
+            key: self.current_signer(id.client).key(),
+            has_given_up: false,
             session,
             random,
             left: self.plan.operations,
@@ -148,16 +163,42 @@ impl World {
         self.schedule_at(at, Task::SubmitRequest { client: index });
     }
 
+    /// The key that actors have last given to a correct client, or else its first one.
+    fn current_signer(&self, id: ClientId) -> Box<dyn Signer> {
+        let current = self.checker.client_record(id).and_then(|record| record.keys.first());
+        let first = || self.plan.signatures.signer(usize::from(self.plan.replicas) + id.0 as usize);
+        current.and_then(|keys| self.actors.keyring.get(&keys.signing)).unwrap_or_else(first)
+    }
+
+    /// Restarts the processes whose keys were replaced, and ends those of revoked clients. As with a
+    /// real operator, that takes a while, in which they go on with their old keys.
+    pub(super) fn follow_changed_clients(&mut self) {
+        for index in 0..self.clients.len() {
+            let client = &mut self.clients[index];
+            let record = self.checker.client_record(client.id.client).expect("a first client");
+            if record.is_current_key(&client.key) || !client.random.in_thousand(20) {
+                continue;
+            }
+            if record.is_revoked {
+                self.coverage.count_once("run a correct client that was revoked");
+                client.has_given_up = true;
+                client.mirror = None;
+            } else {
+                self.coverage.count_once("run a correct client with new keys");
+                self.restart_client(ClientId(index as u32));
+            }
+        }
+    }
+
     fn start_process(
         &self,
         index: usize,
         random: &mut Random,
     ) -> (ClientProcess, Session<Signatures>) {
         let id = self.client_id(index);
-        let key = usize::from(self.plan.replicas) + usize::try_from(id.0).unwrap_or(0);
         let setup = client::Setup {
             client: id,
-            signer: self.plan.signatures.signer(key),
+            signer: self.current_signer(id),
             genesis: Arc::clone(&self.genesis),
             service: Arc::new(KeyValue),
             scheme: self.plan.signatures,
@@ -225,7 +266,7 @@ impl World {
     pub(super) fn submit_request(&mut self, index: usize) {
         let is_done = self.clients[index].left == 0;
         let goes_on = self.plan.is_busy && self.healed.is_none() || self.has_unserved_client();
-        if is_done && !goes_on {
+        if is_done && !goes_on || self.clients[index].has_given_up {
             return;
         }
         if self.clients[index].pending.len() < MAX_PENDING {
@@ -259,6 +300,11 @@ impl World {
         let max = plan.parameters.bundle_operations.min(3);
         let client = &mut self.clients[index];
         let (operation, key, action) = client.draw(index, plan);
+        let mut range = operations::draw_range(&mut client.random, "t/", client.revision);
+        if client.random.in_thousand(100) {
+            range.keys = KeyRange::single(b"");
+        }
+        self.checker.check_mirror_rules(&range);
         let mut min_seq = Seq::GENESIS;
         let bytes = Blob::from(operation.to_bytes());
         let mut operations = vec![bytes.clone()];
@@ -287,21 +333,6 @@ impl World {
                 client.session.ask(now, Query::Revision, operations[0].clone())
             }
             4..=7 if reads => client.session.read(now, bytes),
-            5..=9 if self.checker.has_had_policy() => {
-                steps.clear();
-                let (count, number) =
-                    (plan.parameters.bundle_operations.min(6), self.checker.last_request());
-                let draw = |_| {
-                    operations::draw_shared(
-                        &mut client.random,
-                        SHARED_KEYS,
-                        client.revision,
-                        number,
-                    )
-                };
-                operations = (0..count).map(draw).map(|it| Blob::from(it.to_bytes())).collect();
-                client.session.submit(now, operations.clone())
-            }
             5..=7 => {
                 steps.clear();
                 let has_room = plan.parameters.bundle_operations >= 6;
@@ -381,17 +412,31 @@ impl World {
         purpose: Purpose,
         operations: Vec<Blob>,
     ) -> bool {
-        let (client, now) = (&mut self.clients[index], self.now);
-        let Ok(ticket) = client.session.submit(now, operations.clone()) else { return false };
-        client.pending.insert(ticket, Pending::extra(now, purpose));
-        self.checker.record_submission(self.clients[index].id, ticket, operations);
+        let session = &mut self.clients[index].session;
+        let Ok(ticket) = session.submit(self.now, operations.clone()) else { return false };
+        self.await_extra(index, ticket, purpose, operations);
         self.process_client_output(index);
         true
     }
 
-    fn process_client_output(&mut self, index: usize) {
+    /// Records a request beside the client's own, which its session has just accepted.
+    pub(super) fn await_extra(
+        &mut self,
+        index: usize,
+        ticket: Ticket,
+        purpose: Purpose,
+        operations: Vec<Blob>,
+    ) {
+        self.clients[index].pending.insert(ticket, Pending::extra(self.now, purpose));
+        self.checker.record_submission(self.clients[index].id, ticket, operations);
+    }
+
+    pub(super) fn process_client_output(&mut self, index: usize) {
         let id = self.clients[index].id;
         self.checker.record_client_step(id, self.now, self.clients[index].session.epoch());
+        if self.steps.is_multiple_of(AUDIT_EVERY) {
+            self.checker.audit_component(id, &self.clients[index].session);
+        }
         self.follow_watch(index);
         for (ticket, outcome) in self.clients[index].session.take_outcomes() {
             self.check_outcome(index, ticket, outcome);
@@ -432,6 +477,10 @@ impl World {
         self.clients[index].answered += 1;
         let id = self.clients[index].id;
         self.checker.check_outcome(id, ticket, &outcome);
+        if let Purpose::Checkup(service) = pending.purpose {
+            self.clients[index].session.abandon(self.now, ticket);
+            return self.note_checkup_outcome(service, &outcome);
+        }
         let results: Vec<Option<Blob>> = match outcome {
             TicketOutcome::Done(done) => self.collect_results(index, done),
             TicketOutcome::Receipted { done, receipts } => {
@@ -481,6 +530,11 @@ impl World {
                 self.coverage.count("session expired under a request");
                 return self.record_unanswered(pending);
             }
+            // The checker has compared each refusal of a correct replica with the client's keys.
+            TicketOutcome::Unknown { declined: Some(Refusal::Unlisted) }
+            | TicketOutcome::ReadFailure(ReadFailure::Declined(Refusal::Unlisted)) => {
+                return self.time_out(index, ticket, pending);
+            }
             TicketOutcome::Unknown { .. }
             | TicketOutcome::NotSent
             | TicketOutcome::ReadFailure(ReadFailure::TimedOut | ReadFailure::Declined(_))
@@ -494,7 +548,9 @@ impl World {
             }
         };
         match pending.purpose {
-            Purpose::Check => self.record_results(index, ticket, pending, results),
+            Purpose::Check | Purpose::Checkup(_) => {
+                self.record_results(index, ticket, pending, results)
+            }
             Purpose::Command(change) => {
                 self.finish_command(change, results.into_iter().next().flatten())
             }
@@ -523,7 +579,14 @@ impl World {
         for ((key, action), result) in pending.steps.into_iter().zip(results) {
             // An operation that is never executed does not belong to the history.
             let Some(result) = result else { continue };
-            let action = match completed(action, KvResult::from_bytes(&result).ok()) {
+            let result = KvResult::from_bytes(&result).ok();
+            // Actors may take the client's rights or protect its keys. The model has judged that.
+            if let Some(KvResult::Refused(KvRefusal::Denied(_) | KvRefusal::Policy(_))) = result
+                && self.plan.authority.is_some()
+            {
+                continue;
+            }
+            let action = match completed(action, result) {
                 Ok(action) => action,
                 Err(problem) => return self.checker.fail_client(format!("c{index} {problem}")),
             };
@@ -605,6 +668,7 @@ impl World {
         self.forget_all_pending(index);
         let (id, session) = self.start_process(index, &mut random);
         (self.clients[index].id, self.clients[index].session) = (id, session);
+        self.clients[index].key = self.current_signer(id.client).key();
         self.clients[index].mirror = None;
         self.process_client_output(index);
     }

@@ -180,9 +180,12 @@ impl World {
             }
             ClientAttack::ProbesRights => {
                 self.send_hostile_request(nth, number, number - 1, "", &all);
-                self.send_hostile_read(nth, number, &all);
+                let Hostile { id, session, ref mut random, .. } = self.hostile[nth];
+                let from = ClientProcess { client: id, process: session.process };
+                let mut random = random.fork();
+                self.probe_with_read(from, RequestNumber(number), "h/", &mut random);
                 if number % 8 == 1 {
-                    self.send_hostile_grant(nth, number, &all);
+                    self.probe_with_stream(from, RequestNumber(number), "h/", &mut random);
                 }
                 self.hostile[nth].number += 1;
             }
@@ -223,29 +226,37 @@ impl World {
         }
     }
 
-    /// Sends a quorum read or a proved read, within or beyond the client's rights.
-    fn send_hostile_read(&mut self, nth: usize, number: u64, to: &[ReplicaId]) {
-        let Hostile { id, session, ref mut random, .. } = self.hostile[nth];
-        let from = ClientProcess { client: id, process: session.process };
-        let prefix = random.pick(&["h/", "h/a", "h/b", "h/c"]).expect("several prefixes");
-        let list = KvOperation::list_prefix(prefix.as_bytes(), 0);
+    /// Sends a quorum read or a proved read of keys with this prefix, within or beyond the client's rights.
+    pub(super) fn probe_with_read(
+        &mut self,
+        from: ClientProcess,
+        number: RequestNumber,
+        prefix: &str,
+        random: &mut Random,
+    ) {
+        let suffix = random.pick(&["", "a", "b", "c"]).expect("several suffixes");
+        let list = KvOperation::list_prefix(format!("{prefix}{suffix}").as_bytes(), 0);
         // The model knows the size only at the latest number.
-        let drawn = Some(operations::draw_probe(random, "h/"))
+        let drawn = Some(operations::draw_probe(random, prefix))
             .filter(|drawn| *drawn != KvOperation::Size && random.in_thousand(500));
-        let (number, operation) =
-            (RequestNumber(number), Blob::from(drawn.unwrap_or(list).to_bytes()));
+        let operation = Blob::from(drawn.unwrap_or(list).to_bytes());
         self.checker.record_query(&operation);
         let read = if random.in_thousand(250) { ClientMessage::Prove } else { ClientMessage::Read };
         let message = Rc::new(read(number, operation));
-        to.iter().for_each(|to| self.send_to_replica(from, *to, &message));
+        self.replicas().for_each(|to| self.send_to_replica(from, to, &message));
     }
 
     /// Starts a stream with so much credit that it outlives a change of the client's rights.
-    fn send_hostile_grant(&mut self, nth: usize, number: u64, to: &[ReplicaId]) {
-        let Hostile { id, session, ref mut random, .. } = self.hostile[nth];
+    pub(super) fn probe_with_stream(
+        &mut self,
+        from: ClientProcess,
+        watch: RequestNumber,
+        prefix: &str,
+        random: &mut Random,
+    ) {
         let grant = Grant {
-            stream: StreamId { watch: RequestNumber(number), restarts: 0 },
-            topic: draw_topic(random, &["", "h/", "h/a", "h/b"]),
+            stream: StreamId { watch, restarts: 0 },
+            topic: draw_topic(random, &["", prefix, &format!("{prefix}a"), &format!("{prefix}b")]),
             from: Position {
                 through: random.below(30),
                 events: u32::from(random.in_thousand(200)),
@@ -254,9 +265,8 @@ impl World {
             credit: u64::MAX,
             is_carrier: random.in_thousand(500),
         };
-        let from = ClientProcess { client: id, process: session.process };
         let message = Rc::new(ClientMessage::Grant(grant));
-        to.iter().for_each(|to| self.send_to_replica(from, *to, &message));
+        self.replicas().for_each(|to| self.send_to_replica(from, to, &message));
     }
 
     /// Signs a request and sends it to these replicas.

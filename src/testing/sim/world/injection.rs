@@ -227,7 +227,7 @@ impl World {
     fn primary(&self) -> ReplicaId {
         let replicas = self.nodes.iter().filter_map(|node| node.replica.as_ref());
         let active = replicas.filter(|replica| replica.is_active());
-        if self.changes.is_empty() {
+        if !self.plan.may_change_members() {
             let view = active.map(|replica| replica.view()).max().unwrap_or_default();
             return self.genesis.committee().primary(view);
         }
@@ -284,7 +284,8 @@ impl World {
         let again = settings.status_interval.max(settings.fetch_timeout).times(4);
         // A hostile client can send one backup requests that the primary refuses. The primary then
         // seems idle or slow to that backup.
-        let is_calm = self.plan.healed_network == GOOD_NETWORK && self.plan.hostile.is_empty();
+        let has_hostile = !self.plan.hostile.is_empty() || self.plan.authority.is_some();
+        let is_calm = self.plan.healed_network == GOOD_NETWORK && !has_hostile;
         // Connections and senders of bad signatures may have to wait for seconds.
         let is_prompt = self.plan.tcp.is_none()
             && !self.plan.sends_bad_signatures

@@ -5,18 +5,18 @@
 
 use super::replicas::{Membership, Node};
 use super::{Host, Purpose, Task, World};
-use crate::plan::{ClientEdit, MemberChange, Plan, PolicyKind};
+use crate::plan::{ClientEdit, MemberChange, Plan};
 use quorate_core::model::public_keys;
 use quorate_core::name::Name;
 use quorate_core::random::Random;
 use quorate_core::types::{ClientId, Epoch, ReplicaId, Span, Timestamp};
-use quorate_core::wire::{self, Blob, List};
+use quorate_core::wire::{self, Blob};
 use quorate_message::{
-    AdminRequest, Admins, Change, ChangeProposal, ClientChange, ClientProfile, ClientRequest,
-    Command, CommandRefusal, CommandResult, Overview, Parameters, ProposalId, ProposalStatus,
-    ReplicaRef, Response, SignedProposal, Verdict,
+    AdminRequest, Admins, Change, ChangeProposal, ClientChange, ClientRequest, Command,
+    CommandRefusal, CommandResult, Overview, Parameters, ProposalId, ProposalStatus, ReplicaRef,
+    Response, SignedProposal, Verdict,
 };
-use quorate_state::{KeyRange, Owner, Policy, Right, Rights};
+use quorate_state::{KeyRange, Owner, Right, Rights};
 use std::collections::BTreeSet;
 
 /// Indexes of the keys of possible administrators. Three are listed, and at least two must approve.
@@ -34,10 +34,6 @@ const FIRST_CLIENT_KEY: usize = 64;
 
 /// Index of the first key that the faulty administrator tries to install.
 const FIRST_HOSTILE_KEY: usize = 112;
-
-/// The keys on which correct clients work if there are policies, and those of them that are protected.
-pub(super) const SHARED_KEYS: &str = "p/";
-const PROTECTED_KEYS: &str = "p/b";
 
 /// How long a proposal stays open.
 const LIFETIME: Span = Span::seconds(7 * 86_400);
@@ -93,18 +89,6 @@ pub(super) fn admins(plan: &Plan) -> Admins {
         return Admins::default();
     }
     first_admins()
-}
-
-/// With policies, every other correct client belongs to the third administrator, unless that may be removed.
-pub(super) fn client_profiles(plan: &Plan, count: usize) -> List<ClientProfile> {
-    let mut profiles = ClientProfile::sequence(count);
-    let may_leave = plan.changes.iter().any(|(_, it)| matches!(it, MemberChange::SetAdmins { .. }));
-    if plan.has_policies() && !may_leave {
-        let first = if plan.hostile_first { plan.hostile.len() } else { 0 };
-        let correct = profiles.0.iter_mut().skip(first).take(count - plan.hostile.len());
-        correct.step_by(2).for_each(|client| client.owner = first_admins().names.last().cloned());
-    }
-    profiles
 }
 
 fn first_admins() -> Admins {
@@ -305,20 +289,6 @@ impl World {
                 proposer *= usize::from(!matches!(edit, ClientEdit::Add | ClientEdit::ReplaceKeys));
                 vec![Change::Client(self.describe_edit(index, edit, hostile))]
             }
-            MemberChange::SetPolicy(kind) => {
-                let parties = BTreeSet::from_iter(&admins.names).into_iter().cloned().collect();
-                let to = match kind {
-                    PolicyKind::None => None,
-                    PolicyKind::WriteOnce => Some(Policy::WriteOnce),
-                    PolicyKind::Owned => Some(Policy::Owned),
-                    PolicyKind::Consent(needed) => Some(Policy::Consent { needed, parties }),
-                };
-                vec![Change::SetPolicy {
-                    prefix: PROTECTED_KEYS.into(),
-                    from: self.checker.policy(),
-                    to,
-                }]
-            }
             MemberChange::Admit(replaces) => {
                 // The admission would end with its owner.
                 proposer = 0;
@@ -412,10 +382,6 @@ impl World {
                 self.leave_copy(index);
                 return self.change_members(index);
             }
-            // The policy names parties that have left.
-            ProposalStatus::Open if matches!(change, MemberChange::SetPolicy(_)) => {
-                return self.finish_change(index, None);
-            }
             ProposalStatus::Executed(_) => {
                 self.changes[index].is_executed = true;
                 let may_end_epoch =
@@ -447,9 +413,8 @@ impl World {
                 self.coverage.count("command refused for now");
                 self.retry_change(index);
             }
-            // The client was revoked, the prefix has keys, or an earlier proposal was executed and is no longer kept.
+            // The client was revoked, or an earlier proposal was executed and is no longer kept.
             CommandRefusal::InUse(_)
-            | CommandRefusal::Policy(_)
             | CommandRefusal::NotAMember(_)
             | CommandRefusal::Client(_)
             | CommandRefusal::Replaced(_) => self.finish_change(index, None),
@@ -523,7 +488,7 @@ impl World {
     /// Connects a replica to the members that it knows, and records who is a member.
     pub(super) fn follow_members(&mut self, host: Host) {
         let node = &mut self.nodes[host];
-        let Some(replica) = node.replica.as_ref().filter(|_| !self.changes.is_empty()) else {
+        let Some(replica) = node.replica.as_ref().filter(|_| self.plan.may_change_members()) else {
             return;
         };
         let epoch = replica.epoch().clone();
@@ -582,7 +547,7 @@ impl World {
     /// Whether two replicas accept connections from each other.
     pub(super) fn are_connected(&self, host: Host, to: ReplicaId) -> bool {
         let (node, other) = (&self.nodes[host], self.nodes.get(usize::from(to.0)));
-        self.changes.is_empty()
+        !self.plan.may_change_members()
             || node.contacts.contains(&to)
                 && other.is_some_and(|other| other.contacts.contains(&node.id))
     }

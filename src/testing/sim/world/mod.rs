@@ -11,6 +11,7 @@
 //! | `tcp`, `traffic` | connections with costs, instead of that lossy network |
 //! | `party` | follows the ledger, and uses the signatures that it collects |
 //! | `clients`, `hostile` | correct and hostile clients |
+//! | `actors` | parties and their clients, which attempt anything |
 //! | `watches` | lets clients watch keys, and read from a mirror |
 //! | `locks` | lets clients compete for a lock |
 //! | `injection` | injects faults, and heals them |
@@ -20,8 +21,11 @@
 //! | `phases` | runs the phases and rules of directed schedules |
 //! | `operator` | restarts stopped replicas, and replaces disks |
 //! | `record` | records messages and events for a diagram |
+//! | `checkup` | requires real results at the end |
 //! | `verdict` | decides whether the run has ended well |
 
+mod actors;
+mod checkup;
 mod clients;
 mod disks;
 mod faulty;
@@ -44,6 +48,8 @@ mod traffic;
 mod verdict;
 mod watches;
 
+use self::actors::Actors;
+use self::checkup::{Checkup, Service};
 use self::clients::Client;
 use self::hostile::Hostile;
 use self::locks::{Holder, LockStep};
@@ -61,7 +67,7 @@ use quorate_core::model::public_keys;
 use quorate_core::random::Random;
 use quorate_core::sync::Mutex;
 use quorate_core::types::{ClientProcess, Epoch, Instant, ReplicaId, Span};
-use quorate_message::{ClientMessage, Genesis, Reject, ToClient, VerifiedGenesis};
+use quorate_message::{ClientMessage, ClientProfile, Genesis, Reject, ToClient, VerifiedGenesis};
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -96,6 +102,7 @@ enum Purpose {
     Command(usize),
     /// A contender for the lock.
     Lock(LockStep),
+    Checkup(Service),
 }
 
 /// A task that the simulation runs at its time.
@@ -107,6 +114,8 @@ enum Task {
     ReceiveSegment { path: tcp::Path, since: Instant, bytes: usize },
     CheckConnections,
     RunParty,
+    RunActors,
+    RunCheckup,
     CloseConnection { from: ReplicaId, to: Host },
     TickByzantine { host: Host },
     TickClient { client: usize },
@@ -161,6 +170,8 @@ pub struct World {
     nodes: Vec<Node>,
     clients: Vec<Client>,
     hostile: Vec<Hostile>,
+    actors: Actors,
+    checkup: Checkup,
     links: Links,
     connections: tcp::Connections,
     party: party::Party,
@@ -206,7 +217,8 @@ impl World {
             _ => true,
         });
         let mut random = Random::new(options.seed ^ RUNNING);
-        let genesis = genesis(&plan);
+        let mut actors = Actors::new(&plan, random.fork());
+        let genesis = genesis(&plan, &mut actors);
         let honest = (0..plan.replicas).map(ReplicaId).filter(|id| plan.twins != Some(*id));
         let mut world = World {
             checker: Checker::new(&genesis, honest.collect(), Box::new(plan.signatures))
@@ -218,6 +230,8 @@ impl World {
             nodes: Vec::new(),
             clients: Vec::new(),
             hostile: Vec::new(),
+            actors,
+            checkup: Checkup::Due,
             queue: BinaryHeap::new(),
             order: 0,
             now: Instant(0),
@@ -262,6 +276,9 @@ impl World {
         }
         if world.plan.has_party {
             world.schedule_at(Instant(0), Task::RunParty);
+        }
+        if world.plan.authority.is_some() {
+            world.schedule_at(Instant(0), Task::RunActors);
         }
         world.schedule_at(world.plan.heals_at, Task::Heal);
         world
@@ -309,25 +326,28 @@ impl World {
             self.steps += 1;
             self.update_digest();
             self.run_task(task);
-            if self.is_over() {
-                break;
+            if self.has_settled() {
+                match self.checkup {
+                    Checkup::Due => self.begin_checkup(),
+                    Checkup::Awaits(_) => {}
+                    Checkup::Over => return self.finish(options),
+                }
             }
             if self.healed.is_some_and(|healed| self.now > healed.plus(self.grace())) {
                 let missing = self.describe_state();
                 self.checker.fail_progress(missing);
             }
         }
-        if !self.is_over() {
-            let missing = self.describe_state();
-            self.checker.fail_progress(missing);
-        }
+        let missing = self.describe_state();
+        self.checker.fail_progress(missing);
         self.finish(options)
     }
 
     /// Time limit for progress after everything has healed.
     fn grace(&self) -> Span {
         let waits = self.plan.settings.max_view_change_timeout.times(GRACE_WAITS);
-        let changes = EPOCH_CHANGE.times(self.plan.changes.len() as u64);
+        let improvised = if self.plan.authority.is_some() { 2 } else { 0 };
+        let changes = EPOCH_CHANGE.times(self.plan.changes.len() as u64 + improvised);
         Span(waits.0 + self.plan.healed_network.max_delay.times(GRACE_DELAYS).0 + changes.0)
     }
 
@@ -369,6 +389,8 @@ impl World {
             Task::Wake { host } => self.wake(host),
             Task::ReceiveSegment { path, since, bytes } => self.receive_segment(path, since, bytes),
             Task::CheckConnections => self.check_connections(),
+            Task::RunActors => self.run_actors(),
+            Task::RunCheckup => self.run_checkup(),
             Task::RunParty => self.run_party(),
             Task::CloseConnection { from, to } => self.close_connection(from, to),
             Task::TickByzantine { host } => self.tick_byzantine(host),
@@ -402,14 +424,14 @@ impl World {
     }
 }
 
-fn genesis(plan: &Plan) -> Arc<VerifiedGenesis> {
+fn genesis(plan: &Plan, actors: &mut Actors) -> Arc<VerifiedGenesis> {
     let replicas = usize::from(plan.replicas);
     let clients = usize::try_from(plan.clients).unwrap_or(1) + plan.hostile.len();
     let all = public_keys(replicas + clients);
-    let genesis = Genesis {
+    let mut genesis = Genesis {
         name: b"simulated".to_vec().into(),
         replica_names: quorate_core::name::Name::sequence("replica", replicas),
-        client_profiles: members::client_profiles(plan, clients),
+        client_profiles: ClientProfile::sequence(clients),
         replicas: all[..replicas].to_vec().into(),
         identities: all[..replicas].to_vec().into(),
         admins: members::admins(plan),
@@ -418,5 +440,8 @@ fn genesis(plan: &Plan) -> Arc<VerifiedGenesis> {
         parameters: plan.parameters,
         origin: None,
     };
+    if let Some(authority) = plan.authority {
+        actors.found(authority, &mut genesis);
+    }
     genesis.checked().expect("a plan has a valid genesis")
 }

@@ -182,6 +182,7 @@ impl quorate_driver::Disk for Observer<'_> {
     }
 
     fn read_archive(&mut self, read: ArchiveRead) -> DeferredAnswer {
+        self.observed.withheld -= 1;
         self.disk.read_archive(read)
     }
 

@@ -2,6 +2,7 @@
 
 use super::disks::{OFTEN, RARELY};
 use super::observer::{Observed, Observer};
+use super::replicas::DiskStatus;
 use super::socket::{Penalties, Socket};
 use super::{Host, Task, World};
 use crate::executor::{Executor, Request};
@@ -20,6 +21,9 @@ use std::sync::Arc;
 
 /// Less work than this is added to the next step, which saves an event.
 const MIN_WORK: Span = Span::microseconds(300);
+
+/// Writes of states after which the storage is audited, per thousand.
+const AUDITED_WRITES: u64 = 250;
 
 /// A future of a process.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -396,6 +400,13 @@ impl World {
         let Some(process) = &mut node.running else { return };
         process.writing.remove(&worker);
         node.disk.work(worker);
+        if worker == Worker::States
+            && node.disk_status == DiskStatus::Intact
+            && node.random.in_thousand(AUDITED_WRITES)
+            && let Some(storage) = node.disk.readable_storage()
+        {
+            self.checker.audit_component(node.id, storage);
+        }
         self.check_disk(host, RARELY);
         if worker == Worker::States {
             self.crash_if_armed(host, CrashPoint::StateWritten);

@@ -144,7 +144,9 @@ impl World {
     /// Gives a process an outbox for each replica that it knows.
     pub(super) fn connect_peers(&mut self, host: Host) {
         let mut known = self.nodes[host].contacts.clone();
-        known.extend(self.replicas().filter(|_| self.changes.is_empty()));
+        known.extend(self.replicas().filter(|_| !self.plan.may_change_members()));
+        // Actors admit replicas that no host runs.
+        known.retain(|id| usize::from(id.0) < self.nodes.len());
         known.remove(&self.nodes[host].id);
         let Some(process) = &mut self.nodes[host].running else { return };
         process.peers.retain(|id, _| known.contains(id));
@@ -214,6 +216,7 @@ impl World {
     pub(super) fn check_queues(&mut self, host: Host) {
         let (id, limits) = (self.nodes[host].id, &self.plan.limits);
         let Some(process) = &self.nodes[host].running else { return };
+        self.checker.audit_component(id, &*process.server);
         self.checker.check_inbox(id, &process.server.inbox_sizes(), limits);
         self.checker.check_waiting_answers(id, &process.server.waiting_answers(), limits);
         for sizes in process.peers.values().flat_map(|outbox| outbox.sizes()) {

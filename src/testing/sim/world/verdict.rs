@@ -11,13 +11,14 @@ use std::collections::BTreeMap;
 
 impl World {
     /// Whether everything has healed, all clients are served and all reliable replicas agree.
-    pub(super) fn is_over(&self) -> bool {
+    pub(super) fn has_settled(&self) -> bool {
         self.healed.is_some()
             && self.clients.iter().all(super::Client::is_served)
             && self.are_watches_current()
             && self.has_changed_members()
+            && self.actors.are_done()
             && !self.checker.has_leases()
-            && self.is_settled()
+            && self.do_replicas_agree()
     }
 
     /// Returns the replicas that must agree at the end: no byzantine ones, twins, ones with
@@ -34,7 +35,7 @@ impl World {
     ///
     /// They need not be in the same view. A replica that alone suspected the primary waits until
     /// others join it, and an idle cluster gives them no reason to.
-    fn is_settled(&self) -> bool {
+    fn do_replicas_agree(&self) -> bool {
         let mut reliable = self.reliable_nodes();
         let position = |node: &Node| {
             let replica = node.replica.as_ref()?;
@@ -55,11 +56,12 @@ impl World {
         let clients: Vec<String> = self.clients.iter().map(super::Client::describe).collect();
         format!(
             "not settled at {:?} after {} events; limit after healing: {:?}\n  {}\n  \
-             clients: {clients:?}",
+             clients: {clients:?}\n  checkup: {:?}",
             self.now,
             self.steps,
             self.grace(),
-            replicas.join("\n  ")
+            replicas.join("\n  "),
+            self.checkup,
         )
     }
 

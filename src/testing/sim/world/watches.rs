@@ -47,9 +47,16 @@ impl World {
         if let Some(mirror) = client.mirror.take() {
             client.session.cancel_watch(mirror.watch);
         }
-        let topic = draw_topic(&mut client.random, &["", "key", "key", "t/"]);
         let starts = [1, client.revision, client.revision, client.revision + 2];
-        let position = Position::after(*client.random.pick(&starts).expect("a revision"));
+        let revision = *client.random.pick(&starts).expect("a revision");
+        self.start_watch(index, revision);
+    }
+
+    /// Starts a watch of the changes after this revision.
+    pub(super) fn start_watch(&mut self, index: usize, revision: u64) {
+        let client = &mut self.clients[index];
+        let topic = draw_topic(&mut client.random, &["", "key", "key", "t/"]);
+        let position = Position::after(revision);
         // The lowest credit is less than one event.
         let credit = *client.random.pick(&[100, 3_000, MAX_CREDIT]).expect("a credit");
         let watch = client.session.watch(self.now, topic.clone(), position, credit);
@@ -126,10 +133,9 @@ impl World {
         }
     }
 
-    /// Whether each watch has reached the revisions that its client knows from results.
+    /// Whether each watch has reached the latest revision.
     pub(super) fn are_watches_current(&self) -> bool {
-        self.clients.iter().all(|client| {
-            client.mirror.as_ref().is_none_or(|mirror| mirror.position.through >= client.revision)
-        })
+        let mut mirrors = self.clients.iter().flat_map(|client| &client.mirror);
+        mirrors.all(|mirror| mirror.position.through >= self.checker.revision())
     }
 }

@@ -8,66 +8,118 @@ use super::history::Event;
 use quorate_core::crypto::PublicKey;
 use quorate_core::name::Name;
 use quorate_core::types::{ClientId, Seq, Span, Timestamp};
-use quorate_core::wire::Blob;
+use quorate_core::wire;
 use quorate_kv::model::Store;
 use quorate_message::{
-    Admins, Applied, Basis, Change, ChangeProposal, ClientChange, Command, CommandRefusal,
-    CommandResult, Overview, ProposalStatus, Response, SignedProposal, Standing, Verdict,
+    AdminVote, Admins, Applied, Basis, Change, ChangeProposal, ClientChange, Command,
+    CommandRefusal, CommandResult, Overview, ProposalId, ProposalStatus, Response, SignedProposal,
+    Standing, Verdict,
 };
-use quorate_state::{ClientRecord, ClientRefusal, Owner, Policy, PolicyRefusal, Protection};
+use quorate_state::{ClientRefusal, Owner, Policy, Protection};
 use std::collections::{BTreeMap, BTreeSet};
 
 const SECOND: u64 = 1_000_000;
 
-/// The number and the agreed time of a batch.
-type At = (u64, u64);
+/// Who sends a command, and in which batch.
+#[derive(Clone, Copy)]
+pub struct Occasion<'a> {
+    pub client: ClientId,
+    /// The key that signed the request.
+    pub key: PublicKey,
+    pub seq: u64,
+    /// The agreed time.
+    pub time: u64,
+    pub store: &'a Store,
+}
 
 #[derive(Clone, Debug)]
 struct Opened {
     proposal: ChangeProposal,
-    approved: BTreeSet<u8>,
-    withdrawn: BTreeSet<u8>,
+    /// The vote that counts for each administrator.
+    votes: BTreeMap<u8, AdminVote>,
+    /// The status after the last vote. It may have expired or become stale since.
     status: ProposalStatus,
 }
 
 impl Opened {
     fn approvers(&self) -> Vec<Name> {
-        let names = &self.proposal.admins.names;
-        self.approved
-            .difference(&self.withdrawn)
-            .map(|index| names[usize::from(*index)].clone())
-            .collect()
+        approvers(&self.proposal, self.votes.values())
     }
+}
+
+fn approvers<'a>(
+    proposal: &ChangeProposal,
+    votes: impl IntoIterator<Item = &'a AdminVote>,
+) -> Vec<Name> {
+    let approvals = votes.into_iter().filter(|vote| vote.verdict == Verdict::Approve);
+    approvals.map(|vote| proposal.admins.names[usize::from(vote.admin)].clone()).collect()
+}
+
+/// Whether a proposal only rotates and revokes clients of its proposer (CM-6).
+pub(super) fn is_owners_decision(proposal: &ChangeProposal) -> bool {
+    let proposer = Owner::Party(proposal.id.proposer.clone());
+    proposal.changes.iter().all(|change| match change {
+        Change::Client(ClientChange::Revoke { owner, .. }) => *owner == proposer,
+        Change::Client(ClientChange::Rotate { request, .. }) => request.owner == proposer,
+        _ => false,
+    })
+}
+
+fn needed(proposal: &ChangeProposal) -> usize {
+    if is_owners_decision(proposal) { 1 } else { usize::from(proposal.admins.needed) }
+}
+
+/// GV-4, PO-1
+fn are_enough(proposal: &ChangeProposal, approvers: &[Name]) -> bool {
+    let lacks_consent = |change: &Change| match change {
+        Change::SetPolicy { from: Some(Policy::Consent { needed, parties }), .. } => {
+            approvers.iter().filter(|name| parties.contains(name)).count() < usize::from(*needed)
+        }
+        _ => false,
+    };
+    approvers.len() >= needed(proposal) && !proposal.changes.iter().any(lacks_consent)
+}
+
+fn is_open(status: &ProposalStatus) -> bool {
+    matches!(status, ProposalStatus::Open | ProposalStatus::Blocked(_))
 }
 
 #[derive(Debug)]
 pub(super) struct Governance {
-    admins: Admins,
-    /// The proposals of each administrator, in order.
-    opened: BTreeMap<Name, Vec<Opened>>,
+    pub(super) admins: Admins,
+    /// The names of all current and former administrators.
+    pub(super) ever_admins: BTreeSet<Name>,
+    /// In the order of their prefixes.
+    pub(super) policies: Vec<Protection>,
+    /// The number of executed changes.
+    pub(super) executed: u64,
+    /// The proposals of each administrator, by their serial numbers.
+    opened: BTreeMap<Name, BTreeMap<u64, Opened>>,
     /// The time that the changes of each administrator have used up (GV-6).
     paid: BTreeMap<Name, u64>,
-    executed: u64,
-    /// Simulations protect one prefix.
-    policy: Option<Protection>,
-    has_had_policy: bool,
 }
 
 impl Governance {
     pub(super) fn new(admins: &Admins) -> Governance {
-        let (opened, paid) = (BTreeMap::new(), BTreeMap::new());
         Governance {
             admins: admins.clone(),
-            opened,
-            paid,
+            ever_admins: admins.names.iter().cloned().collect(),
+            policies: Vec::new(),
             executed: 0,
-            policy: None,
-            has_had_policy: false,
+            opened: BTreeMap::new(),
+            paid: BTreeMap::new(),
         }
     }
 
     fn next_serial(&self, name: &Name) -> u64 {
-        self.opened.get(name).and_then(|all| all.last()).map_or(0, |it| it.proposal.id.serial) + 1
+        let last = self.opened.get(name).and_then(|all| all.keys().next_back());
+        last.map_or(1, |serial| serial + 1)
+    }
+
+    /// Finds a proposal among the last 16 serial numbers of its proposer (GV-3).
+    fn find(&self, id: &ProposalId) -> Option<&Opened> {
+        let found = self.opened.get(&id.proposer)?.get(&id.serial)?;
+        (id.serial + 16 >= self.next_serial(&id.proposer)).then_some(found)
     }
 
     fn pay(&mut self, author: &Name, time: u64) -> Result<(), CommandRefusal> {
@@ -83,125 +135,22 @@ impl Governance {
 }
 
 impl Members {
-    /// Finds the proposal among the last 16 of its proposer, or opens it (GV-3). Returns its index.
-    fn find_or_open(
-        &mut self,
-        signed: &SignedProposal,
-        time: u64,
-    ) -> Result<usize, CommandRefusal> {
-        let (proposal, name) = (&signed.proposal, &signed.proposal.id.proposer);
-        let next = self.governance.next_serial(name);
-        let earlier = self.governance.opened.get(name);
-        let known = earlier.and_then(|all| all.iter().position(|old| old.proposal == *proposal));
-        if let Some(index) = known.filter(|_| proposal.id.serial + 16 >= next) {
-            return Ok(index);
-        }
-        if let Some(staleness) = self.history.staleness(proposal) {
-            return Err(CommandRefusal::Stale(staleness));
-        } else if proposal.admins != self.governance.admins {
-            return Err(CommandRefusal::Misstated);
-        } else if proposal.id.serial < next {
-            return Err(CommandRefusal::WrongSerial { next });
-        } else if signed
-            .votes
-            .iter()
-            .all(|vote| proposal.admins.names[usize::from(vote.admin)] != *name)
-        {
-            return Err(CommandRefusal::NotOpened);
-        }
-        proposal.changes.iter().try_for_each(|change| self.require_true(change))?;
-        self.governance.pay(name, time)?;
-        let is_timely = (time + 1..=time + 30 * 86_400 * SECOND).contains(&proposal.expires.0);
-        let status = if is_timely {
-            ProposalStatus::Open
-        } else {
-            ProposalStatus::Refused(CommandRefusal::Expiry)
-        };
-        let (approved, withdrawn) = (BTreeSet::new(), BTreeSet::new());
-        let all = self.governance.opened.entry(name.clone()).or_default();
-        all.push(Opened { proposal: proposal.clone(), approved, withdrawn, status });
-        Ok(all.len() - 1)
-    }
-
-    /// GV-2. No simulated operator misstates the name or key of a replica.
-    fn require_true(&self, change: &Change) -> Result<(), CommandRefusal> {
-        let is_true = match change {
-            Change::Remove(old) | Change::Admit { replaces: Some(old), .. } => {
-                let is_admitted = self.draft.learners.iter().any(|learner| learner.id == old.id);
-                if !is_admitted && !self.draft.members.contains_key(&old.id) {
-                    return Err(CommandRefusal::NotAMember(old.id));
-                }
-                true
-            }
-            Change::SetParameters { from, .. } => *from == self.draft.parameters,
-            Change::SetPolicy { from, .. } => {
-                from.as_ref() == self.policy().as_ref().map(|current| &current.policy)
-            }
-            Change::Client(ClientChange::SetRights { name, from, .. }) => {
-                let record = self.client_named(name).filter(|record| !record.is_revoked);
-                record.ok_or(ClientRefusal::Unknown)?.rights == *from
-            }
-            Change::Client(ClientChange::Revoke { name, owner }) => {
-                self.client_named(name).ok_or(ClientRefusal::Unknown)?.owner == *owner
-            }
-            _ => true,
-        };
-        if is_true { Ok(()) } else { Err(CommandRefusal::Misstated) }
-    }
-
-    fn client_named(&self, name: &Name) -> Option<&ClientRecord> {
-        self.clients.records().iter().find(|record| record.name == name.to_blob())
-    }
-
     pub fn basis(&self) -> Basis {
         self.history.latest()
     }
 
-    /// Executes a command in a request that this client signed with this key.
-    pub fn execute(
-        &mut self,
-        command: &Command,
-        from: (ClientId, PublicKey),
-        at: At,
-        store: &Store,
-    ) -> CommandResult {
+    pub fn policies(&self) -> &[Protection] {
+        &self.governance.policies
+    }
+
+    pub fn execute(&mut self, command: &Command, at: Occasion) -> CommandResult {
         match command {
-            Command::Vote(signed) => self.vote(signed, at, store).map(Response::Voted),
-            Command::RevokeSelf(name) => {
-                self.revoke_sender(name, from, at, store).map(Response::Changed)
-            }
-            Command::Overview => Ok(Response::Overview(Box::new(self.overview(at.1)))),
-            Command::Show(_) | Command::Policies => {
-                unreachable!("no simulated operator asks for these")
-            }
+            Command::Vote(signed) => self.vote(signed, at).map(Response::Voted),
+            Command::RevokeSelf(name) => self.revoke_sender(name, at).map(Response::Changed),
+            Command::Overview => Ok(Response::Overview(Box::new(self.overview(at.time)))),
+            Command::Show(id) => self.show(id, at.time),
+            Command::Policies => Ok(Response::Policies(self.policies().to_vec().into())),
         }
-    }
-
-    pub fn policy(&self) -> &Option<Protection> {
-        &self.governance.policy
-    }
-
-    pub fn has_had_policy(&self) -> bool {
-        self.governance.has_had_policy
-    }
-
-    /// PO-1. Returns the new policy.
-    fn change_policy(
-        &self,
-        prefix: &Blob,
-        from: &Option<Policy>,
-        to: &Option<Policy>,
-        store: &Store,
-    ) -> Result<Option<Protection>, CommandRefusal> {
-        let current = self.policy().as_ref().map(|current| &current.policy);
-        assert_eq!(current, from.as_ref(), "a proposal is stale once its policy has changed");
-        let Some(policy) = to.clone() else { return Ok(None) };
-        let stays_consent =
-            matches!((from, &policy), (Some(Policy::Consent { .. }), Policy::Consent { .. }));
-        if store.has_keys_under(prefix) && !stays_consent {
-            return Err(PolicyRefusal::NotEmpty.into());
-        }
-        Ok(Some(Protection { prefix: prefix.clone(), policy, since: self.governance.executed + 1 }))
     }
 
     /// TM-6
@@ -215,7 +164,7 @@ impl Members {
         self.history.push(Event::TimeSetBack);
     }
 
-    fn overview(&self, time: u64) -> Overview {
+    pub fn overview(&self, time: u64) -> Overview {
         let admins = &self.governance.admins;
         Overview {
             configuration: self.present().clone(),
@@ -235,143 +184,175 @@ impl Members {
         }
     }
 
-    /// GV-4. No simulated client has the name of a party, so only a new approval executes a proposal.
-    fn vote(
-        &mut self,
-        signed: &SignedProposal,
-        at: At,
-        store: &Store,
-    ) -> Result<Standing, CommandRefusal> {
-        let (proposal, proposer) = (&signed.proposal, &signed.proposal.id.proposer);
-        let index = self.find_or_open(signed, at.1)?;
-        let mut opened = self.governance.opened[proposer][index].clone();
-        if matches!(opened.status, ProposalStatus::Open | ProposalStatus::Blocked(_)) {
-            if proposal.expires.0 <= at.1 {
-                opened.status = ProposalStatus::Expired;
-            } else if let Some(staleness) = self.history.staleness(proposal) {
-                opened.status = ProposalStatus::Stale(staleness);
-            } else {
-                self.count_votes(&mut opened, signed, at, store);
-            }
+    fn show(&self, id: &ProposalId, time: u64) -> CommandResult {
+        let opened = self.governance.find(id).ok_or(CommandRefusal::NoProposal)?;
+        let status = self.status(opened, time);
+        let is_open = is_open(&status);
+        let votes = opened.votes.values().copied().collect();
+        let signed = SignedProposal { proposal: opened.proposal.clone(), votes };
+        let result = Ok(Response::Proposal(signed, status));
+        let bytes = wire::encode(&result).len() as u64;
+        let limit = self.present().parameters.result_bytes;
+        if bytes > limit {
+            return Err(CommandRefusal::ProposalTooLarge { bytes, limit, is_open });
         }
-        let standing =
-            Standing { status: opened.status.clone(), approvers: opened.approvers().into() };
-        self.governance.opened.entry(proposer.clone()).or_default()[index] = opened;
-        Ok(standing)
+        result
     }
 
-    fn count_votes(&mut self, opened: &mut Opened, signed: &SignedProposal, at: At, store: &Store) {
-        let (ChangeProposal { id, admins, changes, .. }, mut has_new_approval) =
-            (&signed.proposal, false);
-        for vote in &signed.votes {
-            if vote.verdict == Verdict::Withdraw {
-                opened.withdrawn.insert(vote.admin);
-            } else if !opened.withdrawn.contains(&vote.admin) {
-                has_new_approval |= opened.approved.insert(vote.admin);
+    fn status(&self, opened: &Opened, time: u64) -> ProposalStatus {
+        if !is_open(&opened.status) {
+            return opened.status.clone();
+        }
+        if opened.proposal.expires.0 <= time {
+            return ProposalStatus::Expired;
+        }
+        let staleness = self.history.staleness(&opened.proposal);
+        staleness.map_or(opened.status.clone(), ProposalStatus::Stale)
+    }
+
+    /// GV-4
+    fn vote(&mut self, signed: &SignedProposal, at: Occasion) -> Result<Standing, CommandRefusal> {
+        let id = &signed.proposal.id;
+        let known = self.governance.find(id).filter(|known| known.proposal == signed.proposal);
+        let mut opened = match known {
+            Some(known) => known.clone(),
+            None => self.open(signed, at.time)?,
+        };
+        let mut status = self.status(&opened, at.time);
+        if is_open(&status) {
+            self.count_votes(&mut opened, signed, at);
+            status = opened.status.clone();
+        }
+        let approvers = opened.approvers().into();
+        self.governance.opened.entry(id.proposer.clone()).or_default().insert(id.serial, opened);
+        Ok(Standing { status, approvers })
+    }
+
+    /// GV-3
+    fn open(&mut self, signed: &SignedProposal, time: u64) -> Result<Opened, CommandRefusal> {
+        let proposal = &signed.proposal;
+        let ProposalId { proposer, serial } = &proposal.id;
+        if let Some(staleness) = self.history.staleness(proposal) {
+            return Err(CommandRefusal::Stale(staleness));
+        }
+        if proposal.admins != self.governance.admins {
+            return Err(CommandRefusal::Misstated);
+        }
+        let next = self.governance.next_serial(proposer);
+        if !(next..=next + 1_000).contains(serial) {
+            return Err(CommandRefusal::WrongSerial { next });
+        }
+        let voter = |vote: &AdminVote| &proposal.admins.names[usize::from(vote.admin)];
+        if signed.votes.iter().all(|vote| voter(vote) != proposer) {
+            return Err(CommandRefusal::NotOpened);
+        }
+        self.require_true(&proposal.changes)?;
+        self.governance.pay(proposer, time)?;
+        let is_timely = (time + 1..=time + 30 * 86_400 * SECOND).contains(&proposal.expires.0);
+        let status = if is_timely {
+            ProposalStatus::Open
+        } else {
+            ProposalStatus::Refused(CommandRefusal::Expiry)
+        };
+        Ok(Opened { proposal: proposal.clone(), votes: BTreeMap::new(), status })
+    }
+
+    /// Requires that the changes describe the state as it is, and replace no value twice (GV-2).
+    fn require_true(&self, changes: &[Change]) -> Result<(), CommandRefusal> {
+        let mut replaced = BTreeSet::new();
+        for change in changes {
+            let value = match change {
+                Change::SetParameters { .. } => Some(("parameters", Default::default())),
+                Change::SetPolicy { prefix, .. } => Some(("policy", prefix.clone())),
+                Change::Client(ClientChange::SetRights { name, .. }) => {
+                    Some(("rights", name.to_blob()))
+                }
+                _ => None,
+            };
+            if value.is_some_and(|value| !replaced.insert(value)) || !self.is_true(change)? {
+                return Err(CommandRefusal::Misstated);
             }
         }
-        let (approvers, party) = (opened.approvers(), Owner::Party(id.proposer.clone()));
-        let is_own = |change: &Change| match change {
-            Change::Client(ClientChange::Revoke { owner, .. }) => *owner == party,
-            Change::Client(ClientChange::Rotate { request, .. }) => request.owner == party,
-            _ => false,
-        };
-        let needed = if changes.iter().all(is_own) { 1 } else { usize::from(admins.needed) };
-        let lacks_consent = |change: &Change| match change {
-            Change::SetPolicy { from: Some(Policy::Consent { needed, parties }), .. } => {
-                approvers.iter().filter(|it| parties.contains(it)).count() < usize::from(*needed)
+        Ok(())
+    }
+
+    fn is_true(&self, change: &Change) -> Result<bool, CommandRefusal> {
+        Ok(match change {
+            Change::Remove(old)
+            | Change::Move(old, _)
+            | Change::Admit { replaces: Some(old), .. }
+            | Change::AddParty { replaces: Some(old), .. } => self.draft.find(old.id)? == *old,
+            Change::SetParameters { from, .. } => *from == self.draft.parameters,
+            Change::SetPolicy { prefix, from, .. } => {
+                let current = self.policies().iter().find(|current| current.prefix == *prefix);
+                from.as_ref() == current.map(|current| &current.policy)
             }
-            _ => false,
-        };
-        if !approvers.contains(&id.proposer) {
+            Change::Client(ClientChange::SetRights { name, from, .. }) => {
+                let record = self.clients.named(name).filter(|record| !record.is_revoked);
+                record.ok_or(ClientRefusal::Unknown)?.rights == *from
+            }
+            Change::Client(ClientChange::Revoke { name, owner }) => {
+                self.clients.named(name).ok_or(ClientRefusal::Unknown)?.owner == *owner
+            }
+            _ => true,
+        })
+    }
+
+    fn count_votes(&mut self, opened: &mut Opened, signed: &SignedProposal, at: Occasion) {
+        let proposal = &signed.proposal;
+        let mut has_new_approval = false;
+        for vote in &signed.votes {
+            let earlier = opened.votes.get(&vote.admin).map(|earlier| earlier.verdict);
+            if let (None, _) | (Some(Verdict::Approve), Verdict::Withdraw) = (earlier, vote.verdict)
+            {
+                opened.votes.insert(vote.admin, *vote);
+                has_new_approval |= vote.verdict == Verdict::Approve;
+            }
+        }
+        let approvers = opened.approvers();
+        if !approvers.contains(&proposal.id.proposer) {
             opened.status = ProposalStatus::Withdrawn;
-        } else if approvers.len() < needed || changes.iter().any(lacks_consent) {
+        } else if !are_enough(proposal, &approvers) {
             opened.status = ProposalStatus::Open;
-        } else if has_new_approval {
-            opened.status = match self.apply(changes, &party, at, store) {
-                Ok(applied) => {
-                    if !changes.iter().all(is_own) {
-                        self.history.push(Event::Approved(changes.to_vec()));
-                    }
-                    ProposalStatus::Executed(applied)
+        } else if has_new_approval || self.is_retry(signed, &approvers, at) {
+            opened.status = self.decide(proposal, at);
+        }
+    }
+
+    /// Whether an approver's own client repeats enough approvals, with its current key.
+    fn is_retry(&self, signed: &SignedProposal, approving: &[Name], at: Occasion) -> bool {
+        let carrier = &self.clients.records()[at.client.0 as usize];
+        let is_carrier = |party: &Name| {
+            carrier.name == party.to_blob() && carrier.owner == Owner::Party(party.clone())
+        };
+        approving.iter().any(is_carrier)
+            && carrier.keys[0].signing == at.key
+            && are_enough(&signed.proposal, &approvers(&signed.proposal, &signed.votes))
+    }
+
+    fn decide(&mut self, proposal: &ChangeProposal, at: Occasion) -> ProposalStatus {
+        match self.apply(&proposal.changes, Some(proposal), at) {
+            Ok(applied) => {
+                if !is_owners_decision(proposal) {
+                    self.history.push(Event::Approved(proposal.changes.to_vec()));
                 }
-                Err(refusal) if needed == 1 => ProposalStatus::Refused(refusal),
-                Err(refusal) => ProposalStatus::Blocked(refusal),
-            };
+                ProposalStatus::Executed(applied)
+            }
+            Err(refusal) if needed(proposal) == 1 => ProposalStatus::Refused(refusal),
+            Err(refusal) => ProposalStatus::Blocked(refusal),
         }
     }
 
     /// CM-6
-    fn revoke_sender(
-        &mut self,
-        name: &Name,
-        (client, key): (ClientId, PublicKey),
-        at: At,
-        store: &Store,
-    ) -> Result<Applied, CommandRefusal> {
-        let sender = &self.clients.records()[client.0 as usize];
-        if sender.keys[0].signing != key {
+    fn revoke_sender(&mut self, name: &Name, at: Occasion) -> Result<Applied, CommandRefusal> {
+        let sender = &self.clients.records()[at.client.0 as usize];
+        if sender.keys[0].signing != at.key {
             return Err(CommandRefusal::PreviousKey);
         }
         if name.to_blob() != sender.name {
             return Err(CommandRefusal::NotOwner);
         }
         let change = ClientChange::Revoke { name: name.clone(), owner: sender.owner.clone() };
-        self.apply(&[Change::Client(change)], &Owner::Nobody, at, store)
-    }
-
-    /// Makes all changes or none.
-    fn apply(
-        &mut self,
-        changes: &[Change],
-        by: &Owner,
-        (seq, time): At,
-        store: &Store,
-    ) -> Result<Applied, CommandRefusal> {
-        let (mut draft, mut clients) = (self.draft.clone(), self.clients.clone());
-        let (mut admins, mut keyed) = (self.governance.admins.clone(), Vec::new());
-        let mut policy = self.policy().clone();
-        for change in changes {
-            match change {
-                Change::SetPolicy { prefix, from, to } => {
-                    policy = self.change_policy(prefix, from, to, store)?
-                }
-                Change::Client(change) => keyed.extend(clients.change(change, by, time)?),
-                Change::SetNeeded(needed) => admins.needed = *needed,
-                Change::RemoveAdmin(name) => {
-                    let index = admins
-                        .names
-                        .iter()
-                        .position(|it| it == name)
-                        .ok_or(CommandRefusal::NotAnAdmin)?;
-                    admins.names.0.remove(index);
-                    admins.keys.0.remove(index);
-                }
-                Change::SetAdmin(new) if admins.names.contains(&new.name) => {
-                    return Err(ClientRefusal::NameUsed.into());
-                }
-                Change::SetAdmin(new) => {
-                    admins.names.0.push(new.name.clone());
-                    admins.keys.0.push(new.key);
-                }
-                change => draft.change(change, by, self.present())?,
-            }
-        }
-        draft.check(self.present())?;
-        let also_revoked = clients.revoke_orphans(&admins.names);
-        if (&draft.members, draft.parameters) != (&self.draft.members, self.draft.parameters) {
-            self.changed_at.get_or_insert(time);
-        }
-        let governance = &mut self.governance;
-        governance.executed += 1;
-        governance.has_had_policy |= policy.is_some();
-        governance.policy = policy;
-        (self.draft, self.clients, governance.admins) = (draft, clients, admins);
-        Ok(Applied {
-            number: governance.executed,
-            seq: Seq(seq),
-            clients: keyed.into(),
-            also_revoked,
-        })
+        self.apply(&[Change::Client(change)], None, at)
     }
 }

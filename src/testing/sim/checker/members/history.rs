@@ -1,6 +1,8 @@
 //! Model of stale proposals (GV-8). It keeps whole changes, and compares them in pairs.
 
-use quorate_core::types::Digest;
+use quorate_core::name::Name;
+use quorate_core::types::{Digest, ReplicaId};
+use quorate_core::wire::Blob;
 use quorate_message::{Basis, Change, ChangeProposal, ClientChange, Staleness, Subject};
 use quorate_state::{KeyRange, Policy, Rights};
 
@@ -51,34 +53,53 @@ impl History {
 }
 
 fn counts_members(change: &Change) -> bool {
-    matches!(change, Change::Admit { .. } | Change::Remove(_) | Change::RemoveAdmin(_))
+    matches!(
+        change,
+        Change::Admit { .. } | Change::AddParty { .. } | Change::Remove(_) | Change::RemoveAdmin(_)
+    )
 }
 
-/// What an executed change has altered for a waiting proposal. Simulations protect one prefix, and move no replica.
+/// The replicas that a change admits, replaces, removes or moves.
+fn replicas_in(change: &Change) -> Vec<ReplicaId> {
+    let named = match change {
+        Change::Admit { replica, replaces, .. } => [Some(replica), replaces.as_ref()],
+        Change::AddParty { replaces, .. } => [None, replaces.as_ref()],
+        Change::Remove(replica) | Change::Move(replica, _) => [Some(replica), None],
+        _ => [None, None],
+    };
+    named.into_iter().flatten().map(|replica| replica.id).collect()
+}
+
+/// What an executed change has altered for a waiting proposal.
 fn conflict(done: &Change, waiting: &[Change]) -> Option<Subject> {
-    if matches!(done, Change::SetAdmin(_) | Change::RemoveAdmin(_) | Change::SetNeeded(_)) {
-        return Some(Subject::Admins);
+    match done {
+        Change::AddParty { .. }
+        | Change::SetAdmin(_)
+        | Change::RemoveAdmin(_)
+        | Change::SetNeeded(_) => Some(Subject::Admins),
+        Change::Admit { .. } | Change::Remove(_) if waiting.iter().any(counts_members) => {
+            Some(Subject::Members)
+        }
+        Change::Admit { .. } | Change::Remove(_) | Change::Move(..) => {
+            let is_named = |id: &_| waiting.iter().any(|change| replicas_in(change).contains(id));
+            replicas_in(done).into_iter().find(is_named).map(Subject::Replica)
+        }
+        Change::SetParameters { .. } => {
+            let sets_parameters = |change: &_| matches!(change, &Change::SetParameters { .. });
+            waiting.iter().any(sets_parameters).then_some(Subject::Parameters)
+        }
+        Change::Client(client) => conflict_of_client(done, client.name(), waiting),
+        Change::SetPolicy { prefix, from, to } => {
+            conflict_of_policy(prefix, from.is_some(), to.as_ref(), waiting)
+        }
     }
-    if let Change::SetPolicy { prefix, from, to } = done {
-        if waiting.iter().any(|change| matches!(change, Change::SetPolicy { .. })) {
-            return Some(Subject::Policy(prefix.clone()));
-        }
-        if from.is_some() && waiting.iter().any(|change| lets_write(change, prefix)) {
-            return Some(Subject::Protection(prefix.clone()));
-        }
-        let Some(Policy::Consent { parties, .. }) = to else { return None };
-        let removed =
-            parties.iter().find(|party| waiting.contains(&Change::RemoveAdmin((*party).clone())));
-        return removed.cloned().map(Subject::Consent);
+}
+
+fn conflict_of_client(done: &Change, name: &Name, waiting: &[Change]) -> Option<Subject> {
+    if waiting.iter().any(|change| matches!(change, Change::Client(other) if other.name() == name))
+    {
+        return Some(Subject::Client(name.clone()));
     }
-    let same_subject = waiting.iter().find_map(|waiting| match (done, waiting) {
-        _ if counts_members(done) && counts_members(waiting) => Some(Subject::Members),
-        (Change::SetParameters { .. }, Change::SetParameters { .. }) => Some(Subject::Parameters),
-        (Change::Client(one), Change::Client(other)) if one.name() == other.name() => {
-            Some(Subject::Client(one.name().clone()))
-        }
-        _ => None,
-    });
     let concerns_writer = |change: &Change| match change {
         Change::SetPolicy { prefix, from: Some(_), .. }
         | Change::SetPolicy { prefix, to: Some(Policy::Consent { .. }), .. } => {
@@ -87,15 +108,38 @@ fn conflict(done: &Change, waiting: &[Change]) -> Option<Subject> {
         _ => false,
     };
     let granted = rights_in(done).filter(|_| waiting.iter().any(concerns_writer));
-    same_subject.or(granted.cloned().map(Subject::Writers))
+    granted.cloned().map(Subject::Writers)
 }
 
-/// The rights that a change grants. Simulations add no party.
+fn conflict_of_policy(
+    prefix: &Blob,
+    had_policy: bool,
+    policy: Option<&Policy>,
+    waiting: &[Change],
+) -> Option<Subject> {
+    let overlaps = |change: &Change| match change {
+        Change::SetPolicy { prefix: other, .. } => {
+            prefix.starts_with(other) || other.starts_with(prefix)
+        }
+        _ => false,
+    };
+    if waiting.iter().any(overlaps) {
+        return Some(Subject::Policy(prefix.clone()));
+    }
+    if had_policy && waiting.iter().any(|change| lets_write(change, prefix)) {
+        return Some(Subject::Protection(prefix.clone()));
+    }
+    let is_removed = |party: &&Name| waiting.contains(&Change::RemoveAdmin((*party).clone()));
+    policy?.parties().iter().find(is_removed).cloned().map(Subject::Consent)
+}
+
+/// The rights that a change grants.
 fn rights_in(change: &Change) -> Option<&Rights> {
     match change {
         Change::Client(
             ClientChange::Add { rights, .. } | ClientChange::SetRights { to: rights, .. },
         ) => Some(rights),
+        Change::AddParty { party, .. } => Some(&party.rights),
         _ => None,
     }
 }

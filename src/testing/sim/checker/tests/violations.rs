@@ -1,6 +1,7 @@
 //! At least one way to break each invariant.
 
 use super::*;
+use quorate_core::audit::{Audit, Audited};
 use quorate_kv::LeaseId;
 
 type Violate = fn(&mut Checker);
@@ -390,20 +391,12 @@ pub(super) const VIOLATIONS: &[(&str, Invariant, Violate)] = &[
         checker.histories.insert(Blob::from("key"), vec![event]);
         checker.judge_histories();
     }),
-    ("too many slots", Invariant::Bounds, |checker| {
-        let held = quorate_replica::MemoryUsage { slots: 9, ..Default::default() };
-        checker.record_observation(r(0), Observation { held, ..Observation::default() });
+    ("a collection above its limit", Invariant::Bounds, |checker| {
+        let audit = |audit: &mut Audit| audit.at_most("slots", 9, audit.scale.window);
+        checker.audit_component(r(0), &Component(audit));
     }),
-    ("two fetched states that wait for the disk", Invariant::Bounds, |checker| {
-        let held = quorate_replica::MemoryUsage { unsaved_above_window: 2, ..Default::default() };
-        checker.record_observation(r(0), Observation { held, ..Observation::default() });
-    }),
-    ("too many vote guard entries", Invariant::Bounds, |checker| {
-        let held = quorate_replica::MemoryUsage { signed_votes: 100, ..Default::default() };
-        checker.record_observation(
-            r(0),
-            Observation { held, may_vote: true, ..Observation::default() },
-        );
+    ("a count that has drifted", Invariant::Bounds, |checker| {
+        checker.audit_component(r(0), &Component(|audit| audit.recounted("the bytes", 10, 9)));
     }),
     ("a vote above the window", Invariant::Bounds, |checker| {
         votes_in(Epoch::FIRST, &prepare(1, 0, 9, A))
@@ -455,3 +448,12 @@ pub(super) const VIOLATIONS: &[(&str, Invariant, Violate)] = &[
         checker.check_evidence(r(0), &Evidence::Prepare(first, second));
     }),
 ];
+
+/// A component with this audit.
+struct Component(fn(&mut Audit));
+
+impl Audited for Component {
+    fn audit(&self, audit: &mut Audit) {
+        self.0(audit);
+    }
+}
