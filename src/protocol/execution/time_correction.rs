@@ -57,3 +57,28 @@ impl TimeCorrection {
         self.reports = List::default();
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Simulated runs are too short for a report to expire.
+    #[test]
+    fn reports_add_up_only_within_their_lifetime() {
+        let first = Timestamp(1_000);
+        let lifetime = REPORT_LIFETIME.0;
+        for (later, is_alive) in [(lifetime, true), (lifetime + 1, false)] {
+            let mut correction = TimeCorrection::default();
+            let now = Timestamp(first.0 + later);
+            assert_eq!(
+                correction.accepts(ReplicaId(0), correction.report_of(first), now),
+                is_alive
+            );
+
+            assert!(!correction.count(ReplicaId(0), correction.report_of(first), first, 2));
+            let report = correction.report_of(now);
+            assert_eq!(correction.accepts(ReplicaId(0), report, now), !is_alive);
+            assert_eq!(correction.count(ReplicaId(1), report, now, 2), is_alive);
+        }
+    }
+}

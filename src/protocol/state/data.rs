@@ -435,6 +435,45 @@ mod tests {
         tree
     }
 
+    /// RD-2: a client relies on `changed` to tell an old answer from a new one.
+    #[test]
+    fn each_kind_of_read_notes_the_batch_that_changed_its_result() {
+        let reads: [fn(&Snapshot<'_>) -> String; 7] = [
+            |data| format!("{:?}", data.get(b"b").map(Value::read)),
+            |data| format!("{:?}", data.written_at(b"b")),
+            |data| format!("{:?}", keys(data, &KeyRange::between(b"a", b"c"))),
+            |data| format!("{:?}", data.range(&KeyRange::all()).nth(1).map(|(key, _)| key)),
+            |data| data.range_since(&KeyRange::all(), Seq(20)).count().to_string(),
+            |data| data.count_keys(&KeyRange::between(b"a", b"c")).to_string(),
+            |data| format!("{:?}", data.policy_from(b"b")),
+        ];
+        let mut random = quorate_core::random::Random::new(1);
+        let mut tree = Tree::new();
+        for seq in 1..500 {
+            let before = tree.clone();
+            let key = *random.pick(&["a", "ab", "b", "c"]).expect("a key");
+            let policy_key = policy::entry_key(key.as_bytes()).expect("a valid prefix");
+            let policy =
+                Protection { prefix: key.into(), policy: crate::Policy::Owned, since: seq };
+            match random.below(4) {
+                0 => drop(change(&mut tree, seq, |data| data.remove(key.as_bytes()))),
+                1 => drop(change(&mut tree, seq, |data| data.put(key.as_bytes(), key))),
+                2 => drop(tree.remove(&policy_key, Seq(seq))),
+                _ => drop(tree.put(
+                    &policy_key,
+                    quorate_core::wire::encode(&policy).into(),
+                    Seq(seq),
+                )),
+            }
+            for (index, read) in reads.iter().enumerate() {
+                let snapshot = Snapshot::new(&tree);
+                if read(&snapshot) != read(&Snapshot::new(&before)) {
+                    assert_eq!(snapshot.changed(), Seq(seq), "read {index}");
+                }
+            }
+        }
+    }
+
     #[test]
     fn service_accesses_only_its_own_keys() {
         let mut tree = sample_data();

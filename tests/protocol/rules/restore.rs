@@ -476,3 +476,25 @@ fn only_administrator_gets_no_clients_of_a_base_with_policies() {
         (["admin-0"; 2].map(String::from), ["acme", "bolt"].map(String::from))
     );
 }
+
+/// RS-5: otherwise, the holder of a restored key would act for a first client, or the reverse.
+#[test]
+fn first_client_shares_no_key_and_no_number_with_a_restored_one() {
+    let mut genesis = Genesis::clone(&Solo::new(1).genesis);
+    genesis.client_identities.0[0] = PublicKey([7; 32]);
+    let restored = client("a", "acme", 0..1);
+    let names = genesis.client_profiles.iter().map(|profile| &profile.name);
+    let client_ids = number_clients(names, std::slice::from_ref(&restored));
+    let cluster = genesis.cluster();
+    genesis.origin = Some(Origin { cluster, seq: Seq(1), base: cluster.0, client_ids });
+    assert_eq!(genesis.clients_at_start(&[], false), Err(ClientConflict::Numbers));
+
+    let conflict = ClientConflict::Key(genesis.client_profiles[0].name.clone());
+    for key in [genesis.clients[0], genesis.client_identities[0]] {
+        let own = restored.keys[0];
+        for keys in [ClientKeys { signing: key, ..own }, ClientKeys { tls: key, ..own }] {
+            let sharing = ClientRecord { keys: vec![keys].into(), ..restored.clone() };
+            assert_eq!(genesis.clients_at_start(&[sharing], false), Err(conflict.clone()));
+        }
+    }
+}

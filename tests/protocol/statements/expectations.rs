@@ -3,11 +3,18 @@
 use crate::proofs::proof_file;
 use crate::receipts::Store;
 use crate::support::{Cluster, client_key};
+use quorate_core::name::Name;
+use quorate_core::types::{ClientId, Seq, Timestamp};
 use quorate_core::wire::{self, Blob, List};
-use quorate_kv::{Action, Block, Compare, Delete, KvOperation, KvRefusal, KvResult, LeaseId, Put};
+use quorate_kv::{
+    Action, Block, ChangeRequest, Compare, Consent, ConsentOperation, Delete, Edit, KvOperation,
+    KvOutcome, KvRefusal, KvResult, LeaseId, Put, RequestStatus,
+};
 use quorate_message::{Command, CommandRefusal, CommandResult, ProposalStatus, Response, Standing};
-use quorate_session::statement::{self, Expectation, Statement, UnexpectedError};
-use quorate_state::{Denial, KeyRange, clients};
+use quorate_session::statement::{
+    self, Expectation, ExpectationOptions, Statement, UnexpectedError,
+};
+use quorate_state::{Denial, KeyRange, Policy, Protection, clients};
 
 fn value(key: &str, value: &str) -> Expectation {
     Expectation::Change { key: key.into(), value: Some(value.into()), consent: Vec::new() }
@@ -141,7 +148,7 @@ fn refusals_of_commands_and_of_other_services_are_refusals() {
 /// Its result begins with the count 1, which looks like the tag of a refusal.
 #[test]
 fn list_of_one_client_is_no_refusal() {
-    let list = execute_bytes(&clients::query(quorate_core::types::ClientId(1)));
+    let list = execute_bytes(&clients::query(ClientId(1)));
     let Statement::Executed(receipt) = &list else { panic!("a proof") };
     assert_eq!(receipt.result.first(), Some(&1));
     assert_eq!(list.require(&Expectation::Success), Ok(()));
@@ -184,4 +191,75 @@ fn proof_proves_only_the_keys_in_its_range() {
     // The key never existed, so nobody deleted it.
     assert_eq!(proof.require(&absence("a/0")), Err(UnexpectedError::NotReceipt));
     assert_eq!(proof.require(&Expectation::Refusal), Err(UnexpectedError::NotRefused));
+}
+
+/// The statement about a change request that writes "b". Of three parties, 0 and 1 have approved it.
+fn change_request(status: RequestStatus) -> Statement {
+    let parties = Name::sequence("party", 3);
+    let consent = |party: &Name| Consent { party: party.clone(), client: ClientId(0), seq: Seq(1) };
+    let request = ChangeRequest {
+        number: 1,
+        proposer: parties[0].clone(),
+        consents: parties[..2].iter().map(consent).collect(),
+        protection: Protection {
+            prefix: "b".into(),
+            policy: Policy::Consent { needed: 2, parties },
+            since: 1,
+        },
+        time: Timestamp(1),
+        first_key: "b".into(),
+        key_count: 1,
+        status,
+        withdrawn: List::default(),
+    };
+    let outcome = KvOutcome::Request(Box::new(request), vec![Edit::put(b"b", b"1")].into());
+    let operation = KvOperation::Consent(ConsentOperation::Approve(1));
+    with_result(&operation.to_bytes(), KvResult::Done { revision: 5, outcome }.to_bytes())
+}
+
+#[test]
+fn change_request_proves_only_an_executed_change_and_its_own_consents() {
+    use RequestStatus::{Executed, Open, Rejected, Stale, Superseded, Withdrawn};
+    for status in [Open, Executed(5), Withdrawn, Rejected, Stale, Superseded] {
+        for parties in 0..=3 {
+            let consent = Name::sequence("party", parties).0;
+            let expected =
+                Expectation::Change { key: "b".into(), value: Some("1".into()), consent };
+            let is_true = status == Executed(5) && parties <= 2;
+            let verdict = change_request(status).require(&expected);
+            assert_eq!(verdict.is_ok(), is_true, "{status:?}, {expected:?}");
+        }
+    }
+}
+
+/// An option that was ignored would let a receipt pass that the user did not want.
+#[test]
+fn each_combination_of_options_is_refused_or_has_its_own_meaning() {
+    let mut accepted = Vec::new();
+    for options in 0..1 << 6 {
+        let has = |option: u8| options & (1 << option) != 0;
+        accepted.extend(Expectation::try_from(ExpectationOptions {
+            key: has(0).then(|| "b".into()),
+            value: has(1).then(|| "1".into()),
+            consent: has(2).then(|| Name::sequence("party", 1).0),
+            is_absent: has(3),
+            is_proof: has(4),
+            is_refusal: has(5),
+        }));
+    }
+    let with_consent = |value: Option<&str>| {
+        let consent = Name::sequence("party", 1).0;
+        Expectation::Change { key: "b".into(), value: value.map(Blob::from), consent }
+    };
+    let meanings = [
+        Expectation::Success,
+        value("b", "1"),
+        with_consent(Some("1")),
+        absence("b"),
+        with_consent(None),
+        content("b", Some("1".into())),
+        content("b", None),
+        Expectation::Refusal,
+    ];
+    assert_eq!(accepted, meanings);
 }
