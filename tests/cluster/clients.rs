@@ -33,6 +33,41 @@ async fn client_writes_compares_lists_and_deletes() {
     assert_eq!(value(client.get(b"b").await.expect("read").found), None);
 }
 
+/// There are more callers than the session takes, so some wait in each queue of the client.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
+async fn each_caller_of_an_overloaded_client_gets_its_answer() {
+    const CALLERS: u64 = 12_000;
+    let mut cluster = Cluster::start(Parameters::default()).await;
+    let call_all = async |client: quorate_client::KeyValueClient| {
+        let mut callers = tokio::task::JoinSet::new();
+        for number in 0..CALLERS {
+            let (client, key) = (client.clone(), number.to_be_bytes());
+            callers.spawn(async move {
+                if number % 4 == 0 {
+                    client.get(&key).await.map(drop)
+                } else {
+                    client.put(&key, b"").await.map(drop)
+                }
+            });
+        }
+        within("all answers", callers.join_all()).await
+    };
+    let client = cluster.client(0).await;
+    let before = client.revision().await.expect("a revision");
+    assert!(call_all(client.clone()).await.iter().all(Result::is_ok));
+    let after = client.revision().await.expect("a revision");
+    assert_eq!(after - before, CALLERS / 4 * 3, "each write is executed once");
+
+    let impatient = cluster.client_with_short_timeout(0).await;
+    cluster.stop_replica(2).await;
+    cluster.stop_replica(3).await;
+    for answer in call_all(impatient).await {
+        let error = answer.expect_err("there is no quorum");
+        assert!(error.is_outage(), "{error}");
+    }
+}
+
 /// A caller drops the futures of its writes. They are executed or not, and other callers are still
 /// served.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

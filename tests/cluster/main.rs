@@ -50,6 +50,8 @@ mod operators;
 #[cfg(feature = "gateway")]
 mod outages;
 mod packaging;
+#[cfg(feature = "gateway")]
+mod random_gateway;
 mod receipts;
 mod recipes;
 #[cfg(feature = "gateway")]

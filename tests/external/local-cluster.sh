@@ -78,6 +78,12 @@ start_gateway() {
     await "the gateway serves" 30 grep -q "^Serving" "$directory/log-gateway"
 }
 
+# Writes a certificate and its key: their name, more options.
+certify() {
+    openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj "/CN=$1" \
+        -keyout "$directory/$1.key" -out "$directory/$1.crt" "${@:2}" 2>/dev/null
+}
+
 # Starts a real etcd as process 10: its client URL, and more arguments. Its peer port is BASE_PORT + 11.
 # Needs provide_etcd.
 start_etcd() {

@@ -78,12 +78,6 @@ stop_import() {
     return "$code"
 }
 
-# Writes a certificate and its key: their name, more options.
-certify() {
-    openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj "/CN=$1" \
-        -keyout "$directory/$1.key" -out "$directory/$1.crt" "${@:2}" 2>/dev/null
-}
-
 etcd_listens() { (: <>"/dev/tcp/127.0.0.1/$((base_port + 10))"); }
 
 start_tls_etcd() {

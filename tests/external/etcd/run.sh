@@ -2,9 +2,9 @@
 # Compares a gateway in front of a new cluster with a real etcd: etcdctl, random requests, and programs with
 # the clients for Go, Node.js and Python must have the same answers, errors and events.
 #
-# Then sends the gateway malformed and excessive requests, and tests the import with import.sh.
+# Then sends the gateway malformed and excessive requests, tries its TLS, and tests the import with import.sh.
 #
-# Usage: tests/external/etcd/run.sh [requests [seed]]
+# Usage: tests/external/etcd/run.sh [--without-import] [requests [seed]]
 #        tests/external/etcd/run.sh --install      only builds etcd, and installs the clients
 #
 # By environment: QUORATE (the program; built if not given), ETCD (another etcd), BASE_PORT (24100), KEYS (20000)
@@ -16,6 +16,11 @@
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
 
+with_import=true
+if [[ ${1:-} == --without-import ]]; then
+    with_import=false
+    shift
+fi
 requests=${1:-5000}
 seed=${2:-$RANDOM}
 directory=$(mktemp -d)
@@ -81,7 +86,28 @@ PYTHONPATH=$clients/py compare python python3 tests/external/etcd/clients/client
 
 python3 tests/external/etcd/clients/hostile.py "$gateway" "${pids[11]}" "${KEYS:-20000}"
 
-QUORATE=$QUORATE BASE_PORT=$((base_port + 30)) tests/external/etcd/import.sh
+# A gateway with TLS serves exactly the clients that have a certificate of its authority.
+for authority in ca other; do
+    certify "$authority"
+    certify "of-$authority" -CA "$directory/$authority.crt" -CAkey "$directory/$authority.key" \
+        -addext basicConstraints=CA:FALSE -addext subjectAltName=IP:127.0.0.1
+done
+secure="127.0.0.1:$((base_port + 13))"
+"$QUORATE" gateway --config "$directory/cluster/config/client-0.toml" --listen "$secure" --tls-client-ca "$directory/ca.crt" \
+    --tls-cert "$directory/of-ca.crt" --tls-key "$directory/of-ca.key" >"$directory/log-secure" 2>&1 &
+pids[13]=$!
+tls=(--cacert "$directory/ca.crt" --cert "$directory/of-ca.crt" --key "$directory/of-ca.key")
+await "the gateway serves with TLS" 30 etcdctl --endpoints "https://$secure" "${tls[@]}" put tls works
+health() { curl --fail --silent --noproxy '*' --output /dev/null "${@:2}" "$1://$secure/health"; }
+await "the gateway serves HTTP with TLS" 30 health https "${tls[@]}"
+! health https --cacert "$directory/ca.crt" || fail "a client without a certificate is served"
+! health https "${tls[@]/of-ca/of-other}" || fail "a client of another authority is served"
+! health http || fail "a client without TLS is served"
+say "TLS: only certified clients are served"
+
+if $with_import; then
+    QUORATE=$QUORATE BASE_PORT=$((base_port + 30)) tests/external/etcd/import.sh
+fi
 
 # test_cluster needs several etcd servers. The gateway does not offer the calls of the other skipped tests.
 if [[ -n ${RUST_CLIENT:-} ]]; then

@@ -21,9 +21,10 @@ import (
 
 // A server with its services.
 type server struct {
-	kv    pb.KVClient
-	lease pb.LeaseClient
-	watch pb.WatchClient
+	kv          pb.KVClient
+	lease       pb.LeaseClient
+	watch       pb.WatchClient
+	maintenance pb.MaintenanceClient
 }
 
 func connect(address string) server {
@@ -36,7 +37,12 @@ func connect(address string) server {
 		fail("cannot connect to %s: %v", address, err)
 	}
 	connection := client.ActiveConnection()
-	return server{pb.NewKVClient(connection), pb.NewLeaseClient(connection), pb.NewWatchClient(connection)}
+	return server{
+		kv:          pb.NewKVClient(connection),
+		lease:       pb.NewLeaseClient(connection),
+		watch:       pb.NewWatchClient(connection),
+		maintenance: pb.NewMaintenanceClient(connection),
+	}
 }
 
 func fail(format string, arguments ...interface{}) {
@@ -83,6 +89,8 @@ func main() {
 		case *pb.WatchCreateRequest:
 			i, ofEtcd, ofGateway := i, draw.watch(request, servers[0]), draw.watch(request, servers[1])
 			watches = append(watches, func() { compare(i, request, ofEtcd(), ofGateway()) })
+		case *conversation:
+			compare(i, request, draw.converse(request, servers[0]), draw.converse(request, servers[1]))
 		case *pb.CompactionRequest:
 			endWatches()
 			send(i, request)
@@ -245,7 +253,26 @@ func (g *generator) txn(depth int, free *[]string) *pb.TxnRequest {
 	return request
 }
 
+// Leases are rare among the other requests, and so would hardly ever have keys.
+func (g *generator) onLease() interface{} {
+	switch g.Intn(4) {
+	case 0:
+		return &pb.LeaseGrantRequest{ID: g.leaseID(), TTL: 80000}
+	case 1:
+		return &pb.LeaseTimeToLiveRequest{ID: g.leaseID(), Keys: g.Intn(2) == 0}
+	}
+	return &pb.PutRequest{Key: g.key(), Lease: g.leaseID()}
+}
+
 func (g *generator) request() interface{} {
+	switch kind := g.Intn(100); {
+	case kind < 20:
+		return g.flawed()
+	case kind < 30:
+		return g.onLease()
+	case kind < 33:
+		return g.conversation()
+	}
 	switch kind := g.Intn(100); {
 	case kind < 2:
 		return &pb.LeaseKeepAliveRequest{ID: g.leaseID()}
@@ -319,6 +346,8 @@ func (g *generator) send(request interface{}, to server) string {
 		answer, err = to.lease.LeaseLeases(within, request)
 	case *pb.LeaseKeepAliveRequest:
 		answer, err = keepAlive(within, request, to)
+	case *pb.AlarmRequest:
+		answer, err = to.maintenance.Alarm(within, request)
 	}
 	if err != nil {
 		return fmt.Sprintf("%v: %s", status.Code(err), status.Convert(err).Message())
