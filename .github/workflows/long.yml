@@ -13,7 +13,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [tests, go, applications, endurance, packages, torture, simulation, fuzzers, seeded-bugs, minimum-rust]
+        part: [tests, go, applications, endurance, packages, torture, simulation, fuzzers, mutants, seeded-bugs, minimum-rust]
     runs-on: ubuntu-24.04
     timeout-minutes: 300
     steps:
@@ -22,8 +22,11 @@ jobs:
           persist-credentials: false
       - uses: ./.github/micromamba
       - uses: actions/setup-go@v5
-        if: matrix.part == 'go' || matrix.part == 'applications' || matrix.part == 'endurance'
+        if: contains(fromJSON('["go", "applications", "endurance", "mutants"]'), matrix.part)
         with:
           go-version-file: tests/go/go.mod
           cache: false
       - run: sudo env "PATH=$PATH" "HOME=$HOME" .ci/long ${{ matrix.part }}
+      # Survivors do not fail the job, so the report goes where people will see it.
+      - run: (echo '```'; sudo cat target/mutants/report.txt; echo '```') >>"$GITHUB_STEP_SUMMARY"
+        if: matrix.part == 'mutants'

@@ -11,6 +11,7 @@ mod http;
 mod layers;
 mod links;
 mod long_tests;
+mod mutants;
 mod process;
 mod recovery;
 
@@ -32,6 +33,7 @@ enum Task {
     Soak(long_tests::Soak),
     Torture(long_tests::Torture),
     Fuzz(long_tests::Fuzz),
+    Mutants(mutants::Options),
     Compare(compare::Options),
     #[command(hide = true)]
     Trial(compare::Trial),
@@ -61,6 +63,7 @@ fn run(task: &Task) -> Result {
         Task::Soak(options) => long_tests::soak(options),
         Task::Torture(options) => long_tests::torture(options),
         Task::Fuzz(options) => long_tests::fuzz(options),
+        Task::Mutants(options) => mutants::run(options),
         Task::Compare(options) => compare::run(options),
         Task::Trial(trial) => trial.run(),
         Task::Recovery(options) => recovery::run(options),

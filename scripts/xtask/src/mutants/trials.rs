@@ -1,0 +1,173 @@
+//! The programs that may notice a mistake: runs of the simulator, and tests.
+
+use super::copy::{Executable, SourceCopy};
+use crate::Result;
+use crate::process::{CommandExt, supervised};
+use clap::ValueEnum;
+use std::collections::BTreeSet;
+use std::fs;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+/// A kind of trial. A mistake meets them in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+pub enum Judge {
+    /// Random runs and directed schedules
+    Simulator,
+    /// Unit and protocol tests
+    Tests,
+    /// Tests with real clusters
+    Clusters,
+    /// The comparison with etcd, and the Go tests
+    Etcd,
+}
+
+/// One process that passes or fails.
+pub struct Trial {
+    pub judge: Judge,
+    pub name: String,
+    program: PathBuf,
+    arguments: Vec<String>,
+    directory: PathBuf,
+}
+
+/// A trial that passes without a mistake.
+pub struct Surveyed {
+    pub trial: Trial,
+    pub duration: Duration,
+    /// The numbers of the mistakes that it reaches.
+    pub reached: BTreeSet<usize>,
+}
+
+/// Ignored tests that are too long to run for each mistake, or need an idle machine.
+const LEFT_OUT: [&str; 3] = ["changes::", "torture::", "attacks::writes_stay_fast"];
+
+/// A mistake may allocate without end.
+const MEMORY_LIMIT: u64 = 8 << 30;
+
+/// A simulated run takes about a third of a second. One that takes this long is in a loop.
+const SIMULATION_CPU_SECONDS: u64 = 60;
+
+/// How long a trial may take without a mistake.
+const SURVEY_TIMEOUT: Duration = Duration::from_secs(900);
+
+/// Every fourth run is a directed schedule.
+pub fn simulations(simulator: &Executable, seeds: Range<u64>) -> Vec<Trial> {
+    let trial = |seed: u64| {
+        let kind = if seed % 4 == 3 { "schedule" } else { "seed" };
+        Trial {
+            judge: Judge::Simulator,
+            name: format!("{kind} {seed}"),
+            program: simulator.path.clone(),
+            arguments: vec![format!("--{kind}={seed}")],
+            directory: simulator.package_directory.clone(),
+        }
+    };
+    seeds.map(trial).collect()
+}
+
+/// One trial for each test of a test program.
+pub fn tests(program: &Executable) -> Result<Vec<Trial>> {
+    // This program has no tests to list: it is a service that the cluster tests start.
+    if program.target == "bank_binary" {
+        return Ok(Vec::new());
+    }
+    let list = Command::new(&program.path).arg("--list").read()?;
+    let names = list.lines().filter_map(|line| line.strip_suffix(": test"));
+    let names = names.filter(|name| !LEFT_OUT.iter().any(|prefix| name.starts_with(prefix)));
+    let trial = |name: &str| Trial {
+        judge: if program.target == "cluster" { Judge::Clusters } else { Judge::Tests },
+        name: format!("{} {name}", program.target),
+        program: program.path.clone(),
+        arguments: ["--include-ignored", "--exact", name].map(String::from).into(),
+        directory: program.package_directory.clone(),
+    };
+    Ok(names.map(trial).collect())
+}
+
+/// The scripts that run etcd's clients against the gateway, as `.ci/run` does.
+pub fn etcd_scripts(copy: &SourceCopy) -> Vec<Trial> {
+    let trial = |script: &str, arguments: &str| Trial {
+        judge: Judge::Etcd,
+        name: script.into(),
+        program: copy.source().join(script),
+        arguments: arguments.split(' ').map(String::from).collect(),
+        directory: copy.source(),
+    };
+    vec![
+        trial("tests/external/etcd/run.sh", "--without-import 1000 77"),
+        trial("tests/go/run.sh", "--short"),
+    ]
+}
+
+/// Runs trials one after another. Several runners work at the same time.
+pub struct Runner<'a> {
+    pub copy: &'a SourceCopy,
+    /// Gives each runner its own ports.
+    pub number: usize,
+}
+
+impl Runner<'_> {
+    /// Runs a trial without a mistake, unless an earlier measurement did so with the same copy.
+    /// Returns its duration and what it reaches, or `None` if it fails.
+    pub fn survey(&self, trial: &Trial) -> Result<Option<(Duration, BTreeSet<usize>)>> {
+        let name = trial.name.replace(['/', ' '], "-");
+        let reached_file = self.copy.survey().join(format!("{name}.reached"));
+        let duration_file = self.copy.survey().join(format!("{name}.milliseconds"));
+        if !duration_file.exists() {
+            fs::create_dir_all(self.copy.survey())?;
+            fs::write(&reached_file, "")?;
+            let began = Instant::now();
+            let mut command = self.command(trial, SURVEY_TIMEOUT);
+            if !command.env("MISTAKES_REACHED", &reached_file).status()?.success() {
+                return Ok(None);
+            }
+            fs::write(&duration_file, began.elapsed().as_millis().to_string())?;
+        }
+        let duration = Duration::from_millis(fs::read_to_string(duration_file)?.parse()?);
+        Ok(Some((duration, read_numbers(&reached_file)?)))
+    }
+
+    /// Whether the trial fails with this mistake.
+    pub fn catches(&self, surveyed: &Surveyed, mistake: usize) -> Result<bool> {
+        let timeout = Duration::from_secs(30) + 4 * surveyed.duration;
+        let passes = |mistake: Option<usize>| -> Result<bool> {
+            let mut command = self.command(&surveyed.trial, timeout);
+            command.envs(mistake.map(|number| ("MISTAKE", number.to_string())));
+            Ok(command.status()?.success())
+        };
+        if passes(Some(mistake))? {
+            return Ok(false);
+        }
+        // Only the simulator is deterministic. A test may fail because the machine is busy, so it
+        // must pass without the mistake now, and then fail with it again.
+        Ok(surveyed.trial.judge == Judge::Simulator || (passes(None)? && !passes(Some(mistake))?))
+    }
+
+    fn command(&self, trial: &Trial, timeout: Duration) -> Command {
+        let mut command = supervised("prlimit");
+        command.words(&format!("--data={MEMORY_LIMIT} --core=0"));
+        if trial.judge == Judge::Simulator {
+            // Real clusters need a core as soon as they stop waiting, so simulations yield to them.
+            // Then only their CPU time can be limited.
+            command.words(&format!("--cpu={SIMULATION_CPU_SECONDS} nice -n 19"));
+        } else {
+            command.words(&format!("timeout --kill-after=5 {}", timeout.as_secs()));
+        }
+        command.arg(&trial.program).args(&trial.arguments).current_dir(&trial.directory);
+        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+        command.env("CARGO_MANIFEST_DIR", &trial.directory);
+        command.env("CARGO_TARGET_DIR", self.copy.target());
+        command.env("QUORATE", self.copy.target().join("debug/quorate"));
+        command.env("ETCD_CLIENTS", self.copy.directory.join("etcd-clients"));
+        command.env("BASE_PORT", (24_100 + 50 * self.number).to_string());
+        command
+    }
+}
+
+fn read_numbers(file: &Path) -> Result<BTreeSet<usize>> {
+    let text = fs::read_to_string(file)?;
+    Ok(text.lines().map(str::parse).collect::<std::result::Result<_, _>>()?)
+}
