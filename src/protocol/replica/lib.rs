@@ -381,11 +381,6 @@ impl Replica {
             wanted: self.fetches.len(),
             checkpoints: self.checkpoints.held(),
             unsaved_states: self.checkpoints.unsaved().count(),
-            unsaved_above_window: self
-                .checkpoints
-                .unsaved()
-                .filter(|seq| *seq > self.window_end())
-                .count(),
             evidence: self.evidence().len(),
             queries: self.reads.held(),
         }
@@ -440,9 +435,9 @@ impl Replica {
     }
 }
 
-/// The number of items that a replica holds in memory, by kind.
+/// The number of items that a replica holds in memory, for metrics and tests.
 ///
-/// Each has a limit that follows from the genesis (LI-1).
+/// Each has a limit that follows from the genesis (LI-1). So has every other field: see the audits.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct MemoryUsage {
     /// Slots of the current view; at most the window.
@@ -466,8 +461,6 @@ pub struct MemoryUsage {
     pub checkpoints: usize,
     /// States that wait for the disk; at most one for each checkpoint of the window, and a fetched one.
     pub unsaved_states: usize,
-    /// Those of them that are above the window. Only a fetched state can be, so there is at most one (SY-4).
-    pub unsaved_above_window: usize,
     /// Evidence against faulty replicas.
     pub evidence: usize,
     /// Waiting reads; limited for each client and in total.
