@@ -112,6 +112,8 @@ impl Bundler {
         let first = self.writes.pop_front()?;
         self.operations -= first.count();
         self.bytes -= first.bytes();
+        // A count that drifts would close the queue for good, but only after a long time.
+        debug_assert!(!self.writes.is_empty() || (self.operations == 0 && self.bytes == 0));
         Some(first)
     }
 

@@ -420,6 +420,7 @@ mod audit {
     impl Audited for Storage {
         fn audit(&self, audit: &mut Audit) {
             self.state_writer.audit(audit);
+            self.archive.audit(audit);
         }
     }
 }

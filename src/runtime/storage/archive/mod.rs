@@ -197,3 +197,24 @@ impl ArchiveReader {
         }
     }
 }
+
+#[cfg(feature = "testing")]
+mod audit {
+    use super::*;
+    use quorate_core::audit::{Audit, Audited};
+    use quorate_core::fields;
+
+    impl Audited for Archive {
+        fn audit(&self, audit: &mut Audit) {
+            let state = self.shared.state.lock();
+            // There is one entry in `segments` for each file, so the size of the archive limits them.
+            fields!(audit, &*state => State {
+                counted: queue, queued_bytes;
+                single: segments;
+                fixed: dropped, is_due, is_closed, queued, written;
+            });
+            let bytes = queue.iter().map(wire::size).sum();
+            audit.recounted("the archive's queued bytes", *queued_bytes, bytes);
+        }
+    }
+}
