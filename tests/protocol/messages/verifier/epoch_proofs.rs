@@ -105,3 +105,23 @@ fn rejects_certificate_of_another_state_at_the_proven_end() {
     assert!(verifier.signed(other.clone()).is_ok());
     assert!(verifier.evidence(Evidence::Checkpoint(one, other)).is_ok());
 }
+
+/// EP-9: removed replicas may have kept their keys.
+#[test]
+fn rejects_each_kind_of_vote_after_the_proven_end() {
+    let cluster = Cluster::of(4);
+    let (_, proof) = cluster.next_epoch(40);
+    let genesis = cluster.genesis.with_epoch_proofs(vec![proof], cluster.signatures.clone());
+    let verifier = Verifier::new(genesis.expect("a valid proof"), cluster.signatures.clone());
+    let any = digest("any");
+    let after_end = Some(Reject::ContradictsClusterFile);
+    for (seq, expected) in [(40, None), (44, after_end)] {
+        let verdicts = [
+            verifier.signed(cluster.prepare(1, 0, seq, any)).err(),
+            verifier.signed(cluster.commit(1, 0, seq, any)).err(),
+            verifier.signed(cluster.checkpoint(1, seq, any)).err(),
+            verifier.signed(cluster.receipt(1, seq, any)).err(),
+        ];
+        assert_eq!(verdicts, [expected; 4], "number {seq}");
+    }
+}
