@@ -143,7 +143,8 @@ impl Checker {
             },
             // Replicas report the same about numbers that the process has acknowledged itself.
             ToClient::Refused(epoch, number, Refusal::Expired) => {
-                if *epoch == known && *number > inbox.acknowledged {
+                let is_open = *number > inbox.acknowledged;
+                if *epoch == known && is_open {
                     count(Content::Expired);
                 }
             }
