@@ -298,6 +298,20 @@ impl Writer {
     }
 }
 
+#[cfg(feature = "testing")]
+impl Audited for StateWriter {
+    fn audit(&self, audit: &mut Audit) {
+        let state = self.queue.state.lock();
+        state.backlog.audit(audit);
+        if let Worker::Caller(writer) = &self.worker
+            && !writer.is_full
+            && !state.is_closed
+        {
+            writer.states.audit(audit);
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -370,20 +384,6 @@ mod tests {
                     interrupt(&queue);
                 }
             });
-        }
-    }
-}
-
-#[cfg(feature = "testing")]
-impl Audited for StateWriter {
-    fn audit(&self, audit: &mut Audit) {
-        let state = self.queue.state.lock();
-        state.backlog.audit(audit);
-        if let Worker::Caller(writer) = &self.worker
-            && !writer.is_full
-            && !state.is_closed
-        {
-            writer.states.audit(audit);
         }
     }
 }

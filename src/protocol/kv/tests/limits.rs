@@ -49,7 +49,7 @@ proptest! {
         model.follow(&[], &clients, 0);
         model.room = Room {
             data_bytes: limits.data_bytes,
-            party_bytes: limits.data_bytes * u64::from(limits.party_percent) / 100,
+            party_bytes: limits.data_bytes * limits.party_percent / 100,
             leases: limits.leases,
         };
 
