@@ -637,16 +637,16 @@ fn new_view_is_recorded_before_votes_in_it() {
 /// VC-11: this replica is behind the new-view's checkpoint, so it has no slots for the numbers up to it.
 #[test]
 fn primary_may_propose_only_above_the_checkpoint_of_its_new_view() {
-    for seq in 1..=5 {
+    for seq in [1, 8, 9] {
         let mut solo = Solo::new(3);
-        let stable = solo.certified(4, Digest::of(b"state"));
+        let stable = solo.certified(8, Digest::of(b"state"));
         let view_changes = [0, 1, 2]
             .map(|by| solo.view_change_with(ReplicaId(by), 1, Some(stable.clone()), Vec::new()));
         let new_view = solo.new_view(1, view_changes.into());
         solo.peer(1, PeerMessage::NewView(new_view));
         let batch = solo.batch(1);
         let is_refused = solo.propose(1, seq, &batch).reject() == Some(Reject::NotChosen);
-        assert_eq!(is_refused, seq <= 4, "number {seq}");
+        assert_eq!(is_refused, seq <= 8, "number {seq}");
     }
 }
 
