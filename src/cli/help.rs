@@ -28,7 +28,8 @@ fn groups(root: &Command) -> impl Iterator<Item = (&'static str, Vec<&Command>)>
 
 /// Gives the top-level command its help. clap has headings only for options.
 pub fn complete(root: Command) -> Command {
-    let (header, literal) = (root.get_styles().get_header(), root.get_styles().get_literal());
+    let header = root.get_styles().get_header();
+    let literal = root.get_styles().get_literal();
     let mut template = String::from("{about}\n\n{usage-heading} {usage}\n");
     for (title, commands) in groups(&root) {
         template += &format!("\n{header}{title}:{header:#}\n");

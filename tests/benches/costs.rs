@@ -87,7 +87,8 @@ impl Bench {
 
     /// Returns the cost of a message, and the peak bytes that one round allocates besides the frame.
     fn measure(&mut self, kind: &Kind) -> (Cost, u64) {
-        let (mut costs, mut peak_bytes) = (Vec::with_capacity(ROUNDS), 0);
+        let mut costs = Vec::with_capacity(ROUNDS);
+        let mut peak_bytes = 0;
         for _ in 0..ROUNDS {
             settle_allocator();
             let allocated = allocation_counter::measure(|| costs.push(self.cost(kind)));
@@ -221,8 +222,10 @@ fn fetches_of_large_batches(world: &mut World) -> Vec<Kind> {
         let committed = world.committed(0, first + offset, batch.digest(), &[0, 2, 3]);
         world.inject(ReplicaId(3), ReplicaId(1), PeerMessage::Decided(committed, Some(batch)));
     }
-    let (seq, batch) = (first + 10, batch(world, 5));
-    let (digest, proposal) = (batch.digest(), world.pre_prepare(0, seq, batch.digest()));
+    let seq = first + 10;
+    let batch = batch(world, 5);
+    let digest = batch.digest();
+    let proposal = world.pre_prepare(0, seq, batch.digest());
     world.inject(ReplicaId(0), ReplicaId(1), PeerMessage::Propose(proposal, Some(batch)));
     let fetch = |name, fetch| Kind::peer(name, &PeerMessage::Fetch(fetch));
     vec![

@@ -63,7 +63,8 @@ fn save(
     seq: u64,
     tree: &Tree,
 ) {
-    let (digest, tree) = (tree.digest(), tree.clone());
+    let digest = tree.digest();
+    let tree = tree.clone();
     let began = Instant::now();
     storage.save(Save { seq: Seq(seq), digest, tree, is_fetched: false });
     assert_eq!(reports.recv().expect("it is saved"), (Seq(seq), digest));

@@ -95,7 +95,8 @@ fn checkpoints(criterion: &mut Criterion, name: &str, tree: &mut Tree, keys: u64
 }
 
 fn puts(criterion: &mut Criterion, tree: &Tree) {
-    let (mut tree, mut number) = (tree.clone(), 0);
+    let mut tree = tree.clone();
+    let mut number = 0;
     // The snapshot shares the old nodes, so they are copied.
     criterion.bench_function("put, beside a snapshot", |bencher| {
         bencher.iter_batched(
@@ -166,7 +167,8 @@ fn transfers(tree: &Tree) {
     let part = tree.part(&Path::root(), 256 << 10).expect("the root is there");
     println!("the first part: {} bytes in {:?}", part.encoded_bytes(), start.elapsed());
     for changed in [1, 100, 10_000, MANY] {
-        let (mut base, mut target) = (tree.clone(), tree.clone());
+        let mut base = tree.clone();
+        let mut target = tree.clone();
         match changed {
             MANY => base = Tree::new(),
             count => change(&mut target, MANY, count, 1 << 40),

@@ -150,7 +150,8 @@ impl Candidate {
 
     fn neighbour_keys(&self) -> impl Iterator<Item = Vec<u8>> {
         (0..self.paths).map(|path| self.prefix(path)).flat_map(|prefix| {
-            let (length, others) = (prefix.len(), 1..=self.neighbours as u8);
+            let length = prefix.len();
+            let others = 1..=self.neighbours as u8;
             let bytes = others.flat_map(|nibble| [nibble, nibble << 4]);
             let places = bytes.flat_map(move |byte| (4..length).map(move |at| (at, byte)));
             places.map(move |(at, byte)| [&prefix[..at], &[byte]].concat())
@@ -166,7 +167,8 @@ impl Candidate {
         self.neighbour_keys().for_each(|key| _ = store.run(&KvOperation::put(&key, b"")));
         let lease = Some(if self.kind == Kind::RevokeLease { LEASE } else { LeaseId::NONE });
         for number in 0..self.keys {
-            let (key, value) = (self.key(number).into(), Some(vec![7; self.value_bytes].into()));
+            let key = self.key(number).into();
+            let value = Some(vec![7; self.value_bytes].into());
             store.run(&KvOperation::Do(Action::Put(Put {
                 key,
                 value,
@@ -200,7 +202,9 @@ impl Candidate {
         let all = Range::of(keys.clone());
         let read = |range| KvOperation::Do(Action::Range(range));
         let txn = |compares: Vec<Compare>, then: Vec<Action>, otherwise: Vec<Action>| {
-            let (compares, then, otherwise) = (compares.into(), then.into(), otherwise.into());
+            let compares = compares.into();
+            let then = then.into();
+            let otherwise = otherwise.into();
             KvOperation::Txn(vec![Block { compares, then, otherwise }].into())
         };
         let some_keys = || (0..self.keys.min(127)).map(|index| self.key(127 * number + index));
@@ -266,7 +270,8 @@ impl Candidate {
     }
 
     fn measure_on(self, before: &Store) -> Measured {
-        let (mut store, latest) = (before.clone(), before.summary().revision);
+        let mut store = before.clone();
+        let latest = before.summary().revision;
         let mut measured = Measured {
             candidate: self,
             operations: 0,
@@ -285,7 +290,8 @@ impl Candidate {
             let work = Work(operations.iter().map(|operation| store.apply(operation).0).sum());
             let time = cpu_time() - began;
             measured.operations += group;
-            (measured.work, measured.time) = (measured.work.plus(work), measured.time + time);
+            measured.work = measured.work.plus(work);
+            measured.time = measured.time + time;
             measured.longest = measured.longest.max(time / group as u32);
             group = if work.0 / (group as u64) < MEASURED_WORK.0 / 64 { 32 } else { 1 };
         }
@@ -353,8 +359,8 @@ impl Measured {
     fn print(&self, plain: &Measured) {
         let Measured { candidate, operations, work, time, longest } = self;
         let ratio = self.nanoseconds_per_unit() / plain.nanoseconds_per_unit();
-        let (work, time) =
-            (Duration::from_nanos(work.0 / *operations as u64), *time / *operations as u32);
+        let work = Duration::from_nanos(work.0 / *operations as u64);
+        let time = *time / *operations as u32;
         println!("{ratio:5.1} {work:>9.1?} {time:>9.1?} {longest:>9.1?}  {candidate:?}");
     }
 }
@@ -369,7 +375,9 @@ fn main() {
     let plain = PLAIN_PUT.measure();
     let mut worst: Vec<Measured> = first_candidates().into_iter().map(Candidate::measure).collect();
     let mut slowest = *worst.iter().max_by_key(|measured| measured.longest).expect("candidates");
-    let (mut random, began, mut tried) = (Random::new(1), Instant::now(), worst.len());
+    let mut random = Random::new(1);
+    let began = Instant::now();
+    let mut tried = worst.len();
     while began.elapsed().as_secs() < seconds {
         let place = tried % worst.len();
         let measured = worst[place].candidate.mutated(&mut random).measure();

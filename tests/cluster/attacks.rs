@@ -391,7 +391,9 @@ async fn require_speed<A: Future<Output = ()> + Send + 'static>(
     attack: impl Fn(Arc<AtomicU32>) -> A,
 ) {
     write(client).await;
-    let (mut slowdowns, mut lost_views, mut repeats) = (Vec::new(), 0, 0);
+    let mut slowdowns = Vec::new();
+    let mut lost_views = 0;
+    let mut repeats = 0;
     while slowdowns.len() < ROUNDS {
         let first = status_of(processes, VICTIM).await.view;
         let (calm, calm_work) = measure(client, processes).await;
@@ -461,7 +463,8 @@ impl Attack {
         loop {
             pace.tick().await;
             let Ok(connection) = self.from.dial(to).await else { continue };
-            let (mut reader, mut writer) = (connection.reader, connection.writer);
+            let mut reader = connection.reader;
+            let mut writer = connection.writer;
             let writing = async {
                 writer.write(&self.first).await?;
                 for frame in self.frames.iter().cycle() {
@@ -538,7 +541,8 @@ fn signer(cluster: &Cluster, replica: u16) -> SecretKey {
 /// the pre-prepare and of the prepares of replicas 1 and 2.
 pub fn view_change(cluster: &Cluster, certificates: u64, signers: [u16; 3]) -> Signed<ViewChange> {
     let config = cluster.config(usize::from(FAULTY));
-    let (name, committee) = (config.directory.cluster(), config.directory.genesis().committee());
+    let name = config.directory.cluster();
+    let committee = config.directory.genesis().committee();
     let keys = signers.map(|id| signer(cluster, id));
     let prepared = (1..=certificates).map(|seq| {
         let (view, seq, digest) = (View(0), Seq(seq), Digest::of(&seq.to_le_bytes()));

@@ -30,15 +30,19 @@ struct Auditor {
 
 impl Auditor {
     fn of(cluster: &world::Cluster) -> Auditor {
-        let (genesis, files) = (&cluster.genesis, Cluster::create_files_for_clients(4));
+        let genesis = &cluster.genesis;
+        let files = Cluster::create_files_for_clients(4);
         let mut file = ClusterFile::load(&files.layout.cluster).expect("a valid file");
         file.name = String::from_utf8_lossy(&genesis.name).into_owned();
-        (file.parameters, file.admins) = (genesis.parameters, genesis.admins.clone());
+        file.parameters = genesis.parameters;
+        file.admins = genesis.admins.clone();
         for (id, replica) in file.replicas.iter_mut().enumerate() {
-            (replica.key, replica.tls_key) = (genesis.replicas[id], genesis.identities[id]);
+            replica.key = genesis.replicas[id];
+            replica.tls_key = genesis.identities[id];
         }
         for (id, client) in file.clients.iter_mut().enumerate() {
-            (client.key, client.tls_key) = (genesis.clients[id], genesis.client_identities[id]);
+            client.key = genesis.clients[id];
+            client.tls_key = genesis.client_identities[id];
         }
         assert_eq!(file.genesis(), ***genesis);
         let directory = tempfile::tempdir().expect("a directory");
@@ -140,7 +144,8 @@ fn show_finds_every_change_of_a_key_and_nothing_else() {
     let cluster = recorder.solo.cluster.clone();
     let lease = |operation| KvOperation::Lease(operation).to_bytes();
     let leased = |lease| {
-        let (key, value) = ("k".into(), Some("leased".into()));
+        let key = "k".into();
+        let value = Some("leased".into());
         KvOperation::Do(Action::Put(Put { key, value, lease, returns_previous: false })).to_bytes()
     };
     let first = cluster.request(1, 1, 0, &[&put("k", "\x1b[2J\nkind: gap"), &put("k2", "")]);
@@ -264,7 +269,8 @@ fn empty_or_short_ledger_does_not_show_that_nothing_happened() {
 fn forged_ledger_fails_before_its_operations_are_shown() {
     let mut recorder = Recorder::default();
     recorder.fill(9);
-    let (cluster, auditor) = (&recorder.solo.cluster, Auditor::of(&recorder.solo));
+    let cluster = &recorder.solo.cluster;
+    let auditor = Auditor::of(&recorder.solo);
     let forge = |name: &str, message: &str, edit: &dyn Fn(&mut Vec<LedgerRecord>)| {
         let mut records = recorder.records.clone();
         edit(&mut records);
@@ -552,7 +558,8 @@ fn matching_state_does_not_vouch_for_the_batches_before_a_gap() {
 fn invalid_batch_does_not_shield_its_signers() {
     let mut recorder = Recorder::default();
     recorder.fill(8);
-    let (cluster, auditor) = (&recorder.solo.cluster, Auditor::of(&recorder.solo));
+    let cluster = &recorder.solo.cluster;
+    let auditor = Auditor::of(&recorder.solo);
     auditor.store("ours", &recorder.records);
     let mut request = cluster.write(0, 4);
     request.body.operations = vec![put("k0", "invented").into()].into();
@@ -577,7 +584,8 @@ fn signed_state_that_breaks_the_service_is_an_error() {
     recorder.fill(9);
     let auditor = Auditor::of(&recorder.solo);
     // The store's summary says that it has compacted, and the key of its oldest change lacks a revision.
-    let (data, mut tree) = (0x02, recorder.solo.disk.states[&Seq(8)].clone());
+    let data = 0x02;
+    let mut tree = recorder.solo.disk.states[&Seq(8)].clone();
     let mut summary = tree.get(&[data, 0x00]).expect("a summary").value.to_vec();
     summary[8] = 1;
     tree.put(&[data, 0x00], summary.into(), Seq(8));
@@ -598,8 +606,8 @@ fn client_filter_shows_what_others_did_to_the_client() {
     let mut recorder = Recorder::default();
     let from =
         recorder.solo.replica().state().client(ClientId(3)).expect("a client").rights.clone();
-    let (name, to) =
-        ("client-3".parse().expect("a name"), Rights { max_rate: Some(1), ..from.clone() });
+    let name = "client-3".parse().expect("a name");
+    let to = Rights { max_rate: Some(1), ..from.clone() };
     let vote = approved(&recorder, 1, ClientChange::SetRights { name, from: from.clone(), to });
     send(&mut recorder, 0, &vote);
     let dune = AdminRequest::new("dune".parse().expect("a name"), &client_key(98));

@@ -34,7 +34,8 @@ fn main() -> ExitCode {
 
 fn creates_and_serves_a_cluster() -> Result<(), Box<dyn Error>> {
     let directory = tempfile::tempdir()?;
-    let (bank, ledger) = (directory.path().join("bank"), directory.path().join("ledger"));
+    let bank = directory.path().join("bank");
+    let ledger = directory.path().join("ledger");
     std::os::unix::fs::symlink(env::current_exe()?, &bank)?;
 
     let init = Command::new(&bank).args(["init", "--dir"]).arg(&ledger).output()?;

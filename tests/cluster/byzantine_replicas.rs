@@ -38,7 +38,8 @@ fn status(processes: &Processes, id: u16) -> Option<Status> {
 async fn write_and_read(client: &KeyValueClient, phase: &str) {
     let mut tasks = tokio::task::JoinSet::new();
     for number in 0..10 {
-        let (client, key) = (client.clone(), format!("{phase} {number}"));
+        let client = client.clone();
+        let key = format!("{phase} {number}");
         tasks.spawn(async move {
             client.put(key.as_bytes(), key.as_bytes()).await.expect("written");
             let found = client.get(key.as_bytes()).await.expect("read").found;

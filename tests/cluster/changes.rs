@@ -111,7 +111,8 @@ impl Run {
         expect_exit(&cluster.layout, 0, &format!("{fill} --keys {keys}"));
         let runtime = Runtime::new().expect("threads");
         let client = runtime.block_on(cluster.client(1));
-        let (load, mut tasks) = (Arc::new(Load::new()), JoinSet::new());
+        let load = Arc::new(Load::new());
+        let mut tasks = JoinSet::new();
         for seed in 0..TASKS {
             let task = Arc::clone(&load).run_client(client.clone(), Random::new(seed));
             tasks.spawn_on(task, runtime.handle());

@@ -42,7 +42,8 @@ async fn each_caller_of_an_overloaded_client_gets_its_answer() {
     let call_all = async |client: quorate_client::KeyValueClient| {
         let mut callers = tokio::task::JoinSet::new();
         for number in 0..CALLERS {
-            let (client, key) = (client.clone(), number.to_be_bytes());
+            let client = client.clone();
+            let key = number.to_be_bytes();
             callers.spawn(async move {
                 if number % 4 == 0 {
                     client.get(&key).await.map(drop)
@@ -138,7 +139,8 @@ async fn bundled_operations_get_their_own_results() {
         let client = client.clone();
         let mut tasks = tokio::task::JoinSet::new();
         for index in 0..OPERATIONS {
-            let (client, key) = (client.clone(), format!("key-{index}"));
+            let client = client.clone();
+            let key = format!("key-{index}");
             tasks.spawn(async move {
                 if ordered {
                     let got = client.get_as(key.as_bytes(), ReadMode::Ordered).await.expect("read");

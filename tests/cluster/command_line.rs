@@ -267,7 +267,8 @@ fn leader_resigns_on_signal_and_commands_end_with_their_lease() {
         let mut command = quorate();
         command.args(arguments).args(["--timeout", "5m", "--config"]);
         command.arg(&cluster.layout.clients[1]).args(rest).stdout(Stdio::piped());
-        let (mut child, mut line) = (command.spawn().expect("the binary starts"), String::new());
+        let mut child = command.spawn().expect("the binary starts");
+        let mut line = String::new();
         BufReader::new(child.stdout.as_mut().expect("a pipe")).read_line(&mut line).expect("text");
         (child, line)
     };
@@ -351,7 +352,8 @@ fn dead_machine_is_replaced_in_three_commands() {
     let path = |path: &std::path::Path| path.display().to_string();
     let new = path(&cluster.layout.directory.join("new"));
     let (port, admin_port) = quorate_config::ports::free(1)[0];
-    let (address, admin_port) = (format!("127.0.0.1:{port}"), admin_port.to_string());
+    let address = format!("127.0.0.1:{port}");
+    let admin_port = admin_port.to_string();
     let files = "--dir new --cluster config/cluster.toml";
     let request = processes.request(&format!(
         "member new {files} --id 4 --address {address} --admin-port {admin_port}"
@@ -410,7 +412,8 @@ fn change_needs_both_of_two_administrators() {
     let in_epoch = |epoch: u64| {
         until_found("the next epoch", || Some(show()).filter(|shown| shown["epoch"] == epoch))
     };
-    let (first, second) = ("--admin-key keys/admin-0.key", "--admin-key second/keys/admin.key");
+    let first = "--admin-key keys/admin-0.key";
+    let second = "--admin-key second/keys/admin.key";
     let request = processes.request("admin new admin-1 --dir second");
     let unconfirmed = processes.expect(2, &format!("admin add admin-1.admin {first}"));
     assert!(unconfirmed.contains("nothing was signed"));

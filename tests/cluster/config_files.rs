@@ -283,7 +283,8 @@ fn commented_settings_are_valid_and_show_the_defaults() {
         let text: Vec<&str> = lines.collect();
         fs::write(path, text.join("\n")).expect("our own file");
     };
-    let (replica, client) = (&layout.replicas[0], &layout.clients[0]);
+    let replica = &layout.replicas[0];
+    let client = &layout.clients[0];
     uncomment(replica);
     uncomment(client);
     let config = ReplicaConfig::load(replica).expect("all entries are known");
@@ -440,7 +441,9 @@ fn keys_that_differ_from_the_cluster_file_are_refused() {
     let layout = init(&options(directory.path())).expect("a new cluster");
     let keys = layout.directory.join("keys");
     let swap = |first: &str, second: &str| {
-        let (first, second, aside) = (keys.join(first), keys.join(second), keys.join("aside"));
+        let first = keys.join(first);
+        let second = keys.join(second);
+        let aside = keys.join("aside");
         fs::rename(&first, &aside).expect("our own file");
         fs::rename(&second, &first).expect("our own file");
         fs::rename(&aside, &second).expect("our own file");

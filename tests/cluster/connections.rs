@@ -158,7 +158,8 @@ async fn client_cannot_send_messages_of_replicas() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn newest_connection_of_a_process_replaces_only_its_own() {
     let cluster = Cluster::start(Parameters::default()).await;
-    let (process, sibling) = (cluster.client_endpoint(0), cluster.client_endpoint(0));
+    let process = cluster.client_endpoint(0);
+    let sibling = cluster.client_endpoint(0);
     let ask = async |connection: &mut Connection| {
         let query = [bytes(&ClientMessage::Session(Nonce(1)))];
         connection.writer.write(&query).await.expect("an open connection");

@@ -131,7 +131,8 @@ fn refuses_other_users_hosts_and_sites() {
 
 #[test]
 fn shows_a_cluster_with_a_liar() {
-    let (ports, parameters) = (Ports::Given(ports::free(4)), frequent_checkpoints());
+    let ports = Ports::Given(ports::free(4));
+    let parameters = frequent_checkpoints();
     let options = InitOptions { ports, parameters, admins: 2, ..InitOptions::default() };
     let cluster = Cluster::create_files_with(options);
     let mut processes = replica_processes(&cluster);

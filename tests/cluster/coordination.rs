@@ -23,7 +23,8 @@ use tokio::task::JoinSet;
 #[ignore = "slow: CI runs it in a release build"]
 async fn watch_returns_each_change_once_and_in_order() {
     let mut cluster = Cluster::start(frequent_checkpoints()).await;
-    let (writer, reader) = (cluster.client(0).await, cluster.client(1).await);
+    let writer = cluster.client(0).await;
+    let reader = cluster.client(1).await;
     let mut changes = reader.watch(KeyRange::prefix(b"a/")).await.expect("a revision");
     let first = changes.revision();
     let writes = async {
@@ -66,7 +67,8 @@ async fn watch_returns_each_change_once_and_in_order() {
 async fn long_range_is_read_at_one_revision() {
     let cluster = Cluster::start(frequent_checkpoints()).await;
     let client = cluster.client(0).await;
-    let (keys, old) = ([&b"a/1"[..], b"a/2", b"a/3"], vec![b'x'; 600_000]);
+    let keys = [&b"a/1"[..], b"a/2", b"a/3"];
+    let old = vec![b'x'; 600_000];
     for key in keys {
         client.put(key, &old).await.expect("written");
     }
@@ -87,7 +89,8 @@ async fn long_range_is_read_at_one_revision() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn keys_of_lease_live_as_long_as_their_client() {
     let cluster = Cluster::start(frequent_checkpoints()).await;
-    let (owner, other) = (cluster.client(0).await, cluster.client(1).await);
+    let owner = cluster.client(0).await;
+    let other = cluster.client(1).await;
     // A slow machine may renew too late. Then the test tries a longer lease.
     let mut ttl = Duration::from_secs(2);
     let lease = loop {
@@ -113,7 +116,8 @@ async fn keys_of_lease_live_as_long_as_their_client() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lease_time_counts_from_the_request() {
     let mut cluster = Cluster::create_files(frequent_checkpoints());
-    let (client, ttl) = (cluster.client(0).await, Duration::from_secs(2));
+    let client = cluster.client(0).await;
+    let ttl = Duration::from_secs(2);
     let mut grant = std::pin::pin!(client.grant(ttl));
     // The first wait makes the request, so the second one lies entirely after it.
     for time in [Duration::ZERO, ttl] {
@@ -128,7 +132,8 @@ async fn lease_time_counts_from_the_request() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn waiter_with_deleted_key_does_not_get_the_lock() {
     let cluster = Cluster::start(frequent_checkpoints()).await;
-    let (holder, waiter) = (cluster.client(0).await, cluster.client(1).await);
+    let holder = cluster.client(0).await;
+    let waiter = cluster.client(1).await;
     let lock = holder.lock(b"a", b"", TEST_TIMEOUT).await.expect("the lock");
     let mut queue = holder.watch_after(KeyRange::prefix(b"a/"), lock.token());
     let release = async {
@@ -159,9 +164,11 @@ async fn holder_with_deleted_key_has_lost_the_lock() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lock_has_one_holder_at_a_time() {
     let cluster = Cluster::start(frequent_checkpoints()).await;
-    let (holders, last) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
+    let holders = Arc::new(AtomicU64::new(0));
+    let last = Arc::new(AtomicU64::new(0));
     let work = |client: KeyValueClient| {
-        let (holders, last) = (Arc::clone(&holders), Arc::clone(&last));
+        let holders = Arc::clone(&holders);
+        let last = Arc::clone(&last);
         tokio::spawn(async move {
             for _ in 0..5 {
                 let lock = client.lock(b"leader", b"x", TEST_TIMEOUT).await;
@@ -202,7 +209,8 @@ async fn lying_replica_forges_no_change_and_no_lock() {
     (0..4).for_each(|id| processes.start(id).expect("the replica starts"));
 
     // Replicas limit the CPU time of each client. Watches must not use up that of the locks.
-    let (mut watches, mut contenders) = (JoinSet::new(), JoinSet::new());
+    let mut watches = JoinSet::new();
+    let mut contenders = JoinSet::new();
     for id in 3..3 + readers {
         let reader = cluster.client(id).await;
         for key in (0..10).cycle().take(watches_each) {
@@ -264,7 +272,8 @@ async fn contend(
     ttl: Duration,
     is_over: Arc<AtomicBool>,
 ) -> u64 {
-    let (is_held, token) = (AtomicBool::new(false), AtomicU64::new(0));
+    let is_held = AtomicBool::new(false);
+    let token = AtomicU64::new(0);
     let take_turns = async |client: KeyValueClient| {
         let mut turns = 0;
         while turns < 2 || !is_over.load(Ordering::SeqCst) {
@@ -285,7 +294,8 @@ async fn contend(
 
 /// Kills the primary every ten seconds, and checks the memory of the largest replica.
 async fn kill_primaries(processes: &mut Processes, time: Duration) {
-    let (begin, mut memory) = (Instant::now(), Vec::new());
+    let begin = Instant::now();
+    let mut memory = Vec::new();
     let mut rounds = tokio::time::interval(Duration::from_secs(10));
     rounds.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     rounds.tick().await;
@@ -311,7 +321,8 @@ async fn kill_primaries(processes: &mut Processes, time: Duration) {
         processes.start(primary).expect("the replica starts");
     }
     println!("{} kills; KiB of the largest replica before each: {memory:?}", memory.len());
-    let (early, late) = (memory[memory.len() / 4], memory[memory.len() - 1]);
+    let early = memory[memory.len() / 4];
+    let late = memory[memory.len() - 1];
     assert!(late < early * 3 / 2, "memory grew from {early} to {late} KiB");
 }
 

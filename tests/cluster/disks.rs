@@ -89,7 +89,8 @@ async fn node_refuses_damaged_or_missing_log_and_recovers() {
 async fn damaged_state_is_replaced_or_refused_with_advice() {
     let mut scenario = Scenario::begin().await;
     scenario.processes.terminate(FAULTY);
-    let (data, whole) = (scenario.data(), scenario.data().with_extension("whole"));
+    let data = scenario.data();
+    let whole = scenario.data().with_extension("whole");
     copy_directory(&data, &whole);
     let length = fs::read(data.join("states.redb")).expect("the file exists").len();
     for part in 0..6 {
@@ -127,7 +128,8 @@ async fn damaged_state_is_replaced_or_refused_with_advice() {
 async fn node_refuses_old_backup_or_empty_disk() {
     let mut scenario = Scenario::begin().await;
     scenario.processes.terminate(FAULTY);
-    let (data, backup) = (scenario.data(), scenario.data().with_extension("backup"));
+    let data = scenario.data();
+    let backup = scenario.data().with_extension("backup");
     copy_directory(&data, &backup);
     scenario.processes.start(FAULTY).expect("the replica starts");
     scenario.wait_until_caught_up().await;
@@ -171,7 +173,8 @@ async fn node_refuses_empty_disk_after_all_replicas_have_stopped() {
 async fn node_refuses_data_of_other_replica_or_cluster() {
     let mut scenario = Scenario::begin().await;
     scenario.processes.terminate(FAULTY);
-    let (data, own) = (scenario.data(), scenario.data().with_extension("own"));
+    let data = scenario.data();
+    let own = scenario.data().with_extension("own");
     fs::rename(&data, &own).expect("the directory exists");
     scenario.processes.terminate(2);
     copy_directory(&scenario.cluster.config(2).data, &data);
@@ -310,7 +313,8 @@ async fn failed_sync_ends_node_until_restart() {
     for file in [".log", "/states.redb"] {
         fs::write(directory.join("fail"), file).expect("a writable disk");
         // The others continue, and this replica ends.
-        let (client, processes) = (&scenario.client, &mut scenario.processes);
+        let client = &scenario.client;
+        let processes = &mut scenario.processes;
         let mut ended = None;
         until("the replica ends", async || {
             client.put(b"key", &[7; 10_000]).await.expect("a quorum runs");
@@ -354,8 +358,9 @@ async fn connections_leave_files_for_the_log() {
     })
     .await;
     let listen = scenario.cluster.config(usize::from(FAULTY)).listen_address().expect("an address");
-    let (endpoint, mut clients, mut strangers) =
-        (scenario.cluster.client_endpoint(1), Vec::new(), Vec::new());
+    let endpoint = scenario.cluster.client_endpoint(1);
+    let mut clients = Vec::new();
+    let mut strangers = Vec::new();
     while let Ok(connection) = within("a handshake", endpoint.dial(ReplicaId(FAULTY))).await {
         clients.push(connection);
     }

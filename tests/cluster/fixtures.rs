@@ -67,10 +67,13 @@ fn tar(directory: &Path, arguments: &[&str]) {
 /// Executes a snapshot or ledger. The state at its end, and each result on the way, determine the value.
 fn replay(directory: &Path, name: &str) -> Value {
     let file = ClusterFile::load(&directory.join("cluster.toml")).expect("a valid cluster file");
-    let (genesis, path) = (file.genesis().checked().expect("a genesis"), directory.join(name));
+    let genesis = file.genesis().checked().expect("a genesis");
+    let path = directory.join(name);
     let open = if path.is_dir() { Audit::ledger } else { Audit::snapshot };
     let mut audit = open(&path, genesis, Arc::new(KeyValue)).expect("a header");
-    let (mut results, mut operations, mut expiries) = (Digest([0; 32]), 0, 0);
+    let mut results = Digest([0; 32]);
+    let mut operations = 0;
+    let mut expiries = 0;
     while let Some(event) = audit.next_event().expect("a valid record") {
         let Event::Batch(batch) = event else { continue };
         for operation in batch.executed.operations {
@@ -118,7 +121,8 @@ fn id_with_default_parameters(directory: &Path) -> Value {
 
 /// Replaces the ports of the day on which the fixtures were created.
 fn use_free_ports(directory: &Path) {
-    let (config, mut new) = (directory.join("config"), BTreeMap::new());
+    let config = directory.join("config");
+    let mut new = BTreeMap::new();
     let file = ClusterFile::load(&config.join("cluster.toml")).expect("a valid cluster file");
     for (id, (port, admin_port)) in ports::free(4).into_iter().enumerate() {
         let replica = ReplicaConfig::load(&config.join(format!("replica-{id}.toml")));

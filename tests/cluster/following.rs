@@ -85,7 +85,8 @@ async fn snapshot_before_the_first_checkpoint_survives_failed_saves() {
     assert_eq!(files[0].metadata().expect("a file").permissions().mode() & 0o777, 0o600);
 
     // Two saves with the same process id do not take each other's temporary file.
-    let (client, pace) = (connect(&cluster, 0).await, Pace::default());
+    let client = connect(&cluster, 0).await;
+    let pace = Pace::default();
     let save = || save_snapshot(&client, &files[0], &pace);
     tokio::try_join!(save(), save()).expect("both are saved");
     verify(&cluster, &files[0]);
@@ -119,7 +120,8 @@ async fn snapshot_and_ledger_are_complete_under_load_with_a_liar_and_a_new_epoch
         writer.put(&[b'k', number], &[number; 100_000]).await.expect("written");
     }
     let is_loaded = Arc::new(AtomicBool::new(true));
-    let (loader, goes_on) = (writer.clone(), Arc::clone(&is_loaded));
+    let loader = writer.clone();
+    let goes_on = Arc::clone(&is_loaded);
     let load = tokio::spawn(async move {
         while goes_on.load(Ordering::Relaxed) {
             write(&loader, 1).await;
@@ -176,7 +178,8 @@ async fn snapshot_and_ledger_are_complete_under_load_with_a_liar_and_a_new_epoch
 async fn killed_follower_resumes_after_a_restart_of_the_cluster() {
     let cluster = Cluster::create_files(frequent_checkpoints());
     let mut processes = start_processes(&cluster, &[0, 1, 2, 3]);
-    let (writer, directory) = (cluster.client(1).await, cluster.layout.directory.join("ledger"));
+    let writer = cluster.client(1).await;
+    let directory = cluster.layout.directory.join("ledger");
     let mut follow = processes.command(&["ledger", "follow"]);
     let mut follower = follow.arg(&directory).stderr(Stdio::null()).spawn().expect("it starts");
     let bytes = || directory.join("00000000.ledger").metadata().map_or(0, |it| it.len());
@@ -222,7 +225,8 @@ async fn gap_stops_a_follower_unless_it_is_allowed() {
         replace_in_file(replica, "[storage]", "[storage]\nledger_bytes = 0");
     }
     let mut processes = start_processes(&cluster, &[0, 1, 2, 3]);
-    let (writer, directory) = (cluster.client(1).await, cluster.layout.directory.join("ledger"));
+    let writer = cluster.client(1).await;
+    let directory = cluster.layout.directory.join("ledger");
     let pass_checkpoint = async |processes: &ReplicaProcesses| {
         let last = write(&writer, 10).await.0;
         // An idle cluster a few batches after a checkpoint deletes nothing more.
@@ -250,7 +254,8 @@ async fn gap_stops_a_follower_unless_it_is_allowed() {
     );
 
     // A consumer with a position notices the gap, although its directory is new.
-    let (client, new) = (connect(&cluster, 0).await, cluster.layout.directory.join("new"));
+    let client = connect(&cluster, 0).await;
+    let new = cluster.layout.directory.join("new");
     let consumer = || Ledger::open(&client, &new).expect("a directory").after(Seq(2));
     let refused = read_to_present(&mut consumer()).await;
     assert!(matches!(refused, Err(LedgerError::Gap { after: Seq(2) })), "{refused:?}");
@@ -276,7 +281,8 @@ async fn gap_stops_a_follower_unless_it_is_allowed() {
 async fn stream_ends_before_the_batch_that_takes_its_right() {
     let cluster = Cluster::create_files(frequent_checkpoints());
     let processes = start_processes(&cluster, &[0, 1, 2, 3]);
-    let (writer, client) = (cluster.client(0).await, connect(&cluster, 1).await);
+    let writer = cluster.client(0).await;
+    let client = connect(&cluster, 1).await;
     let mut ledger =
         Ledger::open(&client, cluster.layout.directory.join("ledger")).expect("a directory");
     let last = write(&writer, 12).await;

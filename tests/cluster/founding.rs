@@ -302,7 +302,9 @@ fn four_parties_found_and_govern_a_cluster_and_no_private_key_leaves_its_host() 
 
     let replicas =
         PARTIES.map(|name| hosts.path(&format!("{name}/etc/config/replica.toml"))).into();
-    let (directory, clients, admins) = (hosts.path("mail"), Vec::new(), Vec::new());
+    let directory = hosts.path("mail");
+    let clients = Vec::new();
+    let admins = Vec::new();
     let layout = Layout { directory, id, cluster, replicas, clients, admins };
     let processes = Processes::new(env!("CARGO_BIN_EXE_quorate").into(), layout);
     let mut processes = ReplicaProcesses(processes.expect("valid configurations"));
@@ -425,7 +427,8 @@ fn join_refuses_an_altered_own_entry_and_shows_all_other_changes() {
         assert_eq!(files_in(&hosts.path("acme/etc/config")).len(), 1, "nothing was written");
     };
     let other = || keys::generate().expect("randomness").public().to_string();
-    let (replica, client) = (&file.replicas[0], &file.clients[0]);
+    let replica = &file.replicas[0];
+    let client = &file.clients[0];
     for key in [replica.key, replica.tls_key, file.admins.keys[0], client.key, client.tls_key] {
         refused(text.replace(&key.to_string(), &other()), "but your party file has");
     }
@@ -433,7 +436,8 @@ fn join_refuses_an_altered_own_entry_and_shows_all_other_changes() {
     refused(text.replace("max_bytes = 100000\n", ""), "lists max_bytes = none");
     refused(text.replace("rw:acme/", "r:acme/"), "lists allow = ");
     refused(text.replace("\"acme\"", "\"acne\""), "does not list acme");
-    let (key, tls_key) = (other(), other());
+    let key = other();
+    let tls_key = other();
     let extra =
         format!("[[client]]\nid = 4\nname = 'x'\nallow = []\nkey = '{key}'\ntls_key = '{tls_key}'");
     refused(format!("{text}\n{extra}"), "exactly one replica");

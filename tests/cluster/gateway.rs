@@ -36,12 +36,14 @@ async fn connect(cluster: &Cluster, client: usize) -> Gateway {
 }
 
 fn put(key: &str, value: &str) -> pb::PutRequest {
-    let (key, value) = (key.to_owned().into(), value.to_owned().into());
+    let key = key.to_owned().into();
+    let value = value.to_owned().into();
     pb::PutRequest { key, value, prev_kv: true, ..Default::default() }
 }
 
 fn get(key: &str, revision: i64) -> pb::RangeRequest {
-    let (key, range_end) = (key.to_owned().into(), vec![0].into());
+    let key = key.to_owned().into();
+    let range_end = vec![0].into();
     pb::RangeRequest { key, range_end, revision, ..Default::default() }
 }
 
@@ -63,11 +65,13 @@ fn revision(header: Option<pb::ResponseHeader>) -> i64 {
 async fn applications_see_no_false_answer() {
     const ROUNDS: i64 = 20;
     let (cluster, gateway) = start("client-deceiver").await;
-    let (mut kv, mut leases) = (KvClient::new(gateway.clone()), LeaseClient::new(gateway.clone()));
+    let mut kv = KvClient::new(gateway.clone());
+    let mut leases = LeaseClient::new(gateway.clone());
     let mut events = watch(&gateway, 0).await;
     let mut expected = Vec::new();
     for round in 0..ROUNDS {
-        let (before, value) = (1 + 5 * round, round.to_string());
+        let before = 1 + 5 * round;
+        let value = round.to_string();
         let done = kv.put(put("a", &value)).await.expect("written").into_inner();
         assert_eq!(revision(done.header), before + 1);
         let previous = done.prev_kv.map(|item| item.value);
@@ -182,7 +186,8 @@ async fn differences_from_etcd_are_as_documented() {
 
     let txn = |success| pb::TxnRequest { success, ..Default::default() };
     let delete = |end: &'static str| {
-        let (key, range_end) = ("a".into(), end.into());
+        let key = "a".into();
+        let range_end = end.into();
         Operation::RequestDeleteRange(pb::DeleteRangeRequest { key, range_end, prev_kv: false })
     };
     let nested = |operation| Operation::RequestTxn(txn(single(operation)));
@@ -231,9 +236,11 @@ async fn start_limited(max_rate: Option<u32>) -> (Cluster, Gateway, Gateway) {
 async fn limited_gateway_is_told_the_limits_that_all_rights_would_raise() {
     let (cluster, gateway, limited) = start_limited(None).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-    let (address, server) = (listener.local_addr().expect("it has one"), limited.clone());
+    let address = listener.local_addr().expect("it has one");
+    let server = limited.clone();
     tokio::spawn(async move { server.serve(listener, Security::Plain).await });
-    let (long, large) = (put(&"a".repeat(4_096), ""), put("a", &"x".repeat(1_536 << 10)));
+    let long = put(&"a".repeat(4_096), "");
+    let large = put("a", &"x".repeat(1_536 << 10));
     let week = pb::LeaseGrantRequest { id: 1, ttl: 7 * 86_400 };
 
     let mut kv = KvClient::new(limited.clone());
@@ -324,7 +331,8 @@ async fn watch_with_too_long_a_key_is_refused_beside_an_open_one() {
     let (send, mut responses) = watch_stream(&gateway).await;
     let mut reasons = Vec::new();
     for bytes in [4_096, 100_000] {
-        let (key, range_end) = (vec![b'a'; bytes].into(), vec![0].into());
+        let key = vec![b'a'; bytes].into();
+        let range_end = vec![0].into();
         let request = pb::WatchCreateRequest { key, range_end, ..Default::default() };
         send(RequestUnion::CreateRequest(request));
         reasons.push(next_response(&mut responses).await.cancel_reason);
@@ -347,7 +355,8 @@ async fn watch_of_limited_gateway_keeps_up_with_other_keys_and_survives_compacti
         ..Default::default()
     }));
     assert!(!next_response(&mut responses).await.canceled);
-    let (mut kv, mut latest) = (KvClient::new(gateway), 0);
+    let mut kv = KvClient::new(gateway);
+    let mut latest = 0;
     within("the watch follows each revision", async {
         for _ in 0..TEST_TIMEOUT.as_secs() / 3 + 2 {
             latest = revision(kv.put(put("other", "")).await.expect("written").into_inner().header);
@@ -409,7 +418,8 @@ async fn lease_number_of_another_client_does_not_end_the_keep_alive_stream() {
 
 /// Watches all keys from a revision on.
 async fn watch(gateway: &Gateway, start_revision: i64) -> tonic::Streaming<pb::WatchResponse> {
-    let (key, range_end) = ("a".into(), vec![0].into());
+    let key = "a".into();
+    let range_end = vec![0].into();
     let create = pb::WatchCreateRequest { key, range_end, start_revision, ..Default::default() };
     let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
     let requests = tonic::codegen::tokio_stream::once(request);
@@ -426,8 +436,8 @@ async fn received(events: &mut tonic::Streaming<pb::WatchResponse>, count: usize
         let message = within("an event", events.message()).await.expect("an answer");
         for event in message.expect("the stream is open").events {
             let item = event.kv.expect("each event has a key");
-            let (key, value) =
-                (String::from_utf8_lossy(&item.key), String::from_utf8_lossy(&item.value));
+            let key = String::from_utf8_lossy(&item.key);
+            let value = String::from_utf8_lossy(&item.value);
             received.push(format!("{} {key}={value}", item.mod_revision));
         }
     }
@@ -462,7 +472,8 @@ async fn leases_and_watches_survive_the_loss_of_a_gateway() {
         let attached = pb::PutRequest { lease: 7, ..put("a", value) };
         let written = KvClient::new(first.clone()).put(attached).await.expect("written");
         let read = KvClient::new(second.clone()).range(get("a", 0)).await.expect("read");
-        let (written, read) = (written.into_inner(), read.into_inner());
+        let written = written.into_inner();
+        let read = read.into_inner();
         assert!(revision(read.header) >= revision(written.header), "the revision went back");
         assert_eq!(values(&read), [value.as_bytes()]);
     }
@@ -530,7 +541,8 @@ async fn json_has_the_form_that_patroni_reads_and_is_closed_to_web_pages() {
     let lost = post("/v3/lease/keepalive", r#"{"ID":"10"}"#).text();
     assert!(lost.contains(r#""ID":"10""#) && !lost.contains("TTL"), "{lost}");
     let missing = post("/v3/lease/revoke", r#"{"ID":"10"}"#);
-    let (code, missing) = (missing.code, missing.text());
+    let code = missing.code;
+    let missing = missing.text();
     assert!(code == 404 && missing.contains(r#""code":5"#), "{missing}");
     assert!(missing.contains(r#""error":"etcdserver: requested lease not found""#), "{missing}");
 

@@ -29,7 +29,8 @@ fn member_request_is_refused_if_tampered_swapped_or_for_another_cluster() {
 
     let own = processes.request(&format!("{new} --dir b --cluster config/cluster.toml"));
     refused(2, "replica-4.member", "nothing was signed");
-    let (path, id) = (cluster.layout.directory.join("replica-4.member"), &cluster.layout.id);
+    let path = cluster.layout.directory.join("replica-4.member");
+    let id = &cluster.layout.id;
     let request = ReplicaRequest::load(&path, id).expect("a valid request");
     let thief = SecretKey::from_seed(&[7; 32]);
     for tampered in [

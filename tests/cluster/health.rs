@@ -142,7 +142,8 @@ async fn partition_is_reported_with_its_sides() {
 async fn health_checks_agree_at_the_data_limit_and_deletes_still_work() {
     let cluster =
         Cluster::start(Parameters { data_bytes: 100_000, ..frequent_checkpoints() }).await;
-    let (admin, client) = (cluster.node(0).admin_address(), cluster.client(1).await);
+    let admin = cluster.node(0).admin_address();
+    let client = cluster.client(1).await;
     wait_for_status(&cluster.layout, |status| status["health"] == "healthy").await;
     client.put(b"key", &[7; 91_000]).await.expect("written");
     let status = wait_for_status(&cluster.layout, |status| has_cause(status, "nearly_full")).await;

@@ -69,7 +69,8 @@ async fn accused_cannot_erase_evidence_by_ending_the_epoch() {
     }
     cluster.stop_replica(0).await;
     cluster.start_replica(0).await;
-    let (admin, layout) = (cluster.node(0).admin_address(), &cluster.layout);
+    let admin = cluster.node(0).admin_address();
+    let layout = &cluster.layout;
     wait_for_page(admin, "/metrics", 200, "quorate_evidence_records 1").await;
     wait_for_status(layout, |status| status["members"][3]["problem"] == "proven faulty").await;
     let list = "evidence list --config config/client-0.toml --timeout 300s";

@@ -51,7 +51,8 @@ impl Admin {
     async fn propose(&self, change: Change) -> ProposalStatus {
         let Overview { admins, basis, next_serials, time, .. } = self.overview().await;
         let id = ProposalId { proposer: admins.names[0].clone(), serial: next_serials[0] };
-        let (expires, changes) = (Timestamp(time.0 + 3_600_000_000), vec![change].into());
+        let expires = Timestamp(time.0 + 3_600_000_000);
+        let changes = vec![change].into();
         let mut signed =
             SignedProposal::new(ChangeProposal { id, expires, admins, basis, changes });
         signed.vote(Verdict::Approve, &self.cluster, &self.key);
@@ -137,8 +138,8 @@ async fn idle_client_updates_its_own_file_and_works_without_one() {
         let config = ClientConfig { followed_path: cluster_path, ..cluster.client_config(0) };
         connect(ClientBuilder::from_config(&config).expect("valid keys").timeout(TEST_TIMEOUT))
     };
-    let (_idle, unwritable) =
-        (with_file(copy.clone()).await, with_file("/proc/version".into()).await);
+    let _idle = with_file(copy.clone()).await;
+    let unwritable = with_file("/proc/version".into()).await;
     let admin = Admin::connect(&cluster).await;
     join(&mut cluster, &admin, 4, Some(0)).await;
     let mut left = cluster.nodes[0].take().expect("it runs");
@@ -161,10 +162,12 @@ async fn all_replicas_are_replaced_while_clients_write() {
     let mut cluster = Cluster::start(frequent_checkpoints()).await;
     let writer = cluster.client(0).await;
     let early_receipt = put_with_receipt(&writer, b"first").await;
-    let (is_over, written) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+    let is_over = Arc::new(AtomicBool::new(false));
+    let written = Arc::new(AtomicU64::new(0));
     let load = tokio::spawn({
-        let (is_over, written, writer) =
-            (Arc::clone(&is_over), Arc::clone(&written), writer.clone());
+        let is_over = Arc::clone(&is_over);
+        let written = Arc::clone(&written);
+        let writer = writer.clone();
         async move {
             while !is_over.load(Ordering::Relaxed) {
                 let number = written.load(Ordering::Relaxed);
@@ -265,8 +268,8 @@ async fn open_watch_ends_when_its_client_is_revoked() {
     writer.put(b"key", b"public").await.expect("written");
     within("a change", watch.next()).await.expect("allowed");
     let revoke = async {
-        let (name, owner) =
-            (Name::numbered("client", 0_u64), Owner::Party(Name::numbered("admin", 0_u64)));
+        let name = Name::numbered("client", 0_u64);
+        let owner = Owner::Party(Name::numbered("admin", 0_u64));
         admin.change(Change::Client(ClientChange::Revoke { name, owner })).await;
         writer.put(b"key", b"secret").await.expect("written");
     };

@@ -32,7 +32,8 @@ impl Served {
         let client = KeyValueClient::new(builder.connect().await.expect("a configuration"));
         let gateway = Gateway::new(client, id, options);
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-        let (address, server) = (listener.local_addr().expect("it has one"), gateway.clone());
+        let address = listener.local_addr().expect("it has one");
+        let server = gateway.clone();
         tokio::spawn(async move { server.serve(listener, Security::Plain).await });
         Served { gateway, address }
     }
@@ -49,7 +50,8 @@ impl Served {
     }
 
     async fn put(&self, key: &str, value: &str) -> i64 {
-        let (key, value) = (key.to_owned().into(), value.to_owned().into());
+        let key = key.to_owned().into();
+        let value = value.to_owned().into();
         let written = self.kv().put(pb::PutRequest { key, value, ..Default::default() }).await;
         written.expect("written").into_inner().header.expect("a header").revision
     }
@@ -60,7 +62,8 @@ impl Served {
 
     /// Repeats a read until the mirror answers it.
     async fn read_from_mirror(&self, request: &pb::RangeRequest) -> pb::RangeResponse {
-        let (before, mut response) = (self.metric("hits_total"), None);
+        let before = self.metric("hits_total");
+        let mut response = None;
         until("the mirror answers", async || {
             response = Some(self.read(request).await.expect("read"));
             self.metric("hits_total") > before
@@ -87,8 +90,8 @@ fn list() -> pb::RangeRequest {
 #[ignore = "slow: CI runs it in a release build"]
 async fn reads_through_two_gateways_see_each_write_and_never_go_back() {
     let cluster = start().await;
-    let (one, other) =
-        (Served::new(&cluster, 0, LARGE).await, Served::new(&cluster, 1, LARGE).await);
+    let one = Served::new(&cluster, 0, LARGE).await;
+    let other = Served::new(&cluster, 1, LARGE).await;
     for gateway in [&one, &other] {
         assert_eq!(gateway.read_from_mirror(&get("a")).await.count, 0);
     }
@@ -150,7 +153,8 @@ async fn mirror_loses_no_change_under_concurrent_reads_and_writes() {
     }
     within("all reads and writes", clients.join_all()).await;
     assert_eq!(gateway.read_from_mirror(&list()).await.count, 160);
-    let (hits, misses) = (gateway.metric("hits_total"), gateway.metric("misses_total"));
+    let hits = gateway.metric("hits_total");
+    let misses = gateway.metric("misses_total");
     println!("{hits} hits, {misses} misses");
     cluster.shutdown().await.expect("a regular end");
 }
@@ -159,7 +163,8 @@ async fn mirror_loses_no_change_under_concurrent_reads_and_writes() {
 #[ignore = "slow: CI runs it in a release build"]
 async fn mirror_follows_large_values_leases_and_compactions() {
     let cluster = start().await;
-    let (cold, warm) = (Served::new(&cluster, 0, 0).await, Served::new(&cluster, 1, LARGE).await);
+    let cold = Served::new(&cluster, 0, 0).await;
+    let warm = Served::new(&cluster, 1, LARGE).await;
     warm.read_from_mirror(&list()).await;
     let mut leases = LeaseClient::new(cold.gateway.clone());
     leases.lease_grant(pb::LeaseGrantRequest { id: 7, ttl: 1_000 }).await.expect("granted");
@@ -176,7 +181,8 @@ async fn mirror_follows_large_values_leases_and_compactions() {
 
     // Only a stream of one part comes from the mirror.
     for (limit, parts, new_hits) in [(0, vec![(1, 0), (1, 2)], 0), (1, vec![(1, 2)], 1)] {
-        let (hits, request) = (warm.metric("hits_total"), pb::RangeRequest { limit, ..list() });
+        let hits = warm.metric("hits_total");
+        let request = pb::RangeRequest { limit, ..list() };
         let mut stream = warm.kv().range_stream(request).await.expect("a stream").into_inner();
         let mut pages = Vec::new();
         while let Some(page) = stream.message().await.expect("no error") {
@@ -203,7 +209,8 @@ async fn mirror_follows_large_values_leases_and_compactions() {
 async fn long_list_ends_although_compactions_overtake_it() {
     const KEYS: usize = 40;
     let cluster = start().await;
-    let (cold, warm) = (Served::new(&cluster, 0, 0).await, Served::new(&cluster, 1, LARGE).await);
+    let cold = Served::new(&cluster, 0, 0).await;
+    let warm = Served::new(&cluster, 1, LARGE).await;
     for number in 0..KEYS {
         cold.put(&format!("a{number}"), &"v".repeat(600_000)).await;
     }
@@ -279,7 +286,8 @@ async fn data_above_the_limit_is_read_partly_from_the_mirror() {
         gateway.put(key, &key.repeat(3_000)).await;
     }
     gateway.read_from_mirror(&get(&keys[0])).await;
-    let (hits, misses) = (gateway.metric("hits_total"), gateway.metric("misses_total"));
+    let hits = gateway.metric("hits_total");
+    let misses = gateway.metric("misses_total");
     for key in &keys {
         assert!(gateway.read(&get(key)).await.expect("read").kvs[0].value == key.repeat(3_000));
     }
@@ -302,7 +310,8 @@ async fn serializable_reads_see_own_writes_and_need_no_replica_within_their_maxi
             Served::with(&cluster, 0, Options { serializable_age, ..Options::default() }).await,
         );
     }
-    let (patient, request) = (&gateways[0], pb::RangeRequest { serializable: true, ..get("a") });
+    let patient = &gateways[0];
+    let request = pb::RangeRequest { serializable: true, ..get("a") };
     patient.read_from_mirror(&request).await;
     for _ in 0..40 {
         let written = patient.put("a", "").await;

@@ -73,8 +73,8 @@ mod metrics {
             ["ledger follow l", "snapshot schedule s"].into_iter().zip(free_addresses())
         {
             let line = format!("{command} --metrics {address} --config config/client-0.toml");
-            let (_service, mut missing) =
-                (Service::start(&cluster, &line), named(command.split(' ').next()));
+            let _service = Service::start(&cluster, &line);
+            let mut missing = named(command.split(' ').next());
             until_found("the service exports all metrics", || {
                 remove_exported(&mut missing, address);
                 missing.is_empty().then_some(())
@@ -101,7 +101,8 @@ mod metrics {
 
 #[test]
 fn each_alert_is_documented_and_links_to_a_runbook() {
-    let (alerts, listed) = (read(ALERTS), read("docs/monitoring.md"));
+    let alerts = read(ALERTS);
+    let listed = read("docs/monitoring.md");
     let rules: Vec<_> = alerts.split("- alert: ").skip(1).collect();
     assert!(!rules.is_empty());
     for rule in rules {
@@ -147,7 +148,8 @@ fn init_keeps_an_existing_trial_only_on_request() {
 #[test]
 fn volume_takes_the_first_voting_key_only_while_it_has_no_data() {
     let cluster = Cluster::create_files(Parameters::default());
-    let (layout, root) = (&cluster.layout, &cluster.layout.directory);
+    let layout = &cluster.layout;
+    let root = &cluster.layout.directory;
     let receive = |file: &str| {
         let mut command = quorate();
         command.current_dir(root).args(["volume", "receive", "first-key", "--dir", "volume"]);
@@ -169,7 +171,8 @@ fn volume_takes_the_first_voting_key_only_while_it_has_no_data() {
     assert!(waiting.wait().expect("a child").success());
 
     // The replica has started, and Kubernetes mounts the volume again.
-    let (key, data) = (root.join("volume/keys/replica.key"), root.join("volume/data"));
+    let key = root.join("volume/keys/replica.key");
+    let data = root.join("volume/data");
     fs::rename(&key, data.join("log")).expect("the key has arrived");
     fs::set_permissions(&data, Permissions::from_mode(0o2770)).expect("a directory");
     expect_exit(layout, 0, prepare);
@@ -178,7 +181,8 @@ fn volume_takes_the_first_voting_key_only_while_it_has_no_data() {
     assert!(!key.exists());
 
     // The operator corrects an address, and then the copy is damaged.
-    let (copy, address) = (root.join("volume/config/cluster.toml"), cluster.config(0).address);
+    let copy = root.join("volume/config/cluster.toml");
+    let address = cluster.config(0).address;
     replace_in_file(&layout.cluster, &address, "corrected:7100");
     for _ in 0..2 {
         expect_exit(layout, 0, prepare);
@@ -196,7 +200,8 @@ fn volume_takes_the_first_voting_key_only_while_it_has_no_data() {
 #[test]
 fn volume_of_a_restored_cluster_takes_the_first_key_only_after_its_state() {
     let cluster = Cluster::create_files(Parameters::default());
-    let (layout, root) = (&cluster.layout, &cluster.layout.directory);
+    let layout = &cluster.layout;
+    let root = &cluster.layout.directory;
     start_processes(&cluster, &[0, 1, 2, 3]).expect(0, "snapshot save saved");
     expect_exit(layout, 0, "snapshot restore saved --dir new --cluster config/cluster.toml");
     expect_exit(

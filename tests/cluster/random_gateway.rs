@@ -49,7 +49,8 @@ fn revision(header: Option<pb::ResponseHeader>) -> i64 {
 /// Describes an item without printing a large value.
 fn describe(item: &KeyValue) -> String {
     let KeyValue { key, value, create_revision, mod_revision, version, .. } = item;
-    let (bytes, first) = (value.len(), value.first());
+    let bytes = value.len();
+    let first = value.first();
     format!("{key:?}: {bytes} of {first:?}, {create_revision} {mod_revision} v{version}")
 }
 
@@ -343,7 +344,8 @@ impl Stream {
 
     async fn receive(&mut self, model: &Model) -> pb::WatchResponse {
         let answer = self.answers.message().await.expect("no error").expect("an open stream");
-        let (id, through) = (answer.watch_id, revision(answer.header));
+        let id = answer.watch_id;
+        let through = revision(answer.header);
         if answer.created {
             let request = self.requested.pop_front().expect("a request");
             assert_eq!((id, answer.canceled), (request.watch_id, false));
@@ -360,7 +362,8 @@ impl Stream {
     }
 
     fn check_events(&mut self, model: &Model, answer: &pb::WatchResponse) {
-        let (id, events) = (answer.watch_id, &answer.events);
+        let id = answer.watch_id;
+        let events = &answer.events;
         let due = self.due(model, id);
         let expected = Vec::from_iter(due.iter().take(events.len()).map(describe_event));
         assert_eq!(Vec::from_iter(events.iter().map(describe_event)), expected, "watch {id}");
@@ -459,7 +462,8 @@ async fn watches_end_exactly_if_they_lose_their_right() {
     let mut stream = Stream::open(&connect(&cluster, 1, 0).await).await;
     let mut model = Model::new(3);
     for (watch_id, key, end) in [(1, "a", "b"), (2, "a2", ""), (3, "a", "z"), (4, "b", "c")] {
-        let (key, range_end) = (key.into(), end.into());
+        let key = key.into();
+        let range_end = end.into();
         stream.watch(pb::WatchCreateRequest {
             watch_id,
             key,

@@ -19,7 +19,8 @@ const TTL: Duration = Duration::from_secs(3_600);
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn recipes_of_store_guide_work() {
     let cluster = Cluster::start(frequent_checkpoints()).await;
-    let (host, other) = (cluster.client(0).await, cluster.client(1).await);
+    let host = cluster.client(0).await;
+    let other = cluster.client(1).await;
     within("configuration", settings_are_pushed(&host, &other)).await;
     within("discovery", address_is_listed_until_lease_is_dropped(&host, &other)).await;
     within("election", former_leader_is_fenced(&host, &other)).await;
@@ -74,7 +75,8 @@ async fn former_leader_is_fenced(host: &KeyValueClient, other: &KeyValueClient) 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn job_queue_example_hands_the_job_of_a_stalled_worker_to_another() {
     let cluster = Cluster::start(frequent_checkpoints()).await;
-    let (host, other) = (cluster.client(0).await, cluster.client(1).await);
+    let host = cluster.client(0).await;
+    let other = cluster.client(1).await;
     let stalled_lease = host.grant(TTL).await.expect("granted");
     let lease = other.grant(TTL).await.expect("granted");
     let has_claimed = Notify::new();

@@ -311,7 +311,8 @@ fn serve(runtime: &Runtime, cluster: &Cluster, has_consent: bool) -> (Gateway, S
         let options = Options { has_consent, ..Options::default() };
         let gateway = Gateway::new(cluster.client(0).await, cluster.layout.id, options);
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-        let (address, served) = (listener.local_addr().expect("an address"), gateway.clone());
+        let address = listener.local_addr().expect("an address");
+        let served = gateway.clone();
         tokio::spawn(async move { served.serve(listener, Security::Plain).await });
         (gateway, address)
     })
@@ -319,7 +320,8 @@ fn serve(runtime: &Runtime, cluster: &Cluster, has_consent: bool) -> (Gateway, S
 
 #[test]
 fn gateway_returns_and_verifies_receipts() {
-    let ((cluster, processes), runtime) = (start(), Runtime::new().expect("threads"));
+    let (cluster, processes) = start();
+    let runtime = Runtime::new().expect("threads");
     let (_, address) = serve(&runtime, &cluster, false);
     let put = |key| json!({ "key": base64(key), "value": base64("paid") });
     for (method, request, code, result) in [
@@ -423,7 +425,8 @@ fn idle_gateway_refuses_forgery_of_an_ended_epoch() {
 
 #[test]
 fn program_consents_through_its_gateway() {
-    let ((cluster, _processes), runtime) = (start(), Runtime::new().expect("threads"));
+    let (cluster, _processes) = start();
+    let runtime = Runtime::new().expect("threads");
     let (gateway, address) = serve(&runtime, &cluster, true);
     let propose = |edit| post(address, "consent/propose", &json!({ "edits": [edit] }));
     assert_eq!(
@@ -444,7 +447,8 @@ fn program_consents_through_its_gateway() {
 
     let mut kv = KvClient::new(gateway);
     let mut get = |key: &'static str, range_end: &'static str| {
-        let (key, range_end) = (key.into(), range_end.into());
+        let key = key.into();
+        let range_end = range_end.into();
         let found =
             runtime.block_on(kv.range(pb::RangeRequest { key, range_end, ..Default::default() }));
         let items = found.expect("a range").into_inner().kvs;
@@ -457,7 +461,8 @@ fn program_consents_through_its_gateway() {
     assert_eq!(get("/quorate/consent/7", "/quorate/consent/8"), "");
     assert_has(&get("/quorate/consent/2", ""), &["Request 2", "  - 1\n  + 2\n"]);
     let mut put = |key: &str, value: &'static str| {
-        let (key, value) = (format!("/quorate/consent/{key}").into(), value.into());
+        let key = format!("/quorate/consent/{key}").into();
+        let value = value.into();
         let done = runtime.block_on(kv.put(pb::PutRequest {
             key,
             value,

@@ -119,7 +119,8 @@ async fn lose_disk(cluster: &mut ReplicaProcesses, id: u16) {
 #[ignore = "slow: CI runs it in a release build"]
 async fn two_disks_restore_keys_clients_and_leases_after_an_epoch_change() {
     let files = Cluster::create_files(frequent_checkpoints());
-    let (mut old, layout) = (start_processes(&files, &[0, 1, 2, 3]), &files.layout);
+    let mut old = start_processes(&files, &[0, 1, 2, 3]);
+    let layout = &files.layout;
     let writer = files.client(0).await;
     write(&writer, 0..3).await;
     old.expect(0, "client add billing --dir billing --allow rw:b/ --admin-key keys/admin-0.key");
@@ -216,7 +217,8 @@ async fn two_disks_restore_keys_clients_and_leases_after_an_epoch_change() {
 #[ignore = "slow: CI runs it in a release build"]
 async fn parties_restore_two_disks_from_before_the_first_checkpoint() {
     let files = Cluster::create_files(frequent_checkpoints());
-    let (mut old, layout) = (start_processes(&files, &[0, 1, 2, 3]), &files.layout);
+    let mut old = start_processes(&files, &[0, 1, 2, 3]);
+    let layout = &files.layout;
     write(&files.client(0).await, 0..3).await;
     lose_quorum(&mut old);
     // The new disk of a recovering replica does not count.
@@ -232,7 +234,8 @@ async fn parties_restore_two_disks_from_before_the_first_checkpoint() {
         assert!(report.contains(line), "{report}");
     }
 
-    let (parties, ports) = (["acme", "bolt", "cora", "dune"], ports::free(4));
+    let parties = ["acme", "bolt", "cora", "dune"];
+    let ports = ports::free(4);
     for (name, (port, _)) in parties.iter().zip(&ports) {
         expect_exit(
             layout,
@@ -259,7 +262,8 @@ async fn parties_restore_two_disks_from_before_the_first_checkpoint() {
         assert!(shown.contains(&file.clients[1].key.to_string()), "{shown}");
     }
     let configs = |file| parties.map(|name| layout.directory.join(name).join("config").join(file));
-    let (replicas, clients) = (configs("replica.toml").to_vec(), configs("client.toml").to_vec());
+    let replicas = configs("replica.toml").to_vec();
+    let clients = configs("client.toml").to_vec();
     let mut new = start(Layout { replicas, clients: clients.clone(), ..layout.clone() });
     let bolt = client(&clients[1]).await;
     require_keys(&bolt, 0..3).await;
@@ -300,7 +304,8 @@ async fn parties_restore_two_disks_from_before_the_first_checkpoint() {
 #[ignore = "slow: CI runs it in a release build"]
 async fn ledger_undoes_a_mistake_but_not_a_later_revocation() {
     let files = Cluster::create_files(frequent_checkpoints());
-    let (mut old, layout) = (start_processes(&files, &[0, 1, 2, 3]), &files.layout);
+    let mut old = start_processes(&files, &[0, 1, 2, 3]);
+    let layout = &files.layout;
     let writer = files.client(0).await;
     write(&writer, 0..10).await;
     old.expect(0, "snapshot save early.snap");
@@ -357,7 +362,8 @@ async fn ledger_undoes_a_mistake_but_not_a_later_revocation() {
 async fn last_disk_restores_its_archive_even_without_its_state() {
     let files = Cluster::create_files(frequent_checkpoints());
     // Every quorum needs replica 1, so it skips no batch.
-    let (mut old, layout) = (start_processes(&files, &[0, 1, 2]), &files.layout);
+    let mut old = start_processes(&files, &[0, 1, 2]);
+    let layout = &files.layout;
     let writer = files.client(0).await;
     write(&writer, 0..10).await;
     let last = writer.delete(&[b'k', 3]).await.expect("a quorum").0.seq.0;
@@ -382,7 +388,8 @@ async fn last_disk_restores_its_archive_even_without_its_state() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn disk_with_a_damaged_log_gives_its_state_but_does_not_count() {
     let files = Cluster::create_files(frequent_checkpoints());
-    let (mut old, layout) = (start_processes(&files, &[0, 1, 2]), &files.layout);
+    let mut old = start_processes(&files, &[0, 1, 2]);
+    let layout = &files.layout;
     write(&files.client(0).await, 0..10).await;
     until("the archive has the stable certificate", async || {
         let stable = status_of(&old, 1).await.stable;

@@ -116,7 +116,8 @@ fn schedule_keeps_the_latest_snapshots_through_an_outage() {
 #[test]
 fn follower_shows_that_it_is_current_while_the_cluster_is_idle() {
     let cluster = Cluster::create_files(frequent_checkpoints());
-    let ([address, _], _processes) = (free_addresses(), start_processes(&cluster, &[0, 1, 2, 3]));
+    let [address, _] = free_addresses();
+    let _processes = start_processes(&cluster, &[0, 1, 2, 3]);
     let began = std::time::UNIX_EPOCH.elapsed().expect("a clock").as_secs();
     let line = format!("ledger follow ledger --metrics {address} --config config/client-0.toml");
     let _follower = Service::start(&cluster, &line);

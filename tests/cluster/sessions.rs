@@ -79,7 +79,8 @@ async fn sixty_four_clients_use_one_key_together() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn evicted_client_continues() {
     let cluster = Cluster::start(Parameters { client_sessions: 1, ..Parameters::default() }).await;
-    let (client, sibling) = (cluster.client(0).await, cluster.client(0).await);
+    let client = cluster.client(0).await;
+    let sibling = cluster.client(0).await;
     let write =
         async |client: &quorate_client::KeyValueClient| match client.put(b"key", b"value").await {
             Ok(_) => true,

@@ -18,7 +18,8 @@ impl Drop for Agent {
 fn administrator_signs_with_a_key_that_only_the_agent_has() {
     let cluster = Cluster::create_files(frequent_checkpoints());
     let processes = start_processes(&cluster, &[0, 1, 2, 3]);
-    let (directory, socket) = (&cluster.layout.directory, cluster.layout.directory.join("agent"));
+    let directory = &cluster.layout.directory;
+    let socket = cluster.layout.directory.join("agent");
     let run = |mut command: Command, code| {
         let output = command.current_dir(directory).env("SSH_AUTH_SOCK", &socket).output();
         let output = output.expect("the binary starts");

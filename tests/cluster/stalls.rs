@@ -201,7 +201,8 @@ async fn carry(near: TcpStream, target: SocketAddr, link: watch::Receiver<Link>)
         return;
     }
     let Ok(far) = TcpStream::connect(target).await else { return };
-    let ((near_read, near_write), (far_read, far_write)) = (near.into_split(), far.into_split());
+    let (near_read, near_write) = near.into_split();
+    let (far_read, far_write) = far.into_split();
     tokio::select! {
         () = pump(near_read, far_write, link.clone()) => {}
         () = pump(far_read, near_write, link) => {}

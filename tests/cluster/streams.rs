@@ -36,7 +36,8 @@ async fn writer(cluster: &Cluster) -> KeyValueClient {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn revision_above_the_credit_arrives_and_large_events_are_not_sent_by_all() {
     let cluster = Cluster::builder().clients(2).start().await.expect("a cluster");
-    let (writer, (reader, received)) = (writer(&cluster).await, counting_client(&cluster).await);
+    let writer = writer(&cluster).await;
+    let (reader, received) = counting_client(&cluster).await;
     let mut written = 0;
     for key in 0..8 {
         written = writer.put(&[key], &[key; VALUE_BYTES]).await.expect("written").revision;
@@ -64,7 +65,8 @@ async fn watch_until(
     end: &str,
     prev_kv: bool,
 ) -> tonic::Streaming<pb::WatchResponse> {
-    let (key, range_end) = (key.to_owned().into(), end.to_owned().into());
+    let key = key.to_owned().into();
+    let range_end = end.to_owned().into();
     let create = pb::WatchCreateRequest { key, range_end, prev_kv, ..Default::default() };
     let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
     let requests = tonic::codegen::tokio_stream::once(request);
@@ -83,7 +85,8 @@ async fn next_previous(responses: &mut tonic::Streaming<pb::WatchResponse>) -> O
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn gateway_fetches_previous_values_only_for_watches_that_want_them() {
     let cluster = Cluster::builder().clients(2).start().await.expect("a cluster");
-    let (writer, (client, received)) = (writer(&cluster).await, counting_client(&cluster).await);
+    let writer = writer(&cluster).await;
+    let (client, received) = counting_client(&cluster).await;
     let id = cluster.client_builder(1).expect("a client").directory().cluster();
     let gateway = Gateway::new(client, id, Options::default());
     for (key, bytes) in [("plain", VALUE_BYTES), ("unwatched", VALUE_BYTES), ("wanted", 1_000)] {
@@ -104,7 +107,8 @@ async fn gateway_fetches_previous_values_only_for_watches_that_want_them() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn short_watches_do_not_keep_a_large_revision_from_arriving() {
     let cluster = Cluster::builder().clients(2).start().await.expect("a cluster");
-    let (writer, (client, received)) = (writer(&cluster).await, counting_client(&cluster).await);
+    let writer = writer(&cluster).await;
+    let (client, received) = counting_client(&cluster).await;
     let id = cluster.client_builder(1).expect("a client").directory().cluster();
     let gateway = Gateway::new(client, id, Options::default());
     for key in 0..20 {

@@ -35,7 +35,8 @@ async fn status_shows_when_backup_will_complain() {
     };
     let after = within("a complaint", node.wait_for(|status| complaint(status).is_some())).await;
     let ago_ms = complaint(&after).expect("awaited above").ago_ms;
-    let (due, done) = (before.uptime_ms + timer.expires_in_ms, after.uptime_ms - ago_ms);
+    let due = before.uptime_ms + timer.expires_in_ms;
+    let done = after.uptime_ms - ago_ms;
     assert!(done + ROUNDING_MS >= due, "{done} is before {due}: {before:?}, {after:?}");
     // No other replica complains, so it stays in the view, without a timer.
     assert!(after.active && after.view == view && after.view_change_timer.is_none());

@@ -55,7 +55,8 @@ async fn no_acknowledged_write_is_lost_under_random_kills() {
         kill_and_restart(&mut processes, &load, &mut random).await;
         (0..4).for_each(|id| processes.require_alive(id).expect("the replica runs"));
         if round % 50 == 0 {
-            let (answered, unknown) = (*load.answered.borrow(), &load.unknown);
+            let answered = *load.answered.borrow();
+            let unknown = &load.unknown;
             let took = load.began.elapsed().as_secs();
             println!("{round} rounds, {answered} answers, {unknown:?} unknown, {took} s");
         }

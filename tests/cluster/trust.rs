@@ -35,9 +35,12 @@ impl Chain {
         let Chain { latest, mut proofs } = self.clone();
         let seq = latest.start().plus(latest.parameters.checkpoint_interval);
         let mut next = Configuration::clone(&latest);
-        (next.epoch, next.previous, next.start) = (latest.number().next(), latest.id(), seq);
+        next.epoch = latest.number().next();
+        next.previous = latest.id();
+        next.start = seq;
         change(&mut next);
-        let (mut state, entry) = (Tree::new(), system_key(CONFIGURATION));
+        let mut state = Tree::new();
+        let entry = system_key(CONFIGURATION);
         state.put(&entry, wire::encode(&next).into(), seq);
         let digest = state.digest();
         let votes = [0, 1, 2].map(|id: u16| {
@@ -72,7 +75,8 @@ fn replace_all(next: &mut Configuration) {
     next.primary = ReplicaId(4);
     for member in &mut next.members.0 {
         member.id.0 += 4;
-        (member.identity, member.address) = (new_key().public(), "127.0.0.1:1".into());
+        member.identity = new_key().public();
+        member.address = "127.0.0.1:1".into();
     }
 }
 
@@ -193,7 +197,8 @@ fn commands_print_the_id_that_tells_forks_apart() {
 #[test]
 fn readers_cannot_keep_a_cluster_file_old() {
     let cluster = Cluster::create_files(frequent_checkpoints());
-    let (path, [chain, _]) = (&cluster.layout.cluster, forked_chains(&cluster));
+    let path = &cluster.layout.cluster;
+    let [chain, _] = forked_chains(&cluster);
     let locks =
         [path.clone(), path.with_file_name("")].map(|it| fs::File::open(it).expect("readable"));
     locks.iter().for_each(|file| file.lock_shared().expect("a lock"));
@@ -206,7 +211,8 @@ fn readers_cannot_keep_a_cluster_file_old() {
 fn root_gives_away_no_file_that_was_moved_to_the_name_of_the_lock() {
     use std::os::unix::fs::{MetadataExt, chown};
     let cluster = Cluster::create_files(frequent_checkpoints());
-    let (path, [chain, _]) = (&cluster.layout.cluster, forked_chains(&cluster));
+    let path = &cluster.layout.cluster;
+    let [chain, _] = forked_chains(&cluster);
     let lock = path.with_extension("lock");
     chown(path, Some(5001), None).expect("root");
     fs::write(&lock, "a key of root").expect("a writable disk");
@@ -217,8 +223,9 @@ fn root_gives_away_no_file_that_was_moved_to_the_name_of_the_lock() {
 #[test]
 fn join_and_volume_install_later_epochs_but_no_fork() {
     let cluster = Cluster::create_files(frequent_checkpoints());
-    let (layout, first, [real, fork]) =
-        (&cluster.layout, Chain::of(&cluster), forked_chains(&cluster));
+    let layout = &cluster.layout;
+    let first = Chain::of(&cluster);
+    let [real, fork] = forked_chains(&cluster);
     expect_exit(layout, 0, "party new hugo --address host:1 --dir hugo");
     for (directory, command) in [
         ("hugo", "party join --replica 9 --client-id 9"),
@@ -245,7 +252,8 @@ fn join_and_volume_install_later_epochs_but_no_fork() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn backups_of_an_ended_epoch_are_marked() {
     let cluster = Cluster::create_files(Parameters::default());
-    let (founders, layout) = (start_processes(&cluster, &[0, 1, 2]), &cluster.layout);
+    let founders = start_processes(&cluster, &[0, 1, 2]);
+    let layout = &cluster.layout;
     cluster.client(0).await.put(b"debt", b"0").await.expect("written");
     founders.expect(0, "ledger follow ledger --once");
     founders.expect(0, "snapshot save snapshot");
@@ -265,8 +273,9 @@ fn replica_that_was_removed_in_an_earlier_epoch_exits_successfully() {
     let cluster = Cluster::create_files(frequent_checkpoints());
     let replace = |next: &mut Configuration| {
         let last = &mut next.members.0[3];
-        (last.id, last.identity, last.address) =
-            (ReplicaId(4), new_key().public(), "host:1".into());
+        last.id = ReplicaId(4);
+        last.identity = new_key().public();
+        last.address = "host:1".into();
     };
     Chain::of(&cluster).extend(&cluster, replace).extend(&cluster, |_| ()).save(&cluster);
     expect_exit(&cluster.layout, 0, "node --config config/replica-3.toml");

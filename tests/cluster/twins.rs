@@ -64,7 +64,8 @@ async fn two_copies_of_one_replica_do_not_harm_others() {
     processes.start(TWIN).expect("the replica starts");
     // There is nothing new to vote on yet, so both copies may vote. One of them may also notice
     // the other and end.
-    let (mut first_ends, mut second_ends) = (false, false);
+    let mut first_ends = false;
+    let mut second_ends = false;
     until("both copies vote or end", async || {
         first_ends = first_ends || processes.require_alive(TWIN).is_err();
         second_ends = second_ends || twin.has_ended();

@@ -72,8 +72,10 @@ struct Load {
 
 impl Load {
     fn start(runtime: &Runtime, client: KeyValueClient, prefix: &'static str) -> Load {
-        let (written, is_running) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(true)));
-        let (count, goes_on) = (Arc::clone(&written), Arc::clone(&is_running));
+        let written = Arc::new(AtomicU64::new(0));
+        let is_running = Arc::new(AtomicBool::new(true));
+        let count = Arc::clone(&written);
+        let goes_on = Arc::clone(&is_running);
         let task = runtime.spawn(async move {
             while goes_on.load(Ordering::Relaxed) {
                 let key = format!("{prefix}{}", count.load(Ordering::Relaxed));
@@ -117,7 +119,9 @@ fn wait_until_healthy(processes: &ReplicaProcesses, release: Release) -> Value {
 /// a state after the switch.
 fn check_hash_chain(cluster: &Cluster) {
     let genesis = Arc::clone(cluster.client_config(0).directory.genesis());
-    let (mut chain, mut protocol, mut seen) = (genesis.cluster().0, OLD, BTreeSet::new());
+    let mut chain = genesis.cluster().0;
+    let mut protocol = OLD;
+    let mut seen = BTreeSet::new();
     let ledger = cluster.layout.directory.join("ledger");
     let mut audit = Audit::ledger(&ledger, genesis, Arc::new(KeyValue)).expect("a ledger");
     while let Some(event) = audit.next_event().expect("a valid record") {

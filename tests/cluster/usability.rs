@@ -43,7 +43,8 @@ fn common_mistakes_get_advice() {
     has(2, "get key", "QUORATE_CONFIG");
     expect_exit(layout, 0, "admin new echo --dir new/vault");
 
-    let (check, file) = ("config check config/replica-0.toml", &layout.replicas[0]);
+    let check = "config check config/replica-0.toml";
+    let file = &layout.replicas[0];
     replace_in_file(file, "\n[storage]\n", "\n[storage]\nview_change_timeout = 2\n");
     has(7, check, "`view_change_timeout` belongs in [settings]");
     replace_in_file(file, "view_change_timeout = 2\n", "segment_bytes = \"1MiB\"\n");

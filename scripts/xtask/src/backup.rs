@@ -79,13 +79,14 @@ pub fn run(options: &Options) -> Result {
 impl Experiment {
     fn snapshot(&self) -> Result {
         let cluster = self.cluster(Archive::Default)?;
-        let (file, genesis) = (cluster.directory.join("snapshot"), cluster.config_file("cluster"));
+        let file = cluster.directory.join("snapshot");
+        let genesis = cluster.config_file("cluster");
         let replicas = cluster.start_all()?;
         self.bench(&cluster, self.keys, 1).arg("--fill").read()?;
         let load = self.start_load(&cluster, self.keys)?;
         let before = self.steady_throughput(&cluster)?;
-        let (data, history) =
-            (cluster.statistic("data_bytes")?, cluster.statistic("history_bytes")?);
+        let data = cluster.statistic("data_bytes")?;
+        let history = cluster.statistic("history_bytes")?;
         let mut save = cluster.quorate("snapshot save --config");
         save.arg(cluster.config_file(READER)).arg(&file);
         let (save, during) = throughput_during(&cluster, || self.measure(&mut save))?;
@@ -128,7 +129,8 @@ impl Experiment {
             let (with, cluster, replicas) = self.write(Archive::Default)?;
             let verified = self.verify_ledger(&cluster, replicas)?;
             fs::remove_dir_all(cluster.directory)?;
-            let (kept, speed) = (with / without, verified / with);
+            let kept = with / without;
+            let speed = verified / with;
             println!(
                 "| {round} | {without:.0} | {with:.0} | {kept:.2} | {verified:.0} | {speed:.2} |"
             );
@@ -198,8 +200,10 @@ impl Experiment {
 
     /// Runs a command. Its peak memory is sampled, and may miss the last 20 ms.
     fn measure(&self, command: &mut Command) -> Result<Usage> {
-        let (log, start) = (self.directory.join("command.log"), Instant::now());
-        let (mut process, mut peak_bytes) = (Server::start(command, &log)?, 0);
+        let log = self.directory.join("command.log");
+        let start = Instant::now();
+        let mut process = Server::start(command, &log)?;
+        let mut peak_bytes = 0;
         wait_until("the command has finished", || {
             peak_bytes = process.peak_memory().unwrap_or(peak_bytes);
             !matches!(process.exit_status(), Ok(None))
@@ -213,7 +217,8 @@ impl Experiment {
 
 /// Returns the result of `work`, and the writes per second meanwhile. Each put is one revision.
 fn throughput_during<T>(cluster: &Cluster, work: impl FnOnce() -> Result<T>) -> Result<(T, f64)> {
-    let (first, start) = (cluster.statistic("revision")?, Instant::now());
+    let first = cluster.statistic("revision")?;
+    let start = Instant::now();
     let done = work()?;
     let writes = cluster.statistic("revision")?.saturating_sub(first);
     Ok((done, writes as f64 / start.elapsed().as_secs_f64()))

@@ -81,7 +81,8 @@ pub fn run(options: &Options) -> Result {
             values.sort_by(f64::total_cmp);
             values.get(values.len() / 2).copied().ok_or(format!("quorate bench reports no {field}"))
         };
-        let (rate, pause) = (median("throughput")?, median("longest_pause_ms")?);
+        let rate = median("throughput")?;
+        let pause = median("longest_pause_ms")?;
         println!("| {name} | {rate:.0} | {pause:.0} | {} |", median("view_changes")?);
     }
     Ok(())

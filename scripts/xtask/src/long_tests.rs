@@ -56,7 +56,8 @@ pub fn soak(options: &Soak) -> Result {
     let simulate = |words: String| supervised(&binary).words(&words).run();
     for round in 0..rounds {
         let start = first + round * runs;
-        let (end, searches_end) = (start + runs, start + runs.div_ceil(SEARCH_LENGTH));
+        let end = start + runs;
+        let searches_end = start + runs.div_ceil(SEARCH_LENGTH);
         simulate(format!("--seeds {start}..{end}"))?;
         simulate(format!("--seeds {start}..{searches_end} --search {}", runs.min(SEARCH_LENGTH)))?;
         println!("no violation in the seeds {first}..{end}");

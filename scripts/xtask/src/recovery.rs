@@ -100,7 +100,8 @@ impl Experiment {
         wait_until("the backup has executed all requests", || {
             cluster.metric(VICTIM, "executed_seq") == cluster.metric(0, "executed_seq")
         })?;
-        let (data, history) = (statistic("data_bytes")? >> 20, statistic("history_bytes")? >> 20);
+        let data = statistic("data_bytes")? >> 20;
+        let history = statistic("history_bytes")? >> 20;
         println!("| data; history | {data} MiB; {history} MiB |");
         let peak =
             victim.peak_memory().ok_or("the replica has exited; see target/xtask for logs")?;
@@ -116,7 +117,8 @@ impl Experiment {
     }
 
     fn save_snapshot(&self) -> Result {
-        let (file, start) = (self.cluster.directory.join("snapshot"), Instant::now());
+        let file = self.cluster.directory.join("snapshot");
+        let start = Instant::now();
         let mut save = self.cluster.quorate("snapshot save --config");
         save.arg(self.cluster.config_file("client-7")).arg(&file).read()?;
         println!(
@@ -177,7 +179,8 @@ impl Experiment {
         let field = |name: &str| {
             report["runs"][0][name].as_f64().ok_or(format!("quorate bench did not report {name}"))
         };
-        let (rate, pause) = (field("throughput")?, field("longest_pause_ms")?);
+        let rate = field("throughput")?;
+        let pause = field("longest_pause_ms")?;
         let summary = format!("{rate:.0} requests/s, longest pause {pause:.0} ms");
         Ok(Load { operations: field("operations")? as u64, summary })
     }

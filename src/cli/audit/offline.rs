@@ -88,7 +88,8 @@ pub fn configuration(globals: &Globals, missing: &str) -> Result<ClientConfig, F
 
 /// Verifies all records, with a progress bar, and reports what they prove.
 pub fn verify_all(audit: &mut Audit, service: &dyn RawService) -> Result<Report, AuditError> {
-    let (bar, mut totals) = (progress_bar(audit.total_bytes()), Totals::default());
+    let bar = progress_bar(audit.total_bytes());
+    let mut totals = Totals::default();
     while let Some(event) = audit.next_event()? {
         totals.count(&event);
         bar.set_position(audit.bytes_read());

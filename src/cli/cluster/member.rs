@@ -111,7 +111,8 @@ impl Command {
             Command::List => {
                 let members =
                     Membership::new(&query_overview(globals)?, &globals.config()?.cluster);
-                let (epoch, state) = (members.epoch, describe_epoch(&members));
+                let epoch = members.epoch;
+                let state = describe_epoch(&members);
                 let text = format!("epoch {epoch}: {state}\n\n{}\n", table(&members));
                 globals.output().print(&text, &members)
             }
@@ -141,7 +142,8 @@ impl New {
                 .map_err(Failure::local)?;
         files::replace(file.as_ref(), request.to_text().as_bytes())?;
         let installed = ClusterFile::load(&config.with_file_name("cluster.toml"))?;
-        let (cluster, epoch) = (installed.id().0, installed.describe_epoch());
+        let cluster = installed.id().0;
+        let epoch = installed.describe_epoch();
         let mut written = NewRequest::new(&file, request.fingerprint(), &dir);
         written.cluster = Some(cluster);
         let start = start_command(&config.to_string_lossy());

@@ -49,7 +49,8 @@ impl Command {
 
 fn show(globals: &Globals) -> Result<(), Failure> {
     let overview = query_overview(globals)?;
-    let (epoch, parameters) = (overview.configuration.epoch, overview.configuration.parameters);
+    let epoch = overview.configuration.epoch;
+    let parameters = overview.configuration.parameters;
     let next_parameters = overview.next_parameters;
     for change in parameters.diff(next_parameters) {
         note!("From the next epoch on: {}={}", change.name, change.to);

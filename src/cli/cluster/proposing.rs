@@ -107,7 +107,8 @@ pub fn with_carrier<T>(
     globals: &Globals,
     work: impl AsyncFnOnce(&Carrier<'_>) -> Result<T, Failure>,
 ) -> Result<T, Failure> {
-    let (config, survey_timeout) = (&globals.config()?, globals.timeout());
+    let config = &globals.config()?;
+    let survey_timeout = globals.timeout();
     globals.with_client(async |client| work(&Carrier { client, config, survey_timeout }).await)
 }
 

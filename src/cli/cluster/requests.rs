@@ -28,7 +28,8 @@ impl NewRequest {
     }
 
     pub fn of_agent(file: &str, fingerprint: impl ToString) -> NewRequest {
-        let (file, fingerprint) = (file.into(), fingerprint.to_string());
+        let file = file.into();
+        let fingerprint = fingerprint.to_string();
         NewRequest { file, fingerprint, key_directory: None, cluster: None }
     }
 }

@@ -65,7 +65,8 @@ fn help_lists_each_visible_command_once() {
 
 #[test]
 fn option_takes_the_same_kind_of_value_in_every_command() {
-    let (root, mut kinds) = (root(), BTreeMap::<_, BTreeSet<_>>::new());
+    let root = root();
+    let mut kinds = BTreeMap::<_, BTreeSet<_>>::new();
     for option in with_subcommands(&root).into_iter().flat_map(Command::get_arguments) {
         if let Some(name) = option.get_long() {
             let kind = option.get_value_names().filter(|_| option.get_action().takes_values());
@@ -81,7 +82,8 @@ fn option_takes_the_same_kind_of_value_in_every_command() {
 
 #[test]
 fn each_command_has_valid_examples() {
-    let (root, mut problems) = (root(), Vec::new());
+    let root = root();
+    let mut problems = Vec::new();
     for command in with_subcommands(&root).into_iter().skip(1) {
         let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
         if !command.has_subcommands() && !help.contains(full_name(command)) {
@@ -127,7 +129,8 @@ fn unknown_word<'a>(mut command: &Command, line: &'a str) -> Option<&'a str> {
 /// Errors of all crates suggest commands, and nothing else notices when one is renamed.
 #[test]
 fn docs_and_messages_name_only_existing_commands_and_options() {
-    let (root, mut problems) = (root(), Vec::new());
+    let root = root();
+    let mut problems = Vec::new();
     assert_eq!(unknown_word(&root, "member set window=8"), Some("set"));
     assert_eq!(unknown_word(&root, "get KEY --lease 7"), Some("--lease"));
     let paths = ["README.md", "CHANGELOG.md", "keys/README.md", "config", "docs", "src"];

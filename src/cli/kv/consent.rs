@@ -156,7 +156,8 @@ fn confirm(report: &RequestReport) -> Result<(), Failure> {
 }
 
 fn describe(request: &ChangeRequest) -> String {
-    let (number, approvers) = (request.number, names(&request.approvers()));
+    let number = request.number;
+    let approvers = names(&request.approvers());
     match request.status {
         RequestStatus::Open => format!(
             "Request {number} is approved by {approvers}, and waits for {}.\nThey read it with 'quorate consent \

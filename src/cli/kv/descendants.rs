@@ -39,7 +39,8 @@ impl Descendants {
 
     /// Sends a signal to all that still run. Returns whether there was any.
     pub fn signal(&self, signal: Signal) -> bool {
-        let (mut running, mut found) = (children(), false);
+        let mut running = children();
+        let mut found = false;
         let mut parents = vec![own_id()];
         while let Some(parent) = parents.pop() {
             let children = running.remove(&parent).into_iter().flatten();
@@ -103,7 +104,8 @@ fn children() -> BTreeMap<i32, Vec<Process>> {
 /// terminal and its foreground group.
 fn parse(state: &str) -> Option<Process> {
     // The name may contain anything.
-    let (id, rest) = (state.split_once(' ')?.0, state.rsplit_once(") ")?.1);
+    let id = state.split_once(' ')?.0;
+    let rest = state.rsplit_once(") ")?.1;
     let fields: Vec<&str> = rest.split(' ').collect();
     let [state, parent, group, _, _, foreground, ..] = fields[..] else { return None };
     Some(Process {

@@ -58,7 +58,8 @@ struct LostJson {
 
 impl Elect {
     pub fn run(&self, globals: &Globals) -> Result<(), Failure> {
-        let (name, output) = (bytes(&self.name), globals.output());
+        let name = bytes(&self.name);
+        let output = globals.output();
         if let Some(value) = self.value.as_ref().map(bytes) {
             return globals.run(async |client| self.lead(client, output, &name, &value).await);
         }

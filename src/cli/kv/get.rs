@@ -71,7 +71,8 @@ impl Get {
         print_age(&how);
         let item = found.ok_or_else(|| missing_key(&key, &how))?;
         if let Some(writers) = writers {
-            let (name, revision) = (writers.name(Some(item.writer)), item.modified);
+            let name = writers.name(Some(item.writer));
+            let revision = item.modified;
             print(format!("written by {name} at revision {revision}\n").as_bytes())?;
         }
         print_value(&item.value)

@@ -134,7 +134,8 @@ impl Command {
         lease: LeaseId,
         (ttl, remaining, keys): (Span, Span, Vec<Blob>),
     ) -> Result<(), Failure> {
-        let (ttl_ms, remaining_ms) = (ttl.as_millis(), remaining.as_millis());
+        let ttl_ms = ttl.as_millis();
+        let remaining_ms = remaining.as_millis();
         let text = match self {
             Command::Show { .. } => {
                 let keys: String = keys.iter().map(|key| display_bytes(key) + "\n").collect();

@@ -107,7 +107,8 @@ fn print_listing<T: Serialize>(
     let KeyJson { key: next, key_hex: next_hex } =
         listing.next.as_deref().map(KeyJson::new).unwrap_or_default();
     if output == Output::Json {
-        let (items, how) = (listing.items.iter().map(json).collect(), (&listing.source).into());
+        let items = listing.items.iter().map(json).collect();
+        let how = (&listing.source).into();
         return print_json(&ListJson { items, next, next_hex, revision: listing.revision, how });
     }
     print_age(&listing.source);

@@ -54,7 +54,8 @@ impl Lock {
     pub fn run(&self, globals: &Globals) -> Result<(), Failure> {
         let status = globals.run(async |client| {
             let mut stops = Stops::all_fatal()?;
-            let (name, value) = (bytes(&self.name), bytes(&self.value));
+            let name = bytes(&self.name);
+            let value = bytes(&self.value);
             let Some(lock) = wait_for_lock(client, &name, &value, self.ttl, stops.next()).await?
             else {
                 let message =

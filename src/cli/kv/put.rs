@@ -42,7 +42,8 @@ impl Put {
     pub fn run(&self, globals: &Globals) -> Result<(), Failure> {
         let (key, argument) = self.target.parts()?;
         let value = read_value(argument)?;
-        let (key, value) = (key.into(), Some(value.into()));
+        let key = key.into();
+        let value = Some(value.into());
         let lease = Some(self.lease.unwrap_or(LeaseId::NONE));
         let put = Action::Put(quorate_kv::Put { key, value, lease, returns_previous: false });
         let ((written, _), saved) =

@@ -81,7 +81,8 @@ impl Watch {
 
 fn text(event: &Event, writers: Option<&Writers>) -> String {
     let by = writers.map(|writers| format!(" {}", writers.name(event.writer))).unwrap_or_default();
-    let (revision, key) = (event.revision, display_bytes(&event.key));
+    let revision = event.revision;
+    let key = display_bytes(&event.key);
     match &event.item {
         Some(item) => format!("{revision}{by} put {key} {}", display_bytes(&item.value)),
         None => format!("{revision}{by} del {key}"),

@@ -179,8 +179,8 @@ impl Gateway {
         if range.keys_only {
             kvs.iter_mut().for_each(|item| item.value.clear());
         }
-        let (header, count) =
-            (self.header(self.highest_revision()), convert::signed(kvs.len() as u64));
+        let header = self.header(self.highest_revision());
+        let count = convert::signed(kvs.len() as u64);
         Ok(pb::RangeResponse { header, kvs, more: false, count })
     }
 

@@ -220,7 +220,8 @@ impl Responses {
     fn block(&mut self, index: usize) -> Result<pb::TxnResponse, Status> {
         let missing = || Status::internal("the result lacks a nested transaction");
         let block = self.outcomes.get_mut(index).ok_or_else(missing)?;
-        let (succeeded, outcomes) = (block.has_matched, std::mem::take(&mut block.outcomes));
+        let succeeded = block.has_matched;
+        let outcomes = std::mem::take(&mut block.outcomes);
         let responses = outcomes.into_iter().map(|outcome| {
             self.has_changed |= is_change(&outcome);
             let revision = self.before + u64::from(self.has_changed);
@@ -246,7 +247,8 @@ impl Responses {
                 }
                 KvOutcome::Range { items, count, next } => {
                     let kvs = items.into_iter().map(key_value).collect();
-                    let (more, count) = (next.is_some(), signed(count));
+                    let more = next.is_some();
+                    let count = signed(count);
                     Response::ResponseRange(pb::RangeResponse { header, kvs, more, count })
                 }
                 _ => return Err(Status::internal("the result has an unexpected part")),

@@ -159,7 +159,8 @@ impl Recent {
                 return;
             }
             self.changes.drain(..count);
-            (self.after, self.bytes) = (revision, self.bytes - self.oldest.1);
+            self.after = revision;
+            self.bytes = self.bytes - self.oldest.1;
         }
     }
 
@@ -182,7 +183,9 @@ impl Recent {
         if span.0.revision <= self.after {
             return Err(Missing::Old);
         }
-        let (mut changes, mut bytes, mut last) = (Vec::new(), 0, 0);
+        let mut changes = Vec::new();
+        let mut bytes = 0;
+        let mut last = 0;
         for change in self.changes.range(self.indices(span)) {
             if bytes > MAX_ANSWER_BYTES && change.revision > last {
                 return Ok(Found { changes, through: last, is_cut: true });
@@ -335,10 +338,13 @@ impl Feed {
     /// Begins again after a revision.
     fn restart(&self, after: u64) {
         let mut recent = self.recent.lock();
-        let (first, last) = (Position::start_of(recent.through + 1), Position::end_of(after));
+        let first = Position::start_of(recent.through + 1);
+        let last = Position::end_of(after);
         recent.subscribers.all().for_each(|subscriber| subscriber.add_unseen(first, last));
-        (recent.after, recent.through, recent.changes, recent.bytes) =
-            (after, after, VecDeque::new(), 0);
+        recent.after = after;
+        recent.through = after;
+        recent.changes = VecDeque::new();
+        recent.bytes = 0;
         self.progress.note_revision(after);
     }
 
@@ -438,7 +444,9 @@ impl Feeds {
         let covering = (0..=keys.from.len().min(quorate_kv::MAX_KEY_BYTES))
             .take_while(|length| prefix(*length).covers(keys));
         // A binary search for the length, which starts with the usual case: all keys.
-        let (mut lengths, mut length, mut widest) = (0..covering.count(), 0, None);
+        let mut lengths = 0..covering.count();
+        let mut length = 0;
+        let mut widest = None;
         while !lengths.is_empty() {
             match self.require_readable(&prefix(length)).await {
                 Ok(()) => (lengths.end, widest) = (length, Some(prefix(length))),
@@ -469,14 +477,16 @@ async fn follow(
 ) {
     let Some(mut watch) = feed.upgrade().map(|feed| feed.watch(&client)) else { return };
     // A restart loses what has arrived of the next revision. So each one waits until the previous one has delivered.
-    let (mut update_at, mut may_restart) = (Instant::now() + FIRST_UPDATE, true);
+    let mut update_at = Instant::now() + FIRST_UPDATE;
+    let mut may_restart = true;
     loop {
         let next = tokio::select! {
             biased;
             () = sleep_until(update_at), if may_restart => {
                 update_at = Instant::now() + UPDATE_INTERVAL;
                 if let Some(feed) = feed.upgrade().filter(|feed| feed.update_previous()) {
-                    (watch, may_restart) = (feed.watch(&client), false);
+                    watch = feed.watch(&client);
+                    may_restart = false;
                 }
                 continue;
             }
@@ -530,10 +540,12 @@ mod tests {
 
     #[test]
     fn idle_watch_stays_current_while_the_changes_of_others_are_forgotten() {
-        let (feed, inbox) = (Arc::new(feed()), Arc::default());
+        let feed = Arc::new(feed());
+        let inbox = Arc::default();
         let subscribe =
             |key: &[u8]| Arc::clone(&feed).subscribe(KeyRange::single(key), 1, &inbox, 0);
-        let (mut idle, mut busy) = (subscribe(b"idle"), subscribe(b"busy"));
+        let mut idle = subscribe(b"idle");
+        let mut busy = subscribe(b"busy");
         feed.add(vec![change(3, "busy"), change(5, "other")], 5);
         feed.forget_before(5);
         feed.add(vec![change(7, "idle"), change(8, "other")], 8);
@@ -547,7 +559,8 @@ mod tests {
 
     #[test]
     fn watch_examines_only_its_part_of_a_large_revision() {
-        let (feed, inbox) = (Arc::new(feed()), Arc::default());
+        let feed = Arc::new(feed());
+        let inbox = Arc::default();
         let watch = Arc::clone(&feed).subscribe(KeyRange::prefix(b"50"), 1, &inbox, 0);
         let deleted = (100..1_000).map(|number| change(2, &number.to_string()));
         feed.add([change(1, "a")].into_iter().chain(deleted).chain([change(3, "a")]).collect(), 3);
@@ -561,7 +574,8 @@ mod tests {
 
     #[test]
     fn large_revision_stays_until_later_changes_fill_the_feed() {
-        let (feed, count) = (feed(), MAX_FEED_BYTES / CHANGE_OVERHEAD + 1);
+        let feed = feed();
+        let count = MAX_FEED_BYTES / CHANGE_OVERHEAD + 1;
         let has = |revision| feed.changes(&KeyRange::single(b"b"), revision).is_ok();
         feed.add(vec![change(1, "a"); count], 1);
         feed.add(vec![change(2, "a")], 2);

@@ -94,7 +94,8 @@ impl<'a> Parts<'a> {
         };
         while let Some(from) = next {
             let keys = KeyRange { from, ..self.range.keys.clone() };
-            let (revision, content) = (self.range.revision, Content::Count);
+            let revision = self.range.revision;
+            let content = Content::Count;
             let range = Range { revision, content, ..Range::of(keys) };
             let found = self.read(range).await?;
             count += found.count;
@@ -211,7 +212,9 @@ impl Gateway {
         latest: u64,
     ) -> Result<pb::RangeResponse, Status> {
         let mut range = pinned(wanted, latest);
-        let (sort, limit, is_count) = (range.sort, range.limit, range.content == Content::Count);
+        let sort = range.sort;
+        let limit = range.limit;
+        let is_count = range.content == Content::Count;
         if sort.is_some_and(|sort| sort.by == Field::Value) && !is_count {
             range.content = Content::Items;
         }
@@ -259,7 +262,8 @@ impl Gateway {
         }
         self.0.metrics.mirror_misses.inc();
         let mut parts = Parts::new(self, pinned(&range, check.confirmed.latest));
-        let (mut kvs, mut total) = (Vec::<KeyValue>::new(), 0);
+        let mut kvs = Vec::<KeyValue>::new();
+        let mut total = 0;
         while let Some(items) = parts.next().await? {
             total += items.len() as u64;
             if !kvs.is_empty() {
@@ -269,8 +273,10 @@ impl Gateway {
             }
             kvs.extend(items);
         }
-        let (is_cut, count) = (parts.next.is_some(), parts.count().await?);
-        let (more, count) = (is_cut && count > total, signed(count));
+        let is_cut = parts.next.is_some();
+        let count = parts.count().await?;
+        let more = is_cut && count > total;
+        let count = signed(count);
         let last =
             pb::RangeResponse { header: self.header(check.confirmed.latest), kvs, more, count };
         answers.send(message(last)).await.map_err(gone)
@@ -365,7 +371,8 @@ impl Kv for Gateway {
         else {
             return Err(unexpected());
         };
-        let (header, prev_kv) = (self.header(revision), previous.map(convert::key_value));
+        let header = self.header(revision);
+        let prev_kv = previous.map(convert::key_value);
         Ok(Response::new(pb::PutResponse { header, prev_kv }))
     }
 
@@ -380,7 +387,8 @@ impl Kv for Gateway {
         };
         let KvOutcome::Deleted { count, previous } = outcome else { return Err(unexpected()) };
         let prev_kvs = previous.into_iter().map(convert::key_value).collect();
-        let (header, deleted) = (self.header(revision), signed(count));
+        let header = self.header(revision);
+        let deleted = signed(count);
         Ok(Response::new(pb::DeleteRangeResponse { header, deleted, prev_kvs }))
     }
 

@@ -77,7 +77,9 @@ impl Lease for Gateway {
         let ttl = Span::seconds(1).times(u64::try_from(ttl).unwrap_or(0));
         let grant = LeaseOperation::Grant(LeaseId(id.cast_unsigned()), ttl);
         let (revision, ttl, ..) = self.lease(grant).await.map_err(|error| errors::of(&error))?;
-        let (header, ttl, error) = (self.header(revision), seconds(ttl), String::new());
+        let header = self.header(revision);
+        let ttl = seconds(ttl);
+        let error = String::new();
         Ok(Response::new(pb::LeaseGrantResponse { header, id, ttl, error }))
     }
 
@@ -121,7 +123,8 @@ impl Lease for Gateway {
         let revision =
             match self.live_lease(LeaseOperation::Info(LeaseId(id.cast_unsigned()))).await? {
                 Some((revision, ttl, remaining, keys)) => {
-                    (response.ttl, response.granted_ttl) = (seconds(remaining), seconds(ttl));
+                    response.ttl = seconds(remaining);
+                    response.granted_ttl = seconds(ttl);
                     if has_keys {
                         response.keys = keys.into_iter().map(bytes::Bytes::from_owner).collect();
                     }

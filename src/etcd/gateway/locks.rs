@@ -67,7 +67,8 @@ impl Queues {
 
 /// The key was created at this revision.
 fn was_created(key: &[u8], revision: u64) -> Compare {
-    let (target, relation) = (Target::Created(revision), Relation::Equal);
+    let target = Target::Created(revision);
+    let relation = Relation::Equal;
     Compare { keys: KeyRange::single(key), target, relation }
 }
 
@@ -97,7 +98,8 @@ impl Gateway {
         if lease != 0 {
             return Ok(lease);
         }
-        let (id, ttl) = (new_lease()?, Span::seconds(60));
+        let id = new_lease()?;
+        let ttl = Span::seconds(60);
         let grant = LeaseOperation::Grant(LeaseId(id.cast_unsigned()), ttl);
         self.unless_overdue(self.execute(KvOperation::Lease(grant))).await?.map(|_| id)
     }
@@ -231,7 +233,8 @@ impl Gateway {
 
     /// The current leader of an election: the key under its name that was created first.
     async fn leader_of(&self, name: &[u8]) -> Result<(u64, Option<Item>), Error> {
-        let (first, mut revision) = (Range { limit: 1, ..queue(name) }, 0);
+        let first = Range { limit: 1, ..queue(name) };
+        let mut revision = 0;
         // Other keys may have the same beginning.
         for range in [first, queue(name)] {
             let found = self.0.client.execute(KvOperation::Do(Action::Range(range))).await?;
@@ -323,7 +326,8 @@ impl Election for Gateway {
         let found = errors::patiently(|| self.leader_of(&request.get_ref().name)).await;
         let (revision, leader) = found.map_err(|error| errors::of(&error))?;
         let leader = leader.ok_or_else(|| Status::unknown("election: no leader"))?;
-        let (header, kv) = (self.header(revision), Some(key_value(leader)));
+        let header = self.header(revision);
+        let kv = Some(key_value(leader));
         Ok(Response::new(el::LeaderResponse { header, kv }))
     }
 
@@ -333,7 +337,8 @@ impl Election for Gateway {
         request: Request<el::LeaderRequest>,
     ) -> Result<Response<Self::ObserveStream>, Status> {
         let (answers, receiver) = mpsc::channel(MAX_LEADERS);
-        let (gateway, name) = (self.clone(), request.into_inner().name);
+        let gateway = self.clone();
+        let name = request.into_inner().name;
         tokio::spawn(async move {
             if let Err(status) = gateway.send_leaders(&name, &answers).await {
                 // An error means that the client does not wait any more.
@@ -374,7 +379,8 @@ impl Gateway {
             };
             if let Some(leader) = leader.filter(|leader| known != Some(leader.modified)) {
                 known = Some(leader.modified);
-                let (header, kv) = (self.header(revision), Some(key_value(leader)));
+                let header = self.header(revision);
+                let kv = Some(key_value(leader));
                 if answers.send(Ok(el::LeaderResponse { header, kv })).await.is_err() {
                     return Ok(());
                 }

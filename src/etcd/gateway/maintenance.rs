@@ -113,7 +113,8 @@ impl Gateway {
         let reached = |of: fn(&(u64, u64, u64)) -> u64| {
             answers.reached(sizes.iter().map(of).collect()).unwrap_or(0)
         };
-        let (data_bytes, history_bytes) = (reached(|size| size.1), reached(|size| size.2));
+        let data_bytes = reached(|size| size.1);
+        let history_bytes = reached(|size| size.2);
         let limit = current_epoch(self.0.client.client()).parameters.data_bytes;
         let is_full = is_data_full(data_bytes, limit);
         Ok(Size { revision: reached(|size| size.0), data_bytes, history_bytes, is_full })

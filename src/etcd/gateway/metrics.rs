@@ -52,7 +52,8 @@ fn histogram() -> Histogram {
 impl Metrics {
     pub(super) fn new(client: &Client) -> Metrics {
         let mut registry = Registry::with_prefix("quorate_gateway");
-        let (requests, connections) = (Family::default(), Gauge::default());
+        let requests = Family::default();
+        let connections = Gauge::default();
         let durations = Family::new_with_constructor(histogram as fn() -> Histogram);
         registry.register("requests", "Requests by method and gRPC code", requests.clone());
         let help = "Time until a request was answered, or until its stream was opened";
@@ -65,7 +66,8 @@ impl Metrics {
             refusals.clone(),
         );
         registry.register_collector(ReplicaMetrics::of(client));
-        let (mirror_hits, mirror_misses) = (Counter::default(), Counter::default());
+        let mirror_hits = Counter::default();
+        let mirror_misses = Counter::default();
         registry.register("mirror_hits", "Reads answered from memory", mirror_hits.clone());
         registry.register("mirror_misses", "Reads answered by the cluster", mirror_misses.clone());
         let mirror_bytes = Gauge::default();
@@ -97,7 +99,8 @@ impl Metrics {
         let is_known =
             code != Code::Unimplemented && (code != Code::Unavailable || is_method(path));
         let method = if is_known { path.trim_matches('/') } else { "unknown" };
-        let (method, code) = (method.to_owned(), format!("{code:?}"));
+        let method = method.to_owned();
+        let code = format!("{code:?}");
         self.durations
             .get_or_create(&Method { method: method.clone() })
             .observe(duration.as_secs_f64());

@@ -71,8 +71,8 @@ mod tests {
 
     #[test]
     fn ranges_follow_the_watches_that_need_them() {
-        let (mut previous, [a, b, a1]) =
-            (PreviousValues::default(), [&b"a"[..], b"b", b"a1"].map(KeyRange::prefix));
+        let mut previous = PreviousValues::default();
+        let [a, b, a1] = [&b"a"[..], b"b", b"a1"].map(KeyRange::prefix);
         let first = previous.request(&a);
         assert!(previous.known_after(&a).is_none() && previous.update(5));
         let _others = [previous.request(&b), previous.request(&a1)];

@@ -126,16 +126,16 @@ fn action_response(
             &pb::PutResponse { header, prev_kv: previous.map(convert::key_value) },
         ),
         KvOutcome::Deleted { count, previous } => {
-            let (deleted, prev_kvs) =
-                (convert::signed(count), previous.into_iter().map(convert::key_value).collect());
+            let deleted = convert::signed(count);
+            let prev_kvs = previous.into_iter().map(convert::key_value).collect();
             json::value_of(
                 "DeleteRangeResponse",
                 &pb::DeleteRangeResponse { header, deleted, prev_kvs },
             )
         }
         KvOutcome::Range { items, count, next } => {
-            let (kvs, count) =
-                (items.into_iter().map(convert::key_value).collect(), convert::signed(count));
+            let kvs = items.into_iter().map(convert::key_value).collect();
+            let count = convert::signed(count);
             json::value_of(
                 "RangeResponse",
                 &pb::RangeResponse { header, kvs, more: next.is_some(), count },

@@ -61,7 +61,8 @@ impl Revisions {
         let (to_order, undecided) = mpsc::channel(MAX_WAITING);
         tokio::spawn(send_checks(client.clone(), mirror.clone(), reads, to_order));
         tokio::spawn(check_in_turn(undecided, move || {
-            let (client, feed) = (client.clone(), mirror.feed());
+            let client = client.clone();
+            let feed = mirror.feed();
             async move { errors::patiently(|| order_check(&client, feed.as_ref())).await }
         }));
         let recent =
@@ -75,7 +76,8 @@ impl Revisions {
 
     /// The result of a check that is sent after this call.
     pub(super) async fn check(&self) -> Result<Check, Error> {
-        let ((sender, answer), sent) = (oneshot::channel(), self.now());
+        let (sender, answer) = oneshot::channel();
+        let sent = self.now();
         let checked = async {
             self.reads.send(sender).await.map_err(|_| Error::Closed)?;
             answer.await.unwrap_or(Err(Error::Closed))
@@ -117,7 +119,8 @@ async fn send_checks(
     to_order: mpsc::Sender<Waiting>,
 ) {
     let mut checks = JoinSet::new();
-    let (mut last_start, mut round_trip) = (Instant::now(), Duration::ZERO);
+    let mut last_start = Instant::now();
+    let mut round_trip = Duration::ZERO;
     while let Some(first) = reads.recv().await {
         while !checks.is_empty() {
             // Spreads the checks over a long round trip, and leaves room for slower ones.
@@ -130,7 +133,9 @@ async fn send_checks(
             }
         }
         let waiting = all_waiting(first, &mut reads);
-        let (client, feed, to_order) = (client.clone(), mirror.feed(), to_order.clone());
+        let client = client.clone();
+        let feed = mirror.feed();
+        let to_order = to_order.clone();
         last_start = Instant::now();
         checks.spawn(async move {
             let check = query_check(&client, feed.as_ref()).await;
@@ -170,7 +175,8 @@ fn all_waiting(first: Waiting, reads: &mut mpsc::Receiver<Waiting>) -> Vec<Waiti
 /// None if their responses do not tell.
 async fn query_check(client: &KeyValueClient, feed: Option<&Arc<Feed>>) -> Option<Check> {
     let keys = feed.filter(|feed| !feed.is_forbidden()).map(|feed| feed.keys().clone());
-    let (query, start) = (RevisionCheck::query(keys.as_ref()), Instant::now());
+    let query = RevisionCheck::query(keys.as_ref());
+    let start = Instant::now();
     let responses = client.client().check_revision(query.to_bytes().into()).await.ok()?;
     let confirmed = RevisionCheck::of_responses(keys, &responses)?;
     Some(Check { confirmed, round_trip: start.elapsed() })

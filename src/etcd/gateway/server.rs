@@ -92,7 +92,8 @@ impl Security {
     /// files are in PEM format.
     pub fn load(certificate: &Path, key: &Path, client_ca: &Path) -> Result<Security, ServeError> {
         let invalid = |file: &Path, reason: &dyn std::fmt::Display| {
-            let (file, reason) = (file.display().to_string(), reason.to_string());
+            let file = file.display().to_string();
+            let reason = reason.to_string();
             ServeError::Certificate { file, reason }
         };
         let certificates = |file: &Path| {
@@ -201,7 +202,8 @@ impl Gateway {
     }
 
     async fn serve_connection(self, stream: TcpStream, trust: Trust, security: Security) {
-        let (scheme, mut open) = (security.scheme(), OpenConnection::new(&self));
+        let scheme = security.scheme();
+        let mut open = OpenConnection::new(&self);
         let Security::Tls(acceptor) = security else {
             // Every local user may use the gateway, so only a silent connection stays anonymous.
             if stream.peek(&mut [0]).await.is_ok() {

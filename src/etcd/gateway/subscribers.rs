@@ -102,8 +102,8 @@ impl Subscribers {
     pub(super) fn remove(&mut self, id: u64) {
         let Subscriber { keys, .. } = self.all.remove(&id).expect("a subscription ends once");
         let length = prefix_length(&keys);
-        let (group, prefix) =
-            (self.by_prefix.entry(length).or_default(), prefix(&keys.from, length));
+        let group = self.by_prefix.entry(length).or_default();
+        let prefix = prefix(&keys.from, length);
         if group.get_mut(prefix).is_some_and(|ids| ids.remove(&id) && ids.is_empty()) {
             group.remove(prefix);
         }

@@ -153,7 +153,9 @@ impl Watches {
         let mut ticks = interval(PROGRESS_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         ticks.tick().await;
-        let (answers, inbox, mut is_open) = (self.answers.clone(), Arc::clone(&self.inbox), true);
+        let answers = self.answers.clone();
+        let inbox = Arc::clone(&self.inbox);
+        let mut is_open = true;
         loop {
             tokio::select! {
                 // At the end of its requests, the client may still wait for changes.
@@ -351,7 +353,8 @@ impl Watches {
             Ok(feed) => {
                 let previous = watcher.previous.take();
                 watcher.previous = previous.map(|_| feed.request_previous(&watcher.keys));
-                let (keys, next) = (watcher.keys.clone(), watcher.subscription.next());
+                let keys = watcher.keys.clone();
+                let next = watcher.subscription.next();
                 watcher.subscription = feed.subscribe(keys, next, &self.inbox, id);
             }
             Err(error) if errors::is_final(&error) => {

@@ -25,7 +25,8 @@ impl Changes {
     /// Watches the changes after a revision.
     pub(crate) fn after(etcd: &Etcd, revision: u64) -> Changes {
         let (sender, responses) = mpsc::channel(MAX_RESPONSES);
-        let (etcd, mut task) = (etcd.clone(), JoinSet::new());
+        let etcd = etcd.clone();
+        let mut task = JoinSet::new();
         task.spawn(async move {
             if let Err(error) = forward(&etcd, revision, &sender).await {
                 // An error means that the import has ended.
@@ -37,7 +38,8 @@ impl Changes {
 
     /// Waits for changes. Cancel-safe.
     pub(crate) async fn next(&mut self) -> Result<Updates, ImportError> {
-        let (mut responses, mut updates) = (Vec::new(), Updates::default());
+        let mut responses = Vec::new();
+        let mut updates = Updates::default();
         let received = self.responses.recv_many(&mut responses, MAX_RESPONSES).await;
         assert!(received > 0, "the watch ends only with an error, which ends its use");
         for events in responses {

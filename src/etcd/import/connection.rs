@@ -181,7 +181,8 @@ impl Service<Request<Body>> for Channel {
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
         let mut uri = request.uri().clone().into_parts();
-        (uri.scheme, uri.authority) = (Some(self.scheme.clone()), Some(self.authority.clone()));
+        uri.scheme = Some(self.scheme.clone());
+        uri.authority = Some(self.authority.clone());
         *request.uri_mut() = Uri::from_parts(uri).expect("a gRPC request has a path");
         // A member without a leader then ends a watch, instead of keeping it silent.
         request.headers_mut().insert("hasleader", HeaderValue::from_static("true"));

@@ -94,7 +94,8 @@ impl Etcd {
     ) -> Result<Etcd, ImportError> {
         // For etcd, a zero byte is both the first key and no end.
         let bound = |key: &[u8]| Bytes::copy_from_slice(if key.is_empty() { b"\0" } else { key });
-        let (key, range_end) = (bound(&keys.from), bound(keys.until.as_deref().unwrap_or(b"")));
+        let key = bound(&keys.from);
+        let range_end = bound(keys.until.as_deref().unwrap_or(b""));
         let connector = Arc::new(Connector::new(source)?);
         let identity = Arc::new(Identity::new(etcd_cluster_id(target), key.clone()));
         let etcd = Etcd { connector, identity, channel: Arc::default(), key, range_end };
@@ -126,7 +127,8 @@ impl Etcd {
     pub(crate) async fn page(&self, cursor: &mut Cursor) -> Result<Vec<KeyValue>, ImportError> {
         let Some(key) = cursor.from.take() else { return Ok(Vec::new()) };
         let page = loop {
-            let (key, limit) = (key.clone(), cursor.limit as i64);
+            let key = key.clone();
+            let limit = cursor.limit as i64;
             let request = pb::RangeRequest { key, limit, ..self.all_at(cursor.revision) };
             let is_too_large = |status: &Status| {
                 matches!(status.code(), Code::OutOfRange | Code::ResourceExhausted)
@@ -221,7 +223,8 @@ impl Etcd {
     }
 
     fn all_at(&self, revision: u64) -> pb::RangeRequest {
-        let (key, range_end) = (self.key.clone(), self.range_end.clone());
+        let key = self.key.clone();
+        let range_end = self.range_end.clone();
         pb::RangeRequest { key, range_end, revision: revision.cast_signed(), ..Default::default() }
     }
 

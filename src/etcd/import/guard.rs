@@ -36,7 +36,8 @@ impl Guard {
     /// No write of the import may be in progress.
     pub(crate) async fn check(&mut self) -> Result<bool, ImportError> {
         let latest = patiently(|| self.client.revision()).await?;
-        let (mut after, mut has_expired) = (self.checked.max(self.raised), false);
+        let mut after = self.checked.max(self.raised);
+        let mut has_expired = false;
         for own in self.own.iter().copied() {
             has_expired |= self.check_between(after, own.saturating_sub(1)).await?;
             after = after.max(own);

@@ -73,7 +73,8 @@ fn next_renewal(ttl: Span) -> Instant {
 
 impl Leases {
     pub(crate) fn new(etcd: Etcd, client: KeyValueClient, keys: KeyRange) -> Leases {
-        let (held, mut task) = (Arc::<Held>::default(), JoinSet::new());
+        let held = Arc::<Held>::default();
+        let mut task = JoinSet::new();
         task.spawn(keep_alive(client.clone(), Arc::clone(&held)));
         Leases { etcd, keys, client, held, _task: task }
     }
@@ -192,7 +193,8 @@ impl Leases {
 async fn keep_alive(client: KeyValueClient, held: Arc<Held>) {
     loop {
         sleep(TICK).await;
-        let (now, mut due) = (Instant::now(), Vec::new());
+        let now = Instant::now();
+        let mut due = Vec::new();
         for (lease, (ttl, at)) in held.lock().iter_mut().filter(|(_, (_, at))| *at <= now) {
             *at = next_renewal(*ttl);
             due.push(*lease);

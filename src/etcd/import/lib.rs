@@ -141,7 +141,8 @@ impl<'a> Import<'a> {
         after: u64,
         stop: impl Future<Output = ()>,
     ) -> Result<(), ImportError> {
-        let (mut changes, mut stop) = (Changes::after(&self.etcd, after), std::pin::pin!(stop));
+        let mut changes = Changes::after(&self.etcd, after);
+        let mut stop = std::pin::pin!(stop);
         let mut ticks = interval(LEASE_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         self.progress.begin(Stage::Following, None);
@@ -189,7 +190,8 @@ impl<'a> Import<'a> {
         ended: &BTreeSet<LeaseId>,
     ) -> Result<Comparison, ImportError> {
         self.guard.check().await?;
-        let (mut comparison, mut order) = (Comparison::at(revision), Order::default());
+        let mut comparison = Comparison::at(revision);
+        let mut order = Order::default();
         let mut pairs = self.begin_pass(Stage::Comparing, revision).await?;
         while let Some(mut pair) = self.next_pair(&mut pairs).await? {
             pair.etcd.take_if(|entry| ended.contains(&entry.lease));
@@ -308,8 +310,9 @@ impl<'a> Import<'a> {
         stage: Stage,
         revision: u64,
     ) -> Result<Comparison, ImportError> {
-        let (mut found, mut order, mut updates) =
-            (Comparison::at(revision), Order::default(), Updates::default());
+        let mut found = Comparison::at(revision);
+        let mut order = Order::default();
+        let mut updates = Updates::default();
         let mut pairs = self.begin_pass(stage, revision).await?;
         while let Some(pair) = pairs.next().await? {
             order.add(&pair);
@@ -335,7 +338,8 @@ impl<'a> Import<'a> {
     }
 
     async fn write(&mut self, Updates { entries, created }: Updates) -> Result<(), ImportError> {
-        let (mut writer, mut new) = (self.writer(), Vec::new());
+        let mut writer = self.writer();
+        let mut new = Vec::new();
         let parameters = current_epoch(self.client.client()).parameters;
         for (key, entry) in entries {
             let Some(entry) = entry else {

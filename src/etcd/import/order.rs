@@ -69,7 +69,8 @@ mod tests {
 
     /// Returns how many keys count as changed, and the keys to create. Revision 0 stands for a missing key.
     fn judge(creations: &[(u64, u64)]) -> (u64, String) {
-        let (mut order, mut comparison) = (Order::default(), Comparison::default());
+        let mut order = Order::default();
+        let mut comparison = Comparison::default();
         let entry = |created| {
             (created > 0).then(|| Entry { value: Blob::default(), lease: LeaseId::NONE, created })
         };

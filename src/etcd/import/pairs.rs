@@ -24,8 +24,8 @@ pub(crate) struct Entry {
 
 impl Entry {
     pub(crate) fn of(kv: &KeyValue) -> Entry {
-        let (lease, created) =
-            (LeaseId(kv.lease.cast_unsigned()), kv.create_revision.cast_unsigned());
+        let lease = LeaseId(kv.lease.cast_unsigned());
+        let created = kv.create_revision.cast_unsigned();
         Entry { value: kv.value[..].into(), lease, created }
     }
 }
@@ -133,7 +133,9 @@ impl Pairs {
         keys: &KeyRange,
     ) -> Pairs {
         let (sender, pages) = mpsc::channel(1);
-        let (mut cursor, etcd, mut task) = (etcd.cursor(revision), etcd.clone(), JoinSet::new());
+        let mut cursor = etcd.cursor(revision);
+        let etcd = etcd.clone();
+        let mut task = JoinSet::new();
         task.spawn(async move {
             while let Ok(permit) = sender.reserve().await {
                 permit.send(etcd.page(&mut cursor).await);
@@ -163,7 +165,8 @@ impl Pairs {
         let in_etcd = self.etcd.front().map(|kv| &kv.key[..]);
         let in_store = self.stored.front().map(|item| &item.key[..]);
         let Some(key) = in_etcd.into_iter().chain(in_store).min() else { return Ok(None) };
-        let (is_in_etcd, is_in_store) = (in_etcd == Some(key), in_store == Some(key));
+        let is_in_etcd = in_etcd == Some(key);
+        let is_in_store = in_store == Some(key);
         let key = Blob::from(key);
         let etcd = is_in_etcd.then(|| self.etcd.pop_front()).flatten();
         let stored = is_in_store.then(|| self.stored.pop_front()).flatten();

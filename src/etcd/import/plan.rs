@@ -81,7 +81,8 @@ pub enum Problem {
 
 impl Problem {
     pub(crate) fn of_entry(key: &[u8], entry: &Entry, parameters: &Parameters) -> Option<Problem> {
-        let (bytes, limit) = (entry.value.len(), max_value_bytes(parameters.result_bytes));
+        let bytes = entry.value.len();
+        let limit = max_value_bytes(parameters.result_bytes);
         if key.len() > MAX_KEY_BYTES {
             return Some(Problem::KeyTooLong { key: key.into() });
         }

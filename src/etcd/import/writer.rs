@@ -119,11 +119,14 @@ impl Writer {
         progress: impl Fn(u64),
     ) -> Result<Vec<u64>, ImportError> {
         entries.sort_by_key(|(_, entry)| entry.created);
-        let (mut entries, mut request) = (entries.into_iter().peekable(), Vec::new());
-        let (mut revisions, mut bytes) = (Vec::new(), 0);
+        let mut entries = entries.into_iter().peekable();
+        let mut request = Vec::new();
+        let mut revisions = Vec::new();
+        let mut bytes = 0;
         let parameters = current_epoch(self.client.client()).parameters;
         while let Some(created) = entries.peek().map(|(_, entry)| entry.created) {
-            let (mut actions, mut size) = (Vec::new(), 0);
+            let mut actions = Vec::new();
+            let mut size = 0;
             while let Some((key, entry)) = entries.next_if(|(key, entry)| {
                 size += 2 * key.len() + entry.value.len();
                 let fits = actions.len() < MAX_LIST && size <= MAX_TRANSACTION_BYTES;
@@ -148,7 +151,8 @@ impl Writer {
     }
 
     fn send(&mut self) {
-        let (client, actions) = (self.client.clone(), std::mem::take(&mut self.actions));
+        let client = self.client.clone();
+        let actions = std::mem::take(&mut self.actions);
         self.bytes = 0;
         if !actions.is_empty() {
             self.in_progress.spawn(async move { commit(&client, &actions).await });
@@ -166,7 +170,8 @@ impl Writer {
 }
 
 fn put(key: &[u8], entry: Entry) -> Action {
-    let (value, lease) = (Some(entry.value), Some(entry.lease));
+    let value = Some(entry.value);
+    let lease = Some(entry.lease);
     Action::Put(Put { key: key.into(), value, lease, returns_previous: false })
 }
 
@@ -185,7 +190,8 @@ async fn commit_in_order(
     let mut revisions = Vec::new();
     while !operations.is_empty() {
         let results = client.client().submit(operations.clone()).await?;
-        let (mut refused, mut pause) = (Vec::new(), Duration::ZERO);
+        let mut refused = Vec::new();
+        let mut pause = Duration::ZERO;
         for (operation, done) in operations.into_iter().zip(results) {
             match KvResult::from_bytes(&done.result).map_err(|_| Error::Unreadable)? {
                 KvResult::Done { revision, outcome } => {
@@ -211,7 +217,8 @@ async fn commit(
     client: &KeyValueClient,
     actions: &[(Compare, Action)],
 ) -> Result<Vec<u64>, ImportError> {
-    let (mut parts, mut revisions) = (vec![actions], Vec::new());
+    let mut parts = vec![actions];
+    let mut revisions = Vec::new();
     while let Some(part) = parts.pop() {
         match execute(client, transaction(part)).await {
             Err(Error::Service(KvRefusal::Denied(Denial::TooMuchWork { .. })))

@@ -61,7 +61,8 @@ pub(super) async fn list_keys(
     State(context): State<Arc<Context>>,
     Query(page): Query<PageQuery>,
 ) -> Result<Json<Page>, ApiError> {
-    let (prefix, from) = (parse_key(&page.prefix)?, parse_key(&page.from)?);
+    let prefix = parse_key(&page.prefix)?;
+    let from = parse_key(&page.from)?;
     let keys = KeyRange { until: KeyRange::prefix(&prefix).until, from: from.max(prefix).into() };
     let limit = page.limit.unwrap_or(DEFAULT_KEYS).clamp(1, MAX_KEYS);
     let revision = context.store.revision().await?;

@@ -39,7 +39,8 @@ pub(super) async fn get_key(
     State(context): State<Arc<Context>>,
     Query(OneKey { key }): Query<OneKey>,
 ) -> Result<Json<KeyHistory>, ApiError> {
-    let (store, key) = (&context.store, parse_key(&key)?);
+    let store = &context.store;
+    let key = parse_key(&key)?;
     let revision = store.revision().await?;
     let item = store.get_at(&key, revision).await?;
     let mut changes = Vec::new();
@@ -86,7 +87,8 @@ async fn walk_back(
     }
     // Only a watch finds deletions, and it reads forward.
     let mut watch = store.watch_after(KeyRange::single(key), 0);
-    let (mut earlier, mut is_complete) = (VecDeque::new(), true);
+    let mut earlier = VecDeque::new();
+    let mut is_complete = true;
     while watch.revision() < until {
         for event in watch.next_revisions().await?.0 {
             if event.revision <= until {

@@ -229,7 +229,8 @@ impl Marker {
     /// The wrong answers of each member, and the members against which the replicas hold valid evidence.
     pub async fn find_liars(&self) -> (WrongAnswers, BTreeSet<ReplicaId>) {
         let Context { observer, wrong_answers, .. } = &*self.0;
-        let (evidence, epoch) = (observer.fetch_evidence().await, observer.survey.epoch());
+        let evidence = observer.fetch_evidence().await;
+        let epoch = observer.survey.epoch();
         (wrong_answers.of_members(&epoch), Accused::new(&evidence, &epoch).proven_faulty)
     }
 

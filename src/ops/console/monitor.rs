@@ -83,14 +83,16 @@ pub(super) async fn run(context: Arc<Context>) {
 }
 
 async fn send_probes(context: &Context) {
-    let (monitor, client) = (&context.monitor, context.store.client());
+    let monitor = &context.monitor;
+    let client = context.store.client();
     for round in 0_u64.. {
         let began = Instant::now();
         monitor.probes.send_modify(|probes| probes.pending_since = Some(began));
         let is_executed = probe(client, MAX_REQUEST_WAIT).await;
         let latency = is_executed.then(|| began.elapsed());
         monitor.probes.send_modify(|probes| {
-            (probes.is_executed, probes.pending_since) = (Some(is_executed), None);
+            probes.is_executed = Some(is_executed);
+            probes.pending_since = None;
         });
         let writes_per_second = if is_executed { measure_writes(context).await } else { None };
         monitor.add_sample(latency, writes_per_second);
@@ -105,7 +107,8 @@ async fn send_probes(context: &Context) {
 /// Reads the revision, and returns its growth per second since the previous reading.
 async fn measure_writes(context: &Context) -> Option<f64> {
     let revision = timeout(INTERVAL, context.store.recent_revision()).await.ok()?.ok()?;
-    let (now, previous) = (Instant::now(), context.monitor.probes.borrow().revision);
+    let now = Instant::now();
+    let previous = context.monitor.probes.borrow().revision;
     // Another set of replicas may have responded, which lags.
     let revision = previous.map_or(revision, |(before, _)| before.max(revision));
     context.monitor.probes.send_modify(|probes| probes.revision = Some((revision, now)));
@@ -113,7 +116,8 @@ async fn measure_writes(context: &Context) -> Option<f64> {
 }
 
 async fn survey(context: &Context) {
-    let (monitor, observer) = (&context.monitor, &context.observer);
+    let monitor = &context.monitor;
+    let observer = &context.observer;
     let mut probes = monitor.probes.subscribe();
     loop {
         let began = Instant::now();
@@ -158,7 +162,8 @@ async fn collect_evidence(context: &Context) {
 impl Monitor {
     fn add_sample(&self, latency: Option<Duration>, writes_per_second: Option<f64>) {
         let view = self.report.borrow().as_ref().and_then(|it| it.reported.view);
-        let (at, latency_ms) = (wall_clock(), latency.map(|it| it.as_secs_f64() * 1_000.0));
+        let at = wall_clock();
+        let latency_ms = latency.map(|it| it.as_secs_f64() * 1_000.0);
         let mut history = self.history.lock();
         history.retain(|sample| (at.minus(HISTORY)..=at).contains(&sample.at));
         history.push_back(Sample { at, writes_per_second, latency_ms, view });

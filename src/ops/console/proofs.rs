@@ -33,7 +33,8 @@ pub(super) async fn get_proof(
     State(context): State<Arc<Context>>,
     Query(OneKey { key }): Query<OneKey>,
 ) -> Result<Response, ApiError> {
-    let (store, key) = (&context.store, parse_key(&key)?);
+    let store = &context.store;
+    let key = parse_key(&key)?;
     let exists = store.get(&key).await?.found.is_some();
     let range = Range::of(KeyRange::single(&key));
     let (read, proof) = store.range_with_proof(range, Freshness::default()).await?;

@@ -91,7 +91,8 @@ pub(super) async fn run(context: Arc<Context>) {
 
 /// Runs a task for each replica that is or becomes a member.
 async fn follow_members(context: &Arc<Context>) {
-    let (mut tasks, mut followed) = (JoinSet::new(), BTreeSet::new());
+    let mut tasks = JoinSet::new();
+    let mut followed = BTreeSet::new();
     loop {
         for replica in context.observer.survey.epoch().committee().replicas() {
             if followed.insert(replica) {
@@ -116,9 +117,11 @@ async fn follow_replica(context: Arc<Context>, replica: ReplicaId) {
 
 /// Reads until the connection fails, or the replica is no longer a member. The cluster view shows why.
 async fn read_reports(context: &Context, replica: ReplicaId, mut reader: TraceReader) {
-    let (tracer, survey) = (&context.tracer, &context.observer.survey);
+    let tracer = &context.tracer;
+    let survey = &context.observer.survey;
     let identity = || survey.epoch().member(replica).map(|member| member.identity);
-    let (connected_to, mut best) = (identity(), None::<RemoteClock>);
+    let connected_to = identity();
+    let mut best = None::<RemoteClock>;
     while identity() == connected_to {
         let asked_us = tracer.now_us();
         let Ok(Ok(report)) = timeout(RESPONSE_TIMEOUT, reader.fetch()).await else { return };

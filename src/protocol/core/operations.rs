@@ -171,7 +171,9 @@ mod tests {
 
     #[test]
     fn only_large_operations_are_replaced_by_their_hashes() {
-        let (small, large, larger) = (&[1; 256][..], &[2; 257][..], &[3; 300][..]);
+        let small = &[1; 256][..];
+        let large = &[2; 257][..];
+        let larger = &[3; 300][..];
         let hash = |operation| Digest::of(operation).0;
         let expected = [
             &3u64.to_le_bytes()[..],

@@ -275,7 +275,8 @@ impl SessionId {
 
     /// Like [`SessionId::digest_of`], without hashing a large operation again.
     pub fn digest_of_abridged(self, key: &PublicKey, operation: Abridged<'_>) -> Digest {
-        let (process, born) = (self.process.0.to_le_bytes(), self.born.0.to_le_bytes());
+        let process = self.process.0.to_le_bytes();
+        let born = self.born.0.to_le_bytes();
         Digest::of_parts(&[&process, &born, &key.0, &operation.length(), operation.content()])
     }
 }
@@ -541,7 +542,9 @@ mod tests {
     fn two_quorums_share_a_correct_replica() {
         for n in MIN_REPLICAS..=MAX_REPLICAS {
             let committee = Committee::new(n).expect("within the limits");
-            let (size, faults, quorum) = (committee.size(), committee.faults(), committee.quorum());
+            let size = committee.size();
+            let faults = committee.faults();
+            let quorum = committee.quorum();
             assert!(3 * faults < size, "{n}: f is too large");
             assert!(3 * (faults + 1) >= size, "{n}: f could be larger");
             assert!(2 * quorum - size > faults, "{n}: two quorums may share only faulty replicas");
@@ -556,7 +559,8 @@ mod tests {
 
     #[test]
     fn rate_limit_allows_reserve_at_once_then_its_rate() {
-        let (cost, reserve) = (Span(10), Span(40));
+        let cost = Span(10);
+        let reserve = Span(40);
         let mut limit = RateLimit::default();
         let mut allowed = |now| (0..9).filter(|_| limit.try_charge(now, cost, reserve)).count();
         assert_eq!(allowed(Instant(1_000)), 4);

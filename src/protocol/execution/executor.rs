@@ -72,7 +72,8 @@ pub struct ExecutedItem {
 
 impl ExecutedItem {
     fn new(item: &Item, outcome: ItemOutcome) -> ExecutedItem {
-        let (operations, bytes) = (item.operations(), wire::size(item));
+        let operations = item.operations();
+        let bytes = wire::size(item);
         ExecutedItem { key: item.key(), last: item.last(), operations, bytes, outcome }
     }
 }
@@ -252,7 +253,8 @@ impl Executor {
             digest,
             "the batch must have the decided digest"
         );
-        let (agreed, protocol) = (&mut self.agreed, self.configuration.parameters.protocol_version);
+        let agreed = &mut self.agreed;
+        let protocol = self.configuration.parameters.protocol_version;
         agreed.seq = agreed.seq.next();
         agreed.chain = version::extend_chain(protocol, agreed.chain, digest);
         if let Some(batch) = batch {
@@ -312,7 +314,8 @@ impl Executor {
 
     /// Whether a report of timers would have an effect now.
     pub fn accepts_report(&self, report: &TimerReport) -> bool {
-        let (replica, epoch) = (report.replica, self.configuration.epoch);
+        let replica = report.replica;
+        let epoch = self.configuration.epoch;
         let is_open =
             |(id, started): &(u64, Seq)| self.state.lacks_report(*id, replica, epoch, *started);
         let member = self.configuration.member(replica);
@@ -346,7 +349,8 @@ impl Executor {
         let committee = self.configuration.committee();
         let Some(committee) = committee.filter(|_| self.accepts_report(report)) else { return };
         let moment = Moment { seq: self.agreed.seq, time: self.agreed.time };
-        let (epoch, needed) = (self.configuration.epoch, committee.weak_quorum());
+        let epoch = self.configuration.epoch;
+        let needed = committee.weak_quorum();
         executed.has_reports = true;
         for (id, started) in &report.ended {
             if executed.work >= cap {
@@ -443,7 +447,8 @@ impl Executor {
         let earlier_changes = executed.changes.len();
         let chain = self.agreed.chain;
         let Agreed { next_epoch: plan, changes: count, .. } = &mut self.agreed;
-        let (current, log) = (&self.configuration, &mut executed.changes);
+        let current = &self.configuration;
+        let log = &mut executed.changes;
         let execute_command = |operation: &[u8], registry: &mut Registry<'_>| {
             let command = Command::from_operation(operation)?;
             let command = command.expect("the signatures were verified, so it can be decoded");
@@ -461,7 +466,8 @@ impl Executor {
                 // A stored result is sent again only to a client that asks for it, and pays (LI-2).
                 ExecutionOutcome::Repeated | ExecutionOutcome::Acknowledged => continue,
             };
-            let (to, number) = (request.process(), result.number);
+            let to = request.process();
+            let number = result.number;
             executed.answers.push(OperationReply { to, number, seq, operation, outcome });
         }
         self.take_operations(executed, Some(earlier_changes));

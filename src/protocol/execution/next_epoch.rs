@@ -243,7 +243,9 @@ impl NextEpoch {
         let mut draft = self.clone();
         draft.learners.0.retain(|other| other.id != learner.id);
         draft.members.0.retain(|planned| Some(planned.member.id) != learner.replaces);
-        let (id, identity, address) = (learner.id, learner.identity, learner.address.clone());
+        let id = learner.id;
+        let identity = learner.identity;
+        let address = learner.address.clone();
         let member = Member { id, name: learner.name.clone(), identity, key: next.key, address };
         let joined =
             Planned { has_new_disk: true, ..Planned::unchanged(member, learner.owner.clone()) };
@@ -445,7 +447,8 @@ impl NextEpoch {
         self.left = ids.into();
         self.former_identities.0.extend(identities);
         for planned in &mut self.members.0 {
-            (planned.has_announced, planned.has_new_disk) = (false, false);
+            planned.has_announced = false;
+            planned.has_new_disk = false;
         }
         Some(Configuration {
             epoch,

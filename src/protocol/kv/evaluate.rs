@@ -166,7 +166,8 @@ impl<'a> Evaluation<'a> {
     /// Counts the keys of a range, and visits only those that have changed since its revision. If these are very
     /// many, it may end earlier, and return the key at which the rest begins.
     fn count(&self, range: &Range) -> (u64, Option<Blob>) {
-        let (mut removed_since, mut next) = (0, None);
+        let mut removed_since = 0;
+        let mut next = None;
         if range.revision > 0 {
             for changed in history::changed_in(self.snapshot, &range.keys, range.revision) {
                 if self.must_pause_at(&changed.key, range) {
@@ -238,7 +239,9 @@ impl<'a> Evaluation<'a> {
     ) -> Result<(Page, u64), KvRefusal> {
         let max_bytes = if range.is_whole() { self.max_returned_bytes() } else { MAX_PAGE_BYTES };
         let mut page = Page::new(range, max_bytes);
-        let (mut count, mut scanned, mut sorted) = (0, 0, Vec::new());
+        let mut count = 0;
+        let mut scanned = 0;
+        let mut sorted = Vec::new();
         for (key, record) in records {
             // A filter may skip any number of keys, so the page can end before it is full.
             let has_scanned_enough =
@@ -339,7 +342,9 @@ impl<'a> Evaluation<'a> {
     }
 
     fn delete(&mut self, delete: &Delete) -> Result<KvOutcome, KvRefusal> {
-        let (snapshot, mut count, mut previous) = (self.snapshot, 0, Vec::new());
+        let snapshot = self.snapshot;
+        let mut count = 0;
+        let mut previous = Vec::new();
         for (key, before) in history::latest_in(snapshot, &delete.keys) {
             snapshot.count(ITEM.plus(work::step(key)));
             // An earlier action of the same transaction may have deleted it.

@@ -58,7 +58,10 @@ fn page(
     }
     let end = if watch.until == 0 { summary.revision.max(watch.after) } else { watch.until };
     let start = first_match(snapshot, watch, end).map_or(end, |first| first - 1);
-    let (mut events, mut bytes, mut last, mut known) = (Vec::new(), 0, start, watch.skip);
+    let mut events = Vec::new();
+    let mut bytes = 0;
+    let mut last = start;
+    let mut known = watch.skip;
     for (scanned, change) in history::changes_after(snapshot, start, end).enumerate() {
         if scanned >= MAX_EVENTS && change.revision != last {
             return Ok((events, change.revision - 1));
@@ -88,7 +91,8 @@ fn page(
 fn first_match(snapshot: &Snapshot<'_>, watch: &Watch, end: u64) -> Option<u64> {
     let Watch { keys, after, .. } = watch;
     let since = history::first_batch_after(snapshot, *after)?;
-    let (mut own, mut lowest) = (history::revisions_since(snapshot, keys, since), None);
+    let mut own = history::revisions_since(snapshot, keys, since);
+    let mut lowest = None;
     for change in history::changes_after(snapshot, *after, end) {
         if keys.contains(change.key) {
             return Some(change.revision);
@@ -133,7 +137,8 @@ impl<'a> Found<'a> {
     }
 
     fn into_event(self) -> Event {
-        let (Change { revision, key, .. }, has_value) = (self.change, self.has_room_for_previous());
+        let Change { revision, key, .. } = self.change;
+        let has_value = self.has_room_for_previous();
         let previous = self.before.map(|before| {
             let item = before.item(key, has_value);
             Item { version: if has_value { item.version } else { 0 }, ..item }

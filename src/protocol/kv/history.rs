@@ -226,7 +226,8 @@ fn merge<'a>(
     replaced: impl Iterator<Item = (Cow<'a, [u8]>, Record<'a>)>,
     revision: u64,
 ) -> impl Iterator<Item = Earlier<'a>> {
-    let (mut present, mut replaced) = (present.peekable(), replaced.peekable());
+    let mut present = present.peekable();
+    let mut replaced = replaced.peekable();
     std::iter::from_fn(move || {
         let old = replaced.next_if(|(key, _)| present.peek().is_none_or(|now| **key <= *now.0));
         let now = present.next_if(|(key, _)| old.as_ref().is_none_or(|old| *old.0 == **key));
@@ -412,7 +413,9 @@ fn add_data_bytes(
 /// Raises the latest revision, and gives up the history before it. The new marks wake all waiting watches.
 pub(super) fn raise(data: &mut Data<'_>, summary: &mut Summary, revision: u64) {
     if revision > summary.revision {
-        (summary.revision, summary.first, summary.unmarked_bytes) = (revision, revision, 0);
+        summary.revision = revision;
+        summary.first = revision;
+        summary.unmarked_bytes = 0;
         data.put(&[MARKS], wire::encode(&Marks { earlier: revision, latest: revision }));
     }
 }
@@ -442,7 +445,8 @@ pub(super) fn remove_old_changes(
     }
     let all = region_range(CHANGES, &KeyRange::all());
     let revision_of = |key: &[u8]| u64::from_be_bytes(key[1..9].try_into().expect("8 bytes"));
-    let (mut freed, mut removed) = (0, 0);
+    let mut freed = 0;
+    let mut removed = 0;
     let hard_limit = context.space.history.saturating_add(context.space.history / 4);
     while removed < MIN_REMOVED || freed < 2 * added_bytes {
         let snapshot = data.snapshot();
@@ -467,7 +471,8 @@ pub(super) fn remove_old_changes(
         }
         let bytes: u64 = old.iter().map(|change| remove_change(data, change)).sum();
         summary.history_bytes = summary.history_bytes.saturating_sub(bytes);
-        (freed, removed) = (freed + bytes, removed + old.len());
+        freed = freed + bytes;
+        removed = removed + old.len();
     }
 }
 

@@ -156,7 +156,8 @@ pub(super) fn follow_key(
     next: &Record<'_>,
 ) {
     let size_of = |record: &Record<'_>| (record.lease, weight(key, record));
-    let (before, next) = (before.map(size_of).unwrap_or_default(), size_of(next));
+    let before = before.map(size_of).unwrap_or_default();
+    let next = size_of(next);
     if before == next {
         return;
     }
@@ -202,7 +203,8 @@ fn require_limits(
     summary: &Summary,
     context: &Context,
 ) -> Result<(), LimitError> {
-    let (is_limited, max) = (!context.may_do_everything, context.space.leases);
+    let is_limited = !context.may_do_everything;
+    let max = context.space.leases;
     let max_ttl = if is_limited { LIMITED_TTL } else { MAX_TTL };
     if ttl > max_ttl {
         return Err(LimitError::LeaseTtl { max: max_ttl });
@@ -242,7 +244,8 @@ pub(super) fn execute(
             usage::add_leases(data, client, 1);
             summary.leases += 1;
             let ttl = ttl.max(MIN_TTL);
-            let (renewed, weight) = (context.time, EMPTY_WEIGHT.0);
+            let renewed = context.time;
+            let weight = EMPTY_WEIGHT.0;
             (id, Lease { client, is_shared, ttl, renewed, weight })
         }
         LeaseOperation::KeepAlive(id) => {

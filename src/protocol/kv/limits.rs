@@ -126,12 +126,14 @@ impl LimitError {
     }
 
     pub(crate) fn require_key(key: &[u8], max: usize) -> Result<(), LimitError> {
-        let (bytes, max) = (key.len() as u64, max as u64);
+        let bytes = key.len() as u64;
+        let max = max as u64;
         if bytes <= max { Ok(()) } else { Err(LimitError::Key { bytes, max }) }
     }
 
     pub(crate) fn require_value(value: &[u8], max: usize) -> Result<(), LimitError> {
-        let (bytes, max) = (value.len() as u64, max as u64);
+        let bytes = value.len() as u64;
+        let max = max as u64;
         if bytes <= max { Ok(()) } else { Err(LimitError::Value { bytes, max }) }
     }
 }

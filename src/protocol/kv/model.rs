@@ -124,7 +124,8 @@ impl Store {
     }
 
     fn draft(&self, keys: &Keys, seq: u64) -> Draft {
-        let (first, latest) = (self.retained_at(seq).0, self.revision_at(seq));
+        let first = self.retained_at(seq).0;
+        let latest = self.revision_at(seq);
         Draft { keys: keys.clone(), order: Vec::new(), first, latest }
     }
 
@@ -183,12 +184,14 @@ impl Store {
 
     /// Adds a revision, if any key has changed. Then removes old changes.
     fn commit(&mut self, after: Draft, writer: Option<ClientId>, seq: u64) {
-        let (before, next) = (Rc::clone(self.keys_at(self.latest())), self.latest() + 1);
+        let before = Rc::clone(self.keys_at(self.latest()));
+        let next = self.latest() + 1;
         let add = |key| self.retention.add(next, key, before.get(key));
         let added: u64 = after.order.iter().map(add).sum();
         let changed: BTreeSet<Blob> = after.order.iter().cloned().collect();
         if !changed.is_empty() {
-            let (keys, order) = (Rc::new(after.keys), after.order);
+            let keys = Rc::new(after.keys);
+            let order = after.order;
             self.revisions.insert(next, Revision { keys, order, writer });
             let (latest, all) = self.changes.entry(seq).or_default();
             *latest = next;
@@ -202,7 +205,8 @@ impl Store {
     /// but renew and use only those that it shares with clients like itself.
     fn require_lease(&self, lease: LeaseId, is_used: bool) -> Result<&Lease, KvRefusal> {
         let found = self.leases.get(&lease).ok_or(KvRefusal::NoLease { lease })?;
-        let (caller, owner) = (self.caller, found.owner);
+        let caller = self.caller;
+        let owner = found.owner;
         let is_allowed =
             caller.id == owner.id || caller.has_all_rights && (owner.has_all_rights || !is_used);
         if is_allowed { Ok(found) } else { Err(KvRefusal::OtherLease { lease }) }
@@ -237,7 +241,9 @@ impl Store {
                     return Err(KvRefusal::LeaseExists { lease });
                 }
                 self.require_room_for_lease(before, ttl)?;
-                let (ttl, epoch, reports) = (ttl.0.max(2_000_000), Epoch::FIRST, BTreeSet::new());
+                let ttl = ttl.0.max(2_000_000);
+                let epoch = Epoch::FIRST;
+                let reports = BTreeSet::new();
                 let new =
                     Lease { owner: self.caller, ttl, renewed: time, started: seq, epoch, reports };
                 self.leases.insert(lease, new);
@@ -246,7 +252,8 @@ impl Store {
             LeaseOperation::KeepAlive(lease) => {
                 self.require_lease(lease, true)?;
                 let found = self.leases.get_mut(&lease).ok_or(missing(lease))?;
-                (found.renewed, found.started) = (time, seq);
+                found.renewed = time;
+                found.started = seq;
                 found.reports.clear();
                 Ok(outcome(found.ttl, found.ttl, List::default()))
             }
@@ -394,7 +401,8 @@ impl Store {
         let mut events = Vec::new();
         let later = self.revisions.range(after.saturating_add(1).max(2)..);
         for (&revision, made) in later.take_while(|(revision, _)| **revision <= end) {
-            let (before, now) = (self.keys_at(revision - 1), &made.keys);
+            let before = self.keys_at(revision - 1);
+            let now = &made.keys;
             let changed = made.order.iter().filter(|key| is_within(keys, key));
             events.extend(changed.map(|key| Event {
                 revision,
@@ -417,7 +425,8 @@ impl Store {
     ) -> Result<usize, KvRefusal> {
         let Block { compares, then, otherwise } = &blocks[index];
         let has_matched = compares.iter().all(|compare| is_true(compare, before));
-        let (place, outcomes) = (all.len(), List::default());
+        let place = all.len();
+        let outcomes = List::default();
         all.push(BlockOutcome { has_matched, outcomes });
         for action in if has_matched { then } else { otherwise } {
             let outcome = match action {

@@ -472,7 +472,9 @@ pub enum KvRefusal {
 impl Range {
     /// Reads the latest values of these keys.
     pub fn of(keys: KeyRange) -> Range {
-        let (revision, limit, content) = (0, 0, Content::Items);
+        let revision = 0;
+        let limit = 0;
+        let content = Content::Items;
         Range { keys, revision, limit, content, counts_all: false, filter: None, sort: None }
     }
 
@@ -495,7 +497,9 @@ impl Action {
 
     /// Writes a key.
     pub fn put(key: &[u8], value: &[u8]) -> Action {
-        let (key, value, lease) = (key.into(), Some(value.into()), Some(LeaseId::NONE));
+        let key = key.into();
+        let value = Some(value.into());
+        let lease = Some(LeaseId::NONE);
         Action::Put(Put { key, value, lease, returns_previous: false })
     }
 
@@ -782,7 +786,8 @@ fn check_blocks(blocks: &[Block]) -> Result<(), KvRefusal> {
     }
     // The list in which each block is nested.
     let mut nested_in: Vec<Option<usize>> = vec![None; blocks.len()];
-    let (mut lists, mut changes) = (Lists(Vec::new()), Vec::new());
+    let mut lists = Lists(Vec::new());
+    let mut changes = Vec::new();
     for (index, block) in blocks.iter().enumerate() {
         if index > 0 && nested_in[index].is_none() {
             return Err(KvRefusal::Nesting);
@@ -834,9 +839,11 @@ fn require_single_changes(lists: &Lists, changes: &[Change]) -> Result<(), KvRef
     }
     borders.sort_unstable();
     // The open deletions of each list, and the lists that have some.
-    let (mut open, mut deleting) = (vec![0_usize; lists.0.len()], 0_u128);
+    let mut open = vec![0_usize; lists.0.len()];
+    let mut deleting = 0_u128;
     // The latest written key, and the lists that write it.
-    let (mut latest, mut writing) = (None, 0_u128);
+    let mut latest = None;
+    let mut writing = 0_u128;
     for (key, border, list) in borders {
         match border {
             Border::Begin => open[list] += 1,

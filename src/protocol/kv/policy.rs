@@ -94,7 +94,8 @@ pub(super) fn require_allowed<'r>(
     changes: impl Iterator<Item = (&'r Blob, Record<'r>)>,
     has_consent: bool,
 ) -> Result<(), PolicyError> {
-    let (mut changes, mut clients) = (changes.peekable(), Clients::new(snapshot));
+    let mut changes = changes.peekable();
+    let mut clients = Clients::new(snapshot);
     while let Some(next) = changes.peek().and_then(|(key, _)| snapshot.policy_from(key)) {
         let is_before_end = |key: &Blob| *key < next.prefix || key.starts_with(&next.prefix);
         while let Some((key, record)) = changes.next_if(|(key, _)| is_before_end(key)) {

@@ -61,7 +61,8 @@ pub fn draw_shared(random: &mut Random, prefix: &str, latest: u64, number: u64) 
     let number = number.saturating_sub(random.below(3));
     let edit = |random: &mut Random| {
         let mut draw = Draw { random, prefix, latest, leases: &[] };
-        let (key, value) = (draw.key(), draw.value());
+        let key = draw.key();
+        let value = draw.value();
         let value = draw.is_likely().then_some(value);
         Edit { key, value, replaces: (draw.random.below(8) == 0).then_some(0) }
     };
@@ -224,7 +225,8 @@ impl Draw<'_> {
     }
 
     fn watch(&mut self) -> Watch {
-        let (after, until) = (self.revision(), if self.is_likely() { 0 } else { self.revision() });
+        let after = self.revision();
+        let until = if self.is_likely() { 0 } else { self.revision() };
         let skip = if self.is_likely() { 0 } else { 1 };
         Watch { keys: self.keys(), after: after.saturating_sub(5).max(1), until, skip }
     }
@@ -244,7 +246,8 @@ impl Draw<'_> {
         match self.random.below(10) {
             0..=3 => Action::Range(self.range()),
             4 | 5 => {
-                let (keys, returns_previous) = (self.keys(), self.is_likely());
+                let keys = self.keys();
+                let returns_previous = self.is_likely();
                 Action::Delete(Delete { keys, returns_previous })
             }
             _ => Action::Put(Put {

@@ -34,7 +34,9 @@ impl Solo {
     fn new() -> Solo {
         let space =
             Space { data: 1 << 20, history: 1 << 20, client: None, party: None, leases: LEASES };
-        let (time, seq, may_do_everything) = (Timestamp(0), Seq(0), false);
+        let time = Timestamp(0);
+        let seq = Seq(0);
+        let may_do_everything = false;
         let context = Context {
             client: CLIENT,
             owner: Default::default(),
@@ -54,7 +56,8 @@ impl Solo {
 
     fn run_within(&mut self, cap: Work, operation: &KvOperation) -> Option<KvResult> {
         self.seq += 1;
-        let (changes, meter) = (&mut Vec::new(), Meter::new(cap));
+        let changes = &mut Vec::new();
+        let meter = Meter::new(cap);
         let mut data = Data::new(&mut self.tree, changes, &meter, Seq(self.seq), CLIENT);
         let result =
             data.attempt(|data| KeyValue.apply(&self.context, &operation.to_bytes(), data))?;
@@ -155,11 +158,13 @@ fn raised_revision_keeps_keys_and_leases_but_no_history() {
 
 #[test]
 fn highest_raised_revision_leaves_room_for_a_restore() {
-    let (mut store, limit) = (Solo::new(), MAX_RAISED_REVISION);
+    let mut store = Solo::new();
+    let limit = MAX_RAISED_REVISION;
     let too_high = store.run(&KvOperation::RaiseRevision(limit + 1));
     assert_eq!(too_high, refused(KvRefusal::RevisionTooHigh { limit }));
     store.run(&KvOperation::RaiseRevision(limit));
-    let (changes, meter) = (&mut Vec::new(), Meter::new(CAP));
+    let changes = &mut Vec::new();
+    let meter = Meter::new(CAP);
     let mut data = Data::new(&mut store.tree, changes, &meter, Seq(3), CLIENT);
     assert!(raise_revision(&mut data, i64::MAX.cast_unsigned()).is_err());
     assert_eq!(raise_revision(&mut data, 2 * limit), Ok(()));
@@ -222,8 +227,10 @@ fn large_change_removes_many_small_ones_from_full_history() {
 /// WK-1: each operation adds more than the upkeep removes before it pauses.
 #[test]
 fn largest_operations_do_not_outgrow_the_history() {
-    let (mut store, limit) = (Solo::new(), 1 << 20);
-    (store.context.space.data, store.context.space.history) = (1 << 30, limit);
+    let mut store = Solo::new();
+    let limit = 1 << 20;
+    store.context.space.data = 1 << 30;
+    store.context.space.history = limit;
     let keys = Vec::from_iter((0..128).map(|key| format!("key{key}")));
     keys.iter().for_each(|key| drop(store.put(key, &"x".repeat(1_000_000))));
     let touch = |key: &String| {
@@ -243,10 +250,12 @@ fn largest_operations_do_not_outgrow_the_history() {
 fn keys_of_a_lease_fit_into_a_result() {
     let mut store = Solo::new();
     store.context.space.data = 1 << 30;
-    (store.context.may_do_everything, store.context.cap) = (true, CAP.times(100));
+    store.context.may_do_everything = true;
+    store.context.cap = CAP.times(100);
     store.run(&KvOperation::Lease(LeaseOperation::Grant(LeaseId(7), Span::seconds(9))));
     let attach = |index| {
-        let (key, value) = (format!("{index:4000}").as_str().into(), Some(Blob::default()));
+        let key = format!("{index:4000}").as_str().into();
+        let value = Some(Blob::default());
         let put = Put { key, value, lease: Some(LeaseId(7)), returns_previous: false };
         KvOperation::Do(Action::Put(put))
     };
@@ -266,7 +275,8 @@ fn transaction_with_failed_range_has_no_effect() {
 
 #[test]
 fn nested_comparison_and_range_at_revision_see_no_pending_changes() {
-    let (keys, target) = (KeyRange::single(b"a"), Target::Version(0));
+    let keys = KeyRange::single(b"a");
+    let target = Target::Version(0);
     let compares = vec![Compare { keys, target, relation: Relation::Equal }].into();
     let outer = always(&[Action::put(b"a", b"1"), Action::Nested(1)]);
     let nested = Block { compares, ..always(&[all_at(1)]) };
@@ -374,7 +384,8 @@ fn long_range_is_read_in_pages() {
     let mut store = Solo::new();
     store.context.space.data = 8 << 20;
     (0..5).for_each(|key| drop(store.put(&format!("a{key}"), &"x".repeat(400_000))));
-    let (mut keys, mut pages) = (KeyRange::prefix(b"a"), 0);
+    let mut keys = KeyRange::prefix(b"a");
+    let mut pages = 0;
     loop {
         let read = store.query(&KvOperation::Do(Action::Range(Range::of(keys.clone()))));
         let KvResult::Done { outcome: KvOutcome::Range { items, next, .. }, .. } = read else {
@@ -433,7 +444,9 @@ fn watch_returns_each_change_of_large_transactions_once() {
         let then = vec![put(b"a"), Action::put(b"b", b""), put(b"c")].into();
         store.run(&KvOperation::Txn(vec![Block { then, ..Block::default() }].into()));
     }
-    let (mut after, mut skip, mut seen) = (1, 0, Vec::new());
+    let mut after = 1;
+    let mut skip = 0;
+    let mut seen = Vec::new();
     while after < 4 {
         let watch = Watch { keys: KeyRange::all(), after, until: 4, skip };
         let answer = store.query(&KvOperation::Watch(watch));
@@ -460,7 +473,8 @@ fn stream_has_the_same_events_for_every_size_of_its_pages() {
         store.put("b2", "other");
     }
     let all_events = |max_bytes| {
-        let (mut position, mut events) = (Position::after(1), Vec::new());
+        let mut position = Position::after(1);
+        let mut events = Vec::new();
         loop {
             let page = stream(&store, KeyRange::prefix(b"a"), position, max_bytes).expect("a page");
             position = position.after_page(page.events.iter().map(|event| event.0), page.through);
@@ -542,9 +556,12 @@ fn client_with_all_rights_may_write_longer_keys_and_values() {
         [(false, 1_000, 1 << 20), (true, 4_096, 1_536 << 10)]
     {
         let mut store = Solo::new();
-        (store.context.may_do_everything, store.context.space.data) = (may_do_everything, 4 << 20);
-        let (long, large) = ("\0".repeat(key_bytes + 1), "v".repeat(value_bytes + 1));
-        let (key, value) = (key_bytes as u64, value_bytes as u64);
+        store.context.may_do_everything = may_do_everything;
+        store.context.space.data = 4 << 20;
+        let long = "\0".repeat(key_bytes + 1);
+        let large = "v".repeat(value_bytes + 1);
+        let key = key_bytes as u64;
+        let value = value_bytes as u64;
         assert_eq!(store.put("", "1"), refused(KvRefusal::KeyEmpty));
         assert_eq!(store.put(&long, "1"), exceeded(LimitError::Key { bytes: key + 1, max: key }));
         assert_eq!(
@@ -562,7 +579,8 @@ fn client_with_all_rights_may_write_longer_keys_and_values() {
 
 #[test]
 fn lease_is_refused_instead_of_shortened() {
-    let (mut store, week) = (Solo::new(), Span::seconds(7 * 86_400));
+    let mut store = Solo::new();
+    let week = Span::seconds(7 * 86_400);
     let grant = |ttl| KvOperation::Lease(LeaseOperation::Grant(LeaseId(1), ttl));
     assert_eq!(
         store.run(&grant(week)),
@@ -617,7 +635,8 @@ fn encoding_matches_documentation() {
 #[test]
 fn queries_report_last_change_of_missing_keys_and_ranges() {
     let mut state = state();
-    let (missing, range) = (KvOperation::get(b"m"), KvOperation::list_prefix(b"", 10));
+    let missing = KvOperation::get(b"m");
+    let range = KvOperation::list_prefix(b"", 10);
     let writes =
         [KvOperation::put(b"m", b"1"), KvOperation::delete(b"m"), KvOperation::put(b"m", b"1")];
     for (index, write) in writes.iter().enumerate() {
@@ -638,7 +657,9 @@ proptest! {
     /// The model keeps the whole content at each revision.
     #[test]
     fn store_matches_model(seed: u64, count in 1..80u64, history_bytes in 1_000..20_000u64) {
-        let (mut state, mut model, mut random) = (state(), Model::new(history_bytes), Random::new(seed));
+        let mut state = state();
+        let mut model = Model::new(history_bytes);
+        let mut random = Random::new(seed);
         state.set_limits(Limits { history_bytes, ..Limits::default() }, Seq(0));
         for seq in 1..=count {
             let latest = Summary::of(&Snapshot::new(state.tree())).revision;
@@ -662,7 +683,8 @@ proptest! {
 
     #[test]
     fn altered_operations_never_panic(seed: u64, altered in prop::collection::vec((0..400usize, any::<u8>()), 1..40)) {
-        let (mut state, mut random) = (state(), Random::new(seed));
+        let mut state = state();
+        let mut random = Random::new(seed);
         for (seq, (place, byte)) in (1..).zip(altered) {
             let mut bytes = operations::draw(&mut random, "", 5).to_bytes();
             let length = bytes.len();
@@ -719,13 +741,15 @@ fn quiet_stream_is_woken_before_its_history_is_deleted() {
     let next = |store: &Solo, after| {
         stream(store, KeyRange::single(b"quiet"), Position::after(after), 100).expect("the history")
     };
-    let (mut page, mut wakes) = (next(&store, 1), 0);
+    let mut page = next(&store, 1);
+    let mut wakes = 0;
     for _ in 0..300 {
         store.put("busy", &"x".repeat(200));
         let is_written =
             |keys| Snapshot::new(&store.tree).range_since(keys, Seq(store.seq)).count() > 0;
         if page.awaited.iter().flatten().any(is_written) {
-            (page, wakes) = (next(&store, page.through), wakes + 1);
+            page = next(&store, page.through);
+            wakes = wakes + 1;
         }
     }
     assert!(store.summary().first > 200 && wakes < 40, "{wakes}");
@@ -740,7 +764,8 @@ fn values_of_a_lease_are_limited() {
         Space { data: 1 << 30, history: 1 << 20, client: None, party: None, leases: LEASES };
     store.run(&KvOperation::Lease(LeaseOperation::Grant(LeaseId(7), Span::seconds(9))));
     let mut write = |key: usize, bytes: usize, lease| {
-        let (key, value) = (key.to_string().as_str().into(), Some(vec![7; bytes].into()));
+        let key = key.to_string().as_str().into();
+        let value = Some(vec![7; bytes].into());
         let put = Put { key, value, lease, returns_previous: false };
         store.run(&KvOperation::Do(Action::Put(put)))
     };
@@ -802,10 +827,11 @@ fn lease_needs_write_access_and_counts_against_the_byte_limit() {
 
 #[test]
 fn limited_clients_have_their_own_limit_of_leases_and_leave_some_to_others() {
-    let (mut store, mut ids) = (Solo::new(), (1..).map(LeaseId));
+    let mut store = Solo::new();
+    let mut ids = (1..).map(LeaseId);
     let mut fill = |client, may_do_everything| {
-        (store.context.client, store.context.may_do_everything) =
-            (ClientId(client), may_do_everything);
+        store.context.client = ClientId(client);
+        store.context.may_do_everything = may_do_everything;
         let grant = |id| store.run(&KvOperation::Lease(LeaseOperation::Grant(id, MIN_TTL)));
         ids.by_ref().map(grant).enumerate().find(|(_, result)| !is_done(result))
     };

@@ -105,7 +105,8 @@ pub(super) fn add_bytes(
         of_party = bytes.saturating_add_unsigned(usage.bytes);
     }
     add_party_bytes(data, party.as_ref(), of_party);
-    (usage.bytes, usage.party) = (usage.bytes.saturating_add_signed(bytes), party);
+    usage.bytes = usage.bytes.saturating_add_signed(bytes);
+    usage.party = party;
     store(data, client, &usage);
 }
 

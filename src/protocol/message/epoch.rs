@@ -166,7 +166,8 @@ impl ActiveEpoch {
     }
 
     fn new(genesis: Arc<VerifiedGenesis>, configuration: Configuration) -> Option<ActiveEpoch> {
-        let (id, committee) = (configuration.id(), configuration.committee()?);
+        let id = configuration.id();
+        let committee = configuration.committee()?;
         configuration.parameters.check().ok()?;
         Some(ActiveEpoch { genesis, configuration, id, committee, former: Vec::new() })
     }

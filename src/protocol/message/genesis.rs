@@ -165,7 +165,8 @@ impl Genesis {
     }
 
     fn check_names_and_rights(&self) -> Result<(), BadGenesis> {
-        let (replicas, clients) = (&self.replica_names, &self.client_profiles);
+        let replicas = &self.replica_names;
+        let clients = &self.client_profiles;
         if (replicas.len(), clients.len()) != (self.replicas.len(), self.clients.len()) {
             return Err(BadGenesis::Names);
         }

@@ -108,7 +108,8 @@ impl Genesis {
         let keys = self.clients.iter().zip(&self.client_identities);
         keys.zip(&self.client_profiles).map(|((signing, tls), profile)| {
             let keys = vec![ClientKeys { signing: *signing, tls: *tls, until: None }].into();
-            let (name, rights) = (Blob::from(profile.name.as_str()), profile.rights.clone());
+            let name = Blob::from(profile.name.as_str());
+            let rights = profile.rights.clone();
             let owner = profile.owner.clone().filter(|owner| self.admins.names.contains(owner));
             let owner = owner.map_or(Owner::Nobody, Owner::Party);
             (&profile.name, ClientRecord { name, owner, keys, rights, is_revoked: false })

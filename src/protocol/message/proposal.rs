@@ -237,7 +237,8 @@ impl SignedProposal {
     ) -> Option<Name> {
         let admins = &self.proposal.admins;
         let index = admins.keys.iter().position(|key| *key == signer.key())?;
-        let (admin, name) = (u8::try_from(index).ok()?, admins.names.get(index)?.clone());
+        let admin = u8::try_from(index).ok()?;
+        let name = admins.names.get(index)?.clone();
         let signature = signer.sign(&verdict.statement(cluster, self.proposal.digest()));
         self.record(AdminVote { admin, verdict, signature });
         Some(name)
@@ -281,7 +282,8 @@ impl SignedProposal {
         if !is_well_formed {
             return Err(Reject::Malformed);
         }
-        let (digest, mut checks) = (proposal.digest(), Vec::new());
+        let digest = proposal.digest();
+        let mut checks = Vec::new();
         for AdminVote { admin, verdict, signature } in votes {
             let key = *admins.keys.get(usize::from(*admin)).ok_or(Reject::Malformed)?;
             checks.push(Check {

@@ -308,7 +308,8 @@ impl<S: Scheme> Verifier<S> {
             && self.verify_signatures(checks).is_ok();
         let check = |batch: UnverifiedBatch| {
             if are_valid {
-                let (epoch, digest) = (self.epoch.number(), batch.digest());
+                let epoch = self.epoch.number();
+                let digest = batch.digest();
                 BatchVerdict { epoch, digest, verdict: Ok(VerifiedBatch::checked(batch)) }
             } else {
                 self.check(batch)

@@ -73,7 +73,8 @@ impl Replica {
 
     /// Joins `W` complaints (VC-6), and leaves the view after `Q` (VC-4).
     pub(crate) fn process_complaints(&mut self) {
-        let (complaints, current) = (&self.watchdog.complaints, self.view());
+        let complaints = &self.watchdog.complaints;
+        let current = self.view();
         if !self.may_vote() {
             return;
         }

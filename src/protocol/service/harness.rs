@@ -39,7 +39,8 @@ impl<S: Service> Harness<S> {
         client: u32,
         operation: &S::Operation,
     ) -> Result<Result<S::Output, S::Error>, ServiceError> {
-        let (client, at) = (self.admit(client), self.next_batch());
+        let client = self.admit(client);
+        let at = self.next_batch();
         let acknowledged = RequestNumber(at.seq.0);
         let request = RequestRef {
             client,

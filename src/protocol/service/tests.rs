@@ -78,7 +78,8 @@ fn new_state() -> State {
 
 /// Orders any bytes, as a malicious client can.
 fn order(state: &mut State, request: Blob) -> Blob {
-    let (key, session) = (PublicKey([0; 32]), SessionId::first(ProcessId(0)));
+    let key = PublicKey([0; 32]);
+    let session = SessionId::first(ProcessId(0));
     let is_open = |number: &u64| {
         state.status(CLIENT, session, RequestNumber(number + 1)) == NumberStatus::Open
     };
@@ -110,7 +111,8 @@ fn failed_operation_is_rolled_back() {
     for (failure, expected) in failures {
         let mut harness = Harness::new(Script);
         assert_eq!(harness.execute(0, &vec![put("a", 1), put("b", 2)]), Ok(Ok(())));
-        let (remove, timer) = (Step::Remove("b".into()), Step::StartTimer(1, SECOND));
+        let remove = Step::Remove("b".into());
+        let timer = Step::StartTimer(1, SECOND);
         let steps = vec![put("a", 3), put("a", 4), remove, put("c", 5), timer, failure];
         assert_eq!(harness.execute(0, &steps), expected);
         harness.advance(SECOND);
@@ -121,7 +123,8 @@ fn failed_operation_is_rolled_back() {
 #[test]
 fn overlong_keys_are_missing() {
     let mut harness = Harness::new(Script);
-    let (longest, overlong) = ("k".repeat(MAX_KEY_BYTES), "k".repeat(100_000));
+    let longest = "k".repeat(MAX_KEY_BYTES);
+    let overlong = "k".repeat(100_000);
     let steps =
         vec![put(&longest, 1), Step::GetAsText(overlong.clone()), Step::Remove(overlong.clone())];
     assert_eq!(harness.execute(0, &steps), Ok(Ok(())));

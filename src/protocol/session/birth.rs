@@ -48,7 +48,8 @@ impl BirthQuery {
             }
             _ => {
                 let (executed, bounds) = Default::default();
-                let (retry_at, pause) = (now.plus(retry_interval), retry_interval);
+                let retry_at = now.plus(retry_interval);
+                let pause = retry_interval;
                 self.round = Some(Round { began: now, executed, bounds, retry_at, pause });
                 self.nonce = Nonce(self.nonce.0.wrapping_add(1));
             }

@@ -56,7 +56,8 @@ impl Confirmation {
     fn begin_query(&mut self) {
         self.nonce = Nonce(self.nonce.0.wrapping_add(1));
         self.confirmed.clear();
-        (self.asked, self.retry_at) = (None, Instant(0));
+        self.asked = None;
+        self.retry_at = Instant(0);
     }
 
     /// When to ask the members, while requests are open.

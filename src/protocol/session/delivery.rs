@@ -99,7 +99,8 @@ impl Delivery {
     }
 
     pub(super) fn begin_epoch(&mut self, members: Committee, parameters: &Parameters) {
-        (self.members, self.max_extension) = (members, parameters.max_extension(members));
+        self.members = members;
+        self.max_extension = parameters.max_extension(members);
     }
 
     /// Returns whether the primary's connection has just closed.
@@ -132,7 +133,8 @@ impl Delivery {
 
     /// Sends a new request to the primary, or to all replicas while the primary is down.
     pub(super) fn send(&self, now: Instant, request: Signed<Request>, out: &mut Output) -> Sent {
-        let (bytes, pause) = (wire::size(&request), self.retry_delay());
+        let bytes = wire::size(&request);
+        let pause = self.retry_delay();
         let copies = BTreeMap::new();
         let mut sent =
             Sent { request, bytes, copies, asked: now, retry_at: now.plus(pause), pause };
@@ -155,7 +157,9 @@ impl Delivery {
         request: Signed<Request>,
         out: &mut Output,
     ) {
-        (sent.bytes, sent.request, sent.asked) = (wire::size(&request), request, now);
+        sent.bytes = wire::size(&request);
+        sent.request = request;
+        sent.asked = now;
         sent.copies.clear();
         sent.send_to(now, &self.all(), self.members, out);
     }
@@ -182,7 +186,8 @@ impl Delivery {
         open: impl Iterator<Item = (&'a mut Sent, bool)>,
         out: &mut Output,
     ) {
-        let (mut unsure, mut has_older_large) = (BTreeSet::new(), false);
+        let mut unsure = BTreeSet::new();
+        let mut has_older_large = false;
         for (sent, is_awaited) in open {
             // The oldest large request is enough to start the timers of the backups.
             let waits_for_older = sent.is_large() && std::mem::replace(&mut has_older_large, true);
@@ -202,7 +207,8 @@ impl Delivery {
                 continue;
             }
             sent.pause = if is_awaited { sent.pause.times(2).min(max_pause) } else { max_pause };
-            (sent.asked, sent.retry_at) = (now, now.plus(sent.pause));
+            sent.asked = now;
+            sent.retry_at = now.plus(sent.pause);
             sent.send_to(now, &self.all(), self.members, out);
         }
         for replica in unsure {

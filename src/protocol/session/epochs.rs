@@ -106,7 +106,8 @@ impl<S: Scheme> Epochs<S> {
         if epoch_proofs.len() > MAX_EPOCH_PROOFS {
             return Err(Reject::TooLarge);
         }
-        let (is_full, latest) = (epoch_proofs.len() == MAX_EPOCH_PROOFS, Arc::clone(self.latest()));
+        let is_full = epoch_proofs.len() == MAX_EPOCH_PROOFS;
+        let latest = Arc::clone(self.latest());
         // Another replica may have sent the first of them already.
         let is_known = |epoch_proof: &EpochProof| epoch_proof.certificate.seq() <= latest.start();
         let new: Vec<EpochProof> = epoch_proofs.into_iter().skip_while(is_known).collect();

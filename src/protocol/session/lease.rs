@@ -71,7 +71,8 @@ impl LeaseTime {
                 self.next_renewal = self.sent.plus(Span(ttl.0 / RENEWALS));
             }
             Renewal::Confirmed(_) | Renewal::Ended => {
-                (self.held_until, self.next_renewal) = (self.sent, now);
+                self.held_until = self.sent;
+                self.next_renewal = now;
             }
             Renewal::Unknown => self.next_renewal = now.plus(Span(self.ttl.0 / RETRIES)),
         }
@@ -211,7 +212,8 @@ mod tests {
     #[test]
     fn part_of_a_queue_shows_a_predecessor_but_no_leader() {
         let item = |lease| {
-            let (key, value) = (key_in_queue(b"q", lease).into(), Blob::default());
+            let key = key_in_queue(b"q", lease).into();
+            let value = Blob::default();
             let writer = quorate_core::types::ClientId(0);
             Item { key, value, created: lease.0, modified: lease.0, version: 1, lease, writer }
         };

@@ -49,7 +49,8 @@ impl RevisionCheck {
             _ => None,
         };
         let firsts = responses.results.iter().filter_map(|result| first(result)).collect();
-        let (latest, first) = (responses.latest_revision()?, responses.latest(firsts));
+        let latest = responses.latest_revision()?;
+        let first = responses.latest(firsts);
         Some(RevisionCheck { latest, first, readable: keys })
     }
 

@@ -233,11 +233,13 @@ impl Reads {
         max_extension: Span,
         out: &mut Output,
     ) {
-        (self.committee, self.arrivals.max_extension) = (committee, max_extension);
+        self.committee = committee;
+        self.arrivals.max_extension = max_extension;
         for (number, read) in &mut self.by_quorum {
             read.answers = Tally::default();
             read.results.clear();
-            (read.first_asked, read.others_at) = (Vec::new(), None);
+            read.first_asked = Vec::new();
+            read.others_at = None;
             out.send(Recipient::All, ClientMessage::Read(*number, read.operation.clone()));
         }
     }
@@ -281,7 +283,8 @@ impl Reads {
         let timeout = self.settings.first_answer_timeout();
         let number = self.next_number();
         let message = ClientMessage::Read(number, operation.clone());
-        let (mut first_asked, mut others_at) = (Vec::new(), None);
+        let mut first_asked = Vec::new();
+        let mut others_at = None;
         if query == Query::Past {
             first_asked = self.in_turn(now, number);
             first_asked.truncate(self.committee.weak_quorum());
@@ -411,7 +414,8 @@ impl Reads {
         let kept = KeptResult::new(&result, read.kept_results(), room);
         let read = self.by_quorum.get_mut(&number).expect("the read was found above");
         let matching = read.answers.record(from, Some((kept, changed)));
-        let (weak_quorum, quorum) = (self.committee.weak_quorum(), self.committee.quorum());
+        let weak_quorum = self.committee.weak_quorum();
+        let quorum = self.committee.quorum();
         let passed = now.since(read.asked);
         read.last_answer = passed;
         if read.answers.count() == 1 && result.len() <= SMALL_BYTES {
@@ -573,7 +577,8 @@ impl Reads {
         let read = self.with_proof.get_mut(&number).ok_or(Reject::Unrequested)?;
         let verdict = match checked {
             Ok(proved) => {
-                let (seq, time) = (proved.seq(), proved.time);
+                let seq = proved.seq();
+                let time = proved.time;
                 if seq >= read.freshness.seq && time >= read.freshness.time {
                     self.with_proof.remove(&number);
                     let result = proved.result.clone();
@@ -628,7 +633,8 @@ impl Reads {
         };
         read.asked.push(next);
         read.awaits_epoch_proofs = false;
-        (read.asked_at, read.until) = (now, now.plus(self.settings.proof_timeout));
+        read.asked_at = now;
+        read.until = now.plus(self.settings.proof_timeout);
         let message = ClientMessage::Prove(number, read.operation.clone());
         out.send(Recipient::One(next), message);
     }
@@ -640,8 +646,8 @@ impl Reads {
         };
         for read in self.by_quorum.values_mut().filter(is_due) {
             if let Some(end) = read.extended(&self.arrivals, self.committee, now) {
-                (read.until, read.others_at) =
-                    (read.until.max(end), read.others_at.map(|at| at.max(end)));
+                read.until = read.until.max(end);
+                read.others_at = read.others_at.map(|at| at.max(end));
             } else if read.others_at.is_some() {
                 // The others get their time, too.
                 read.until = read.until.max(now.plus(self.settings.read_timeout));

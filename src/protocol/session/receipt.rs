@@ -184,7 +184,8 @@ pub fn verify<S: Scheme>(
     let key = require_signature(&verifier, request)?;
     let certificate =
         verifier.certificate(certificate.clone()).map_err(InvalidReceipt::Certificate)?;
-    let (requested_by, certified_for) = (request.body.client, certificate.client());
+    let requested_by = request.body.client;
+    let certified_for = certificate.client();
     if requested_by != certified_for {
         return Err(InvalidReceipt::OtherClient { requested_by, certified_for });
     }

@@ -100,13 +100,15 @@ impl ReceiptCollector {
         committee: Committee,
         settings: Settings,
     ) -> ReceiptCollector {
-        let (pending, closed) = (BTreeMap::new(), Vec::new());
+        let pending = BTreeMap::new();
+        let closed = Vec::new();
         ReceiptCollector { client, committee, epoch: Epoch::FIRST, settings, pending, closed }
     }
 
     /// Forgets all receipts, and asks the members of a new epoch.
     pub(super) fn begin_epoch(&mut self, now: Instant, committee: Committee, epoch: Epoch) {
-        (self.committee, self.epoch) = (committee, epoch);
+        self.committee = committee;
+        self.epoch = epoch;
         for pending in self.pending.values_mut() {
             pending.early_retry = EarlyRetry::At(now);
             pending.expected.iter_mut().for_each(|expected| expected.signed.clear());
@@ -137,7 +139,8 @@ impl ReceiptCollector {
             out.send(Recipient::All, ClientMessage::Receipt(session, number));
         }
         let pause = self.settings.retry_interval;
-        let (retry_at, early_retry) = (now.plus(pause), EarlyRetry::NotDue);
+        let retry_at = now.plus(pause);
+        let early_retry = EarlyRetry::NotDue;
         self.pending.insert(first, Pending { bundle, expected, retry_at, pause, early_retry });
     }
 

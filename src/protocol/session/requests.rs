@@ -185,7 +185,8 @@ impl Requests {
     /// Signs further requests for this `born`, unless it is too low.
     pub(super) fn begin_session(&mut self, now: Instant, born: Seq) {
         if born >= self.min_born {
-            (self.author.session.born, self.min_born) = (born, born);
+            self.author.session.born = born;
+            self.min_born = born;
             self.active_at = Some(now);
             self.expiries.clear();
         }
@@ -222,7 +223,8 @@ impl Requests {
             self.decline(first, Refusal::Expired, out);
             self.remove(first);
         }
-        (self.active_at, self.min_born) = (None, self.author.session.born.next());
+        self.active_at = None;
+        self.min_born = self.author.session.born.next();
     }
 
     /// The number of reads that are being ordered.
@@ -255,7 +257,8 @@ impl Requests {
         if count > limit {
             return Err(SubmitError::TooManyOperations { operations: count, limit });
         }
-        let (bytes, limit) = (bytes(operations), parameters.bundle_bytes);
+        let bytes = bytes(operations);
+        let limit = parameters.bundle_bytes;
         if bytes > limit {
             return Err(SubmitError::TooManyBytes { bytes, limit });
         }
@@ -267,12 +270,14 @@ impl Requests {
         let count = operations.len() as u64;
         let fits = self.waiting_operations == 0
             && self.used.0 + count <= self.window_above(self.acknowledged()).0;
-        let (waiting, limit) = (self.waiting_operations + count, MAX_WAITING_OPERATIONS);
+        let waiting = self.waiting_operations + count;
+        let limit = MAX_WAITING_OPERATIONS;
         if !fits && waiting > limit {
             let oldest = self.lowest_needed().unwrap_or(self.used);
             return Err(SubmitError::QueueFull { waiting: self.waiting_operations, limit, oldest });
         }
-        let (bytes, limit) = (self.waiting_bytes + bytes(operations), MAX_WAITING_BYTES);
+        let bytes = self.waiting_bytes + bytes(operations);
+        let limit = MAX_WAITING_BYTES;
         if !fits && bytes > limit {
             return Err(SubmitError::QueueTooLarge { bytes, limit });
         }
@@ -288,7 +293,8 @@ impl Requests {
         deadline: Instant,
     ) -> Ticket {
         let count = operations.len() as u64;
-        let (first, last) = (RequestNumber(self.used.0 + 1), RequestNumber(self.used.0 + count));
+        let first = RequestNumber(self.used.0 + 1);
+        let last = RequestNumber(self.used.0 + count);
         self.used = last;
         self.waiting_operations += count;
         self.waiting_bytes += bytes(&operations);
@@ -332,7 +338,8 @@ impl Requests {
         committee: Committee,
         parameters: Parameters,
     ) {
-        (self.config.committee, self.config.parameters) = (committee, parameters);
+        self.config.committee = committee;
+        self.config.parameters = parameters;
         self.delivery.begin_epoch(committee, &parameters);
         self.expiries.clear();
         self.open.values_mut().for_each(|operation| operation.reports = Tally::default());
@@ -600,7 +607,8 @@ impl Requests {
         if bundle.caller == Caller::WasToldUnknown {
             return;
         }
-        let (ticket, declined) = (bundle.ticket, bundle.declined);
+        let ticket = bundle.ticket;
+        let declined = bundle.declined;
         match ticket {
             Ticket::Submitted(..) if bundle.sent.is_some() => {
                 bundle.caller = Caller::WasToldUnknown;

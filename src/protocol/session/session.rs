@@ -120,7 +120,8 @@ impl<S: Scheme> Session<S> {
     pub fn new(setup: Setup<S>, settings: Settings, process: ProcessId) -> Session<S> {
         let Setup { client, signer, genesis, service, scheme } = setup;
         let committee = genesis.committee();
-        let (session, nonce) = (SessionId::first(process), process.first_nonce());
+        let session = SessionId::first(process);
+        let nonce = process.first_nonce();
         let author = Author { client, session, cluster: genesis.cluster(), signer };
         let parameters = genesis.parameters;
         let config = Config { committee, parameters, settings };
@@ -555,7 +556,8 @@ impl<S: Scheme> Session<S> {
     ) -> Result<(), Reject> {
         self.reads.accept_answer(from, number)?;
         let operation = self.reads.operation(number).expect("the read is open").clone();
-        let (client, epoch_proofs) = (self.client, self.epochs.epoch_proofs_to(epoch));
+        let client = self.client;
+        let epoch_proofs = self.epochs.epoch_proofs_to(epoch);
         let is_current = self.epochs.is_current(epoch, &certificate);
         let proof = SavedProof { client, operation, epoch_proofs, certificate, content, protocol };
         let verifier = self.epochs.verifier(now, from, epoch, &mut self.out);

@@ -238,8 +238,10 @@ mod tests {
     #[test]
     fn quorum_read_is_contradicted_only_at_the_same_revision_of_a_key() {
         let found = |modified, value: &str| {
-            let (key, value) = ("key".into(), value.into());
-            let (lease, writer) = (quorate_kv::LeaseId::NONE, quorate_core::types::ClientId(0));
+            let key = "key".into();
+            let value = value.into();
+            let lease = quorate_kv::LeaseId::NONE;
+            let writer = quorate_core::types::ClientId(0);
             let item =
                 quorate_kv::Item { key, value, created: 1, modified, version: 1, lease, writer };
             let outcome = KvOutcome::Range { items: vec![item].into(), count: 1, next: None };

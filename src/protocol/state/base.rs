@@ -56,7 +56,9 @@ impl Base {
         revision: Option<u64>,
     ) -> Base {
         if let Some(revision) = revision {
-            let (seq, meter, mut changes) = (Seq(u64::MAX), Meter::without_cap(), Vec::new());
+            let seq = Seq(u64::MAX);
+            let meter = Meter::without_cap();
+            let mut changes = Vec::new();
             let mut data = Data::new(&mut state, &mut changes, &meter, seq, ClientId::NONE);
             service.restore(revision, &mut data);
         }
@@ -174,7 +176,8 @@ fn read_field(input: &mut impl Read) -> io::Result<Vec<u8>> {
 
 /// The clients of a tree that has only the entries of a base. Another party may have made it by hand.
 fn valid_clients(tree: &Tree) -> Option<Vec<ClientRecord>> {
-    let (mut records, mut policies) = (Vec::new(), Vec::new());
+    let mut records = Vec::new();
+    let mut policies = Vec::new();
     let after_data = KeyRange { from: Blob::from(&[DATA + 1][..]), until: None };
     for (key, entry) in tree.range(&KeyRange::between(&[], &[DATA])).chain(tree.range(&after_data))
     {
@@ -201,7 +204,8 @@ fn valid_clients(tree: &Tree) -> Option<Vec<ClientRecord>> {
 
 /// Whether no two clients share a name or a key, and none has too many keys.
 fn are_distinct(records: &[ClientRecord]) -> bool {
-    let (mut names, mut used) = (BTreeSet::new(), BTreeSet::new());
+    let mut names = BTreeSet::new();
+    let mut used = BTreeSet::new();
     records.iter().all(|record| {
         let keys: BTreeSet<_> = record.keys.iter().flat_map(|it| [it.signing, it.tls]).collect();
         record.keys.len() <= clients::MAX_KEYS

@@ -169,7 +169,8 @@ impl<'a> Snapshot<'a> {
     /// The number of keys in a range, without visiting them.
     pub fn count_keys(&self, range: &KeyRange) -> u64 {
         let bounds = range.from.len() + range.until.as_ref().map_or(0, |until| until.len());
-        let (range, mut walk) = (data_range(range), Walk::default());
+        let range = data_range(range);
+        let mut walk = Walk::default();
         let count = self.tree.count(&range, &mut walk);
         self.count(READ.plus(KEY_BYTE.times(bounds as u64)).plus(work::of_counting(walk)));
         self.note(|| self.tree.last_change(&range));

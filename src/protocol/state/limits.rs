@@ -40,7 +40,8 @@ pub fn party_bytes(data_bytes: u64, party_percent: u64) -> u64 {
 impl Limits {
     /// Replaces a result above the limit by a refusal.
     pub(super) fn bounded(&self, result: Vec<u8>, service: &dyn RawService) -> Vec<u8> {
-        let (bytes, limit) = (result.len() as u64, self.result_bytes);
+        let bytes = result.len() as u64;
+        let limit = self.result_bytes;
         if bytes <= limit {
             return result;
         }

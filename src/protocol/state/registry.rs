@@ -156,7 +156,8 @@ impl<'a> Registry<'a> {
         if self.find(&name).is_some() {
             return Err(ClientRefusal::NameUsed);
         }
-        let (keys, rights) = (vec![self.require_free(keys)?].into(), require_valid(rights)?);
+        let keys = vec![self.require_free(keys)?].into();
+        let rights = require_valid(rights)?;
         self.put(client, &ClientRecord { name, owner, keys, rights, is_revoked: false });
         Ok(client)
     }
@@ -168,7 +169,8 @@ impl<'a> Registry<'a> {
         keys: [PublicKey; 2],
         overlap: Span,
     ) -> Result<(), ClientRefusal> {
-        let (mut record, keys) = (self.client(client)?, self.require_free(keys)?);
+        let mut record = self.client(client)?;
+        let keys = self.require_free(keys)?;
         // The agreed time may lag. So keys that must not remain valid are removed.
         let until = Timestamp(self.at.time.0.saturating_add(overlap.0));
         let previous = |keys: &ClientKeys| ClientKeys {
@@ -183,7 +185,8 @@ impl<'a> Registry<'a> {
     }
 
     pub fn set_rights(&mut self, client: ClientId, rights: Rights) -> Result<(), ClientRefusal> {
-        let (rights, record) = (require_valid(rights)?, self.client(client)?);
+        let rights = require_valid(rights)?;
+        let record = self.client(client)?;
         if rights != record.rights {
             self.put(client, &ClientRecord { rights, ..record });
         }
@@ -210,7 +213,8 @@ impl<'a> Registry<'a> {
     /// Sets or replaces the policy of a prefix (PO-1).
     pub fn set_policy(&mut self, new: &Protection) -> Result<(), PolicyRefusal> {
         policy::require_settable(&new.prefix, &new.policy, self.policies())?;
-        let (key, old) = (policy::entry_key(&new.prefix)?, self.policy(&new.prefix));
+        let key = policy::entry_key(&new.prefix)?;
+        let old = self.policy(&new.prefix);
         let is_unused = self.service.is_unused(&new.prefix, &Snapshot::new(&self.tree));
         let is_unused = is_unused.ok_or(PolicyRefusal::Unsupported)?;
         if !(is_unused || old.is_some_and(|old| new.policy.may_take_over_from(&old))) {
@@ -272,7 +276,8 @@ mod tests {
     /// PO-2
     #[test]
     fn service_that_would_not_enforce_a_policy_gets_none() {
-        let (tree, at) = (Tree::new(), Moment { seq: Seq(1), time: Timestamp(0) });
+        let tree = Tree::new();
+        let at = Moment { seq: Seq(1), time: Timestamp(0) };
         let policy = Protection { prefix: "a/".into(), policy: Policy::WriteOnce, since: 1 };
         let result = Registry::new(&NoService, &tree, at, Span::ZERO).set_policy(&policy);
         assert_eq!(result, Err(PolicyRefusal::Unsupported));
@@ -281,7 +286,8 @@ mod tests {
     /// WK-3
     #[test]
     fn revoked_client_keeps_only_its_quota() {
-        let (mut tree, client) = (Tree::new(), ClientId(0));
+        let mut tree = Tree::new();
+        let client = ClientId(0);
         let quota = Rights { max_bytes: Some(9), ..Rights::default() };
         let rights = Rights { max_rate: Some(1), ..quota.clone() };
         put_client(&mut tree, client, &ClientRecord { rights, ..ClientRecord::default() }, Seq(0));

@@ -161,7 +161,8 @@ impl Session {
 
     /// The keys of the replies in the tree up to `last`. For a small range, some may not exist.
     fn saved_keys_up_to(&self, tree: &Tree, last: RequestNumber) -> Vec<Vec<u8>> {
-        let (acknowledged, last) = (self.record.acknowledged, last.min(self.saved.highest));
+        let acknowledged = self.record.acknowledged;
+        let last = last.min(self.saved.highest);
         if last.0.saturating_sub(acknowledged.0) <= MAX_SINGLE_REMOVALS {
             let numbers = (acknowledged.0 + 1..=last.0).map(RequestNumber);
             return numbers.map(|number| self.kept_key(number)).collect();
@@ -207,8 +208,10 @@ impl Session {
     }
 
     fn kept_key(&self, number: RequestNumber) -> Vec<u8> {
-        let (client, process) = (self.client.0.to_be_bytes(), self.id().process.0.to_be_bytes());
-        let (born, number) = (self.id().born.0.to_be_bytes(), number.0.to_be_bytes());
+        let client = self.client.0.to_be_bytes();
+        let process = self.id().process.0.to_be_bytes();
+        let born = self.id().born.0.to_be_bytes();
+        let number = number.0.to_be_bytes();
         key_in(SESSIONS, &[&client, &[REPLIES], &process, &born, &number])
     }
 }

@@ -194,7 +194,8 @@ impl State {
     }
 
     fn with_tree(service: Arc<dyn RawService>, limits: Limits, tree: Tree) -> State {
-        let (accounts, changes) = (Accounts::load(&tree), Vec::new());
+        let accounts = Accounts::load(&tree);
+        let changes = Vec::new();
         State {
             service,
             limits,
@@ -374,7 +375,8 @@ impl State {
                         let Some(result) = result else { break };
                         self.record_step(first_change, client, |name| {
                             let RequestRef { key, session, .. } = request;
-                            let (operation, result) = (operation.clone(), result.clone());
+                            let operation = operation.clone();
+                            let result = result.clone();
                             Cause::Request { client, name, key, session, number, operation, result }
                         });
                         let kept =
@@ -576,7 +578,8 @@ impl State {
         if session.has_kept(&self.tree, number) {
             return Some(ExecutionOutcome::Repeated);
         }
-        let (bytes, limit) = (session.kept_bytes(), self.limits.kept_bytes);
+        let bytes = session.kept_bytes();
+        let limit = self.limits.kept_bytes;
         let place = self.limits.result_bytes.saturating_add(REPLY_OVERHEAD);
         let with_result = bytes.saturating_add(place);
         *has_room = *has_room

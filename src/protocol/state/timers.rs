@@ -40,7 +40,8 @@ impl Timer {
     /// Counts a report. Returns the number of reports in this epoch.
     pub(super) fn report(&mut self, replica: ReplicaId, epoch: Epoch) -> usize {
         if self.epoch != epoch {
-            (self.epoch, self.reports) = (epoch, List::default());
+            self.epoch = epoch;
+            self.reports = List::default();
         }
         self.reports.0.push(replica);
         self.reports.len()

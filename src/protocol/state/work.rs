@@ -130,7 +130,8 @@ struct Exhausted;
 impl Meter {
     pub fn new(cap: Work) -> Meter {
         let (bytes, history_bytes, upkeep) = Default::default();
-        let (cap, spent) = (Cell::new(cap), Cell::new(OPERATION));
+        let cap = Cell::new(cap);
+        let spent = Cell::new(OPERATION);
         Meter { cap, spent, bytes, history_bytes, upkeep, max_result_bytes: DEFAULT_RESULT_BYTES }
     }
 

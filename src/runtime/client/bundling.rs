@@ -157,7 +157,8 @@ impl Bundler {
 
     /// Removes all callers. Their operations will not be sent.
     pub(super) fn take_all(&mut self) -> impl Iterator<Item = ReplyTo<Vec<Done>>> + use<> {
-        (self.operations, self.bytes) = (0, 0);
+        self.operations = 0;
+        self.bytes = 0;
         std::mem::take(&mut self.writes).into_iter().map(|write| write.reply)
     }
 
@@ -167,8 +168,11 @@ impl Bundler {
     }
 
     fn bundle(&mut self, now: Instant) -> (Vec<Blob>, Callers) {
-        let (mut all, mut callers, mut bytes) = (Vec::new(), Vec::new(), 0);
-        let (max_operations, max_bytes) = (self.max_operations, self.max_bytes);
+        let mut all = Vec::new();
+        let mut callers = Vec::new();
+        let mut bytes = 0;
+        let max_operations = self.max_operations;
+        let max_bytes = self.max_bytes;
         while let Some(next) = self.pop_if(|next| {
             let fits = all.len() as u64 + next.count() <= max_operations
                 && bytes + next.bytes() <= max_bytes;
@@ -227,7 +231,8 @@ mod tests {
 
     #[test]
     fn operations_submitted_during_a_bundle_form_the_next_one() {
-        let (mut bundler, now) = (bundler(), Instant(0));
+        let mut bundler = bundler();
+        let now = Instant(0);
         push(&mut bundler, now, &["a"]);
         assert_eq!(sizes(bundler.take_bundle(now, 0)), Some((1, vec![1])));
         push(&mut bundler, now, &["b", "c"]);
@@ -239,7 +244,8 @@ mod tests {
 
     #[test]
     fn operations_wait_until_they_are_due_unless_max_bundles_are_in_progress() {
-        let (mut bundler, now) = (bundler(), Instant(7));
+        let mut bundler = bundler();
+        let now = Instant(7);
         push(&mut bundler, now, &["a"]);
         let due = bundler.due(now, 1).expect("a write waits");
         assert!(now < due && due < DEADLINE);
@@ -252,7 +258,8 @@ mod tests {
     #[test]
     fn full_bundle_is_sent_without_delay() {
         for operations in [&["a", "b", "c", "d"][..], &["half of a bundle's bytes"]] {
-            let (mut bundler, now) = (bundler(), Instant(0));
+            let mut bundler = bundler();
+            let now = Instant(0);
             push(&mut bundler, now, operations);
             assert_eq!(sizes(bundler.take_bundle(now, MAX_BUNDLES)), None);
             let expected = Some((operations.len(), vec![operations.len()]));
@@ -262,7 +269,8 @@ mod tests {
 
     #[test]
     fn bundles_keep_limits_and_invalid_writes_go_alone() {
-        let (mut bundler, now) = (bundler(), Instant(0));
+        let mut bundler = bundler();
+        let now = Instant(0);
         let long = "a value with more bytes than a whole bundle may have";
         for operations in [&["a", "b", "c"][..], &["d", "e"], &[], &[long], &["f"]] {
             push(&mut bundler, now, operations);
@@ -274,7 +282,8 @@ mod tests {
 
     #[test]
     fn callers_put_back_keep_their_order() {
-        let (mut bundler, now) = (bundler(), Instant(0));
+        let mut bundler = bundler();
+        let now = Instant(0);
         push(&mut bundler, now, &["a", "b"]);
         push(&mut bundler, now, &["c"]);
         let (operations, callers) = bundler.take_bundle(now, 0).expect("nothing is in progress");
@@ -287,7 +296,8 @@ mod tests {
 
     #[test]
     fn writes_without_caller_are_sent_soon_or_never() {
-        let (mut bundler, now) = (bundler(), Instant(0));
+        let mut bundler = bundler();
+        let now = Instant(0);
         drop(push_caller(&mut bundler, now, &["a"]));
         drop(push_caller(&mut bundler, now, &["b"]));
         push(&mut bundler, now, &["c"]);

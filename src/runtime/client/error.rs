@@ -158,7 +158,8 @@ mod tests {
     }
 
     fn unreachable(id: u16, host: &str) -> (ReplicaId, Disconnection) {
-        let (replica, error) = (ReplicaId(id), ErrorKind::ConnectionRefused.into());
+        let replica = ReplicaId(id);
+        let error = ErrorKind::ConnectionRefused.into();
         (
             replica,
             (&DialError::Unreachable {
@@ -190,7 +191,8 @@ mod tests {
             let principal = quorate_net::Principal::Replica(ReplicaId(id));
             let refusal =
                 quorate_net::Refusal::VersionMismatch { principal, supported, version: 2 };
-            let (replica, address) = (ReplicaId(id), "host".to_owned());
+            let replica = ReplicaId(id);
+            let address = "host".to_owned();
             (
                 replica,
                 (&DialError::Refused { replica: format!("replica {id}"), address, refusal }).into(),

@@ -64,7 +64,9 @@ impl Items {
             }
             let Some(rest) = &self.rest else { return Poll::Ready(Ok(None)) };
             let open = self.open.get_or_insert_with(|| {
-                let (client, keys, known) = (self.client.clone(), rest.clone(), self.revision);
+                let client = self.client.clone();
+                let keys = rest.clone();
+                let known = self.revision;
                 Box::pin(async move {
                     let revision = if known > 0 { known } else { client.revision().await? };
                     let range = Range { revision, ..Range::of(keys) };

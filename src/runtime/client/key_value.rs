@@ -208,7 +208,9 @@ impl KeyValueClient {
         value: &[u8],
         lease: LeaseId,
     ) -> Result<Written, Error> {
-        let (key, value, lease) = (key.into(), Some(value.into()), Some(lease));
+        let key = key.into();
+        let value = Some(value.into());
+        let lease = Some(lease);
         let put = Put { key, value, lease, returns_previous: false };
         self.execute(KvOperation::Do(Action::Put(put))).await.map(|(at, _)| at)
     }

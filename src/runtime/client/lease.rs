@@ -101,7 +101,9 @@ impl Lease {
 
     /// A write that attaches a key to the lease, for a transaction.
     pub fn attached(&self, key: &[u8], value: &[u8]) -> Put {
-        let (key, value, lease) = (key.into(), Some(value.into()), Some(self.id));
+        let key = key.into();
+        let value = Some(value.into());
+        let lease = Some(self.id);
         Put { key, value, lease, returns_previous: false }
     }
 
@@ -120,7 +122,8 @@ impl Drop for Lease {
         if !self.is_revoked
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
-            let (client, id) = (self.client.clone(), self.id);
+            let client = self.client.clone();
+            let id = self.id;
             runtime.spawn(async move { client.lease(LeaseOperation::Revoke(id)).await });
         }
     }

@@ -49,13 +49,15 @@ impl Pacing {
     }
 
     pub(super) fn on_sent(&mut self, now: Instant) {
-        (self.last_sent, self.absent_callers) = (now, 0);
+        self.last_sent = now;
+        self.absent_callers = 0;
     }
 
     /// Notes that a bundle of this many callers was executed.
     pub(super) fn on_done(&mut self, now: Instant, latency: Span, callers: usize) {
         let min_latency = self.min_latency.map_or(latency, |min| min.min(latency));
-        (self.min_latency, self.queueing) = (Some(min_latency), Span(latency.0 - min_latency.0));
+        self.min_latency = Some(min_latency);
+        self.queueing = Span(latency.0 - min_latency.0);
         self.absent_callers += callers;
         self.last_event = now;
         self.gather_until = now.plus(latency.min(MAX_GATHERING));

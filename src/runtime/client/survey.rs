@@ -202,7 +202,8 @@ impl Survey {
         let limit = inquiry.max_response_bytes(&self.epoch());
         let mut queries = JoinSet::new();
         for replica in self.endpoint.directory().replicas().into_keys() {
-            let (endpoint, timeout) = (self.endpoint.clone(), self.timeout);
+            let endpoint = self.endpoint.clone();
+            let timeout = self.timeout;
             queries.spawn(async move {
                 let answer =
                     tokio::time::timeout(timeout, ask_one(&endpoint, replica, inquiry, limit));
@@ -242,7 +243,8 @@ async fn ask_one<T: DeserializeOwned>(
     max_response_bytes: usize,
 ) -> Result<Timed<T>, NoResponse> {
     let mut connection = QueryConnection::open(endpoint, replica, max_response_bytes).await?;
-    let (asked, began) = (SystemTime::now(), Instant::now());
+    let asked = SystemTime::now();
+    let began = Instant::now();
     let decode = |frame: &[u8]| {
         let round_trip = began.elapsed();
         Ok(Timed { response: decode_response(frame)?, asked, round_trip })

@@ -182,7 +182,8 @@ impl Driver {
     /// Runs until the client is closed or its last handle is dropped.
     async fn run(mut self, Channels { mut commands, mut data, mut frames }: Channels) {
         let mut closed = None;
-        let (mut taken, mut taken_data) = (Vec::new(), Vec::new());
+        let mut taken = Vec::new();
+        let mut taken_data = Vec::new();
         let mut alarm = Alarm::default();
         let first_check = tokio::time::Instant::now() + MEMBER_CHECK;
         let mut member_checks = tokio::time::interval_at(first_check, MEMBER_CHECK);
@@ -206,7 +207,8 @@ impl Driver {
                             }
                             Command::ReportForgery(by) => self.suspend(by, Offence::BadSignature),
                             Command::Watch(subscription, reply) => {
-                                let (now, session) = (self.now(), &mut self.session);
+                                let now = self.now();
+                                let session = &mut self.session;
                                 self.subscriptions.request(now, session, &subscription, reply);
                             }
                             Command::AwaitLateAnswers(done) => {
@@ -768,7 +770,9 @@ mod tests {
         let ticket =
             driver.session.submit(LATER, vec![Blob::from("x")]).expect("within the limits");
         for replica in (0..3).map(ReplicaId) {
-            let (nonce, epoch, view) = (Nonce(8), Epoch::FIRST, View(0));
+            let nonce = Nonce(8);
+            let epoch = Epoch::FIRST;
+            let view = View(0);
             let answer = ToClient::Session { nonce, epoch, executed: Seq(0), bound: Seq(0), view };
             driver.session.on_message(LATER, replica, answer).expect("the query is open");
         }

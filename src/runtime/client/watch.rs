@@ -147,7 +147,8 @@ impl Watch {
         self.open = None;
         let Fetched { events, position, subscription } = fetched?;
         self.events.extend(events);
-        (self.position, self.subscription) = (position, subscription);
+        self.position = position;
+        self.subscription = subscription;
         Poll::Ready(Ok(()))
     }
 }

@@ -371,7 +371,8 @@ impl RawClient {
         let owner = format!("client {}", self.id);
         let signing_key = key(&owner, "key", &self.key)?;
         let tls_key = key(&owner, "tls_key", &self.tls_key)?;
-        let (name, allow) = (name(&owner, &self.name)?, grants(&owner, &self.allow)?);
+        let name = name(&owner, &self.name)?;
+        let allow = grants(&owner, &self.allow)?;
         let RawClient { max_rate, max_bytes, .. } = self;
         Ok(ClientEntry { name, allow, max_rate, max_bytes, key: signing_key, tls_key })
     }

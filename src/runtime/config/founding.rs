@@ -166,7 +166,8 @@ fn create_keys(options: &PartyOptions) -> Result<PartyFile, FoundingError> {
         Ok(public)
     };
     let [_, key, tls_key] = paths(&directory, "replica");
-    let (key, tls_key) = (create(key)?, create(tls_key)?);
+    let key = create(key)?;
+    let tls_key = create(tls_key)?;
     let replica = ReplicaEntry { name: name.clone(), address, key, tls_key };
     let [_, key, tls_key] = paths(&directory, "client");
     let client = ClientEntry {
@@ -317,7 +318,8 @@ pub fn join(
     if is_repeated && ClusterFile::load(&cluster)?.id() != file.id() {
         return Err(FoundingError::OtherCluster(config));
     }
-    let ([replica, ..], [client, ..]) = (paths(directory, "replica"), paths(directory, "client"));
+    let [replica, ..] = paths(directory, "replica");
+    let [client, ..] = paths(directory, "client");
     // The cluster file comes last, so its presence shows that the other files are for its cluster.
     for (path, text) in [
         (&replica, template::party_replica(file.id(), id, admin_port, data, address)),

@@ -213,7 +213,8 @@ pub fn load(path: &Path, skip_permission_check: bool) -> Result<SecretKey, KeyEr
 
 /// Checks that only this process's user has access to a key or directory. Root may own a directory.
 pub fn require_private(path: &Path, found: &Metadata) -> Result<(), KeyError> {
-    let (owner, ours) = (found.uid(), rustix::process::geteuid().as_raw());
+    let owner = found.uid();
+    let ours = rustix::process::geteuid().as_raw();
     if owner != ours && !(found.is_dir() && owner == ROOT) {
         return Err(KeyError::OtherOwner { path: path.to_path_buf(), owner, ours });
     }

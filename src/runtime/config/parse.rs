@@ -83,7 +83,8 @@ fn misplaced(kind: Kind, text: &str, error: &toml::de::Error) -> Option<String> 
         text.lines().rev().map(str::trim).find(|line| line.starts_with('['))
     }
     let span = error.span()?;
-    let (name, found) = (text.get(span.clone())?, table_at_end(text.get(..span.start)?));
+    let name = text.get(span.clone())?;
+    let found = table_at_end(text.get(..span.start)?);
     let example = kind.example().replace("\n# ", "\n");
     let setting = format!("\n{name} = ");
     let tables: Vec<_> =
@@ -99,7 +100,8 @@ fn line_of(text: &str, error: &toml::de::Error) -> Option<usize> {
 }
 
 fn syntax_error(path: &Path, text: &str, error: &toml::de::Error) -> ConfigError {
-    let (line, what) = (line_of(text, error), printable_message(error));
+    let line = line_of(text, error);
+    let what = printable_message(error);
     ConfigError::Syntax { path: path.to_path_buf(), line, what }
 }
 

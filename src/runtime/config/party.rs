@@ -213,7 +213,8 @@ impl RawParty {
             }
             let signature = text.and_then(|text| unhex(&text)?.try_into().ok()).map(Signature);
             let is_valid = |signature: &Signature| {
-                let (statement, signature) = (founder.statement(), *signature);
+                let statement = founder.statement();
+                let signature = *signature;
                 Ed25519.verify(&Check { key, statement, signature })
             };
             let signature = signature.filter(is_valid).ok_or_else(|| {

@@ -93,7 +93,8 @@ mod tests {
 
     #[test]
     fn two_processes_get_different_ports() {
-        let (mut first, mut second) = (Blocks::none(), Blocks::none());
+        let mut first = Blocks::none();
+        let mut second = Blocks::none();
         let mut ports = BTreeSet::new();
         for _ in 0..3 * BLOCK_SIZE {
             assert!(ports.insert(first.next().expect("a port")));

@@ -76,7 +76,8 @@ impl Volume<'_> {
                 .and_then(|()| fs::set_permissions(&directory, Permissions::from_mode(0o700)))
                 .map_err(unusable(&directory))?;
         }
-        let (given, path) = (ClusterFile::load(source)?, self.cluster());
+        let given = ClusterFile::load(source)?;
+        let path = self.cluster();
         if let Ok(copy) = ClusterFile::load(&path)
             && copy.id() != given.id()
             && (self.has_data()? || self.first_key().exists())

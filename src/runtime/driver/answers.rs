@@ -90,7 +90,8 @@ impl Server {
             if matches!(to.remote, Remote::Client(id) if !self.outboxes.is_connected(id)) {
                 continue;
             }
-            let (began, mut sent) = (self.platform.cpu_time(), 0);
+            let began = self.platform.cpu_time();
+            let mut sent = 0;
             let (work, messages) = answer.make_counted();
             for message in messages {
                 on_send(message, &mut |message| sent += self.outboxes.send(message));
@@ -251,7 +252,8 @@ mod tests {
     /// X6
     #[test]
     fn replicas_get_every_second_answer_among_many_clients() {
-        let (mut queues, now) = (Queues::new(MAX_WAITING), Instant(0));
+        let mut queues = Queues::new(MAX_WAITING);
+        let now = Instant(0);
         (0..3).flat_map(|id| [client(id); 2]).for_each(|to| queues.put(to, (), now));
         (0..3).for_each(|_| queues.put(PEER, (), now));
         let mut next = || queues.take(|to| to != client(1)).map(|(to, ())| to);
@@ -263,7 +265,8 @@ mod tests {
     /// K6
     #[test]
     fn processes_of_a_client_share_one_limit() {
-        let (mut queues, now) = (Queues::new(MAX_WAITING), Instant(0));
+        let mut queues = Queues::new(MAX_WAITING);
+        let now = Instant(0);
         for number in 0..2 * MAX_WAITING as u128 {
             queues.put(process_of(0, number % 8), (), now);
         }
@@ -276,7 +279,8 @@ mod tests {
     /// K6: a client that reads nothing cannot keep old states in memory.
     #[test]
     fn drops_answers_that_have_waited_too_long() {
-        let (mut queues, began) = (Queues::new(MAX_WAITING), Instant(0));
+        let mut queues = Queues::new(MAX_WAITING);
+        let began = Instant(0);
         queues.put(PEER, 1, began);
         queues.put(client(1), 2, began);
         queues.put(client(1), 3, began.plus(MAX_AGE));

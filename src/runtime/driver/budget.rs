@@ -160,7 +160,8 @@ impl Budgets {
 
     /// Time until a sender is within its budget again.
     pub(crate) fn excess(&self, source: Source) -> Duration {
-        let (now, reserve) = (self.platform.now().instant, self.reserve_of(source));
+        let now = self.platform.now().instant;
+        let reserve = self.reserve_of(source);
         let excess = self.with(source, |account| account.used.excess(now, reserve));
         excess.into()
     }
@@ -196,7 +197,8 @@ impl Budgets {
 
     /// Ends the connections of a sender after a bad signature, and charges the penalty.
     pub(crate) fn punish_bad_signature(&self, principal: Principal) {
-        let (now, source) = (self.platform.now().instant, Source::from(principal));
+        let now = self.platform.now().instant;
+        let source = Source::from(principal);
         let reserve = self.reserve_of(source);
         self.with(source, |account| {
             let left = reserve.minus(account.used.excess(now, Span::ZERO));

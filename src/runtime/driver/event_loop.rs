@@ -102,7 +102,8 @@ enum State {
 impl EventLoop {
     /// `first` are the effects of the replica's start.
     pub fn new(server: Arc<Server>, first: Effects) -> EventLoop {
-        let (state, inputs) = (State::Starting(first), VecDeque::new());
+        let state = State::Starting(first);
+        let inputs = VecDeque::new();
         EventLoop { server, state, inputs, has_stopped: false, followed: None }
     }
 
@@ -118,7 +119,8 @@ impl EventLoop {
                 self.begin_step(first, replica, host)
             }
             State::InStep(step) => {
-                let (server, followed) = (&*self.server, &mut self.followed);
+                let server = &*self.server;
+                let followed = &mut self.followed;
                 match step.advance(&mut ServerOutlet { server, followed, replica, host }) {
                     Ok(Stage::Released) => {
                         self.state = State::AfterStep;
@@ -214,7 +216,8 @@ impl EventLoop {
 
     fn queue_inputs(&mut self, events: Vec<Event>, host: &mut dyn Host) -> Result<(), StopError> {
         host.on_events(events.len());
-        let (mut unverified, mut disconnected) = (Vec::new(), Vec::new());
+        let mut unverified = Vec::new();
+        let mut disconnected = Vec::new();
         for event in events {
             match event {
                 Event::Unverified(from, message) => unverified.push((from, message)),
@@ -233,7 +236,8 @@ impl EventLoop {
     /// Checks the signatures of all messages together. After a bad signature, the sender's waiting
     /// messages are dropped.
     fn verify(&mut self, messages: Vec<(Remote, UnverifiedMessage)>) {
-        let (server, mut forgers) = (&self.server, BTreeSet::new());
+        let server = &self.server;
+        let mut forgers = BTreeSet::new();
         for (from, verdict) in server.verifier().verify_messages(messages) {
             match verdict {
                 Ok(message) => self.inputs.push_back(input_of(from, message)),

@@ -183,7 +183,9 @@ mod tests {
     fn processes_that_read_nothing_are_bounded_and_do_not_block_their_siblings() {
         let outboxes = Outboxes::new(&Limits::DEFAULT);
         let _connections: Vec<_> = (0..=20).map(|id| outboxes.open(process(id))).collect();
-        let (number, epoch, operation) = (RequestNumber(1), Epoch::FIRST, Digest::default());
+        let number = RequestNumber(1);
+        let epoch = Epoch::FIRST;
+        let operation = Digest::default();
         let result = vec![0; 4 << 20].into();
         let large = ToClient::ReadAnswer { number, epoch, operation, result, changed: Seq(0) };
         for id in 1..=20 {

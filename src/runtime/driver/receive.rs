@@ -138,7 +138,8 @@ impl Server {
         sender: Remote,
         frame: Bytes,
     ) -> Result<(Event, Weight), Reject> {
-        let (bytes, principal) = (frame.len(), from.principal());
+        let bytes = frame.len();
+        let principal = from.principal();
         self.budgets.charge(from, cost_of_message(bytes));
         let verifier = self.verifier();
         let decode = move || match principal {
@@ -159,7 +160,8 @@ impl Server {
             let work = cost_of_message(0).plus(work);
             return Ok((Event::Unverified(sender, message), Weight { bytes, work }));
         }
-        let (verifier, budgets) = (self.verifier(), Arc::clone(&self.budgets));
+        let verifier = self.verifier();
+        let budgets = Arc::clone(&self.budgets);
         let verify = move || {
             let (_, verdict) = verifier.verify_messages(vec![((), message)]).remove(0);
             // The budget is charged here, because the connection may be closed already.

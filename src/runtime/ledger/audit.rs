@@ -64,7 +64,8 @@ impl Audit {
         let path = input.path().to_owned();
         let groups = prefetch::start(input, Arc::clone(replay.verifier().epoch()));
         let groups = groups.map_err(|error| FileError::new(&path, error))?;
-        let (fetched, coverage) = (Vec::new().into_iter(), Coverage::default());
+        let fetched = Vec::new().into_iter();
+        let coverage = Coverage::default();
         Ok(Audit {
             replay,
             order: RecordOrder::new(kind),

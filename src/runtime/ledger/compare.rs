@@ -226,7 +226,8 @@ impl Comparer<'_> {
     }
 
     fn add_commit(&mut self, index: usize, certificate: &CommitCertificate) {
-        let (side, seq) = (&mut self.sides[index], certificate.seq());
+        let side = &mut self.sides[index];
+        let seq = certificate.seq();
         let Ok(verified) = side.verifier.certificate(certificate.clone()) else { return };
         side.position = side.position.max(seq);
         let fact = (Arc::clone(side.verifier.epoch()), verified.into_inner());
@@ -241,7 +242,8 @@ impl Comparer<'_> {
     }
 
     fn add_checkpoint(&mut self, index: usize, certificate: &CheckpointCertificate) {
-        let (side, seq) = (&mut self.sides[index], certificate.seq());
+        let side = &mut self.sides[index];
+        let seq = certificate.seq();
         let Ok(verified) = side.verifier.certificate(certificate.clone()) else { return };
         side.position = side.position.max(seq);
         let fact = (Arc::clone(side.verifier.epoch()), verified.into_inner());

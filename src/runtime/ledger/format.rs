@@ -203,12 +203,14 @@ impl<R: Read> Reader<R> {
     pub fn new(mut input: R) -> Result<Reader<R>, FormatError> {
         let mut bytes = Vec::new();
         input.by_ref().take(HEADER_BYTES as u64).read_to_end(&mut bytes)?;
-        let (header, mut label) = (Header::from_bytes(&bytes)?, None);
+        let header = Header::from_bytes(&bytes)?;
+        let mut label = None;
         if header.kind == Kind::Disk {
             input.by_ref().take(LABEL_BYTES as u64).read_to_end(&mut bytes)?;
             label = Some(DiskLabel::from_bytes(&bytes[HEADER_BYTES..])?);
         }
-        let (checksum, offset) = (Digest::of(&bytes), bytes.len() as u64);
+        let checksum = Digest::of(&bytes);
+        let offset = bytes.len() as u64;
         Ok(Reader { input, header, label, checksum, offset, frame: Vec::new(), has_ended: false })
     }
 
@@ -250,7 +252,9 @@ impl<R: Read> Reader<R> {
         if record.is_none() && self.input.by_ref().take(1).read_to_end(&mut Vec::new())? > 0 {
             return Err(FormatError::Trailing { offset: end });
         }
-        (self.checksum, self.offset, self.has_ended) = (checksum, end, record.is_none());
+        self.checksum = checksum;
+        self.offset = end;
+        self.has_ended = record.is_none();
         self.frame.clear();
         Ok(record)
     }
@@ -282,7 +286,8 @@ mod tests {
     use super::*;
 
     fn read_all(file: &[u8]) -> Result<usize, FormatError> {
-        let (mut reader, mut count) = (Reader::new(file)?, 0);
+        let mut reader = Reader::new(file)?;
+        let mut count = 0;
         while reader.read()?.is_some() {
             count += 1;
         }
@@ -297,7 +302,8 @@ mod tests {
         let file = writer.finish().expect("memory");
         assert_eq!(read_all(&file).ok(), Some(2));
         for at in 0..file.len() {
-            let (before, after) = (&file[..at], &file[at + 1..]);
+            let before = &file[..at];
+            let after = &file[at + 1..];
             assert!(read_all(&[before, &[file[at] ^ 1], after].concat()).is_err(), "changed {at}");
             assert!(read_all(&[before, after].concat()).is_err(), "removed {at}");
             assert!(read_all(&[before, &[file[at], 0], after].concat()).is_err(), "added {at}");

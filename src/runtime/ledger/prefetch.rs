@@ -111,10 +111,13 @@ pub(crate) fn start(mut input: Input, mut epoch: Arc<ActiveEpoch>) -> io::Result
 }
 
 fn read_group(input: &mut Input, epoch: &mut Arc<ActiveEpoch>) -> Group {
-    let (collector, start) = (Collector::default(), input.bytes_read());
-    let (mut fetched, mut current) = (Vec::new(), PathBuf::new());
+    let collector = Collector::default();
+    let start = input.bytes_read();
+    let mut fetched = Vec::new();
+    let mut current = PathBuf::new();
     loop {
-        let (record, bytes_read) = (input.read(), input.bytes_read());
+        let record = input.read();
+        let bytes_read = input.bytes_read();
         let has_more = matches!(record, Ok(Some(_)));
         if let Ok(Some(record)) = &record {
             collect(record, epoch, &collector);

@@ -171,7 +171,9 @@ impl<S: Scheme + Clone> Replay<S> {
             LedgerRecord::Epoch(proof) => self.begin_epoch(proof),
             LedgerRecord::State(certificate) => self.begin_state(certificate),
             LedgerRecord::Decided(it, batch) if self.is_disk && !self.is_next(it.seq()) => {
-                let (seq, view, digest) = (it.seq(), it.view(), it.digest());
+                let seq = it.seq();
+                let view = it.view();
+                let digest = it.digest();
                 self.verifier.certificate(it).map_err(|why| ReplayError::Certificate(seq, why))?;
                 self.verify_batch(seq, digest, batch.as_ref())?;
                 Ok(Event::Pending(PendingBatch { seq, view, digest, batch, is_decided: true }))
@@ -183,7 +185,9 @@ impl<S: Scheme + Clone> Replay<S> {
                 Ok(Event::Checkpoint(certificate))
             }
             LedgerRecord::Prepared(it, batch) => {
-                let (seq, view, digest) = (it.seq(), it.view(), it.digest());
+                let seq = it.seq();
+                let view = it.view();
+                let digest = it.digest();
                 self.verifier.certificate(it).map_err(|why| ReplayError::Certificate(seq, why))?;
                 self.verify_batch(seq, digest, batch.as_ref())?;
                 Ok(Event::Pending(PendingBatch { seq, view, digest, batch, is_decided: false }))
@@ -335,7 +339,8 @@ impl<S: Scheme + Clone> Replay<S> {
         certificate: CommitCertificate,
         batch: Option<Batch>,
     ) -> Result<Event, ReplayError> {
-        let (seq, digest) = (certificate.seq(), certificate.digest());
+        let seq = certificate.seq();
+        let digest = certificate.digest();
         let epoch = self.executor()?.configuration().epoch;
         if seq != self.reached.next() {
             return Err(ReplayError::Order { after: self.reached, found: seq });

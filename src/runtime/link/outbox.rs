@@ -121,7 +121,8 @@ impl Outbox {
     /// Prepares for another connection, with this capacity. A frame that has left in part starts again.
     pub fn reconnect(&self, room: Room) {
         let mut queues = self.queues.lock();
-        (queues.room, queues.taken) = (room, 0);
+        queues.room = room;
+        queues.taken = 0;
         queues.drop_excess();
     }
 
@@ -149,7 +150,8 @@ impl Outbox {
 
     /// Like [`Outbox::take`], but does not wait.
     pub fn try_take(&self) -> Vec<Piece> {
-        let (mut queues, mut pieces) = (self.queues.lock(), Vec::new());
+        let mut queues = self.queues.lock();
+        let mut pieces = Vec::new();
         queues.take_urgent(&mut pieces);
         // A marker must not overtake anything (TR-2).
         if queues.urgent.frames.is_empty() {
@@ -214,7 +216,8 @@ impl Queues {
         {
             let range = self.taken..frame.len().min(self.taken + PIECE_BYTES);
             let Some(rest) = left.checked_sub(range.len()) else { return };
-            (left, self.taken) = (rest, range.end);
+            left = rest;
+            self.taken = range.end;
             let frame = if range.end < frame.len() {
                 frame.clone()
             } else {

@@ -224,7 +224,8 @@ impl PeerConnection {
         };
         let writing = async {
             loop {
-                let (pieces, began) = (self.outbox.take().await, Instant::now());
+                let pieces = self.outbox.take().await;
+                let began = Instant::now();
                 if let Err(error) = writer.write_pieces(&pieces).await {
                     return error.to_string();
                 }

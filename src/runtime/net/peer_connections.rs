@@ -44,7 +44,8 @@ impl PeerConnections {
             peers.entry(id).or_insert_with(|| {
                 let connection =
                     Arc::new(PeerConnection::new(id, room, Arc::clone(&self.was_connected)));
-                let (task, endpoint) = (Arc::clone(&connection), endpoint.clone());
+                let task = Arc::clone(&connection);
+                let endpoint = endpoint.clone();
                 let recipient = recipient.cloned();
                 let mut running = JoinSet::new();
                 running.spawn(async move { task.run(&endpoint, recipient).await });

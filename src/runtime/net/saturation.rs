@@ -43,7 +43,8 @@ mod tests {
 
     #[test]
     fn link_is_saturated_while_its_writer_mostly_waits() {
-        let (mut link, mut now) = (Saturation::default(), Instant::now());
+        let mut link = Saturation::default();
+        let mut now = Instant::now();
         // For twenty seconds, at 10 Mbit/s.
         let mut write = |busy: u64| {
             for _ in 0..200 {

@@ -92,8 +92,8 @@ impl Sources {
             "/livez" => text(StatusCode::OK, "alive\n"),
             "/readyz" => self.readyz(uri.query().is_some_and(|query| query.starts_with("verbose"))),
             "/metrics" => {
-                let (status, epoch) =
-                    (self.published.status(), Arc::clone(self.server.verifier().epoch()));
+                let status = self.published.status();
+                let epoch = Arc::clone(self.server.verifier().epoch());
                 self.metrics.measure_host(&self.data);
                 let metrics = self.metrics.scrape(&status, &epoch, &self.traffic());
                 let format = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -106,7 +106,8 @@ impl Sources {
     }
 
     fn readyz(&self, is_verbose: bool) -> Response<String> {
-        let (status, epoch) = (self.published.status(), Arc::clone(self.server.verifier().epoch()));
+        let status = self.published.status();
+        let epoch = Arc::clone(self.server.verifier().epoch());
         let reasons = status.not_ready_reasons(epoch.committee().quorum());
         let (code, mut body) = if reasons.is_empty() {
             (StatusCode::OK, "ready\n".to_owned())

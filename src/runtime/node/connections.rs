@@ -192,7 +192,8 @@ impl Incoming<'_> {
             self.context;
         let mut cursor = Cursor::default();
         while let Some(query) = ClientQuery::decode(&frame) {
-            let (published, recorder) = (Arc::clone(published), Arc::clone(recorder));
+            let published = Arc::clone(published);
+            let recorder = Arc::clone(recorder);
             let clients = directory.client_name_and_count(id);
             let clients = clients.map(|(own_name, count)| ClientsStatus { own_name, count });
             let compute = move || {

@@ -83,7 +83,8 @@ impl Host for NodeHost {
     }
 
     fn on_epoch(&mut self, replica: &Replica) {
-        (self.epoch, self.is_cluster_file_stale) = (replica.epoch().number(), true);
+        self.epoch = replica.epoch().number();
+        self.is_cluster_file_stale = true;
         self.interceptor.on_epoch(replica.epoch(), replica.vote_signer());
     }
 

@@ -197,7 +197,8 @@ pub enum DismissError {
 /// Dismisses incidents, whether the node runs or not. Returns the new paths of their files.
 pub fn dismiss(data: &Path, what: Dismissal) -> Result<Vec<PathBuf>, DismissError> {
     quorate_storage::require_version(data)?;
-    let (mut dismissed, mut refusal) = (Vec::new(), DismissError::NotFound);
+    let mut dismissed = Vec::new();
+    let mut refusal = DismissError::NotFound;
     for (path, kept) in read_all(data)? {
         match (kept.incident, what) {
             (Incident::Evidence(saved), Dismissal::Evidence(id))

@@ -91,7 +91,8 @@ mod tests {
     /// A sender pays nothing while the machine is paused or runs other processes.
     #[test]
     fn pause_takes_no_cpu_time() {
-        let (before, pause) = (cpu_time(), Span::milliseconds(200));
+        let before = cpu_time();
+        let pause = Span::milliseconds(200);
         std::thread::sleep(pause.into());
         assert!(cpu_time().minus(before) < pause);
     }

@@ -71,7 +71,8 @@ impl Recorder {
     pub(super) fn report(&self, cursor: &mut Cursor) -> TraceReport {
         let mut ring = self.ring.lock();
         let now = self.clock.now().instant;
-        (ring.records_until, ring.requests) = (Some(now.plus(RECORDING_TIME)), 0);
+        ring.records_until = Some(now.plus(RECORDING_TIME));
+        ring.requests = 0;
         self.is_recording.store(true, Ordering::Relaxed);
         let new = cursor.0.replace(ring.next).map_or(0, |first| ring.next - first);
         let known = ring.events.len().checked_sub(usize::try_from(new).unwrap_or(usize::MAX));
@@ -234,7 +235,8 @@ mod tests {
 
     #[test]
     fn records_only_while_a_client_asks() {
-        let (recorder, mut cursor) = (Recorder::new(Clock::start()), Cursor::default());
+        let recorder = Recorder::new(Clock::start());
+        let mut cursor = Cursor::default();
         execute(&recorder, 1);
         assert_eq!(recorder.ring.lock().next, 0);
         recorder.report(&mut cursor);
@@ -248,7 +250,8 @@ mod tests {
 
     #[test]
     fn slow_client_learns_that_it_missed_events() {
-        let (recorder, mut cursor) = (Recorder::new(Clock::start()), Cursor::default());
+        let recorder = Recorder::new(Clock::start());
+        let mut cursor = Cursor::default();
         recorder.report(&mut cursor);
         execute(&recorder, MAX_EVENTS + 1);
         let report = recorder.report(&mut cursor);

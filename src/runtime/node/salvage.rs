@@ -73,7 +73,8 @@ pub fn save_disk(
         Err(_) => Condition::DamagedLog,
     };
     let foreign = proofs_from.map(|path| read_epoch_proofs(path, identity.cluster)).transpose()?;
-    let (records, archive) = (log.unwrap_or_default(), Archive::inspect(data));
+    let records = log.unwrap_or_default();
+    let archive = Archive::inspect(data);
     let disk =
         DiskSnapshot::new(records, epoch_proofs, states, foreign.unwrap_or_default(), archive);
     let disk = disk.map_err(|error| SalvageError::Unusable {
@@ -116,7 +117,8 @@ fn require_new_file(data: &Path, path: &Path) -> Result<(), SalvageError> {
 
 /// The epoch proofs in a snapshot. The restore verifies them.
 fn read_epoch_proofs(path: &Path, cluster: ClusterId) -> Result<Vec<EpochProof>, FileError> {
-    let (mut file, mut proofs) = (InputFile::open(path, cluster)?, Vec::new());
+    let mut file = InputFile::open(path, cluster)?;
+    let mut proofs = Vec::new();
     while let Some(record) = file.read()? {
         if let LedgerRecord::Epoch(proof) = record {
             proofs.push(proof);

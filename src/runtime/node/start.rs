@@ -104,7 +104,8 @@ async fn assemble(
     let platform = Arc::new(System { clock, metrics: Arc::clone(&metrics) });
     let server =
         Server::new(platform, &Ed25519, Limits::DEFAULT, ActiveEpoch::first(Arc::clone(&genesis)));
-    let (segment_bytes, ledger_bytes) = (config.storage.segment_bytes, config.storage.ledger_bytes);
+    let segment_bytes = config.storage.segment_bytes;
+    let ledger_bytes = config.storage.ledger_bytes;
     let storage_options = storage::Options { segment_bytes, ledger_bytes, ..Default::default() };
     let data = config.data.clone();
     let directory = DataDirectory { id, cluster, data, options: storage_options };
@@ -151,7 +152,8 @@ async fn assemble(
     let heartbeats = Arc::new(Heartbeats::new(config.settings));
     let recorder = Arc::new(Recorder::new(clock));
     let mut tasks = JoinSet::new();
-    let (checker, responder) = (Arc::clone(&server), Arc::clone(&server));
+    let checker = Arc::clone(&server);
+    let responder = Arc::clone(&server);
     let interceptor = Arc::clone(&options.interceptor);
     let checks = async move { checker.run_checks().await };
     let answers =
@@ -247,7 +249,8 @@ async fn listen(
     endpoint: &Endpoint,
     address: SocketAddr,
 ) -> Result<Acceptor, NodeError> {
-    let (endpoint, handshakes) = (endpoint.clone(), handshakes.clone());
+    let endpoint = endpoint.clone();
+    let handshakes = handshakes.clone();
     let listening =
         io_runtime.spawn(async move { Acceptor::listen(&endpoint, address, handshakes).await });
     let listening = listening.await.unwrap_or_else(|error| Err(io::Error::other(error)));

@@ -20,7 +20,8 @@ use tokio::sync::mpsc;
 
 /// Creates the files of a cluster, and returns the configurations of its replicas.
 fn init_cluster(parent: &Path) -> Vec<ReplicaConfig> {
-    let (directory, ports) = (parent.join("cluster"), Ports::Given(ports::free(4)));
+    let directory = parent.join("cluster");
+    let ports = Ports::Given(ports::free(4));
     let options = InitOptions { directory, ports, ..Default::default() };
     let layout = quorate_config::init(&options).expect("a new directory");
     layout.replicas.iter().map(|path| ReplicaConfig::load(path).expect("a valid file")).collect()
@@ -71,7 +72,8 @@ async fn decide_in_one_step(before_step: impl FnOnce(&Path)) -> Vec<LedgerRecord
     config.storage.segment_bytes = 1 << 16;
     // The proposal may be old when a slow machine handles it (NC-6).
     config.settings.view_change_timeout = config.settings.max_view_change_timeout;
-    let (data, cluster) = (config.data.clone(), config.directory.cluster());
+    let data = config.data.clone();
+    let cluster = config.directory.cluster();
     let (tap, mut sent) = mpsc::unbounded_channel();
     let builder = NodeBuilder::from_config(config).expect("the keys are good");
     let mut node = builder.interceptor(Tap(tap)).start().await.expect("it starts");
@@ -80,7 +82,8 @@ async fn decide_in_one_step(before_step: impl FnOnce(&Path)) -> Vec<LedgerRecord
         node.server.put_input(Input::Peer { from, epoch: Epoch::FIRST, message });
     };
 
-    let (view, seq) = (View::FIRST, Seq(1));
+    let view = View::FIRST;
+    let seq = Seq(1);
     let Some(PeerMessage::StartQuery(nonce)) = sent.recv().await else { panic!("no start query") };
     for (by, _) in &peers {
         let answer = StartAnswer { nonce, view, highest: None, stable: None, held: vec![].into() };
@@ -97,7 +100,8 @@ async fn decide_in_one_step(before_step: impl FnOnce(&Path)) -> Vec<LedgerRecord
     };
     let items = vec![Item::Request(Signed::sign(request, &cluster, &client))];
     let batch = Batch::new(clock::Clock::start().now().wall, items);
-    let (digest, [(primary, primary_key), (backup, backup_key)]) = (batch.digest(), &peers);
+    let digest = batch.digest();
+    let [(primary, primary_key), (backup, backup_key)] = &peers;
     let proposal = PrePrepare { view, seq, digest, by: *primary };
     deliver(
         *primary,

@@ -77,7 +77,8 @@ fn read(kind: u8, bytes: &[u8]) -> Result<Entry, String> {
                 bytes.split_first_chunk::<8>().ok_or("a compaction without a number")?;
             let head: [u8; 4] =
                 rest.try_into().map_err(|_| "a compaction without a count of records")?;
-            let (below, head) = (Seq(u64::from_le_bytes(*below)), u32::from_le_bytes(head));
+            let below = Seq(u64::from_le_bytes(*below));
+            let head = u32::from_le_bytes(head);
             let entry = if kind == RESTART { Entry::Restart } else { Entry::Compaction };
             Ok(entry(below, head))
         }

@@ -16,7 +16,8 @@ const ROOT: u32 = 0;
 pub(super) fn require_private(directory: &Path) -> Result<(), StorageError> {
     let found = fs::metadata(directory);
     let found = found.map_err(|error| StorageError::from_io("opening", directory, error))?;
-    let (path, ours) = (directory.to_owned(), rustix::process::geteuid().as_raw());
+    let path = directory.to_owned();
+    let ours = rustix::process::geteuid().as_raw();
     if ![ours, ROOT].contains(&found.uid()) {
         return Err(StorageError::OtherOwner { path, owner: found.uid(), ours });
     }

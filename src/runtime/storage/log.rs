@@ -151,7 +151,8 @@ impl Log {
         manifest.write(&*files, directory)?;
         let mut log = Log::new(files, directory, options, manifest, active, preallocator)?;
         log.preallocator.prepare(options.segment_bytes);
-        let (records, below) = (Vec::new(), Seq::GENESIS);
+        let records = Vec::new();
+        let below = Seq::GENESIS;
         Ok((log, Replayed { records, below, cut_bytes: 0, segments: 1, is_new: true }))
     }
 
@@ -195,10 +196,12 @@ impl Log {
     ) -> Result<(Log, Replayed), StorageError> {
         let needed = found.split_off(&manifest.first);
         let last = needed.keys().next_back().copied().unwrap_or(0).max(manifest.last);
-        let (mut content, mut old_segments) = (Content::default(), BTreeMap::new());
+        let mut content = Content::default();
+        let mut old_segments = BTreeMap::new();
         let mut before: Option<End> = None;
         let mut erases = false;
-        let (mut active, mut compacted) = (None, Compacted::default());
+        let mut active = None;
+        let mut compacted = Compacted::default();
         for number in manifest.first..=last {
             let path = segment_path(directory, number);
             let bytes = if needed.contains_key(&number) {
@@ -240,8 +243,9 @@ impl Log {
         if last > manifest.last && log.active.is_empty() {
             // A failed sync of the segment's name could go unnoticed, so the segment is created
             // again.
-            let (files, preallocator, bytes) =
-                (&*log.files, &mut log.preallocator, log.active.bytes);
+            let files = &*log.files;
+            let preallocator = &mut log.preallocator;
+            let bytes = log.active.bytes;
             log.active = create_segment(files, directory, preallocator, header, bytes)?;
         } else {
             log.active.rewrite_last_frame(bytes)?;
@@ -254,7 +258,8 @@ impl Log {
         let leftover = found.split_off(&manifest.first);
         found.into_keys().for_each(|number| remove(&*log.files, &segment_path(directory, number)));
         old_segments.extend(leftover.into_keys().map(|number| (number, Seq::GENESIS)));
-        (log.old_segments, log.compacted) = (old_segments, compacted);
+        log.old_segments = old_segments;
+        log.compacted = compacted;
         log.remove_before(manifest.first)?;
         // A crash may have come before the removal of a previous epoch's segments.
         log.must_erase = erases;
@@ -262,7 +267,8 @@ impl Log {
         log.must_erase = false;
         log.synced.store(log.active.end(&manifest.name));
         log.preallocator.prepare(options.segment_bytes);
-        let (records, below) = (content.records, content.below);
+        let records = content.records;
+        let below = content.below;
         Ok((log, Replayed { records, below, cut_bytes, segments, is_new: false }))
     }
 
@@ -273,7 +279,8 @@ impl Log {
         records: &[Record],
     ) -> Result<(), StorageError> {
         self.check_running()?;
-        let (frames, before) = (self.full_frames.len(), self.buffer.len());
+        let frames = self.full_frames.len();
+        let before = self.buffer.len();
         let segment_start = self.segment_start;
         if let Err(error) = self.append_all(compaction, records) {
             if self.full_frames.len() > frames {
@@ -437,7 +444,8 @@ impl Log {
         let number = self.active.number + 1;
         let header = Header { name: self.manifest.name, number, chain: self.active.end.chain };
         let bytes = self.segment_bytes.max(HEADER_BYTES as u64 + frame);
-        let (files, preallocator) = (&*self.files, &mut self.preallocator);
+        let files = &*self.files;
+        let preallocator = &mut self.preallocator;
         let next = create_segment(files, &self.directory, preallocator, header, bytes)?;
         let full = std::mem::replace(&mut self.active, next);
         self.old_segments.insert(full.number, full.end.highest);
@@ -542,7 +550,8 @@ fn create_segment(
     files.rename(preallocated, &path).map_err(failed)?;
     files.sync_directory(directory).map_err(failed_fatally)?;
     preallocator.mark_used();
-    let (offset, chain) = (HEADER_BYTES, header.first_chain());
+    let offset = HEADER_BYTES;
+    let chain = header.first_chain();
     let end = End { offset, last: offset, chain, highest: Seq::GENESIS, torn: 0 };
     Ok(Active { number: header.number, path, file, bytes, end })
 }

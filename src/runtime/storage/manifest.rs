@@ -56,7 +56,8 @@ impl Manifest {
         files: &dyn FileSystem,
         directory: &Path,
     ) -> Result<(), StorageError> {
-        let (path, new) = (path(directory), directory.join("manifest.new"));
+        let path = path(directory);
+        let new = directory.join("manifest.new");
         let failed = |error| StorageError::from_io("writing", &path, error);
         let failed_for_good = |error| StorageError::fatal("syncing", &path, error);
         let file = files.create(&new).map_err(failed)?;
@@ -90,7 +91,8 @@ impl Manifest {
         let number = |at: usize| {
             u64::from_le_bytes(fields[at..at + 8].try_into().expect("a slice of eight"))
         };
-        let (first, last) = (number(NAME_BYTES), number(NAME_BYTES + 8));
+        let first = number(NAME_BYTES);
+        let last = number(NAME_BYTES + 8);
         Ok(Manifest { name: Name::decode(fields)?, first, last })
     }
 }

@@ -102,7 +102,8 @@ impl Changed {
 
 /// The bytes that a page and an access share, as ranges of the page and of the access.
 fn overlap(page: u64, offset: u64, end: u64) -> [std::ops::Range<usize>; 2] {
-    let (from, until) = (page.max(offset), (page + PAGE_BYTES).min(end));
+    let from = page.max(offset);
+    let until = (page + PAGE_BYTES).min(end);
     [page, offset].map(|start| (from - start) as usize..(until - start) as usize)
 }
 
@@ -113,7 +114,8 @@ impl Handle for Overlay {
 
     fn resize(&self, length: u64) -> io::Result<()> {
         let mut changed = self.0.lock();
-        (changed.kept, changed.length) = (changed.kept.min(length), length);
+        changed.kept = changed.kept.min(length);
+        changed.length = length;
         changed.pages.split_off(&length);
         if let Some(last) = changed.pages.get_mut(&(length - length % PAGE_BYTES)) {
             last[(length % PAGE_BYTES) as usize..].fill(0);

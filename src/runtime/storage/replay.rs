@@ -51,7 +51,8 @@ pub(super) struct End {
 
 impl Segment<'_> {
     fn damaged(&self, offset: usize, what: impl Into<String>) -> StorageError {
-        let (path, offset) = (self.path.to_owned(), offset as u64);
+        let path = self.path.to_owned();
+        let offset = offset as u64;
         StorageError::Damaged { path, offset, what: what.into() }
     }
 
@@ -82,7 +83,8 @@ impl Segment<'_> {
         header: &Header,
         content: &mut Content,
     ) -> Result<(End, bool), StorageError> {
-        let (mut offset, mut chain) = (HEADER_BYTES, header.first_chain());
+        let mut offset = HEADER_BYTES;
+        let mut chain = header.first_chain();
         let mut has_compaction = false;
         let mut highest = Seq::GENESIS;
         let mut last = offset;

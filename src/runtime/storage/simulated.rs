@@ -179,7 +179,8 @@ impl SimulatedFiles {
     pub fn lose_power(&self, kept: u64) {
         let machine = &mut *self.machine.lock();
         machine.process += 1;
-        (machine.operations_left, machine.ignores_syncs) = (None, false);
+        machine.operations_left = None;
+        machine.ignores_syncs = false;
         for change in std::mem::take(&mut machine.changes) {
             if machine.random.in_thousand(kept) {
                 change.apply(&mut machine.durable_names);
@@ -212,7 +213,8 @@ impl SimulatedFiles {
     /// With `copies_on_write`, overwriting a page needs a free page too.
     pub fn set_free(&self, pages: Option<usize>, copies_on_write: bool) {
         let mut machine = self.machine.lock();
-        (machine.free, machine.copies_on_write) = (pages, copies_on_write);
+        machine.free = pages;
+        machine.copies_on_write = copies_on_write;
     }
 
     /// Makes the sync after this many fail; none for no failure.
@@ -360,7 +362,8 @@ impl Machine {
     fn write(&mut self, id: u64, mut offset: usize, mut bytes: &[u8]) -> io::Result<()> {
         let file = self.files.get_mut(&id).ok_or(ErrorKind::NotFound)?;
         while !bytes.is_empty() {
-            let (index, from) = (offset / PAGE_BYTES, offset % PAGE_BYTES);
+            let index = offset / PAGE_BYTES;
+            let from = offset % PAGE_BYTES;
             if !self.ignores_syncs && self.random.in_thousand(WRITTEN_BACK) {
                 file.write_back(index);
             }
@@ -376,7 +379,8 @@ impl Machine {
                 self.free = self.free.map(|free| free - 1);
             }
             file.write(index, from, chunk);
-            (offset, bytes) = (offset + chunk.len(), rest);
+            offset = offset + chunk.len();
+            bytes = rest;
         }
         Ok(())
     }
@@ -444,7 +448,8 @@ impl File {
 
     /// Writes a page to disk before its sync.
     fn write_back(&mut self, index: usize) {
-        let (now, durable) = (self.now.pages.get(index), self.durable.pages.get_mut(index));
+        let now = self.now.pages.get(index);
+        let durable = self.durable.pages.get_mut(index);
         if let (Some(now), Some(durable), true) = (now, durable, self.dirty.contains(&index)) {
             durable.clone_from(now);
         }
@@ -522,7 +527,8 @@ impl Content {
                 Some(page) => chunk.copy_from_slice(&page[from..from + chunk.len()]),
                 None => chunk.fill(0),
             }
-            (offset, out) = (offset + chunk.len(), rest);
+            offset = offset + chunk.len();
+            out = rest;
         }
         Ok(())
     }
@@ -698,7 +704,8 @@ impl Handle for Open {
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let mut machine = self.files.running()?;
         let fails = runs_out(&mut machine.good_operations);
-        let (offset, mut written) = (position(offset)?, bytes.len());
+        let offset = position(offset)?;
+        let mut written = bytes.len();
         if fails || machine.operations_left == Some(0) {
             written = interrupted_length(offset, machine.random.below(written as u64) as usize);
         }
@@ -751,7 +758,8 @@ mod tests {
     #[test]
     fn unsynced_name_does_not_appear_in_new_directory_with_the_old_name() {
         let files = SimulatedFiles::new(0);
-        let (root, log) = (Path::new("/"), Path::new("/log"));
+        let root = Path::new("/");
+        let log = Path::new("/log");
         files.create_directory(log).expect("a new name");
         files.create(&log.join("segment")).expect("a new name");
         files.rename(log, Path::new("/lost")).expect("the directory exists");

@@ -280,7 +280,8 @@ impl Writer {
         });
         match opened.and_then(|()| self.states.carry_out(&jobs, &mut pause)) {
             Ok(()) => {
-                (self.is_full, self.has_reported) = (false, false);
+                self.is_full = false;
+                self.has_reported = false;
                 saved.for_each(|saved| (self.on_saved)(Ok(saved)));
             }
             Err(error) if error.is_full() => {
@@ -332,7 +333,8 @@ mod tests {
     #[test]
     fn pauses_end_at_their_limit() {
         let queue = Queue::default();
-        let (began, left) = (Instant::now(), Duration::from_millis(20));
+        let began = Instant::now();
+        let left = Duration::from_millis(20);
         let mut throttle = throttle(&queue, left);
         throttle.pause(LONG);
         assert!(began.elapsed() >= left);
@@ -362,7 +364,8 @@ mod tests {
 
     #[test]
     fn does_not_pause_while_a_state_waits_or_at_shutdown() {
-        let (waiting, ending) = (Queue::default(), Queue::default());
+        let waiting = Queue::default();
+        let ending = Queue::default();
         waiting.push(save_job(1));
         ending.finish();
         for queue in [&waiting, &ending] {

@@ -39,13 +39,15 @@ impl Synced {
             read => read.map_err(|error| StorageError::fatal("reading", &path, error))?,
         }
         let number = |at| u64::from_le_bytes(*bytes[at..].first_chunk().expect("there are twenty"));
-        let (segment, offset) = (number(0), number(8));
+        let segment = number(0);
+        let offset = number(8);
         let is_ahead = (segment, offset) > (end.segment, end.offset as u64);
         if is_ahead && encode(end.name, segment, offset) == bytes {
             let what = format!(
                 "the log ends here, but was synced up to byte {offset} of segment {segment}"
             );
-            let (path, offset) = (last.to_owned(), end.offset as u64);
+            let path = last.to_owned();
+            let offset = end.offset as u64;
             return Err(StorageError::Damaged { path, offset, what });
         }
         Ok(Synced(file))

@@ -27,7 +27,8 @@ pub(crate) async fn fill(
     let clients = clients.iter().take(MAX_CLIENTS).cycle();
     let mut writing = JoinSet::new();
     for (first, client) in (0..keys).take(writers).zip(clients) {
-        let (client, mut work) = (client.clone(), work.with_seed(u64::from(first)));
+        let client = client.clone();
+        let mut work = work.with_seed(u64::from(first));
         writing.spawn(async move {
             for key in (first..keys).step_by(writers) {
                 put(&client, &mut work, key).await?;

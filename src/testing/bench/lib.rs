@@ -132,7 +132,8 @@ impl Benchmark {
         progress(format!("{clients} clients, waiting for the last answers"));
         let tally = running.end().await;
         if tally.is_empty() {
-            let (duration, errors) = (self.duration, tally.main_error());
+            let duration = self.duration;
+            let errors = tally.main_error();
             return Err(BenchError::NoResponse { clients, duration, errors });
         }
         Ok(Run::new(clients, tally, seconds, usage))

@@ -102,7 +102,8 @@ impl Load {
         let connected = u32::try_from(self.clients.len()).unwrap_or(u32::MAX);
         for id in connected..count {
             let builder = target.client_builder(id)?;
-            let (permits, mut work) = (Arc::clone(&permits), self.work.with_seed(u64::from(id)));
+            let permits = Arc::clone(&permits);
+            let mut work = self.work.with_seed(u64::from(id));
             connecting.spawn(async move {
                 let _permit = permits.acquire_owned().await;
                 let client = builder.connect().await?;
@@ -235,7 +236,9 @@ async fn run_open_loop(
             break;
         }
         let is_measured = state.is(Stage::Measured);
-        let (client, request, state) = (client.clone(), work.next_request(), Arc::clone(&state));
+        let client = client.clone();
+        let request = work.next_request();
+        let state = Arc::clone(&state);
         requests.spawn(async move {
             let result = send(&client, &request).await;
             state.record(is_measured, result, due.into_std());

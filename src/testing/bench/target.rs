@@ -42,7 +42,8 @@ pub struct TemporaryCluster {
 
 impl TemporaryCluster {
     fn check(&self) -> Result<(), BenchError> {
-        let (replicas, named) = (self.replicas, self.byzantine.len());
+        let replicas = self.replicas;
+        let named = self.byzantine.len();
         let tolerated = Committee::new(replicas).map_or(0, Committee::faults);
         match self.byzantine.last_key_value() {
             Some((&id, _)) if id >= replicas => {

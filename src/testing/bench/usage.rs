@@ -73,7 +73,8 @@ impl Usage {
 fn cpu(stat: &str) -> Option<Duration> {
     let (_, fields) = stat.rsplit_once(')')?;
     let mut times = fields.split_ascii_whitespace().skip(11).map(str::parse::<u32>);
-    let (user, system) = (times.next()?.ok()?, times.next()?.ok()?);
+    let user = times.next()?.ok()?;
+    let system = times.next()?.ok()?;
     Some(TICK * user.checked_add(system)?)
 }
 

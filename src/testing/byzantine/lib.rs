@@ -190,7 +190,8 @@ impl ByzantineReplica {
     #[doc(hidden)]
     pub fn hear(&mut self, message: &mut VerifiedPeerMessage) {
         if let VerifiedPeerMessage::StartAnswer(answer) = message {
-            (answer.highest, answer.stable) = (None, None);
+            answer.highest = None;
+            answer.stable = None;
             answer.held.clear();
         }
         if let Some(signed) = signed(message) {

@@ -72,13 +72,15 @@ impl Statement for Request {
 
 impl Statement for NextKey {
     fn attribute(&mut self, by: ReplicaId, key: PublicKey) {
-        (self.replica, self.identity) = (by, key);
+        self.replica = by;
+        self.identity = key;
     }
 }
 
 impl Statement for TimerReport {
     fn attribute(&mut self, by: ReplicaId, key: PublicKey) {
-        (self.replica, self.identity) = (by, key);
+        self.replica = by;
+        self.identity = key;
     }
 }
 
@@ -131,7 +133,8 @@ impl<T: Visit> Visit for List<T> {
 impl Visit for Request {
     fn visit(&mut self, visitor: &mut impl Visitor) -> bool {
         let Request { operations, client: _, key: _, session: _, first: _, acknowledged: _ } = self;
-        let (mut is_changed, mut visited) = (false, operations.to_vec());
+        let mut is_changed = false;
+        let mut visited = operations.to_vec();
         for operation in &mut visited {
             let Some(Ok(Command::Vote(mut signed))) = Command::from_operation(operation) else {
                 continue;
@@ -203,7 +206,9 @@ impl Visit for PreparedCertificate {
 impl Visit for CommitCertificate {
     fn visit(&mut self, visitor: &mut impl Visitor) -> bool {
         let members = visit_members(self.endorsements(), |m| self.body_of(m), |v| v.by, visitor);
-        let (view, seq, digest) = (self.view(), self.seq(), self.digest());
+        let view = self.view();
+        let seq = self.seq();
+        let digest = self.digest();
         members.map(|members| *self = from_fields((view, seq, digest, members))).is_some()
     }
 }

@@ -137,7 +137,9 @@ impl Cluster {
         binary: &Path,
         directory: &DemoDirectory,
     ) -> Result<Arc<Cluster>, DemoError> {
-        let (relays, mut members, mut configs) = (Relays::default(), Vec::new(), Vec::new());
+        let relays = Relays::default();
+        let mut members = Vec::new();
+        let mut configs = Vec::new();
         for (from, entry) in (0..).zip(&directory.file.replicas) {
             let mut file = directory.file.clone();
             for (to, peer) in (0..).zip(&mut file.replicas).filter(|(to, _)| *to != from) {
@@ -341,7 +343,8 @@ impl State {
         }
         if must_stop || replica.behaviour().is_some() {
             self.processes.kill(id);
-            (replica.latest, replica.is_starting) = (Action::Kill, false);
+            replica.latest = Action::Kill;
+            replica.is_starting = false;
         }
         self.processes.make_honest(id);
         match action {
@@ -366,7 +369,8 @@ impl State {
         } else {
             self.processes.resume(id);
         }
-        (replica.latest, replica.has_ended_by_itself) = (action, false);
+        replica.latest = action;
+        replica.has_ended_by_itself = false;
         Ok(())
     }
 
@@ -393,7 +397,8 @@ impl State {
     fn require_alive(&mut self, id: u16) -> Result<(), DemoError> {
         self.processes.require_alive(id).map_err(|error| {
             let replica = &mut self.replicas[usize::from(id)];
-            (replica.latest, replica.is_starting) = (Action::Kill, false);
+            replica.latest = Action::Kill;
+            replica.is_starting = false;
             replica.has_ended_by_itself = true;
             error.into()
         })

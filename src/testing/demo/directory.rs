@@ -226,7 +226,8 @@ mod tests {
     #[test]
     fn only_the_cluster_of_a_stopped_demo_is_deleted() {
         let temporary = tempfile::tempdir().expect("a directory");
-        let (root, demo) = (temporary.path(), temporary.path().join("demo"));
+        let root = temporary.path();
+        let demo = temporary.path().join("demo");
         let (_, lock) = claim(&demo).expect("a new directory");
         for directory in [root, &demo] {
             fs::create_dir(directory.join("data")).expect("a writable disk");

@@ -16,7 +16,9 @@ impl Guarantees {
     /// Of the `faulty` replicas, the `untrusted` ones are byzantine or have lost their disk. The
     /// others are only unavailable.
     pub(crate) fn of(committee: Committee, faulty: usize, untrusted: usize) -> Guarantees {
-        let (size, tolerated, quorum) = (committee.size(), committee.faults(), committee.quorum());
+        let size = committee.size();
+        let tolerated = committee.faults();
+        let quorum = committee.quorum();
         let working = size.saturating_sub(faulty);
         let has_safety = untrusted <= tolerated;
         let has_liveness = has_safety && working >= quorum;

@@ -222,7 +222,8 @@ impl Demo {
         id: u16,
         behaviour: &str,
     ) -> Result<(), DemoError> {
-        let (name, behaviour) = (self.cluster.name(id), find_behaviour(behaviour)?);
+        let name = self.cluster.name(id);
+        let behaviour = find_behaviour(behaviour)?;
         servers.controls.apply(id, Action::Corrupt(behaviour.name)).await?;
         (self.narrator)(&format!("   As requested, {name} now {}.", behaviour.about));
         Ok(())

@@ -51,7 +51,8 @@ async fn serve(
         if connections.len() >= MAX_CONNECTIONS {
             continue;
         }
-        let (target, mut isolated) = (target.clone(), isolated.clone());
+        let target = target.clone();
+        let mut isolated = isolated.clone();
         connections.spawn(async move {
             tokio::select! {
                 biased;
@@ -79,7 +80,8 @@ async fn forward(mut near: TcpStream, target: &str) -> io::Result<u64> {
     let mut far = TcpStream::connect(target).await?;
     near.set_nodelay(true)?;
     far.set_nodelay(true)?;
-    let ((mut from_near, mut to_near), (mut from_far, mut to_far)) = (near.split(), far.split());
+    let (mut from_near, mut to_near) = near.split();
+    let (mut from_far, mut to_far) = far.split();
     tokio::select! {
         copied = tokio::io::copy(&mut from_near, &mut to_far) => copied,
         copied = tokio::io::copy(&mut from_far, &mut to_near) => copied,

@@ -55,7 +55,9 @@ impl Clock {
 
     fn set(&mut self, now: Instant) {
         let shown = self.read(now);
-        (self.set, self.instant, self.wall) = (now, shown.instant, shown.wall);
+        self.set = now;
+        self.instant = shown.instant;
+        self.wall = shown.wall;
     }
 
     /// Sets the rate of the monotonic clock.
@@ -85,7 +87,8 @@ impl Clock {
     /// Corrects both clocks.
     pub fn correct(&mut self, now: Instant) {
         self.set(now);
-        (self.rate, self.wall_rate) = (TRUE_RATE, TRUE_RATE);
+        self.rate = TRUE_RATE;
+        self.wall_rate = TRUE_RATE;
         self.wall = Timestamp(WALL_START + now.0);
     }
 }

@@ -70,7 +70,8 @@ pub struct Recording {
 
 impl Recording {
     pub(crate) fn new(keep: Keep) -> Recording {
-        let (entries, notes) = (VecDeque::new(), BTreeMap::new());
+        let entries = VecDeque::new();
+        let notes = BTreeMap::new();
         Recording { entries, notes, is_cut: false, keep, dropped: 0 }
     }
 
@@ -107,7 +108,8 @@ mod tests {
     use quorate_core::types::View;
 
     fn sent(at: usize) -> Entry {
-        let (from, to) = (Participant::Replica(ReplicaId(0)), Participant::Replica(ReplicaId(1)));
+        let from = Participant::Replica(ReplicaId(0));
+        let to = Participant::Replica(ReplicaId(1));
         let content = Content::Peer(Box::new(PeerMessage::Complaint(View(1))));
         let event = Event::Message { from, to, content, received: None };
         Entry { at: Instant(at as u64), epoch: Epoch::FIRST, event }

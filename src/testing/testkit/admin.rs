@@ -12,7 +12,8 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Requests a page. Returns the status code and the body.
 pub fn get(address: SocketAddr, path: &str) -> io::Result<(u16, String)> {
-    let (line, host) = (format!("GET {path}"), format!("Host: {address}"));
+    let line = format!("GET {path}");
+    let host = format!("Host: {address}");
     http::request(address, &line, &host, b"", TIMEOUT).map(|page| (page.code, page.text()))
 }
 

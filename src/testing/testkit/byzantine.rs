@@ -95,7 +95,8 @@ impl Interceptor for ByzantineInterceptor {
         if behaviour.next().is_none_or(|due| due > now) {
             return;
         }
-        let (epoch, delayed) = (replica.epoch.number(), behaviour.on_time(replica, now));
+        let epoch = replica.epoch.number();
+        let delayed = behaviour.on_time(replica, now);
         replica.wakes_at = behaviour.next().unwrap_or(Instant(u64::MAX));
         for (to, message) in delayed {
             sender.log(&format!("replica {to}"), "nothing", &[describe_message(&message)]);
@@ -189,7 +190,8 @@ fn describe_message(message: &PeerMessage) -> String {
             format!("a new-view for view {view} with {} pre-prepares", pre_prepares.len())
         }
         PeerMessage::Status(status) => {
-            let (view, executed) = (status.view, status.executed);
+            let view = status.view;
+            let executed = status.executed;
             let transfer = if status.awaits_transfer { ", waiting for a transfer" } else { "" };
             format!("a status with view {view} and executed number {executed}{transfer}")
         }

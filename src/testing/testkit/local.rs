@@ -112,7 +112,8 @@ impl ClusterBuilder {
 
     /// Makes a replica byzantine with a behaviour of your own.
     pub fn behaviour(mut self, id: u16, create: fn() -> Box<dyn Behaviour>) -> ClusterBuilder {
-        let (about, acts_as) = ("a user-defined behaviour", ActsAs::AnyReplica);
+        let about = "a user-defined behaviour";
+        let acts_as = ActsAs::AnyReplica;
         let kind = BehaviourKind { name: "custom", about, acts_as, create };
         self.byzantine.insert(id, Ok(kind));
         self
@@ -164,7 +165,8 @@ impl ClusterBuilder {
         };
         let layout = config::init(&options)?;
         if let Some(id) = byzantine.keys().find(|id| **id >= self.replicas) {
-            let (id, count) = (usize::from(*id), layout.replicas.len());
+            let id = usize::from(*id);
+            let count = layout.replicas.len();
             return Err(ClusterError::Unknown { kind: "replica", id, count });
         }
         let seed = getrandom::u64().map_err(io::Error::other)?;

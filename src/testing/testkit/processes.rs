@@ -96,7 +96,8 @@ impl Processes {
             what: format!("cannot create {}", logs.display()),
             error,
         })?;
-        let (behaviours, children) = (BTreeMap::new(), BTreeMap::new());
+        let behaviours = BTreeMap::new();
+        let children = BTreeMap::new();
         Ok(Processes {
             program,
             layout,
@@ -215,7 +216,8 @@ impl Processes {
                 Err(error) => error.to_string(),
             };
             if Instant::now() >= deadline {
-                let (log, tail) = (self.log(id), self.tail(id));
+                let log = self.log(id);
+                let tail = self.tail(id);
                 return Err(ProcessError::NotReady { id, waited: timeout, why, log, tail });
             }
             std::thread::sleep(POLL_INTERVAL);
@@ -227,7 +229,8 @@ impl Processes {
         let Some(child) = self.children.get_mut(&id) else { return Ok(()) };
         let Ok(Some(status)) = child.try_wait() else { return Ok(()) };
         self.children.remove(&id);
-        let (log, tail) = (self.log(id), self.tail(id));
+        let log = self.log(id);
+        let tail = self.tail(id);
         Err(ProcessError::Ended { id, status, log, tail })
     }
 

@@ -34,9 +34,12 @@ pub struct Section {
 }
 
 pub fn run(script: &str, commands: &[String]) -> Section {
-    let (mut shell, mut section) = (Shell::new(), Section::default());
+    let mut shell = Shell::new();
+    let mut section = Section::default();
     for paragraph in script.split("\n\n") {
-        let (mut shape, mut names, mut remarks) = (Shape::default(), Vec::new(), String::new());
+        let mut shape = Shape::default();
+        let mut names = Vec::new();
+        let mut remarks = String::new();
         for line in paragraph.lines() {
             let words = shlex::split(line).unwrap_or_default();
             let words = Vec::from_iter(words.iter().map(String::as_str));
@@ -138,7 +141,8 @@ impl Shell {
     }
 
     fn command(&self, mut words: &[&str]) -> Command {
-        let (mut command, directory) = (quorate(), &self.cluster.layout.directory);
+        let mut command = quorate();
+        let directory = &self.cluster.layout.directory;
         if let [rest @ .., "<", file] = words {
             command.stdin(File::open(directory.join(file)).expect(file));
             words = rest;

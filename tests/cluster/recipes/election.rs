@@ -8,7 +8,8 @@ pub async fn lead(client: &KeyValueClient, host: &str, ttl: Duration) -> Result<
 
 /// Writes the plan only if this host still leads. Returns whether the plan was written.
 pub async fn publish(client: &KeyValueClient, lock: &Lock, plan: &[u8]) -> Result<bool, Error> {
-    let (keys, target) = (KeyRange::single(lock.key()), Target::Created(lock.token()));
+    let keys = KeyRange::single(lock.key());
+    let target = Target::Created(lock.token());
     let transaction = client.txn().when(Compare { keys, target, relation: Relation::Equal });
     Ok(transaction.then(Action::put(b"plan", plan)).commit().await?.has_matched)
 }

@@ -22,7 +22,9 @@ fn letter(letter: u8) -> Digest {
 
 /// A certificate without valid signatures, which this test does not need.
 fn certificate(seq: u64, view: u64, digest: u8) -> PreparedCertificate {
-    let (view, seq, digest) = (View(view), Seq(seq), letter(digest));
+    let view = View(view);
+    let seq = Seq(seq);
+    let digest = letter(digest);
     let body = PrePrepare { view, seq, digest, by: ReplicaId(0) };
     prepared_of(Signed { body, signature: Signature([0; 64]) }, vec![])
 }

@@ -355,7 +355,8 @@ fn to_client() -> impl Strategy<Value = ToClient> {
             }
         ),
         (numbers(), digest(), blob()).prop_map(|((number, _, _, changed), operation, result)| {
-            let (number, changed) = (RequestNumber(number), Seq(changed));
+            let number = RequestNumber(number);
+            let changed = Seq(changed);
             ToClient::ReadAnswer { number, epoch: Epoch(changed.0), operation, result, changed }
         }),
         (number(), number(), stable()).prop_map(|(number, epoch, certificate)| ToClient::Proved {
@@ -626,8 +627,10 @@ proptest! {
         byte in any::<u8>(),
     ) {
         let (verifier, encoded) = messages_to_mutate();
-        let (one, other) = (which.get(encoded), other.get(encoded));
-        let (at, from) = (at.index(one.len()), from.index(other.len()));
+        let one = which.get(encoded);
+        let other = other.get(encoded);
+        let at = at.index(one.len());
+        let from = from.index(other.len());
         let piece = &other[from..(from + length).min(other.len())];
         let end = (at + length).min(one.len());
         let overwritten = [&one[..at], piece, &one[end..]].concat();
@@ -812,7 +815,8 @@ mod false_lengths {
         }
         let (resident_after, space_after) =
             peaks().expect("the process status was readable before");
-        let (resident, space) = (resident_after - resident, space_after - space);
+        let resident = resident_after - resident;
+        let space = space_after - space;
         assert!(resident < 16 << 20, "{resident} more bytes are resident");
         assert!(space < 32 << 20, "{space} more bytes are reserved");
     }

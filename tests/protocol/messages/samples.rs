@@ -276,7 +276,8 @@ impl Samples {
         let other_view_change = cluster.view_change_with(2, 2, None, vec![]);
         let mut other_new_view = self.new_view().body;
         other_new_view.pre_prepares = List::default();
-        let (one, other) = (digest("one"), digest("other"));
+        let one = digest("one");
+        let other = digest("other");
         vec![
             Evidence::PrePrepare(cluster.pre_prepare(2, 9, one), cluster.pre_prepare(2, 9, other)),
             Evidence::Prepare(cluster.prepare(1, 2, 9, one), cluster.prepare(1, 2, 9, other)),

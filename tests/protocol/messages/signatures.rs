@@ -50,7 +50,8 @@ fn zip_215(check: &Check) -> bool {
     let half = |from: usize| -> [u8; 32] {
         check.signature.0[from..from + 32].try_into().expect("half of a signature")
     };
-    let (r_bytes, s_bytes) = (half(0), half(32));
+    let r_bytes = half(0);
+    let s_bytes = half(32);
     let Some(key) = CompressedEdwardsY(check.key.0).decompress() else { return false };
     let Some(r) = CompressedEdwardsY(r_bytes).decompress() else { return false };
     let Some(s) = Option::<Scalar>::from(Scalar::from_canonical_bytes(s_bytes)) else {
@@ -58,14 +59,16 @@ fn zip_215(check: &Check) -> bool {
     };
     let k = challenge(&r_bytes, &check.key.0, &check.statement);
     let eight = Scalar::from(8u8);
-    let (left, right) = (B * s, r + key * k);
+    let left = B * s;
+    let right = r + key * k;
     ((left * eight) - (right * eight)).is_identity()
 }
 
 /// A hand-made signature. The key is `a·B + key_torsion`, and `R` is `r·B + r_torsion`. It is valid
 /// if both sides are multiplied by the cofactor.
 fn crafted(seed: u64, key_torsion: EdwardsPoint, r_torsion: EdwardsPoint) -> (Check, Scalar) {
-    let (secret, nonce) = (scalar(seed), scalar(seed ^ (1 << 40)));
+    let secret = scalar(seed);
+    let nonce = scalar(seed ^ (1 << 40));
     let key = bytes_of(B * secret + key_torsion);
     let r = bytes_of(B * nonce + r_torsion);
     let message = format!("message {seed}");
@@ -379,7 +382,8 @@ fn large_batch_gets_correct_verdict() {
 #[test]
 fn detects_errors_that_cancel_each_other() {
     let none = EdwardsPoint::default();
-    let ((mut one, s), (mut other, t)) = (crafted(1, none, none), crafted(2, none, none));
+    let (mut one, s) = crafted(1, none, none);
+    let (mut other, t) = crafted(2, none, none);
     one.signature.0[32..].copy_from_slice(&(s + Scalar::ONE).to_bytes());
     other.signature.0[32..].copy_from_slice(&(t - Scalar::ONE).to_bytes());
     let mut batch = vec![one, other];
@@ -493,7 +497,10 @@ mod domains {
     }
 
     fn kinds(cluster: &Cluster) -> [Kind; 8] {
-        let (view, seq, digest, by) = (View(2), Seq(8), digest("batch"), ReplicaId(2));
+        let view = View(2);
+        let seq = Seq(8);
+        let digest = digest("batch");
+        let by = ReplicaId(2);
         [
             kind::<Request>(cluster, request_body(0, 1, 0, &["put"])),
             kind(cluster, cluster.next_key(2, 0).body),
@@ -551,7 +558,8 @@ mod domains {
         // The same members with the same keys: only one parameter differs.
         let there = Cluster::new(4, CLIENTS, Parameters { batch_items: 1, ..parameters() });
         assert_eq!(here.genesis.replicas, there.genesis.replicas);
-        let (own, other) = (here.genesis.cluster(), there.genesis.cluster());
+        let own = here.genesis.cluster();
+        let other = there.genesis.cluster();
         assert_ne!(own, other);
         for kind in kinds(&here) {
             for (id, expected) in [(own, true), (other, false)] {

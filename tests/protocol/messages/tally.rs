@@ -101,7 +101,8 @@ proptest! {
 #[test]
 fn conflicting_votes_both_count_and_are_evidence() {
     let mut tally = Tally::default();
-    let (one, other) = (vote((1, 1)), vote((1, 2)));
+    let one = vote((1, 1));
+    let other = vote((1, 2));
     assert!(matches!(tally.count(one.clone()), Ok(Counted::First)));
     let Ok(Counted::Conflicting(earlier)) = tally.count(other.clone()) else {
         panic!("the replica voted for another digest before")

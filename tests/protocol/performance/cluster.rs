@@ -69,7 +69,8 @@ impl Cluster {
     /// Starts a cluster with the default settings, and waits until all replicas vote.
     pub fn start() -> Cluster {
         let genesis = world::Cluster::new(REPLICAS, 1, world::parameters()).genesis;
-        let (now, mut network) = (Instant(1_000_000), Network::default());
+        let now = Instant(1_000_000);
+        let mut network = Network::default();
         let start = |id| Node::start(id, &genesis, clocks(now), &mut network);
         let nodes = replica_ids().map(start).collect();
         let setup = Setup {

@@ -63,7 +63,9 @@ impl Load {
         let requests = world::parameters().checkpoint_interval;
         let mut cluster = Cluster::start();
         let mut revision = warm_up(&mut cluster, requests);
-        let (stable, mut operations, mut is_ordered) = (cluster.stable(), 0, false);
+        let stable = cluster.stable();
+        let mut operations = 0;
+        let mut is_ordered = false;
         for (counter, _) in COUNTERS {
             counter.take();
         }

@@ -39,7 +39,8 @@ fn work_per_operation_matches_the_table() {
         };
         for ((load, expected), found) in LOADS.iter().zip(expected).zip(found) {
             if (found - expected).abs() > expected * tolerance(counter) {
-                let (load, percent) = (load.name, 100.0 * (found / expected - 1.0));
+                let load = load.name;
+                let percent = 100.0 * (found / expected - 1.0);
                 changes.push(format!("{load}: {name}: {expected} -> {found} ({percent:+.1} %)"));
             }
         }

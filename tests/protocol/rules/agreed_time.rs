@@ -44,7 +44,8 @@ fn rotate(world: &mut World, serial: u64, client: u8, overlap: Span) {
 #[test]
 fn cluster_recovers_by_itself_after_wrong_clocks_are_corrected() {
     let mut world = World::new(4);
-    let (name, from) = ("client-1".parse().expect("a name"), Rights::default());
+    let name = "client-1".parse().expect("a name");
+    let from = Rights::default();
     let to = Rights { max_rate: Some(1), ..Rights::default() };
     administer(&mut world, 1, ClientChange::SetRights { name, from, to });
     rotate(&mut world, 2, 2, Span::seconds(3_600));

@@ -19,7 +19,8 @@ fn grant(seconds: u64) -> Vec<u8> {
 
 /// Writes the key `a`, which belongs to the lease.
 fn attach() -> Vec<u8> {
-    let (key, value) = ("a".into(), Some("1".into()));
+    let key = "a".into();
+    let value = Some("1".into());
     let put = Put { key, value, lease: Some(LEASE), returns_previous: false };
     KvOperation::Do(Action::Put(put)).to_bytes()
 }
@@ -138,7 +139,8 @@ fn one_replica_cannot_end_a_lease_and_renewals_void_its_reports() {
     let mut order = |solo: &mut Solo, operation: &[u8]| {
         number += 1;
         let request = solo.request(0, number, number - 1, &[operation]);
-        let (batch, seq) = (solo.batch_of(&[&request]), solo.executed() + 1);
+        let batch = solo.batch_of(&[&request]);
+        let seq = solo.executed() + 1;
         solo.decide(0, seq, &batch);
         Seq(seq)
     };
@@ -190,7 +192,8 @@ fn reports_of_timers_do_not_excuse_a_withheld_key() {
     assert_eq!(solo.peer(2, PeerMessage::NextKey(key)).reject(), None);
     let step = Span(solo.replica().view_change_timeout().0 * 3 / 4);
     let decide = |solo: &mut Solo, item: Item| {
-        let (batch, seq) = (Batch::new(solo.wall(), vec![item]), solo.executed() + 1);
+        let batch = Batch::new(solo.wall(), vec![item]);
+        let seq = solo.executed() + 1;
         solo.decide(0, seq, &batch);
         Seq(seq)
     };

@@ -317,7 +317,8 @@ fn backup_leaves_primary_that_owes_empty_batches() {
 #[test]
 fn backup_that_expects_empty_batches_sends_status_often() {
     let mut solo = before_end_of_epoch(1);
-    let (timeout, interval) = (solo.replica().view_change_timeout(), solo.settings.status_interval);
+    let timeout = solo.replica().view_change_timeout();
+    let interval = solo.settings.status_interval;
     let statuses = (1..timeout.0 / interval.0).filter(|_| {
         let out = solo.pass(interval);
         out.peers().iter().any(|(_, message)| matches!(message, PeerMessage::Status(_)))

@@ -28,7 +28,8 @@ fn stored_reply_is_sent_for_repeated_request() {
 #[test]
 fn acknowledged_request_is_not_executed_or_answered() {
     let mut solo = Solo::new(1);
-    let (first, second) = (solo.write(0, 1), solo.write(0, 2));
+    let first = solo.write(0, 1);
+    let second = solo.write(0, 2);
     let batch = solo.batch_of(&[&first, &second]);
     solo.decide(0, 1, &batch);
     assert_eq!(solo.replica().state().acknowledged(ClientId(0), SESSION), RequestNumber(1));

@@ -27,7 +27,8 @@ pub fn party(text: &str) -> Owner {
 
 /// A request for the signing key with this seed.
 pub fn keys_for(cluster: &Cluster, client: &str, owner: Owner, seed: u8) -> Box<ClientRequest> {
-    let (client, cluster) = (client.parse().expect("a valid name"), cluster.genesis.cluster());
+    let client = client.parse().expect("a valid name");
+    let cluster = cluster.genesis.cluster();
     Box::new(ClientRequest::new(client, owner, &cluster, [&key(seed), &key(seed + 1)]))
 }
 
@@ -56,7 +57,8 @@ pub fn next_request(
     key: &SecretKey,
     operation: &[u8],
 ) -> Signed<Request> {
-    let (client, state) = (ClientId(client), solo.replica().state());
+    let client = ClientId(client);
+    let state = solo.replica().state();
     let is_open =
         |number: &u64| state.status(client, SESSION, RequestNumber(*number)) == NumberStatus::Open;
     request(solo, client, key, (1..1_000_000).find(is_open).expect("a free number"), operation)
@@ -64,7 +66,8 @@ pub fn next_request(
 
 /// Executes a request in a batch of its own.
 pub fn order(solo: &mut Solo, request: &Signed<Request>) -> Out {
-    let (batch, seq) = (solo.batch_of(&[request]), solo.executed() + 1);
+    let batch = solo.batch_of(&[request]);
+    let seq = solo.executed() + 1;
     let mut out = solo.decide(0, seq, &batch);
     // Execution pauses after much work.
     if solo.executed() < seq {

@@ -140,7 +140,8 @@ fn planned_next_key_is_accepted_once() {
     let mut solo = Solo::new(1);
     let first = solo.next_key(3, 0);
     solo.order_next_key(1, &first);
-    let (replaces, key) = (first.body.key, solo.next_key(3, 1).body.key);
+    let replaces = first.body.key;
+    let key = solo.next_key(3, 1).body.key;
     let second = solo.sign(NextKey { replaces, key, ..first.body });
     assert_eq!(solo.peer(3, PeerMessage::NextKey(second)).reject(), WRONG);
 }
@@ -221,7 +222,8 @@ fn no_number_above_end_of_epoch_is_accepted() {
     let next = solo.next_key(3, 1);
     solo.order_next_key(1, &next);
     solo.advance_to(32);
-    let (last, above) = (solo.batch(40), solo.batch(41));
+    let last = solo.batch(40);
+    let above = solo.batch(41);
     assert_eq!(solo.propose(0, 40, &last).reject(), None);
     let too_high = Some(Reject::AboveWindow);
     assert_eq!(solo.propose(0, 41, &above).reject(), too_high);
@@ -608,7 +610,8 @@ fn replica_with_state_of_later_epoch_than_its_log_halts() {
 fn message_of_earlier_epoch_is_answered_with_epoch_proofs_once() {
     let mut solo = in_next_epoch(1);
     let mut hear = || {
-        let (from, epoch) = (R2, Epoch(0));
+        let from = R2;
+        let epoch = Epoch(0);
         solo.input(Input::Peer { from, epoch, message: Box::new(VerifiedPeerMessage::OtherEpoch) })
     };
     let out = hear();
@@ -814,7 +817,8 @@ const WRONG: Option<Reject> = Some(Reject::WrongNextKey);
 
 /// Replica 3 loses its disk, and the epoch ends.
 fn end_epoch(solo: &mut Solo) -> Out {
-    let (epoch, at) = (solo.epoch.number(), solo.executed() + 1);
+    let epoch = solo.epoch.number();
+    let at = solo.executed() + 1;
     let next = solo.next_key(3, 1);
     let mut out = solo.order_next_key(at, &next);
     let end = solo.replica().agreed().next_epoch.end().expect("the epoch ends");
@@ -876,12 +880,14 @@ fn epochs(world: &World) -> Vec<u64> {
 /// The effects of a message, before anything is written or sent.
 fn handle(solo: &mut Solo, message: PeerMessage) -> Effects {
     let message = solo.verifier.peer(message).expect("a valid message");
-    let (from, epoch) = (R0, solo.epoch.number());
+    let from = R0;
+    let epoch = solo.epoch.number();
     handle_input(solo, Input::Peer { from, epoch, message: Box::new(message) })
 }
 
 fn handle_input(solo: &mut Solo, input: Input) -> Effects {
-    let (now, verifier) = (solo.clock_at(solo.now), solo.verifier.clone());
+    let now = solo.clock_at(solo.now);
+    let verifier = solo.verifier.clone();
     let replica = solo.replica.as_mut().expect("it runs");
     replica.handle_synchronously(now, input, &verifier)
 }

@@ -24,13 +24,15 @@ fn requests_that_are_never_ordered_do_not_keep_out_an_offered_one() {
     let mut world = World::with(4, parameters, Settings::default());
     world.order(1..=20);
     world.pass(Span::seconds(1));
-    let (data, control) = (put("a", &"x".repeat(40)), vec![0]);
+    let data = put("a", &"x".repeat(40));
+    let control = vec![0];
     let session = SessionId::first(ProcessId(77));
     let victim = world.sign(Request { session, ..world.request(0, 1, 0, &[&data]).body });
     world.hold(|flight| matches!(flight.message, PeerMessage::Offer(_)));
     world.submit(&victim, R1);
     complain_as_replica_3(&mut world);
-    let (start, mut open) = (world.now, 20);
+    let start = world.now;
+    let mut open = 20;
     while world.now.since(start) < ATTACK {
         world.pass(Span::milliseconds(5));
         let offers: Vec<_> = world.held.drain(..).collect();
@@ -38,7 +40,8 @@ fn requests_that_are_never_ordered_do_not_keep_out_an_offered_one() {
             open += 1;
             world.submit(&world.request(0, open, open - 1, &[&control]), R0);
             for (back, lag) in (0..64).map(|it| (it / 8, it % 8)) {
-                let (first, operations) = (open - back, vec![&data[..]; back as usize + 1]);
+                let first = open - back;
+                let operations = vec![&data[..]; back as usize + 1];
                 world.submit(&world.request(0, first, first - 1 - lag, &operations), R0);
             }
         }
@@ -58,7 +61,10 @@ fn invalid_timer_reports_do_not_keep_out_an_offered_one() {
     world.hold(|_| true);
     world.inject(R3, R1, PeerMessage::TimerReport(world.timer_report(3, &[(8, Seq(1))])));
     complain_as_replica_3(&mut world);
-    let (start, mut number, mut started, mut is_due) = (world.now, 2, Seq(1), true);
+    let start = world.now;
+    let mut number = 2;
+    let mut started = Seq(1);
+    let mut is_due = true;
     while world.now.since(start) < ATTACK {
         world.pass(Span::milliseconds(10));
         let flights: Vec<_> = world.held.drain(..).collect();

@@ -168,7 +168,8 @@ fn withdrawn_expired_and_stale_proposals_are_never_executed() {
     );
 
     // The same administrators return.
-    let (third, unopened) = (open(&mut solo), write(&mut solo, "dune", revoke_three()));
+    let third = open(&mut solo);
+    let unopened = write(&mut solo, "dune", revoke_three());
     pass(&mut solo, HONEST, vec![Change::SetNeeded(2)]).expect("allowed");
     pass(&mut solo, HONEST, vec![Change::SetNeeded(3)]).expect("allowed");
     assert_eq!(
@@ -293,7 +294,8 @@ fn proposal_that_misstates_anything_is_not_executed() {
     let as_owner = vec![Change::Client(revoke("client-3", party("dune")))];
     assert_eq!(pass(&mut solo, &["dune"], as_owner), Err(CommandRefusal::Misstated));
     // This would be shown as a change of nothing.
-    let (to, none) = (Parameters { data_bytes: 1, ..solo.genesis.parameters }, rights("x"));
+    let to = Parameters { data_bytes: 1, ..solo.genesis.parameters };
+    let none = rights("x");
     for lie in [
         Change::SetParameters { from: to, to },
         Change::Remove(replica(2, "dune")),
@@ -540,7 +542,8 @@ fn correction_of_the_agreed_time_revives_and_extends_no_proposal() {
     let future_time = Some(FutureTime { time: solo.wall(), corrections: 0 });
     let report = |by| solo.sign(TimerReport { future_time, ..solo.timer_report(by, &[]).body });
     let reports = Vec::from([0, 2, 3].map(report).map(Item::TimerReport));
-    let (future, mut seq) = (solo.wall(), solo.executed() + 1);
+    let future = solo.wall();
+    let mut seq = solo.executed() + 1;
     solo.wall_offset = 0;
     let correction = Batch::new(solo.wall(), reports);
     solo.decide(0, seq, &correction);
@@ -575,7 +578,8 @@ fn set_policy(from: &Option<Policy>, to: &Option<Policy>) -> Vec<Change> {
 /// PO-1
 #[test]
 fn consent_policy_changes_only_with_its_own_consent() {
-    let (mut solo, strict) = (consortium(), consent(2, &["cora", "dune"]));
+    let mut solo = consortium();
+    let strict = consent(2, &["cora", "dune"]);
     let unknown = set_policy(&None, &consent(1, &["echo"]));
     assert_eq!(pass(&mut solo, HONEST, unknown), Err(PolicyRefusal::Parties.into()));
     pass(&mut solo, HONEST, set_policy(&None, &strict)).expect("an empty prefix");
@@ -601,7 +605,8 @@ fn consent_policy_changes_only_with_its_own_consent() {
 /// PO-1
 #[test]
 fn removing_a_party_is_possible_but_does_not_weaken_its_policy() {
-    let (mut solo, strict) = (consortium(), consent(2, &["cora", "dune"]));
+    let mut solo = consortium();
+    let strict = consent(2, &["cora", "dune"]);
     pass(&mut solo, HONEST, set_policy(&None, &strict)).expect("an empty prefix");
     pass(&mut solo, HONEST, vec![Change::RemoveAdmin(name("dune"))]).expect("no policy blocks it");
     let lift = write(&mut solo, "bolt", set_policy(&strict, &None));

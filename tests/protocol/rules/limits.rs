@@ -108,7 +108,8 @@ fn compacted_log_repeats_only_small_evidence() {
 /// Evidence against replica 1: a new-view with one pre-prepare, and one with this number.
 fn conflicting_new_views(solo: &Solo, proposals: usize) -> Evidence {
     let new_view = |proposals| {
-        let (view, by) = (View(1), ReplicaId(1));
+        let view = View(1);
+        let by = ReplicaId(1);
         let pre_prepares = vec![solo.pre_prepare(1, 1, Digest::of(b"one")); proposals].into();
         Box::new(solo.sign(NewView { view, by, view_changes: vec![].into(), pre_prepares }))
     };

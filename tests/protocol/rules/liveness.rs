@@ -307,7 +307,8 @@ fn restarted_replicas_vote_again_on_executed_batches() {
 #[test]
 fn restarted_replica_does_not_wait_for_a_batch_that_a_view_left_out() {
     let mut world = World::new(4);
-    let (faulty, restarted) = (R0, R3);
+    let faulty = R0;
+    let restarted = R3;
     let batch = Batch::new(world.now_at(faulty).wall, Vec::new());
     world.crash(faulty);
     world.lose(|flight| matches!(flight.message, PeerMessage::Prepare(_)));
@@ -534,7 +535,8 @@ fn cluster_serves_with_a_delay_above_the_time_tolerance() {
 /// replicas 5 and 6. They are fewer than `W`, so the others follow only if replica 3 still complains.
 #[test]
 fn complaints_that_ended_a_view_survive_a_restart() {
-    let (mut world, faulty) = (World::new(7), [5, 6].map(ReplicaId));
+    let mut world = World::new(7);
+    let faulty = [5, 6].map(ReplicaId);
     faulty.iter().for_each(|id| world.crash(*id));
     world.lose(|flight| {
         let is_up =

@@ -108,7 +108,9 @@ fn confirm(session: &mut Session<Ed25519>, cluster: &Cluster, now: Instant, by: 
 
 /// All members answer the latest query for `born`, which is one of the first.
 fn report_born(session: &mut Session<Ed25519>, cluster: &Cluster, now: Instant) {
-    let (epoch, executed, bound) = (cluster.epoch.number(), Seq(0), Seq(0));
+    let epoch = cluster.epoch.number();
+    let executed = Seq(0);
+    let bound = Seq(0);
     for by in cluster.committee.replicas() {
         for nonce in (8..12).map(Nonce) {
             let view = cluster.committee.view_for_clients(View(0));
@@ -224,12 +226,15 @@ fn client_believes_only_members_that_confirm_their_epoch() {
 #[test]
 fn watch_believes_only_members_that_confirm_their_epoch() {
     let cluster = Cluster::new(4, 4, parameters());
-    let (mut session, now, from) = (session(&cluster), Instant(1), Position::after(1));
+    let mut session = session(&cluster);
+    let now = Instant(1);
+    let from = Position::after(1);
     let topic =
         Topic { keys: KeyRange::all(), previous: Default::default(), reports_revisions: true };
     let watch = session.watch(now, topic, from, 1_000).expect("accepted");
     let page = |through| {
-        let (stream, events) = (StreamId { watch: watch.0, restarts: 1 }, Default::default());
+        let stream = StreamId { watch: watch.0, restarts: 1 };
+        let events = Default::default();
         let page =
             Page { stream, epoch: Epoch(0), spent: 0, from, events, through, is_refused: false };
         ToClient::Page(page)

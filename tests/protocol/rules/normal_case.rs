@@ -280,7 +280,8 @@ fn rejects_proposals_below_and_above_window() {
 #[test]
 fn two_proposals_for_one_number_are_evidence() {
     let mut solo = Solo::new(1);
-    let (first, second) = (solo.batch(1), solo.batch(2));
+    let first = solo.batch(1);
+    let second = solo.batch(2);
     solo.propose(0, 1, &first);
     let out = solo.propose(0, 1, &second);
     assert_eq!(out.reject(), Some(Reject::Conflict));
@@ -319,7 +320,8 @@ fn repeated_proposal_is_rejected_as_duplicate() {
 #[test]
 fn rejects_proposal_whose_batch_has_another_digest() {
     let solo = Solo::new(1);
-    let (batch, other) = (solo.batch(1), solo.batch(2));
+    let batch = solo.batch(1);
+    let other = solo.batch(2);
     let proposal = solo.pre_prepare(0, 1, batch.digest());
     assert_eq!(
         solo.verify(PeerMessage::Propose(proposal.clone(), Some(other))),
@@ -417,10 +419,12 @@ fn rejects_batch_with_time_beyond_tolerance() {
     };
     let oldest =
         wall - tolerance - solo.replica().view_change_timeout().plus(solo.epoch.max_extension()).0;
-    let (early, late) = (at(&solo, oldest, 1), at(&solo, wall + tolerance, 2));
+    let early = at(&solo, oldest, 1);
+    let late = at(&solo, wall + tolerance, 2);
     assert!(has_prepared(&solo.propose(0, 1, &early)));
     assert!(has_prepared(&solo.propose(0, 2, &late)));
-    let (early, late) = (at(&solo, oldest - 1, 3), at(&solo, wall + tolerance + 1, 4));
+    let early = at(&solo, oldest - 1, 3);
+    let late = at(&solo, wall + tolerance + 1, 4);
     assert_eq!(solo.propose(0, 3, &early).reject(), Some(Reject::BadTime));
     assert_eq!(solo.propose(0, 4, &late).reject(), Some(Reject::BadTime));
 }
@@ -536,7 +540,8 @@ fn primary_commits_only_with_quorum_of_prepares() {
 #[test]
 fn prepares_for_other_digest_view_or_number_do_not_count() {
     let mut solo = Solo::of(7, 1);
-    let (batch, other) = (solo.batch(1), solo.batch(2));
+    let batch = solo.batch(1);
+    let other = solo.batch(2);
     solo.propose(0, 1, &batch);
     solo.prepare_from(2, 0, 1, batch.digest());
     solo.prepare_from(3, 0, 1, batch.digest());
@@ -616,7 +621,8 @@ fn batch_is_decided_only_with_quorum_of_commits() {
 #[test]
 fn conflicting_commits_of_one_replica_are_evidence() {
     let mut solo = Solo::new(1);
-    let (batch, other) = (solo.batch(1), solo.batch(2));
+    let batch = solo.batch(1);
+    let other = solo.batch(2);
     solo.propose(0, 1, &batch);
     solo.prepare_from(2, 0, 1, batch.digest());
     solo.commit_from(2, 0, 1, other.digest());
@@ -630,7 +636,8 @@ fn conflicting_commits_of_one_replica_are_evidence() {
 #[test]
 fn conflicting_prepares_of_one_replica_are_evidence() {
     let mut solo = Solo::new(1);
-    let (batch, other) = (solo.batch(1), solo.batch(2));
+    let batch = solo.batch(1);
+    let other = solo.batch(2);
     solo.prepare_from(2, 0, 1, batch.digest());
     let out = solo.prepare_from(2, 0, 1, other.digest());
     assert!(matches!(out.evidence()[..], [Evidence::Prepare(..)]));
@@ -690,7 +697,8 @@ fn reply_leaves_after_decision_and_sync() {
 #[test]
 fn replica_shows_proposal_to_peer_that_prepared_another() {
     let mut solo = Solo::new(1);
-    let (batch, other) = (solo.batch(1), solo.batch(2));
+    let batch = solo.batch(1);
+    let other = solo.batch(2);
     solo.propose(0, 1, &batch);
     let out = solo.prepare_from(2, 0, 1, other.digest());
     let shown: Vec<_> = out

@@ -177,7 +177,8 @@ fn read_answer_tells_when_range_last_changed() {
 /// RD-2.
 #[test]
 fn two_replicas_give_matching_read_answers() {
-    let (mut first, mut second) = (Solo::new(1), Solo::new(2));
+    let mut first = Solo::new(1);
+    let mut second = Solo::new(2);
     for solo in [&mut first, &mut second] {
         write(solo, 1, &put("a", "x"));
         write(solo, 2, &put("b", "y"));

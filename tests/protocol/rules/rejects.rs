@@ -81,7 +81,8 @@ fn each_cause_of_rejection_can_be_provoked() {
 fn rejected_messages_have_no_effect() {
     let mut solo = Solo::new(1);
     let digest = solo.batch(1).digest();
-    let (held, log) = (solo.replica().memory_usage(), solo.disk.log.len());
+    let held = solo.replica().memory_usage();
+    let log = solo.disk.log.len();
     let outs: Vec<Out> = vec![
         solo.prepare_from(2, 0, 99, digest),
         solo.commit_from(2, 0, 99, digest),
@@ -242,7 +243,8 @@ fn repeated_vote() -> Option<Reject> {
 
 fn second_proposal() -> Option<Reject> {
     let mut solo = Solo::new(3);
-    let (first, second) = (solo.batch(1), solo.batch(2));
+    let first = solo.batch(1);
+    let second = solo.batch(2);
     solo.propose(0, 1, &first);
     solo.propose(0, 1, &second).reject()
 }

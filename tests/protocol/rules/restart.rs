@@ -29,7 +29,8 @@ fn restarted_replica_repeats_same_votes() {
 #[test]
 fn restarted_replica_does_not_contradict_its_prepare() {
     let mut solo = Solo::new(1);
-    let (batch, other) = (solo.batch(1), solo.batch(2));
+    let batch = solo.batch(1);
+    let other = solo.batch(2);
     solo.propose(0, 1, &batch);
     let mut out = solo.restart();
     let refused = solo.propose(0, 1, &other);
@@ -62,7 +63,8 @@ fn restart_does_not_keep_batches_of_earlier_views() {
 #[test]
 fn vote_that_was_never_on_disk_may_be_replaced() {
     let mut solo = Solo::new(1);
-    let (batch, other) = (solo.batch(1), solo.batch(2));
+    let batch = solo.batch(1);
+    let other = solo.batch(2);
     solo.propose(0, 1, &batch);
     solo.disk = Disk::default();
     solo.restart();
@@ -231,7 +233,8 @@ fn restarted_backup_starts_timer_for_undecided_proposals() {
 #[test]
 fn evidence_survives_restarts_without_duplicates() {
     let mut solo = Solo::new(1);
-    let (first, second) = (solo.batch(1), solo.batch(2));
+    let first = solo.batch(1);
+    let second = solo.batch(2);
     solo.propose(0, 1, &first);
     solo.propose(0, 1, &second);
     for _ in 0..3 {
@@ -330,7 +333,8 @@ fn effects_of_several_messages_share_one_sync() {
     let mut merged = Effects::default();
     for message in messages {
         let checked = solo.verifier.peer(message).expect("a good proposal");
-        let (from, epoch) = (ReplicaId(0), solo.epoch.number());
+        let from = ReplicaId(0);
+        let epoch = solo.epoch.number();
         let input = Input::Peer { from, epoch, message: Box::new(checked) };
         let verifier = solo.verifier.clone();
         merged.merge(
@@ -351,7 +355,8 @@ fn no_answered_request_is_lost_if_all_replicas_crash() {
     assert_eq!(world.replies(0, 13).len(), 4);
     // The replicas also order their next keys.
     world.pass(Span::seconds(1));
-    let (executed, digest) = (world.executed(), world.digests()[0]);
+    let executed = world.executed();
+    let digest = world.digests()[0];
     for id in world.ids() {
         world.crash(id);
     }

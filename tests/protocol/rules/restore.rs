@@ -67,7 +67,8 @@ fn combine_in(
         records: Box::new(records.iter().cloned().map(Ok)),
     });
     let options = Options { until, revision_margin: MARGIN };
-    let (genesis, scheme) = (Arc::clone(&cluster.genesis), cluster.signatures.clone());
+    let genesis = Arc::clone(&cluster.genesis);
+    let scheme = cluster.signatures.clone();
     restore(genesis, &service, scheme, inputs.collect(), options, |_| Ok(base))
 }
 
@@ -83,7 +84,8 @@ fn keys(restored: &Restored) -> String {
 /// RS-2, VC-9
 #[test]
 fn higher_view_wins_and_a_missing_batch_ends_the_restore() {
-    let (mut early, mut late) = (Solo::new(2), Solo::new(3));
+    let mut early = Solo::new(2);
+    let mut late = Solo::new(3);
     early.prepare_batch(0, 1, &write(&early, 1, "a"));
     early.prepare_batch(0, 4, &write(&early, 4, "d"));
     late.enter(1, Vec::new());
@@ -91,7 +93,8 @@ fn higher_view_wins_and_a_missing_batch_ends_the_restore() {
     late.prepare_batch(1, 2, &write(&late, 2, "c"));
     // A proposal without a prepared certificate does not count.
     late.propose(1, 3, &write(&late, 3, "e"));
-    let (early, late) = (disk(&early), disk(&late));
+    let early = disk(&early);
+    let late = disk(&late);
     let restored = combine(&[&early, &late], Until::End).expect("valid disks");
     assert_eq!(keys(&restored), "bc");
     assert_eq!((restored.decided, restored.seq), (Seq(0), Seq(2)));
@@ -107,7 +110,8 @@ fn higher_view_wins_and_a_missing_batch_ends_the_restore() {
 /// RS-2, VC-12
 #[test]
 fn null_batch_of_a_new_view_is_not_missing() {
-    let (mut one, mut other) = (Solo::new(2), Solo::new(3));
+    let mut one = Solo::new(2);
+    let mut other = Solo::new(3);
     let batch = write(&one, 2, "b");
     one.prepare_batch(0, 2, &batch);
     other.enter(1, vec![other.any_prepared(0, 2, batch.digest())]);
@@ -123,7 +127,8 @@ fn null_batch_of_a_new_view_is_not_missing() {
 fn certified_state_bridges_missing_batches_in_any_order() {
     let mut solo = Solo::new(1);
     solo.advance_to(8);
-    let (state, batches) = (disk(&solo), [decided(&solo, 9, "a")]);
+    let state = disk(&solo);
+    let batches = [decided(&solo, 9, "a")];
     for inputs in [[&state[..], &batches], [&batches, &state]] {
         let restored = combine(&inputs, Until::End).expect("valid disks");
         assert_eq!((keys(&restored), restored.decided), ("a".into(), Seq(9)));
@@ -138,7 +143,8 @@ fn certified_state_bridges_missing_batches_in_any_order() {
 /// RS-2
 #[test]
 fn states_and_decided_batches_override_prepared_ones() {
-    let (mut behind, mut ahead) = (Solo::new(2), Solo::new(3));
+    let mut behind = Solo::new(2);
+    let mut ahead = Solo::new(3);
     behind.prepare_batch(0, 1, &write(&behind, 1, "a"));
     behind.prepare_batch(0, 9, &write(&behind, 9, "b"));
     behind.prepare_batch(0, 10, &write(&behind, 10, "d"));
@@ -201,7 +207,8 @@ fn base_with_any_changed_missing_or_added_byte_is_refused() {
     let read = |file: &[u8]| Base::read(file, base.digest());
     assert_eq!(read(&file).expect("the same bytes").clients(), base.clients());
     for at in 0..file.len() {
-        let (before, after) = (&file[..at], &file[at + 1..]);
+        let before = &file[..at];
+        let after = &file[at + 1..];
         assert!(read(&[before, &[file[at] ^ 1], after].concat()).is_err(), "changed {at}");
         assert!(read(&[before, &[file[at], 0], after].concat()).is_err(), "added {at}");
         assert!(read(before).is_err(), "cut at {at}");
@@ -219,7 +226,8 @@ fn write_survives_an_epoch_change_that_neither_disk_has_completed() {
     let uncertified = solo.disk.clone();
     solo.stabilise(40);
     let fetching = world::Disk { states: Default::default(), ..solo.disk.clone() };
-    let (proof, old) = (save(&fetching, Vec::new()), save(&uncertified, Vec::new()));
+    let proof = save(&fetching, Vec::new());
+    let old = save(&uncertified, Vec::new());
     let early = combine(&[&old, &proof], Until::End).expect("it stops before the missing batch");
     assert_eq!((early.seq, early.unreached_epoch.map(|it| it.start)), (Seq(32), Some(Seq(40))));
     // The proof confirms the prepared batches that lead to its state, and no others.
@@ -248,7 +256,8 @@ fn archive_without_a_state_continues_a_backup_across_an_epoch() {
         world.epoch.number().0 == 1 && world.ids().all(|id| world.is_voting(id))
     });
     world.order(11..=12);
-    let (ledger, disk) = (world.ledger(world::R0), &world.node(world::R0).disk);
+    let ledger = world.ledger(world::R0);
+    let disk = &world.node(world::R0).disk;
     let whole = combine_in(&first_epoch, None, &[&ledger], Until::End).expect("a valid ledger");
     for deleted in [0, 3] {
         let archive = ledger[deleted..].to_vec();
@@ -292,7 +301,8 @@ fn disk_loses_nothing_by_beginning_epochs_without_their_states() {
 fn archive_below_the_latest_state_continues_a_backup() {
     let mut world = world::World::new(4);
     world.order(1..=20);
-    let (ledger, disk) = (world.ledger(world::R0), &world.node(world::R0).disk);
+    let ledger = world.ledger(world::R0);
+    let disk = &world.node(world::R0).disk;
     let archive = ledger[3..].to_vec();
     let saved =
         DiskSnapshot::new(disk.log.clone(), Vec::new(), disk.states.clone(), Vec::new(), archive);
@@ -309,7 +319,8 @@ fn archive_below_the_latest_state_continues_a_backup() {
 fn fork_below_the_latest_state_is_found() {
     let mut solo = Solo::new(1);
     let batches = |key| Vec::from_iter((1..=8).map(|seq| decided(&solo, seq, key)));
-    let (one, other) = (batches("a"), batches("b"));
+    let one = batches("a");
+    let other = batches("b");
     let refusal = combine(&[&one, &other[1..]], Until::End);
     assert!(matches!(refusal, Err(RestoreError::Conflict { seq: Seq(2), .. })));
     solo.advance_to(8);
@@ -353,7 +364,8 @@ fn disk_of_a_recovering_replica_has_no_voting_key() {
 /// RS-2
 #[test]
 fn duplicate_records_are_verified_in_any_order() {
-    let (mut solo, mut other) = (Solo::new(1), Solo::new(2));
+    let mut solo = Solo::new(1);
+    let mut other = Solo::new(2);
     // The state needs several parts.
     for seq in 1..=32 {
         solo.decide(0, seq, &solo.large_batch(seq));
@@ -379,7 +391,8 @@ fn duplicate_records_are_verified_in_any_order() {
 
 /// The same replicas and restored clients in a cluster that starts with this base.
 fn cluster_on(old: &Cluster, base: &Base) -> Cluster {
-    let (cluster, client_ids) = (old.genesis.cluster(), List::default());
+    let cluster = old.genesis.cluster();
+    let client_ids = List::default();
     let genesis = Genesis {
         clients: List::default(),
         client_identities: List::default(),
@@ -396,7 +409,8 @@ fn request_for_the_old_cluster_is_refused() {
     let old = Solo::new(1);
     let base = combine(&[&[decided(&old, 1, "a")]], Until::End).expect("a valid ledger").base;
     let new = cluster_on(&old, &base);
-    let (stale, fresh) = (old.write(1, 1), new.write(1, 1));
+    let stale = old.write(1, 1);
+    let fresh = new.write(1, 1);
     assert_eq!(stale.body, fresh.body);
     assert!(new.verifier.request(fresh).is_ok());
     assert_eq!(new.verifier.request(stale).err(), Some(Reject::BadSignature));
@@ -447,8 +461,8 @@ fn first_client_gets_no_revoked_client_of_another_party() {
     genesis.client_profiles.0[0].owner = Some(owner.clone());
     let names: Vec<Name> = genesis.client_profiles.iter().map(|it| it.name.clone()).collect();
     let revoked = |owner| [client(names[0].as_str(), owner, 0..1).revoked()];
-    let (client_ids, cluster) =
-        (number_clients(&names, &revoked("gone")), Solo::new(1).genesis.cluster());
+    let client_ids = number_clients(&names, &revoked("gone"));
+    let cluster = Solo::new(1).genesis.cluster();
     genesis.origin = Some(Origin { cluster, seq: Seq(1), base: cluster.0, client_ids });
     assert!(genesis.clients_at_start(&revoked(owner.as_str()), false).is_ok());
     for taken in [revoked("gone"), [client(names[0].as_str(), "gone", 0..1)]] {

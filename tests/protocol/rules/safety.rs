@@ -114,7 +114,8 @@ fn proposal_is_repeated_only_when_on_disk() {
     let message = world.verifier.peer(PeerMessage::Prepare(vote)).expect("a valid signature");
     let now = world.now_at(R0);
     let primary = world.node_mut(R0).replica.as_mut().expect("it runs");
-    let (from, epoch) = (R3, Epoch::FIRST);
+    let from = R3;
+    let epoch = Epoch::FIRST;
     let effects = primary.handle(now, Input::Peer { from, epoch, message: Box::new(message) });
     let parts = effects.into_parts();
     let is_proposal = |outgoing: &Outgoing| matches!(outgoing, Outgoing::Peer(_, _, message) if matches!(**message, PeerMessage::Propose(..)));

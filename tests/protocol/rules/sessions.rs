@@ -20,7 +20,8 @@ fn world_with_one_session() -> World {
 #[test]
 fn evicted_process_continues_without_executing_its_operation_twice() {
     let mut world = world_with_one_session();
-    let (mut evicted, mut sibling) = (Caller::new(&world, 1), Caller::new(&world, 2));
+    let mut evicted = Caller::new(&world, 1);
+    let mut sibling = Caller::new(&world, 2);
     evicted.put(&mut world, "first");
     let request = evicted.sign(&world, "old");
     evicted.send(&mut world, request);
@@ -37,7 +38,8 @@ fn evicted_process_continues_without_executing_its_operation_twice() {
 #[test]
 fn idle_process_does_not_notice_its_eviction() {
     let mut world = world_with_one_session();
-    let (mut idle, mut sibling) = (Caller::new(&world, 1), Caller::new(&world, 2));
+    let mut idle = Caller::new(&world, 1);
+    let mut sibling = Caller::new(&world, 2);
     assert_eq!(idle.put(&mut world, "first"), Seq(1), "no extra ordered round");
     sibling.put(&mut world, "second");
     world.pass(Span::seconds(2));

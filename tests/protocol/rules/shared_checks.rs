@@ -25,7 +25,8 @@ fn backup_checks_batch_at_once_in_its_turn() {
 fn all_backups_check_small_batches_at_once() {
     let settings = Settings { shared_checks_min_requests: 2, ..settings() };
     let mut solo = Solo::with(4, 1, parameters(), settings);
-    let (small, large) = (solo.batch(1), solo.batch_of(&[&solo.write(0, 2), &solo.write(1, 2)]));
+    let small = solo.batch(1);
+    let large = solo.batch_of(&[&solo.write(0, 2), &solo.write(1, 2)]);
     assert_eq!(prepared(&solo.propose(0, 1, &small)), 1);
     assert_eq!(prepared(&solo.propose(0, 2, &large)), 0);
 }
@@ -54,7 +55,8 @@ fn votes_before_proposal_count_for_shared_check() {
 #[test]
 fn backup_accepts_no_unchecked_batch_below_weak_quorum() {
     let mut solo = solo(7, 1);
-    let (batch, other) = (forged(&solo), solo.batch(5));
+    let batch = forged(&solo);
+    let other = solo.batch(5);
     solo.propose(0, 1, &batch);
     for _ in 0..2 {
         assert_eq!(prepared(&solo.prepare_from(2, 0, 1, batch.digest())), 0);
@@ -162,7 +164,8 @@ fn new_primary_does_not_propose_unchecked_requests() {
 #[test]
 fn batch_chosen_by_new_view_is_prepared_unchecked() {
     let mut solo = solo(4, 1);
-    let (chosen, later) = (solo.batch(1), solo.batch(2));
+    let chosen = solo.batch(1);
+    let later = solo.batch(2);
     let certificate = solo.prepared(0, 1, chosen.digest(), &[2, 3]);
     solo.enter(2, vec![certificate]);
     assert_eq!(prepared(&solo.propose(2, 1, &chosen)), 1);
@@ -209,7 +212,8 @@ fn own_prepare_does_not_count_for_shared_check_after_restart() {
 #[test]
 fn votes_for_one_batch_do_not_count_for_another() {
     let mut solo = solo(4, 1);
-    let (forged, good) = (forged(&solo), solo.batch(1));
+    let forged = forged(&solo);
+    let good = solo.batch(1);
     solo.propose(0, 1, &forged);
     let out = solo.prepare_from(2, 0, 1, good.digest());
     assert_eq!(prepared(&out), 0);

@@ -28,7 +28,8 @@ fn has_complaints(world: &World) -> bool {
 fn share_of_a_client_does_not_depend_on_the_path_of_its_requests() {
     for is_relayed in [false, true] {
         let settings = Settings { eager_batches: u64::MAX, ..Settings::default() };
-        let (mut primary, mut proposed) = (Solo::with(4, 0, parameters(), settings), 0);
+        let mut primary = Solo::with(4, 0, parameters(), settings);
+        let mut proposed = 0;
         for process in 0..20 {
             let request = request(&primary, process, &[&put("a", "")[..]; 256]);
             let out = if is_relayed {
@@ -69,7 +70,8 @@ fn backlog_of_a_client_causes_no_view_change() {
 
 fn world_with_guest(to: Rights) -> World {
     let mut world = World::new(4);
-    let (name, from) = (Name::numbered("client", GUEST), Rights::default());
+    let name = Name::numbered("client", GUEST);
+    let from = Rights::default();
     let change = Change::Client(ClientChange::SetRights { name, from, to });
     let command = approved(&world, 1, world.now_at(R0).wall, change).to_operation();
     world.submit(&world.request(0, 1, 0, &[&command]), R0);

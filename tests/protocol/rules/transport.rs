@@ -209,7 +209,8 @@ fn complaint_passes_over_at_most_f_members_that_decline() {
 fn catch_up(first_delay: Span, is_attacked: bool) -> u64 {
     let mut solo = Solo::with(4, 1, Parameters::default(), Settings::default());
     let just_in_time = solo.settings.fetch_timeout.minus(Span::milliseconds(100));
-    let (mut due, mut was_asked) = (Vec::<(Instant, u16, u64)>::new(), [false; 4]);
+    let mut due = Vec::<(Instant, u16, u64)>::new();
+    let mut was_asked = [false; 4];
     for _ in 0..400 {
         let mut out = solo.pass(Span::milliseconds(50));
         if is_attacked {

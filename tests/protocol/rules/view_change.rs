@@ -257,7 +257,8 @@ fn view_change_leaves_after_sync_of_its_record() {
 #[test]
 fn no_votes_in_old_view_after_view_change() {
     let mut solo = Solo::new(1);
-    let (batch, next) = (solo.batch(1), solo.batch(2));
+    let batch = solo.batch(1);
+    let next = solo.batch(2);
     solo.propose(0, 1, &batch);
     solo.others_complain(1);
     assert_eq!(solo.view(), 1);
@@ -552,7 +553,9 @@ fn new_view_leaves_after_sync_of_its_record() {
 #[test]
 fn new_view_chooses_highest_certificates_and_fills_gaps_with_null() {
     let mut solo = Solo::new(2);
-    let (old, new, third) = (solo.batch(1), solo.batch(2), solo.batch(3));
+    let old = solo.batch(1);
+    let new = solo.batch(2);
+    let third = solo.batch(3);
     let in_view_0 = solo.prepared(0, 2, old.digest(), &[1, 3]);
     let in_view_1 = solo.prepared(1, 2, new.digest(), &[0, 3]);
     let later = solo.prepared(0, 4, third.digest(), &[1, 3]);

@@ -86,7 +86,8 @@ fn stream_sends_each_event_once_without_further_grants() {
 
 #[test]
 fn stream_reports_revisions_of_other_keys_if_the_watch_asks_for_that() {
-    let (mut solo, mut grant) = (Solo::new(1), grant("a"));
+    let mut solo = Solo::new(1);
+    let mut grant = grant("a");
     grant.topic.reports_revisions = true;
     send(&mut solo, grant);
     assert_eq!(streamed(&mut solo, "b"), [(1, vec![], 2)]);
@@ -94,7 +95,8 @@ fn stream_reports_revisions_of_other_keys_if_the_watch_asks_for_that() {
 
 #[test]
 fn stream_without_credit_pauses_and_then_skips_what_the_client_has() {
-    let (mut solo, small) = (Solo::new(1), Grant { credit: 1, ..grant("a") });
+    let mut solo = Solo::new(1);
+    let small = Grant { credit: 1, ..grant("a") };
     assert_eq!(send(&mut solo, small.clone()).spent, 0);
     let [first] = &pages(&write(&mut solo, "a", ""))[..] else { panic!("one page") };
     (0..3).for_each(|_| assert_eq!(streamed(&mut solo, "a"), []));
@@ -106,7 +108,8 @@ fn stream_without_credit_pauses_and_then_skips_what_the_client_has() {
 /// The replica does not know where a deferred page ends, or whether the worker has dropped it.
 #[test]
 fn expensive_page_is_repeated_only_if_the_client_has_seen_that_it_is_lost() {
-    let (mut solo, large) = (Solo::new(1), "x".repeat(900_000));
+    let mut solo = Solo::new(1);
+    let large = "x".repeat(900_000);
     send(&mut solo, grant("a"));
     let [deferred] = &pages(&write(&mut solo, "a", &large))[..] else { panic!("one page") };
     assert_eq!(streamed(&mut solo, "a"), []);
@@ -171,12 +174,14 @@ fn stream_ends_when_it_is_cancelled_or_gets_no_grants() {
 /// LI-2: each byte of the watched key has a neighbour. So each examination of its streams is expensive.
 #[test]
 fn streams_are_examined_only_when_their_keys_change() {
-    let (mut solo, key) = (Solo::new(1), "k".repeat(250));
+    let mut solo = Solo::new(1);
+    let key = "k".repeat(250);
     let neighbours: Vec<_> = (0..250).map(|at| put(&format!("{}j", &key[..at]), "")).collect();
     let operations: Vec<&[u8]> = neighbours.iter().map(Vec::as_slice).collect();
     solo.decide(0, 1, &solo.batch_of(&[&solo.request(2, 1, 0, &operations)]));
     for watch in (0..200).map(RequestNumber) {
-        let (stream, from) = (StreamId { watch, restarts: 1 }, Position::after(251));
+        let stream = StreamId { watch, restarts: 1 };
+        let from = Position::after(251);
         send(&mut solo, Grant { stream, from, ..grant(&key) });
     }
     let mut examine = |key: &str| {

@@ -323,7 +323,8 @@ impl Scenario {
             "batch" => self.batch(rest),
             "faulty" => drop(self.mark_faulty(&words)),
             "mute" => {
-                let (replica, pick) = (self.mark_faulty(&words), words.pick(1));
+                let replica = self.mark_faulty(&words);
+                let pick = words.pick(1);
                 let sends = move |flight: &mut Flight| !pick.fits(flight);
                 self.world().behaviours.push((replica, Box::new(sends)));
             }
@@ -349,7 +350,8 @@ impl Scenario {
         // Optimisations that suppress messages are off, so that scenarios see all of them.
         let mut settings =
             Settings { eager_batches: u64::MAX, vote_reservation: 0, ..Settings::default() };
-        let (mut replicas, mut clients) = (4, 4);
+        let mut replicas = 4;
+        let mut clients = 4;
         for (name, value) in &words.options {
             let number = || value.parse::<u64>().unwrap_or_else(|_| panic!("{name}={value}"));
             match name.as_str() {
@@ -609,7 +611,8 @@ impl Scenario {
     }
 
     fn crafted(&mut self, claim: &Claim, words: &Words) -> PeerMessage {
-        let (by, view) = (claim.by(), words.view());
+        let by = claim.by();
+        let view = words.view();
         let other = self.digest_option(words, "with");
         match words.word(1) {
             "pre-prepare" => {
@@ -842,7 +845,8 @@ impl Scenario {
     }
 
     pub fn check_invariants(&mut self) -> Result<String, String> {
-        let (faulty, disk_changes) = (self.faulty.clone(), self.disk_changes.clone());
+        let faulty = self.faulty.clone();
+        let disk_changes = self.disk_changes.clone();
         let count = invariants::check(self.world(), &faulty, &disk_changes)?;
         Ok(format!("agreement on {count} batches"))
     }

@@ -61,7 +61,8 @@ fn check_agreement(world: &World, correct: &[ReplicaId]) -> Result<BTreeMap<Seq,
 
 /// Checks that the stable checkpoints of a replica never decrease, nor its views in one epoch.
 fn check_no_rollback(id: ReplicaId, notices: &[(ReplicaId, Notice)]) -> Result<(), String> {
-    let (mut view, mut stable) = (None, None);
+    let mut view = None;
+    let mut stable = None;
     for (_, notice) in notices.iter().filter(|(by, _)| *by == id) {
         let is_higher = match notice {
             Notice::Entered(entered) => view.replace(*entered) < Some(*entered),

@@ -90,7 +90,8 @@ fn reason(panic: &(dyn std::any::Any + Send)) -> String {
 
 /// Describes the first lines in which two texts differ.
 fn difference(expected: &str, found: &str) -> String {
-    let (mut left, mut right) = (expected.lines(), found.lines());
+    let mut left = expected.lines();
+    let mut right = found.lines();
     for number in 1.. {
         match (left.next(), right.next()) {
             (Some(expected), Some(found)) if expected == found => {}

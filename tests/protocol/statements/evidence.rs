@@ -52,7 +52,10 @@ fn digest_of(body: &impl Body) -> String {
 
 #[test]
 fn changed_evidence_of_votes_is_invalid_or_true() {
-    let (cluster, view, seq, by) = (&Cluster::new(), VIEW, SEQ, BY);
+    let cluster = &Cluster::new();
+    let view = VIEW;
+    let seq = SEQ;
+    let by = BY;
     check(cluster, Evidence::PrePrepare, |digest, text| {
         (PrePrepare { view, seq, digest, by }, vote("pre-prepare", &text))
     });
@@ -72,7 +75,10 @@ fn changed_evidence_of_votes_is_invalid_or_true() {
 
 #[test]
 fn changed_evidence_of_view_changes_is_invalid_or_true() {
-    let (cluster, view, seq, by) = (&Cluster::new(), VIEW, SEQ, BY);
+    let cluster = &Cluster::new();
+    let view = VIEW;
+    let seq = SEQ;
+    let by = BY;
     let view_changes = |first, second| Evidence::ViewChange(Box::new(first), Box::new(second));
     check(cluster, view_changes, |digest, text| {
         let stable = Some(cluster.certify(seq, digest));

@@ -79,7 +79,9 @@ fn judge(cluster: &Cluster, report: &Report) {
         let byte = |at| u8::from_str_radix(&digits[at..at + 2], 16).expect("hexadecimal");
         Some((0..digits.len()).step_by(2).map(byte).collect::<Vec<u8>>())
     };
-    let (key, from, until) = (bound("key"), bound("from"), bound("until_excluding"));
+    let key = bound("key");
+    let from = bound("from");
+    let until = bound("until_excluding");
     let is_in_range = |stored: &[u8]| match (&key, &from) {
         (Some(key), _) => key == stored,
         (None, from) => {
@@ -104,7 +106,8 @@ fn judge(cluster: &Cluster, report: &Report) {
             (json, text)
         })
         .unzip();
-    let (id, epoch) = (cluster.id(), cluster.epoch_proofs.len());
+    let id = cluster.id();
+    let epoch = cluster.epoch_proofs.len();
     let mut expected = json!({
         "cluster": id, "checkpoint": 256, "time": TIME, "range": proven["range"],
         "all_items_in_range": items, "signed_by_replicas": [0, 1, 3], "signed_in_epoch": epoch,

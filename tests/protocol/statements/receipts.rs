@@ -56,10 +56,11 @@ impl Store {
     /// Executes an operation in a batch of its own, one second after the previous one.
     pub fn execute(&mut self, operation: &[u8], key: PublicKey) -> Receipt {
         self.executed += 1;
-        let (client, first, seq) =
-            (self.client, RequestNumber(self.executed), Seq(200 + self.executed));
-        let (acknowledged, operations) =
-            (RequestNumber(self.executed - 1), vec![Blob::from(operation)]);
+        let client = self.client;
+        let first = RequestNumber(self.executed);
+        let seq = Seq(200 + self.executed);
+        let acknowledged = RequestNumber(self.executed - 1);
+        let operations = vec![Blob::from(operation)];
         let at = Moment { seq, time: Timestamp(self.executed * 1_000_000) };
         let request = RequestRef {
             client,
@@ -73,7 +74,8 @@ impl Store {
             Command::from_operation(operation).map(|_| wire::encode(&self.command_result))
         });
         let ExecutionOutcome::Executed(kept) = &executed[0].outcome else { panic!("{executed:?}") };
-        let (operation, result) = (kept.operation, Digest::of(&kept.result));
+        let operation = kept.operation;
+        let result = Digest::of(&kept.result);
         let owner = quorate_state::Owner::Party("acme".parse().expect("a name"));
         let body = |by| message::Receipt {
             client,
@@ -152,7 +154,8 @@ fn page(text: &str) -> String {
 #[test]
 fn changed_receipt_of_read_is_invalid_or_true() {
     let mut store = Store::new(Cluster::new());
-    let (one, range) = (Range::of(KeyRange::single(b"a/1")), r#"key: "a/1""#);
+    let one = Range::of(KeyRange::single(b"a/1"));
+    let range = r#"key: "a/1""#;
     store.check(
         read(one.clone()),
         &get(range, "latest", "keys and values"),
@@ -366,7 +369,8 @@ fn changed_receipt_of_admin_operation_is_invalid_or_true() {
         basis: quorate_message::Basis::first(&store.cluster.epoch.cluster()),
         changes,
     };
-    let (digest, mut signed) = (proposal.digest(), SignedProposal::new(proposal));
+    let digest = proposal.digest();
+    let mut signed = SignedProposal::new(proposal);
     signed.vote(Verdict::Approve, &store.cluster.epoch.cluster(), &ModelSigner(key(13)));
     let command = Command::Vote(signed);
     store.check_bytes(

@@ -63,9 +63,12 @@ impl Cluster {
     pub fn in_second_epoch() -> Cluster {
         let first = Cluster::new();
         let mut next = Configuration::clone(&first.epoch);
-        (next.epoch, next.previous, next.start) = (next.epoch.next(), first.epoch.id(), Seq(128));
+        next.epoch = next.epoch.next();
+        next.previous = first.epoch.id();
+        next.start = Seq(128);
         next.members.0[1].key = key(9);
-        let (mut state, entry) = (Tree::new(), system_key(CONFIGURATION));
+        let mut state = Tree::new();
+        let entry = system_key(CONFIGURATION);
         state.put(&entry, wire::encode(&next).into(), next.start);
         let epoch_proof = EpochProof {
             certificate: first.certify(next.start, state.digest()),
@@ -102,7 +105,8 @@ pub fn judge_all_changes(
     judge: impl Fn(&Report),
 ) -> usize {
     judge(&verify(file).expect("the genuine file is valid"));
-    let (mut copy, mut accepted) = (file.to_vec(), 0);
+    let mut copy = file.to_vec();
+    let mut accepted = 0;
     let mut padding_end = 0;
     for (at, &byte) in file.iter().enumerate() {
         if at >= padding_end && file[at..].starts_with(&SIGNATURE_PADDING) {

@@ -188,7 +188,8 @@ impl Cluster {
 
     fn of_epoch(epoch: Arc<ActiveEpoch>, signatures: Signatures) -> Cluster {
         let verifier = Verifier::for_epoch(Arc::clone(&epoch), signatures.clone());
-        let (genesis, committee) = (Arc::clone(epoch.genesis()), epoch.committee());
+        let genesis = Arc::clone(epoch.genesis());
+        let committee = epoch.committee();
         Cluster { genesis, epoch, committee, signatures, verifier }
     }
 
@@ -227,7 +228,8 @@ impl Cluster {
 
     /// An epoch proof to any configuration, certified at any number.
     pub fn epoch_proof_to(&self, configuration: &Configuration, certified_at: u64) -> EpochProof {
-        let (mut state, key) = (Tree::new(), system_key(CONFIGURATION));
+        let mut state = Tree::new();
+        let key = system_key(CONFIGURATION);
         state.put(&key, wire::encode(configuration).into(), Seq(certified_at));
         let voters: Vec<u16> = (0..self.quorum()).collect();
         let certificate = self.stable(certified_at, state.digest(), &voters);
@@ -382,7 +384,8 @@ impl Cluster {
         backups: &[impl Member],
     ) -> PreparedCertificate {
         let proposal = self.verified(self.pre_prepare(view, seq, digest).body);
-        let (view, seq) = (View(view), Seq(seq));
+        let view = View(view);
+        let seq = Seq(seq);
         let vote = |by: ReplicaId| self.verified(Prepare { view, seq, digest, by });
         let votes: Vec<_> = backups.iter().map(|by| vote(by.id())).collect();
         let certificate = PreparedCertificate::new(self.committee, &proposal, &votes);
@@ -397,7 +400,8 @@ impl Cluster {
         digest: Digest,
         by: &[impl Member],
     ) -> CommitCertificate {
-        let (view, seq) = (View(view), Seq(seq));
+        let view = View(view);
+        let seq = Seq(seq);
         let vote = |by: ReplicaId| self.verified(Commit { view, seq, digest, by });
         let votes: Vec<_> = by.iter().map(|by| vote(by.id())).collect();
         let certificate = CommitCertificate::new(self.committee, view, seq, digest, &votes);

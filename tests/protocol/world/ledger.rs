@@ -44,7 +44,8 @@ impl Recorder {
     /// Decides the next batch, and returns its number.
     pub fn decide(&mut self, items: Vec<Item>) -> u64 {
         let solo = &mut self.solo;
-        let (batch, seq) = (Batch::new(solo.wall(), items), solo.executed() + 1);
+        let batch = Batch::new(solo.wall(), items);
+        let seq = solo.executed() + 1;
         solo.decide(0, seq, &batch);
         assert_eq!(solo.executed(), seq);
         let certificate = solo.any_committed(0, seq, batch.digest());
@@ -89,7 +90,8 @@ impl World {
             };
             votes.entry(claim).or_default().insert(Endorsement { by, signature });
         }
-        let (node, quorum) = (self.node(id), self.committee.quorum());
+        let node = self.node(id);
+        let quorum = self.committee.quorum();
         let mut records = BTreeMap::new();
         for ((seq, view, digest), votes) in votes.into_iter().filter(|(_, it)| it.len() >= quorum) {
             let votes = votes.into_iter().take(quorum).collect();
@@ -139,8 +141,8 @@ impl Default for Original {
 impl Original {
     /// The operations of each batch, up to the first invalid record.
     fn replay(&self, records: Vec<LedgerRecord>) -> BTreeMap<Seq, Vec<ExecutedOperation>> {
-        let (genesis, scheme) =
-            (Arc::clone(&self.cluster.genesis), self.cluster.signatures.clone());
+        let genesis = Arc::clone(&self.cluster.genesis);
+        let scheme = self.cluster.signatures.clone();
         let mut replay = Replay::new(genesis, Arc::new(KeyValue), scheme);
         let events = records.into_iter().map_while(|record| replay.apply(record).ok());
         let batches = events.filter_map(|event| match event {
@@ -157,7 +159,8 @@ impl Original {
         for [kind, which, low, high, value] in edits.as_chunks().0.iter().take(64) {
             let Some(which) = usize::from(*which).checked_rem(records.len()) else { break };
             let at = usize::from(u16::from_le_bytes([*low, *high]));
-            let (other, byte) = (at % records.len(), at % records[which].len());
+            let other = at % records.len();
+            let byte = at % records[which].len();
             match kind % 4 {
                 0 => drop(records.remove(which)),
                 1 => records.insert(other, records[which].clone()),

@@ -348,7 +348,8 @@ impl World {
             }
             self.pass(Span::milliseconds(1));
         }
-        let (executed, views) = (self.executed(), self.views());
+        let executed = self.executed();
+        let views = self.views();
         panic!("not within 40 s: {condition}; executed {executed:?}, views {views:?}");
     }
 

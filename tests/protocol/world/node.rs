@@ -102,7 +102,8 @@ impl Node {
     /// A replica with an empty disk, before its start.
     pub fn stopped(id: u16, cluster: Cluster, settings: Settings) -> Node {
         // A first voting key that is not the permanent key is the one after a lost disk.
-        let (genesis, index) = (&cluster.genesis, usize::from(id));
+        let genesis = &cluster.genesis;
+        let index = usize::from(id);
         let lost_disks = u8::from(genesis.replicas.get(index) != genesis.identities.get(index));
         Node {
             id: ReplicaId(id),
@@ -284,7 +285,8 @@ impl quorate_driver::Disk for Recorder<'_> {
             self.node.disk.compact(compaction);
         }
         self.node.disk.log.extend_from_slice(records);
-        (self.out.compaction, self.out.records) = (compaction, records.to_vec());
+        self.out.compaction = compaction;
+        self.out.records = records.to_vec();
         Ok(())
     }
 

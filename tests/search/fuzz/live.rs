@@ -104,13 +104,15 @@ impl Live {
                 self.submit(value);
             }
             4 => {
-                let (to, bytes) = (commands.recipient()?, commands.bytes()?);
+                let to = commands.recipient()?;
+                let bytes = commands.bytes()?;
                 self.inject(to, &bytes);
             }
             5 => {
                 // A message of the byzantine replica's own process, with up to three bytes
                 // changed.
-                let (to, which) = (commands.recipient()?, usize::from(commands.byte()?));
+                let to = commands.recipient()?;
+                let which = usize::from(commands.byte()?);
                 let sent = self.world.history.iter().rev().filter(|sent| sent.from == BYZANTINE);
                 let kept: Vec<_> = sent.take(MAX_KEPT).collect();
                 if kept.is_empty() {
@@ -118,13 +120,15 @@ impl Live {
                 }
                 let mut bytes = wire::encode(&kept[which % kept.len()].message);
                 for _ in 0..commands.byte()? % 4 {
-                    let (at, value) = (commands.number()? % bytes.len(), commands.byte()?);
+                    let at = commands.number()? % bytes.len();
+                    let value = commands.byte()?;
                     bytes[at] = value;
                 }
                 self.inject(to, &bytes);
             }
             6 => {
-                let (to, bytes) = (commands.recipient()?, commands.bytes()?);
+                let to = commands.recipient()?;
+                let bytes = commands.bytes()?;
                 if let Ok(message) = self.world.verifier.client_bytes(&bytes) {
                     self.world.client_input(ClientId(FAULTY_CLIENT), to, message);
                 }
@@ -154,7 +158,8 @@ impl Live {
         let correct: Vec<&Replica> = self.world.running().take(3).collect();
         for pair in correct.windows(2) {
             if pair[0].executed() == pair[1].executed() {
-                let (first, second) = (pair[0].state().digest(), pair[1].state().digest());
+                let first = pair[0].state().digest();
+                let second = pair[1].state().digest();
                 assert_eq!(first, second, "two states at one number");
             }
         }

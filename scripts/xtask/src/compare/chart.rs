@@ -68,7 +68,8 @@ pub fn draw(results: &Results) -> String {
 impl Chart<'_> {
     fn section(&mut self, section: Section) {
         self.y += 34.0;
-        let (x, top) = (self.position(1.0), self.y + 6.0);
+        let x = self.position(1.0);
+        let top = self.y + 6.0;
         self.text(MARGIN, "bold", section.title());
         self.text(x, "note middle", "etcd = 1.0");
         self.text(COLUMNS[0], "bold end", "Quorate");
@@ -111,7 +112,8 @@ impl Chart<'_> {
     }
 
     fn text(&mut self, x: f64, class: &str, text: &str) {
-        let (y, text) = (self.y, text.replace('&', "&amp;").replace('<', "&lt;"));
+        let y = self.y;
+        let text = text.replace('&', "&amp;").replace('<', "&lt;");
         self.elements.push(format!("<text class='{class}' x='{x:.1}' y='{y}'>{text}</text>"));
     }
 }

@@ -40,8 +40,10 @@ pub struct Comparison {
 impl Comparison {
     pub fn prepare(options: &Options, selection: &Selection) -> Result<Self> {
         let seconds = Duration::try_from_secs_f64;
-        let (rounds, duration) = (options.rounds, seconds(options.seconds)?);
-        let (warm_up, extra_delay) = (seconds(options.warm_up)?, seconds(options.delay)? / 1000);
+        let rounds = options.rounds;
+        let duration = seconds(options.seconds)?;
+        let warm_up = seconds(options.warm_up)?;
+        let extra_delay = seconds(options.delay)? / 1000;
         let write_duration = Some(seconds(options.write_seconds)?).filter(|it| !it.is_zero());
         let directory = scratch_directory("compare")?;
         let machine = describe_machine(&directory)?;
@@ -139,7 +141,8 @@ impl Comparison {
     ) {
         deployments.retain_mut(|deployment| {
             let Err(error) = step(self, deployment) else { return true };
-            let (system, logs) = (deployment.system.name(), deployment.directory.display());
+            let system = deployment.system.name();
+            let logs = deployment.directory.display();
             let failure = format!("{}, {system}: {error}; see the logs in {logs}", case.name());
             eprintln!("  {failure}");
             self.failures.push(failure);
@@ -156,7 +159,8 @@ impl Comparison {
     }
 
     fn measure_round(&mut self, case: Case, deployment: &mut Deployment, round: u32) -> Result {
-        let (system, port) = (deployment.system, deployment.await_ready()?);
+        let system = deployment.system;
+        let port = deployment.await_ready()?;
         let mut sample = match system {
             System::Native => self.run_bench(case, deployment)?,
             _ => self.run_load(case, deployment, port, round == 0)?,

@@ -58,7 +58,8 @@ pub fn update(results: &Results, selection: &Selection) -> Result {
 }
 
 fn replace_block(page: &str, name: &str, text: &str) -> Result<String> {
-    let (start, end) = (format!("<!-- compare: {name} -->"), format!("<!-- end: {name} -->"));
+    let start = format!("<!-- compare: {name} -->");
+    let end = format!("<!-- end: {name} -->");
     let missing = || format!("{PAGE} has no place for the results; add `{start}` and `{end}`");
     let (before, rest) = page.split_once(&start).ok_or_else(missing)?;
     let (_, after) = rest.split_once(&end).ok_or_else(missing)?;

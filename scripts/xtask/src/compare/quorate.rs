@@ -36,7 +36,8 @@ fn start_replicas(
     case: Case,
     clients: u32,
 ) -> Result<Cluster> {
-    let (links, replicas) = (deployment.links, deployment.system.nodes());
+    let links = deployment.links;
+    let replicas = deployment.system.nodes();
     let cluster = Cluster::init_with(
         &tools.quorate,
         deployment.directory.join("cluster"),

@@ -14,7 +14,8 @@ pub fn build(edition: Edition, profile: &str, scratch: &Path) -> Result<PathBuf>
     if let Some(name) = ["RUSTFLAGS", "CARGO_ENCODED_RUSTFLAGS"].into_iter().find(is_set) {
         return Err(format!("{name} would change the binary; unset it").into());
     }
-    let (source, target) = (std::env::current_dir()?, std::path::absolute(target_directory()?)?);
+    let source = std::env::current_dir()?;
+    let target = std::path::absolute(target_directory()?)?;
     let home = std::env::var_os("CARGO_HOME").map(PathBuf::from);
     let home = home.or_else(|| Some(std::env::home_dir()?.join(".cargo"))).ok_or("no home")?;
     let sysroot = PathBuf::from(Command::new("rustc").words("--print sysroot").read()?.trim());

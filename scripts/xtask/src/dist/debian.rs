@@ -9,7 +9,8 @@ use std::process::Command;
 
 pub fn build(release: &Release) -> Result {
     let root = release.scratch.join("debian");
-    let (usr, control) = (root.join("usr"), root.join("DEBIAN"));
+    let usr = root.join("usr");
+    let control = root.join("DEBIAN");
     fs::create_dir(&root)?;
     Command::new("cp").arg("--recursive").arg(&release.tree).arg(&usr).run()?;
     let size = Command::new("du").words("--summarize --apparent-size -k").arg(&usr).read()?;

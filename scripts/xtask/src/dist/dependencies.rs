@@ -34,7 +34,9 @@ pub fn list(edition: Edition) -> Result<Vec<Dependency>> {
     let packages = metadata["packages"].as_array().into_iter().flatten();
     let dependencies = packages.map(|package| {
         let field = |name: &str| package[name].as_str().unwrap_or_default().to_owned();
-        let (name, version, license) = (field("name"), field("version"), field("license"));
+        let name = field("name");
+        let version = field("version");
+        let license = field("license");
         Dependency { name, version, license, manifest: field("manifest_path").into() }
     });
     // The lines of our own crates end with their paths.

@@ -99,7 +99,8 @@ pub fn run(options: &Options) -> Result {
         Ok(time) => time,
         Err(_) => Command::new("git").words("log -1 --format=%ct").read()?.trim().to_owned(),
     };
-    let (scratch, build) = (scratch_directory("dist")?, binary::describe_build(&options.profile)?);
+    let scratch = scratch_directory("dist")?;
+    let build = binary::describe_build(&options.profile)?;
     if options.only_binary {
         let binary = binary::build(Edition::Production, &options.profile, &scratch)?;
         println!("{build}bin/quorate: {}", sha256(&binary)?);
@@ -117,8 +118,11 @@ pub fn run(options: &Options) -> Result {
     let architecture = Command::new("dpkg").arg("--print-architecture").read()?;
     for edition in [Edition::Production, Edition::Dev] {
         let binary = binary::build(edition, &options.profile, &scratch)?;
-        let (tree, architecture) = (scratch.join(edition.tarball()), architecture.trim().into());
-        let (scratch, output, time) = (scratch.clone(), output.clone(), time.clone());
+        let tree = scratch.join(edition.tarball());
+        let architecture = architecture.trim().into();
+        let scratch = scratch.clone();
+        let output = output.clone();
+        let time = time.clone();
         let release = Release { edition, tree, scratch, output, time, architecture };
         release.stage(&binary)?;
         release.tarball()?;

@@ -217,7 +217,9 @@ fn in_parallel<Item: Sync, Output: Send>(
     let (sender, receiver) = std::sync::mpsc::channel();
     std::thread::scope(|scope| {
         for number in 0..jobs {
-            let (next, work, sender) = (&next, &work, sender.clone());
+            let next = &next;
+            let work = &work;
+            let sender = sender.clone();
             scope.spawn(move || {
                 let runner = Runner { copy, number };
                 loop {

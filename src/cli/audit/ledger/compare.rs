@@ -40,7 +40,8 @@ impl Compare {
     pub fn run(&self, globals: &Globals, service: Arc<dyn RawService>) -> Result<(), Failure> {
         let genesis = self.offline.genesis(globals)?;
         let open = |path| Audit::ledger(path, Arc::clone(&genesis), Arc::clone(&service));
-        let (mut first, mut second) = (open(&self.first)?, open(&self.second)?);
+        let mut first = open(&self.first)?;
+        let mut second = open(&self.second)?;
         let bar = progress_bar(first.total_bytes().saturating_add(second.total_bytes()));
         let mut comparison = compare([&mut first, &mut second], |bytes| bar.set_position(bytes));
         drop(bar);

@@ -42,7 +42,8 @@ impl FilterArgs {
         let key = text_or_hex(&self.key, &self.key_hex).map(|key| KeyRange::single(&key));
         let keys = key.or_else(|| Some(KeyRange::prefix(&bytes(self.prefix.as_ref()?))));
         let FilterArgs { changes, since, until, .. } = *self;
-        let (client, from) = (self.client.clone(), Seq(self.from_seq));
+        let client = self.client.clone();
+        let from = Seq(self.from_seq);
         OperationFilter { keys, client, changes, since, until, from }
     }
 }

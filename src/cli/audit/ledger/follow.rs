@@ -72,7 +72,8 @@ struct Gap {
 
 impl Follow {
     pub fn run(&self, globals: &Globals, service: Arc<dyn RawService>) -> Result<(), Failure> {
-        let (mut gaps, directory) = (Vec::new(), self.directory.display());
+        let mut gaps = Vec::new();
+        let directory = self.directory.display();
         let config = globals.service_config(&self.directories)?;
         let seq = download::run(globals, config, service, async |client, bar, stops| {
             let metrics = self.serve_metrics(client);
@@ -93,7 +94,8 @@ impl Follow {
     }
 
     fn serve_metrics(&self, client: &Client) -> Metrics {
-        let (metrics, mut registry) = (Metrics::default(), Registry::with_prefix("quorate_ledger"));
+        let metrics = Metrics::default();
+        let mut registry = Registry::with_prefix("quorate_ledger");
         registry.register("seq", "Number of the last saved batch", metrics.seq.clone());
         registry.register("time_seconds", "Agreed time of that batch", metrics.time.clone());
         registry.register_collector(ReplicaMetrics::of(client));

@@ -20,7 +20,8 @@ pub struct RequirementArgs {
 impl RequirementArgs {
     /// If the reader waits for more, the ledger may be empty.
     pub fn of_reader(&self, is_following: bool) -> Requirements {
-        let (from, through) = (self.require_from.map(Seq), self.require_through.map(Seq));
+        let from = self.require_from.map(Seq);
+        let through = self.require_through.map(Seq);
         Requirements { from, through, allow_empty: self.allow_empty || is_following }
     }
 }

@@ -67,8 +67,10 @@ impl Show {
     ) -> Result<(), Failure> {
         let genesis = self.offline.genesis(globals)?;
         let mut audit = Audit::ledger(&self.directory, genesis, Arc::clone(&service))?;
-        let (filter, output) = (self.filter.to_filter(), globals.output());
-        let (search, bar) = (Search::new(&filter, encoding), progress_bar(audit.total_bytes()));
+        let filter = self.filter.to_filter();
+        let output = globals.output();
+        let search = Search::new(&filter, encoding);
+        let bar = progress_bar(audit.total_bytes());
         let mut printer = Printer { search, totals: Totals::default(), output, bar };
         if printer.catch_up(&mut audit)? == Reader::Closed {
             return Ok(());

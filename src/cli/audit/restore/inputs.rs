@@ -13,12 +13,16 @@ pub(super) fn open(
     cluster: ClusterId,
     allow_empty: bool,
 ) -> Result<(Vec<Input<'static, Failure>>, Vec<Disk>), Failure> {
-    let (bar, mut inputs, mut disks) = (progress_bar(0), Vec::new(), Vec::new());
+    let bar = progress_bar(0);
+    let mut inputs = Vec::new();
+    let mut disks = Vec::new();
     for path in paths {
-        let (mut file, bar) = (InputFile::open(path, cluster)?, bar.clone());
+        let mut file = InputFile::open(path, cluster)?;
+        let bar = bar.clone();
         bar.inc_length(file.total_bytes);
         disks.extend(file.label.map(|label| Disk { path: path.clone(), label }));
-        let (subject, is_disk) = (format!("{} is", path.display()), file.label.is_some());
+        let subject = format!("{} is", path.display());
+        let is_disk = file.label.is_some();
         let records = std::iter::from_fn(move || {
             let before = file.bytes_read();
             let record = file.read();

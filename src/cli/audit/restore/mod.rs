@@ -94,7 +94,8 @@ impl Command {
         if let Some(existing) = self.new.existing_trial() {
             return Err(Failure::local(InitError::Exists(existing)));
         }
-        let (restore, options) = (self.verify(service)?, self.trial.options(&self.new, name));
+        let restore = self.verify(service)?;
+        let options = self.trial.options(&self.new, name);
         let (layout, report) = restore.create_trial(&options, &self.new.set)?;
         let stored = store_base(&layout.cluster, &restore)?;
         let created = describe_trial(&options, &layout, ("status", ""));

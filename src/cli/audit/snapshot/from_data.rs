@@ -20,7 +20,9 @@ pub(super) fn save(
     spinner.finish_and_clear();
     warn(&saved);
     let SavedDisk { cluster, replica, epoch, checkpoint, decided, prepared, .. } = saved;
-    let (cluster, file, binary) = (cluster.short(), path.display(), crate::binary_name());
+    let cluster = cluster.short();
+    let file = path.display();
+    let binary = crate::binary_name();
     let state =
         if checkpoint.0 > 0 { format!("checkpoint {checkpoint}") } else { "no checkpoint".into() };
     let text = format!(

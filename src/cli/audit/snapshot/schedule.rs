@@ -91,7 +91,8 @@ impl Schedule {
     }
 
     fn serve_metrics(&self, client: &Client) -> Metrics {
-        let (metrics, interval) = (Metrics::default(), Gauge::<i64>::default());
+        let metrics = Metrics::default();
+        let interval = Gauge::<i64>::default();
         interval.set(seconds(Timestamp(self.every.0)));
         let mut registry = Registry::with_prefix("quorate_snapshot");
         registry.register("time_seconds", "Time of the latest snapshot", metrics.time.clone());
@@ -120,7 +121,8 @@ impl Schedule {
             let path = snapshots.path(now());
             match save_snapshot(client, &path, pace).await {
                 Ok(snapshot) => {
-                    let (file, seq) = (path.display().to_string(), snapshot.seq);
+                    let file = path.display().to_string();
+                    let seq = snapshot.seq;
                     let line = format!("Saved and verified {file}: all writes up to batch {seq}.");
                     snapshots.keep(self.keep).map_err(|error| self.unusable(&error))?;
                     output.announce(&line, &Saved { file, snapshot });
@@ -180,7 +182,8 @@ impl Snapshots<'_> {
     /// The times of the snapshots, in order. Those that a wrong clock has dated in the future do not count: they
     /// would postpone new snapshots, and displace them.
     fn list(&self) -> io::Result<Vec<Timestamp>> {
-        let (names, now) = (self.names()?, now());
+        let names = self.names()?;
+        let now = now();
         let parsed = names.iter().filter_map(|name| self.parse_name(name));
         let past = parsed.filter(|(time, rest)| rest.is_empty() && *time <= now);
         let mut times = Vec::from_iter(past.map(|(time, _)| time));

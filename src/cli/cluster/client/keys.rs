@@ -71,12 +71,15 @@ struct JoinedClient {
 impl New {
     pub fn run(self, globals: &Globals) -> Result<(), Failure> {
         let New { name, owner, cluster, dir } = self;
-        let (cluster, file) = (ClusterFile::load(&cluster)?, format!("{name}.request"));
+        let cluster = ClusterFile::load(&cluster)?;
+        let file = format!("{name}.request");
         require_writable(&file)?;
         let request = clients::create(&dir, &name, owner.as_ref(), &cluster)?;
         files::replace(file.as_ref(), request.to_text().as_bytes())?;
         let mut written = NewRequest::new(&file, request.fingerprint(), &dir);
-        let (cluster, owner, dir) = (cluster.id().0, request.owner, dir.display());
+        let cluster = cluster.id().0;
+        let owner = request.owner;
+        let dir = dir.display();
         written.cluster = Some(cluster);
         let text = format!(
             "{written}
@@ -99,7 +102,8 @@ impl Join {
         let Join { name, id, dir } = self;
         let path = new_client::write_config(&dir, &name, ClientId(id)).map_err(Failure::local)?;
         let cluster = ClusterFile::load(&path.with_file_name("cluster.toml"))?.id().0;
-        let (binary, config) = (binary_name(), path.display().to_string());
+        let binary = binary_name();
+        let config = path.display().to_string();
         let text = format!(
             "Wrote the configuration of {name}.\nCluster id: {cluster}\n{COMPARE}\n\
              To test it:\n  {binary} status --config {config}\n"
@@ -128,7 +132,8 @@ impl NewKeys {
                     request.name
                 )));
             }
-            let (fingerprint, change) = (request.fingerprint(), change(Box::new(request)));
+            let fingerprint = request.fingerprint();
+            let change = change(Box::new(request));
             self.fingerprint.confirm(&change.to_string(), fingerprint)?;
             return self.proposing.run(globals, |planner| planner.change_client(change));
         };

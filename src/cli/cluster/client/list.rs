@@ -38,7 +38,8 @@ pub fn run(globals: &Globals, encoding: Encoding) -> Result<(), Failure> {
     let parties = usage.map(|usage| usage.parties).unwrap_or_default();
     let mut text = format!("{}\n", table(&clients));
     for PartyUsage { owner, used_bytes, max_bytes } in &parties {
-        let (used, max) = (rounded(*used_bytes), Size(*max_bytes));
+        let used = rounded(*used_bytes);
+        let max = Size(*max_bytes);
         text += &format!("The clients that share the quota of {owner} use {used} of {max}.\n");
     }
     globals.output().print(&text, &ClientList { clients, parties })

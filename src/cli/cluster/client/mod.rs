@@ -140,7 +140,8 @@ impl Command {
                 proposing.run(globals, |planner| planner.change_client(change))
             }
             Command::Check { name, access, key } => {
-                let ((_, record), is_write) = (find(globals, &name)?, access == Access::Write);
+                let (_, record) = find(globals, &name)?;
+                let is_write = access == Access::Write;
                 let right = clients::deciding_right(&record.rights, key.as_bytes(), is_write);
                 let right = Grant::describe(right.map_err(Failure::refused)?);
                 let text = format!("allowed by the right {right}\n");

@@ -35,13 +35,15 @@ impl Assemble {
         let Assemble { files, name, new, approvals } = self;
         let parties = files.iter().map(load_party).collect::<Result<Vec<_>, _>>()?;
         let file = assemble(&name, &parties, approvals, Parameters::default().with(&new.set))?;
-        let (path, terms) = (publish(&new.dir, &file)?, Terms::new(file));
+        let path = publish(&new.dir, &file)?;
+        let terms = Terms::new(file);
         globals.output().print(&format!("{terms}\n{}", describe_published(&path)), &terms)
     }
 }
 
 pub fn describe_published(cluster: &Path) -> String {
-    let (binary, cluster) = (binary_name(), cluster.display());
+    let binary = binary_name();
+    let cluster = cluster.display();
     format!(
         "Wrote {cluster}. It contains no secrets.\n\n\
          Next step, for each party on its own host:\n  {binary} party join {cluster} --dir DIR\n"

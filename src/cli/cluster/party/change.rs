@@ -72,12 +72,14 @@ impl Add {
         let file = load_party(&self.file)?;
         let name = file.founder().name();
         let party = file.to_request().ok_or_else(|| FoundingError::Unsigned(name.clone()))?;
-        let (fingerprint, rights) = (party.fingerprint(), describe::rights(&party.rights));
+        let fingerprint = party.fingerprint();
+        let rights = describe::rights(&party.rights);
         let address = party.address.escape_ascii();
         let shown =
             format!("party {name} at {address}; its client {rights}; fingerprint {fingerprint}");
         self.fingerprint.confirm(&shown, fingerprint)?;
-        let (replica, approvals) = (self.replica.map(ReplicaId), self.approvals.count);
+        let replica = self.replica.map(ReplicaId);
+        let approvals = self.approvals.count;
         self.proposing.run(globals, |planner| planner.add_party(party, replica, old, approvals))
     }
 }

@@ -83,7 +83,8 @@ impl fmt::Display for JoinedParty {
             "both ids with 'quorate config check cluster.toml' at every other party"
         };
         writeln!(out, "{terms}")?;
-        let (binary, epoch) = (binary_name(), terms.file.describe_epoch());
+        let binary = binary_name();
+        let epoch = terms.file.describe_epoch();
         if !self.is_founder || !terms.file.epoch_proofs.is_empty() {
             writeln!(out, "The cluster is in {epoch}: compare that id, too.\n")?;
         }

@@ -75,7 +75,8 @@ impl New {
         };
         let party = new_party(&options, file.as_ref())?;
         let written = NewRequest::new(&file, party.founder().fingerprint(), &dir);
-        let (binary, dir) = (binary_name(), dir.display());
+        let binary = binary_name();
+        let dir = dir.display();
         let mut text = format!("{written}\nNext steps:\n");
         if !party.is_complete() {
             text += "  On the machine with the admin key:\n";
@@ -95,7 +96,8 @@ impl New {
 
 impl Sign {
     pub fn run(self, globals: &Globals) -> Result<(), Failure> {
-        let (file, party) = (self.file.display().to_string(), load_party(&self.file)?);
+        let file = self.file.display().to_string();
+        let party = load_party(&self.file)?;
         let key = AdminKey::load(&self.admin_key)?;
         let other_key = || {
             Failure::usage(format!(
@@ -106,7 +108,8 @@ impl Sign {
         if key.public() != party.founder().admin_key {
             return Err(other_key());
         }
-        let (fingerprint, fields) = (party.founder().fingerprint(), party.founder().fields());
+        let fingerprint = party.founder().fingerprint();
+        let fields = party.founder().fields();
         let fields = fields.iter().map(|(name, value)| format!("  {name} = {value}\n"));
         let shown = format!("{file}:\n{}Fingerprint: {fingerprint}", String::from_iter(fields));
         self.fingerprint.confirm(&shown, &fingerprint)?;

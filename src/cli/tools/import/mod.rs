@@ -108,12 +108,15 @@ impl Credentials {
 
 impl Command {
     pub fn run(&self, globals: &Globals) -> Result<(), Failure> {
-        let (source, config) = (self.credentials.source(&self.from_etcd)?, globals.config()?);
-        let (cluster, output) = (config.directory.cluster(), globals.output());
+        let source = self.credentials.source(&self.from_etcd)?;
+        let config = globals.config()?;
+        let cluster = config.directory.cluster();
+        let output = globals.output();
         let Command { overwrite, follow, revision_margin, .. } = *self;
         let options = Options { overwrite, follow, revision_margin };
         globals.run(async |client| {
-            let (mut stops, bar) = (Stops::new()?, Bar(ProgressBar::no_length()));
+            let mut stops = Stops::new()?;
+            let bar = Bar(ProgressBar::no_length());
             let connect =
                 Import::connect(source, self.prefix.as_bytes(), client.clone(), cluster, &bar);
             let mut import = unless_stopped(stops.next(), connect).await?;

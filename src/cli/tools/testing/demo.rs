@@ -53,7 +53,8 @@ impl Demo {
     pub fn run(&self, globals: &Globals) -> Result<(), Failure> {
         let output = globals.output();
         require_replicas(&self.byzantine, self.replicas)?;
-        let (binary, directory) = (super::own_binary()?, self.dir.as_deref());
+        let binary = super::own_binary()?;
+        let directory = self.dir.as_deref();
         let narrator = Arc::new(move |line: &str| narrate!(output, "{line}"));
         crate::serve::replica::raise_file_limit();
         on_runtime(async {
@@ -99,7 +100,8 @@ impl Demo {
         narrate!(output, "Console: {}", console.url());
         narrate!(output, "etcd gateway: {gateway}");
         narrate!(output, "\nOr try in another terminal:\n");
-        let (binary, config) = (quote(binary), quote(demo.client_config()));
+        let binary = quote(binary);
+        let config = quote(demo.client_config());
         for command in ["put greeting hello", "get greeting --writer", "status"] {
             narrate!(output, "  {binary} {command} --config {config}");
         }

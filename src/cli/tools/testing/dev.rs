@@ -87,7 +87,8 @@ fn parse_party_gateway(text: &str) -> Result<(String, SocketAddr), String> {
 impl Dev {
     pub fn run(&self) -> Result<(), Failure> {
         require_replicas(&self.byzantine, self.replicas)?;
-        let (binary, directory) = (super::own_binary()?, self.dir.as_deref());
+        let binary = super::own_binary()?;
+        let directory = self.dir.as_deref();
         let narrator = Arc::new(|line: &str| note!("{line}"));
         raise_file_limit();
         on_runtime(async {

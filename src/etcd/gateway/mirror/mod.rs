@@ -166,7 +166,8 @@ impl Mirror {
                 return None;
             }
             active.last_read = Instant::now();
-            (active.bytes_at_last_read, active.unread_bytes) = (active.segments.bytes(), 0);
+            active.bytes_at_last_read = active.segments.bytes();
+            active.unread_bytes = 0;
             let excerpt = active.segments.excerpt(&range.keys, active.last_read);
             if excerpt.is_some() || !reads_ahead || !active.segments.has_room_to_read_ahead() {
                 return excerpt;
@@ -235,7 +236,8 @@ impl Shared {
         if !feed.keys().covers(&page.keys) || !segments.wants(&page.keys) {
             return;
         }
-        let (mut later, mut through) = (Vec::new(), page.revision);
+        let mut later = Vec::new();
+        let mut through = page.revision;
         while through < segments.through() {
             let Ok(found) = feed.changes(&page.keys, through + 1) else { return };
             later.extend(found.changes);

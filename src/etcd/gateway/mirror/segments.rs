@@ -151,7 +151,9 @@ impl Segments {
 
     /// The items of a range; none if segments do not cover all of it.
     pub(super) fn excerpt(&mut self, keys: &KeyRange, now: Instant) -> Option<Excerpt> {
-        let (mut parts, mut changed, mut from) = (Vec::new(), 0, keys.from.clone());
+        let mut parts = Vec::new();
+        let mut changed = 0;
+        let mut from = keys.from.clone();
         loop {
             let segment = self.containing(&from)?;
             segment.used = now;
@@ -173,7 +175,8 @@ impl Segments {
 
     /// The beginning of a range that has more than this many items, if segments cover that much.
     pub(super) fn first_keys(&mut self, keys: &KeyRange, items: usize) -> Option<KeyRange> {
-        let (mut until, mut found) = (keys.from.clone(), 0);
+        let mut until = keys.from.clone();
+        let mut found = 0;
         while found <= items {
             let segment = self.containing(&until)?;
             found += within(&segment.items, keys).len();
@@ -240,7 +243,8 @@ impl Segments {
         segment.write(item, event.r#type());
         segment.changed = segment.changed.max(*revision);
         let must_reshape = segment.items.is_empty() || segment.is_too_large();
-        let (after, from) = (segment.bytes, must_reshape.then(|| segment.keys.from.clone()));
+        let after = segment.bytes;
+        let from = must_reshape.then(|| segment.keys.from.clone());
         self.bytes = self.bytes + after - before;
         if let Some(segment) = from.and_then(|from| self.remove(&from)) {
             self.add(segment);

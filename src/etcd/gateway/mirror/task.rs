@@ -97,7 +97,8 @@ async fn read_ahead(
 
 impl Shared {
     fn start(&self, feed: Arc<Feed>) {
-        let (segments, last_read) = (Segments::new(feed.through(), self.limit), Instant::now());
+        let segments = Segments::new(feed.through(), self.limit);
+        let last_read = Instant::now();
         let active = Active { feed, segments, last_read, bytes_at_last_read: 0, unread_bytes: 0 };
         *self.active.lock() = Some(active);
     }

@@ -77,7 +77,8 @@ fn draw_keys(random: &mut Random) -> KeyRange {
 fn draw_range(random: &mut Random, latest: u64) -> Range {
     let fields = [Field::Key, Field::Value, Field::Version, Field::Created, Field::Modified];
     let sort = Sort { by: pick(random, &fields), is_descending: random.below(2) == 0 };
-    let (modified, created) = ((random.below(latest), u64::MAX), (0, random.below(2 * latest)));
+    let modified = (random.below(latest), u64::MAX);
+    let created = (0, random.below(2 * latest));
     let past = latest.saturating_sub(random.below(4)).max(1);
     Range {
         keys: draw_keys(random),
@@ -101,7 +102,9 @@ fn judge(excerpt: Excerpt, range: &Range, check: &RevisionCheck) -> Lookup {
 /// Pages are from before and after the mirror's revision, the feed lags, and some limits are too small.
 #[test]
 fn hits_equal_the_store_at_a_revision_that_is_not_before_the_check() {
-    let (mut hits, now, all) = (0, Instant::now(), KeyRange::all());
+    let mut hits = 0;
+    let now = Instant::now();
+    let all = KeyRange::all();
     for seed in 0..60 {
         let random = &mut Random::new(seed);
         let limit = pick(random, &[3_000, 6_000, 1 << 20]);
@@ -109,7 +112,8 @@ fn hits_equal_the_store_at_a_revision_that_is_not_before_the_check() {
         let mut history =
             History { store: Store::new(1 << 30), seq: 0, latest: 1, changes: Vec::new() };
         for _ in 0..300 {
-            let (latest, through) = (history.latest, segments.through());
+            let latest = history.latest;
+            let through = segments.through();
             match random.below(12) {
                 0 | 1 => {
                     let value = [random.below(4) as u8];
@@ -120,8 +124,8 @@ fn hits_equal_the_store_at_a_revision_that_is_not_before_the_check() {
                     operation => drop(history.execute(&operation)),
                 },
                 3 => {
-                    let (keys, revision) =
-                        (draw_keys(random), latest - random.below(latest.min(6)));
+                    let keys = draw_keys(random);
+                    let revision = latest - random.below(latest.min(6));
                     let (items, ..) = history.read(Range { revision, ..Range::of(keys.clone()) });
                     let later = history.between(&keys, revision, random.between(through, latest));
                     segments.insert(&Page { keys, revision, items: &items }, &later, now);
@@ -155,7 +159,8 @@ fn hits_equal_the_store_at_a_revision_that_is_not_before_the_check() {
 
 #[test]
 fn hit_needs_confirmed_rights_and_a_revision_that_is_not_compacted() {
-    let (mut segments, now) = (Segments::new(9, 1 << 20), Instant::now());
+    let mut segments = Segments::new(9, 1 << 20);
+    let now = Instant::now();
     segments.insert(&Page { keys: KeyRange::all(), revision: 5, items: &[] }, &[], now);
     let mut is_hit = |revision, check: RevisionCheck| {
         let range = Range { revision, ..Range::of(KeyRange::single(b"b")) };
@@ -174,7 +179,8 @@ fn hit_needs_confirmed_rights_and_a_revision_that_is_not_compacted() {
 
 #[test]
 fn full_mirror_keeps_its_keys_until_they_are_unused() {
-    let (mut segments, start) = (Segments::new(1, 50_000), Instant::now());
+    let mut segments = Segments::new(1, 50_000);
+    let start = Instant::now();
     let mut offer = |key: u8| {
         let value = vec![0; 1_000].into();
         let items = [KeyValue { key: vec![key].into(), value, ..Default::default() }];

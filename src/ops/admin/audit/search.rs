@@ -44,7 +44,8 @@ enum Entry {
 
 impl<'a> Search<'a> {
     pub fn new(filter: &'a OperationFilter, encoding: Encoding) -> Search<'a> {
-        let (held, released) = (VecDeque::new(), Vec::new());
+        let held = VecDeque::new();
+        let released = Vec::new();
         Search { filter, encoding, held, held_bytes: 0, unconfirmed: None, released }
     }
 

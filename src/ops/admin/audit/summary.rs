@@ -40,8 +40,10 @@ impl Totals {
 
     /// The report on an input that was read to its end.
     pub fn report(&self, audit: &Audit, service: &dyn RawService) -> Result<Report, AuditError> {
-        let (executor, replay) = (audit.executor()?, audit.replay());
-        let (agreed, coverage) = (executor.agreed(), audit.coverage());
+        let executor = audit.executor()?;
+        let replay = audit.replay();
+        let agreed = executor.agreed();
+        let coverage = audit.coverage();
         let positive = |seq: Seq| Some(seq).filter(|seq| *seq > Seq::GENESIS);
         let time = Some(agreed.time).filter(|time| time.0 > 0);
         let proven = fields! {

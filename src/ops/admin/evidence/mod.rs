@@ -53,7 +53,8 @@ pub async fn collect(
 ) -> Result<Collection, CollectError> {
     // The statuses lead to the current members.
     survey.statuses().await;
-    let (answers, epoch) = (survey.evidence().await, survey.epoch());
+    let answers = survey.evidence().await;
+    let epoch = survey.epoch();
     let errors = answers.values().filter_map(|answer| answer.as_ref().err());
     // Report a refusal first: it names the cause best.
     match errors.min_by_key(|error| !error.is_refusal) {

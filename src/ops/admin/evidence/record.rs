@@ -84,20 +84,24 @@ impl Record {
 
 /// Describes the conflicting messages in one line.
 pub fn describe(conflict: &ProvedConflict) -> String {
-    let (replica, epoch) = (accused_label(conflict), conflict.epoch.0);
+    let replica = accused_label(conflict);
+    let epoch = conflict.epoch.0;
     let what = match &*conflict.evidence {
         Evidence::PrePrepare(first, second) => {
-            let (seq, view) = (first.body.seq, first.body.view);
+            let seq = first.body.seq;
+            let view = first.body.view;
             let digests = both(first.body.digest, second.body.digest);
             format!("pre-prepares for sequence number {seq} in view {view}: {digests}")
         }
         Evidence::Prepare(first, second) => {
-            let (seq, view) = (first.body.seq, first.body.view);
+            let seq = first.body.seq;
+            let view = first.body.view;
             let digests = both(first.body.digest, second.body.digest);
             format!("prepares for sequence number {seq} in view {view}: {digests}")
         }
         Evidence::Commit(first, second) => {
-            let (seq, view) = (first.body.seq, first.body.view);
+            let seq = first.body.seq;
+            let view = first.body.view;
             let digests = both(first.body.digest, second.body.digest);
             format!("commits for sequence number {seq} in view {view}: {digests}")
         }

@@ -16,14 +16,16 @@ use quorate_state::{KeyRange, Tree};
 #[test]
 fn record_of_later_epoch_is_valid_only_with_its_epoch_proofs() {
     let verifier = first_verifier();
-    let (first, by) = (verifier.epoch(), ReplicaId(1));
+    let first = verifier.epoch();
+    let by = ReplicaId(1);
     let mut next = Configuration::clone(first);
     next.epoch = first.number().next();
     next.previous = first.id();
     next.start = Seq(first.parameters.checkpoint_interval);
     next.members.0[1].key = key(9).public();
     let vote = |content: &[u8]| {
-        let (seq, digest) = (next.start.plus(1), Digest::of(content));
+        let seq = next.start.plus(1);
+        let digest = Digest::of(content);
         Signed::sign(Prepare { view: View(0), seq, digest, by }, next.id(), &key(9))
     };
     let evidence = Evidence::Prepare(vote(b"a"), vote(b"b"));
@@ -60,9 +62,11 @@ fn first_verifier() -> Verifier<Ed25519> {
 
 /// The epoch proof from epoch 0 to the next one, signed by three replicas.
 fn epoch_proof(first: &ActiveEpoch, next: &Configuration) -> EpochProof {
-    let (mut state, entry) = (Tree::new(), system_key(CONFIGURATION));
+    let mut state = Tree::new();
+    let entry = system_key(CONFIGURATION);
     state.put(&entry, wire::encode(next).into(), next.start);
-    let (seq, digest) = (next.start, state.digest());
+    let seq = next.start;
+    let digest = state.digest();
     let sign = |id: u8| {
         let by = ReplicaId(u16::from(id));
         Verified::sign(Checkpoint { seq, digest, by }, first.id(), &key(id))

@@ -50,7 +50,8 @@ struct RestoredClient {
 impl Restore {
     /// Fails if the restored clients do not fit the new cluster file.
     pub(super) fn report(&self, file: &ClusterFile) -> Result<RestoreReport, SetupError> {
-        let (restored, base) = (&self.restored, &self.restored.base);
+        let restored = &self.restored;
+        let base = &self.restored.base;
         let clients = clients_at_start(file, base)?;
         let client = |(id, record)| RestoredClient {
             client: ListedClient::new(id, record),
@@ -180,7 +181,8 @@ impl Restore {
              gave you an intact, current disk, saved after the old cluster stopped. Check who supplied each file."
         );
         let labels = self.disks.iter().map(|disk| {
-            let (path, replica) = (disk.path.display(), disk.label.replica);
+            let path = disk.path.display();
+            let replica = disk.label.replica;
             let verdict = match disk.label.condition {
                 Condition::NoVotingKey => ", and does not count: the replica had no voting key",
                 Condition::DamagedLog => ", and does not count: its log is damaged",
@@ -251,7 +253,8 @@ fn list_clients(
 ) -> String {
     let mut text = "Clients:\n".to_owned();
     for (id, record) in (0..).map(ClientId).zip(clients) {
-        let (name, owner) = (record.name.escape_ascii(), &record.owner);
+        let name = record.name.escape_ascii();
+        let owner = &record.owner;
         let rights = describe::rights(&record.rights);
         let rights = if record.is_revoked { "is revoked" } else { &rights };
         text += &format!("  {name} (id {id}, owner {owner}) {rights}\n");

@@ -45,7 +45,8 @@ impl Terms {
 
     fn warnings(&self) -> Vec<String> {
         let ClusterFile { admins, replicas, clients, parameters, .. } = &self.file;
-        let (needed, quorum) = (usize::from(admins.needed), self.committee().quorum());
+        let needed = usize::from(admins.needed);
+        let quorum = self.committee().quorum();
         let mut warnings = self.consequences().warnings;
         if needed < quorum {
             warnings.push(format!(
@@ -67,12 +68,14 @@ impl Terms {
 
     fn write_parties(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ClusterFile { name, replicas, admins, .. } = &self.file;
-        let (name, count, faults) =
-            (name.escape_debug(), replicas.len(), self.committee().faults());
+        let name = name.escape_debug();
+        let count = replicas.len();
+        let faults = self.committee().faults();
         writeln!(out, "Cluster {name}: {count} parties, tolerates {faults} faulty.")?;
         writeln!(out, "\nEach party has one replica and one admin key:")?;
         for (id, replica) in replicas.iter().enumerate() {
-            let (name, address) = (&replica.name, replica.address.escape_debug());
+            let name = &replica.name;
+            let address = replica.address.escape_debug();
             let you = if Some(name) == self.own.as_ref() { " (you)" } else { "" };
             writeln!(out, "  {name}{you}: replica {id} at {address}")?;
         }

@@ -59,7 +59,8 @@ impl Carrier<'_> {
         signed: SignedProposal,
     ) -> Result<ProposalReport, GovernanceError> {
         let proposal = signed.proposal.clone();
-        let (id, expires) = (proposal.id.clone(), proposal.expires);
+        let id = proposal.id.clone();
+        let expires = proposal.expires;
         let is_withdrawal = !signed.voters(Verdict::Withdraw).is_empty();
         let loss = self.expected_loss(&proposal).await.unwrap_or(KeyLossError::Unexplained);
         let reply = self.carry(Command::Vote(signed)).await;

@@ -24,7 +24,8 @@ pub(super) fn admin_quorum(count: usize) -> usize {
 
 /// The number of administrators after some changes, and how many of them must approve.
 pub(super) fn admins_after(admins: &Admins, changes: &[Change]) -> (usize, u16) {
-    let (mut names, mut needed) = (BTreeSet::from_iter(&admins.names), admins.needed);
+    let mut names = BTreeSet::from_iter(&admins.names);
+    let mut needed = admins.needed;
     for change in changes {
         match change {
             Change::AddParty { party, .. } => _ = names.insert(&party.name),
@@ -96,7 +97,8 @@ fn require_enough_members(
 
 /// Refuses times that could stop the cluster, or let one faulty replica end epoch after epoch.
 fn require_safe_times(current: &Parameters, next: &Parameters) -> Result<(), GovernanceError> {
-    let (tolerance, spacing) = (next.time_tolerance, next.recovery_spacing);
+    let tolerance = next.time_tolerance;
+    let spacing = next.recovery_spacing;
     let is_safe = (Span::seconds(1)..=Span::seconds(60)).contains(&tolerance);
     if tolerance != current.time_tolerance && !is_safe {
         // No command could undo it: backups would accept no batch.
@@ -200,7 +202,8 @@ async fn count_participants(
     overview: &Overview,
     proposal: &ChangeProposal,
 ) -> (usize, usize) {
-    let (mut absent, mut size): (Vec<ReplicaId>, _) = (Vec::new(), overview.next.len());
+    let mut absent: Vec<ReplicaId> = Vec::new();
+    let mut size = overview.next.len();
     for change in &proposal.changes {
         match change {
             Change::Remove(replica)
@@ -220,7 +223,8 @@ async fn count_participants(
     if absent.is_empty() && size == overview.next.len() {
         return (0, 0);
     }
-    let (statuses, committee) = (survey.statuses().await, survey.epoch().committee());
+    let statuses = survey.statuses().await;
+    let committee = survey.epoch().committee();
     let takes_part = |next: &&NextMember| match statuses.get(&next.member.id) {
         Some(status) => Problem::reported(next.member.id, status, committee).is_none(),
         None => next.has_announced,

@@ -87,8 +87,8 @@ impl Powers {
 
     /// Queries the current powers.
     pub async fn fetch(client: &Client) -> Result<Powers, QueryError> {
-        let (overview, policies) =
-            (queries::overview(client).await?, queries::policies(client).await?);
+        let overview = queries::overview(client).await?;
+        let policies = queries::policies(client).await?;
         let members = overview.next.into_iter().map(|next| (next.member.id, next.owner));
         let admitted = overview.learners.into_iter().map(|learner| {
             (learner.id, Admission { owner: learner.owner, replaces: learner.replaces })

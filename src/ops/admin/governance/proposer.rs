@@ -34,7 +34,8 @@ impl Proposer {
         carrier: &Carrier<'_>,
         plan: impl FnOnce(Planner<'_>) -> Result<Vec<Change>, GovernanceError>,
     ) -> Result<SignedProposal, GovernanceError> {
-        let (overview, file) = (&overview(carrier.client).await?, &carrier.config.cluster);
+        let overview = &overview(carrier.client).await?;
+        let file = &carrier.config.cluster;
         let admins = &overview.admins;
         let name = self.keys.first().map(|key| key.name_in(admins)).transpose()?;
         let index = name.or(self.name.as_ref()).and_then(|name| admins.position(name));

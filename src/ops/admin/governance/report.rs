@@ -37,7 +37,8 @@ pub struct ProposalReport {
 
 impl ProposalReport {
     pub fn new(signed: &SignedProposal, status: Option<ProposalStatus>) -> ProposalReport {
-        let (proposal, approvers) = (signed.proposal.clone(), signed.voters(Verdict::Approve).0);
+        let proposal = signed.proposal.clone();
+        let approvers = signed.voters(Verdict::Approve).0;
         let warnings = warnings::of(&proposal, |_| None);
         ProposalReport { proposal, approvers, status, warnings, consequences: None }
     }
@@ -177,13 +178,15 @@ impl ProposalReport {
 
     /// The command that approves exactly this proposal.
     pub fn approve_command(&self) -> String {
-        let (id, digest) = (&self.proposal.id, self.proposal.digest());
+        let id = &self.proposal.id;
+        let digest = self.proposal.digest();
         format!("quorate proposal approve {id} --digest {digest} --admin-key FILE")
     }
 
     /// What has become of the proposal, and what to do next.
     pub fn outcome(&self) -> String {
-        let (id, digest) = (&self.proposal.id, self.proposal.digest());
+        let id = &self.proposal.id;
+        let digest = self.proposal.digest();
         match &self.status {
             None => format!(
                 "Next: sign the file with 'quorate proposal approve FILE --digest {digest} --admin-key KEY', \
@@ -260,7 +263,8 @@ struct ProposalJson<'a> {
 
 impl Serialize for ProposalReport {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let (proposal, applied) = (&self.proposal, self.applied());
+        let proposal = &self.proposal;
+        let applied = self.applied();
         let refusal = match &self.status {
             Some(ProposalStatus::Blocked(why) | ProposalStatus::Refused(why)) => {
                 Some(why.to_string())

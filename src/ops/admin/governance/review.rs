@@ -50,7 +50,8 @@ impl Review {
     /// Refuses a proposal that this key should not approve, and adds the warnings for its owner.
     pub fn for_approval(mut self, key: &AdminKey, force: bool) -> Result<Review, GovernanceError> {
         let proposal = &self.signed.proposal;
-        let (voter, id) = (key.name_in(&proposal.admins)?, &proposal.id);
+        let voter = key.name_in(&proposal.admins)?;
+        let id = &proposal.id;
         if !self.report.is_open() {
             self.report = self.report.require_success()?;
         }

@@ -87,7 +87,8 @@ pub(super) fn advise(
 fn describe_repair(id: ReplicaId, problem: Problem, health: &Health) -> String {
     let row = health.rows.iter().find(|row| row.id == id).expect("advice comes from a row");
     // Some problems end by themselves only while the cluster executes requests.
-    let (is_available, replicas) = (health.is_probe_executed, &health.replicas);
+    let is_available = health.is_probe_executed;
+    let replicas = &health.replicas;
     let name = replicas.name(id);
     let error = row.answer.as_ref().err().map_or("", |it| it.cause.as_ref().unwrap_or(&it.why));
     let recovery_wait_ms = row.answer.as_ref().map_or(0, |status| status.recovery_wait_ms);

@@ -262,7 +262,8 @@ pub fn offsets_from_median(
     }
     let mut sorted: Vec<ClockOffset> = clocks.values().copied().collect();
     sorted.sort_by_key(|clock| clock.ms);
-    let (lower, upper) = (sorted[(sorted.len() - 1) / 2], sorted[sorted.len() / 2]);
+    let lower = sorted[(sorted.len() - 1) / 2];
+    let upper = sorted[sorted.len() / 2];
     let median = std::cmp::min_by_key(lower, upper, |clock| clock.ms.unsigned_abs());
     let from_median = |clock: &ClockOffset| ClockOffset {
         ms: clock.ms.saturating_sub(median.ms),

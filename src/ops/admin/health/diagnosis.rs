@@ -33,9 +33,11 @@ fn pending_step(
     committee: Committee,
     replicas: &Replicas,
 ) -> String {
-    let (id, primary) = (replicas.name(id), replicas.name(ReplicaId(status.primary)));
+    let id = replicas.name(id);
+    let primary = replicas.name(ReplicaId(status.primary));
     let view = &status.view;
-    let (quorum, next) = (committee.quorum(), view.saturating_add(1));
+    let quorum = committee.quorum();
+    let next = view.saturating_add(1);
     let timeout = status.view_change_timer.as_ref().map(|timer| match timer.expires_in_ms {
         0 => "now".to_owned(),
         ms => format!("in {}", rounded_span(ms)),
@@ -104,7 +106,8 @@ fn lost_connections(
     let lost = status.peers.iter().filter(|peer| !peer.connected && answers(peer.id));
     let lines = lost.take(rows.len()).map(|peer| {
         let error = peer.reason.as_deref().unwrap_or("no answer yet");
-        let (from, to) = (replicas.name(id), replicas.name(ReplicaId(peer.id)));
+        let from = replicas.name(id);
+        let to = replicas.name(ReplicaId(peer.id));
         format!("replica {from} cannot connect to replica {to}: {error:?}")
     });
     lines.collect()

@@ -92,7 +92,8 @@ impl Health {
         epoch: &ActiveEpoch,
         replicas: Replicas,
     ) -> Health {
-        let (committee, is_probe_executed) = (epoch.committee(), observed.is_probe_executed);
+        let committee = epoch.committee();
+        let is_probe_executed = observed.is_probe_executed;
         let mut rows = row::assess_replicas(&observed, verifier, committee);
         startup::mark_starting(&mut rows);
         let service = service_numbers(&observed.answers, committee);
@@ -166,7 +167,8 @@ impl Health {
 
     /// The health in one line.
     pub fn headline(&self) -> String {
-        let (size, quorum) = (self.committee.size(), self.committee.quorum());
+        let size = self.committee.size();
+        let quorum = self.committee.quorum();
         let participating = self.participating;
         let tolerates = match self.failures_tolerated() {
             0 => "tolerates no further failure".to_owned(),

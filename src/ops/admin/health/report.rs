@@ -59,7 +59,8 @@ struct RowJson<'a> {
 
 impl Serialize for Checkup {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let (health, replicas) = (&self.health, &self.health.replicas);
+        let health = &self.health;
+        let replicas = &self.health.replicas;
         let causes = health
             .causes
             .iter()

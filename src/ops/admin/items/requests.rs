@@ -183,7 +183,8 @@ fn diff(old: &[u8], new: &[u8]) -> Vec<DiffLine> {
 }
 
 fn wrap(sign: char, line: &[u8]) -> Vec<DiffLine> {
-    let (mut lines, mut current) = (Vec::new(), String::from(" "));
+    let mut lines = Vec::new();
+    let mut current = String::from(" ");
     for byte in line {
         if current.len() > LINE_WIDTH {
             lines.push(DiffLine { sign, text: std::mem::replace(&mut current, ">".into()) });
@@ -207,8 +208,8 @@ fn wrap(sign: char, line: &[u8]) -> Vec<DiffLine> {
 impl fmt::Display for RequestReport {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let listed = ListedRequest::new(&self.request);
-        let (ListedRequest { number, proposer, time, .. }, [prefix, policy]) =
-            (&listed, &listed.policy.text);
+        let ListedRequest { number, proposer, time, .. } = &listed;
+        let [prefix, policy] = &listed.policy.text;
         writeln!(out, "Request {number}, proposed by {proposer} at {}", time.rounded())?;
         writeln!(out, "keys under {prefix} need the {policy}")?;
         let mut rows = 0;

@@ -61,6 +61,7 @@ pub(super) fn from_event(
             return None;
         }
     };
-    let (view, seq) = (view.map(|view| view.0), seq.map(|seq| seq.0));
+    let view = view.map(|view| view.0);
+    let seq = seq.map(|seq| seq.0);
     Some(Mark { view, seq, ..on_lane(author, kind, event.epoch, text, at_us) })
 }

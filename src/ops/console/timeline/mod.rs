@@ -193,7 +193,8 @@ impl Timeline {
             End::Sender => (flight.sent_us, flight.requests) = (Some(at_us), requests),
             End::Receiver => flight.received_us = Some(at_us),
         }
-        (flight.changed_us, flight.holders) = (now_us, flight.holders + 1);
+        flight.changed_us = now_us;
+        flight.holders = flight.holders + 1;
         self.shares.entry(Some(author)).or_default().ends.push_back((now_us, key));
     }
 
@@ -202,7 +203,8 @@ impl Timeline {
             self.arrows.range_mut((request, 0)..=(request, u64::MAX)).take(MAX_COPIES)
         {
             if flight.received_us.is_some() && flight.batch.is_none() {
-                (flight.batch, flight.changed_us) = (Some(seq), now_us);
+                flight.batch = Some(seq);
+                flight.changed_us = now_us;
             }
         }
     }

@@ -8,7 +8,8 @@ fn peer(id: u16) -> Counterpart {
 }
 
 fn commit(seq: u64) -> Summary {
-    let (view, seq) = (Some(View(0)), Some(Seq(seq)));
+    let view = Some(View(0));
+    let seq = Some(Seq(seq));
     Summary { kind: MessageKind::Commit, view, seq, tag: Some([1; 4]), requests: None }
 }
 

@@ -132,7 +132,8 @@ impl Governance<'_, '_> {
 
     /// Uses up the proposal's serial number, and all lower ones of its proposer (GV-3).
     fn open(&mut self, signed: &SignedProposal) -> Result<StoredProposal, CommandRefusal> {
-        let (proposal, time) = (&signed.proposal, self.registry.moment().time);
+        let proposal = &signed.proposal;
+        let time = self.registry.moment().time;
         history::require_fresh(self.registry, proposal).map_err(CommandRefusal::Stale)?;
         // The votes were verified with the keys that the proposal itself lists.
         let admins = entries::admins(self.registry);
@@ -240,8 +241,8 @@ impl Governance<'_, '_> {
             return Err(CommandRefusal::NotOwner);
         }
         let change = ClientChange::Revoke { name, owner: sender.owner.clone() };
-        let (changes, by) =
-            (vec![Change::Client(change)].into(), Approvers::Client(sender.name.clone()));
+        let changes = vec![Change::Client(change)].into();
+        let by = Approvers::Client(sender.name.clone());
         Ok(self.apply(changes, None, by)?.applied)
     }
 
@@ -261,7 +262,9 @@ impl Governance<'_, '_> {
         );
         changes.iter().try_for_each(|change| draft.apply(change))?;
         let (registry, plan, applied) = draft.finish(self.plan.clone())?;
-        (*self.registry, *self.plan, *self.count) = (registry, plan, applied.number);
+        *self.registry = registry;
+        *self.plan = plan;
+        *self.count = applied.number;
         let record = ChangeRecord { applied, changes, by };
         self.log.push(record.clone());
         Ok(record)

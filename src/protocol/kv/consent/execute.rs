@@ -177,7 +177,8 @@ impl<'a> Requests<'a> {
 
     /// Ties an edit to the current state of its key.
     fn pin(&self, edit: &Edit) -> Result<Edit, KvRefusal> {
-        let (key, current) = (edit.key.clone(), history::latest(self.snapshot, &edit.key));
+        let key = edit.key.clone();
+        let current = history::latest(self.snapshot, &edit.key);
         let modified = current.map_or(0, |record| record.modified);
         if edit.replaces.is_some_and(|expected| expected != modified) {
             return Err(PolicyError::Modified { key, modified }.into());
@@ -232,7 +233,8 @@ impl<'a> Requests<'a> {
         summary: &Summary,
         context: &Context,
     ) -> Result<Effects, KvRefusal> {
-        let (request, revision) = (&mut effects.header.request, summary.revision + 1);
+        let request = &mut effects.header.request;
+        let revision = summary.revision + 1;
         request.consents.0.push(Consent { party, client: context.client, seq: context.seq });
         if !request.protection.policy.is_met_by(&request.approvers()) {
             return Ok(effects);

@@ -97,8 +97,8 @@ impl Store {
     }
 
     fn require_access(&self, protection: &Protection, is_write: bool) -> Result<(), KvRefusal> {
-        let (rights, keys) =
-            (&self.shared.clients[self.caller.id.0 as usize].0.rights, protection.keys());
+        let rights = &self.shared.clients[self.caller.id.0 as usize].0.rights;
+        let keys = protection.keys();
         let is_allowed = rights.allow(&Touched { keys: keys.clone(), is_written: is_write });
         is_allowed.then_some(()).ok_or(KvRefusal::Denied(Denial::Forbidden { keys, is_write }))
     }
@@ -163,7 +163,8 @@ impl Store {
         let is_withdrawal = matches!(operation, ConsentOperation::Withdraw(_));
         if !matches!(operation, ConsentOperation::Show(_)) {
             let party = self.named_party(&found.request.protection)?;
-            let (number, status) = (found.request.number, found.request.status);
+            let number = found.request.number;
+            let status = found.request.status;
             match status {
                 RequestStatus::Open if is_withdrawal => withdraw(&mut found.request, party),
                 RequestStatus::Open => self.approve(&mut found, party, after, seq)?,

@@ -50,7 +50,8 @@ impl Retention {
 
     /// Removes old changes after an operation that added this much. Gives up revisions while the history is too large.
     pub(super) fn remove_old(&mut self, latest: u64, added_bytes: u64) {
-        let (before, mut removed) = (self.bytes(), 0);
+        let before = self.bytes();
+        let mut removed = 0;
         while removed < GROUP || before - self.bytes() < 2 * added_bytes {
             if let Some((oldest, ..)) = self.changes.front()
                 && self.bytes() > self.max_bytes

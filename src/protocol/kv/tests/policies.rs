@@ -63,7 +63,8 @@ impl Parties {
     }
 
     fn command<T>(&mut self, change: impl FnOnce(&mut Registry<'_>) -> T) -> T {
-        let (at, mut result) = (self.next(), None);
+        let at = self.next();
+        let mut result = None;
         self.state.with_registry(at, |registry| result = Some(change(registry)));
         result.expect("it was called")
     }
@@ -169,7 +170,8 @@ fn changes_of_key() -> Vec<KvOperation> {
 /// PO-2
 #[test]
 fn no_operation_of_a_client_with_all_rights_changes_a_protected_key() {
-    let (key, owner) = (Blob::from("p/a"), Owner::Party(name("acme")));
+    let key = Blob::from("p/a");
+    let owner = Owner::Party(name("acme"));
     for (policy, error) in [
         (Policy::WriteOnce, PolicyError::WriteOnce { key: key.clone() }),
         (Policy::Owned, PolicyError::Owned { key: key.clone(), owner }),
@@ -387,7 +389,8 @@ proptest! {
 
     #[test]
     fn policies_match_model(seed: u64) {
-        let (mut store, mut model) = (Parties::new(), Model::new(Limits::default().history_bytes));
+        let mut store = Parties::new();
+        let mut model = Model::new(Limits::default().history_bytes);
         let random = &mut Random::new(seed);
         let policies = [Policy::WriteOnce, Policy::Owned, consent(1), consent(2), consent(2), consent(3)];
         model.follow(&[], &store.clients, 0);

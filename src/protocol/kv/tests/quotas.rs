@@ -60,7 +60,8 @@ fn quota_of_a_client_applies_in_addition_to_that_of_its_party() {
 
 #[test]
 fn usage_of_a_party_is_that_of_its_clients() {
-    let (mut store, random) = (limited(), &mut Random::new(7));
+    let mut store = limited();
+    let random = &mut Random::new(7);
     for _ in 0..2_000 {
         let client = *random.pick(&[ACME, ACME_TOO, BOLT]).expect("a client");
         let _ = store.run(client, &operations::draw_probe(random, "k"));

@@ -89,7 +89,8 @@ fn grant(lease: LeaseId) -> KvOperation {
 }
 
 fn attach(key: &[u8], value_bytes: usize, lease: LeaseId) -> KvOperation {
-    let (key, value) = (key.into(), Some(vec![7; value_bytes].into()));
+    let key = key.into();
+    let value = Some(vec![7; value_bytes].into());
     KvOperation::Do(Action::Put(Put { key, value, lease: Some(lease), returns_previous: false }))
 }
 
@@ -110,7 +111,8 @@ fn is_rate_limited(result: &KvResult) -> bool {
 /// Replicas that count differently diverge. So a change of these numbers needs a new protocol version.
 #[test]
 fn counts_are_stable() {
-    let (mut store, mut random) = (Shared::new(None, 20_000), Random::new(1));
+    let mut store = Shared::new(None, 20_000);
+    let mut random = Random::new(1);
     let put = store.run(CLIENT, &KvOperation::put(b"key", b"value")).1;
     let mut total = Work(0);
     for _ in 0..500 {
@@ -123,7 +125,8 @@ fn counts_are_stable() {
 
 #[test]
 fn count_is_the_same_for_a_rebuilt_state_with_digests_and_other_sessions() {
-    let (mut store, mut random) = (Shared::without_quota(), Random::new(2));
+    let mut store = Shared::without_quota();
+    let mut random = Random::new(2);
     for round in 0..200_u8 {
         let operation = operations::draw(&mut random, "t/", store.summary().revision);
         let mut tree = store.state.tree().clone();
@@ -143,7 +146,8 @@ fn operation_that_is_stopped_at_any_access_has_no_effect() {
             .map(|(key, entry)| (key.to_vec(), entry.value.clone()))
             .collect()
     };
-    let (mut store, mut random) = (Solo::new(), Random::new(3));
+    let mut store = Solo::new();
+    let mut random = Random::new(3);
     store.context.space.history = 4_000;
     for _ in 0..120 {
         let operation = operations::draw(&mut random, "", store.summary().revision);
@@ -291,7 +295,8 @@ fn cap_does_not_stop_the_expiry_of_a_lease() {
     let mut store = Solo::new();
     store.run(&grant(LeaseId(1)));
     store.run(&attach(b"a", 100_000, LeaseId(1)));
-    let (changes, meter) = (&mut Vec::new(), Meter::new(ALLOWANCE));
+    let changes = &mut Vec::new();
+    let meter = Meter::new(ALLOWANCE);
     let mut data = Data::new(&mut store.tree, changes, &meter, Seq(9), CLIENT);
     data.attempt(|data| KeyValue.timer_ended(&store.context, 1, data));
     assert_eq!(store.summary().data_bytes, 0);
@@ -484,10 +489,8 @@ fn counting_visits_only_the_keys_that_have_changed_since() {
         Action::put(b"t/x", b""),
     ]));
     for (revision, count) in [(0, 9_994), (revision, 9_995)] {
-        let (read, outcome) = (
-            count_at(b"t/000005", revision),
-            KvOutcome::Range { items: List::default(), count, next: None },
-        );
+        let read = count_at(b"t/000005", revision);
+        let outcome = KvOutcome::Range { items: List::default(), count, next: None };
         assert_eq!(store.query(&read), KvResult::Done { revision: 0, outcome });
         assert!(work_of(&store, &read) < ALLOWANCE);
     }
@@ -506,7 +509,8 @@ fn client_with_all_rights_deletes_100_000_keys_that_can_still_be_counted_and_wat
         KvResult::Done { revision: before + 1, outcome }
     );
 
-    let (mut from, mut counts) = (Some(Blob::default()), Vec::new());
+    let mut from = Some(Blob::default());
+    let mut counts = Vec::new();
     while let Some(first) = from {
         let KvResult::Done { outcome: KvOutcome::Range { count, next, .. }, .. } =
             store.query(&count_at(&first, before))

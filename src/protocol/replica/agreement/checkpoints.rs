@@ -298,9 +298,11 @@ impl Checkpoints {
 
     /// Makes a checkpoint stable, and drops the older ones.
     fn advance(&mut self, certificate: Verified<CheckpointCertificate>) {
-        let (seq, before) = (certificate.seq(), self.stable);
+        let seq = certificate.seq();
+        let before = self.stable;
         assert!(seq > before, "the stable checkpoint never decreases");
-        (self.stable, self.certificate) = (seq, Some(certificate));
+        self.stable = seq;
+        self.certificate = Some(certificate);
         self.superseded.retain(|number, _| *number > seq);
         self.own.retain(|number, _| *number >= before);
         self.votes.retain(|number, _| *number > seq);
@@ -322,7 +324,8 @@ impl Checkpoints {
         certificate: Verified<CheckpointCertificate>,
         tree: Tree,
     ) {
-        let (seq, had_diverged) = (certificate.seq(), mem::take(&mut self.diverged));
+        let seq = certificate.seq();
+        let had_diverged = mem::take(&mut self.diverged);
         self.own.retain(|number, _| *number < seq && (!had_diverged || *number <= self.stable));
         // Dropping an unsaved state is safe, as is a crash before its write. This replica has not voted for it
         // (CP-1), and has deleted no log record because of it (CP-2). Nobody needs that vote any more, because a
@@ -462,7 +465,8 @@ impl Replica {
             return;
         }
         self.checkpoints.diverged = true;
-        let (seq, certified) = (certificate.seq(), certificate.digest());
+        let seq = certificate.seq();
+        let certified = certificate.digest();
         self.out.notice(Notice::Diverged { seq, certified, own });
         self.begin_transfer(certificate.clone());
     }
@@ -503,7 +507,8 @@ impl Replica {
     pub(crate) fn delete_unused_batches(&mut self) {
         let accepted = self.views.accepted(Seq::GENESIS).map(|(_, digest)| digest);
         let needed = self.entries.remove_unused_batches(accepted);
-        let (stable, is_active) = (self.stable(), self.is_active());
+        let stable = self.stable();
+        let is_active = self.is_active();
         self.fetches.retain(|item| match item {
             // During a view change, the new primary also fetches batches that others have prepared.
             Missing::Batch(digest) => !is_active || needed.contains(&digest),

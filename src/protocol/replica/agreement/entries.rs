@@ -45,7 +45,8 @@ impl Entries {
         certificate: &Verified<PreparedCertificate>,
         has_batch: bool,
     ) -> Option<Record> {
-        let (seq, digest) = (certificate.seq(), certificate.digest());
+        let seq = certificate.seq();
+        let digest = certificate.digest();
         let known = self.prepared.get(&seq).filter(|known| known.digest() == digest);
         if known.is_some_and(|known| known.view() == certificate.view()) {
             return None;

@@ -69,10 +69,8 @@ impl Replica {
         let proposal =
             self.vote_guard.sign(PrePrepare { view: self.view(), seq, digest, by: self.id });
         self.out.record(Record::PrePrepare(Signed::clone(&proposal), Some(batch.clone())));
-        let (vote, bytes) = (
-            ReservableVote::PrePrepare(Signed::clone(&proposal), batch.clone()),
-            batch.size() as u64,
-        );
+        let vote = ReservableVote::PrePrepare(Signed::clone(&proposal), batch.clone());
+        let bytes = batch.size() as u64;
         for to in self.proposal_recipients(seq, bytes) {
             self.send_vote(to, seq, vote.clone());
         }
@@ -366,7 +364,8 @@ impl Replica {
 
     /// Stores a commit certificate. Fetches its batch if it is missing, else executes it.
     pub(crate) fn decide(&mut self, certificate: Verified<CommitCertificate>) {
-        let (seq, digest) = (certificate.seq(), certificate.digest());
+        let seq = certificate.seq();
+        let digest = certificate.digest();
         if seq <= self.stable() || self.entries.is_decided(seq) {
             return;
         }
@@ -434,7 +433,8 @@ impl Replica {
         self.watchdog.on_work(seq, executed.work, self.now.instant);
         self.update_empty_batch_timer();
         if executed.changed_timers {
-            let (executor, now) = (&self.executor, self.now.instant);
+            let executor = &self.executor;
+            let now = self.now.instant;
             self.agreed_timers.track_started(executor.state(), now);
             self.agreed_timers.settle_report(|report| executor.accepts_report(report), now);
         }

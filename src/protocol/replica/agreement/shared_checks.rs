@@ -78,7 +78,9 @@ impl Replica {
         proposal: Verified<Signed<PrePrepare>>,
         batch: UnverifiedBatch,
     ) -> Result<(), Reject> {
-        let (seq, time, now) = (proposal.body.seq, batch.time(), self.now.instant);
+        let seq = proposal.body.seq;
+        let time = batch.time();
+        let now = self.now.instant;
         self.report_evidence(self.views.conflict_with_rejected(&proposal));
         let refused = self.views.slot(seq).and_then(|slot| slot.rejected.as_ref());
         if refused.is_some_and(|refused| refused.body.digest == batch.digest()) {
@@ -227,7 +229,8 @@ impl Replica {
         if self.shared_check_deadline().is_none_or(|due| due > self.now.instant) {
             return;
         }
-        let (now, timeout) = (self.now.instant, self.watchdog.timeouts.check_timeout());
+        let now = self.now.instant;
+        let timeout = self.watchdog.timeouts.check_timeout();
         let overdue: Vec<(Seq, Digest)> = self
             .awaiting_others()
             .filter(|(_, unaccepted)| now.since(unaccepted.since) >= timeout)
@@ -287,7 +290,8 @@ mod tests {
         assert!(!checkers.record(fast, Span::milliseconds(30)), "only once");
         assert!(checkers.record(slow, Span::milliseconds(45)));
         checkers.distrust(slow, Instant(0), Span(1));
-        let (before, end) = (Instant(DISTRUST_FACTOR - 1), Instant(DISTRUST_FACTOR));
+        let before = Instant(DISTRUST_FACTOR - 1);
+        let end = Instant(DISTRUST_FACTOR);
         assert!(!checkers.is_trusted(slow, before) && checkers.is_trusted(slow, end));
         assert!(checkers.is_trusted(fast, Instant(0)));
     }

@@ -142,7 +142,8 @@ impl Replica {
                 self.fetch_batch(*digest, whereabouts.clone());
             }
             // The other half of the timeout remains for the new-view to reach the backups.
-            let (now, timeout) = (self.now.instant, self.watchdog.timeouts.view_change().halved());
+            let now = self.now.instant;
+            let timeout = self.watchdog.timeouts.view_change().halved();
             let is_receiving = self.sources.is_receiving(now);
             let extension = if is_receiving {
                 self.settings.max_extension(&self.epoch).halved()
@@ -164,7 +165,8 @@ impl Replica {
 
     /// Sends the new-view that follows from these view-changes, and enters the view.
     fn send_new_view(&mut self, chosen: Vec<Verified<Signed<ViewChange>>>) {
-        let (view, by) = (self.view(), self.id);
+        let view = self.view();
+        let by = self.id;
         let outcome =
             new_view::decide(self.epoch.start(), chosen.iter().map(|signed| &signed.body));
         let proposals =

@@ -152,7 +152,8 @@ impl Views {
             return None;
         }
         let slot = self.slot_mut(seq, now);
-        (slot.accepted_at, slot.voted_at) = (Some(now), Instant(0));
+        slot.accepted_at = Some(now);
+        slot.voted_at = Instant(0);
         Some(slot)
     }
 
@@ -187,7 +188,9 @@ impl Views {
         let seq = proposal.body.seq;
         self.active_mut().expect("callers require an active view").unaccepted_seqs.remove(&seq);
         let slot = self.slot_mut(seq, now);
-        (slot.proposal, slot.unaccepted, slot.accepted_at) = (Some(proposal), None, Some(now));
+        slot.proposal = Some(proposal);
+        slot.unaccepted = None;
+        slot.accepted_at = Some(now);
         slot.voted_at = now;
     }
 

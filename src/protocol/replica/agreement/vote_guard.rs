@@ -182,7 +182,9 @@ mod tests {
     fn votes_of_left_views_are_refused() {
         let mut guard = VoteGuard::new(SigningDomain(Digest([0; 32])), None);
         guard.enter_view(View(2));
-        let (seq, digest, by) = (Seq(1), Digest([1; 32]), ReplicaId(0));
+        let seq = Seq(1);
+        let digest = Digest([1; 32]);
+        let by = ReplicaId(0);
         let is_allowed = |view| guard.allows(&Commit { view: View(view), seq, digest, by });
         assert_eq!([1, 2, 3].map(is_allowed), [false, true, true]);
     }

@@ -87,13 +87,17 @@ impl VoteReservation {
         if self.view != view || self.used >= self.recorded {
             return None;
         }
-        (self.recorded, self.durable) = (self.used, self.used);
+        self.recorded = self.used;
+        self.durable = self.used;
         Some(Record::Reserved(view, self.used))
     }
 
     /// Restores a reservation from the log.
     pub(crate) fn restore(&mut self, view: View, up_to: Seq) {
-        (self.view, self.used, self.durable, self.recorded) = (view, up_to, up_to, up_to);
+        self.view = view;
+        self.used = up_to;
+        self.durable = up_to;
+        self.recorded = up_to;
     }
 
     /// Notes the view in which this replica starts. Returns the last number reserved in it.
@@ -115,7 +119,8 @@ impl VoteReservation {
 impl Replica {
     /// Sends a pre-prepare or prepare, after its sync unless its number is reserved.
     pub(crate) fn send_vote(&mut self, to: To, seq: Seq, vote: ReservableVote) {
-        let (view, ahead) = (self.view(), self.settings.vote_reservation);
+        let view = self.view();
+        let ahead = self.settings.vote_reservation;
         if let Some(up_to) = self.vote_reservation.extend(view, seq, ahead, self.window_end()) {
             self.out.record(Record::Reserved(view, up_to));
             self.out.send_to_self(Outgoing::Reserved(view, up_to));

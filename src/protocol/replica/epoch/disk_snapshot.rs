@@ -46,7 +46,8 @@ impl DiskSnapshot {
             return Err(DiskError::NoEpochProof);
         }
         let mut certificates = Vec::from_iter(epoch_proofs.iter().map(|it| it.certificate.clone()));
-        let (mut records, mut all_prepared) = (BTreeMap::new(), Vec::new());
+        let mut records = BTreeMap::new();
+        let mut all_prepared = Vec::new();
         for record in archive {
             match record {
                 LedgerRecord::Decided(ref it, _) => drop(records.insert(it.seq(), record)),

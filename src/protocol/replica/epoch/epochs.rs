@@ -59,7 +59,8 @@ impl VotingKeys {
     ) -> VotingKeys {
         let last = secrets.pop().expect("a log has a voting secret");
         let next = (last.signer(create).0, last);
-        let (current, announce_due) = (secrets.pop(), Instant(0));
+        let current = secrets.pop();
+        let announce_due = Instant(0);
         VotingKeys { current, next, random, create, identity, announce_due, foreign: None }
     }
 
@@ -171,7 +172,8 @@ impl Replica {
         let is_due = self.voting_keys.announce_due <= now;
         let Some(replaces) = self.key_to_replace().filter(|_| is_due) else { return };
         self.voting_keys.announce_due = now.plus(self.settings.status_interval);
-        let (key, disk_was_lost) = (self.voting_keys.next.0, self.awaits_next_epoch());
+        let key = self.voting_keys.next.0;
+        let disk_was_lost = self.awaits_next_epoch();
         let identity = self.voting_keys.identity();
         let body = NextKey { replica: self.id, identity, replaces, key, disk_was_lost };
         let signed = self.voting_keys.sign(body, &self.epoch.id());
@@ -270,7 +272,8 @@ impl Replica {
             self.epoch_proofs.push(epoch_proof);
         }
         let below = self.retain_for_restore();
-        let (number, seq) = (epoch.number(), epoch.start());
+        let number = epoch.number();
+        let seq = epoch.start();
         self.out.notice(Notice::BeganEpoch(number, seq));
         self.committee = epoch.committee();
         self.epoch = epoch;
@@ -347,7 +350,8 @@ impl Replica {
 
     /// The replicas that may connect: those that have just left, the members, and those that may join.
     pub fn contacts(&self) -> impl Iterator<Item = Contact<'_>> {
-        let (former, members) = (self.epoch.former_members(), &*self.epoch.members);
+        let former = self.epoch.former_members();
+        let members = &*self.epoch.members;
         let next_epoch = self.executor.present_plan(self.epoch.number());
         let joining = next_epoch.into_iter().flat_map(|next_epoch| {
             let learners = next_epoch.learners().iter().map(Learner::contact);
@@ -384,7 +388,8 @@ impl Replica {
         if !self.may_vote() || self.has_executed_epoch() {
             return Err(Reject::NotReady);
         }
-        let (by, epoch) = (self.id, self.epoch.number());
+        let by = self.id;
+        let epoch = self.epoch.number();
         let signer = self.vote_guard.receipt_signer();
         self.out.defer_answer(DeferredAnswer::to_client(from, move || {
             vec![ToClient::Confirmed(

@@ -210,7 +210,8 @@ impl Replica {
             let secret = options.first_secret.unwrap_or_else(|| VotingSecret::new(random()));
             secrets.push(secret);
         }
-        let (create, identity) = (options.create_signer, options.identity);
+        let create = options.create_signer;
+        let identity = options.identity;
         let mut voting_keys = VotingKeys::new(secrets, random, create, identity);
         let logged = voting_keys.next_secret().clone();
         let signer = voting_keys.start(disk.epoch.voting_key(options.id));
@@ -401,7 +402,9 @@ impl Replica {
         certificate: Verified<PreparedCertificate>,
         batch: Option<Batch>,
     ) {
-        let (view, seq, digest) = (certificate.view(), certificate.seq(), certificate.digest());
+        let view = certificate.view();
+        let seq = certificate.seq();
+        let digest = certificate.digest();
         self.vote_guard.remember(&Commit { view, seq, digest, by: self.id });
         batch.into_iter().for_each(|batch| self.entries.add_batch(batch));
         if let Some(slot) = self.views.restored_slot(view, seq, self.now.instant) {
@@ -584,12 +587,15 @@ fn shown_votes(
     }
     let mut votes = Vec::new();
     if let Some(certificate) = &answer.stable {
-        let (seq, digest) = (certificate.seq(), certificate.digest());
+        let seq = certificate.seq();
+        let digest = certificate.digest();
         let voters = certificate.endorsements().iter().map(|member| member.by);
         votes.extend(voters.map(|by| shown(&Checkpoint { seq, digest, by })));
     }
     if let Some(certificate) = &answer.highest {
-        let (view, seq, digest) = (certificate.view(), certificate.seq(), certificate.digest());
+        let view = certificate.view();
+        let seq = certificate.seq();
+        let digest = certificate.digest();
         votes.extend(certificate.voters().map(|by| {
             if by == committee.primary(view) {
                 shown(&PrePrepare { view, seq, digest, by })

@@ -169,7 +169,8 @@ impl Mempool {
     /// Restarts the timers of all items for a new view.
     pub(crate) fn on_enter_view(&mut self, now: Instant) {
         self.pool.restart_timers(now);
-        (self.allowance, self.offers) = (Allowance::default(), Offers::due_at(now));
+        self.allowance = Allowance::default();
+        self.offers = Offers::due_at(now);
     }
 
     /// Removes announcements and timer reports, which are signed for one epoch.

@@ -170,7 +170,8 @@ impl Pool {
         let queue = self.queues.entry(requester).or_default();
         let bytes = wire::size(&item);
         let used = queue.rooms.entry(room).or_default();
-        (used.items, used.bytes) = (used.items + 1, used.bytes + bytes);
+        used.items = used.items + 1;
+        used.bytes = used.bytes + bytes;
         queue.bytes += bytes;
         queue.unproposed_bytes += bytes;
         self.bytes += bytes;
@@ -253,8 +254,11 @@ impl Pool {
         is_stale: impl Fn(&Item) -> bool,
         mut admit: impl FnMut(&Pool, Requester, usize) -> Result<(), Hold>,
     ) -> Vec<Item> {
-        let (mut picked, mut too_large) = (Vec::new(), Vec::new());
-        let (mut bytes, mut operations, mut limit) = (0, 0, usual_bytes.min(max_bytes));
+        let mut picked = Vec::new();
+        let mut too_large = Vec::new();
+        let mut bytes = 0;
+        let mut operations = 0;
+        let mut limit = usual_bytes.min(max_bytes);
         while picked.len() < max_items && operations < ENOUGH_OPERATIONS {
             let Some(requester) = self.next_requester() else { break };
             let queue = &self.queues[&requester];
@@ -276,7 +280,8 @@ impl Pool {
             if picked.is_empty() && *size > limit {
                 limit = max_bytes.min(size + limit);
             }
-            (bytes, operations) = (bytes + size, operations + item.operations());
+            bytes = bytes + size;
+            operations = operations + item.operations();
             picked.push(item.clone());
             self.set_proposed(key);
             self.turn = Bound::Excluded(requester);
@@ -324,7 +329,8 @@ impl Pool {
         let Some(queue) = self.queues.get_mut(&requester_of(item.key)) else { return };
         queue.ordered_operations += item.operations + (item.bytes / BYTES_PER_OPERATION) as u64;
         if queue.ordered_operations >= share && item.outcome == ItemOutcome::Executed {
-            (queue.ordered_operations, queue.timers_from) = (0, queue.timers_from.max(now));
+            queue.ordered_operations = 0;
+            queue.timers_from = queue.timers_from.max(now);
         }
     }
 
@@ -406,7 +412,8 @@ impl Pool {
         self.forget_proposed();
         for pending in self.queues.values_mut().flat_map(|queue| queue.items.values_mut()) {
             pending.since = now;
-            (pending.offered, pending.forwarded) = (None, None);
+            pending.offered = None;
+            pending.forwarded = None;
         }
     }
 
@@ -417,7 +424,8 @@ impl Pool {
         for (requester, queue) in &mut self.queues {
             queue.items.values_mut().for_each(|pending| pending.proposed = false);
             queue.unproposed = queue.arrived.clone();
-            (queue.unproposed_bytes, queue.proposed_operations) = (queue.bytes, 0);
+            queue.unproposed_bytes = queue.bytes;
+            queue.proposed_operations = 0;
             self.ready.insert(*requester);
         }
     }
@@ -428,7 +436,8 @@ impl Pool {
         let Some(pending) = queue.items.remove(&key) else { return };
         let bytes = pending.bytes;
         let used = queue.rooms.get_mut(&pending.room).expect("an item takes up its room");
-        (used.items, used.bytes) = (used.items - 1, used.bytes - bytes);
+        used.items = used.items - 1;
+        used.bytes = used.bytes - bytes;
         queue.bytes -= bytes;
         self.bytes -= bytes;
         if pending.proposed {
@@ -468,7 +477,8 @@ impl Pool {
                 if request.session != session || request.first.0 > through.max(acknowledged.0) {
                     break;
                 }
-                let (from, last) = (searched_to.max(request.first.0), pending.item.last());
+                let from = searched_to.max(request.first.0);
+                let last = pending.item.last();
                 let open = (from..=last).find(|number| is_open(RequestNumber(*number)));
                 searched_to = searched_to.max(open.unwrap_or(last));
                 settled.extend(open.is_none().then_some(*key));
@@ -544,7 +554,9 @@ impl Pool {
 
 /// Sorts before all requests of a session.
 fn lowest_key(client: ClientId, session: SessionId) -> ItemKey {
-    let (first, key, lane) = (RequestNumber(0), PublicKey([0; 32]), Lane::Control);
+    let first = RequestNumber(0);
+    let key = PublicKey([0; 32]);
+    let lane = Lane::Control;
     ItemKey::Request(RequestKey { client, session, first, acknowledged: first, key, lane })
 }
 
@@ -690,7 +702,8 @@ mod tests {
     /// NC-2, TR-2
     #[test]
     fn request_is_forwarded_again_only_for_an_offer_that_followed_it() {
-        let (mut pool, item) = (Pool::new(usize::MAX), request(ANNA, 1, &[SMALL]));
+        let mut pool = Pool::new(usize::MAX);
+        let item = request(ANNA, 1, &[SMALL]);
         add(&mut pool, item.clone(), 0);
         let forwards = |pool: &mut Pool, offered, now| {
             pool.forward(item.key(), Instant(offered), Instant(now)).is_some()
@@ -708,7 +721,8 @@ mod tests {
     /// NC-2
     #[test]
     fn offers_have_the_oldest_requests_of_each_client_in_turn() {
-        let (mut pool, large) = (Pool::new(usize::MAX), vec![7; MAX_OFFERED_BYTES]);
+        let mut pool = Pool::new(usize::MAX);
+        let large = vec![7; MAX_OFFERED_BYTES];
         (1..=600).for_each(|number| assert!(add(&mut pool, request(ANNA, number, &[SMALL]), 0)));
         (1..=2).for_each(|number| assert!(add(&mut pool, request(BERT, number, &[&large]), 0)));
         let first = offer(&mut pool, 0, 1);
@@ -809,7 +823,9 @@ mod tests {
 
     fn next_key(first_byte: u8) -> Item {
         let mut key = PublicKey([0; 32]);
-        let (replica, identity, replaces) = (ReplicaId(3), key, key);
+        let replica = ReplicaId(3);
+        let identity = key;
+        let replaces = key;
         key.0[0] = first_byte;
         let body = NextKey { replica, identity, replaces, key, disk_was_lost: true };
         let signer = SecretKey::from_seed(&[1; 32]);

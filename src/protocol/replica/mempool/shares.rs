@@ -61,7 +61,8 @@ impl Shares {
         pool: &Pool,
         replica: &Observation<'_>,
     ) -> Option<Hold> {
-        let (other, now) = (requester.other_lane()?, replica.now);
+        let other = requester.other_lane()?;
+        let now = replica.now;
         let must_wait = match self.pause_after_burst(requester, now) {
             Some(end) if now < end => return Some(Hold::Until(end)),
             Some(_) => pool.in_progress(requester) + pool.in_progress(other) > 0,

@@ -160,7 +160,8 @@ impl Replica {
         let executor = &self.executor;
         let sent = self.agreed_timers.report.take();
         let report = sent.filter(|sent| executor.accepts_report(&sent.body)).or_else(|| {
-            let (id, epoch) = (self.id, self.epoch.number());
+            let id = self.id;
+            let epoch = self.epoch.number();
             let state = executor.state();
             let is_open = |timer, started| state.lacks_report(timer, id, epoch, started);
             let ended = self.agreed_timers.take_ended(is_open);

@@ -127,9 +127,11 @@ impl Replica {
 
     /// Reports the numbers from which a process chooses `born`, however far behind this replica is (CL-16).
     fn on_session_query(&mut self, from: ClientProcess, nonce: Nonce) {
-        let (executed, floor) = (self.executed(), self.executor.state().floor(from.client));
+        let executed = self.executed();
+        let floor = self.executor.state().floor(from.client);
         let bound = floor.plus(executed.since(floor) / 2);
-        let (epoch, view) = (self.epoch.number(), self.views.for_clients());
+        let epoch = self.epoch.number();
+        let view = self.views.for_clients();
         self.out.reply(from, ToClient::Session { nonce, epoch, executed, bound, view });
     }
 
@@ -143,15 +145,19 @@ impl Replica {
     ) {
         let highest = self.executor.state().acknowledged(to.client, session).0.min(*numbers.end());
         if numbers.contains(&highest) {
-            let (epoch, highest) = (self.epoch.number(), RequestNumber(highest));
+            let epoch = self.epoch.number();
+            let highest = RequestNumber(highest);
             self.out.reply(to, ToClient::Refused(epoch, highest, Refusal::Expired));
         }
     }
 
     /// Sends the stored results of the request's executed numbers again.
     fn resend_results(&mut self, to: ClientProcess, body: &Request) {
-        let (client, session, view) = (body.client, body.session, self.views.for_clients());
-        let (state, numbers) = (self.executor.state(), body.numbers().map(RequestNumber));
+        let client = body.client;
+        let session = body.session;
+        let view = self.views.for_clients();
+        let state = self.executor.state();
+        let numbers = body.numbers().map(RequestNumber);
         let is_executed = |number| state.status(client, session, number) == NumberStatus::Executed;
         if self.awaits_next_epoch() || !numbers.clone().any(is_executed) {
             return;
@@ -160,7 +166,8 @@ impl Replica {
         self.out.defer_answer(DeferredAnswer::to_client(to, move || {
             let stored = numbers.filter_map(|number| Some((number, results.get(number)?)));
             let reply = |(number, kept): (RequestNumber, Kept)| {
-                let (seq, operation) = (kept.seq, kept.operation);
+                let seq = kept.seq;
+                let operation = kept.operation;
                 let outcome = ReplyOutcome::Executed(kept.result);
                 ToClient::Reply(Reply { client, number, view, seq, operation, outcome })
             };
@@ -241,7 +248,8 @@ impl Replica {
             return Err(Reject::NotReady);
         };
         let results = state.replies(from.client, session);
-        let (by, epoch) = (self.id, self.epoch.number());
+        let by = self.id;
+        let epoch = self.epoch.number();
         let signer = self.vote_guard.receipt_signer();
         self.out.defer_answer(DeferredAnswer::to_client(from, move || {
             let Some(stored) = results.get(number) else { return Vec::new() };

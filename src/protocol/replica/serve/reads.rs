@@ -189,7 +189,8 @@ impl Reads {
     fn note_held(&mut self, pending: &PendingQuery) {
         let bytes = pending.query.bytes();
         let (count, client_bytes) = self.usage.entry(pending.from.client).or_default();
-        (*count, *client_bytes) = (*count + 1, *client_bytes + bytes);
+        *count = *count + 1;
+        *client_bytes = *client_bytes + bytes;
         self.bytes += bytes;
     }
 
@@ -198,7 +199,8 @@ impl Reads {
         let bytes = pending.query.bytes();
         self.bytes -= bytes;
         if let Some((count, client_bytes)) = self.usage.get_mut(&pending.from.client) {
-            (*count, *client_bytes) = (*count - 1, *client_bytes - bytes);
+            *count = *count - 1;
+            *client_bytes = *client_bytes - bytes;
             if *count == 0 {
                 self.usage.remove(&pending.from.client);
             }
@@ -236,7 +238,8 @@ impl Replica {
 
     /// Answers a query about the latest state, or keeps it until its barrier is executed.
     pub(crate) fn on_query(&mut self, from: ClientProcess, query: Query) -> Result<(), Reject> {
-        let (barrier, executed) = (self.reads.barrier(), self.executed());
+        let barrier = self.reads.barrier();
+        let executed = self.executed();
         if !self.may_answer_reads() {
             self.reject_query(from, &query);
             return Err(Reject::NotReady);
@@ -257,7 +260,8 @@ impl Replica {
 
     /// Answers the woken watches and the queries whose barrier was executed, up to a limit for one step.
     pub(crate) fn answer_pending_reads(&mut self) {
-        let (now, may_answer) = (self.now.instant, self.may_answer_reads());
+        let now = self.now.instant;
+        let may_answer = self.may_answer_reads();
         self.reads.watches.wake_oldest(|since| !may_answer || now.since(since) >= QUERY_TIMEOUT);
         self.answer_released(Reads::pop_watch);
         let executed = if may_answer { self.executed() } else { Seq(u64::MAX) };
@@ -325,10 +329,12 @@ impl Replica {
         operation: Blob,
         since: Instant,
     ) -> Work {
-        let (epoch, reader) = (self.epoch.number(), self.executor.state().reader());
+        let epoch = self.epoch.number();
+        let reader = self.executor.state().reader();
         let (awaited, work) = reader.awaits(from.client, &operation);
         if let Some(ranges) = awaited {
-            let (query, barrier) = (Query::Read(number, operation), Seq::GENESIS);
+            let query = Query::Read(number, operation);
+            let barrier = Seq::GENESIS;
             let pending = PendingQuery { from, query, barrier, since };
             let max_bytes = self.epoch.parameters.bundle_bytes;
             if self.reads.watches.len() < MAX_WATCHES && self.reads.has_room(&pending, max_bytes) {
@@ -340,7 +346,8 @@ impl Replica {
             return work;
         }
         let message = move |operation: &[u8], QueryOutput { result, changed, .. }| {
-            let (result, operation) = (result.into(), Digest::of(operation));
+            let result = result.into();
+            let operation = Digest::of(operation);
             ToClient::ReadAnswer { number, epoch, operation, result, changed }
         };
         if let Some(answer) = reader.query_if_cheap(from.client, &operation) {

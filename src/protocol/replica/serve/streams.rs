@@ -174,7 +174,10 @@ impl Streams {
             return Err(Reject::Duplicate);
         }
         if id.restarts > stream.id.restarts {
-            (stream.id, stream.position, stream.spent, stream.limit) = (id, position, spent, spent);
+            stream.id = id;
+            stream.position = position;
+            stream.spent = spent;
+            stream.limit = spent;
         }
         stream.is_deferred &= spent < stream.spent;
         stream.position = stream.position.max(position);
@@ -195,8 +198,8 @@ impl Streams {
     }
 
     fn reserve(&mut self, client: ClientId, topic: &Topic) -> Result<(), Reject> {
-        let (bytes, own) =
-            (wire::size(topic), self.usage.get(&client).copied().unwrap_or_default());
+        let bytes = wire::size(topic);
+        let own = self.usage.get(&client).copied().unwrap_or_default();
         if !own.has_room(bytes, LIMIT_EACH) || !self.total.has_room(bytes, LIMIT) {
             return Err(Reject::NotReady);
         }
@@ -251,11 +254,15 @@ const AWAITS_GRANT: Awaited = Some(Vec::new());
 
 impl Replica {
     pub(crate) fn on_grant(&mut self, from: ClientProcess, grant: Grant) -> Result<(), Reject> {
-        let (stream, spent, position) = (grant.stream, grant.spent, grant.from);
+        let stream = grant.stream;
+        let spent = grant.spent;
+        let position = grant.from;
         let result = self.reads.streams.grant(from, grant, self.now.instant);
         if result == Err(Reject::NotReady) {
             // There is no room for the stream, so the client must order its pages (RD-8).
-            let (epoch, events, through) = (self.epoch.number(), List::default(), position.through);
+            let epoch = self.epoch.number();
+            let events = List::default();
+            let through = position.through;
             let page =
                 Page { stream, epoch, spent, from: position, events, through, is_refused: true };
             self.out.reply(from, ToClient::Page(page));
@@ -269,7 +276,8 @@ impl Replica {
 
     /// Sends the pages of the woken streams, up to a limit for one step. The replica must be able to answer reads.
     pub(super) fn send_pages(&mut self) {
-        let (now, mut spent) = (self.now.instant, Work(0));
+        let now = self.now.instant;
+        let mut spent = Work(0);
         self.reads.streams.index.wake_oldest(|granted| now.since(granted) >= STREAM_LIFETIME);
         self.reads.streams.wake_delayed(now);
         while spent < WORK_PER_STEP
@@ -290,7 +298,9 @@ impl Replica {
     fn send_page(&mut self, to: ClientProcess, stream: &mut Stream) -> (Awaited, Work) {
         let owes_page = std::mem::take(&mut stream.owes_page);
         let Stream { id, position: from, spent, is_carrier, .. } = *stream;
-        let (epoch, events, through) = (self.epoch.number(), List::default(), from.through);
+        let epoch = self.epoch.number();
+        let events = List::default();
+        let through = from.through;
         let empty = Page { stream: id, epoch, spent, from, events, through, is_refused: false };
         let max_bytes = stream.limit.saturating_sub(spent).min(self.epoch.parameters.result_bytes);
         if max_bytes == 0 {
@@ -306,8 +316,10 @@ impl Replica {
         let may_work_inline = self.reads.streams.may_work_inline(to.client, self.now.instant);
         let inline = if may_work_inline { read(&stream.topic, MAX_INLINE_WORK) } else { None };
         let Some((changes, work)) = inline else {
-            (stream.spent, stream.is_deferred) = (spent.saturating_add(MAX_CREDIT), true);
-            let (topic, empty) = (stream.topic.clone(), Page { spent: stream.spent, ..empty });
+            stream.spent = spent.saturating_add(MAX_CREDIT);
+            stream.is_deferred = true;
+            let topic = stream.topic.clone();
+            let empty = Page { spent: stream.spent, ..empty };
             // A page may have to pass all changes of the largest operation.
             let cap = Work::of_time(self.epoch.parameters.operation_work);
             self.out.defer_answer(DeferredAnswer::page(to, move || {

@@ -143,7 +143,8 @@ fn remove(tree: &mut Subtree, range: &KeyRange, watch: WatchId) {
     if order.is_ne() {
         remove(&mut node.children[usize::from(order.is_gt())], range, watch);
     } else if let Some(next) = take_first(&mut node.children[1]) {
-        (node.range, node.watch) = (next.range, next.watch);
+        node.range = next.range;
+        node.watch = next.watch;
     } else {
         *tree = node.children[0].take();
         return;
@@ -218,7 +219,9 @@ mod tests {
 
     #[test]
     fn key_wakes_the_same_watches_as_a_linear_scan() {
-        let (mut random, mut watches, mut all) = (Random::new(1), Watches::default(), Vec::new());
+        let mut random = Random::new(1);
+        let mut watches = Watches::default();
+        let mut all = Vec::new();
         for number in 0..3_000 {
             let mut range = || {
                 let from = random.below(200) as u8;

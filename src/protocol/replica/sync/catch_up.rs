@@ -149,7 +149,8 @@ impl Replica {
 
     /// Whether this replica is the primary, and only needs time for large messages to arrive (TR-3).
     fn awaits_transfer(&self) -> bool {
-        let (now, timeout) = (self.now.instant, self.watchdog.timeouts.view_change());
+        let now = self.now.instant;
+        let timeout = self.watchdog.timeouts.view_change();
         let own_bytes = || match self.views.own_view_change() {
             Some(view_change) => wire::size(&view_change.body) as u64,
             None => self.proposed_bytes_above(self.provable_through()),
@@ -163,7 +164,8 @@ impl Replica {
         self.deliveries.on_marker(from, marker);
         self.sources.on_marker(from, marker, self.now.instant);
         self.fetches.examine_at(self.now.instant);
-        let (now, interval) = (self.now.instant, self.settings.status_interval);
+        let now = self.now.instant;
+        let interval = self.settings.status_interval;
         let is_waiting =
             marker.proposed > self.provable_through() || !self.is_active() || !self.may_vote();
         let is_stuck = is_waiting && now.since(self.watchdog.last_progress()) >= interval.halved();
@@ -230,7 +232,8 @@ impl Replica {
     ///
     /// Fetches a state instead if the peers have probably deleted the next batch.
     fn fetch_decided(&mut self) {
-        let (executed, now) = (self.executed(), self.now.instant);
+        let executed = self.executed();
+        let now = self.now.instant;
         let next = self.entries.decided(executed.next()).map(|it| Missing::Batch(it.digest()));
         if next.and_then(|batch| self.fetches.attempts(batch)).is_some_and(|asked| asked > 1) {
             self.skip_to_best_checkpoint();

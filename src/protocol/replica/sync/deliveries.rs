@@ -59,7 +59,8 @@ impl Deliveries {
 
     pub(super) fn on_status(&mut self, from: ReplicaId, status: &Status, is_beyond_window: bool) {
         let recipient = self.recipients.entry(from).or_default();
-        (recipient.status, recipient.is_beyond_window) = (status.sent, is_beyond_window);
+        recipient.status = status.sent;
+        recipient.is_beyond_window = is_beyond_window;
         // A later time is a lie, or from the clock of an earlier process.
         let own =
             status.markers.iter().find(|(of, sent)| *of == self.id && *sent <= recipient.marked);

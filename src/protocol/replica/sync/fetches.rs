@@ -140,7 +140,8 @@ impl Replica {
         proposal: Verified<Signed<PrePrepare>>,
         batch: Proposed,
     ) -> Result<(), Reject> {
-        let (PrePrepare { seq, digest, by, .. }, bytes) = (proposal.body, batch.size());
+        let PrePrepare { seq, digest, by, .. } = proposal.body;
+        let bytes = batch.size();
         if from == by {
             self.sources.on_proposal(from, seq, bytes, self.now.instant);
             self.fetches.examine_at(self.now.instant);
@@ -190,7 +191,8 @@ impl Replica {
 
     fn try_fetch(&mut self, item: Missing) {
         let Some(search) = self.fetches.missing.get(&item) else { return };
-        let (seq, now) = (search.whereabouts.seq, self.now.instant);
+        let seq = search.whereabouts.seq;
+        let now = self.now.instant;
         if let Some(until) = self.expects_copy_until(item, search).filter(|until| *until > now) {
             return self.fetches.examine_at(until);
         }

@@ -80,7 +80,8 @@ impl Peers {
     /// Notes that a peer is connected.
     pub(crate) fn note_heard(&mut self, from: ReplicaId, now: Instant) {
         let peer = self.peers.entry(from).or_default();
-        (peer.heard, peer.is_disconnected) = (Some(now), false);
+        peer.heard = Some(now);
+        peer.is_disconnected = false;
         peer.note_transfer(now);
     }
 

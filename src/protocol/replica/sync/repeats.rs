@@ -17,10 +17,11 @@ impl Replica {
 
     /// Returns who gets a new proposal: all but those that have not taken the previous ones, if a quorum remains (NC-3).
     pub(crate) fn proposal_recipients(&mut self, seq: Seq, bytes: u64) -> Vec<To> {
-        let (parameters, now) = (&self.epoch.parameters, self.now.instant);
+        let parameters = &self.epoch.parameters;
+        let now = self.now.instant;
         let mut peers = self.followers();
-        let (all, has_room) =
-            (peers.len(), |peer: &ReplicaId| self.deliveries.has_room(*peer, parameters));
+        let all = peers.len();
+        let has_room = |peer: &ReplicaId| self.deliveries.has_room(*peer, parameters);
         if self.others().filter(has_room).count() + 1 >= self.committee.quorum() {
             peers.retain(has_room);
         }
@@ -77,7 +78,8 @@ impl Replica {
 
     /// Returns the votes within its window that a peer in the same view has lost.
     fn lost_votes(&mut self, to: ReplicaId, status: &Status) -> Vec<PeerMessage> {
-        let (parameters, taken) = (&self.epoch.parameters, self.deliveries.taken(to));
+        let parameters = &self.epoch.parameters;
+        let taken = self.deliveries.taken(to);
         let window = status.stable.next()..=status.stable.plus(parameters.window);
         let is_settled = |(seq, slot): &(Seq, &Slot)| window.contains(seq) && slot.voted_at < taken;
         let mut messages = Vec::new();

@@ -132,14 +132,16 @@ impl Sources {
 
     pub(crate) fn on_sending(&mut self, from: ReplicaId, now: Instant) {
         let source = self.sources.entry(from).or_default();
-        (source.delivered_at, source.piece_at) = (Some(now), Some(now));
+        source.delivered_at = Some(now);
+        source.piece_at = Some(now);
     }
 
     /// Notes a proposal that its primary has sent itself.
     pub(crate) fn on_proposal(&mut self, from: ReplicaId, seq: Seq, bytes: usize, now: Instant) {
         let source = self.sources.entry(from).or_default();
         source.proposed = source.proposed.max(seq);
-        (source.proposal_at, source.delivered_at) = (Some(now), Some(now));
+        source.proposal_at = Some(now);
+        source.delivered_at = Some(now);
         source.piece_at = source.piece_at.max((bytes > SMALL_BYTES).then_some(now));
     }
 
@@ -163,7 +165,8 @@ impl Sources {
         let (_, asked) = source.open.remove(place);
         let avoided_until = now.plus(self.patience.avoidance(now.since(asked)));
         source.avoided_until = source.avoided_until.max(avoided_until);
-        (source.last_bytes, source.delivered_at) = (Some(bytes), Some(now));
+        source.last_bytes = Some(bytes);
+        source.delivered_at = Some(now);
         true
     }
 
@@ -179,7 +182,8 @@ impl Sources {
 
     /// Forgets the downloads that a marker shows to be lost (TR-2).
     pub(super) fn on_marker(&mut self, from: ReplicaId, marker: Marker, now: Instant) {
-        let (source, patience) = (self.sources.entry(from).or_default(), self.patience);
+        let source = self.sources.entry(from).or_default();
+        let patience = self.patience;
         source.proposed = source.proposed.max(marker.proposed);
         for (_, asked) in source.open.extract_if(.., |(_, asked)| *asked < marker.status) {
             let avoidance = patience.avoidance(now.since(asked).max(patience.timeout));
@@ -265,7 +269,8 @@ impl Sources {
         {
             return None;
         }
-        let (patience, unknown) = (self.patience, Source::default());
+        let patience = self.patience;
+        let unknown = Source::default();
         let mut usable = Vec::new();
         for (peer, rank) in candidates {
             let source = self.sources.get(&peer).unwrap_or(&unknown);

@@ -89,7 +89,8 @@ impl Transfer {
         sources: &mut Sources,
         now: Instant,
     ) -> Vec<(ReplicaId, Fetch)> {
-        let (seq, mut fetches) = (self.target.seq(), Vec::new());
+        let seq = self.target.seq();
+        let mut fetches = Vec::new();
         for (path, _) in self.assembly.wanted(MAX_OPEN * candidates.len() * 2) {
             let asked = |peer| self.requested.get(&path).map_or(0, |it| it.attempts.of(peer));
             let ranked = candidates
@@ -145,7 +146,8 @@ impl Replica {
         self.transfer = Some(match self.transfer.take() {
             Some(transfer) => transfer.retarget(target),
             None => {
-                let (digest, own) = (target.digest(), self.executor.state().tree().clone());
+                let digest = target.digest();
+                let own = self.executor.state().tree().clone();
                 let is_unrelated = self.checkpoints.diverged || self.executor.lacks_base();
                 let download = if is_unrelated { TreeDownload::new } else { TreeDownload::later };
                 Transfer::new(target, download(digest, own))
@@ -165,7 +167,8 @@ impl Replica {
 
     /// Fetches the next missing parts.
     fn fetch_parts(&mut self) {
-        let (others, faults) = (self.others().collect(), self.committee.faults());
+        let others = self.others().collect();
+        let faults = self.committee.faults();
         let Some(transfer) = &mut self.transfer else { return };
         let candidates = transfer.candidates(others, faults, self.now.instant);
         for (source, fetch) in
@@ -233,7 +236,8 @@ impl Replica {
     /// Replaces this replica's state with the complete, certified one, and resumes execution.
     fn finish_transfer(&mut self) {
         let Some(transfer) = self.transfer.take() else { return };
-        let (seq, digest) = (transfer.target.seq(), transfer.target.digest());
+        let seq = transfer.target.seq();
+        let digest = transfer.target.digest();
         let Ok(tree) = transfer.assembly.finish() else { return };
         assert_eq!(tree.digest(), digest, "a complete assembly has the certified digest");
         let replaced = self.executor.replace(tree.clone());

@@ -126,7 +126,8 @@ impl Watchdog {
         replica: &Observation<'_>,
     ) -> Option<(Instant, ViewChangeReason)> {
         use ViewChangeReason::{NewViewTimeout, NothingExecuted, Starvation};
-        let ((due, why), views) = (self.unextended_due(pool, replica)?, replica.views);
+        let (due, why) = self.unextended_due(pool, replica)?;
+        let views = replica.views;
         let heard = replica.peers.awaited_transfer_at(views.primary(), views.current());
         let heard = heard
             .max(self.heavy_batch_at)
@@ -147,7 +148,8 @@ impl Watchdog {
         pool: &Pool,
         replica: &Observation<'_>,
     ) -> Option<(Instant, ViewChangeReason)> {
-        let (views, timeout) = (replica.views, self.timeouts.view_change());
+        let views = replica.views;
+        let timeout = self.timeouts.view_change();
         if !replica.may_vote || self.complaints.has_complained(replica.id, views.current()) {
             return None;
         }
@@ -178,7 +180,8 @@ impl Watchdog {
 
     /// Returns why there is no point in waiting for the primary of the current view (VC-21).
     fn why_primary_is_gone(&self, replica: &Observation<'_>) -> Option<ViewChangeReason> {
-        let (views, primary) = (replica.views, replica.views.primary());
+        let views = replica.views;
+        let primary = replica.views.primary();
         let max_lag = replica.settings.status_interval.times(IDLE_FACTOR * MAX_LAG_INTERVALS);
         // Later, its statuses may wait behind a large new-view.
         let lags = || self.restarted.since(replica.peers.caught_up_at(primary)) > max_lag;
@@ -199,7 +202,8 @@ impl Watchdog {
 
     /// Starts the timers and the term of a view that this replica has asked for.
     pub(crate) fn on_new_view(&mut self, settings: &Settings, now: Instant) {
-        (self.term_left, self.grace_left) = (settings.term, settings.term.halved().halved());
+        self.term_left = settings.term;
+        self.grace_left = settings.term.halved().halved();
         self.waited_for_view = Span::ZERO;
         self.timeouts.delay_shrinking(now);
         self.restart_timers(now);
@@ -235,12 +239,15 @@ impl Watchdog {
         let longest = self.timeouts.view_change().times(STARVATION_TIMEOUTS);
         let busy = now.since(self.charged_until).min(longest);
         self.grace_left = self.grace_left.minus(busy.minus(self.term_left));
-        (self.term_left, self.charged_until) = (self.term_left.minus(busy), now);
+        self.term_left = self.term_left.minus(busy);
+        self.charged_until = now;
     }
 
     /// Restarts the timers, because nothing that waited so far was the primary's fault.
     pub(crate) fn restart_timers(&mut self, now: Instant) {
-        (self.restarted, self.last_progress, self.charged_until) = (now, now, now);
+        self.restarted = now;
+        self.last_progress = now;
+        self.charged_until = now;
         self.is_overdue = false;
     }
 
@@ -334,7 +341,8 @@ fn oldest_undecided(replica: &Observation<'_>) -> Option<Instant> {
 /// Replicas that have left the view do not count as ahead: the primary could send certificates only to
 /// one of them, and keep all others behind.
 pub(crate) fn is_behind(replica: &Observation<'_>) -> bool {
-    let (executed, certified) = (replica.executed, replica.checkpoints.highest_certified());
+    let executed = replica.executed;
+    let certified = replica.checkpoints.highest_certified();
     let ahead = replica.peers.count_ahead(replica.views.current(), executed.next());
     replica.is_in_transfer
         || certified > executed

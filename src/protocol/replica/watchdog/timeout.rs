@@ -76,7 +76,8 @@ impl Timeouts {
         {
             let min = self.agreement.median().times(MIN_AGREEMENTS_PER_TIMEOUT);
             let min = min.max(self.settings.view_change_timeout);
-            (self.view_change, self.shrunk) = (min.clamp(half, self.view_change), now);
+            self.view_change = min.clamp(half, self.view_change);
+            self.shrunk = now;
         }
     }
 

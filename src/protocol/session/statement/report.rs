@@ -322,7 +322,8 @@ impl Value {
 }
 
 fn list_text(values: &[Value]) -> Text {
-    let (mut inline, mut lines) = (Vec::new(), Vec::new());
+    let mut inline = Vec::new();
+    let mut lines = Vec::new();
     for value in values {
         match value.text() {
             Text::Inline(text) => {
@@ -348,7 +349,8 @@ fn indented(lines: Vec<String>) -> impl Iterator<Item = String> {
 
 /// Quotes bytes in ASCII, so that different bytes never look the same. Long ones continue on more lines.
 fn quote(bytes: &[u8]) -> Text {
-    let (mut lines, mut line) = (Vec::new(), String::new());
+    let mut lines = Vec::new();
+    let mut line = String::new();
     for byte in bytes {
         let escaped = byte.escape_ascii();
         if line.len() + escaped.len() > QUOTED_WIDTH {

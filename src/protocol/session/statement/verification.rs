@@ -168,7 +168,9 @@ pub fn verify_evidence_record<S: Scheme>(
     let epoch = verifier.epoch();
     let accused = epoch.member(evidence.accused());
     let accused = accused.ok_or(VerifyError::Evidence(Reject::UnknownAuthor))?;
-    let (name, identity, key) = (accused.name.clone(), accused.identity, accused.key);
+    let name = accused.name.clone();
+    let identity = accused.identity;
+    let key = accused.key;
     Ok(ProvedConflict {
         cluster: epoch.cluster(),
         epoch: epoch.number(),

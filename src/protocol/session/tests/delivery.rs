@@ -104,7 +104,9 @@ fn read_waits_for_arriving_answers_but_not_long_for_one_replica() {
         let mut client = TestClient::with_defaults();
         client.read("get");
         client.wait(Span::seconds(1));
-        let (epoch, operation, result) = (Epoch::FIRST, Digest::of(b"get"), Blob::from("found"));
+        let epoch = Epoch::FIRST;
+        let operation = Digest::of(b"get");
+        let result = Blob::from("found");
         let answer =
             ToClient::ReadAnswer { number: READ, epoch, operation, result, changed: Seq(1) };
         (0..2).for_each(|by| assert_eq!(client.deliver(by, answer.clone()), Ok(())));

@@ -53,8 +53,8 @@ fn epoch_proof_at(at: Seq, before: &ActiveEpoch, configuration: &Configuration) 
 /// The epochs from 0 to `last`, and the epoch proofs between them.
 fn chain(last: u64) -> (Vec<Arc<ActiveEpoch>>, Vec<EpochProof>) {
     let genesis = genesis(4).checked().expect("a valid genesis");
-    let (mut epochs, mut epoch_proofs) =
-        (vec![ActiveEpoch::first(Arc::clone(&genesis))], Vec::new());
+    let mut epochs = vec![ActiveEpoch::first(Arc::clone(&genesis))];
+    let mut epoch_proofs = Vec::new();
     for _ in 0..last {
         let before = epochs.last().expect("epoch 0");
         let configuration = next(before);
@@ -293,7 +293,8 @@ fn receipt_of_ended_epoch_says_so_and_is_refused_above_the_end() {
         saved.certificate = certificate.expect("a quorum").into_inner();
         saved.clone()
     };
-    let (last, forged) = (sign_for(CHECKPOINT), sign_for(CHECKPOINT.next()));
+    let last = sign_for(CHECKPOINT);
+    let forged = sign_for(CHECKPOINT.next());
     assert!(verify(&verifier(4), &forged).is_ok());
     let refusal = InvalidReceipt::Certificate(Reject::ContradictsClusterFile);
     assert_eq!(verify(&current, &forged), Err(refusal));
@@ -337,7 +338,8 @@ fn proved_read_of_ended_epoch_counts_only_for_its_last_state() {
 /// RD-8, EP-19
 #[test]
 fn streams_of_different_epochs_do_not_count_together() {
-    let (mut client, (_, epoch_proofs)) = (watching(MAX_CREDIT), chain(1));
+    let mut client = watching(MAX_CREDIT);
+    let (_, epoch_proofs) = chain(1);
     let earlier = page(1, &[(2, "a")], 2);
     let later = Page { epoch: Epoch(1), ..earlier.clone() };
     client.stream(0, earlier.clone());

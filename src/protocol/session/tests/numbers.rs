@@ -83,7 +83,8 @@ fn full_queue_error_names_oldest_open_number() {
             .expect_err("room for one operation is not enough for a waiting bundle"),
         {
             let oldest = RequestNumber(2);
-            let (waiting, limit) = (MAX_WAITING_OPERATIONS, MAX_WAITING_OPERATIONS);
+            let waiting = MAX_WAITING_OPERATIONS;
+            let limit = MAX_WAITING_OPERATIONS;
             SubmitError::QueueFull { waiting, limit, oldest }
         }
     );
@@ -181,7 +182,9 @@ impl TestClient {
     /// Delivers the executed number and the bound of replica 0, 1 and so on. Returns the requests that follow.
     fn report(&mut self, nonce: Nonce, reports: &[(u64, u64)]) -> Vec<(Recipient, Request)> {
         for (replica, (executed, bound)) in (0..).zip(reports) {
-            let (epoch, executed, bound) = (Epoch::FIRST, Seq(*executed), Seq(*bound));
+            let epoch = Epoch::FIRST;
+            let executed = Seq(*executed);
+            let bound = Seq(*bound);
             let _ = self.deliver(
                 replica,
                 ToClient::Session { nonce, epoch, executed, bound, view: View(1) },
@@ -199,7 +202,8 @@ fn born_survives_a_faulty_and_a_lagging_replica() {
         let nonce = client.query();
         client.report(nonce, reports).pop().map(|(_, request)| request.session.born.0)
     };
-    let (current, lagging) = ((100, 70), (41, 40));
+    let current = (100, 70);
+    let lagging = (41, 40);
     assert_eq!(born(&[current; 2]), None);
     assert_eq!(born(&[current; 3]), Some(101));
     assert_eq!(born(&[(u64::MAX, 0), current, current]), Some(101), "not in the future");

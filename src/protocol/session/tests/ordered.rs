@@ -186,7 +186,8 @@ fn abandoned_request_is_acknowledged_and_not_reported() {
 fn rejects_replies_to_other_processes_sessions_and_keys() {
     let mut client = TestClient::new();
     client.submit(&["a"]);
-    let (key, other_key) = (client_key().public(), replica_key(0).public());
+    let key = client_key().public();
+    let other_key = replica_key(0).public();
     let others = [
         SessionId::first(ProcessId(3)).digest_of(&key, b"a"),
         SessionId { born: Seq(2), ..SESSION }.digest_of(&key, b"a"),

@@ -223,7 +223,8 @@ fn rejects_proved_read_of_unprovable_operation() {
 /// Verifies a proof of epoch 0 with only the genesis.
 fn verify(parts: ProofParts, operation: &Blob) -> Result<ProvedAnswer, InvalidProof> {
     let (certificate, content, protocol) = parts;
-    let (operation, epoch_proofs) = (operation.clone(), List::default());
+    let operation = operation.clone();
+    let epoch_proofs = List::default();
     let proof = SavedProof { client: ME, operation, epoch_proofs, certificate, content, protocol };
     let verifier = Verifier::new(genesis(4).checked().expect("a valid genesis"), Ed25519);
     proof.verify(&verifier, &KeyValue)
@@ -270,7 +271,8 @@ fn list_proof_must_cover_the_range_up_to_last_key() {
     };
     for key in 0..1_000u32 {
         let put = KvOperation::put(&key.to_be_bytes(), b"x").to_bytes();
-        let (changes, meter) = (&mut Vec::new(), &quorate_state::work::Meter::without_cap());
+        let changes = &mut Vec::new();
+        let meter = &quorate_state::work::Meter::without_cap();
         KeyValue.apply(&context, &put, &mut Data::new(&mut tree, changes, meter, CHECKPOINT, ME));
     }
     let list = |from: &[u8], limit| {

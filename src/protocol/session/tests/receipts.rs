@@ -99,8 +99,8 @@ fn receipt() -> Receipt {
 
 #[test]
 fn receipt_with_another_time_or_name_does_not_count() {
-    let (truth, names) =
-        (body(0, 1, 9, "a", "fine"), message::ClientNames::new(b"other", &Default::default()));
+    let truth = body(0, 1, 9, "a", "fine");
+    let names = message::ClientNames::new(b"other", &Default::default());
     for lie in
         [message::Receipt { time: Timestamp(0), ..truth }, message::Receipt { names, ..truth }]
     {
@@ -265,7 +265,8 @@ fn expiry_ends_the_wait_for_receipts() {
     assert_eq!(client.deliver(0, expired(1)), Ok(()));
     assert_eq!(client.outcomes(), []);
     assert_eq!(client.deliver(1, expired(1)), Ok(()));
-    let (done, receipts) = (vec![done(9, "fine")], Err(ReceiptFailure::Expired));
+    let done = vec![done(9, "fine")];
+    let receipts = Err(ReceiptFailure::Expired);
     assert_eq!(client.only_outcome(), (ticket, TicketOutcome::Receipted { done, receipts }));
     assert_eq!(client.session.acknowledged(), RequestNumber(1));
 }
@@ -482,7 +483,8 @@ enum Sent {
 }
 
 fn sent(replicas: u16, faults: u16) -> impl Strategy<Value = Sent> {
-    let (any, faulty) = (|| 0..replicas, || 0..faults);
+    let any = || 0..replicas;
+    let faulty = || 0..faults;
     prop_oneof![
         2 => any().prop_map(|by| Sent::Valid { by }),
         3 => (faulty(), any(), 0u8..3, 8u64..10)

@@ -28,8 +28,8 @@ fn start_watch(client: &mut TestClient, after: u64, credit: u64) -> WatchId {
 /// A page of a watch's first stream.
 pub(super) fn page(after: u64, events: &[(u64, &str)], through: u64) -> Page {
     let full = |(revision, event): &(u64, &str)| (*revision, StreamedEvent::Full((*event).into()));
-    let (stream, events) =
-        (StreamId { watch: READ, restarts: 1 }, events.iter().map(full).collect());
+    let stream = StreamId { watch: READ, restarts: 1 };
+    let events = events.iter().map(full).collect();
     let from = Position::after(after);
     Page { stream, epoch: Epoch::FIRST, spent: 0, from, events, through, is_refused: false }
 }
@@ -119,7 +119,8 @@ fn stream_holds_no_more_than_its_credit() {
 fn credit_returns_within_a_revision_and_only_while_the_caller_takes_events() {
     let mut client = watching(100);
     let send = |client: &mut TestClient, known: u32| {
-        let (from, spent) = (Position { through: 1, events: known }, 129 * u64::from(known + 1));
+        let from = Position { through: 1, events: known };
+        let spent = 129 * u64::from(known + 1);
         (0..2).for_each(|by| client.stream(by, Page { from, spent, ..page(1, &[(2, "a")], 1) }));
         client.grants().iter().filter(|(_, grant)| grant.credit == 100).count()
     };
@@ -300,7 +301,9 @@ fn check(client: &mut TestClient, revisions: &[u64]) {
 
 fn respond(client: &mut TestClient, by: u16, revision: u64) {
     let result = KvResult::Done { revision, outcome: KvOutcome::Revision }.to_bytes().into();
-    let (epoch, operation, changed) = (Epoch::FIRST, Digest::of(b"check"), Seq(0));
+    let epoch = Epoch::FIRST;
+    let operation = Digest::of(b"check");
+    let changed = Seq(0);
     let response = ToClient::ReadAnswer { number: READ, epoch, operation, result, changed };
     assert_eq!(client.deliver(by, response), Ok(()));
 }

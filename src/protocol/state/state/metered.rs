@@ -59,7 +59,8 @@ impl State {
         let result = result.unwrap_or(Err(Denial::TooMuchWork { cap: context.cap.time() }));
         let result = result.unwrap_or_else(|denial| service.refusal(denial));
         meter.count_bytes(result.len());
-        let (bytes, max_rate) = (operation.len(), client.rights.max_rate);
+        let bytes = operation.len();
+        let max_rate = client.rights.max_rate;
         self.accounts.pay(&mut self.tree, context, Purchase::Operation { bytes, max_rate }, &meter);
         self.work = self.work.plus(meter.spent_with_upkeep());
         (result, meter.spent())
@@ -73,8 +74,9 @@ impl State {
         operation: &[u8],
         result: &[u8],
     ) {
-        let (meter, bytes, max_rate) =
-            (Meter::without_cap(), operation.len(), client.rights.max_rate);
+        let meter = Meter::without_cap();
+        let bytes = operation.len();
+        let max_rate = client.rights.max_rate;
         meter.count_bytes(bytes + 2 * result.len());
         self.accounts.pay(&mut self.tree, context, Purchase::Operation { bytes, max_rate }, &meter);
     }
@@ -86,7 +88,8 @@ impl State {
             return timers::put(&mut self.tree, id, &Timer::new(owner, delay, at.seq), at.seq);
         }
         timers::stop(&mut self.tree, id, at.seq);
-        let (meter, without_client) = (Meter::new(context.cap), self.context(at, ClientId::NONE));
+        let meter = Meter::new(context.cap);
+        let without_client = self.context(at, ClientId::NONE);
         let first_change = self.changes.len();
         // There is no client to tell if the expiry reaches the cap.
         Data::new(&mut self.tree, &mut self.changes, &meter, at.seq, owner)

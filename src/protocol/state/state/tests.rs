@@ -282,7 +282,8 @@ fn sealing_writes_only_unacknowledged_replies() {
 fn sessions_affect_the_digest_before_sealing() {
     let mut state = journal();
     run(&mut state, 1, ALICE, 1, 0, &["a", "b"]);
-    let (tree, before) = (state.tree().digest(), state.digest());
+    let tree = state.tree().digest();
+    let before = state.digest();
     run(&mut state, 2, ALICE, 2, 1, &["b"]);
     assert_eq!(state.tree().digest(), tree);
     assert_ne!(state.digest(), before);
@@ -316,7 +317,8 @@ proptest! {
     fn each_number_executes_once_and_sessions_stay_bounded(
         asked in prop::collection::vec((any_request(), any::<bool>()), 1..60),
     ) {
-        let (mut state, mut seen) = (journal(), BTreeSet::new());
+        let mut state = journal();
+        let mut seen = BTreeSet::new();
         for (seq, (asked, is_checkpoint)) in (1..).zip(&asked) {
             for outcome in state.execute(&moment(seq), asked.request()) {
                 if matches!(outcome.outcome, ExecutionOutcome::Executed(_)) {
@@ -523,7 +525,8 @@ fn request(
     acknowledged: u64,
     operations: &Operations,
 ) -> RequestRef<'_> {
-    let (first, acknowledged) = (number(first), number(acknowledged));
+    let first = number(first);
+    let acknowledged = number(acknowledged);
     RequestRef { client, key: KEY, session, first, acknowledged, operations }
 }
 

@@ -160,7 +160,8 @@ impl OpenBranch {
 impl Branch {
     /// Removes the digests on the path to a branch.
     fn clear_digests(&mut self, nibbles: &[u8]) {
-        let (mut branch, mut depth) = (self, 0);
+        let mut branch = self;
+        let mut depth = 0;
         while let Some(next) = nibbles.get(depth).filter(|nibble| **nibble <= 0xf) {
             let Some(index) = branch.index(Step::nibble(*next)) else { return };
             let slot = &mut branch.slots[index];
@@ -174,7 +175,8 @@ impl Branch {
     /// Sets the stamp of each branch without a digest: the listed one, or the latest below it.
     fn update_stamps(&mut self, stamps: &Stamps) {
         let found = self.compute_stamps(stamps);
-        let (mut found, mut open) = (found.into_iter(), vec![self]);
+        let mut found = found.into_iter();
+        let mut open = vec![self];
         while let Some(branch) = open.pop() {
             branch.changed = found.next().expect("both loops visit the same branches");
             let unhashed = branch.slots.iter_mut().filter(|slot| slot.digest.get().is_none());

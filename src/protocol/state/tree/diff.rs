@@ -127,8 +127,10 @@ impl<'a> Changes<'a> {
             self.stamp_change = Some(Difference::Stamp(after.path_nibbles(depth), stamp));
         }
         for step in Step::all().rev() {
-            let (before, after) = (before.slot(step), after.slot(step));
-            let (before, after) = (before.map(Side::of), after.map(Side::of));
+            let before = before.slot(step);
+            let after = after.slot(step);
+            let before = before.map(Side::of);
+            let after = after.map(Side::of);
             self.push(Pair { depth: depth + 1, before, after });
         }
     }
@@ -182,7 +184,8 @@ impl<'a> Changes<'a> {
         before: Side<'a>,
         after: Side<'a>,
     ) -> Option<Difference<'a>> {
-        let (mut steps, mut others) = (before.steps(depth), after.steps(depth));
+        let mut steps = before.steps(depth);
+        let mut others = after.steps(depth);
         let mut common = 0;
         loop {
             match (steps.next(), others.next()) {

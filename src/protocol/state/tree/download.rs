@@ -299,7 +299,9 @@ impl TreeDownload {
                 Some(Piece::Whole(node)) => self.place(path, parent_depth, node),
                 Some(Piece::BranchHead(..)) | None => {
                     self.split_local(&path);
-                    let (changed, prefix, steps) = (*changed, prefix.clone(), *steps);
+                    let changed = *changed;
+                    let prefix = prefix.clone();
+                    let steps = *steps;
                     let slots = vec![Digest::default(); steps.len()];
                     self.open_branch(
                         path,
@@ -320,7 +322,8 @@ impl TreeDownload {
     /// If its parent has not changed since the local tree, the subtree must be available.
     /// Otherwise the local tree is not an earlier state.
     fn resolve_hidden(&mut self, path: Path, parent_depth: usize, digest: Digest) {
-        let (missing, parent) = (self.missing.len(), path.up_to(parent_depth));
+        let missing = self.missing.len();
+        let parent = path.up_to(parent_depth);
         self.resolve(path, parent_depth, digest);
         let is_new =
             |branch: &OpenBranch| self.earlier.is_none_or(|earlier| branch.head.changed > earlier);

@@ -178,7 +178,8 @@ impl Tree {
     /// The stamps of the nodes below the root that cover the whole range, from the top down.
     fn stamps_towards<'a>(&'a self, range: &'a KeyRange) -> impl Iterator<Item = Seq> + 'a {
         let shared = range.shared_nibbles();
-        let (mut next, mut depth) = (Some(&*self.root), 0);
+        let mut next = Some(&*self.root);
+        let mut depth = 0;
         std::iter::from_fn(move || {
             match &next.take()?.slot(Step::after(&range.from, depth))?.node {
                 Node::Leaf(leaf) if range.is_single() && *leaf.key == range.from[..] => {
@@ -256,7 +257,8 @@ impl Tree {
         if path.is_root() {
             return Some(Node::Branch(self.root.clone()));
         }
-        let (mut branch, mut depth) = (&self.root, 0);
+        let mut branch = &self.root;
+        let mut depth = 0;
         loop {
             let slot = branch.slot(path.step(depth)?)?;
             depth += 1;

@@ -111,7 +111,8 @@ pub(super) fn value_digest(value: &[u8]) -> Digest {
 
 /// The digest of a leaf.
 pub(super) fn leaf_digest(key: &[u8], changed: Seq, value: Digest) -> Digest {
-    let (changed, length) = (changed.0.to_le_bytes(), (key.len() as u64).to_le_bytes());
+    let changed = changed.0.to_le_bytes();
+    let length = (key.len() as u64).to_le_bytes();
     Digest::of_parts(&[LEAF_TAG, &changed, &length, key, &value.0])
 }
 
@@ -312,7 +313,8 @@ impl Branch {
     }
 
     pub(super) fn get(&self, key: &[u8], walk: &mut Walk) -> Option<&Entry> {
-        let (mut branch, mut depth) = (self, 0);
+        let mut branch = self;
+        let mut depth = 0;
         loop {
             walk.pass(branch, depth);
             match &branch.slot(Step::after(key, depth))?.node {
@@ -328,7 +330,9 @@ impl Branch {
 
     /// The number of keys below the root that sort before this one.
     pub(super) fn rank(&self, key: &[u8], walk: &mut Walk) -> u32 {
-        let (mut branch, mut depth, mut rank) = (self, 0, 0);
+        let mut branch = self;
+        let mut depth = 0;
+        let mut rank = 0;
         loop {
             walk.pass(branch, depth);
             let step = Step::after(key, depth);
@@ -349,7 +353,8 @@ impl Branch {
     /// Sets an entry below the root, and returns the previous one.
     pub(super) fn put(&mut self, key: &[u8], entry: Entry, walk: &mut Walk) -> Option<Entry> {
         let is_new = self.get(key, &mut Walk::default()).is_none();
-        let (mut branch, mut depth) = (self, 0);
+        let mut branch = self;
+        let mut depth = 0;
         loop {
             walk.pass(branch, depth);
             branch.stamp(entry.changed);
@@ -381,7 +386,8 @@ impl Branch {
     /// Removes an existing entry below the root. A branch left with one slot is replaced by its
     /// content.
     pub(super) fn remove(&mut self, key: &[u8], changed: Seq) -> Entry {
-        let (mut branch, mut depth) = (self, 0);
+        let mut branch = self;
+        let mut depth = 0;
         loop {
             branch.stamp(changed);
             branch.leaves -= 1;

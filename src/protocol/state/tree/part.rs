@@ -19,7 +19,8 @@ impl Part {
     /// does not fit. So a part omits a few large subtrees instead of many leaves. With `since`, it
     /// also omits nodes that have not changed since that sequence number.
     pub(super) fn new(node: &Node, since: Option<Seq>, budget_bytes: usize) -> Part {
-        let (items, open) = (Vec::new(), Vec::new());
+        let items = Vec::new();
+        let open = Vec::new();
         let mut builder = PartBuilder { items, open, since, free_bytes: budget_bytes };
         builder.begin(node);
         while let Some(slots) = builder.open.last_mut() {
@@ -124,7 +125,8 @@ impl<'a> PartBuilder<'a> {
 
 impl Leaf {
     fn item(&self) -> Item {
-        let (key, value) = (Blob::from(&*self.key), self.entry.value.clone());
+        let key = Blob::from(&*self.key);
+        let value = self.entry.value.clone();
         Item::Leaf { key, changed: self.entry.changed, value }
     }
 }

@@ -38,7 +38,9 @@ pub enum ProofError {
 impl Proof {
     /// Builds the proof, and stops if it exceeds `max_bytes`. The tree's digests are up to date.
     pub(super) fn build(tree: &Tree, range: &KeyRange, max_bytes: usize) -> Option<Proof> {
-        let (items, open, path) = (Vec::new(), Vec::new(), Path::root());
+        let items = Vec::new();
+        let open = Vec::new();
+        let path = Path::root();
         let mut builder = ProofBuilder { range, items, bytes: 8, open, path };
         builder.show_root(tree);
         while let Some((depth, steps, slots)) = builder.open.last_mut() {
@@ -140,7 +142,8 @@ impl<'a> ProofBuilder<'a> {
             }
             Node::Branch(branch) => self.show_branch(branch),
             Node::Leaf(leaf) => {
-                let (key, changed) = (Blob::from(&*leaf.key), leaf.entry.changed);
+                let key = Blob::from(&*leaf.key);
+                let changed = leaf.entry.changed;
                 let value = &leaf.entry.value;
                 self.add(if self.range.contains(&key) {
                     Item::Leaf { key, changed, value: value.clone() }

@@ -106,7 +106,8 @@ proptest! {
 
     #[test]
     fn tree_matches_map(all in changes(60), range in ranges()) {
-        let (mut tree, mut model) = (Tree::new(), Model::default());
+        let mut tree = Tree::new();
+        let mut model = Model::default();
         for (next, stamp) in all.iter().zip(1..) {
             let old = match next {
                 Change::Put(key, value) => {
@@ -166,7 +167,8 @@ proptest! {
 
     #[test]
     fn no_key_changed_after_last_change_of_range(all in changes(60), range in ranges()) {
-        let (mut tree, mut model) = (Tree::new(), Model::default());
+        let mut tree = Tree::new();
+        let mut model = Model::default();
         for (next, stamp) in all.iter().zip(1..) {
             model.change(next, Seq(stamp));
             change(&mut tree, std::slice::from_ref(next), stamp);
@@ -201,7 +203,8 @@ proptest! {
 #[test]
 fn removing_missing_key_has_no_effect() {
     let mut tree = tree_of(&[Change::Put(b"ab".to_vec(), vec![1])]);
-    let (before, snapshot) = (tree.digest(), tree.clone());
+    let before = tree.digest();
+    let snapshot = tree.clone();
     for absent in [&b""[..], b"a", b"abc", b"b"] {
         assert_eq!(tree.remove(absent, Seq(9)), None);
     }

@@ -64,7 +64,8 @@ async fn run_command(arguments: &[&str]) -> Result<(), Box<dyn std::error::Error
 
 /// Submits a job unless its id is known, and waits for its output.
 pub async fn run_job(client: &KeyValueClient, id: &[u8], input: &[u8]) -> Result<Blob, Error> {
-    let (open, result) = ([OPEN, id].concat(), [RESULT, id].concat());
+    let open = [OPEN, id].concat();
+    let result = [RESULT, id].concat();
     // The conditions make the transaction idempotent, so it is safe to retry after an unknown outcome.
     let submitted = loop {
         let is_new = client.txn().when(Compare::absent(&open)).when(Compare::absent(&result));
@@ -116,7 +117,8 @@ async fn finish(
     output: &[u8],
 ) -> Result<(), Error> {
     let claim = key_of(CLAIM, job);
-    let (keys, target) = (KeyRange::single(&claim), Target::Lease(lease.id()));
+    let keys = KeyRange::single(&claim);
+    let target = Target::Lease(lease.id());
     client
         .txn()
         .when(Compare { keys, target, relation: Relation::Equal })

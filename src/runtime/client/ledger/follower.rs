@@ -152,8 +152,9 @@ impl Ledger {
             self.saved_epochs = self.replay.epoch_proofs().len();
             match event {
                 Event::Batch(batch) if batch.seq > self.after => {
-                    let (seq, time, operations) =
-                        (batch.seq, batch.time, batch.executed.operations);
+                    let seq = batch.seq;
+                    let time = batch.time;
+                    let operations = batch.executed.operations;
                     return Ok(Some(LedgerEvent::Batch { seq, time, operations }));
                 }
                 Event::State { seq: Seq::GENESIS, .. } => self.lacks_base = false,

@@ -43,7 +43,8 @@ pub async fn save_snapshot(
         let mut replay = new_replay(client);
         if let Some(checkpoint) = fetch(&mut sources, &mut replay, present, &mut file, pace).await?
         {
-            let (seq, time) = (replay.reached(), replay.executor()?.agreed().time);
+            let seq = replay.reached();
+            let time = replay.executor()?.agreed().time;
             let epoch = replay.verifier().epoch().number();
             return Ok(SavedSnapshot { checkpoint, seq, time, epoch, bytes: file.finish()? });
         }

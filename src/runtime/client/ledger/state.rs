@@ -60,7 +60,8 @@ async fn ask_for_checkpoints(
     sources: &mut Sources,
     replay: &mut Replay,
 ) -> Result<BTreeMap<ReplicaId, Checkpoint>, LedgerError> {
-    let (epoch, began) = (replay.verifier().epoch().clone(), Instant::now());
+    let epoch = replay.verifier().epoch().clone();
+    let began = Instant::now();
     let asked = LedgerQuery::State(epoch.number());
     sources.available(MAX_OPEN).into_iter().for_each(|to| sources.ask(to, asked.clone()));
     let mut found = BTreeMap::new();
@@ -114,12 +115,11 @@ pub(super) async fn download(
     // The first query makes a replica keep the state.
     let all = sources.available(usize::MAX);
     all.iter().for_each(|to| sources.ask(*to, LedgerQuery::Part(seq, Path::root())));
-    let (first, began) = (all.first().copied(), Instant::now());
-    let (asked, gone, brief) = (
-        BTreeMap::from_iter(first.map(|to| (Path::root(), (to, began)))),
-        BTreeSet::new(),
-        BTreeMap::new(),
-    );
+    let first = all.first().copied();
+    let began = Instant::now();
+    let asked = BTreeMap::from_iter(first.map(|to| (Path::root(), (to, began))));
+    let gone = BTreeSet::new();
+    let brief = BTreeMap::new();
     let mut download =
         Download { sources, replay, save, seq, asked, gone, brief, progress_at: began };
     while let Some(tree) = download.replay.download() {
@@ -132,7 +132,8 @@ pub(super) async fn download(
         if let Some(answer) = download.sources.next_answer(TICK).await? {
             download.on_answer(answer)?;
         }
-        let (sources, since) = (&download.sources, download.progress_at);
+        let sources = &download.sources;
+        let since = download.progress_at;
         let is_gone = download.gone.len() >= sources.committee().weak_quorum();
         if is_gone
             && sources

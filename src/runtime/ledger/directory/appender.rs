@@ -123,7 +123,8 @@ impl Appender {
         self.unless_failed(|this| match &mut this.writer {
             Some(writer) if this.is_hidden => {
                 publish(&this.directory, this.number + 1, writer)?;
-                (this.number, this.is_hidden) = (this.number + 1, false);
+                this.number = this.number + 1;
+                this.is_hidden = false;
                 Ok(())
             }
             writer => writer.as_mut().map_or(Ok(()), sync),

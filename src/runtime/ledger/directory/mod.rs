@@ -96,7 +96,9 @@ impl DirectoryReader {
             }
             self.earlier_bytes = self.bytes_read();
             self.reader = file::open(&next, self.reader.header().cluster, true)?;
-            (self.number, self.path, self.is_ended) = (self.number + 1, next, false);
+            self.number = self.number + 1;
+            self.path = next;
+            self.is_ended = false;
         }
     }
 

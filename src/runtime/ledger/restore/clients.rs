@@ -65,7 +65,8 @@ fn common_right(one: &Right, other: &Right) -> Option<Right> {
     let from = one.keys.from.clone().max(other.keys.from.clone());
     let keys =
         KeyRange { from, until: lower_limit(one.keys.until.clone(), other.keys.until.clone()) };
-    let (read, write) = (one.read && other.read, one.write && other.write);
+    let read = one.read && other.read;
+    let write = one.write && other.write;
     ((read || write) && !keys.is_empty()).then_some(Right { keys, read, write })
 }
 

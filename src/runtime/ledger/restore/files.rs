@@ -29,7 +29,8 @@ impl InputFile {
             InputFile { input: Input::Ledger(reader), order, label: None, total_bytes }
         } else {
             let reader = file::open(path, cluster, false)?;
-            let (label, total_bytes) = (reader.label(), metadata.len());
+            let label = reader.label();
+            let total_bytes = metadata.len();
             let order = RecordOrder::new(reader.header().kind);
             InputFile { input: Input::Snapshot(path.to_owned(), reader), order, label, total_bytes }
         })

@@ -6,7 +6,8 @@ use quorate_execution::Executor;
 
 /// A digest that covers the whole history so far, and at a checkpoint also the state.
 pub(super) fn history_digest(executor: &Executor) -> Digest {
-    let (seq, configuration) = (executor.executed(), executor.configuration());
+    let seq = executor.executed();
+    let configuration = executor.configuration();
     if seq == configuration.start || configuration.is_checkpoint(seq) {
         executor.state().tree().digest()
     } else {

@@ -43,7 +43,8 @@ pub(super) struct Merge {
 
 impl Merge {
     pub(super) fn new(first_epoch: Arc<ActiveEpoch>, until: Until) -> Merge {
-        let (mut forks, mut epochs) = (ForkCheck::default(), BTreeMap::new());
+        let mut forks = ForkCheck::default();
+        let mut epochs = BTreeMap::new();
         for VerifiedEpochProof { epoch_proof, epoch } in first_epoch.genesis().proven_epochs() {
             let added = forks.add(CLUSTER_FILE, epoch.start(), epoch_proof.certificate.digest());
             added.expect("each epoch starts at a higher number");
@@ -167,7 +168,8 @@ impl Merge {
             pending.execute_decided(earlier, executor.executed(), &mut stop, &mut forks)?;
         }
         let tail = pending.execute(&mut executor, &mut stop, &forks)?;
-        let (last, until) = (Point::of(&executor), stop.until);
+        let last = Point::of(&executor);
+        let until = stop.until;
         let stop = stop.finish(last.seq)?;
         if tail.is_refuted && stop.as_ref().unwrap_or(&last).seq > tail.decided {
             return Err(RestoreError::Replaced { decided: tail.decided });
@@ -179,7 +181,8 @@ impl Merge {
         }
         let later = epochs.values().map(|(epoch, _)| epoch);
         let last_epoch = later.clone().next_back().unwrap_or(&first_epoch);
-        let (last_epoch_start, committee) = (last_epoch.start(), last_epoch.committee());
+        let last_epoch_start = last_epoch.start();
+        let committee = last_epoch.committee();
         let members = later.chain([&first_epoch]).flat_map(|epoch| &epoch.members);
         let old_replicas = members.map(|member| member.identity).collect();
         Ok(History { last, stop, tail, unreached_epoch, last_epoch_start, committee, old_replicas })

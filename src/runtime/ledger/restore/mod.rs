@@ -129,7 +129,8 @@ pub struct UnreachedEpoch {
 
 impl fmt::Display for UnreachedEpoch {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (source, start) = (self.input.as_deref().unwrap_or(CLUSTER_FILE), self.start);
+        let source = self.input.as_deref().unwrap_or(CLUSTER_FILE);
+        let start = self.start;
         write!(
             out,
             "{source} proves that an epoch began at number {start}, but no input has that state: "
@@ -243,7 +244,8 @@ pub fn restore<S: Scheme + Clone, E: From<RestoreError>>(
         raised.map(|raised| (highest, raised)).ok_or(RestoreError::Revision)
     };
     let revisions = service.revision(&Snapshot::new(&last.tree)).map(raise).transpose()?;
-    let (later, later_policies) = (last.clients.clone(), last.policies.clone());
+    let later = last.clients.clone();
+    let later_policies = last.policies.clone();
     let Point { seq, time, parameters, tree, mut clients, policies } = stop.unwrap_or(last);
     let later_changes = clients::reapply(&mut clients, &later);
     let base = Base::new(&**service, tree, clients, revisions.map(|(_, raised)| raised));

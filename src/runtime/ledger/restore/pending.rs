@@ -66,8 +66,9 @@ impl Pending {
         stop: &mut Stop,
         forks: &ForkCheck,
     ) -> Result<Tail, RestoreError> {
-        let (mut decided, mut view_change_after, mut is_refuted) =
-            (executor.executed(), None, false);
+        let mut decided = executor.executed();
+        let mut view_change_after = None;
+        let mut is_refuted = false;
         // The lowest view of the executed batches that are only prepared.
         let mut undecided: Option<View> = None;
         while let Some((next, input)) = self.next_for(executor) {
@@ -84,7 +85,8 @@ impl Pending {
             // An epoch proof confirms or refutes all batches before it.
             match forks.proven_at(next.seq) {
                 Some((_, proven)) if proven == history_digest(executor) => {
-                    (undecided, view_change_after) = (None, None);
+                    undecided = None;
+                    view_change_after = None;
                 }
                 Some(_) if undecided.is_some() => {
                     is_refuted = true;

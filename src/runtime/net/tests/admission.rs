@@ -34,7 +34,8 @@ async fn connections_are_limited_per_client_and_in_total() {
     };
     let mut cluster = TestCluster { limits, ..TestCluster::default() };
     let (listening, mut acceptor) = cluster.listen().await;
-    let (first_client, second_client) = (cluster.endpoint(client(0)), cluster.endpoint(client(1)));
+    let first_client = cluster.endpoint(client(0));
+    let second_client = cluster.endpoint(client(1));
     let first = connect(&first_client, &mut acceptor).await;
     let _second = connect(&first_client, &mut acceptor).await;
     let error = first_client.dial(ReplicaId(0)).await.expect_err("a third").to_string();

@@ -72,7 +72,8 @@ struct State {
 impl Archive {
     /// Opens the archive in a data directory that this process has locked.
     pub(super) fn open(files: Arc<dyn FileSystem>, data: &Path, options: &Options) -> Archive {
-        let (state, due) = (Mutex::new(State::default()), Condvar::new());
+        let state = Mutex::new(State::default());
+        let due = Condvar::new();
         let shared = Arc::new(Shared { files, directory: data.join(DIRECTORY), state, due });
         let writer = Writer::open(Arc::clone(&shared), options.ledger_bytes);
         let worker = (options.ledger_bytes > 0).then(|| {
@@ -170,7 +171,8 @@ impl Shared {
 
     fn take_queue(&self) -> Vec<LedgerRecord> {
         let mut state = self.state.lock();
-        (state.is_due, state.queued_bytes) = (false, 0);
+        state.is_due = false;
+        state.queued_bytes = 0;
         std::mem::take(&mut state.queue)
     }
 }

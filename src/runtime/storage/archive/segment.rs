@@ -78,7 +78,9 @@ fn read_into(
 ) -> Option<()> {
     let file = files.open_to_read(path).ok()?;
     let mut file = BufferedFile { length: file.length().ok()?, file, start: 0, buffer: Vec::new() };
-    let (mut reached, mut bytes, mut next) = (range.after, 0, 0);
+    let mut reached = range.after;
+    let mut bytes = 0;
+    let mut next = 0;
     loop {
         let body = next + HEADER_BYTES as u64;
         let header = file.read(next, body)?;
@@ -120,7 +122,8 @@ impl BufferedFile {
         }
         if to > self.start + self.buffer.len() as u64 {
             let end = to.max(from + READ_BYTES).min(self.length);
-            (self.start, self.buffer) = (from, vec![0; (end - from) as usize]);
+            self.start = from;
+            self.buffer = vec![0; (end - from) as usize];
             self.file.read_at(from, &mut self.buffer).ok()?;
         }
         self.buffer.get((from - self.start) as usize..(to - self.start) as usize)
@@ -129,7 +132,8 @@ impl BufferedFile {
 
 /// The records of the segment that begins with `first`, up to the first damage.
 pub(super) fn records(files: &dyn FileSystem, directory: &Path, first: Seq) -> Vec<LedgerRecord> {
-    let (after, last) = (Seq(first.0.saturating_sub(1)), Seq(u64::MAX));
+    let after = Seq(first.0.saturating_sub(1));
+    let last = Seq(u64::MAX);
     let range = ArchiveRange { after, last, certified: Seq::GENESIS, bytes: usize::MAX };
     read(files, &path(directory, first), range)
 }

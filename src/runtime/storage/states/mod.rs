@@ -143,7 +143,9 @@ impl States {
         cache_bytes: usize,
         stable: Seq,
     ) -> Result<(States, Loaded), StorageError> {
-        let (path, database, stored) = (path.to_owned(), None, Stored::default());
+        let path = path.to_owned();
+        let database = None;
+        let stored = Stored::default();
         let mut states =
             States { files, path, identity, cache_bytes, database, stored, is_stale: false };
         let loaded = states.with_database(|states| states.load())?;
@@ -244,7 +246,8 @@ impl States {
         create_tables(&transaction)?;
         commit(transaction)?;
         let (stored, loaded) = read_all(&database.begin_read()?)?;
-        (self.stored, self.is_stale) = (stored, false);
+        self.stored = stored;
+        self.is_stale = false;
         Ok(loaded)
     }
 
@@ -397,7 +400,8 @@ fn read_delta(
     stamps: &mut Stamps,
     values: &values::Loaded,
 ) -> Result<(Option<Tree>, Delta), StoreError> {
-    let (mut entries, mut delta) = (Vec::new(), Delta::default());
+    let mut entries = Vec::new();
+    let mut delta = Delta::default();
     let deltas = transaction.open_table(DELTAS)?;
     for row in chunks::join(deltas.range(delta_rows(seq..=seq))?, |(.., index)| index) {
         let (_, row) = row?;
@@ -529,7 +533,9 @@ fn write_delta(
 ) -> Result<Delta, StoreError> {
     let mut deltas = transaction.open_table(DELTAS)?;
     let mut stamped = transaction.open_table(STAMPED)?;
-    let (mut row, mut number, mut delta) = (Row::default(), 0, Delta::default());
+    let mut row = Row::default();
+    let mut number = 0;
+    let mut delta = Delta::default();
     let mut insert = |number, row: &Row| {
         chunks::split(row.bytes())
             .try_for_each(|(index, chunk)| deltas.insert((seq.0, number, index), chunk).map(drop))

@@ -111,7 +111,9 @@ fn build_pieces(
     max_bytes: u64,
     pause: &mut dyn FnMut(),
 ) -> (Vec<New>, Option<Box<[u8]>>) {
-    let (mut row, mut new, mut bytes) = (Row::default(), Vec::new(), 0);
+    let mut row = Row::default();
+    let mut new = Vec::new();
+    let mut bytes = 0;
     let mut first = Box::from(from);
     for (key, entry) in tree.range(&KeyRange { from: from.into(), until: None }) {
         if !row.has_room(key, Some(entry)) {
@@ -220,7 +222,8 @@ pub(super) fn read(
     let Some(changes) = read_changes(transaction, seq, values)? else {
         return Ok((None, Rewrite::default()));
     };
-    let (mut oldest, mut rewrite) = (None, Rewrite::default());
+    let mut oldest = None;
+    let mut rewrite = Rewrite::default();
     let mut failure = None;
     let table = transaction.open_table(PIECES)?;
     let pieces = chunks::join(table.iter()?, |(_, index)| index).map_while(|row| {
@@ -274,7 +277,8 @@ fn apply_changes(
     items: impl Iterator<Item = Item>,
     changes: Changes,
 ) -> impl Iterator<Item = Item> {
-    let (mut items, mut changes) = (items.peekable(), changes.into_iter().peekable());
+    let mut items = items.peekable();
+    let mut changes = changes.into_iter().peekable();
     iter::from_fn(move || {
         loop {
             let order = match (items.peek(), changes.peek()) {

@@ -66,10 +66,12 @@ fn chunks_of(pack: u64) -> std::ops::RangeInclusive<(u64, u32)> {
 impl Values {
     /// Reads all packs. The caller counts the references, and then calls [`Values::forget_unused`].
     pub(super) fn read(transaction: &ReadTransaction) -> Result<(Values, Loaded), StoreError> {
-        let (mut values, mut loaded) = (Values::default(), Loaded::new());
+        let mut values = Values::default();
+        let mut loaded = Loaded::new();
         for pack in chunks::join(transaction.open_table(PACKS)?.iter()?, |(_, index)| index) {
             let (key, content) = pack?;
-            let (pack, mut rest) = (key.value().0, &content[..]);
+            let pack = key.value().0;
+            let mut rest = &content[..];
             values.packs.insert(pack, Pack { bytes: content.len() as u64, live_bytes: 0 });
             values.open = pack.checked_add(1).ok_or(INVALID_PACK)?;
             // The states that need the rest of a damaged pack are reported as damaged.

@@ -23,7 +23,9 @@ fn sample() -> Sample {
 fn sample_of(seed: u64) -> Sample {
     let files = SimulatedFiles::new(seed);
     let (mut log, _) = open(&files, SMALL).expect("a new log");
-    let (mut synced, mut frames, mut active) = (Vec::new(), Vec::new(), None);
+    let mut synced = Vec::new();
+    let mut frames = Vec::new();
+    let mut active = None;
     for seq in 1..20 {
         let records = vec![vote(seq), note(seq)];
         log.append(None, &records).expect("the log accepts records");
@@ -211,7 +213,8 @@ fn large_torn_record_is_cut_off_at_any_length() {
     let files = files.restart();
     files.remove(&log_directory().join("synced")).expect("it exists");
     let whole = bytes(&files, &path);
-    let (begin, end) = (ends[0], ends[1] - 16);
+    let begin = ends[0];
+    let end = ends[1] - 16;
     let shorter = (begin..end).step_by(61).map(|length| whole[..length].to_vec());
     let with_hole = (begin.next_multiple_of(512)..end - 512).step_by(512).map(|sector| {
         let mut bytes = whole.clone();
@@ -277,7 +280,8 @@ fn log_of_another_replica_or_cluster_is_refused() {
 /// S6, S12: a segment of another log of the same replica.
 #[test]
 fn segment_of_another_log_is_refused() {
-    let (sample, other) = (sample(), sample_of(1));
+    let sample = sample();
+    let other = sample_of(1);
     for path in sample.files.paths() {
         let found = sample.found(&path, bytes(&other.files, &path));
         let is_preallocated = path.ends_with("spare");

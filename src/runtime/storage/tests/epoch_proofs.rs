@@ -7,7 +7,8 @@ use quorate_message::{Checkpoint, CheckpointCertificate, Verified};
 use quorate_state::KeyRange;
 
 pub(super) fn epoch_proof() -> EpochProof {
-    let (seq, state) = (Seq(8), Tree::new());
+    let seq = Seq(8);
+    let state = Tree::new();
     let digest = state.digest();
     let votes = [0, 1, 2].map(|id| {
         let vote = Checkpoint { seq, digest, by: ReplicaId(id) };

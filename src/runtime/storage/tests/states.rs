@@ -89,7 +89,9 @@ proptest! {
         let directory = directory();
         let path = directory.path().join("states.redb");
         let (mut states, _) = open(&path, 0).expect("a new database");
-        let (mut tree, mut seq, mut stable) = (Tree::new(), 0, 0);
+        let mut tree = Tree::new();
+        let mut seq = 0;
+        let mut stable = 0;
         let mut model: BTreeMap<Seq, Tree> = BTreeMap::new();
         for step in steps {
             match step {
@@ -149,7 +151,8 @@ proptest! {
 #[test]
 fn kill_between_transactions_leaves_complete_states() {
     let directory = directory();
-    let (path, copy) = (directory.path().join("states.redb"), directory.path().join("copy"));
+    let path = directory.path().join("states.redb");
+    let copy = directory.path().join("copy");
     let (mut states, _) = open(&path, 0).expect("a new database");
     let mut tree = Tree::new();
     for seq in 1..20 {
@@ -351,7 +354,8 @@ fn dead_values_take_at_most_half_the_room_of_the_live_ones() {
     let directory = directory();
     let path = directory.path().join("states.redb");
     let (mut states, _) = open(&path, 0).expect("a new database");
-    let (mut tree, mut dice) = (Tree::new(), Random::new(4));
+    let mut tree = Tree::new();
+    let mut dice = Random::new(4);
     for seq in 1..=30 {
         (0..100).for_each(|key| put_bytes(&mut tree, key, random_value(&mut dice), seq));
         (0..5)
@@ -387,10 +391,12 @@ fn large_snapshot_is_rewritten_in_pieces() {
     let directory = directory();
     let path = directory.path().join("states.redb");
     let (mut states, _) = open(&path, 0).expect("a new database");
-    let (mut tree, mut dice) = (Tree::new(), Random::new(3));
+    let mut tree = Tree::new();
+    let mut dice = Random::new(3);
     (0..4000).for_each(|key| put_bytes(&mut tree, key, vec![1; 500], 1));
     carry_out(&mut states, &[job(1, &tree)]);
-    let (mut most_records, mut left) = (0, 0);
+    let mut most_records = 0;
+    let mut left = 0;
     for seq in 2..80 {
         for _ in 0..100 {
             put_bytes(&mut tree, dice.below(4000), vec![seq as u8; 500], seq);
@@ -409,7 +415,8 @@ fn large_snapshot_is_rewritten_in_pieces() {
             assert_eq!(loaded.states[&Seq(seq)].digest(), tree.digest());
             assert_eq!(loaded.damaged, []);
         }
-        let (pieces, records) = (bytes_in(&path, PIECES), bytes_in(&path, DELTAS));
+        let pieces = bytes_in(&path, PIECES);
+        let records = bytes_in(&path, DELTAS);
         let content: usize = tree.range(&KeyRange::all()).map(|(_, entry)| entry.value.len()).sum();
         assert!(pieces < content * 2, "{pieces} bytes for {content}");
         assert!(records < content, "{records} bytes of deltas for {content}");
@@ -426,7 +433,8 @@ fn large_snapshot_is_rewritten_in_pieces() {
 #[test]
 fn wrong_byte_in_database_never_changes_a_state() {
     let directory = directory();
-    let (path, copy) = (directory.path().join("states.redb"), directory.path().join("copy"));
+    let path = directory.path().join("states.redb");
+    let copy = directory.path().join("copy");
     let tree = three_states(&path);
     let saved = reopened(&path, 10);
     assert_eq!(saved.get(&Seq(30)), Some(&tree.digest()));

@@ -158,7 +158,8 @@ fn interrupted_compaction_keeps_needed_segments() {
 #[test]
 fn records_after_failed_sync_and_restart_are_durable() {
     for seed in 0..240 {
-        let (first, second) = (seed % 10, seed / 10 % 6);
+        let first = seed % 10;
+        let second = seed / 10 % 6;
         let files = SimulatedFiles::new(seed);
         let (mut log, _) = open(&files, SMALL).expect("a new log");
         write(&mut log, &(1..=8).map(vote).collect::<Vec<_>>());

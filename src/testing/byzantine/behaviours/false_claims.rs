@@ -26,7 +26,8 @@ fn random_other_replica(sender: &mut ByzantineReplica) -> ReplicaId {
 pub(super) fn end_epochs(Outbound { sender, message, .. }: Outbound) -> Vec<PeerMessage> {
     match &message {
         PeerMessage::Status(_) if sender.random.in_thousand(300) => {
-            let (own, other) = (sender.id, random_other_replica(sender));
+            let own = sender.id;
+            let other = random_other_replica(sender);
             let claims = [own, other].into_iter().filter_map(|of| lost_disk(sender, of));
             claims.map(PeerMessage::NextKey).chain([message.clone()]).collect()
         }

@@ -149,7 +149,9 @@ pub(super) fn forge_certificates(Outbound { sender, message, .. }: Outbound) -> 
             vec![PeerMessage::ViewChange(sender.sign(body))]
         }
         PeerMessage::Decided(certificate, batch) => {
-            let (view, seq, digest) = (certificate.view(), certificate.seq(), certificate.digest());
+            let view = certificate.view();
+            let seq = certificate.seq();
+            let digest = certificate.digest();
             let by = sender.id;
             let own = sender.sign(Commit { view, seq, digest, by });
             let own = Endorsement { by, signature: own.signature };
@@ -205,7 +207,8 @@ pub(super) fn invalidate_checkpoint(
     sender: &mut ByzantineReplica,
     certificate: &CheckpointCertificate,
 ) -> Option<CheckpointCertificate> {
-    let (seq, digest) = (certificate.seq(), certificate.digest());
+    let seq = certificate.seq();
+    let digest = certificate.digest();
     let by = sender.id;
     let own = sender.sign(Checkpoint { seq, digest, by });
     let own = Endorsement { by, signature: own.signature };

@@ -91,7 +91,8 @@ fn any_number(sender: &mut ByzantineReplica) -> u64 {
 }
 
 fn noise(sender: &mut ByzantineReplica) -> PeerMessage {
-    let (view, seq) = (View(any_number(sender)), Seq(any_number(sender)));
+    let view = View(any_number(sender));
+    let seq = Seq(any_number(sender));
     let digest = any_digest(sender);
     match sender.random.below(8) {
         0 => PeerMessage::Fetch(any_fetch(sender, seq)),

@@ -100,7 +100,8 @@ fn forge<T: Visit + Clone>(sender: &mut ByzantineReplica, mut message: T) -> Vec
     let mut messages = Vec::new();
     for _ in 0..signatures.min(MAX_FORGERIES) {
         let lie = sender.random.pick(&LIES).copied().unwrap_or(Lie::Damaged);
-        let (target, mut forged) = (sender.random.below(signatures), message.clone());
+        let target = sender.random.below(signatures);
+        let mut forged = message.clone();
         forged.visit(&mut Forgery { sender, lie, target, visited: 0 });
         messages.push(forged);
     }

@@ -107,7 +107,8 @@ pub(super) fn bogus_new_view(Outbound { sender, message, .. }: Outbound) -> Vec<
 fn recompute_proposals(sender: &ByzantineReplica, body: &mut NewView) {
     let view_changes = body.view_changes.iter().map(|view_change| &view_change.body);
     let decided = new_view::decide(sender.epoch.start(), view_changes);
-    let (view, by) = (body.view, body.by);
+    let view = body.view;
+    let by = body.by;
     let chosen = decided.chosen.into_iter();
     body.pre_prepares = chosen
         .map(|(seq, digest)| -> Signed<PrePrepare> {

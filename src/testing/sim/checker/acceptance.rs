@@ -80,7 +80,8 @@ impl Checker {
             self.fail_client(format!("{client:?} follows a false epoch: {epoch:?}"));
         }
         let inbox = self.inboxes.entry(client).or_default();
-        (inbox.now, inbox.epoch) = (now, epoch.number());
+        inbox.now = now;
+        inbox.epoch = epoch.number();
     }
 
     /// Records a message that a correct client sends.
@@ -274,7 +275,8 @@ impl Checker {
         mut revisions: Vec<u64>,
         latest: u64,
     ) {
-        let (mut all, mut are_sent) = (BTreeSet::new(), true);
+        let mut all = BTreeSet::new();
+        let mut are_sent = true;
         for result in results {
             let (senders, _) =
                 self.senders(client, Content::Read(number, Digest::of(result), None));

@@ -126,7 +126,8 @@ impl Checker {
         new_view: &NewView,
         view_change: &ViewChange,
     ) {
-        let (view, digest) = (view_change.view.0, ledger::digest_of(view_change));
+        let view = view_change.view.0;
+        let digest = ledger::digest_of(view_change);
         let content = (epoch, VoteKind::ViewChange, view, 0, digest);
         self.check_claim(id, &Claim { content, members: vec![view_change.by] }, 1);
         if view_change.view != new_view.view {

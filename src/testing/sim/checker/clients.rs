@@ -182,7 +182,8 @@ fn valid(rights: &Rights) -> Result<Rights, ClientRefusal> {
 }
 
 fn revoke(record: &mut ClientRecord) {
-    (record.is_revoked, record.rights) = (true, Rights::default());
+    record.is_revoked = true;
+    record.rights = Rights::default();
     record.rights.keys.0.clear();
     record.keys.0.clear();
 }

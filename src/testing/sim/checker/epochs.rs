@@ -77,7 +77,8 @@ impl Checker {
     /// Records that a replica began an epoch. It forgets everything about the one before.
     pub(super) fn record_epoch(&mut self, id: ReplicaId, replica: &Replica) {
         let epoch = replica.epoch();
-        let (number, before) = (epoch.number(), self.epoch_of(id));
+        let number = epoch.number();
+        let before = self.epoch_of(id);
         if number <= before {
             let problem = format!("{id:?} began {number:?} after {before:?}");
             self.fail(Invariant::Monotony, problem);
@@ -150,7 +151,8 @@ impl Checker {
 
     /// Checks that a replica started in the latest epoch in which it has voted.
     pub(super) fn check_restored_epoch(&mut self, id: ReplicaId) {
-        let (epoch, voted) = (self.epoch_of(id), self.epochs.voted_in.get(&id).copied());
+        let epoch = self.epoch_of(id);
+        let voted = self.epochs.voted_in.get(&id).copied();
         if voted > Some(epoch) && !self.exempted.contains_key(&id) {
             let problem = format!("{id:?} started in {epoch:?}, but it has voted in {voted:?}");
             self.fail(Invariant::Durability, problem);

@@ -141,7 +141,8 @@ impl Checker {
         self.audit_component(id, &Bookkeeping(&data));
         let content = KeyValue.query(ClientId(0), &operation, &data);
         self.compare_content(id, seq, &content);
-        let (summary, expected) = (Summary::of(&data), self.replay.retained(seq));
+        let summary = Summary::of(&data);
+        let expected = self.replay.retained(seq);
         if (summary.first, summary.history_bytes) != expected {
             let problem = format!("{id:?} has {summary:?} at s{seq}, expected {expected:?}");
             self.fail(Invariant::Validity, problem);
@@ -177,7 +178,8 @@ impl Checker {
         let client = to.client;
         let is_correct = match message {
             ToClient::Reply(reply) => {
-                let (number, seq) = (reply.number.0, reply.seq.0);
+                let number = reply.number.0;
+                let seq = reply.seq.0;
                 match &reply.outcome {
                     ReplyOutcome::Executed(result) => {
                         let answer = self.replay.answer(client, reply.operation, number);
@@ -377,8 +379,8 @@ impl Checker {
                     if let Ticket::Read(number) = ticket {
                         self.check_confirmation(client);
                         if let ReadSource::Quorum { changed } = answer.how {
-                            let (answer, is_latest) =
-                                ((&answer.result, changed), is_about_latest(operation));
+                            let answer = (&answer.result, changed);
+                            let is_latest = is_about_latest(operation);
                             self.check_read_quorum(client, number, answer, is_latest);
                         }
                     }
@@ -463,7 +465,8 @@ impl Checker {
         let certificate = &receipt.certificate;
         let number = certificate.number().0;
         let result = Digest::of(&done.result);
-        let (operation, seq) = (certificate.operation(), done.seq.0);
+        let operation = certificate.operation();
+        let seq = done.seq.0;
         let says_so = certificate.client() == client
             && numbers.contains(&number)
             && (certificate.seq().0, certificate.result()) == (seq, result)

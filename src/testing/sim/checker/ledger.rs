@@ -290,7 +290,8 @@ pub struct Claim {
 
 /// Returns the prepares and the pre-prepare that a prepared certificate claims.
 pub fn prepared_claims(epoch: Epoch, certificate: &PreparedCertificate) -> (Claim, Claim) {
-    let (view, seq) = (certificate.view().0, certificate.seq().0);
+    let view = certificate.view().0;
+    let seq = certificate.seq().0;
     let digest = certificate.digest();
     let members = certificate.prepares().iter().map(|vote| vote.by).collect();
     let proposal = (epoch, VoteKind::Propose, view, seq, digest);

@@ -119,7 +119,9 @@ impl Draft {
     fn new(first: &Configuration, admins: &Admins) -> Draft {
         let members = first.members.iter().map(|member| {
             let Member { id, name, identity, key, address } = member.clone();
-            let (has_announced, has_new_disk, last_loss) = (false, false, None);
+            let has_announced = false;
+            let has_new_disk = false;
+            let last_loss = None;
             let is_owner = |party: &&Name| **party == name || admins.names.len() == 1;
             let owner =
                 admins.names.iter().find(is_owner).cloned().map_or(Owner::Nobody, Owner::Party);
@@ -198,7 +200,9 @@ impl Draft {
         if let Some(replaced) = replaces {
             self.members.remove(&replaced);
         }
-        let (has_announced, has_new_disk, last_loss) = (true, true, None);
+        let has_announced = true;
+        let has_new_disk = true;
+        let last_loss = None;
         let key = next.key;
         let joined = NextMember {
             name,
@@ -437,11 +441,13 @@ impl Members {
         if !is_accepted {
             return;
         }
-        (member.key, member.has_announced) = (next.key, true);
+        member.key = next.key;
+        member.has_announced = true;
         if next.disk_was_lost && !member.has_new_disk {
             let doubled = member.last_loss.map_or(0, |(_, pause)| 2 * pause);
             let pause = doubled.max(self.draft.parameters.recovery_spacing.0);
-            (member.has_new_disk, member.last_loss) = (true, Some((time, pause)));
+            member.has_new_disk = true;
+            member.last_loss = Some((time, pause));
             self.changed_at.get_or_insert(time);
         }
     }
@@ -449,7 +455,8 @@ impl Members {
     /// Ends the batch `at`. It may determine the end of the epoch (EP-16), or be that end (EP-7).
     pub fn end_batch(&mut self, at: u64, time: u64) {
         let present = self.present();
-        let (start, interval) = (present.start.0, present.parameters.checkpoint_interval);
+        let start = present.start.0;
+        let interval = present.parameters.checkpoint_interval;
         let window = present.parameters.window;
         if let Some(changed_at) = self.changed_at.filter(|_| self.end.is_none()) {
             let members = self.draft.members.values();
@@ -487,9 +494,11 @@ impl Members {
         let left = present.members.iter().map(|member| member.id);
         self.draft.left = left.filter(|id| !self.draft.members.contains_key(id)).collect();
         self.epochs.push(next);
-        (self.changed_at, self.end) = (None, None);
+        self.changed_at = None;
+        self.end = None;
         for member in self.draft.members.values_mut() {
-            (member.has_announced, member.has_new_disk) = (false, false);
+            member.has_announced = false;
+            member.has_new_disk = false;
         }
     }
 }

@@ -33,15 +33,16 @@ impl Checker {
             Outgoing::Client(_, message) => message.result_bytes(),
             _ => 0,
         });
-        let (bytes, of_request) =
-            (results.sum(), replica.epoch().parameters.client_kept_bytes as usize);
+        let bytes = results.sum();
+        let of_request = replica.epoch().parameters.client_kept_bytes as usize;
         self.check_bound(id, "bytes of results", bytes, MAX_RESULT_BYTES + of_request);
         bytes
     }
 
     /// One frame may exceed the limit of bytes.
     pub fn check_queue(&mut self, id: ReplicaId, name: &str, sizes: &[usize], room: Room) {
-        let (frames, bytes) = (sizes.len(), sizes.iter().sum::<usize>());
+        let frames = sizes.len();
+        let bytes = sizes.iter().sum::<usize>();
         if frames > room.frames || frames > 1 && bytes > room.bytes {
             let problem =
                 format!("the {name} at {id:?} has {frames} frames of {bytes} bytes, but {room:?}");

@@ -850,7 +850,8 @@ impl Checker {
     }
 
     fn check_evidence(&mut self, id: ReplicaId, evidence: &Evidence) {
-        let (accused, epoch) = (evidence.accused(), self.epoch_of(id));
+        let accused = evidence.accused();
+        let epoch = self.epoch_of(id);
         if self.is_accountable(accused, epoch) {
             let problem = format!("{id:?} holds evidence against correct replica {accused:?}");
             self.fail(Invariant::FalseAccusation, problem);
@@ -868,7 +869,8 @@ impl Checker {
         macro_rules! pair {
             ($first:expr, $second:expr, $body:ident => $place:expr) => {{
                 let of = |$body: &_| $place;
-                let (first, second) = (of(&$first.body), of(&$second.body));
+                let first = of(&$first.body);
+                let second = of(&$second.body);
                 let key = self.voting_key(epoch, first.0);
                 let is_signed = self.is_signed(key, id, $first) && self.is_signed(key, id, $second);
                 let is_one_place = (first.0, first.1, first.2) == (second.0, second.1, second.2);
@@ -909,8 +911,8 @@ impl Checker {
         if !self.honest.contains(&id) {
             return;
         }
-        let (held, may_vote) =
-            (replica.memory_usage(), *replica.participation() == Participation::Voting);
+        let held = replica.memory_usage();
+        let may_vote = *replica.participation() == Participation::Voting;
         // At the end of the window or the epoch, no primary can propose anything.
         let end = self.replay.end_of(replica.epoch().number()).unwrap_or(u64::MAX);
         let Parameters { checkpoint_interval, window, .. } = replica.epoch().parameters;
@@ -939,7 +941,8 @@ impl Checker {
         if self.inspections.is_multiple_of(AUDIT_EVERY) {
             self.audit_component(id, replica);
         }
-        let (executed, instant) = (observation.executed, observation.instant);
+        let executed = observation.executed;
+        let instant = observation.instant;
         let before = self.record_observation(id, observation);
         if may_vote && !before.may_vote {
             self.check_start_answers(id);
@@ -1012,7 +1015,8 @@ impl Checker {
 
 /// Summarizes a replica's agreed state.
 fn summarize(replica: &Replica, clients: usize) -> StateSummary {
-    let (agreed, state) = (replica.agreed(), replica.state());
+    let agreed = replica.agreed();
+    let state = replica.state();
     let clients = (0u32..).map(ClientId).take(clients);
     StateSummary {
         time: agreed.time,

@@ -65,7 +65,9 @@ impl Checker {
             self.primaries.waits.remove(&id);
             return;
         }
-        let (view, executed, now) = (seen.view, seen.executed, seen.instant);
+        let view = seen.view;
+        let executed = seen.executed;
+        let now = seen.instant;
         let new = Wait { view, executed, since: now, late: None };
         let wait = self.primaries.waits.entry(id).or_insert(new);
         if (wait.view, wait.executed) != (view, executed) {
@@ -97,7 +99,8 @@ impl Checker {
 
     /// Sets the settings of the correct replicas.
     pub fn expect_terms(&mut self, settings: &Settings, decliners: &[ReplicaId]) {
-        (self.primaries.settings, self.primaries.decliners) = (*settings, decliners.to_vec());
+        self.primaries.settings = *settings;
+        self.primaries.decliners = decliners.to_vec();
     }
 
     /// Checks that a replica complains when the term and its grace period are over (VC-20).
@@ -107,7 +110,8 @@ impl Checker {
             return;
         }
         let Settings { term: length, view_change_timeout, .. } = self.primaries.settings;
-        let (view, executed) = ((self.epoch_of(id), seen.view), (seen.executed, seen.instant));
+        let view = (self.epoch_of(id), seen.view);
+        let executed = (seen.executed, seen.instant);
         let new = Term { view, executed, busy: Span::ZERO };
         let term = self.primaries.terms.entry(id).or_insert(new);
         if term.view != view {
@@ -149,7 +153,8 @@ impl Checker {
         why: ViewChangeReason,
     ) {
         let epoch = self.epoch_of(id);
-        let (primary, others) = (self.primary(epoch, left), self.complainers(epoch, wanted));
+        let primary = self.primary(epoch, left);
+        let others = self.complainers(epoch, wanted);
         let is_justified = match why {
             ViewChangeReason::Joined => !others.is_empty(),
             // Only a correct replica's own reason moves the view.

@@ -92,7 +92,8 @@ impl Checker {
     fn export_log(&mut self, id: ReplicaId, records: &[&Record]) {
         let Some(trace) = &mut self.proof_trace else { return };
         let log = trace.logs.entry(id).or_default();
-        let (mut kept, mut deleted) = (0, Vec::new());
+        let mut kept = 0;
+        let mut deleted = Vec::new();
         log.retain(|record| {
             let is_kept = records.get(kept) == Some(&record);
             if is_kept {
@@ -128,7 +129,8 @@ impl Checker {
                 trace.faulty.insert(epoch, faulty);
             }
         }
-        (event["replica"], event["epoch"]) = (id.0.into(), epoch.0.into());
+        event["replica"] = id.0.into();
+        event["epoch"] = epoch.0.into();
         trace.lines.push(event.to_string());
         self.proof_trace = Some(trace);
     }
@@ -166,7 +168,8 @@ fn describe_vote(kind: &str, view: u64, seq: u64, digest: Digest) -> Value {
 }
 
 fn describe_prepared(certificate: &PreparedCertificate) -> Value {
-    let (view, seq) = (certificate.view().0, certificate.seq().0);
+    let view = certificate.view().0;
+    let seq = certificate.seq().0;
     let mut value = describe_vote("prepared", view, seq, certificate.digest());
     value["signers"] = certificate.voters().map(|id| id.0).collect();
     value

@@ -137,7 +137,8 @@ impl Replay {
         let previous_chain = self.summaries[self.summaries.len() - 1].chain;
         let chain = Digest::of_parts(&[&previous_chain.0, &digest.0]);
         self.members.begin_batch(chain);
-        let (mut operations, mut is_skipping) = (0, false);
+        let mut operations = 0;
+        let mut is_skipping = false;
         for item in batch.into_iter().flat_map(Batch::items) {
             is_skipping |= operations >= MIN_OPERATIONS_BEFORE_SKIP
                 && self.skipped.get(&Seq(self.executed)) == Some(&item.key());
@@ -370,7 +371,9 @@ impl Replay {
         self.store.caller = self.members.clients().caller(client);
         let result: Blob = match Command::from_operation(operation) {
             Some(Ok(command)) => {
-                let (key, seq, store) = (request.key, self.executed, &self.store);
+                let key = request.key;
+                let seq = self.executed;
+                let store = &self.store;
                 let at = Occasion { client, key, seq, time: time.0, store };
                 let result = self.members.execute(&command, at);
                 self.count_command(&result);
@@ -480,7 +483,8 @@ impl Replay {
 
     /// Replaces a result above the limit by a refusal. No simulated command changes that limit.
     fn bounded(&self, result: Blob) -> Blob {
-        let (bytes, limit) = (result.len() as u64, self.limits().result_bytes);
+        let bytes = result.len() as u64;
+        let limit = self.limits().result_bytes;
         if bytes <= limit {
             return result;
         }
@@ -526,7 +530,8 @@ impl Replay {
 
 /// Digest of an operation of a request (CL-2).
 pub fn name(request: &Request, operation: &[u8]) -> Digest {
-    let (session, operation) = (wire::encode(&request.session), abridge(operation));
+    let session = wire::encode(&request.session);
+    let operation = abridge(operation);
     Digest::of(&[&session, &request.key.0[..], &operation].concat())
 }
 
@@ -540,7 +545,8 @@ pub fn abridge_request(encoded: &[u8]) -> Vec<u8> {
 
 /// An operation as signatures and digests cover it (ID-8).
 fn abridge(operation: &[u8]) -> Vec<u8> {
-    let (length, hash) = ((operation.len() as u64).to_le_bytes(), Digest::of(operation));
+    let length = (operation.len() as u64).to_le_bytes();
+    let hash = Digest::of(operation);
     [&length[..], if operation.len() > 256 { &hash.0 } else { operation }].concat()
 }
 

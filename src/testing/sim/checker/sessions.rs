@@ -179,7 +179,8 @@ impl Checker {
     /// Checks that no number of a correct process was executed twice, or after a request that gave it up.
     pub fn check_executed_once(&mut self) {
         let is_wrong = |process: &&ClientProcess| {
-            let (mut executed, mut given_up) = (BTreeSet::new(), 0);
+            let mut executed = BTreeSet::new();
+            let mut given_up = 0;
             self.replay.executions.get(process).into_iter().flatten().any(
                 |(number, acknowledged)| {
                     given_up = given_up.max(*acknowledged);

@@ -17,7 +17,9 @@ struct Audit<'a> {
 
 impl Visitor for Audit<'_> {
     fn signed<T: Statement>(&mut self, signed: &mut Signed<T>, _: bool) -> bool {
-        let (checker, epoch, author) = (self.checker, self.epoch, signed.body.author());
+        let checker = self.checker;
+        let epoch = self.epoch;
+        let author = signed.body.author();
         let (listed, signed_for) = match author {
             Author::Replica(by) => (checker.voting_key(epoch, by), checker.epochs.known[&epoch].id),
             Author::Client(_) => (None, checker.cluster.id),

@@ -84,15 +84,18 @@ fn commit(by: u16, view: u64, seq: u64, digest: Digest) -> PeerMessage {
 }
 
 fn view_change(by: u16, view: u64) -> Signed<ViewChange> {
-    let (view, by) = (View(view), r(by));
+    let view = View(view);
+    let by = r(by);
     sign(ViewChange { view, by, stable: None, prepared: List::default() })
 }
 
 fn put(first: u64) -> Signed<Request> {
     let operation = KvOperation::put(b"key", b"value");
     let operations = vec![Blob::from(operation.to_bytes())].into();
-    let (client, first) = (ClientId(0), RequestNumber(first));
-    let (session, acknowledged) = (SessionId::first(PROCESS.process), RequestNumber(0));
+    let client = ClientId(0);
+    let first = RequestNumber(first);
+    let session = SessionId::first(PROCESS.process);
+    let acknowledged = RequestNumber(0);
     let key = genesis().clients[0];
     sign(Request { client, key, session, first, acknowledged, operations })
 }
@@ -163,7 +166,8 @@ fn prepare_record(message: &PeerMessage) -> Record {
 }
 
 fn new_view(view_changes: Vec<Signed<ViewChange>>, proposed: Vec<Digest>) -> NewView {
-    let (view, by) = (View(1), r(1));
+    let view = View(1);
+    let by = r(1);
     let proposals = (1..).map(Seq).zip(proposed);
     let pre_prepares =
         proposals.map(|(seq, digest)| sign(PrePrepare { view, seq, digest, by })).collect();
@@ -272,14 +276,16 @@ fn execute_next_keys(checker: &mut Checker, disk_was_lost: bool, up_to: u64) {
 fn proposal_of(change: Change) -> SignedProposal {
     let admins = genesis().admins;
     let id = ProposalId { proposer: admins.names[0].clone(), serial: 1 };
-    let (expires, changes) = (quorate_core::types::Timestamp(1 << 40), vec![change].into());
+    let expires = quorate_core::types::Timestamp(1 << 40);
+    let changes = vec![change].into();
     let basis = quorate_message::Basis::first(&genesis().cluster());
     SignedProposal::new(ChangeProposal { id, expires, admins, basis, changes })
 }
 
 /// Executes a request with a command of the administrator, and the announcements of all replicas.
 fn execute_command(checker: &mut Checker, change: Change, up_to: u64) {
-    let (mut signed, admin) = (proposal_of(change), SecretKey::from_seed(&[ADMIN; 32]).public());
+    let mut signed = proposal_of(change);
+    let admin = SecretKey::from_seed(&[ADMIN; 32]).public();
     signed.vote(Verdict::Approve, &genesis().cluster(), &ModelSigner(admin));
     let body =
         Request { operations: vec![Command::Vote(signed).to_operation()].into(), ..put(1).body };
@@ -399,7 +405,8 @@ fn reports_nothing_for_correct_behaviour() {
 #[test]
 fn accepts_new_view_that_is_first_sent_after_a_later_view_change() {
     let mut checker = checker();
-    let (entered, left) = (sign(new_view(Vec::new(), vec![NULL])), view_change(1, 2));
+    let entered = sign(new_view(Vec::new(), vec![NULL]));
+    let left = view_change(1, 2);
     let records = [Record::NewView(entered.clone()), Record::ViewChange(left.clone())];
     sign_as_step(&mut checker, 1, PeerMessage::NewView(entered.clone()));
     restart(&mut checker, 1, 0);
@@ -438,7 +445,8 @@ fn parameters_change_with_next_epoch() {
     execute_command(&mut checker, set_window(), 12);
     let mut facts = second_epoch();
     let parameters = &mut facts.configuration.parameters;
-    (parameters.checkpoint_interval, parameters.window) = (3, 6);
+    parameters.checkpoint_interval = 3;
+    parameters.window = 6;
     facts.id = id_of(&facts.configuration);
     checker.check_epoch(r(0), Epoch(1), facts);
     assert_eq!(checker.violation, None);

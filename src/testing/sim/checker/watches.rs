@@ -75,7 +75,8 @@ impl Checker {
         if to > from && last > self.replay.revision_at(at) {
             return None;
         }
-        let (mut found, mut place) = (Vec::new(), (0, 0));
+        let mut found = Vec::new();
+        let mut place = (0, 0);
         for mut event in self.replay.events(&topic.keys, from.through, last) {
             place =
                 (event.revision - 1, if place.0 == event.revision - 1 { place.1 + 1 } else { 1 });

@@ -30,7 +30,8 @@ pub fn trace(title: String, report: &Report, recording: &Recording) -> Trace {
         participants.into_iter().map(|participant| lane(participant, recording)).collect();
     if let Some(violation) = &report.violation {
         // A run ends with the step in which the checker finds the violation.
-        let (at_us, invariant) = (report.simulated.0, format!("{:?}", violation.invariant));
+        let at_us = report.simulated.0;
+        let invariant = format!("{:?}", violation.invariant);
         trace.now_us = at_us;
         trace.marks.push(Mark {
             id: "violation".into(),
@@ -90,7 +91,8 @@ impl Label {
     }
 
     fn of_request(request: &Request) -> Label {
-        let (first, client) = (request.first.0, request.client.0);
+        let first = request.first.0;
+        let client = request.client.0;
         Label::of(ArrowKind::Request).with(format!("request {first} of c{client}"))
     }
 
@@ -237,7 +239,8 @@ mod tests {
     #[test]
     fn diagram_of_too_many_equivocators_ends_with_the_violation() {
         let run = |seed| {
-            let (control, record) = (Some(Control::Equivocators), Some(Keep::End));
+            let control = Some(Control::Equivocators);
+            let record = Some(Keep::End);
             quorate_sim::run(&Options { seed, control, record, ..Options::default() })
         };
         let report = (0..20).map(run).find(|report| report.violation.is_some()).expect("a seed");

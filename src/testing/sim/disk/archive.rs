@@ -88,7 +88,8 @@ impl Archived {
             .into_iter()
             .filter(|(seq, _)| reader.is_some() && self.must_have(*seq));
         self.durable = kept.collect();
-        let (reader, mut found) = (reader?, BTreeSet::new());
+        let reader = reader?;
+        let mut found = BTreeSet::new();
         for seq in self.durable.keys() {
             if !found.contains(seq) {
                 found.extend((seq.0..).map(Seq).take(count_served(&reader, *seq).unwrap_or(0)));
@@ -111,7 +112,8 @@ impl Archived {
 
 /// How many batches a follower gets from this one on. None if it is gone.
 fn count_served(reader: &ArchiveReader, first: Seq) -> Option<usize> {
-    let (after, last) = (first.previous(), Seq(u64::MAX));
+    let after = first.previous();
+    let last = Seq(u64::MAX);
     match reader.read(ArchiveRange { after, last, certified: last, bytes: usize::MAX }) {
         LedgerResponse::Records(records) => Some(records.len()),
         _ => None,

@@ -234,16 +234,18 @@ impl Disk {
         recover: bool,
         on_saved: OnSaved,
     ) -> Result<Found, StorageError> {
-        (self.files, self.open) = (self.files.restart(), None);
+        self.files = self.files.restart();
+        self.open = None;
         if recover {
-            (self.archived, self.is_marked_rolled_back) =
-                (Archived::new(self.options.ledger_bytes), false);
+            self.archived = Archived::new(self.options.ledger_bytes);
+            self.is_marked_rolled_back = false;
             set_aside(&self.files, Path::new(DIRECTORY))?;
             (self.durable, self.lost_state, self.unsynced, self.proven) = Default::default();
         }
         let saved = Arc::<Mutex<Vec<_>>>::default();
         let has_state_error = Arc::<AtomicBool>::default();
-        let (results, has_failed) = (Arc::clone(&saved), Arc::clone(&has_state_error));
+        let results = Arc::clone(&saved);
+        let has_failed = Arc::clone(&has_state_error);
         let on_saved: OnSaved = Box::new(move |result| {
             results.lock().extend(result.as_ref().ok().copied());
             has_failed.fetch_or(result.as_ref().is_err_and(|it| !it.is_full()), Ordering::Relaxed);
@@ -251,7 +253,8 @@ impl Disk {
         });
         let (storage, found) = self.open_files(identity, on_saved)?;
         assert!(!self.is_marked_rolled_back, "a start accepts a disk that was rolled back (ST-5)");
-        let (storage, saving) = (Some(storage), BTreeMap::new());
+        let storage = Some(storage);
+        let saving = BTreeMap::new();
         self.open = Some(Open {
             identity,
             storage,
@@ -271,7 +274,8 @@ impl Disk {
         identity: Identity,
         on_saved: OnSaved,
     ) -> Result<(Storage, Found), StorageError> {
-        let (path, options) = (Path::new(DIRECTORY), self.options.clone());
+        let path = Path::new(DIRECTORY);
+        let options = self.options.clone();
         match &self.states_in_memory {
             Some(states) => states.open(&self.files, path, identity, options, on_saved),
             None => {
@@ -288,7 +292,8 @@ impl Disk {
         let directory = Path::new(DIRECTORY).join("log");
         let opened = Log::open(Arc::new(files.clone()), &directory, identity, &self.options);
         let (log, found) = opened?;
-        let (records, below) = (found.records, found.below);
+        let records = found.records;
+        let below = found.below;
         Ok((log, DurableData { records, below, states: BTreeMap::new() }))
     }
 
@@ -312,7 +317,8 @@ impl Disk {
         let archive =
             self.open_storage().filter(|_| !self.is_failing).map(|it| it.archive().reader());
         let lost = lost.or(self.archived.adopt(archive, &self.files));
-        let (records, states) = (found.records.clone(), found.states.clone());
+        let records = found.records.clone();
+        let states = found.states.clone();
         self.durable = DurableData { records, states, below: below.unwrap_or_default() };
         self.unsynced.clear();
         lost
@@ -394,7 +400,8 @@ impl Disk {
         }
         previous.retain(|record| !self.durable.records.contains(record));
         let Some(secret) = voting_secret(&previous).filter(|_| self.is_readable()) else { return };
-        let (secret, log) = (wire::encode(secret), Path::new(DIRECTORY).join("log"));
+        let secret = wire::encode(secret);
+        let log = Path::new(DIRECTORY).join("log");
         let paths = self.files.paths().into_iter().filter(|path| path.starts_with(&log));
         let has_secret = |bytes: Vec<u8>| {
             bytes.windows(secret.len()).any(|it| it[0] == secret[0] && it == secret)
@@ -500,7 +507,8 @@ impl Disk {
 
     /// The threads use different files, so their order does not matter.
     fn interrupt_threads(&mut self, random: &mut Random) -> bool {
-        let (files, mut is_in_commit) = (self.files.clone(), false);
+        let files = self.files.clone();
+        let mut is_in_commit = false;
         for worker in Worker::ALL {
             let syncs = files.syncs();
             files.interrupt_after(draw_operations(random), || self.work(worker));
@@ -610,7 +618,8 @@ impl Disk {
 
     /// Ends all planned failures.
     pub fn stop_failing(&mut self) {
-        (self.is_failing, self.shortages) = (false, None);
+        self.is_failing = false;
+        self.shortages = None;
         self.files.end_after(u64::MAX);
         self.files.fail_sync(None);
         self.files.fail_operation(None);

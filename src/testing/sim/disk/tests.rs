@@ -75,7 +75,8 @@ fn step(disk: &mut Disk, tree: &mut Tree, seq: u64, random: &mut Random) {
 fn every_start_finds_all_durable_data() {
     for seed in 0..200 {
         let mut random = Random::new(seed);
-        let (mut disk, mut tree) = (Disk::new(&mut random), Tree::new());
+        let mut disk = Disk::new(&mut random);
+        let mut tree = Tree::new();
         assert_eq!(start(&mut disk), None);
         for seq in 1..60 {
             step(&mut disk, &mut tree, seq, &mut random);

@@ -80,7 +80,8 @@ pub(super) fn draw(random: &mut Random, plan: &mut Plan, options: &Options) {
     if plan.replicas == 4 && !plan.large_values && random.in_thousand(FULL_SIZE) {
         plan.hostile = vec![ClientAttack::AmplifiesReads];
         // So the burst arrives together, and fills a batch.
-        (plan.network, plan.settings.pipeline) = (GOOD_NETWORK, plan.settings.pipeline.min(3));
+        plan.network = GOOD_NETWORK;
+        plan.settings.pipeline = plan.settings.pipeline.min(3);
         let Parameters { bundle_operations, batch_items, client_sessions, .. } =
             Parameters::default();
         let client_window = 16 * bundle_operations;
@@ -142,8 +143,8 @@ fn shrink_queues(random: &mut Random, plan: &mut Plan) {
 }
 
 fn add_connections(random: &mut Random, plan: &mut Plan) {
-    let (timeout, kinds) =
-        (Span::milliseconds(one_of(random, &[700, 2_000, 10_000])).into(), random.between(1, 4));
+    let timeout = Span::milliseconds(one_of(random, &[700, 2_000, 10_000])).into();
+    let kinds = random.between(1, 4);
     let limits = quorate_link::Limits {
         replica_idle_timeout: timeout,
         message_timeout: timeout,
@@ -166,13 +167,16 @@ fn add_connections(random: &mut Random, plan: &mut Plan) {
 
 /// Correct replicas with the default settings, a light load, and one put of 1 MB.
 fn put_on_slow_links(plan: &mut Plan, mbits: u64) {
-    let (link, limits) = (Link { mbits, ..Link::FAST }, quorate_link::Limits::default());
+    let link = Link { mbits, ..Link::FAST };
+    let limits = quorate_link::Limits::default();
     plan.tcp = Some(Tcp { replicas: vec![link], clients: link, limits });
-    (plan.parameters, plan.settings) = (Parameters::default(), Settings::default());
-    (plan.limits, plan.retry_interval) =
-        (Limits::DEFAULT, quorate_session::Settings::default().retry_interval);
+    plan.parameters = Parameters::default();
+    plan.settings = Settings::default();
+    plan.limits = Limits::DEFAULT;
+    plan.retry_interval = quorate_session::Settings::default().retry_interval;
     (plan.byzantine_behaviours, plan.twins, plan.hostile, plan.changes) = Default::default();
     (plan.has_party, plan.has_lock, plan.starves_threads, plan.max_step_delay) = Default::default();
     plan.faults = vec![(Instant(1_000_000), Fault::LargePut(1_000_000))];
-    (plan.heals_at, plan.timeout) = (Instant(2_000_000), Span::seconds(120));
+    plan.heals_at = Instant(2_000_000);
+    plan.timeout = Span::seconds(120);
 }

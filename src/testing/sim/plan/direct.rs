@@ -85,7 +85,8 @@ pub(super) fn direct(random: &mut Random, plan: &mut Plan) {
 
 /// Adds phases around a recovery. One replica is set apart before the recovery, and one near its end.
 fn prepend_recovery(random: &mut Random, plan: &mut Plan) {
-    let (recovering, other) = (focused_replica(random, plan), any_replica(random, plan));
+    let recovering = focused_replica(random, plan);
+    let other = any_replica(random, plan);
     let max_duration = Span::milliseconds(800);
     let until = |event, by| Phase { ends: Trigger { event, by }, max_duration, ..empty_phase() };
     let rules = vec![draw_separating_rule(random, recovering)];
@@ -101,7 +102,8 @@ fn prepend_recovery(random: &mut Random, plan: &mut Plan) {
 
 /// Lets one replica misbehave, and another one right after its repair (M-4).
 fn add_moving_fault(random: &mut Random, plan: &mut Plan) {
-    let (first, next) = (focused_replica(random, plan), any_replica(random, plan));
+    let first = focused_replica(random, plan);
+    let next = any_replica(random, plan);
     if first != next {
         plan.phases[0].faults.push(Fault::TurnByzantine(first, draw_behaviours(random)));
     }
@@ -114,7 +116,8 @@ pub(super) fn mutate(random: &mut Random, plan: &mut Plan) {
     for _ in 0..one_of(random, &[1, 1, 2, 3]) {
         match random.below(12) {
             0 | 1 if plan.phases.len() < MAX_PHASES => {
-                let (at, phase) = (index(random, plan.phases.len() + 1), draw_phase(random, plan));
+                let at = index(random, plan.phases.len() + 1);
+                let phase = draw_phase(random, plan);
                 plan.phases.insert(at, phase);
             }
             2 if plan.phases.len() > 1 => {

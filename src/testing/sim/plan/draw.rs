@@ -129,7 +129,8 @@ pub(super) fn plan(random: &mut Random, options: &Options) -> Plan {
                 add_combined_faults(random, &mut plan, &others, needs_transfer);
             }
             if random.in_thousand(INTERRUPTED) {
-                let (replica, within) = (one_of(random, &others), plan.heals_at.0 / 2);
+                let replica = one_of(random, &others);
+                let within = plan.heals_at.0 / 2;
                 add_interrupted_recovery(random, &mut plan, replica, Span(within));
             }
             if options.behaviour.is_none() && random.in_thousand(MOVING) {
@@ -140,7 +141,8 @@ pub(super) fn plan(random: &mut Random, options: &Options) -> Plan {
             {
                 // Each replica becomes the primary of a new view in turn.
                 plan.settings.term = Span::milliseconds(200);
-                (plan.parameters.checkpoint_interval, plan.parameters.window) = (4, 12);
+                plan.parameters.checkpoint_interval = 4;
+                plan.parameters.window = 12;
             }
         }
         Some(Control::Equivocators) => {
@@ -359,11 +361,13 @@ fn starve_a_client(plan: &mut Plan) {
     plan.faults.clear();
     plan.hostile.clear();
     plan.settings.term = Span::seconds(600);
-    (plan.network, plan.healed_network) = (GOOD_NETWORK, GOOD_NETWORK);
+    plan.network = GOOD_NETWORK;
+    plan.healed_network = GOOD_NETWORK;
     plan.settings.view_change_timeout = Span::milliseconds(500);
     plan.settings.max_view_change_timeout = Span::seconds(1);
     plan.clients = plan.clients.max(3);
-    (plan.is_busy, plan.max_pause) = (true, Span::milliseconds(20));
+    plan.is_busy = true;
+    plan.max_pause = Span::milliseconds(20);
 }
 
 /// Makes all disks lose the data that they synced since the last crash. The first contents remain,
@@ -432,7 +436,8 @@ fn add_combined_faults(
     correct: &[ReplicaId],
     needs_transfer: bool,
 ) {
-    let (replica, other) = (one_of(random, correct), one_of(random, correct));
+    let replica = one_of(random, correct);
+    let other = one_of(random, correct);
     let begin = Instant(random.below(plan.heals_at.0 / 2));
     let step = Span(random.between(plan.heals_at.0 / 20, plan.heals_at.0 / 6));
     let small = Span::milliseconds(random.between(50, 500));
@@ -474,7 +479,8 @@ pub(super) fn add_interrupted_recovery(
     replica: ReplicaId,
     within: Span,
 ) {
-    let (begin, short) = (Instant(random.below(within.0)), Span(random.between(1, 50_000)));
+    let begin = Instant(random.below(within.0));
+    let short = Span(random.between(1, 50_000));
     let (stage, sequence) = match random.below(6) {
         0 => (Stage::Started, vec![(NOW, Fault::CrashAll)]),
         1 | 2 => {
@@ -502,7 +508,8 @@ pub(super) fn add_interrupted_recovery(
     for turn in 0..random.between(1, 3) {
         let stage = if turn == 0 { stage } else { random.pick(&stages).copied().unwrap_or(stage) };
         let most = one_of(random, &[1, 3_000, 30_000]);
-        let (delay, down) = (random.below(most), random.between(1, 50_000));
+        let delay = random.below(most);
+        let down = random.between(1, 50_000);
         let end =
             if random.in_thousand(500) { Fault::Stop(replica) } else { Fault::Crash(replica) };
         let faults = vec![(Span(delay), end), (Span(delay + down), Fault::Restart(replica))];

@@ -8,9 +8,12 @@ use quorate_core::types::Span;
 pub(super) fn restart_with_open_votes(plan: &mut Plan) {
     use MessageKinds::{Commits, Prepares, Proposals};
     let behind = plan.focus[0];
-    let (all, one) = (ReplicaSet::All, ReplicaSet::Only(behind));
+    let all = ReplicaSet::All;
+    let one = ReplicaSet::Only(behind);
     let lose = |kinds, to, numbers, phases| {
-        let (from, views, fate) = (all, Views::All, Fate::Dropped);
+        let from = all;
+        let views = Views::All;
+        let fate = Fate::Dropped;
         Rule { kinds, from, to, views, numbers, fate, phases }
     };
     let phase = |faults: &[Fault], rules: &[Rule], event, milliseconds| Phase {

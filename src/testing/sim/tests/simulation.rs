@@ -133,15 +133,18 @@ fn run_on_slow_links(faults: &[(u64, Fault)], megabytes: u64, limit: u64, tolera
         let mut plan = Plan::of(&options);
         let link = Link { mbits, latency: Span::microseconds(250 * round_trip) };
         let tcp = plan.tcp.as_mut().expect("the run has connections");
-        (tcp.replicas, tcp.clients) = (vec![link], link);
+        tcp.replicas = vec![link];
+        tcp.clients = link;
         plan.faults =
             faults.iter().map(|(at, fault)| (Instant(at * 1_000), fault.clone())).collect();
         plan.heals_at = plan.faults.last().expect("a fault").0.plus(Span(1));
-        (plan.operations, plan.parameters.checkpoint_interval) = (4, 8);
+        plan.operations = 4;
+        plan.parameters.checkpoint_interval = 8;
         let allowed = plan.heals_at.0 / 1_000_000 + 8 * megabytes / mbits + limit;
         let report = sim::run_plan(plan, &options);
         let count = |what: &str| report.coverage.0.get(what).copied().unwrap_or(0);
-        let (sent, needed) = (count("bytes sent") as f64, count("bytes needed") as f64);
+        let sent = count("bytes sent") as f64;
+        let needed = count("bytes needed") as f64;
         let run = format!(
             "{mbits} Mbit/s, {round_trip} ms: {:?}, {sent} of {needed} bytes, {:?}",
             report.simulated, report.coverage

@@ -85,7 +85,8 @@ impl World {
             Service::LatestRevision => KvOperation::Revision,
         };
         let operation = Blob::from(operation.to_bytes());
-        let (session, now) = (&mut self.clients[CLIENT].session, self.now);
+        let session = &mut self.clients[CLIENT].session;
+        let now = self.now;
         let sent = operation.clone();
         let ticket = match service {
             Service::WriteWithReceipt => session.submit_with_receipts(now, vec![sent]),

@@ -296,7 +296,8 @@ impl World {
     }
 
     fn submit_random(&mut self, index: usize) {
-        let (plan, now) = (&self.plan, self.now);
+        let plan = &self.plan;
+        let now = self.now;
         let max = plan.parameters.bundle_operations.min(3);
         let client = &mut self.clients[index];
         let (operation, key, action) = client.draw(index, plan);
@@ -601,7 +602,8 @@ impl World {
         let Some((key, _)) = pending.steps.first() else { return };
         let range = Range { revision, ..Range::of(KeyRange::single(key)) };
         let operation = Blob::from(KvOperation::Do(Read::Range(range)).to_bytes());
-        let (client, now) = (&mut self.clients[index], self.now);
+        let client = &mut self.clients[index];
+        let now = self.now;
         let Ok(ticket) = client.session.ask(now, Query::Past, operation.clone()) else { return };
         client.pending.insert(ticket, Pending { asks_revision: false, ..pending });
         self.coverage.count("read at a revision");
@@ -667,7 +669,8 @@ impl World {
         };
         self.forget_all_pending(index);
         let (id, session) = self.start_process(index, &mut random);
-        (self.clients[index].id, self.clients[index].session) = (id, session);
+        self.clients[index].id = id;
+        self.clients[index].session = session;
         self.clients[index].key = self.current_signer(id.client).key();
         self.clients[index].mirror = None;
         self.process_client_output(index);

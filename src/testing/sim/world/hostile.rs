@@ -208,8 +208,8 @@ impl World {
 
     /// One replica gets queries with small responses from many processes, and another one expensive queries.
     fn send_unread_queries(&mut self, nth: usize) {
-        let (client, operation) =
-            (self.hostile[nth].id, Blob::from(KvOperation::get(b"none").to_bytes()));
+        let client = self.hostile[nth].id;
+        let operation = Blob::from(KvOperation::get(b"none").to_bytes());
         self.checker.record_query(&operation);
         for (index, process) in DEAF.chain(DEAF).map(ProcessId).enumerate() {
             let number = RequestNumber(self.order);
@@ -287,7 +287,8 @@ impl World {
                 KvOperation::get(format!("hostile{nth}").as_bytes()).to_bytes().into()
             }
             ClientAttack::ProbesRights if is_command => {
-                let (id, is_forged) = (hostile.id, hostile.random.in_thousand(500));
+                let id = hostile.id;
+                let is_forged = hostile.random.in_thousand(500);
                 let mut command = self.draw_probe(id);
                 if let Command::Vote(signed) = &mut command {
                     signed

@@ -185,7 +185,8 @@ impl World {
     /// Draws a command that attacks another client: directly, or as a proposal of one faulty administrator,
     /// which may claim to be the owner.
     pub(super) fn draw_attack_on(&mut self, victim: ClientId) -> Command {
-        let (name, faulty) = (first_client(victim), Owner::Party(first_admins().names[1].clone()));
+        let name = first_client(victim);
+        let faulty = Owner::Party(first_admins().names[1].clone());
         let change = match self.links.random.below(4) {
             0 => ClientChange::Revoke { name, owner: owner_of_clients() },
             1 => ClientChange::Revoke { name, owner: faulty },
@@ -199,7 +200,8 @@ impl World {
     }
 
     fn draw_faulty_vote(&mut self, change: ClientChange) -> Command {
-        let (random, admins) = (&mut self.links.random, first_admins());
+        let random = &mut self.links.random;
+        let admins = first_admins();
         let id = ProposalId { proposer: admins.names[1].clone(), serial: random.between(1, 3) };
         let verdict = if random.in_thousand(200) { Verdict::Withdraw } else { Verdict::Approve };
         let expires =
@@ -312,8 +314,9 @@ impl World {
 
     fn describe_edit(&mut self, index: usize, edit: ClientEdit, hostile: usize) -> ClientChange {
         let id = ClientId(u32::try_from(self.index_of_hostile(hostile)).unwrap_or(0));
-        let (name, owner, key) =
-            (first_client(id), owner_of_clients(), FIRST_CLIENT_KEY + 2 * index);
+        let name = first_client(id);
+        let owner = owner_of_clients();
+        let key = FIRST_CLIENT_KEY + 2 * index;
         let from = self.checker.client_record(id).map(|it| it.rights.clone()).unwrap_or_default();
         match edit {
             ClientEdit::Add => {
@@ -365,7 +368,8 @@ impl World {
             }
             Ok(Ok(Response::Overview(overview))) => {
                 let proposal = Some(self.write_proposal(index, &overview));
-                (self.changes[index].proposal, self.changes[index].is_opened) = (proposal, false);
+                self.changes[index].proposal = proposal;
+                self.changes[index].is_opened = false;
                 return self.change_members(index);
             }
             Ok(Ok(Response::Voted(standing))) => standing.status,
@@ -546,7 +550,8 @@ impl World {
 
     /// Whether two replicas accept connections from each other.
     pub(super) fn are_connected(&self, host: Host, to: ReplicaId) -> bool {
-        let (node, other) = (&self.nodes[host], self.nodes.get(usize::from(to.0)));
+        let node = &self.nodes[host];
+        let other = self.nodes.get(usize::from(to.0));
         !self.plan.may_change_members()
             || node.contacts.contains(&to)
                 && other.is_some_and(|other| other.contacts.contains(&node.id))

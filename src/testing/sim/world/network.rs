@@ -41,13 +41,15 @@ enum Origin {
 
 impl Packet {
     fn new(epoch: Epoch, message: PeerMessage, origin: Origin) -> Rc<Packet> {
-        let (info, frame) = (MessageInfo::from_peer(&message), message.to_frame(epoch).into());
+        let info = MessageInfo::from_peer(&message);
+        let frame = message.to_frame(epoch).into();
         Rc::new(Packet { epoch, message, frame, info, origin, verdict: OnceCell::new() })
     }
 
     fn decode(frame: Bytes) -> Rc<Packet> {
         let (epoch, message) = wire::decode(&frame, wire::MAX_BYTES).expect("a valid frame");
-        let (info, origin) = (MessageInfo::from_peer(&message), Origin::Outbox);
+        let info = MessageInfo::from_peer(&message);
+        let origin = Origin::Outbox;
         Rc::new(Packet { epoch, message, frame, info, origin, verdict: OnceCell::new() })
     }
 
@@ -241,7 +243,8 @@ impl World {
         let now = self.now;
         let Some((byzantine, behaviour)) = &mut self.nodes[host].byzantine else { return };
         byzantine.now = now;
-        let (epoch, due) = (byzantine.epoch.number(), behaviour.on_time(byzantine, now));
+        let epoch = byzantine.epoch.number();
+        let due = behaviour.on_time(byzantine, now);
         due.into_iter().for_each(|(to, message)| self.transmit_altered(host, to, epoch, message));
         self.schedule_byzantine_tick(host);
     }
@@ -253,8 +256,10 @@ impl World {
             self.links.hosts_of(from, usize::from(to.0)).any(|connected| connected == host);
         let is_connected = is_connected && self.are_connected(host, to);
         if is_connected && self.plan.tcp.is_some() {
-            let (path, bytes) = ((Remote::Replica(from), Remote::Replica(to)), packet.frame.len());
-            let (to, packet) = (usize::from(to.0), Rc::clone(packet));
+            let path = (Remote::Replica(from), Remote::Replica(to));
+            let bytes = packet.frame.len();
+            let to = usize::from(to.0);
+            let packet = Rc::clone(packet);
             return self.write_frame(path, bytes, Task::DeliverToReplica { from, to, packet, tag });
         }
         if !is_connected || self.links.cut.contains(&(from, to)) || self.links.drops_message() {
@@ -411,10 +416,11 @@ impl World {
     ) {
         let tag = self.record_request(client.client, to, message);
         if self.plan.tcp.is_some() {
-            let (path, bytes) =
-                ((Remote::Client(client), Remote::Replica(to)), wire::size(&**message));
-            let (to, priority, message) =
-                (usize::from(to.0), message.priority(bytes), Rc::clone(message));
+            let path = (Remote::Client(client), Remote::Replica(to));
+            let bytes = wire::size(&**message);
+            let to = usize::from(to.0);
+            let priority = message.priority(bytes);
+            let message = Rc::clone(message);
             let delivery = Task::DeliverFromClient { client, to, message, tag };
             return self.write_client_frame(path, bytes, priority, delivery);
         }
@@ -480,7 +486,8 @@ impl World {
         for message in messages {
             let tag = self.record_reply(id, to.client, &message);
             if self.plan.tcp.is_some() {
-                let (bytes, message) = (wire::size(&message), Box::new(message));
+                let bytes = wire::size(&message);
+                let message = Box::new(message);
                 let delivery = Task::DeliverToClient { from: id, client: to, message, tag };
                 self.write_frame((Remote::Replica(id), Remote::Client(to)), bytes, delivery);
                 continue;

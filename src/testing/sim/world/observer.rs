@@ -92,7 +92,8 @@ impl Host for Observer<'_> {
             _ => {}
         }
         self.observed.inputs += 1;
-        let (bytes, limit) = (self.observed.result_bytes, self.limits.step_result_bytes);
+        let bytes = self.observed.result_bytes;
+        let limit = self.limits.step_result_bytes;
         self.checker.check_bound(self.id, "bytes of results before a further input", bytes, limit);
     }
 

@@ -15,7 +15,8 @@ impl World {
         self.kill(host, "its disk was rolled back");
         self.coverage.count("fault rollback detected");
         let node = &mut self.nodes[host];
-        let (process, span) = (node.process, Span::milliseconds(node.random.between(50, 2_000)));
+        let process = node.process;
+        let span = Span::milliseconds(node.random.between(50, 2_000));
         self.schedule_after(span, Task::RestartByOperator { host, process, recover: true });
     }
 
@@ -27,7 +28,8 @@ impl World {
         self.mark_data_lost(host);
         let node = &mut self.nodes[host];
         node.replace_disk();
-        let (process, span) = (node.process, Span::milliseconds(node.random.between(50, 2_000)));
+        let process = node.process;
+        let span = Span::milliseconds(node.random.between(50, 2_000));
         self.schedule_after(span, Task::RestartByOperator { host, process, recover: true });
     }
 

@@ -156,7 +156,9 @@ impl World {
         else {
             return;
         };
-        let (epoch, to, executed) = (sender.epoch.number(), replica.id(), replica.executed());
+        let epoch = sender.epoch.number();
+        let to = replica.id();
+        let executed = replica.executed();
         let mut messages = self.party.recall(sender, executed);
         self.coverage.add("shown votes that the party had collected", messages.len() as u64);
         messages.push(match self.party.random.below(5) {

@@ -73,7 +73,9 @@ impl Process {
         observed: Observed,
     ) -> Process {
         let answered = Rc::<RefCell<Vec<_>>>::default();
-        let (checker, responder, copies) = (server.clone(), server.clone(), answered.clone());
+        let checker = server.clone();
+        let responder = server.clone();
+        let copies = answered.clone();
         executor.spawn(Thread::Checks, async move { checker.run_checks().await });
         executor.spawn(Thread::Answers, async move {
             let on_send = |outgoing: Outgoing, send: &mut dyn FnMut(Outgoing)| {
@@ -222,8 +224,8 @@ impl World {
                 node.disk.check_unserved();
                 let answered = process.answered.take();
                 if !answered.is_empty() {
-                    let (waiting, now) =
-                        (process.server.waiting_answers(), node.clock.read(self.now));
+                    let waiting = process.server.waiting_answers();
+                    let now = node.clock.read(self.now);
                     self.checker.check_age_of_answers(node.id, &waiting, now.instant);
                 }
                 for outgoing in answered {
@@ -310,7 +312,8 @@ impl World {
     fn after_inputs(&mut self, host: Host) {
         self.crash_if_armed(host, CrashPoint::BeforeAppend);
         self.follow_epoch(host);
-        let (node, max_delay) = (&mut self.nodes[host], self.plan.max_step_delay.0);
+        let node = &mut self.nodes[host];
+        let max_delay = self.plan.max_step_delay.0;
         let Some(Process { observed, .. }) = &mut node.running else { return };
         if observed.inputs > 1 {
             self.coverage.count_once("run inputs that share a step");

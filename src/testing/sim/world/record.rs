@@ -39,7 +39,8 @@ impl World {
         {
             return Tag::default();
         }
-        let (from, to) = (Participant::Replica(from), Participant::Replica(to));
+        let from = Participant::Replica(from);
+        let to = Participant::Replica(to);
         let content = Content::Peer(Box::new(message.clone()));
         let event = Event::Message { from, to, content, received: None };
         recording.add(Entry { at: self.now, epoch, event })
@@ -53,7 +54,8 @@ impl World {
     ) -> Tag {
         self.record(to, || {
             let ClientMessage::Request(request) = message else { return None };
-            let (from, to) = (Participant::Client(from), Participant::Replica(to));
+            let from = Participant::Client(from);
+            let to = Participant::Replica(to);
             let content = Content::Request(request.body.clone());
             Some(Event::Message { from, to, content, received: None })
         })
@@ -67,7 +69,8 @@ impl World {
     ) -> Tag {
         self.record(from, || {
             let ToClient::Reply(reply) = message else { return None };
-            let (from, to) = (Participant::Replica(from), Participant::Client(to));
+            let from = Participant::Replica(from);
+            let to = Participant::Client(to);
             Some(Event::Message {
                 from,
                 to,

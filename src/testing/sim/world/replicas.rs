@@ -142,7 +142,9 @@ impl Node {
 
     fn begin_process(&mut self) {
         self.process += 1;
-        (self.running, self.followed, self.is_dark) = (None, None, false);
+        self.running = None;
+        self.followed = None;
+        self.is_dark = false;
         self.was_sent.clear();
     }
 }
@@ -161,7 +163,8 @@ impl World {
         if recover {
             self.mark_data_lost(host);
         }
-        let (now, key) = (self.now, self.identity_index(self.nodes[host].id));
+        let now = self.now;
+        let key = self.identity_index(self.nodes[host].id);
         let node = &mut self.nodes[host];
         node.begin_process();
         node.clock.restart(now);
@@ -192,7 +195,8 @@ impl World {
         let random = Digest::of(&node.random.any().to_le_bytes()).0;
         let first_secret = node.first_secret.clone().filter(|_| !recover);
         let executed = states.keys().next_back().copied().unwrap_or_default();
-        let (genesis, signatures) = (Arc::clone(&self.genesis), self.plan.signatures);
+        let genesis = Arc::clone(&self.genesis);
+        let signatures = self.plan.signatures;
         let verifier_for = |epoch: &Arc<_>| Verifier::for_epoch(Arc::clone(epoch), signatures);
         let disk = match DiskContents::verify(genesis, records, epoch_proofs, states, verifier_for)
         {
@@ -226,8 +230,9 @@ impl World {
                 let id = node.id;
                 self.checker.record_restart(id, executed, replica.epoch());
                 let mut observed = Observed::default();
-                let (checker, disk, limits) =
-                    (&mut self.checker, &mut node.disk, &self.plan.limits);
+                let checker = &mut self.checker;
+                let disk = &mut node.disk;
+                let limits = &self.plan.limits;
                 Observer { id, checker, disk, byzantine: None, limits, observed: &mut observed }
                     .on_effects(&replica, read, &mut effects);
                 server.follow_epoch(replica.epoch());
@@ -343,8 +348,8 @@ impl World {
 
     pub(super) fn record_notice(&mut self, host: Host, notice: &Notice) {
         let node = &self.nodes[host];
-        let (id, is_honest) =
-            (node.id, node.byzantine.is_none() && self.plan.twins != Some(node.id));
+        let id = node.id;
+        let is_honest = node.byzantine.is_none() && self.plan.twins != Some(node.id);
         self.record_progress(id, notice);
         let kind = match notice {
             Notice::Rejected(_, reject) => {

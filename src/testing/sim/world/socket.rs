@@ -214,7 +214,8 @@ impl World {
 
     /// Shows the checker the contents of all queues of a process.
     pub(super) fn check_queues(&mut self, host: Host) {
-        let (id, limits) = (self.nodes[host].id, &self.plan.limits);
+        let id = self.nodes[host].id;
+        let limits = &self.plan.limits;
         let Some(process) = &self.nodes[host].running else { return };
         self.checker.audit_component(id, &*process.server);
         self.checker.check_inbox(id, &process.server.inbox_sizes(), limits);

@@ -83,13 +83,15 @@ impl Stream {
         if self.unsent == 0 {
             self.write = (now, 0);
         }
-        let (mut place, mut behind) = (self.frames.len(), 0);
+        let mut place = self.frames.len();
+        let mut behind = 0;
         while frame.priority == Priority::Urgent
             && let Some(last) = place.checked_sub(1).map(|last| &self.frames[last])
             && last.priority == Priority::Bulk
             && behind + last.bytes <= self.unsent
         {
-            (place, behind) = (place - 1, behind + last.bytes);
+            place = place - 1;
+            behind = behind + last.bytes;
         }
         self.unsent += frame.bytes;
         self.write.1 += frame.bytes;
@@ -106,7 +108,8 @@ fn ends_of(path: Path) -> Ends {
 }
 
 fn paths_of((from, to): Ends) -> impl Iterator<Item = Path> {
-    let (to, directions) = (Remote::Replica(to), if let Remote::Client(_) = from { 2 } else { 1 });
+    let to = Remote::Replica(to);
+    let directions = if let Remote::Client(_) = from { 2 } else { 1 };
     [(from, to), (to, from)].into_iter().take(directions)
 }
 
@@ -361,7 +364,8 @@ impl World {
     fn has_timed_out(&self, path: Path, opened: Instant) -> bool {
         let Some(stream) = self.connections.streams.get(&path) else { return false };
         let exceeds = |since: Instant, limit| self.now.since(since.max(opened)) > Span::from(limit);
-        let (limits, (began, bytes)) = (&self.tcp().limits, stream.write);
+        let limits = &self.tcp().limits;
+        let (began, bytes) = stream.write;
         let is_between_replicas = matches!(path, (Remote::Replica(_), Remote::Replica(_)));
         stream.unsent > 0 && exceeds(began, limits.transfer_timeout(bytes))
             || is_between_replicas && exceeds(stream.last_arrival, limits.replica_idle_timeout)

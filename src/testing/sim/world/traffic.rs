@@ -11,7 +11,8 @@ use quorate_message::PeerMessage;
 
 impl World {
     pub(super) fn count_traffic(&mut self, from: Host, to: ReplicaId, packet: &Packet) {
-        let (sender, bytes) = (Some(self.nodes[from].id), packet.frame.len());
+        let sender = Some(self.nodes[from].id);
+        let bytes = packet.frame.len();
         let Some(node) = self.nodes.get_mut(usize::from(to.0)) else { return };
         let mut need =
             |sender, digest, bytes| usize::from(node.was_sent.insert((sender, digest))) * bytes;

@@ -44,7 +44,8 @@ impl World {
         let Some(first) = reliable.next().and_then(position) else { return false };
         let positions = std::iter::once(Some(first)).chain(reliable.map(position));
         let Some(positions) = positions.collect::<Option<Vec<Seq>>>() else { return false };
-        let (min, max) = (positions.iter().min(), positions.iter().max());
+        let min = positions.iter().min();
+        let max = positions.iter().max();
         // If epochs end all the time, replicas may differ by a window.
         let is_endless = self.plan.has_behaviour("epoch-ender");
         let max_distance = if is_endless { self.plan.max_window() } else { 0 };
@@ -113,7 +114,8 @@ impl World {
         let mut other = None;
         for node in self.reliable_nodes() {
             let Some(replica) = &node.replica else { continue };
-            let (seq, digest) = (replica.executed(), replica.state().digest());
+            let seq = replica.executed();
+            let digest = replica.state().digest();
             if *same.entry(seq.0).or_insert(digest) != digest {
                 other = Some(format!("{:?} has a different state at {seq:?} in the end", node.id));
             }
@@ -133,7 +135,8 @@ fn has_noticed_data_loss(node: &Node) -> bool {
 
 fn describe(node: &Node) -> String {
     let id = node.id;
-    let (disk_status, is_byzantine) = (node.disk_status, node.byzantine.is_some());
+    let disk_status = node.disk_status;
+    let is_byzantine = node.byzantine.is_some();
     match &node.replica {
         None => format!("{id:?}: down, {:?}, disk {disk_status:?}", node.membership),
         Some(replica) => format!(

@@ -32,7 +32,8 @@ struct MirrorRead {
 
 pub(super) fn draw_topic(random: &mut Random, prefixes: &[&str]) -> Topic {
     let mut range = || KeyRange::prefix(random.pick(prefixes).expect("a prefix").as_bytes());
-    let (keys, previous) = (range(), range());
+    let keys = range();
+    let previous = range();
     let previous = random.in_thousand(500).then_some(previous).into_iter().collect();
     Topic { keys, previous, reports_revisions: random.in_thousand(700) }
 }
@@ -60,7 +61,8 @@ impl World {
         // The lowest credit is less than one event.
         let credit = *client.random.pick(&[100, 3_000, MAX_CREDIT]).expect("a credit");
         let watch = client.session.watch(self.now, topic.clone(), position, credit);
-        let (watch, (values, waiting)) = (watch.expect("the only watch"), Default::default());
+        let watch = watch.expect("the only watch");
+        let (values, waiting) = Default::default();
         client.mirror = Some(Mirror { watch, topic, position, values, waiting });
     }
 
@@ -127,7 +129,8 @@ impl World {
                 continue;
             }
             self.coverage.count("read from the mirror");
-            let (action, answered) = (Action::Get(Some(value)), Some(self.now));
+            let action = Action::Get(Some(value));
+            let answered = Some(self.now);
             let event = history::Event { action, asked: read.asked, answered };
             self.checker.histories.entry(read.key).or_default().push(event);
         }

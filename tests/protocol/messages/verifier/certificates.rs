@@ -313,7 +313,8 @@ fn rejects_receipts_of_other_cluster() {
 fn rejects_batch_that_does_not_match_its_digest() {
     use quorate_message::batch::NULL;
     let cluster = Cluster::of(4);
-    let (batch, other) = (cluster.batch(1), cluster.batch(2));
+    let batch = cluster.batch(1);
+    let other = cluster.batch(2);
     let empty = Batch::new(Timestamp(1), vec![]);
     let judge = |digest: Digest, body: Option<&Batch>| {
         let proposal = cluster.pre_prepare(0, 1, digest);

@@ -57,7 +57,8 @@ fn rejects_configuration_that_does_not_follow() {
 
 #[test]
 fn rejects_too_many_epoch_proofs() {
-    let (cluster, mut epoch_proofs) = (Cluster::of(4), Vec::new());
+    let cluster = Cluster::of(4);
+    let mut epoch_proofs = Vec::new();
     let mut last = cluster.clone();
     for epoch in 1..=MAX_EPOCH_PROOFS as u64 + 1 {
         let (next, epoch_proof) = last.next_epoch(40 * epoch);

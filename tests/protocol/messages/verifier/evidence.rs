@@ -47,7 +47,8 @@ fn pairs(cluster: &Cluster, one: Place, other: Place) -> [Evidence; 4] {
 #[test]
 fn messages_without_conflict_are_no_evidence() {
     for cluster in clusters() {
-        let (a, b) = (digest("a"), digest("b"));
+        let a = digest("a");
+        let b = digest("b");
         let place = (ReplicaId(1), View(1), Seq(4), a);
         let conflict = (ReplicaId(1), View(1), Seq(4), b);
         for evidence in pairs(&cluster, place, conflict) {
@@ -89,7 +90,8 @@ fn view_changes_conflict_only_within_one_view() {
 #[test]
 fn evidence_needs_two_signatures_of_the_accused() {
     let cluster = Cluster::of(4);
-    let (one, other) = (cluster.commit(1, 0, 1, digest("a")), cluster.commit(1, 0, 1, digest("b")));
+    let one = cluster.commit(1, 0, 1, digest("a"));
+    let other = cluster.commit(1, 0, 1, digest("b"));
     let forged = cluster.sign_as(Author::Replica(ReplicaId(2)), other.body);
     for evidence in
         [Evidence::Commit(one.clone(), forged.clone()), Evidence::Commit(forged, one.clone())]

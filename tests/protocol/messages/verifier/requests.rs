@@ -35,7 +35,8 @@ fn rejects_bundle_above_limits() {
     let cluster = Cluster::of(4);
     assert_eq!(judge(&cluster, 1, 0, &["a"; 4]), Ok(()));
     assert_eq!(judge(&cluster, 1, 0, &["a"; 5]), Err(Reject::TooLarge));
-    let (most, half) = ("x".repeat(256), "x".repeat(128));
+    let most = "x".repeat(256);
+    let half = "x".repeat(128);
     assert_eq!(judge(&cluster, 1, 0, &[&most]), Ok(()));
     assert_eq!(judge(&cluster, 1, 0, &[&half, &half]), Ok(()));
     assert_eq!(judge(&cluster, 1, 0, &[&most, ""]), Ok(()), "an empty operation is allowed");

@@ -51,7 +51,8 @@ fn together<S: quorate_core::crypto::Scheme>(
         From::Peer => verifier.decode_peer(frame),
         From::Client => verifier.decode_client(frame),
     };
-    let (mut verdicts, mut waiting) = (Vec::new(), Vec::new());
+    let mut verdicts = Vec::new();
+    let mut waiting = Vec::new();
     for (place, result) in frames.iter().map(unjudged).enumerate() {
         match result {
             Ok(message) => {
@@ -106,7 +107,8 @@ fn proposal_with_forged_request_passes_until_its_batch_is_checked() {
     let body = request_body(0, 1, 0, &["a"]);
     let forged = samples.cluster.sign_as(Author::Client(ClientId(1)), body);
     let batch = Batch::new(Timestamp(1), vec![Item::Request(forged)]);
-    let (view, seq) = (View::FIRST, Seq(1));
+    let view = View::FIRST;
+    let seq = Seq(1);
     let proposal = PrePrepare { view, seq, digest: batch.digest(), by: ReplicaId(0) };
     let proposal = samples.cluster.sign(proposal);
     let message = PeerMessage::Propose(proposal, Some(batch));

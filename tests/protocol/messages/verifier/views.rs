@@ -130,10 +130,13 @@ struct NewViewCase {
 /// 7 as `c`, and number 6 not at all. The highest stable checkpoint is 4.
 fn valid_case(n: u16) -> NewViewCase {
     let cluster = Cluster::of(n);
-    let (a, b, c) = (digest("a"), digest("b"), digest("c"));
+    let a = digest("a");
+    let b = digest("b");
+    let c = digest("c");
     let mut changes: Vec<Signed<ViewChange>> =
         (0..cluster.quorum()).map(|by| cluster.view_change_with(by, 3, None, vec![])).collect();
-    let (below, five) = (cluster.any_prepared(0, 3, c), cluster.any_prepared(0, 5, a));
+    let below = cluster.any_prepared(0, 3, c);
+    let five = cluster.any_prepared(0, 5, a);
     changes[0] = cluster.view_change_with(0, 3, None, vec![below, five]);
     let stable = cluster.any_stable(4, digest("state"));
     let prepared = vec![cluster.any_prepared(2, 5, b), cluster.any_prepared(1, 7, c)];
@@ -256,7 +259,8 @@ fn highest_checkpoint_determines_first_chosen_number() {
     for n in [4, 7] {
         let mut case = valid_case(n);
         case.changes[1] = case.cluster.view_change_with(1, 3, None, vec![]);
-        let (a, c) = (digest("a"), digest("c"));
+        let a = digest("a");
+        let c = digest("c");
         case.proposals = vec![(1, NULL), (2, NULL), (3, c), (4, NULL), (5, a)];
         assert_eq!(case.judge(), Ok(()));
     }
@@ -331,7 +335,8 @@ fn largest_new_view_of_accepted_genesis_fits_in_message() {
     use quorate_message::Parameters;
     use quorate_message::genesis::{BadGenesis, Genesis};
     for cluster in clusters() {
-        let (a, window) = (digest("a"), 8);
+        let a = digest("a");
+        let window = 8;
         let prepared: Vec<_> = (5..5 + window).map(|seq| cluster.any_prepared(0, seq, a)).collect();
         let stable = cluster.any_stable(4, digest("state"));
         let changes = (0..cluster.quorum())

@@ -82,24 +82,28 @@ impl Changes<'_> {
     fn apply(&mut self, file: &mut Vec<u8>) -> Option<bool> {
         match self.byte()? % 6 {
             0 => {
-                let (at, value) = (self.position(file.len())?, self.byte()?);
+                let at = self.position(file.len())?;
+                let value = self.byte()?;
                 if let Some(byte) = file.get_mut(at) {
                     *byte ^= value;
                 }
             }
             1 => {
-                let (from, to) = (self.position(file.len())?, self.position(file.len())?);
+                let from = self.position(file.len())?;
+                let to = self.position(file.len())?;
                 file[from.min(to)..from.max(to)].fill(0);
             }
             2 => {
-                let (from, to, length) =
-                    (self.position(file.len())?, self.position(file.len())?, self.byte()?);
+                let from = self.position(file.len())?;
+                let to = self.position(file.len())?;
+                let length = self.byte()?;
                 let room = file.len() - from.max(to);
                 file.copy_within(from..from + usize::from(length).min(room), to);
             }
             3 => file.truncate(self.position(file.len())?),
             4 => {
-                let (at, count) = (self.position(file.len())?, self.byte()?);
+                let at = self.position(file.len())?;
+                let count = self.byte()?;
                 for index in 0..usize::from(count) {
                     let value = self.byte()?;
                     if let Some(byte) = file.get_mut(at + index) {

@@ -65,7 +65,8 @@ where
         let names = properties.into_iter().map(|property| property.name);
         names.filter(|name| found.contains_key(name) == is_found).collect()
     };
-    let (violated, unreached) = (names(safety, true), names(reachability, false));
+    let violated = names(safety, true);
+    let unreached = names(reachability, false);
 
     let is_expected = match expected {
         Expected::Violates(property) => violated.contains(&property),
@@ -76,7 +77,8 @@ where
     } else {
         format!("violates: {}", violated.join("; "))
     };
-    let (states, seconds) = (checker.unique_state_count(), start.elapsed().as_secs_f32());
+    let states = checker.unique_state_count();
+    let seconds = start.elapsed().as_secs_f32();
     let mut text = format!("{result}; {states} states, {seconds:.1} s\n");
     if violated.is_empty() {
         text.extend(unreached.iter().map(|name| format!("    never reached: {name}\n")));

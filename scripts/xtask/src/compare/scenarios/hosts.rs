@@ -54,7 +54,9 @@ fn create_script() -> String {
          ip address add {SWITCH}/24 dev switch\n"
     );
     let hosts = SERVERS.into_iter().chain([APPLICATION]).map(|host| {
-        let (Host(n), namespace, address) = (host, host.namespace(), host.address());
+        let Host(n) = host;
+        let namespace = host.namespace();
+        let address = host.address();
         format!(
             "ip netns add host{n}
              ip link add name port{n} up master switch type veth peer name eth0 netns host{n}
@@ -92,7 +94,8 @@ impl Host {
     }
 
     fn limit_script(self, mbit_per_s: u32) -> String {
-        let (Self(n), namespace) = (self, self.namespace());
+        let Self(n) = self;
+        let namespace = self.namespace();
         let queue = format!("root tbf rate {mbit_per_s}mbit burst 32k latency 100ms");
         format!(
             "tc qdisc add dev port{n} {queue}
@@ -108,7 +111,8 @@ impl Host {
     /// What the switch has sent to the host so far, with all headers.
     pub fn received_megabytes(self) -> Result<f64> {
         const SENT_BYTES_COLUMN: usize = 8;
-        let (table, port) = (fs::read_to_string("/proc/net/dev")?, format!("port{}:", self.0));
+        let table = fs::read_to_string("/proc/net/dev")?;
+        let port = format!("port{}:", self.0);
         let counters = table.lines().find_map(|line| line.trim_start().strip_prefix(&port));
         let bytes = counters.and_then(|line| line.split_whitespace().nth(SENT_BYTES_COLUMN));
         Ok(bytes.ok_or("the switch has no counters")?.parse::<f64>()? / 1e6)

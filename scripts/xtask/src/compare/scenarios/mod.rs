@@ -97,7 +97,8 @@ impl Scenario {
 
     /// The values of `--only` that select this scenario. The last one is the most specific.
     pub fn selectors(self) -> [String; 3] {
-        let (table, scenario) = (name(self.table()), name(self));
+        let table = name(self.table());
+        let scenario = name(self);
         [table.clone(), scenario.clone(), format!("{table}/{scenario}")]
     }
 

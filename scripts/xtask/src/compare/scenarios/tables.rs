@@ -137,7 +137,8 @@ mod tests {
 
     #[test]
     fn case_without_etcd_is_printed_but_not_published() {
-        let (mut results, selected) = (Results::new(String::new(), 0), [Scenario::Dark]);
+        let mut results = Results::new(String::new(), 0);
+        let selected = [Scenario::Dark];
         for run in Scenario::Dark.plan().filter(|run| !run.is_etcd()) {
             results.push(run.key(), json!({ "pause_s": 1.5, "errors": 2 }));
         }

@@ -97,7 +97,8 @@ impl<'a> Testbed<'a> {
             fs::write(&file, fs::read_to_string(&file)?.replace(&old, &new))
         };
         for (id, host) in self.ids() {
-            let (port, own) = (PEER_PORT + id, host.address());
+            let port = PEER_PORT + id;
+            let own = host.address();
             let public = self.public_address(host, port);
             replace("cluster", format!("127.0.0.1:{port}"), public.to_string())?;
             replace(

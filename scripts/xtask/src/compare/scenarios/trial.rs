@@ -74,7 +74,8 @@ impl Trial {
         let mut puts = testbed.applications_command();
         puts.words("-operation write -rate 10 -duration 1h");
         let mut puts = Server::start(&mut puts, &self.directory.join("puts.log"))?;
-        let (start, before) = (Instant::now(), SLOW_BACKUP.received_megabytes()?);
+        let start = Instant::now();
+        let before = SLOW_BACKUP.received_megabytes()?;
         testbed.start_node(SLOW_BACKUP)?;
         let mut is_behind = true;
         while is_behind && start.elapsed() < CATCH_UP_LIMIT {

@@ -120,7 +120,8 @@ fn refuses_proof_with_any_bit_flipped() {
 
 #[test]
 fn refuses_proof_of_another_state() {
-    let (tree, range) = (sample_tree(), KeyRange::prefix(b"ab"));
+    let tree = sample_tree();
+    let range = KeyRange::prefix(b"ab");
     let mut newer = tree.clone();
     newer.put(b"abd", Blob::from("abdabd"), Seq(100));
     assert_eq!(tree.prove(&range).verify(newer.digest(), &range), Err(ProofError::WrongRoot));
@@ -128,7 +129,8 @@ fn refuses_proof_of_another_state() {
 
 #[test]
 fn refuses_proof_that_omits_part_of_range() {
-    let (tree, range) = (sample_tree(), KeyRange::prefix(b"ab"));
+    let tree = sample_tree();
+    let range = KeyRange::prefix(b"ab");
     let root = tree.digest();
     let valid = tree.prove(&range).items.0;
     let digests = outline::digests(&valid).expect("the outline of a tree");
@@ -169,11 +171,13 @@ fn size_of_subtree(items: &[Item]) -> usize {
 
 #[test]
 fn refuses_proof_with_missing_repeated_or_swapped_items() {
-    let (tree, range) = (sample_tree(), KeyRange::prefix(b"ab"));
+    let tree = sample_tree();
+    let range = KeyRange::prefix(b"ab");
     let root = tree.digest();
     let valid = tree.prove(&range).items.0;
     for index in 0..valid.len() {
-        let (mut without, mut twice) = (valid.clone(), valid.clone());
+        let mut without = valid.clone();
+        let mut twice = valid.clone();
         without.remove(index);
         assert!(proof_of(without).verify(root, &range).is_err(), "{index} dropped");
         twice.insert(index, valid[index].clone());
@@ -191,11 +195,13 @@ fn refuses_proof_with_missing_repeated_or_swapped_items() {
 fn refuses_proof_with_entries_outside_range() {
     let tree = sample_tree();
     let root = tree.digest();
-    let (all, narrow) = (KeyRange::all(), KeyRange::single(b"abc"));
+    let all = KeyRange::all();
+    let narrow = KeyRange::single(b"abc");
     assert_eq!(tree.prove(&all).verify(root, &narrow), Err(ProofError::OutsideRange));
     let mut items = tree.prove(&KeyRange::single(b"dd")).items.0;
     let neighbour = items.iter_mut().find(|item| matches!(item, Item::LeafDigest { .. }));
-    let (key, value) = (Blob::from("d"), Blob::from("dd"));
+    let key = Blob::from("d");
+    let value = Blob::from("dd");
     *neighbour.expect("the only key there") = Item::Leaf { key, changed: Seq(9), value };
     assert_eq!(outline::digests(&items).expect("one tree")[0], root);
     let result = proof_of(items).verify(root, &KeyRange::single(b"dd"));

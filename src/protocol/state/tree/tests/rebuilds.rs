@@ -28,7 +28,8 @@ fn rebuild_tree(entries: &StoredEntries, stamps: &Stamps) -> Tree {
 
 /// Applies the changes between two trees to the first one.
 fn apply_changes(before: &Tree, changes: Changes<'_>, stamps: &Stamps) -> Tree {
-    let (mut entries, mut stamped) = (Vec::new(), Vec::new());
+    let mut entries = Vec::new();
+    let mut stamped = Vec::new();
     for change in changes {
         match change {
             Difference::Put(key, entry) => entries.push((Box::from(key), Some(entry.clone()))),
@@ -47,7 +48,9 @@ proptest! {
     fn tree_is_rebuilt_from_stored_entries(
         rounds in prop::collection::vec(changes(25), 1..6),
     ) {
-        let (mut tree, mut entries, mut stamps) = (Tree::new(), StoredEntries::new(), Stamps::new());
+        let mut tree = Tree::new();
+        let mut entries = StoredEntries::new();
+        let mut stamps = Stamps::new();
         let mut stamp = 1;
         for round in rounds {
             let before = tree.clone();
@@ -68,8 +71,10 @@ proptest! {
         first in changes(30),
         second in changes(30),
     ) {
-        let (before, after) = (tree_of(&first), tree_of(&second));
-        let (mut entries, mut stamps) = (StoredEntries::new(), Stamps::new());
+        let before = tree_of(&first);
+        let after = tree_of(&second);
+        let mut entries = StoredEntries::new();
+        let mut stamps = Stamps::new();
         store_changes(before.changes_since(&Tree::new()), &mut entries, &mut stamps);
         store_changes(after.changes_since(&before), &mut entries, &mut stamps);
         prop_assert_eq!(rebuild_tree(&entries, &stamps).digest(), after.digest());
@@ -80,7 +85,8 @@ proptest! {
     #[test]
     fn rebuilt_tree_behaves_like_original(first in changes(40), second in changes(40)) {
         let mut tree = tree_of(&first);
-        let (mut entries, mut stamps) = (StoredEntries::new(), Stamps::new());
+        let mut entries = StoredEntries::new();
+        let mut stamps = Stamps::new();
         store_changes(tree.changes_since(&Tree::new()), &mut entries, &mut stamps);
         let mut rebuilt = rebuild_tree(&entries, &stamps);
         change(&mut tree, &second, 100);
@@ -103,7 +109,8 @@ fn equal_trees_have_no_differences() {
 
 #[test]
 fn changes_are_in_order_of_keys() {
-    let (before, after) = (tree_of(&[]), grown(500));
+    let before = tree_of(&[]);
+    let after = grown(500);
     let changes = after.changes_since(&before).filter_map(|change| match change {
         Difference::Put(key, _) => Some(key),
         Difference::Remove(_) | Difference::Stamp(..) => None,
@@ -145,7 +152,8 @@ fn deep_tree_is_rebuilt_with_little_stack() {
     let test = || {
         let mut tree = nested();
         tree.remove(&[0; NESTED_BYTES - 1], Seq(9));
-        let (mut entries, mut stamps) = (StoredEntries::new(), Stamps::new());
+        let mut entries = StoredEntries::new();
+        let mut stamps = Stamps::new();
         store_changes(tree.changes_since(&Tree::new()), &mut entries, &mut stamps);
         assert_eq!(rebuild_tree(&entries, &stamps).digest(), tree.digest());
         let changed = apply_changes(&Tree::new(), tree.changes_since(&Tree::new()), &stamps);

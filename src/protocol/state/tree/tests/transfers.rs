@@ -49,7 +49,8 @@ proptest! {
         other in changes(10),
         max_bytes in 0..2000usize,
     ) {
-        let (mut base, mut target) = (tree_of(&common), tree_of(&common));
+        let mut base = tree_of(&common);
+        let mut target = tree_of(&common);
         change(&mut base, &own, 100);
         change(&mut target, &other, 200);
         let fetched = fetch(TreeDownload::new(target.digest(), base), &target, max_bytes);
@@ -78,7 +79,8 @@ proptest! {
         other in changes(10),
         max_bytes in 0..2000usize,
     ) {
-        let (mut base, mut target) = (tree_of(&common), tree_of(&common));
+        let mut base = tree_of(&common);
+        let mut target = tree_of(&common);
         change(&mut base, &own, 200);
         change(&mut target, &other, 200);
         let fetched = fetch(TreeDownload::later(target.digest(), base), &target, max_bytes);
@@ -92,7 +94,8 @@ proptest! {
         max_bytes in 0..1000usize,
         fell_behind in any::<bool>(),
     ) {
-        let (mut target, mut first) = (tree_of(&common), 100);
+        let mut target = tree_of(&common);
+        let mut first = 100;
         let base = if fell_behind { target.clone() } else { Tree::new() };
         change(&mut target, &[Change::Put(vec![1], vec![1])], 99);
         let mut download = TreeDownload::later(target.digest(), base);
@@ -163,7 +166,8 @@ fn download_from_earlier_state_transfers_only_changes() {
     assert!(progress.bytes <= 6 * 5 * 4096, "{} bytes", progress.bytes);
     let fetched = download.finish().expect("the download is complete");
     assert_same(&fetched, &target);
-    let (shared, all) = (fetched.count_shared_nodes(&base), base.count_shared_nodes(&base));
+    let shared = fetched.count_shared_nodes(&base);
+    let all = base.count_shared_nodes(&base);
     assert!(shared * 100 >= all * 98, "{shared} of {all} nodes are shared with the base");
 }
 
@@ -197,7 +201,8 @@ fn many_changes_need_few_parts() {
 fn wrong_assumption_about_local_tree_is_detected_early() {
     let tree = grown(5_000);
     let key = |number: u64| Digest::of(&number.to_le_bytes()).0;
-    let (mut wrong, mut target) = (tree.clone(), tree);
+    let mut wrong = tree.clone();
+    let mut target = tree;
     for number in 0..500 {
         wrong.put(&key(number)[..16], Blob::from("wrong"), Seq(1));
     }
@@ -281,7 +286,8 @@ fn complete_download_can_continue_with_new_target() {
 
 #[test]
 fn refused_part_has_no_effect() {
-    let (target, other) = (grown(300), grown(301));
+    let target = grown(300);
+    let other = grown(301);
     let mut download = TreeDownload::new(target.digest(), Tree::new());
     let part = |tree: &Tree, path: &Path| tree.part(path, 2000).expect("the path exists");
     let refused = download.accept(&Path::root(), part(&other, &Path::root()));

@@ -77,7 +77,8 @@ pub(super) const VIOLATIONS: &[(&str, Invariant, Violate)] = &[
     }),
     ("two conflicting votes", Invariant::Honesty, |checker| {
         checker.checked.extend([A, B]);
-        let (first, second) = (prepare(1, 0, 1, A), prepare(1, 0, 1, B));
+        let first = prepare(1, 0, 1, A);
+        let second = prepare(1, 0, 1, B);
         let records = [prepare_record(&first), prepare_record(&second)];
         send(checker, 1, &first, &records);
         send(checker, 1, &second, &records);
@@ -333,7 +334,8 @@ pub(super) const VIOLATIONS: &[(&str, Invariant, Violate)] = &[
     }),
     ("a compaction that loses a sent vote", Invariant::Durability, |checker| {
         checker.checked.insert(A);
-        let (vote, states) = (prepare(1, 0, 1, A), BTreeMap::new());
+        let vote = prepare(1, 0, 1, A);
+        let states = BTreeMap::new();
         send(checker, 1, &vote, &[prepare_record(&vote)]);
         checker.record_compaction(r(1), 0);
         assert_eq!(checker.violation, None);
@@ -372,8 +374,11 @@ pub(super) const VIOLATIONS: &[(&str, Invariant, Violate)] = &[
     }),
     ("a wrong bound for born", Invariant::Clients, |checker| {
         execute_put(checker);
-        let (executed, bound) = (Seq(1), Seq(1));
-        let (nonce, epoch, view) = (Nonce(1), Epoch::FIRST, View(0));
+        let executed = Seq(1);
+        let bound = Seq(1);
+        let nonce = Nonce(1);
+        let epoch = Epoch::FIRST;
+        let view = View(0);
         let answer = ToClient::Session { nonce, epoch, executed, bound, view };
         checker.check_answer(r(0), 1, PROCESS, &answer);
     }),

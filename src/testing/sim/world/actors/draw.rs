@@ -89,7 +89,8 @@ impl Draw<'_> {
     /// Draws all votes, just enough, one too few, or any number.
     fn votes_on(&mut self, proposal: ChangeProposal) -> SignedProposal {
         let admins = proposal.admins.clone();
-        let (all, needed) = (admins.keys.len(), usize::from(admins.needed));
+        let all = admins.keys.len();
+        let needed = usize::from(admins.needed);
         let any = self.random.between(0, all as u64) as usize;
         let count =
             pick(self.random, &[all, all, needed, needed, needed.saturating_sub(1), 1, any]);

@@ -215,7 +215,8 @@ impl World {
             Theme::SharedRecords if policies.is_empty() => (0, 1_000),
             Theme::SharedRecords => (7, 120),
         };
-        let (revision, request) = (self.checker.revision(), self.checker.last_request());
+        let revision = self.checker.revision();
+        let request = self.checker.last_request();
         let mut operations: Vec<Blob> = (0..random.between(0, max_operations))
             .map(|_| draw_shared(random, SHARED_KEYS, revision, request).to_bytes().into())
             .collect();

@@ -112,7 +112,9 @@ impl Member {
 
     /// Announcements that a byzantine member may sign now.
     pub fn byzantine_items(&self) -> [NextKey; 2] {
-        let (epoch, replaces, key) = (self.newest_epoch(), self.next_key(), self.secrets.next);
+        let epoch = self.newest_epoch();
+        let replaces = self.next_key();
+        let key = self.secrets.next;
         [false, true].map(|disk_was_lost| NextKey { epoch, replaces, key, disk_was_lost })
     }
 }

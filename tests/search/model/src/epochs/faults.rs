@@ -70,8 +70,11 @@ impl Epochs {
         if self.rules.new_key_after_loss {
             it.secrets.lose_disk();
         }
-        (it.epoch, it.committed, it.executed) = (NONE, NONE, NONE);
-        (it.closed, it.lacks_state) = (false, false);
+        it.epoch = NONE;
+        it.committed = NONE;
+        it.executed = NONE;
+        it.closed = false;
+        it.lacks_state = false;
     }
 
     /// Records that `replica` left earlier epochs when it entered `epoch` (EP-4).

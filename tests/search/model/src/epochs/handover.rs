@@ -16,7 +16,8 @@ impl Epochs {
     pub fn sign_close(&self, state: &mut State, replica: usize) {
         let it = &mut state.replicas[replica];
         it.closed = true;
-        let (epoch, batch) = (it.epoch as usize, it.executed as usize);
+        let epoch = it.epoch as usize;
+        let batch = it.executed as usize;
         let at = state.epoch_mut(epoch);
         at.closings[batch] = at.closings[batch].with(replica);
     }
@@ -67,7 +68,9 @@ impl Epochs {
         // Only `progress` needs the time without the state.
         it.lacks_state = self.progress && epoch > 0 && !has_executed_end;
         it.epoch = epoch as u8;
-        (it.committed, it.executed, it.closed) = (NONE, NONE, false);
+        it.committed = NONE;
+        it.executed = NONE;
+        it.closed = false;
         match key {
             // A removed replica keeps no key.
             None => it.secrets.lose_disk(),

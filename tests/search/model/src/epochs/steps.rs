@@ -261,7 +261,8 @@ impl Model for Epochs {
             Step::FetchState { replica } => state.replicas[replica].lacks_state = false,
             Step::SwitchOff { replica } => {
                 let it = &mut state.replicas[replica];
-                (it.epoch, it.switched_off) = (NONE, true);
+                it.epoch = NONE;
+                it.switched_off = true;
             }
             Step::BeginRead => state.reader.has_begun = true,
             Step::FollowLink => {
