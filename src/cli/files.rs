@@ -22,8 +22,9 @@ pub fn replace(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
 
 /// Fails unless a new file can be created here. Checked before the request is sent.
 pub fn require_new(path: &Path) -> Result<(), Failure> {
-    let created = PartialFile::creating(path, Access::Public).map(drop);
-    created.map_err(|error| write_failure(path, &error, "; the request was not sent"))
+    PartialFile::creating(path, Access::Public)
+        .map(drop)
+        .map_err(|error| write_failure(path, &error, "; the request was not sent"))
 }
 
 fn write_failure(path: &Path, error: &io::Error, effect: &str) -> Failure {
@@ -58,8 +59,10 @@ pub fn read_file_or_stdin(path: &Path) -> Result<Vec<u8>, Failure> {
         return read(path);
     }
     let mut bytes = Vec::new();
-    let read = io::stdin().take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes);
-    read.map_err(|error| Failure::local(format!("cannot read standard input: {error}")))?;
+    io::stdin()
+        .take(MAX_FILE_BYTES + 1)
+        .read_to_end(&mut bytes)
+        .map_err(|error| Failure::local(format!("cannot read standard input: {error}")))?;
     if bytes.len() as u64 > MAX_FILE_BYTES {
         return Err(Failure::usage(format!("standard input exceeds {MAX_FILE_BYTES} bytes")));
     }

@@ -45,15 +45,18 @@ impl Stops {
     pub fn all_fatal() -> Result<Stops, Failure> {
         let mut kinds = vec![SignalKind::terminate(), SignalKind::interrupt(), SignalKind::quit()];
         let ignored = ignored_signals();
-        let fatal = FATAL.into_iter().map(Named::as_raw).chain(REAL_TIME);
-        let fatal = fatal.filter(|number| ignored & (1 << (number - 1)) == 0);
+        let fatal = FATAL
+            .into_iter()
+            .map(Named::as_raw)
+            .chain(REAL_TIME)
+            .filter(|number| ignored & (1 << (number - 1)) == 0);
         kinds.extend(fatal.map(SignalKind::from_raw));
         Stops::of(&kinds)
     }
 
     fn of(kinds: &[SignalKind]) -> Result<Stops, Failure> {
-        let caught = kinds.iter().map(|kind| Ok((*kind, signal(*kind)?)));
-        let caught: io::Result<Vec<_>> = caught.collect();
+        let caught: io::Result<Vec<_>> =
+            kinds.iter().map(|kind| Ok((*kind, signal(*kind)?))).collect();
         let failure = |error| Failure::local(format!("cannot handle signals: {error}"));
         caught.map(Stops).map_err(failure)
     }
@@ -65,8 +68,9 @@ impl Stops {
     /// Waits for the next signal, and returns which it was.
     pub async fn next_kind(&mut self) -> SignalKind {
         poll_fn(|context| {
-            let mut signals = self.0.iter_mut();
-            let come = signals
+            let come = self
+                .0
+                .iter_mut()
                 .find_map(|(kind, signal)| signal.poll_recv(context).is_ready().then_some(*kind));
             come.map_or(Poll::Pending, Poll::Ready)
         })

@@ -376,8 +376,14 @@ async fn measure(client: &KeyValueClient, processes: &ReplicaProcesses) -> (Dura
     let path = format!("/proc/{}/stat", processes.process(VICTIM).expect("the replica runs"));
     let processor_time = || {
         let stat = std::fs::read_to_string(&path).expect("Linux");
-        let fields = stat.rsplit_once(')').expect("a name").1.split_whitespace();
-        let ticks = fields.skip(11).take(2).map(|ticks| ticks.parse::<u64>().expect("a number"));
+        let ticks = stat
+            .rsplit_once(')')
+            .expect("a name")
+            .1
+            .split_whitespace()
+            .skip(11)
+            .take(2)
+            .map(|ticks| ticks.parse::<u64>().expect("a number"));
         Duration::from_millis(10 * ticks.sum::<u64>())
     };
     let before = processor_time();
@@ -544,18 +550,20 @@ pub fn view_change(cluster: &Cluster, certificates: u64, signers: [u16; 3]) -> S
     let name = config.directory.cluster();
     let committee = config.directory.genesis().committee();
     let keys = signers.map(|id| signer(cluster, id));
-    let prepared = (1..=certificates).map(|seq| {
-        let (view, seq, digest) = (View(0), Seq(seq), Digest::of(&seq.to_le_bytes()));
-        let proposal = PrePrepare { view, seq, digest, by: ReplicaId(0) };
-        let proposal = Verified::sign(proposal, &name, &keys[0]);
-        let votes = [1, 2].map(|replica| {
-            let vote = Prepare { view, seq, digest, by: ReplicaId(replica) };
-            Verified::sign(vote, &name, &keys[usize::from(replica)])
-        });
-        let certificate = PreparedCertificate::new(committee, &proposal, &votes);
-        certificate.expect("matching votes").into_inner()
-    });
-    let prepared = prepared.collect();
+    let prepared = (1..=certificates)
+        .map(|seq| {
+            let (view, seq, digest) = (View(0), Seq(seq), Digest::of(&seq.to_le_bytes()));
+            let proposal = PrePrepare { view, seq, digest, by: ReplicaId(0) };
+            let proposal = Verified::sign(proposal, &name, &keys[0]);
+            let votes = [1, 2].map(|replica| {
+                let vote = Prepare { view, seq, digest, by: ReplicaId(replica) };
+                Verified::sign(vote, &name, &keys[usize::from(replica)])
+            });
+            PreparedCertificate::new(committee, &proposal, &votes)
+                .expect("matching votes")
+                .into_inner()
+        })
+        .collect();
     let body = ViewChange { view: View(1), by: ReplicaId(FAULTY), stable: None, prepared };
     Signed::sign(body, &name, &signer(cluster, FAULTY))
 }
@@ -599,8 +607,8 @@ async fn client_hello(cluster: &Cluster) -> Vec<u8> {
         directory,
         cluster.client_config(1).keys().expect("valid keys").identity,
         Limits::default(),
-    );
-    let endpoint = endpoint.expect("a listed identity");
+    )
+    .expect("a listed identity");
     let seen = async {
         let (mut stream, _) = listener.accept().await.expect("a connection");
         let mut hello = vec![0; 4096];

@@ -52,9 +52,10 @@ impl Auditor {
 
     /// Appends to a ledger with small segments.
     fn store(&self, name: &str, records: &[LedgerRecord]) -> Appender {
-        let resume = Resume::open(&self.directory.path().join(name), self.file.id());
-        let appender = resume.and_then(Resume::into_appender).expect("a ledger");
-        let mut appender = appender.with_segment_bytes(4_000);
+        let mut appender = Resume::open(&self.directory.path().join(name), self.file.id())
+            .and_then(Resume::into_appender)
+            .expect("a ledger")
+            .with_segment_bytes(4_000);
         records.iter().try_for_each(|record| appender.append(record)).expect("a writable disk");
         appender.flush().expect("a writable disk");
         appender
@@ -335,9 +336,8 @@ fn show_follows_a_growing_ledger() {
     auditor.store("ledger", &recorder.records[1..]);
     seen.extend(entries.take(9));
     child.kill().and_then(|()| child.wait()).expect("a child of this test");
-    let numbers = column(&seen, "/seq");
     let numbers: Vec<u64> =
-        numbers.as_array().into_iter().flatten().filter_map(Value::as_u64).collect();
+        column(&seen, "/seq").as_array().into_iter().flatten().filter_map(Value::as_u64).collect();
     assert_eq!(numbers, [1, 2, 3, 4, 5, 6, 7, 8, 9]);
     assert!(seen.iter().any(|entry| entry["confirms_batches"] == stretch(1, 8)), "{seen:?}");
 }

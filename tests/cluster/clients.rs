@@ -23,8 +23,11 @@ async fn client_writes_compares_lists_and_deletes() {
     client.put(b"b", b"x").await.expect("written");
     let listed = client.list(b"", None, 1, ReadMode::Quorum).await.expect("listed").found;
     assert_eq!(listed.items.len(), 1);
-    let rest = client.list(b"", listed.next.as_deref(), 10, ReadMode::Ordered).await;
-    let rest = rest.expect("listed").found;
+    let rest = client
+        .list(b"", listed.next.as_deref(), 10, ReadMode::Ordered)
+        .await
+        .expect("listed")
+        .found;
     assert_eq!(rest.items.iter().map(|item| &*item.key).collect::<Vec<_>>(), [b"b"]);
     assert_eq!(rest.next, None);
 

@@ -155,10 +155,15 @@ fn get_list_and_watch_name_the_writer() {
     let lease = run(1, "lease grant 1h");
     run(1, &format!("put b y --lease {}", lease.trim()));
     run(0, &format!("lease revoke {}", lease.trim()));
-    let watch = command(0, "watch --from-revision 2 --writer").stdout(Stdio::piped()).spawn();
-    let mut watch = watch.expect("the binary starts");
-    let lines = BufReader::new(watch.stdout.take().expect("a pipe")).lines().take(4);
-    let lines: Vec<String> = lines.map_while(Result::ok).collect();
+    let mut watch = command(0, "watch --from-revision 2 --writer")
+        .stdout(Stdio::piped())
+        .spawn()
+        .expect("the binary starts");
+    let lines: Vec<String> = BufReader::new(watch.stdout.take().expect("a pipe"))
+        .lines()
+        .take(4)
+        .map_while(Result::ok)
+        .collect();
     watch.kill().expect("it runs");
     watch.wait().expect("it has ended");
     assert_eq!(
@@ -728,8 +733,12 @@ fn keep_alive_keeps_trying_during_outage() {
     command.args(["lease", "keep-alive", "7", "--timeout", "100ms", "--config"]);
     command.arg(&cluster.layout.clients[0]).stderr(Stdio::piped());
     let mut child = command.spawn().expect("the binary starts");
-    let lines = BufReader::new(child.stderr.take().expect("a pipe")).lines().map_while(Result::ok);
-    let attempts = lines.filter(|line| line.contains("trying again")).take(2).count();
+    let attempts = BufReader::new(child.stderr.take().expect("a pipe"))
+        .lines()
+        .map_while(Result::ok)
+        .filter(|line| line.contains("trying again"))
+        .take(2)
+        .count();
     child.kill().expect("it runs");
     child.wait().expect("it has ended");
     assert_eq!(attempts, 2);
@@ -759,8 +768,11 @@ fn errors_about_unusable_files_and_hosts_give_advice() {
         (&["get", "key", "--config", "/dev/zero"], 7, "it is not a regular file"),
     ];
     for (arguments, code, message) in mistakes {
-        let output = quorate().current_dir(directory.path()).args(arguments).output();
-        let output = output.expect("the binary starts");
+        let output = quorate()
+            .current_dir(directory.path())
+            .args(arguments)
+            .output()
+            .expect("the binary starts");
         let stderr = String::from_utf8_lossy(&output.stderr);
         assert_eq!(output.status.code(), Some(code), "{stderr}");
         assert!(stderr.contains(message), "{stderr}");
@@ -809,8 +821,12 @@ fn node_raises_its_limit_of_open_files() {
     let limits = format!("/proc/{}/limits", child.id());
     until_found("its soft limit is its hard limit", || {
         let limits = std::fs::read_to_string(&limits).expect("the replica runs");
-        let files = limits.lines().find_map(|line| line.strip_prefix("Max open files"));
-        let files: Vec<&str> = files.expect("one of the limits").split_whitespace().collect();
+        let files: Vec<&str> = limits
+            .lines()
+            .find_map(|line| line.strip_prefix("Max open files"))
+            .expect("one of the limits")
+            .split_whitespace()
+            .collect();
         (files[0] == files[1]).then_some(())
     });
     child.kill().expect("a process of this test");

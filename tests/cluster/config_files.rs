@@ -330,8 +330,10 @@ fn examples_load_with_new_keys() {
     keys::create_directory(&directory.path().join("keys")).expect("a directory");
     let replicas = cluster.replicas.iter().map(|replica| (replica.key, replica.tls_key));
     let clients = cluster.clients.iter().map(|client| (client.key, client.tls_key));
-    let named = (0..).map(|id| format!("replica-{id}")).zip(replicas);
-    let named = named.chain((0..).map(|id| format!("client-{id}")).zip(clients));
+    let named = (0..)
+        .map(|id| format!("replica-{id}"))
+        .zip(replicas)
+        .chain((0..).map(|id| format!("client-{id}")).zip(clients));
     for (stem, (key, tls_key)) in named {
         for (listed, name) in [(key, format!("{stem}.key")), (tls_key, format!("{stem}-tls.key"))] {
             let own = keys::generate().expect("randomness");
@@ -418,8 +420,8 @@ fn pipes_devices_and_directories_are_refused_at_once() {
     let layout = init(&options(directory.path())).expect("a new cluster");
     let pipe = directory.path().join("pipe");
     let user = rustix::fs::Mode::RWXU;
-    let made = rustix::fs::mknodat(rustix::fs::CWD, &pipe, rustix::fs::FileType::Fifo, user, 0);
-    made.expect("a new pipe");
+    rustix::fs::mknodat(rustix::fs::CWD, &pipe, rustix::fs::FileType::Fifo, user, 0)
+        .expect("a new pipe");
     for path in [&pipe, Path::new("/dev/zero"), directory.path()] {
         let error = ClusterFile::load(path).expect_err("not a regular file").to_string();
         assert!(error.contains("it is not a regular file"), "{error}");
@@ -489,8 +491,7 @@ fn detects_the_kind_of_each_file() {
 fn file_of_another_kind_or_with_a_misspelled_setting_is_explained_in_one_line() {
     let directory = tempfile::tempdir().expect("a directory");
     let layout = init(&options(directory.path())).expect("a new cluster");
-    let error = ClientConfig::load(&layout.replicas[0]).expect_err("a replica's file");
-    let error = error.to_string();
+    let error = ClientConfig::load(&layout.replicas[0]).expect_err("a replica's file").to_string();
     let complaint = "is the file of a replica, but the file of a client is needed";
     assert!(error.contains(complaint), "{error}");
     let error = ReplicaConfig::load(&layout.cluster).expect_err("a cluster's file");

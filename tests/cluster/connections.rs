@@ -232,8 +232,8 @@ async fn unknown_key_is_refused_only_temporarily_while_replica_starts() {
     let node = cluster.node_builder(0).interceptor(PausedStart(Mutex::new(paused)));
     let starting = tokio::spawn(node.connection_runtime(ConnectionRuntime::Caller).start());
     let identity = Identity::new(Principal::Client(ClientId(9)), SecretKey::from_seed(&[9; 32]));
-    let endpoint = Endpoint::new(cluster.client_config(0).directory, identity, Limits::default());
-    let endpoint = endpoint.expect("a client may have any key");
+    let endpoint = Endpoint::new(cluster.client_config(0).directory, identity, Limits::default())
+        .expect("a client may have any key");
     until("a temporary refusal", async || {
         let error = endpoint.dial(ReplicaId(0)).await.expect_err("the key is not listed");
         let DialError::Refused { refusal, .. } = error else { return false };
@@ -323,8 +323,8 @@ impl Interceptor for PausedStart {
 pub async fn as_replica(cluster: &Cluster, id: usize, to: u16) -> Connection {
     let config = cluster.config(id);
     let identity = config.keys().expect("valid keys").identity;
-    let endpoint = Endpoint::new(config.directory, identity, Limits::default());
-    let endpoint = endpoint.expect("a listed identity");
+    let endpoint =
+        Endpoint::new(config.directory, identity, Limits::default()).expect("a listed identity");
     within("a connection", endpoint.dial(ReplicaId(to))).await.expect("an accepted connection")
 }
 

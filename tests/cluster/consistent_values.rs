@@ -36,8 +36,11 @@ fn lease_id_of_every_command_is_accepted_by_revoke() {
         assert_eq!(run(line).pointer(pointer), Some(&granted["lease"]), "{line}");
     }
 
-    let mut watch = processes.command(&["watch", "--from-revision", "2", "-o", "json"]);
-    let mut watch = watch.stdout(Stdio::piped()).spawn().expect("the binary starts");
+    let mut watch = processes
+        .command(&["watch", "--from-revision", "2", "-o", "json"])
+        .stdout(Stdio::piped())
+        .spawn()
+        .expect("the binary starts");
     let line = BufReader::new(watch.stdout.take().expect("a pipe")).lines().next();
     watch.kill().and_then(|()| watch.wait()).expect("the watch stops");
     let event: Value = serde_json::from_str(&line.expect("an event").expect("text")).expect("JSON");

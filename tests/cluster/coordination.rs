@@ -50,8 +50,10 @@ async fn watch_returns_each_change_once_and_in_order() {
 
     let mut again = reader.watch_after(KeyRange::prefix(b"a/"), first);
     for number in 0..120u32 {
-        let event = within("a past change", next_of_stream(&mut again)).await;
-        let event = event.expect("no end").expect("a change");
+        let event = within("a past change", next_of_stream(&mut again))
+            .await
+            .expect("no end")
+            .expect("a change");
         assert_eq!(event.item.expect("a value").value[..], number.to_be_bytes());
         assert_eq!(event.previous.is_some(), number >= 5);
     }
@@ -171,8 +173,7 @@ async fn lock_has_one_holder_at_a_time() {
         let last = Arc::clone(&last);
         tokio::spawn(async move {
             for _ in 0..5 {
-                let lock = client.lock(b"leader", b"x", TEST_TIMEOUT).await;
-                let lock = lock.expect("the lock");
+                let lock = client.lock(b"leader", b"x", TEST_TIMEOUT).await.expect("the lock");
                 assert_eq!(holders.fetch_add(1, Ordering::SeqCst), 0, "two holders");
                 assert!(last.swap(lock.token(), Ordering::SeqCst) < lock.token());
                 tokio::time::sleep(Duration::from_millis(5)).await;

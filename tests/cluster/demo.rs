@@ -66,8 +66,10 @@ fn guarantees(state: &Value) -> (bool, bool) {
 
 /// The number of processes whose command line names the directory.
 pub fn processes_in(directory: &Path) -> usize {
-    let processes = std::fs::read_dir("/proc").expect("Linux").flatten();
-    let lines = processes.filter_map(|it| std::fs::read_to_string(it.path().join("cmdline")).ok());
+    let lines = std::fs::read_dir("/proc")
+        .expect("Linux")
+        .flatten()
+        .filter_map(|it| std::fs::read_to_string(it.path().join("cmdline")).ok());
     lines.filter(|line| line.contains(&*directory.to_string_lossy())).count()
 }
 

@@ -208,8 +208,9 @@ async fn second_process_with_same_data_is_refused() {
     let second = config.with_file_name("second.toml");
     let text = fs::read_to_string(config).expect("the file exists");
     let own = format!("\"127.0.0.1:{}\"", scenario.processes.admin(FAULTY).port());
-    let text = text.replace(&own, &format!("\"127.0.0.1:{admin}\""));
-    let text = text.replace("[log]", &format!("listen = \"127.0.0.1:{listen}\"\n[log]"));
+    let text = text
+        .replace(&own, &format!("\"127.0.0.1:{admin}\""))
+        .replace("[log]", &format!("listen = \"127.0.0.1:{listen}\"\n[log]"));
     fs::write(&second, text).expect("a writable disk");
     let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
     let output =
@@ -264,8 +265,8 @@ async fn replica_with_full_disk_stops_until_there_is_space() {
     }
     until("the readiness check names the full disk", async || {
         let ask = || admin::get(processes.admin(FAULTY), "/readyz?verbose");
-        let ready = tokio::task::block_in_place(ask);
-        ready.is_ok_and(|(code, reason)| code == 503 && reason.contains("disk full"))
+        tokio::task::block_in_place(ask)
+            .is_ok_and(|(code, reason)| code == 503 && reason.contains("disk full"))
     })
     .await;
     crate::health::wait_for_status(&scenario.cluster.layout, |status| {
@@ -447,8 +448,9 @@ impl Scenario {
 
     /// The files of the log, the oldest first.
     fn segments(&self) -> Vec<PathBuf> {
-        let names = fs::read_dir(self.data().join("log")).expect("a log");
-        let paths = names.map(|name| name.expect("a name").path());
+        let paths = fs::read_dir(self.data().join("log"))
+            .expect("a log")
+            .map(|name| name.expect("a name").path());
         let mut segments: Vec<PathBuf> =
             paths.filter(|path| path.extension().is_some_and(|end| end == "log")).collect();
         segments.sort();

@@ -53,8 +53,11 @@ fn for_each_version(check: impl Fn(&Path, &Value)) {
 
 /// Runs a command that must succeed, and returns its output.
 fn run(directory: &Path, line: &str) -> String {
-    let output = quorate().current_dir(directory).args(line.split_whitespace()).output();
-    let output = output.expect("the binary starts");
+    let output = quorate()
+        .current_dir(directory)
+        .args(line.split_whitespace())
+        .output()
+        .expect("the binary starts");
     assert!(output.status.success(), "{line}: {output:?}");
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
@@ -103,8 +106,10 @@ fn replay(directory: &Path, name: &str) -> Value {
 /// The digests of the states in the data directory of each replica, by sequence number.
 fn stored_states(directory: &Path) -> Value {
     let states = |id| {
-        let inspected = quorate_storage::inspect(&directory.join(format!("data/replica-{id}")));
-        let states = inspected.expect("readable").expect("a data directory").states;
+        let states = quorate_storage::inspect(&directory.join(format!("data/replica-{id}")))
+            .expect("readable")
+            .expect("a data directory")
+            .states;
         states.iter().map(|(seq, tree)| (seq.to_string(), tree.digest().to_string())).collect()
     };
     (0..4).map::<Value, _>(states).collect()
@@ -125,8 +130,9 @@ fn use_free_ports(directory: &Path) {
     let mut new = BTreeMap::new();
     let file = ClusterFile::load(&config.join("cluster.toml")).expect("a valid cluster file");
     for (id, (port, admin_port)) in ports::free(4).into_iter().enumerate() {
-        let replica = ReplicaConfig::load(&config.join(format!("replica-{id}.toml")));
-        let admin = replica.expect("a valid configuration").admin;
+        let admin = ReplicaConfig::load(&config.join(format!("replica-{id}.toml")))
+            .expect("a valid configuration")
+            .admin;
         new.insert(file.replicas[id].address.clone(), format!("127.0.0.1:{port}"));
         new.insert(admin.to_string(), format!("127.0.0.1:{admin_port}"));
     }

@@ -22,8 +22,11 @@ use tokio::task::block_in_place;
 const ADMIN: &str = "--admin-key keys/admin-0.key";
 
 fn files_in(directory: &Path) -> Vec<PathBuf> {
-    let files = fs::read_dir(directory).into_iter().flatten();
-    let mut files: Vec<_> = files.map(|file| file.expect("a name").path()).collect();
+    let mut files: Vec<_> = fs::read_dir(directory)
+        .into_iter()
+        .flatten()
+        .map(|file| file.expect("a name").path())
+        .collect();
     files.sort();
     files
 }
@@ -145,8 +148,8 @@ async fn snapshot_and_ledger_are_complete_under_load_with_a_liar_and_a_new_epoch
     let pace = Pace { bytes_per_second: 2 << 20, ..Pace::default() };
     let files = [cluster.layout.directory.join("snapshot")];
     let set = ["config", "set", "batch_items=500", "--force"];
-    let mut change = processes.command(&set);
-    let mut change = change
+    let mut change = processes
+        .command(&set)
         .arg("--admin-key")
         .arg(&cluster.layout.admins[0])
         .stdout(Stdio::null())
@@ -191,8 +194,11 @@ async fn killed_follower_resumes_after_a_restart_of_the_cluster() {
     let second = run(&processes, 7, "ledger follow ledger --once");
     follower.kill().and_then(|()| follower.wait()).expect("it was running");
     assert!(second.contains("another process"), "{second}");
-    let segment = File::options().write(true).open(directory.join("00000000.ledger"));
-    segment.and_then(|file| file.set_len(bytes() - 5)).expect("a torn end");
+    File::options()
+        .write(true)
+        .open(directory.join("00000000.ledger"))
+        .and_then(|file| file.set_len(bytes() - 5))
+        .expect("a torn end");
 
     write(&writer, 20).await;
     block_in_place(|| processes.terminate_all());

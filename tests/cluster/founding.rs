@@ -63,8 +63,11 @@ impl Hosts {
     /// Runs a command on a host, and requires an exit code. Returns all output.
     fn run(&self, host: &str, code: i32, line: &str) -> String {
         fs::create_dir_all(self.path(host)).expect("a directory");
-        let output = quorate().current_dir(self.path(host)).args(line.split_whitespace()).output();
-        let output = output.expect("the binary starts");
+        let output = quorate()
+            .current_dir(self.path(host))
+            .args(line.split_whitespace())
+            .output()
+            .expect("the binary starts");
         assert_eq!(output.status.code(), Some(code), "{host}: {line}: {output:?}");
         let text = String::from_utf8([output.stdout, output.stderr].concat()).expect("text");
         assert!(!text.contains('\x1b'), "{text:?}");

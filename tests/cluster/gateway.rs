@@ -22,8 +22,8 @@ use tonic::Code;
 use tonic::codegen::tokio_stream::wrappers::UnboundedReceiverStream;
 
 async fn start(behaviour: &str) -> (Cluster, Gateway) {
-    let cluster = Cluster::builder().clients(2).byzantine(2, behaviour);
-    let cluster = cluster.start().await.expect("a cluster");
+    let cluster =
+        Cluster::builder().clients(2).byzantine(2, behaviour).start().await.expect("a cluster");
     let gateway = connect(&cluster, 0).await;
     (cluster, gateway)
 }
@@ -138,8 +138,7 @@ async fn applications_see_no_false_answer() {
     }
     // The first gateway still has the changes itself.
     let other = connect(&cluster, 1).await;
-    let cancelled = watch(&other, 2).await.message().await.expect("an answer");
-    let cancelled = cancelled.expect("a message");
+    let cancelled = watch(&other, 2).await.message().await.expect("an answer").expect("a message");
     assert_eq!((cancelled.canceled, cancelled.compact_revision), (true, latest));
     cluster.shutdown().await.expect("a regular end");
 }
@@ -405,8 +404,8 @@ async fn lease_number_of_another_client_does_not_end_the_keep_alive_stream() {
     }
     let requests =
         tonic::codegen::tokio_stream::iter([1, 2].map(|id| pb::LeaseKeepAliveRequest { id }));
-    let renewed = LeaseClient::new(gateway).lease_keep_alive(requests).await;
-    let mut renewed = renewed.expect("a stream").into_inner();
+    let mut renewed =
+        LeaseClient::new(gateway).lease_keep_alive(requests).await.expect("a stream").into_inner();
     for ttl in [0, 1_000] {
         assert_eq!(renewed.message().await.expect("no error").expect("a response").ttl, ttl);
     }
@@ -423,8 +422,8 @@ async fn watch(gateway: &Gateway, start_revision: i64) -> tonic::Streaming<pb::W
     let create = pb::WatchCreateRequest { key, range_end, start_revision, ..Default::default() };
     let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
     let requests = tonic::codegen::tokio_stream::once(request);
-    let opened = WatchClient::new(gateway.clone()).watch(requests).await;
-    let mut events = opened.expect("a stream").into_inner();
+    let mut events =
+        WatchClient::new(gateway.clone()).watch(requests).await.expect("a stream").into_inner();
     assert!(events.message().await.expect("an answer").expect("a message").created);
     events
 }
@@ -482,8 +481,14 @@ async fn leases_and_watches_survive_the_loss_of_a_gateway() {
 
     assert_eq!(received(&mut watch(&second, 3).await, 1).await, ["3 a=2"]);
     let requests = tonic::codegen::tokio_stream::once(pb::LeaseKeepAliveRequest { id: 7 });
-    let renewed = LeaseClient::new(second.clone()).lease_keep_alive(requests).await;
-    let renewed = renewed.expect("a stream").into_inner().message().await.expect("an answer");
+    let renewed = LeaseClient::new(second.clone())
+        .lease_keep_alive(requests)
+        .await
+        .expect("a stream")
+        .into_inner()
+        .message()
+        .await
+        .expect("an answer");
     assert_eq!(renewed.expect("a message").ttl, 1_000);
     cluster.shutdown().await.expect("a regular end");
 }

@@ -91,8 +91,11 @@ fn printed_rights_sizes_and_parameters_are_accepted_as_input() {
         let [first, again] =
             [typed, printed].map(|right| processes.json(&format!("{new} {}", options(right))));
         assert_eq!(first, again);
-        let file = PartyFile::load(&cluster.layout.directory.join(format!("{name}.party")));
-        let rights = file.expect("a party file").founder().client.rights();
+        let rights = PartyFile::load(&cluster.layout.directory.join(format!("{name}.party")))
+            .expect("a party file")
+            .founder()
+            .client
+            .rights();
         assert_eq!((rights.keys.is_empty(), rights.max_bytes), (typed == "none", Some(1 << 30)));
         assert!(
             processes.expect(2, &format!("{new} --allow none --allow r:")).contains("contradicts")

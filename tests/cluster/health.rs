@@ -222,8 +222,11 @@ async fn second_recovery_shows_its_remaining_wait() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replica_that_lies_to_clients_is_named() {
-    let cluster = quorate_testkit::Cluster::builder().byzantine(2, "client-liar");
-    let cluster = cluster.start().await.expect("the cluster starts");
+    let cluster = quorate_testkit::Cluster::builder()
+        .byzantine(2, "client-liar")
+        .start()
+        .await
+        .expect("the cluster starts");
     let status = wait_for_status(cluster.layout(), |status| {
         status["health"] == "degraded" && status["members"][2]["problem"] == "wrong answers"
     })
@@ -272,8 +275,12 @@ async fn replica_raises_an_alarm_if_a_copy_of_its_key_claims_a_lost_disk() {
         admin: SocketAddr::from(([127, 0, 0, 1], admin_port)),
         ..own
     };
-    let thief = NodeBuilder::from_config(copy).expect("valid keys").recover(true);
-    let thief = thief.start().await.expect("the copy starts");
+    let thief = NodeBuilder::from_config(copy)
+        .expect("valid keys")
+        .recover(true)
+        .start()
+        .await
+        .expect("the copy starts");
     let has_alarm = |status: &Status| status.foreign_key.is_some();
     within("the alarm", cluster.node(2).wait_for(has_alarm)).await;
     thief.stop().await.expect("a regular stop");

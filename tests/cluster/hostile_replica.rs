@@ -295,8 +295,8 @@ async fn silent_replica_does_not_make_status_wait_for_its_evidence() {
     let battle = Battle::start(|_| Flood(Vec::new())).await;
     battle.cluster.client(0).await.put(b"started", b"").await.expect("three replicas run");
     let longer_than_the_test = 2 * TEST_TIMEOUT;
-    let observer = Observer::new(battle.cluster.client_builder(0), longer_than_the_test);
-    let observer = observer.expect("a valid configuration");
+    let observer = Observer::new(battle.cluster.client_builder(0), longer_than_the_test)
+        .expect("a valid configuration");
     let evidence = within("the evidence of a quorum", observer.fetch_evidence()).await;
     assert!(evidence.is_empty());
 }
@@ -415,8 +415,9 @@ impl Battle {
         let identity = config.keys().expect("valid keys").identity;
         let endpoint = Endpoint::new(config.directory, identity, Limits::default());
         let runtime = tokio::runtime::Handle::current();
-        let acceptor = Acceptor::listen(&endpoint.expect("a listed key"), address, runtime).await;
-        let mut acceptor = acceptor.expect("a free port");
+        let mut acceptor = Acceptor::listen(&endpoint.expect("a listed key"), address, runtime)
+            .await
+            .expect("a free port");
 
         let is_attacking = Arc::new(AtomicBool::new(false));
         let switch = Arc::clone(&is_attacking);
@@ -560,13 +561,16 @@ impl GatewayProcess {
     /// Returns the revision of the write.
     fn put(&self, key: &str, value: &[u8]) -> u64 {
         let key = BASE64_STANDARD.encode(key);
-        let body = serde_json::json!({ "key": key, "value": BASE64_STANDARD.encode(value) });
-        let body = body.to_string();
+        let body =
+            serde_json::json!({ "key": key, "value": BASE64_STANDARD.encode(value) }).to_string();
         let response =
             send_http(self.0.address, "POST /v3/kv/put", &self.headers(), body.as_bytes());
         assert_eq!(response.code, 200, "{}", response.text());
-        let revision = response.json()["header"]["revision"].as_str().map(str::parse);
-        revision.expect("a revision").expect("a number")
+        response.json()["header"]["revision"]
+            .as_str()
+            .map(str::parse)
+            .expect("a revision")
+            .expect("a number")
     }
 
     fn time_writes(&self) -> Duration {
@@ -581,8 +585,8 @@ impl GatewayProcess {
     fn watch(&self) -> TcpStream {
         let key = BASE64_STANDARD.encode("watched/");
         let end = BASE64_STANDARD.encode("watched0");
-        let body = serde_json::json!({ "create_request": { "key": key, "range_end": end } });
-        let body = body.to_string();
+        let body =
+            serde_json::json!({ "create_request": { "key": key, "range_end": end } }).to_string();
         let mut stream = TcpStream::connect(self.0.address).expect("the gateway listens");
         let head = format!("POST /v3/watch HTTP/1.1\r\n{}\r\n", self.headers());
         write!(stream, "{head}Content-Length: {}\r\n\r\n{body}", body.len()).expect("a connection");

@@ -37,8 +37,10 @@ impl Admin {
     }
 
     async fn send(&self, command: Command) -> Response {
-        let result = within("a command", self.client.command(&command)).await;
-        result.expect("an answer").expect("no refusal")
+        within("a command", self.client.command(&command))
+            .await
+            .expect("an answer")
+            .expect("no refusal")
     }
 
     async fn overview(&self) -> Overview {
@@ -100,8 +102,8 @@ async fn join(cluster: &mut Cluster, admin: &Admin, id: u16, replaces: Option<u1
     let address = format!("127.0.0.1:{port}");
     let directory = cluster.layout.directory.join(format!("new-{id}"));
     let file = &cluster.layout.cluster;
-    let made = config::init_replica(&directory, file, id, &address, admin_port, None);
-    let (path, ReplicaRequest { id, address, identity, .. }) = made.expect("new files");
+    let (path, ReplicaRequest { id, address, identity, .. }) =
+        config::init_replica(&directory, file, id, &address, admin_port, None).expect("new files");
     let replaces = match replaces {
         Some(old) => Some(admin.member(old).await),
         None => None,
@@ -150,8 +152,8 @@ async fn idle_client_updates_its_own_file_and_works_without_one() {
 }
 
 async fn put_with_receipt(client: &KeyValueClient, key: &[u8]) -> Receipt {
-    let put = client.txn().then(Action::put(key, b"day")).commit_with_receipt();
-    let put = put.await.expect("ordered");
+    let put =
+        client.txn().then(Action::put(key, b"day")).commit_with_receipt().await.expect("ordered");
     assert!(put.result.expect("written").has_matched);
     put.receipt.expect("a receipt")
 }

@@ -52,8 +52,14 @@ impl Served {
     async fn put(&self, key: &str, value: &str) -> i64 {
         let key = key.to_owned().into();
         let value = value.to_owned().into();
-        let written = self.kv().put(pb::PutRequest { key, value, ..Default::default() }).await;
-        written.expect("written").into_inner().header.expect("a header").revision
+        self.kv()
+            .put(pb::PutRequest { key, value, ..Default::default() })
+            .await
+            .expect("written")
+            .into_inner()
+            .header
+            .expect("a header")
+            .revision
     }
 
     async fn read(&self, request: &pb::RangeRequest) -> Result<pb::RangeResponse, Status> {

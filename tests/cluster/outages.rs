@@ -109,8 +109,9 @@ fn get(key: &'static str) -> pb::RangeRequest {
 }
 
 async fn next<T>(stream: &mut Streaming<T>) -> Result<T, Status> {
-    let message = within("a message or an error", stream.message()).await?;
-    Ok(message.expect("a stream ends only with an error"))
+    Ok(within("a message or an error", stream.message())
+        .await?
+        .expect("a stream ends only with an error"))
 }
 
 async fn next_value(events: &mut Events) -> Vec<u8> {
@@ -192,8 +193,11 @@ async fn calls_that_require_a_leader_are_refused_while_two_replicas_hang() {
     let mut watch = served.watch(0, true).await.expect("a watch");
     let mut patient_watch = served.watch(0, false).await.expect("a watch");
     let renewals = once(pb::LeaseKeepAliveRequest { id: 1 }).chain(pending());
-    let renewals = LeaseClient::new(gateway.clone()).lease_keep_alive(with_leader(renewals)).await;
-    let mut renewals = renewals.expect("a stream").into_inner();
+    let mut renewals = LeaseClient::new(gateway.clone())
+        .lease_keep_alive(with_leader(renewals))
+        .await
+        .expect("a stream")
+        .into_inner();
     next(&mut renewals).await.expect("renewed");
     let lock = |lease| {
         let mut locks = LockClient::new(gateway.clone());
@@ -202,8 +206,11 @@ async fn calls_that_require_a_leader_are_refused_while_two_replicas_hang() {
     let held = lock(1).await.expect("a free lock").into_inner();
     let waiter = tokio::spawn(lock(2));
     let mut elections = ElectionClient::new(gateway.clone());
-    let leaders = elections.observe(with_leader(LeaderRequest { name: "lock".into() })).await;
-    let mut leaders = leaders.expect("a stream").into_inner();
+    let mut leaders = elections
+        .observe(with_leader(LeaderRequest { name: "lock".into() }))
+        .await
+        .expect("a stream")
+        .into_inner();
     next(&mut leaders).await.expect("a leader");
     until("the waiter is in the queue", async || {
         served.kv().range(get("lock/2")).await.expect("read").into_inner().count == 1

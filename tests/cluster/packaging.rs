@@ -31,10 +31,11 @@ mod metrics {
     fn named(service: Option<&str>) -> BTreeSet<String> {
         let text = read(ALERTS) + &read("config/grafana/quorate.json");
         let words = text.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
-        let names = words.filter(|word| word.starts_with("quorate_"));
-        let names = names
-            .filter(|name| name.split('_').nth(1).filter(|it| SERVICES.contains(it)) == service);
-        let names: BTreeSet<_> = names.map(str::to_owned).collect();
+        let names: BTreeSet<_> = words
+            .filter(|word| word.starts_with("quorate_"))
+            .filter(|name| name.split('_').nth(1).filter(|it| SERVICES.contains(it)) == service)
+            .map(str::to_owned)
+            .collect();
         assert!(!names.is_empty());
         names
     }
@@ -84,8 +85,11 @@ mod metrics {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn gateway_exports_what_the_alerts_and_the_dashboard_name() {
-        let cluster = quorate_testkit::Cluster::builder().byzantine(2, "client-liar");
-        let cluster = cluster.start().await.expect("a cluster");
+        let cluster = quorate_testkit::Cluster::builder()
+            .byzantine(2, "client-liar")
+            .start()
+            .await
+            .expect("a cluster");
         let builder = cluster.client_builder(0).expect("a client");
         let (gateway, client) = crate::health::start_gateway(builder).await;
         send_http(gateway, "POST /v3/kv/range", "Host: localhost", b"");

@@ -207,9 +207,14 @@ impl Model {
     /// Executes a transaction on three keys, and checks its answer.
     async fn write(&mut self, gateway: &Gateway) {
         let first = self.below(KEYS.len() as i64) as usize;
-        let keys = KEYS.iter().cycle().skip(first).step_by(3).take(3);
-        let (operations, expected): (Vec<_>, Vec<_>) =
-            keys.map(|key| self.draw_operation(key)).unzip();
+        let (operations, expected): (Vec<_>, Vec<_>) = KEYS
+            .iter()
+            .cycle()
+            .skip(first)
+            .step_by(3)
+            .take(3)
+            .map(|key| self.draw_operation(key))
+            .unzip();
         self.revision = self.events.last().map_or(1, revision_of);
 
         let operations =
@@ -301,8 +306,11 @@ impl Stream {
     async fn open(gateway: &Gateway) -> Stream {
         let (requests, receiver) = unbounded_channel();
         let mut client = WatchClient::new(gateway.clone()).max_decoding_message_size(usize::MAX);
-        let opened = client.watch(UnboundedReceiverStream::new(receiver)).await;
-        let answers = opened.expect("a stream").into_inner();
+        let answers = client
+            .watch(UnboundedReceiverStream::new(receiver))
+            .await
+            .expect("a stream")
+            .into_inner();
         Stream { requests, answers, requested: VecDeque::new(), open: BTreeMap::new(), highest: 0 }
     }
 

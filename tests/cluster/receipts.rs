@@ -44,8 +44,8 @@ pub fn end_first_epoch(cluster: &Cluster, processes: &ReplicaProcesses) -> Recei
         Verified::sign(vote, cluster.layout.id.domain(), &cluster.voting_key(id.into()))
     });
     let committee = cluster.client_config(0).directory.genesis().committee();
-    let certificate = ReceiptCertificate::new(committee, &votes[0].body, &votes);
-    forged.certificate = certificate.expect("a quorum").into_inner();
+    forged.certificate =
+        ReceiptCertificate::new(committee, &votes[0].body, &votes).expect("a quorum").into_inner();
     ReceiptsOfEndedEpoch { genuine, forged: forged.to_bytes() }
 }
 

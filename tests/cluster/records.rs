@@ -179,8 +179,8 @@ fn proposal_above_the_limit_of_results_hides_no_other() {
     let remedy = "quorate config set result_bytes";
     assert_has(&processes.expect(0, "proposal list"), &["honest/", "admin-0/2", remedy]);
     assert_has(&processes.expect(1, "proposal show admin-0/2"), &[remedy]);
-    let console = Console::start(&cluster.layout.clients[0], &[]);
-    let listed = console.expect(200, "/api/proposals").json();
+    let listed =
+        Console::start(&cluster.layout.clients[0], &[]).expect(200, "/api/proposals").json();
     assert_has(&listed["proposals"].to_string(), &["honest/"]);
     assert_has(&listed["too_large"].to_string(), &["admin-0/2", remedy]);
 }
@@ -192,8 +192,8 @@ fn repeated_registration_of_a_name_keeps_its_first_seal() {
     let cluster = Cluster::create_files(frequent_checkpoints());
     let _processes = start_processes(&cluster, &[0, 1, 2, 3]);
     let page = include_str!("../../docs/records.md");
-    let recipe = page.split("```").find_map(|block| block.strip_prefix("bash\nseal() {"));
-    let recipe = recipe.expect("a recipe");
+    let recipe =
+        page.split("```").find_map(|block| block.strip_prefix("bash\nseal() {")).expect("a recipe");
     let timeout = TEST_TIMEOUT.as_secs();
     let script = format!(
         r#"set -e
@@ -258,8 +258,12 @@ fn list_of_requests_does_not_chase_a_party_that_keeps_proposing() {
             let flooder = cluster.client(0).await;
             flood.spawn(async move {
                 for _ in 0..12 {
-                    let opened = flooder.propose(vec![Edit::put(b"deal/a", b"")]).await;
-                    let number = opened.expect("an open request").request.number;
+                    let number = flooder
+                        .propose(vec![Edit::put(b"deal/a", b"")])
+                        .await
+                        .expect("an open request")
+                        .request
+                        .number;
                     flooder.withdraw(number).await.expect("withdrawn");
                 }
             });

@@ -43,8 +43,8 @@ async fn require_keys(client: &KeyValueClient, keys: std::ops::Range<u8>) {
 
 /// The content of all files below a directory.
 fn content(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
-    let entries = fs::read_dir(directory).expect("a directory");
-    let paths = entries.map(|entry| entry.expect("a name").path());
+    let paths =
+        fs::read_dir(directory).expect("a directory").map(|entry| entry.expect("a name").path());
     let read = |path: PathBuf| match fs::read(&path) {
         Ok(bytes) => BTreeMap::from([(path, bytes)]),
         Err(_) => content(&path),
@@ -86,13 +86,15 @@ fn start(layout: Layout) -> ReplicaProcesses {
 
 /// Gives the replicas of a trial cluster free ports.
 fn trial_layout(directory: &Path) -> Layout {
-    let layout = quorate_testkit::internal::existing_layout(directory).expect("valid files");
-    let layout = layout.expect("a cluster");
+    let layout = quorate_testkit::internal::existing_layout(directory)
+        .expect("valid files")
+        .expect("a cluster");
     let mut file = ClusterFile::load(&layout.cluster).expect("a valid file");
     for (id, (port, admin)) in ports::free(4).into_iter().enumerate() {
         file.replicas[id].address = format!("127.0.0.1:{port}");
-        let text = fs::read_to_string(&layout.replicas[id]).expect("a file");
-        let text = text.replace(&format!(":{}", 7200 + id), &format!(":{admin}"));
+        let text = fs::read_to_string(&layout.replicas[id])
+            .expect("a file")
+            .replace(&format!(":{}", 7200 + id), &format!(":{admin}"));
         fs::write(&layout.replicas[id], text).expect("a writable disk");
     }
     fs::write(&layout.cluster, file.to_text()).expect("a writable disk");
@@ -152,9 +154,12 @@ async fn two_disks_restore_keys_clients_and_leases_after_an_epoch_change() {
         &format!("snapshot restore --dir new --clients 1 {RESTORE} -o json"),
     );
     let report: Value = serde_json::from_str(&report).expect("one object");
-    let clients = report["clients"].as_array().expect("a list").iter();
-    let clients: Vec<_> =
-        clients.map(|it| (it["name"].as_str(), it["is_revoked"] == true)).collect();
+    let clients: Vec<_> = report["clients"]
+        .as_array()
+        .expect("a list")
+        .iter()
+        .map(|it| (it["name"].as_str(), it["is_revoked"] == true))
+        .collect();
     assert_eq!(
         clients,
         [(Some("client-0"), false), (Some("client-1"), true), (Some("billing"), false)]

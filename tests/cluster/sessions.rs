@@ -31,8 +31,11 @@ fn commands_share_one_configuration_and_write_no_files() {
     let cluster = Cluster::create_files(Parameters::default());
     let processes = start_processes(&cluster, &[0, 1, 2, 3]);
     let files = client_files(&cluster.layout.directory);
-    let mut watch = processes.command(&["watch", "k", "--from-revision", "1"]);
-    let mut watch = watch.stdout(Stdio::piped()).spawn().expect("the binary starts");
+    let mut watch = processes
+        .command(&["watch", "k", "--from-revision", "1"])
+        .stdout(Stdio::piped())
+        .spawn()
+        .expect("the binary starts");
     let mut lines = BufReader::new(watch.stdout.take().expect("a pipe")).lines();
     // The second put runs while the watch is certainly connected.
     for value in ["one", "two"] {

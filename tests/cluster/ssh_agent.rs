@@ -21,8 +21,11 @@ fn administrator_signs_with_a_key_that_only_the_agent_has() {
     let directory = &cluster.layout.directory;
     let socket = cluster.layout.directory.join("agent");
     let run = |mut command: Command, code| {
-        let output = command.current_dir(directory).env("SSH_AUTH_SOCK", &socket).output();
-        let output = output.expect("the binary starts");
+        let output = command
+            .current_dir(directory)
+            .env("SSH_AUTH_SOCK", &socket)
+            .output()
+            .expect("the binary starts");
         assert_eq!(output.status.code(), Some(code), "{command:?}: {output:?}");
         String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
     };

@@ -70,16 +70,22 @@ async fn watch_until(
     let create = pb::WatchCreateRequest { key, range_end, prev_kv, ..Default::default() };
     let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
     let requests = tonic::codegen::tokio_stream::once(request);
-    let opened = WatchClient::new(gateway.clone()).watch(requests).await;
-    let mut responses = opened.expect("a stream").into_inner();
+    let mut responses =
+        WatchClient::new(gateway.clone()).watch(requests).await.expect("a stream").into_inner();
     assert!(responses.message().await.expect("no error").expect("a response").created);
     responses
 }
 
 /// The length of the previous value in the next event.
 async fn next_previous(responses: &mut tonic::Streaming<pb::WatchResponse>) -> Option<usize> {
-    let response = within("an event", responses.message()).await.expect("no error");
-    response.expect("an open stream").events.remove(0).prev_kv.map(|item| item.value.len())
+    within("an event", responses.message())
+        .await
+        .expect("no error")
+        .expect("an open stream")
+        .events
+        .remove(0)
+        .prev_kv
+        .map(|item| item.value.len())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

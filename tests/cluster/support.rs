@@ -174,8 +174,9 @@ impl Cluster {
     }
 
     pub fn client_builder(&self, client: usize) -> ClientBuilder {
-        let builder = ClientBuilder::from_file(&self.layout.clients[client]);
-        builder.expect("a valid configuration").timeout(TEST_TIMEOUT)
+        ClientBuilder::from_file(&self.layout.clients[client])
+            .expect("a valid configuration")
+            .timeout(TEST_TIMEOUT)
     }
 
     /// An endpoint with the TLS key of a client.
@@ -316,8 +317,11 @@ pub fn quorate() -> Command {
 /// Runs the binary in the cluster's directory, and requires an exit code. Returns the standard output
 /// after a success, else the error message.
 pub fn expect_exit(layout: &Layout, code: i32, line: &str) -> String {
-    let output = quorate().current_dir(&layout.directory).args(line.split_whitespace()).output();
-    let output = output.expect("the binary starts");
+    let output = quorate()
+        .current_dir(&layout.directory)
+        .args(line.split_whitespace())
+        .output()
+        .expect("the binary starts");
     assert_eq!(output.status.code(), Some(code), "{line}: {output:?}");
     String::from_utf8_lossy(if code == 0 { &output.stdout } else { &output.stderr }).into_owned()
 }

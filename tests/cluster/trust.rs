@@ -47,8 +47,9 @@ impl Chain {
             let vote = Checkpoint { seq, digest, by: ReplicaId(id) };
             Verified::sign(vote, latest.id(), &signers.voting_key(id.into()))
         });
-        let certificate = CheckpointCertificate::new(latest.committee(), seq, digest, &votes);
-        let certificate = certificate.expect("a quorum").into_inner();
+        let certificate = CheckpointCertificate::new(latest.committee(), seq, digest, &votes)
+            .expect("a quorum")
+            .into_inner();
         proofs.push(EpochProof {
             certificate,
             configuration: state.prove(&KeyRange::single(&entry)),

@@ -109,8 +109,10 @@ fn wait_until_healthy(processes: &ReplicaProcesses, release: Release) -> Value {
     until_found("a healthy cluster", || {
         let (_, text) = release.run(processes, "status -o json");
         let status: Value = serde_json::from_str(text.lines().next()?).ok()?;
-        let members = status["members"].as_array()?.iter();
-        let versions = members.map(|member| member["status"]["protocol_version"].clone());
+        let versions = status["members"]
+            .as_array()?
+            .iter()
+            .map(|member| member["status"]["protocol_version"].clone());
         (status["failures_tolerated"] == 1).then(|| versions.collect())
     })
 }

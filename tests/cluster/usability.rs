@@ -33,8 +33,11 @@ async fn etcdctl_habits_work() {
 fn common_mistakes_get_advice() {
     let Cluster { layout, .. } = &Cluster::create_files(frequent_checkpoints());
     let has = |code, line: &str, text: &str| {
-        let output = quorate().current_dir(&layout.directory).args(line.split(' ')).output();
-        let output = output.expect("the binary starts");
+        let output = quorate()
+            .current_dir(&layout.directory)
+            .args(line.split(' '))
+            .output()
+            .expect("the binary starts");
         let printed =
             String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
         assert_eq!(output.status.code(), Some(code), "{printed}");

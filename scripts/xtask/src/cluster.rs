@@ -73,8 +73,9 @@ impl Cluster {
 
     /// A statistic of the store at replica 0.
     pub fn statistic(&self, name: &str) -> Result<u64> {
-        let value = self.metric(0, &format!("service{{name=\"{name}\"}}"));
-        Ok(value.ok_or(format!("replica 0 does not report {name}; see target/xtask for logs"))?)
+        Ok(self
+            .metric(0, &format!("service{{name=\"{name}\"}}"))
+            .ok_or(format!("replica 0 does not report {name}; see target/xtask for logs"))?)
     }
 
     fn admin_page(&self, id: u16, path: &str) -> Option<String> {

@@ -76,8 +76,8 @@ pub fn run(options: &Options) -> Result {
             fs::remove_dir_all(directory)?;
         }
         let median = |field: &str| {
-            let values = reports.iter().filter_map(|report| report["runs"][0][field].as_f64());
-            let mut values: Vec<f64> = values.collect();
+            let mut values: Vec<f64> =
+                reports.iter().filter_map(|report| report["runs"][0][field].as_f64()).collect();
             values.sort_by(f64::total_cmp);
             values.get(values.len() / 2).copied().ok_or(format!("quorate bench reports no {field}"))
         };

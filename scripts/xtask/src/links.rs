@@ -81,8 +81,10 @@ fn paths(text: &str) -> impl Iterator<Item = &str> {
 fn mentions(text: &str) -> impl Iterator<Item = String> {
     text.match_indices("docs/").filter_map(|(start, _)| {
         let (before, rest) = text.split_at(start);
-        let link = rest.split(|c: char| !c.is_alphanumeric() && !"/.#-_".contains(c)).next()?;
-        let link = link.trim_end_matches('.');
+        let link = rest
+            .split(|c: char| !c.is_alphanumeric() && !"/.#-_".contains(c))
+            .next()?
+            .trim_end_matches('.');
         if !link.split('#').next()?.ends_with(".md") {
             return None;
         }

@@ -132,8 +132,11 @@ impl Command {
 impl Add {
     fn run(self, globals: &Globals, removed: &[Name]) -> Result<(), Failure> {
         let mut given = self.fingerprint.iter().map(String::as_str);
-        let added = self.files.iter().map(|file| load_confirmed(globals, file, given.next()));
-        let added = added.collect::<Result<_, _>>()?;
+        let added = self
+            .files
+            .iter()
+            .map(|file| load_confirmed(globals, file, given.next()))
+            .collect::<Result<_, _>>()?;
         let approvals = self.approvals.count;
         self.proposing.run(globals, |planner| planner.change_admins(removed, added, approvals))
     }

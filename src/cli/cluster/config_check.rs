@@ -123,8 +123,10 @@ fn describe_mixed_clusters(files: &[CheckedFile]) -> Option<String> {
 }
 
 fn describe_cluster(file: &ClusterFile) -> String {
-    let committee = u16::try_from(file.replicas.len()).ok().and_then(Committee::new);
-    let faults = committee.map_or(0, Committee::faults);
+    let faults = u16::try_from(file.replicas.len())
+        .ok()
+        .and_then(Committee::new)
+        .map_or(0, Committee::faults);
     format!(
         "cluster {} ({}): {} replicas, tolerates {faults} faulty, {} clients at its founding; proves {}",
         file.id().0,

@@ -83,8 +83,9 @@ enum Kind {
 }
 
 fn parse_prefix(text: &str) -> Result<Blob, &'static str> {
-    let bytes = quorate_config::unescape(text).map(Blob::from);
-    bytes.ok_or("a backslash must begin \\xNN; write \\x5c for the backslash itself")
+    quorate_config::unescape(text)
+        .map(Blob::from)
+        .ok_or("a backslash must begin \\xNN; write \\x5c for the backslash itself")
 }
 
 fn query_policies(globals: &Globals) -> Result<Vec<Protection>, Failure> {

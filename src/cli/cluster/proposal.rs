@@ -100,9 +100,11 @@ impl Command {
         match self {
             Command::List { all } => {
                 let (_, kept) = globals.with_client(async |client| Ok(fetch_all(client).await?))?;
-                let shown = kept.readable.into_iter().filter(|(_, status)| all || status.is_open());
-                let shown =
-                    shown.map(|(signed, status)| ProposalReport::new(&signed, Some(status)));
+                let shown = kept
+                    .readable
+                    .into_iter()
+                    .filter(|(_, status)| all || status.is_open())
+                    .map(|(signed, status)| ProposalReport::new(&signed, Some(status)));
                 let mut too_large = kept.too_large;
                 too_large.retain(|proposal| all || proposal.is_open);
                 globals.output().show(&ProposalList { proposals: shown.collect(), too_large })

@@ -69,8 +69,10 @@ fn option_takes_the_same_kind_of_value_in_every_command() {
     let mut kinds = BTreeMap::<_, BTreeSet<_>>::new();
     for option in with_subcommands(&root).into_iter().flat_map(Command::get_arguments) {
         if let Some(name) = option.get_long() {
-            let kind = option.get_value_names().filter(|_| option.get_action().takes_values());
-            let kind = kind.map(|names| names[0].trim_end_matches(",..."));
+            let kind = option
+                .get_value_names()
+                .filter(|_| option.get_action().takes_values())
+                .map(|names| names[0].trim_end_matches(",..."));
             kinds.entry(name).or_default().insert(kind);
         }
     }
@@ -92,8 +94,10 @@ fn each_command_has_valid_examples() {
         // A whole cluster id would make the examples hard to read.
         let help = help.replace("$ID", &"0".repeat(64));
         for line in help.replace("\\\n", "").lines().filter(|it| it.starts_with("  quorate ")) {
-            let words = shlex::split(line).expect("a line for a shell").into_iter();
-            let words = words.take_while(|word| !word.starts_with(['|', '<', '>', '&']));
+            let words = shlex::split(line)
+                .expect("a line for a shell")
+                .into_iter()
+                .take_while(|word| !word.starts_with(['|', '<', '>', '&']));
             if let Err(error) = root.clone().try_get_matches_from(words) {
                 problems.push(format!("{line}: {error}"));
             }

@@ -61,8 +61,9 @@ pub struct Hex(pub Vec<u8>);
 
 /// Parses hexadecimal digits, as printed in JSON output.
 pub fn parse_hex(text: &str) -> Result<Hex, String> {
-    let bytes = unhex(text).map(Hex);
-    bytes.ok_or_else(|| "expected two hexadecimal digits per byte, e.g. 00ff".to_owned())
+    unhex(text)
+        .map(Hex)
+        .ok_or_else(|| "expected two hexadecimal digits per byte, e.g. 00ff".to_owned())
 }
 
 /// The bytes of an argument that can be given as text or in hexadecimal.
@@ -85,8 +86,10 @@ pub fn read_value(argument: &OsStr) -> Result<Vec<u8>, Failure> {
     }
     let limit = MAX_INPUT_BYTES + 1;
     let mut value = Vec::new();
-    let read = std::io::stdin().take(limit).read_to_end(&mut value);
-    read.map_err(|error| Failure::local(format!("cannot read standard input: {error}")))?;
+    std::io::stdin()
+        .take(limit)
+        .read_to_end(&mut value)
+        .map_err(|error| Failure::local(format!("cannot read standard input: {error}")))?;
     if value.len() as u64 == limit {
         let message =
             format!("the value on standard input exceeds the limit of {} bytes", limit - 1);

@@ -132,9 +132,11 @@ impl Propose {
                 "only one value can come from standard input: pass the others as arguments",
             ));
         }
-        let puts =
-            self.put.chunks(2).map(|pair| Ok(Edit::put(&bytes(&pair[0]), &read_value(&pair[1])?)));
-        puts.chain(self.delete.iter().map(|key| Ok(Edit::delete(&bytes(key))))).collect()
+        self.put
+            .chunks(2)
+            .map(|pair| Ok(Edit::put(&bytes(&pair[0]), &read_value(&pair[1])?)))
+            .chain(self.delete.iter().map(|key| Ok(Edit::delete(&bytes(key)))))
+            .collect()
     }
 }
 

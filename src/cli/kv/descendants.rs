@@ -71,8 +71,11 @@ impl Descendants {
 /// Releases children that have ended, except for the command, for which another function waits. Returns whether
 /// there was any.
 pub fn release_ended(command: Option<u32>) -> bool {
-    let ended = children().remove(&own_id()).into_iter().flatten();
-    let ended = ended.filter(|child| child.has_ended && u32::try_from(child.id).ok() != command);
+    let ended = children()
+        .remove(&own_id())
+        .into_iter()
+        .flatten()
+        .filter(|child| child.has_ended && u32::try_from(child.id).ok() != command);
     let released = ended.filter(|child| {
         matches!(waitpid(Pid::from_raw(child.id), WaitOptions::NOHANG), Ok(Some(_)))
     });
@@ -92,8 +95,11 @@ fn own_id() -> i32 {
 /// The children of each process.
 fn children() -> BTreeMap<i32, Vec<Process>> {
     let mut children: BTreeMap<i32, Vec<Process>> = BTreeMap::new();
-    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    let states = entries.filter_map(|entry| fs::read_to_string(entry.path().join("stat")).ok());
+    let states = fs::read_dir("/proc")
+        .into_iter()
+        .flatten()
+        .flatten()
+        .filter_map(|entry| fs::read_to_string(entry.path().join("stat")).ok());
     for process in states.filter_map(|state| parse(&state)) {
         children.entry(process.parent).or_default().push(process);
     }

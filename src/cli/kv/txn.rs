@@ -87,18 +87,21 @@ impl Txn {
 }
 
 fn text(result: &TxnResult) -> String {
-    let lines = result.outcomes.iter().map(|outcome| match outcome {
-        KvOutcome::Put { .. } => "written\n".to_owned(),
-        KvOutcome::Deleted { count, .. } => format!("deleted {count}\n"),
-        KvOutcome::Range { items, .. } => {
-            let line = |item: &Item| {
-                format!("{} {}\n", quote_truncated(&item.key), quote_truncated(&item.value))
-            };
-            items.iter().map(line).collect()
-        }
-        _ => String::new(),
-    });
-    let lines: String = lines.collect();
+    let lines: String = result
+        .outcomes
+        .iter()
+        .map(|outcome| match outcome {
+            KvOutcome::Put { .. } => "written\n".to_owned(),
+            KvOutcome::Deleted { count, .. } => format!("deleted {count}\n"),
+            KvOutcome::Range { items, .. } => {
+                let line = |item: &Item| {
+                    format!("{} {}\n", quote_truncated(&item.key), quote_truncated(&item.value))
+                };
+                items.iter().map(line).collect()
+            }
+            _ => String::new(),
+        })
+        .collect();
     format!("revision {}\n{lines}", result.at.revision)
 }
 

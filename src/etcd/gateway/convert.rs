@@ -222,40 +222,42 @@ impl Responses {
         let block = self.outcomes.get_mut(index).ok_or_else(missing)?;
         let succeeded = block.has_matched;
         let outcomes = std::mem::take(&mut block.outcomes);
-        let responses = outcomes.into_iter().map(|outcome| {
-            self.has_changed |= is_change(&outcome);
-            let revision = self.before + u64::from(self.has_changed);
-            let header =
-                Some(pb::ResponseHeader { revision: signed(revision), ..Default::default() });
-            let response = match outcome {
-                KvOutcome::Nested(nested) => {
-                    let response = self.block(nested as usize)?;
-                    Response::ResponseTxn(pb::TxnResponse {
-                        header: Some(Default::default()),
-                        ..response
-                    })
-                }
-                KvOutcome::Put { previous } => {
-                    let prev_kv = previous.map(key_value);
-                    Response::ResponsePut(pb::PutResponse { header, prev_kv })
-                }
-                KvOutcome::Deleted { count, previous } => {
-                    let prev_kvs = previous.into_iter().map(key_value).collect();
-                    let deleted = signed(count);
-                    let response = pb::DeleteRangeResponse { header, deleted, prev_kvs };
-                    Response::ResponseDeleteRange(response)
-                }
-                KvOutcome::Range { items, count, next } => {
-                    let kvs = items.into_iter().map(key_value).collect();
-                    let more = next.is_some();
-                    let count = signed(count);
-                    Response::ResponseRange(pb::RangeResponse { header, kvs, more, count })
-                }
-                _ => return Err(Status::internal("the result has an unexpected part")),
-            };
-            Ok(pb::ResponseOp { response: Some(response) })
-        });
-        let responses = responses.collect::<Result<Vec<_>, Status>>()?;
+        let responses = outcomes
+            .into_iter()
+            .map(|outcome| {
+                self.has_changed |= is_change(&outcome);
+                let revision = self.before + u64::from(self.has_changed);
+                let header =
+                    Some(pb::ResponseHeader { revision: signed(revision), ..Default::default() });
+                let response = match outcome {
+                    KvOutcome::Nested(nested) => {
+                        let response = self.block(nested as usize)?;
+                        Response::ResponseTxn(pb::TxnResponse {
+                            header: Some(Default::default()),
+                            ..response
+                        })
+                    }
+                    KvOutcome::Put { previous } => {
+                        let prev_kv = previous.map(key_value);
+                        Response::ResponsePut(pb::PutResponse { header, prev_kv })
+                    }
+                    KvOutcome::Deleted { count, previous } => {
+                        let prev_kvs = previous.into_iter().map(key_value).collect();
+                        let deleted = signed(count);
+                        let response = pb::DeleteRangeResponse { header, deleted, prev_kvs };
+                        Response::ResponseDeleteRange(response)
+                    }
+                    KvOutcome::Range { items, count, next } => {
+                        let kvs = items.into_iter().map(key_value).collect();
+                        let more = next.is_some();
+                        let count = signed(count);
+                        Response::ResponseRange(pb::RangeResponse { header, kvs, more, count })
+                    }
+                    _ => return Err(Status::internal("the result has an unexpected part")),
+                };
+                Ok(pb::ResponseOp { response: Some(response) })
+            })
+            .collect::<Result<Vec<_>, Status>>()?;
         Ok(pb::TxnResponse { header: None, succeeded, responses })
     }
 }

@@ -122,8 +122,11 @@ impl<'de> Deserialize<'de> for Base64 {
 }
 
 pub(super) async fn read_body(gateway: &Gateway, body: Body) -> Result<Bytes, Status> {
-    let body = Limited::new(body, gateway.max_request_bytes()).collect().await;
-    Ok(body.map_err(|error| Status::invalid_argument(error.to_string()))?.to_bytes())
+    Ok(Limited::new(body, gateway.max_request_bytes())
+        .collect()
+        .await
+        .map_err(|error| Status::invalid_argument(error.to_string()))?
+        .to_bytes())
 }
 
 pub(super) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, Status> {
@@ -137,8 +140,9 @@ fn descriptor(name: &str) -> MessageDescriptor {
 
 /// Parses etcd's message with this name.
 pub(super) fn message<M: Message + Default>(name: &str, body: &[u8]) -> Result<M, Status> {
-    let message = from_json(descriptor(name), body)?.transcode_to();
-    message.map_err(|error| Status::invalid_argument(error.to_string()))
+    from_json(descriptor(name), body)?
+        .transcode_to()
+        .map_err(|error| Status::invalid_argument(error.to_string()))
 }
 
 /// The JSON of etcd's message with this name.
@@ -209,8 +213,8 @@ fn from_json(kind: MessageDescriptor, body: &[u8]) -> Result<DynamicMessage, Sta
     // As in etcd, so that clients may send the fields of later versions.
     let options = prost_reflect::DeserializeOptions::new().deny_unknown_fields(false);
     let mut json = serde_json::Deserializer::from_slice(body);
-    let message = DynamicMessage::deserialize_with_options(kind, &mut json, &options);
-    let message = message.map_err(|error| Status::invalid_argument(error.to_string()))?;
+    let message = DynamicMessage::deserialize_with_options(kind, &mut json, &options)
+        .map_err(|error| Status::invalid_argument(error.to_string()))?;
     json.end().map_err(|error| {
         Status::invalid_argument(format!("{error}: this method takes one object for each request"))
     })?;
@@ -288,8 +292,8 @@ impl Messages {
 }
 
 fn to_json(kind: &MessageDescriptor, bytes: Bytes) -> Result<Value, Status> {
-    let message = DynamicMessage::decode(kind.clone(), bytes);
-    let message = message.map_err(|error| Status::internal(error.to_string()))?;
+    let message = DynamicMessage::decode(kind.clone(), bytes)
+        .map_err(|error| Status::internal(error.to_string()))?;
     let options = SerializeOptions::new().use_proto_field_name(true);
     message
         .serialize_with_options(serde_json::value::Serializer, &options)

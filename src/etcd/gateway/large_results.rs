@@ -36,8 +36,10 @@ fn executed<'a>(
     response: &'a mut pb::TxnResponse,
 ) -> Vec<Executed<'a>> {
     let requests = if response.succeeded { &request.success } else { &request.failure };
-    let pairs = requests.iter().zip(&mut response.responses);
-    let pairs = pairs.filter_map(|(one, other)| one.request.as_ref().zip(other.response.as_mut()));
+    let pairs = requests
+        .iter()
+        .zip(&mut response.responses)
+        .filter_map(|(one, other)| one.request.as_ref().zip(other.response.as_mut()));
     let flatten = |pair: Executed<'a>| match pair {
         (Request::RequestTxn(request), Response::ResponseTxn(response)) => {
             executed(request, response)

@@ -258,8 +258,7 @@ impl Gateway {
         let leader = leader.ok_or_else(no_leader_key)?;
         let created = was_created(&leader.key, revision_of(&leader));
         let commit = || self.0.client.txn().when(created.clone()).then(action.clone()).commit();
-        let done = errors::patiently(commit).await;
-        let done = done.map_err(|error| errors::of(&error))?;
+        let done = errors::patiently(commit).await.map_err(|error| errors::of(&error))?;
         if done.has_matched { Ok(done.at.revision) } else { Err(not_leader()) }
     }
 }
@@ -283,8 +282,9 @@ impl Lock for Gateway {
         &self,
         request: Request<lock::UnlockRequest>,
     ) -> Result<Response<lock::UnlockResponse>, Status> {
-        let released = errors::patiently(|| self.release(&request.get_ref().key, None)).await;
-        let released = released.map_err(|error| without_code(errors::of(&error)))?;
+        let released = errors::patiently(|| self.release(&request.get_ref().key, None))
+            .await
+            .map_err(|error| without_code(errors::of(&error)))?;
         let revision = released.unwrap_or_else(|| self.highest_revision());
         Ok(Response::new(lock::UnlockResponse { header: self.header(revision) }))
     }
@@ -353,9 +353,9 @@ impl Election for Gateway {
         request: Request<el::ResignRequest>,
     ) -> Result<Response<el::ResignResponse>, Status> {
         let leader = request.into_inner().leader.ok_or_else(no_leader_key)?;
-        let released =
-            errors::patiently(|| self.release(&leader.key, Some(revision_of(&leader)))).await;
-        let released = released.map_err(|error| errors::of(&error))?;
+        let released = errors::patiently(|| self.release(&leader.key, Some(revision_of(&leader))))
+            .await
+            .map_err(|error| errors::of(&error))?;
         let revision = released.unwrap_or_else(|| self.highest_revision());
         Ok(Response::new(el::ResignResponse { header: self.header(revision) }))
     }

@@ -100,16 +100,21 @@ impl Gateway {
 
     async fn size(&self) -> Result<Size, Status> {
         let query = KvOperation::Size.to_bytes().into();
-        let answers = self.0.client.client().read_each(query).await;
-        let answers = answers.map_err(|error| errors::of(&error))?;
-        let sizes = answers.results.iter().filter_map(|result| {
-            let Ok(KvResult::Done { revision, outcome }) = KvResult::from_bytes(result) else {
-                return None;
-            };
-            let KvOutcome::Size { data_bytes, history_bytes, .. } = outcome else { return None };
-            Some((revision, data_bytes, history_bytes))
-        });
-        let sizes: Vec<(u64, u64, u64)> = sizes.collect();
+        let answers =
+            self.0.client.client().read_each(query).await.map_err(|error| errors::of(&error))?;
+        let sizes: Vec<(u64, u64, u64)> = answers
+            .results
+            .iter()
+            .filter_map(|result| {
+                let Ok(KvResult::Done { revision, outcome }) = KvResult::from_bytes(result) else {
+                    return None;
+                };
+                let KvOutcome::Size { data_bytes, history_bytes, .. } = outcome else {
+                    return None;
+                };
+                Some((revision, data_bytes, history_bytes))
+            })
+            .collect();
         let reached = |of: fn(&(u64, u64, u64)) -> u64| {
             answers.reached(sizes.iter().map(of).collect()).unwrap_or(0)
         };

@@ -64,9 +64,9 @@ fn not_null<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
 }
 
 pub(super) async fn respond(gateway: &Gateway, request: Request<Body>) -> Response<Body> {
-    let reply = call(gateway, request).await;
-    let Reply { result, receipt } =
-        reply.unwrap_or_else(|status| Reply { result: Err(status), receipt: None });
+    let Reply { result, receipt } = call(gateway, request)
+        .await
+        .unwrap_or_else(|status| Reply { result: Err(status), receipt: None });
     json::respond_with(result, receipt)
 }
 

@@ -97,8 +97,9 @@ impl Security {
             ServeError::Certificate { file, reason }
         };
         let certificates = |file: &Path| {
-            let read = CertificateDer::pem_file_iter(file).and_then(Iterator::collect);
-            let read: Vec<CertificateDer<'static>> = read.map_err(|error| invalid(file, &error))?;
+            let read: Vec<CertificateDer<'static>> = CertificateDer::pem_file_iter(file)
+                .and_then(Iterator::collect)
+                .map_err(|error| invalid(file, &error))?;
             if read.is_empty() { Err(invalid(file, &"no certificate")) } else { Ok(read) }
         };
         let mut authorities = RootCertStore::empty();
@@ -107,8 +108,9 @@ impl Security {
         }
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let verifier =
-            WebPkiClientVerifier::builder_with_provider(authorities.into(), Arc::clone(&provider));
-        let verifier = verifier.build().map_err(|error| invalid(client_ca, &error))?;
+            WebPkiClientVerifier::builder_with_provider(authorities.into(), Arc::clone(&provider))
+                .build()
+                .map_err(|error| invalid(client_ca, &error))?;
         let secret = PrivateKeyDer::from_pem_file(key).map_err(|error| invalid(key, &error))?;
         let chain = certificates(certificate)?;
         let mut config = rustls::ServerConfig::builder_with_provider(provider)
@@ -419,8 +421,11 @@ impl Service<Request<Body>> for Gateway {
 /// gRPC reports its errors with the HTTP status 200, which any other client would take for a success. So only
 /// clients of gRPC may get its responses.
 fn refusal_unless_grpc(request: &Request<Body>) -> Option<Response<Body>> {
-    let content_type = request.headers().get(header::CONTENT_TYPE);
-    let content_type = content_type.and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let content_type = request
+        .headers()
+        .get(header::CONTENT_TYPE)
+        .and_then(|value| value.to_str().ok())
+        .unwrap_or_default();
     let media_type = content_type.split(';').next().unwrap_or_default().trim();
     if !media_type.starts_with("application/grpc") {
         let why =

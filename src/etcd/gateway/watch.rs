@@ -223,8 +223,13 @@ impl Watches {
             Some(RequestUnion::ProgressRequest(_)) => {
                 if self.watchers.is_empty() {
                     // Without watches, no change is outstanding.
-                    let latest = self.gateway.0.revisions.latest().await;
-                    let latest = latest.map_err(|error| errors::of(&error))?;
+                    let latest = self
+                        .gateway
+                        .0
+                        .revisions
+                        .latest()
+                        .await
+                        .map_err(|error| errors::of(&error))?;
                     self.wanted = None;
                     let report = pb::WatchResponse { watch_id: NO_WATCH, ..Default::default() };
                     return self.send(latest, report).await;
@@ -280,8 +285,9 @@ impl Watches {
             return Err(Status::invalid_argument("mvcc: watcher range is empty"));
         }
         // A feed that exists already would not ask the cluster.
-        let check = KvOperation::CheckRead(keys.clone()).check();
-        check.map_err(|refusal| errors::of(&Error::Service(refusal)))?;
+        KvOperation::CheckRead(keys.clone())
+            .check()
+            .map_err(|refusal| errors::of(&Error::Service(refusal)))?;
         let id = match request.watch_id {
             0 => {
                 while self.watchers.contains_key(&self.next_id) {
@@ -296,8 +302,8 @@ impl Watches {
             }
             id => id,
         };
-        let feed = self.gateway.0.feeds.of(&keys, latest).await;
-        let feed = feed.map_err(|error| errors::of(&error))?;
+        let feed =
+            self.gateway.0.feeds.of(&keys, latest).await.map_err(|error| errors::of(&error))?;
         let filters: Vec<FilterType> = request.filters().collect();
         let watcher = Watcher {
             previous: request.prev_kv.then(|| feed.request_previous(&keys)),
@@ -351,8 +357,8 @@ impl Watches {
         let feeds = &self.gateway.0.feeds;
         match feeds.of(&watcher.keys, watcher.subscription.feed.through()).await {
             Ok(feed) => {
-                let previous = watcher.previous.take();
-                watcher.previous = previous.map(|_| feed.request_previous(&watcher.keys));
+                watcher.previous =
+                    watcher.previous.take().map(|_| feed.request_previous(&watcher.keys));
                 let keys = watcher.keys.clone();
                 let next = watcher.subscription.next();
                 watcher.subscription = feed.subscribe(keys, next, &self.inbox, id);

@@ -104,8 +104,8 @@ impl Connector {
         let request = AuthenticateRequest { name, password };
         match AuthClient::new(channel.clone()).authenticate(request).await {
             Ok(response) => {
-                let token = HeaderValue::try_from(response.into_inner().token);
-                let token = token.map_err(|_| Status::internal("malformed token"))?;
+                let token = HeaderValue::try_from(response.into_inner().token)
+                    .map_err(|_| Status::internal("malformed token"))?;
                 Ok(Channel { token: Some(token), ..channel })
             }
             // Authentication is not enabled. etcdctl continues, too.
@@ -141,8 +141,9 @@ fn unusable(file: &Path, reason: impl Display) -> ImportError {
 }
 
 fn read_certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, ImportError> {
-    let read = CertificateDer::pem_file_iter(file).and_then(Iterator::collect);
-    let read: Vec<_> = read.map_err(|error| unusable(file, error))?;
+    let read: Vec<_> = CertificateDer::pem_file_iter(file)
+        .and_then(Iterator::collect)
+        .map_err(|error| unusable(file, error))?;
     if read.is_empty() { Err(unusable(file, "it has no certificate")) } else { Ok(read) }
 }
 
@@ -161,8 +162,9 @@ impl TlsFiles {
             None => builder.with_no_client_auth(),
             Some((certificate, key)) => {
                 let secret = PrivateKeyDer::from_pem_file(key).map_err(|it| unusable(key, it))?;
-                let config = builder.with_client_auth_cert(read_certificates(certificate)?, secret);
-                config.map_err(|error| unusable(certificate, error))?
+                builder
+                    .with_client_auth_cert(read_certificates(certificate)?, secret)
+                    .map_err(|error| unusable(certificate, error))?
             }
         };
         config.alpn_protocols = vec![b"h2".to_vec()];

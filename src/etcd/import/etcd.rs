@@ -252,10 +252,12 @@ impl Etcd {
         let channel = match current.clone() {
             Some(channel) => channel,
             None => {
-                let connect = timeout(CONNECT_TIMEOUT, self.connector.connect());
-                let channel = connect.await.map_err(timed_out)??;
-                let verify = timeout(CALL_TIMEOUT, self.identity.verify(channel.clone()));
-                verify.await.map_err(timed_out)??;
+                let channel = timeout(CONNECT_TIMEOUT, self.connector.connect())
+                    .await
+                    .map_err(timed_out)??;
+                timeout(CALL_TIMEOUT, self.identity.verify(channel.clone()))
+                    .await
+                    .map_err(timed_out)??;
                 channel
             }
         };
@@ -275,8 +277,9 @@ impl Etcd {
             return ImportError::Refused(status.message().to_owned());
         }
         let cause = std::iter::successors(status.source(), |error| (*error).source()).last();
-        let reason = cause.map_or_else(|| status.message().to_owned(), ToString::to_string);
-        let reason = reason.replace(char::is_control, " ");
+        let reason = cause
+            .map_or_else(|| status.message().to_owned(), ToString::to_string)
+            .replace(char::is_control, " ");
         ImportError::Unreachable { url: self.connector.url.clone(), reason }
     }
 }

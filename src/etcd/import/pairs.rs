@@ -169,8 +169,7 @@ impl Pairs {
         let is_in_store = in_store == Some(key);
         let key = Blob::from(key);
         let etcd = is_in_etcd.then(|| self.etcd.pop_front()).flatten();
-        let stored = is_in_store.then(|| self.stored.pop_front()).flatten();
-        let stored = stored.map(Entry::from);
+        let stored = is_in_store.then(|| self.stored.pop_front()).flatten().map(Entry::from);
         Ok(Some(Pair { key, etcd: etcd.as_ref().map(Entry::of), stored }))
     }
 

@@ -178,8 +178,12 @@ fn verified_checkpoint(row: &Row) -> Option<u64> {
 
 /// The view that a correct replica has reached, and the term of its primary.
 fn reported_view(health: &Health, epoch: &ActiveEpoch) -> ReportedView {
-    let statuses = health.rows.iter().filter_map(|row| row.answer.as_ref().ok());
-    let statuses: Vec<&Status> = statuses.filter(|it| it.epoch == epoch.number().0).collect();
+    let statuses: Vec<&Status> = health
+        .rows
+        .iter()
+        .filter_map(|row| row.answer.as_ref().ok())
+        .filter(|it| it.epoch == epoch.number().0)
+        .collect();
     let faults = health.committee.faults();
     let view = highest_credible(statuses.iter().map(|status| status.view), faults);
     let in_view = || statuses.iter().filter(|status| Some(status.view) == view);

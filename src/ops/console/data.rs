@@ -101,8 +101,9 @@ pub(super) async fn watch_keys(
         None => context.store.revision().await?,
     };
     let mut watch = context.store.watch_after(keys, after);
-    let next = tokio::time::timeout(WATCH_TIMEOUT, watch.next_revisions()).await;
-    let (mut events, mut through) = next.unwrap_or(Ok((Vec::new(), after)))?;
+    let (mut events, mut through) = tokio::time::timeout(WATCH_TIMEOUT, watch.next_revisions())
+        .await
+        .unwrap_or(Ok((Vec::new(), after)))?;
     if let Some(last) = events.get(MAX_EVENTS) {
         through = last.revision;
         events.retain(|event| event.revision <= through);

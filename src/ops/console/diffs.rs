@@ -65,8 +65,12 @@ pub(super) fn describe_change(change: &Change) -> Diff {
         }
         Change::Client(ClientChange::SetRights { name, from, to }) => {
             let change = RightsChange { client: name, from, to };
-            let removed = change.removed().into_iter().map(|right| (LineKind::Remove, right));
-            removed.chain(change.added().into_iter().map(|right| (LineKind::Add, right))).collect()
+            change
+                .removed()
+                .into_iter()
+                .map(|right| (LineKind::Remove, right))
+                .chain(change.added().into_iter().map(|right| (LineKind::Add, right)))
+                .collect()
         }
         Change::SetPolicy { .. } => {
             [LineKind::Remove, LineKind::Add].into_iter().zip(parts).collect()

@@ -64,8 +64,10 @@ pub(super) async fn get_cluster(State(context): State<Arc<Context>>) -> Result<R
     // Someone who sees a fault in one view then looks for it in the diagram.
     context.tracer.attention.renew();
     let mut reports = context.monitor.report.subscribe();
-    let first = timeout(FIRST_REPORT_TIMEOUT, reports.wait_for(Option::is_some)).await;
-    let report = first.ok().and_then(|report| report.ok()?.clone());
+    let report = timeout(FIRST_REPORT_TIMEOUT, reports.wait_for(Option::is_some))
+        .await
+        .ok()
+        .and_then(|report| report.ok()?.clone());
     let late = || ApiError::unavailable("the replicas have not responded yet: retry");
     Ok(Json(&*report.ok_or_else(late)?).into_response())
 }

@@ -606,8 +606,9 @@ mod tests {
 
     #[test]
     fn clients_know_views_with_the_same_primary() {
-        let committee = Committee::new(4).and_then(|committee| committee.led_by(ReplicaId(2)));
-        let committee = committee.expect("replica 2 is a member");
+        let committee = Committee::new(4)
+            .and_then(|committee| committee.led_by(ReplicaId(2)))
+            .expect("replica 2 is a member");
         for view in (0..6).map(View) {
             let as_known = committee.view_for_clients(view);
             assert_eq!(committee.for_clients().primary(as_known), committee.primary(view));

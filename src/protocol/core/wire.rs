@@ -128,8 +128,9 @@ pub fn decode_untrusted<T: Decode<()>>(bytes: &[u8]) -> Result<T, Malformed> {
 
 /// Decodes a value from the first bytes, and ignores the others.
 pub fn decode_beginning<T: Decode<()>>(bytes: &[u8]) -> Result<T, Malformed> {
-    let decoded = bincode::decode_from_slice(bytes, CONFIGURATION);
-    decoded.map(|(value, _)| value).map_err(|error| Malformed::Unreadable(error.to_string()))
+    bincode::decode_from_slice(bytes, CONFIGURATION)
+        .map(|(value, _)| value)
+        .map_err(|error| Malformed::Unreadable(error.to_string()))
 }
 
 /// Reads a length, and refuses it if the remaining input is shorter.

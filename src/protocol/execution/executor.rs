@@ -450,8 +450,8 @@ impl Executor {
         let current = &self.configuration;
         let log = &mut executed.changes;
         let execute_command = |operation: &[u8], registry: &mut Registry<'_>| {
-            let command = Command::from_operation(operation)?;
-            let command = command.expect("the signatures were verified, so it can be decoded");
+            let command = Command::from_operation(operation)?
+                .expect("the signatures were verified, so it can be decoded");
             let mut governance = Governance { registry, plan, current, chain, count, log };
             Some(wire::encode(&governance.execute(command, request.client, request.key)))
         };

@@ -168,8 +168,9 @@ impl NextEpoch {
     /// Returns the key that a replica will have in the next epoch, as agreed so far. A replica that
     /// may join has its permanent key in this place.
     pub fn key_of(&self, replica: ReplicaId) -> Option<PublicKey> {
-        let planned = self.planned(replica).map(|planned| planned.member.key);
-        planned.or_else(|| self.learner(replica).map(|learner| learner.identity))
+        self.planned(replica)
+            .map(|planned| planned.member.key)
+            .or_else(|| self.learner(replica).map(|learner| learner.identity))
     }
 
     /// Whether a member has announced its next key.
@@ -333,10 +334,9 @@ impl NextEpoch {
         let ReplicaRef { id, name, identity } = replica.clone();
         let learner = Learner { id, name, owner, identity, address: address.clone(), replaces };
         require_address(&learner.address)?;
-        let members = self.members.iter().map(|planned| &planned.member);
-        let members = members.chain(&*current.members);
-        let contacts = members.map(Member::contact);
-        let contacts = contacts.chain(self.learners.iter().map(Learner::contact));
+        let members = self.members.iter().map(|planned| &planned.member).chain(&*current.members);
+        let contacts =
+            members.map(Member::contact).chain(self.learners.iter().map(Learner::contact));
         if !(self.first_members..MAX_REPLICA_IDS).contains(&learner.id.0)
             || self.left.contains(&learner.id)
             || contacts.clone().any(|other| other.id == learner.id)
@@ -371,8 +371,11 @@ impl NextEpoch {
         name: &Name,
         replaced: Option<ReplicaId>,
     ) -> Result<(), CommandRefusal> {
-        let members = self.members.iter().map(|planned| (planned.member.id, &planned.member.name));
-        let mut named = members.chain(self.learners.iter().map(|other| (other.id, &other.name)));
+        let mut named = self
+            .members
+            .iter()
+            .map(|planned| (planned.member.id, &planned.member.name))
+            .chain(self.learners.iter().map(|other| (other.id, &other.name)));
         let has_name = named.find(|(id, other)| *other == name && Some(*id) != replaced);
         has_name.map_or(Ok(()), |(other, _)| Err(CommandRefusal::NameInUse(other)))
     }

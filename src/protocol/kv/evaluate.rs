@@ -324,8 +324,10 @@ impl<'a> Evaluation<'a> {
             ..self.stamp()
         };
         self.change(key, before.as_ref(), &record);
-        let previous = before.filter(|_| *returns_previous);
-        let previous = previous.map(|before| self.previous(key, &before)).transpose()?;
+        let previous = before
+            .filter(|_| *returns_previous)
+            .map(|before| self.previous(key, &before))
+            .transpose()?;
         Ok(KvOutcome::Put { previous })
     }
 

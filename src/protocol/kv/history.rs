@@ -53,8 +53,10 @@ struct Marks {
 
 impl Marks {
     fn of(snapshot: &Snapshot<'_>) -> Marks {
-        let stored = snapshot.get(&[MARKS]);
-        stored.and_then(|value| wire::decode(value.read(), 16).ok()).unwrap_or_default()
+        snapshot
+            .get(&[MARKS])
+            .and_then(|value| wire::decode(value.read(), 16).ok())
+            .unwrap_or_default()
     }
 }
 
@@ -74,9 +76,10 @@ pub fn events_of(cause: &Cause, writes: &[KeyWrite]) -> Vec<Event> {
         Cause::Request { client, .. } => Some(*client),
         Cause::Expiry { .. } => None,
     };
-    let summary = writes.iter().find(|write| *write.key == [SUMMARY]);
-    let summary =
-        summary.and_then(|write| wire::decode(write.value.as_ref()?, wire::MAX_BYTES).ok());
+    let summary = writes
+        .iter()
+        .find(|write| *write.key == [SUMMARY])
+        .and_then(|write| wire::decode(write.value.as_ref()?, wire::MAX_BYTES).ok());
     // Every change of a key raises the revision.
     let Some(Summary { revision, .. }) = summary else { return Vec::new() };
     let event = |write: &KeyWrite| {
@@ -185,8 +188,7 @@ pub(super) fn revisions_since<'v, 'a>(
 ) -> impl Iterator<Item = u64> + use<'v, 'a> {
     let present = snapshot.range_since(&present_range(keys), since);
     let replaced = snapshot.range_since(&replaced_range(keys), since);
-    let present = present.map(|(_, record)| Record::of(record).modified);
-    present.chain(
+    present.map(|(_, record)| Record::of(record).modified).chain(
         replaced.flat_map(|(key, record)| [split_replaced(key).1, Record::of(record).modified]),
     )
 }
@@ -254,8 +256,11 @@ pub(super) fn changed_in<'v, 'a>(
     revision: u64,
 ) -> impl Iterator<Item = Earlier<'a>> + use<'v, 'a> {
     let since = first_batch_after(snapshot, revision);
-    let present = since.map(|since| snapshot.range_since(&present_range(keys), since));
-    let present = present.into_iter().flatten().map(record_of);
+    let present = since
+        .map(|since| snapshot.range_since(&present_range(keys), since))
+        .into_iter()
+        .flatten()
+        .map(record_of);
     merge(present, replaced_after(snapshot, keys, revision, since), revision)
 }
 

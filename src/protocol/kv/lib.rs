@@ -197,8 +197,8 @@ fn proved_keys(operation: &[u8], data: &Snapshot<'_>) -> Option<KeyRange> {
 /// of them.
 pub fn proved_items(operation: &[u8], data: &Snapshot<'_>) -> Option<(KeyRange, Vec<Item>)> {
     let keys = proved_keys(operation, data)?;
-    let items = history::latest_in(data, &keys).map(|(key, record)| record.item(key, true));
-    let items = items.collect();
+    let items =
+        history::latest_in(data, &keys).map(|(key, record)| record.item(key, true)).collect();
     Some((keys, items))
 }
 

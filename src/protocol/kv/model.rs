@@ -459,9 +459,10 @@ impl Store {
                 }
                 let previous = now.keys.get(key).cloned();
                 let missing = KvRefusal::Missing { key: key.clone() };
-                let value =
-                    value.clone().or_else(|| previous.as_ref().map(|old| old.value.clone()));
-                let value = value.ok_or_else(|| missing.clone())?;
+                let value = value
+                    .clone()
+                    .or_else(|| previous.as_ref().map(|old| old.value.clone()))
+                    .ok_or_else(|| missing.clone())?;
                 let lease =
                     lease.or_else(|| previous.as_ref().map(|old| old.lease)).ok_or(missing)?;
                 let (created, version) =

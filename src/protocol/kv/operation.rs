@@ -806,8 +806,11 @@ fn check_blocks(blocks: &[Block]) -> Result<(), KvRefusal> {
                     }
                     Action::Nested(nested) => {
                         let nested = usize::try_from(*nested).unwrap_or(usize::MAX);
-                        let place = nested_in.get_mut(nested).filter(|place| place.is_none());
-                        let place = place.filter(|_| nested > index).ok_or(KvRefusal::Nesting)?;
+                        let place = nested_in
+                            .get_mut(nested)
+                            .filter(|place| place.is_none())
+                            .filter(|_| nested > index)
+                            .ok_or(KvRefusal::Nesting)?;
                         *place = Some(list);
                     }
                 }

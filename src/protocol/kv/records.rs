@@ -29,8 +29,9 @@ pub struct Summary {
 impl Summary {
     /// Reads the summary.
     pub fn of(snapshot: &Snapshot<'_>) -> Summary {
-        let stored = snapshot.get(&[SUMMARY]);
-        let summary = stored.and_then(|value| wire::decode(value.read(), wire::MAX_BYTES).ok());
+        let summary = snapshot
+            .get(&[SUMMARY])
+            .and_then(|value| wire::decode(value.read(), wire::MAX_BYTES).ok());
         summary.unwrap_or(Summary {
             revision: 1,
             first: 0,

@@ -305,11 +305,12 @@ fn key_can_be_read_at_each_revision() {
     }
     store.run(&KvOperation::delete(b"a"));
     store.put("a", "3");
-    let values = (1..=5).map(|revision| {
-        let found = store.query(&get_at("a", revision));
-        found.items().first().map(|item| (item.value.to_vec(), item.created, item.version))
-    });
-    let values: Vec<_> = values.collect();
+    let values: Vec<_> = (1..=5)
+        .map(|revision| {
+            let found = store.query(&get_at("a", revision));
+            found.items().first().map(|item| (item.value.to_vec(), item.created, item.version))
+        })
+        .collect();
     let value = |text: &str, created, version| Some((text.as_bytes().to_vec(), created, version));
     assert_eq!(values, [None, value("1", 2, 1), value("2", 2, 2), None, value("3", 5, 1)]);
     assert_eq!(store.query(&get_at("a", 6)), refused(KvRefusal::Future));
@@ -495,8 +496,12 @@ fn stream_has_previous_values_only_of_the_requested_keys() {
     ["a", "b", "a", "b"].iter().for_each(|key| drop(store.put(key, "x")));
     let previous = vec![KeyRange::single(b"b")].into();
     let topic = Topic { keys: KeyRange::all(), previous, reports_revisions: false };
-    let page = KeyValue.changes(&topic, Position::after(3), 1_000, &Snapshot::new(&store.tree));
-    let events = page.expect("a page").events.into_iter().map(|event| Event::from_bytes(&event.1));
+    let events = KeyValue
+        .changes(&topic, Position::after(3), 1_000, &Snapshot::new(&store.tree))
+        .expect("a page")
+        .events
+        .into_iter()
+        .map(|event| Event::from_bytes(&event.1));
     let has_previous = events.map(|event| event.expect("an event").previous.is_some());
     assert_eq!(has_previous.collect::<Vec<_>>(), [false, true]);
 }

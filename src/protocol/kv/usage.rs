@@ -33,8 +33,10 @@ pub(super) struct Usage {
 
 impl Usage {
     pub(super) fn of(snapshot: &Snapshot<'_>, client: ClientId) -> Usage {
-        let stored = snapshot.get(&client_key(client));
-        stored.and_then(|value| wire::decode(value.read(), MAX_BYTES).ok()).unwrap_or_default()
+        snapshot
+            .get(&client_key(client))
+            .and_then(|value| wire::decode(value.read(), MAX_BYTES).ok())
+            .unwrap_or_default()
     }
 
     fn total(&self) -> u64 {
@@ -57,8 +59,10 @@ fn party_key(owner: &Owner) -> Vec<u8> {
 }
 
 fn party_bytes(snapshot: &Snapshot<'_>, owner: &Owner) -> u64 {
-    let stored = snapshot.get(&party_key(owner));
-    stored.and_then(|value| wire::decode(value.read(), 8).ok()).unwrap_or(0)
+    snapshot
+        .get(&party_key(owner))
+        .and_then(|value| wire::decode(value.read(), 8).ok())
+        .unwrap_or(0)
 }
 
 /// Requires that the client of an operation stays within its own quota, and within that of its party. `added` has

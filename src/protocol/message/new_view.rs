@@ -24,8 +24,12 @@ pub fn decide<'a>(
     start: Seq,
     view_changes: impl IntoIterator<Item = &'a ViewChange> + Clone,
 ) -> NewViewPlan {
-    let stable = view_changes.clone().into_iter().map(|change| change.stable_seq(start));
-    let stable = stable.max().unwrap_or(start);
+    let stable = view_changes
+        .clone()
+        .into_iter()
+        .map(|change| change.stable_seq(start))
+        .max()
+        .unwrap_or(start);
     let best = highest_prepared(view_changes, stable);
     let highest = best.last_key_value().map_or(stable, |(seq, _)| *seq);
     let chosen = (stable.0 + 1..=highest.0)

@@ -110,8 +110,11 @@ impl Genesis {
             let keys = vec![ClientKeys { signing: *signing, tls: *tls, until: None }].into();
             let name = Blob::from(profile.name.as_str());
             let rights = profile.rights.clone();
-            let owner = profile.owner.clone().filter(|owner| self.admins.names.contains(owner));
-            let owner = owner.map_or(Owner::Nobody, Owner::Party);
+            let owner = profile
+                .owner
+                .clone()
+                .filter(|owner| self.admins.names.contains(owner))
+                .map_or(Owner::Nobody, Owner::Party);
             (&profile.name, ClientRecord { name, owner, keys, rights, is_revoked: false })
         })
     }

@@ -62,8 +62,8 @@ impl Verified<Signed<NewView>> {
 
     /// The highest checkpoint certificate in the view-changes.
     pub fn stable(&self) -> Option<Verified<CheckpointCertificate>> {
-        let view_changes = self.0.body.view_changes.iter();
-        let certificates = view_changes.filter_map(|change| change.body.stable.as_ref());
+        let certificates =
+            self.0.body.view_changes.iter().filter_map(|change| change.body.stable.as_ref());
         certificates.max_by_key(|certificate| certificate.seq()).cloned().map(Verified)
     }
 }

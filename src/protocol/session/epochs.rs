@@ -75,8 +75,11 @@ impl<S: Scheme> Epochs<S> {
             self.ask(now, from, out);
             return Err(Reject::OtherEpoch);
         }
-        let later = epoch.0.checked_sub(1).and_then(|index| usize::try_from(index).ok());
-        let later = later.and_then(|index| self.later.get(index));
+        let later = epoch
+            .0
+            .checked_sub(1)
+            .and_then(|index| usize::try_from(index).ok())
+            .and_then(|index| self.later.get(index));
         let known = later.map_or(&self.first, |later| &later.epoch);
         Ok(Verifier::for_epoch(Arc::clone(known), &self.scheme))
     }

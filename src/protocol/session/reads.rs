@@ -255,9 +255,12 @@ impl Reads {
             return;
         }
         self.believed = revision;
-        let told =
-            self.by_quorum.iter().filter(|(_, it)| it.tells_revision(self.committee, revision));
-        let told: Vec<RequestNumber> = told.map(|(number, _)| *number).collect();
+        let told: Vec<RequestNumber> = self
+            .by_quorum
+            .iter()
+            .filter(|(_, it)| it.tells_revision(self.committee, revision))
+            .map(|(number, _)| *number)
+            .collect();
         told.into_iter().for_each(|number| self.end_read_of_all(number, out));
     }
 
@@ -383,8 +386,12 @@ impl Reads {
 
     /// The bytes of the results that the open reads keep in full. Shared memory counts for each replica.
     pub(super) fn kept_bytes(&self) -> usize {
-        let kept = self.by_quorum.values().flat_map(QuorumRead::kept_results);
-        kept.filter_map(KeptResult::full).map(|result| result.len()).sum()
+        self.by_quorum
+            .values()
+            .flat_map(QuorumRead::kept_results)
+            .filter_map(KeptResult::full)
+            .map(|result| result.len())
+            .sum()
     }
 
     /// Handles an answer to a quorum read.
@@ -666,8 +673,12 @@ impl Reads {
     pub(super) fn on_tick(&mut self, now: Instant, out: &mut Output) {
         self.extend_timeouts(now);
         let is_late = |until: Instant| until <= now;
-        let waiting = self.by_quorum.iter().filter(|(_, read)| read.others_at.is_some_and(is_late));
-        let waiting: Vec<RequestNumber> = waiting.map(|(number, _)| *number).collect();
+        let waiting: Vec<RequestNumber> = self
+            .by_quorum
+            .iter()
+            .filter(|(_, read)| read.others_at.is_some_and(is_late))
+            .map(|(number, _)| *number)
+            .collect();
         for number in waiting {
             self.ask_others(number, out);
             self.by_quorum.entry(number).and_modify(|read| read.is_overdue = true);

@@ -254,8 +254,12 @@ impl ReceiptCollector {
         let needed = self.committee.quorum();
         for first in late {
             let pending = self.close(first).expect("the bundle was found above");
-            let signed = pending.expected.iter().map(|expected| expected.matching().len());
-            let signed = signed.min().unwrap_or(0);
+            let signed = pending
+                .expected
+                .iter()
+                .map(|expected| expected.matching().len())
+                .min()
+                .unwrap_or(0);
             let ExecutedBundle { ticket, done, .. } = pending.bundle;
             let receipts = Err(ReceiptFailure::TimedOut { signed, needed });
             out.report(ticket, TicketOutcome::Receipted { done, receipts });

@@ -677,9 +677,12 @@ impl Requests {
             .values_mut()
             .filter_map(|it| Some((it.sent.as_mut()?, it.caller == Caller::Waits)));
         self.delivery.retry(now, self.author.session, open, out);
-        let late =
-            self.bundles.iter().filter(|(_, it)| it.caller == Caller::Waits && it.deadline <= now);
-        let late: Vec<RequestNumber> = late.map(|(first, _)| *first).collect();
+        let late: Vec<RequestNumber> = self
+            .bundles
+            .iter()
+            .filter(|(_, it)| it.caller == Caller::Waits && it.deadline <= now)
+            .map(|(first, _)| *first)
+            .collect();
         late.into_iter().for_each(|first| self.stop_waiting(first, out));
     }
 

@@ -560,8 +560,10 @@ impl<S: Scheme> Session<S> {
         let epoch_proofs = self.epochs.epoch_proofs_to(epoch);
         let is_current = self.epochs.is_current(epoch, &certificate);
         let proof = SavedProof { client, operation, epoch_proofs, certificate, content, protocol };
-        let verifier = self.epochs.verifier(now, from, epoch, &mut self.out);
-        let verifier = verifier.inspect_err(|_| self.reads.await_epoch_proofs(from, number))?;
+        let verifier = self
+            .epochs
+            .verifier(now, from, epoch, &mut self.out)
+            .inspect_err(|_| self.reads.await_epoch_proofs(from, number))?;
         let checked = if is_current {
             proof.verify_in_epoch(&verifier, &*self.service)
         } else {

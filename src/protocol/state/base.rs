@@ -62,8 +62,10 @@ impl Base {
             let mut data = Data::new(&mut state, &mut changes, &meter, seq, ClientId::NONE);
             service.restore(revision, &mut data);
         }
-        let records = (0..).map(ClientId).zip(&clients);
-        let records = records.map(|(id, it)| (clients::client_key(id), wire::encode(it)));
+        let records = (0..)
+            .map(ClientId)
+            .zip(&clients)
+            .map(|(id, it)| (clients::client_key(id), wire::encode(it)));
         let timers = timers::changed_since(&state, None).map(|(id, Timer { owner, span, .. })| {
             (timers::key_of(id), wire::encode(&Timer::new(owner, span, Seq::GENESIS)))
         });
@@ -73,8 +75,9 @@ impl Base {
         });
         let system =
             records.chain(policies).chain(timers).map(|(key, value)| entry(&key, value.into()));
-        let data = state.range(&KeyRange::prefix(&[DATA]));
-        let data = data.map(|(key, stored)| entry(key, stored.value.clone()));
+        let data = state
+            .range(&KeyRange::prefix(&[DATA]))
+            .map(|(key, stored)| entry(key, stored.value.clone()));
         let tree = Tree::rebuild(system.chain(data), &Stamps::new());
         Base {
             tree: tree.expect("clients, policies, timers and data are in the order of their keys"),

@@ -177,8 +177,11 @@ impl<'a> Registry<'a> {
             until: Some(keys.until.map_or(until, |earlier| earlier.min(until))),
             ..*keys
         };
-        let previous = record.keys.iter().map(previous);
-        let previous = previous.filter(|keys| overlap.0 > 0 && keys.are_valid(self.at.time));
+        let previous = record
+            .keys
+            .iter()
+            .map(previous)
+            .filter(|keys| overlap.0 > 0 && keys.are_valid(self.at.time));
         record.keys = std::iter::once(keys).chain(previous).take(MAX_KEYS).collect();
         self.put(client, &record);
         Ok(())
@@ -215,8 +218,10 @@ impl<'a> Registry<'a> {
         policy::require_settable(&new.prefix, &new.policy, self.policies())?;
         let key = policy::entry_key(&new.prefix)?;
         let old = self.policy(&new.prefix);
-        let is_unused = self.service.is_unused(&new.prefix, &Snapshot::new(&self.tree));
-        let is_unused = is_unused.ok_or(PolicyRefusal::Unsupported)?;
+        let is_unused = self
+            .service
+            .is_unused(&new.prefix, &Snapshot::new(&self.tree))
+            .ok_or(PolicyRefusal::Unsupported)?;
         if !(is_unused || old.is_some_and(|old| new.policy.may_take_over_from(&old))) {
             return Err(PolicyRefusal::NotEmpty);
         }

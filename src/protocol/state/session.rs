@@ -164,8 +164,10 @@ impl Session {
         let acknowledged = self.record.acknowledged;
         let last = last.min(self.saved.highest);
         if last.0.saturating_sub(acknowledged.0) <= MAX_SINGLE_REMOVALS {
-            let numbers = (acknowledged.0 + 1..=last.0).map(RequestNumber);
-            return numbers.map(|number| self.kept_key(number)).collect();
+            return (acknowledged.0 + 1..=last.0)
+                .map(RequestNumber)
+                .map(|number| self.kept_key(number))
+                .collect();
         }
         let from = self.kept_key(acknowledged).into();
         let until = KeyRange::single(&self.kept_key(last)).until;

@@ -535,8 +535,9 @@ impl State {
         if let Some(result) = result.as_ref().filter(|_| is_charged) {
             self.charge_command(context, &client, operation, result);
         }
-        let result = result.or_else(|| clients::answer(&self.tree, operation));
-        let result = result.unwrap_or_else(|| self.apply_metered(context, &client, operation).0);
+        let result = result
+            .or_else(|| clients::answer(&self.tree, operation))
+            .unwrap_or_else(|| self.apply_metered(context, &client, operation).0);
         Some(self.limits.bounded(result, &*self.service).into())
     }
 

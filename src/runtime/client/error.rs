@@ -40,8 +40,11 @@ impl fmt::Display for DisconnectedReplicas {
                 // The messages of failed attempts name the replica.
                 _ => write!(out, "{separator}{why}")?,
             }
-            let others = self.0[index + 1..].iter().filter(is_same);
-            let others: Vec<&str> = others.map(|(_, label, _)| label.as_str()).collect();
+            let others: Vec<&str> = self.0[index + 1..]
+                .iter()
+                .filter(is_same)
+                .map(|(_, label, _)| label.as_str())
+                .collect();
             match others.as_slice() {
                 [] => {}
                 [other] => write!(out, " (same for {other})")?,

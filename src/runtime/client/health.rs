@@ -43,8 +43,13 @@ pub async fn await_late_answers(client: &Client) {
 /// The connections to the members of the [current epoch](current_epoch). None if the client is closed.
 pub fn member_connections(client: &Client) -> Option<Vec<Arc<PeerConnection>>> {
     let peers = client.peers.upgrade()?;
-    let members = current_epoch(client).committee().replicas();
-    Some(members.filter_map(|member| peers.to(member)).collect())
+    Some(
+        current_epoch(client)
+            .committee()
+            .replicas()
+            .filter_map(|member| peers.to(member))
+            .collect(),
+    )
 }
 
 /// How long each request waits for its outcome.

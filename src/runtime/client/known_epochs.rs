@@ -60,7 +60,8 @@ impl KnownEpochs {
 
     /// What a current cluster file would prove. It checks signatures, so call it where a thread may block.
     pub fn into_genesis(self) -> Arc<VerifiedGenesis> {
-        let genesis = self.genesis.with_epoch_proofs(self.proofs, Ed25519);
-        genesis.expect("the session has verified these proofs")
+        self.genesis
+            .with_epoch_proofs(self.proofs, Ed25519)
+            .expect("the session has verified these proofs")
     }
 }

@@ -155,8 +155,9 @@ impl Survey {
             let count = usize::try_from(known.epoch().number().0).unwrap_or(usize::MAX);
             let proved =
                 epoch_proofs.filter_map(|all| verifier_after(&known, all.get(count..)?).ok());
-            let latest = proved.map(|verifier| Arc::clone(verifier.epoch()));
-            let latest = latest.max_by_key(|epoch| epoch.number());
+            let latest = proved
+                .map(|verifier| Arc::clone(verifier.epoch()))
+                .max_by_key(|epoch| epoch.number());
             match latest.filter(|latest| latest.number() > self.epoch().number()) {
                 Some(latest) => {
                     let directory = self.endpoint.directory();
@@ -168,8 +169,8 @@ impl Survey {
                     answers.retain(|id, _| committee.has(*id));
                     let clocks = answers
                         .iter()
-                        .filter_map(|(id, timed)| Some((*id, timed.as_ref().ok()?.clock_offset())));
-                    let clocks = clocks.collect();
+                        .filter_map(|(id, timed)| Some((*id, timed.as_ref().ok()?.clock_offset())))
+                        .collect();
                     return (without_times(answers), clocks);
                 }
             }

@@ -870,8 +870,10 @@ mod tests {
                 operation: SessionId::first(PROCESS).digest_of(&key(9).public(), b"x"),
                 outcome: ReplyOutcome::Executed(Blob::from("fine")),
             };
-            let taken = driver.session.on_message(LATER, replica, ToClient::Reply(reply));
-            taken.expect("the operation is open");
+            driver
+                .session
+                .on_message(LATER, replica, ToClient::Reply(reply))
+                .expect("the operation is open");
         }
         driver.advance();
     }

@@ -45,8 +45,9 @@ impl ReceiptVerifier {
         cluster: ClusterId,
     ) -> Result<ReceiptVerifier, ConfigError> {
         let path = path.as_ref();
-        let genesis = ClusterFile::load_expected(path, cluster)?.verified();
-        let genesis = genesis.map_err(|error| ConfigError::Cluster { path: path.into(), error })?;
+        let genesis = ClusterFile::load_expected(path, cluster)?
+            .verified()
+            .map_err(|error| ConfigError::Cluster { path: path.into(), error })?;
         Ok(ReceiptVerifier::from_genesis(genesis))
     }
 

@@ -173,8 +173,11 @@ async fn fetch(
 ) -> Result<Fetched, Error> {
     match client.client().progress(Arc::clone(&subscription)).await? {
         WatchProgress::Events(events, position) => {
-            let events = events.iter().map(|event| Event::from_bytes(event));
-            let events = events.collect::<Result<_, _>>().map_err(|_| Error::Unreadable)?;
+            let events = events
+                .iter()
+                .map(|event| Event::from_bytes(event))
+                .collect::<Result<_, _>>()
+                .map_err(|_| Error::Unreadable)?;
             Ok(Fetched { events, position, subscription: Some(subscription) })
         }
         WatchProgress::Refused => {

@@ -194,14 +194,17 @@ pub fn init(options: &InitOptions) -> Result<Layout, InitError> {
         return Err(InitError::Host(options.host.clone()));
     }
     let ports = options.all_ports()?;
-    let replicas = (0..options.replicas).map(|id| NewKeys::new(format!("replica-{id}")));
-    let replicas: Vec<NewKeys> = replicas.collect::<Result<_, _>>()?;
+    let replicas: Vec<NewKeys> = (0..options.replicas)
+        .map(|id| NewKeys::new(format!("replica-{id}")))
+        .collect::<Result<_, _>>()?;
     let client_labels = (0..options.clients).map(|id| id.to_string()).chain(options.party_labels());
-    let clients = client_labels.map(|label| NewKeys::new(format!("client-{label}")));
-    let clients: Vec<NewKeys> = clients.collect::<Result<_, _>>()?;
+    let clients: Vec<NewKeys> = client_labels
+        .map(|label| NewKeys::new(format!("client-{label}")))
+        .collect::<Result<_, _>>()?;
 
-    let admins = (0..options.admins).map(|_| keys::generate().map_err(InitError::Randomness));
-    let admins: Vec<SecretKey> = admins.collect::<Result<_, _>>()?;
+    let admins: Vec<SecretKey> = (0..options.admins)
+        .map(|_| keys::generate().map_err(InitError::Randomness))
+        .collect::<Result<_, _>>()?;
     let admin_path = |id: u16| {
         let label = options.party_labels().nth(id.into()).unwrap_or_else(|| id.to_string());
         options.directory.join(KEYS).join(format!("admin-{label}.key"))
@@ -215,8 +218,11 @@ pub fn init(options: &InitOptions) -> Result<Layout, InitError> {
     }
 
     let directory = &options.directory;
-    let all = replicas.iter().chain(&clients).flat_map(|party| party.paths(directory));
-    let all = all.chain((0..options.admins).map(admin_path));
+    let all = replicas
+        .iter()
+        .chain(&clients)
+        .flat_map(|party| party.paths(directory))
+        .chain((0..options.admins).map(admin_path));
     let mut seen = BTreeSet::new();
     for path in [cluster.clone()].into_iter().chain(all) {
         if path.exists() {

@@ -125,11 +125,12 @@ pub(super) fn party_replica(
     data: Option<&str>,
     address: Option<&str>,
 ) -> String {
-    let text = address.map_or_else(
-        || replica(cluster, id, admin),
-        |address| joining_replica(cluster, id, admin, address),
-    );
-    let text = text.replace(&format!("/replica-{id}"), "/replica");
+    let text = address
+        .map_or_else(
+            || replica(cluster, id, admin),
+            |address| joining_replica(cluster, id, admin, address),
+        )
+        .replace(&format!("/replica-{id}"), "/replica");
     match data {
         Some(data) => text.replace("\"../data/replica\"", &quoted(data)),
         None => text,

@@ -62,8 +62,8 @@ impl Audit {
     ) -> Result<Audit, FileError> {
         let replay = Replay::new(genesis, service, Cached::default()).for_disk(kind == Kind::Disk);
         let path = input.path().to_owned();
-        let groups = prefetch::start(input, Arc::clone(replay.verifier().epoch()));
-        let groups = groups.map_err(|error| FileError::new(&path, error))?;
+        let groups = prefetch::start(input, Arc::clone(replay.verifier().epoch()))
+            .map_err(|error| FileError::new(&path, error))?;
         let fetched = Vec::new().into_iter();
         let coverage = Coverage::default();
         Ok(Audit {

@@ -259,8 +259,12 @@ impl Comparer<'_> {
 impl Comparison {
     /// The number through which all batches in either ledger provably belong to both histories.
     pub fn same_through(&self) -> Seq {
-        let not_compared = self.not_compared.iter().flatten().map(|batches| *batches.start());
-        let doubts = not_compared.chain(self.fork.map(Fork::seq));
+        let doubts = self
+            .not_compared
+            .iter()
+            .flatten()
+            .map(|batches| *batches.start())
+            .chain(self.fork.map(Fork::seq));
         doubts.map(|seq| Seq(seq.0.saturating_sub(1))).fold(self.last_match, Seq::min)
     }
 

@@ -175,8 +175,10 @@ impl<W: Write> Writer<W> {
     }
 
     fn write_frame(&mut self, record: &[u8]) -> io::Result<()> {
-        let length = u32::try_from(record.len()).ok().filter(|_| record.len() <= MAX_BYTES);
-        let length = length.ok_or_else(|| io::Error::other("a record exceeds 64 MiB"))?;
+        let length = u32::try_from(record.len())
+            .ok()
+            .filter(|_| record.len() <= MAX_BYTES)
+            .ok_or_else(|| io::Error::other("a record exceeds 64 MiB"))?;
         self.checksum = Digest::of_parts(&[&self.checksum.0, record]);
         for bytes in [&length.to_le_bytes(), &(!length).to_le_bytes(), record, &self.checksum.0] {
             self.out.write_all(bytes)?;
@@ -246,8 +248,10 @@ impl<R: Read> Reader<R> {
         if stored != checksum.0 {
             return Err(FormatError::Checksum { offset });
         }
-        let record = (length > 0).then(|| wire::decode(record, MAX_BYTES)).transpose();
-        let record = record.map_err(|error| FormatError::Malformed { offset, error })?;
+        let record = (length > 0)
+            .then(|| wire::decode(record, MAX_BYTES))
+            .transpose()
+            .map_err(|error| FormatError::Malformed { offset, error })?;
         let end = offset + self.frame.len() as u64;
         if record.is_none() && self.input.by_ref().take(1).read_to_end(&mut Vec::new())? > 0 {
             return Err(FormatError::Trailing { offset: end });

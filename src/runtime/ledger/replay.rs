@@ -210,8 +210,12 @@ impl<S: Scheme + Clone> Replay<S> {
     /// The origin of a restored cluster, as long as its base may be the next state (RS-6).
     pub fn wanted_base(&self) -> Option<&Origin> {
         let is_at_start = self.reached == Seq::GENESIS && self.epoch_proofs.is_empty();
-        let origin = self.verifier.epoch().genesis().origin.as_ref();
-        origin.filter(|_| is_at_start && matches!(self.stage, Stage::Missing))
+        self.verifier
+            .epoch()
+            .genesis()
+            .origin
+            .as_ref()
+            .filter(|_| is_at_start && matches!(self.stage, Stage::Missing))
     }
 
     /// The state whose parts are arriving.
@@ -394,8 +398,11 @@ impl<S: Scheme + Clone> Replay<S> {
     /// Compares a verified certificate with that checkpoint of the execution.
     fn compare(&mut self, certificate: &CheckpointCertificate) -> Result<(), ReplayError> {
         let seq = certificate.seq();
-        let own = self.checkpoints.get(&seq).copied();
-        let digest = own.ok_or(ReplayError::Order { after: self.reached, found: seq })?;
+        let digest = self
+            .checkpoints
+            .get(&seq)
+            .copied()
+            .ok_or(ReplayError::Order { after: self.reached, found: seq })?;
         if digest != certificate.digest() {
             return Err(ReplayError::Diverged(seq));
         }

@@ -137,8 +137,10 @@ enum HandshakeResult {
 
 impl Handshakes {
     fn new(directory: &Directory) -> Handshakes {
-        let listed = directory.addresses().into_iter();
-        let listed = listed.filter_map(|address| address.parse::<SocketAddr>().ok());
+        let listed = directory
+            .addresses()
+            .into_iter()
+            .filter_map(|address| address.parse::<SocketAddr>().ok());
         let replica_addresses = listed.map(|address| network_of(address.ip())).collect();
         let (tasks, running, failing) = Default::default();
         Handshakes { tasks, running, replica_addresses, failing, start: Instant::now() }

@@ -41,8 +41,10 @@ impl State {
             .members
             .iter_mut()
             .filter(|(principal, _)| matches!(principal, Principal::Client(_)));
-        let most = clients.map(|(_, member)| member).max_by_key(|member| member.open.len());
-        let most = most.filter(|member| member.open.len() > least);
+        let most = clients
+            .map(|(_, member)| member)
+            .max_by_key(|member| member.open.len())
+            .filter(|member| member.open.len() > least);
         let Some((_, oldest)) = most.and_then(|member| member.open.pop_first()) else {
             return false;
         };

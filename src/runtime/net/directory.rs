@@ -97,8 +97,9 @@ impl Directory {
         first_addresses: Vec<String>,
     ) -> Result<Directory, BadDirectory> {
         let mut principals = BTreeMap::new();
-        let replica_keys = (0..).map(|id| Principal::Replica(ReplicaId(id)));
-        let replica_keys = replica_keys.zip(genesis.identities.iter().copied());
+        let replica_keys = (0..)
+            .map(|id| Principal::Replica(ReplicaId(id)))
+            .zip(genesis.identities.iter().copied());
         let clients =
             genesis.client_ids().into_iter().zip(genesis.client_identities.iter().copied());
         let client_keys = clients.clone().map(|(id, key)| (Principal::Client(id), key));

@@ -230,8 +230,11 @@ impl Endpoint {
         let principal = Principal::Replica(to);
         let address = stream.peer_addr().map_err(failed)?;
         prepare(&stream, self.shared.limits.client_keepalive.min(MAX_SILENCE)).map_err(failed)?;
-        let config = self.shared.materials.client(principal);
-        let config = config.map_err(|error| Refusal::HandshakeFailed(error.to_string()))?;
+        let config = self
+            .shared
+            .materials
+            .client(principal)
+            .map_err(|error| Refusal::HandshakeFailed(error.to_string()))?;
         let name = ServerName::try_from("quorate").expect("a valid host name");
         let connector = tokio_rustls::TlsConnector::from(Arc::new(config));
         let stream =

@@ -353,8 +353,10 @@ impl<W: AsyncWrite + Unpin> FrameWriter<W> {
 }
 
 fn length_field(piece: &Piece) -> io::Result<u32> {
-    let length = u32::try_from(piece.range.len()).ok().filter(|length| *length < IS_LAST_PIECE);
-    let length = length.ok_or_else(|| io::Error::other("a frame exceeds 1 GiB"))?;
+    let length = u32::try_from(piece.range.len())
+        .ok()
+        .filter(|length| *length < IS_LAST_PIECE)
+        .ok_or_else(|| io::Error::other("a frame exceeds 1 GiB"))?;
     Ok(match (piece.range.start, piece.is_last()) {
         (0, true) => length,
         (_, true) => length | IS_PIECE | IS_LAST_PIECE,

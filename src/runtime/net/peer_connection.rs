@@ -283,8 +283,10 @@ impl PeerConnection {
     ) -> Received {
         let bytes = frame.as_ref().map_or(0, Bytes::len).min(MAX_RECEIVED_BYTES);
         let bytes = u32::try_from(bytes).expect("the limit fits in 32 bits");
-        let permit = Arc::clone(&self.capacity).acquire_many_owned(bytes).await;
-        let _permit = permit.expect("the semaphore is never closed");
+        let _permit = Arc::clone(&self.capacity)
+            .acquire_many_owned(bytes)
+            .await
+            .expect("the semaphore is never closed");
         Received { from: self.to, tls_key, frame, reads, _permit }
     }
 

@@ -336,8 +336,7 @@ impl Status {
     pub fn lag(&self) -> u64 {
         let reported = self.peers.iter().filter_map(|peer| peer.executed);
         let max_faulty = self.peers.len() / 3;
-        let highest = highest_credible(reported, max_faulty);
-        highest.unwrap_or(0).saturating_sub(self.executed)
+        highest_credible(reported, max_faulty).unwrap_or(0).saturating_sub(self.executed)
     }
 
     /// Why the node does not serve clients, the most basic cause first; empty if it does. It needs
@@ -427,8 +426,8 @@ impl EvidenceSummary {
 /// The status of an idle replica of four in view 0, except for the given fields.
 #[cfg(any(test, feature = "testing"))]
 pub fn status_with(id: u16, fields: &serde_json::Value) -> Status {
-    let peers = (0..4).filter(|peer| *peer != id);
-    let peers: Vec<_> = peers
+    let peers: Vec<_> = (0..4)
+        .filter(|peer| *peer != id)
         .map(|id| serde_json::json!({ "id": id, "connected": true, "last_seen_ago_ms": 0 }))
         .collect();
     let mut status = serde_json::json!({

@@ -46,8 +46,8 @@ pub async fn serve_metrics(
             "/metrics" => (StatusCode::OK, metrics()),
             _ => (StatusCode::NOT_FOUND, "the only page is /metrics\n".to_owned()),
         };
-        let response = Response::builder().status(status);
-        let response = response.header(CONTENT_TYPE, "text/plain; version=0.0.4");
+        let response =
+            Response::builder().status(status).header(CONTENT_TYPE, "text/plain; version=0.0.4");
         response.body(text).expect("a valid status and header")
     };
     serve(listener, HttpLimits::DEFAULT, respond).await;

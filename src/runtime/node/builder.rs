@@ -62,8 +62,9 @@ impl NodeBuilder {
     /// current runtime.
     pub async fn start(self) -> Result<Node, NodeError> {
         let address = self.config.admin;
-        let listener = TcpListener::bind(address).await;
-        let admin = listener.map_err(|error| NodeError::Listen { address, error })?;
+        let admin = TcpListener::bind(address)
+            .await
+            .map_err(|error| NodeError::Listen { address, error })?;
         let caller = CallerResources { runtime: tokio::runtime::Handle::current(), admin };
         let (started, node) = oneshot::channel();
         std::thread::Builder::new()

@@ -332,9 +332,8 @@ fn do_overlap(first: SocketAddr, second: SocketAddr) -> bool {
 fn resolve(path: &Path) -> PathBuf {
     let path = Path::new(".").join(path);
     let path = std::path::absolute(&path).unwrap_or(path);
-    let mut ancestors = path.ancestors();
     let existing =
-        ancestors.find_map(|directory| Some((directory, directory.canonicalize().ok()?)));
+        path.ancestors().find_map(|directory| Some((directory, directory.canonicalize().ok()?)));
     let Some((existing, real)) = existing else { return path };
     let rest = path.strip_prefix(existing).unwrap_or(Path::new(""));
     rest.components().fold(real, |mut resolved, part| {

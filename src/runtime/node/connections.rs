@@ -194,8 +194,9 @@ impl Incoming<'_> {
         while let Some(query) = ClientQuery::decode(&frame) {
             let published = Arc::clone(published);
             let recorder = Arc::clone(recorder);
-            let clients = directory.client_name_and_count(id);
-            let clients = clients.map(|(own_name, count)| ClientsStatus { own_name, count });
+            let clients = directory
+                .client_name_and_count(id)
+                .map(|(own_name, count)| ClientsStatus { own_name, count });
             let compute = move || {
                 (report::answer(query, &published, clients, &recorder, &mut cursor), cursor)
             };

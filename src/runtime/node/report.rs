@@ -100,8 +100,12 @@ pub(super) fn status_of(replica: &Replica, cluster: String, primary: u16, now: N
 
 fn recovery_wait_ms(replica: &Replica, now: Now) -> u64 {
     let has_no_key = *replica.participation() == Participation::AwaitingNextEpoch;
-    let earliest = replica.agreed().next_epoch.earliest_recovery(replica.id());
-    earliest.filter(|_| has_no_key).map_or(0, |time| time.0.saturating_sub(now.wall.0) / 1_000)
+    replica
+        .agreed()
+        .next_epoch
+        .earliest_recovery(replica.id())
+        .filter(|_| has_no_key)
+        .map_or(0, |time| time.0.saturating_sub(now.wall.0) / 1_000)
 }
 
 fn change_of(next: &NextEpoch) -> Option<ChangeStatus> {
@@ -120,8 +124,10 @@ pub(super) fn saved_evidence(
     epoch: Epoch,
     replica: &Replica,
 ) -> SavedEvidence {
-    let epoch_proofs = (0..epoch.0).zip(replica.epoch_proofs());
-    let epoch_proofs = epoch_proofs.map(|(_, proof)| EpochProof::clone(proof)).collect();
+    let epoch_proofs = (0..epoch.0)
+        .zip(replica.epoch_proofs())
+        .map(|(_, proof)| EpochProof::clone(proof))
+        .collect();
     SavedEvidence { epoch_proofs, evidence: evidence.clone() }
 }
 

@@ -76,11 +76,11 @@ pub fn save_disk(
     let records = log.unwrap_or_default();
     let archive = Archive::inspect(data);
     let disk =
-        DiskSnapshot::new(records, epoch_proofs, states, foreign.unwrap_or_default(), archive);
-    let disk = disk.map_err(|error| SalvageError::Unusable {
-        data: data.into(),
-        problem: error.to_string(),
-    })?;
+        DiskSnapshot::new(records, epoch_proofs, states, foreign.unwrap_or_default(), archive)
+            .map_err(|error| SalvageError::Unusable {
+                data: data.into(),
+                problem: error.to_string(),
+            })?;
     let label = DiskLabel { replica: identity.replica, condition };
     let written = quorate_durable::replace_private(path, |out| {
         let mut writer = Writer::for_disk(out, identity.cluster, label)?;

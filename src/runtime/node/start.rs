@@ -96,8 +96,10 @@ async fn assemble(
     let mut acceptor = listen(&io_runtime, &caller.runtime, &endpoint, options.listen).await?;
     let address = acceptor.local_addr();
     let closed = Box::pin(acceptor.closed());
-    let admin = caller.admin.local_addr();
-    let admin = admin.map_err(|error| NodeError::Listen { address: config.admin, error })?;
+    let admin = caller
+        .admin
+        .local_addr()
+        .map_err(|error| NodeError::Listen { address: config.admin, error })?;
 
     let clock = Clock::start().ahead_by(options.clock_ahead);
     let metrics = Arc::new(Metrics::new(Arc::clone(endpoint.directory())));
@@ -251,9 +253,10 @@ async fn listen(
 ) -> Result<Acceptor, NodeError> {
     let endpoint = endpoint.clone();
     let handshakes = handshakes.clone();
-    let listening =
-        io_runtime.spawn(async move { Acceptor::listen(&endpoint, address, handshakes).await });
-    let listening = listening.await.unwrap_or_else(|error| Err(io::Error::other(error)));
+    let listening = io_runtime
+        .spawn(async move { Acceptor::listen(&endpoint, address, handshakes).await })
+        .await
+        .unwrap_or_else(|error| Err(io::Error::other(error)));
     listening.map_err(|error| NodeError::Listen { address, error })
 }
 

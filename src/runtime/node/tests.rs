@@ -30,8 +30,11 @@ fn init_cluster(parent: &Path) -> Vec<ReplicaConfig> {
 #[tokio::test]
 async fn node_fails_when_one_of_its_tasks_ends() {
     let directory = tempfile::tempdir().expect("a directory");
-    let builder = NodeBuilder::from_config(init_cluster(directory.path()).remove(0));
-    let mut node = builder.expect("the keys are good").start().await.expect("it starts");
+    let mut node = NodeBuilder::from_config(init_cluster(directory.path()).remove(0))
+        .expect("the keys are good")
+        .start()
+        .await
+        .expect("it starts");
     node.tasks.spawn(async { panic!("on purpose") });
     assert!(matches!(node.ended().await, NodeError::Bug));
     assert!(node.stop().await.is_ok(), "the other tasks stop");

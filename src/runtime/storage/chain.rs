@@ -69,8 +69,8 @@ impl Chain {
     /// Writes the epoch proof with which an epoch begins, durably. An existing file is replaced.
     pub(super) fn write(&self, epoch: Epoch, epoch_proof: &EpochProof) -> Result<(), StorageError> {
         let path = self.path(epoch);
-        let written = self.replace(&path, &wire::encode(epoch_proof));
-        written.map_err(|error| StorageError::from_io("writing", &path, error))
+        self.replace(&path, &wire::encode(epoch_proof))
+            .map_err(|error| StorageError::from_io("writing", &path, error))
     }
 
     fn replace(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {

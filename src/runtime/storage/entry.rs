@@ -68,10 +68,9 @@ pub(super) fn read_all(mut body: &[u8]) -> Result<Vec<Entry>, String> {
 
 fn read(kind: u8, bytes: &[u8]) -> Result<Entry, String> {
     match kind {
-        RECORD => {
-            let record = wire::decode(bytes, MAX_BYTES);
-            record.map(Entry::Record).map_err(|malformed| malformed.to_string())
-        }
+        RECORD => wire::decode(bytes, MAX_BYTES)
+            .map(Entry::Record)
+            .map_err(|malformed| malformed.to_string()),
         COMPACTION | RESTART => {
             let (below, rest) =
                 bytes.split_first_chunk::<8>().ok_or("a compaction without a number")?;

@@ -83,8 +83,9 @@ impl FileSystem for OsFileSystem {
     }
 
     fn names(&self, directory: &Path) -> io::Result<Vec<String>> {
-        let entries = fs::read_dir(directory)?;
-        entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
+        fs::read_dir(directory)?
+            .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
+            .collect()
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {

@@ -219,8 +219,9 @@ impl Storage {
         let (states, loaded) = open_states(&states_path, replayed.below)?;
         let (chain, epoch_proofs) =
             Chain::open(files.clone(), directory.join(chain::EPOCH_PROOFS))?;
-        let named = files.sync_directory(directory);
-        named.map_err(|error| StorageError::fatal("syncing", directory, error))?;
+        files
+            .sync_directory(directory)
+            .map_err(|error| StorageError::fatal("syncing", directory, error))?;
         let found = Found {
             records: replayed.records,
             states: loaded.states,

@@ -14,8 +14,8 @@ const ROOT: u32 = 0;
 
 /// Refuses a directory that other users can read, change or replace.
 pub(super) fn require_private(directory: &Path) -> Result<(), StorageError> {
-    let found = fs::metadata(directory);
-    let found = found.map_err(|error| StorageError::from_io("opening", directory, error))?;
+    let found = fs::metadata(directory)
+        .map_err(|error| StorageError::from_io("opening", directory, error))?;
     let path = directory.to_owned();
     let ours = rustix::process::geteuid().as_raw();
     if ![ours, ROOT].contains(&found.uid()) {
@@ -36,8 +36,13 @@ impl Lock {
     pub(super) fn take(directory: &Path) -> Result<Lock, StorageError> {
         let path = directory.join("lock");
         let mut open = OpenOptions::new();
-        let file = open.create(true).truncate(false).read(true).write(true).open(&path);
-        let mut file = file.map_err(|error| StorageError::from_io("opening", &path, error))?;
+        let mut file = open
+            .create(true)
+            .truncate(false)
+            .read(true)
+            .write(true)
+            .open(&path)
+            .map_err(|error| StorageError::from_io("opening", &path, error))?;
         require_locked(directory, &file, file.try_lock())?;
         // For the error message of another process. The lock holds without it.
         let _ = file.set_len(0).and_then(|()| file.rewind());

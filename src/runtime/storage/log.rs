@@ -107,8 +107,9 @@ impl Log {
         options: &Options,
     ) -> Result<(Log, Replayed), StorageError> {
         ensure_directory(&*files, directory)?;
-        let names = files.names(directory);
-        let names = names.map_err(|error| StorageError::fatal("reading", directory, error))?;
+        let names = files
+            .names(directory)
+            .map_err(|error| StorageError::fatal("reading", directory, error))?;
         let numbers: BTreeMap<u64, PathBuf> = names
             .iter()
             .filter_map(|name| Some((segment_number(name)?, directory.join(name))))
@@ -131,8 +132,8 @@ impl Log {
         found: &BTreeMap<u64, PathBuf>,
     ) -> Result<(Log, Replayed), StorageError> {
         for path in found.values() {
-            let bytes = files.read(path);
-            let bytes = bytes.map_err(|error| StorageError::fatal("reading", path, error))?;
+            let bytes =
+                files.read(path).map_err(|error| StorageError::fatal("reading", path, error))?;
             if bytes.iter().skip(HEADER_BYTES).any(|byte| *byte != 0) {
                 let why =
                     format!("{} holds records, and the manifest names their owner", path.display());
@@ -235,8 +236,8 @@ impl Log {
             let why = "the manifest names no segment".to_owned();
             return Err(StorageError::Missing { path: segment_path(directory, last), why });
         };
-        let file = files.open(&path);
-        let file = file.map_err(|error| StorageError::from_io("opening", &path, error))?;
+        let file =
+            files.open(&path).map_err(|error| StorageError::from_io("opening", &path, error))?;
         let active = Active { number: last, path, file, bytes: bytes.len() as u64, end };
         let preallocator = Preallocator::new(files.clone(), directory, options.has_threads);
         let mut log = Log::new(files, directory, options, manifest, active, preallocator)?;
@@ -250,8 +251,9 @@ impl Log {
         } else {
             log.active.rewrite_last_frame(bytes)?;
         }
-        let named = log.files.sync_directory(directory);
-        named.map_err(|error| StorageError::fatal("syncing", directory, error))?;
+        log.files
+            .sync_directory(directory)
+            .map_err(|error| StorageError::fatal("syncing", directory, error))?;
         let cut_bytes = std::mem::take(&mut log.active.end.torn);
         let segments = old_segments.len() + 1;
         // A crash interrupted the removal of these segments. They may hold an old secret.
@@ -421,8 +423,7 @@ impl Log {
             self.buffer.truncate(unsealed_bytes);
             return Err(StorageError::from_io("writing", path, error));
         }
-        let synced = self.active.file.sync();
-        synced.map_err(|error| StorageError::fatal("syncing", path, error))?;
+        self.active.file.sync().map_err(|error| StorageError::fatal("syncing", path, error))?;
         self.active.end.offset += self.buffer.len();
         self.synced.store(self.active.end(&self.manifest.name));
         self.active.end.chain = chain;
@@ -505,10 +506,10 @@ impl Active {
     fn clear_torn_frame(&mut self) -> Result<(), StorageError> {
         if self.end.torn > 0 {
             let zeros = vec![0; self.end.torn];
-            let written = self.file.write_at(self.end.offset as u64, &zeros);
-            written.map_err(|error| StorageError::from_io("writing", &self.path, error))?;
-            let synced = self.file.sync();
-            synced.map_err(|error| StorageError::fatal("syncing", &self.path, error))?;
+            self.file
+                .write_at(self.end.offset as u64, &zeros)
+                .map_err(|error| StorageError::from_io("writing", &self.path, error))?;
+            self.file.sync().map_err(|error| StorageError::fatal("syncing", &self.path, error))?;
             self.end.torn = 0;
         }
         Ok(())
@@ -525,10 +526,10 @@ impl Active {
         bytes.truncate(offset);
         // In a debug build, `resize` would write the megabytes one by one.
         bytes.extend_from_slice(&vec![0; length - bytes.len()]);
-        let written = self.file.write_at(last as u64, &bytes[last..]);
-        written.map_err(|error| StorageError::from_io("writing", &self.path, error))?;
-        let synced = self.file.sync();
-        synced.map_err(|error| StorageError::fatal("syncing", &self.path, error))
+        self.file
+            .write_at(last as u64, &bytes[last..])
+            .map_err(|error| StorageError::from_io("writing", &self.path, error))?;
+        self.file.sync().map_err(|error| StorageError::fatal("syncing", &self.path, error))
     }
 }
 

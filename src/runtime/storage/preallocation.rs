@@ -81,8 +81,8 @@ impl Preallocator {
         self.work();
         if self.ready.is_none_or(|ready| ready < bytes) {
             self.ready = None;
-            let made = create(&*self.files, &self.path, bytes);
-            let made = made.map_err(|error| StorageError::from_io("writing", &self.path, error))?;
+            let made = create(&*self.files, &self.path, bytes)
+                .map_err(|error| StorageError::from_io("writing", &self.path, error))?;
             self.ready = Some(made);
         }
         Ok(&self.path)

@@ -125,8 +125,10 @@ impl Handle for Overlay {
 
     fn read_at(&self, offset: u64, bytes: &mut [u8]) -> io::Result<()> {
         let changed = self.0.lock();
-        let end = offset.checked_add(bytes.len() as u64).filter(|end| *end <= changed.length);
-        let end = end.ok_or(ErrorKind::UnexpectedEof)?;
+        let end = offset
+            .checked_add(bytes.len() as u64)
+            .filter(|end| *end <= changed.length)
+            .ok_or(ErrorKind::UnexpectedEof)?;
         changed.read_original(offset, bytes)?;
         for (start, page) in changed.pages.range(offset - offset % PAGE_BYTES..end) {
             let [of_page, of_bytes] = overlap(*start, offset, end);

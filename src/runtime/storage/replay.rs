@@ -145,8 +145,10 @@ impl Segment<'_> {
 fn is_partly_unwritten(rest: &[u8], offset: usize, head: Head) -> bool {
     let end = HEAD_BYTES + head.length;
     let is_zero = |from: usize, to: usize| {
-        let bytes = rest.get(from.min(rest.len())..to.min(rest.len()));
-        bytes.unwrap_or_default().iter().all(|byte| *byte == 0)
+        rest.get(from.min(rest.len())..to.min(rest.len()))
+            .unwrap_or_default()
+            .iter()
+            .all(|byte| *byte == 0)
     };
     let first_sector = SECTOR_BYTES - offset % SECTOR_BYTES;
     is_zero(end - 1, end)

@@ -48,6 +48,5 @@ fn after_power_failure(files: &SimulatedFiles, seed: u64) -> SimulatedFiles {
 
 fn directory() -> TempDir {
     let private = fs::Permissions::from_mode(0o700);
-    let made = tempfile::Builder::new().permissions(private).tempdir();
-    made.expect("a temporary directory")
+    tempfile::Builder::new().permissions(private).tempdir().expect("a temporary directory")
 }

@@ -32,8 +32,8 @@ pub(crate) struct Usages {
 impl Usages {
     /// Reads the usage of these processes. Ended processes are omitted.
     pub(crate) fn read(pids: impl Iterator<Item = (u16, u32)>) -> Usages {
-        let replicas = pids.filter_map(|(id, pid)| Some((id, Usage::read(&pid.to_string())?)));
-        let replicas = replicas.collect();
+        let replicas =
+            pids.filter_map(|(id, pid)| Some((id, Usage::read(&pid.to_string())?))).collect();
         Usages { replicas, clients: Usage::read("self").unwrap_or_default(), view: 0 }
     }
 

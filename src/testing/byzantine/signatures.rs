@@ -197,8 +197,8 @@ impl Visit for PreparedCertificate {
     fn visit(&mut self, visitor: &mut impl Visitor) -> bool {
         let mut proposal = self.proposal().clone();
         let is_changed = proposal.visit(visitor);
-        let members = visit_members(self.prepares(), |m| self.prepare_of(m), |v| v.by, visitor);
-        let members = members.or_else(|| is_changed.then(|| self.prepares().to_vec().into()));
+        let members = visit_members(self.prepares(), |m| self.prepare_of(m), |v| v.by, visitor)
+            .or_else(|| is_changed.then(|| self.prepares().to_vec().into()));
         members.map(|members| *self = from_fields((proposal, members))).is_some()
     }
 }

@@ -150,8 +150,10 @@ impl Cluster {
             members.push(Member { name: entry.name.to_string(), admin, data });
             configs.push(path);
         }
-        let committee = u16::try_from(members.len()).ok().and_then(Committee::new);
-        let committee = committee.ok_or(DemoError::TooFewReplicas)?;
+        let committee = u16::try_from(members.len())
+            .ok()
+            .and_then(Committee::new)
+            .ok_or(DemoError::TooFewReplicas)?;
         let layout = Layout { replicas: configs, ..directory.layout.clone() };
         let state = Mutex::new(State {
             processes: Processes::new(binary.to_path_buf(), layout)?,
@@ -178,8 +180,10 @@ impl Cluster {
 
     /// Applies an action, and does not wait until the replica has started.
     pub(crate) async fn apply(self: &Arc<Self>, id: u16, action: Action) -> Result<(), DemoError> {
-        let member = self.members.get(usize::from(id));
-        let member = member.ok_or(DemoError::NoSuchReplica { id, replicas: self.members.len() })?;
+        let member = self
+            .members
+            .get(usize::from(id))
+            .ok_or(DemoError::NoSuchReplica { id, replicas: self.members.len() })?;
         let mut state = self.state.lock().await;
         if state.is_stopped {
             return Err(DemoError::Stopped);
@@ -387,8 +391,11 @@ impl State {
 
     /// Whether a replica has not answered yet, or waits for its turn. Fails if one has ended instead.
     fn is_starting(&mut self) -> Result<bool, DemoError> {
-        let starting = (0..).zip(&self.replicas).filter(|(_, replica)| replica.is_starting);
-        let starting: Vec<u16> = starting.map(|(id, _)| id).collect();
+        let starting: Vec<u16> = (0..)
+            .zip(&self.replicas)
+            .filter(|(_, replica)| replica.is_starting)
+            .map(|(id, _)| id)
+            .collect();
         starting.iter().try_for_each(|id| self.require_alive(*id))?;
         Ok(!starting.is_empty() || self.turns.as_ref().is_some_and(|turns| !turns.is_finished()))
     }

@@ -158,8 +158,8 @@ impl Demo {
             party_gateways.insert(name.clone(), address);
             gateway_clients.push(client);
         }
-        let client = connect(client_builder(directory, DemoClient::LOAD)?.timeout(load::TIMEOUT));
-        let client = client.await?;
+        let client =
+            connect(client_builder(directory, DemoClient::LOAD)?.timeout(load::TIMEOUT)).await?;
         let load = Load::start(client.clone());
         let controls =
             Controls::new(Arc::clone(cluster), Arc::clone(&load), gateway_clients.clone());

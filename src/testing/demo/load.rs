@@ -145,8 +145,11 @@ impl Load {
         loop {
             tokio::time::sleep(CHECK_PAUSE).await;
             let Some(write) = self.checker.lock().next() else { continue };
-            let read = self.client.get_at(&key(write.number), write.revision).await;
-            let read = read.map(|item| item.map(|item| item.value.to_vec()));
+            let read = self
+                .client
+                .get_at(&key(write.number), write.revision)
+                .await
+                .map(|item| item.map(|item| item.value.to_vec()));
             self.checker.lock().judge(write, read);
         }
     }

@@ -110,8 +110,10 @@ impl<'a> Tour<'a> {
             self.narrator,
             "   get {KEY}: {name} answers {lie:?} and is outvoted. The client returns 100."
         );
-        let named = wrong_answers(self.client.client()).into_keys();
-        let named: Vec<String> = named.map(|id| self.cluster.name(id.0).to_owned()).collect();
+        let named: Vec<String> = wrong_answers(self.client.client())
+            .into_keys()
+            .map(|id| self.cluster.name(id.0).to_owned())
+            .collect();
         if named != [name] {
             return Err(DemoError::WrongLiar { liar: name.to_owned(), named });
         }

@@ -133,8 +133,11 @@ impl ClusterBuilder {
 
     /// Starts all replicas on the current runtime, and waits until the honest ones are ready.
     pub async fn start(self) -> Result<Cluster, ClusterError> {
-        let byzantine = self.byzantine.iter().map(|(id, kind)| Ok((*id, kind.clone()?)));
-        let byzantine: BTreeMap<_, _> = byzantine.collect::<Result<_, UnknownBehaviour>>()?;
+        let byzantine: BTreeMap<_, _> = self
+            .byzantine
+            .iter()
+            .map(|(id, kind)| Ok((*id, kind.clone()?)))
+            .collect::<Result<_, UnknownBehaviour>>()?;
         let mut attempts = 1;
         loop {
             let mut cluster = self.write_files(&byzantine)?;
@@ -252,8 +255,7 @@ impl Cluster {
         if let Some(behaviour) = self.byzantine.get(&id) {
             node = node.interceptor(self.interceptor(behaviour, &config)?);
         }
-        let started = node.start().await;
-        let node = started.map_err(|error| ClusterError::Node { id, error })?;
+        let node = node.start().await.map_err(|error| ClusterError::Node { id, error })?;
         self.nodes.insert(id, node);
         Ok(())
     }

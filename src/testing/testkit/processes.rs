@@ -178,10 +178,8 @@ impl Processes {
         // Ctrl-C then reaches only the parent. And if the parent is killed, the system sends a paused
         // replica SIGHUP, because its group is orphaned.
         command.process_group(0);
-        let opened = OpenOptions::new().create(true).append(true).open(&log);
-        let opened = opened.map_err(|error| ProcessError::System {
-            what: format!("cannot write {}", log.display()),
-            error,
+        let opened = OpenOptions::new().create(true).append(true).open(&log).map_err(|error| {
+            ProcessError::System { what: format!("cannot write {}", log.display()), error }
         })?;
         let child = command.stderr(opened).spawn().map_err(|error| ProcessError::System {
             what: format!("cannot start {}", self.program.display()),

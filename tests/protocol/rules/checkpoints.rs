@@ -354,8 +354,12 @@ fn stable_checkpoint_has_valid_certificate() {
     for by in [0, 2] {
         solo.checkpoint_from(by, 8, digest);
     }
-    let certificate = solo.replica().stable_certificate().cloned().map(Verified::into_inner);
-    let certificate = certificate.expect("8 is stable");
+    let certificate = solo
+        .replica()
+        .stable_certificate()
+        .cloned()
+        .map(Verified::into_inner)
+        .expect("8 is stable");
     assert_eq!(certificate.voters().count(), solo.committee.quorum());
     assert!(certificate.voters().any(|voter| voter == ReplicaId(1)), "its own vote included");
     assert!(solo.verifier.certificate(certificate).is_ok());

@@ -73,8 +73,11 @@ fn backup_waits_for_the_primary_only_while_it_may_still_be_executing() {
 fn lighter_batch_does_not_shorten_the_wait() {
     let mut solo = Solo::with(4, 1, Parameters::default(), Settings::default());
     let deletes = [3, 4].map(|key| KvOperation::delete(key.to_string().as_bytes()).to_bytes());
-    let operations = (1..=4).map(large_put).map(|put| (0, put));
-    let operations = operations.chain([(1, scans())]).chain(deletes.map(|delete| (0, delete)));
+    let operations = (1..=4)
+        .map(large_put)
+        .map(|put| (0, put))
+        .chain([(1, scans())])
+        .chain(deletes.map(|delete| (0, delete)));
     let mut numbers = [0; 2];
     for (seq, (client, operation)) in (1..).zip(operations.chain([(0, scans())])) {
         let number = &mut numbers[client as usize];

@@ -48,8 +48,8 @@ fn quorum_of_receipts_forms_certificate() {
     }
     let solo = Solo::new(0);
     let body = receipts[0].body;
-    let certificate = ReceiptCertificate::new(solo.committee, &body, &receipts);
-    let certificate = certificate.expect("a quorum").into_inner();
+    let certificate =
+        ReceiptCertificate::new(solo.committee, &body, &receipts).expect("a quorum").into_inner();
     assert!(solo.verifier.certificate(certificate).is_ok());
     assert!(ReceiptCertificate::new(solo.committee, &body, &receipts[1..]).is_none());
 }

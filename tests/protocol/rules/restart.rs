@@ -238,8 +238,12 @@ fn evidence_survives_restarts_without_duplicates() {
     solo.propose(0, 1, &first);
     solo.propose(0, 1, &second);
     for _ in 0..3 {
-        let log = solo.disk.log.clone();
-        let evidence = log.into_iter().filter(|record| matches!(record, Record::Evidence(_)));
+        let evidence = solo
+            .disk
+            .log
+            .clone()
+            .into_iter()
+            .filter(|record| matches!(record, Record::Evidence(_)));
         solo.disk.log.extend(evidence.take(1).collect::<Vec<_>>());
         solo.restart();
         assert_eq!(solo.replica().evidence().len(), 1);

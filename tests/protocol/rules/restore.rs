@@ -35,14 +35,16 @@ fn epoch_proofs(disk: &world::Disk) -> Vec<EpochProof> {
 }
 
 fn save(disk: &world::Disk, foreign_proofs: Vec<EpochProof>) -> Vec<LedgerRecord> {
-    let saved = DiskSnapshot::new(
+    DiskSnapshot::new(
         disk.log.clone(),
         epoch_proofs(disk),
         disk.states.clone(),
         foreign_proofs,
         Vec::new(),
-    );
-    saved.expect("an intact disk").records().collect()
+    )
+    .expect("an intact disk")
+    .records()
+    .collect()
 }
 
 fn decided(solo: &Solo, seq: u64, key: &str) -> LedgerRecord {
@@ -150,8 +152,8 @@ fn states_and_decided_batches_override_prepared_ones() {
     behind.prepare_batch(0, 10, &write(&behind, 10, "d"));
     ahead.advance_to(8);
     let snapshot = [disk(&ahead), vec![decided(&ahead, 9, "c")]].concat();
-    let restored = combine(&[&disk(&behind), &snapshot, &disk(&ahead)], Until::End);
-    let restored = restored.expect("valid inputs");
+    let restored =
+        combine(&[&disk(&behind), &snapshot, &disk(&ahead)], Until::End).expect("valid inputs");
     assert_eq!((keys(&restored), restored.decided, restored.seq), ("cd".into(), Seq(9), Seq(10)));
     let gap = combine(&[&snapshot], Until::Seq(Seq(3))).err();
     assert_eq!(gap, Some(RestoreError::Gap(Seq(8))));
@@ -261,17 +263,19 @@ fn archive_without_a_state_continues_a_backup_across_an_epoch() {
     let whole = combine_in(&first_epoch, None, &[&ledger], Until::End).expect("a valid ledger");
     for deleted in [0, 3] {
         let archive = ledger[deleted..].to_vec();
-        let saved = DiskSnapshot::new(
+        let saved: Vec<_> = DiskSnapshot::new(
             disk.log.clone(),
             epoch_proofs(disk),
             Default::default(),
             Vec::new(),
             archive,
-        );
-        let saved: Vec<_> = saved.expect("an intact log").records().collect();
+        )
+        .expect("an intact log")
+        .records()
+        .collect();
         let restored =
-            combine_in(&first_epoch, None, &[&saved, &ledger[..3]], Until::Seq(whole.seq));
-        let restored = restored.expect("valid inputs");
+            combine_in(&first_epoch, None, &[&saved, &ledger[..3]], Until::Seq(whole.seq))
+                .expect("valid inputs");
         assert_eq!((restored.decided, restored.base.digest()), (whole.seq, whole.base.digest()));
     }
 }
@@ -304,9 +308,11 @@ fn archive_below_the_latest_state_continues_a_backup() {
     let ledger = world.ledger(world::R0);
     let disk = &world.node(world::R0).disk;
     let archive = ledger[3..].to_vec();
-    let saved =
-        DiskSnapshot::new(disk.log.clone(), Vec::new(), disk.states.clone(), Vec::new(), archive);
-    let saved: Vec<_> = saved.expect("an intact disk").records().collect();
+    let saved: Vec<_> =
+        DiskSnapshot::new(disk.log.clone(), Vec::new(), disk.states.clone(), Vec::new(), archive)
+            .expect("an intact disk")
+            .records()
+            .collect();
     let stop = |inputs: &[&[LedgerRecord]]| {
         combine_in(&world, None, inputs, Until::Seq(Seq(6))).expect("no gap").base.digest()
     };
@@ -431,8 +437,10 @@ fn restored_cluster_is_restored_before_its_first_checkpoint() {
 }
 
 fn client(name: &str, owner: &str, keys: std::ops::Range<u8>) -> ClientRecord {
-    let keys = keys.map(|key| PublicKey([key; 32]));
-    let keys = keys.map(|key| ClientKeys { signing: key, tls: key, until: None }).collect();
+    let keys = keys
+        .map(|key| PublicKey([key; 32]))
+        .map(|key| ClientKeys { signing: key, tls: key, until: None })
+        .collect();
     let owner = Owner::Party(owner.parse().expect("a name"));
     ClientRecord { name: name.into(), owner, keys, ..ClientRecord::default() }
 }

@@ -50,8 +50,12 @@ fn primary_remembers_new_view_of_past_view_after_restart() {
         Record::NewView(new_view) => Some(new_view.body.clone()),
         _ => None,
     });
-    let last = new_view.expect("it sent the new-view").pre_prepares.last().cloned();
-    let last = last.expect("prepared batches are chosen");
+    let last = new_view
+        .expect("it sent the new-view")
+        .pre_prepares
+        .last()
+        .cloned()
+        .expect("prepared batches are chosen");
     assert!(last.body.seq > Seq(8));
     let batch = world.node(R0).disk.log.iter().find_map(|record| match record {
         Record::PrePrepare(proposal, batch) if proposal.body.digest == last.body.digest => {

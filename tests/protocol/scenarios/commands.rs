@@ -593,8 +593,7 @@ impl Scenario {
     fn craft(&mut self, words: &Words) {
         let signer = self.mark_faulty(words);
         let named = words.option("as").and_then(replica).unwrap_or(signer);
-        let stolen = words.option("stolen").map(str::to_string);
-        let stolen = stolen.map(|kind| {
+        let stolen = words.option("stolen").map(str::to_string).map(|kind| {
             self.world().signature_of(named, &kind).expect("the replica sent such a message")
         });
         let claim = Claim {
@@ -792,8 +791,11 @@ impl Scenario {
             ToClient::Refused(_, first, _) => first.0 == number,
             _ => false,
         };
-        let replies = self.world().to_clients.iter();
-        let replies = replies.filter(|(_, to, message)| *to == client && about(message));
+        let replies = self
+            .world()
+            .to_clients
+            .iter()
+            .filter(|(_, to, message)| *to == client && about(message));
         let lines: Vec<(ReplicaId, String)> =
             replies.map(|(from, _, message)| (*from, show::to_client(message))).collect();
         let mut votes: BTreeMap<String, BTreeSet<ReplicaId>> = BTreeMap::new();

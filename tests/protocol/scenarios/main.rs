@@ -84,8 +84,8 @@ fn run(pieces: &[Piece]) -> (String, Result<(), String>) {
 
 fn reason(panic: &(dyn std::any::Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().cloned();
-    let text = text.or_else(|| panic.downcast_ref::<&str>().map(|text| text.to_string()));
-    text.unwrap_or_else(|| "panicked".to_string())
+    text.or_else(|| panic.downcast_ref::<&str>().map(|text| text.to_string()))
+        .unwrap_or_else(|| "panicked".to_string())
 }
 
 /// Describes the first lines in which two texts differ.
@@ -125,8 +125,9 @@ fn check(path: &Path) -> Result<(), String> {
 fn scenarios() -> Vec<PathBuf> {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("scenarios");
     let filter = std::env::var("QUORATE_SCENARIO").unwrap_or_default();
-    let entries = std::fs::read_dir(directory).expect("the directory of scenarios");
-    let paths = entries.map(|entry| entry.expect("a readable directory").path());
+    let paths = std::fs::read_dir(directory)
+        .expect("the directory of scenarios")
+        .map(|entry| entry.expect("a readable directory").path());
     let mut scenarios: Vec<PathBuf> = paths
         .filter(|path| path.extension().is_some_and(|extension| extension == "scenario"))
         .filter(|path| {

@@ -89,8 +89,9 @@ impl Cluster {
 
     pub fn certify(&self, seq: Seq, digest: Digest) -> CheckpointCertificate {
         let votes = SIGNERS.map(|by| self.sign(by, Checkpoint { seq, digest, by }));
-        let certificate = CheckpointCertificate::new(self.epoch.committee(), seq, digest, &votes);
-        certificate.expect("a quorum").into_inner()
+        CheckpointCertificate::new(self.epoch.committee(), seq, digest, &votes)
+            .expect("a quorum")
+            .into_inner()
     }
 }
 

@@ -388,8 +388,9 @@ impl Cluster {
         let seq = Seq(seq);
         let vote = |by: ReplicaId| self.verified(Prepare { view, seq, digest, by });
         let votes: Vec<_> = backups.iter().map(|by| vote(by.id())).collect();
-        let certificate = PreparedCertificate::new(self.committee, &proposal, &votes);
-        certificate.expect("enough prepares").into_inner()
+        PreparedCertificate::new(self.committee, &proposal, &votes)
+            .expect("enough prepares")
+            .into_inner()
     }
 
     /// A certificate with commits of these replicas.
@@ -404,8 +405,9 @@ impl Cluster {
         let seq = Seq(seq);
         let vote = |by: ReplicaId| self.verified(Commit { view, seq, digest, by });
         let votes: Vec<_> = by.iter().map(|by| vote(by.id())).collect();
-        let certificate = CommitCertificate::new(self.committee, view, seq, digest, &votes);
-        certificate.expect("enough commits").into_inner()
+        CommitCertificate::new(self.committee, view, seq, digest, &votes)
+            .expect("enough commits")
+            .into_inner()
     }
 
     /// A certificate with checkpoints of these replicas.
@@ -413,8 +415,9 @@ impl Cluster {
         let seq = Seq(seq);
         let vote = |by: ReplicaId| self.verified(Checkpoint { seq, digest, by });
         let votes: Vec<_> = by.iter().map(|by| vote(by.id())).collect();
-        let certificate = CheckpointCertificate::new(self.committee, seq, digest, &votes);
-        certificate.expect("enough checkpoints").into_inner()
+        CheckpointCertificate::new(self.committee, seq, digest, &votes)
+            .expect("enough checkpoints")
+            .into_inner()
     }
 
     /// A view-change without certificates.

@@ -382,8 +382,8 @@ impl World {
     /// Replies of all replicas to a request number.
     pub fn replies(&self, client: u32, number: u64) -> Vec<(ReplicaId, &ToClient)> {
         let is_reply = |message: &ToClient| matches!(message, ToClient::Reply(reply) if reply.number.0 == number);
-        let replies = self.to_clients.iter();
-        let replies = replies.filter(|(_, to, message)| to.0 == client && is_reply(message));
+        let replies =
+            self.to_clients.iter().filter(|(_, to, message)| to.0 == client && is_reply(message));
         replies.map(|(from, _, message)| (*from, message)).collect()
     }
 

@@ -126,8 +126,10 @@ impl Solo {
 
     /// Delivers a replica's message, which is encoded, decoded and verified on the way.
     pub fn peer(&mut self, from: u16, message: PeerMessage) -> Out {
-        let checked = self.verifier.peer_frame(&message.to_frame(self.epoch.number()));
-        let (epoch, message) = checked.expect("a valid message");
+        let (epoch, message) = self
+            .verifier
+            .peer_frame(&message.to_frame(self.epoch.number()))
+            .expect("a valid message");
         self.input(Input::Peer { from: ReplicaId(from), epoch, message: Box::new(message) })
     }
 

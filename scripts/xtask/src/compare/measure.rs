@@ -96,8 +96,9 @@ impl Comparison {
             self.measure_case(*case, systems)?;
         }
         for scenario in &selection.scenarios {
-            let runs = (0..self.trials.get()).flat_map(|_| scenario.plan());
-            let mut runs = runs.filter(|run| !(skips_etcd && run.is_etcd()));
+            let mut runs = (0..self.trials.get())
+                .flat_map(|_| scenario.plan())
+                .filter(|run| !(skips_etcd && run.is_etcd()));
             runs.try_for_each(|run| self.measure_trial(run))?;
         }
         Ok((self.results, self.failures))

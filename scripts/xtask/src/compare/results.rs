@@ -93,8 +93,12 @@ impl Results {
 
     /// A field of the report, for each round.
     pub fn field(&self, key: &str, field: &str) -> Vec<f64> {
-        let samples = self.samples.get(key).into_iter().flatten();
-        samples.filter_map(|sample| sample[field].as_f64()).collect()
+        self.samples
+            .get(key)
+            .into_iter()
+            .flatten()
+            .filter_map(|sample| sample[field].as_f64())
+            .collect()
     }
 
     pub fn median(&self, case: Case, system: System, field: &str) -> Option<f64> {

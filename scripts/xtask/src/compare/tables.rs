@@ -81,8 +81,12 @@ fn round_trips() -> String {
 fn placement(results: &Results, rows: &[Row]) -> String {
     let seen: Vec<f64> =
         rows.iter().flat_map(|row| results.values(row.case, row.system, "primary")).collect();
-    let primaries = (0..).zip(REGIONS).filter(|&(id, _)| seen.contains(&f64::from(id)));
-    let primaries = primaries.map(|(_, region)| region).collect::<Vec<_>>().join(" or ");
+    let primaries = (0..)
+        .zip(REGIONS)
+        .filter(|&(id, _)| seen.contains(&f64::from(id)))
+        .map(|(_, region)| region)
+        .collect::<Vec<_>>()
+        .join(" or ");
     let [home, second, third, _] = REGIONS;
     format!(
         "The application and its gateway are in {home}. Quorate has a replica in each region, \

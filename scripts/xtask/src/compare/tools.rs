@@ -63,10 +63,14 @@ impl Tools {
 }
 
 fn etcd_version(etcd: &Path, minimum: &str) -> Result<String> {
-    let output = Command::new(etcd).arg("--version").read();
-    let output = output.map_err(|error| format!("{error}; {HOW_TO_GET_ETCD}"))?;
-    let version = output.lines().find_map(|line| line.strip_prefix("etcd Version: "));
-    let version = version.ok_or(format!("{} is not etcd; {HOW_TO_GET_ETCD}", etcd.display()))?;
+    let output = Command::new(etcd)
+        .arg("--version")
+        .read()
+        .map_err(|error| format!("{error}; {HOW_TO_GET_ETCD}"))?;
+    let version = output
+        .lines()
+        .find_map(|line| line.strip_prefix("etcd Version: "))
+        .ok_or(format!("{} is not etcd; {HOW_TO_GET_ETCD}", etcd.display()))?;
     let numbers = |text: &str| text.split('.').map_while(|n| n.parse().ok()).collect::<Vec<u32>>();
     if numbers(version) < numbers(minimum) {
         return Err(format!(

@@ -16,8 +16,10 @@ pub fn build(edition: Edition, profile: &str, scratch: &Path) -> Result<PathBuf>
     }
     let source = std::env::current_dir()?;
     let target = std::path::absolute(target_directory()?)?;
-    let home = std::env::var_os("CARGO_HOME").map(PathBuf::from);
-    let home = home.or_else(|| Some(std::env::home_dir()?.join(".cargo"))).ok_or("no home")?;
+    let home = std::env::var_os("CARGO_HOME")
+        .map(PathBuf::from)
+        .or_else(|| Some(std::env::home_dir()?.join(".cargo")))
+        .ok_or("no home")?;
     let sysroot = PathBuf::from(Command::new("rustc").words("--print sysroot").read()?.trim());
     let mut prefixes =
         vec![(sysroot, "/rust"), (source.clone(), "/quorate"), (target.clone(), "/target")];

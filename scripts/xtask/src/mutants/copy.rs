@@ -111,8 +111,11 @@ impl SourceCopy {
             let dependency = format!("\n[dependencies.mistakes]\npath = {switches:?}\n");
             return Ok([original, dependency.into_bytes()].concat());
         }
-        let in_file = mistakes.iter().filter(|(_, mistake)| mistake.file == file);
-        let in_file: Vec<_> = in_file.map(|(number, mistake)| (*number, mistake)).collect();
+        let in_file: Vec<_> = mistakes
+            .iter()
+            .filter(|(_, mistake)| mistake.file == file)
+            .map(|(number, mistake)| (*number, mistake))
+            .collect();
         if in_file.is_empty() {
             return Ok(original);
         }

@@ -75,8 +75,10 @@ pub fn tests(program: &Executable) -> Result<Vec<Trial>> {
         return Ok(Vec::new());
     }
     let list = Command::new(&program.path).arg("--list").read()?;
-    let names = list.lines().filter_map(|line| line.strip_suffix(": test"));
-    let names = names.filter(|name| !LEFT_OUT.iter().any(|prefix| name.starts_with(prefix)));
+    let names = list
+        .lines()
+        .filter_map(|line| line.strip_suffix(": test"))
+        .filter(|name| !LEFT_OUT.iter().any(|prefix| name.starts_with(prefix)));
     let trial = |name: &str| Trial {
         judge: if program.target == "cluster" { Judge::Clusters } else { Judge::Tests },
         name: format!("{} {name}", program.target),

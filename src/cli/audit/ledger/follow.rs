@@ -77,8 +77,9 @@ impl Follow {
         let config = globals.service_config(&self.directories)?;
         let seq = download::run(globals, config, service, async |client, bar, stops| {
             let metrics = self.serve_metrics(client);
-            let ledger = Ledger::open(client, &self.directory)?;
-            let mut ledger = ledger.allow_gaps(self.allow_gap).pace(self.bandwidth.pace(bar));
+            let mut ledger = Ledger::open(client, &self.directory)?
+                .allow_gaps(self.allow_gap)
+                .pace(self.bandwidth.pace(bar));
             let followed = tokio::select! {
                 followed = self.follow(&mut ledger, bar, &metrics, &mut gaps) => followed.map_err(Failure::from),
                 () = stops.next() => if self.once {

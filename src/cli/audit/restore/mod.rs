@@ -128,8 +128,8 @@ impl Command {
             Options { until: until.unwrap_or(Until::End), revision_margin: self.revision_margin };
         let (inputs, disks) = inputs::open(&self.inputs, old, self.allow_empty)?;
         let load_base = |origin: &Origin| {
-            let base = base_file::load(path, origin, show_progress("loading"));
-            Ok(base.map_err(SetupError::Received)?)
+            Ok(base_file::load(path, origin, show_progress("loading"))
+                .map_err(SetupError::Received)?)
         };
         let restored = decode_state(|| {
             restore::restore(genesis, service, Ed25519, inputs, options, load_base)
@@ -176,8 +176,10 @@ impl From<RestoreError> for Failure {
 pub fn show_progress(verb: &'static str) -> impl FnMut(u64, u64) {
     let template = "{msg} base.state {wide_bar} {bytes}/{total_bytes}, {eta} left";
     let style = ProgressStyle::with_template(template).expect("a valid template");
-    let bar = ProgressBar::new(0).with_finish(ProgressFinish::AndClear);
-    let bar = bar.with_style(style).with_message(verb);
+    let bar = ProgressBar::new(0)
+        .with_finish(ProgressFinish::AndClear)
+        .with_style(style)
+        .with_message(verb);
     move |bytes, total| {
         bar.set_length(total);
         bar.set_position(bytes);

@@ -141,8 +141,10 @@ impl NewKeys {
         let plan = |planner: Planner<'_>| {
             planner.change_client(change(Box::new(keys.create(&name, &planner)?)))
         };
-        let result = self.proposing.propose(globals, Box::new(plan))?;
-        let report = result.inspect_err(|error| keys.clean_up_after(error))?;
+        let report = self
+            .proposing
+            .propose(globals, Box::new(plan))?
+            .inspect_err(|error| keys.clean_up_after(error))?;
         if let Some(id) = report.applied().and_then(|applied| applied.clients.first()) {
             return Join { name, id: id.0, dir }.run(globals);
         }

@@ -293,8 +293,8 @@ impl Segments {
 
     /// Evicts the least recently used segment while a condition holds.
     fn evict(&mut self, must_go: impl Fn(&Segments, Instant) -> bool) {
-        let segments = self.segments.iter().map(|(from, segment)| (segment.used, from.clone()));
-        let mut by_use: Vec<(Instant, Blob)> = segments.collect();
+        let mut by_use: Vec<(Instant, Blob)> =
+            self.segments.iter().map(|(from, segment)| (segment.used, from.clone())).collect();
         by_use.sort_by_key(|(used, _)| *used);
         for (used, from) in by_use {
             if !must_go(self, used) {

@@ -39,9 +39,11 @@ pub fn judge(
     };
     if let Some(fork) = comparison.fork {
         let verifier = Verifier::new(genesis, Ed25519);
-        let conflicts =
-            comparison.evidence.values().map(|it| verify_evidence_record(&verifier, it));
-        let conflicts = conflicts.collect::<Result<Vec<_>, _>>()?;
+        let conflicts = comparison
+            .evidence
+            .values()
+            .map(|it| verify_evidence_record(&verifier, it))
+            .collect::<Result<Vec<_>, _>>()?;
         let report = report_fork(proven.and(describe_fork(fork)), &conflicts);
         return Ok((Verdict::Forked(conflicts), report));
     }

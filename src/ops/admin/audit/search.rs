@@ -99,9 +99,12 @@ impl<'a> Search<'a> {
     /// Releases what the latest checkpoint confirms.
     fn confirm(&mut self, audit: &Audit) {
         let checkpoint = audit.replay().certified();
-        let mut stretches = audit.coverage().stretches().iter().rev();
-        let certified =
-            stretches.find(|it| it.last == checkpoint && it.status == Status::Certified);
+        let certified = audit
+            .coverage()
+            .stretches()
+            .iter()
+            .rev()
+            .find(|it| it.last == checkpoint && it.status == Status::Certified);
         let Some(certified) = certified else { return };
         if let Some((_, last)) = self.unconfirmed.take_if(|(first, _)| *first <= checkpoint) {
             self.unconfirmed = (last > checkpoint).then_some((checkpoint.next(), last));

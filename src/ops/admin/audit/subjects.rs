@@ -34,8 +34,11 @@ impl ChangedClients {
             Change::Client(change) => Some(change.name().to_string().as_str().into()),
             _ => None,
         });
-        let keyed = self.0.iter().filter(|(client, _)| applied.clients.contains(client));
-        let keyed = keyed.map(|(_, record)| record.name.clone());
+        let keyed = self
+            .0
+            .iter()
+            .filter(|(client, _)| applied.clients.contains(client))
+            .map(|(_, record)| record.name.clone());
         named.chain(keyed).chain(self.revoked_by(operation)).collect()
     }
 }

@@ -72,7 +72,8 @@ fn epoch_proof(first: &ActiveEpoch, next: &Configuration) -> EpochProof {
         Verified::sign(Checkpoint { seq, digest, by }, first.id(), &key(id))
     };
     let votes = [0, 1, 2].map(sign);
-    let certificate = CheckpointCertificate::new(first.committee(), seq, digest, &votes);
-    let certificate = certificate.expect("a quorum").into_inner();
+    let certificate = CheckpointCertificate::new(first.committee(), seq, digest, &votes)
+        .expect("a quorum")
+        .into_inner();
     EpochProof { certificate, configuration: state.prove(&KeyRange::single(&entry)) }
 }

@@ -30,8 +30,10 @@ impl Terms {
     }
 
     fn committee(&self) -> Committee {
-        let committee = u16::try_from(self.file.replicas.len()).ok().and_then(Committee::new);
-        committee.expect("a loaded cluster file is valid")
+        u16::try_from(self.file.replicas.len())
+            .ok()
+            .and_then(Committee::new)
+            .expect("a loaded cluster file is valid")
     }
 
     /// Without the base of a restored cluster, only its first clients are known.

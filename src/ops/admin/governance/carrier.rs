@@ -116,8 +116,8 @@ impl Carrier<'_> {
             )
         };
         proposal.changes.iter().find(|change| may_invalidate(change))?;
-        let clients = self.client.clients().await.ok()?;
-        let (id, record) = clients.into_iter().find(|(id, _)| *id == self.config.id)?;
+        let (id, record) =
+            self.client.clients().await.ok()?.into_iter().find(|(id, _)| *id == self.config.id)?;
         let is_own = |name: &Name| *record.name == *name.as_str().as_bytes();
         let revoked = || Some(KeyLossError::Revoked(record.name.clone()));
         proposal.changes.iter().find_map(|change| match change {

@@ -166,8 +166,11 @@ fn require_free_address(
         Change::AddParty { party, replica, .. } => (*replica, &party.address),
         _ => return Ok(()),
     };
-    let next = overview.next.iter().map(|next| next.member.contact());
-    let mut contacts = next.chain(overview.learners.iter().map(Learner::contact));
+    let mut contacts = overview
+        .next
+        .iter()
+        .map(|next| next.member.contact())
+        .chain(overview.learners.iter().map(Learner::contact));
     match contacts.find(|other| other.id != id && address_of(other, file).as_bytes() == &**address)
     {
         None => Ok(()),
@@ -184,8 +187,11 @@ async fn require_support(
 ) -> Result<(), GovernanceError> {
     let statuses = survey.statuses().await;
     let supports = |status: &Status| status.protocol_version >= version;
-    let outdated = statuses.iter().filter(|(_, status)| !status.as_ref().is_ok_and(supports));
-    let outdated: Vec<ReplicaId> = outdated.map(|(id, _)| *id).collect();
+    let outdated: Vec<ReplicaId> = statuses
+        .iter()
+        .filter(|(_, status)| !status.as_ref().is_ok_and(supports))
+        .map(|(id, _)| *id)
+        .collect();
     let has_quorum = statuses.len() - outdated.len() >= survey.epoch().committee().quorum();
     if !(outdated.is_empty() || force && has_quorum) {
         return Err(RefusedError::OutdatedMembers { version, outdated }.into());

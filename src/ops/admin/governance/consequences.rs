@@ -171,12 +171,13 @@ impl Powers {
         let counts = self.count_replicas(|_| true);
         let tolerated_faults = tolerated_faults(counts.values().sum());
         let outside =
-            self.clients.iter().filter(|(_, (owner, rights))| writes_outside(owner, rights));
-        let outside = outside.map(|(name, (owner, rights))| OutsideWriter {
-            client: name.escape_ascii().to_string(),
-            owner: owner.to_string(),
-            has_quota: rights.use_party_quota(),
-        });
+            self.clients.iter().filter(|(_, (owner, rights))| writes_outside(owner, rights)).map(
+                |(name, (owner, rights))| OutsideWriter {
+                    client: name.escape_ascii().to_string(),
+                    owner: owner.to_string(),
+                    has_quota: rights.use_party_quota(),
+                },
+            );
         let mut warnings = self.describe_dominance();
         warnings.extend(self.describe_large_quotas(tolerated_faults));
         warnings.extend(self.describe_frozen_prefixes());
@@ -275,8 +276,7 @@ impl Powers {
 }
 
 fn tolerated_faults(replicas: usize) -> usize {
-    let committee = u16::try_from(replicas).ok().and_then(Committee::new);
-    committee.map_or(0, Committee::faults)
+    u16::try_from(replicas).ok().and_then(Committee::new).map_or(0, Committee::faults)
 }
 
 fn by_name(clients: impl Iterator<Item = ClientRecord>) -> BTreeMap<Blob, (Owner, Rights)> {

@@ -78,8 +78,12 @@ impl Planner<'_> {
         if let Some(request) = added.iter().find(|request| stays(&request.name)) {
             return Err(RefusedError::AdminExists(request.name.clone()).into());
         }
-        let removals = removed.iter().cloned().map(Change::RemoveAdmin);
-        let changes = removals.chain(added.into_iter().map(Change::SetAdmin)).collect();
+        let changes = removed
+            .iter()
+            .cloned()
+            .map(Change::RemoveAdmin)
+            .chain(added.into_iter().map(Change::SetAdmin))
+            .collect();
         let changes = self.with_approvals(changes, approvals);
         if changes.is_empty() { Err(ArgumentError::SameApprovals.into()) } else { Ok(changes) }
     }

@@ -38,8 +38,10 @@ impl Proposer {
         let file = &carrier.config.cluster;
         let admins = &overview.admins;
         let name = self.keys.first().map(|key| key.name_in(admins)).transpose()?;
-        let index = name.or(self.name.as_ref()).and_then(|name| admins.position(name));
-        let index = index.ok_or(ArgumentError::UnknownProposer)?;
+        let index = name
+            .or(self.name.as_ref())
+            .and_then(|name| admins.position(name))
+            .ok_or(ArgumentError::UnknownProposer)?;
         let proposer = &admins.names[index];
         let proposal = ChangeProposal {
             id: ProposalId { proposer: proposer.clone(), serial: overview.next_serials[index] },

@@ -220,8 +220,11 @@ impl ProposalReport {
 
     /// What operators do now that the proposal was executed. `binary` runs the cluster's service.
     pub fn next_steps(&self, binary: &str) -> Vec<String> {
-        let changes = self.proposal.changes.iter();
-        changes.filter_map(|change| next_step(change, self.applied()?, binary)).collect()
+        self.proposal
+            .changes
+            .iter()
+            .filter_map(|change| next_step(change, self.applied()?, binary))
+            .collect()
     }
 
     /// Fails if an approval has neither executed the proposal nor left it waiting for others.

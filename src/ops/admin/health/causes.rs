@@ -164,9 +164,10 @@ pub fn find_causes(
 ) -> Vec<Cause> {
     let mut causes = Vec::new();
     let statuses = || rows.iter().filter_map(|row| Some((row.id, row.answer.as_ref().ok()?)));
-    let lost =
-        statuses().filter(|(_, status)| status.participation == Participation::AwaitingNextEpoch);
-    let lost: Vec<ReplicaId> = lost.map(|(id, _)| id).collect();
+    let lost: Vec<ReplicaId> = statuses()
+        .filter(|(_, status)| status.participation == Participation::AwaitingNextEpoch)
+        .map(|(id, _)| id)
+        .collect();
     if !is_available && lost.len() + committee.quorum() > committee.size() {
         causes.push(Cause::KeysLost(lost));
     }

@@ -7,9 +7,11 @@ use quorate_net::status::{Participation, RunState, Status};
 
 /// Lists the causes, the most important ones first.
 pub(super) fn diagnose(rows: &[Row], committee: Committee, replicas: &Replicas) -> Vec<String> {
-    let missing = rows.iter().filter_map(|row| Some((replicas.name(row.id), row.problem?)));
-    let missing: Vec<String> =
-        missing.map(|(id, problem)| format!("replica {id} ({problem})")).collect();
+    let missing: Vec<String> = rows
+        .iter()
+        .filter_map(|row| Some((replicas.name(row.id), row.problem?)))
+        .map(|(id, problem)| format!("replica {id} ({problem})"))
+        .collect();
     let mut lines = Vec::new();
     if !missing.is_empty() {
         lines.push(format!(

@@ -43,8 +43,12 @@ fn advice(health: &Health) -> Vec<String> {
 
 #[track_caller]
 fn assert_degraded(health: &Health, tolerated: usize, text: &str) {
-    let causes = health.causes.iter().map(|cause| cause.describe(&Replicas::default()));
-    let lines: Vec<String> = causes.chain(advice(health)).collect();
+    let lines: Vec<String> = health
+        .causes
+        .iter()
+        .map(|cause| cause.describe(&Replicas::default()))
+        .chain(advice(health))
+        .collect();
     assert!(lines.iter().any(|line| line.contains(text)), "{lines:?}");
     assert_eq!((health.verdict, health.failures_tolerated()), (Verdict::Degraded, tolerated));
 }

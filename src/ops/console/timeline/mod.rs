@@ -249,12 +249,20 @@ impl Timeline {
     pub(super) fn changes(&mut self, after_us: u64, now_us: u64) -> Trace {
         self.trim(now_us);
         let after_us = if after_us > now_us { 0 } else { after_us };
-        let arrows = self.arrows.iter().filter(|(_, flight)| flight.changed_us >= after_us);
-        let mut arrows: Vec<Arrow> = arrows.map(|(key, flight)| to_arrow(key, flight)).collect();
+        let mut arrows: Vec<Arrow> = self
+            .arrows
+            .iter()
+            .filter(|(_, flight)| flight.changed_us >= after_us)
+            .map(|(key, flight)| to_arrow(key, flight))
+            .collect();
         arrows.sort_by_key(|arrow| arrow.sent_us.or(arrow.received_us));
-        let marks = self.shares.values().flat_map(|share| &share.marks);
-        let marks = marks.filter(|(added_us, _)| *added_us >= after_us);
-        let mut marks: Vec<Mark> = marks.map(|(_, mark)| mark.clone()).collect();
+        let mut marks: Vec<Mark> = self
+            .shares
+            .values()
+            .flat_map(|share| &share.marks)
+            .filter(|(added_us, _)| *added_us >= after_us)
+            .map(|(_, mark)| mark.clone())
+            .collect();
         marks.sort_by_key(|mark| mark.at_us);
         let is_cut = self.shares.values().any(|share| share.cut_us >= Some(after_us));
         Trace { now_us, arrows, marks, is_cut, ..Trace::default() }

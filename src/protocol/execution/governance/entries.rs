@@ -143,8 +143,10 @@ pub(super) fn keep_change(registry: &mut Registry<'_>, record: &ChangeRecord) {
 
 /// The kept changes with a higher number, in order.
 pub fn changes_after(state: &State, number: u64) -> Vec<ChangeRecord> {
-    let kept = (0..KEPT_CHANGES).filter_map(|slot| state.system(change_entry(slot).as_bytes()));
-    let mut kept: Vec<ChangeRecord> = kept.map(decode).collect();
+    let mut kept: Vec<ChangeRecord> = (0..KEPT_CHANGES)
+        .filter_map(|slot| state.system(change_entry(slot).as_bytes()))
+        .map(decode)
+        .collect();
     kept.retain(|record| record.applied.number > number);
     kept.sort_by_key(|record| record.applied.number);
     kept

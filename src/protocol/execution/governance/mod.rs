@@ -76,8 +76,9 @@ impl Governance<'_, '_> {
     }
 
     fn charge_sender(&mut self) -> Result<(), CommandRefusal> {
-        let charged = self.registry.charge_sender();
-        charged.map_err(|retry_after| CommandRefusal::RateLimited { retry_after })
+        self.registry
+            .charge_sender()
+            .map_err(|retry_after| CommandRefusal::RateLimited { retry_after })
     }
 
     fn show(&self, id: &ProposalId) -> CommandResult {

@@ -169,8 +169,9 @@ impl<'a> Requests<'a> {
         let uncovered = |edit: &Edit| PolicyError::NoConsentPolicy { key: edit.key.clone() };
         let first = edits.first().ok_or(PolicyError::RequestSize)?;
         let found = self.snapshot.policy_from(&first.key);
-        let found = found.filter(|found| matches!(found.policy, Policy::Consent { .. }));
-        let found = found.ok_or_else(|| uncovered(first))?;
+        let found = found
+            .filter(|found| matches!(found.policy, Policy::Consent { .. }))
+            .ok_or_else(|| uncovered(first))?;
         let outside = edits.iter().find(|edit| !edit.key.starts_with(&found.prefix));
         outside.map_or(Ok(found), |edit| Err(uncovered(edit)))
     }

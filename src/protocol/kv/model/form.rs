@@ -104,8 +104,10 @@ fn flatten<'a>(
     actions: &mut Vec<(&'a Action, Conditions)>,
 ) -> Outcome {
     let is_in_order = outer.last().is_none_or(|(parent, _)| *parent < index);
-    let block = blocks.get(index).filter(|_| is_in_order && !visited.contains(&index));
-    let block = block.ok_or(KvRefusal::Nesting)?;
+    let block = blocks
+        .get(index)
+        .filter(|_| is_in_order && !visited.contains(&index))
+        .ok_or(KvRefusal::Nesting)?;
     visited.push(index);
     for (matches, branch) in [(true, &block.then), (false, &block.otherwise)] {
         let conditions = [&outer[..], &[(index, matches)]].concat();

@@ -134,8 +134,12 @@ impl Store {
     }
 
     fn find(&self, number: u64) -> Result<Request, KvRefusal> {
-        let found = self.shared.requests.iter().find(|it| it.request.number == number);
-        let found = found.ok_or(PolicyError::NoRequest { number })?;
+        let found = self
+            .shared
+            .requests
+            .iter()
+            .find(|it| it.request.number == number)
+            .ok_or(PolicyError::NoRequest { number })?;
         self.require_access(&found.request.protection, false)?;
         Ok(Request { request: self.current(found), ..found.clone() })
     }

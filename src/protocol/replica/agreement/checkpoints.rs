@@ -185,11 +185,14 @@ impl Checkpoints {
         seq: Seq,
         now: Instant,
     ) -> Option<Tree> {
-        let kept = self.fetched.keys().filter_map(|fetcher| match *fetcher {
-            Fetcher::Clients(seq, first) => Some((seq, first)),
-            Fetcher::Peer(_) => None,
-        });
-        let kept: Vec<_> = kept.collect();
+        let kept: Vec<_> = self
+            .fetched
+            .keys()
+            .filter_map(|fetcher| match *fetcher {
+                Fetcher::Clients(seq, first) => Some((seq, first)),
+                Fetcher::Peer(_) => None,
+            })
+            .collect();
         if let Some(&(_, first)) = kept.iter().find(|(other, _)| *other == seq) {
             return self.keep_state(Fetcher::Clients(seq, first), seq, now);
         }

@@ -185,8 +185,10 @@ impl Replica {
 
     /// Whether an accepted batch that is not executed yet contains this item.
     pub(crate) fn is_awaiting_execution(&self, waiting: &Item) -> bool {
-        let accepted = self.views.accepted(self.executed().next());
-        let batches = accepted.filter_map(|(_, digest)| self.entries.batch(digest));
+        let batches = self
+            .views
+            .accepted(self.executed().next())
+            .filter_map(|(_, digest)| self.entries.batch(digest));
         let key = waiting.key();
         batches.flat_map(|batch| batch.items()).any(|item| item.key() == key)
     }

@@ -250,8 +250,11 @@ impl Replica {
 
     /// Measures a checker whose vote for an unchecked batch has arrived, and distrusts it if it is slow.
     pub(crate) fn measure_checker(&mut self, by: ReplicaId, seq: Seq) {
-        let awaited = self.views.slot(seq).and_then(|slot| slot.unaccepted.as_ref());
-        let awaited = awaited.filter(|batch| matches!(batch.body, BatchState::Unverified(_)));
+        let awaited = self
+            .views
+            .slot(seq)
+            .and_then(|slot| slot.unaccepted.as_ref())
+            .filter(|batch| matches!(batch.body, BatchState::Unverified(_)));
         let Some(since) = awaited.map(|batch| batch.since) else { return };
         let is_checker = checkers(self.committee, self.view(), seq).any(|checker| checker == by);
         if is_checker && self.checkers.record(by, self.now.instant.since(since)) {

@@ -147,8 +147,7 @@ impl Slot {
             return BTreeSet::new();
         }
         let received = self.unaccepted.as_ref().map(|unaccepted| unaccepted.body.digest());
-        let prepares = self.prepares.voters_except(received);
-        prepares.chain(self.commits.voters_except(received)).collect()
+        self.prepares.voters_except(received).chain(self.commits.voters_except(received)).collect()
     }
 
     /// Returns the batch of a pending proposal, for a digest that a certificate names.

@@ -71,8 +71,11 @@ impl<T: Vote> Tally<T> {
 
     /// The authors of all votes for other digests than this one.
     pub fn voters_except(&self, digest: Option<Digest>) -> impl Iterator<Item = ReplicaId> {
-        let votes = self.votes.values().flatten();
-        votes.filter(move |vote| Some(vote.body.digest()) != digest).map(|vote| vote.body.by())
+        self.votes
+            .values()
+            .flatten()
+            .filter(move |vote| Some(vote.body.digest()) != digest)
+            .map(|vote| vote.body.by())
     }
 
     /// The number of votes held; at most two for each replica.

@@ -47,8 +47,10 @@ impl Replica {
 
     /// Puts the requests of undecided batches back into the pool, so that timers cover them.
     pub(crate) fn requeue_undecided_requests(&mut self) {
-        let accepted = self.views.accepted(self.executed().next());
-        let undecided = accepted.filter(|(seq, _)| !self.entries.is_decided(*seq));
+        let undecided = self
+            .views
+            .accepted(self.executed().next())
+            .filter(|(seq, _)| !self.entries.is_decided(*seq));
         let batches = undecided.filter_map(|(_, digest)| self.entries.batch(digest));
         for item in batches.flat_map(|batch| batch.items()) {
             if self.executor.is_open(item, self.now.wall) {
@@ -284,8 +286,12 @@ fn missing_batches(
     is_missing: impl Fn(Seq, Digest) -> bool,
 ) -> BTreeMap<Digest, Whereabouts> {
     let outcome = new_view::decide(start, view_changes.iter().map(|signed| &signed.body));
-    let chosen = outcome.chosen.into_iter().filter(|(seq, digest)| is_missing(*seq, *digest));
-    let chosen: BTreeSet<Digest> = chosen.map(|(_, digest)| digest).collect();
+    let chosen: BTreeSet<Digest> = outcome
+        .chosen
+        .into_iter()
+        .filter(|(seq, digest)| is_missing(*seq, *digest))
+        .map(|(_, digest)| digest)
+        .collect();
     let mut missing: BTreeMap<Digest, Whereabouts> = BTreeMap::new();
     for certificate in view_changes.iter().flat_map(|signed| &signed.body.prepared) {
         if chosen.contains(&certificate.digest()) {

@@ -230,8 +230,10 @@ impl Replica {
         let configuration = tree.prove(&KeyRange::single(&system_key(CONFIGURATION)));
         let epoch_proof =
             EpochProof { certificate: CheckpointCertificate::clone(&certificate), configuration };
-        let epoch = self.epoch.followed_by(self.executor.configuration().clone());
-        let epoch = epoch.expect("the state has a valid configuration");
+        let epoch = self
+            .epoch
+            .followed_by(self.executor.configuration().clone())
+            .expect("the state has a valid configuration");
         let previous = self.epoch.number();
         self.begin_epoch(
             vec![VerifiedEpochProof { epoch_proof: Arc::new(epoch_proof.clone()), epoch }],
@@ -344,8 +346,11 @@ impl Replica {
 
     /// The replicas that have left. They get epoch proofs and certificates, but no data.
     pub fn departed(&self) -> impl Iterator<Item = ReplicaId> {
-        let former = self.epoch.former_members().iter().map(|member| member.id);
-        former.filter(|replica| !self.may_have_data(*replica))
+        self.epoch
+            .former_members()
+            .iter()
+            .map(|member| member.id)
+            .filter(|replica| !self.may_have_data(*replica))
     }
 
     /// The replicas that may connect: those that have just left, the members, and those that may join.

@@ -256,8 +256,11 @@ impl Replica {
         };
         // A crash at the first start may have cut the next secret off the log (EP-2).
         if is_new || *replica.voting_keys.next_secret() != logged {
-            let records = replica.voting_keys.records(replica.epoch.number());
-            records.into_iter().for_each(|record| replica.out.record(record));
+            replica
+                .voting_keys
+                .records(replica.epoch.number())
+                .into_iter()
+                .for_each(|record| replica.out.record(record));
         }
         replica.participation = replica.first_participation(has_key);
         replica.checkpoints.begin_epoch(start);
@@ -338,8 +341,10 @@ impl Replica {
     /// proof of the epoch has it.
     fn restored_certificate(&self) -> Option<Verified<CheckpointCertificate>> {
         let epoch_proof = self.epoch_proofs.last().filter(|_| self.stable() == self.epoch.start());
-        let known = self.checkpoints.certificate.clone();
-        known.or_else(|| epoch_proof.map(|epoch_proof| Verified::of_epoch_proof(epoch_proof)))
+        self.checkpoints
+            .certificate
+            .clone()
+            .or_else(|| epoch_proof.map(|epoch_proof| Verified::of_epoch_proof(epoch_proof)))
     }
 
     /// Reports a divergence if the state on disk is damaged and differs from its certificate.
@@ -443,8 +448,10 @@ impl Replica {
     ///
     /// The latest new-view may have left out others.
     fn highest_open_prepared(&self) -> Option<&Verified<PreparedCertificate>> {
-        let mut prepared = self.entries.all_prepared().rev();
-        prepared.find(|certificate| !self.views.is_ruled_out(certificate.view(), certificate.seq()))
+        self.entries
+            .all_prepared()
+            .rev()
+            .find(|certificate| !self.views.is_ruled_out(certificate.view(), certificate.seq()))
     }
 
     // Asking the peers for this replica's latest signatures (ST-4).

@@ -590,8 +590,10 @@ mod audit {
             );
             let arrivals = queues.values().flat_map(|queue| queue.arrived.clone());
             audit.recounted("the order of arrival", arrived, &arrivals.collect());
-            let with_unproposed = queues.iter().filter(|(_, queue)| !queue.unproposed.is_empty());
-            let with_unproposed = with_unproposed.map(|(requester, _)| *requester);
+            let with_unproposed = queues
+                .iter()
+                .filter(|(_, queue)| !queue.unproposed.is_empty())
+                .map(|(requester, _)| *requester);
             audit.recounted("the ready requesters", ready, &with_unproposed.collect());
             let are_ready = held_back.keys().all(|requester| ready.contains(requester));
             audit.holds("only ready requesters are held back", are_ready);

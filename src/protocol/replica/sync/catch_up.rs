@@ -218,8 +218,12 @@ impl Replica {
     /// Sends the highest known checkpoint certificate, even if this replica lacks its state: the
     /// peer may have the state and lack only the certificate.
     pub(crate) fn send_stable(&mut self, to: ReplicaId) {
-        let known = self.checkpoints.best().into_iter().chain(&self.checkpoints.certificate);
-        let known = known.max_by_key(|certificate| certificate.seq());
+        let known = self
+            .checkpoints
+            .best()
+            .into_iter()
+            .chain(&self.checkpoints.certificate)
+            .max_by_key(|certificate| certificate.seq());
         if let Some(certificate) = known.cloned() {
             let message = PeerMessage::Stable(certificate.into_inner());
             self.answer(to, vec![message]);

@@ -121,8 +121,8 @@ impl Replica {
     pub(crate) fn tick_fetches(&mut self) {
         self.sources.note_examined(self.now.instant);
         self.fetches.due = None;
-        let missing = self.fetches.missing.iter();
-        let mut items: Vec<_> = missing.map(|(item, it)| (it.whereabouts.seq, *item)).collect();
+        let mut items: Vec<_> =
+            self.fetches.missing.iter().map(|(item, it)| (it.whereabouts.seq, *item)).collect();
         items.sort_unstable();
         items.into_iter().for_each(|(_, item)| self.try_fetch(item));
     }

@@ -169,8 +169,10 @@ impl Peers {
 
     /// Returns the peers that have executed a number, each with the last one that it has executed.
     pub(crate) fn with_executed(&self, seq: Seq) -> impl Iterator<Item = (ReplicaId, Seq)> {
-        let peers = self.peers.iter().map(|(replica, peer)| (*replica, peer.executed()));
-        peers.filter(move |(_, executed)| *executed >= seq)
+        self.peers
+            .iter()
+            .map(|(replica, peer)| (*replica, peer.executed()))
+            .filter(move |(_, executed)| *executed >= seq)
     }
 
     /// Returns the number of peers that are in a view and have executed a number.

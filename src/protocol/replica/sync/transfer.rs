@@ -201,8 +201,11 @@ impl Replica {
     /// Handles the answer of a peer that does not have the state.
     pub(crate) fn on_no_state(&mut self, from: ReplicaId, seq: Seq) -> Result<(), Reject> {
         self.sources.on_declined(from, |it| matches!(it, Download::Part(of, _) if *of == seq));
-        let transfer = self.transfer.as_mut().filter(|transfer| transfer.target.seq() == seq);
-        let transfer = transfer.ok_or(Reject::Unrequested)?;
+        let transfer = self
+            .transfer
+            .as_mut()
+            .filter(|transfer| transfer.target.seq() == seq)
+            .ok_or(Reject::Unrequested)?;
         transfer.excluded.insert(from);
         let is_gone = transfer.excluded.len() + 1 >= self.committee.size();
         if is_gone && self.checkpoints.best().is_none_or(|best| best.seq() <= seq) {

@@ -77,8 +77,11 @@ impl Accusations {
 
     /// The records that a compacted log repeats.
     pub(crate) fn repeated(&self) -> impl Iterator<Item = Evidence> {
-        let records = self.records.iter().map(|evidence| &**evidence);
-        let small = records.filter(|evidence| wire::size(*evidence) <= MAX_REPEATED_EVIDENCE_BYTES);
+        let small = self
+            .records
+            .iter()
+            .map(|evidence| &**evidence)
+            .filter(|evidence| wire::size(*evidence) <= MAX_REPEATED_EVIDENCE_BYTES);
         small.cloned()
     }
 

@@ -128,8 +128,9 @@ impl Watchdog {
         use ViewChangeReason::{NewViewTimeout, NothingExecuted, Starvation};
         let (due, why) = self.unextended_due(pool, replica)?;
         let views = replica.views;
-        let heard = replica.peers.awaited_transfer_at(views.primary(), views.current());
-        let heard = heard
+        let heard = replica
+            .peers
+            .awaited_transfer_at(views.primary(), views.current())
             .max(self.heavy_batch_at)
             .filter(|_| matches!(why, NewViewTimeout | NothingExecuted | Starvation));
         let limit = due.plus(replica.settings.max_extension(replica.epoch));
@@ -165,8 +166,8 @@ impl Watchdog {
         if views.is_primary() || is_behind(replica) {
             return None;
         }
-        let oldest = pool.oldest().into_iter().chain(replica.reads.blocked_since(replica.executed));
-        let oldest = oldest.min();
+        let oldest =
+            pool.oldest().into_iter().chain(replica.reads.blocked_since(replica.executed)).min();
         let waiting = [oldest, oldest_undecided(replica), self.empty_batches_owed];
         let stall = waiting.into_iter().flatten().min().map(|since| {
             (since.max(self.last_progress).plus(timeout), ViewChangeReason::NothingExecuted)
@@ -320,8 +321,8 @@ pub(crate) fn next_view(replica: &Observation<'_>) -> View {
 
 /// Whether the primary and a quorum are known to have executed a number that this replica has executed.
 fn have_others_executed(seq: Seq, replica: &Observation<'_>) -> bool {
-    let peers = replica.peers.with_executed(seq).map(|(peer, _)| peer);
-    let done: Vec<_> = peers.chain([replica.id]).collect();
+    let done: Vec<_> =
+        replica.peers.with_executed(seq).map(|(peer, _)| peer).chain([replica.id]).collect();
     done.contains(&replica.views.primary()) && done.len() >= replica.epoch.committee().quorum()
 }
 
@@ -330,9 +331,10 @@ fn have_others_executed(seq: Seq, replica: &Observation<'_>) -> bool {
 /// After a restart, executed batches must be decided again: a peer that lacks them may find the commit
 /// certificates nowhere else.
 fn oldest_undecided(replica: &Observation<'_>) -> Option<Instant> {
-    let slots = replica.views.slots(replica.provable_through.next());
-    let slots =
-        slots.filter(|(seq, _)| *seq > replica.executed || !replica.entries.is_decided(*seq));
+    let slots = replica
+        .views
+        .slots(replica.provable_through.next())
+        .filter(|(seq, _)| *seq > replica.executed || !replica.entries.is_decided(*seq));
     slots.filter_map(|(_, slot)| slot.proposed()).min()
 }
 

@@ -74,8 +74,11 @@ impl Timeouts {
         if now.since(self.shrunk) >= self.view_change
             && oldest_request.is_none_or(|since| now.since(since) < half)
         {
-            let min = self.agreement.median().times(MIN_AGREEMENTS_PER_TIMEOUT);
-            let min = min.max(self.settings.view_change_timeout);
+            let min = self
+                .agreement
+                .median()
+                .times(MIN_AGREEMENTS_PER_TIMEOUT)
+                .max(self.settings.view_change_timeout);
             self.view_change = min.clamp(half, self.view_change);
             self.shrunk = now;
         }

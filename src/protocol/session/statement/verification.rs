@@ -166,8 +166,8 @@ pub fn verify_evidence_record<S: Scheme>(
     let verifier = verifier_after(verifier, epoch_proofs).map_err(VerifyError::Evidence)?;
     let evidence = verifier.evidence(evidence.clone()).map_err(VerifyError::Evidence)?;
     let epoch = verifier.epoch();
-    let accused = epoch.member(evidence.accused());
-    let accused = accused.ok_or(VerifyError::Evidence(Reject::UnknownAuthor))?;
+    let accused =
+        epoch.member(evidence.accused()).ok_or(VerifyError::Evidence(Reject::UnknownAuthor))?;
     let name = accused.name.clone();
     let identity = accused.identity;
     let key = accused.key;

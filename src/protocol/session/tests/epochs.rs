@@ -289,8 +289,10 @@ fn receipt_of_ended_epoch_says_so_and_is_refused_above_the_end() {
             quorate_message::Verified::sign(body, epochs[0].id(), &replica_key(by))
         };
         let signed = [0, 1, 2].map(sign);
-        let certificate = ReceiptCertificate::new(epochs[0].committee(), &signed[0].body, &signed);
-        saved.certificate = certificate.expect("a quorum").into_inner();
+        saved.certificate =
+            ReceiptCertificate::new(epochs[0].committee(), &signed[0].body, &signed)
+                .expect("a quorum")
+                .into_inner();
         saved.clone()
     };
     let last = sign_for(CHECKPOINT);

@@ -61,8 +61,9 @@ pub(super) fn certificate_by(
     };
     let votes: Vec<_> = (0..).map(ReplicaId).zip(&keys).map(sign).collect();
     let committee = Committee::new(4).expect("four replicas are enough");
-    let certificate = CheckpointCertificate::new(committee, seq, digest, &votes);
-    certificate.expect("three replicas are a quorum").into_inner()
+    CheckpointCertificate::new(committee, seq, digest, &votes)
+        .expect("three replicas are a quorum")
+        .into_inner()
 }
 
 fn proof_of(tree: &Tree, key: &str) -> ProofParts {

@@ -191,8 +191,11 @@ impl Watches {
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        let grants = self.open.values().map(Watch::next_deadline);
-        grants.chain(self.senders.carriers.next_update()).min()
+        self.open
+            .values()
+            .map(Watch::next_deadline)
+            .chain(self.senders.carriers.next_update())
+            .min()
     }
 }
 
@@ -212,8 +215,12 @@ mod audit {
             audit.at_most("watches", open.len(), MAX_WATCHES);
             open.audit(audit);
             for replica in senders.committee.replicas() {
-                let streams = open.values().flat_map(Watch::held);
-                let held = streams.filter(|(of, _)| *of == replica).map(|(_, held)| held).sum();
+                let held = open
+                    .values()
+                    .flat_map(Watch::held)
+                    .filter(|(of, _)| *of == replica)
+                    .map(|(_, held)| held)
+                    .sum();
                 audit.recounted("the holdings of a replica", senders.holdings.of(replica), held);
             }
             let awaiting =

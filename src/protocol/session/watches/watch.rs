@@ -91,8 +91,9 @@ impl Watch {
         out: &mut Output,
     ) -> Result<(), Reject> {
         let stream = self.streams.get_mut(&from);
-        let stream = stream.filter(|stream| stream.restarts == page.stream.restarts);
-        let stream = stream.ok_or(Reject::Unrequested)?;
+        let stream = stream
+            .filter(|stream| stream.restarts == page.stream.restarts)
+            .ok_or(Reject::Unrequested)?;
         if page.from <= stream.end {
             return stream.add(page, senders.credit_of(from, self.credit));
         }

@@ -56,8 +56,9 @@ impl State {
             client.require(&meter, || service.touches(context.client, operation))?;
             Ok(service.apply(context, operation, data))
         });
-        let result = result.unwrap_or(Err(Denial::TooMuchWork { cap: context.cap.time() }));
-        let result = result.unwrap_or_else(|denial| service.refusal(denial));
+        let result = result
+            .unwrap_or(Err(Denial::TooMuchWork { cap: context.cap.time() }))
+            .unwrap_or_else(|denial| service.refusal(denial));
         meter.count_bytes(result.len());
         let bytes = operation.len();
         let max_rate = client.rights.max_rate;

@@ -174,8 +174,7 @@ impl Branch {
 
     /// Sets the stamp of each branch without a digest: the listed one, or the latest below it.
     fn update_stamps(&mut self, stamps: &Stamps) {
-        let found = self.compute_stamps(stamps);
-        let mut found = found.into_iter();
+        let mut found = self.compute_stamps(stamps).into_iter();
         let mut open = vec![self];
         while let Some(branch) = open.pop() {
             branch.changed = found.next().expect("both loops visit the same branches");

@@ -184,8 +184,9 @@ impl TreeDownload {
 
     /// The reusable pieces in the region of the path.
     fn local_pieces_below(&self, path: &Path) -> impl Iterator<Item = (&Path, &LocalPiece)> {
-        let from = self.local.range::<Path, _>((Bound::Included(path), Bound::Unbounded));
-        from.take_while(move |(local, _)| path.is_prefix_of(local))
+        self.local
+            .range::<Path, _>((Bound::Included(path), Bound::Unbounded))
+            .take_while(move |(local, _)| path.is_prefix_of(local))
     }
 
     /// Adds the part for a missing subtree. A refused part changes nothing.
@@ -210,8 +211,10 @@ impl TreeDownload {
 
     /// Whether subtrees below a path are missing.
     pub fn lacks_below(&self, path: &Path) -> bool {
-        let next = self.missing.range::<Path, _>((Bound::Included(path), Bound::Unbounded)).next();
-        next.is_some_and(|(missing, _)| path.is_prefix_of(missing))
+        self.missing
+            .range::<Path, _>((Bound::Included(path), Bound::Unbounded))
+            .next()
+            .is_some_and(|(missing, _)| path.is_prefix_of(missing))
     }
 
     /// Whether the local tree is still assumed to be an earlier state.
@@ -491,8 +494,9 @@ impl BranchHead {
 impl OpenBranch {
     /// The slot for a path below this branch.
     fn slot_mut(&mut self, path: &Path, own_depth: usize) -> &mut (Digest, Option<Node>) {
-        let step = path.step(own_depth + self.head.prefix.len());
-        let step = step.expect("the path of a slot is longer than that of its branch");
+        let step = path
+            .step(own_depth + self.head.prefix.len())
+            .expect("the path of a slot is longer than that of its branch");
         &mut self.slots[self.head.steps.rank(step)]
     }
 

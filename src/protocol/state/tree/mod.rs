@@ -140,8 +140,8 @@ impl Tree {
     /// Removes a key at sequence number `changed`, and returns its value. Has no effect on a
     /// missing key.
     pub fn remove(&mut self, key: &[u8], changed: Seq) -> Option<Blob> {
-        let removed = self.remove_counting(key, &mut Walk { seq: changed, ..Walk::default() });
-        removed.map(|entry| entry.value)
+        self.remove_counting(key, &mut Walk { seq: changed, ..Walk::default() })
+            .map(|entry| entry.value)
     }
 
     pub(crate) fn remove_counting(&mut self, key: &[u8], walk: &mut Walk) -> Option<Entry> {

@@ -92,8 +92,7 @@ impl Steps {
 
     /// Removes and returns the smallest step.
     pub(super) fn take_first(&mut self) -> Option<Step> {
-        let first = u8::try_from(self.0.trailing_zeros()).ok().map(Step);
-        let first = first.filter(|_| self.0 != 0)?;
+        let first = u8::try_from(self.0.trailing_zeros()).ok().map(Step).filter(|_| self.0 != 0)?;
         self.remove(first);
         Some(first)
     }

@@ -66,8 +66,10 @@ impl KeyRange {
     /// Whether the range can contain only its first key.
     #[doc(hidden)]
     pub fn is_single(&self) -> bool {
-        let until = self.until.as_ref().and_then(|until| until.split_last());
-        until.is_some_and(|(&last, rest)| last == 0 && *rest == self.from[..])
+        self.until
+            .as_ref()
+            .and_then(|until| until.split_last())
+            .is_some_and(|(&last, rest)| last == 0 && *rest == self.from[..])
     }
 
     /// Whether the range ends after the key.

@@ -70,8 +70,9 @@ impl Sources {
         let now = Some(Instant::now());
         let is_ready =
             |id, source: &Source| self.open_at(id) < max_open && source.paused_until <= now;
-        let members = self.committee().replicas();
-        let mut ready: Vec<_> = members
+        let mut ready: Vec<_> = self
+            .committee()
+            .replicas()
             .filter(|id| self.replicas.get(id).is_none_or(|source| is_ready(*id, source)))
             .collect();
         ready.sort_by_key(|id| self.replicas.get(id).and_then(|source| source.turn));
@@ -196,8 +197,12 @@ impl Sources {
 
     /// Orders a request without an effect. Every write acknowledged before has at most its number.
     pub(super) async fn present(&self) -> Result<Seq, LedgerError> {
-        let done = self.client.submit_one(clients::query(ClientId(u32::MAX))).await;
-        Ok(done.map_err(Error::of_read)?.seq)
+        Ok(self
+            .client
+            .submit_one(clients::query(ClientId(u32::MAX)))
+            .await
+            .map_err(Error::of_read)?
+            .seq)
     }
 
     /// Fails if nothing has arrived for the client's timeout.

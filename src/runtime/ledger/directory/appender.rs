@@ -50,8 +50,8 @@ impl Resume {
             file.set_len(reader.offset())?;
             Ok(reader.into_writer(BufWriter::with_capacity(BUFFER_BYTES, file)))
         };
-        let writer = (!is_ended).then(reopen).transpose();
-        let writer = writer.map_err(|error| FileError::new(&path, error))?;
+        let writer =
+            (!is_ended).then(reopen).transpose().map_err(|error| FileError::new(&path, error))?;
         Ok(Appender {
             directory,
             _lock: self.lock,
@@ -189,8 +189,9 @@ mod tests {
     #[test]
     fn state_stays_hidden_after_a_failed_write() {
         let directory = tempfile::tempdir().expect("a directory");
-        let resume = Resume::open(directory.path(), ClusterId(Digest([1; 32])));
-        let mut appender = resume.and_then(Resume::into_appender).expect("a ledger");
+        let mut appender = Resume::open(directory.path(), ClusterId(Digest([1; 32])))
+            .and_then(Resume::into_appender)
+            .expect("a ledger");
         appender.begin_state().expect("a writable disk");
         assert!(appender.with_writer(|_| Err(io::ErrorKind::StorageFull.into())).is_err());
         assert!(appender.sync().is_err());

@@ -37,8 +37,11 @@ fn measure(directory: &Path) -> Result<u64, FileError> {
             let name = entry.file_name();
             let text = name.to_string_lossy();
             let Some(stem) = text.strip_suffix(SUFFIX) else { continue };
-            let number = stem.parse().ok().filter(|number| segment_name(*number) == text);
-            let number = number.ok_or_else(|| Problem::SegmentName(name.clone()))?;
+            let number = stem
+                .parse()
+                .ok()
+                .filter(|number| segment_name(*number) == text)
+                .ok_or_else(|| Problem::SegmentName(name.clone()))?;
             sizes.insert(number, entry.path().metadata()?.len());
         }
         if sizes.is_empty() { Err(Problem::NoSegments) } else { Ok(sizes) }

@@ -33,8 +33,7 @@ fn cut(path: &Path, bytes: u64) {
 
 #[test]
 fn reader_follows_across_segments_and_a_torn_frame() {
-    let directory = tempfile::tempdir().expect("a directory");
-    let directory = directory.path();
+    let directory = tempfile::tempdir().expect("a directory").path();
     append(&mut appender(directory), 4);
     cut(&directory.join("00000001.ledger"), 3);
     let mut reader = DirectoryReader::open(directory, CLUSTER).expect("a ledger");
@@ -49,8 +48,7 @@ fn reader_follows_across_segments_and_a_torn_frame() {
 
 #[test]
 fn state_appears_as_a_whole_or_not_at_all() {
-    let directory = tempfile::tempdir().expect("a directory");
-    let directory = directory.path();
+    let directory = tempfile::tempdir().expect("a directory").path();
     for (is_synced, expected) in [(false, 0), (true, 7)] {
         let mut appender = appender(directory);
         appender.begin_state().expect("a writable disk");

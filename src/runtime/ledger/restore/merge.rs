@@ -46,8 +46,9 @@ impl Merge {
         let mut forks = ForkCheck::default();
         let mut epochs = BTreeMap::new();
         for VerifiedEpochProof { epoch_proof, epoch } in first_epoch.genesis().proven_epochs() {
-            let added = forks.add(CLUSTER_FILE, epoch.start(), epoch_proof.certificate.digest());
-            added.expect("each epoch starts at a higher number");
+            forks
+                .add(CLUSTER_FILE, epoch.start(), epoch_proof.certificate.digest())
+                .expect("each epoch starts at a higher number");
             epochs.insert(epoch.number(), (epoch, None));
         }
         let (latest, earlier, batches, pending) = Default::default();

@@ -89,8 +89,11 @@ async fn key_of_another_member_than_the_dialed_one_is_refused() {
 
 #[tokio::test]
 async fn key_that_is_not_ed25519_is_refused() {
-    let p256 = EcdsaKeyPair::generate(&ECDSA_P256_SHA256_ASN1_SIGNING).expect("randomness");
-    let p256 = p256.public_key().as_der().expect("a valid key");
+    let p256 = EcdsaKeyPair::generate(&ECDSA_P256_SHA256_ASN1_SIGNING)
+        .expect("randomness")
+        .public_key()
+        .as_der()
+        .expect("a valid key");
     let listed = raw_key(secret(replica(1))).cert[0].to_vec();
     // The listed bytes under the object identifier of X25519.
     let mut x25519 = listed.clone();
@@ -127,8 +130,7 @@ async fn unlisted_member_learns_reason_of_refusal() {
     let directory = crate::Directory::new(genesis, directory.addresses());
     let identity = Identity::new(replica(1), own);
     let directory = directory.expect("a valid directory");
-    let endpoint = crate::Endpoint::new(directory, identity, cluster.limits);
-    let error = endpoint
+    let error = crate::Endpoint::new(directory, identity, cluster.limits)
         .expect("the directory lists its key")
         .dial(ReplicaId(0))
         .await

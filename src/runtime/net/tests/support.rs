@@ -233,6 +233,9 @@ pub fn framed(bytes: &[u8]) -> Vec<u8> {
 
 /// Returns the next frame.
 pub async fn next(connection: &mut Connection) -> Bytes {
-    let next = tokio::time::timeout(TEST_TIMEOUT, connection.reader.next()).await;
-    next.expect("the frame arrives in time").expect("the connection is open").expect("a frame")
+    tokio::time::timeout(TEST_TIMEOUT, connection.reader.next())
+        .await
+        .expect("the frame arrives in time")
+        .expect("the connection is open")
+        .expect("a frame")
 }

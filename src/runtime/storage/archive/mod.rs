@@ -106,8 +106,10 @@ impl Archive {
 
     pub fn inspect_on(files: &dyn FileSystem, data: &Path) -> Vec<LedgerRecord> {
         let directory = data.join(DIRECTORY);
-        let segments = segment::list(files, &directory).into_keys();
-        segments.flat_map(|first| segment::records(files, &directory, first)).collect()
+        segment::list(files, &directory)
+            .into_keys()
+            .flat_map(|first| segment::records(files, &directory, first))
+            .collect()
     }
 
     /// Queues records. After a checkpoint, they are written and synced immediately: the log will soon

@@ -46,8 +46,10 @@ fn restart_repeats_no_batch_and_a_state_transfer_leaves_a_gap() {
 fn oldest_batches_are_deleted_at_the_limit() {
     let data = tempfile::tempdir().expect("a directory");
     let bytes = || -> u64 {
-        let files = std::fs::read_dir(data.path().join("ledger")).expect("a directory");
-        files.map(|file| file.and_then(|file| file.metadata()).expect("a file").len()).sum()
+        std::fs::read_dir(data.path().join("ledger"))
+            .expect("a directory")
+            .map(|file| file.and_then(|file| file.metadata()).expect("a file").len())
+            .sum()
     };
     let reader = write(data.path(), 8_000, 1..=500);
     assert!((4_000..8_100).contains(&bytes()), "{}", bytes());

@@ -167,8 +167,13 @@ impl Writer {
     }
 
     fn delete_oldest(&self) -> io::Result<()> {
-        let oldest = self.shared.state.lock().segments.pop_first();
-        let (first, _) = oldest.ok_or_else(|| io::Error::other("less than 256 MiB are free"))?;
+        let (first, _) = self
+            .shared
+            .state
+            .lock()
+            .segments
+            .pop_first()
+            .ok_or_else(|| io::Error::other("less than 256 MiB are free"))?;
         match self.shared.files.remove(&segment::path(&self.shared.directory, first)) {
             Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
             _ => Ok(()),

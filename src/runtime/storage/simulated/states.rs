@@ -41,8 +41,9 @@ impl StatesInMemory {
     ) -> Result<(Storage, Found), StorageError> {
         let shared = Arc::new(files.clone());
         Storage::open_with(shared, directory, identity, options, on_saved, |path, stable| {
-            let store = self.load(files, path);
-            let mut store = store.map_err(|error| StorageError::from_io("reading", path, error))?;
+            let mut store = self
+                .load(files, path)
+                .map_err(|error| StorageError::from_io("reading", path, error))?;
             // The version may exist only in the cache of the system.
             store.commit(store.current.clone())?;
             let latest = store.current.keys().next_back().copied().unwrap_or_default();
@@ -78,8 +79,9 @@ impl Store {
         let mut versions = self.versions.0.lock();
         let number = versions.len() as u64 + 1;
         versions.insert(number, next.clone());
-        let written = self.file.write_at(0, &number.to_le_bytes());
-        written.map_err(|error| StorageError::from_io("writing", &self.path, error))?;
+        self.file
+            .write_at(0, &number.to_le_bytes())
+            .map_err(|error| StorageError::from_io("writing", &self.path, error))?;
         self.file.sync().map_err(|error| StorageError::fatal("syncing", &self.path, error))?;
         self.current = next;
         Ok(())

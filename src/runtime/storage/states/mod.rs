@@ -154,8 +154,8 @@ impl States {
         let mut first = stable.min(latest);
         if !loaded.damaged.is_empty() {
             if stable > latest {
-                let damaged = loaded.damaged.iter().map(Seq::to_string).collect::<Vec<_>>();
-                let damaged = damaged.join(", ");
+                let damaged =
+                    loaded.damaged.iter().map(Seq::to_string).collect::<Vec<_>>().join(", ");
                 return Err(StorageError::StateLost { path: states.path.clone(), stable, damaged });
             }
             states.with_database(|states| states.keep_only(intact))?;
@@ -210,8 +210,9 @@ impl States {
     ) -> Result<T, StorageError> {
         let result = catch_panic(|| call(self));
         let path = self.path.clone();
-        let result = result.unwrap_or(Err(StoreError::Corrupt("the database panicked")));
-        result.map_err(|error| error.into_error(path))
+        result
+            .unwrap_or(Err(StoreError::Corrupt("the database panicked")))
+            .map_err(|error| error.into_error(path))
     }
 
     /// Closes the file. The database may panic again.
@@ -319,9 +320,8 @@ fn check_owner(transaction: &WriteTransaction, identity: Identity) -> Result<(),
             if version != VERSION {
                 return Err(StoreError::OtherVersion(version));
             }
-            let named = wire::decode::<(ClusterId, ReplicaId)>(owner, owner.len());
-            let (cluster, replica) =
-                named.map_err(|_| StoreError::Corrupt("its owner is missing"))?;
+            let (cluster, replica) = wire::decode::<(ClusterId, ReplicaId)>(owner, owner.len())
+                .map_err(|_| StoreError::Corrupt("its owner is missing"))?;
             let other = Identity { cluster, replica };
             if other == identity { Ok(()) } else { Err(StoreError::Foreign(other)) }
         }
@@ -343,8 +343,10 @@ fn read_all(transaction: &ReadTransaction) -> Result<(Stored, Loaded), StoreErro
     let mut stored = Stored { values, ..Stored::default() };
     let mut loaded = Loaded { states: BTreeMap::new(), damaged: Vec::new() };
     if let Some(bytes) = transaction.open_table(ABOUT)?.get("whole")? {
-        let bytes = bytes.value().try_into();
-        let bytes = bytes.map_err(|_| StoreError::Corrupt("its snapshot has no number"))?;
+        let bytes = bytes
+            .value()
+            .try_into()
+            .map_err(|_| StoreError::Corrupt("its snapshot has no number"))?;
         stored.snapshot = Some(Seq(u64::from_le_bytes(bytes)));
     }
     let mut digests = BTreeMap::new();

@@ -220,8 +220,10 @@ impl Values {
     /// Compares these counts with those that were just read from the database.
     pub(super) fn compare(&self, found: &Values, audit: &mut quorate_core::audit::Audit) {
         let places = |values: &Values| -> BTreeMap<_, _> {
-            let all = values.places.iter();
-            all.map(|(digest, place)| (*digest, (place.pack, place.bytes, place.references)))
+            values
+                .places
+                .iter()
+                .map(|(digest, place)| (*digest, (place.pack, place.bytes, place.references)))
                 .collect()
         };
         let packs = |values: &Values| -> Vec<_> {

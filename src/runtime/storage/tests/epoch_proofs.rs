@@ -15,8 +15,8 @@ pub(super) fn epoch_proof() -> EpochProof {
         Verified::sign(vote, SigningDomain(digest), &SecretKey::from_seed(&[7; 32]))
     });
     let committee = Committee::new(4).expect("enough replicas");
-    let certificate = CheckpointCertificate::new(committee, seq, digest, &votes);
-    let certificate = certificate.expect("a quorum").into_inner();
+    let certificate =
+        CheckpointCertificate::new(committee, seq, digest, &votes).expect("a quorum").into_inner();
     EpochProof { certificate, configuration: state.prove(&KeyRange::all()) }
 }
 

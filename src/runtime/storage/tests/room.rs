@@ -127,14 +127,9 @@ fn failed_operation_never_replaces_database() {
         files.fail_operation(Some(operation));
         let _ = open(&files);
         files.fail_operation(None);
-        let opened = States::open(
-            Arc::new(files.restart()),
-            Path::new(STATES),
-            identity(),
-            1 << 20,
-            Seq(10),
-        );
-        opened.map(drop).unwrap_or_else(|error| panic!("operation {operation}: {error}"));
+        States::open(Arc::new(files.restart()), Path::new(STATES), identity(), 1 << 20, Seq(10))
+            .map(drop)
+            .unwrap_or_else(|error| panic!("operation {operation}: {error}"));
     }
 }
 

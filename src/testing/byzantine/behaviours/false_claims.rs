@@ -104,8 +104,13 @@ pub(super) fn speak_for_others(Outbound { sender, message, .. }: Outbound) -> Ve
             // All recipients must get the same batch.
             let choice = u64::from(batch.digest().0[0]);
             let claims = claims_for_others(sender, batch.time(), choice);
-            let items = batch.items().iter().cloned().chain(claims);
-            let items = items.take(sender.epoch.parameters.batch_items as usize).collect();
+            let items = batch
+                .items()
+                .iter()
+                .cloned()
+                .chain(claims)
+                .take(sender.epoch.parameters.batch_items as usize)
+                .collect();
             let batch = Batch::new(batch.time(), items);
             let body = PrePrepare { digest: batch.digest(), ..proposal.body };
             vec![PeerMessage::Propose(sender.sign(body), Some(batch))]

@@ -180,8 +180,11 @@ pub(super) fn forge_certificates(Outbound { sender, message, .. }: Outbound) -> 
             let batch = Batch::new(Timestamp(seq.0), vec![]);
             let alone = Endorsement { by, signature: vote.signature };
             let forged = commit((view, seq, batch.digest()), invented(sender, alone));
-            let forged = forged.map(|forged| PeerMessage::Decided(forged, Some(batch)));
-            forged.into_iter().chain([PeerMessage::Commit(vote)]).collect()
+            forged
+                .map(|forged| PeerMessage::Decided(forged, Some(batch)))
+                .into_iter()
+                .chain([PeerMessage::Commit(vote)])
+                .collect()
         }
         PeerMessage::StartAnswer(mut answer) => {
             let highest = answer.highest.take();
@@ -198,8 +201,12 @@ pub(super) fn forge_certificates(Outbound { sender, message, .. }: Outbound) -> 
 
 /// A quorum of members, all with the same signature.
 fn invented(sender: &ByzantineReplica, endorsement: Endorsement) -> Vec<Endorsement> {
-    let members = sender.committee().replicas().take(sender.committee().quorum());
-    members.map(|by| Endorsement { by, ..endorsement }).collect()
+    sender
+        .committee()
+        .replicas()
+        .take(sender.committee().quorum())
+        .map(|by| Endorsement { by, ..endorsement })
+        .collect()
 }
 
 /// Makes the members of a checkpoint certificate invalid.

@@ -140,8 +140,8 @@ fn variants(sender: &ByzantineReplica, message: &PeerMessage) -> Vec<PeerMessage
             stable_variants(certificate).into_iter().map(PeerMessage::Stable).collect()
         }
         PeerMessage::Decided(certificate, batch) => {
-            let decided = commit_variants(certificate).into_iter();
-            let mut all: Vec<_> = decided
+            let mut all: Vec<_> = commit_variants(certificate)
+                .into_iter()
                 .map(|certificate| PeerMessage::Decided(certificate, batch.clone()))
                 .collect();
             all.push(PeerMessage::Decided(certificate.clone(), None));
@@ -209,9 +209,9 @@ fn variants(sender: &ByzantineReplica, message: &PeerMessage) -> Vec<PeerMessage
             resigned(sender, next_key_variants(&next.body), PeerMessage::NextKey)
         }
         PeerMessage::TimerReport(report) => {
-            let bodies = lists(&report.body.ended).into_iter();
-            let bodies =
-                bodies.map(|ended| TimerReport { ended: List(ended), ..report.body.clone() });
+            let bodies = lists(&report.body.ended)
+                .into_iter()
+                .map(|ended| TimerReport { ended: List(ended), ..report.body.clone() });
             resigned(sender, bodies.collect(), PeerMessage::TimerReport)
         }
         PeerMessage::EpochProofs(epoch_proofs) => lists(epoch_proofs)
@@ -279,8 +279,9 @@ fn proposal_variants(body: &PrePrepare) -> Vec<PrePrepare> {
 }
 
 fn batch_variants(batch: &Batch) -> Vec<Batch> {
-    let times = around(batch.time().0).into_iter();
-    let at_other_times = times.map(|time| Batch::new(Timestamp(time), batch.items().to_vec()));
+    let at_other_times = around(batch.time().0)
+        .into_iter()
+        .map(|time| Batch::new(Timestamp(time), batch.items().to_vec()));
     let of_other_items =
         lists(batch.items()).into_iter().map(|items| Batch::new(batch.time(), items));
     at_other_times.chain(of_other_items).collect()
@@ -348,9 +349,10 @@ fn stable_variants(certificate: &CheckpointCertificate) -> Vec<CheckpointCertifi
 }
 
 fn view_change_variants(body: &ViewChange) -> Vec<ViewChange> {
-    let views = around(body.view.0).into_iter();
-    let mut all: Vec<_> =
-        views.map(|view| ViewChange { view: View(view), ..body.clone() }).collect();
+    let mut all: Vec<_> = around(body.view.0)
+        .into_iter()
+        .map(|view| ViewChange { view: View(view), ..body.clone() })
+        .collect();
     all.extend(voters(body.by).map(|by| ViewChange { by, ..body.clone() }));
     all.push(ViewChange { stable: None, ..body.clone() });
     for stable in body.stable.iter().flat_map(stable_variants) {
@@ -368,8 +370,10 @@ fn view_change_variants(body: &ViewChange) -> Vec<ViewChange> {
 }
 
 fn new_view_variants(sender: &ByzantineReplica, body: &NewView) -> Vec<NewView> {
-    let views = around(body.view.0).into_iter();
-    let mut all: Vec<_> = views.map(|view| NewView { view: View(view), ..body.clone() }).collect();
+    let mut all: Vec<_> = around(body.view.0)
+        .into_iter()
+        .map(|view| NewView { view: View(view), ..body.clone() })
+        .collect();
     all.extend(voters(body.by).map(|by| NewView { by, ..body.clone() }));
     for view_changes in lists(&body.view_changes) {
         all.push(NewView { view_changes: List(view_changes), ..body.clone() });

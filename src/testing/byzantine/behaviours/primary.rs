@@ -88,8 +88,7 @@ fn votes_of(sender: &ByzantineReplica, member: ReplicaId, body: &PrePrepare) -> 
         .then(|| sender.sign_as(member, Prepare { view, seq, digest, by: member }))
         .flatten();
     let commit = sender.sign_as(member, Commit { view, seq, digest, by: member });
-    let prepare = prepare.map(PeerMessage::Prepare);
-    prepare.into_iter().chain(commit.map(PeerMessage::Commit)).collect()
+    prepare.map(PeerMessage::Prepare).into_iter().chain(commit.map(PeerMessage::Commit)).collect()
 }
 
 /// Also sends a prepare of its own, which must not count beside the proposal.
@@ -144,8 +143,8 @@ pub(super) fn forge_together(Outbound { sender, to, message }: Outbound) -> Vec<
     let Some((body, batch)) = own(sender, &message) else { return vec![message] };
     let Some(forged) = forged(batch) else { return vec![message] };
     let proposal = PrePrepare { digest: forged.digest(), ..*body };
-    let members = sender.colluders();
-    let votes = members.into_iter().flat_map(|member| votes_of(sender, member, &proposal));
+    let votes =
+        sender.colluders().into_iter().flat_map(|member| votes_of(sender, member, &proposal));
     let mut all: Vec<PeerMessage> = votes.collect();
     all.insert(0, propose(sender, body, forged));
     match sender.random.below(4) {
@@ -226,8 +225,7 @@ pub(super) fn lie_about_time(Outbound { sender, message, .. }: Outbound) -> Vec<
         _ => 1_000_000,
     };
     let draw = draw.iter().take(7).fold(0, |sum, byte| sum << 8 | u64::from(*byte));
-    let time = batch.time().0.saturating_add(draw % (2 * furthest));
-    let time = time.saturating_sub(furthest);
+    let time = batch.time().0.saturating_add(draw % (2 * furthest)).saturating_sub(furthest);
     vec![propose(sender, body, Batch::new(Timestamp(time), batch.items().to_vec()))]
 }
 

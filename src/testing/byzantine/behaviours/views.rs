@@ -75,8 +75,12 @@ pub(super) fn bogus_new_view(Outbound { sender, message, .. }: Outbound) -> Vec<
         _ if choice == 2 => {
             let view_changes = body.view_changes.iter().map(|signed| &signed.body);
             let stable = new_view::decide(sender.epoch.start(), view_changes).stable;
-            let last = body.pre_prepares.0.last().map(|last| (last.body.seq, last.body.digest));
-            let (seq, digest) = last.unwrap_or((stable, NULL));
+            let (seq, digest) = body
+                .pre_prepares
+                .0
+                .last()
+                .map(|last| (last.body.seq, last.body.digest))
+                .unwrap_or((stable, NULL));
             let next = PrePrepare { view: body.view, seq: seq.next(), digest, by: body.by };
             body.pre_prepares.0.push(sender.sign(next));
         }

@@ -15,15 +15,17 @@ use std::collections::{BTreeMap, BTreeSet};
 impl Checker {
     /// Whether a quorum of an epoch may have signed, if all byzantine members did.
     pub(super) fn may_be_quorum(&self, epoch: Epoch, signers: &BTreeSet<ReplicaId>) -> bool {
-        let byzantine = self.faulty.difference(signers);
-        let signers = byzantine.filter(|id| self.may_sign_anything(**id, epoch)).chain(signers);
+        let signers = self
+            .faulty
+            .difference(signers)
+            .filter(|id| self.may_sign_anything(**id, epoch))
+            .chain(signers);
         signers.filter(|id| self.is_member(epoch, **id)).count() >= self.quorum(epoch)
     }
 
     /// Checks a certificate that a replica uses.
     pub(super) fn check_claim(&mut self, id: ReplicaId, claim: &Claim, needed: usize) {
-        let outcome = self.validate_claim(claim, needed);
-        let outcome = outcome.map_err(|why| {
+        let outcome = self.validate_claim(claim, needed).map_err(|why| {
             format!("{id:?} accepted an invalid certificate for {:?}: {why}", claim.content)
         });
         self.require(Invariant::Certificates, outcome);
@@ -161,8 +163,9 @@ impl Checker {
         let stable = view_changes
             .iter()
             .filter_map(|view_change| view_change.stable.as_ref())
-            .map(|certificate| certificate.seq().0);
-        let stable = stable.max().unwrap_or_else(|| self.start_of(epoch));
+            .map(|certificate| certificate.seq().0)
+            .max()
+            .unwrap_or_else(|| self.start_of(epoch));
         let mut best: BTreeMap<u64, (u64, Digest)> = BTreeMap::new();
         for certificate in view_changes.iter().flat_map(|view_change| view_change.prepared.iter()) {
             let is_better =

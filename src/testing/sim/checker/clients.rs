@@ -199,9 +199,9 @@ enum Access {
 fn forbidden(record: &ClientRecord, operation: &[u8]) -> Option<Denial> {
     let operation = KvOperation::from_bytes(operation).ok()?;
     operation.check().ok()?;
-    let mut needed = accesses(&operation).into_iter();
-    let (keys, access) =
-        needed.find(|(keys, access)| !is_allowed(&record.rights, keys, *access))?;
+    let (keys, access) = accesses(&operation)
+        .into_iter()
+        .find(|(keys, access)| !is_allowed(&record.rights, keys, *access))?;
     Some(Denial::Forbidden { keys, is_write: access == Access::Write })
 }
 

@@ -43,9 +43,12 @@ impl Checker {
             voters.retain(is_correct);
             voters.len() + max_faulty(self.configuration(epoch).members.len()) >= self.quorum(epoch)
         };
-        let commits = self.ledger.commits_above(epoch, view, executed);
-        let found =
-            commits.filter(|commit| self.is_overruled(commit)).find(may_be_decided).copied();
+        let found = self
+            .ledger
+            .commits_above(epoch, view, executed)
+            .filter(|commit| self.is_overruled(commit))
+            .find(may_be_decided)
+            .copied();
         if let Some(commit) = found {
             let problem =
                 format!("{id:?} can complete a quorum for {commit:?}, against the decision");

@@ -63,8 +63,10 @@ impl Checker {
     pub(super) fn primary(&self, epoch: Epoch, view: u64) -> ReplicaId {
         let configuration = self.configuration(epoch);
         let members = &configuration.members;
-        let first = members.iter().position(|member| member.id == configuration.primary);
-        let first = first.expect("the first primary is a member") as u64;
+        let first = members
+            .iter()
+            .position(|member| member.id == configuration.primary)
+            .expect("the first primary is a member") as u64;
         let index = (first + view % members.len() as u64) % members.len() as u64;
         members[usize::try_from(index).unwrap_or(0)].id
     }
@@ -238,8 +240,9 @@ impl Checker {
         }
         // A new-view also holds pre-prepares. A replica that left the view needs none of them.
         let held = answer.held.iter().filter(|held| !matches!(***held, SignedVote::NewView(_)));
-        let held = held.flat_map(|held| ledger::votes_in(epoch, &message_of(held)));
-        let mut own = held.filter(|vote| vote.by == id && self.honest.contains(&id));
+        let mut own = held
+            .flat_map(|held| ledger::votes_in(epoch, &message_of(held)))
+            .filter(|vote| vote.by == id && self.honest.contains(&id));
         own.find(|vote| !on_disk.knows_of(vote))
     }
 

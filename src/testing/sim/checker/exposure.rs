@@ -168,8 +168,13 @@ impl Checker {
 
     /// The latest known epoch that begins before a number.
     pub fn epoch_of_batch(&self, seq: Seq) -> Epoch {
-        let mut epochs = self.epochs.known.keys().rev().copied();
-        epochs.find(|epoch| self.start_of(*epoch) < seq.0).unwrap_or_default()
+        self.epochs
+            .known
+            .keys()
+            .rev()
+            .copied()
+            .find(|epoch| self.start_of(*epoch) < seq.0)
+            .unwrap_or_default()
     }
 
     pub fn batch(&self, digest: Digest) -> Option<&Batch> {

@@ -459,8 +459,8 @@ impl Members {
         let interval = present.parameters.checkpoint_interval;
         let window = present.parameters.window;
         if let Some(changed_at) = self.changed_at.filter(|_| self.end.is_none()) {
-            let members = self.draft.members.values();
-            let announced = members.filter(|member| member.has_announced).count();
+            let announced =
+                self.draft.members.values().filter(|member| member.has_announced).count();
             let all = self.draft.members.len();
             let is_quorum = announced >= (all + (all - 1) / 3 + 1).div_ceil(2);
             let wait = KEY_WAIT + 2 * present.parameters.time_tolerance.0;

@@ -547,8 +547,8 @@ impl Checker {
             return;
         }
         let is_enough = |signers: &BTreeSet<_>| self.may_be_quorum(vote.epoch, signers);
-        let stable = self.ledger.highest_stable(vote.epoch, is_enough);
-        let stable = stable.max(self.start_of(vote.epoch));
+        let stable =
+            self.ledger.highest_stable(vote.epoch, is_enough).max(self.start_of(vote.epoch));
         self.known_stable = stable;
         if vote.seq > stable.saturating_add(window) {
             let problem =
@@ -812,8 +812,10 @@ impl Checker {
 
     fn validate_request(&self, request: &Signed<Request>) -> Result<(), String> {
         let client = request.body.client;
-        let key = usize::try_from(client.0).ok();
-        let key = key.and_then(|index| self.cluster.clients.get(index)).copied();
+        let key = usize::try_from(client.0)
+            .ok()
+            .and_then(|index| self.cluster.clients.get(index))
+            .copied();
         let digest = Digest::of(&wire::encode(&request.body));
         // Other keys sign requests without effect.
         let is_known =

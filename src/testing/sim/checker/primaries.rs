@@ -131,8 +131,14 @@ impl Checker {
 
     /// Returns the correct replicas that have complained for a view or a later one.
     fn complainers(&self, epoch: Epoch, view: u64) -> BTreeSet<ReplicaId> {
-        let complaints = self.primaries.complaints.get(&epoch).into_iter().flatten();
-        complaints.filter(|(_, wanted)| **wanted >= view).map(|(id, _)| *id).collect()
+        self.primaries
+            .complaints
+            .get(&epoch)
+            .into_iter()
+            .flatten()
+            .filter(|(_, wanted)| **wanted >= view)
+            .map(|(id, _)| *id)
+            .collect()
     }
 
     /// Whether a view is the next one, except for at most `f` whose primaries may have declined (VC-22).

@@ -192,8 +192,11 @@ fn describe_view_change(body: &ViewChange) -> Value {
 
 fn describe_new_view(body: &NewView) -> Value {
     let view_changes = body.view_changes.iter().map(|signed| describe_view_change(&signed.body));
-    let chosen = body.pre_prepares.iter().map(|signed| &signed.body);
-    let chosen = chosen.map(|body| describe_vote("vote", body.view.0, body.seq.0, body.digest));
+    let chosen = body
+        .pre_prepares
+        .iter()
+        .map(|signed| &signed.body)
+        .map(|body| describe_vote("vote", body.view.0, body.seq.0, body.digest));
     json!({
         "kind": "new_view", "view": body.view.0, "by": body.by.0,
         "view_changes": Value::from_iter(view_changes), "chosen": Value::from_iter(chosen),

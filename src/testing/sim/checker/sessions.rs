@@ -100,8 +100,11 @@ impl ClientSessions {
             events.count("session evicted");
         }
         while self.live.iter().map(Session::bytes).sum::<u64>() > 2 * limits.client_kept_bytes {
-            let oldest = self.live.iter_mut().find(|session| !session.kept.is_empty());
-            let oldest = oldest.expect("the bytes are those of results");
+            let oldest = self
+                .live
+                .iter_mut()
+                .find(|session| !session.kept.is_empty())
+                .expect("the bytes are those of results");
             oldest.acknowledge(oldest.kept.keys().copied().max().unwrap_or(0));
             events.count("session lost its results");
         }

@@ -214,8 +214,9 @@ pub fn expected() -> Vec<String> {
     let prefixed = |prefix: &'static str, names: &'static [&'static str]| {
         names.iter().map(move |name| format!("{prefix} {name}"))
     };
-    let behaviours = behaviours().into_iter().map(|role| format!("behaviour {}", role.name));
-    behaviours
+    behaviours()
+        .into_iter()
+        .map(|role| format!("behaviour {}", role.name))
         .chain(["behaviour twins".to_string()])
         .chain(prefixed("fault", FAULTS))
         .chain(CRASH_POINTS.iter().map(|moment| format!("fault crash at {moment:?}")))

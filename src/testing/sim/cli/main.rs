@@ -151,8 +151,8 @@ impl Simulate {
     fn run(&self) -> ExitCode {
         runs::capture_panics();
         let sum = self.run_simulations();
-        let shrunk = sum.failure.as_ref().filter(|_| self.shrink);
-        let shrunk = shrunk.and_then(|failure| self.shrink(failure));
+        let shrunk =
+            sum.failure.as_ref().filter(|_| self.shrink).and_then(|failure| self.shrink(failure));
         let is_random = self.link_mbits.is_none()
             && self.behaviour.is_none()
             && self.control.is_none()
@@ -198,12 +198,13 @@ impl Simulate {
 
     /// The run that `--seed` or `--schedule` selects.
     fn single_run(&self) -> Option<Options> {
-        let scheduled = self.schedule.as_ref().and_then(|Schedule(seeds)| seeds.split_first());
-        let scheduled = scheduled.map(|(seed, changes)| Options {
-            directed: true,
-            changes: changes.to_vec(),
-            ..self.options(*seed)
-        });
+        let scheduled = self.schedule.as_ref().and_then(|Schedule(seeds)| seeds.split_first()).map(
+            |(seed, changes)| Options {
+                directed: true,
+                changes: changes.to_vec(),
+                ..self.options(*seed)
+            },
+        );
         scheduled.or_else(|| self.seed.map(|seed| self.options(seed)))
     }
 
@@ -273,8 +274,8 @@ impl Simulate {
     }
 
     fn print(&self, sum: &Sum, shrunk: Option<&Shrunk>, missing: &[String]) {
-        let command = sum.failure.as_ref().map(|failure| self.command(&failure.options));
-        let command = command.unwrap_or_default();
+        let command =
+            sum.failure.as_ref().map(|failure| self.command(&failure.options)).unwrap_or_default();
         if self.output == Output::Json {
             return say!("{}", show::as_json(sum, shrunk, missing, &command));
         }

@@ -191,7 +191,7 @@ fn progress(count: u64) -> ProgressBar {
         return ProgressBar::hidden();
     }
     let template = "{elapsed_precise} {wide_bar} {pos}/{len} runs, {per_sec}, {eta} left";
-    let style = ProgressStyle::with_template(template);
-    let style = style.unwrap_or_else(|_| ProgressStyle::default_bar());
+    let style =
+        ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar());
     ProgressBar::new(count).with_style(style)
 }

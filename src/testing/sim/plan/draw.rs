@@ -575,8 +575,7 @@ fn disk_fault(random: &mut Random, _: &Plan, replica: ReplicaId, span: Span) -> 
 
 fn some_replicas(random: &mut Random, replicas: u16) -> Vec<ReplicaId> {
     let many = random.between(1, u64::from(replicas) - 1);
-    let all = (0..replicas).map(ReplicaId);
-    all.filter(|_| random.below(u64::from(replicas)) < many).collect()
+    (0..replicas).map(ReplicaId).filter(|_| random.below(u64::from(replicas)) < many).collect()
 }
 
 fn network_fault(

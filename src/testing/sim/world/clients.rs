@@ -122,8 +122,8 @@ impl Client {
             }
             2 => (KvOperation::delete(&key), key, Action::Delete),
             3 => {
-                let known = self.wrote.iter().rev().find(|(at, _)| *at == key);
-                let known = known.map(|(_, value)| value);
+                let known =
+                    self.wrote.iter().rev().find(|(at, _)| *at == key).map(|(_, value)| value);
                 let expected = known.cloned().filter(|_| self.random.in_thousand(500));
                 let action = Action::CompareAndSet(expected.clone(), value.clone(), None);
                 let operation = KvOperation::compare_and_set(&key, expected.as_deref(), &value);

@@ -460,8 +460,9 @@ impl World {
             self.coverage.count_once("run a changed client");
             self.follow_edit(hostile, edit, FIRST_CLIENT_KEY + 2 * index);
         }
-        let ending = overview.filter(|overview| overview.is_ending);
-        let ending = ending.map(|overview| overview.configuration.epoch);
+        let ending = overview
+            .filter(|overview| overview.is_ending)
+            .map(|overview| overview.configuration.epoch);
         self.changes[index].progress = match (admitted, ending) {
             // The change takes effect when the replica has joined.
             (Some(_), _) => Progress::Executed(Epoch(u64::MAX)),

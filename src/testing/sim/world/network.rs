@@ -211,8 +211,10 @@ impl World {
         let Some((byzantine, behaviour)) = &mut self.nodes[from].byzantine else { return };
         byzantine.now = self.now;
         byzantine.remember(&message);
-        let messages = behaviour.on_send(Outbound { sender: byzantine, to, message });
-        messages.into_iter().for_each(|message| self.transmit_altered(from, to, epoch, message));
+        behaviour
+            .on_send(Outbound { sender: byzantine, to, message })
+            .into_iter()
+            .for_each(|message| self.transmit_altered(from, to, epoch, message));
         self.schedule_byzantine_tick(from);
     }
 
@@ -244,8 +246,10 @@ impl World {
         let Some((byzantine, behaviour)) = &mut self.nodes[host].byzantine else { return };
         byzantine.now = now;
         let epoch = byzantine.epoch.number();
-        let due = behaviour.on_time(byzantine, now);
-        due.into_iter().for_each(|(to, message)| self.transmit_altered(host, to, epoch, message));
+        behaviour
+            .on_time(byzantine, now)
+            .into_iter()
+            .for_each(|(to, message)| self.transmit_altered(host, to, epoch, message));
         self.schedule_byzantine_tick(host);
     }
 
@@ -321,8 +325,13 @@ impl World {
             PeerMessage::NextKey(next) => next.body.replica == id,
             _ => false,
         };
-        let announced = self.links.announced.iter().map(|packet| packet.message.clone());
-        let announced: Vec<PeerMessage> = announced.filter(is_own).collect();
+        let announced: Vec<PeerMessage> = self
+            .links
+            .announced
+            .iter()
+            .map(|packet| packet.message.clone())
+            .filter(is_own)
+            .collect();
         for to in self.replicas() {
             let replica = self.nodes[usize::from(to.0)].replica.as_ref();
             let Some(epoch) = replica.map(|replica| replica.epoch().number()) else { continue };

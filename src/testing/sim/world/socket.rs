@@ -201,8 +201,8 @@ impl World {
     ) {
         match to {
             Remote::Replica(to) => {
-                let packet = packets.entry(frame.as_ptr());
-                let packet = packet.or_insert_with(|| self.open_frame(from, frame));
+                let packet =
+                    packets.entry(frame.as_ptr()).or_insert_with(|| self.open_frame(from, frame));
                 self.send_to_peer(from, to, packet);
             }
             Remote::Client(to) => {

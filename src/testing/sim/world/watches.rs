@@ -60,8 +60,10 @@ impl World {
         let position = Position::after(revision);
         // The lowest credit is less than one event.
         let credit = *client.random.pick(&[100, 3_000, MAX_CREDIT]).expect("a credit");
-        let watch = client.session.watch(self.now, topic.clone(), position, credit);
-        let watch = watch.expect("the only watch");
+        let watch = client
+            .session
+            .watch(self.now, topic.clone(), position, credit)
+            .expect("the only watch");
         let (values, waiting) = Default::default();
         client.mirror = Some(Mirror { watch, topic, position, values, waiting });
     }

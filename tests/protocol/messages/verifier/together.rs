@@ -115,8 +115,11 @@ fn proposal_with_forged_request_passes_until_its_batch_is_checked() {
     let frame = Bytes::from(message.to_frame(Epoch::FIRST));
     let unjudged: UnverifiedMessage =
         verifier.decode_peer(&frame).expect("only the signatures are unchecked");
-    let verdicts = verifier.verify_messages(vec![((), unjudged)]);
-    let verdicts: Vec<String> = verdicts.into_iter().map(|(_, verdict)| text(verdict)).collect();
+    let verdicts: Vec<String> = verifier
+        .verify_messages(vec![((), unjudged)])
+        .into_iter()
+        .map(|(_, verdict)| text(verdict))
+        .collect();
     assert_eq!(verdicts, [alone(verifier, From::Peer, &frame)]);
     assert!(verdicts[0].contains("Unverified"), "{verdicts:?}");
 }

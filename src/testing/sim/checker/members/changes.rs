@@ -119,8 +119,12 @@ impl Attempt<'_> {
             }
             Change::SetAdmin(request) => self.set_admin(request),
             Change::RemoveAdmin(name) => {
-                let index = self.admins.names.iter().position(|listed| listed == name);
-                let index = index.ok_or(CommandRefusal::NotAnAdmin)?;
+                let index = self
+                    .admins
+                    .names
+                    .iter()
+                    .position(|listed| listed == name)
+                    .ok_or(CommandRefusal::NotAnAdmin)?;
                 self.admins.names.0.remove(index);
                 self.admins.keys.0.remove(index);
                 self.draft.cancel_admissions(name);

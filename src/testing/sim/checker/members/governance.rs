@@ -206,8 +206,9 @@ impl Members {
         if opened.proposal.expires.0 <= time {
             return ProposalStatus::Expired;
         }
-        let staleness = self.history.staleness(&opened.proposal);
-        staleness.map_or(opened.status.clone(), ProposalStatus::Stale)
+        self.history
+            .staleness(&opened.proposal)
+            .map_or(opened.status.clone(), ProposalStatus::Stale)
     }
 
     /// GV-4

@@ -412,8 +412,7 @@ pub(super) const VIOLATIONS: &[(&str, Invariant, Violate)] = &[
         checker.checked.insert(A);
         let stable = stable_at(12);
         let old = (1..8).flat_map(|seq| (0..3).map(move |view| prepare(1, view, seq, A)));
-        let records = old.map(|vote| prepare_record(&vote));
-        let records: Vec<Record> = records.chain([stable]).collect();
+        let records: Vec<Record> = old.map(|vote| prepare_record(&vote)).chain([stable]).collect();
         send(checker, 1, &prepare(1, 0, 1, A), &records);
     }),
     ("a backup that never suspects an idle primary", Invariant::Progress, |checker| {
