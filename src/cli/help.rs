@@ -21,7 +21,7 @@ const GROUPS: &[(&str, &[&str])] = &[
 /// The groups of which this binary has a command.
 fn groups(root: &Command) -> impl Iterator<Item = (&'static str, Vec<&Command>)> {
     let find =
-        |names: &[&str]| Vec::from_iter(names.iter().flat_map(|it| root.find_subcommand(it)));
+        |names: &[&str]| Vec::from_iter(names.iter().flat_map(|name| root.find_subcommand(name)));
     let all = GROUPS.iter().map(move |(title, names)| (*title, find(names)));
     all.filter(|(_, commands)| !commands.is_empty())
 }

@@ -552,7 +552,9 @@ pub fn view_change(cluster: &Cluster, certificates: u64, signers: [u16; 3]) -> S
     let keys = signers.map(|id| signer(cluster, id));
     let prepared = (1..=certificates)
         .map(|seq| {
-            let (view, seq, digest) = (View(0), Seq(seq), Digest::of(&seq.to_le_bytes()));
+            let view = View(0);
+            let digest = Digest::of(&seq.to_le_bytes());
+            let seq = Seq(seq);
             let proposal = PrePrepare { view, seq, digest, by: ReplicaId(0) };
             let proposal = Verified::sign(proposal, &name, &keys[0]);
             let votes = [1, 2].map(|replica| {

@@ -151,8 +151,9 @@ fn shows_a_cluster_with_a_liar() {
         }
     });
 
-    let health = console.wait_for("/api/cluster", |it| {
-        it["replicas"][2]["problem"] == "wrong answers" && it["verified"]["is_available"] == true
+    let health = console.wait_for("/api/cluster", |health| {
+        health["replicas"][2]["problem"] == "wrong answers"
+            && health["verified"]["is_available"] == true
     });
     assert_eq!(health["verdict"]["level"], "degraded");
     let has_lied = |replica: &Value| replica["verified"]["wrong_answers"] != 0;
@@ -160,7 +161,7 @@ fn shows_a_cluster_with_a_liar() {
         entries(&health["replicas"]).map(has_lied).collect::<Vec<_>>(),
         [false, false, true, false]
     );
-    let advice = entries(&health["advice"]).find(|it| it["replica"] == 2).expect("advice");
+    let advice = entries(&health["advice"]).find(|advice| advice["replica"] == 2).expect("advice");
     assert!(advice["text"].to_string().contains("outvoted"), "{advice}");
 
     check_trace(&console);
@@ -185,11 +186,11 @@ fn check_trace(console: &Console) {
         console.expect(200, "/api/cluster");
         let arrows = || entries(&trace["arrows"]);
         let has = |seq: &Value, kind: &str| {
-            let has_ends = |it: &Value| {
-                (it["sent_us"].is_u64() || it["from"] == "clients")
-                    && (it["received_us"].is_u64() || it["to"] == "clients")
+            let has_ends = |arrow: &Value| {
+                (arrow["sent_us"].is_u64() || arrow["from"] == "clients")
+                    && (arrow["received_us"].is_u64() || arrow["to"] == "clients")
             };
-            arrows().any(|it| it["seq"] == *seq && it["kind"] == kind && has_ends(it))
+            arrows().any(|arrow| arrow["seq"] == *seq && arrow["kind"] == kind && has_ends(arrow))
         };
         let phases = ["request", "pre-prepare", "prepare", "commit", "reply"];
         let mut executed = entries(&trace["marks"]).filter(|mark| mark["kind"] == "executed");
@@ -206,8 +207,8 @@ fn check_data(console: &Console) {
     assert_eq!((&item["value"], &item["value_bytes"]), (&json!("€".repeat(66)), &json!(300)));
     assert_eq!((&item["writer"], &page["next"]), (&json!("client-1"), &json!(hex(b"plain"))));
 
-    let details =
-        console.wait_for(&format!("/api/key?key={key}"), |it| it["is_history_complete"] == true);
+    let details = console
+        .wait_for(&format!("/api/key?key={key}"), |page| page["is_history_complete"] == true);
     let history = &details["history"];
     let deletions: Vec<bool> =
         entries(history).map(|change| change["value_hex"].is_null()).collect();
@@ -218,7 +219,7 @@ fn check_data(console: &Console) {
     );
 
     let path = format!("/api/watch?prefix={key}&after={}", history[3]["revision"]);
-    let changes = console.wait_for(&path, |it| it["events"] != json!([]));
+    let changes = console.wait_for(&path, |page| page["events"] != json!([]));
     assert_eq!(changes["events"][0]["revision"], history[2]["revision"]);
     assert_eq!(changes["events"][0].get("value_hex"), Some(&Value::Null));
 }
@@ -228,7 +229,8 @@ fn check_proof(console: &Console) {
     let valid = console.call("POST /api/verify", &proof).json();
     assert_eq!((&valid["is_valid"], &valid["kind"]), (&json!(true), &json!("proof")));
     assert!(entries(&valid["facts"]).any(|fact| *fact == json!(["key exists", "yes"])), "{valid}");
-    let value = proof.windows(5).position(|it| it == b"value").expect("the proof has the value");
+    let value =
+        proof.windows(5).position(|window| window == b"value").expect("the proof has the value");
     proof[value] ^= 1;
     let forged = console.call("POST /api/verify", &proof).json();
     assert_eq!((&forged["is_valid"], &forged["facts"]), (&json!(false), &json!([])));
@@ -289,7 +291,8 @@ fn client_with_narrow_rights_sees_its_keys_and_a_view_change() {
     let own = console.expect(200, &format!("/api/keys?prefix={}", hex(b"own/"))).json();
     assert_eq!(own["items"][0]["value"], "value");
 
-    let healthy = console.wait_for("/api/cluster", |it| it["verdict"]["level"] == "healthy");
+    let healthy =
+        console.wait_for("/api/cluster", |health| health["verdict"]["level"] == "healthy");
     assert_eq!(healthy["reported"]["term_ms"], 60_000);
     let primary = &healthy["reported"]["primary"];
     let lanes_with = |trace: &Value, kind: &str| {
@@ -301,9 +304,9 @@ fn client_with_narrow_rights_sees_its_keys_and_a_view_change() {
         lanes_with(trace, "executed") == 4
     });
     processes.kill(serde_json::from_value(primary.clone()).expect("a replica"));
-    console.wait_for("/api/cluster", |it| {
-        let successor = &it["reported"]["primary"];
-        it["verdict"]["level"] == "degraded" && successor.is_u64() && successor != primary
+    console.wait_for("/api/cluster", |health| {
+        let successor = &health["reported"]["primary"];
+        health["verdict"]["level"] == "degraded" && successor.is_u64() && successor != primary
     });
     console.wait_for("/api/trace", |trace| {
         let has = |kind| entries(&trace["arrows"]).any(|arrow| arrow["kind"] == kind);

@@ -69,7 +69,7 @@ pub fn processes_in(directory: &Path) -> usize {
     let lines = std::fs::read_dir("/proc")
         .expect("Linux")
         .flatten()
-        .filter_map(|it| std::fs::read_to_string(it.path().join("cmdline")).ok());
+        .filter_map(|process| std::fs::read_to_string(process.path().join("cmdline")).ok());
     lines.filter(|line| line.contains(&*directory.to_string_lossy())).count()
 }
 
@@ -126,7 +126,8 @@ fn demo_injects_and_heals_every_fault_and_loses_no_write() {
         cluster["replicas"][2]["verified"]["wrong_answers"].as_u64() > Some(0)
     });
     assert_eq!(demo.act(2, "wipe")["replicas"][2]["fault"], "wiped");
-    let healed = demo.until("the recovery", "/api/faults", |it| it["guarantees"]["faulty"] == 0);
+    let healed =
+        demo.until("the recovery", "/api/faults", |faults| faults["guarantees"]["faulty"] == 0);
     let written = healed["load"]["acknowledged"].as_u64();
     let state = demo.until("a later write is read back", "/api/faults", |state| {
         state["load"]["checked"].as_u64() > written

@@ -150,7 +150,8 @@ fn parties_share_a_record_after_one_proposal() {
 #[ignore = "slow: CI runs it in a release build"]
 fn killed_cluster_leaves_no_process_and_the_next_one_deletes_its_files() {
     let temporary = tempfile::tempdir().expect("a directory");
-    let [mut killed, mut other] = ["", "--replicas 5"].map(|it| Dev::start(temporary.path(), it));
+    let [mut killed, mut other] =
+        ["", "--replicas 5"].map(|options| Dev::start(temporary.path(), options));
     assert_eq!(processes_in(temporary.path()), 9);
     killed.api("POST /api/faults", &json!({ "replica": 3, "action": "pause" }));
     killed.process.kill().expect("it runs");

@@ -185,7 +185,7 @@ async fn killed_follower_resumes_after_a_restart_of_the_cluster() {
     let directory = cluster.layout.directory.join("ledger");
     let mut follow = processes.command(&["ledger", "follow"]);
     let mut follower = follow.arg(&directory).stderr(Stdio::null()).spawn().expect("it starts");
-    let bytes = || directory.join("00000000.ledger").metadata().map_or(0, |it| it.len());
+    let bytes = || directory.join("00000000.ledger").metadata().map_or(0, |file| file.len());
     until("the follower has saved some batches", async || {
         write(&writer, 1).await;
         bytes() > 8_000
@@ -300,7 +300,11 @@ async fn stream_ends_before_the_batch_that_takes_its_right() {
     let error = loop {
         match within("the end of the stream", ledger.next()).await {
             Ok(Some(LedgerEvent::Batch { operations, .. })) => {
-                assert!(operations.iter().all(|it| it.change.is_none() && it.writes.is_empty()));
+                assert!(
+                    operations
+                        .iter()
+                        .all(|operation| operation.change.is_none() && operation.writes.is_empty())
+                );
             }
             other => break other.expect_err("the stream has no end and no gap"),
         }

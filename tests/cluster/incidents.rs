@@ -39,7 +39,8 @@ async fn start_with_evidence() -> Cluster {
     for id in 0..3 {
         let mut faulty = as_replica(&cluster, 3, id).await;
         faulty.writer.write(&frames).await.expect("an open connection");
-        within("evidence", cluster.node(id.into()).wait_for(|it| !it.evidence.is_empty())).await;
+        within("evidence", cluster.node(id.into()).wait_for(|status| !status.evidence.is_empty()))
+            .await;
     }
     cluster.start_replica(3).await;
     cluster
@@ -64,7 +65,8 @@ async fn accused_cannot_erase_evidence_by_ending_the_epoch() {
     cluster.wait_until_executed(0).await;
     start_without_data(&mut cluster, &[3], "empty").await;
     for id in 0..3 {
-        let status = within("the next epoch", cluster.node(id).wait_for(|it| it.epoch > 0)).await;
+        let status =
+            within("the next epoch", cluster.node(id).wait_for(|status| status.epoch > 0)).await;
         assert_eq!(status.evidence.len(), 1);
     }
     cluster.stop_replica(0).await;
@@ -81,7 +83,10 @@ async fn accused_cannot_erase_evidence_by_ending_the_epoch() {
     dismiss(&cluster, 1, "--against 3", 0);
     wait_for_page(admin, "/metrics", 200, "quorate_evidence_records 0").await;
     // The last holder may be faulty, so it cannot keep a repaired replica from counting.
-    wait_for_status(layout, |it| it["participating"] == 4 && has_cause(it, "past_evidence")).await;
+    wait_for_status(layout, |status| {
+        status["participating"] == 4 && has_cause(status, "past_evidence")
+    })
+    .await;
     dismiss(&cluster, 2, "--against 3", 0);
     wait_for_status(layout, |status| status["health"] == "healthy").await;
     block_in_place(|| expect_exit(layout, 0, list));
@@ -124,7 +129,7 @@ async fn repaired_divergence_is_reported_until_it_is_dismissed() {
     cluster.start_replica(3).await;
     // A wrong state may be on the disk, and cause another divergence at the next checkpoint.
     write_until_checkpoint(&cluster, 3).await;
-    let status = wait_for_status(&cluster.layout, |it| it["failures_tolerated"] == 1).await;
+    let status = wait_for_status(&cluster.layout, |status| status["failures_tolerated"] == 1).await;
     assert!(status["health"] == "degraded" && has_cause(&status, "past_divergence"), "{status}");
     wait_for_page(cluster.node(3).admin_address(), "/metrics", 200, "quorate_has_diverged 1").await;
     dismiss(&cluster, 3, "--divergence", 0);

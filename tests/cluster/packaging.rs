@@ -33,7 +33,9 @@ mod metrics {
         let words = text.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
         let names: BTreeSet<_> = words
             .filter(|word| word.starts_with("quorate_"))
-            .filter(|name| name.split('_').nth(1).filter(|it| SERVICES.contains(it)) == service)
+            .filter(|name| {
+                name.split('_').nth(1).filter(|service| SERVICES.contains(service)) == service
+            })
             .map(str::to_owned)
             .collect();
         assert!(!names.is_empty());

@@ -483,5 +483,8 @@ fn program_consents_through_its_gateway() {
         ("3", "withdraw"),
     ];
     let statuses = [None, Some("executed"), Some("open"), Some("open"), Some("withdrawn")];
-    assert_eq!(steps.map(|(key, value)| put(key, value)), statuses.map(|it| it.map(Into::into)));
+    assert_eq!(
+        steps.map(|(key, value)| put(key, value)),
+        statuses.map(|status| status.map(Into::into))
+    );
 }

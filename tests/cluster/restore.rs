@@ -158,7 +158,7 @@ async fn two_disks_restore_keys_clients_and_leases_after_an_epoch_change() {
         .as_array()
         .expect("a list")
         .iter()
-        .map(|it| (it["name"].as_str(), it["is_revoked"] == true))
+        .map(|client| (client["name"].as_str(), client["is_revoked"] == true))
         .collect();
     assert_eq!(
         clients,
@@ -399,7 +399,9 @@ async fn disk_with_a_damaged_log_gives_its_state_but_does_not_count() {
     until("the archive has the stable certificate", async || {
         let stable = status_of(&old, 1).await.stable;
         let archive = Archive::inspect(&layout.directory.join("data/replica-1"));
-        archive.iter().any(|it| matches!(it, LedgerRecord::Checkpoint(it) if it.seq().0 == stable))
+        archive.iter().any(
+            |record| matches!(record, LedgerRecord::Checkpoint(record) if record.seq().0 == stable),
+        )
     })
     .await;
     old.ids().for_each(|id| old.kill(id));

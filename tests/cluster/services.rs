@@ -70,7 +70,9 @@ fn services_save_epochs_in_their_own_directories() {
     processes.expect(0, "config set batch_items=500 --force --admin-key keys/admin-0.key");
     let load = |directory: &str| ClusterFile::load(&root.join(directory).join("cluster.toml")).ok();
     for directory in ["replica", "follower"] {
-        until_found("a saved epoch", || load(directory).filter(|it| it.epoch_proofs.len() == 1));
+        until_found("a saved epoch", || {
+            load(directory).filter(|disk| disk.epoch_proofs.len() == 1)
+        });
     }
     drop(services);
     let configured = load("etc").expect("a valid file");
@@ -99,12 +101,14 @@ fn schedule_keeps_the_latest_snapshots_through_an_outage() {
     let seq = processes.json("put key value")["seq"].as_u64();
     let mut time = 0;
     for _ in 0..4 {
-        time = until_found("a new snapshot", || metric("time_seconds").filter(|it| *it > time));
+        time = until_found("a new snapshot", || {
+            metric("time_seconds").filter(|seconds| *seconds > time)
+        });
     }
     drop(schedule);
     let files = fs::read_dir(cluster.layout.directory.join("backups")).expect("a directory");
     let mut names =
-        Vec::from_iter(files.flatten().filter_map(|it| it.file_name().into_string().ok()));
+        Vec::from_iter(files.flatten().filter_map(|file| file.file_name().into_string().ok()));
     names.retain(|name| name.ends_with(".snapshot"));
     // It may have been killed between saving one and deleting another.
     assert!((2..=3).contains(&names.len()), "{names:?}");

@@ -201,7 +201,7 @@ fn readers_cannot_keep_a_cluster_file_old() {
     let path = &cluster.layout.cluster;
     let [chain, _] = forked_chains(&cluster);
     let locks =
-        [path.clone(), path.with_file_name("")].map(|it| fs::File::open(it).expect("readable"));
+        [path.clone(), path.with_file_name("")].map(|path| fs::File::open(path).expect("readable"));
     locks.iter().for_each(|file| file.lock_shared().expect("a lock"));
     quorate_config::install_epochs(path, cluster.layout.id, chain.proofs.clone()).expect("saved");
     assert!(ClusterFile::load(path).expect("a valid file").epoch_proofs == chain.proofs);

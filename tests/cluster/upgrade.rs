@@ -198,7 +198,9 @@ fn loaded_cluster_is_upgraded_and_switches_to_the_next_protocol_version() {
     Release::New.expect(&processes, 0, &switch);
     until_found("all replicas vote in the next epoch", || {
         let status = |id| admin::status(processes.admin(id)).ok();
-        (0..4).all(|id| status(id).is_some_and(|it| it.epoch == 1 && it.is_voting())).then_some(())
+        (0..4)
+            .all(|id| status(id).is_some_and(|status| status.epoch == 1 && status.is_voting()))
+            .then_some(())
     });
     new_load.wait_for_writes(24);
     Release::New.expect(&processes, 0, &format!("ledger follow ledger --once {timeout}"));

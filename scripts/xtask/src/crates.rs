@@ -35,7 +35,10 @@ fn check_included_files() -> Result {
 
 fn package_of(file: &Path) -> Result<Option<PathBuf>> {
     let directory = file.with_file_name(".").canonicalize()?;
-    Ok(directory.ancestors().find(|it| it.join("Cargo.toml").exists()).map(Path::to_owned))
+    Ok(directory
+        .ancestors()
+        .find(|ancestor| ancestor.join("Cargo.toml").exists())
+        .map(Path::to_owned))
 }
 
 /// The digests of the released fixtures. Lines are only ever added.
@@ -50,7 +53,8 @@ pub fn check_fixtures() -> Result {
     let sums = std::fs::read_to_string(FIXTURE_SUMS)?;
     let listed: Vec<_> = sums.lines().filter_map(|line| Some(line.split_once("  ")?.1)).collect();
     let versions = listed.iter().filter_map(|file| file.split('/').nth(2));
-    let directories: BTreeSet<_> = versions.map(|it| format!("tests/fixtures/{it}")).collect();
+    let directories: BTreeSet<_> =
+        versions.map(|version| format!("tests/fixtures/{version}")).collect();
     let found = Command::new("find").args(directories).words("-type f").read()?;
     match found.lines().find(|file| !listed.contains(file)) {
         Some(file) => {

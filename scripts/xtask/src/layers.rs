@@ -26,11 +26,12 @@ struct Dependency {
 pub fn check() -> Result {
     for (package, forbidden) in FORBIDDEN {
         let selection = format!("--all-features --package {package}");
-        forbid(package, &selection, |it| forbidden.contains(&it.name.as_str()))?;
+        forbid(package, &selection, |dependency| forbidden.contains(&dependency.name.as_str()))?;
     }
-    forbid("the production build", PRODUCTION, |it| it.is_in(TESTING))?;
-    forbid(PROTOCOL, &select_crates_in(PROTOCOL)?, |it| {
-        it.name == "tokio" || (it.directory.is_some() && !it.is_in(PROTOCOL))
+    forbid("the production build", PRODUCTION, |dependency| dependency.is_in(TESTING))?;
+    forbid(PROTOCOL, &select_crates_in(PROTOCOL)?, |dependency| {
+        dependency.name == "tokio"
+            || (dependency.directory.is_some() && !dependency.is_in(PROTOCOL))
     })
 }
 

@@ -146,7 +146,8 @@ impl Experiment {
         }
         let idle_seq = cluster.metric(0, "executed_seq");
         std::thread::scope(|scope| {
-            let load = scope.spawn(|| self.bench(6 * self.seconds, "").map_err(|e| e.to_string()));
+            let load =
+                scope.spawn(|| self.bench(6 * self.seconds, "").map_err(|error| error.to_string()));
             wait_until("the load has started", || {
                 load.is_finished() || cluster.metric(0, "executed_seq") > idle_seq
             })?;

@@ -107,7 +107,8 @@ fn list(globals: &Globals) -> Result<(), Failure> {
         note!("no evidence: none of the replicas that answered holds a record");
         return Ok(());
     }
-    let faulty = BTreeSet::from_iter(records.values().map(|it| accused_label(&it.conflict)));
+    let faulty =
+        BTreeSet::from_iter(records.values().map(|record| accused_label(&record.conflict)));
     let message = format!(
         "evidence against {}: it signed conflicting messages, so it is faulty, its key is stolen \
          or it runs twice; run 'quorate evidence show ID' for details",

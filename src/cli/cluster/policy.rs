@@ -132,7 +132,10 @@ impl Set {
             );
         }
         let current = query_policies(globals)?;
-        let old = current.iter().find(|it| it.prefix == prefix).map(|it| &it.policy);
+        let old = current
+            .iter()
+            .find(|protection| protection.prefix == prefix)
+            .map(|protection| &protection.policy);
         if !old.is_some_and(|old| *old == policy || policy.may_take_over_from(old)) {
             require_empty(globals, &prefix)?;
         }

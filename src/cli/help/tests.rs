@@ -93,7 +93,7 @@ fn each_command_has_valid_examples() {
         }
         // A whole cluster id would make the examples hard to read.
         let help = help.replace("$ID", &"0".repeat(64));
-        for line in help.replace("\\\n", "").lines().filter(|it| it.starts_with("  quorate ")) {
+        for line in help.replace("\\\n", "").lines().filter(|line| line.starts_with("  quorate ")) {
             let words = shlex::split(line)
                 .expect("a line for a shell")
                 .into_iter()
@@ -118,7 +118,10 @@ fn unknown_word<'a>(mut command: &Command, line: &'a str) -> Option<&'a str> {
     for word in words.map(|word| word.trim_end_matches([',', '.', ':'])) {
         if let Some(option) = word.strip_prefix("--") {
             has_options = true;
-            if command.get_arguments().all(|it| it.get_long() != option.split('=').next()) {
+            if command
+                .get_arguments()
+                .all(|argument| argument.get_long() != option.split('=').next())
+            {
                 return Some(word);
             }
         } else if let Some(subcommand) = command.find_subcommand(word) {

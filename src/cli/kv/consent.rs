@@ -180,7 +180,10 @@ fn list(globals: &Globals, all: bool) -> Result<(), Failure> {
     let (mut requests, clients) = globals.run(async |store| {
         Ok::<_, Failure>((store.requests().await?, store.client().clients().await?))
     })?;
-    let own = clients.iter().find(|(client, _)| *client == id).and_then(|(_, it)| it.owner.party());
+    let own = clients
+        .iter()
+        .find(|(client, _)| *client == id)
+        .and_then(|(_, record)| record.owner.party());
     requests.retain(|request| all || own.is_some_and(|own| request.awaited().contains(own)));
     let text = match &requests[..] {
         [] if all => "no requests\n".into(),

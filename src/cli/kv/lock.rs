@@ -121,7 +121,7 @@ impl Lock {
 
 /// Passes a signal that this process received on to the command.
 fn forward(kind: SignalKind, command: Option<u32>, descendants: &Descendants) {
-    if let Some(signal) = FORWARDED.iter().find(|it| it.as_raw() == kind.as_raw_value()) {
+    if let Some(signal) = FORWARDED.iter().find(|signal| signal.as_raw() == kind.as_raw_value()) {
         let command = command.and_then(|id| Pid::from_raw(id.cast_signed()));
         // An error means that the command belongs to another user.
         let _ = command.map(|command| kill_process(command, *signal));

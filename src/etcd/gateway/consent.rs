@@ -166,7 +166,8 @@ impl Gateway {
         if !range.range_end.is_empty() {
             let all = patiently(|| self.0.client.requests()).await?;
             let open = all.iter().filter(|request| request.status == RequestStatus::Open);
-            let items = open.map(|it| virtual_item(it.number, summarize_request(it)));
+            let items =
+                open.map(|request| virtual_item(request.number, summarize_request(request)));
             let keys = convert::keys(&range.key, &range.range_end)?;
             kvs.extend(items.filter(|item| keys.contains(&item.key)));
         } else if let Some(number) = parse_number(rest) {

@@ -449,7 +449,10 @@ impl Feeds {
         let mut widest = None;
         while !lengths.is_empty() {
             match self.require_readable(&prefix(length)).await {
-                Ok(()) => (lengths.end, widest) = (length, Some(prefix(length))),
+                Ok(()) => {
+                    lengths.end = length;
+                    widest = Some(prefix(length));
+                }
                 Err(error) if errors::is_final(&error) => lengths.start = length + 1,
                 Err(error) => return Err(error),
             }

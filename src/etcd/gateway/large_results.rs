@@ -70,7 +70,8 @@ struct Replay<'a> {
 /// The keys that both ranges contain.
 fn overlap(one: &KeyRange, other: &KeyRange) -> Option<KeyRange> {
     let until = one.until.iter().chain(&other.until).min().cloned();
-    Some(KeyRange { from: (&one.from).max(&other.from).clone(), until }).filter(|it| !it.is_empty())
+    Some(KeyRange { from: (&one.from).max(&other.from).clone(), until })
+        .filter(|common| !common.is_empty())
 }
 
 impl Replay<'_> {
@@ -107,9 +108,13 @@ impl Replay<'_> {
     /// The items of a range, and whether its limit leaves out others.
     async fn read(&self, range: &Range) -> Result<(Vec<KeyValue>, bool), Status> {
         let changed: Vec<_> =
-            self.changed.iter().filter_map(|it| overlap(it, &range.keys)).collect();
+            self.changed.iter().filter_map(|changed| overlap(changed, &range.keys)).collect();
         if range.revision > 0 || changed.is_empty() {
-            return self.gateway.read_cluster(range, self.before).await.map(|it| (it.kvs, it.more));
+            return self
+                .gateway
+                .read_cluster(range, self.before)
+                .await
+                .map(|response| (response.kvs, response.more));
         }
         let sorts_values = range.sort.is_some_and(|sort| sort.by == Field::Value);
         let content = if sorts_values { Content::Items } else { range.content };
@@ -157,7 +162,7 @@ impl Gateway {
     ) -> Result<pb::DeleteRangeResponse, Status> {
         let success = vec![pb::RequestOp { request: Some(Request::RequestDeleteRange(request)) }];
         let mut txn = self.large_txn(&pb::TxnRequest { success, ..Default::default() }).await?;
-        match txn.responses.pop().and_then(|it| it.response) {
+        match txn.responses.pop().and_then(|last| last.response) {
             Some(Response::ResponseDeleteRange(deleted)) => {
                 Ok(pb::DeleteRangeResponse { header: txn.header, ..deleted })
             }

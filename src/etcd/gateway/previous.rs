@@ -46,7 +46,7 @@ impl PreviousValues {
             if !needed.iter().any(|range| range.covers(&interest.0)) {
                 needed.push(interest.0.clone());
                 let bytes = |keys: &KeyRange| {
-                    keys.from.len() + keys.until.as_ref().map_or(0, |it| it.len())
+                    keys.from.len() + keys.until.as_ref().map_or(0, |until| until.len())
                 };
                 if needed.len() > MAX_PREVIOUS_RANGES
                     || needed.iter().map(bytes).sum::<usize>() > MAX_BYTES

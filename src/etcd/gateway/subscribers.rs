@@ -125,7 +125,9 @@ impl Subscribers {
         let groups =
             self.by_prefix.iter().filter_map(|(length, group)| group.get(prefix(key, *length)));
         let examined = groups.flatten().inspect(|id| {
-            if let Some(subscriber) = self.all.get_mut(id).filter(|it| it.keys.contains(key)) {
+            if let Some(subscriber) =
+                self.all.get_mut(id).filter(|subscriber| subscriber.keys.contains(key))
+            {
                 subscriber.add_unseen(position, position);
             }
         });

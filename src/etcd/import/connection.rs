@@ -161,7 +161,8 @@ impl TlsFiles {
         let mut config = match &self.identity {
             None => builder.with_no_client_auth(),
             Some((certificate, key)) => {
-                let secret = PrivateKeyDer::from_pem_file(key).map_err(|it| unusable(key, it))?;
+                let secret =
+                    PrivateKeyDer::from_pem_file(key).map_err(|error| unusable(key, error))?;
                 builder
                     .with_client_auth_cert(read_certificates(certificate)?, secret)
                     .map_err(|error| unusable(certificate, error))?

@@ -159,9 +159,9 @@ impl Etcd {
             client.lease_leases(pb::LeaseLeasesRequest {}).await
         };
         match self.call(list).await {
-            Ok(list) => {
-                Ok(Some(list.leases.iter().map(|it| LeaseId(it.id.cast_unsigned())).collect()))
-            }
+            Ok(list) => Ok(Some(
+                list.leases.iter().map(|lease| LeaseId(lease.id.cast_unsigned())).collect(),
+            )),
             Err(status) if status.code() == Code::PermissionDenied => Ok(None),
             Err(status) => Err(self.error_of(&status)),
         }
@@ -267,7 +267,8 @@ impl Etcd {
     }
 
     fn error_of(&self, status: &Status) -> ImportError {
-        if let Some(error) = status.source().and_then(|it| it.downcast_ref::<SourceError>()) {
+        if let Some(error) = status.source().and_then(|source| source.downcast_ref::<SourceError>())
+        {
             return ImportError::Source(*error);
         }
         if is_compacted(status) {

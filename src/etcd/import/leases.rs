@@ -85,7 +85,8 @@ impl Leases {
         lease: LeaseId,
     ) -> Result<(Span, Option<Conflict>), ImportError> {
         let ttl = self.ttl_in_etcd(lease).await?;
-        let Some(stored) = self.stored(LeaseOperation::Info(lease)).await?.map(|(_, it)| it) else {
+        let Some(stored) = self.stored(LeaseOperation::Info(lease)).await?.map(|(_, info)| info)
+        else {
             return Ok((ttl.unwrap_or(ENDED_TTL), None));
         };
         let ttl = ttl.unwrap_or(stored.ttl);

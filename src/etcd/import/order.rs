@@ -36,16 +36,19 @@ impl Order {
         let mut latest = 0;
         self.0.chunk_by(|one, other| one.in_etcd == other.in_etcd).flat_map(move |together| {
             let earlier = latest;
-            latest = together.iter().filter_map(|it| it.in_store).fold(latest, u64::max);
-            together
-                .iter()
-                .map(move |it| (it, it.in_store.is_some_and(|created| created > earlier)))
+            latest =
+                together.iter().filter_map(|creation| creation.in_store).fold(latest, u64::max);
+            together.iter().map(move |creation| {
+                (creation, creation.in_store.is_some_and(|created| created > earlier))
+            })
         })
     }
 
     /// Reports the keys that differ only in their place.
     pub(crate) fn compare(&mut self, comparison: &mut Comparison) {
-        for (creation, _) in self.places().filter(|(it, is_in_place)| it.is_equal && !is_in_place) {
+        for (creation, _) in
+            self.places().filter(|(creation, is_in_place)| creation.is_equal && !is_in_place)
+        {
             comparison.add_difference(Difference::Changed, &creation.key);
         }
     }
@@ -82,7 +85,10 @@ mod tests {
             });
         }
         order.compare(&mut comparison);
-        (comparison.changed, order.keys_to_create().map(|it| char::from(it.key[0])).collect())
+        (
+            comparison.changed,
+            order.keys_to_create().map(|creation| char::from(creation.key[0])).collect(),
+        )
     }
 
     #[test]

@@ -116,7 +116,8 @@ impl Limits {
     /// Asks the cluster. Fails unless the client has all rights.
     pub(crate) async fn of(client: &KeyValueClient, id: ClientId) -> Result<Limits, ImportError> {
         let clients = client.client().clients().await?;
-        let own = clients.iter().find(|(other, it)| *other == id && it.rights.are_unlimited());
+        let own =
+            clients.iter().find(|(other, record)| *other == id && record.rights.are_unlimited());
         let quota = own.ok_or(ImportError::Rights)?.1.rights.max_bytes;
         let (_, KvOutcome::Size { data_bytes: used_bytes, .. }) =
             execute(client, KvOperation::Size).await?
@@ -153,7 +154,8 @@ impl Survey {
         self.plan.comparison.add(pair);
         self.order.add(pair);
         // The store would refuse it in the middle of the import. Even an equal key may be created again, for its order.
-        let is_protected = self.limits.policies.iter().any(|it| pair.key.starts_with(&it.prefix));
+        let is_protected =
+            self.limits.policies.iter().any(|protection| pair.key.starts_with(&protection.prefix));
         self.plan.report(is_protected.then(|| Problem::Protected { key: pair.key.clone() }));
         let bytes = |entry: &Entry| stored_bytes(&pair.key, entry.value.len(), entry.lease);
         self.replaced_bytes += pair.stored.as_ref().map_or(0, bytes);

@@ -166,7 +166,7 @@ fn level(verdict: Verdict) -> Level {
 /// All lines that `status` prints besides its table.
 fn advice(health: &Health) -> Vec<Note> {
     let causes = health.causes.iter().map(|cause| (None, cause.describe(&health.replicas)));
-    let actions = health.advice.iter().map(|it| (it.replica(), it.describe(health)));
+    let actions = health.advice.iter().map(|advice| (advice.replica(), advice.describe(health)));
     let details = health.change.iter().chain(&health.diagnosis).map(|text| (None, text.clone()));
     let all = causes.chain(actions).chain(details);
     all.map(|(replica, text)| Note { replica, text }).collect()
@@ -182,7 +182,7 @@ fn reported_view(health: &Health, epoch: &ActiveEpoch) -> ReportedView {
         .rows
         .iter()
         .filter_map(|row| row.answer.as_ref().ok())
-        .filter(|it| it.epoch == epoch.number().0)
+        .filter(|status| status.epoch == epoch.number().0)
         .collect();
     let faults = health.committee.faults();
     let view = highest_credible(statuses.iter().map(|status| status.view), faults);

@@ -123,7 +123,8 @@ async fn respond(request: Request, next: Next) -> Response {
         return ApiError::new(StatusCode::GATEWAY_TIMEOUT, "timeout", message).into_response();
     };
     let status = response.status();
-    let is_json = response.headers().get(CONTENT_TYPE).is_some_and(|it| it == "application/json");
+    let is_json =
+        response.headers().get(CONTENT_TYPE).is_some_and(|value| value == "application/json");
     if !status.is_client_error() || is_json {
         return response;
     }

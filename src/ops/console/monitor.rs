@@ -125,7 +125,9 @@ async fn survey(context: &Context) {
         let began = Instant::now();
         let (answers, clocks) = observer.survey.statuses_and_clocks().await;
         monitor.is_evidence_reported.send_replace(reports_evidence(&answers));
-        let Ok(latest) = probes.wait_for(|it| it.is_executed.is_some()).await.map(|it| *it) else {
+        let Ok(latest) =
+            probes.wait_for(|probe| probe.is_executed.is_some()).await.map(|probe| *probe)
+        else {
             return;
         };
         let epoch = observer.survey.epoch();
@@ -163,9 +165,9 @@ async fn collect_evidence(context: &Context) {
 
 impl Monitor {
     fn add_sample(&self, latency: Option<Duration>, writes_per_second: Option<f64>) {
-        let view = self.report.borrow().as_ref().and_then(|it| it.reported.view);
+        let view = self.report.borrow().as_ref().and_then(|report| report.reported.view);
         let at = wall_clock();
-        let latency_ms = latency.map(|it| it.as_secs_f64() * 1_000.0);
+        let latency_ms = latency.map(|latency| latency.as_secs_f64() * 1_000.0);
         let mut history = self.history.lock();
         history.retain(|sample| (at.minus(HISTORY)..=at).contains(&sample.at));
         history.push_back(Sample { at, writes_per_second, latency_ms, view });

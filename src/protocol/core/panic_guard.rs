@@ -46,7 +46,7 @@ mod tests {
     fn catch_panic_returns_an_error_and_restores_the_hook() {
         assert_eq!(catch_panic(|| 1), Ok(1));
         let nothing: Vec<u8> = Vec::new();
-        assert!(catch_panic(|| nothing[0]).is_err_and(|it| it.0.contains("out of bounds")));
+        assert!(catch_panic(|| nothing[0]).is_err_and(|panic| panic.0.contains("out of bounds")));
         assert!(!IS_GUARDED.get(), "later panics are printed");
     }
 }

@@ -335,7 +335,7 @@ impl Executor {
 
     /// Returns a reported time if it would count now.
     fn open_time(&self, by: ReplicaId, reported: Option<FutureTime>) -> Option<FutureTime> {
-        reported.filter(|it| self.agreed.time_correction.accepts(by, *it, self.agreed.time))
+        reported.filter(|time| self.agreed.time_correction.accepts(by, *time, self.agreed.time))
     }
 
     /// Executes a report of timers until the batch has reached this work. Its replica repeats the rest.

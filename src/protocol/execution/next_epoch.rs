@@ -108,7 +108,8 @@ pub struct NextEpoch {
 impl NextEpoch {
     /// The plan at the beginning of epoch 0: nothing changes.
     pub fn new(first: &Configuration, admins: &Admins) -> NextEpoch {
-        let plan = |it: &Member| Planned::unchanged(it.clone(), admins.owner_of(&it.name));
+        let plan =
+            |member: &Member| Planned::unchanged(member.clone(), admins.owner_of(&member.name));
         NextEpoch {
             members: first.members.iter().map(plan).collect(),
             learners: List::default(),

@@ -251,7 +251,8 @@ impl<'a> Evaluation<'a> {
                 break;
             }
             scanned += usize::from(record.is_some());
-            let is_wanted = |record: &Record<'_>| range.filter.is_none_or(|it| it.accepts(record));
+            let is_wanted =
+                |record: &Record<'_>| range.filter.is_none_or(|filter| filter.accepts(record));
             let Some(record) = record.filter(is_wanted) else { continue };
             match &range.sort {
                 _ if range.content == Content::Count => {}

@@ -85,7 +85,8 @@ pub fn events_of(cause: &Cause, writes: &[KeyWrite]) -> Vec<Event> {
     let event = |write: &KeyWrite| {
         let key = key_of(write)?;
         let item = |record: &Blob| Record::from_bytes(record).item(key, true);
-        let (item, previous) = (write.value.as_ref().map(item), write.previous.as_ref().map(item));
+        let previous = write.previous.as_ref().map(item);
+        let item = write.value.as_ref().map(item);
         Some(Event { revision, key: key.into(), item, previous, writer })
     };
     writes.iter().filter_map(event).collect()

@@ -392,7 +392,7 @@ impl Store {
         let end = if *until == 0 { latest.max(*after) } else { *until };
         let mut events = self.events(keys, *after, end);
         let known =
-            events.iter().take(*skip as usize).filter(|it| it.revision == after + 1).count();
+            events.iter().take(*skip as usize).filter(|event| event.revision == after + 1).count();
         Ok(KvOutcome::Events { events: events.split_off(known).into(), through: end })
     }
 

@@ -129,6 +129,7 @@ fn require_owner(
     if before.owner == context.client {
         return Ok(());
     }
-    let owner = clients.get(before.owner).map(|(it, _)| it.owner.clone()).unwrap_or_default();
+    let owner =
+        clients.get(before.owner).map(|(record, _)| record.owner.clone()).unwrap_or_default();
     if owner == context.owner { Ok(()) } else { Err(PolicyError::Owned { key, owner }) }
 }

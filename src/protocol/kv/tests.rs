@@ -239,7 +239,7 @@ fn largest_operations_do_not_outgrow_the_history() {
     };
     let touch_all = KvOperation::Txn(vec![always(&Vec::from_iter(keys.iter().map(touch)))].into());
     let sizes = [(); 4].map(|()| {
-        assert!(store.run_within(CAP.times(20), &touch_all).is_some_and(|it| is_done(&it)));
+        assert!(store.run_within(CAP.times(20), &touch_all).is_some_and(|result| is_done(&result)));
         store.summary().history_bytes
     });
     assert!(sizes.iter().all(|bytes| *bytes <= sizes[0] + limit), "{sizes:?}");

@@ -66,7 +66,9 @@ impl Lane {
 
     /// The lane of a request with these operations.
     pub fn of(operations: &[Blob]) -> Lane {
-        let is_control = |it: &Blob| it.len() <= Lane::MAX_CONTROL_BYTES || Command::is_one(it);
+        let is_control = |operation: &Blob| {
+            operation.len() <= Lane::MAX_CONTROL_BYTES || Command::is_one(operation)
+        };
         if operations.iter().all(is_control) { Lane::Control } else { Lane::Data }
     }
 }

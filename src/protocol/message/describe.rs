@@ -179,7 +179,7 @@ impl fmt::Display for Change {
             Change::SetPolicy { prefix, from, to } => {
                 let verb = if to.is_some() { "set" } else { "lift" };
                 let [from, to] =
-                    [from, to].map(|it| it.as_ref().map_or("no policy".into(), policy));
+                    [from, to].map(|side| side.as_ref().map_or("no policy".into(), policy));
                 let prefix = quote(prefix);
                 write!(out, "{verb} the policy of keys under {prefix}; before: {from}; after: {to}")
             }

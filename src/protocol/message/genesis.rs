@@ -254,7 +254,8 @@ impl VerifiedGenesis {
         scheme: impl Scheme,
     ) -> Result<Arc<VerifiedGenesis>, Reject> {
         let chain = Verifier::new(Arc::clone(self), scheme).chain(epoch_proofs)?;
-        let proven = chain.into_iter().map(|it| (it.epoch_proof, Configuration::clone(&it.epoch)));
+        let proven =
+            chain.into_iter().map(|link| (link.epoch_proof, Configuration::clone(&link.epoch)));
         Ok(Arc::new(VerifiedGenesis { proven: proven.collect(), ..VerifiedGenesis::clone(self) }))
     }
 

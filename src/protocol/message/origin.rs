@@ -74,7 +74,8 @@ impl Genesis {
     ) -> Result<Vec<ClientRecord>, ClientConflict> {
         let heir =
             self.admins.names.first().filter(|_| self.admins.names.len() == 1 && !has_policies);
-        let ids = number_clients(self.client_profiles.iter().map(|it| &it.name), restored);
+        let ids =
+            number_clients(self.client_profiles.iter().map(|profile| &profile.name), restored);
         if *ids != *self.client_ids() || ids.iter().any(|id| id.0 as usize >= MAX_CLIENTS) {
             return Err(ClientConflict::Numbers);
         }
@@ -82,7 +83,11 @@ impl Genesis {
         let used: BTreeSet<_> = keys.flat_map(|keys| [keys.signing, keys.tls]).collect();
         let mut clients = self.with_owners(restored, heir);
         for (id, (name, first)) in ids.iter().zip(self.first_clients()) {
-            if first.keys.iter().any(|it| used.contains(&it.signing) || used.contains(&it.tls)) {
+            if first
+                .keys
+                .iter()
+                .any(|keys| used.contains(&keys.signing) || used.contains(&keys.tls))
+            {
                 return Err(ClientConflict::Key(name.clone()));
             }
             match clients.get_mut(id.0 as usize) {

@@ -441,7 +441,8 @@ impl Effects {
     pub fn count_outputs(&self) -> usize {
         let Outputs { messages, archive, archive_reads, saves, notices, .. } =
             &self.parts.after_sync.outputs;
-        let to_peers = messages.iter().filter(|it| matches!(it, Outgoing::Peer(..))).count();
+        let to_peers =
+            messages.iter().filter(|message| matches!(message, Outgoing::Peer(..))).count();
         let for_disk = archive.len() + archive_reads.len() + saves.len();
         self.parts.immediate.len() + to_peers + for_disk + notices.len()
     }
@@ -454,7 +455,11 @@ impl Effects {
     #[cfg(feature = "testing")]
     pub fn messages(&self) -> impl Iterator<Item = &Outgoing> {
         let Outputs { messages, answers, .. } = &self.parts.after_sync.outputs;
-        self.parts.immediate.iter().chain(messages).chain(answers.iter().flat_map(|it| &it.made))
+        self.parts
+            .immediate
+            .iter()
+            .chain(messages)
+            .chain(answers.iter().flat_map(|answers| &answers.made))
     }
 
     /// Appends a record to the log. If a compaction replaces the log, a record without a number

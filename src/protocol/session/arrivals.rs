@@ -41,8 +41,9 @@ impl Arrivals {
         asked: Instant,
         last_answer: Option<Span>,
     ) -> Option<Instant> {
-        let limit = last_answer
-            .map_or(self.max_extension, |it| it.times(MAX_SPREAD_FACTOR).min(self.max_extension));
+        let limit = last_answer.map_or(self.max_extension, |delay| {
+            delay.times(MAX_SPREAD_FACTOR).min(self.max_extension)
+        });
         Some(asked.plus(limit).min(now.plus(STEP))).filter(|end| *end > now)
     }
 }

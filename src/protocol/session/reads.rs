@@ -122,7 +122,10 @@ impl QuorumRead {
 
     fn tells_revision(&self, committee: Committee, believed: u64) -> bool {
         self.query == Query::Revision
-            && self.responses(committee, believed).and_then(|it| it.latest_revision()).is_some()
+            && self
+                .responses(committee, believed)
+                .and_then(|responses| responses.latest_revision())
+                .is_some()
     }
 
     /// Returns the new end of an expired timeout, if the awaited answers may be arriving (TR-3).
@@ -258,7 +261,7 @@ impl Reads {
         let told: Vec<RequestNumber> = self
             .by_quorum
             .iter()
-            .filter(|(_, it)| it.tells_revision(self.committee, revision))
+            .filter(|(_, read)| read.tells_revision(self.committee, revision))
             .map(|(number, _)| *number)
             .collect();
         told.into_iter().for_each(|number| self.end_read_of_all(number, out));

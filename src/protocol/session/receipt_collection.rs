@@ -42,7 +42,9 @@ struct Expected {
 impl Expected {
     /// The most receipts with the same content. Replies have neither time nor names, so any receipt may state wrong ones.
     fn matching(&self) -> Vec<&Verified<Signed<Receipt>>> {
-        let like = |one| self.signed.values().filter(|it| it.body.has_equal_content(one)).collect();
+        let like = |one| {
+            self.signed.values().filter(|receipt| receipt.body.has_equal_content(one)).collect()
+        };
         let groups = self.signed.values().map(|receipt| like(&receipt.body));
         groups.max_by_key(Vec::len).unwrap_or_default()
     }

@@ -663,7 +663,7 @@ impl Requests {
             let mut open =
                 self.open.range(RequestNumber(*numbers.start())..=RequestNumber(*numbers.end()));
             let is_answered =
-                open.all(|(_, it)| it.reports.of(from).is_some_and(Report::is_executed));
+                open.all(|(_, sent)| sent.reports.of(from).is_some_and(Report::is_executed));
             if !is_answered && !waiting.contains(&sent.request.body.first) {
                 self.delivery.repeat(now, (from, marker), sent, out);
             }
@@ -675,12 +675,12 @@ impl Requests {
         let open = self
             .bundles
             .values_mut()
-            .filter_map(|it| Some((it.sent.as_mut()?, it.caller == Caller::Waits)));
+            .filter_map(|bundle| Some((bundle.sent.as_mut()?, bundle.caller == Caller::Waits)));
         self.delivery.retry(now, self.author.session, open, out);
         let late: Vec<RequestNumber> = self
             .bundles
             .iter()
-            .filter(|(_, it)| it.caller == Caller::Waits && it.deadline <= now)
+            .filter(|(_, bundle)| bundle.caller == Caller::Waits && bundle.deadline <= now)
             .map(|(first, _)| *first)
             .collect();
         late.into_iter().for_each(|first| self.stop_waiting(first, out));

@@ -65,7 +65,7 @@ impl Base {
         let records = (0..)
             .map(ClientId)
             .zip(&clients)
-            .map(|(id, it)| (clients::client_key(id), wire::encode(it)));
+            .map(|(id, record)| (clients::client_key(id), wire::encode(record)));
         let timers = timers::changed_since(&state, None).map(|(id, Timer { owner, span, .. })| {
             (timers::key_of(id), wire::encode(&Timer::new(owner, span, Seq::GENESIS)))
         });
@@ -210,7 +210,8 @@ fn are_distinct(records: &[ClientRecord]) -> bool {
     let mut names = BTreeSet::new();
     let mut used = BTreeSet::new();
     records.iter().all(|record| {
-        let keys: BTreeSet<_> = record.keys.iter().flat_map(|it| [it.signing, it.tls]).collect();
+        let keys: BTreeSet<_> =
+            record.keys.iter().flat_map(|keys| [keys.signing, keys.tls]).collect();
         record.keys.len() <= clients::MAX_KEYS
             && names.insert(&record.name)
             && keys.into_iter().all(|key| used.insert(key))

@@ -388,8 +388,9 @@ impl State {
                 self.work = self.work.plus(REPLY_BYTE.times(outcome.reply_bytes()));
                 outcomes.push(Executed { number, operation: requested, outcome });
             }
-            let is_used =
-                outcomes.iter().any(|it| matches!(it.outcome, ExecutionOutcome::Executed(_)));
+            let is_used = outcomes
+                .iter()
+                .any(|executed| matches!(executed.outcome, ExecutionOutcome::Executed(_)));
             // A client may have revoked itself.
             if self.cached.contains_key(&client)
                 && sessions.put_back(&mut self.tree, session, is_used, &self.limits, at.seq)

@@ -90,7 +90,8 @@ mod tests {
         };
         let (callers, receivers): (Vec<_>, Vec<_>) = [1, 2, 1].map(caller).into_iter().unzip();
         share_results(callers, (0..4).map(done).collect());
-        let replies: Vec<_> = receivers.into_iter().flat_map(|mut it| it.try_recv()).collect();
+        let replies: Vec<_> =
+            receivers.into_iter().flat_map(|mut receiver| receiver.try_recv()).collect();
         assert_eq!(replies, [Ok(vec![done(0)]), Ok(vec![done(1), done(2)]), Ok(vec![done(3)])]);
     }
 }

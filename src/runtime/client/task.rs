@@ -363,7 +363,7 @@ impl Driver {
             if total.checked_ilog2() > before.checked_ilog2() {
                 tracing::warn!(
                     %replica,
-                    name = self.session.epoch().member(replica).map(|it| it.name.as_str()),
+                    name = self.session.epoch().member(replica).map(|member| member.name.as_str()),
                     total,
                     "a replica sent an answer that contradicts the agreed history, and was \
                      outvoted: it is faulty; tell its operator"

@@ -63,7 +63,8 @@ impl FileFollower {
         if epoch.number() <= self.known.number() {
             return Ok(());
         }
-        let [before, now] = [&self.known, epoch].map(|it| it.members.iter().map(Member::contact));
+        let [before, now] =
+            [&self.known, epoch].map(|epoch| epoch.members.iter().map(Member::contact));
         let has_same_members = before.eq(now);
         match install_epochs(&self.path, epoch.cluster(), epoch_proofs) {
             // An operator may have put another file there, for the next start.

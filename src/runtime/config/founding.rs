@@ -301,7 +301,8 @@ pub fn join(
         return Err(FoundingError::NoParty(directory.to_path_buf()));
     }
     let own = PartyFile::load(&config.join(OWN_FILE))?;
-    let (own, name) = (own.founder(), own.founder().name().clone());
+    let own = own.founder();
+    let name = own.name().clone();
     let (id, client_id, address) = match admitted {
         None => {
             let id = require_listed(own, file)?;

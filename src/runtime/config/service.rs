@@ -30,7 +30,7 @@ impl ServiceDirectories {
     /// Where a client finds its keys.
     pub fn client_keys(&self, configured: KeyFiles) -> KeyFiles {
         let Some(keys) = &self.keys else { return configured };
-        let [key, tls_key] = [configured.key, configured.tls_key].map(|it| move_to(keys, &it));
+        let [key, tls_key] = [configured.key, configured.tls_key].map(|file| move_to(keys, &file));
         KeyFiles { key, tls_key, skip_permission_check: true }
     }
 

@@ -28,7 +28,9 @@ impl ClusterFile {
             return Vec::new();
         }
         let local = self.replicas.iter().filter(|replica| is_loopback(&replica.address)).cloned();
-        local.map(|it| ConfigWarning::Loopback { replica: it.name, address: it.address }).collect()
+        local
+            .map(|member| ConfigWarning::Loopback { replica: member.name, address: member.address })
+            .collect()
     }
 }
 

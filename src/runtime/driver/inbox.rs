@@ -201,7 +201,8 @@ impl<T> Inbox<T> {
     }
 
     pub(crate) fn sizes(&self) -> Vec<(Source, Vec<usize>)> {
-        let sizes = |queue: &Queue<T>| queue.waiting.iter().map(|(_, it)| it.bytes).collect();
+        let sizes =
+            |queue: &Queue<T>| queue.waiting.iter().map(|(_, waiting)| waiting.bytes).collect();
         self.queues.lock().by_source.iter().map(|(source, queue)| (*source, sizes(queue))).collect()
     }
 

@@ -101,7 +101,7 @@ impl Outboxes {
         let mut clients = self.clients.lock();
         let [first, last] =
             [0, u128::MAX].map(|id| ClientProcess { client, process: ProcessId(id) });
-        let sizes = clients.range(first..=last).map(|(to, it)| (it.outbox.depth().1, *to));
+        let sizes = clients.range(first..=last).map(|(to, client)| (client.outbox.depth().1, *to));
         if sizes.clone().map(|(bytes, _)| bytes).sum::<usize>() > self.max_client_bytes
             && let Some((_, fullest)) = sizes.max()
         {

@@ -37,7 +37,8 @@ impl RecordOrder {
                 return Err(Problem::Misplaced);
             }
             LedgerRecord::State(certificate) => {
-                let seq = certificate.as_ref().map_or(self.epoch_start, |it| it.seq());
+                let seq =
+                    certificate.as_ref().map_or(self.epoch_start, |certificate| certificate.seq());
                 self.reached = self.reached.max(seq);
             }
             LedgerRecord::Decided(certificate, _) => self.add_batch(certificate.seq())?,

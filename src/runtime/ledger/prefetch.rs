@@ -68,7 +68,9 @@ pub(crate) enum Input {
 impl Input {
     pub(crate) fn read(&mut self) -> Result<Option<LedgerRecord>, FileError> {
         match self {
-            Input::Snapshot(path, reader) => reader.read().map_err(|it| FileError::new(path, it)),
+            Input::Snapshot(path, reader) => {
+                reader.read().map_err(|error| FileError::new(path, error))
+            }
             Input::Ledger(reader) => reader.read(),
         }
     }
@@ -142,14 +144,16 @@ fn collect(record: &LedgerRecord, epoch: &mut Arc<ActiveEpoch>, collector: &Coll
     match record {
         LedgerRecord::Decided(certificate, batch) => {
             drop(verifier.certificate(certificate.clone()));
-            if let Some(Proposed::Unverified(batch)) = batch.clone().map(|it| verifier.proposed(it))
+            if let Some(Proposed::Unverified(batch)) =
+                batch.clone().map(|batch| verifier.proposed(batch))
             {
                 drop(verifier.check(batch));
             }
         }
         LedgerRecord::Checkpoint(certificate) => drop(verifier.certificate(certificate.clone())),
         LedgerRecord::Epoch(proof) => {
-            if let Some(next) = verifier.chain(vec![proof.clone()]).ok().and_then(|mut it| it.pop())
+            if let Some(next) =
+                verifier.chain(vec![proof.clone()]).ok().and_then(|mut proofs| proofs.pop())
             {
                 *epoch = next.epoch;
             }

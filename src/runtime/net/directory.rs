@@ -163,7 +163,8 @@ impl Directory {
         let next = Replicas::new(listed, &epoch.parameters, epoch.committee());
         *self.replicas.write() = next;
         let members = epoch.former_members().iter().chain(&*epoch.members);
-        *self.replica_names.write() = members.map(|it| (it.id, it.name.clone())).collect();
+        *self.replica_names.write() =
+            members.map(|member| (member.id, member.name.clone())).collect();
     }
 
     /// How messages refer to a replica or client: `replica 2 (cora)`. An unknown or default name is omitted.
@@ -255,7 +256,12 @@ impl Directory {
         let epochs = self.genesis.proven_epochs();
         let member = epochs.iter().rev().find_map(|proven| proven.epoch.member(replica));
         let moved = member.filter(|member| !member.address.is_empty());
-        Some(moved.map_or_else(|| first.clone(), |it| String::from_utf8_lossy(&it.address).into()))
+        Some(
+            moved.map_or_else(
+                || first.clone(),
+                |moved| String::from_utf8_lossy(&moved.address).into(),
+            ),
+        )
     }
 
     pub fn addresses(&self) -> Vec<String> {

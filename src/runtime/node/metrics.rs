@@ -335,7 +335,8 @@ impl Metrics {
         // Alerts count these series, so a replica that has left must not keep one.
         self.outbox_bytes.clear();
         for peer in &traffic.peers {
-            let name = epoch.member(peer.peer).map(|it| it.name.to_string()).unwrap_or_default();
+            let name =
+                epoch.member(peer.peer).map(|member| member.name.to_string()).unwrap_or_default();
             let label = PeerLabel { peer: u64::from(peer.peer.0), name };
             self.outbox_bytes.get_or_create(&label).set(signed(peer.outbox_bytes));
             raise(&self.dropped_messages.get_or_create(&label), peer.dropped);

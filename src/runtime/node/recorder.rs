@@ -175,21 +175,21 @@ macro_rules! summarise {
         use MessageKind as Kind;
         match $message {
             $type::Relay(signed) => Some(request(signed)),
-            $type::Propose(it, _) => {
-                Some(vote(Kind::PrePrepare, Some(it.body.view), it.body.seq, it.body.digest))
+            $type::Propose(vote, _) => {
+                Some(vote(Kind::PrePrepare, Some(vote.body.view), vote.body.seq, vote.body.digest))
             }
-            $type::Prepare(it) => {
-                Some(vote(Kind::Prepare, Some(it.body.view), it.body.seq, it.body.digest))
+            $type::Prepare(vote) => {
+                Some(vote(Kind::Prepare, Some(vote.body.view), vote.body.seq, vote.body.digest))
             }
-            $type::Commit(it) => {
-                Some(vote(Kind::Commit, Some(it.body.view), it.body.seq, it.body.digest))
+            $type::Commit(vote) => {
+                Some(vote(Kind::Commit, Some(vote.body.view), vote.body.seq, vote.body.digest))
             }
-            $type::Checkpoint(it) => {
-                Some(vote(Kind::Checkpoint, None, it.body.seq, it.body.digest))
+            $type::Checkpoint(vote) => {
+                Some(vote(Kind::Checkpoint, None, vote.body.seq, vote.body.digest))
             }
             $type::Complaint(view) => Some(summary(Kind::Complaint, Some(*view), None)),
-            $type::ViewChange(it) => Some(summary(Kind::ViewChange, Some(it.body.view), None)),
-            $type::NewView(it) => Some(summary(Kind::NewView, Some(it.body.view), None)),
+            $type::ViewChange(vote) => Some(summary(Kind::ViewChange, Some(vote.body.view), None)),
+            $type::NewView(vote) => Some(summary(Kind::NewView, Some(vote.body.view), None)),
             $type::Fetch(_) => Some(summary(Kind::Fetch, None, None)),
             $type::Batch(_) => Some(summary(Kind::Batch, None, None)),
             $type::Decided(votes, _) => Some(summary(Kind::DecidedBatch, None, Some(votes.seq()))),

@@ -106,7 +106,7 @@ pub fn save_disk(
 fn require_new_file(data: &Path, path: &Path) -> Result<(), SalvageError> {
     let directory = path.parent().map(|parent| Path::new(".").join(parent));
     let directory = directory.and_then(|directory| directory.canonicalize().ok());
-    if directory.zip(data.canonicalize().ok()).is_some_and(|(it, data)| it.starts_with(data)) {
+    if directory.zip(data.canonicalize().ok()).is_some_and(|(path, data)| path.starts_with(data)) {
         Err(SalvageError::InDataDirectory(path.into()))
     } else if path.symlink_metadata().is_ok() {
         Err(SalvageError::Exists(path.into()))

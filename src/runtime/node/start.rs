@@ -158,8 +158,9 @@ async fn assemble(
     let responder = Arc::clone(&server);
     let interceptor = Arc::clone(&options.interceptor);
     let checks = async move { checker.run_checks().await };
-    let answers =
-        async move { responder.run_answers(|it, send| interceptor.on_send(it, send)).await };
+    let answers = async move {
+        responder.run_answers(|message, send| interceptor.on_send(message, send)).await
+    };
     tasks.spawn_on(start_worker(format!("checks {id}"), checks)?, &caller.runtime);
     tasks.spawn_on(start_worker(format!("answers {id}"), answers)?, &caller.runtime);
     let mut host = NodeHost {
@@ -226,7 +227,9 @@ async fn assemble(
 /// Fails if the replica was removed before the latest epoch. No peer would tell it any more (EP-13).
 fn require_not_removed(latest: &ActiveEpoch, identity: PublicKey) -> Result<(), NodeError> {
     let mut epochs = latest.genesis().proven_epochs().into_iter().map(|proven| proven.epoch);
-    match epochs.find(|epoch| epoch.former_members().iter().any(|it| it.identity == identity)) {
+    match epochs
+        .find(|epoch| epoch.former_members().iter().any(|member| member.identity == identity))
+    {
         Some(epoch) if epoch.number() < latest.number() => Err(NodeError::Removed(epoch.number())),
         _ => Ok(()),
     }

@@ -253,7 +253,8 @@ impl SimulatedFiles {
         for id in below.filter_map(|(_, entry)| entry.file()) {
             let content = &machine.files[&id].now;
             let sectors = 0..content.length.div_ceil(SECTOR_BYTES);
-            let written = sectors.filter(|sector| content.sector(*sector).iter().any(|b| *b != 0));
+            let written =
+                sectors.filter(|sector| content.sector(*sector).iter().any(|byte| *byte != 0));
             used.extend(written.map(|sector| (id, sector)));
         }
         let Some((id, sector)) = machine.random.pick(&used).copied() else { return };

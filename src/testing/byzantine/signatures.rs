@@ -197,15 +197,25 @@ impl Visit for PreparedCertificate {
     fn visit(&mut self, visitor: &mut impl Visitor) -> bool {
         let mut proposal = self.proposal().clone();
         let is_changed = proposal.visit(visitor);
-        let members = visit_members(self.prepares(), |m| self.prepare_of(m), |v| v.by, visitor)
-            .or_else(|| is_changed.then(|| self.prepares().to_vec().into()));
+        let members = visit_members(
+            self.prepares(),
+            |member| self.prepare_of(member),
+            |member| member.by,
+            visitor,
+        )
+        .or_else(|| is_changed.then(|| self.prepares().to_vec().into()));
         members.map(|members| *self = from_fields((proposal, members))).is_some()
     }
 }
 
 impl Visit for CommitCertificate {
     fn visit(&mut self, visitor: &mut impl Visitor) -> bool {
-        let members = visit_members(self.endorsements(), |m| self.body_of(m), |v| v.by, visitor);
+        let members = visit_members(
+            self.endorsements(),
+            |member| self.body_of(member),
+            |member| member.by,
+            visitor,
+        );
         let view = self.view();
         let seq = self.seq();
         let digest = self.digest();
@@ -215,7 +225,12 @@ impl Visit for CommitCertificate {
 
 impl Visit for CheckpointCertificate {
     fn visit(&mut self, visitor: &mut impl Visitor) -> bool {
-        let members = visit_members(self.endorsements(), |m| self.body_of(m), |v| v.by, visitor);
+        let members = visit_members(
+            self.endorsements(),
+            |member| self.body_of(member),
+            |member| member.by,
+            visitor,
+        );
         members.map(|members| *self = from_fields((self.seq(), self.digest(), members))).is_some()
     }
 }

@@ -157,7 +157,7 @@ async fn show(State(controls): State<Arc<Controls>>) -> Json<DemoReport> {
     Json(DemoReport {
         behaviours: behaviours()
             .into_iter()
-            .map(|it| BehaviourReport { name: it.name, description: it.about })
+            .map(|behaviour| BehaviourReport { name: behaviour.name, description: behaviour.about })
             .collect(),
         replicas,
         load: controls.load.counts(),
@@ -198,7 +198,7 @@ async fn list_liars(State(controls): State<Arc<Controls>>) -> Result<Json<Liars>
     };
     let all = controls.cluster.ids().map(judge);
     Ok(Json(Liars {
-        liars: all.filter(|it| it.wrong_answers > 0 || it.is_proven_faulty).collect(),
+        liars: all.filter(|liar| liar.wrong_answers > 0 || liar.is_proven_faulty).collect(),
     }))
 }
 

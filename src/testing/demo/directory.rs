@@ -148,9 +148,9 @@ fn create_temporary() -> Result<TempDir, DemoError> {
     let parent = std::env::temp_dir();
     for entry in fs::read_dir(&parent).into_iter().flatten().flatten() {
         let is_ours = entry.file_name().to_string_lossy().starts_with(TEMPORARY_PREFIX)
-            && entry
-                .metadata()
-                .is_ok_and(|it| it.is_dir() && it.uid() == rustix::process::geteuid().as_raw());
+            && entry.metadata().is_ok_and(|metadata| {
+                metadata.is_dir() && metadata.uid() == rustix::process::geteuid().as_raw()
+            });
         if is_ours
             && fs::read_to_string(entry.path().join(TEMPORARY_MARK))
                 .is_ok_and(|name| entry.file_name() == *name)

@@ -126,7 +126,7 @@ mod tests {
             let is_received =
                 |entry: &&Entry| matches!(entry.event, Event::Message { received: Some(_), .. });
             assert_eq!(
-                recording.entries.iter().find(is_received).map(|it| it.at),
+                recording.entries.iter().find(is_received).map(|entry| entry.at),
                 Some(Instant(5))
             );
         }

@@ -133,8 +133,10 @@ impl Shell {
 
     fn remember(&mut self, name: &str, value: &Value) {
         match value {
-            Value::Object(fields) => fields.iter().for_each(|(name, it)| self.remember(name, it)),
-            Value::Array(values) => values.iter().for_each(|it| self.remember(name, it)),
+            Value::Object(fields) => {
+                fields.iter().for_each(|(name, field)| self.remember(name, field))
+            }
+            Value::Array(values) => values.iter().for_each(|element| self.remember(name, element)),
             Value::String(text) => drop(self.variables.insert(name.to_owned(), text.clone())),
             other => drop(self.variables.insert(name.to_owned(), other.to_string())),
         }

@@ -297,8 +297,10 @@ fn peer_message() -> impl Strategy<Value = PeerMessage> {
             })
         }),
         (number(), vec(request(), 0..3)).prop_map(|(number, requests)| {
-            let items =
-                requests.into_iter().map(|it| (Item::Request(it).key(), number > 5)).collect();
+            let items = requests
+                .into_iter()
+                .map(|request| (Item::Request(request).key(), number > 5))
+                .collect();
             PeerMessage::Offer(Offer { sent: Instant(number), items })
         }),
         batch().prop_map(PeerMessage::Batch),

@@ -26,7 +26,7 @@ const ALLOCATION_TOLERANCE: f64 = 0.04;
 #[test]
 fn work_per_operation_matches_the_table() {
     let columns = LOADS.map(|load| load.measure());
-    let found = COUNTERS.map(|(counter, _)| columns.map(|it| round(it[counter as usize])));
+    let found = COUNTERS.map(|(counter, _)| columns.map(|column| round(column[counter as usize])));
     if std::env::var("QUORATE_REWRITE").is_ok_and(|value| value == "1") {
         fs::write(TABLE, format_table(&found)).expect("a writable table");
     }

@@ -116,7 +116,10 @@ fn lease_expires_although_the_backups_fetch_the_state_in_turn() {
     let mut number = 2;
     for backup in (1..=3).map(ReplicaId).cycle().take(9) {
         let transfers = |world: &World| {
-            world.notices_of(backup).filter(|it| matches!(it, Notice::TransferDone(_))).count()
+            world
+                .notices_of(backup)
+                .filter(|notice| matches!(notice, Notice::TransferDone(_)))
+                .count()
         };
         let before = transfers(&world);
         world.isolate(backup);
@@ -220,6 +223,6 @@ fn renewal_within_a_state_transfer_restarts_the_measurement() {
     world.order(4..=21);
     world.heal();
     world.pass(Span::milliseconds(4_900));
-    assert!(world.notices_of(ReplicaId(3)).any(|it| matches!(it, Notice::TransferDone(_))));
-    assert!(!world.history.iter().any(|it| matches!(it.message, PeerMessage::TimerReport(_))));
+    assert!(world.notices_of(ReplicaId(3)).any(|notice| matches!(notice, Notice::TransferDone(_))));
+    assert!(!world.history.iter().any(|sent| matches!(sent.message, PeerMessage::TimerReport(_))));
 }

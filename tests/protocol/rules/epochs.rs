@@ -910,7 +910,9 @@ fn restoring_all_disks_after_mistaken_recoveries_repairs_the_cluster() {
         world.node_mut(id).disk = disk;
         world.start(id);
     }
-    world.wait("epoch 1", |world| world.running().all(|it| it.epoch().number() == Epoch(1)));
+    world.wait("epoch 1", |world| {
+        world.running().all(|replica| replica.epoch().number() == Epoch(1))
+    });
     world.submit_to_all(&world.write(1, 1));
     world.wait("three replies", |world| world.replies(1, 1).len() == 3);
 }

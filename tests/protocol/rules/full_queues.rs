@@ -39,7 +39,7 @@ fn requests_that_are_never_ordered_do_not_keep_out_an_offered_one() {
         if !offers.is_empty() {
             open += 1;
             world.submit(&world.request(0, open, open - 1, &[&control]), R0);
-            for (back, lag) in (0..64).map(|it| (it / 8, it % 8)) {
+            for (back, lag) in (0..64).map(|case| (case / 8, case % 8)) {
                 let first = open - back;
                 let operations = vec![&data[..]; back as usize + 1];
                 world.submit(&world.request(0, first, first - 1 - lag, &operations), R0);

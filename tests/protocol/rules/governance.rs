@@ -211,7 +211,7 @@ fn showing_a_proposal_counts_against_the_rate_but_debt_blocks_no_revocation() {
     let show = Command::Show(ProposalId { proposer: name("admin-0"), serial: 1 });
     let mut flood = (0..20).map(|_| send_as(&mut solo, 3, &client_key(3), &show));
     assert_eq!(
-        flood.position(|it| matches!(it, Err(CommandRefusal::RateLimited { .. }))),
+        flood.position(|result| matches!(result, Err(CommandRefusal::RateLimited { .. }))),
         Some(11)
     );
     send_as(&mut solo, 3, &client_key(3), &Command::Overview).expect("exempt");
@@ -493,7 +493,7 @@ fn replica_reports_the_changes_that_a_state_transfer_skips() {
     world.order(1..=80);
     world.heal();
     world.wait("the transfer", |world| {
-        world.notices_of(R3).any(|it| matches!(it, Notice::TransferDone(_)))
+        world.notices_of(R3).any(|notice| matches!(notice, Notice::TransferDone(_)))
     });
     let log = |id| -> Vec<String> {
         let line = |notice: &Notice| match notice {

@@ -41,7 +41,7 @@ fn slow_primary_keeps_its_view_and_waiting_renewal_keeps_its_lease() {
     let renewal = world.request(0, 5, 4, &[&lease(LeaseOperation::KeepAlive(LeaseId(7)))]);
     [R1, R2, R3].into_iter().for_each(|backup| world.submit(&renewal, backup));
     world.pass(Span::seconds(3));
-    assert!(!world.held.iter().any(|it| matches!(it.message, PeerMessage::TimerReport(_))));
+    assert!(!world.held.iter().any(|held| matches!(held.message, PeerMessage::TimerReport(_))));
     world.release();
     world.pass(Span::milliseconds(500));
     assert_eq!((world.views(), world.executed()), (vec![View(0); 4], vec![6; 4]));

@@ -323,19 +323,23 @@ fn request_has_one_command_with_valid_and_distinct_votes() {
     };
     assert_eq!(changed(|_| {}), None);
     assert_eq!(verdict(&[Command::Overview, Command::Overview]), Some(Reject::TooLarge));
-    assert_eq!(changed(|it| it.votes = vec![it.votes[0]; 2].into()), Some(Reject::Malformed));
-    assert_eq!(changed(|it| it.votes.0[0].admin = 1), Some(Reject::Malformed));
-    assert_eq!(changed(|it| it.proposal.id.serial = 2), Some(Reject::BadSignature));
     assert_eq!(
-        changed(|it| it.votes.0[0].verdict = quorate_message::Verdict::Withdraw),
+        changed(|command| command.votes = vec![command.votes[0]; 2].into()),
+        Some(Reject::Malformed)
+    );
+    assert_eq!(changed(|command| command.votes.0[0].admin = 1), Some(Reject::Malformed));
+    assert_eq!(changed(|command| command.proposal.id.serial = 2), Some(Reject::BadSignature));
+    assert_eq!(
+        changed(|command| command.votes.0[0].verdict = quorate_message::Verdict::Withdraw),
         Some(Reject::BadSignature)
     );
     assert_eq!(
-        changed(|it| it.proposal.changes = vec![Change::SetNeeded(1); 5].into()),
+        changed(|command| command.proposal.changes = vec![Change::SetNeeded(1); 5].into()),
         Some(Reject::TooLarge)
     );
-    let huge =
-        changed(|it| it.proposal.changes.0[0] = Change::Move(replica(3), vec![0; 50_000].into()));
+    let huge = changed(|command| {
+        command.proposal.changes.0[0] = Change::Move(replica(3), vec![0; 50_000].into())
+    });
     assert_eq!(huge, Some(Reject::TooLarge));
 }
 
@@ -495,7 +499,8 @@ fn one_replica_with_the_state_is_enough_to_start_an_epoch() {
 
 /// The file takes effect at the next start.
 fn copy_cluster_file(world: &mut World, from: u16, to: u16) {
-    let epoch_proofs = world.replica(from).epoch_proofs().iter().map(|it| EpochProof::clone(it));
+    let epoch_proofs =
+        world.replica(from).epoch_proofs().iter().map(|proof| EpochProof::clone(proof));
     world.node_mut(ReplicaId(to)).cluster = world.cluster.with_file(epoch_proofs.collect());
 }
 

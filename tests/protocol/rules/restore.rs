@@ -231,7 +231,10 @@ fn write_survives_an_epoch_change_that_neither_disk_has_completed() {
     let proof = save(&fetching, Vec::new());
     let old = save(&uncertified, Vec::new());
     let early = combine(&[&old, &proof], Until::End).expect("it stops before the missing batch");
-    assert_eq!((early.seq, early.unreached_epoch.map(|it| it.start)), (Seq(32), Some(Seq(40))));
+    assert_eq!(
+        (early.seq, early.unreached_epoch.map(|epoch| epoch.start)),
+        (Seq(32), Some(Seq(40)))
+    );
     // The proof confirms the prepared batches that lead to its state, and no others.
     for (key, expected) in [("a", Some(Seq(40))), ("b", None)] {
         let batches = (33..40).map(|seq| solo.batch(seq)).chain([write(&solo, 1, key)]);
@@ -240,7 +243,7 @@ fn write_survives_an_epoch_change_that_neither_disk_has_completed() {
             LedgerRecord::Prepared(first_epoch.any_prepared(0, seq, batch.digest()), Some(batch))
         });
         let restored = combine(&[&old, &proof, &prepared.collect::<Vec<_>>()], Until::End);
-        assert_eq!(restored.ok().map(|it| it.decided), expected);
+        assert_eq!(restored.ok().map(|restored| restored.decided), expected);
     }
     let state = save(&uncertified, epoch_proofs(&fetching));
     let restored = combine(&[&old, &proof, &state, &state], Until::End).expect("valid disks");
@@ -350,7 +353,8 @@ fn restore_does_not_stop_at_a_batch_with_a_wrong_time() {
     let state = save(&world.node(world::R0).disk, Vec::new());
     // In the second case, the correction is in a gap.
     for inputs in [&[&ledger[..]][..], &[&state, &ledger[..2]]] {
-        let refusal = combine_in(&world, None, inputs, Until::Time(time)).map(|it| it.seq);
+        let refusal =
+            combine_in(&world, None, inputs, Until::Time(time)).map(|restored| restored.seq);
         assert!(refusal.expect_err("two possible ends").to_string().contains("set back"));
     }
 }
@@ -467,7 +471,8 @@ fn first_client_gets_no_revoked_client_of_another_party() {
     genesis.admins = Admins::numbered(vec![PublicKey([8; 32]), PublicKey([9; 32])].into(), 2);
     let owner = genesis.admins.names[0].clone();
     genesis.client_profiles.0[0].owner = Some(owner.clone());
-    let names: Vec<Name> = genesis.client_profiles.iter().map(|it| it.name.clone()).collect();
+    let names: Vec<Name> =
+        genesis.client_profiles.iter().map(|profile| profile.name.clone()).collect();
     let revoked = |owner| [client(names[0].as_str(), owner, 0..1).revoked()];
     let client_ids = number_clients(&names, &revoked("gone"));
     let cluster = Solo::new(1).genesis.cluster();
@@ -486,7 +491,8 @@ fn first_client_gets_no_revoked_client_of_another_party() {
 fn only_administrator_gets_no_clients_of_a_base_with_policies() {
     let mut genesis = Genesis::clone(&Solo::new(1).genesis);
     let restored = [client("a", "acme", 0..1), client("b", "bolt", 1..2)];
-    let client_ids = number_clients(genesis.client_profiles.iter().map(|it| &it.name), &restored);
+    let client_ids =
+        number_clients(genesis.client_profiles.iter().map(|profile| &profile.name), &restored);
     let cluster = genesis.cluster();
     genesis.origin = Some(Origin { cluster, seq: Seq(1), base: cluster.0, client_ids });
     let owners = |has_policies| {

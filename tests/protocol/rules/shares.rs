@@ -38,7 +38,8 @@ fn share_of_a_client_does_not_depend_on_the_path_of_its_requests() {
                 primary.submit(&request)
             };
             let batches = out.proposals();
-            proposed += batches.iter().flat_map(|(_, it)| it.items()).map(Item::last).sum::<u64>();
+            proposed +=
+                batches.iter().flat_map(|(_, batch)| batch.items()).map(Item::last).sum::<u64>();
         }
         assert_eq!(proposed, 2 * parameters().client_window);
         let other = primary.write(0, 1);
@@ -52,7 +53,8 @@ fn backlog_of_a_client_causes_no_view_change() {
     let parameters = Parameters { client_window: 2, bundle_operations: 2, ..parameters() };
     let mut world = World::with(4, parameters, Settings::default());
     world.hold(|_| true);
-    let requests = Vec::from_iter((0..8).map(|n| request(&world, n, &[&put("a", "")[..]; 2])));
+    let requests =
+        Vec::from_iter((0..8).map(|number| request(&world, number, &[&put("a", "")[..]; 2])));
     requests.iter().for_each(|request| world.submit(request, R0));
     // The guest keeps its queue at the primary full, so the forwarded request finds no room.
     world.submit(&request(&world, 999, &[&put("a", "")]), R1);

@@ -220,7 +220,7 @@ fn catch_up(first_delay: Span, is_attacked: bool) -> u64 {
             out.extend(solo.peer(by, PeerMessage::Status(solo.status(0, 0, 400))));
         }
         let now = solo.now;
-        for (_, by, start) in due.extract_if(.., |it| it.0 <= now).collect::<Vec<_>>() {
+        for (_, by, start) in due.extract_if(.., |entry| entry.0 <= now).collect::<Vec<_>>() {
             let last = (start + 31).min(400);
             // Replica 0 sends only the last certificate, which closes the download.
             for seq in if by == 0 { last } else { start }..=last {

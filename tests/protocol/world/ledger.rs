@@ -80,11 +80,13 @@ impl World {
             BTreeMap::new();
         for flight in &self.history {
             let (claim, by, signature) = match &flight.message {
-                PeerMessage::Commit(it) => {
-                    ((it.body.seq, Some(it.body.view), it.body.digest), it.body.by, it.signature)
-                }
-                PeerMessage::Checkpoint(it) => {
-                    ((it.body.seq, None, it.body.digest), it.body.by, it.signature)
+                PeerMessage::Commit(vote) => (
+                    (vote.body.seq, Some(vote.body.view), vote.body.digest),
+                    vote.body.by,
+                    vote.signature,
+                ),
+                PeerMessage::Checkpoint(vote) => {
+                    ((vote.body.seq, None, vote.body.digest), vote.body.by, vote.signature)
                 }
                 _ => continue,
             };
@@ -93,7 +95,9 @@ impl World {
         let node = self.node(id);
         let quorum = self.committee.quorum();
         let mut records = BTreeMap::new();
-        for ((seq, view, digest), votes) in votes.into_iter().filter(|(_, it)| it.len() >= quorum) {
+        for ((seq, view, digest), votes) in
+            votes.into_iter().filter(|(_, votes)| votes.len() >= quorum)
+        {
             let votes = votes.into_iter().take(quorum).collect();
             let record = match view {
                 Some(view) => {

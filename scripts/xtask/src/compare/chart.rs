@@ -89,7 +89,7 @@ impl Chart<'_> {
             self.bar("gap", end - 14.0, 4.0);
         }
         let errors: f64 =
-            row.systems().iter().filter_map(|&s| self.results.errors(row.case, s)).sum();
+            row.systems().iter().filter_map(|&system| self.results.errors(row.case, system)).sum();
         let remark = if errors > 0.0 { format!(", {errors} errors") } else { String::new() };
         // The label must not cross the line at 1.0.
         let parity = self.position(1.0);

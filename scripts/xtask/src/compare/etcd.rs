@@ -45,8 +45,9 @@ pub fn leader_port(links: Links) -> Option<u16> {
     if statuses.iter().all(|status| status["leader"] == wanted) {
         return Some(links.public_port(Service::Clients, 0));
     }
-    let (leader, _) =
-        (0..).zip(&statuses).find(|(_, s)| s["leader"] == s["header"]["member_id"])?;
+    let (leader, _) = (0..)
+        .zip(&statuses)
+        .find(|(_, status)| status["leader"] == status["header"]["member_id"])?;
     let request = json!({ "targetID": wanted }).to_string();
     http::post(port(leader), "/v3/maintenance/transfer-leadership", &request);
     None

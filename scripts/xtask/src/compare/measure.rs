@@ -44,7 +44,8 @@ impl Comparison {
         let duration = seconds(options.seconds)?;
         let warm_up = seconds(options.warm_up)?;
         let extra_delay = seconds(options.delay)? / 1000;
-        let write_duration = Some(seconds(options.write_seconds)?).filter(|it| !it.is_zero());
+        let write_duration =
+            Some(seconds(options.write_seconds)?).filter(|duration| !duration.is_zero());
         let directory = scratch_directory("compare")?;
         let machine = describe_machine(&directory)?;
         let tools = Tools::prepare(options, selection, &directory)?;
@@ -128,7 +129,9 @@ impl Comparison {
         // No system is measured while another one starts.
         self.for_each(case, &mut deployments, |_, deployment| deployment.await_ready().map(drop));
         for round in 0..self.rounds.get() {
-            self.for_each(case, &mut deployments, |this, it| this.measure_round(case, it, round));
+            self.for_each(case, &mut deployments, |this, deployment| {
+                this.measure_round(case, deployment, round)
+            });
         }
         deployments.into_iter().try_for_each(Deployment::remove)
     }
@@ -241,7 +244,7 @@ fn plan(rows: &[Row]) -> Vec<(Case, Vec<System>)> {
     let mut plan: Vec<(Case, Vec<System>)> = Vec::new();
     let is_small = |system: System| system.nodes() <= REPLICAS;
     for (case, system) in
-        rows.iter().flat_map(|row| row.systems().into_iter().map(|s| (row.case, s)))
+        rows.iter().flat_map(|row| row.systems().into_iter().map(|system| (row.case, system)))
     {
         let shared = plan
             .iter_mut()

@@ -70,7 +70,9 @@ impl Ports {
         for _ in 0..Self::BLOCKS {
             self.0 += 1;
             let first = 20_000 + (self.0 % Self::BLOCKS) as u16 * BLOCK_PORTS;
-            if (first..first + BLOCK_PORTS).all(|p| TcpListener::bind(("127.0.0.1", p)).is_ok()) {
+            if (first..first + BLOCK_PORTS)
+                .all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok())
+            {
                 return Ok(first);
             }
         }

@@ -90,7 +90,9 @@ impl Section {
             .concat(),
             Self::Native => rows(System::Native, PUT, &[1, 16, 256]),
             Self::Scaling => [1, 256]
-                .map(|clients| [4, 7, 10, 16].map(|n| rows(System::Gateway(n), PUT, &[clients])))
+                .map(|clients| {
+                    [4, 7, 10, 16].map(|replicas| rows(System::Gateway(replicas), PUT, &[clients]))
+                })
                 .concat()
                 .concat(),
             Self::Regions => [gateway(PUT, &[1, 64]), gateway(GET, &[1, 64])].concat(),
@@ -250,7 +252,8 @@ pub fn select(selectors: &[String]) -> Result<Selection> {
     let mut rows = Section::ALL.map(Section::rows).concat();
     let mut scenarios = Table::ALL.map(Table::scenarios).concat();
     let of_rows = rows.iter().map(|row| row.selectors().to_vec());
-    let known: Vec<_> = of_rows.chain(scenarios.iter().map(|it| it.selectors().to_vec())).collect();
+    let known: Vec<_> =
+        of_rows.chain(scenarios.iter().map(|scenario| scenario.selectors().to_vec())).collect();
     let is_known = |selector: &String| known.iter().any(|names| names.contains(selector));
     if let Some(unknown) = selectors.iter().find(|selector| !is_known(selector)) {
         let mut names: Vec<_> = known.iter().filter_map(|names| names.last().cloned()).collect();

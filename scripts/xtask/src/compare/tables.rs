@@ -36,10 +36,11 @@ fn cells(results: &Results, row: Row) -> Vec<String> {
     let baselines = row.section.baselines();
     let medians = |field, unit: f64| {
         each_system(row, |system| {
-            or_dash(results.median(row.case, system, field), |v| number(v / unit))
+            or_dash(results.median(row.case, system, field), |value| number(value / unit))
         })
     };
-    let cpu_ratio = |&baseline| or_dash(results.ratio(row, baseline, CPU), |v| format!("{v:.2}"));
+    let cpu_ratio =
+        |&baseline| or_dash(results.ratio(row, baseline, CPU), |ratio| format!("{ratio:.2}"));
     let mut cells = vec![row.label(), medians("throughput", 1.0)];
     cells.extend(baselines.iter().map(|&baseline| throughput_ratio(results, row, baseline)));
     cells.extend([medians("p50_us", 1e3), medians("p99_us", 1e3), medians(CPU, 1.0)]);
@@ -50,8 +51,10 @@ fn cells(results: &Results, row: Row) -> Vec<String> {
 
 /// The ratio of the medians, and the lowest and highest ratio of a round.
 fn throughput_ratio(results: &Results, row: Row, baseline: System) -> String {
-    let ratio = or_dash(results.ratio(row, baseline, "throughput"), |v| format!("**{v:.2}**"));
-    let [ours, theirs] = [row.system, baseline].map(|s| results.values(row.case, s, "throughput"));
+    let ratio =
+        or_dash(results.ratio(row, baseline, "throughput"), |ratio| format!("**{ratio:.2}**"));
+    let [ours, theirs] =
+        [row.system, baseline].map(|system| results.values(row.case, system, "throughput"));
     let mut rounds: Vec<f64> =
         ours.iter().zip(theirs).map(|(ours, theirs)| ours / theirs).collect();
     rounds.sort_by(f64::total_cmp);

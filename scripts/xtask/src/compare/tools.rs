@@ -52,7 +52,8 @@ impl Tools {
         let version = Command::new(&quorate).arg("--version").read()?;
         versions.insert(0, format!("Quorate {}", version.split_whitespace().nth(1).unwrap_or("?")));
         build_go("./load ./delay ./scenario", directory)?;
-        let [load, delay, scenario] = ["load", "delay", "scenario"].map(|it| directory.join(it));
+        let [load, delay, scenario] =
+            ["load", "delay", "scenario"].map(|tool| directory.join(tool));
         Ok(Self { quorate, etcd, load, delay, scenario, versions })
     }
 
@@ -71,7 +72,8 @@ fn etcd_version(etcd: &Path, minimum: &str) -> Result<String> {
         .lines()
         .find_map(|line| line.strip_prefix("etcd Version: "))
         .ok_or(format!("{} is not etcd; {HOW_TO_GET_ETCD}", etcd.display()))?;
-    let numbers = |text: &str| text.split('.').map_while(|n| n.parse().ok()).collect::<Vec<u32>>();
+    let numbers =
+        |text: &str| text.split('.').map_while(|number| number.parse().ok()).collect::<Vec<u32>>();
     if numbers(version) < numbers(minimum) {
         return Err(format!(
             "etcd {version} is older than {minimum}; {HOW_TO_GET_ETCD}, or lower --min-etcd"

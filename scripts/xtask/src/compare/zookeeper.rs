@@ -32,7 +32,8 @@ pub fn start(deployment: &mut Deployment, tools: &Tools) -> Result {
 fn settings(links: Links, node: u16) -> String {
     let member = |other| {
         let port = if other == node { Links::own_port } else { Links::public_port };
-        let [peers, election] = [Service::Peers, Service::Election].map(|s| port(links, s, other));
+        let [peers, election] =
+            [Service::Peers, Service::Election].map(|service| port(links, service, other));
         format!("server.{other}=127.0.0.1:{peers}:{election}\n")
     };
     let members: String = (0..System::ZooKeeper.nodes()).map(member).collect();

@@ -40,8 +40,9 @@ pub fn list(edition: Edition) -> Result<Vec<Dependency>> {
         Dependency { name, version, license, manifest: field("manifest_path").into() }
     });
     // The lines of our own crates end with their paths.
-    let is_linked =
-        |it: &Dependency| linked.lines().any(|line| line.trim_end_matches(" (*)") == it.label());
+    let is_linked = |dependency: &Dependency| {
+        linked.lines().any(|line| line.trim_end_matches(" (*)") == dependency.label())
+    };
     Ok(dependencies.filter(is_linked).collect())
 }
 

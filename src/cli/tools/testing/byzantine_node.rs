@@ -69,7 +69,7 @@ impl Behaviours {
     fn all() -> Behaviours {
         let all = behaviours()
             .into_iter()
-            .map(|it| BehaviourJson { name: it.name, description: it.about });
+            .map(|behaviour| BehaviourJson { name: behaviour.name, description: behaviour.about });
         Behaviours { behaviours: all.collect() }
     }
 }
@@ -78,7 +78,9 @@ impl fmt::Display for Behaviours {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut table = Table::new();
         table.load_style(NOTHING).set_header(["BEHAVIOUR", "DESCRIPTION"]);
-        table.add_rows(self.behaviours.iter().map(|it| [it.name, it.description]));
+        table.add_rows(
+            self.behaviours.iter().map(|behaviour| [behaviour.name, behaviour.description]),
+        );
         writeln!(out, "{table}")
     }
 }

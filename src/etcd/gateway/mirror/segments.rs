@@ -146,7 +146,10 @@ impl Segments {
 
     fn containing(&mut self, key: &[u8]) -> Option<&mut Segment> {
         let mut before = self.segments.range_mut::<[u8], _>((Unbounded, Included(key)));
-        before.next_back().map(|(_, segment)| segment).filter(|it| it.keys.is_before_end(key))
+        before
+            .next_back()
+            .map(|(_, segment)| segment)
+            .filter(|segment| segment.keys.is_before_end(key))
     }
 
     /// The items of a range; none if segments do not cover all of it.

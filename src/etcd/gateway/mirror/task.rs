@@ -114,7 +114,8 @@ impl Shared {
         }
         match feed.changes(feed.keys(), segments.through() + 1) {
             Ok(Found { changes, through, is_cut }) => {
-                *unread_bytes += changes.iter().map(|it| ITEM_OVERHEAD + it.bytes()).sum::<usize>();
+                *unread_bytes +=
+                    changes.iter().map(|change| ITEM_OVERHEAD + change.bytes()).sum::<usize>();
                 segments.apply(&changes, through);
                 Some(is_cut)
             }

@@ -42,7 +42,7 @@ pub fn judge(
         let conflicts = comparison
             .evidence
             .values()
-            .map(|it| verify_evidence_record(&verifier, it))
+            .map(|record| verify_evidence_record(&verifier, record))
             .collect::<Result<Vec<_>, _>>()?;
         let report = report_fork(proven.and(describe_fork(fork)), &conflicts);
         return Ok((Verdict::Forked(conflicts), report));
@@ -81,7 +81,8 @@ fn report_fork(proven: Fields, conflicts: &[ProvedConflict]) -> Report {
 }
 
 fn describe_ledger(audit: &Audit, not_compared: &[RangeInclusive<Seq>]) -> Fields {
-    let stretch = |it: &RangeInclusive<Seq>| fields! { first: it.start(), last: it.end() };
+    let stretch =
+        |numbers: &RangeInclusive<Seq>| fields! { first: numbers.start(), last: numbers.end() };
     fields! {
         reaches_sequence_number: audit.coverage().reached(),
         missing_batches: stretches(audit, Status::Missing),

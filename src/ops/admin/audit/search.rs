@@ -104,7 +104,7 @@ impl<'a> Search<'a> {
             .stretches()
             .iter()
             .rev()
-            .find(|it| it.last == checkpoint && it.status == Status::Certified);
+            .find(|stretch| stretch.last == checkpoint && stretch.status == Status::Certified);
         let Some(certified) = certified else { return };
         if let Some((_, last)) = self.unconfirmed.take_if(|(first, _)| *first <= checkpoint) {
             self.unconfirmed = (last > checkpoint).then_some((checkpoint.next(), last));
@@ -134,7 +134,8 @@ impl<'a> Search<'a> {
     fn add_epoch(&mut self, configuration: &Configuration, audit: &Audit) {
         self.confirm(audit);
         self.release(configuration.start, None);
-        let executor = audit.executor().ok().filter(|it| it.executed() == configuration.start);
+        let executor =
+            audit.executor().ok().filter(|executor| executor.executed() == configuration.start);
         let time = executor.map(|executor| executor.agreed().time);
         if self.filter.matches_epoch(configuration.start, time) {
             let agreed_time = or_else(&time, "unknown");

@@ -20,7 +20,8 @@ impl ChangedClients {
 
     /// If the operation revoked clients with their owner (CM-11), all that its batch revoked.
     pub fn revoked_by(&self, operation: &ExecutedOperation) -> Vec<Blob> {
-        let has_cascaded = operation.change.as_ref().is_some_and(|it| it.applied.also_revoked > 0);
+        let has_cascaded =
+            operation.change.as_ref().is_some_and(|change| change.applied.also_revoked > 0);
         let revoked = self.0.iter().filter(|(_, record)| has_cascaded && record.is_revoked);
         revoked.map(|(_, record)| record.name.clone()).collect()
     }

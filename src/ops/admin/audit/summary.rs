@@ -56,7 +56,8 @@ impl Totals {
             batches_certified_by_checkpoints: stretches(audit, Status::Certified),
             batches_only_committed: stretches(audit, Status::Decided),
         };
-        let has_decided = coverage.stretches().iter().any(|it| it.status == Status::Decided);
+        let has_decided =
+            coverage.stretches().iter().any(|stretch| stretch.status == Status::Decided);
         let results = "No checkpoint confirms the results of the batches that are only\n\
             committed. They are right if this binary has the cluster's service.";
         let not_proven = fields! {}.and_if(has_decided, fields! { results });
@@ -102,6 +103,6 @@ impl Totals {
 
 /// The numbers of the batches with this status.
 pub(super) fn stretches(audit: &Audit, status: Status) -> Value {
-    let stretches = audit.coverage().stretches().iter().filter(|it| it.status == status);
+    let stretches = audit.coverage().stretches().iter().filter(|stretch| stretch.status == status);
     stretches.map(|Stretch { first, last, .. }| fields! { first, last }).collect()
 }

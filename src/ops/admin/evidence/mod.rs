@@ -148,14 +148,16 @@ impl Accused {
         let mut accused = Accused::default();
         for Record { conflict, .. } in evidence {
             let id = conflict.evidence.accused();
-            let same = || evidence.iter().filter(|it| it.conflict.identity == conflict.identity);
-            let holders: BTreeSet<ReplicaId> = same().flat_map(|it| &it.holders).copied().collect();
+            let same =
+                || evidence.iter().filter(|held| held.conflict.identity == conflict.identity);
+            let holders: BTreeSet<ReplicaId> =
+                same().flat_map(|held| &held.holders).copied().collect();
             // A faulty replica may keep evidence that all correct ones have dismissed.
             let is_upheld = holders.len() >= epoch.committee().weak_quorum();
             let member = epoch.member(id).filter(|member| member.identity == conflict.identity);
-            if member
-                .is_some_and(|member| is_upheld || same().any(|it| it.conflict.key == member.key))
-            {
+            if member.is_some_and(|member| {
+                is_upheld || same().any(|held| held.conflict.key == member.key)
+            }) {
                 accused.proven_faulty.insert(id);
             } else {
                 accused.past.entry(id).or_default().extend(holders);

@@ -223,7 +223,7 @@ fn list_policies(file: &ClusterFile, base: &Base) -> String {
     let lines = base
         .policies()
         .into_iter()
-        .map(|it| format!("  {}\n", ListedPolicy::new(&it).text.join(": ")));
+        .map(|protection| format!("  {}\n", ListedPolicy::new(&protection).text.join(": ")));
     let lines = String::from_iter(lines);
     if lines.is_empty() {
         return lines;
@@ -240,9 +240,10 @@ fn list_policies(file: &ClusterFile, base: &Base) -> String {
 
 /// A base does not list the parties. It knows them only as owners, and from policies.
 fn may_have_been_removed(party: &Name, base: &Base) -> bool {
-    let clients = || base.clients().iter().filter(|it| it.owner.party() == Some(party));
-    let is_named = base.policies().iter().any(|it| it.policy.parties().contains(party));
-    clients().all(|it| it.is_revoked) && (is_named || clients().next().is_some())
+    let clients = || base.clients().iter().filter(|client| client.owner.party() == Some(party));
+    let is_named =
+        base.policies().iter().any(|protection| protection.policy.parties().contains(party));
+    clients().all(|client| client.is_revoked) && (is_named || clients().next().is_some())
 }
 
 fn list_clients(

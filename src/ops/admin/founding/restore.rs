@@ -66,7 +66,9 @@ impl Restore {
         let Restored { parameters, old_replicas, .. } = &self.restored;
         let mut file = founding::assemble(name, parties, approvals, parameters.with(assignments))?;
         // The voting key of an old party file is gone, and its client keys may have been replaced since (RS-5).
-        if let Some(old) = file.replicas.iter().find(|it| old_replicas.contains(&it.tls_key)) {
+        if let Some(old) =
+            file.replicas.iter().find(|listed| old_replicas.contains(&listed.tls_key))
+        {
             return Err(SetupError::OldParty(old.name.clone()));
         }
         file.origin = Some(self.origin(file.clients.iter().map(|client| &client.name)));

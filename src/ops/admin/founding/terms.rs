@@ -155,7 +155,7 @@ impl Serialize for Terms {
         let json = TermsJson {
             cluster: self.file.id().0,
             parties: replicas
-                .map(|it| PartyJson { name: &it.name, address: &it.address })
+                .map(|replica| PartyJson { name: &replica.name, address: &replica.address })
                 .collect(),
             approvals: self.file.admins.needed,
             consequences: self.consequences(),

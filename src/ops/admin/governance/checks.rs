@@ -86,7 +86,7 @@ fn require_enough_members(
         proposal
             .changes
             .iter()
-            .any(|it| matches!(it, Change::Remove(old) if old.id == next.member.id))
+            .any(|change| matches!(change, Change::Remove(old) if old.id == next.member.id))
     };
     let left = overview.next.len() - overview.next.iter().filter(removes).count();
     if u16::try_from(left).ok().and_then(Committee::new).is_some() {
@@ -213,7 +213,7 @@ async fn count_participants(
     for change in &proposal.changes {
         match change {
             Change::Remove(replica)
-                if overview.next.iter().any(|it| it.member.id == replica.id) =>
+                if overview.next.iter().any(|planned| planned.member.id == replica.id) =>
             {
                 absent.push(replica.id);
                 size = size.saturating_sub(1);

@@ -80,7 +80,10 @@ impl Powers {
             members: (0..).map(ReplicaId).zip(owners).collect(),
             admitted: BTreeMap::new(),
             clients: by_name(clients.iter().cloned()),
-            policies: policies.into_iter().map(|it| (it.prefix.clone(), it)).collect(),
+            policies: policies
+                .into_iter()
+                .map(|protection| (protection.prefix.clone(), protection))
+                .collect(),
             parameters: file.parameters,
         }
     }
@@ -98,7 +101,10 @@ impl Powers {
             members: members.collect(),
             admitted: admitted.collect(),
             clients: by_name(client.clients().await?.into_iter().map(|(_, record)| record)),
-            policies: policies.into_iter().map(|it| (it.prefix.clone(), it)).collect(),
+            policies: policies
+                .into_iter()
+                .map(|protection| (protection.prefix.clone(), protection))
+                .collect(),
             parameters: overview.next_parameters,
         })
     }
@@ -264,7 +270,8 @@ impl Powers {
     }
 
     fn describe_frozen_prefixes(&self) -> impl Iterator<Item = String> {
-        let frozen = self.policies().filter(|it| !it.policy.is_met_by(&self.parties));
+        let frozen =
+            self.policies().filter(|protection| !protection.policy.is_met_by(&self.parties));
         frozen.map(|Protection { prefix, policy, .. }| {
             format!(
                 "too few parties are left for the {}, so neither the keys under {} nor that policy can ever change",

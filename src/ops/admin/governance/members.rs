@@ -48,7 +48,7 @@ impl Membership {
     pub fn new(overview: &Overview, file: &ClusterFile) -> Membership {
         let owners = overview.next.iter().map(|next| (next.member.id, &next.owner));
         let owners = BTreeMap::from_iter(
-            owners.chain(overview.learners.iter().map(|it| (it.id, &it.owner))),
+            owners.chain(overview.learners.iter().map(|learner| (learner.id, &learner.owner))),
         );
         let list = |contact: Contact<'_>, name: &Name| ListedReplica {
             owner: owners.get(&contact.id).map(ToString::to_string),

@@ -51,7 +51,9 @@ impl Planner<'_> {
             owned.map(|next| self.replica(next.member.id)).collect::<Result<Vec<_>, _>>()?;
         // The party's own admissions end with it. Another party's successor would join in addition.
         let mut changes = Vec::new();
-        for learner in self.overview.learners.iter().filter(|it| it.owner.party() != Some(party)) {
+        for learner in
+            self.overview.learners.iter().filter(|learner| learner.owner.party() != Some(party))
+        {
             if members.iter().any(|member| learner.replaces == Some(member.id)) {
                 changes.push(Change::Remove(self.replica(learner.id)?));
             }

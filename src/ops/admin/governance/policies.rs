@@ -100,7 +100,10 @@ impl Planner<'_> {
         prefix: Blob,
         to: Option<Policy>,
     ) -> Planned {
-        let from = current.iter().find(|it| it.prefix == prefix).map(|it| it.policy.clone());
+        let from = current
+            .iter()
+            .find(|protection| protection.prefix == prefix)
+            .map(|protection| protection.policy.clone());
         match &to {
             None if from.is_none() => return Err(RefusedError::NoPolicy(prefix).into()),
             _ if from == to => return Err(ArgumentError::SamePolicy.into()),
@@ -108,7 +111,8 @@ impl Planner<'_> {
             Some(policy) => {
                 require_settable(&prefix, policy, current.iter().cloned())
                     .map_err(CommandRefusal::from)?;
-                if !policy.parties().iter().all(|it| self.overview.admins.names.contains(it)) {
+                if !policy.parties().iter().all(|party| self.overview.admins.names.contains(party))
+                {
                     return Err(CommandRefusal::from(PolicyRefusal::Parties).into());
                 }
             }

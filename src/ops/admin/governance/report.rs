@@ -148,7 +148,11 @@ impl ProposalReport {
                 "  Afterwards, {needed} of {count} administrators must approve a change.\n"
             );
         }
-        text.extend(self.consequences.iter().map(|it| format!("\nIf it is executed now:\n{it}")));
+        text.extend(
+            self.consequences
+                .iter()
+                .map(|consequences| format!("\nIf it is executed now:\n{consequences}")),
+        );
         let warnings = String::from_iter(
             self.warnings.iter().map(|warning| format!("\nWARNING: {warning}\n")),
         );
@@ -284,7 +288,11 @@ impl Serialize for ProposalReport {
             approved_by: &self.approvers,
             approvals: proposal.needed(),
             change_number: applied.map(|applied| applied.number),
-            client_ids: applied.iter().flat_map(|it| &it.clients).map(|id| id.0).collect(),
+            client_ids: applied
+                .iter()
+                .flat_map(|applied| &applied.clients)
+                .map(|id| id.0)
+                .collect(),
             refusal,
             warnings: &self.warnings,
             consequences: self.consequences.as_ref(),

@@ -71,7 +71,7 @@ fn new_power(client: &Name, from: &Rights, to: &Rights, proposal: &ChangeProposa
 /// Points out dangerous rights of a client.
 pub(crate) fn rights_warnings(name: &Name, owner: Option<&Owner>, rights: &Rights) -> Vec<String> {
     let mut warnings = Vec::new();
-    if rights.keys.iter().any(|it| it.keys != KeyRange::prefix(&it.keys.from)) {
+    if rights.keys.iter().any(|right| right.keys != KeyRange::prefix(&right.keys.from)) {
         warnings
             .push(format!("{name} gets a range of keys that is not a prefix: check where it ends"));
     }

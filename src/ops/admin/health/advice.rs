@@ -90,7 +90,11 @@ fn describe_repair(id: ReplicaId, problem: Problem, health: &Health) -> String {
     let is_available = health.is_probe_executed;
     let replicas = &health.replicas;
     let name = replicas.name(id);
-    let error = row.answer.as_ref().err().map_or("", |it| it.cause.as_ref().unwrap_or(&it.why));
+    let error = row
+        .answer
+        .as_ref()
+        .err()
+        .map_or("", |failure| failure.cause.as_ref().unwrap_or(&failure.why));
     let recovery_wait_ms = row.answer.as_ref().map_or(0, |status| status.recovery_wait_ms);
     let inspect = "stop it, and check whether its host is compromised";
     match problem {

@@ -82,7 +82,7 @@ impl Observer {
         let address = |id| Some((id, self.directory.address_of(id)?));
         let replicas = Replicas {
             addresses: epoch.committee().replicas().filter_map(address).collect(),
-            names: epoch.members.iter().map(|it| (it.id, it.name.clone())).collect(),
+            names: epoch.members.iter().map(|member| (member.id, member.name.clone())).collect(),
         };
         Health::new(observed, &self.verifier, &epoch, replicas)
     }

@@ -60,7 +60,7 @@ impl Row {
     /// A connection stays open for a while after a firewall drops its packets, so messages must arrive, too.
     fn confirms_link(&self, other: ReplicaId) -> bool {
         let seen =
-            self.peer(other).filter(|peer| peer.connected).and_then(|it| it.last_seen_ago_ms);
+            self.peer(other).filter(|peer| peer.connected).and_then(|peer| peer.last_seen_ago_ms);
         // The report says nothing about the time after it was made.
         let age_ms = self.answer.as_ref().map_or(0, |status| status.age_ms);
         seen.is_some_and(|ms| Duration::from_millis(ms.saturating_sub(age_ms)) < MAX_REQUEST_WAIT)

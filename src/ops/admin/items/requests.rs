@@ -159,7 +159,7 @@ fn verb(edit: &Edit, replaced: &Replaced) -> &'static str {
 
 fn diff(old: &[u8], new: &[u8]) -> Vec<DiffLine> {
     let [old, new] =
-        [old, new].map(|value| Vec::from_iter(value.split_inclusive(|it| *it == b'\n')));
+        [old, new].map(|value| Vec::from_iter(value.split_inclusive(|byte| *byte == b'\n')));
     let deadline = Some(Instant::now() + MAX_DIFF_TIME);
     let steps = capture_diff_slices_deadline(Algorithm::Myers, &old, &new, deadline);
     let mut lines = Vec::new();
@@ -297,7 +297,7 @@ mod tests {
         let is_safe = |line: &String| {
             line.starts_with('+')
                 && line.len() < 78
-                && line.bytes().all(|it| (b' '..=b'~').contains(&it))
+                && line.bytes().all(|byte| (b' '..=b'~').contains(&byte))
         };
         assert!(lines.len() == 3 && lines.iter().all(is_safe), "{lines:?}");
     }

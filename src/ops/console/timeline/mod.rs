@@ -186,11 +186,15 @@ impl Timeline {
     ) {
         let requests = message.summary.requests.take();
         let copies = self.arrows.range((message, 0)..=(message, u64::MAX)).rev().take(MAX_COPIES);
-        let open = copies.filter_map(|((_, id), it)| Some((it.duration_with(end, at_us)?, *id)));
+        let open =
+            copies.filter_map(|((_, id), flight)| Some((flight.duration_with(end, at_us)?, *id)));
         let key = (message, open.min().map_or_else(|| self.take_id(), |(_, id)| id));
         let flight = self.arrows.entry(key).or_default();
         match end {
-            End::Sender => (flight.sent_us, flight.requests) = (Some(at_us), requests),
+            End::Sender => {
+                flight.sent_us = Some(at_us);
+                flight.requests = requests;
+            }
             End::Receiver => flight.received_us = Some(at_us),
         }
         flight.changed_us = now_us;

@@ -29,7 +29,7 @@ fn ends(timeline: &mut Timeline) -> Vec<(Option<u64>, Option<u64>)> {
         .changes(0, NOW)
         .arrows
         .iter()
-        .map(|it| (ago(it.sent_us), ago(it.received_us)))
+        .map(|arrow| (ago(arrow.sent_us), ago(arrow.received_us)))
         .collect()
 }
 

@@ -69,7 +69,8 @@ impl<'a, 'tree> Draft<'a, 'tree> {
         match change {
             Change::Admit { replica, address, replaces } => {
                 self.require_own_name(&replica.name, CommandRefusal::NotOwner)?;
-                let owner = self.proposal.map(|it| Owner::Party(it.id.proposer.clone()));
+                let owner =
+                    self.proposal.map(|proposal| Owner::Party(proposal.id.proposer.clone()));
                 self.plan.admit(
                     replica,
                     owner.unwrap_or_default(),
@@ -132,7 +133,7 @@ impl<'a, 'tree> Draft<'a, 'tree> {
             || name.as_str() == Owner::Nobody.to_string()
             || self.registry.find(name.as_str().as_bytes()).is_some()
             || !self.registry.owned_by(&Owner::Party(name.clone())).is_empty()
-            || self.registry.policies().any(|it| it.policy.parties().contains(name))
+            || self.registry.policies().any(|protection| protection.policy.parties().contains(name))
     }
 
     fn add_admin(&mut self, name: &Name, key: PublicKey) -> Outcome {

@@ -96,7 +96,8 @@ impl<'a> Requests<'a> {
     /// The party for which the client may consent under this policy.
     fn party(&mut self, protection: &Protection, context: &Context) -> Result<Name, KvRefusal> {
         self.require_right(protection, true)?;
-        let named = context.owner.party().filter(|it| protection.policy.parties().contains(it));
+        let named =
+            context.owner.party().filter(|party| protection.policy.parties().contains(party));
         Ok(named.ok_or(PolicyError::NotNamed)?.clone())
     }
 
@@ -113,7 +114,8 @@ impl<'a> Requests<'a> {
         });
         if matches!(request.status, RequestStatus::Open | RequestStatus::Stale) {
             let current = self.snapshot.policy_from(&request.protection.prefix);
-            let has_proposer = request.consents.iter().any(|it| it.party == request.proposer);
+            let has_proposer =
+                request.consents.iter().any(|consent| consent.party == request.proposer);
             if !has_proposer || current.as_ref() != Some(&request.protection) {
                 request.status = RequestStatus::Superseded;
             }

@@ -190,7 +190,8 @@ impl ConsentOperation {
     /// Checks the rules that do not depend on the state. Every client can write edits that pass them.
     pub(super) fn check(&self) -> Result<(), KvRefusal> {
         let ConsentOperation::Propose(edits) = self else { return Ok(()) };
-        let bytes = |edit: &Edit| edit.key.len() + edit.value.as_ref().map_or(0, |it| it.len());
+        let bytes =
+            |edit: &Edit| edit.key.len() + edit.value.as_ref().map_or(0, |value| value.len());
         if !(1..=MAX_EDITS).contains(&edits.len())
             || edits.iter().any(|edit| edit.key.len() > LIMITED_KEY_BYTES)
             || edits.iter().map(bytes).sum::<usize>() > MAX_REQUEST_BYTES

@@ -54,7 +54,7 @@ impl Store {
     }
 
     fn protection(&self, key: &[u8]) -> Option<&Protection> {
-        self.shared.policies.iter().find(|it| key.starts_with(&it.prefix))
+        self.shared.policies.iter().find(|protection| key.starts_with(&protection.prefix))
     }
 
     fn owner(&self, client: ClientId) -> &Owner {
@@ -118,7 +118,10 @@ impl Store {
         if matches!(request.status, RequestStatus::Executed(_)) {
             return request;
         }
-        request.consents.0.retain(|it| self.shared.clients[it.client.0 as usize].1 < it.seq.0);
+        request
+            .consents
+            .0
+            .retain(|consent| self.shared.clients[consent.client.0 as usize].1 < consent.seq.0);
         let mut changed_since =
             self.revisions.range(revision + 1..).flat_map(|(_, made)| &made.order);
         if request.status != RequestStatus::Open {
@@ -138,7 +141,7 @@ impl Store {
             .shared
             .requests
             .iter()
-            .find(|it| it.request.number == number)
+            .find(|stored| stored.request.number == number)
             .ok_or(PolicyError::NoRequest { number })?;
         self.require_access(&found.request.protection, false)?;
         Ok(Request { request: self.current(found), ..found.clone() })
@@ -152,11 +155,13 @@ impl Store {
     ) -> Result<KvOutcome, KvRefusal> {
         let mut found = match operation {
             ConsentOperation::List(start) => {
-                let later = self.shared.requests.iter().filter(|it| it.request.number > *start);
-                let visible =
-                    later.filter(|it| self.require_access(&it.request.protection, false).is_ok());
+                let later =
+                    self.shared.requests.iter().filter(|stored| stored.request.number > *start);
+                let visible = later.filter(|stored| {
+                    self.require_access(&stored.request.protection, false).is_ok()
+                });
                 return Ok(KvOutcome::Requests(
-                    visible.map(|it| self.current(it)).take(128).collect(),
+                    visible.map(|stored| self.current(stored)).take(128).collect(),
                 ));
             }
             ConsentOperation::Propose(edits) => self.open(edits, time)?,
@@ -177,7 +182,8 @@ impl Store {
                 }
                 _ => {}
             }
-            let stored = self.shared.requests.iter_mut().find(|it| it.request.number == number);
+            let stored =
+                self.shared.requests.iter_mut().find(|stored| stored.request.number == number);
             if let Some(stored) = stored.filter(|_| status == RequestStatus::Open) {
                 *stored = found.clone();
             }
@@ -187,9 +193,11 @@ impl Store {
 
     /// Stores a request without consents.
     fn open(&mut self, edits: &[Edit], time: u64) -> Result<Request, KvRefusal> {
-        let first = self.protection(&edits[0].key).filter(|it| !it.policy.parties().is_empty());
+        let first = self
+            .protection(&edits[0].key)
+            .filter(|protection| !protection.policy.parties().is_empty());
         if let Some(Edit { key, .. }) =
-            edits.iter().find(|it| first.is_none() || self.protection(&it.key) != first)
+            edits.iter().find(|edit| first.is_none() || self.protection(&edit.key) != first)
         {
             return Err(PolicyError::NoConsentPolicy { key: key.clone() }.into());
         }
@@ -198,12 +206,13 @@ impl Store {
         let edits: List<Edit> =
             edits.iter().map(|edit| self.pin(edit)).collect::<Result<_, _>>()?;
         let own = Vec::from_iter(
-            self.shared.requests.iter().filter(|it| it.request.proposer == proposer),
+            self.shared.requests.iter().filter(|stored| stored.request.proposer == proposer),
         );
         if own.len() == 64 {
-            let closed = own.iter().find(|it| self.current(it).status != RequestStatus::Open);
+            let closed =
+                own.iter().find(|stored| self.current(stored).status != RequestStatus::Open);
             let dropped = closed.ok_or(PolicyError::TooManyRequests)?.request.number;
-            self.shared.requests.retain(|it| it.request.number != dropped);
+            self.shared.requests.retain(|stored| stored.request.number != dropped);
         }
         self.shared.last_number += 1;
         let request = ChangeRequest {

@@ -46,7 +46,9 @@ impl Parties {
         let clients =
             Vec::from_iter((0_u32..).zip(owners.into_iter().chain([Owner::Nobody])).map(record));
         let mut state = state();
-        (0..).zip(&clients).for_each(|(id, it)| state.set_client(ClientId(id), it.clone(), Seq(0)));
+        (0..)
+            .zip(&clients)
+            .for_each(|(id, record)| state.set_client(ClientId(id), record.clone(), Seq(0)));
         Parties { state, seq: 0, clients }
     }
 
@@ -106,7 +108,7 @@ impl Parties {
         self.result(NOBODY, &KvOperation::get(key.as_bytes()))
             .items()
             .first()
-            .map(|it| it.value.clone())
+            .map(|item| item.value.clone())
     }
 
     fn decide(
@@ -121,7 +123,8 @@ impl Parties {
     }
 
     fn try_propose(&mut self, client: u32, edits: &[Edit]) -> Result<u64, KvRefusal> {
-        self.decide(client, ConsentOperation::Propose(edits.to_vec().into())).map(|it| it.number)
+        self.decide(client, ConsentOperation::Propose(edits.to_vec().into()))
+            .map(|request| request.number)
     }
 
     fn propose(&mut self, client: u32, edit: Edit) -> u64 {
@@ -129,11 +132,11 @@ impl Parties {
     }
 
     fn approve(&mut self, client: u32, number: u64) -> Result<&'static str, KvRefusal> {
-        self.decide(client, ConsentOperation::Approve(number)).map(|it| it.status.name())
+        self.decide(client, ConsentOperation::Approve(number)).map(|request| request.status.name())
     }
 
     fn withdraw(&mut self, client: u32, number: u64) -> Result<&'static str, KvRefusal> {
-        self.decide(client, ConsentOperation::Withdraw(number)).map(|it| it.status.name())
+        self.decide(client, ConsentOperation::Withdraw(number)).map(|request| request.status.name())
     }
 
     /// acme and bolt make an edit.
@@ -201,7 +204,7 @@ fn owned_key_belongs_to_the_party_until_it_is_deleted() {
         Err(PolicyError::NoParty { key: "p/a".into() }.into())
     );
     assert_eq!(
-        [ACME, ACME_TOO, BOLT].map(|it| store.put(it, "p/a", "").is_ok()),
+        [ACME, ACME_TOO, BOLT].map(|client| store.put(client, "p/a", "").is_ok()),
         [true, true, false]
     );
     store.command(|registry| registry.revoke(ClientId(ACME_TOO)));
@@ -209,7 +212,7 @@ fn owned_key_belongs_to_the_party_until_it_is_deleted() {
         store.put(BOLT, "p/a", "").is_err()
             && store.run(ACME, &KvOperation::delete(b"p/a")).is_ok()
     );
-    assert_eq!([BOLT, ACME].map(|it| store.put(it, "p/a", "").is_ok()), [true, false]);
+    assert_eq!([BOLT, ACME].map(|client| store.put(client, "p/a", "").is_ok()), [true, false]);
 }
 
 /// PO-2
@@ -269,7 +272,10 @@ fn policy_needs_an_empty_prefix_of_its_own() {
 fn each_named_party_counts_once() {
     let mut store = Parties::with(consent(2));
     let number = store.propose(ACME, Edit::put(b"p/a", b"1"));
-    assert_eq!([ACME, ACME_TOO].map(|it| store.approve(it, number)), [Ok("open"), Ok("open")]);
+    assert_eq!(
+        [ACME, ACME_TOO].map(|client| store.approve(client, number)),
+        [Ok("open"), Ok("open")]
+    );
     for outsider in [DUNE, NOBODY] {
         assert_eq!(store.approve(outsider, number), Err(PolicyError::NotNamed.into()));
     }
@@ -366,8 +372,8 @@ fn party_displaces_only_its_own_closed_requests() {
     );
     store.withdraw(ACME, own[7]).expect("its own");
     store.propose(ACME, Edit::put(b"p/b", b""));
-    let is_kept =
-        [others, own[0], own[7]].map(|it| store.decide(CORA, ConsentOperation::Show(it)).is_ok());
+    let is_kept = [others, own[0], own[7]]
+        .map(|number| store.decide(CORA, ConsentOperation::Show(number)).is_ok());
     assert_eq!(is_kept, [true, true, false]);
 }
 

@@ -25,7 +25,10 @@ fn limited() -> Parties {
 #[test]
 fn clients_of_a_party_share_a_quota() {
     let mut store = limited();
-    assert_eq!([ACME, ACME_TOO, BOLT].map(|it| store.put(it, "k3", VALUE)), [FULL, FULL, Ok(())]);
+    assert_eq!(
+        [ACME, ACME_TOO, BOLT].map(|client| store.put(client, "k3", VALUE)),
+        [FULL, FULL, Ok(())]
+    );
     assert_eq!(store.put(ACME, "k3", VALUE), FULL, "another party's key makes no room");
     assert_eq!(store.put(ACME, "k2", VALUE), Ok(()), "that of a sibling does");
     store.run(BOLT, &KvOperation::delete(b"k1")).expect("a deletion");
@@ -72,7 +75,7 @@ fn usage_of_a_party_is_that_of_its_clients() {
         let items = KvResult::from_bytes(&items.result).expect("a list");
         let own = items.items().iter().filter(|item| item.writer.0 != BOLT);
         let expected: u64 =
-            own.map(|it| capacity::stored_bytes(&it.key, it.value.len(), it.lease)).sum();
+            own.map(|item| capacity::stored_bytes(&item.key, item.value.len(), item.lease)).sum();
         let counted = parties.iter().find(|(owner, _)| *owner == Owner::Party(name("acme")));
         assert_eq!(counted.map_or(0, |(_, bytes)| *bytes), expected);
     }

@@ -177,7 +177,10 @@ mod tests {
 
     fn changes(text: &str) -> Result<String, ParameterError> {
         let defaults = Parameters::default();
-        Ok(defaults.diff(defaults.with(&[text.parse()?])).map(|it| it.to_string()).collect())
+        Ok(defaults
+            .diff(defaults.with(&[text.parse()?]))
+            .map(|difference| difference.to_string())
+            .collect())
     }
 
     #[test]

@@ -109,7 +109,8 @@ impl Entries {
     pub(crate) fn decided_from(&self, start: Seq, max: u64) -> Vec<PeerMessage> {
         let certificates = (start.0..start.plus(max).0).map_while(|seq| self.executable(Seq(seq)));
         let message = |certificate: &Verified<CommitCertificate>| {
-            let batch = self.batch(certificate.digest()).filter(|it| it.size() <= SMALL_BYTES);
+            let batch =
+                self.batch(certificate.digest()).filter(|batch| batch.size() <= SMALL_BYTES);
             PeerMessage::Decided(CommitCertificate::clone(certificate), batch.cloned())
         };
         certificates.map(message).collect()

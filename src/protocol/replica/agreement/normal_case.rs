@@ -422,7 +422,8 @@ impl Replica {
         let batch = self.entries.batch(digest).cloned();
         let executed = self.executor.execute(digest, batch.as_ref());
         self.work_since_tick = self.work_since_tick.plus(executed.work);
-        if let Some(first) = executed.items.iter().find(|it| it.outcome == ItemOutcome::Skipped) {
+        if let Some(first) = executed.items.iter().find(|item| item.outcome == ItemOutcome::Skipped)
+        {
             self.out.notice(Notice::Skipped(seq, first.key));
         }
         self.out.notice(Notice::Executed(seq, digest));

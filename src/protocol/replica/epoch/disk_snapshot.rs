@@ -45,12 +45,15 @@ impl DiskSnapshot {
         if (epoch_proofs.len() as u64) < Record::epoch_of(&log).0 {
             return Err(DiskError::NoEpochProof);
         }
-        let mut certificates = Vec::from_iter(epoch_proofs.iter().map(|it| it.certificate.clone()));
+        let mut certificates =
+            Vec::from_iter(epoch_proofs.iter().map(|proof| proof.certificate.clone()));
         let mut records = BTreeMap::new();
         let mut all_prepared = Vec::new();
         for record in archive {
             match record {
-                LedgerRecord::Decided(ref it, _) => drop(records.insert(it.seq(), record)),
+                LedgerRecord::Decided(ref certificate, _) => {
+                    records.insert(certificate.seq(), record);
+                }
                 LedgerRecord::Checkpoint(certificate) => certificates.push(certificate),
                 _ => {}
             }
@@ -75,17 +78,20 @@ impl DiskSnapshot {
         }
         certificates.sort_by_key(CheckpointCertificate::seq);
         let certified = certificates.last().map_or(Seq::GENESIS, CheckpointCertificate::seq);
-        let state = certificates.into_iter().rev().find_map(|it| {
-            let tree = states.get(&it.seq()).filter(|tree| tree.digest() == it.digest())?;
-            Some((it, tree.clone()))
+        let state = certificates.into_iter().rev().find_map(|certificate| {
+            let tree = states
+                .get(&certificate.seq())
+                .filter(|tree| tree.digest() == certificate.digest())?;
+            Some((certificate, tree.clone()))
         });
         let stable = state.as_ref().map_or(Seq::GENESIS, |(certificate, _)| certificate.seq());
         // Of the certificates for one number, the last one stays.
         all_prepared.sort_by_key(PreparedCertificate::view);
-        let open = all_prepared
-            .into_iter()
-            .filter(|it| it.seq() > stable && !records.contains_key(&it.seq()));
-        let highest: BTreeMap<Seq, _> = open.map(|it| (it.seq(), it)).collect();
+        let open = all_prepared.into_iter().filter(|certificate| {
+            certificate.seq() > stable && !records.contains_key(&certificate.seq())
+        });
+        let highest: BTreeMap<Seq, _> =
+            open.map(|certificate| (certificate.seq(), certificate)).collect();
         for (seq, certificate) in highest {
             let batch = batches.get(&certificate.digest()).cloned();
             if batch.is_some() || certificate.digest() == NULL {
@@ -114,7 +120,7 @@ impl DiskSnapshot {
 
     /// The number of batches with a commit certificate.
     pub fn decided(&self) -> usize {
-        self.batches.values().filter(|it| matches!(it, LedgerRecord::Decided(..))).count()
+        self.batches.values().filter(|record| matches!(record, LedgerRecord::Decided(..))).count()
     }
 
     /// The number of batches that are only prepared.
@@ -128,17 +134,19 @@ impl DiskSnapshot {
         let proofs = self
             .epoch_proofs
             .iter()
-            .map(|it| (it.certificate.seq(), LedgerRecord::Epoch(it.clone())));
+            .map(|proof| (proof.certificate.seq(), LedgerRecord::Epoch(proof.clone())));
         let mut before: Vec<_> = batches.chain(proofs).collect();
         // The sort is stable, so a proof follows the last batch of the epoch that it ends.
         before.sort_by_key(|(seq, _)| *seq);
         let after = before.split_off(before.partition_point(|(seq, _)| *seq <= self.stable()));
         let state = self.state.iter().flat_map(|(certificate, tree)| {
-            let begins_epoch = self.epoch_proofs.iter().any(|it| it.has_checkpoint(certificate));
+            let begins_epoch =
+                self.epoch_proofs.iter().any(|proof| proof.has_checkpoint(certificate));
             let header = LedgerRecord::State((!begins_epoch).then(|| certificate.clone()));
             std::iter::once(header).chain(state_records(tree))
         });
-        let [before, after] = [before, after].map(|it| it.into_iter().map(|(_, record)| record));
+        let [before, after] =
+            [before, after].map(|numbered| numbered.into_iter().map(|(_, record)| record));
         before.chain(state).chain(after)
     }
 }

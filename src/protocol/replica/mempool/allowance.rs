@@ -32,7 +32,8 @@ impl Allowance {
     }
 
     pub(super) fn on_executed(&mut self, executed: Seq, now: Instant) {
-        while let Some((_, at, bytes)) = self.proposed.front().filter(|it| it.0 <= executed) {
+        while let Some((_, at, bytes)) = self.proposed.front().filter(|(seq, ..)| *seq <= executed)
+        {
             // A link may pass a short burst much faster than more data, so the allowance at most doubles.
             let taken = now.since(*at).max(TARGET.halved());
             let fitting = bytes.saturating_mul(TARGET.0) / taken.0;

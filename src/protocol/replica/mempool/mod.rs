@@ -222,7 +222,7 @@ impl Mempool {
     pub(crate) fn take_batch(&mut self, replica: &Observation<'_>) -> Vec<Item> {
         self.delay.end();
         // A request that has expired while it waited would fill the ledger without a pause (LI-6).
-        let is_stale = |item: &Item| matches!(item, Item::Request(it) if replica.executor.require_open(&it.body).is_err());
+        let is_stale = |item: &Item| matches!(item, Item::Request(request) if replica.executor.require_open(&request.body).is_err());
         // One batch can be agreed on while the next one is sent.
         let half = usize::try_from(self.allowance(&replica.epoch.parameters) / 2);
         self.pool.pick(

@@ -48,7 +48,10 @@ impl Requester {
     /// The other queue of the same client.
     pub(super) fn other_lane(self) -> Option<Requester> {
         let client = self.client()?;
-        Lane::ALL.map(|lane| Requester::Client(client, lane)).into_iter().find(|it| *it != self)
+        Lane::ALL
+            .map(|lane| Requester::Client(client, lane))
+            .into_iter()
+            .find(|other| *other != self)
     }
 
     pub(super) fn client(self) -> Option<ClientId> {
@@ -303,8 +306,11 @@ impl Pool {
 
     /// Renews or ends each hold.
     pub(super) fn review_holds(&mut self, hold: impl Fn(&Pool, Requester) -> Option<Hold>) {
-        self.held_back =
-            self.held_back.keys().filter_map(|it| Some((*it, hold(self, *it)?))).collect();
+        self.held_back = self
+            .held_back
+            .keys()
+            .filter_map(|requester| Some((*requester, hold(self, *requester)?)))
+            .collect();
     }
 
     /// Returns the ends of the holds that only time ends.
@@ -395,7 +401,9 @@ impl Pool {
     pub(super) fn propose_again(&mut self, key: ItemKey) {
         let requester = requester_of(key);
         let Some(queue) = self.queues.get_mut(&requester) else { return };
-        let Some(pending) = queue.items.get_mut(&key).filter(|it| it.proposed) else { return };
+        let Some(pending) = queue.items.get_mut(&key).filter(|pending| pending.proposed) else {
+            return;
+        };
         pending.proposed = false;
         let bytes = pending.bytes;
         queue.proposed_operations -= pending.item.operations();
@@ -515,7 +523,11 @@ impl Pool {
     /// not offered since `repeats_before`.
     pub(super) fn offer(&mut self, repeats_before: Instant, now: Instant) -> Vec<ItemKey> {
         let mut due = Vec::new();
-        for queue in self.ready.iter().map(|it| &self.queues[it]).filter(|it| it.timers_from <= now)
+        for queue in self
+            .ready
+            .iter()
+            .map(|requester| &self.queues[requester])
+            .filter(|queue| queue.timers_from <= now)
         {
             let mut bytes = 0;
             for (place, key) in queue.unproposed.values().take(MAX_OFFERED).enumerate() {

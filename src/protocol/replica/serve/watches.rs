@@ -127,7 +127,8 @@ fn height(tree: &Subtree) -> u8 {
 
 fn insert(tree: &mut Subtree, range: &KeyRange, watch: WatchId) {
     let Some(node) = tree else {
-        let (range, last_ending) = (range.clone(), range.clone());
+        let last_ending = range.clone();
+        let range = range.clone();
         *tree =
             Some(Box::new(Node { range, watch, children: [None, None], height: 1, last_ending }));
         return;
@@ -235,9 +236,12 @@ mod tests {
             if number % 8 == 0 {
                 let key = [random.below(210) as u8];
                 watches.wake(&key);
-                let matching =
-                    all.extract_if(.., |(_, ranges)| ranges.iter().any(|it| it.contains(&key)));
-                assert_eq!(take_all(&mut watches), matching.map(|it| it.0).collect::<Vec<_>>());
+                let matching = all
+                    .extract_if(.., |(_, ranges)| ranges.iter().any(|range| range.contains(&key)));
+                assert_eq!(
+                    take_all(&mut watches),
+                    matching.map(|(watch, _)| watch).collect::<Vec<_>>()
+                );
             }
         }
         watches.wake_oldest(|_| true);

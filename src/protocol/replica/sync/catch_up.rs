@@ -238,7 +238,10 @@ impl Replica {
     fn fetch_decided(&mut self) {
         let executed = self.executed();
         let now = self.now.instant;
-        let next = self.entries.decided(executed.next()).map(|it| Missing::Batch(it.digest()));
+        let next = self
+            .entries
+            .decided(executed.next())
+            .map(|certificate| Missing::Batch(certificate.digest()));
         if next.and_then(|batch| self.fetches.attempts(batch)).is_some_and(|asked| asked > 1) {
             self.skip_to_best_checkpoint();
         }
@@ -254,7 +257,7 @@ impl Replica {
         let is_prompt = |peer: ReplicaId| !self.sources.is_avoided(peer, now);
         let has_prompt = ahead.iter().any(|(peer, _)| is_prompt(*peer));
         // Any peer can claim to be ahead, so a slow one must not keep this replica from asking a prompt one.
-        let is_decided = |it: &Download| matches!(it, Download::Decided(_));
+        let is_decided = |download: &Download| matches!(download, Download::Decided(_));
         let is_coming = if has_prompt {
             self.others().any(|peer| is_prompt(peer) && self.sources.has_open(peer, is_decided))
         } else {
@@ -315,7 +318,7 @@ impl Replica {
         certificate: Verified<CheckpointCertificate>,
     ) -> Result<(), Reject> {
         let is_answer = certificate.seq() >= self.first_undecided()
-            && self.sources.on_declined(from, |it| matches!(it, Download::Decided(_)));
+            && self.sources.on_declined(from, |download| matches!(download, Download::Decided(_)));
         let is_new = self.learn_certificate(certificate);
         let has_begun = is_answer && self.skip_to_best_checkpoint();
         if is_new || has_begun { Ok(()) } else { Err(Reject::OldCertificate) }

@@ -76,7 +76,10 @@ impl Deliveries {
 
     /// The times in the peers' last markers, for this replica's status.
     pub(super) fn received_markers(&self) -> List<(ReplicaId, Instant)> {
-        self.recipients.iter().filter_map(|(peer, it)| Some((*peer, it.marker?))).collect()
+        self.recipients
+            .iter()
+            .filter_map(|(peer, recipient)| Some((*peer, recipient.marker?)))
+            .collect()
     }
 
     pub(super) fn next_marker(&mut self, to: ReplicaId, now: Instant) -> Marker {
@@ -89,7 +92,9 @@ impl Deliveries {
 
     /// Whether a peer has taken everything that was repeated to it.
     pub(super) fn may_repeat(&self, to: ReplicaId) -> bool {
-        self.recipients.get(&to).is_none_or(|it| it.repeated.is_none_or(|at| at < it.taken))
+        self.recipients
+            .get(&to)
+            .is_none_or(|recipient| recipient.repeated.is_none_or(|at| at < recipient.taken))
     }
 
     /// A message that was sent before this time is lost, if the peer's last status lacks it.
@@ -122,7 +127,9 @@ impl Deliveries {
     /// Whether a peer would take a further proposal soon.
     pub(super) fn has_room(&self, peer: ReplicaId, parameters: &Parameters) -> bool {
         let limit = parameters.batch_bytes.saturating_mul(MAX_UNTAKEN_BATCHES);
-        self.recipients.get(&peer).is_none_or(|it| !it.is_beyond_window && it.untaken_bytes < limit)
+        self.recipients
+            .get(&peer)
+            .is_none_or(|recipient| !recipient.is_beyond_window && recipient.untaken_bytes < limit)
     }
 
     /// Counts a proposal as on its way.

@@ -121,8 +121,12 @@ impl Replica {
     pub(crate) fn tick_fetches(&mut self) {
         self.sources.note_examined(self.now.instant);
         self.fetches.due = None;
-        let mut items: Vec<_> =
-            self.fetches.missing.iter().map(|(item, it)| (it.whereabouts.seq, *item)).collect();
+        let mut items: Vec<_> = self
+            .fetches
+            .missing
+            .iter()
+            .map(|(item, search)| (search.whereabouts.seq, *item))
+            .collect();
         items.sort_unstable();
         items.into_iter().for_each(|(_, item)| self.try_fetch(item));
     }
@@ -234,7 +238,8 @@ impl Replica {
     fn batch_sources(&self, search: &Search) -> Vec<(ReplicaId, usize)> {
         let Whereabouts { seq, voters, .. } = &search.whereabouts;
         let is_skipped = self.transfer.as_ref().is_some_and(|transfer| transfer.target() >= *seq);
-        let is_coming = self.sources.awaits(self.now.instant, |it| *it == Download::Proposal(*seq));
+        let is_coming =
+            self.sources.awaits(self.now.instant, |download| *download == Download::Proposal(*seq));
         let is_silent =
             |peer| !self.peers.is_heard(peer, self.now.instant, self.settings.fetch_timeout);
         let rank = |peer| {
@@ -242,7 +247,7 @@ impl Replica {
                 + 2 * usize::from(!voters.contains(&peer))
                 + usize::from(is_silent(peer))
         };
-        self.others().filter(|_| !is_skipped && !is_coming).map(|it| (it, rank(it))).collect()
+        self.others().filter(|_| !is_skipped && !is_coming).map(|peer| (peer, rank(peer))).collect()
     }
 
     /// Returns the peers to ask for a proposal now, each with its rank.
@@ -270,7 +275,7 @@ impl Replica {
                 && self.entries.batch(digest).is_none_or(|batch| batch.size() <= SMALL_BYTES)
         };
         !self.views.voters_for_missing_proposal(seq).is_empty()
-            && self.entries.decided(seq).is_none_or(|it| is_worth_a_vote(it.digest()))
+            && self.entries.decided(seq).is_none_or(|decision| is_worth_a_vote(decision.digest()))
     }
 }
 

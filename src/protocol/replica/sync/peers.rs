@@ -129,7 +129,10 @@ impl Peers {
 
     /// Whether a member declines its turn as the primary (VC-22).
     pub(crate) fn declines(&self, member: ReplicaId) -> bool {
-        self.peers.get(&member).and_then(|peer| peer.status.as_ref()).is_some_and(|it| it.declines)
+        self.peers
+            .get(&member)
+            .and_then(|peer| peer.status.as_ref())
+            .is_some_and(|status| status.declines)
     }
 
     // Statuses.

@@ -207,7 +207,10 @@ impl Sources {
         patience: Patience,
         is_meant: impl Fn(&Download) -> bool,
     ) -> impl Iterator<Item = Instant> {
-        let open = self.sources.values().flat_map(|it| it.open.iter().map(move |open| (it, open)));
+        let open = self
+            .sources
+            .values()
+            .flat_map(|source| source.open.iter().map(move |open| (source, open)));
         open.filter(move |(_, (download, _))| is_meant(download))
             .map(move |(source, (_, asked))| patience.late_at(source, *asked))
     }
@@ -235,11 +238,15 @@ impl Sources {
     // Choosing.
 
     pub(super) fn has_open(&self, peer: ReplicaId, is_meant: impl Fn(&Download) -> bool) -> bool {
-        self.sources.get(&peer).is_some_and(|it| it.open.iter().any(|(open, _)| is_meant(open)))
+        self.sources
+            .get(&peer)
+            .is_some_and(|source| source.open.iter().any(|(open, _)| is_meant(open)))
     }
 
     pub(super) fn is_avoided(&self, peer: ReplicaId, now: Instant) -> bool {
-        self.sources.get(&peer).is_some_and(|it| it.avoidance(self.patience, now) > Span::ZERO)
+        self.sources
+            .get(&peer)
+            .is_some_and(|source| source.avoidance(self.patience, now) > Span::ZERO)
     }
 
     /// Returns the peer to ask for a download now, if any, and notes the request.

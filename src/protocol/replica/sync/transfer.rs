@@ -92,7 +92,8 @@ impl Transfer {
         let seq = self.target.seq();
         let mut fetches = Vec::new();
         for (path, _) in self.assembly.wanted(MAX_OPEN * candidates.len() * 2) {
-            let asked = |peer| self.requested.get(&path).map_or(0, |it| it.attempts.of(peer));
+            let asked =
+                |peer| self.requested.get(&path).map_or(0, |request| request.attempts.of(peer));
             let ranked = candidates
                 .iter()
                 .map(|(peer, is_last)| (*peer, 2 * asked(*peer) + usize::from(*is_last)));
@@ -200,7 +201,8 @@ impl Replica {
 
     /// Handles the answer of a peer that does not have the state.
     pub(crate) fn on_no_state(&mut self, from: ReplicaId, seq: Seq) -> Result<(), Reject> {
-        self.sources.on_declined(from, |it| matches!(it, Download::Part(of, _) if *of == seq));
+        self.sources
+            .on_declined(from, |download| matches!(download, Download::Part(of, _) if *of == seq));
         let transfer = self
             .transfer
             .as_mut()

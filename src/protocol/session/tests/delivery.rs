@@ -113,9 +113,9 @@ fn read_waits_for_arriving_answers_but_not_long_for_one_replica() {
         let until_ordered = client.milliseconds_until(|client| {
             senders.clone().for_each(|from| client.session.on_sending(client.now, ReplicaId(from)));
             let outgoing = client.session.take_outgoing();
-            outgoing
-                .iter()
-                .any(|(_, it)| matches!(it, ClientMessage::Session(_) | ClientMessage::Request(_)))
+            outgoing.iter().any(|(_, message)| {
+                matches!(message, ClientMessage::Session(_) | ClientMessage::Request(_))
+            })
         });
         assert_eq!(1_000 + until_ordered, expected);
     }

@@ -137,7 +137,8 @@ fn periodic_grant_lets_a_slow_stream_skip_what_is_believed() {
     let mut client = watching(MAX_CREDIT);
     (0..2).for_each(|by| client.stream(by, page(1, &[(2, "a")], 9)));
     assert_eq!(client.wait_for_deadline(), Span::seconds(3));
-    let places = client.grants().into_iter().map(|(_, it)| (it.stream.restarts, it.from.through));
+    let places =
+        client.grants().into_iter().map(|(_, grant)| (grant.stream.restarts, grant.from.through));
     assert_eq!(places.collect::<Vec<_>>(), [(1, 9); 4]);
 }
 

@@ -344,7 +344,10 @@ impl Branch {
                 Some(Node::Branch(child)) => match child.prefix.order(key, depth + 1) {
                     Ordering::Less => return rank + child.leaves,
                     Ordering::Greater => return rank,
-                    Ordering::Equal => (branch, depth) = (child, depth + 1 + child.prefix.len()),
+                    Ordering::Equal => {
+                        depth += 1 + child.prefix.len();
+                        branch = child;
+                    }
                 },
             }
         }

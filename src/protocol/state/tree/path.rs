@@ -367,7 +367,7 @@ mod tests {
         for (source, key) in keys.iter().flat_map(|one| keys.iter().map(move |other| (one, other)))
         {
             for (length, depth) in
-                (0..=nibbles(source)).flat_map(|it| (0..8).map(move |depth| (it, depth)))
+                (0..=nibbles(source)).flat_map(|length| (0..8).map(move |depth| (length, depth)))
             {
                 let prefix = Prefix::of(source, 0, length);
                 let own: Vec<_> = prefix.0.iter().copied().map(Step::nibble).collect();

@@ -137,10 +137,11 @@ impl Batches {
 
     /// Ends the turn if this is its answer, or if there was none in time.
     fn end_turn(&mut self, sources: &mut Sources, answer: Option<&Answer>) {
-        let is_over =
-            |turn: &mut Turn| answer.is_none_or(|it| it.from == turn.to && it.query == turn.query);
+        let is_over = |turn: &mut Turn| {
+            answer.is_none_or(|answer| answer.from == turn.to && answer.query == turn.query)
+        };
         let Some(turn) = self.turn.take_if(is_over) else { return };
-        let is_small = answer.is_some_and(|it| wire::size(&it.response) < LARGE_BYTES);
+        let is_small = answer.is_some_and(|answer| wire::size(&answer.response) < LARGE_BYTES);
         let pause = if is_small { POLL_INTERVAL } else { Duration::ZERO };
         self.ask_at = is_small.then(|| Instant::now() + pause);
         sources.charge(turn.to, turn.began.elapsed().min(MAX_CHARGE) + pause);

@@ -156,7 +156,7 @@ impl Sources {
         }
         let committee = self.committee();
         let denials =
-            self.replicas.iter().filter(|(id, it)| it.is_forbidden && committee.has(**id));
+            self.replicas.iter().filter(|(id, source)| source.is_forbidden && committee.has(**id));
         if denials.count() >= committee.quorum() {
             return Err(LedgerError::Forbidden);
         }

@@ -44,7 +44,9 @@ pub(super) async fn find_checkpoint(
         let found = ask_for_checkpoints(sources, replay).await?;
         let is_enough = found.len() >= sources.committee().weak_quorum();
         let highest = found.into_values().max_by_key(|checkpoint| checkpoint.seq);
-        let is_useful = |it: &Checkpoint| it.seq > replay.reached() || replay.executor().is_ok();
+        let is_useful = |checkpoint: &Checkpoint| {
+            checkpoint.seq > replay.reached() || replay.executor().is_ok()
+        };
         if replay.verifier().epoch().number() == epoch {
             if let Some(highest) = highest.filter(|highest| is_enough && is_useful(highest)) {
                 return Ok(highest);

@@ -18,11 +18,13 @@ fn append(appender: &mut Appender, count: usize) {
 }
 
 fn read_on(reader: &mut DirectoryReader) -> Result<usize, FileError> {
-    std::iter::from_fn(|| reader.read().transpose()).try_fold(0, |n, record| record.map(|_| n + 1))
+    std::iter::from_fn(|| reader.read().transpose())
+        .try_fold(0, |count, record| record.map(|_| count + 1))
 }
 
 fn count(directory: &Path) -> Result<usize, Problem> {
-    let count = DirectoryReader::open(directory, CLUSTER).and_then(|mut it| read_on(&mut it));
+    let count =
+        DirectoryReader::open(directory, CLUSTER).and_then(|mut reader| read_on(&mut reader));
     count.map_err(|error| error.problem)
 }
 

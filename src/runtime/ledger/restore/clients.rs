@@ -41,7 +41,8 @@ fn common_rights(earlier: &Rights, later: &Rights) -> Rights {
     let keys = if keeps_all_keys(earlier, later) {
         earlier.keys.clone()
     } else {
-        let pairs = earlier.keys.iter().flat_map(|one| later.keys.iter().map(move |it| (one, it)));
+        let pairs =
+            earlier.keys.iter().flat_map(|one| later.keys.iter().map(move |other| (one, other)));
         pairs.filter_map(|(one, other)| common_right(one, other)).collect()
     };
     let common = Rights {

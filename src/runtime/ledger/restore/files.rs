@@ -39,7 +39,7 @@ impl InputFile {
     /// Reads the next record; none at the end.
     pub fn read(&mut self) -> Result<Option<LedgerRecord>, FileError> {
         let Some(record) = self.input.read()? else { return Ok(None) };
-        self.order.advance(&record).map_err(|it| FileError::new(self.input.path(), it))?;
+        self.order.advance(&record).map_err(|error| FileError::new(self.input.path(), error))?;
         Ok(Some(record))
     }
 

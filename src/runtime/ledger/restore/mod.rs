@@ -232,7 +232,7 @@ pub fn restore<S: Scheme + Clone, E: From<RestoreError>>(
         genesis.origin.as_ref().filter(|_| !merge.has_state() || until != Until::End)
     {
         let first =
-            load_base(origin)?.map(|it| Executor::on_base(&genesis, Arc::clone(service), it));
+            load_base(origin)?.map(|base| Executor::on_base(&genesis, Arc::clone(service), base));
         merge.add_state(first.transpose().map_err(RestoreError::Base)?);
     }
     let History { last, stop, tail, unreached_epoch, last_epoch_start, committee, old_replicas } =

@@ -32,7 +32,7 @@ impl Pending {
     pub(super) fn add(&mut self, input: &str, epoch: Epoch, new: PendingBatch) {
         let first_view = self.first_views.entry((new.seq, new.digest)).or_insert(new.view);
         *first_view = new.view.min(*first_view);
-        let rank = |it: &PendingBatch| (it.is_decided, it.view, it.digest);
+        let rank = |batch: &PendingBatch| (batch.is_decided, batch.view, batch.digest);
         match self.chosen.get(&(new.seq, epoch)) {
             Some((known, _)) if rank(known) >= rank(&new) => {}
             _ => drop(self.chosen.insert((new.seq, epoch), (new, input.into()))),

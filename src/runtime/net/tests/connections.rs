@@ -44,7 +44,7 @@ async fn large_and_many_frames_arrive_complete_and_in_order() {
     let writing = async {
         dialed.writer.write(&sent).await.expect("the connection is open");
         let many: Vec<Bytes> =
-            (0..5_000u32).map(|i| Bytes::from(i.to_le_bytes().to_vec())).collect();
+            (0..5_000u32).map(|number| Bytes::from(number.to_le_bytes().to_vec())).collect();
         dialed.writer.write(&many).await.expect("the connection is open");
     };
     let reading = async {

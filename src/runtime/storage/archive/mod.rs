@@ -118,7 +118,8 @@ impl Archive {
         if self.worker.is_none() || records.is_empty() && !is_checkpoint {
             return;
         }
-        let has_certificate = records.iter().any(|it| matches!(it, LedgerRecord::Checkpoint(_)));
+        let has_certificate =
+            records.iter().any(|record| matches!(record, LedgerRecord::Checkpoint(_)));
         let mut state = self.shared.state.lock();
         records.into_iter().for_each(|record| state.push(record));
         if is_checkpoint || has_certificate || state.queued_bytes >= WRITE_BYTES {

@@ -491,7 +491,8 @@ impl Stored {
         remove_deltas(transaction, from..=Seq(u64::MAX))?;
         transaction.open_table(STATES)?.retain_in(from.0.., |_, _| false)?;
         self.trees.split_off(&from);
-        self.values.release(self.deltas.split_off(&from).into_values().flat_map(|it| it.added));
+        self.values
+            .release(self.deltas.split_off(&from).into_values().flat_map(|state| state.added));
         Ok(())
     }
 

@@ -26,8 +26,9 @@ pub(super) struct Row {
 impl Row {
     /// Whether the row has room for this key and entry.
     pub(super) fn has_room(&self, key: &[u8], entry: Option<&Entry>) -> bool {
-        let value_bytes =
-            |entry: &Entry| entry.large_value_digest().map_or(entry.value.len(), |it| it.0.len());
+        let value_bytes = |entry: &Entry| {
+            entry.large_value_digest().map_or(entry.value.len(), |digest| digest.0.len())
+        };
         let more = HEAD_BYTES + key.len() + entry.map_or(0, value_bytes);
         self.is_empty() || self.bytes.len() + more <= MAX_BYTES
     }

@@ -137,7 +137,7 @@ impl Values {
         let bytes = HEAD_BYTES as u32 + length;
         [&digest.0[..], &length.to_le_bytes(), value]
             .iter()
-            .for_each(|it| self.content.extend(*it));
+            .for_each(|part| self.content.extend(*part));
         self.places.insert(digest, Place { pack: self.open, bytes, references });
         let pack = self.packs.entry(self.open).or_default();
         pack.bytes += u64::from(bytes);

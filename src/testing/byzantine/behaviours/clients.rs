@@ -158,7 +158,12 @@ fn falsify(sender: &mut ByzantineReplica, outcome: &mut KvOutcome) {
     match outcome {
         KvOutcome::Range { items, count, next } => match items.0.first_mut() {
             Some(item) if !is_short => item.value = "false".into(),
-            _ => (*next, *count) = (None, items.0.pop().map_or(*count + 1, |_| *count)),
+            _ => {
+                *next = None;
+                if items.0.pop().is_none() {
+                    *count += 1;
+                }
+            }
         },
         KvOutcome::Put { previous } => *previous = None,
         KvOutcome::Deleted { count, previous } => {
@@ -189,7 +194,10 @@ fn falsify(sender: &mut ByzantineReplica, outcome: &mut KvOutcome) {
                 *through += 1;
             }
         },
-        KvOutcome::Size { first, data_bytes, .. } => (*first, *data_bytes) = (*first + 1, 0),
+        KvOutcome::Size { first, data_bytes, .. } => {
+            *first += 1;
+            *data_bytes = 0;
+        }
         KvOutcome::Request(request, edits) => match edits.0.first_mut() {
             Some(edit) if !is_short => edit.value = Some("false".into()),
             _ => request.status = quorate_kv::RequestStatus::Executed(1),

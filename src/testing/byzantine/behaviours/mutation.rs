@@ -167,10 +167,10 @@ fn variants(sender: &ByzantineReplica, message: &PeerMessage) -> Vec<PeerMessage
             around(view.0).into_iter().map(|view| PeerMessage::Complaint(View(view))).collect()
         }
         PeerMessage::Marker(_) => {
-            let extreme = |it| Marker {
-                sent: Instant(it),
-                status: Instant(it),
-                proposed: Seq(it),
+            let extreme = |extreme| Marker {
+                sent: Instant(extreme),
+                status: Instant(extreme),
+                proposed: Seq(extreme),
                 has_offered: true,
             };
             [0, u64::MAX].map(extreme).map(PeerMessage::Marker).to_vec()

@@ -303,7 +303,9 @@ impl Checker {
         let Inbox { now, reports, earlier_reports, .. } = &self.inboxes[&client];
         let follows_from = |reports: &Reports, epoch: Epoch| {
             let count = |is_counted: &dyn Fn(Seq, Seq) -> bool| {
-                let counted = reports.iter().filter(|r| r.0 == epoch && is_counted(r.2, r.3));
+                let counted = reports
+                    .iter()
+                    .filter(|report| report.0 == epoch && is_counted(report.2, report.3));
                 counted.map(|(_, by, ..)| by).collect::<BTreeSet<_>>().len()
             };
             self.confirmed_until(client, epoch).is_some_and(|until| now.since(until) < MAX_IDLE)
@@ -312,7 +314,7 @@ impl Checker {
         };
         let recent = earlier_reports.iter().filter(|(ended, _)| now.since(*ended) < MAX_IDLE);
         let follows = (recent.map(|(_, reports)| reports).chain([reports]))
-            .any(|reports| reports.iter().any(|r| follows_from(reports, r.0)));
+            .any(|reports| reports.iter().any(|report| follows_from(reports, report.0)));
         if !follows {
             let problem = format!("{client:?} chose {born:?} after {reports:?}");
             self.fail_client(problem);

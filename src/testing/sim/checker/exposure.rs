@@ -76,12 +76,17 @@ impl Checker {
         output: &impl bincode::Encode,
         on_disk: impl Fn() -> OnDisk<'a>,
     ) {
-        let Some(unexposed) = self.unexposed.get(&id).filter(|it| !it.is_empty()) else { return };
+        let Some(unexposed) = self.unexposed.get(&id).filter(|unexposed| !unexposed.is_empty())
+        else {
+            return;
+        };
         let bytes = wire::encode(output);
         let has = |Signature(wanted): &Signature| {
             bytes.windows(wanted.len()).any(|found| found[0] == wanted[0] && found == wanted)
         };
-        for vote in Vec::from_iter(unexposed.iter().filter(|it| has(it.1)).map(|it| *it.0)) {
+        for vote in
+            Vec::from_iter(unexposed.iter().filter(|entry| has(entry.1)).map(|entry| *entry.0))
+        {
             self.check_exposed(&vote, &on_disk());
         }
     }
@@ -116,7 +121,7 @@ impl Checker {
         }
         let earlier = self.certifiable.get(&(epoch, seq)).into_iter().flatten();
         if let Some(other) =
-            earlier.into_iter().find(|it| it.digest != commit.digest && is_enough(it))
+            earlier.into_iter().find(|other| other.digest != commit.digest && is_enough(other))
         {
             let problem =
                 format!("certificates for both {other:?} and {commit:?} can be assembled");

@@ -990,8 +990,9 @@ impl Checker {
     /// Checks that a start keeps the evidence that the replica sent earlier, unless a compaction may omit it.
     fn check_restored_evidence(&mut self, id: ReplicaId, held: &[Verified<Evidence>]) {
         let shown = self.shown_evidence.get(&id).into_iter().flatten();
-        let mut small =
-            shown.filter(|it| wire::size(*it) <= quorate_replica::MAX_REPEATED_EVIDENCE_BYTES);
+        let mut small = shown.filter(|evidence| {
+            wire::size(*evidence) <= quorate_replica::MAX_REPEATED_EVIDENCE_BYTES
+        });
         let is_held = |shown: &Evidence| held.iter().any(|held| **held == *shown);
         if let Some(lost) = small.find(|evidence| !is_held(evidence)) {
             let problem = format!("{id:?} lost evidence that it had sent: {lost:?}");

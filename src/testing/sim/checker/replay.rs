@@ -540,7 +540,8 @@ pub fn abridge_request(encoded: &[u8]) -> Vec<u8> {
     let request: Request = wire::decode(encoded, wire::MAX_BYTES).expect("an encoded request");
     let operations = request.operations.iter();
     let head = encoded.len() - operations.clone().map(wire::size).sum::<usize>();
-    [encoded[..head].to_vec(), operations.flat_map(|it| abridge(it)).collect()].concat()
+    [encoded[..head].to_vec(), operations.flat_map(|operation| abridge(operation)).collect()]
+        .concat()
 }
 
 /// An operation as signatures and digests cover it (ID-8).

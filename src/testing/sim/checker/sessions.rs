@@ -218,12 +218,16 @@ impl Checker {
         executed: u64,
     ) -> bool {
         let id = self.processes.get(&to).and_then(|process| process.signed.get(&number.0));
-        let sessions =
-            self.replay.summary(executed).and_then(|it| it.sessions.get(to.client.0 as usize));
+        let sessions = self
+            .replay
+            .summary(executed)
+            .and_then(|summary| summary.sessions.get(to.client.0 as usize));
         let Some((id, (floor, sessions))) = id.zip(sessions) else { return true };
         match sessions.iter().find(|session| session.id.process == to.process) {
             Some(session) if session.id == *id => number <= session.acknowledged,
-            current => id.born <= *floor || current.is_some_and(|it| it.id.born > id.born),
+            current => {
+                id.born <= *floor || current.is_some_and(|current| current.id.born > id.born)
+            }
         }
     }
 

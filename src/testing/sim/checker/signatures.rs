@@ -67,7 +67,8 @@ impl Checker {
         let new = epoch_proofs
             .iter()
             .skip_while(|epoch_proof| epoch_proof.certificate.seq().0 <= self.start_of(after));
-        let epochs = (after.0..).map(Epoch).take_while(|e| self.epochs.known.contains_key(e));
+        let epochs =
+            (after.0..).map(Epoch).take_while(|epoch| self.epochs.known.contains_key(epoch));
         epochs.zip(new).try_for_each(|(epoch, epoch_proof)| {
             let claim = ledger::checkpoint_claim(epoch, &epoch_proof.certificate);
             self.validate_claim(&claim, self.quorum(epoch))?;

@@ -250,7 +250,9 @@ mod tests {
         let notes = trace.lanes.iter().filter_map(|lane| lane.note.as_deref());
         assert!(notes.filter(|note| note.starts_with("byzantine")).count() >= 2);
         for kind in [ArrowKind::Request, ArrowKind::PrePrepare, ArrowKind::Prepare] {
-            assert!(trace.arrows.iter().any(|it| it.kind == kind && it.received_us.is_some()));
+            assert!(
+                trace.arrows.iter().any(|arrow| arrow.kind == kind && arrow.received_us.is_some())
+            );
         }
         for arrow in &trace.arrows {
             assert!(arrow.received_us.is_none_or(|at| arrow.sent_us < Some(at)), "{arrow:?}");

@@ -131,7 +131,9 @@ pub fn as_json(sum: &Sum, shrunk: Option<&Shrunk>, missing: &[String], command: 
             last_events: report.map_or(&[], |report| report.last_events()),
             plan: report.map(|report| format!("{:?}", report.plan)),
             shrunk_plan: shrunk.map(|shrunk| format!("{:?}", shrunk.plan)),
-            shrunk_last_events: shrunk.and_then(|it| it.report.as_ref()).map(Report::last_events),
+            shrunk_last_events: shrunk
+                .and_then(|shrunk| shrunk.report.as_ref())
+                .map(Report::last_events),
         }
     });
     let summary = Summary {

@@ -131,10 +131,9 @@ impl quorate_driver::Disk for Disk {
     }
 
     fn sync(&mut self) -> Result<Durable, StorageError> {
-        let begins_epoch = self
-            .unsynced
-            .iter()
-            .any(|it| matches!(it, Appended::Compaction(it) if it.begins_epoch));
+        let begins_epoch = self.unsynced.iter().any(
+            |appended| matches!(appended, Appended::Compaction(appended) if appended.begins_epoch),
+        );
         let result =
             self.with_shortage(if begins_epoch { 500 } else { 5 }, |disk| disk.storage().sync());
         self.process().is_torn = result.is_err();
@@ -248,7 +247,8 @@ impl Disk {
         let has_failed = Arc::clone(&has_state_error);
         let on_saved: OnSaved = Box::new(move |result| {
             results.lock().extend(result.as_ref().ok().copied());
-            has_failed.fetch_or(result.as_ref().is_err_and(|it| !it.is_full()), Ordering::Relaxed);
+            has_failed
+                .fetch_or(result.as_ref().is_err_and(|error| !error.is_full()), Ordering::Relaxed);
             on_saved(result);
         });
         let (storage, found) = self.open_files(identity, on_saved)?;
@@ -314,8 +314,10 @@ impl Disk {
             _ => None,
         };
         self.proven = Epoch(found.epoch_proofs.len() as u64);
-        let archive =
-            self.open_storage().filter(|_| !self.is_failing).map(|it| it.archive().reader());
+        let archive = self
+            .open_storage()
+            .filter(|_| !self.is_failing)
+            .map(|storage| storage.archive().reader());
         let lost = lost.or(self.archived.adopt(archive, &self.files));
         let records = found.records.clone();
         let states = found.states.clone();
@@ -383,7 +385,8 @@ impl Disk {
     /// With this chance per thousand, a nearly full disk is full during the write.
     fn with_shortage<T>(&mut self, chance: u64, write: impl FnOnce(&mut Disk) -> T) -> T {
         let random = self.shortages.as_mut().filter(|_| !self.is_full);
-        let Some(mut random) = random.and_then(|it| it.in_thousand(chance).then(|| it.fork()))
+        let Some(mut random) =
+            random.and_then(|random| random.in_thousand(chance).then(|| random.fork()))
         else {
             return write(self);
         };
@@ -404,7 +407,7 @@ impl Disk {
         let log = Path::new(DIRECTORY).join("log");
         let paths = self.files.paths().into_iter().filter(|path| path.starts_with(&log));
         let has_secret = |bytes: Vec<u8>| {
-            bytes.windows(secret.len()).any(|it| it[0] == secret[0] && it == secret)
+            bytes.windows(secret.len()).any(|window| window[0] == secret[0] && window == secret)
         };
         if paths.flat_map(|path| self.files.read(&path)).any(has_secret) {
             self.process().neglect = Some("keeps the voting secret of an earlier epoch");
@@ -451,7 +454,7 @@ impl Disk {
     fn record_writes(&mut self, of_archive: bool) {
         if of_archive {
             let is_healthy = !(self.is_full || self.is_failing || self.ignores_syncs());
-            let reader = self.open_storage().map(|it| it.archive().reader());
+            let reader = self.open_storage().map(|storage| storage.archive().reader());
             if !is_healthy && reader.is_some_and(|reader| self.archived.is_pending(&reader)) {
                 self.process().neglect = Some("lets followers wait for a batch that it has lost");
             }

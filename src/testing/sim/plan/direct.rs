@@ -159,8 +159,14 @@ fn change_phase(random: &mut Random, plan: &Plan, phase: &mut Phase) {
                 let new = draw_rule(random, plan);
                 match random.below(5) {
                     0 => rule.kinds = new.kinds,
-                    1 => (rule.from, rule.to) = (new.from, new.to),
-                    2 => (rule.views, rule.numbers) = (new.views, new.numbers),
+                    1 => {
+                        rule.from = new.from;
+                        rule.to = new.to;
+                    }
+                    2 => {
+                        rule.views = new.views;
+                        rule.numbers = new.numbers;
+                    }
                     3 => rule.fate = new.fate,
                     _ => rule.phases = new.phases,
                 }

@@ -41,7 +41,7 @@ const BURST: u128 = 48;
 const DEAF: Range<u128> = 1_000..1_032;
 
 pub(super) fn is_deaf(remote: Remote) -> bool {
-    matches!(remote, Remote::Client(it) if DEAF.contains(&it.process.0))
+    matches!(remote, Remote::Client(client) if DEAF.contains(&client.process.0))
 }
 
 pub(super) struct Hostile {

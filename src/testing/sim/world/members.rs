@@ -160,7 +160,7 @@ impl World {
     /// of a proposer.
     fn draw_replay(&mut self) -> Option<SignedProposal> {
         let known: Vec<&PlannedChange> =
-            self.changes.iter().filter(|it| it.proposal.is_some()).collect();
+            self.changes.iter().filter(|change| change.proposal.is_some()).collect();
         let planned = self.links.random.pick(&known)?;
         let leftover = planned.leftover.clone().filter(|_| self.links.random.in_thousand(500));
         let proposal = leftover.filter(|_| planned.is_executed).or(planned.proposal.clone())?;
@@ -176,8 +176,11 @@ impl World {
         {
             return Command::Vote(replay);
         }
-        let from =
-            self.checker.client_record(client).map(|it| it.rights.clone()).unwrap_or_default();
+        let from = self
+            .checker
+            .client_record(client)
+            .map(|record| record.rights.clone())
+            .unwrap_or_default();
         let name = first_client(client);
         self.draw_faulty_vote(ClientChange::SetRights { name, from, to: Rights::default() })
     }
@@ -317,7 +320,8 @@ impl World {
         let name = first_client(id);
         let owner = owner_of_clients();
         let key = FIRST_CLIENT_KEY + 2 * index;
-        let from = self.checker.client_record(id).map(|it| it.rights.clone()).unwrap_or_default();
+        let from =
+            self.checker.client_record(id).map(|record| record.rights.clone()).unwrap_or_default();
         match edit {
             ClientEdit::Add => {
                 let name = Name::numbered("new", index as u64);

@@ -133,7 +133,8 @@ impl World {
         if random.in_thousand(200) {
             *after = Seq(self.checker.executed().saturating_sub(random.below(40)));
         }
-        let (after, epoch) = (*after, self.checker.epoch_of_batch(after.next()));
+        let after = *after;
+        let epoch = self.checker.epoch_of_batch(after.next());
         let query = match random.below(10) {
             0 => ClientMessage::Ledger(Nonce(0), LedgerQuery::State(epoch)),
             1 => {

@@ -140,7 +140,7 @@ impl World {
         };
         if let Some(thread) = process.executor.next_woken() {
             self.schedule_thread(host, thread);
-        } else if let Some(job) = process.jobs.first_entry().filter(|it| it.key().0 <= self.now) {
+        } else if let Some(job) = process.jobs.first_entry().filter(|job| job.key().0 <= self.now) {
             match job.remove() {
                 Job::Run(work) => work(),
                 Job::Poll(thread) => self.poll(host, thread),
@@ -290,7 +290,11 @@ impl World {
             Stage::Handled => self.after_inputs(host),
             Stage::Appended { has_sent, will_sync } => self.after_append(host, has_sent, will_sync),
             Stage::Synced => {
-                if self.nodes[host].running.as_ref().is_some_and(|it| it.observed.has_synced) {
+                if self.nodes[host]
+                    .running
+                    .as_ref()
+                    .is_some_and(|process| process.observed.has_synced)
+                {
                     self.check_synced_log(host);
                     self.crash_if_armed(host, CrashPoint::Synced);
                 }

@@ -276,7 +276,10 @@ impl World {
     fn report_sending(&mut self, path: Path) {
         match path {
             (Remote::Replica(from), Remote::Replica(to)) => {
-                self.nodes[host_of(to)].running.iter().for_each(|it| it.server.note_sending(from));
+                self.nodes[host_of(to)]
+                    .running
+                    .iter()
+                    .for_each(|process| process.server.note_sending(from));
                 self.wake_at(host_of(to), self.now);
             }
             (Remote::Replica(from), Remote::Client(to)) => self.note_sending_to_client(from, to),
@@ -287,8 +290,11 @@ impl World {
     /// Continues the streams whose window a process may have opened by reading.
     pub(super) fn resume_senders_to(&mut self, host: Host) {
         let own = Remote::Replica(self.nodes[host].id);
-        let stalled =
-            self.connections.streams.iter().filter(|(path, it)| it.unsent > 0 && path.1 == own);
+        let stalled = self
+            .connections
+            .streams
+            .iter()
+            .filter(|(path, stream)| stream.unsent > 0 && path.1 == own);
         for path in Vec::from_iter(stalled.map(|(path, _)| *path)) {
             self.send_segments(path);
         }
@@ -318,7 +324,7 @@ impl World {
     fn resize_outbox(&self, (from, to): Ends, room: Room) {
         let (Remote::Replica(from), planned) = (from, self.plan.peer_outbox) else { return };
         if let Some(outbox) =
-            self.nodes[host_of(from)].running.as_ref().and_then(|it| it.peers.get(&to))
+            self.nodes[host_of(from)].running.as_ref().and_then(|process| process.peers.get(&to))
         {
             outbox.reconnect(if room.bytes < planned.bytes { room } else { planned });
         }

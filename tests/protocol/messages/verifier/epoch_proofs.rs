@@ -100,9 +100,9 @@ fn rejects_certificate_of_another_state_at_the_proven_end() {
     let digests = [proof.certificate.digest(), digest("other")];
     let genesis = cluster.genesis.with_epoch_proofs(vec![proof], cluster.signatures.clone());
     let verifier = Verifier::new(genesis.expect("a valid proof"), cluster.signatures.clone());
-    let verdicts = digests.map(|it| verifier.certificate(cluster.any_stable(40, it)).err());
+    let verdicts = digests.map(|digest| verifier.certificate(cluster.any_stable(40, digest)).err());
     assert_eq!(verdicts, [None, Some(Reject::ContradictsClusterFile)]);
-    let [one, other] = digests.map(|it| cluster.checkpoint(1, 40, it));
+    let [one, other] = digests.map(|digest| cluster.checkpoint(1, 40, digest));
     assert!(verifier.signed(other.clone()).is_ok());
     assert!(verifier.evidence(Evidence::Checkpoint(one, other)).is_ok());
 }

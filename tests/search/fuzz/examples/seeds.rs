@@ -102,12 +102,16 @@ fn main() {
 
     let root = tempfile::tempdir().expect("a directory");
     let directory = root.path().join("cluster");
-    let layout = init(&InitOptions { directory, ..InitOptions::default() }).expect("a new directory");
+    let layout =
+        init(&InitOptions { directory, ..InitOptions::default() }).expect("a new directory");
     let file = |path: &PathBuf| fs::read(path).expect("the file exists");
     // Only settings, without comments.
     let settings = |bytes: Vec<u8>| -> Vec<u8> {
         let text = String::from_utf8(bytes).expect("a text");
-        let lines = text.lines().map(|line| line.trim_start_matches("# ")).filter(|line| line.contains(" = ") || line.starts_with('['));
+        let lines = text
+            .lines()
+            .map(|line| line.trim_start_matches("# "))
+            .filter(|line| line.contains(" = ") || line.starts_with('['));
         lines.flat_map(|line| format!("{line}\n").into_bytes()).collect()
     };
     store("config", "cluster", &decoder_input(0, &settings(file(&layout.cluster))));

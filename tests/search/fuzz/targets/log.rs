@@ -37,7 +37,8 @@ struct ValidLog {
 fn valid_log() -> &'static ValidLog {
     static LOG: OnceLock<ValidLog> = OnceLock::new();
     LOG.get_or_init(|| {
-        let directory = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).expect("a directory");
+        let directory =
+            tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).expect("a directory");
         let private = fs::Permissions::from_mode(0o700);
         fs::set_permissions(directory.path(), private).expect("our own directory");
         let (mut storage, _) = open(directory.path()).expect("a new directory");
@@ -50,7 +51,8 @@ fn valid_log() -> &'static ValidLog {
             records.extend(batch);
         }
         drop(storage);
-        let mut files: Vec<(PathBuf, Vec<u8>)> = fs::read_dir(directory.path().join("log")).expect("a log")
+        let mut files: Vec<(PathBuf, Vec<u8>)> = fs::read_dir(directory.path().join("log"))
+            .expect("a log")
             .map(|name| name.expect("a name").path())
             .map(|path| (path.clone(), fs::read(path).expect("a file")))
             .collect();

@@ -62,19 +62,32 @@ impl Table {
     }
 
     pub fn scenarios(self) -> Vec<Scenario> {
-        Scenario::value_variants().iter().copied().filter(|it| it.table() == self).collect()
+        Scenario::value_variants()
+            .iter()
+            .copied()
+            .filter(|scenario| scenario.table() == self)
+            .collect()
     }
 
     /// Those of the selected scenarios of this table that have results for all their trials.
     pub fn measured(self, results: &Results, selected: &[Scenario]) -> Vec<Scenario> {
-        let is_measured = |it: &Scenario| it.plan().all(|run| results.contains(&run.key()));
-        self.scenarios().into_iter().filter(|it| selected.contains(it) && is_measured(it)).collect()
+        let is_measured =
+            |scenario: &Scenario| scenario.plan().all(|run| results.contains(&run.key()));
+        self.scenarios()
+            .into_iter()
+            .filter(|scenario| selected.contains(scenario) && is_measured(scenario))
+            .collect()
     }
 
     /// Those of the selected scenarios of this table that have any result.
     pub fn with_figures(self, results: &Results, selected: &[Scenario]) -> Vec<Scenario> {
-        let has_figures = |it: &Scenario| it.plan().any(|run| results.contains(&run.key()));
-        selected.iter().copied().filter(|it| it.table() == self && has_figures(it)).collect()
+        let has_figures =
+            |scenario: &Scenario| scenario.plan().any(|run| results.contains(&run.key()));
+        selected
+            .iter()
+            .copied()
+            .filter(|scenario| scenario.table() == self && has_figures(scenario))
+            .collect()
     }
 
     /// On slow links, both systems send the same number of copies. Across regions, a fourth node

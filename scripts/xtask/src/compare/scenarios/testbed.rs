@@ -235,7 +235,8 @@ impl<'a> Testbed<'a> {
         let Some(statuses) = statuses.collect::<Option<Vec<_>>>() else { return false };
         if self.trial.product == Product::Quorate {
             let is_ready = |&host: &Host| self.admin_request(host, "/readyz", "").is_some();
-            return statuses.iter().all(|s| s["primary"] == 0) && self.nodes.iter().all(is_ready);
+            return statuses.iter().all(|status| status["primary"] == 0)
+                && self.nodes.iter().all(is_ready);
         }
         let wanted = &statuses[0]["header"]["member_id"];
         for (&host, status) in self.nodes.iter().zip(&statuses).skip(1) {

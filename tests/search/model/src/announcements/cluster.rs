@@ -80,14 +80,14 @@ impl Cluster {
 
     /// Whether an announcement has an effect now.
     pub fn accepts(&self, member: usize, item: &NextKey, conditions: Conditions) -> bool {
-        let it = &self.members[member];
-        let replaces_next_key = item.replaces == it.next_key();
+        let own = &self.members[member];
+        let replaces_next_key = item.replaces == own.next_key();
         let is_due = if item.disk_was_lost {
-            it.reported_loss || self.count(|it| it.reported_loss) < self.max_faulty()
+            own.reported_loss || self.count(|other| other.reported_loss) < self.max_faulty()
         } else {
-            it.announced.is_none()
+            own.announced.is_none()
         };
-        let meets_others = item.epoch == it.newest_epoch() && is_due;
+        let meets_others = item.epoch == own.newest_epoch() && is_due;
         match conditions {
             Conditions::All => replaces_next_key && meets_others,
             Conditions::OnlyReplaces => replaces_next_key,
@@ -96,12 +96,12 @@ impl Cluster {
     }
 
     pub fn execute(&mut self, member: usize, item: &NextKey) {
-        let it = self.member_mut(member);
-        let had_key = !it.byzantine && it.has_next_key();
-        it.announced = Some(item.key);
-        let is_new_loss = item.disk_was_lost && !it.reported_loss;
-        it.reported_loss |= item.disk_was_lost;
-        let has_key = it.has_next_key();
+        let own = self.member_mut(member);
+        let had_key = !own.byzantine && own.has_next_key();
+        own.announced = Some(item.key);
+        let is_new_loss = item.disk_was_lost && !own.reported_loss;
+        own.reported_loss |= item.disk_was_lost;
+        let has_key = own.has_next_key();
         self.replayed_key = had_key && !has_key;
         self.replayed_loss = had_key && is_new_loss;
     }
@@ -118,8 +118,8 @@ impl Cluster {
     pub fn report_losses(&mut self) {
         for member in 0..self.members.len() {
             if self.members[member].must_report_loss() {
-                let it = self.member_mut(member);
-                it.sign(it.newest_epoch(), it.next_key(), true);
+                let own = self.member_mut(member);
+                own.sign(own.newest_epoch(), own.next_key(), true);
             }
         }
     }
@@ -129,11 +129,11 @@ impl Cluster {
         let newest = self.newest_epoch();
         self.report_losses();
         for member in 0..self.members.len() {
-            let it = &self.members[member];
-            if it.byzantine {
+            let own = &self.members[member];
+            if own.byzantine {
                 continue;
             }
-            if it.entered < Some(newest) && it.has_key_of(newest) {
+            if own.entered < Some(newest) && own.has_key_of(newest) {
                 self.member_mut(member).enter(newest);
             }
             for item in self.members[member].signed.clone().iter().rev() {

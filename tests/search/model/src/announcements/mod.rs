@@ -51,18 +51,18 @@ impl Model for Announcements {
 
     fn actions(&self, cluster: &Cluster, steps: &mut Vec<Step>) {
         let newest = cluster.newest_epoch();
-        for (member, it) in cluster.members.iter().enumerate() {
-            let byzantine_items = it.byzantine.then(|| it.byzantine_items());
-            let items = it.signed.iter().chain(byzantine_items.iter().flatten());
+        for (member, own) in cluster.members.iter().enumerate() {
+            let byzantine_items = own.byzantine.then(|| own.byzantine_items());
+            let items = own.signed.iter().chain(byzantine_items.iter().flatten());
             let accepted = items.filter(|item| cluster.accepts(member, item, self.conditions));
             steps.extend(accepted.map(|&item| Step::Execute { member, item }));
-            if it.byzantine {
+            if own.byzantine {
                 continue;
             }
-            let later = it.entered.map_or(0, |entered| entered + 1)..=newest;
+            let later = own.entered.map_or(0, |entered| entered + 1)..=newest;
             steps.extend(
                 later
-                    .filter(|&epoch| it.has_key_of(epoch))
+                    .filter(|&epoch| own.has_key_of(epoch))
                     .map(|epoch| Step::Enter { member, epoch }),
             );
             let Faults { byzantine, lost_disks } = cluster.faults_left;
@@ -84,16 +84,16 @@ impl Model for Announcements {
             Step::Enter { member, epoch } => cluster.member_mut(member).enter(epoch),
             Step::TurnByzantine { member } => {
                 cluster.faults_left.byzantine -= 1;
-                let it = cluster.member_mut(member);
-                it.count_fault();
-                it.byzantine = true;
+                let own = cluster.member_mut(member);
+                own.count_fault();
+                own.byzantine = true;
             }
             Step::LoseDisk { member } => {
                 cluster.faults_left.lost_disks -= 1;
-                let it = cluster.member_mut(member);
-                it.count_fault();
-                it.entered = None;
-                it.secrets.lose_disk();
+                let own = cluster.member_mut(member);
+                own.count_fault();
+                own.entered = None;
+                own.secrets.lose_disk();
             }
         }
         cluster.report_losses();

@@ -77,9 +77,9 @@ impl Epochs {
     fn possible_keys(&self, state: &State, epoch: usize) -> Vec<Keys> {
         let current = state.epoch(epoch).keys;
         let announced: Keys = std::array::from_fn(|replica| {
-            let it = &state.replicas[replica];
-            let last = it.announced[epoch].checked_ilog2().map(|key| Key(key as u8));
-            let has_announced = it.byzantine || it.has_disk();
+            let own = &state.replicas[replica];
+            let last = own.announced[epoch].checked_ilog2().map(|key| Key(key as u8));
+            let has_announced = own.byzantine || own.has_disk();
             current[replica].map(|current| last.filter(|_| has_announced).unwrap_or(current))
         });
         let members = || members(&current).iter();

@@ -8,9 +8,9 @@ use crate::voting_keys::{Key, Secrets};
 impl State {
     /// Whether `replica` lost its disk, and `keys` list no key that it can use.
     pub fn lacks_key(&self, replica: usize, keys: &Keys) -> bool {
-        let it = &self.replicas[replica];
-        let is_waiting = it.is_correct() && !it.has_disk() && !it.switched_off;
-        is_waiting && keys[replica].is_some_and(|key| !it.secrets.has(key))
+        let own = &self.replicas[replica];
+        let is_waiting = own.is_correct() && !own.has_disk() && !own.switched_off;
+        is_waiting && keys[replica].is_some_and(|key| !own.secrets.has(key))
     }
 
     /// Members that cannot take part, because of a fault of their own.
@@ -23,8 +23,8 @@ impl State {
     /// Counts the correct members of the next epoch that have the link which follows `epoch`.
     fn count_links(&self, epoch: usize) -> usize {
         let has_link = |replica: usize| {
-            let it = &self.replicas[replica];
-            it.is_correct() && it.has_disk() && it.epoch as usize > epoch
+            let own = &self.replicas[replica];
+            own.is_correct() && own.has_disk() && own.epoch as usize > epoch
         };
         let next = self.epochs.get(epoch + 1).and_then(Option::as_ref);
         next.map_or(0, |next| members(&next.keys).and(ReplicaSet::filter(has_link)).len())
@@ -47,11 +47,11 @@ impl Epochs {
 
     pub fn turn_byzantine(&self, state: &mut State, replica: usize) {
         self.count_fault(state, replica);
-        let it = &mut state.replicas[replica];
-        it.byzantine = true;
-        let Secrets { current, next } = it.secrets;
+        let own = &mut state.replicas[replica];
+        own.byzantine = true;
+        let Secrets { current, next } = own.secrets;
         let first = if self.rules.erase_keys { current.unwrap_or(next) } else { Key(0) };
-        it.stolen |= (first.0..=next.0).fold(0, |keys, key| keys | 1 << key);
+        own.stolen |= (first.0..=next.0).fold(0, |keys, key| keys | 1 << key);
     }
 
     pub fn lose_disk(&self, state: &mut State, replica: usize) {
@@ -61,20 +61,20 @@ impl Epochs {
 
     /// M-4: an operator replaces a byzantine replica by a correct one with an empty disk.
     pub fn repair(&self, state: &mut State, replica: usize) {
-        let it = &mut state.replicas[replica];
-        it.byzantine = false;
-        self.empty_disk(it);
+        let own = &mut state.replicas[replica];
+        own.byzantine = false;
+        self.empty_disk(own);
     }
 
-    fn empty_disk(&self, it: &mut Replica) {
+    fn empty_disk(&self, own: &mut Replica) {
         if self.rules.new_key_after_loss {
-            it.secrets.lose_disk();
+            own.secrets.lose_disk();
         }
-        it.epoch = NONE;
-        it.committed = NONE;
-        it.executed = NONE;
-        it.closed = false;
-        it.lacks_state = false;
+        own.epoch = NONE;
+        own.committed = NONE;
+        own.executed = NONE;
+        own.closed = false;
+        own.lacks_state = false;
     }
 
     /// Records that `replica` left earlier epochs when it entered `epoch` (EP-4).

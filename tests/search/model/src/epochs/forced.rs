@@ -63,18 +63,22 @@ impl Epochs {
     /// executed, and commit at once if there is one batch.
     fn sign_early(&self, state: &mut State) {
         for replica in 0..REPLICAS {
-            let it = state.replicas[replica];
-            let epoch = it.epoch as usize;
-            if it.byzantine || !it.has_disk() || it.lacks_state || !state.can_sign(replica, epoch) {
+            let own = state.replicas[replica];
+            let epoch = own.epoch as usize;
+            if own.byzantine
+                || !own.has_disk()
+                || own.lacks_state
+                || !state.can_sign(replica, epoch)
+            {
                 continue;
             }
             if self.batches[epoch] == 1
-                && it.committed == NONE
+                && own.committed == NONE
                 && state.epoch(epoch).batches[0].is_some()
             {
                 self.commit(state, replica, 0);
             }
-            if it.executed != NONE && !it.closed && epoch < self.last_epoch() {
+            if own.executed != NONE && !own.closed && epoch < self.last_epoch() {
                 self.sign_close(state, replica);
             }
         }
@@ -85,10 +89,10 @@ impl Epochs {
         for epoch in 0..=state.newest_epoch() {
             let at = state.epoch(epoch);
             let replied = |replica: usize| {
-                let it = &state.replicas[replica];
+                let own = &state.replicas[replica];
                 let wrote = |batch: usize| at.batches[batch].is_some_and(|batch| batch.write);
                 (0..2).any(|batch| at.closings[batch].has(replica) && wrote(batch))
-                    || it.is_correct() && it.epoch as usize == epoch && state.shows_write(replica)
+                    || own.is_correct() && own.epoch as usize == epoch && state.shows_write(replica)
             };
             let replies = members(&at.keys).and(ReplicaSet::filter(replied)).len();
             let byzantine =
@@ -107,23 +111,23 @@ impl Epochs {
         let epoch = state.reader.epoch as usize;
         let keys = state.epoch(epoch).keys;
         for replica in (0..REPLICAS).filter(|&replica| keys[replica].is_some()) {
-            let it = &state.replicas[replica];
+            let own = &state.replicas[replica];
             let has_begun = state.reader.has_begun;
-            if it.byzantine && has_begun {
+            if own.byzantine && has_begun {
                 state.reader.false_answers = state.reader.false_answers.with(replica);
             }
-            let is_in_epoch = it.epoch as usize == epoch || !self.rules.confirm_epoch;
-            if it.byzantine || !it.has_disk() || !is_in_epoch {
+            let is_in_epoch = own.epoch as usize == epoch || !self.rules.confirm_epoch;
+            if own.byzantine || !own.has_disk() || !is_in_epoch {
                 continue;
             }
-            let confirms = !it.closed || !self.rules.no_confirmation_while_closing;
+            let confirms = !own.closed || !self.rules.no_confirmation_while_closing;
             if has_begun && confirms && self.rules.confirm_epoch {
                 state.reader.confirmations = state.reader.confirmations.with(replica);
             }
             // RD-3: a replica answers no read before it has executed its last commit.
-            let must_execute = it.committed != NONE && it.executed == NONE;
+            let must_execute = own.committed != NONE && own.executed == NONE;
             let answers =
-                has_begun && !must_execute && (!it.closed || !self.rules.no_reads_while_closing);
+                has_begun && !must_execute && (!own.closed || !self.rules.no_reads_while_closing);
             if state.acknowledged != NONE && answers && !state.shows_write(replica) {
                 state.reader.stale_answers = state.reader.stale_answers.with(replica);
             }

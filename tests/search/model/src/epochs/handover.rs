@@ -14,10 +14,10 @@ impl Epochs {
     }
 
     pub fn sign_close(&self, state: &mut State, replica: usize) {
-        let it = &mut state.replicas[replica];
-        it.closed = true;
-        let epoch = it.epoch as usize;
-        let batch = it.executed as usize;
+        let own = &mut state.replicas[replica];
+        own.closed = true;
+        let epoch = own.epoch as usize;
+        let batch = own.executed as usize;
         let at = state.epoch_mut(epoch);
         at.closings[batch] = at.closings[batch].with(replica);
     }
@@ -25,8 +25,8 @@ impl Epochs {
     /// Whether a replica can show the closing certificates up to `epoch`.
     fn can_fetch_link(&self, state: &State, epoch: usize) -> bool {
         let has_link = |replica: usize| {
-            let it = &state.replicas[replica];
-            it.is_correct() && it.has_disk() && it.epoch as usize >= epoch
+            let own = &state.replicas[replica];
+            own.is_correct() && own.has_disk() && own.epoch as usize >= epoch
         };
         !state.faults_are_over
             || epoch == 0
@@ -37,11 +37,11 @@ impl Epochs {
     /// Whether a replica can send the first state of `epoch`. A certificate proves this state.
     pub fn can_fetch_state(&self, state: &State, epoch: usize) -> bool {
         (0..REPLICAS).any(|replica| {
-            let it = &state.replicas[replica];
-            let has_executed_end = it.epoch as usize + 1 == epoch && it.executed != NONE;
-            let has_begun = it.has_disk() && it.epoch as usize >= epoch && !it.lacks_state;
+            let own = &state.replicas[replica];
+            let has_executed_end = own.epoch as usize + 1 == epoch && own.executed != NONE;
+            let has_begun = own.has_disk() && own.epoch as usize >= epoch && !own.lacks_state;
             let has_state = has_begun || has_executed_end;
-            has_state && (it.is_correct() || !state.faults_are_over)
+            has_state && (own.is_correct() || !state.faults_are_over)
         })
     }
 
@@ -49,34 +49,34 @@ impl Epochs {
     ///
     /// A removed replica also records that the epoch began.
     pub fn may_enter(&self, state: &State, replica: usize, epoch: usize) -> bool {
-        let it = &state.replicas[replica];
+        let own = &state.replicas[replica];
         let keys = &state.epoch(epoch).keys;
-        let is_later = !it.has_disk() || epoch > it.epoch as usize;
+        let is_later = !own.has_disk() || epoch > own.epoch as usize;
         if !is_later || !self.can_fetch_link(state, epoch) {
             return false;
         }
         if keys[replica].is_none() {
-            return it.has_disk();
+            return own.has_disk();
         }
         state.can_sign(replica, epoch)
     }
 
     pub fn enter(&self, state: &mut State, replica: usize, epoch: usize) {
         let key = state.epoch(epoch).keys[replica];
-        let it = &mut state.replicas[replica];
-        let has_executed_end = it.epoch as usize + 1 == epoch && it.executed != NONE;
+        let own = &mut state.replicas[replica];
+        let has_executed_end = own.epoch as usize + 1 == epoch && own.executed != NONE;
         // Only `progress` needs the time without the state.
-        it.lacks_state = self.progress && epoch > 0 && !has_executed_end;
-        it.epoch = epoch as u8;
-        it.committed = NONE;
-        it.executed = NONE;
-        it.closed = false;
+        own.lacks_state = self.progress && epoch > 0 && !has_executed_end;
+        own.epoch = epoch as u8;
+        own.committed = NONE;
+        own.executed = NONE;
+        own.closed = false;
         match key {
             // A removed replica keeps no key.
-            None => it.secrets.lose_disk(),
+            None => own.secrets.lose_disk(),
             Some(key) => {
-                it.secrets.begin_epoch(key);
-                it.announce(epoch);
+                own.secrets.begin_epoch(key);
+                own.announce(epoch);
             }
         }
         self.record_left(state, replica, epoch);

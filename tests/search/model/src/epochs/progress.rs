@@ -9,8 +9,8 @@ impl Epochs {
     /// Whether `Q` members report that they have the first state of `epoch` or a later one.
     pub fn is_open(&self, state: &State, epoch: usize) -> bool {
         let reports = |replica: usize| {
-            let it = &state.replicas[replica];
-            it.byzantine || it.has_disk() && it.epoch as usize >= epoch && !it.lacks_state
+            let own = &state.replicas[replica];
+            own.byzantine || own.has_disk() && own.epoch as usize >= epoch && !own.lacks_state
         };
         let keys = &state.epoch(epoch).keys;
         members(keys).and(ReplicaSet::filter(reports)).len() >= quorum(keys)
@@ -33,8 +33,8 @@ impl Epochs {
         let newest = state.newest_epoch();
         let keys = &state.epoch(newest).keys;
         let has_entered = |replica: usize| {
-            let it = &state.replicas[replica];
-            it.is_correct() && it.epoch as usize == newest && !it.lacks_state
+            let own = &state.replicas[replica];
+            own.is_correct() && own.epoch as usize == newest && !own.lacks_state
         };
         // If all changes are refused, no further epoch is needed.
         let needs_no_epoch = newest == self.last_epoch()

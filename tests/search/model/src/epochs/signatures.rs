@@ -29,12 +29,12 @@ impl State {
 
     /// Whether the state of `replica` contains the write.
     pub fn shows_write(&self, replica: usize) -> bool {
-        let it = &self.replicas[replica];
-        let at = self.epoch(it.epoch as usize);
+        let own = &self.replicas[replica];
+        let at = self.epoch(own.epoch as usize);
         let has_executed = |batch: u8| {
             batch != NONE && at.batches[batch as usize].is_some_and(|batch| batch.write)
         };
-        at.written || has_executed(it.executed)
+        at.written || has_executed(own.executed)
     }
 }
 
@@ -45,8 +45,8 @@ impl Epochs {
     pub fn available(&self, state: &State, signed: ReplicaSet, epoch: usize) -> ReplicaSet {
         if state.faults_are_over {
             let can_resend = |replica: usize| {
-                let it = &state.replicas[replica];
-                it.is_correct() && it.epoch as usize == epoch
+                let own = &state.replicas[replica];
+                own.is_correct() && own.epoch as usize == epoch
             };
             return signed.and(ReplicaSet::filter(can_resend));
         }

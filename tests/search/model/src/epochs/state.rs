@@ -174,23 +174,23 @@ impl Hash for State {
 
 impl State {
     fn record(&self, replica: usize) -> Record {
-        let it = &self.replicas[replica];
+        let own = &self.replicas[replica];
         let Reader { confirmations, stale_answers, false_answers, .. } = self.reader;
         let flags = [
-            it.byzantine,
-            it.switched_off,
-            it.closed,
+            own.byzantine,
+            own.switched_off,
+            own.closed,
             confirmations.has(replica),
             stale_answers.has(replica),
             false_answers.has(replica),
-            it.lacks_state,
+            own.lacks_state,
         ];
         let flags = flags.into_iter().fold(0, |bits, flag| bits << 1 | flag as u8);
         let mut record = [0; _];
-        record[..4].copy_from_slice(&[flags, it.epoch, it.committed, it.executed]);
-        let current = it.secrets.current.map_or(NONE, |key| key.0);
-        record[4..7].copy_from_slice(&[current, it.secrets.next.0, it.stolen]);
-        record[7..BYTES_OF_REPLICA].copy_from_slice(&it.announced);
+        record[..4].copy_from_slice(&[flags, own.epoch, own.committed, own.executed]);
+        let current = own.secrets.current.map_or(NONE, |key| key.0);
+        record[4..7].copy_from_slice(&[current, own.secrets.next.0, own.stolen]);
+        record[7..BYTES_OF_REPLICA].copy_from_slice(&own.announced);
         let epochs = record[BYTES_OF_REPLICA..].chunks_exact_mut(BYTES_PER_EPOCH);
         for (bytes, at) in epochs.zip(self.epochs.iter().flatten()) {
             let byte = |key: Option<Key>| key.map_or(NONE, |key| key.0);

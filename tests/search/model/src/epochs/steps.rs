@@ -54,8 +54,8 @@ impl Epochs {
             let at = state.epoch(epoch);
             let places = if state.faults_are_over { 1 } else { self.batches[epoch] };
             let is_present = |replica: usize| {
-                let it = &state.replicas[replica];
-                it.byzantine && !state.faults_are_over || it.epoch as usize == epoch
+                let own = &state.replicas[replica];
+                own.byzantine && !state.faults_are_over || own.epoch as usize == epoch
             };
             let present = members(&at.keys).and(ReplicaSet::filter(is_present));
             if present.len() >= quorum(&at.keys) && at.batches.iter().flatten().count() < places {
@@ -71,44 +71,44 @@ impl Epochs {
     }
 
     fn add_steps_of(&self, state: &State, replica: usize, steps: &mut Vec<Step>) {
-        let it = &state.replicas[replica];
+        let own = &state.replicas[replica];
         let later =
             (0..=state.newest_epoch()).rev().filter(|&epoch| self.may_enter(state, replica, epoch));
         steps.extend(later.map(|epoch| Step::Enter { replica, epoch }));
-        if it.lacks_state {
-            let can_fetch = self.can_fetch_state(state, it.epoch as usize);
+        if own.lacks_state {
+            let can_fetch = self.can_fetch_state(state, own.epoch as usize);
             steps.extend(can_fetch.then_some(Step::FetchState { replica }));
             return;
         }
-        if !it.has_disk() || state.epoch(it.epoch as usize).keys[replica].is_none() {
+        if !own.has_disk() || state.epoch(own.epoch as usize).keys[replica].is_none() {
             return;
         }
-        let epoch = it.epoch as usize;
+        let epoch = own.epoch as usize;
         let can_sign = state.can_sign(replica, epoch);
         for batch in 0..2 {
-            if state.epoch(epoch).batches[batch].is_some() && it.committed == NONE && can_sign {
+            if state.epoch(epoch).batches[batch].is_some() && own.committed == NONE && can_sign {
                 steps.push(Step::Commit { replica, batch });
             }
-            if it.executed == NONE && self.is_decided(state, epoch, batch) {
+            if own.executed == NONE && self.is_decided(state, epoch, batch) {
                 steps.push(Step::Execute { replica, batch });
             }
         }
-        if it.executed != NONE && !it.closed && epoch < self.last_epoch() && can_sign {
+        if own.executed != NONE && !own.closed && epoch < self.last_epoch() && can_sign {
             steps.push(Step::SignClose { replica });
         }
     }
 
     fn add_faults_of(&self, state: &State, replica: usize, steps: &mut Vec<Step>) {
-        let it = &state.replicas[replica];
+        let own = &state.replicas[replica];
         if state.faults_left > 0 {
             steps.push(Step::TurnByzantine { replica });
             let is_member = state.epoch(state.newest_epoch()).keys[replica].is_some();
-            if self.may_lose_disk && (it.has_disk() || is_member) {
+            if self.may_lose_disk && (own.has_disk() || is_member) {
                 steps.push(Step::LoseDisk { replica });
             }
         }
-        if self.progress && it.has_disk() && it.epoch > 0 {
-            let epoch = it.epoch as usize;
+        if self.progress && own.has_disk() && own.epoch > 0 {
+            let epoch = own.epoch as usize;
             let is_removed = state.epoch(epoch).keys[replica].is_none();
             if is_removed && (self.is_open(state, epoch) || !self.rules.serve_until_open) {
                 steps.push(Step::SwitchOff { replica });
@@ -165,8 +165,8 @@ impl Epochs {
             Property::<Self>::sometimes("the last epoch opens", |model, state| {
                 let last = model.last_epoch();
                 let has_entered = |replica: usize| {
-                    let it = &state.replicas[replica];
-                    it.is_correct() && it.epoch as usize == last
+                    let own = &state.replicas[replica];
+                    own.is_correct() && own.epoch as usize == last
                 };
                 state.newest_epoch() == last
                     && ReplicaSet::filter(has_entered).len() >= quorum(&state.epoch(last).keys)
@@ -189,7 +189,7 @@ impl Model for Epochs {
         let keys: Keys = std::array::from_fn(|replica| (replica < self.members).then_some(Key(0)));
         let replicas = std::array::from_fn(|replica| {
             let is_member = replica < self.members;
-            let mut it = Replica {
+            let mut own = Replica {
                 byzantine: false,
                 switched_off: false,
                 epoch: if is_member { 0 } else { NONE },
@@ -202,9 +202,9 @@ impl Model for Epochs {
                 lacks_state: false,
             };
             if is_member {
-                it.announce(0);
+                own.announce(0);
             }
-            it
+            own
         });
         let mut state = State {
             interchangeable: self.interchangeable(),
@@ -223,7 +223,7 @@ impl Model for Epochs {
     fn actions(&self, state: &State, steps: &mut Vec<Step>) {
         self.add_proposals(state, steps);
         let is_correct = |replica: &usize| state.replicas[*replica].is_correct();
-        let correct = || (0..REPLICAS).filter(|&it| self.is_used(it)).filter(is_correct);
+        let correct = || (0..REPLICAS).filter(|&replica| self.is_used(replica)).filter(is_correct);
         correct().for_each(|replica| self.add_steps_of(state, replica, steps));
         if state.faults_are_over {
             return;
@@ -260,9 +260,9 @@ impl Model for Epochs {
             Step::Repair { replica } => self.repair(&mut state, replica),
             Step::FetchState { replica } => state.replicas[replica].lacks_state = false,
             Step::SwitchOff { replica } => {
-                let it = &mut state.replicas[replica];
-                it.epoch = NONE;
-                it.switched_off = true;
+                let own = &mut state.replicas[replica];
+                own.epoch = NONE;
+                own.switched_off = true;
             }
             Step::BeginRead => state.reader.has_begun = true,
             Step::FollowLink => {
