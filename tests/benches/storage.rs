@@ -82,7 +82,9 @@ fn main() {
     syncs(&mut storage, "one record a sync", 1);
     syncs(&mut storage, "a hundred records a sync", 100);
     let mut tree = Tree::new();
-    (0..KEYS).for_each(|number| put(&mut tree, number, 1));
+    for number in 0..KEYS {
+        put(&mut tree, number, 1);
+    }
     save(&mut storage, &reports, "a state of a million keys", 100, &tree);
     for number in 0..CHANGES {
         put(&mut tree, number * 97 % KEYS, 101);

@@ -32,7 +32,9 @@ fn value(number: u64) -> Blob {
 
 fn tree_of(keys: u64) -> Tree {
     let mut tree = Tree::new();
-    (0..keys).for_each(|number| drop(tree.put(&key(number), value(number), Seq(1))));
+    for number in 0..keys {
+        drop(tree.put(&key(number), value(number), Seq(1)));
+    }
     tree.digest();
     tree
 }
@@ -133,7 +135,9 @@ fn puts_in_place(criterion: &mut Criterion, tree: &mut Tree) {
             BatchSize::LargeInput,
         );
     });
-    (MANY + 1..=new).for_each(|number| drop(tree.remove(&key(number), Seq(new))));
+    for number in MANY + 1..=new {
+        drop(tree.remove(&key(number), Seq(new)));
+    }
 }
 
 fn proofs(criterion: &mut Criterion, tree: &Tree) {

@@ -164,7 +164,9 @@ impl Candidate {
             at: Moment { seq: Seq(1), time: Timestamp(0) },
         };
         store.run(&KvOperation::Lease(LeaseOperation::Grant(LEASE, Span::seconds(9))));
-        self.neighbour_keys().for_each(|key| _ = store.run(&KvOperation::put(&key, b"")));
+        for key in self.neighbour_keys() {
+            _ = store.run(&KvOperation::put(&key, b""));
+        }
         let lease = Some(if self.kind == Kind::RevokeLease { LEASE } else { LeaseId::NONE });
         for number in 0..self.keys {
             let key = self.key(number).into();
@@ -291,7 +293,7 @@ impl Candidate {
             let time = cpu_time() - began;
             measured.operations += group;
             measured.work = measured.work.plus(work);
-            measured.time = measured.time + time;
+            measured.time += time;
             measured.longest = measured.longest.max(time / group as u32);
             group = if work.0 / (group as u64) < MEASURED_WORK.0 / 64 { 32 } else { 1 };
         }
@@ -397,7 +399,9 @@ fn main() {
     println!(
         "ratio   counted  CPU time  executing  (for each operation; the worst of {tried} candidates)"
     );
-    worst.iter().chain([&plain]).for_each(|measured| measured.print(&plain));
+    for measured in worst.iter().chain([&plain]) {
+        measured.print(&plain);
+    }
     println!(
         "The most expensive operation took {:.1?}; the cap is {:?}:",
         slowest.longest,

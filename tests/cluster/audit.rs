@@ -350,7 +350,9 @@ fn snapshot_is_valid_only_as_it_was_written() {
     let encode_as = |kind, records: &[LedgerRecord]| {
         let header = Header { kind, cluster: auditor.file.id() };
         let mut writer = Writer::new(Vec::new(), header).expect("memory");
-        records.iter().for_each(|record| writer.write(record).expect("memory"));
+        for record in records.iter() {
+            writer.write(record).expect("memory");
+        }
         writer.finish().expect("memory")
     };
     let encode = |records: &[LedgerRecord]| encode_as(Kind::Snapshot, records);

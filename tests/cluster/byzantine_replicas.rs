@@ -57,7 +57,9 @@ async fn run_behaviour(behaviour: &str) {
     }
     let mut processes = replica_processes(&cluster);
     processes.make_byzantine(BYZANTINE, behaviour);
-    (0..4).for_each(|id| processes.start(id).expect("the replica starts"));
+    for id in 0..4 {
+        processes.start(id).expect("the replica starts");
+    }
     let client = cluster.client(0).await;
     write_and_read(&client, "as a backup").await;
 

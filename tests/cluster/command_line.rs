@@ -78,7 +78,9 @@ fn rejects_missing_or_ambiguous_keys_and_values() {
         &["list", "key", "--prefix-hex", "00"],
         &["list", "--from", "key", "--from-hex", "00"],
     ];
-    refused.iter().for_each(|arguments| assert_usage(arguments));
+    for arguments in refused.iter() {
+        assert_usage(arguments);
+    }
 }
 
 #[test]
@@ -342,7 +344,9 @@ fn rejects_options_that_do_not_apply() {
         &["elect", "name", "value", "--follow"],
         &["status", "--watch", "--every", "0s"],
     ];
-    refused.iter().for_each(|arguments| assert_usage(arguments));
+    for arguments in refused.iter() {
+        assert_usage(arguments);
+    }
 }
 
 /// The commands of "Change the replicas" in docs/governance.md.
@@ -591,11 +595,17 @@ fn new_client_is_not_told_that_it_is_unlisted_after_restart() {
     let mut processes = start_processes(&cluster, &[0, 1, 2, 3]);
     processes
         .expect(0, "client add billing --dir billing --allow rw: --admin-key keys/admin-0.key");
-    (0..4).for_each(|id| processes.kill(id));
-    (0..2).for_each(|id| processes.start(id).expect("the replica starts"));
+    for id in 0..4 {
+        processes.kill(id);
+    }
+    for id in 0..2 {
+        processes.start(id).expect("the replica starts");
+    }
     let put = "put key value --config billing/config/billing.toml --timeout";
     expect_exit(&cluster.layout, 3, &format!("{put} 2s"));
-    (2..4).for_each(|id| processes.start(id).expect("the replica starts"));
+    for id in 2..4 {
+        processes.start(id).expect("the replica starts");
+    }
     expect_exit(&cluster.layout, 0, &format!("{put} 300s"));
 }
 

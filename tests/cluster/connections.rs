@@ -218,7 +218,9 @@ async fn refusals_of_less_than_a_quorum_are_not_final() {
     };
     let ports = (0..4).map(|id| (port(id), processes.admin(id).port())).collect();
     let other_cluster = Cluster::create_files_at(Parameters::default(), ports);
-    (2..4).for_each(|id| processes.kill(id));
+    for id in 2..4 {
+        processes.kill(id);
+    }
     let client = other_cluster.client_with_short_timeout(0).await;
     let unsent = within("the timeout", client.put(b"key", b"value")).await;
     assert!(matches!(unsent, Err(Error::NotSent { .. })), "{unsent:?}");

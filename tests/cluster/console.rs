@@ -137,7 +137,9 @@ fn shows_a_cluster_with_a_liar() {
     let cluster = Cluster::create_files_with(options);
     let mut processes = replica_processes(&cluster);
     processes.make_byzantine(2, "client-liar");
-    (0..4).for_each(|id| processes.start(id).expect("the replica starts"));
+    for id in 0..4 {
+        processes.start(id).expect("the replica starts");
+    }
     let console = Console::start(&cluster.layout.clients[0], &[]);
     console.expect(200, "/api/trace");
     Runtime::new().expect("threads").block_on(async {

@@ -207,7 +207,9 @@ async fn lying_replica_forges_no_change_and_no_lock() {
     let cluster = Cluster::create_files_with(options);
     let mut processes = replica_processes(&cluster);
     processes.make_byzantine(DECEIVER, "client-deceiver");
-    (0..4).for_each(|id| processes.start(id).expect("the replica starts"));
+    for id in 0..4 {
+        processes.start(id).expect("the replica starts");
+    }
 
     // Replicas limit the CPU time of each client. Watches must not use up that of the locks.
     let mut watches = JoinSet::new();
@@ -302,7 +304,9 @@ async fn kill_primaries(processes: &mut Processes, time: Duration) {
     rounds.tick().await;
     while begin.elapsed() < time {
         rounds.tick().await;
-        processes.ids().for_each(|id| processes.require_alive(id).expect("the replica runs"));
+        for id in processes.ids() {
+            processes.require_alive(id).expect("the replica runs");
+        }
         let sizes = processes.ids().filter_map(|id| processes.process(id)).map(resident_memory);
         memory.push(sizes.max().expect("four replicas"));
         let mut primary = status_of(processes, DECEIVER).await.primary;

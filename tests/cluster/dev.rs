@@ -169,7 +169,9 @@ fn killed_cluster_leaves_no_process_and_the_next_one_deletes_its_files() {
     assert!(next.process.wait().expect("it ends").success());
     let mut next = Dev::start(temporary.path(), "");
     assert!(!killed.directory().exists() && other.directory().exists());
-    [reused, copy].iter().for_each(|path| std::fs::remove_dir_all(path).expect("it was kept"));
+    for path in [reused, copy].iter() {
+        std::fs::remove_dir_all(path).expect("it was kept");
+    }
     for dev in [&mut other, &mut next] {
         dev.etcd("localhost", "put", &json!({ "key": "YQ==" }));
         kill_process(Pid::from_child(&dev.process), Signal::TERM).expect("it runs");

@@ -161,7 +161,9 @@ async fn node_refuses_old_backup_or_empty_disk() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_refuses_empty_disk_after_all_replicas_have_stopped() {
     let mut scenario = Scenario::begin().await;
-    (0..4).for_each(|id| scenario.processes.kill(id));
+    for id in 0..4 {
+        scenario.processes.kill(id);
+    }
     fs::remove_dir_all(scenario.data()).expect("the directory exists");
     let (code, message) = scenario.start_and_fail().await;
     assert_eq!(code, NOT_VERIFIED, "{message}");

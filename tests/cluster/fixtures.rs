@@ -198,9 +198,13 @@ fn replicas_start_from_their_data_directories() {
         let layout = existing_layout(directory).expect("valid files").expect("a cluster");
         let processes = Processes::new(env!("CARGO_BIN_EXE_quorate").into(), layout);
         let mut processes = ReplicaProcesses(processes.expect("a valid configuration"));
-        (0..4).for_each(|id| processes.start(id).expect("the replica starts"));
+        for id in 0..4 {
+            processes.start(id).expect("the replica starts");
+        }
         until_found("all replicas vote", || {
-            (0..4).for_each(|id| processes.require_alive(id).expect("the replica runs"));
+            for id in 0..4 {
+                processes.require_alive(id).expect("the replica runs");
+            }
             let status = |id| quorate_testkit::internal::admin::status(processes.admin(id));
             (0..4).all(|id| status(id).is_ok_and(|status| status.is_voting())).then_some(())
         });

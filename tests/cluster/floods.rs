@@ -242,7 +242,9 @@ fn length_bombs() -> Vec<Bytes> {
     let claims = [u64::MAX, 1 << 32, 64 << 20];
     let bomb = |kind: u32, claim: u64| {
         let mut bytes = kind.to_le_bytes().to_vec();
-        (0..64).for_each(|_| bytes.extend_from_slice(&claim.to_le_bytes()));
+        for _ in 0..64 {
+            bytes.extend_from_slice(&claim.to_le_bytes());
+        }
         Bytes::from(bytes)
     };
     kinds.flat_map(|kind| claims.map(|claim| bomb(kind, claim))).collect()

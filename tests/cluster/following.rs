@@ -104,7 +104,9 @@ async fn snapshot_before_the_first_checkpoint_survives_failed_saves() {
             block_in_place(|| expect_exit(&cluster.layout, 1, &format!("{command} {options}")));
         assert!(refusal.contains("may not read all keys"), "{refusal}");
     }
-    (2..4).for_each(|id| processes.kill(id));
+    for id in 2..4 {
+        processes.kill(id);
+    }
     let save = "snapshot save backups/good --config config/client-0.toml --timeout 300ms";
     block_in_place(|| expect_exit(&cluster.layout, 3, save));
     assert_eq!(files_in(&backups), files);
@@ -117,7 +119,9 @@ async fn snapshot_and_ledger_are_complete_under_load_with_a_liar_and_a_new_epoch
     let cluster = Cluster::create_files(frequent_checkpoints());
     let mut processes = replica_processes(&cluster);
     processes.make_byzantine(2, "client-liar");
-    (0..4).for_each(|id| processes.start(id).expect("the replica starts"));
+    for id in 0..4 {
+        processes.start(id).expect("the replica starts");
+    }
     let writer = cluster.client(1).await;
     for number in 0..48u8 {
         writer.put(&[b'k', number], &[number; 100_000]).await.expect("written");
@@ -202,7 +206,9 @@ async fn killed_follower_resumes_after_a_restart_of_the_cluster() {
 
     write(&writer, 20).await;
     block_in_place(|| processes.terminate_all());
-    (0..4).for_each(|id| processes.start(id).expect("the replica starts"));
+    for id in 0..4 {
+        processes.start(id).expect("the replica starts");
+    }
     let last = write(&writer, 20).await;
     run(&processes, 0, "ledger follow ledger --once");
     let (audit, gaps) = verify(&cluster, &directory);
@@ -270,7 +276,9 @@ async fn gap_stops_a_follower_unless_it_is_allowed() {
 
     // LG-5: during an outage, the silent replicas may still have the batch.
     pass_checkpoint(&processes).await;
-    (2..4).for_each(|id| processes.kill(id));
+    for id in 2..4 {
+        processes.kill(id);
+    }
     let impatient = cluster.client_builder(0).timeout(Duration::from_millis(500));
     let client = impatient.connect().await.expect("a valid configuration");
     let mut ledger = Ledger::open(&client, &directory).expect("a ledger");

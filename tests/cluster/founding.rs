@@ -311,7 +311,9 @@ fn four_parties_found_and_govern_a_cluster_and_no_private_key_leaves_its_host() 
     let layout = Layout { directory, id, cluster, replicas, clients, admins };
     let processes = Processes::new(env!("CARGO_BIN_EXE_quorate").into(), layout);
     let mut processes = ReplicaProcesses(processes.expect("valid configurations"));
-    (0..4).for_each(|id| processes.start(id).expect("the replica starts"));
+    for id in 0..4 {
+        processes.start(id).expect("the replica starts");
+    }
 
     hosts.client("bolt", 0, "put bolt/price 7 --receipt ../mail/receipt");
     let refusal = hosts.client("acme", 1, "put bolt/price 0");
@@ -358,7 +360,9 @@ fn four_parties_found_and_govern_a_cluster_and_no_private_key_leaves_its_host() 
     processes.kill(0);
     hosts.client("echo", 0, "put echo/greeting hello");
     replace_replica_of_removed_party(&hosts);
-    (1..5).for_each(|id| processes.kill(id));
+    for id in 1..5 {
+        processes.kill(id);
+    }
 
     // Repeating the commands changes nothing. Above all, it does not bring back a first voting key.
     let files = || ["acme/etc/config", "acme/etc/keys"].map(|path| files_in(&hosts.path(path)));
@@ -400,7 +404,9 @@ fn assemble_refuses_tampered_and_conflicting_party_files() {
     let cora = hosts.read("mail/cora.party");
     let lines = acme.lines().zip(cora.lines()).filter(|(own, other)| own != other);
     assert_eq!(lines.clone().count(), 8 + 5);
-    lines.for_each(|(own, other)| with_acme(acme.replace(own, other), "missing or invalid"));
+    for (own, other) in lines {
+        with_acme(acme.replace(own, other), "missing or invalid");
+    }
     with_acme(acme.replace("max_bytes = 100000\n", ""), "missing or invalid");
     with_acme(acme.replace("\"acme\"", "\"a\\u001b[2J\""), "is not a valid name");
     with_acme(format!("\"\\u001b[2J\" = 1\n{acme}"), "not a party file");

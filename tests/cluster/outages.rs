@@ -362,7 +362,9 @@ async fn slow_link_is_neither_an_outage_nor_a_stall() {
     served.wait_until_serving().await;
     let mut watch = served.watch(0, true).await.expect("a watch");
 
-    proxies.iter().for_each(|proxy| proxy.set(Link::Slow(Duration::from_millis(250))));
+    for proxy in proxies.iter() {
+        proxy.set(Link::Slow(Duration::from_millis(250)));
+    }
     let began = Instant::now();
     let transfer = tokio::spawn({
         let served = served.clone();

@@ -141,7 +141,9 @@ impl Model {
         let more = kvs.len() > limit;
         kvs.truncate(limit);
         if request.keys_only {
-            kvs.iter_mut().for_each(|item| item.value.clear());
+            for item in kvs.iter_mut() {
+                item.value.clear();
+            }
         }
         pb::RangeResponse { header: None, kvs, more, count }
     }
@@ -362,7 +364,9 @@ impl Stream {
             self.open.remove(&id).expect("an open watch");
         } else if id == -1 {
             assert!(through >= self.highest, "progress went back to {through}");
-            self.open.keys().for_each(|id| self.assert_complete(model, *id, through));
+            for id in self.open.keys() {
+                self.assert_complete(model, *id, through);
+            }
         } else {
             self.check_events(model, &answer);
         }

@@ -57,7 +57,9 @@ fn lose_quorum(old: &mut ReplicaProcesses) {
     let layout = old.layout().clone();
     let refusal = expect_exit(&layout, 7, "snapshot save a.snap --from-data data/replica-1");
     assert!(refusal.contains("stop the replica"), "{refusal}");
-    old.ids().for_each(|id| old.kill(id));
+    for id in old.ids() {
+        old.kill(id);
+    }
     let data = layout.directory.join("data");
     for id in [0, 2] {
         fs::remove_dir_all(data.join(format!("replica-{id}"))).expect("the replica has run");
@@ -80,7 +82,9 @@ fn lose_quorum(old: &mut ReplicaProcesses) {
 fn start(layout: Layout) -> ReplicaProcesses {
     let processes = Processes::new(env!("CARGO_BIN_EXE_quorate").into(), layout);
     let mut processes = ReplicaProcesses(processes.expect("a valid configuration"));
-    processes.ids().for_each(|id| processes.start(id).expect("the replica starts"));
+    for id in processes.ids() {
+        processes.start(id).expect("the replica starts");
+    }
     processes
 }
 
@@ -210,8 +214,12 @@ async fn two_disks_restore_keys_clients_and_leases_after_an_epoch_change() {
     })
     .await;
 
-    new.ids().for_each(|id| new.kill(id));
-    new.ids().for_each(|id| new.start(id).expect("the replica starts"));
+    for id in new.ids() {
+        new.kill(id);
+    }
+    for id in new.ids() {
+        new.start(id).expect("the replica starts");
+    }
     write(&reader, 13..14).await;
     lose_disk(&mut new, 2).await;
     new.kill(0);
@@ -322,7 +330,9 @@ async fn ledger_undoes_a_mistake_but_not_a_later_revocation() {
     let revision = write(&writer, 12..50).await;
     old.expect(0, "ledger follow ledger --once");
     old.expect(0, "snapshot save late.snap");
-    old.ids().for_each(|id| old.kill(id));
+    for id in old.ids() {
+        old.kill(id);
+    }
 
     let options =
         format!("--cluster config/cluster.toml --clients 1 --until-seq {}", mistake.seq.0 - 1);
@@ -404,7 +414,9 @@ async fn disk_with_a_damaged_log_gives_its_state_but_does_not_count() {
         )
     })
     .await;
-    old.ids().for_each(|id| old.kill(id));
+    for id in old.ids() {
+        old.kill(id);
+    }
     let segment = layout.directory.join("data/replica-1/log/0000000000000001.log");
     let mut bytes = fs::read(&segment).expect("a segment");
     bytes[500] ^= 1;

@@ -329,7 +329,9 @@ pub fn expect_exit(layout: &Layout, code: i32, line: &str) -> String {
 /// Starts these replicas in processes of their own.
 pub fn start_processes(cluster: &Cluster, ids: &[u16]) -> ReplicaProcesses {
     let mut processes = replica_processes(cluster);
-    ids.iter().for_each(|id| processes.start(*id).expect("the replica starts"));
+    for id in ids.iter() {
+        processes.start(*id).expect("the replica starts");
+    }
     processes
 }
 

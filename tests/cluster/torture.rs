@@ -53,7 +53,9 @@ async fn no_acknowledged_write_is_lost_under_random_kills() {
     }
     for round in 1..=rounds {
         kill_and_restart(&mut processes, &load, &mut random).await;
-        (0..4).for_each(|id| processes.require_alive(id).expect("the replica runs"));
+        for id in 0..4 {
+            processes.require_alive(id).expect("the replica runs");
+        }
         if round % 50 == 0 {
             let answered = *load.answered.borrow();
             let unknown = &load.unknown;
@@ -250,7 +252,9 @@ async fn kill_and_restart(processes: &mut Processes, load: &Load, random: &mut R
     load.wait_for_answers(random.between(1, 30)).await;
     wait_randomly(random, 30).await;
     let victims = choose_victims(processes, random);
-    victims.iter().for_each(|id| processes.kill(*id));
+    for id in victims.iter() {
+        processes.kill(*id);
+    }
     if victims.len() == 1 && random.in_thousand(500) {
         load.wait_for_answers(random.between(1, 30)).await;
     }

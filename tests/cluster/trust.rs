@@ -147,7 +147,9 @@ fn shared_cluster_file_only_gains_epochs() {
 fn swapped_cluster_file_is_refused() {
     let cluster = Cluster::create_files(frequent_checkpoints());
     let mut file = load(&cluster);
-    file.replicas[1..].iter_mut().for_each(|replica| replica.key = new_key().public());
+    for replica in file.replicas[1..].iter_mut() {
+        replica.key = new_key().public();
+    }
     fs::write(&cluster.layout.cluster, file.to_text()).expect("a writable disk");
     for line in ["status --config config/client-0.toml", "node --config config/replica-0.toml"] {
         assert!(expect_exit(&cluster.layout, 7, line).contains("`cluster_id` is"));
@@ -202,7 +204,9 @@ fn readers_cannot_keep_a_cluster_file_old() {
     let [chain, _] = forked_chains(&cluster);
     let locks =
         [path.clone(), path.with_file_name("")].map(|path| fs::File::open(path).expect("readable"));
-    locks.iter().for_each(|file| file.lock_shared().expect("a lock"));
+    for file in locks.iter() {
+        file.lock_shared().expect("a lock");
+    }
     quorate_config::install_epochs(path, cluster.layout.id, chain.proofs.clone()).expect("saved");
     assert!(ClusterFile::load(path).expect("a valid file").epoch_proofs == chain.proofs);
 }

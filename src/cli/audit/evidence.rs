@@ -101,7 +101,9 @@ fn list(globals: &Globals) -> Result<(), Failure> {
     let text = if records.is_empty() { String::new() } else { format!("{}\n", table(&collection)) };
     globals.output().print(&text, &collection)?;
     if globals.output() == Output::Table {
-        collection.warnings().for_each(|warning| note!("{warning}"));
+        for warning in collection.warnings() {
+            note!("{warning}");
+        }
     }
     if records.is_empty() {
         note!("no evidence: none of the replicas that answered holds a record");

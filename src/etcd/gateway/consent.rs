@@ -178,7 +178,9 @@ impl Gateway {
             }
         }
         if range.keys_only {
-            kvs.iter_mut().for_each(|item| item.value.clear());
+            for item in kvs.iter_mut() {
+                item.value.clear();
+            }
         }
         let header = self.header(self.highest_revision());
         let count = convert::signed(kvs.len() as u64);

@@ -160,7 +160,7 @@ impl Recent {
             }
             self.changes.drain(..count);
             self.after = revision;
-            self.bytes = self.bytes - self.oldest.1;
+            self.bytes -= self.oldest.1;
         }
     }
 
@@ -340,7 +340,9 @@ impl Feed {
         let mut recent = self.recent.lock();
         let first = Position::start_of(recent.through + 1);
         let last = Position::end_of(after);
-        recent.subscribers.all().for_each(|subscriber| subscriber.add_unseen(first, last));
+        for subscriber in recent.subscribers.all() {
+            subscriber.add_unseen(first, last);
+        }
         recent.after = after;
         recent.through = after;
         recent.changes = VecDeque::new();
@@ -353,7 +355,9 @@ impl Feed {
         let mut recent = self.recent.lock();
         recent.is_forbidden = true;
         self.progress.note_end();
-        recent.subscribers.all().for_each(|subscriber| subscriber.inbox.wake(subscriber.watch));
+        for subscriber in recent.subscribers.all() {
+            subscriber.inbox.wake(subscriber.watch);
+        }
     }
 
     pub(super) fn is_forbidden(&self) -> bool {
@@ -385,11 +389,9 @@ impl Feeds {
 
     /// Forgets the changes before a revision. So watches from there end as they do without a feed.
     pub(super) fn forget_before(&self, revision: u64) {
-        self.feeds
-            .lock()
-            .iter()
-            .filter_map(Weak::upgrade)
-            .for_each(|feed| feed.forget_before(revision));
+        for feed in self.feeds.lock().iter().filter_map(Weak::upgrade) {
+            feed.forget_before(revision);
+        }
     }
 
     /// A feed with the changes of these keys from now on. `latest` is the latest revision.

@@ -130,7 +130,9 @@ async fn follow(client: &Client, has_quorum: &watch::Sender<bool>) {
     let mut inquiry = JoinSet::new();
     while let Some(connections) = member_connections(client) {
         let committee = current_epoch(client).committee();
-        connections.iter().for_each(|connection| request_heartbeats_if_missing(connection));
+        for connection in connections.iter() {
+            request_heartbeats_if_missing(connection);
+        }
         let observations = Vec::from_iter(connections.iter().map(|connection| observe(connection)));
         detector.on_tick(committee, &observations);
         report(has_quorum, detector.has_quorum());

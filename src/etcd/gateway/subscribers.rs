@@ -160,7 +160,9 @@ mod tests {
                 assert_eq!(unseen.take().is_some(), keys.contains(key), "{keys:?} {key:?}");
             }
         }
-        ids.into_iter().for_each(|id| subscribers.remove(id));
+        for id in ids {
+            subscribers.remove(id);
+        }
         assert!(subscribers.by_prefix.is_empty());
     }
 

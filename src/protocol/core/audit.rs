@@ -71,13 +71,17 @@ impl Audit {
 
 impl<T: Audited> Audited for Option<T> {
     fn audit(&self, audit: &mut Audit) {
-        self.iter().for_each(|component| component.audit(audit));
+        for component in self.iter() {
+            component.audit(audit);
+        }
     }
 }
 
 impl<K, T: Audited> Audited for BTreeMap<K, T> {
     fn audit(&self, audit: &mut Audit) {
-        self.values().for_each(|component| component.audit(audit));
+        for component in self.values() {
+            component.audit(audit);
+        }
     }
 }
 

@@ -477,8 +477,8 @@ pub(super) fn remove_old_changes(
         }
         let bytes: u64 = old.iter().map(|change| remove_change(data, change)).sum();
         summary.history_bytes = summary.history_bytes.saturating_sub(bytes);
-        freed = freed + bytes;
-        removed = removed + old.len();
+        freed += bytes;
+        removed += old.len();
     }
 }
 
@@ -487,7 +487,9 @@ pub(super) fn clear(data: &mut Data<'_>) {
     for region in [REPLACED, CHANGES] {
         let all = KeyRange::prefix(&[region]);
         let keys: Vec<Vec<u8>> = data.snapshot().range(&all).map(|(key, _)| key.to_vec()).collect();
-        keys.iter().for_each(|key| drop(data.remove(key)));
+        for key in keys.iter() {
+            drop(data.remove(key));
+        }
     }
     let before = Summary::of(&data.snapshot());
     save(data, &before, &Summary { history_bytes: 0, ..before });

@@ -549,7 +549,9 @@ fn read(range: &Range, keys: &Keys) -> KvOutcome {
     let next = found.get(limit).map(|item| item.key.clone());
     found.truncate(limit);
     if range.content == Content::Keys {
-        found.iter_mut().for_each(|item| item.value = Blob::default());
+        for item in found.iter_mut() {
+            item.value = Blob::default();
+        }
     }
     let counts_all = range.counts_all || range.sort.is_some();
     let count = if counts_all { total } else { limit as u64 };

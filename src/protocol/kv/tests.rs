@@ -219,8 +219,12 @@ fn watch_of_future_revision_gets_no_earlier_events() {
 fn large_change_removes_many_small_ones_from_full_history() {
     let mut store = Solo::new();
     store.context.space.history = 100_000;
-    (0..500).for_each(|_| drop(store.put("a", "")));
-    (0..3).for_each(|_| drop(store.put("a", &"x".repeat(20_000))));
+    for _ in 0..500 {
+        drop(store.put("a", ""));
+    }
+    for _ in 0..3 {
+        drop(store.put("a", &"x".repeat(20_000)));
+    }
     assert!(store.summary().history_bytes <= 100_000, "{:?}", store.summary());
 }
 
@@ -232,7 +236,9 @@ fn largest_operations_do_not_outgrow_the_history() {
     store.context.space.data = 1 << 30;
     store.context.space.history = limit;
     let keys = Vec::from_iter((0..128).map(|key| format!("key{key}")));
-    keys.iter().for_each(|key| drop(store.put(key, &"x".repeat(1_000_000))));
+    for key in keys.iter() {
+        drop(store.put(key, &"x".repeat(1_000_000)));
+    }
     let touch = |key: &String| {
         let key = key.as_str().into();
         Action::Put(Put { key, value: None, lease: None, returns_previous: false })
@@ -351,7 +357,9 @@ fn data_and_history_stay_within_their_space() {
         store.run(&KvOperation::delete(format!("key{key}").as_bytes()));
     }
     store.run(&KvOperation::Compact(store.summary().revision));
-    (0..200).for_each(|_| drop(store.run(&KvOperation::Revision)));
+    for _ in 0..200 {
+        drop(store.run(&KvOperation::Revision));
+    }
     let Summary { data_bytes, history_bytes, .. } = store.summary();
     assert_eq!(data_bytes, 0);
     assert!(history_bytes < 1_000, "only the last change is left");
@@ -361,7 +369,9 @@ fn data_and_history_stay_within_their_space() {
 fn full_store_refuses_puts_and_allows_deletions() {
     let mut store = Solo::new();
     store.context.space.data = 2_000;
-    (0..5).for_each(|key| drop(store.put(&key.to_string(), &"x".repeat(199))));
+    for key in 0..5 {
+        drop(store.put(&key.to_string(), &"x".repeat(199)));
+    }
     assert_eq!(store.put("5", ""), refused(KvRefusal::Full { limit: 2_000 }));
     assert!(matches!(store.put("4", "shorter"), KvResult::Done { .. }));
     store.run(&KvOperation::delete(b"3"));
@@ -384,7 +394,9 @@ fn data_counts_for_the_client_that_wrote_it_last() {
 fn long_range_is_read_in_pages() {
     let mut store = Solo::new();
     store.context.space.data = 8 << 20;
-    (0..5).for_each(|key| drop(store.put(&format!("a{key}"), &"x".repeat(400_000))));
+    for key in 0..5 {
+        drop(store.put(&format!("a{key}"), &"x".repeat(400_000)));
+    }
     let mut keys = KeyRange::prefix(b"a");
     let mut pages = 0;
     loop {
@@ -424,7 +436,9 @@ fn filtered_range_ends_its_page_after_many_keys() {
 fn transaction_cannot_pass_over_its_changes_again_and_again() {
     let mut store = Solo::new();
     store.context.space.data = 8 << 20;
-    (0..5_000).for_each(|key| drop(store.put(&format!("{key}"), "")));
+    for key in 0..5_000 {
+        drop(store.put(&format!("{key}"), ""));
+    }
     let all = KeyRange::all();
     let delete = Action::Delete(Delete { keys: all.clone(), returns_previous: false });
     for next in [delete.clone(), Action::Range(Range::of(all))] {
@@ -487,13 +501,17 @@ fn stream_has_the_same_events_for_every_size_of_its_pages() {
     };
     let whole = all_events(u64::MAX);
     assert_eq!((whole.0.len(), whole.1), (9, Position::after(7)));
-    (1..2_000).step_by(50).for_each(|max_bytes| assert_eq!(all_events(max_bytes), whole));
+    for max_bytes in (1..2_000).step_by(50) {
+        assert_eq!(all_events(max_bytes), whole);
+    }
 }
 
 #[test]
 fn stream_has_previous_values_only_of_the_requested_keys() {
     let mut store = Solo::new();
-    ["a", "b", "a", "b"].iter().for_each(|key| drop(store.put(key, "x")));
+    for key in ["a", "b", "a", "b"].iter() {
+        drop(store.put(key, "x"));
+    }
     let previous = vec![KeyRange::single(b"b")].into();
     let topic = Topic { keys: KeyRange::all(), previous, reports_revisions: false };
     let events = KeyValue
@@ -754,7 +772,7 @@ fn quiet_stream_is_woken_before_its_history_is_deleted() {
             |keys| Snapshot::new(&store.tree).range_since(keys, Seq(store.seq)).count() > 0;
         if page.awaited.iter().flatten().any(is_written) {
             page = next(&store, page.through);
-            wakes = wakes + 1;
+            wakes += 1;
         }
     }
     assert!(store.summary().first > 200 && wakes < 40, "{wakes}");

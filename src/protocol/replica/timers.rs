@@ -37,7 +37,9 @@ const TIMERS: [Timer; 13] = [
 impl Replica {
     /// Runs all timers.
     pub(super) fn on_tick(&mut self) {
-        TIMERS.iter().for_each(|timer| (timer.run)(self));
+        for timer in TIMERS.iter() {
+            (timer.run)(self);
+        }
     }
 
     /// Returns when this replica needs its next [tick](super::Input::Tick).

@@ -264,7 +264,9 @@ impl Reads {
             .filter(|(_, read)| read.tells_revision(self.committee, revision))
             .map(|(number, _)| *number)
             .collect();
-        told.into_iter().for_each(|number| self.end_read_of_all(number, out));
+        for number in told {
+            self.end_read_of_all(number, out);
+        }
     }
 
     /// Takes the reads that must be ordered.
@@ -294,7 +296,9 @@ impl Reads {
         if query == Query::Past {
             first_asked = self.in_turn(now, number);
             first_asked.truncate(self.committee.weak_quorum());
-            first_asked.iter().for_each(|id| out.send(Recipient::One(*id), message.clone()));
+            for id in first_asked.iter() {
+                out.send(Recipient::One(*id), message.clone());
+            }
             let least = Span(self.settings.read_timeout.0 / ASK_OTHERS_DIVISOR);
             others_at = Some(now.plus(self.round_trip.average().times(2).max(least)));
         } else {
@@ -460,12 +464,16 @@ impl Reads {
         if matching >= needed {
             if read.query == Query::Past {
                 let wrong = read.replicas_with(|other| contradicts_revision(&result, other));
-                wrong.into_iter().for_each(|replica| out.count_wrong_answer(replica));
+                for replica in wrong {
+                    out.count_wrong_answer(replica);
+                }
             }
             if read.query == Query::Latest {
                 let wrong =
                     read.replicas_with(|other| contradicts_latest(&read.operation, &result, other));
-                wrong.into_iter().for_each(|replica| out.count_wrong_answer(replica));
+                for replica in wrong {
+                    out.count_wrong_answer(replica);
+                }
                 let answered = read.answers.replicas_where(|_| true);
                 self.accepted.add(number, read.operation.clone(), result.clone(), answered);
             }
@@ -696,7 +704,9 @@ impl Reads {
         }
         let reads = self.with_proof.iter().filter(|(_, read)| is_late(read.until));
         let without_answer: Vec<RequestNumber> = reads.map(|(number, _)| *number).collect();
-        without_answer.into_iter().for_each(|number| self.ask_next(now, number, out));
+        for number in without_answer {
+            self.ask_next(now, number, out);
+        }
         let (late, open): (Vec<OrderedRead>, _) =
             std::mem::take(&mut self.to_order).into_iter().partition(|read| is_late(read.deadline));
         self.to_order = open;

@@ -113,7 +113,9 @@ impl ReceiptCollector {
         self.epoch = epoch;
         for pending in self.pending.values_mut() {
             pending.early_retry = EarlyRetry::At(now);
-            pending.expected.iter_mut().for_each(|expected| expected.signed.clear());
+            for expected in pending.expected.iter_mut() {
+                expected.signed.clear();
+            }
         }
     }
 
@@ -354,7 +356,9 @@ mod audit {
                 fixed: retry_at, pause, early_retry;
             });
             audit.recounted("the number of expected receipts", expected.len(), bundle.done.len());
-            expected.iter().for_each(|receipt| receipt.audit(audit));
+            for receipt in expected.iter() {
+                receipt.audit(audit);
+            }
         }
     }
 

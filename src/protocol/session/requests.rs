@@ -342,7 +342,9 @@ impl Requests {
         self.config.parameters = parameters;
         self.delivery.begin_epoch(committee, &parameters);
         self.expiries.clear();
-        self.open.values_mut().for_each(|operation| operation.reports = Tally::default());
+        for operation in self.open.values_mut() {
+            operation.reports = Tally::default();
+        }
         for bundle in self.bundles.values_mut() {
             bundle.refusals = Tally::default();
             if let Some(sent) = &mut bundle.sent {
@@ -354,7 +356,9 @@ impl Requests {
     /// Makes all sent requests due for a retry.
     pub(super) fn retry_now(&mut self, now: Instant) {
         let sent = self.bundles.values_mut().filter_map(|bundle| bundle.sent.as_mut());
-        sent.for_each(|sent| sent.retry_at = now);
+        for sent in sent {
+            sent.retry_at = now;
+        }
     }
 
     /// Takes the executed bundles that need receipts.
@@ -390,7 +394,9 @@ impl Requests {
             })
         };
         let full: Vec<RequestNumber> = self.without_room.iter().copied().filter(is_full).collect();
-        full.into_iter().for_each(|first| self.give_up_receipts(first, ReceiptFailure::NoRoom));
+        for first in full {
+            self.give_up_receipts(first, ReceiptFailure::NoRoom);
+        }
     }
 
     /// Signs and sends the queued bundles that fit into the window, to the primary alone.
@@ -513,7 +519,9 @@ impl Requests {
         if let ReportedOutcome::Executed(result) = outcome {
             let wrong =
                 operation.reports.replicas_where(|other| other.is_executed() && *other != report);
-            wrong.iter().for_each(|replica| out.count_wrong_answer(*replica));
+            for replica in wrong.iter() {
+                out.count_wrong_answer(*replica);
+            }
             self.accepted.add(&reply, result, wrong);
         }
         self.record_latency(now, bundle);
@@ -683,7 +691,9 @@ impl Requests {
             .filter(|(_, bundle)| bundle.caller == Caller::Waits && bundle.deadline <= now)
             .map(|(first, _)| *first)
             .collect();
-        late.into_iter().for_each(|first| self.stop_waiting(first, out));
+        for first in late {
+            self.stop_waiting(first, out);
+        }
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {

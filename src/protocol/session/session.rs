@@ -266,7 +266,9 @@ impl<S: Scheme> Session<S> {
     /// Compares the streams of these watches, if the epoch is confirmed (EP-14).
     fn believe(&mut self, now: Instant, ids: impl IntoIterator<Item = WatchId>) {
         if self.confirmation.is_valid(now) {
-            ids.into_iter().for_each(|id| self.watches.believe(id, &mut self.out));
+            for id in ids {
+                self.watches.believe(id, &mut self.out);
+            }
             self.watches.check_carriers(now, &self.reads.arrivals, &mut self.out);
             self.reads.on_believed(self.watches.reached(), &mut self.out);
         }

@@ -178,7 +178,9 @@ mod audit {
         fn audit(&self, audit: &mut Audit) {
             let AcceptedReads(reads) = self;
             audit.at_most("accepted reads", reads.len(), MAX_ACCEPTED_READS);
-            reads.iter().for_each(|read| read.audit(audit));
+            for read in reads.iter() {
+                read.audit(audit);
+            }
         }
     }
 

@@ -212,7 +212,9 @@ pub(super) fn put_client(tree: &mut Tree, client: ClientId, record: &ClientRecor
         }
     }
     let id = || Blob::from(client.0.to_be_bytes().to_vec());
-    after.iter().for_each(|key| drop(tree.put(key, id(), seq)));
+    for key in after.iter() {
+        drop(tree.put(key, id(), seq));
+    }
     if client >= next_client(tree) {
         let next = client.0 + 1;
         tree.put(&key_in(SYSTEM, &[NEXT]), next.to_be_bytes().to_vec().into(), seq);

@@ -16,6 +16,8 @@ pub const ACCOUNTS: u8 = 0x03;
 pub fn key_in(namespace: u8, parts: &[&[u8]]) -> Vec<u8> {
     let mut key = Vec::with_capacity(1 + parts.iter().map(|part| part.len()).sum::<usize>());
     key.push(namespace);
-    parts.iter().for_each(|part| key.extend_from_slice(part));
+    for part in parts.iter() {
+        key.extend_from_slice(part);
+    }
     key
 }

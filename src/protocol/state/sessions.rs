@@ -188,7 +188,9 @@ pub struct SessionSummary {
 pub(super) fn remove_all(tree: &mut Tree, client: ClientId, seq: Seq) {
     let all = KeyRange::prefix(&client_key(client));
     let keys: Vec<Vec<u8>> = tree.range(&all).map(|(key, _)| key.to_vec()).collect();
-    keys.iter().for_each(|key| drop(tree.remove(key, seq)));
+    for key in keys.iter() {
+        drop(tree.remove(key, seq));
+    }
 }
 
 fn load_record(tree: &Tree, client: ClientId) -> ClientSessionsRecord {

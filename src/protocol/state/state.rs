@@ -546,7 +546,9 @@ impl State {
     fn adopt(&mut self, draft: Option<(Tree, BTreeSet<ClientId>)>, seq: Seq) {
         if let Some((tree, changed)) = draft {
             self.tree = tree;
-            changed.into_iter().for_each(|client| self.follow_client(client, seq));
+            for client in changed {
+                self.follow_client(client, seq);
+            }
         }
     }
 

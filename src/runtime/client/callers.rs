@@ -57,7 +57,9 @@ impl Pending {
     pub(super) fn fail(self, error: Error) {
         match self {
             Pending::Bundle(callers) => {
-                callers.into_iter().for_each(|caller| drop(caller.reply.send(Err(error.clone()))));
+                for caller in callers {
+                    drop(caller.reply.send(Err(error.clone())));
+                }
             }
             Pending::Call(call) => call.fail(error),
         }

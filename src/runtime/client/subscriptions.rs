@@ -68,11 +68,15 @@ impl Subscriptions {
     /// Sends an error to all callers that wait.
     pub(super) fn fail(&mut self, error: &Error) {
         let waiting = self.0.iter_mut().filter_map(|open| open.reply.take());
-        waiting.for_each(|reply| drop(reply.send(Err(error.clone()))));
+        for reply in waiting {
+            drop(reply.send(Err(error.clone())));
+        }
     }
 
     fn cancel_dropped(&mut self, session: &mut Session<Ed25519>) {
         let dropped = self.0.extract_if(.., |open| open.subscription.strong_count() == 0);
-        dropped.for_each(|open| session.cancel_watch(open.id));
+        for open in dropped {
+            session.cancel_watch(open.id);
+        }
     }
 }

@@ -243,7 +243,9 @@ mod tests {
     fn answer_neither_waits_behind_pages_nor_for_their_budget() {
         let mut queues = Queues::new(MAX_WAITING);
         let pages = Recipient { is_for_pages: true, ..client(0) };
-        (0..2 * MAX_WAITING).for_each(|_| queues.put(pages, "page", Instant(0)));
+        for _ in 0..2 * MAX_WAITING {
+            queues.put(pages, "page", Instant(0));
+        }
         queues.put(client(0), "confirmation", Instant(0));
         let taken = queues.take(|to| to.budget() != pages.budget());
         assert_eq!(taken, Some((client(0), "confirmation")));
@@ -254,8 +256,12 @@ mod tests {
     fn replicas_get_every_second_answer_among_many_clients() {
         let mut queues = Queues::new(MAX_WAITING);
         let now = Instant(0);
-        (0..3).flat_map(|id| [client(id); 2]).for_each(|to| queues.put(to, (), now));
-        (0..3).for_each(|_| queues.put(PEER, (), now));
+        for to in (0..3).flat_map(|id| [client(id); 2]) {
+            queues.put(to, (), now);
+        }
+        for _ in 0..3 {
+            queues.put(PEER, (), now);
+        }
         let mut next = || queues.take(|to| to != client(1)).map(|(to, ())| to);
         let taken: Vec<Recipient> = std::iter::from_fn(&mut next).collect();
         let [first, last] = [client(0), client(2)];
@@ -271,7 +277,9 @@ mod tests {
             queues.put(process_of(0, number % 8), (), now);
         }
         let sibling = process_of(0, 8);
-        (0..9).for_each(|_| queues.put(sibling, (), now));
+        for _ in 0..9 {
+            queues.put(sibling, (), now);
+        }
         queues.put(client(1), (), now);
         assert_eq!(queues.take_old(now.plus(MAX_AGE)).len(), MAX_WAITING + RESERVED + 1);
     }

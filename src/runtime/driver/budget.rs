@@ -293,9 +293,15 @@ mod tests {
         let certificates = 512 * 3;
         budgets.charge(PEER, signed(512 * 300, certificates));
         budgets.charge(PEER, signed(3 * 512 * 300, 512 + 3 * certificates));
-        (0..2 * 512).for_each(|_| budgets.charge(PEER, signed(200, 1)));
-        (0..8).for_each(|_| budgets.charge(PEER, signed(4 << 20, 1)));
-        (0..256 * 64).for_each(|_| budgets.charge(PEER, cost_of_reading(200)));
+        for _ in 0..2 * 512 {
+            budgets.charge(PEER, signed(200, 1));
+        }
+        for _ in 0..8 {
+            budgets.charge(PEER, signed(4 << 20, 1));
+        }
+        for _ in 0..256 * 64 {
+            budgets.charge(PEER, cost_of_reading(200));
+        }
         assert!(budgets.excess(PEER).is_zero());
     }
 
@@ -303,8 +309,12 @@ mod tests {
     #[test]
     fn correct_client_stays_within_its_budget() {
         let budgets = budgets();
-        (0..512).for_each(|_| budgets.charge(CLIENT, signed(300, 1)));
-        (0..8).for_each(|_| budgets.charge(CLIENT, signed(2 << 20, 1)));
+        for _ in 0..512 {
+            budgets.charge(CLIENT, signed(300, 1));
+        }
+        for _ in 0..8 {
+            budgets.charge(CLIENT, signed(2 << 20, 1));
+        }
         budgets.charge(CLIENT, cost_of_message(4 << 20).times(2));
         assert!(budgets.excess(CLIENT).is_zero());
     }

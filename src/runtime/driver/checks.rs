@@ -42,7 +42,9 @@ impl Server {
             let work = cost_of_signatures(count_signatures(&batches));
             let verdicts = self.verifier().check_all(batches);
             self.platform.spend(work).await;
-            verdicts.into_iter().for_each(|verdict| self.put_input(Input::BatchChecked(verdict)));
+            for verdict in verdicts {
+                self.put_input(Input::BatchChecked(verdict));
+            }
         }
     }
 }

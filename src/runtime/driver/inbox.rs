@@ -232,7 +232,9 @@ impl<T> Inbox<T> {
         let mut queues = self.queues.lock();
         queues.is_closed = true;
         queues.clients_room.notify_waiters();
-        queues.by_source.values().for_each(|queue| queue.room.notify_waiters());
+        for queue in queues.by_source.values() {
+            queue.room.notify_waiters();
+        }
         self.filled.notify_one();
     }
 
@@ -300,7 +302,9 @@ impl<T> Queues<T> {
                 taken.push(self.take_turn(source, &mut step));
             }
         }
-        step.exhausted.into_iter().for_each(|source| self.turns_of(source).push_back(source));
+        for source in step.exhausted {
+            self.turns_of(source).push_back(source);
+        }
         let is_counted = (self.depth, self.clients_bytes) != Default::default();
         assert_eq!(is_counted, self.has_turns(), "the counters follow the queues");
         taken
@@ -457,7 +461,9 @@ mod tests {
         let inbox = Inbox::new(&Limits::DEFAULT);
         fill(&inbox, PEER, 100..103);
         fill(&inbox, OTHER_PEER, 200..201);
-        (0..20).for_each(|id| fill(&inbox, client(id), [id]));
+        for id in 0..20 {
+            fill(&inbox, client(id), [id]);
+        }
         let round: Vec<u32> = inbox.take(1).expect("open");
         assert_eq!(round, [100, 200, 0, 1, 2, 3, 4, 5, 6, 7]);
         assert_eq!(inbox.take(1).expect("open"), [101, 8, 9, 10, 11, 12, 13, 14, 15]);

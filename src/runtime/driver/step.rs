@@ -71,7 +71,9 @@ impl Step {
             outlet.disk().append(compaction.clone(), records)?;
         }
         let has_sent = !immediate.is_empty();
-        immediate.drain(..).for_each(|outgoing| outlet.send(outgoing));
+        for outgoing in immediate.drain(..) {
+            outlet.send(outgoing);
+        }
         Ok(Stage::Appended { has_sent, will_sync: self.outputs.is_none() })
     }
 
@@ -87,14 +89,20 @@ impl Step {
         let outputs = self.outputs.take().expect("the step is synced");
         let Outputs { messages, answers, archive, archive_reads, saves, notices } = outputs;
         outlet.report(&self.parts.records, &notices);
-        messages.into_iter().for_each(|outgoing| outlet.send(outgoing));
-        answers.into_iter().for_each(|answer| outlet.answer(answer));
+        for outgoing in messages {
+            outlet.send(outgoing);
+        }
+        for answer in answers {
+            outlet.answer(answer);
+        }
         outlet.disk().append_to_archive(archive, !saves.is_empty());
         for read in archive_reads {
             let answer = outlet.disk().read_archive(read);
             outlet.answer(answer);
         }
-        saves.into_iter().for_each(|save| outlet.disk().save(save));
+        for save in saves {
+            outlet.disk().save(save);
+        }
         Stage::Released
     }
 }

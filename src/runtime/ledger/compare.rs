@@ -222,7 +222,9 @@ impl Comparer<'_> {
             return self.result.add_fork(Fork::History(seq));
         }
         self.result.last_match = seq;
-        self.sides.iter_mut().for_each(|side| side.run_at(seq).matched = seq);
+        for side in self.sides.iter_mut() {
+            side.run_at(seq).matched = seq;
+        }
     }
 
     fn add_commit(&mut self, index: usize, certificate: &CommitCertificate) {

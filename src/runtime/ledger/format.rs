@@ -302,7 +302,9 @@ mod tests {
     fn any_changed_missing_or_added_byte_is_an_error() {
         let header = Header { kind: Kind::Disk, cluster: ClusterId(Digest::of(b"cluster")) };
         let mut writer = Writer::new(Vec::new(), header).expect("memory");
-        (0..2).for_each(|_| writer.write(&LedgerRecord::State(None)).expect("memory"));
+        for _ in 0..2 {
+            writer.write(&LedgerRecord::State(None)).expect("memory");
+        }
         let file = writer.finish().expect("memory");
         assert_eq!(read_all(&file).ok(), Some(2));
         for at in 0..file.len() {

@@ -170,11 +170,15 @@ impl<S: Scheme + Clone> Replay<S> {
             _ if matches!(self.stage, Stage::Loading(..)) => Err(ReplayError::NoState),
             LedgerRecord::Epoch(proof) => self.begin_epoch(proof),
             LedgerRecord::State(certificate) => self.begin_state(certificate),
-            LedgerRecord::Decided(it, batch) if self.is_disk && !self.is_next(it.seq()) => {
-                let seq = it.seq();
-                let view = it.view();
-                let digest = it.digest();
-                self.verifier.certificate(it).map_err(|why| ReplayError::Certificate(seq, why))?;
+            LedgerRecord::Decided(certificate, batch)
+                if self.is_disk && !self.is_next(certificate.seq()) =>
+            {
+                let seq = certificate.seq();
+                let view = certificate.view();
+                let digest = certificate.digest();
+                self.verifier
+                    .certificate(certificate)
+                    .map_err(|why| ReplayError::Certificate(seq, why))?;
                 self.verify_batch(seq, digest, batch.as_ref())?;
                 Ok(Event::Pending(PendingBatch { seq, view, digest, batch, is_decided: true }))
             }
@@ -184,11 +188,13 @@ impl<S: Scheme + Clone> Replay<S> {
                 self.compare(&certificate)?;
                 Ok(Event::Checkpoint(certificate))
             }
-            LedgerRecord::Prepared(it, batch) => {
-                let seq = it.seq();
-                let view = it.view();
-                let digest = it.digest();
-                self.verifier.certificate(it).map_err(|why| ReplayError::Certificate(seq, why))?;
+            LedgerRecord::Prepared(certificate, batch) => {
+                let seq = certificate.seq();
+                let view = certificate.view();
+                let digest = certificate.digest();
+                self.verifier
+                    .certificate(certificate)
+                    .map_err(|why| ReplayError::Certificate(seq, why))?;
                 self.verify_batch(seq, digest, batch.as_ref())?;
                 Ok(Event::Pending(PendingBatch { seq, view, digest, batch, is_decided: false }))
             }

@@ -236,7 +236,9 @@ mod tests {
 
     fn outbox(room: Room, frames: &[(usize, Priority)]) -> Outbox {
         let outbox = Outbox::new(room);
-        frames.iter().for_each(|(bytes, priority)| outbox.push(vec![0; *bytes].into(), *priority));
+        for (bytes, priority) in frames.iter() {
+            outbox.push(vec![0; *bytes].into(), *priority);
+        }
         outbox
     }
 

@@ -61,7 +61,9 @@ impl PeerConnections {
 
     /// Calls a function with each connection.
     pub fn for_each(&self, mut call: impl FnMut(&PeerConnection)) {
-        self.running.read().values().for_each(|running| call(&running.connection));
+        for running in self.running.read().values() {
+            call(&running.connection);
+        }
     }
 
     /// All connections, in the order of the replicas.

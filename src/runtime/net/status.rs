@@ -303,11 +303,9 @@ impl Status {
         if let Some(view_change) = &mut later.last_view_change {
             view_change.ago_ms += elapsed_ms;
         }
-        later
-            .peers
-            .iter_mut()
-            .filter_map(|peer| peer.last_seen_ago_ms.as_mut())
-            .for_each(|ms| *ms += elapsed_ms);
+        for ms in later.peers.iter_mut().filter_map(|peer| peer.last_seen_ago_ms.as_mut()) {
+            *ms += elapsed_ms;
+        }
         later
     }
 

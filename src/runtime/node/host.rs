@@ -112,7 +112,9 @@ impl Host for NodeHost {
         }
         self.monitor.on_records(self.handled_at, records);
         self.recorder.on_effects(self.epoch, records, notices);
-        notices.iter().for_each(|notice| self.on_notice(replica, self.handled_at, notice));
+        for notice in notices.iter() {
+            self.on_notice(replica, self.handled_at, notice);
+        }
     }
 
     fn on_send(&mut self, outgoing: Outgoing, send: &mut dyn FnMut(Outgoing)) {

@@ -115,7 +115,9 @@ impl Incidents {
     }
 
     fn keep_current_evidence(&mut self, replica: &Replica) {
-        replica.evidence().iter().for_each(|evidence| self.keep_evidence(evidence, replica));
+        for evidence in replica.evidence().iter() {
+            self.keep_evidence(evidence, replica);
+        }
     }
 
     fn keep_evidence(&mut self, evidence: &Evidence, replica: &Replica) {

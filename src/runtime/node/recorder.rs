@@ -91,7 +91,9 @@ impl Recorder {
             ring.events = VecDeque::new();
             return;
         }
-        steps().into_iter().for_each(|step| ring.push(TraceEvent { at, epoch, step }));
+        for step in steps() {
+            ring.push(TraceEvent { at, epoch, step });
+        }
     }
 
     pub(super) fn on_input(&self, current: Epoch, input: &Input) {
@@ -175,21 +177,32 @@ macro_rules! summarise {
         use MessageKind as Kind;
         match $message {
             $type::Relay(signed) => Some(request(signed)),
-            $type::Propose(vote, _) => {
-                Some(vote(Kind::PrePrepare, Some(vote.body.view), vote.body.seq, vote.body.digest))
-            }
-            $type::Prepare(vote) => {
-                Some(vote(Kind::Prepare, Some(vote.body.view), vote.body.seq, vote.body.digest))
-            }
-            $type::Commit(vote) => {
-                Some(vote(Kind::Commit, Some(vote.body.view), vote.body.seq, vote.body.digest))
-            }
-            $type::Checkpoint(vote) => {
-                Some(vote(Kind::Checkpoint, None, vote.body.seq, vote.body.digest))
+            $type::Propose(signed, _) => Some(vote(
+                Kind::PrePrepare,
+                Some(signed.body.view),
+                signed.body.seq,
+                signed.body.digest,
+            )),
+            $type::Prepare(signed) => Some(vote(
+                Kind::Prepare,
+                Some(signed.body.view),
+                signed.body.seq,
+                signed.body.digest,
+            )),
+            $type::Commit(signed) => Some(vote(
+                Kind::Commit,
+                Some(signed.body.view),
+                signed.body.seq,
+                signed.body.digest,
+            )),
+            $type::Checkpoint(signed) => {
+                Some(vote(Kind::Checkpoint, None, signed.body.seq, signed.body.digest))
             }
             $type::Complaint(view) => Some(summary(Kind::Complaint, Some(*view), None)),
-            $type::ViewChange(vote) => Some(summary(Kind::ViewChange, Some(vote.body.view), None)),
-            $type::NewView(vote) => Some(summary(Kind::NewView, Some(vote.body.view), None)),
+            $type::ViewChange(signed) => {
+                Some(summary(Kind::ViewChange, Some(signed.body.view), None))
+            }
+            $type::NewView(signed) => Some(summary(Kind::NewView, Some(signed.body.view), None)),
             $type::Fetch(_) => Some(summary(Kind::Fetch, None, None)),
             $type::Batch(_) => Some(summary(Kind::Batch, None, None)),
             $type::Decided(votes, _) => Some(summary(Kind::DecidedBatch, None, Some(votes.seq()))),

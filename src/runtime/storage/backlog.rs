@@ -41,14 +41,18 @@ impl Backlog {
     /// Removes up to `max` jobs, the oldest first.
     pub(super) fn take(&mut self, max: usize) -> Vec<Job> {
         let taken: Vec<Job> = self.jobs.drain(..max.min(self.jobs.len())).collect();
-        taken.iter().for_each(|job| self.discount(job));
+        for job in taken.iter() {
+            self.discount(job);
+        }
         taken
     }
 
     /// Returns jobs that could not be done to the front of the queue.
     pub(super) fn put_back(&mut self, taken: Vec<Job>) {
         let later = std::mem::take(self);
-        taken.into_iter().chain(later.jobs).for_each(|job| self.add(job));
+        for job in taken.into_iter().chain(later.jobs) {
+            self.add(job);
+        }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -129,7 +133,9 @@ mod tests {
     #[test]
     fn keeps_only_the_latest_states() {
         let mut backlog = Backlog::default();
-        (0..200).for_each(|seq| backlog.add(state(seq)));
+        for seq in 0..200 {
+            backlog.add(state(seq));
+        }
         assert_eq!(backlog.states(), MAX_STATES);
         let taken = backlog.take(usize::MAX);
         assert_eq!(numbers(&taken), (200 - MAX_STATES as u64..200).collect::<Vec<_>>());

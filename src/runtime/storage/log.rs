@@ -140,7 +140,9 @@ impl Log {
                 return Err(StorageError::Missing { path: directory.join("manifest"), why });
             }
         }
-        found.values().for_each(|path| remove(&*files, path));
+        for path in found.values() {
+            remove(&*files, path);
+        }
         let mut random = [0; 16];
         files.randomize(&mut random);
         let name = Name { identity, random };
@@ -228,7 +230,9 @@ impl Log {
             }
             if std::mem::take(&mut content.has_restart) {
                 erases = true;
-                old_segments.values_mut().for_each(|highest| *highest = Seq::GENESIS);
+                for highest in old_segments.values_mut() {
+                    *highest = Seq::GENESIS;
+                }
             }
             active = Some((path, bytes, header));
         }
@@ -258,7 +262,9 @@ impl Log {
         let segments = old_segments.len() + 1;
         // A crash interrupted the removal of these segments. They may hold an old secret.
         let leftover = found.split_off(&manifest.first);
-        found.into_keys().for_each(|number| remove(&*log.files, &segment_path(directory, number)));
+        for number in found.into_keys() {
+            remove(&*log.files, &segment_path(directory, number));
+        }
         old_segments.extend(leftover.into_keys().map(|number| (number, Seq::GENESIS)));
         log.old_segments = old_segments;
         log.compacted = compacted;
@@ -412,7 +418,9 @@ impl Log {
         }
         if self.segment_start == Some(0) {
             // Nothing in the previous segments is needed once this frame is durable.
-            self.old_segments.values_mut().for_each(|highest| *highest = Seq::GENESIS);
+            for highest in self.old_segments.values_mut() {
+                *highest = Seq::GENESIS;
+            }
         }
         let unsealed_bytes = self.buffer.len();
         let place = self.active.end(&self.manifest.name);

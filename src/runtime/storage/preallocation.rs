@@ -56,7 +56,9 @@ impl Preallocator {
         if self.ready.is_none() && self.requested.is_none() {
             self.requested = Some(bytes);
             // Without its thread, the segment is created when it is needed.
-            self.allocator.iter().for_each(|allocator| _ = allocator.requests.send(bytes));
+            for allocator in self.allocator.iter() {
+                _ = allocator.requests.send(bytes);
+            }
         }
     }
 

@@ -380,7 +380,7 @@ impl Machine {
                 self.free = self.free.map(|free| free - 1);
             }
             file.write(index, from, chunk);
-            offset = offset + chunk.len();
+            offset += chunk.len();
             bytes = rest;
         }
         Ok(())
@@ -528,7 +528,7 @@ impl Content {
                 Some(page) => chunk.copy_from_slice(&page[from..from + chunk.len()]),
                 None => chunk.fill(0),
             }
-            offset = offset + chunk.len();
+            offset += chunk.len();
             out = rest;
         }
         Ok(())
@@ -669,7 +669,9 @@ impl FileSystem for SimulatedFiles {
 
     fn randomize(&self, bytes: &mut [u8]) {
         let mut machine = self.machine.lock();
-        bytes.iter_mut().for_each(|byte| *byte = machine.random.below(256) as u8);
+        for byte in bytes.iter_mut() {
+            *byte = machine.random.below(256) as u8;
+        }
     }
 }
 

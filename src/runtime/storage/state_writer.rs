@@ -282,7 +282,9 @@ impl Writer {
             Ok(()) => {
                 self.is_full = false;
                 self.has_reported = false;
-                saved.for_each(|saved| (self.on_saved)(Ok(saved)));
+                for saved in saved {
+                    (self.on_saved)(Ok(saved));
+                }
             }
             Err(error) if error.is_full() => {
                 self.is_full = true;

@@ -140,7 +140,9 @@ impl Visit for Request {
                 continue;
             };
             let SignedProposal { proposal, votes } = &mut signed;
-            votes.0.iter_mut().for_each(|vote| is_changed |= visitor.admin(proposal, vote));
+            for vote in votes.0.iter_mut() {
+                is_changed |= visitor.admin(proposal, vote);
+            }
             if is_changed {
                 *operation = Command::Vote(signed).to_operation();
             }

@@ -263,7 +263,9 @@ impl Cluster {
     /// Forgets which replicas were byzantine, for clients that have not seen it.
     pub(crate) async fn forget_past_faults(&self) {
         let mut state = self.state.lock().await;
-        state.replicas.iter_mut().for_each(|replica| replica.was_byzantine = false);
+        for replica in state.replicas.iter_mut() {
+            replica.was_byzantine = false;
+        }
     }
 
     /// Kills all replicas for good, also paused ones.
@@ -271,7 +273,9 @@ impl Cluster {
         let mut state = self.state.lock().await;
         state.is_stopped = true;
         state.actions += 1;
-        self.ids().for_each(|id| state.processes.kill(id));
+        for id in self.ids() {
+            state.processes.kill(id);
+        }
     }
 
     /// Notices when a replica has started, and when it has recovered from a wipe.

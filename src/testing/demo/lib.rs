@@ -173,7 +173,9 @@ impl Demo {
         let config = ClientConfig::load(directory.client(DemoClient::CONSOLE))?;
         let console = quorate_console::start(config, options, controls.router()).await?;
         console.report_wrong_answers_of(client.client().clone());
-        gateway_clients.into_iter().for_each(|client| console.report_wrong_answers_of(client));
+        for client in gateway_clients {
+            console.report_wrong_answers_of(client);
+        }
         controls.draw_with(console.marker());
         Ok(Servers { console, gateway, party_gateways, controls, load })
     }

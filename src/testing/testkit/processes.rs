@@ -279,7 +279,9 @@ impl Processes {
     /// Stops all replicas in order, and waits until their processes have ended.
     pub fn terminate_all(&mut self) {
         let running: Vec<u16> = self.children.keys().copied().collect();
-        running.iter().for_each(|id| self.signal(*id, Signal::TERM));
+        for id in running.iter() {
+            self.signal(*id, Signal::TERM);
+        }
         for id in running {
             self.terminate(id);
         }
@@ -306,7 +308,9 @@ fn tail_of(path: &Path) -> io::Result<String> {
 impl Drop for Processes {
     fn drop(&mut self) {
         let running: Vec<u16> = self.children.keys().copied().collect();
-        running.into_iter().for_each(|id| self.kill(id));
+        for id in running {
+            self.kill(id);
+        }
     }
 }
 

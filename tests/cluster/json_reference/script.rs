@@ -54,7 +54,9 @@ pub fn run(script: &str, commands: &[String]) -> Section {
                 _ => {
                     let (command, objects) = shell.run(&words);
                     assert!(!objects.is_empty(), "{line}: no output");
-                    objects.iter().for_each(|object| shape.add(object));
+                    for object in objects.iter() {
+                        shape.add(object);
+                    }
                     let name = commands.iter().find(|name| command.starts_with(*name));
                     names.extend(name.filter(|name| !names.contains(*name)).cloned());
                 }
@@ -78,7 +80,9 @@ fn widen(shape: &mut Shape, fields: &str, examples: &[&str]) {
         let shapes = shape.find(field);
         assert!(!shapes.is_empty(), "there is no field {field}");
         for shape in shapes {
-            examples.iter().for_each(|example| shape.add_type(&parse(example)));
+            for example in examples.iter() {
+                shape.add_type(&parse(example));
+            }
         }
     }
 }
@@ -127,7 +131,9 @@ impl Shell {
             }
             words => (words, self.expect(0, words)),
         };
-        objects.iter().for_each(|object| self.remember("", object));
+        for object in objects.iter() {
+            self.remember("", object);
+        }
         (words.join(" "), objects)
     }
 

@@ -39,7 +39,9 @@ impl Shape {
             Value::String(_) => self.scalars.extend(["string"]),
             Value::Array(values) => {
                 let elements = self.elements.get_or_insert_default();
-                values.iter().for_each(|value| elements.add(value));
+                for value in values.iter() {
+                    elements.add(value);
+                }
             }
             Value::Object(fields) => {
                 self.objects += 1;

@@ -115,9 +115,13 @@ impl Node {
         _ = poll(self.server.run_answers(|message, send| send(message)));
         let own = self.replica.id();
         for (to, outbox) in &self.to_peers {
-            drain(outbox).for_each(|frame| out.send_to_replica(Remote::Replica(own), *to, &frame));
+            for frame in drain(outbox) {
+                out.send_to_replica(Remote::Replica(own), *to, &frame);
+            }
         }
-        drain(&self.to_client).for_each(|frame| out.send_to_client(own, frame));
+        for frame in drain(&self.to_client) {
+            out.send_to_client(own, frame);
+        }
     }
 }
 
@@ -146,7 +150,9 @@ impl Disk for CountingDisk {
     ) -> Result<(), StorageError> {
         let head = compaction.iter().flat_map(|compaction| &compaction.head);
         let before = self.unsynced.len();
-        head.chain(records).for_each(|record| wire::encode_into(record, &mut self.unsynced));
+        for record in head.chain(records) {
+            wire::encode_into(record, &mut self.unsynced);
+        }
         Counter::LogBytes.add(self.unsynced.len() - before);
         Ok(())
     }

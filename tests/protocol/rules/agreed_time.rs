@@ -11,7 +11,9 @@ use world::{R0, R2, World, put};
 const YEAR: i64 = 365 * 86_400 * 1_000_000;
 
 fn set_clocks(world: &mut World, offsets: [i64; 4]) {
-    world.nodes.iter_mut().zip(offsets).for_each(|(node, offset)| node.wall_offset = offset);
+    for (node, offset) in world.nodes.iter_mut().zip(offsets) {
+        node.wall_offset = offset;
+    }
 }
 
 fn agreed_time(world: &World) -> Timestamp {

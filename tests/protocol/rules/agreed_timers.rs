@@ -61,7 +61,9 @@ fn outage_of_cluster_ends_no_lease() {
     let mut world = World::new(4);
     submit(&mut world, 1, &[&grant(5), &attach()]);
     world.pass(Span::seconds(1));
-    (0..4).for_each(|id| world.isolate(ReplicaId(id)));
+    for id in 0..4 {
+        world.isolate(ReplicaId(id));
+    }
     world.pass(Span::seconds(60));
     world.heal();
     world.pass(Span::seconds(1));
@@ -97,7 +99,9 @@ fn lease_survives_restart_of_cluster_and_ends_later() {
     let mut world = World::new(4);
     submit(&mut world, 1, &[&grant(5), &attach()]);
     world.pass(Span::seconds(4));
-    (0..4).for_each(|id| world.restart(ReplicaId(id)));
+    for id in 0..4 {
+        world.restart(ReplicaId(id));
+    }
     world.pass(Span::seconds(4));
     assert_eq!(holders(&world), 4);
     world.pass(Span::seconds(10));
@@ -153,7 +157,9 @@ fn one_replica_cannot_end_a_lease_and_renewals_void_its_reports() {
         solo.decide(0, solo.executed() + 1, &batch);
     };
     let first = order(&mut solo, &grant(5));
-    (0..3).for_each(|_| report(&mut solo, 2, first));
+    for _ in 0..3 {
+        report(&mut solo, 2, first);
+    }
     assert_eq!(leases(&solo), 1, "one replica has reported several times");
     let second = order(&mut solo, &lease(LeaseOperation::KeepAlive(LEASE)));
     report(&mut solo, 3, first);

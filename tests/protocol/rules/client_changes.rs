@@ -277,7 +277,9 @@ fn expired_request_in_the_pools_of_backups_costs_no_view() {
     let mut world = world_after_expiry();
     world.lose(|flight| flight.to == ReplicaId(0));
     let late = request(&world, ClientId(3), &client_key(3), 1, &put("a", "late"));
-    (1..4).for_each(|id| world.submit(&late, ReplicaId(id)));
+    for id in 1..4 {
+        world.submit(&late, ReplicaId(id));
+    }
     world.deliver_all();
     world.heal();
     require_same_view_under_load(&mut world);

@@ -657,7 +657,9 @@ fn replicas_that_left_epoch_cannot_rewrite_it() {
     let forged = former.stable(48, quorate_core::types::Digest::of(b"forged"), &[1, 2, 3]);
     for epoch in [0, 1] {
         let frame = PeerMessage::Stable(forged.clone()).to_frame(Epoch(epoch));
-        [R0, R1].into_iter().for_each(|to| world.inject_frame(R2, to, &frame));
+        for to in [R0, R1] {
+            world.inject_frame(R2, to, &frame);
+        }
     }
     world.pass(Span::seconds(1));
     assert_eq!(world.digests(), digests);
@@ -905,7 +907,9 @@ fn restoring_all_disks_after_mistaken_recoveries_repairs_the_cluster() {
         world.lose_disk(id);
         world.pass(Span::seconds(2));
     }
-    [R2, R3].into_iter().for_each(|id| world.crash(id));
+    for id in [R2, R3] {
+        world.crash(id);
+    }
     for (id, disk) in disks {
         world.node_mut(id).disk = disk;
         world.start(id);

@@ -45,7 +45,9 @@ fn requests_that_are_never_ordered_do_not_keep_out_an_offered_one() {
                 world.submit(&world.request(0, first, first - 1 - lag, &operations), R0);
             }
         }
-        offers.into_iter().for_each(|flight| world.arrive(flight));
+        for flight in offers {
+            world.arrive(flight);
+        }
         assert_eq!(world.replica(0).view(), View(0));
     }
 }

@@ -39,7 +39,9 @@ fn slow_primary_keeps_its_view_and_waiting_renewal_keeps_its_lease() {
     assert_eq!(world.executed(), [5; 4]);
     world.hold(|flight| flight.from == R0 || flight.to == R0);
     let renewal = world.request(0, 5, 4, &[&lease(LeaseOperation::KeepAlive(LeaseId(7)))]);
-    [R1, R2, R3].into_iter().for_each(|backup| world.submit(&renewal, backup));
+    for backup in [R1, R2, R3] {
+        world.submit(&renewal, backup);
+    }
     world.pass(Span::seconds(3));
     assert!(!world.held.iter().any(|held| matches!(held.message, PeerMessage::TimerReport(_))));
     world.release();

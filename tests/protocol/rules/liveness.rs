@@ -170,9 +170,13 @@ fn slow_disk_at_end_of_epoch_causes_no_view_change() {
 #[test]
 fn agreed_time_ahead_of_all_clocks_does_not_stop_cluster() {
     let mut world = World::new(4);
-    world.nodes.iter_mut().for_each(|node| node.wall_offset = 3_600_000_000);
+    for node in world.nodes.iter_mut() {
+        node.wall_offset = 3_600_000_000;
+    }
     world.order(1..=1);
-    world.nodes.iter_mut().for_each(|node| node.wall_offset = 0);
+    for node in world.nodes.iter_mut() {
+        node.wall_offset = 0;
+    }
     world.order(2..=2);
     assert_eq!(world.executed(), [2; 4]);
 }
@@ -196,9 +200,13 @@ fn undecided_batch_in_log_is_decided_after_restart() {
         matches!(flight.message, PeerMessage::Commit(_)) || is_prepare && flight.to != R1
     });
     world.order(1..=1);
-    world.ids().for_each(|id| world.crash(id));
+    for id in world.ids() {
+        world.crash(id);
+    }
     world.heal();
-    (1..4).for_each(|id| world.start(ReplicaId(id)));
+    for id in 1..4 {
+        world.start(ReplicaId(id));
+    }
     world.pass(Span::seconds(6));
     assert_eq!(world.executed(), [0, 1, 1, 1]);
 }
@@ -295,9 +303,13 @@ fn restarted_replicas_vote_again_on_executed_batches() {
     world.pass(Span::milliseconds(500));
     assert_eq!(world.views(), [View(1); 3]);
     let three = [0, 1, 3].map(ReplicaId);
-    three.into_iter().for_each(|id| world.crash(id));
+    for id in three {
+        world.crash(id);
+    }
     world.heal();
-    three.into_iter().for_each(|id| world.start(id));
+    for id in three {
+        world.start(id);
+    }
     world.pass(Span::seconds(3));
     assert!(world.have_all_executed(10));
 }
@@ -507,7 +519,9 @@ fn client_with_two_requests_of_one_number_causes_no_view_change() {
             world.hold(|flight| matches!(flight.message, PeerMessage::Commit(_)));
             world.deliver_all();
             if round == 0 {
-                [R1, R2, R3].into_iter().for_each(|backup| world.submit(&waiting, backup));
+                for backup in [R1, R2, R3] {
+                    world.submit(&waiting, backup);
+                }
             }
             world.pass(Span::milliseconds(60));
             world.release();
@@ -526,7 +540,9 @@ fn cluster_serves_with_a_delay_above_the_time_tolerance() {
     for _ in 0..6 {
         world.hold(|_| true);
         world.pass(Span::milliseconds(150));
-        std::mem::take(&mut world.held).into_iter().for_each(|flight| world.arrive(flight));
+        for flight in std::mem::take(&mut world.held) {
+            world.arrive(flight);
+        }
     }
     assert_eq!(world.replies(0, 1).len(), 4);
 }
@@ -537,14 +553,18 @@ fn cluster_serves_with_a_delay_above_the_time_tolerance() {
 fn complaints_that_ended_a_view_survive_a_restart() {
     let mut world = World::new(7);
     let faulty = [5, 6].map(ReplicaId);
-    faulty.iter().for_each(|id| world.crash(*id));
+    for id in faulty.iter() {
+        world.crash(*id);
+    }
     world.lose(|flight| {
         let is_up =
             [(1, 2), (2, 1), (1, 3), (3, 1), (3, 2)].contains(&(flight.from.0, flight.to.0));
         !(is_up && matches!(flight.message, PeerMessage::Complaint(_)))
     });
     for to in [R1, R2, R3] {
-        faulty.iter().for_each(|id| world.inject(*id, to, PeerMessage::Complaint(View(100))));
+        for id in faulty.iter() {
+            world.inject(*id, to, PeerMessage::Complaint(View(100)));
+        }
     }
     world.pass(Span::seconds(3));
     world.submit_to_all(&world.write(0, 1));

@@ -322,7 +322,9 @@ fn votes_for_a_lost_state_do_not_count_again() {
         world.node_mut(lost).disk.states.clear();
     }
     world.heal();
-    (0..4).map(ReplicaId).for_each(|id| world.start(id));
+    for id in (0..4).map(ReplicaId) {
+        world.start(id);
+    }
     world.pass(Span::seconds(10));
     assert!(world.have_all_executed(17));
 }

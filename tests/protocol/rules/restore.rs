@@ -342,7 +342,9 @@ fn fork_below_the_latest_state_is_found() {
 fn restore_does_not_stop_at_a_batch_with_a_wrong_time() {
     let mut world = world::World::new(4);
     for (number, offset) in [(1, 0), (2, 86_400_000_000), (3, 0)] {
-        world.nodes.iter_mut().for_each(|node| node.wall_offset = offset);
+        for node in world.nodes.iter_mut() {
+            node.wall_offset = offset;
+        }
         world.pass(Span::seconds(5));
         world.order(number..=number);
     }

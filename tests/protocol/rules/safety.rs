@@ -82,7 +82,9 @@ fn primary_remembers_new_view_of_past_view_after_restart() {
 #[test]
 fn stable_checkpoint_survives_crash_before_compaction() {
     let mut world = World::new(4);
-    world.nodes.iter_mut().for_each(|node| node.keeps_whole_log = true);
+    for node in world.nodes.iter_mut() {
+        node.keeps_whole_log = true;
+    }
     world.order(1..=45);
     assert_eq!(world.replica(2).stable(), Seq(40));
     world.restart(R2);
@@ -184,7 +186,9 @@ fn diverged_replica_does_not_restart_from_later_wrong_states() {
         flight.to == R3 && is_checkpoint
     });
     world.order(1..=17);
-    [R0, R1, R2].into_iter().for_each(|id| world.node_mut(id).holds_saves = true);
+    for id in [R0, R1, R2] {
+        world.node_mut(id).holds_saves = true;
+    }
     world.order(18..=26);
     assert!(world.node(R3).disk.states.contains_key(&Seq(24)));
 
@@ -206,7 +210,9 @@ fn diverged_replica_does_not_restart_from_later_wrong_states() {
     world.restart(R3);
     assert_eq!(world.executed()[3], 16);
     world.heal();
-    [R0, R1, R2].into_iter().for_each(|id| world.release_saves(id));
+    for id in [R0, R1, R2] {
+        world.release_saves(id);
+    }
     world.pass(Span::seconds(2));
     assert_eq!(world.digests()[3], world.digests()[0]);
 }
@@ -218,9 +224,13 @@ fn wiped_replica_is_refused_because_of_its_votes_in_certificates() {
     let mut world = World::new(4);
     world.isolate(R2);
     world.order(1..=3);
-    world.ids().for_each(|id| world.crash(id));
+    for id in world.ids() {
+        world.crash(id);
+    }
     world.node_mut(R3).disk = Disk::default();
-    world.ids().for_each(|id| world.start(id));
+    for id in world.ids() {
+        world.start(id);
+    }
     world.deliver_all();
     assert_eq!(*world.replica(3).participation(), Participation::Halted);
 }

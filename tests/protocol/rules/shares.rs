@@ -55,7 +55,9 @@ fn backlog_of_a_client_causes_no_view_change() {
     world.hold(|_| true);
     let requests =
         Vec::from_iter((0..8).map(|number| request(&world, number, &[&put("a", "")[..]; 2])));
-    requests.iter().for_each(|request| world.submit(request, R0));
+    for request in requests.iter() {
+        world.submit(request, R0);
+    }
     // The guest keeps its queue at the primary full, so the forwarded request finds no room.
     world.submit(&request(&world, 999, &[&put("a", "")]), R1);
     for round in 1..=60 {

@@ -151,9 +151,13 @@ fn successor_asks_a_correct_voter_within_half_of_the_timeout() {
 fn backup_keeps_few_proposals_behind_a_gap_and_still_takes_the_next() {
     let mut world = World::with(4, small_batches(), settings());
     world.crash(R0);
-    (1..=30).rev().for_each(|seq| propose_large_batch(&mut world, seq, &[R1, R2, R3]));
+    for seq in (1..=30).rev() {
+        propose_large_batch(&mut world, seq, &[R1, R2, R3]);
+    }
     assert!(world.running().all(|replica| replica.executed().0 == 1));
-    (2..=25).for_each(|seq| propose_large_batch(&mut world, seq, &[R1, R2, R3]));
+    for seq in 2..=25 {
+        propose_large_batch(&mut world, seq, &[R1, R2, R3]);
+    }
     assert!(world.running().all(|replica| replica.executed().0 == 30));
 }
 
@@ -172,7 +176,9 @@ fn closed_connections_end_a_view_immediately() {
     let mut world = cluster(7);
     for gone in [R1, R0] {
         world.crash(gone);
-        (2..7).for_each(|id| world.input(ReplicaId(id), Input::Disconnected(gone)));
+        for id in 2..7 {
+            world.input(ReplicaId(id), Input::Disconnected(gone));
+        }
     }
     world.pass(Span::milliseconds(1));
     assert_eq!(entered(&world, R3), [2]);
@@ -182,7 +188,9 @@ fn closed_connections_end_a_view_immediately() {
 #[test]
 fn reconnected_replica_gets_its_turn() {
     let mut world = cluster(4);
-    [R0, R2, R3].into_iter().for_each(|id| world.input(id, Input::Disconnected(R1)));
+    for id in [R0, R2, R3] {
+        world.input(id, Input::Disconnected(R1));
+    }
     write_for(&mut world, Span::seconds(6));
     assert_eq!(entered(&world, R3), [1]);
 }
@@ -197,7 +205,9 @@ fn propose_large_batch(world: &mut World, seq: u64, to: &[ReplicaId]) {
     let request = world.request(0, seq, seq - 1, &[&put("large", &"x".repeat(40_000))]);
     let batch = Batch::new(world.now_at(R1).wall, vec![Item::Request(request)]);
     let message = PeerMessage::Propose(world.pre_prepare(0, seq, batch.digest()), Some(batch));
-    to.iter().for_each(|to| world.inject(R0, *to, message.clone()));
+    for to in to.iter() {
+        world.inject(R0, *to, message.clone());
+    }
     world.deliver_all();
 }
 

@@ -70,7 +70,9 @@ fn primary_awaits_a_transfer_only_with_large_proposals_and_a_quorum() {
         let mut solo = Solo::with(4, 0, Parameters::default(), Settings::default());
         solo.pass(Span::seconds(2));
         solo.submit(&if is_large { large_request(&solo) } else { solo.write(0, 1) });
-        (1..=heard).for_each(|by| _ = solo.peer(by, solo.status_message()));
+        for by in 1..=heard {
+            _ = solo.peer(by, solo.status_message());
+        }
         assert_eq!(own_status(&mut solo).awaits_transfer, expected);
     }
 }
@@ -176,7 +178,9 @@ fn backup_that_takes_no_proposals_is_left_out_until_it_has() {
         let seq = solo.executed() + 1;
         let out = solo.submit(&solo.request(0, seq, seq - 1, &[&put("a", &"b".repeat(1_900))]));
         let (_, batch) = out.proposals().remove(0);
-        (1..=2).for_each(|by| _ = solo.prepare_from(by, 0, seq, batch.digest()));
+        for by in 1..=2 {
+            _ = solo.prepare_from(by, 0, seq, batch.digest());
+        }
         solo.decide(0, seq, &batch);
         out.peers().iter().any(|(to, _)| [To::Everyone, To::Peer(R3)].contains(to))
     };
@@ -257,7 +261,9 @@ fn fetches_of_deleted_batches_leave_room_for_a_state_transfer() {
     let mut solo = Solo::with(4, 1, Parameters::default(), Settings::default());
     for seq in 129..200 {
         let digest = solo.batch(seq).digest();
-        [0, 2, 3].into_iter().for_each(|by| drop(solo.commit_from(by, 0, seq, digest)));
+        for by in [0, 2, 3] {
+            drop(solo.commit_from(by, 0, seq, digest));
+        }
     }
     solo.pass(Span::milliseconds(200));
     solo.status_from(2, 0, 128, 199);

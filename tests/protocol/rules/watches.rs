@@ -99,7 +99,9 @@ fn stream_without_credit_pauses_and_then_skips_what_the_client_has() {
     let small = Grant { credit: 1, ..grant("a") };
     assert_eq!(send(&mut solo, small.clone()).spent, 0);
     let [first] = &pages(&write(&mut solo, "a", ""))[..] else { panic!("one page") };
-    (0..3).for_each(|_| assert_eq!(streamed(&mut solo, "a"), []));
+    for _ in 0..3 {
+        assert_eq!(streamed(&mut solo, "a"), []);
+    }
     assert_eq!(revisions(&send(&mut solo, small.clone())), (2, vec![], 2));
     let renewed = Grant { spent: first.spent, from: Position::after(3), ..small };
     assert_eq!(revisions(&send(&mut solo, renewed)), (3, vec![4], 4));

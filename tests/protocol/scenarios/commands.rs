@@ -243,13 +243,17 @@ impl Scenario {
 
     fn line(&mut self, line: &str) {
         let Some(rest) = line.strip_prefix("repeat ") else {
-            line.split(" ; ").for_each(|command| self.command(command.trim()));
+            for command in line.split(" ; ") {
+                self.command(command.trim());
+            }
             return;
         };
         let (times, commands) = rest.split_once(':').expect("repeat N: commands");
         for turn in 1..=times.parse::<u64>().expect("a number of rounds") {
             let commands = commands.replace("$i", &turn.to_string());
-            commands.split(" ; ").for_each(|command| self.command(command.trim()));
+            for command in commands.split(" ; ") {
+                self.command(command.trim());
+            }
         }
     }
 

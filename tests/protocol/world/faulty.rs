@@ -155,7 +155,9 @@ impl World {
             "doubled" => prepares = vec![prepares[0]; prepares.len()],
             "primary" => prepares[0] = own(claim.signer),
             "forged" => {
-                prepares.iter_mut().for_each(|prepare| *prepare = own(prepare.by));
+                for prepare in prepares.iter_mut() {
+                    *prepare = own(prepare.by);
+                }
             }
             "moved" => proposal.body.seq = seq.next(),
             "other" => proposal.body.digest = other.expect("with=BATCH"),

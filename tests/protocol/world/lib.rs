@@ -121,7 +121,9 @@ impl World {
             batches: BTreeMap::new(),
             now: Instant(1_000_000),
         };
-        world.ids().for_each(|id| world.start(id));
+        for id in world.ids() {
+            world.start(id);
+        }
         world.deliver_all();
         world
     }
@@ -363,7 +365,9 @@ impl World {
     }
 
     pub fn submit_to_all(&mut self, request: &Signed<Request>) {
-        self.ids().for_each(|id| self.submit(request, id));
+        for id in self.ids() {
+            self.submit(request, id);
+        }
     }
 
     pub fn client_input(&mut self, from: ClientId, to: ReplicaId, message: VerifiedClientMessage) {

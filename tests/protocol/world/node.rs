@@ -257,7 +257,9 @@ impl Outlet for Recorder<'_> {
     }
 
     fn answer(&mut self, answer: DeferredAnswer) {
-        answer.make().into_iter().for_each(|outgoing| self.send(outgoing));
+        for outgoing in answer.make() {
+            self.send(outgoing);
+        }
     }
 
     fn report(&mut self, _: &[Record], notices: &[Notice]) {

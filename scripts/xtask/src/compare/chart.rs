@@ -51,7 +51,9 @@ pub fn draw(results: &Results) -> String {
         "Quorate's gateway with four replicas against three nodes of etcd. Longer is better.",
     );
     chart.text(COLUMNS[1], "note end", "operations per second");
-    SECTIONS.into_iter().for_each(|section| chart.section(section));
+    for section in SECTIONS {
+        chart.section(section);
+    }
     chart.y += 32.0;
     chart.text(MARGIN, "note", results.environment());
     let height = chart.y + MARGIN;
@@ -74,7 +76,9 @@ impl Chart<'_> {
         self.text(x, "note middle", "etcd = 1.0");
         self.text(COLUMNS[0], "bold end", "Quorate");
         self.text(COLUMNS[1], "bold end", "etcd");
-        section.rows().into_iter().for_each(|row| self.row(row));
+        for row in section.rows() {
+            self.row(row);
+        }
         let bottom = self.y + 7.0;
         self.elements.push(format!("<path class='parity' d='M{x:.1} {top}V{bottom}'/>"));
     }

@@ -73,7 +73,9 @@ pub fn run(options: &Options) -> Result {
     let (sample, candidates) = options.selection.choose(seed)?;
     eprintln!("{} of {candidates} mistakes, with --seed {seed}", sample.len());
     if options.list || sample.is_empty() {
-        sample.iter().for_each(|mistake| println!("{}  {}", mistake.name(), mistake.code));
+        for mistake in sample.iter() {
+            println!("{}  {}", mistake.name(), mistake.code);
+        }
         return Ok(());
     }
 

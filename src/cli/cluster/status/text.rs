@@ -7,7 +7,9 @@ use quorate_admin::items::{display_bytes, quote_truncated};
 pub fn describe(Checkup { cluster, health, probe_ms, .. }: &Checkup) -> String {
     let replicas = &health.replicas;
     let mut text = format!("Cluster {}: {}\n", cluster.0.short(), health.headline());
-    health.causes.iter().for_each(|cause| text += &format!("  - {}\n", cause.describe(replicas)));
+    for cause in health.causes.iter() {
+        text += &format!("  - {}\n", cause.describe(replicas));
+    }
     text += &format!("\n{}\n", table(health));
     text += &format!(
         "\nVERIFIED is the checkpoint that {} replicas signed; its signatures were checked here. \
@@ -32,7 +34,9 @@ pub fn describe(Checkup { cluster, health, probe_ms, .. }: &Checkup) -> String {
     ];
     for (title, lines) in sections.into_iter().filter(|(_, lines)| !lines.is_empty()) {
         text += &format!("\n{title}\n");
-        lines.iter().for_each(|line| text += &format!("  {line}\n"));
+        for line in lines.iter() {
+            text += &format!("  {line}\n");
+        }
     }
     text
 }

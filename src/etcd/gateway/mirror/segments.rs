@@ -232,7 +232,9 @@ impl Segments {
 
     /// Applies all changes after the previous `through`, up to the new one.
     pub(super) fn apply(&mut self, changes: &[Change], through: u64) {
-        changes.iter().for_each(|change| self.apply_one(change));
+        for change in changes.iter() {
+            self.apply_one(change);
+        }
         self.through = through;
         if self.bytes > self.limit {
             self.evict(|segments, _| segments.bytes > segments.limit / 8 * 7);

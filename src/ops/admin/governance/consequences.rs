@@ -112,7 +112,9 @@ impl Powers {
     /// The powers if a proposal is executed now.
     pub fn after(&self, proposal: &ChangeProposal) -> Powers {
         let mut powers = self.clone();
-        proposal.changes.iter().for_each(|change| powers.apply(change, &proposal.id.proposer));
+        for change in proposal.changes.iter() {
+            powers.apply(change, &proposal.id.proposer);
+        }
         // The removal of a party cancels its admissions, also those of the same proposal.
         let is_current = |party: &Name| powers.parties.contains(party);
         powers.admitted.retain(|_, admission| admission.owner.party().is_none_or(is_current));

@@ -198,7 +198,7 @@ impl Timeline {
             End::Receiver => flight.received_us = Some(at_us),
         }
         flight.changed_us = now_us;
-        flight.holders = flight.holders + 1;
+        flight.holders += 1;
         self.shares.entry(Some(author)).or_default().ends.push_back((now_us, key));
     }
 

@@ -95,6 +95,8 @@ pub(crate) fn clear(data: &mut Data<'_>, revision: u64) {
     let snapshot = data.snapshot();
     let numbers = Vec::from_iter(headers_after(&snapshot, 0).map(|header| header.request.number));
     let last = last_number(&snapshot).max(revision);
-    numbers.into_iter().for_each(|number| remove(data, number));
+    for number in numbers {
+        remove(data, number);
+    }
     data.put(&[LAST_NUMBER], wire::encode(&last));
 }

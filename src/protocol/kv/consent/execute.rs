@@ -69,7 +69,9 @@ pub(crate) fn execute(
     }
     if let Some((changes, stale)) = executed {
         history::write(data, summary, &changes, context);
-        stale.iter().for_each(|header| header.store(data));
+        for header in stale.iter() {
+            header.store(data);
+        }
     }
     header.store(data);
     if let Some(number) = dropped {

@@ -46,9 +46,9 @@ impl Parties {
         let clients =
             Vec::from_iter((0_u32..).zip(owners.into_iter().chain([Owner::Nobody])).map(record));
         let mut state = state();
-        (0..)
-            .zip(&clients)
-            .for_each(|(id, record)| state.set_client(ClientId(id), record.clone(), Seq(0)));
+        for (id, record) in (0..).zip(&clients) {
+            state.set_client(ClientId(id), record.clone(), Seq(0));
+        }
         Parties { state, seq: 0, clients }
     }
 

@@ -268,8 +268,12 @@ fn weight_bounds_the_expiry_of_keys_that_were_deepened_on_separate_paths() {
     let mut store = Shared::without_quota();
     let keys = [1, 2, 3, 4].map(|first| [&[b't', b'/', first][..], &[0x11; 97]].concat());
     assert!(store.prepare(&grant(LeaseId(1))));
-    keys.iter().for_each(|key| assert!(store.prepare(&attach(key, 0, LeaseId(1)))));
-    keys.iter().for_each(|key| store.deepen(key));
+    for key in keys.iter() {
+        assert!(store.prepare(&attach(key, 0, LeaseId(1))));
+    }
+    for key in keys.iter() {
+        store.deepen(key);
+    }
     let weights = keys.iter().map(|key| lease::weight(key, &records::Record::NOTHING));
     let weight = lease::EMPTY_WEIGHT.plus(Work(weights.sum::<i64>().unsigned_abs()));
     let (_, work) = store.run(TENANT, &KvOperation::Lease(LeaseOperation::Revoke(LeaseId(1))));
@@ -371,9 +375,9 @@ fn client_with_quota_cannot_erase_the_history_within_a_minute() {
 #[test]
 fn idle_watch_catches_up_without_scanning_the_changes_of_other_keys() {
     let mut store = Shared::without_quota();
-    (0..500_u16).for_each(|key| {
+    for key in 0..500_u16 {
         _ = store.run(CLIENT, &KvOperation::put(format!("idle/{key}").as_bytes(), b""))
-    });
+    }
     store.pass(MINUTE);
     store.run(CLIENT, &KvOperation::put(b"idle/0", b""));
     let after = store.summary().revision;
@@ -436,7 +440,9 @@ fn deleting_the_history_of_others_counts_for_nobody() {
 #[test]
 fn query_that_exceeds_the_allowance_is_not_answered_in_part() {
     let mut store = Shared::without_quota();
-    (0..100).for_each(|key| _ = store.run(CLIENT, &KvOperation::put(&[key], &[0; 1_000])));
+    for key in 0..100 {
+        _ = store.run(CLIENT, &KvOperation::put(&[key], &[0; 1_000]));
+    }
     let list = KvOperation::Do(all_at(store.summary().revision));
     assert_eq!(store.state.reader().query_if_cheap(CLIENT, &list.to_bytes()), None);
     assert_eq!(store.query(&list).items().len(), 100);
@@ -451,7 +457,9 @@ fn reads_of_the_past_do_not_depend_on_the_number_of_later_changes() {
     let mut store = Shared::without_quota();
     let page = KvOperation::Watch(Watch { keys: KeyRange::all(), after: 1, until: 100, skip: 0 });
     let [few, many] = [100, 10_000].map(|changes| {
-        (0..changes).for_each(|_| _ = store.run(CLIENT, &KvOperation::put(b"hot", b"")));
+        for _ in 0..changes {
+            _ = store.run(CLIENT, &KvOperation::put(b"hot", b""));
+        }
         [get_at("hot", 2), KvOperation::Do(all_at(2)), page.clone()]
             .map(|read| work_of(&store, &read))
     });
@@ -467,7 +475,9 @@ fn count_at(from: &[u8], revision: u64) -> KvOperation {
 fn load(store: &mut Shared, count: u32) {
     let puts: Vec<_> =
         (0..count).map(|key| Action::put(format!("t/{key:06}").as_bytes(), b"")).collect();
-    puts.chunks(MAX_LIST).for_each(|puts| assert!(store.prepare(&txn(puts))));
+    for puts in puts.chunks(MAX_LIST) {
+        assert!(store.prepare(&txn(puts)));
+    }
 }
 
 fn delete_all() -> KvOperation {

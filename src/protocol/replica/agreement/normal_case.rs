@@ -179,7 +179,9 @@ impl Replica {
     /// Executed batches are left out: a request that was refused there may be proposed again.
     pub(crate) fn mark_proposed(&mut self, seq: Seq, batch: &Batch) {
         if seq > self.executed() {
-            batch.items().iter().for_each(|item| self.mempool.mark_proposed(item));
+            for item in batch.items().iter() {
+                self.mempool.mark_proposed(item);
+            }
         }
     }
 
@@ -297,7 +299,9 @@ impl Replica {
     /// Casts all votes and decisions that are possible now.
     pub(crate) fn advance_all_slots(&mut self) {
         let numbers: Vec<Seq> = self.views.slots(Seq::GENESIS).map(|(seq, _)| seq).collect();
-        numbers.into_iter().for_each(|seq| self.advance_slot(seq));
+        for seq in numbers {
+            self.advance_slot(seq);
+        }
     }
 
     /// Sends a prepare for the accepted proposal, if this backup holds the batch (NC-8).

@@ -307,7 +307,9 @@ mod tests {
             let mut checks: BTreeMap<ReplicaId, usize> = BTreeMap::new();
             for seq in (1..=4 * (u64::from(replicas) - 1)).map(Seq) {
                 let mut chosen: Vec<ReplicaId> = checkers(committee, view, seq).collect();
-                chosen.iter().for_each(|checker| *checks.entry(*checker).or_default() += 1);
+                for checker in chosen.iter() {
+                    *checks.entry(*checker).or_default() += 1;
+                }
                 assert!(!chosen.contains(&committee.primary(view)));
                 chosen.push(committee.primary(view));
                 chosen.sort_unstable();

@@ -256,11 +256,9 @@ impl Replica {
         };
         // A crash at the first start may have cut the next secret off the log (EP-2).
         if is_new || *replica.voting_keys.next_secret() != logged {
-            replica
-                .voting_keys
-                .records(replica.epoch.number())
-                .into_iter()
-                .for_each(|record| replica.out.record(record));
+            for record in replica.voting_keys.records(replica.epoch.number()) {
+                replica.out.record(record);
+            }
         }
         replica.participation = replica.first_participation(has_key);
         replica.checkpoints.begin_epoch(start);
@@ -365,7 +363,9 @@ impl Replica {
             VerifiedRecord::PrePrepare(proposal, batch) => {
                 let PrePrepare { view, seq, .. } = proposal.body;
                 self.vote_guard.remember(&proposal.body);
-                batch.into_iter().for_each(|batch| self.entries.add_batch(batch));
+                if let Some(batch) = batch {
+                    self.entries.add_batch(batch);
+                }
                 if let Some(slot) = self.views.restored_slot(view, seq, now) {
                     slot.proposal = Some(proposal);
                     self.views.note_proposed(seq);
@@ -411,7 +411,9 @@ impl Replica {
         let seq = certificate.seq();
         let digest = certificate.digest();
         self.vote_guard.remember(&Commit { view, seq, digest, by: self.id });
-        batch.into_iter().for_each(|batch| self.entries.add_batch(batch));
+        if let Some(batch) = batch {
+            self.entries.add_batch(batch);
+        }
         if let Some(slot) = self.views.restored_slot(view, seq, self.now.instant) {
             slot.proposal = Some(certificate.verified_proposal());
             for vote in certificate.verified_prepares() {
@@ -426,7 +428,9 @@ impl Replica {
         let view = body.view;
         if body.by == self.id {
             self.vote_guard.remember(body);
-            body.pre_prepares.iter().for_each(|proposal| self.vote_guard.remember(&proposal.body));
+            for proposal in body.pre_prepares.iter() {
+                self.vote_guard.remember(&proposal.body);
+            }
         }
         if self.views.has_reached(view) {
             return;
@@ -547,16 +551,18 @@ impl Replica {
         self.vote_guard.forget_left_views();
         self.out.notice(Notice::MayVote);
         self.watchdog.restart_timers(self.now.instant);
-        self.checkpoints.states().into_iter().for_each(|seq| self.vote_for_checkpoint(seq));
+        for seq in self.checkpoints.states() {
+            self.vote_for_checkpoint(seq);
+        }
         // The end of the epoch is known only with the state.
         self.views.remove_above(self.window_end());
         self.advance_all_slots();
         self.execute_decided();
         // The log may hold proposals without their batches.
         let accepted: Vec<_> = self.views.accepted(Seq::GENESIS).collect();
-        accepted
-            .into_iter()
-            .for_each(|(seq, digest)| self.fetch_batch(digest, Whereabouts::unknown(seq)));
+        for (seq, digest) in accepted {
+            self.fetch_batch(digest, Whereabouts::unknown(seq));
+        }
         self.resign_if_votes_lost();
         self.process_complaints();
         self.try_send_new_view();

@@ -162,7 +162,9 @@ impl Mempool {
         self.pool.forget_proposed();
         let accepted = replica.views.accepted(replica.executed.next());
         for batch in accepted.filter_map(|(_, digest)| replica.entries.batch(digest)) {
-            batch.items().iter().for_each(|item| self.pool.mark_proposed(item));
+            for item in batch.items().iter() {
+                self.pool.mark_proposed(item);
+            }
         }
     }
 

@@ -173,8 +173,8 @@ impl Pool {
         let queue = self.queues.entry(requester).or_default();
         let bytes = wire::size(&item);
         let used = queue.rooms.entry(room).or_default();
-        used.items = used.items + 1;
-        used.bytes = used.bytes + bytes;
+        used.items += 1;
+        used.bytes += bytes;
         queue.bytes += bytes;
         queue.unproposed_bytes += bytes;
         self.bytes += bytes;
@@ -283,8 +283,8 @@ impl Pool {
             if picked.is_empty() && *size > limit {
                 limit = max_bytes.min(size + limit);
             }
-            bytes = bytes + size;
-            operations = operations + item.operations();
+            bytes += size;
+            operations += item.operations();
             picked.push(item.clone());
             self.set_proposed(key);
             self.turn = Bound::Excluded(requester);
@@ -430,7 +430,9 @@ impl Pool {
         self.unproposed = self.arrived.len();
         self.unproposed_bytes = self.queues.values().map(|queue| queue.bytes).sum();
         for (requester, queue) in &mut self.queues {
-            queue.items.values_mut().for_each(|pending| pending.proposed = false);
+            for pending in queue.items.values_mut() {
+                pending.proposed = false;
+            }
             queue.unproposed = queue.arrived.clone();
             queue.unproposed_bytes = queue.bytes;
             queue.proposed_operations = 0;
@@ -444,8 +446,8 @@ impl Pool {
         let Some(pending) = queue.items.remove(&key) else { return };
         let bytes = pending.bytes;
         let used = queue.rooms.get_mut(&pending.room).expect("an item takes up its room");
-        used.items = used.items - 1;
-        used.bytes = used.bytes - bytes;
+        used.items -= 1;
+        used.bytes -= bytes;
         queue.bytes -= bytes;
         self.bytes -= bytes;
         if pending.proposed {
@@ -492,7 +494,9 @@ impl Pool {
                 settled.extend(open.is_none().then_some(*key));
             }
         }
-        settled.into_iter().for_each(|key| self.remove(key));
+        for key in settled {
+            self.remove(key);
+        }
     }
 
     pub(super) fn remove_void(&mut self, is_void: impl Fn(&Item) -> bool) {
@@ -508,7 +512,9 @@ impl Pool {
         let end = end.map_or(Bound::Unbounded, Bound::Excluded);
         let items = self.queues.range((Bound::Unbounded, end)).flat_map(|(_, queue)| &queue.items);
         let void = items.filter(|(_, pending)| is_void(&pending.item));
-        void.map(|(key, _)| *key).collect::<Vec<_>>().into_iter().for_each(|key| self.remove(key));
+        for key in void.map(|(key, _)| *key).collect::<Vec<_>>() {
+            self.remove(key);
+        }
     }
 
     /// Returns the earliest start of an item's timer.
@@ -737,8 +743,12 @@ mod tests {
     fn offers_have_the_oldest_requests_of_each_client_in_turn() {
         let mut pool = Pool::new(usize::MAX);
         let large = vec![7; MAX_OFFERED_BYTES];
-        (1..=600).for_each(|number| assert!(add(&mut pool, request(ANNA, number, &[SMALL]), 0)));
-        (1..=2).for_each(|number| assert!(add(&mut pool, request(BERT, number, &[&large]), 0)));
+        for number in 1..=600 {
+            assert!(add(&mut pool, request(ANNA, number, &[SMALL]), 0));
+        }
+        for number in 1..=2 {
+            assert!(add(&mut pool, request(BERT, number, &[&large]), 0));
+        }
         let first = offer(&mut pool, 0, 1);
         assert_eq!(
             (first.len(), &first[..3]),

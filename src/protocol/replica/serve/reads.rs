@@ -162,7 +162,9 @@ impl Reads {
     /// Begins an epoch. The state at its start includes all earlier decisions.
     pub(crate) fn reset_barrier(&mut self, start: Seq) {
         self.barriers = BTreeMap::from([(View::FIRST, start)]);
-        self.pending.iter_mut().for_each(|pending| pending.barrier = start);
+        for pending in self.pending.iter_mut() {
+            pending.barrier = start;
+        }
     }
 
     /// Adds a waiting query, or returns it if there is no room.
@@ -189,8 +191,8 @@ impl Reads {
     fn note_held(&mut self, pending: &PendingQuery) {
         let bytes = pending.query.bytes();
         let (count, client_bytes) = self.usage.entry(pending.from.client).or_default();
-        *count = *count + 1;
-        *client_bytes = *client_bytes + bytes;
+        *count += 1;
+        *client_bytes += bytes;
         self.bytes += bytes;
     }
 
@@ -199,8 +201,8 @@ impl Reads {
         let bytes = pending.query.bytes();
         self.bytes -= bytes;
         if let Some((count, client_bytes)) = self.usage.get_mut(&pending.from.client) {
-            *count = *count - 1;
-            *client_bytes = *client_bytes - bytes;
+            *count -= 1;
+            *client_bytes -= bytes;
             if *count == 0 {
                 self.usage.remove(&pending.from.client);
             }

@@ -228,7 +228,9 @@ impl Streams {
             match stream.granted.filter(|granted| now.since(*granted) < STREAM_LIFETIME) {
                 Some(granted) => return Some((key, stream, granted)),
                 None => {
-                    stream.turn.into_iter().for_each(|turn| _ = self.delayed.remove(&(turn, key)));
+                    if let Some(turn) = stream.turn {
+                        _ = self.delayed.remove(&(turn, key));
+                    }
                     self.release(key.0.client, &stream.topic);
                 }
             }
@@ -424,7 +426,9 @@ mod tests {
         {
             let mut streams = Streams::default();
             assert_eq!(fill(&mut streams, 0, key_bytes), each);
-            (1..40).for_each(|client| _ = fill(&mut streams, client, key_bytes));
+            for client in 1..40 {
+                _ = fill(&mut streams, client, key_bytes);
+            }
             assert_eq!(streams.len(), total);
             assert!(streams.take_woken(Instant(0).plus(STREAM_LIFETIME)).is_none());
             assert!(streams.all.is_empty() && streams.usage.is_empty());

@@ -38,7 +38,9 @@ impl<T> Watches<T> {
     pub(super) fn add(&mut self, watch: T, since: Instant, ranges: Vec<KeyRange>) -> WatchId {
         self.added += 1;
         let id = (since, self.added);
-        ranges.iter().for_each(|range| insert(&mut self.index, range, id));
+        for range in ranges.iter() {
+            insert(&mut self.index, range, id);
+        }
         self.idle.insert(id, (watch, ranges));
         id
     }
@@ -64,7 +66,9 @@ impl<T> Watches<T> {
     /// Wakes a watch, unless it is woken already.
     pub(super) fn wake_watch(&mut self, id: WatchId) {
         let Some((watch, ranges)) = self.idle.remove(&id) else { return };
-        ranges.iter().for_each(|range| remove(&mut self.index, range, id));
+        for range in ranges.iter() {
+            remove(&mut self.index, range, id);
+        }
         self.woken.push_back(watch);
     }
 }

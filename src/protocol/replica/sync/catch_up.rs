@@ -292,7 +292,9 @@ impl Replica {
         self.require_window(seq)?;
         let is_new = seq > self.executed() && self.entries.executable(seq).is_none();
         if is_new {
-            batch.into_iter().for_each(|batch| self.store_batch(batch));
+            if let Some(batch) = batch {
+                self.store_batch(batch);
+            }
             self.decide(certificate);
             self.execute_decided();
         }

@@ -128,7 +128,9 @@ impl Replica {
             .map(|(item, search)| (search.whereabouts.seq, *item))
             .collect();
         items.sort_unstable();
-        items.into_iter().for_each(|(_, item)| self.try_fetch(item));
+        for (_, item) in items {
+            self.try_fetch(item);
+        }
     }
 
     /// Frees the place of a download, for the next one.

@@ -25,9 +25,9 @@ impl Replica {
         if self.others().filter(has_room).count() + 1 >= self.committee.quorum() {
             peers.retain(has_room);
         }
-        peers
-            .iter()
-            .for_each(|to| self.deliveries.note_proposal(*to, (seq, bytes), parameters, now));
+        for to in peers.iter() {
+            self.deliveries.note_proposal(*to, (seq, bytes), parameters, now);
+        }
         if peers.len() == all {
             vec![To::Everyone]
         } else {

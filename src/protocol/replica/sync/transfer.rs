@@ -317,7 +317,9 @@ mod audit {
                 single: target, assembly;
             });
             audit.at_most("requested parts", requested.len(), 64 * audit.scale.replicas);
-            requested.values().for_each(|request| request.attempts.audit(audit));
+            for request in requested.values() {
+                request.attempts.audit(audit);
+            }
             audit.one_per_replica("excluded sources", excluded.len());
             audit.one_per_replica("sources of brief parts", brief.len());
         }

@@ -131,7 +131,9 @@ mod tests {
             Settings { view_change_timeout: Span::milliseconds(100), ..Settings::default() };
         let mut now = Instant(0);
         let mut timeouts = Timeouts::new(&settings, now);
-        (0..6).for_each(|_| timeouts.double(now));
+        for _ in 0..6 {
+            timeouts.double(now);
+        }
         assert_eq!(timeouts.view_change(), Span::milliseconds(6_400));
         let mut execute = |agreement: Span, oldest_request| {
             for _ in 0..MAX_SAMPLES {

@@ -56,7 +56,9 @@ fn large_request_waits_for_a_limited_time_while_the_primary_answers() {
     for (is_answering, expected) in [(false, 670), (true, 8_510)] {
         let mut client = TestClient::with_defaults();
         let large = "x".repeat(MEGABYTE);
-        (0..2).for_each(|_| _ = client.submit(&[&large]));
+        for _ in 0..2 {
+            _ = client.submit(&[&large]);
+        }
         assert_eq!(client.copies(), [(0, 1), (0, 2)]);
         let mut copies = Vec::new();
         let waited = client.milliseconds_until(|client| {
@@ -109,9 +111,13 @@ fn read_waits_for_arriving_answers_but_not_long_for_one_replica() {
         let result = Blob::from("found");
         let answer =
             ToClient::ReadAnswer { number: READ, epoch, operation, result, changed: Seq(1) };
-        (0..2).for_each(|by| assert_eq!(client.deliver(by, answer.clone()), Ok(())));
+        for by in 0..2 {
+            assert_eq!(client.deliver(by, answer.clone()), Ok(()));
+        }
         let until_ordered = client.milliseconds_until(|client| {
-            senders.clone().for_each(|from| client.session.on_sending(client.now, ReplicaId(from)));
+            for from in senders.clone() {
+                client.session.on_sending(client.now, ReplicaId(from));
+            }
             let outgoing = client.session.take_outgoing();
             outgoing.iter().any(|(_, message)| {
                 matches!(message, ClientMessage::Session(_) | ClientMessage::Request(_))

@@ -204,7 +204,9 @@ fn refused_ordered_read_reports_reason() {
     let mut client = TestClient::new();
     let ticket = client.read("get");
     client.wait(SETTINGS.first_answer_timeout());
-    (0..2).for_each(|replica| assert_eq!(client.deliver(replica, expired(1)), Ok(())));
+    for replica in 0..2 {
+        assert_eq!(client.deliver(replica, expired(1)), Ok(()));
+    }
     let failure = ReadFailure::Declined(Refusal::Expired);
     assert_eq!(client.only_outcome(), (ticket, TicketOutcome::ReadFailure(failure)));
 }
@@ -242,7 +244,9 @@ fn large_lies_in_many_reads_take_bounded_memory_and_the_reads_succeed() {
     assert_eq!(client.session.reads.kept_bytes(), 16 * MEBIBYTE);
 
     let last = tickets.last().expect("there are reads");
-    (0..3).for_each(|by| assert_eq!(client.deliver(by, large_answer(last, b'x')), Ok(())));
+    for by in 0..3 {
+        assert_eq!(client.deliver(by, large_answer(last, b'x')), Ok(()));
+    }
     let (_, TicketOutcome::Read(read)) = client.only_outcome() else { panic!("a result") };
     assert!(*read.result == [b'x'; MEBIBYTE]);
 }

@@ -121,7 +121,9 @@ fn credit_returns_within_a_revision_and_only_while_the_caller_takes_events() {
     let send = |client: &mut TestClient, known: u32| {
         let from = Position { through: 1, events: known };
         let spent = 129 * u64::from(known + 1);
-        (0..2).for_each(|by| client.stream(by, Page { from, spent, ..page(1, &[(2, "a")], 1) }));
+        for by in 0..2 {
+            client.stream(by, Page { from, spent, ..page(1, &[(2, "a")], 1) });
+        }
         client.grants().iter().filter(|(_, grant)| grant.credit == 100).count()
     };
     assert_eq!(send(&mut client, 0), 2);
@@ -135,7 +137,9 @@ fn credit_returns_within_a_revision_and_only_while_the_caller_takes_events() {
 #[test]
 fn periodic_grant_lets_a_slow_stream_skip_what_is_believed() {
     let mut client = watching(MAX_CREDIT);
-    (0..2).for_each(|by| client.stream(by, page(1, &[(2, "a")], 9)));
+    for by in 0..2 {
+        client.stream(by, page(1, &[(2, "a")], 9));
+    }
     assert_eq!(client.wait_for_deadline(), Span::seconds(3));
     let places =
         client.grants().into_iter().map(|(_, grant)| (grant.stream.restarts, grant.from.through));
@@ -157,7 +161,9 @@ impl TestClient {
     fn wait_for_new_carrier(&mut self, sending: &[u16]) -> (Span, u16, Grant) {
         let began = self.now;
         for _ in 0..1_000 {
-            sending.iter().for_each(|by| self.session.on_sending(self.now, ReplicaId(*by)));
+            for by in sending.iter() {
+                self.session.on_sending(self.now, ReplicaId(*by));
+            }
             self.wait_for_deadline();
             let is_new = |(to, grant): &(u16, Grant)| grant.is_carrier && !CARRIERS.contains(to);
             if let Some((to, grant)) = self.grants().into_iter().find(is_new) {
@@ -201,7 +207,9 @@ fn silent_and_lagging_carriers_together_delay_an_event_by_a_second() {
     false_length.events.0.push((2, StreamedEvent::Digest(Digest::default(), u32::MAX)));
     for lie in [None, Some(false_length)] {
         let mut client = watching(MAX_CREDIT);
-        lie.into_iter().for_each(|lie| client.stream(CARRIERS[0], lie));
+        if let Some(lie) = lie {
+            client.stream(CARRIERS[0], lie);
+        }
         client.stream(CARRIERS[1], page(1, &[], 1));
         client.stream(1, digest_page());
         client.stream(2, digest_page());
@@ -297,7 +305,9 @@ fn refusals_are_reported_after_the_events_before_them() {
 /// Starts a revision check, and delivers these responses.
 fn check(client: &mut TestClient, revisions: &[u64]) {
     client.session.ask(client.now, Query::Revision, "check".into()).expect("within the limits");
-    (0..).zip(revisions).for_each(|(by, revision)| respond(client, by, *revision));
+    for (by, revision) in (0..).zip(revisions) {
+        respond(client, by, *revision);
+    }
 }
 
 fn respond(client: &mut TestClient, by: u16, revision: u64) {
@@ -332,7 +342,9 @@ fn revision_that_does_not_exist_is_replaced_by_the_next_response() {
     let mut client = TestClient::new();
     // Correct replicas repeat the start of a watch, even if that is in the future.
     start_watch(&mut client, 900, MAX_CREDIT);
-    (0..3).for_each(|by| client.stream(by, page(900, &[], 900)));
+    for by in 0..3 {
+        client.stream(by, page(900, &[], 900));
+    }
     check(&mut client, &[900, 5, 6]);
     assert_eq!(checked_revision(&mut client), None);
     respond(&mut client, 3, 7);

@@ -108,7 +108,9 @@ impl Watches {
 
     pub(super) fn cancel(&mut self, id: WatchId, out: &mut Output) {
         let Some(watch) = self.open.remove(&id) else { return };
-        watch.held().for_each(|(replica, held)| self.senders.holdings.subtract(replica, held));
+        for (replica, held) in watch.held() {
+            self.senders.holdings.subtract(replica, held);
+        }
         self.awaiting_carriers.remove(&id);
         out.send(Recipient::All, ClientMessage::CancelWatch(id.0));
     }
@@ -118,7 +120,9 @@ impl Watches {
         let carriers = Carriers::new(committee, self.next.0);
         self.senders = Senders { committee, carriers, holdings: Holdings::default() };
         self.awaiting_carriers.clear();
-        self.open.values_mut().for_each(|watch| watch.restart_streams(now, &self.senders, out));
+        for watch in self.open.values_mut() {
+            watch.restart_streams(now, &self.senders, out);
+        }
     }
 
     /// Whether a replica's stream with this id is open.
@@ -166,8 +170,12 @@ impl Watches {
         let before: Vec<(ReplicaId, u64)> = watch.held().collect();
         let result = change(watch, &self.senders);
         let holdings = &mut self.senders.holdings;
-        before.into_iter().for_each(|(replica, held)| holdings.subtract(replica, held));
-        watch.held().for_each(|(replica, held)| holdings.add(replica, held));
+        for (replica, held) in before {
+            holdings.subtract(replica, held);
+        }
+        for (replica, held) in watch.held() {
+            holdings.add(replica, held);
+        }
         if watch.awaits_carriers() {
             self.awaiting_carriers.insert(id);
         } else {
@@ -187,7 +195,9 @@ impl Watches {
     /// Sends the grants that are due, and replaces a carrier if that is.
     pub(super) fn on_tick(&mut self, now: Instant, arrivals: &Arrivals, out: &mut Output) {
         self.check_carriers(now, arrivals, out);
-        self.open.values_mut().for_each(|watch| watch.on_tick(now, &self.senders, out));
+        for watch in self.open.values_mut() {
+            watch.on_tick(now, &self.senders, out);
+        }
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {

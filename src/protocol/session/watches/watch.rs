@@ -138,7 +138,9 @@ impl Watch {
 
     fn advance_to(&mut self, believed: Position) {
         self.believed = believed;
-        self.streams.values_mut().for_each(|stream| stream.skip_to(believed));
+        for stream in self.streams.values_mut() {
+            stream.skip_to(believed);
+        }
     }
 
     /// The highest revision up to which `W` streams have no further event.
@@ -196,12 +198,16 @@ impl Watch {
             !stream.is_refused && freed > self.credit / 2
         };
         let due: Vec<ReplicaId> = self.streams.keys().copied().filter(is_due).collect();
-        due.into_iter().for_each(|replica| self.grant(replica, senders, out));
+        for replica in due {
+            self.grant(replica, senders, out);
+        }
     }
 
     fn grant_all(&mut self, now: Instant, senders: &Senders, out: &mut Output) {
         self.grants_due = now.plus(GRANT_INTERVAL);
-        senders.committee.replicas().for_each(|replica| self.grant(replica, senders, out));
+        for replica in senders.committee.replicas() {
+            self.grant(replica, senders, out);
+        }
     }
 
     fn grant(&mut self, to: ReplicaId, senders: &Senders, out: &mut Output) {

@@ -74,7 +74,9 @@ impl Tree {
         }
         tree.digest.take();
         let root = Arc::make_mut(&mut tree.root);
-        stamped.into_iter().for_each(|nibbles| root.clear_digests(nibbles));
+        for nibbles in stamped {
+            root.clear_digests(nibbles);
+        }
         root.update_stamps(stamps);
         Ok(tree)
     }

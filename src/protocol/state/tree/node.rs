@@ -129,7 +129,9 @@ pub(super) fn branch_digest(
     bytes.extend_from_slice(&(prefix.len() as u64).to_le_bytes());
     bytes.extend_from_slice(prefix.nibbles());
     bytes.extend_from_slice(&steps.bits().to_le_bytes());
-    slots.for_each(|digest| bytes.extend_from_slice(&digest.0));
+    for digest in slots {
+        bytes.extend_from_slice(&digest.0);
+    }
     Digest::of(&bytes)
 }
 

@@ -65,7 +65,9 @@ async fn ask_for_checkpoints(
     let epoch = replay.verifier().epoch().clone();
     let began = Instant::now();
     let asked = LedgerQuery::State(epoch.number());
-    sources.available(MAX_OPEN).into_iter().for_each(|to| sources.ask(to, asked.clone()));
+    for to in sources.available(MAX_OPEN) {
+        sources.ask(to, asked.clone());
+    }
     let mut found = BTreeMap::new();
     while found.len() < sources.committee().quorum()
         && replay.verifier().epoch().number() == epoch.number()
@@ -116,7 +118,9 @@ pub(super) async fn download(
     replay.apply(record)?;
     // The first query makes a replica keep the state.
     let all = sources.available(usize::MAX);
-    all.iter().for_each(|to| sources.ask(*to, LedgerQuery::Part(seq, Path::root())));
+    for to in all.iter() {
+        sources.ask(*to, LedgerQuery::Part(seq, Path::root()));
+    }
     let first = all.first().copied();
     let began = Instant::now();
     let asked = BTreeMap::from_iter(first.map(|to| (Path::root(), (to, began))));

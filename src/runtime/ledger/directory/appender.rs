@@ -123,7 +123,7 @@ impl Appender {
         self.unless_failed(|this| match &mut this.writer {
             Some(writer) if this.is_hidden => {
                 publish(&this.directory, this.number + 1, writer)?;
-                this.number = this.number + 1;
+                this.number += 1;
                 this.is_hidden = false;
                 Ok(())
             }

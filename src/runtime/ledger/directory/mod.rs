@@ -99,7 +99,7 @@ impl DirectoryReader {
             }
             self.earlier_bytes = self.bytes_read();
             self.reader = file::open(&next, self.reader.header().cluster, true)?;
-            self.number = self.number + 1;
+            self.number += 1;
             self.path = next;
             self.is_ended = false;
         }

@@ -13,7 +13,9 @@ fn appender(directory: &Path) -> Appender {
 }
 
 fn append(appender: &mut Appender, count: usize) {
-    (0..count).for_each(|_| appender.append(&RECORD).expect("a writable disk"));
+    for _ in 0..count {
+        appender.append(&RECORD).expect("a writable disk");
+    }
     appender.flush().expect("a writable disk");
 }
 
@@ -35,7 +37,8 @@ fn cut(path: &Path, bytes: u64) {
 
 #[test]
 fn reader_follows_across_segments_and_a_torn_frame() {
-    let directory = tempfile::tempdir().expect("a directory").path();
+    let temporary = tempfile::tempdir().expect("a directory");
+    let directory = temporary.path();
     append(&mut appender(directory), 4);
     cut(&directory.join("00000001.ledger"), 3);
     let mut reader = DirectoryReader::open(directory, CLUSTER).expect("a ledger");
@@ -50,7 +53,8 @@ fn reader_follows_across_segments_and_a_torn_frame() {
 
 #[test]
 fn state_appears_as_a_whole_or_not_at_all() {
-    let directory = tempfile::tempdir().expect("a directory").path();
+    let temporary = tempfile::tempdir().expect("a directory");
+    let directory = temporary.path();
     for (is_synced, expected) in [(false, 0), (true, 7)] {
         let mut appender = appender(directory);
         appender.begin_state().expect("a writable disk");

@@ -85,8 +85,8 @@ impl Merge {
         record: LedgerRecord,
     ) -> Result<(), RestoreError> {
         match (&record, replay.executor()) {
-            (LedgerRecord::Decided(it, batch), Ok(executor))
-                if it.seq() == replay.reached().next() =>
+            (LedgerRecord::Decided(certificate, batch), Ok(executor))
+                if certificate.seq() == replay.reached().next() =>
             {
                 self.stop.before_batch(executor, batch.as_ref());
             }

@@ -121,7 +121,9 @@ impl Archive {
         let has_certificate =
             records.iter().any(|record| matches!(record, LedgerRecord::Checkpoint(_)));
         let mut state = self.shared.state.lock();
-        records.into_iter().for_each(|record| state.push(record));
+        for record in records {
+            state.push(record);
+        }
         if is_checkpoint || has_certificate || state.queued_bytes >= WRITE_BYTES {
             state.is_due = true;
             self.shared.due.notify_one();

@@ -374,7 +374,9 @@ fn read_all(transaction: &ReadTransaction) -> Result<(Stored, Loaded), StoreErro
         {
             let (after, delta) = read_delta(transaction, seq, &before, &mut stamps, &large_values)?;
             last = after;
-            delta.added.iter().for_each(|digest| _ = stored.values.retain(digest));
+            for digest in delta.added.iter() {
+                _ = stored.values.retain(digest);
+            }
             stored.deltas.insert(seq, delta);
         }
         match &last {

@@ -48,7 +48,9 @@ impl Row {
             self.bytes.extend_from_slice(&(length as u32).to_le_bytes());
         }
         self.bytes.extend_from_slice(key);
-        parts.iter().for_each(|part| self.bytes.extend_from_slice(part));
+        for part in parts.iter() {
+            self.bytes.extend_from_slice(part);
+        }
     }
 
     pub(super) fn is_empty(&self) -> bool {

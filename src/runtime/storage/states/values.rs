@@ -135,9 +135,9 @@ impl Values {
     ) -> Result<(), StoreError> {
         let length = value.len() as u32;
         let bytes = HEAD_BYTES as u32 + length;
-        [&digest.0[..], &length.to_le_bytes(), value]
-            .iter()
-            .for_each(|part| self.content.extend(*part));
+        for part in [&digest.0[..], &length.to_le_bytes(), value].iter() {
+            self.content.extend(*part);
+        }
         self.places.insert(digest, Place { pack: self.open, bytes, references });
         let pack = self.packs.entry(self.open).or_default();
         pack.bytes += u64::from(bytes);

@@ -164,5 +164,7 @@ fn failed_operation_loses_nothing_that_was_confirmed_or_found() {
 #[ignore = "slow without optimization"]
 fn failed_sync_loses_nothing_that_was_confirmed_or_found() {
     // The seed decides which of the data reaches the disk in spite of the failure.
-    (0..3).for_each(|seed| try_everywhere(Fault::FailedSync, seed));
+    for seed in 0..3 {
+        try_everywhere(Fault::FailedSync, seed);
+    }
 }

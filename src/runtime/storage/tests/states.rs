@@ -201,7 +201,9 @@ fn damage<K: redb::Key + 'static>(
 fn three_states(path: &Path) -> Tree {
     let (mut states, _) = open(path, 0).expect("a new database");
     let mut tree = Tree::new();
-    (0..100).for_each(|key| put(&mut tree, key, 1, 1));
+    for key in 0..100 {
+        put(&mut tree, key, 1, 1);
+    }
     carry_out(&mut states, &[job(10, &tree)]);
     put(&mut tree, 5, 2, 11);
     carry_out(&mut states, &[job(20, &tree)]);
@@ -284,10 +286,16 @@ fn replaced_state_leaves_no_entries() {
     let path = directory.path().join("states.redb");
     let (mut states, _) = open(&path, 0).expect("a new database");
     let mut first = Tree::new();
-    (0..100).for_each(|key| put(&mut first, key, 1, 1));
+    for key in 0..100 {
+        put(&mut first, key, 1, 1);
+    }
     let mut wrong = first.clone();
-    (0..90).for_each(|key| remove(&mut wrong, key, 2));
-    (0..20).for_each(|key| put_bytes(&mut wrong, key, vec![2; 10_000], 2));
+    for key in 0..90 {
+        remove(&mut wrong, key, 2);
+    }
+    for key in 0..20 {
+        put_bytes(&mut wrong, key, vec![2; 10_000], 2);
+    }
     let mut right = first.clone();
     put(&mut right, 99, 2, 2);
     carry_out(&mut states, &[job(1, &first), job(2, &wrong)]);
@@ -357,9 +365,12 @@ fn dead_values_take_at_most_half_the_room_of_the_live_ones() {
     let mut tree = Tree::new();
     let mut dice = Random::new(4);
     for seq in 1..=30 {
-        (0..100).for_each(|key| put_bytes(&mut tree, key, random_value(&mut dice), seq));
-        (0..5)
-            .for_each(|key| put_bytes(&mut tree, 1_000 * seq + key, random_value(&mut dice), seq));
+        for key in 0..100 {
+            put_bytes(&mut tree, key, random_value(&mut dice), seq);
+        }
+        for key in 0..5 {
+            put_bytes(&mut tree, 1_000 * seq + key, random_value(&mut dice), seq);
+        }
         carry_out(&mut states, &[job(seq, &tree), Job::Forget(Seq(seq))]);
         assert!(2 * bytes_in(&path, PACKS) <= 3 * tree.len() * (4_096 + 36));
         if seq % 6 == 0 {
@@ -393,7 +404,9 @@ fn large_snapshot_is_rewritten_in_pieces() {
     let (mut states, _) = open(&path, 0).expect("a new database");
     let mut tree = Tree::new();
     let mut dice = Random::new(3);
-    (0..4000).for_each(|key| put_bytes(&mut tree, key, vec![1; 500], 1));
+    for key in 0..4000 {
+        put_bytes(&mut tree, key, vec![1; 500], 1);
+    }
     carry_out(&mut states, &[job(1, &tree)]);
     let mut most_records = 0;
     let mut left = 0;
@@ -460,10 +473,16 @@ fn hundred_thousand_keys_survive_restart() {
     let path = directory.path().join("states.redb");
     let (mut states, _) = open(&path, 0).expect("a new database");
     let mut tree = Tree::new();
-    (0..100_000).for_each(|key| put(&mut tree, key, key, 1));
+    for key in 0..100_000 {
+        put(&mut tree, key, key, 1);
+    }
     carry_out(&mut states, &[job(1, &tree)]);
-    (0..1000).for_each(|key| put(&mut tree, key * 7, 1, 2));
-    (0..1000).for_each(|key| remove(&mut tree, key * 13 + 1, 2));
+    for key in 0..1000 {
+        put(&mut tree, key * 7, 1, 2);
+    }
+    for key in 0..1000 {
+        remove(&mut tree, key * 13 + 1, 2);
+    }
     carry_out(&mut states, &[job(2, &tree)]);
     drop(states);
     let (_, loaded) = open(&path, 1).expect("the same database");

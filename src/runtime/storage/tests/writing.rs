@@ -136,7 +136,9 @@ fn interrupted_compaction_keeps_needed_segments() {
     for (first, second) in (0..16).flat_map(|first| (0..24).map(move |second| (first, second))) {
         let files = SimulatedFiles::new(first);
         let (mut log, _) = open(&files, SMALL).expect("a new log");
-        (1..=30).for_each(|seq| write(&mut log, &[vote(seq)]));
+        for seq in 1..=30 {
+            write(&mut log, &[vote(seq)]);
+        }
         let compaction = Compaction { below: Seq(30), begins_epoch: false, head: vec![note(7)] };
         log.append(Some(&compaction), &[]).expect("the log accepts records");
         files.end_after(first);

@@ -95,7 +95,9 @@ impl Behaviour for Stuffer {
         if let PeerMessage::Status(status) = &message
             && sender.random.in_thousand(FLOODED)
         {
-            (0..FLOOD).for_each(|_| messages.extend(useless_messages(sender, status)));
+            for _ in 0..FLOOD {
+                messages.extend(useless_messages(sender, status));
+            }
         }
         messages.push(message);
         messages

@@ -325,7 +325,9 @@ impl RequestReplayer {
 impl Behaviour for RequestReplayer {
     fn on_send(&mut self, Outbound { sender, message, .. }: Outbound) -> Vec<PeerMessage> {
         if matches!(message, PeerMessage::Status(_)) {
-            sender.received.iter().for_each(|received| self.remember(received));
+            for received in sender.received.iter() {
+                self.remember(received);
+            }
             return self
                 .pick(sender)
                 .map(PeerMessage::Relay)

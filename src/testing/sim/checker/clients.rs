@@ -84,7 +84,9 @@ impl Clients {
     pub fn set_time_back(&mut self, step: u64) {
         let keys = self.records.iter_mut().flat_map(|record| &mut record.keys.0);
         let ends = keys.filter_map(|keys| keys.until.as_mut()).map(|until| &mut until.0);
-        ends.chain(self.paid.values_mut()).for_each(|time| *time = time.saturating_sub(step));
+        for time in ends.chain(self.paid.values_mut()) {
+            *time = time.saturating_sub(step);
+        }
     }
 
     /// Finds a client, even if it was revoked.

@@ -516,7 +516,9 @@ impl Checker {
                 format!("{client:?} accepted {done:?} for an operation submitted after s{known}");
             self.fail(Invariant::Clients, problem);
         }
-        name.into_iter().for_each(|name| self.check_replies(client, name, done));
+        if let Some(name) = name {
+            self.check_replies(client, name, done);
+        }
         numbers
     }
 

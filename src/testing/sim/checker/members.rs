@@ -237,7 +237,9 @@ impl Draft {
         }
         self.learners.retain(|learner| learner.id != id);
         let replacing = self.learners.iter_mut().filter(|new| new.replaces == Some(id));
-        replacing.for_each(|new| new.replaces = None);
+        for new in replacing {
+            new.replaces = None;
+        }
         Ok(())
     }
 

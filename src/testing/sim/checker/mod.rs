@@ -440,7 +440,9 @@ impl Checker {
         ticket: Ticket,
         operations: Vec<Blob>,
     ) {
-        operations.iter().for_each(|operation| self.record_query(operation));
+        for operation in operations.iter() {
+            self.record_query(operation);
+        }
         self.processes.entry(client).or_default().submit(ticket, &operations);
         let submission = Submission { operations, known: self.highest_learned };
         self.tickets.insert((client, ticket), submission);

@@ -134,7 +134,9 @@ fn restart(checker: &mut Checker, id: u16, executed: u64) {
 }
 
 fn record_signed(checker: &mut Checker, message: &PeerMessage) {
-    votes_in(Epoch::FIRST, message).iter().for_each(|vote| checker.ledger.record_signed(vote));
+    for vote in votes_in(Epoch::FIRST, message).iter() {
+        checker.ledger.record_signed(vote);
+    }
 }
 
 /// Shows the checker a message among the effects of a replica's step.
@@ -301,7 +303,9 @@ fn execute_then_next_keys(
 ) {
     let announced = [(0, false), (1, false), (2, false), (3, disk_was_lost)]
         .map(|(replica, lost)| next_key(replica, lost));
-    announced.iter().for_each(|next| checker.record_next_key(&next.body));
+    for next in announced.iter() {
+        checker.record_next_key(&next.body);
+    }
     let items: Vec<Item> = first.into_iter().chain(announced.map(Item::NextKey)).collect();
     let mut digests = Vec::new();
     for items in items.chunks(2) {
@@ -382,14 +386,18 @@ fn reports_nothing_for_correct_behaviour() {
     let vote = prepare(1, 0, 1, batch.digest());
     send(&mut checker, 1, &vote, &[prepare_record(&vote)]);
     send(&mut checker, 1, &vote, &[prepare_record(&vote)]);
-    (0..2).for_each(|id| record_signed(&mut checker, &commit(id, 0, 1, A)));
+    for id in 0..2 {
+        record_signed(&mut checker, &commit(id, 0, 1, A));
+    }
     checker.check_commit_quorum(r(0), 0, 1, A);
     checker.check_claim(r(0), &claim(&[0, 1, 3]), 3);
     let view_changes = view_changes_of(&mut checker, &[0, 1, 2]);
     checker.check_new_view(r(0), Epoch::FIRST, &new_view(view_changes, vec![]));
     checker.check_view_change_quorum(r(0), 1);
     checker.check_evidence(r(0), &evidence(3, B));
-    [0, 2].into_iter().for_each(|id| checker.record_start_answer(r(1), r(id)));
+    for id in [0, 2] {
+        checker.record_start_answer(r(1), r(id));
+    }
     checker.check_start_answers(r(1));
     checker.check_may_answer_reads(r(0), 1, true);
     record_sent(&mut checker, &commit(0, 0, 2, A));
@@ -461,7 +469,9 @@ fn command_without_administrator_has_no_effect() {
         members::Occasion { client: ClientId(0), key: PublicKey([0; 32]), seq: 1, time: 1, store };
     let result = members.execute(&Command::Vote(proposal_of(set_window())), at);
     assert_eq!(result, Err(quorate_message::CommandRefusal::NotOpened));
-    (1..20).for_each(|seq| members.end_batch(seq, 1 << 40));
+    for seq in 1..20 {
+        members.end_batch(seq, 1 << 40);
+    }
     assert_eq!(members.present().epoch, Epoch::FIRST);
 }
 
@@ -476,9 +486,13 @@ fn accepts_suspicion_of_faulty_or_unentered_primary() {
     }
     // Reliable replicas may leave a byzantine primary, or a view that not all have entered.
     checker.expect_stable_primaries([r(0), r(1), r(2)].into());
-    (0..3).for_each(|id| checker.record_entered_view(r(id), 3));
+    for id in 0..3 {
+        checker.record_entered_view(r(id), 3);
+    }
     checker.check_complaint(r(1), 3, 4, ViewChangeReason::NothingExecuted);
-    (0..2).for_each(|id| checker.record_entered_view(r(id), 4));
+    for id in 0..2 {
+        checker.record_entered_view(r(id), 4);
+    }
     checker.check_complaint(r(0), 4, 5, ViewChangeReason::NothingExecuted);
     assert_eq!(checker.violation, None);
 }
@@ -489,10 +503,10 @@ fn decide_with_own_commit(checker: &mut Checker) -> Digest {
     let batch = execute_put(checker);
     let digest = batch.digest();
     checker.record_decision_in_view(r(0), 0, Seq(1), digest);
-    votes_in(Epoch::FIRST, &commit(1, 0, 1, digest)).iter().for_each(|vote| {
+    for vote in votes_in(Epoch::FIRST, &commit(1, 0, 1, digest)).iter() {
         checker.ledger.record_signed(vote);
         checker.ledger.record_sent(vote).expect("no conflicting vote");
-    });
+    }
     record_signed(checker, &commit(0, 0, 1, digest));
     digest
 }

@@ -65,7 +65,9 @@ impl Checker {
     /// Records which batches a replica has executed in this step, and judges its reports.
     pub(super) fn check_timers(&mut self, id: ReplicaId, before: u64, executed: u64, now: Instant) {
         let own = self.measurements.executed.entry(id).or_default();
-        (before + 1..=executed).for_each(|seq| _ = own.entry(seq).or_insert(now));
+        for seq in before + 1..=executed {
+            _ = own.entry(seq).or_insert(now);
+        }
         let mut reports = std::mem::take(&mut self.measurements.reports);
         // Another replica may have crashed in the step of its report.
         reports.retain(|(by, _)| *by == id);

@@ -140,7 +140,9 @@ impl quorate_driver::Disk for Disk {
         if result.is_ok() && self.has_unsynced() {
             let previous = begins_epoch.then(|| self.durable.records.clone());
             self.durable.apply(take(&mut self.unsynced));
-            previous.into_iter().for_each(|records| self.check_new_epoch(records));
+            if let Some(records) = previous {
+                self.check_new_epoch(records);
+            }
         }
         result
     }
@@ -158,7 +160,9 @@ impl quorate_driver::Disk for Disk {
     }
 
     fn append_to_archive(&mut self, records: Vec<LedgerRecord>, is_checkpoint: bool) {
-        records.iter().for_each(|record| self.archived.append(record));
+        for record in records.iter() {
+            self.archived.append(record);
+        }
         self.storage().append_to_archive(records, is_checkpoint);
     }
 
@@ -376,7 +380,9 @@ impl Disk {
     pub fn work(&mut self, worker: Worker) {
         if self.has_work(worker) {
             self.with_shortage(400, |disk| {
-                disk.process().storage.iter_mut().for_each(|storage| storage.work(worker));
+                for storage in disk.process().storage.iter_mut() {
+                    storage.work(worker);
+                }
                 disk.record_writes(worker == Worker::Archive);
             });
         }
@@ -544,7 +550,9 @@ impl Disk {
 
     /// Ends the process within one of its next operations.
     pub fn plan_crash(&mut self, random: &mut Random) {
-        self.open.iter_mut().for_each(|open| open.will_crash = true);
+        for open in self.open.iter_mut() {
+            open.will_crash = true;
+        }
         self.files.end_after(draw_operations(random));
     }
 
@@ -677,7 +685,9 @@ fn draw_operations(random: &mut Random) -> u64 {
 
 impl DurableData {
     fn apply(&mut self, appended: Vec<Appended>) {
-        appended.into_iter().for_each(|entry| self.add(entry));
+        for entry in appended {
+            self.add(entry);
+        }
         self.states = self.states.split_off(&self.below);
     }
 

@@ -21,7 +21,9 @@ fn start(disk: &mut Disk) -> Option<String> {
 
 /// CP-5: a transfer replaces it by a state with the same number. Simulated replicas never diverge.
 fn save_diverged_state(disk: &mut Disk, mut tree: Tree, seq: Seq) {
-    (0..9u64).for_each(|key| _ = tree.put(&key.to_be_bytes(), vec![2; 9_000].into(), seq));
+    for key in 0..9u64 {
+        _ = tree.put(&key.to_be_bytes(), vec![2; 9_000].into(), seq);
+    }
     disk.save(Save { seq, digest: tree.digest(), tree, is_fetched: false });
     disk.work(Worker::States);
 }

@@ -259,7 +259,9 @@ impl World {
 
     pub(super) fn note_sending_to_client(&mut self, from: ReplicaId, to: ClientProcess) {
         let clients = self.clients.iter_mut().filter(|client| client.id == to);
-        clients.for_each(|client| client.session.on_sending(self.now, from));
+        for client in clients {
+            client.session.on_sending(self.now, from);
+        }
     }
 
     /// Submits a further request, unless too many are open.
@@ -402,7 +404,9 @@ impl World {
             // The run does not end before the put has its result.
             let mut pending = self.clients[0].pending.iter_mut();
             let put = pending.rfind(|(ticket, _)| matches!(ticket, Ticket::Submitted(..)));
-            put.into_iter().for_each(|(_, put)| put.is_extra = false);
+            if let Some((_, put)) = put {
+                put.is_extra = false;
+            }
         }
     }
 
@@ -458,7 +462,9 @@ impl World {
                 Recipient::One(replica) => self.send_to_replica(id, replica, &message),
                 Recipient::All => {
                     let members = self.clients[index].session.epoch().committee().replicas();
-                    members.for_each(|to| self.send_to_replica(id, to, &message));
+                    for to in members {
+                        self.send_to_replica(id, to, &message);
+                    }
                 }
             }
         }
@@ -657,7 +663,9 @@ impl World {
 
     pub(super) fn forget_all_pending(&mut self, index: usize) {
         let tickets: Vec<Ticket> = self.clients[index].pending.keys().copied().collect();
-        tickets.into_iter().for_each(|ticket| self.forget_pending(index, ticket));
+        for ticket in tickets {
+            self.forget_pending(index, ticket);
+        }
     }
 
     /// Kills a process, and starts another one with the same keys.

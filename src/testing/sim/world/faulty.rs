@@ -117,7 +117,9 @@ impl World {
         self.moves_until = self.now;
         self.inject(&next);
         self.keep_busy();
-        self.clients.iter_mut().for_each(|client| client.left += OPERATIONS_AFTER_MOVE);
+        for client in self.clients.iter_mut() {
+            client.left += OPERATIONS_AFTER_MOVE;
+        }
     }
 
     /// Records that a replica has become faulty, and whether another one was faulty and is correct again.

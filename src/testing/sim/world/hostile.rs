@@ -161,9 +161,9 @@ impl World {
             ClientAttack::ReadsNothing => self.send_unread_queries(nth),
             ClientAttack::ForgesSignatures => {
                 let to = self.hostile[nth].random.pick(&all).copied();
-                (1..=FLOOD).for_each(|first| {
+                for first in 1..=FLOOD {
                     self.send_hostile_request(nth, first, 0, "forged", to.as_slice())
-                });
+                }
             }
             ClientAttack::Vanishes => {
                 let to = self.hostile[nth].random.pick(&all).copied();
@@ -243,7 +243,9 @@ impl World {
         self.checker.record_query(&operation);
         let read = if random.in_thousand(250) { ClientMessage::Prove } else { ClientMessage::Read };
         let message = Rc::new(read(number, operation));
-        self.replicas().for_each(|to| self.send_to_replica(from, to, &message));
+        for to in self.replicas() {
+            self.send_to_replica(from, to, &message);
+        }
     }
 
     /// Starts a stream with so much credit that it outlives a change of the client's rights.
@@ -266,7 +268,9 @@ impl World {
             is_carrier: random.in_thousand(500),
         };
         let message = Rc::new(ClientMessage::Grant(grant));
-        self.replicas().for_each(|to| self.send_to_replica(from, to, &message));
+        for to in self.replicas() {
+            self.send_to_replica(from, to, &message);
+        }
     }
 
     /// Signs a request and sends it to these replicas.
@@ -291,12 +295,9 @@ impl World {
                 let is_forged = hostile.random.in_thousand(500);
                 let mut command = self.draw_probe(id);
                 if let Command::Vote(signed) = &mut command {
-                    signed
-                        .votes
-                        .0
-                        .iter_mut()
-                        .take(1)
-                        .for_each(|vote| vote.signature.0[0] ^= u8::from(is_forged));
+                    for vote in signed.votes.0.iter_mut().take(1) {
+                        vote.signature.0[0] ^= u8::from(is_forged);
+                    }
                 }
                 command.to_operation()
             }
@@ -329,6 +330,8 @@ impl World {
         let mut request = Signed::sign(body, &self.genesis.cluster(), signer.as_ref());
         request.signature.0[0] ^= u8::from(is_forged);
         let message = Rc::new(ClientMessage::Request(request));
-        to.iter().for_each(|to| self.send_to_replica(from, *to, &message));
+        for to in to.iter() {
+            self.send_to_replica(from, *to, &message);
+        }
     }
 }

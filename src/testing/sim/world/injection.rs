@@ -51,8 +51,12 @@ impl World {
                 }
             }
             Fault::CrashAll => {
-                (0..self.nodes.len()).for_each(|host| self.kill(host, "crash of all replicas"));
-                (0..self.nodes.len()).for_each(|host| self.start(host, false));
+                for host in 0..self.nodes.len() {
+                    self.kill(host, "crash of all replicas");
+                }
+                for host in 0..self.nodes.len() {
+                    self.start(host, false);
+                }
             }
             Fault::Pause(_, span) | Fault::PausePrimary(span) => {
                 self.nodes[host].paused_until = self.now.plus(*span);
@@ -255,7 +259,9 @@ impl World {
         {
             skipped = Some(epoch);
             self.log(|| "** all wall clocks skip the wait for keys".to_string());
-            self.nodes.iter_mut().for_each(|node| node.clock.jump(self.now, KEY_WAIT_JUMP));
+            for node in self.nodes.iter_mut() {
+                node.clock.jump(self.now, KEY_WAIT_JUMP);
+            }
             // Backups refuse the times of proposals that are on their way.
             self.checker.expect_stable_primaries(BTreeSet::new());
         }

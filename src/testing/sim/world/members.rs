@@ -524,7 +524,9 @@ impl World {
                 other => other,
             };
         }
-        (0..self.nodes.len()).for_each(|host| self.connect_peers(host));
+        for host in 0..self.nodes.len() {
+            self.connect_peers(host);
+        }
         self.update_changes();
     }
 

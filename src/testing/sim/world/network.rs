@@ -211,10 +211,9 @@ impl World {
         let Some((byzantine, behaviour)) = &mut self.nodes[from].byzantine else { return };
         byzantine.now = self.now;
         byzantine.remember(&message);
-        behaviour
-            .on_send(Outbound { sender: byzantine, to, message })
-            .into_iter()
-            .for_each(|message| self.transmit_altered(from, to, epoch, message));
+        for message in behaviour.on_send(Outbound { sender: byzantine, to, message }) {
+            self.transmit_altered(from, to, epoch, message);
+        }
         self.schedule_byzantine_tick(from);
     }
 
@@ -246,10 +245,9 @@ impl World {
         let Some((byzantine, behaviour)) = &mut self.nodes[host].byzantine else { return };
         byzantine.now = now;
         let epoch = byzantine.epoch.number();
-        behaviour
-            .on_time(byzantine, now)
-            .into_iter()
-            .for_each(|(to, message)| self.transmit_altered(host, to, epoch, message));
+        for (to, message) in behaviour.on_time(byzantine, now) {
+            self.transmit_altered(host, to, epoch, message);
+        }
         self.schedule_byzantine_tick(host);
     }
 

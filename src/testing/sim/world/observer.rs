@@ -77,7 +77,9 @@ impl Host for Observer<'_> {
     fn on_input(&mut self, replica: &Replica, _: Now, input: &mut Input) {
         match input {
             Input::Peer { from, epoch, message } => {
-                self.byzantine.iter_mut().for_each(|byzantine| byzantine.hear(message));
+                for byzantine in self.byzantine.iter_mut() {
+                    byzantine.hear(message);
+                }
                 if let VerifiedPeerMessage::StartAnswer(answer) = &**message
                     && *epoch == replica.epoch().number()
                 {

@@ -121,7 +121,9 @@ impl World {
         self.query_as_client(self.nodes[target].id);
         // Afterwards, correct replicas must catch up without this help.
         if self.healed.is_none() {
-            (0..self.nodes.len()).for_each(|host| self.act_as_replica(host, target));
+            for host in 0..self.nodes.len() {
+                self.act_as_replica(host, target);
+            }
         }
         let pause = Span::milliseconds(self.party.random.between(1, 80));
         self.schedule_after(pause, Task::RunParty);
@@ -180,7 +182,9 @@ impl World {
     pub(super) fn deliver_to_party(&mut self, from: ReplicaId, message: ToClient) {
         match message {
             ToClient::Ledger(_, LedgerResponse::Records(records)) => {
-                records.iter().for_each(|record| self.follow_record(from, record));
+                for record in records.iter() {
+                    self.follow_record(from, record);
+                }
             }
             ToClient::Ledger(Nonce(after), LedgerResponse::Gone) => {
                 self.coverage.count("ledger has a gap");

@@ -171,9 +171,13 @@ impl World {
                 }
             }
         };
-        process.peers.iter().for_each(|(to, outbox)| take(Remote::Replica(*to), outbox));
+        for (to, outbox) in process.peers.iter() {
+            take(Remote::Replica(*to), outbox);
+        }
         for (to, socket) in process.sockets.iter().filter(|(to, _)| !is_deaf(**to)) {
-            socket.borrow().outbox.iter().for_each(|outbox| take(*to, outbox));
+            for outbox in socket.borrow().outbox.iter() {
+                take(*to, outbox);
+            }
         }
         // All recipients of a message share its frame, which is decoded only once.
         let mut packets = BTreeMap::new();

@@ -90,8 +90,8 @@ impl Stream {
             && last.priority == Priority::Bulk
             && behind + last.bytes <= self.unsent
         {
-            place = place - 1;
-            behind = behind + last.bytes;
+            place -= 1;
+            behind += last.bytes;
         }
         self.unsent += frame.bytes;
         self.write.1 += frame.bytes;
@@ -196,9 +196,9 @@ impl World {
         let stream = self.stream_mut(path);
         if stream.frames.len() < Room::UNSENT_REQUESTS.frames {
             let pieces = (bytes - 1) / PIECE_BYTES;
-            (0..pieces).for_each(|_| {
+            for _ in 0..pieces {
                 stream.add(Frame { delivery: None, bytes: PIECE_BYTES, priority }, now)
-            });
+            }
             stream.add(
                 Frame { delivery: Some(delivery), bytes: bytes - pieces * PIECE_BYTES, priority },
                 now,
@@ -264,7 +264,9 @@ impl World {
             && let Some(frame) = stream.frames.pop_front()
         {
             stream.arrived -= frame.bytes;
-            frame.delivery.into_iter().for_each(|delivery| self.run_task(delivery));
+            if let Some(delivery) = frame.delivery {
+                self.run_task(delivery);
+            }
         }
         self.send_segments(path);
         if let Remote::Replica(id) = path.0 {
@@ -276,10 +278,9 @@ impl World {
     fn report_sending(&mut self, path: Path) {
         match path {
             (Remote::Replica(from), Remote::Replica(to)) => {
-                self.nodes[host_of(to)]
-                    .running
-                    .iter()
-                    .for_each(|process| process.server.note_sending(from));
+                for process in self.nodes[host_of(to)].running.iter() {
+                    process.server.note_sending(from);
+                }
                 self.wake_at(host_of(to), self.now);
             }
             (Remote::Replica(from), Remote::Client(to)) => self.note_sending_to_client(from, to),
@@ -306,7 +307,9 @@ impl World {
         let Some((since, _)) = connection.open.take() else { return };
         let pause = connection.backoff.next_pause(self.now.since(since), self.links.random.any());
         connection.dial_at = self.now.plus(pause);
-        paths_of(ends).for_each(|path| _ = self.connections.streams.remove(&path));
+        for path in paths_of(ends) {
+            _ = self.connections.streams.remove(&path);
+        }
         self.log(|| format!("the connection {ends:?} is reset"));
         self.resize_outbox(ends, Room::DISCONNECTED);
         self.close_socket(ends.0, host_of(ends.1));
@@ -348,7 +351,9 @@ impl World {
                 }
                 Some(_) => self.retransmit(ends),
             }
-            paths_of(ends).for_each(|path| self.send_segments(path));
+            for path in paths_of(ends) {
+                self.send_segments(path);
+            }
         }
         for host in 0..self.nodes.len() {
             self.check_queues(host);

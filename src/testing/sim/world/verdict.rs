@@ -75,7 +75,9 @@ impl World {
         if self.checker.violation.is_none() {
             self.compare_states();
         }
-        (0..self.clients.len()).for_each(|index| self.forget_all_pending(index));
+        for index in 0..self.clients.len() {
+            self.forget_all_pending(index);
+        }
         self.checker.check_executed_once();
         self.coverage.merge(self.checker.session_events());
         let undecided = self.checker.judge_histories();

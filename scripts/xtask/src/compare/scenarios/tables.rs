@@ -122,7 +122,9 @@ mod tests {
 
     fn render_with(scenario: Scenario, figures: fn(Run) -> Value) -> String {
         let mut results = Results::new(String::new(), 0);
-        scenario.plan().for_each(|run| results.push(run.key(), figures(run)));
+        for run in scenario.plan() {
+            results.push(run.key(), figures(run));
+        }
         render(&results, scenario.table(), &[scenario])
     }
 

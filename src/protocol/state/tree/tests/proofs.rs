@@ -81,7 +81,9 @@ pub(super) fn items() -> impl Strategy<Value = Item> {
 
 fn steps(nibbles: &[u8]) -> Steps {
     let mut steps = Steps::default();
-    nibbles.iter().for_each(|nibble| steps.insert(Step::after(&[nibble << 4], 0)));
+    for nibble in nibbles.iter() {
+        steps.insert(Step::after(&[nibble << 4], 0));
+    }
     steps
 }
 

@@ -54,7 +54,9 @@ pub(super) const VIOLATIONS: &[(&str, Invariant, Violate)] = &[
     }),
     ("a batch with too many items", Invariant::Validity, |checker| {
         let requests: Vec<_> = (1..4).map(put).collect();
-        requests.iter().for_each(|request| checker.record_request(&request.body));
+        for request in requests.iter() {
+            checker.record_request(&request.body);
+        }
         let batch = batch(requests.into_iter().map(Item::Request).collect());
         checker.record_batch(&propose(&batch));
         checker.check_batch(r(0), Epoch::FIRST, batch.digest());
@@ -95,9 +97,9 @@ pub(super) const VIOLATIONS: &[(&str, Invariant, Violate)] = &[
         sign_as_step(checker, 1, prepare(1, 0, 1, A));
     }),
     ("a view-change without the certificate of a commit", Invariant::Honesty, |checker| {
-        votes_in(Epoch::FIRST, &commit(1, 0, 1, A)).iter().for_each(|vote| {
+        for vote in votes_in(Epoch::FIRST, &commit(1, 0, 1, A)).iter() {
             checker.ledger.record_sent(vote).expect("no conflicting vote");
-        });
+        }
         let left = view_change(1, 1);
         let records = [Record::ViewChange(left.clone())];
         send(checker, 1, &PeerMessage::ViewChange(left), &records);
@@ -117,19 +119,27 @@ pub(super) const VIOLATIONS: &[(&str, Invariant, Violate)] = &[
         checker.check_view_change_quorum(r(0), 1);
     }),
     ("a certificate with too few members", Invariant::Certificates, |checker| {
-        (0..3).for_each(|id| record_signed(checker, &commit(id, 0, 1, A)));
+        for id in 0..3 {
+            record_signed(checker, &commit(id, 0, 1, A));
+        }
         checker.check_claim(r(0), &claim(&[0, 1]), 3);
     }),
     ("a certificate with a repeated member", Invariant::Certificates, |checker| {
-        (0..3).for_each(|id| record_signed(checker, &commit(id, 0, 1, A)));
+        for id in 0..3 {
+            record_signed(checker, &commit(id, 0, 1, A));
+        }
         checker.check_claim(r(0), &claim(&[0, 1, 1]), 3);
     }),
     ("a certificate with a member that did not sign", Invariant::Certificates, |checker| {
-        (0..2).for_each(|id| record_signed(checker, &commit(id, 0, 1, A)));
+        for id in 0..2 {
+            record_signed(checker, &commit(id, 0, 1, A));
+        }
         checker.check_claim(r(0), &claim(&[0, 1, 2]), 3);
     }),
     ("a certificate with an unlisted member", Invariant::Certificates, |checker| {
-        (0..2).for_each(|id| record_signed(checker, &commit(id, 0, 1, A)));
+        for id in 0..2 {
+            record_signed(checker, &commit(id, 0, 1, A));
+        }
         checker.check_claim(r(0), &claim(&[0, 1, 9]), 3);
     }),
     ("a new-view with too few view-changes", Invariant::Certificates, |checker| {
@@ -369,7 +379,9 @@ pub(super) const VIOLATIONS: &[(&str, Invariant, Violate)] = &[
         checker.check_may_answer_reads(r(0), 4, true);
     }),
     ("a read answered before a decided batch is executed", Invariant::Clients, |checker| {
-        (0..2).for_each(|id| record_sent(checker, &commit(id, 0, 5, A)));
+        for id in 0..2 {
+            record_sent(checker, &commit(id, 0, 5, A));
+        }
         ask_and_answer(checker, 4);
     }),
     ("a wrong bound for born", Invariant::Clients, |checker| {
@@ -404,9 +416,9 @@ pub(super) const VIOLATIONS: &[(&str, Invariant, Violate)] = &[
         checker.audit_component(r(0), &Component(|audit| audit.recounted("the bytes", 10, 9)));
     }),
     ("a vote above the window", Invariant::Bounds, |checker| {
-        votes_in(Epoch::FIRST, &prepare(1, 0, 9, A))
-            .iter()
-            .for_each(|vote| checker.check_window(vote));
+        for vote in votes_in(Epoch::FIRST, &prepare(1, 0, 9, A)).iter() {
+            checker.check_window(vote);
+        }
     }),
     ("a log that is not truncated", Invariant::Bounds, |checker| {
         checker.checked.insert(A);
@@ -416,11 +428,15 @@ pub(super) const VIOLATIONS: &[(&str, Invariant, Violate)] = &[
         send(checker, 1, &prepare(1, 0, 1, A), &records);
     }),
     ("a backup that never suspects an idle primary", Invariant::Progress, |checker| {
-        (0..30).for_each(|seconds| checker.check_wait(r(1), &waiting(seconds)));
+        for seconds in 0..30 {
+            checker.check_wait(r(1), &waiting(seconds));
+        }
     }),
     ("a working primary that is suspected", Invariant::Progress, |checker| {
         checker.expect_stable_primaries([r(0), r(1), r(2)].into());
-        (0..3).for_each(|id| checker.record_entered_view(r(id), 4));
+        for id in 0..3 {
+            checker.record_entered_view(r(id), 4);
+        }
         checker.check_complaint(r(2), 4, 5, ViewChangeReason::NothingExecuted);
     }),
     ("a correct primary accused of a proven fault", Invariant::FalseAccusation, |checker| {

@@ -164,7 +164,9 @@ impl World {
         let signed = Signed::sign(request, &self.genesis.cluster(), signer.as_ref());
         let message = Rc::new(ClientMessage::Request(signed));
         let from = ClientProcess { client, process: PROCESS };
-        self.replicas().for_each(|to| self.send_to_replica(from, to, &message));
+        for to in self.replicas() {
+            self.send_to_replica(from, to, &message);
+        }
 
         self.read_as_actor(from, RequestNumber(acknowledged + 1));
     }
@@ -181,7 +183,9 @@ impl World {
             let operation = Blob::from(read.to_bytes());
             self.checker.record_query(&operation);
             let message = Rc::new(ClientMessage::Read(RequestNumber(self.order), operation));
-            self.replicas().for_each(|to| self.send_to_replica(from, to, &message));
+            for to in self.replicas() {
+                self.send_to_replica(from, to, &message);
+            }
         }
         if random.in_thousand(30) {
             self.probe_with_stream(from, number, SHARED_KEYS, &mut random);

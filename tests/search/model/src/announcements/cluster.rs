@@ -112,7 +112,9 @@ impl Cluster {
     }
 
     pub fn end_epoch(&mut self) {
-        self.members.iter_mut().for_each(|member| Arc::make_mut(member).begin_epoch());
+        for member in self.members.iter_mut() {
+            Arc::make_mut(member).begin_epoch();
+        }
     }
 
     pub fn report_losses(&mut self) {

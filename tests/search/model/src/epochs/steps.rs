@@ -224,11 +224,15 @@ impl Model for Epochs {
         self.add_proposals(state, steps);
         let is_correct = |replica: &usize| state.replicas[*replica].is_correct();
         let correct = || (0..REPLICAS).filter(|&replica| self.is_used(replica)).filter(is_correct);
-        correct().for_each(|replica| self.add_steps_of(state, replica, steps));
+        for replica in correct() {
+            self.add_steps_of(state, replica, steps);
+        }
         if state.faults_are_over {
             return;
         }
-        correct().for_each(|replica| self.add_faults_of(state, replica, steps));
+        for replica in correct() {
+            self.add_faults_of(state, replica, steps);
+        }
         if self.may_repair {
             steps.extend(state.byzantine().iter().map(|replica| Step::Repair { replica }));
         }
