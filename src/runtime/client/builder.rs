@@ -3,7 +3,7 @@
 use super::client::Client;
 use super::config::ClientConfig;
 use super::error::ConnectError;
-use super::task::{Channels, Connections, Driver};
+use super::task::{Channels, ClientTask, Connections};
 use quorate_config::keys::Keys;
 use quorate_config::{ConfigError, FileFollower};
 use quorate_core::crypto::Ed25519;
@@ -20,10 +20,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// Maximum requests that wait for the driver task.
+/// Maximum requests that wait for the task task.
 const MAX_COMMANDS: usize = 1_024;
 
-/// Maximum frames of replicas that wait for the driver task.
+/// Maximum frames of replicas that wait for the task task.
 const MAX_FRAMES: usize = 1_024;
 
 pub(super) type MessageObserver = Arc<dyn Fn(ReplicaId, &ToClient) + Send + Sync>;
@@ -148,12 +148,12 @@ impl ClientBuilder {
         let began = tokio::time::Instant::now();
         let timeout = Duration::from(self.settings.timeout);
         let peers = Arc::downgrade(&connections.peers);
-        let mut driver = Driver::new(session, connections, began, self.observer);
-        driver.cluster_file = self.cluster_file;
-        let wrong_answers = Arc::clone(&driver.wrong_answers);
-        let offences = driver.offences.subscribe();
-        let epoch = Arc::clone(&driver.epoch);
-        driver.spawn(Channels { commands: receiver, data: data_receiver, frames });
+        let mut task = ClientTask::new(session, connections, began, self.observer);
+        task.members.cluster_file = self.cluster_file;
+        let wrong_answers = Arc::clone(&task.conduct.wrong_answers);
+        let offences = task.conduct.offences.subscribe();
+        let epoch = Arc::clone(&task.members.epoch);
+        task.spawn(Channels { commands: receiver, data: data_receiver, frames });
         Ok(Client {
             id: self.client,
             commands,

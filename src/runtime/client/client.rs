@@ -37,7 +37,7 @@ pub struct Client {
     pub(super) epoch: Arc<Mutex<Arc<ActiveEpoch>>>,
     pub(super) wrong_answers: Arc<Mutex<WrongAnswers>>,
     pub(super) offences: watch::Receiver<Offences>,
-    /// The driver owns the connections.
+    /// The task owns the connections.
     pub(super) peers: Weak<PeerConnections>,
     /// The base of a restored cluster lies beside this file.
     pub(super) cluster_path: Option<Arc<Path>>,
@@ -48,7 +48,7 @@ impl Client {
     pub async fn close(self) {
         let (done, closed) = oneshot::channel();
         if self.commands.send(Command::Close(done)).await.is_ok() {
-            // An error means that the driver has ended already.
+            // An error means that the task has ended already.
             let _ = closed.await;
         }
     }

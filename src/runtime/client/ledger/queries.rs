@@ -1,4 +1,4 @@
-//! The driver's part: sends ledger queries, and matches the responses with them.
+//! The task's part: sends ledger queries, and matches the responses with them.
 
 use quorate_core::types::{Nonce, ReplicaId};
 use quorate_core::wire::{self, Priority};

@@ -181,7 +181,7 @@ impl Sources {
     pub(super) fn distrust(&mut self, replica: ReplicaId) {
         self.pause(replica, FORGERY_PAUSE);
         *self.client.wrong_answers.lock().entry(replica).or_default() += 1;
-        // If the driver has no room for the report, the pause still protects this download.
+        // If the task has no room for the report, the pause still protects this download.
         let _ = self.client.commands.try_send(Command::ReportForgery(replica));
     }
 

@@ -9,7 +9,7 @@
 //!
 //! The sender is charged for each frame, and the [guard](crate::guard) decides when that becomes a flood.
 
-use super::Driver;
+use super::ClientTask;
 use crate::guard::{Offence, cost_of};
 use quorate_core::types::{Instant, ReplicaId};
 use quorate_core::wire;
@@ -27,15 +27,15 @@ pub(super) struct Oversized {
     check: Ticket,
 }
 
-impl Driver {
+impl ClientTask {
     pub(super) fn on_frame(&mut self, Received { from, tls_key, frame, reads, .. }: Received) {
         // The frame may have waited while the members changed.
         if self.session.epoch().member(from).is_none_or(|member| member.identity != tls_key) {
             tracing::debug!(%from, "dropped a message of a replica that has left");
             return;
         }
-        let now = self.now();
-        if self.guard.is_suspended(now, tls_key) {
+        let now = self.clock.now();
+        if self.conduct.guard.is_suspended(now, tls_key) {
             return;
         }
         let frame = match frame {
@@ -43,10 +43,10 @@ impl Driver {
             Err(error) => return self.check_limit(now, from, error.claimed),
         };
         match self.take_frame(now, from, &frame) {
-            Ok(bytes) => self.guard.charge(from, cost_of(bytes, reads)),
+            Ok(bytes) => self.conduct.guard.charge(from, cost_of(bytes, reads)),
             Err(offence) => self.suspend(from, offence),
         }
-        for replica in self.guard.find_floods(now, self.session.epoch().committee()) {
+        for replica in self.conduct.guard.find_floods(now, self.session.epoch().committee()) {
             self.suspend(replica, Offence::Flood);
         }
     }
@@ -60,7 +60,7 @@ impl Driver {
         }
         let head = ResponseHead::of(frame).map_err(|_| Offence::Malformed)?;
         if let ResponseHead::Reply(_, number) = head {
-            self.last_replies.insert(from, number);
+            self.conduct.last_replies.insert(from, number);
         }
         let is_expected = match head {
             ResponseHead::Ledger(nonce) => self.ledger_queries.expects(from, nonce),
@@ -99,14 +99,17 @@ impl Driver {
     /// Asks for the current epoch before it blames the sender of an oversized frame: the administrators may have raised
     /// the limit. The frame has ended its connection, which waits longer before each new attempt.
     fn check_limit(&mut self, now: Instant, from: ReplicaId, bytes: usize) {
-        if self.oversized.is_none() {
-            self.oversized = self.ask_for_epoch(now).map(|check| Oversized { from, bytes, check });
+        if self.conduct.oversized.is_none() {
+            self.conduct.oversized =
+                self.ask_for_epoch(now).map(|check| Oversized { from, bytes, check });
         }
     }
 
-    /// Judges the sender of an oversized frame, if this is the outcome of [`Driver::check_limit`].
+    /// Judges the sender of an oversized frame, if this is the outcome of [`ClientTask::check_limit`].
     pub(super) fn on_limit_checked(&mut self, ticket: Ticket, outcome: &TicketOutcome) {
-        let Some(frame) = self.oversized.take_if(|frame| frame.check == ticket) else { return };
+        let Some(frame) = self.conduct.oversized.take_if(|frame| frame.check == ticket) else {
+            return;
+        };
         let is_epoch_current = matches!(outcome, TicketOutcome::Each(_));
         if is_epoch_current && frame.bytes > self.session.max_response_bytes() {
             self.suspend(frame.from, Offence::Oversized);
@@ -115,13 +118,15 @@ impl Driver {
 
     /// Disconnects a member for a while, and names it in the log and the metrics.
     pub(super) fn suspend(&mut self, replica: ReplicaId, offence: Offence) {
-        let now = self.now();
+        let now = self.clock.now();
         let Some(member) = self.session.epoch().member(replica) else { return };
-        let Some(length) = self.guard.suspend(now, member.identity) else { return };
+        let Some(length) = self.conduct.guard.suspend(now, member.identity) else { return };
         if let Some(peer) = self.connections.peers.to(replica) {
             peer.suspend(Duration::from(length), offence);
         }
-        self.offences.send_modify(|offences| *offences.entry((replica, offence)).or_default() += 1);
+        self.conduct
+            .offences
+            .send_modify(|offences| *offences.entry((replica, offence)).or_default() += 1);
         tracing::warn!(
             %replica,
             name = member.name.as_str(),

@@ -1,0 +1,50 @@
+//! The clock of the session's deadlines.
+
+use quorate_core::types::{Instant, Span};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+/// Maximum difference between the clocks that does not count as sleep, in milliseconds.
+const MAX_CLOCK_DRIFT_MS: u128 = 5_000;
+
+/// Converts between tokio's time and that of the session, which counts from the client's start.
+pub(super) struct Clock {
+    began: tokio::time::Instant,
+    /// How far the wall clock was ahead of this one after the last sleep, in milliseconds.
+    offset: i128,
+}
+
+impl Clock {
+    pub(super) fn new(began: tokio::time::Instant) -> Clock {
+        Clock { began, offset: offset_from_wall_clock(began) }
+    }
+
+    pub(super) fn now(&self) -> Instant {
+        Instant(Span::from(self.began.elapsed()).0)
+    }
+
+    pub(super) fn instant_of(&self, moment: std::time::Instant) -> Instant {
+        Instant(Span::from(moment.saturating_duration_since(self.began.into_std())).0)
+    }
+
+    /// None if the instant is too far away for a timer.
+    pub(super) fn moment_of(&self, instant: Instant) -> Option<tokio::time::Instant> {
+        self.began.checked_add(Duration::from_micros(instant.0))
+    }
+
+    /// Whether this clock has stood still since the last call, as it does while the machine sleeps.
+    /// Only the wall clock shows that.
+    pub(super) fn has_slept(&mut self) -> bool {
+        let offset = offset_from_wall_clock(self.began);
+        let has_slept = offset.abs_diff(self.offset) > MAX_CLOCK_DRIFT_MS;
+        if has_slept {
+            self.offset = offset;
+        }
+        has_slept
+    }
+}
+
+fn offset_from_wall_clock(began: tokio::time::Instant) -> i128 {
+    let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let signed = |time: Duration| i128::try_from(time.as_millis()).unwrap_or(i128::MAX);
+    signed(wall) - signed(began.elapsed())
+}

@@ -1,0 +1,77 @@
+//! Notices replicas that give wrong answers, so that their operators can be told.
+//!
+//! The session outvotes them, so no result depends on this.
+
+use super::ClientTask;
+use super::receive::Oversized;
+use crate::guard::{Guard, Offences};
+use quorate_core::sync::Mutex;
+use quorate_core::types::{ReplicaId, RequestNumber};
+use quorate_net::Received;
+use quorate_session::WrongAnswers;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{mpsc, watch};
+
+/// Maximum wait for answers that are only compared with the accepted one.
+const MAX_LATE_WAIT: Duration = Duration::from_millis(50);
+
+/// What the client knows about the behaviour of the replicas.
+#[derive(Default)]
+pub(crate) struct Conduct {
+    /// The totals since the start, shared with the client.
+    pub(crate) wrong_answers: Arc<Mutex<WrongAnswers>>,
+    /// The totals since the start, shared with the client.
+    pub(crate) offences: watch::Sender<Offences>,
+    pub(super) guard: Guard,
+    pub(super) oversized: Option<Oversized>,
+    /// The number in the last reply of each replica.
+    pub(super) last_replies: BTreeMap<ReplicaId, RequestNumber>,
+}
+
+impl ClientTask {
+    /// Waits briefly for the answers that were not needed. A command that exits after one request
+    /// would otherwise miss a liar who answers last.
+    pub(super) async fn await_late_answers(&mut self, frames: &mut mpsc::Receiver<Received>) {
+        let deadline = tokio::time::Instant::now() + MAX_LATE_WAIT;
+        // The timeout alone would not end a flood of frames.
+        while self.expects_late_answer() && tokio::time::Instant::now() < deadline {
+            let Ok(Some(frame)) = tokio::time::timeout_at(deadline, frames.recv()).await else {
+                break;
+            };
+            self.on_frame(frame);
+        }
+        self.report_wrong_answers();
+    }
+
+    /// Whether a member that is not down has not answered the last operation or quorum read.
+    fn expects_late_answer(&self) -> bool {
+        let last = self.conduct.last_replies.values().max();
+        self.session.epoch().committee().replicas().any(|id| {
+            let is_up = self.connections.peers.to(id).is_some_and(|peer| !peer.is_down());
+            is_up
+                && (self.conduct.last_replies.get(&id) < last || self.session.owes_read_answer(id))
+        })
+    }
+
+    /// Adds new wrong answers to the totals. Logs a total each time it doubles, so that a faulty replica cannot
+    /// flood the log.
+    pub(super) fn report_wrong_answers(&mut self) {
+        for (replica, count) in self.session.take_wrong_answers() {
+            let mut totals = self.conduct.wrong_answers.lock();
+            let before = totals.get(&replica).copied().unwrap_or(0);
+            let total = before.saturating_add(count);
+            totals.insert(replica, total);
+            if total.checked_ilog2() > before.checked_ilog2() {
+                tracing::warn!(
+                    %replica,
+                    name = self.session.epoch().member(replica).map(|member| member.name.as_str()),
+                    total,
+                    "a replica sent an answer that contradicts the agreed history, and was \
+                     outvoted: it is faulty; tell its operator"
+                );
+            }
+        }
+    }
+}

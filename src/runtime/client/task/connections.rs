@@ -1,0 +1,99 @@
+//! The connections to the replicas, and what their states say about why a request failed.
+
+use crate::error::{DisconnectedReplicas, Error};
+use bytes::Bytes;
+use quorate_core::types::Committee;
+use quorate_core::wire;
+use quorate_message::ClientMessage;
+use quorate_message::{ActiveEpoch, Member};
+use quorate_net::{ConnectionState, DisconnectCause, Disconnection, Endpoint, PeerConnections};
+use quorate_session::outcome::Recipient;
+use std::sync::Arc;
+
+/// The connections of a client to the replicas.
+pub(crate) struct Connections {
+    pub(crate) peers: Arc<PeerConnections>,
+    pub(crate) endpoint: Endpoint,
+    /// Receives the frames of all replicas.
+    pub(crate) recipient: quorate_net::Recipient,
+}
+
+impl Connections {
+    /// Connects to the members of an epoch, and disconnects from all others.
+    pub(super) fn follow(&self, epoch: &ActiveEpoch) {
+        self.endpoint.directory().set_replicas(epoch.members.iter().map(Member::contact), epoch);
+        self.peers.update_from_directory(&self.endpoint, Some(&self.recipient));
+    }
+
+    pub(super) fn send(&self, to: Recipient, message: &ClientMessage) {
+        let frame = Bytes::from(wire::encode(message));
+        let priority = message.priority(frame.len());
+        match to {
+            Recipient::All => {
+                self.peers.for_each(|peer| peer.outbox().push(frame.clone(), priority))
+            }
+            Recipient::One(id) => {
+                if let Some(peer) = self.peers.to(id) {
+                    peer.outbox().push(frame, priority);
+                }
+            }
+        }
+    }
+
+    /// Whether there ever was a connection to any replica.
+    pub(super) fn was_connected(&self) -> bool {
+        self.peers.were_connected()
+    }
+
+    /// The reasons of the replicas that refuse this client.
+    pub(super) fn refusals(&self) -> Vec<Disconnection> {
+        let peers = self.peers.all();
+        peers
+            .iter()
+            .filter_map(|peer| match peer.state() {
+                ConnectionState::Refused(why) | ConnectionState::KeyRefused(why) => Some(why),
+                ConnectionState::Dialing
+                | ConnectionState::Connected
+                | ConnectionState::Unreachable(_) => None,
+            })
+            .collect()
+    }
+
+    /// The error if a quorum refuses this client's key. Other refusals may pass, or come from outsiders.
+    pub(super) fn revocation(&self, committee: Committee) -> Option<Error> {
+        // Before the first connection, the known members may have been replaced.
+        if !self.was_connected() && self.is_quorum_left(committee) {
+            return None;
+        }
+        let peers = committee.replicas().filter_map(|member| self.peers.to(member));
+        let mut reasons = peers.filter_map(|peer| {
+            let ConnectionState::KeyRefused(why) = peer.state() else { return None };
+            Some(why)
+        });
+        let why = reasons.nth(committee.quorum() - 1)?;
+        Some(Error::NotAuthorised(why.to_string()))
+    }
+
+    /// Whether the replicas that have not refused this client could form a quorum.
+    pub(super) fn is_quorum_left(&self, committee: Committee) -> bool {
+        let left = self.peers.all().len().saturating_sub(self.refusals().len());
+        left >= committee.quorum()
+    }
+
+    pub(super) fn missing(&self) -> DisconnectedReplicas {
+        let peers = self.peers.all();
+        let missing = peers.iter().filter_map(|peer| {
+            let why = match peer.state() {
+                ConnectionState::Connected => return None,
+                ConnectionState::Dialing => {
+                    Disconnection::new(DisconnectCause::Dialing, "no answer yet")
+                }
+                ConnectionState::Unreachable(why)
+                | ConnectionState::Refused(why)
+                | ConnectionState::KeyRefused(why) => why,
+            };
+            Some((peer.to(), self.endpoint.label(peer.to()), why))
+        });
+        DisconnectedReplicas(missing.collect())
+    }
+}

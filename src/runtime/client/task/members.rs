@@ -1,0 +1,84 @@
+//! Follows the members of the cluster from epoch to epoch.
+
+use super::ClientTask;
+use quorate_config::FileFollower;
+use quorate_core::sync::Mutex;
+use quorate_core::types::{ClientId, Epoch, Instant};
+use quorate_message::ActiveEpoch;
+use quorate_session::Query;
+use quorate_session::outcome::Ticket;
+use quorate_state::clients;
+use std::sync::Arc;
+
+/// The members that the client knows.
+pub(crate) struct Membership {
+    /// The followed epoch, shared with the client.
+    pub(crate) epoch: Arc<Mutex<Arc<ActiveEpoch>>>,
+    /// Where the proofs of new epochs are saved.
+    pub(crate) cluster_file: Option<FileFollower>,
+    followed: Epoch,
+    /// Whether the members of the followed epoch have ever confirmed it.
+    is_confirmed: bool,
+    /// The last read by which an idle client has asked for the current members.
+    check: Option<Ticket>,
+}
+
+impl Membership {
+    pub(super) fn new(epoch: &Arc<ActiveEpoch>) -> Membership {
+        Membership {
+            epoch: Arc::new(Mutex::new(Arc::clone(epoch))),
+            cluster_file: None,
+            followed: epoch.number(),
+            is_confirmed: false,
+            check: None,
+        }
+    }
+}
+
+impl ClientTask {
+    /// Connects to the members of a new epoch, and saves its proof once they have confirmed it (EP-14).
+    pub(super) fn follow_members(&mut self) {
+        let epoch = self.session.epoch();
+        let is_new = epoch.number() != self.members.followed;
+        if !is_new && self.members.is_confirmed {
+            return;
+        }
+        let is_confirmed = self.session.is_confirmed(self.clock.now());
+        if !is_new && !is_confirmed {
+            return;
+        }
+        self.members.followed = epoch.number();
+        self.members.is_confirmed = is_confirmed;
+        for bundler in &mut self.calls.bundlers {
+            bundler.begin_epoch(&epoch.parameters);
+        }
+        self.connections.recipient.set_max_frame_bytes(self.session.max_response_bytes());
+        self.connections.follow(epoch);
+        *self.members.epoch.lock() = Arc::clone(epoch);
+
+        if is_confirmed
+            && let Some(file) = &mut self.members.cluster_file
+            && let Err(error) = file.follow(epoch, self.session.epoch_proofs())
+        {
+            tracing::warn!("{error}");
+        }
+    }
+
+    /// Sends a read whose answers name the current epoch, if a member may have left or moved. Otherwise an idle
+    /// client would lose the cluster when all replicas are replaced.
+    pub(super) fn check_members(&mut self) {
+        let now = self.clock.now();
+        if let Some(previous) = self.members.check.take() {
+            self.session.abandon(now, previous);
+        }
+        if self.connections.peers.all().iter().any(|peer| peer.is_down()) {
+            self.members.check = self.ask_for_epoch(now);
+        }
+    }
+
+    /// Starts a read that succeeds only in the current epoch. None if too many reads are open.
+    pub(super) fn ask_for_epoch(&mut self, now: Instant) -> Option<Ticket> {
+        let empty_page = clients::query(ClientId(u32::MAX));
+        self.session.ask(now, Query::Each, empty_page).ok()
+    }
+}
