@@ -387,6 +387,7 @@ impl Effects {
         self.parts.epoch_proofs.extend(later.parts.epoch_proofs);
         match later.parts.compaction {
             Some(compaction) => {
+                // These records would end up in the log of an epoch to which they do not belong.
                 if compaction.begins_epoch {
                     self.parts.records.clear();
                 }
@@ -419,6 +420,9 @@ impl Effects {
 
     pub fn into_parts(self) -> Parts {
         let mut parts = self.parts;
+
+        // Any output may follow from a record, so we sync before each. We also sync for a record
+        // that no reservation covers, even if nothing is sent now.
         parts.after_sync.needs_sync = parts.compaction.is_some()
             || !parts.records.iter().all(Record::can_sync_later)
             || !parts.after_sync.outputs.are_only_notices();
@@ -534,6 +538,8 @@ impl Effects {
         self.outputs().saves.push(save);
     }
 
+    /// Replaces an earlier compaction of the same step. If that began an epoch, the old log must
+    /// still be erased.
     pub(super) fn compact(&mut self, mut compaction: Compaction) {
         compaction.begins_epoch |=
             self.parts.compaction.as_ref().is_some_and(|before| before.begins_epoch);

@@ -5,7 +5,15 @@
 //! at which the replica must be called even if no input arrives. This crate uses no sockets,
 //! files, clocks, threads or random numbers, and no iteration order that may vary.
 //!
-//! The rules have numbers such as `VC-8`: see `docs/protocol.md`.
+//! **Begin with the page at the top of `agreement/mod.rs`**, which explains PBFT. Comments cite
+//! the rules of `docs/protocol.md` by numbers such as `VC-8`, and use these letters:
+//!
+//! | letter | meaning | with four replicas |
+//! | --- | --- | --- |
+//! | `n` | the number of replicas | 4 |
+//! | `f` | how many of them may be faulty | 1 |
+//! | `Q` | a **quorum**, `2f + 1`: any two quorums share a correct replica | 3 |
+//! | `W` | a **weak quorum**, `f + 1`: it contains a correct replica | 2 |
 //!
 //! # Reading guide
 //!
@@ -57,8 +65,8 @@ pub use effects::{
     Unsynced, VerifiedRecord, ViewChangeReason,
 };
 pub use epoch::disk_snapshot::{DiskError, DiskSnapshot, has_voting_key};
-pub use epoch::epochs::RandomBytes;
 pub use epoch::start::{DiskContents, StartError, StartOptions};
+pub use epoch::voting_keys::RandomBytes;
 pub use outgoing::Remote;
 pub use serve::deferred::DeferredAnswer;
 pub use serve::ledger::{ArchiveRange, ArchiveRead};
@@ -69,7 +77,8 @@ use agreement::checkpoints::Checkpoints;
 use agreement::entries::Entries;
 use agreement::views::Views;
 use agreement::vote_guard::VoteGuard;
-use epoch::epochs::VotingKeys;
+use epoch::epochs::Announcements;
+use epoch::voting_keys::VotingKeys;
 use mempool::Mempool;
 use quorate_core::crypto::Scheme;
 use quorate_core::types::{Committee, Epoch, Instant, Nonce, RateLimit, ReplicaId, Seq, View};
@@ -122,6 +131,7 @@ pub struct Replica {
     /// The nonce of the latest start query.
     start_nonce: Nonce,
     voting_keys: VotingKeys,
+    announcements: Announcements,
     vote_guard: VoteGuard,
     executor: Executor,
     work_since_tick: quorate_state::Work,
@@ -154,55 +164,53 @@ pub struct Replica {
 impl Replica {
     /// Handles one input. A rejected input only causes a notice.
     pub fn handle(&mut self, now: Now, input: Input) -> Effects {
+        // Timers assume that the time never goes back.
         self.now = Now { instant: now.instant.max(self.now.instant), wall: now.wall };
         self.out = Effects::in_epoch(self.epoch.number());
         if self.participation != Participation::Halted {
-            let (from, outcome) = match input {
-                Input::Peer { from, epoch, message } => {
-                    (Some(from), self.on_peer(from, epoch, *message))
-                }
-                Input::Client { from, message } => (None, self.on_client(from, message)),
-                Input::Saved(seq, digest) => {
-                    self.on_state_saved(seq, digest);
-                    (None, Ok(()))
-                }
-                Input::Reserved(view, up_to) => {
-                    self.vote_reservation.on_durable(view, up_to);
-                    (None, Ok(()))
-                }
-                Input::Disconnected(peer) => {
-                    self.peers.note_disconnected(peer);
-                    (None, Ok(()))
-                }
-                Input::Sending(peer) => {
-                    self.peers.note_heard(peer, self.now.instant);
-                    self.sources.on_sending(peer, self.now.instant);
-                    (None, Ok(()))
-                }
-                Input::HandOver => {
-                    self.watchdog.on_stopping();
-                    (None, Ok(()))
-                }
-                Input::Stops => {
-                    if let Some(record) = self.vote_reservation.release(self.view()) {
-                        self.out.record(record);
-                    }
-                    (None, Ok(()))
-                }
-                Input::BatchChecked(checked) => self.on_checked(checked),
-                Input::Tick => {
-                    self.on_tick();
-                    (None, Ok(()))
-                }
-            };
-            if let Err(reject) = outcome {
-                self.out.notice(Notice::Rejected(from, reject));
-            }
+            self.on_input(input);
         }
         self.begin_due_epoch();
         self.answer_pending_reads();
         self.permit_compaction();
         std::mem::take(&mut self.out)
+    }
+
+    fn on_input(&mut self, input: Input) {
+        match input {
+            Input::Peer { from, epoch, message } => {
+                let outcome = self.on_peer(from, epoch, *message);
+                self.report_rejection(Some(from), outcome);
+            }
+            Input::Client { from, message } => {
+                let outcome = self.on_client(from, message);
+                self.report_rejection(None, outcome);
+            }
+            Input::BatchChecked(verdict) => {
+                let (proposer, outcome) = self.on_checked(verdict);
+                self.report_rejection(proposer, outcome);
+            }
+            Input::Saved(seq, digest) => self.on_state_saved(seq, digest),
+            Input::Reserved(view, up_to) => self.vote_reservation.on_durable(view, up_to),
+            Input::Disconnected(peer) => self.peers.note_disconnected(peer),
+            Input::Sending(peer) => {
+                self.peers.note_heard(peer, self.now.instant);
+                self.sources.on_sending(peer, self.now.instant);
+            }
+            Input::HandOver => self.watchdog.on_stopping(),
+            Input::Stops => {
+                if let Some(record) = self.vote_reservation.release(self.view()) {
+                    self.out.record(record);
+                }
+            }
+            Input::Tick => self.on_tick(),
+        }
+    }
+
+    fn report_rejection(&mut self, from: Option<ReplicaId>, outcome: Result<(), Reject>) {
+        if let Err(reject) = outcome {
+            self.out.notice(Notice::Rejected(from, reject));
+        }
     }
 
     /// Handles one input, and does the signature checks immediately.
@@ -236,6 +244,9 @@ impl Replica {
         if epoch != self.epoch.number() {
             return self.on_other_epoch(from, epoch);
         }
+
+        // Replicas that have left or are about to join connect, too. They may catch up, but have no
+        // say in agreement.
         let is_allowed = match message {
             // The sender or this replica may be in an earlier epoch. Epoch proofs prove themselves.
             VerifiedPeerMessage::Status(_) | VerifiedPeerMessage::EpochProofs(_) => true,
@@ -249,6 +260,7 @@ impl Replica {
         if !is_allowed {
             return Err(Reject::NotAMember);
         }
+
         self.peers.note_heard(from, self.now.instant);
         match message {
             VerifiedPeerMessage::Relay(request) => self.on_relay(from, request),
@@ -393,7 +405,8 @@ impl Replica {
         self.participation == Participation::Voting
     }
 
-    /// The last number of the window: `h + L`, or the last one of the epoch.
+    /// The last number on which this replica votes: a window above its stable checkpoint, but not
+    /// beyond the end of the epoch.
     fn window_end(&self) -> Seq {
         let end = self.stable().plus(self.epoch.parameters.window);
         self.epoch_end().map_or(end, |last| end.min(last))
@@ -481,8 +494,9 @@ mod audit {
                     fetches, transfer, agreed_timers, checkers, reads;
                 single: epoch, voting_keys, executor, out;
                 fixed: id, committee, settings, start_nonce, work_since_tick, empty_batch_limit,
-                    vote_reservation, now, compact_below;
+                    vote_reservation, announcements, now, compact_below;
             });
+            self.check_invariants(audit);
             audit.at_most("epoch proofs", epoch_proofs.len(), audit.scale.epochs);
             audit.at_most("retained records", retained.len(), 3 * audit.scale.window);
             if let Participation::Starting { answered, asked_again, .. } = participation {

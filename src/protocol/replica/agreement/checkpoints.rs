@@ -1,9 +1,21 @@
 //! Checkpoints, the window, garbage collection and divergence (CP-1, CP-2, CP-5).
+//!
+//! A checkpoint takes these steps at one replica:
+//!
+//! 1. Execution reaches its number, and the state is written in the background
+//!    ([`Replica::on_own_checkpoint`]).
+//! 2. The state is on disk, and the replica votes for its digest
+//!    ([`Replica::vote_for_checkpoint`]).
+//! 3. A quorum of votes match, so the checkpoint is **certified** ([`Replica::learn_certificate`]).
+//!    At a slow replica, that may happen before the first two steps.
+//! 4. The replica has both the certificate and the saved state, so the checkpoint is **stable**
+//!    here ([`Replica::advance_stable`]). If the two differ, the replica has **diverged**, and
+//!    fetches the certified state.
 
 use super::tally::{Counted, Tally};
 use crate::serve::deferred::DeferredAnswer;
 use crate::sync::fetches::{Missing, Whereabouts};
-use crate::{Compaction, Notice, Record, Replica, Save, To};
+use crate::{Notice, Record, Replica, Save, To};
 use quorate_core::types::{ClientId, Digest, Instant, ReplicaId, Seq, Span};
 use quorate_message::{
     Checkpoint, CheckpointCertificate, LedgerRecord, PeerMessage, Reject, Signed, Verified,
@@ -52,7 +64,7 @@ struct FetchedState {
 /// The checkpoints of this replica and of its peers.
 #[derive(Default)]
 pub(crate) struct Checkpoints {
-    /// `h`, the number of the stable checkpoint.
+    /// The number of the stable checkpoint.
     stable: Seq,
     /// The certificate of the stable checkpoint. None at the start of an epoch, until the members
     /// have signed that checkpoint in this epoch, too.
@@ -60,12 +72,13 @@ pub(crate) struct Checkpoints {
     /// The highest certificate seen. The stable checkpoint may be lower, until this replica has the
     /// state on disk.
     best: Option<Verified<CheckpointCertificate>>,
-    /// Certificates that `best` has replaced, and that of a fetched state. This replica may have their states on disk
-    /// earlier.
+    /// Certificates that `best` has replaced, and that of a fetched state. On a slow disk, `best`
+    /// is always ahead of the saved states, so only these can become stable.
     superseded: BTreeMap<Seq, Verified<CheckpointCertificate>>,
-    /// This replica's states, at most `L/K + 2`.
+    /// This replica's states at checkpoints.
     ///
-    /// The oldest is that of the stable checkpoint before the current one.
+    /// The oldest is that of the stable checkpoint before the current one, because peers may still
+    /// fetch it.
     own: BTreeMap<Seq, OwnCheckpoint>,
     /// The checkpoint of the last state that this replica has fetched in this epoch.
     last_fetched: Seq,
@@ -129,8 +142,10 @@ impl Checkpoints {
 
     /// Whether this replica can restore the stable state, or a later one, from its own disk.
     pub(crate) fn is_stable_state_saved(&self) -> bool {
-        let is_saved = self.own.range(self.stable..).any(|(_, own)| own.saved);
-        self.stable == Seq::GENESIS || is_saved && !self.diverged
+        if self.stable == Seq::GENESIS {
+            return true;
+        }
+        !self.diverged && self.own.range(self.stable..).any(|(_, own)| own.saved)
     }
 
     /// Whether this replica can restore a state from its own disk. True if there was no checkpoint yet.
@@ -157,7 +172,7 @@ impl Checkpoints {
 
     /// Whether a number may get a checkpoint certificate that this replica lacks.
     pub(crate) fn is_open(&self, seq: Seq) -> bool {
-        seq > self.stable || seq == self.stable && self.certificate.is_none()
+        seq > self.stable || (seq == self.stable && self.certificate.is_none())
     }
 
     /// The number of states, certificates and votes held.
@@ -177,28 +192,32 @@ impl Checkpoints {
         self.keep_state(Fetcher::Peer(peer), seq, now)
     }
 
-    /// The state at a checkpoint, for a client that downloads it. It is kept if there is room, or if one other
-    /// client occupies all places (LG-3).
+    /// The state at a checkpoint, for a client that downloads it.
+    ///
+    /// Keeping an old state costs memory, so all clients share [`MAX_CLIENT_STATES`] places (LG-3).
+    /// A client without a place is served only while the state is one of this replica's own.
     pub(crate) fn state_for_client(
         &mut self,
         client: ClientId,
         seq: Seq,
         now: Instant,
     ) -> Option<Tree> {
-        let kept: Vec<_> = self
+        let places: Vec<(Seq, ClientId)> = self
             .fetched
             .keys()
             .filter_map(|fetcher| match *fetcher {
-                Fetcher::Clients(seq, first) => Some((seq, first)),
+                Fetcher::Clients(kept, occupant) => Some((kept, occupant)),
                 Fetcher::Peer(_) => None,
             })
             .collect();
-        if let Some(&(_, first)) = kept.iter().find(|(other, _)| *other == seq) {
-            return self.keep_state(Fetcher::Clients(seq, first), seq, now);
+        if let Some(&(_, occupant)) = places.iter().find(|(kept, _)| *kept == seq) {
+            return self.keep_state(Fetcher::Clients(seq, occupant), seq, now);
         }
         let tree = self.state(seq)?.clone();
-        if let Some(&(latest, occupant)) = kept.get(MAX_CLIENT_STATES - 1) {
-            if occupant == client || kept.iter().any(|(_, first)| *first != occupant) {
+        if let Some(&(latest, occupant)) = places.get(MAX_CLIENT_STATES - 1) {
+            // All places are taken. If one client has them all, it must give one up to another.
+            let has_all_places = places.iter().all(|(_, other)| *other == occupant);
+            if occupant == client || !has_all_places {
                 return Some(tree);
             }
             self.unused.extend(self.fetched.remove(&Fetcher::Clients(latest, occupant)));
@@ -266,6 +285,8 @@ impl Checkpoints {
 
     /// Returns the missing own vote for a checkpoint with a saved state (CP-1).
     fn owed_vote(&self, seq: Seq, by: ReplicaId) -> Option<Checkpoint> {
+        // Others delete their logs because of our vote. If we signed a state that is only in
+        // memory, a power failure of all replicas could destroy its last copy.
         let own = self.own.get(&seq).filter(|own| own.saved)?;
         let has_voted = self.votes.get(&seq).is_some_and(|tally| tally.vote_of(by).is_some());
         let is_owed = !self.diverged && !has_voted && seq != Seq::GENESIS && self.is_open(seq);
@@ -289,10 +310,14 @@ impl Checkpoints {
         true
     }
 
-    /// Returns the highest certificate with a saved or different own state, and that state's digest.
+    /// Returns the highest certificate that this replica can act on, and the digest of its own state
+    /// at that number.
+    ///
+    /// A different state shows a divergence immediately. An equal one counts only when it is on
+    /// disk, because the log up to it is then deleted.
     fn find_comparable(&self) -> Option<(Verified<CheckpointCertificate>, Digest)> {
-        let certificates = self.best.iter().chain(self.superseded.values().rev());
-        certificates
+        let highest_first = self.best.iter().chain(self.superseded.values().rev());
+        highest_first
             .filter(|certificate| certificate.seq() > self.stable)
             .filter_map(|certificate| Some((certificate, self.own.get(&certificate.seq())?)))
             .find(|(certificate, own)| own.saved || own.digest != certificate.digest())
@@ -302,12 +327,12 @@ impl Checkpoints {
     /// Makes a checkpoint stable, and drops the older ones.
     fn advance(&mut self, certificate: Verified<CheckpointCertificate>) {
         let seq = certificate.seq();
-        let before = self.stable;
-        assert!(seq > before, "the stable checkpoint never decreases");
+        let previous = self.stable;
+        assert!(seq > previous, "the stable checkpoint never decreases");
         self.stable = seq;
         self.certificate = Some(certificate);
         self.superseded.retain(|number, _| *number > seq);
-        self.own.retain(|number, _| *number >= before);
+        self.own.retain(|number, _| *number >= previous);
         self.votes.retain(|number, _| *number > seq);
     }
 
@@ -329,7 +354,11 @@ impl Checkpoints {
     ) {
         let seq = certificate.seq();
         let had_diverged = mem::take(&mut self.diverged);
-        self.own.retain(|number, _| *number < seq && (!had_diverged || *number <= self.stable));
+        self.own.retain(|number, _| *number < seq);
+        if had_diverged {
+            // We do not know where the error began. Only certified states are known to be right.
+            self.own.retain(|number, _| *number <= self.stable);
+        }
         // Dropping an unsaved state is safe, as is a crash before its write. This replica has not voted for it
         // (CP-1), and has deleted no log record because of it (CP-2). Nobody needs that vote any more, because a
         // quorum has certified the fetched state.
@@ -353,6 +382,8 @@ impl Replica {
 
     /// Handles the report that the state at a checkpoint is on disk.
     pub(crate) fn on_state_saved(&mut self, seq: Seq, digest: Digest) {
+        // A state transfer may have replaced a wrong state at this number while it was being
+        // written. The report for that one must not mark the new one as saved.
         let own = self.checkpoints.own.get_mut(&seq).filter(|own| own.digest == digest);
         let Some(own) = own else { return };
         own.saved = true;
@@ -398,7 +429,8 @@ impl Replica {
         }
         self.peers.store_latest(&vote);
         if !self.checkpoints.is_open(seq) {
-            // The peer lacks the certificate for the start of the epoch.
+            // A peer that still repeats its vote for the start of the epoch lacks the certificate.
+            // Its status cannot tell us that.
             if from == by && seq == self.epoch.start() && seq == self.stable() {
                 self.send_stable(by);
             }
@@ -431,6 +463,8 @@ impl Replica {
         &mut self,
         certificate: Verified<CheckpointCertificate>,
     ) -> bool {
+        // An epoch begins at a checkpoint that is stable already, but only the members of the
+        // previous epoch have signed it. This is its certificate by the current ones (EP-7).
         if certificate.seq() == self.stable() && self.checkpoints.certificate.is_none() {
             self.out.record(Record::Stable(CheckpointCertificate::clone(&certificate)));
             self.checkpoints.certificate = Some(certificate);
@@ -478,6 +512,10 @@ impl Replica {
     ///
     /// The last checkpoint of an epoch begins the next one.
     fn advance_stable(&mut self, certificate: Verified<CheckpointCertificate>) {
+        assert!(self.checkpoints.has_saved(&certificate), "the state must replace the deleted log");
+
+        // Our callers still work with the slots of this epoch, so the next one begins only when
+        // the current input is handled.
         if self.epoch_end() == Some(certificate.seq()) {
             self.checkpoints.last_of_epoch = Some(certificate);
             return;
@@ -486,23 +524,34 @@ impl Replica {
         self.out.archive(LedgerRecord::Checkpoint(CheckpointCertificate::clone(&certificate)));
         self.out.notice(Notice::Stable(seq, certificate.digest()));
         self.out.record(Record::Stable(CheckpointCertificate::clone(&certificate)));
+
+        // With a full window, the primary could not propose. That time is not its fault (VC-3).
         if self.executed() >= self.window_end() {
             self.watchdog.on_progress(self.mempool.pool(), self.now.instant);
         }
         self.watchdog.on_stable_checkpoint();
+
         self.checkpoints.advance(certificate);
         self.entries.remove_through(seq);
         self.views.remove_through(seq);
-        for (seq, digest) in
-            self.views.accept_chosen(self.stable(), self.window_end(), self.now.instant)
-        {
+
+        // The new-view may have chosen batches that were above our window until now.
+        let now_in_window = self.views.accept_chosen(seq, self.window_end(), self.now.instant);
+        for (seq, digest) in now_in_window {
             self.fetch_batch(digest, Whereabouts::unknown(seq));
         }
+
         self.delete_unused_batches();
-        self.vote_guard.forget_settled(seq, self.view());
+        self.forget_settled_votes();
         self.compact_below = Some(seq);
         self.advance_all_slots();
         self.propose();
+    }
+
+    /// Lets the guard forget the votes up to the stable checkpoint. No slot exists there any more,
+    /// so this replica cannot cast them again.
+    pub(crate) fn forget_settled_votes(&mut self) {
+        self.vote_guard.forget_settled(self.stable(), self.view());
     }
 
     /// Deletes the batches that no certificate and no accepted proposal names, and stops fetching
@@ -517,37 +566,6 @@ impl Replica {
             Missing::Batch(digest) => !is_active || needed.contains(&digest),
             Missing::Proposal(seq) => seq > stable,
         });
-    }
-
-    /// Permits to compact the log if a checkpoint became stable while handling this input.
-    ///
-    /// This runs last, so that the new head of the log includes all changes.
-    pub(crate) fn permit_compaction(&mut self) {
-        if let Some(below) = self.compact_below.take() {
-            self.retained.clear();
-            let head = self.compacted_head();
-            self.out.compact(Compaction { below, begins_epoch: false, head });
-        }
-    }
-
-    /// The first records of a log that begins at the stable checkpoint.
-    pub(crate) fn compacted_head(&self) -> Vec<Record> {
-        let mut head = self.voting_keys.records(self.epoch.number());
-        if let Some(certificate) = &self.checkpoints.certificate {
-            head.push(Record::Stable(CheckpointCertificate::clone(certificate)));
-        }
-        if let Some(entered) = self.views.entered() {
-            head.push(Record::NewView(Signed::clone(entered)));
-        }
-        if let Some(own) = self.views.own_view_change() {
-            head.push(Record::ViewChange(Signed::clone(own)));
-        }
-        if self.wanted_view() > self.view() {
-            head.push(Record::Complaint(self.wanted_view()));
-        }
-        head.extend(self.vote_reservation.repeated(self.view(), self.stable()));
-        head.extend(self.watchdog.accusations.repeated().map(Record::Evidence));
-        head
     }
 }
 

@@ -1,4 +1,8 @@
-//! The entry log: all prepared and decided batches above the stable checkpoint.
+//! The certificates that outlive a view, and their batches.
+//!
+//! A view change drops all slots, but these entries stay until a stable checkpoint covers them.
+//! Prepared certificates go into this replica's view-changes. Commit certificates tell it what to
+//! execute, and convince peers that are behind.
 
 use super::slot::Slot;
 use crate::effects::Record;
@@ -26,8 +30,17 @@ pub(crate) struct Entries {
 impl Entries {
     /// No entries yet, in an epoch that began at `start`.
     pub(crate) fn new(start: Seq) -> Entries {
-        let (prepared, decided, batches) = Default::default();
-        Entries { prepared, decided, decided_through: start, batches }
+        Entries {
+            prepared: BTreeMap::new(),
+            decided: BTreeMap::new(),
+            decided_through: start,
+            batches: BTreeMap::new(),
+        }
+    }
+
+    /// Returns the prepared certificate of the highest view for a number.
+    pub(crate) fn prepared(&self, seq: Seq) -> Option<&Verified<PreparedCertificate>> {
+        self.prepared.get(&seq)
     }
 
     /// Returns all prepared certificates in the order of their numbers.
@@ -37,26 +50,30 @@ impl Entries {
         self.prepared.values()
     }
 
-    /// Returns the record of a certificate and its batch, as far as the log lacks them.
+    /// Returns the log record for a certificate and its batch, or none if the log has both.
     ///
-    /// After a view change, the log may have the batch, and after a restart the certificate.
-    pub(crate) fn prepared_record(
+    /// Batches are large, so each is logged only once, however many views prepare it.
+    pub(super) fn prepared_record(
         &self,
         certificate: &Verified<PreparedCertificate>,
-        has_batch: bool,
+        is_logged_with_proposal: bool,
     ) -> Option<Record> {
-        let seq = certificate.seq();
         let digest = certificate.digest();
-        let known = self.prepared.get(&seq).filter(|known| known.digest() == digest);
-        if known.is_some_and(|known| known.view() == certificate.view()) {
+        let logged = self.prepared(certificate.seq()).filter(|logged| logged.digest() == digest);
+
+        // After a restart, this replica sends the commits for its logged certificates again.
+        if logged.is_some_and(|logged| logged.view() == certificate.view()) {
             return None;
         }
-        let has_batch = has_batch || known.is_some();
-        let batch = self.batch(digest).filter(|_| !has_batch).cloned();
+        let is_batch_logged = is_logged_with_proposal || logged.is_some();
+        let batch = if is_batch_logged { None } else { self.batch(digest).cloned() };
         Some(Record::Prepared(certificate.clone().into_inner(), batch))
     }
 
     /// Stores a prepared certificate, unless one of the same or a higher view is known.
+    ///
+    /// The highest view must win. A view-change with an older certificate could revive a batch that
+    /// a later view has replaced (VC-5).
     pub(crate) fn add_prepared(&mut self, certificate: Verified<PreparedCertificate>) {
         let known = self.prepared.get(&certificate.seq());
         if known.is_none_or(|known| known.view() < certificate.view()) {
@@ -89,8 +106,9 @@ impl Entries {
         self.decided_through
     }
 
-    pub(crate) fn add_decided(&mut self, certificate: Verified<CommitCertificate>) {
-        self.decided.insert(certificate.seq(), certificate);
+    pub(super) fn add_decided(&mut self, certificate: Verified<CommitCertificate>) {
+        let earlier = self.decided.insert(certificate.seq(), certificate);
+        assert!(earlier.is_none(), "a decision is never replaced");
         self.advance_decided_through();
     }
 

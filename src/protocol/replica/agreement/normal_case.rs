@@ -1,4 +1,8 @@
 //! The normal case: propose, prepare, commit, execute (NC-3 to NC-9, NC-13).
+//!
+//! The functions are in the order in which a batch passes them. Messages may arrive in any order,
+//! so the handlers only store them in the [`Slot`] of their number. [`Replica::advance_slot`] then
+//! takes each step that has become possible.
 
 use super::slot::Slot;
 use super::tally::Counted;
@@ -9,14 +13,15 @@ use crate::sync::fetches::{Missing, Whereabouts};
 use crate::{Notice, Record, Replica, To};
 use quorate_core::types::{Digest, Instant, ReplicaId, Seq, Span};
 use quorate_execution::ItemOutcome;
+use quorate_message::batch::NULL;
 use quorate_message::{
     Batch, Commit, CommitCertificate, Item, LedgerRecord, PeerMessage, PrePrepare, Prepare,
     Proposed, Reject, Reply, Signed, ToClient, Verified, VerifiedBatch,
 };
 use quorate_state::work;
 
-/// A backup holds proposals of this many times `batch_bytes` (NC-13). A correct primary has less than
-/// that in progress.
+/// A backup holds unexecuted proposals of at most this many full batches (NC-13). A correct primary
+/// has less than that in progress.
 const MAX_HELD_BATCHES: u64 = 4;
 
 impl Replica {
@@ -43,16 +48,22 @@ impl Replica {
 
     /// The next number to propose, if this replica may propose now.
     pub(crate) fn next_seq_to_propose(&self) -> Option<Seq> {
+        if !self.may_vote() || !self.views.is_primary() {
+            return None;
+        }
         let next = self.views.next_seq(self.executed())?;
+
+        // A batch that we proposed for this number before a crash may be missing in the log. A
+        // second one would be an equivocation (OP-4).
+        if self.vote_guard.is_lost(self.view(), next) {
+            return None;
+        }
         let in_flight = next.previous().since(self.executed());
-        let may_propose = self.may_vote()
-            && self.views.is_primary()
-            && in_flight < self.pipeline()
+        let has_room = in_flight < self.pipeline()
             && next <= self.window_end()
             && self.proposed_bytes_above(self.executed())
-                < self.mempool.allowance(&self.epoch.parameters)
-            && !self.vote_guard.is_lost(self.view(), next);
-        may_propose.then_some(next)
+                < self.mempool.allowance(&self.epoch.parameters);
+        has_room.then_some(next)
     }
 
     /// Maximum batches that a correct primary has in progress.
@@ -65,15 +76,21 @@ impl Replica {
     }
 
     fn propose_batch(&mut self, seq: Seq, batch: Batch) {
+        assert!(self.views.is_primary(), "only the primary proposes");
+        assert!(seq > self.stable(), "the guard has forgotten the votes up to the checkpoint");
+        assert!(self.views.is_free(seq), "a new batch never replaces a chosen one");
+
         let digest = batch.digest();
         let proposal =
             self.vote_guard.sign(PrePrepare { view: self.view(), seq, digest, by: self.id });
         self.out.record(Record::PrePrepare(Signed::clone(&proposal), Some(batch.clone())));
+
         let vote = ReservableVote::PrePrepare(Signed::clone(&proposal), batch.clone());
         let bytes = batch.size() as u64;
         for to in self.proposal_recipients(seq, bytes) {
             self.send_vote(to, seq, vote.clone());
         }
+
         let in_progress = self.proposed_bytes_above(self.executed()) + bytes;
         self.mempool.on_proposed(seq, in_progress, self.now.instant);
         self.views.note_proposed(seq);
@@ -82,9 +99,11 @@ impl Replica {
 
     // Accepting a proposal.
 
-    /// Handles a pre-prepare (NC-4).
+    /// Handles the primary's proposal of a batch (NC-4).
     ///
-    /// Another module checks the batch, which may take time (NC-5, NC-6).
+    /// The verifier has checked that the primary of its view signed it, and that the batch has its
+    /// digest. The clients' signatures in the batch are not checked yet. That takes time, so
+    /// `shared_checks` does it, and then calls [`Replica::accept_checked`] (NC-5, NC-6).
     pub(crate) fn on_pre_prepare(
         &mut self,
         proposal: Verified<Signed<PrePrepare>>,
@@ -94,21 +113,33 @@ impl Replica {
         if by == self.id {
             return Err(Reject::FromSelf);
         }
+
+        // Even a vote that we reject may show its author, after a restart, that its disk has lost
+        // data (ST-5).
         self.peers.store_latest(&proposal);
         self.require_active_view(view, by)?;
         self.require_window(seq)?;
+
+        // The first accepted proposal stays. If we prepared two for one view and number, two
+        // batches could both get a prepared certificate.
         if let Some(accepted) = self.views.slot(seq).and_then(|slot| slot.proposal.clone()) {
             return self.on_repeated_proposal(&accepted, &proposal, batch.exempt());
         }
-        if seq <= self.views.chosen_up_to().expect("the view is active") {
-            // A chosen batch needs no checks (NC-7). The slot is missing if the window did not include
-            // the number when this replica entered the view.
+        // These numbers may have been decided in an earlier view, so the primary has no say about
+        // them. Usually we accepted them with the new-view, but not if they were above our window.
+        if !self.views.is_free(seq) {
             if !self.views.is_chosen(&proposal.body) {
                 return Err(Reject::NotChosen);
             }
+
+            // A chosen batch is not checked again. Its time may be too old by now, and yet it must
+            // not be refused (NC-7).
             self.accept_proposal(proposal, batch.exempt());
             return Ok(());
         }
+
+        // A backup logs its prepare, but not the proposal. So after a restart the slot is empty,
+        // and only the guard knows which batch we accepted.
         if self.vote_guard.has_prepared_other(&proposal.body) {
             return Err(Reject::Conflict);
         }
@@ -116,6 +147,7 @@ impl Replica {
             return Err(Reject::AboveWindow);
         }
         match batch {
+            // Only a new-view may use the null batch, to fill a gap.
             Proposed::Null => Err(Reject::NotChosen),
             Proposed::Invalid(_, reject) => {
                 self.reject_proposal(proposal);
@@ -125,11 +157,15 @@ impl Replica {
         }
     }
 
-    /// Whether the successor of the primary could still fetch all unexecuted batches in time (NC-13).
+    /// Whether this backup may hold another proposal (NC-13).
+    ///
+    /// Without a limit, a faulty primary could get a whole window of large batches prepared, and
+    /// resign. Its successor would have to fetch them all, and would run out of time.
     ///
     /// The next number is exempt, so proposals in any order cannot block execution.
     pub(crate) fn has_room_for_proposal(&self, seq: Seq) -> bool {
-        // A replica that fetches a state keeps voting.
+        // A replica that fetches a state executes nothing, but the others may need its votes. So
+        // batches up to a certified checkpoint count as done.
         let done = self.executed().max(self.checkpoints.highest_certified());
         let limit = self.epoch.parameters.batch_bytes.saturating_mul(MAX_HELD_BATCHES);
         seq <= done.next() || self.proposed_bytes_above(done) < limit
@@ -166,11 +202,14 @@ impl Replica {
     }
 
     /// Accepts a proposal after the signature check of its batch.
-    pub(crate) fn accept_checked(
+    pub(super) fn accept_checked(
         &mut self,
         proposal: Verified<Signed<PrePrepare>>,
         batch: VerifiedBatch,
     ) {
+        let accepted = self.views.slot(proposal.body.seq).and_then(Slot::digest);
+        assert!(accepted.is_none(), "a backup accepts one proposal for each view and number");
+        assert_eq!(batch.digest(), proposal.body.digest, "the checked batch is the proposed one");
         self.accept_proposal(proposal, Some(batch.into_batch()));
     }
 
@@ -209,6 +248,7 @@ impl Replica {
         self.fetches.remove(Missing::Proposal(seq));
         self.views.accept(proposal, now);
         self.advance_slot(seq);
+
         // If the number was decided before its batch arrived, it can be executed now.
         self.execute_decided();
     }
@@ -227,6 +267,9 @@ impl Replica {
 
     pub(crate) fn on_prepare(&mut self, vote: Verified<Signed<Prepare>>) -> Result<(), Reject> {
         let Prepare { view, seq, digest, by } = vote.body;
+
+        // A peer may forward any signed message, also one of ours. Our votes enter a tally only
+        // when we sign them, together with their log records.
         if by == self.id {
             return Err(Reject::FromSelf);
         }
@@ -238,15 +281,19 @@ impl Replica {
         }
         self.require_active_view(view, by)?;
         self.require_window(seq)?;
-        if let Counted::Conflicting(earlier) =
-            self.views.slot_mut(seq, self.now.instant).prepares.count(vote.clone())?
-        {
+
+        let slot = self.views.slot_mut(seq, self.now.instant);
+        if let Counted::Conflicting(earlier) = slot.prepares.count(vote.clone())? {
             self.report_evidence(vote.conflict(&earlier));
         }
         self.send_conflicting_proposal(seq, digest, by);
         self.deliveries.on_prepare(by, seq);
+
+        // A prepare also says that its author has checked the clients' signatures in the batch,
+        // which may save us that work (OP-1).
         self.measure_checker(by, seq);
         self.try_accept(seq);
+
         self.note_missing_proposal(seq);
         self.advance_slot(seq);
         Ok(())
@@ -265,9 +312,9 @@ impl Replica {
         }
         self.require_active_view(view, by)?;
         self.require_window(seq)?;
-        if let Counted::Conflicting(earlier) =
-            self.views.slot_mut(seq, self.now.instant).commits.count(vote.clone())?
-        {
+
+        let slot = self.views.slot_mut(seq, self.now.instant);
+        if let Counted::Conflicting(earlier) = slot.commits.count(vote.clone())? {
             self.report_evidence(vote.conflict(&earlier));
         }
         self.note_missing_proposal(seq);
@@ -304,59 +351,89 @@ impl Replica {
         }
     }
 
-    /// Sends a prepare for the accepted proposal, if this backup holds the batch (NC-8).
+    /// Tells all replicas which proposal this backup has accepted (NC-8).
     fn try_prepare(&mut self, seq: Seq) {
+        // The pre-prepare is the primary's vote. With a prepare, it would count twice.
         if !self.may_vote() || self.views.is_primary() {
             return;
         }
         let Some(slot) = self.views.slot(seq) else { return };
         let Some(digest) = slot.digest() else { return };
+        if slot.prepares.vote_of(self.id).is_some() {
+            return;
+        }
+
+        // A certificate names only the digest. Whoever must execute or propose the batch later
+        // fetches it from the voters, so we vote only for a batch that we have.
+        if !self.entries.has_batch(digest) {
+            return;
+        }
+
+        // The slot knows only the votes since our last start. The guard also knows the earlier ones.
         let body = Prepare { view: self.view(), seq, digest, by: self.id };
-        let has_voted = slot.prepares.vote_of(self.id).is_some();
-        if has_voted || !self.entries.has_batch(digest) || !self.vote_guard.allows(&body) {
+        if !self.vote_guard.allows(&body) {
             return;
         }
         let vote = self.vote_guard.sign(body);
         self.out.record(Record::Prepare(Signed::clone(&vote)));
         self.send_vote(To::Everyone, seq, ReservableVote::Prepare(Signed::clone(&vote)));
+
         let slot = self.views.slot_mut(seq, self.now.instant);
         slot.prepares.count_own(vote);
         slot.voted_at = self.now.instant;
     }
 
-    /// Sends a commit for a prepared batch, after recording its certificate and the batch (NC-8,
-    /// ST-1).
+    /// Tells all replicas that this one holds a prepared certificate (NC-8).
+    ///
+    /// A commit is a promise to show that certificate in every later view change, until a
+    /// certificate of a higher view or a stable checkpoint replaces it.
     fn try_commit(&mut self, seq: Seq) {
         if !self.may_vote() {
             return;
         }
         let Some(slot) = self.views.slot(seq) else { return };
         let Some(digest) = slot.digest() else { return };
+        let has_voted = slot.commits.vote_of(self.id).is_some();
+        if has_voted || !slot.is_prepared(self.committee) {
+            return;
+        }
+
+        // Our record may be the only copy of a decided batch that survives a power failure.
+        if !self.entries.has_batch(digest) {
+            return;
+        }
         let body = Commit { view: self.view(), seq, digest, by: self.id };
-        if slot.commits.vote_of(self.id).is_some()
-            || !slot.is_prepared(self.committee)
-            || !self.entries.has_batch(digest)
-            || !self.vote_guard.allows(&body)
-        {
+        if !self.vote_guard.allows(&body) {
             return;
         }
         let certificate = slot.prepared(self.committee).expect("the slot is prepared");
-        // The primary has recorded the batch with its pre-prepare, unless the new-view chose it.
-        let has_batch =
-            self.views.is_primary() && self.views.chosen_up_to().is_some_and(|last| seq > last);
-        if let Some(record) = self.entries.prepared_record(&certificate, has_batch) {
+        assert_eq!(certificate.view(), body.view, "a commit rests on prepares of its own view");
+        assert_eq!(certificate.seq(), body.seq, "a commit rests on prepares of its own number");
+
+        // The promise must survive a crash, so the commit leaves only when this record is on disk
+        // (ST-1). The commit needs no record of its own, because it follows from the certificate.
+        let is_logged_with_proposal = self.views.is_primary() && self.views.is_free(seq);
+        if let Some(record) = self.entries.prepared_record(&certificate, is_logged_with_proposal) {
             self.out.record(record);
         }
         self.entries.add_prepared(certificate);
+
+        // Our commit may complete a quorum elsewhere, and a client may then see the write. So we
+        // answer no read until we have executed it (RD-3).
         self.reads.raise_barrier(self.view(), seq);
+
         let vote = self.vote_guard.sign(body);
         self.out.send(To::Everyone, PeerMessage::Commit(Signed::clone(&vote)));
+
         let slot = self.views.slot_mut(seq, self.now.instant);
         slot.commits.count_own(vote);
         slot.voted_at = self.now.instant;
     }
 
-    /// Decides a number once `Q` commits match.
+    /// Decides a number once a quorum of commits match.
+    ///
+    /// This replica need not be one of them, nor have seen the proposal: signed commits convince
+    /// anybody.
     fn try_decide(&mut self, seq: Seq) {
         if self.entries.is_decided(seq) {
             return;
@@ -376,10 +453,12 @@ impl Replica {
             return;
         }
         self.out.notice(Notice::Decided(seq, digest, certificate.view()));
-        // The certificate makes the signature check of the batch unnecessary.
+
+        // Correct replicas have voted for this batch, so we need not check its signatures.
         if let Some(batch) = self.views.slot(seq).and_then(|slot| slot.unaccepted_batch(digest)) {
             self.store_batch(batch);
         }
+
         if !self.entries.has_batch(digest) {
             let voters = certificate.voters().collect();
             let primary = Some(self.committee.primary(certificate.view()));
@@ -415,38 +494,55 @@ impl Replica {
 
     /// Executes the next batch. Returns false if it is not decided or not here.
     fn execute_next(&mut self) -> bool {
-        let seq = self.executed().next();
-        let is_in_epoch = self.epoch_end().is_none_or(|end| seq <= end);
-        if self.checkpoints.diverged || self.transfer.is_some() || !is_in_epoch {
+        // Our state is wrong, missing or about to be replaced, so its results would be worthless.
+        if self.checkpoints.diverged || self.transfer.is_some() || self.executor.lacks_base() {
             return false;
         }
-        let executable = self.entries.executable(seq).filter(|_| !self.executor.lacks_base());
-        let Some(certificate) = executable else { return false };
+
+        // The numbers after the end of this epoch belong to the members of the next one (EP-16).
+        let seq = self.executed().next();
+        if self.epoch_end().is_some_and(|end| seq > end) {
+            return false;
+        }
+        let Some(certificate) = self.entries.executable(seq) else { return false };
         let digest = certificate.digest();
         let batch = self.entries.batch(digest).cloned();
+        assert_eq!(certificate.seq(), seq, "a batch is executed at its decided number");
+        assert!(batch.is_some() || digest == NULL, "only the null batch has no content");
+
         let executed = self.executor.execute(digest, batch.as_ref());
+        assert_eq!(self.executed(), seq, "execution advances by one number at a time");
         self.work_since_tick = self.work_since_tick.plus(executed.work);
-        if let Some(first) = executed.items.iter().find(|item| item.outcome == ItemOutcome::Skipped)
-        {
-            self.out.notice(Notice::Skipped(seq, first.key));
+
+        let first_skipped = executed.items.iter().find(|item| item.outcome == ItemOutcome::Skipped);
+        if let Some(item) = first_skipped {
+            self.out.notice(Notice::Skipped(seq, item.key));
         }
         self.out.notice(Notice::Executed(seq, digest));
         self.out.archive(LedgerRecord::Decided(CommitCertificate::clone(certificate), batch));
+        self.on_executed(seq, executed);
+        true
+    }
+
+    /// Passes the effects of an executed batch on to the other components and to the clients.
+    fn on_executed(&mut self, seq: Seq, executed: quorate_execution::Executed) {
+        let now = self.now.instant;
         self.mempool.on_executed(&executed, observe!(self));
         if let Some(accepted) = self.views.slot(seq).and_then(|slot| slot.accepted_at) {
-            self.watchdog.timeouts.measure_agreement(self.now.instant.since(accepted));
+            self.watchdog.timeouts.measure_agreement(now.since(accepted));
         }
-        self.watchdog.on_progress(self.mempool.pool(), self.now.instant);
-        self.watchdog.on_work(seq, executed.work, self.now.instant);
+        self.watchdog.on_progress(self.mempool.pool(), now);
+        self.watchdog.on_work(seq, executed.work, now);
         self.update_empty_batch_timer();
+
         if executed.changed_timers {
             let executor = &self.executor;
-            let now = self.now.instant;
             self.agreed_timers.track_started(executor.state(), now);
             self.agreed_timers.settle_report(|report| executor.accepts_report(report), now);
         }
         self.reads.wake_watches(&executed.changed_keys);
         self.send_replies(executed.answers);
+
         if executed.time_set_back > Span::ZERO {
             self.out.notice(Notice::TimeSetBack(executed.time_set_back));
         }
@@ -456,7 +552,6 @@ impl Replica {
         if let Some(tree) = executed.checkpoint {
             self.on_own_checkpoint(seq, tree);
         }
-        true
     }
 
     /// Sends clients the results of their operations.
@@ -490,10 +585,14 @@ impl Replica {
     /// Handles a batch that this replica fetched by its digest.
     pub(crate) fn on_batch(&mut self, batch: Batch) -> Result<(), Reject> {
         let digest = batch.digest();
+
+        // A batch carries no signature of a replica. Only a digest in a proposal or certificate
+        // makes it worth keeping; otherwise a peer could fill our memory.
         let is_proposed = self.views.accepted(Seq::GENESIS).any(|(_, other)| other == digest);
         if !is_proposed && !self.fetches.contains(Missing::Batch(digest)) {
             return Err(Reject::Unrequested);
         }
+
         self.store_batch(batch);
         self.advance_all_slots();
         self.execute_decided();

@@ -92,7 +92,9 @@ impl Replica {
             earlier.as_ref().is_some_and(|earlier| earlier.body.digest() == batch.digest());
         if let Some(earlier) = earlier.filter(|_| !is_known) {
             self.report_evidence(proposal.conflict(&earlier.proposal));
-            // At most one batch is checked at a time for each number.
+
+            // A faulty primary could otherwise keep us checking one batch after another for the
+            // same number. We have not voted for the earlier one, so any other may replace it.
             if matches!(earlier.body, BatchState::Checking(_)) {
                 return Err(Reject::Conflict);
             }
@@ -104,7 +106,11 @@ impl Replica {
             let body = BatchState::Unverified(batch);
             self.views.add_unaccepted(UnacceptedProposal { proposal, body, since: now }, now);
         }
+
         self.try_accept(seq);
+
+        // The proposal stays in its slot in any case. The rest only tells the metrics why it is not
+        // accepted yet.
         if self.views.slot(seq).is_some_and(|slot| slot.proposal.is_some()) {
             return Ok(());
         }
@@ -126,7 +132,10 @@ impl Replica {
         if let Some(genuine) = slot.checked_by_others(self.committee, self.id) {
             return self.accept_checked(proposal, genuine);
         }
-        // A time that is far from the own clock needs the votes of others in any case.
+
+        // The proposed time becomes the time of the replicated state, so a faulty primary must not
+        // choose it freely. Our own clock may be the wrong one, though. So we do not refuse the
+        // batch, but wait for the votes of others.
         if !self.is_time_near(body.time()) {
             return;
         }
@@ -153,7 +162,11 @@ impl Replica {
         time.distance(self.now.wall) <= self.epoch.parameters.time_tolerance.plus(delay)
     }
 
-    /// Whether to accept an empty batch. At the end of an epoch, only their number is limited.
+    /// Whether to accept an empty batch now.
+    ///
+    /// Each batch costs a sync at every replica, so a faulty primary must not keep an idle cluster
+    /// busy. An epoch that ends needs empty batches to reach its last number, and then they are not
+    /// limited (CP-4).
     fn accepts_empty_batch(&mut self) -> bool {
         if self.needs_empty_batches() {
             return true;
@@ -172,7 +185,8 @@ impl Replica {
             || checkers(self.committee, self.view(), seq).any(|checker| must_replace(&checker))
     }
 
-    /// Handles the result of a signature check.
+    /// Handles the result of a signature check. Returns who proposed the batch, and why it is
+    /// invalid.
     ///
     /// The result depends only on the bytes of the batch. So it applies to each pending proposal of
     /// that batch, whichever proposal started the check.
@@ -181,17 +195,26 @@ impl Replica {
         checked: BatchVerdict,
     ) -> (Option<ReplicaId>, Result<(), Reject>) {
         let BatchVerdict { epoch, digest, verdict } = checked;
+
+        // Announcements and timer reports are signed for one epoch, so a verdict of another says
+        // nothing.
         if epoch != self.epoch.number() {
             return (None, Err(Reject::OtherEpoch));
         }
-        let is_checking = |body: &BatchState| matches!(body, BatchState::Checking(batch) if batch.digest() == digest);
+        let is_checking = |body: &BatchState| match body {
+            BatchState::Checking(batch) => batch.digest() == digest,
+            BatchState::Unverified(_) | BatchState::Verified(_) => false,
+        };
         let waiting: Vec<Seq> = self
             .views
             .unaccepted()
             .filter(|(_, unaccepted)| is_checking(&unaccepted.body))
             .map(|(seq, _)| seq)
             .collect();
-        let proposer = (!waiting.is_empty()).then(|| self.views.primary());
+        if waiting.is_empty() {
+            return (None, Ok(()));
+        }
+        let proposer = self.views.primary();
         for seq in waiting {
             let slot = self.views.slot_mut(seq, self.now.instant);
             match (&verdict, &mut slot.unaccepted) {
@@ -207,7 +230,7 @@ impl Replica {
                 (Ok(_), None) => {}
             }
         }
-        (proposer, proposer.map_or(Ok(()), |_| verdict.map(drop)))
+        (Some(proposer), verdict.map(drop))
     }
 
     /// Returns when this replica stops waiting for others to check a batch.

@@ -108,7 +108,8 @@ impl Slot {
         self.accepted_at.or_else(|| self.unaccepted.as_ref().map(|unaccepted| unaccepted.since))
     }
 
-    /// Whether the accepted proposal has `Q - 1` matching prepares of backups (MS-3).
+    /// Whether a quorum has voted for the accepted proposal: the primary by its pre-prepare, and
+    /// the others by their prepares (MS-3).
     pub(crate) fn is_prepared(&self, committee: Committee) -> bool {
         self.proposal.as_ref().is_some_and(|proposal| {
             let primary = proposal.body.by;
@@ -124,7 +125,8 @@ impl Slot {
         PreparedCertificate::new(committee, proposal, matching)
     }
 
-    /// The commit certificate, if `Q` commits match.
+    /// The commit certificate, if a quorum of commits match. They may be for another batch than the
+    /// one that a faulty primary has shown this replica.
     pub(crate) fn committed(
         &self,
         committee: Committee,

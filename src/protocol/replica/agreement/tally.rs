@@ -83,7 +83,7 @@ impl<T: Vote> Tally<T> {
         self.votes.values().map(Vec::len).sum()
     }
 
-    pub(crate) fn count_own(&mut self, vote: Verified<Signed<T>>) {
+    pub(super) fn count_own(&mut self, vote: Verified<Signed<T>>) {
         let counted = self.count(vote);
         assert!(counted.is_ok(), "this replica votes once in each tally");
     }

@@ -1,4 +1,8 @@
-//! The view state: the current view with its slots, and the view-changes received so far.
+//! The current view with its slots, and the view-changes received so far.
+//!
+//! A replica is either *active* in its view, or it has asked for the view and waits for the
+//! new-view. Slots exist only while it is active. So leaving a view drops all its proposals and
+//! votes together, and no vote of one view can be counted in another.
 
 use super::slot::{Slot, UnacceptedProposal};
 use quorate_core::types::{Committee, Digest, Instant, ReplicaId, Seq, View};
@@ -23,8 +27,8 @@ struct Active {
     unaccepted_seqs: BTreeSet<Seq>,
     /// The next number that this replica proposes as primary.
     next_seq: Seq,
-    /// The last number that the new-view decided. Up to it, this replica accepts only the chosen
-    /// batches (NC-7).
+    /// The last number that the new-view has settled. Up to it, this replica accepts only the
+    /// chosen batches (NC-7).
     chosen_up_to: Seq,
 }
 
@@ -141,7 +145,8 @@ impl Views {
         active.slots.entry(seq).or_insert_with(|| Slot::new(now))
     }
 
-    /// Returns the slot of a logged vote of the current view. Restarts the slot's timer.
+    /// Returns the slot for a vote from the log, or none if that vote is of another view than the
+    /// current one.
     pub(crate) fn restored_slot(
         &mut self,
         view: View,
@@ -153,6 +158,8 @@ impl Views {
         }
         let slot = self.slot_mut(seq, now);
         slot.accepted_at = Some(now);
+
+        // The vote may never have left before the crash, so it is due to be sent again.
         slot.voted_at = Instant(0);
         Some(slot)
     }
@@ -185,6 +192,7 @@ impl Views {
 
     /// Accepts a proposal.
     pub(crate) fn accept(&mut self, proposal: Verified<Signed<PrePrepare>>, now: Instant) {
+        assert_eq!(proposal.body.view, self.current, "slots belong to the current view");
         let seq = proposal.body.seq;
         self.active_mut().expect("callers require an active view").unaccepted_seqs.remove(&seq);
         let slot = self.slot_mut(seq, now);
@@ -247,6 +255,8 @@ impl Views {
     /// Enters the view of a new-view. Its proposals are not accepted yet.
     pub(crate) fn enter(&mut self, entered: Arc<EnteredView>, stable: Seq) {
         let view = entered.body.view;
+        // A faulty primary can sign two different new-views. We must vote by only one of them.
+        assert!(!self.has_reached(view), "each view is entered once, and in order");
         let chosen_up_to = self.chosen_by(&entered);
         let next_seq = chosen_up_to.max(stable).next();
         self.current = view;
@@ -255,13 +265,22 @@ impl Views {
         self.view_changes.retain(|_, view_change| view_change.body.view > view);
     }
 
-    /// Returns the last number that a new-view decided.
+    /// Returns the last number that a new-view has settled: that of its last chosen batch, or else
+    /// its checkpoint.
     pub(crate) fn chosen_by(&self, new_view: &EnteredView) -> Seq {
-        let stable = || new_view.stable().map_or(self.start, |certificate| certificate.seq());
-        new_view.body.pre_prepares.last().map_or_else(stable, |proposal| proposal.body.seq)
+        if let Some(last) = new_view.body.pre_prepares.last() {
+            return last.body.seq;
+        }
+        new_view.stable().map_or(self.start, |certificate| certificate.seq())
     }
 
-    /// Returns the last number that the new-view decided; none during a view change.
+    /// Whether the primary of the current view may propose any batch for a number. It may only
+    /// above all numbers that its new-view has settled, and nowhere during a view change.
+    pub(crate) fn is_free(&self, seq: Seq) -> bool {
+        self.chosen_up_to().is_some_and(|last| seq > last)
+    }
+
+    /// Returns the last number that the new-view has settled; none during a view change.
     pub(crate) fn chosen_up_to(&self) -> Option<Seq> {
         self.active().map(|active| active.chosen_up_to)
     }
@@ -299,9 +318,10 @@ impl Views {
         accepted
     }
 
-    /// Whether the latest new-view proves that a number was not decided in an earlier view.
+    /// Whether a batch that was prepared in some view is now known not to have been decided there.
     ///
-    /// The new-view chose every number that was decided before.
+    /// A new-view chooses every number that was decided in an earlier view. So if the latest one
+    /// ends below this number, nothing was decided for it.
     pub(crate) fn is_ruled_out(&self, prepared_in: View, seq: Seq) -> bool {
         self.entered()
             .is_some_and(|entered| prepared_in < entered.body.view && seq > self.chosen_by(entered))
@@ -326,7 +346,8 @@ impl Views {
         self.status = ViewStatus::Changing(Changing::default());
     }
 
-    /// Stores a view-change in place of the earlier one of the same replica.
+    /// Stores a view-change in place of the earlier one of the same replica. So a faulty replica
+    /// cannot fill our memory by asking for one view after another.
     pub(crate) fn add_view_change(&mut self, view_change: Verified<Signed<ViewChange>>) {
         self.view_changes.insert(view_change.body.by, view_change);
     }

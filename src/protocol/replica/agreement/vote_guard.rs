@@ -1,22 +1,39 @@
 //! Double-sign protection: signs all votes, and never two conflicting ones (ST-3).
 //!
-//! Callers ask `VoteGuard::allows` first. A failed assertion in here is a bug of this replica;
-//! no received message can cause it.
+//! Quorums are safe only because a correct replica does not contradict itself. The guard holds the
+//! voting key and remembers what it has signed, so a bug elsewhere stops this replica before it can
+//! fork the cluster.
+//!
+//! Only `agreement` can call [`VoteGuard::sign`], or make the guard forget a vote. The methods that
+//! the rest of the crate can call never allow a vote that was forbidden before. Those who need the
+//! key for something else get a [`ReceiptSigner`], which cannot sign votes.
+//!
+//! Callers ask [`VoteGuard::allows`] first. A failed assertion in here is a bug of this replica; no
+//! received message can cause it.
 
+use crate::Replica;
 use quorate_core::crypto::{Signer, SigningDomain};
 use quorate_core::types::{Digest, Seq, View};
-use quorate_message::{Body, PrePrepare, Signed, Verified, Vote, VoteId, VoteKind};
+use quorate_message::{
+    Confirmation, PrePrepare, Receipt, Signed, Verified, Vote, VoteId, VoteKind,
+};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Signs receipts only. May be used on any thread.
+/// Signs statements to clients with the voting key, on any thread.
+///
+/// No two of them can conflict, so they need no guard.
 pub(crate) struct ReceiptSigner {
     domain: SigningDomain,
     signer: Arc<dyn Signer>,
 }
 
 impl ReceiptSigner {
-    pub(crate) fn sign<T: Body>(&self, body: T) -> Signed<T> {
+    pub(crate) fn receipt(&self, body: Receipt) -> Signed<Receipt> {
+        Signed::sign(body, self.domain, self.signer.as_ref())
+    }
+
+    pub(crate) fn confirmation(&self, body: Confirmation) -> Signed<Confirmation> {
         Signed::sign(body, self.domain, self.signer.as_ref())
     }
 }
@@ -31,43 +48,60 @@ pub struct VoteGuard {
     /// The highest view asked for or entered. No pre-prepare, prepare or commit of a lower view is
     /// signed (VC-4).
     min_view: View,
-    /// The pre-prepares and prepares that a crash may have removed from the log (OP-4).
-    ///
-    /// Those of this view, above the first number and up to the second.
-    lost: (View, Seq, Seq),
+    lost: LostVotes,
+}
+
+/// The pre-prepares and prepares that this replica may have sent before a crash, although its log
+/// lacks them (OP-4). It does not know their digests, so it must not cast them again.
+#[derive(Clone, Copy, Default)]
+pub(super) struct LostVotes {
+    pub(super) view: View,
+    pub(super) above: Seq,
+    pub(super) up_to: Seq,
 }
 
 impl VoteGuard {
     /// Creates the guard of an epoch. Without a signer, nothing can be signed.
     pub(crate) fn new(domain: SigningDomain, signer: Option<Arc<dyn Signer>>) -> VoteGuard {
-        let lost = (View::FIRST, Seq::GENESIS, Seq::GENESIS);
-        let signed = BTreeMap::new();
-        VoteGuard { domain, signer, signed, min_view: View::FIRST, lost }
+        VoteGuard {
+            domain,
+            signer,
+            signed: BTreeMap::new(),
+            min_view: View::FIRST,
+            lost: LostVotes::default(),
+        }
     }
 
     /// Whether this replica may sign a vote.
-    pub(crate) fn allows(&self, body: &impl Vote) -> bool {
+    pub(super) fn allows(&self, body: &impl Vote) -> bool {
         let vote = body.id();
-        let is_in_view =
+
+        // Our view-change has told the next primary all that we did in the lower views. A later
+        // vote there could help to decide a batch that the new view does not know.
+        let is_normal_case =
             matches!(vote.kind, VoteKind::PrePrepare | VoteKind::Prepare | VoteKind::Commit);
-        let is_in_left_view = is_in_view && vote.view < self.min_view;
-        let may_be_lost = matches!(vote.kind, VoteKind::PrePrepare | VoteKind::Prepare)
-            && self.is_lost(vote.view, vote.seq);
-        let signed = self.signed.get(&vote);
-        !is_in_left_view && signed.map_or(!may_be_lost, |signed| *signed == body.digest())
+        if is_normal_case && vote.view < self.min_view {
+            return false;
+        }
+
+        // To sign the same vote again says nothing new.
+        if let Some(signed) = self.signed_digest(vote) {
+            return signed == body.digest();
+        }
+
+        // Only these two kinds are ever sent before their records are on disk.
+        let is_reservable = matches!(vote.kind, VoteKind::PrePrepare | VoteKind::Prepare);
+        !(is_reservable && self.is_lost(vote.view, vote.seq))
     }
 
     /// Whether the log may have lost a pre-prepare or prepare for this number.
-    pub(crate) fn is_lost(&self, in_view: View, seq: Seq) -> bool {
-        let (view, above, up_to) = self.lost;
-        in_view == view && above < seq && seq <= up_to
+    pub(super) fn is_lost(&self, view: View, seq: Seq) -> bool {
+        view == self.lost.view && self.lost.above < seq && seq <= self.lost.up_to
     }
 
     /// Forbids new pre-prepares and prepares where the log may have lost some (OP-4).
-    ///
-    /// The range begins after `above` and ends with `up_to`.
-    pub(crate) fn forbid_lost_votes(&mut self, view: View, above: Seq, up_to: Seq) {
-        self.lost = (view, above, up_to);
+    pub(super) fn forbid_lost_votes(&mut self, lost: LostVotes) {
+        self.lost = lost;
     }
 
     /// The digest that this replica signed for a vote, if any.
@@ -79,27 +113,33 @@ impl VoteGuard {
     ///
     /// Prepares that a crash removed from the log do not matter here: this replica does not prepare
     /// such a number again (OP-4).
-    pub(crate) fn has_prepared_other(&self, proposal: &PrePrepare) -> bool {
+    pub(super) fn has_prepared_other(&self, proposal: &PrePrepare) -> bool {
         let prepare = VoteId { kind: VoteKind::Prepare, ..proposal.id() };
         self.signed_digest(prepare).is_some_and(|signed| signed != proposal.digest)
     }
 
-    pub(crate) fn sign<T: Vote>(&mut self, body: T) -> Verified<Signed<T>> {
+    /// Signs a vote. The caller must log it, or what it follows from, before it is sent.
+    pub(super) fn sign<T: Vote>(&mut self, body: T) -> Verified<Signed<T>> {
         assert!(self.allows(&body), "would sign two conflicting bodies for {:?}", body.id());
         self.remember(&body);
         Verified::sign(body, self.domain, self.signer().as_ref())
     }
 
-    /// Returns the signer of votes, for byzantine replicas in tests.
-    pub(crate) fn vote_signer(&self) -> Option<Arc<dyn Signer>> {
-        self.signer.clone()
+    #[cfg(feature = "testing")]
+    pub(super) fn has_key(&self) -> bool {
+        self.signer.is_some()
+    }
+
+    #[cfg(feature = "testing")]
+    pub(super) fn lowest_open_view(&self) -> View {
+        self.min_view
     }
 
     fn signer(&self) -> &Arc<dyn Signer> {
         self.signer.as_ref().expect("only a replica with a listed key signs votes")
     }
 
-    /// Returns a signer for receipts. These cannot conflict.
+    /// Returns a signer for statements to clients. Panics if this replica has no voting key.
     pub(crate) fn receipt_signer(&self) -> ReceiptSigner {
         ReceiptSigner { domain: self.domain, signer: Arc::clone(self.signer()) }
     }
@@ -107,17 +147,18 @@ impl VoteGuard {
     /// Remembers a signed vote, also one from the log.
     pub(crate) fn remember(&mut self, body: &impl Vote) {
         let vote = body.id();
-        self.signed.insert(vote, body.digest());
+        self.signed.entry(vote).or_insert_with(|| body.digest());
         if vote.kind == VoteKind::ViewChange {
             self.min_view = self.min_view.max(vote.view);
         }
     }
 
-    /// Forgets the votes that no longer matter.
+    /// Forgets the votes that this replica can never be asked to cast again.
     ///
     /// These are votes on numbers up to the stable checkpoint, and view-changes and new-views below
-    /// the current view. The vote for that checkpoint itself still matters at the start of an epoch.
-    pub(crate) fn forget_settled(&mut self, stable: Seq, view: View) {
+    /// the current view. The vote for that checkpoint itself stays, because a new epoch signs its
+    /// first checkpoint when that is stable already (EP-7).
+    pub(super) fn forget_settled(&mut self, stable: Seq, view: View) {
         self.signed.retain(|vote, _| match vote.kind {
             VoteKind::ViewChange | VoteKind::NewView => vote.view >= view,
             VoteKind::PrePrepare | VoteKind::Prepare | VoteKind::Commit => vote.seq > stable,
@@ -150,6 +191,14 @@ impl VoteGuard {
     /// The number of remembered votes.
     pub(crate) fn held(&self) -> usize {
         self.signed.len()
+    }
+}
+
+impl Replica {
+    /// Hands out the voting key without its guard, so that a host can make this replica byzantine
+    /// in a test. A lint forbids all crates of the protocol to call this.
+    pub fn vote_signer(&self) -> Option<Arc<dyn Signer>> {
+        self.vote_guard.signer.clone()
     }
 }
 

@@ -1,15 +1,21 @@
 //! Vote reservations: pre-prepares and prepares that are sent before they are on disk (OP-3 to
 //! OP-5).
 //!
-//! Without a reservation, each of these votes waits for a sync. So the replica reserves a range of
-//! numbers in advance. Once that record is on disk, its votes in the range are sent at once, and
-//! their own records are synced later with others.
+//! A replica that forgets a vote in a crash could cast a different one afterwards. The plain cure
+//! is to sync each vote before sending it, which adds two disk syncs to each write.
 //!
-//! After a crash, the log may lack some votes of the range. The replica then casts no new
-//! pre-prepares or prepares there, and takes part fully again in the next view.
+//! Instead, the replica writes one record in advance: "in view 3, I may vote on numbers up to 164".
+//! Once that record is on disk, its votes in the range are sent immediately, and their own records
+//! are synced later with others.
 //!
-//! Commits, view-changes and new-views always wait for their sync (ST-1).
+//! After a crash, the log may lack some votes of the range. The replica cannot know which, so it
+//! casts no new pre-prepare or prepare up to 164 in view 3. It votes again above that number, or in
+//! the next view.
+//!
+//! Commits, view-changes and new-views always wait for their sync (ST-1). A later view depends on
+//! their content, so it would not be enough to stay silent about them.
 
+use super::vote_guard::LostVotes;
 use crate::To;
 use crate::effects::{Record, ViewChangeReason};
 use crate::{Outgoing, Replica};
@@ -54,10 +60,13 @@ impl VoteReservation {
     ///
     /// Returns the new end of the reservation, which is never beyond the window.
     fn extend(&mut self, view: View, seq: Seq, ahead: u64, window_end: Seq) -> Option<Seq> {
+        // A reservation covers one view only.
         if self.view != view {
             *self = VoteReservation { view, at_start: self.at_start, ..VoteReservation::default() };
         }
         self.used = self.used.max(seq);
+
+        // We extend it early, so that the new record is on disk before a vote needs it.
         let up_to = seq.plus(ahead).min(window_end);
         let is_half_used = seq.plus(ahead / 2) > self.recorded;
         if ahead == 0 || !is_half_used || up_to <= self.recorded {
@@ -110,21 +119,25 @@ impl VoteReservation {
     /// Whether a crash may have removed a pre-prepare or prepare from the log.
     ///
     /// Always true for views that this replica had left: the log no longer has their reservations.
-    pub(crate) fn may_be_lost(&self, in_view: View, seq: Seq) -> bool {
-        let (view, up_to) = self.at_start;
-        in_view < view || in_view == view && seq <= up_to
+    pub(crate) fn may_be_lost(&self, view: View, seq: Seq) -> bool {
+        let (view_at_start, up_to) = self.at_start;
+        view < view_at_start || (view == view_at_start && seq <= up_to)
     }
 }
 
 impl Replica {
     /// Sends a pre-prepare or prepare, after its sync unless its number is reserved.
-    pub(crate) fn send_vote(&mut self, to: To, seq: Seq, vote: ReservableVote) {
+    pub(super) fn send_vote(&mut self, to: To, seq: Seq, vote: ReservableVote) {
         let view = self.view();
         let ahead = self.settings.vote_reservation;
         if let Some(up_to) = self.vote_reservation.extend(view, seq, ahead, self.window_end()) {
             self.out.record(Record::Reserved(view, up_to));
+
+            // This message waits for the sync like any other, so its arrival tells us that the
+            // record is on disk.
             self.out.send_to_self(Outgoing::Reserved(view, up_to));
         }
+        assert_eq!(self.vote_reservation.view, view, "an older view's reservation covers nothing");
         if seq <= self.vote_reservation.durable {
             self.out.send_reserved(to, vote);
         } else {
@@ -133,15 +146,19 @@ impl Replica {
     }
 
     /// Forbids new votes where the log may have lost some (OP-4). Call after restoring the log.
-    ///
-    /// Numbers that the new-view decided are exempt: there, this replica voted for no other batch.
     pub(crate) fn forbid_lost_votes(&mut self) {
-        let up_to = self.vote_reservation.start_in(self.view());
-        let chosen = self.views.chosen_up_to().unwrap_or(up_to);
-        self.vote_guard.forbid_lost_votes(self.view(), chosen, up_to);
+        let view = self.view();
+        let up_to = self.vote_reservation.start_in(view);
+
+        // The new-view is in the log, and allows only one batch for each of its numbers. So a lost
+        // vote there was the same as a new one would be. Without a new-view, we have not voted in
+        // this view at all.
+        let above = self.views.chosen_up_to().unwrap_or(up_to);
+        self.vote_guard.forbid_lost_votes(LostVotes { view, above, up_to });
     }
 
-    /// Resigns if this primary may not propose the next number (OP-5).
+    /// Resigns if this primary may not propose the next number (OP-5). Otherwise the cluster would
+    /// stand still until the backups' timeout.
     pub(crate) fn resign_if_votes_lost(&mut self) {
         let next = self.views.next_seq(self.executed());
         if self.views.is_primary()

@@ -15,7 +15,7 @@ use crate::sync::fetches::Fetches;
 use crate::sync::peers::Peers;
 use crate::sync::sources::Sources;
 use crate::{Compaction, Notice, Participation, Record, Replica, To};
-use quorate_core::crypto::{PublicKey, Signer, SignerFactory, SigningDomain, VotingSecret};
+use quorate_core::crypto::PublicKey;
 use quorate_core::types::{
     ClientProcess, Digest, Epoch, Instant, Nonce, ReplicaId, Seq, Span, Timestamp,
 };
@@ -23,7 +23,7 @@ use quorate_execution::NextEpoch;
 use quorate_message::epoch::CONFIGURATION;
 use quorate_message::verify::MAX_EPOCH_PROOFS;
 use quorate_message::{
-    Body, CheckpointCertificate, Confirmation, Contact, EpochProof, Item, Learner, Member, NextKey,
+    CheckpointCertificate, Confirmation, Contact, EpochProof, Item, Learner, Member, NextKey,
     PeerMessage, Reject, Signed, ToClient, Verified, VerifiedEpochProof,
 };
 use quorate_state::KeyRange;
@@ -31,109 +31,36 @@ use quorate_state::state::system_key;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Returns new random bytes with each call.
-pub type RandomBytes = Box<dyn FnMut() -> [u8; 32] + Send>;
-
-pub(crate) struct VotingKeys {
-    /// The secret of the key that the epoch lists. None if this replica lost it.
-    current: Option<VotingSecret>,
-    /// The key for the next epoch. Its secret is in the log from the beginning of this epoch on.
-    next: (PublicKey, VotingSecret),
-    random: RandomBytes,
-    create: SignerFactory,
-    /// The permanent key, and its signer. It signs announcements of keys.
-    identity: (PublicKey, Arc<dyn Signer>),
-    /// When this replica may repeat its announcement.
-    announce_due: Instant,
+/// What this replica remembers about the announcements of its key.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Announcements {
+    /// When this replica may repeat its own.
+    due: Instant,
     /// The last key by which someone else has replaced this replica's voting key.
     foreign: Option<PublicKey>,
 }
 
-impl VotingKeys {
-    /// The keys of a replica whose log has these secrets, the oldest first.
-    pub(crate) fn new(
-        mut secrets: Vec<VotingSecret>,
-        random: RandomBytes,
-        create: SignerFactory,
-        identity: (PublicKey, Arc<dyn Signer>),
-    ) -> VotingKeys {
-        let last = secrets.pop().expect("a log has a voting secret");
-        let next = (last.signer(create).0, last);
-        let current = secrets.pop();
-        let announce_due = Instant(0);
-        VotingKeys { current, next, random, create, identity, announce_due, foreign: None }
-    }
-
-    /// Begins an epoch with new random keys for the next one. See [`VotingKeys::start`].
-    fn begin_epoch(&mut self, listed: Option<PublicKey>) -> Option<Arc<dyn Signer>> {
-        // An unused key must not stay: an old copy of the disk may have it, too.
-        if Some(self.next.0) != listed {
-            self.next = self.draw_next();
-        }
-        self.start(listed)
-    }
-
-    fn draw_next(&mut self) -> (PublicKey, VotingSecret) {
-        let secret = self.next.1.next(&(self.random)());
-        (secret.signer(self.create).0, secret)
-    }
-
-    /// Starts in an epoch. Erases the secrets of earlier keys, and returns the signer of the listed
-    /// one.
-    ///
-    /// None if this replica has lost the secret of the listed key.
-    pub(crate) fn start(&mut self, listed: Option<PublicKey>) -> Option<Arc<dyn Signer>> {
-        if Some(self.next.0) == listed {
-            let next = self.draw_next();
-            self.current = Some(std::mem::replace(&mut self.next, next).1);
-        }
-        let signer = self.current.as_ref().map(|secret| secret.signer(self.create));
-        let signer = signer.filter(|(key, _)| Some(*key) == listed).map(|(_, signer)| signer);
-        if signer.is_none() {
-            self.current = None;
-        }
-        signer
-    }
-
-    pub(crate) fn next_secret(&self) -> &VotingSecret {
-        &self.next.1
-    }
-
-    /// The permanent key.
-    pub(crate) fn identity(&self) -> PublicKey {
-        self.identity.0
-    }
-
-    /// Signs an announcement or a report with the permanent key.
-    pub(crate) fn sign<T: Body>(&self, body: T, epoch: &SigningDomain) -> Verified<Signed<T>> {
-        Verified::sign(body, epoch, self.identity.1.as_ref())
-    }
-
-    /// The records with which each log of an epoch begins. The oldest secret comes first.
-    pub(crate) fn records(&self, epoch: Epoch) -> Vec<Record> {
-        let secrets = self.current.iter().chain([&self.next.1]).cloned().map(Record::VotingSecret);
-        std::iter::once(Record::Epoch(epoch)).chain(secrets).collect()
-    }
-}
-
 impl Replica {
-    /// The last number of this epoch, once it is known (EP-16).
+    /// The last number of this epoch, once execution has fixed it (EP-16). The window ends there.
     pub(crate) fn epoch_end(&self) -> Option<Seq> {
         let configuration = self.executor.configuration();
+
+        // We have executed the last number, so the state describes the next epoch already.
         if configuration.epoch > self.epoch.number() {
             return Some(configuration.start);
         }
         self.executor.plan_of(self.epoch.number())?.end()
     }
 
-    /// Whether the state is later than the end of the log's epoch (ST-6).
+    /// Whether the saved state is later than the end of the log's epoch (ST-6).
     ///
-    /// A state of the next epoch is saved only after the log of that epoch was synced.
+    /// A state of the next epoch is saved only after the log of that epoch was synced. So this log
+    /// is an old one, and lacks votes that we may have cast since.
     pub(crate) fn is_state_ahead_of_log(&self) -> bool {
         let configuration = self.executor.configuration();
         let next = self.epoch.number().next();
         configuration.epoch > next
-            || configuration.epoch == next && self.executed() > configuration.start
+            || (configuration.epoch == next && self.executed() > configuration.start)
     }
 
     /// Whether this replica has lost its voting key, and waits for the next epoch.
@@ -144,39 +71,48 @@ impl Replica {
     // Announcing the key of the next epoch.
 
     /// Returns the key that this replica must replace by an announcement now, if any (EP-3, EP-20).
-    ///
-    /// It announces its next key after the first checkpoint of an epoch, so that an idle cluster stays
-    /// idle. If the epoch ends earlier, it does so then.
     fn key_to_replace(&self) -> Option<PublicKey> {
-        let next_epoch = self.executor.plan_of(self.epoch.number())?;
-        let listed = next_epoch.key_of(self.id)?;
-        let interval = self.epoch.parameters.checkpoint_interval;
-        let is_begun = self.executed() >= self.epoch.start().plus(interval);
+        // An announcement names the key that it replaces, so that no peer can replay an old one.
+        // While we fetch a state, we do not know that key.
+        if self.transfer.is_some() {
+            return None;
+        }
+        let plan = self.executor.plan_of(self.epoch.number())?;
+        let planned = plan.key_of(self.id)?;
+        if planned == self.voting_keys.next_key() {
+            return None;
+        }
         let is_owed = if self.awaits_next_epoch() {
-            // A new replica first writes a state, which takes long: the next epoch may need its vote at once.
+            // A replica that joins first writes a state, which takes long. Its announcement ends
+            // the epoch, and the next one may need its vote immediately.
             self.committee.has(self.id) || self.checkpoints.has_any_state_saved()
         } else {
-            !next_epoch.has_announced(self.id) && (is_begun || next_epoch.is_ending())
+            // We wait for the first checkpoint, so that an idle cluster stays idle.
+            let interval = self.epoch.parameters.checkpoint_interval;
+            let is_in_use = self.executed() >= self.epoch.start().plus(interval);
+            !plan.has_announced(self.id) && (is_in_use || plan.is_ending())
         };
-        (is_owed && self.transfer.is_none() && self.voting_keys.next.0 != listed).then_some(listed)
+        is_owed.then_some(planned)
     }
 
     /// Returns when this replica announces its next key.
     pub(crate) fn announcement_deadline(&self) -> Option<Instant> {
-        self.key_to_replace().map(|_| self.voting_keys.announce_due)
+        self.key_to_replace().map(|_| self.announcements.due)
     }
 
     /// Announces the next key to all replicas, until the announcement was executed.
     pub(crate) fn tick_announcement(&mut self) {
         let now = self.now.instant;
-        let is_due = self.voting_keys.announce_due <= now;
-        let Some(replaces) = self.key_to_replace().filter(|_| is_due) else { return };
-        self.voting_keys.announce_due = now.plus(self.settings.status_interval);
-        let key = self.voting_keys.next.0;
+        if self.announcements.due > now {
+            return;
+        }
+        let Some(replaces) = self.key_to_replace() else { return };
+        self.announcements.due = now.plus(self.settings.status_interval);
+        let key = self.voting_keys.next_key();
         let disk_was_lost = self.awaits_next_epoch();
         let identity = self.voting_keys.identity();
         let body = NextKey { replica: self.id, identity, replaces, key, disk_was_lost };
-        let signed = self.voting_keys.sign(body, &self.epoch.id());
+        let signed = self.voting_keys.sign_announcement(body, self.epoch.id());
         self.out.send(To::Everyone, PeerMessage::NextKey(Signed::clone(&signed)));
         // The other replicas judge whether it may be ordered now.
         let _ = self.on_next_key(self.id, signed);
@@ -188,8 +124,9 @@ impl Replica {
         from: ReplicaId,
         next: Verified<Signed<NextKey>>,
     ) -> Result<(), Reject> {
-        // The minimum time between two lost disks is judged by the proposed time. A backup must not
-        // wait for an announcement that its primary cannot order yet.
+        // A replica may report a lost disk only after a pause since its last one, and the primary's
+        // clock judges that. A backup subtracts the clocks' tolerance. Otherwise it could wait for
+        // an announcement that a correct primary cannot order yet, and depose it (EP-6).
         let tolerance =
             if self.views.is_primary() { Span::ZERO } else { self.epoch.parameters.time_tolerance };
         let now = Timestamp(self.now.wall.0.saturating_sub(tolerance.0));
@@ -199,23 +136,31 @@ impl Replica {
         self.enqueue_item(Item::NextKey(next.into_inner()), Some(from))
     }
 
-    /// Returns a voting key that someone else has announced with this replica's permanent key.
-    ///
-    /// A replica without a voting key cannot tell: it may have announced the key before it lost its disk.
+    /// Returns a voting key that someone else has announced with this replica's permanent key. That
+    /// shows that the permanent key was stolen.
     pub fn foreign_key(&self) -> Option<PublicKey> {
-        let keys = &self.voting_keys;
-        let can_tell = keys.current.is_some() && !self.checkpoints.diverged;
-        let plan = self.executor.plan_of(self.epoch.number());
-        let plan = plan.filter(|plan| can_tell && plan.has_announced(self.id));
-        let announced = plan.and_then(|plan| plan.key_of(self.id));
-        announced.filter(|key| *key != keys.next.0).or(keys.foreign)
+        self.foreign_announcement().or(self.announcements.foreign)
+    }
+
+    /// The key that the state plans for this replica, if this replica did not announce it.
+    fn foreign_announcement(&self) -> Option<PublicKey> {
+        // After a lost disk, the key may be one that we announced before. And a wrong state
+        // proves nothing.
+        if !self.voting_keys.has_current() || self.checkpoints.diverged {
+            return None;
+        }
+        let plan = self.executor.plan_of(self.epoch.number())?;
+        if !plan.has_announced(self.id) {
+            return None;
+        }
+        plan.key_of(self.id).filter(|key| *key != self.voting_keys.next_key())
     }
 
     /// Remembers the key that a new epoch lists for this replica, which does not have its secret.
     fn note_foreign_key(&mut self) {
         let identity = self.voting_keys.identity();
         if let Some(own) = self.epoch.member(self.id).filter(|member| member.identity == identity) {
-            self.voting_keys.foreign = Some(own.key);
+            self.announcements.foreign = Some(own.key);
         }
     }
 
@@ -239,6 +184,9 @@ impl Replica {
             vec![VerifiedEpochProof { epoch_proof: Arc::new(epoch_proof.clone()), epoch }],
             certificate,
         );
+
+        // We may be the only replica that has all votes for the last checkpoint, and we send
+        // nothing more in the old epoch. So the others need this proof to follow us (EP-8).
         self.out.send_epoch_proofs(To::Everyone, previous, vec![epoch_proof]);
     }
 
@@ -252,7 +200,8 @@ impl Replica {
         };
         let end = first.certificate();
         if end.seq() == self.executed() && !self.checkpoints.diverged {
-            // The state will be on disk soon. Then this replica begins the next epoch with it.
+            // We have computed this state, and it will be on disk soon. Then the checkpoint becomes
+            // stable, and we begin the next epoch without fetching anything.
             self.learn_certificate(end);
             return Ok(());
         }
@@ -268,30 +217,61 @@ impl Replica {
         start: Verified<CheckpointCertificate>,
     ) {
         let Some(epoch) = epoch_proofs.last().map(|last| Arc::clone(&last.epoch)) else { return };
+        let number = epoch.number();
+
+        // A second beginning of the same epoch would give us an empty vote guard for the same key.
+        assert!(number > self.epoch.number(), "each epoch begins once, and in order");
+        assert_eq!(start.seq(), epoch.start(), "an epoch begins at its certified checkpoint");
+
+        // Keep what outlives the old epoch.
         self.requeue_undecided_requests();
         for VerifiedEpochProof { epoch_proof, epoch } in epoch_proofs {
             self.out.add_epoch_proof(epoch.number(), Arc::clone(&epoch_proof));
             self.epoch_proofs.push(epoch_proof);
         }
         let below = self.retain_for_restore();
-        let number = epoch.number();
-        let seq = epoch.start();
-        self.out.notice(Notice::BeganEpoch(number, seq));
+
+        self.out.notice(Notice::BeganEpoch(number, epoch.start()));
         self.committee = epoch.committee();
         self.epoch = epoch;
-        let had_key = self.voting_keys.current.is_some();
+        self.switch_voting_key();
+        self.reset_for_epoch();
+
+        // The new log replaces the old one, and so erases the old voting key (EP-2).
+        let mut head = self.compacted_head();
+        head.extend(self.retained.iter().cloned().map(Record::Retained));
+        self.out.begin_epoch(number, Compaction { below, begins_epoch: true, head });
+
+        self.mempool.on_new_epoch();
+        self.agreed_timers.begin_epoch(self.executor.state());
+        self.restart_view_timers();
+        if self.executed() < start.seq() || self.checkpoints.diverged {
+            self.begin_transfer(start);
+        }
+        self.tick_start();
+    }
+
+    /// Gives a new vote guard the key that the new epoch lists, if this replica has it.
+    fn switch_voting_key(&mut self) {
+        let had_key = self.voting_keys.has_current();
         let signer = self.voting_keys.begin_epoch(self.epoch.voting_key(self.id));
         if had_key && signer.is_none() {
             self.note_foreign_key();
         }
-        let nonce = Digest::of_parts(&[&self.start_nonce.0.to_le_bytes(), &number.0.to_le_bytes()]);
-        self.start_nonce =
-            Nonce(nonce.0[..8].iter().fold(0, |bits, byte| bits << 8 | u64::from(*byte)));
+
+        // An old copy of our disk can reach this epoch with the same key, by the epoch proofs. So
+        // we send a start query here, too, in case we have voted in this epoch before (ST-4).
+        self.start_nonce = derive_nonce(self.start_nonce, self.epoch.number());
         self.participation = self.first_participation(signer.is_some());
         self.vote_guard = VoteGuard::new(self.epoch.id(), signer);
-        self.views = Views::new(self.id, self.committee, seq);
-        self.entries = Entries::new(seq);
-        self.checkpoints.begin_epoch(seq);
+    }
+
+    /// Drops everything that belongs to the epoch that has ended.
+    fn reset_for_epoch(&mut self) {
+        let start = self.epoch.start();
+        self.views = Views::new(self.id, self.committee, start);
+        self.entries = Entries::new(start);
+        self.checkpoints.begin_epoch(start);
         self.peers = Peers::new(self.now.instant);
         self.deliveries = Deliveries::new(self.id);
         self.sources = Sources::new(&self.settings, &self.epoch);
@@ -300,22 +280,12 @@ impl Replica {
         self.watchdog.complaints.begin_epoch();
         self.watchdog.accusations.begin_epoch(Arc::clone(&self.epoch));
         self.checkers = Default::default();
-        self.reads.reset_barrier(seq);
+        self.reads.reset_barrier(start);
         self.compact_below = None;
-        let mut head = self.compacted_head();
-        head.extend(self.retained.iter().cloned().map(Record::Retained));
-        self.out.begin_epoch(number, Compaction { below, begins_epoch: true, head });
-        self.mempool.on_new_epoch();
-        self.agreed_timers.begin_epoch(self.executor.state());
-        self.restart_view_timers();
-        if self.executed() < seq || self.checkpoints.diverged {
-            self.begin_transfer(start);
-        }
-        self.tick_start();
     }
 
     /// The participation at the beginning of an epoch, or of this process.
-    pub(crate) fn first_participation(&mut self, has_key: bool) -> Participation {
+    pub(super) fn first_participation(&mut self, has_key: bool) -> Participation {
         if !has_key {
             self.out.notice(Notice::AwaitsNextEpoch);
             return Participation::AwaitingNextEpoch;
@@ -328,7 +298,10 @@ impl Replica {
         }
     }
 
-    /// Whether this replica has left, and a quorum of the current members has the state.
+    /// Whether this replica has left, and may stop.
+    ///
+    /// It stays until a quorum of the new members has signed a checkpoint. Before that, they may
+    /// still need the state or the epoch proof from it (EP-13).
     pub fn is_removed(&self) -> bool {
         let identity = self.voting_keys.identity();
         let mut former = self.epoch.former_members().iter();
@@ -365,11 +338,6 @@ impl Replica {
         former.iter().chain(members).map(Member::contact).chain(joining)
     }
 
-    /// The signer of this replica's votes, if it has the listed key.
-    pub fn vote_signer(&self) -> Option<Arc<dyn Signer>> {
-        self.vote_guard.vote_signer()
-    }
-
     // Helping others.
 
     /// Handles a message of another epoch. A replica in an earlier one gets the epoch proofs
@@ -388,7 +356,10 @@ impl Replica {
         Err(Reject::OtherEpoch)
     }
 
-    /// Confirms to a client that this replica is a member of the current epoch (EP-14).
+    /// Confirms to a client that this replica's epoch is still the current one (EP-14).
+    ///
+    /// A client that was away may know only members that have long been replaced. Those have erased
+    /// their voting keys, so they cannot confirm, even if they have turned faulty since.
     pub(crate) fn on_confirm(&mut self, from: ClientProcess, nonce: Nonce) -> Result<(), Reject> {
         if !self.may_vote() || self.has_executed_epoch() {
             return Err(Reject::NotReady);
@@ -399,7 +370,7 @@ impl Replica {
         self.out.defer_answer(DeferredAnswer::to_client(from, move || {
             vec![ToClient::Confirmed(
                 epoch,
-                signer.sign(Confirmation { client: from.client, nonce, by }),
+                signer.confirmation(Confirmation { client: from.client, nonce, by }),
             )]
         }));
         Ok(())
@@ -429,6 +400,13 @@ impl Replica {
     pub fn epoch_proofs(&self) -> &[Arc<EpochProof>] {
         &self.epoch_proofs
     }
+}
+
+/// The nonce for the start query of a new epoch. It is as unpredictable as the previous one.
+fn derive_nonce(previous: Nonce, epoch: Epoch) -> Nonce {
+    let digest = Digest::of_parts(&[&previous.0.to_le_bytes(), &epoch.0.to_le_bytes()]);
+    let bytes = digest.0.first_chunk().expect("a digest is longer than a nonce");
+    Nonce(u64::from_be_bytes(*bytes))
 }
 
 /// Returns the epoch proofs that follow an epoch, as many as fit into a message.

@@ -1,4 +1,9 @@
-//! What the log keeps of earlier epochs, so that beginning an epoch never makes a disk useless for a restore (EP-8).
+//! What the log keeps of earlier epochs, for a restore after a disaster (EP-8).
+//!
+//! A replica that is behind may begin an epoch before it has that epoch's first state. The new log
+//! replaces the old one, and with it the certificates that made the saved state useful. If the
+//! cluster were lost at that moment, this disk would contribute nothing. So these certificates are
+//! copied into the new log, until its first stable checkpoint.
 
 use crate::Replica;
 use quorate_core::types::Seq;

@@ -1,6 +1,12 @@
-//! Starting a replica from its log, and the start query (ST-3 to ST-5).
+//! Starting a replica from its disk (ST-3).
+//!
+//! The disk has saved states, and a log with the votes and prepared certificates above the stable
+//! checkpoint. It has no commit certificates. So a restarted replica continues from its latest
+//! saved state, learns again from its peers which later batches were decided, and executes them
+//! again.
 
-use super::epochs::{RandomBytes, VotingKeys};
+use super::epochs::Announcements;
+use super::voting_keys::{RandomBytes, VotingKeys};
 use crate::agreement::checkpoints::Checkpoints;
 use crate::agreement::entries::Entries;
 use crate::agreement::views::{EnteredView, Views};
@@ -8,22 +14,21 @@ use crate::agreement::vote_guard::VoteGuard;
 use crate::agreement::vote_reservation::VoteReservation;
 use crate::mempool::Mempool;
 use crate::serve::agreed_timers::AgreedTimers;
-use crate::serve::deferred::DeferredAnswer;
+
 use crate::serve::reads::Reads;
 use crate::sync::deliveries::Deliveries;
-use crate::sync::fetches::{Fetches, Whereabouts};
+use crate::sync::fetches::Fetches;
 use crate::sync::peers::Peers;
 use crate::sync::sources::Sources;
 use crate::watchdog::Watchdog;
-use crate::{Effects, Notice, Now, Participation, Record, Replica, Settings, To, VerifiedRecord};
+use crate::{Effects, Notice, Now, Participation, Record, Replica, Settings, VerifiedRecord};
 use quorate_core::crypto::{PublicKey, Scheme, Signer, SignerFactory, VotingSecret};
-use quorate_core::types::{Committee, Digest, Instant, Nonce, RateLimit, ReplicaId, Seq};
+use quorate_core::types::{Nonce, RateLimit, ReplicaId, Seq};
 use quorate_execution::{Executor, NotAState};
 use quorate_message::origin::{ClientConflict, Origin};
 use quorate_message::{
-    ActiveEpoch, Batch, Checkpoint, CheckpointCertificate, Commit, EpochProof, PeerMessage,
-    PrePrepare, Prepare, PreparedCertificate, Reject, StartAnswer, Verified, VerifiedGenesis,
-    VerifiedStartAnswer, Verifier, Vote, VoteId, VoteKind,
+    ActiveEpoch, Batch, CheckpointCertificate, Commit, EpochProof, PrePrepare, Prepare,
+    PreparedCertificate, Reject, Verified, VerifiedGenesis, Verifier,
 };
 use quorate_state::{Base, RawService, Tree};
 use std::collections::BTreeMap;
@@ -69,7 +74,9 @@ impl DiskContents {
         verifier_for: impl Fn(&Arc<ActiveEpoch>) -> Verifier<S>,
     ) -> Result<DiskContents, StartError> {
         let count = usize::try_from(Record::epoch_of(&records).0).unwrap_or(usize::MAX);
-        // A crash may have come between the last proof and the log of its epoch.
+
+        // The proof of an epoch is written before its log. After a crash between the two, we are
+        // still in the epoch of the log, and learn the next one again.
         epoch_proofs.truncate(count);
         let first = ActiveEpoch::first(genesis);
         let chain = verifier_for(&first).chain(epoch_proofs).map_err(|reject| match reject {
@@ -169,12 +176,36 @@ fn max_waiting_bytes(epoch: &ActiveEpoch) -> usize {
     usize::try_from(bytes).unwrap_or(usize::MAX)
 }
 
-impl Participation {
-    /// Returns when the start query is repeated.
-    pub(crate) fn query_deadline(&self) -> Option<Instant> {
-        let Participation::Starting { retry_at, .. } = self else { return None };
-        Some(*retry_at)
+/// Continues from the latest saved state, or else from the first state of the cluster.
+fn restore_executor(
+    epoch: &ActiveEpoch,
+    service: Arc<dyn RawService>,
+    states: &BTreeMap<Seq, Tree>,
+    base: Option<Base>,
+) -> Result<Executor, StartError> {
+    let Some((&expected, tree)) = states.last_key_value() else {
+        return Ok(match base {
+            Some(base) => Executor::on_base(epoch.genesis(), service, base)?,
+            None => Executor::genesis(epoch.genesis(), service),
+        });
+    };
+    let executor = Executor::restore(service, tree.clone())?;
+    let found = executor.executed();
+    if found != expected {
+        return Err(StartError::WrongState { expected, found });
     }
+    Ok(executor)
+}
+
+/// The secrets of the voting keys in a log, the oldest first.
+fn logged_secrets(records: &[VerifiedRecord]) -> Vec<VotingSecret> {
+    records
+        .iter()
+        .filter_map(|record| match record {
+            VerifiedRecord::VotingSecret(secret) => Some(secret.clone()),
+            _ => None,
+        })
+        .collect()
 }
 
 impl Replica {
@@ -184,64 +215,56 @@ impl Replica {
         options: StartOptions,
         disk: DiskContents,
     ) -> Result<(Replica, Effects), StartError> {
-        let committee = disk.epoch.committee();
-        let executor = match disk.states.last_key_value() {
-            None => match disk.base {
-                Some(base) => Executor::on_base(disk.epoch.genesis(), options.service, base)?,
-                None => Executor::genesis(disk.epoch.genesis(), options.service),
-            },
-            Some((seq, tree)) => {
-                let executor = Executor::restore(options.service, tree.clone())?;
-                let found = executor.executed();
-                if found != *seq {
-                    return Err(StartError::WrongState { expected: *seq, found });
-                }
-                executor
-            }
-        };
-        let secrets = disk.records.iter().filter_map(|record| match record {
-            VerifiedRecord::VotingSecret(secret) => Some(secret.clone()),
-            _ => None,
-        });
+        let StartOptions { id, settings, .. } = options;
+        let DiskContents { epoch, records, epoch_proofs, states, base } = disk;
+        let committee = epoch.committee();
+        let start = epoch.start();
+        let executor = restore_executor(&epoch, options.service, &states, base)?;
+
         let mut random = options.random;
-        let mut secrets: Vec<VotingSecret> = secrets.collect();
-        let is_new = secrets.is_empty();
-        if is_new {
-            let secret = options.first_secret.unwrap_or_else(|| VotingSecret::new(random()));
-            secrets.push(secret);
+        let mut secrets = logged_secrets(&records);
+        let is_new_log = secrets.is_empty();
+        if is_new_log {
+            // Only a founding member's very first start has the secret of a listed key. After a
+            // lost disk, we draw one that the epoch does not list, so we cannot vote twice (EP-5).
+            secrets.push(options.first_secret.unwrap_or_else(|| VotingSecret::new(random())));
         }
-        let create = options.create_signer;
-        let identity = options.identity;
-        let mut voting_keys = VotingKeys::new(secrets, random, create, identity);
-        let logged = voting_keys.next_secret().clone();
-        let signer = voting_keys.start(disk.epoch.voting_key(options.id));
+        let mut voting_keys =
+            VotingKeys::new(secrets, random, options.create_signer, options.identity);
+        let logged_next_key = voting_keys.next_key();
+        let signer = voting_keys.signer_for(epoch.voting_key(id));
         let has_key = signer.is_some();
-        let start = disk.epoch.start();
+
+        // A crash at the first start may have cut the next secret off the log. Then we have just
+        // drawn another, which must be on disk before we announce its key (EP-2).
+        let mut out = Effects::in_epoch(epoch.number());
+        if is_new_log || voting_keys.next_key() != logged_next_key {
+            for record in voting_keys.records(epoch.number()) {
+                out.record(record);
+            }
+        }
+
         let mut replica = Replica {
-            id: options.id,
+            id,
             committee,
-            settings: options.settings,
+            settings,
             participation: Participation::AwaitingNextEpoch,
             start_nonce: options.nonce,
             voting_keys,
-            epoch_proofs: disk.epoch_proofs,
-            vote_guard: VoteGuard::new(disk.epoch.id(), signer),
+            announcements: Announcements::default(),
+            epoch_proofs,
+            vote_guard: VoteGuard::new(epoch.id(), signer),
             agreed_timers: AgreedTimers::new(executor.state(), now.instant),
             executor,
             work_since_tick: Default::default(),
-            views: Views::new(options.id, committee, start),
+            views: Views::new(id, committee, start),
             entries: Entries::new(start),
             checkpoints: Checkpoints::default(),
-            mempool: Mempool::new(max_waiting_bytes(&disk.epoch)),
-            watchdog: Watchdog::new(
-                options.id,
-                Arc::clone(&disk.epoch),
-                &options.settings,
-                now.instant,
-            ),
+            mempool: Mempool::new(max_waiting_bytes(&epoch)),
+            watchdog: Watchdog::new(id, Arc::clone(&epoch), &settings, now.instant),
             peers: Peers::new(now.instant),
-            deliveries: Deliveries::new(options.id),
-            sources: Sources::new(&options.settings, &disk.epoch),
+            deliveries: Deliveries::new(id),
+            sources: Sources::new(&settings, &epoch),
             fetches: Fetches::default(),
             transfer: None,
             empty_batch_limit: RateLimit::default(),
@@ -251,20 +274,16 @@ impl Replica {
             now,
             compact_below: None,
             retained: Vec::new(),
-            out: Effects::in_epoch(disk.epoch.number()),
-            epoch: disk.epoch,
+            out,
+            epoch,
         };
-        // A crash at the first start may have cut the next secret off the log (EP-2).
-        if is_new || *replica.voting_keys.next_secret() != logged {
-            for record in replica.voting_keys.records(replica.epoch.number()) {
-                replica.out.record(record);
-            }
-        }
         replica.participation = replica.first_participation(has_key);
         replica.checkpoints.begin_epoch(start);
         replica.reads.reset_barrier(start);
-        replica.restore(disk.records, disk.states);
-        // A replica that may vote also answers reads, unless it is fetching a state (RS-6).
+        replica.restore(records, states);
+
+        // A replica that may vote also answers reads, unless it is fetching a state. Without the
+        // first state of a restored cluster, it would answer them from an empty one (RS-6).
         if has_key && replica.executor.lacks_base() && replica.transfer.is_none() {
             return Err(StartError::NoBase);
         }
@@ -280,8 +299,10 @@ impl Replica {
         Ok((replica, effects))
     }
 
-    /// Begins the latest epoch that the cluster file proves, if the disk is older (EP-9). So the members of
-    /// the epochs before never count as peers.
+    /// Begins the latest epoch that the cluster file proves, if the disk is older (EP-9).
+    ///
+    /// The members of the epochs between may all have left and turned faulty since. We must not
+    /// learn the way forward from them.
     fn begin_proven_epoch(&mut self) {
         let mut later = self.epoch.genesis().proven_epochs();
         later.retain(|proven| proven.epoch.number() > self.epoch.number());
@@ -292,7 +313,7 @@ impl Replica {
     }
 
     /// Stops this replica for good, because its log has lost data (ST-5, ST-6).
-    fn halt(&mut self) {
+    pub(super) fn halt(&mut self) {
         self.participation = Participation::Halted;
         self.out.notice(Notice::RolledBack);
     }
@@ -309,10 +330,14 @@ impl Replica {
         }
         self.drop_settled_slots();
         self.forbid_lost_votes();
+
+        // Before the crash, we may have sent commits that let clients see writes. We no longer know
+        // which batches were decided, so reads wait for all that may have been (RD-4).
         let prepared = self.highest_open_prepared().map(|open| open.seq());
         let chosen = self.views.entered().map(|entered| self.views.chosen_by(entered));
         let barrier = prepared.max(chosen).unwrap_or(self.epoch.start());
         self.reads.raise_barrier(self.views.last_entered(), barrier);
+
         self.update_empty_batch_timer();
         self.views.accept_chosen(self.stable(), self.window_end(), self.now.instant);
         // The log keeps the batches of earlier views until their numbers are stable.
@@ -338,11 +363,13 @@ impl Replica {
     /// The certificate of the stable checkpoint. Until the members have signed the start of an epoch again, the
     /// proof of the epoch has it.
     fn restored_certificate(&self) -> Option<Verified<CheckpointCertificate>> {
-        let epoch_proof = self.epoch_proofs.last().filter(|_| self.stable() == self.epoch.start());
-        self.checkpoints
-            .certificate
-            .clone()
-            .or_else(|| epoch_proof.map(|epoch_proof| Verified::of_epoch_proof(epoch_proof)))
+        if let Some(certificate) = &self.checkpoints.certificate {
+            return Some(certificate.clone());
+        }
+        if self.stable() != self.epoch.start() {
+            return None;
+        }
+        self.epoch_proofs.last().map(|epoch_proof| Verified::of_epoch_proof(epoch_proof))
     }
 
     /// Reports a divergence if the state on disk is damaged and differs from its certificate.
@@ -356,7 +383,9 @@ impl Replica {
 
     /// Restores one record.
     ///
-    /// A compacted log may repeat a vote, so this ignores rejected duplicates.
+    /// The guard remembers each vote, whatever its view. The slots get only those of the current
+    /// view, so that they count towards its quorums again. A compacted log may repeat a vote, so
+    /// duplicates are ignored.
     fn restore_record(&mut self, record: VerifiedRecord) {
         let now = self.now.instant;
         match record {
@@ -401,7 +430,7 @@ impl Replica {
         }
     }
 
-    /// Restores a prepared certificate. This replica may have sent a commit for it.
+    /// Restores a prepared certificate.
     fn restore_prepared(
         &mut self,
         certificate: Verified<PreparedCertificate>,
@@ -410,6 +439,9 @@ impl Replica {
         let view = certificate.view();
         let seq = certificate.seq();
         let digest = certificate.digest();
+
+        // Commits are not logged. We logged this certificate in order to commit, so we must assume
+        // that the commit has left.
         self.vote_guard.remember(&Commit { view, seq, digest, by: self.id });
         if let Some(batch) = batch {
             self.entries.add_batch(batch);
@@ -432,6 +464,8 @@ impl Replica {
                 self.vote_guard.remember(&proposal.body);
             }
         }
+
+        // The head of a compacted log repeats the latest new-view.
         if self.views.has_reached(view) {
             return;
         }
@@ -445,178 +479,16 @@ impl Replica {
         self.entries.remove_through(stable);
         self.views.remove_through(stable);
         self.views.remove_above(self.window_end());
-        self.vote_guard.forget_settled(stable, self.view());
+        self.forget_settled_votes();
     }
 
     /// The prepared certificate of the highest number that may still be decided (RD-4).
     ///
     /// The latest new-view may have left out others.
-    fn highest_open_prepared(&self) -> Option<&Verified<PreparedCertificate>> {
+    pub(super) fn highest_open_prepared(&self) -> Option<&Verified<PreparedCertificate>> {
         self.entries
             .all_prepared()
             .rev()
             .find(|certificate| !self.views.is_ruled_out(certificate.view(), certificate.seq()))
     }
-
-    // Asking the peers for this replica's latest signatures (ST-4).
-
-    /// Repeats the start query until enough peers have answered.
-    pub(crate) fn tick_start(&mut self) {
-        if let Participation::Starting { nonce, retry_at, .. } = &mut self.participation
-            && *retry_at <= self.now.instant
-        {
-            *retry_at = self.now.instant.plus(self.settings.status_interval);
-            self.out.send(To::Everyone, PeerMessage::StartQuery(*nonce));
-        }
-    }
-
-    /// Answers a start query. All replicas do so, also those that may not vote.
-    pub(crate) fn on_start_query(&mut self, from: ReplicaId, nonce: Nonce) -> Result<(), Reject> {
-        // At the beginning of an epoch, the peer may have missed this replica's own query.
-        if let Participation::Starting { nonce, answered, asked_again, .. } =
-            &mut self.participation
-            && !answered.contains(&from)
-            && asked_again.insert(from)
-        {
-            self.out.send(To::Peer(from), PeerMessage::StartQuery(*nonce));
-        }
-        if !self.deliveries.try_answer_start(from, nonce, self.now.instant) {
-            return Err(Reject::Duplicate);
-        }
-        let latest = self.peers.latest_of(from);
-        let highest = self.highest_open_prepared().cloned();
-        let stable = self.checkpoints.certificate.clone();
-        let view = self.views.last_entered();
-        self.out.defer_answer(DeferredAnswer::to_replica(from, self.epoch.number(), move || {
-            vec![PeerMessage::StartAnswer(Box::new(StartAnswer {
-                nonce,
-                view,
-                highest: highest.map(Verified::into_inner),
-                stable: stable.map(Verified::into_inner),
-                held: latest.all().into(),
-            }))]
-        }));
-        Ok(())
-    }
-
-    /// Handles a peer's answer to the start query. After `Q` answers, this replica votes.
-    pub(crate) fn on_start_answer(
-        &mut self,
-        from: ReplicaId,
-        answer: VerifiedStartAnswer,
-    ) -> Result<(), Reject> {
-        match &self.participation {
-            Participation::Starting { nonce, .. } if *nonce == answer.nonce => {}
-            _ => return Err(Reject::WrongNonce),
-        }
-        let shown = shown_votes(&answer, self.committee);
-        if shown.into_iter().any(|(by, vote, digest)| self.has_lost(by, vote, digest)) {
-            self.halt();
-            return Ok(());
-        }
-        let needed = self.committee.quorum();
-        let Participation::Starting { answered, .. } = &mut self.participation else {
-            return Ok(());
-        };
-        // Only the first answer of a peer may raise the read barrier: a faulty peer could otherwise
-        // raise it again and again.
-        let is_first = answered.insert(from);
-        let count = answered.len();
-        self.out.notice(Notice::StartAnswers(count, needed));
-        // Reads must not wait for a number that the latest new-view left out: it may never be
-        // executed.
-        let highest = answer
-            .highest
-            .filter(|certificate| !self.views.is_ruled_out(certificate.view(), certificate.seq()));
-        if let Some(certificate) = highest.filter(|_| is_first) {
-            self.reads.raise_barrier(certificate.view(), certificate.seq());
-        }
-        if let Some(certificate) = answer.stable {
-            if is_first {
-                self.reads.raise_barrier(answer.view, certificate.seq());
-            }
-            self.learn_certificate(certificate);
-        }
-        self.try_begin_voting();
-        Ok(())
-    }
-
-    /// Begins to vote after `Q` answers, once the state at the start of the epoch is on disk.
-    pub(crate) fn try_begin_voting(&mut self) {
-        let Participation::Starting { answered, .. } = &self.participation else { return };
-        if answered.len() < self.committee.quorum() || !self.checkpoints.is_stable_state_saved() {
-            return;
-        }
-        self.participation = Participation::Voting;
-        self.vote_guard.forget_left_views();
-        self.out.notice(Notice::MayVote);
-        self.watchdog.restart_timers(self.now.instant);
-        for seq in self.checkpoints.states() {
-            self.vote_for_checkpoint(seq);
-        }
-        // The end of the epoch is known only with the state.
-        self.views.remove_above(self.window_end());
-        self.advance_all_slots();
-        self.execute_decided();
-        // The log may hold proposals without their batches.
-        let accepted: Vec<_> = self.views.accepted(Seq::GENESIS).collect();
-        for (seq, digest) in accepted {
-            self.fetch_batch(digest, Whereabouts::unknown(seq));
-        }
-        self.resign_if_votes_lost();
-        self.process_complaints();
-        self.try_send_new_view();
-        self.propose();
-    }
-
-    // Detecting a disk that has lost synced data (ST-5).
-
-    /// Whether the log must hold this vote and does not.
-    ///
-    /// It must if this replica signed the vote, and the vote still matters.
-    fn has_lost(&self, by: ReplicaId, vote: VoteId, digest: Digest) -> bool {
-        let may_be_lost = self.vote_reservation.may_be_lost(vote.view, vote.seq);
-        let matters = match vote.kind {
-            VoteKind::ViewChange => vote.view > self.view(),
-            // For the current view, the log may hold this replica's view-change only.
-            VoteKind::NewView => vote.view >= self.view(),
-            // A crash may lose votes in a reserved range.
-            VoteKind::PrePrepare | VoteKind::Prepare if may_be_lost => false,
-            VoteKind::PrePrepare | VoteKind::Prepare | VoteKind::Commit => vote.seq > self.stable(),
-            // In a new epoch, this may be the only vote so far.
-            VoteKind::Checkpoint => self.checkpoints.is_open(vote.seq),
-        };
-        by == self.id && matters && self.vote_guard.signed_digest(vote) != Some(digest)
-    }
-}
-
-/// Returns all votes that a start answer shows, with their authors.
-fn shown_votes(
-    answer: &VerifiedStartAnswer,
-    committee: Committee,
-) -> Vec<(ReplicaId, VoteId, Digest)> {
-    fn shown(vote: &impl Vote) -> (ReplicaId, VoteId, Digest) {
-        (vote.by(), vote.id(), vote.digest())
-    }
-    let mut votes = Vec::new();
-    if let Some(certificate) = &answer.stable {
-        let seq = certificate.seq();
-        let digest = certificate.digest();
-        let voters = certificate.endorsements().iter().map(|member| member.by);
-        votes.extend(voters.map(|by| shown(&Checkpoint { seq, digest, by })));
-    }
-    if let Some(certificate) = &answer.highest {
-        let view = certificate.view();
-        let seq = certificate.seq();
-        let digest = certificate.digest();
-        votes.extend(certificate.voters().map(|by| {
-            if by == committee.primary(view) {
-                shown(&PrePrepare { view, seq, digest, by })
-            } else {
-                shown(&Prepare { view, seq, digest, by })
-            }
-        }));
-    }
-    votes.extend(answer.held.iter().map(|vote| (vote.by(), vote.id(), vote.digest())));
-    votes
 }

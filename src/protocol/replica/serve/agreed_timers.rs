@@ -1,8 +1,12 @@
-//! Measures the agreed timers, and reports their ends (TM-2).
+//! Measures the agreed timers, such as those of leases, and reports their ends (TM-2).
 //!
-//! Each replica measures with its own monotonic clock, from the moment at which it executed the batch that
-//! started the timer. After a restart, it measures the whole time again. A state transfer does not restart
-//! the measurement, because a faulty primary can cause transfers at will.
+//! No replica can be trusted to say that a lease has expired. So each one measures for itself, and
+//! signs a report, which is ordered like a request. A timer ends when `f + 1` members have reported
+//! it, because one of them is correct and has really waited.
+//!
+//! Each replica measures with its own monotonic clock, from the moment at which it executed the
+//! batch that started the timer. After a restart, it measures the whole time again. A state
+//! transfer does not restart the measurement, because a faulty primary can cause transfers at will.
 
 use crate::sync::catch_up::IDLE_FACTOR;
 use crate::{Replica, To};
@@ -75,7 +79,9 @@ impl AgreedTimers {
             if self.running.get(&id).is_some_and(|(started, _)| *started == timer.started) {
                 continue;
             }
-            // Clocks may run 1 % fast.
+
+            // Our clock may run up to 1 % faster than the client's, and we must not end its lease
+            // early.
             let end = measured.plus(timer.span).plus(Span(timer.span.0 / 100));
             if let Some((_, former)) = self.running.insert(id, (timer.started, end)) {
                 self.ends.remove(&(former, id));
@@ -131,10 +137,11 @@ impl AgreedTimers {
             self.ends.first().copied().filter(|(end, _)| *end <= self.measured)
         {
             self.ends.remove(&(end, id));
-            let started = self.running.remove(&id).map(|(started, _)| started);
-            ended.extend(
-                started.filter(|started| is_open(id, *started)).map(|started| (id, started)),
-            );
+            if let Some((started, _)) = self.running.remove(&id)
+                && is_open(id, started)
+            {
+                ended.push((id, started));
+            }
             if ended.len() == MAX_REPORTED_TIMERS {
                 break;
             }
@@ -148,6 +155,9 @@ impl Replica {
     pub(crate) fn tick_agreed_timers(&mut self) {
         let now = self.now.instant;
         let max_pause = self.settings.status_interval.times(IDLE_FACTOR * MAX_SILENCE);
+
+        // Clients cannot renew their leases while the cluster orders nothing. That time does not
+        // count, or each outage would cost them their locks (TM-4).
         let is_connected = self.may_vote()
             && self.is_active()
             && self.transfer.is_none()
@@ -169,7 +179,7 @@ impl Replica {
             let future_time = executor.future_time(id, self.now.wall);
             let body = TimerReport { replica: id, identity, ended: ended.into(), future_time };
             let is_needed = !body.ended.is_empty() || future_time.is_some();
-            is_needed.then(|| self.voting_keys.sign(body, &self.epoch.id()))
+            is_needed.then(|| self.voting_keys.sign_report(body, self.epoch.id()))
         });
         let Some(report) = report else { return };
         self.agreed_timers.report_due = now.plus(self.settings.status_interval);

@@ -68,14 +68,21 @@ impl Replica {
         request: Verified<Signed<Request>>,
     ) -> Result<(), Reject> {
         let body = &request.body;
+
+        // A signed request can be replayed by anybody. Only its own client may learn the stored
+        // results.
         if body.client != from.client {
             return Err(Reject::NotFromAuthor);
         }
         let open = self.executor.require_open(body);
         if open == Err(Reject::UnknownClient) {
-            // Without a refusal, the client repeats its request.
+            // We may only be behind, and not know a new key yet. So the refusal waits for the read
+            // barrier, like a read (CL-12).
             let _ = self.on_query(from, Query::Refusal(body.key, body.first));
         }
+
+        // A request may be executed in part, so these come before we reject one that has nothing
+        // left to execute.
         self.report_expiry(from, body.session, body.numbers());
         self.resend_results(from, body);
         open?;
@@ -102,6 +109,8 @@ impl Replica {
         item: Item,
         peer: Option<ReplicaId>,
     ) -> Result<(), Reject> {
+        // At the primary, each backup has room of its own for what it forwards. So a client that
+        // fills its queue here cannot keep out a request for which a backup's timer runs (NC-2).
         let room = peer.filter(|_| self.views.is_primary()).map_or(Room::Common, Room::Of);
         if !self.mempool.add(item.clone(), room, self.now.instant, &self.epoch.parameters) {
             return Err(Reject::Duplicate);
@@ -125,7 +134,13 @@ impl Replica {
         }));
     }
 
-    /// Reports the numbers from which a process chooses `born`, however far behind this replica is (CL-16).
+    /// Tells a client process how far this replica has executed, so that it can name a new session
+    /// (CL-16).
+    ///
+    /// A session is named after a recent number, `born`, and sessions at or below the client's
+    /// floor count as expired. `bound` keeps the new one well above the floor, so that the next
+    /// eviction does not end it. This answer needs no read barrier: an old number can only make the
+    /// process ask again.
     fn on_session_query(&mut self, from: ClientProcess, nonce: Nonce) {
         let executed = self.executed();
         let floor = self.executor.state().floor(from.client);
@@ -159,6 +174,8 @@ impl Replica {
         let state = self.executor.state();
         let numbers = body.numbers().map(RequestNumber);
         let is_executed = |number| state.status(client, session, number) == NumberStatus::Executed;
+
+        // A replica that lost its disk sends no results; see `send_replies`.
         if self.awaits_next_epoch() || !numbers.clone().any(is_executed) {
             return;
         }
@@ -263,7 +280,7 @@ impl Replica {
                 result: Digest::of(&stored.result),
                 by,
             };
-            vec![ToClient::Receipt(epoch, Box::new(signer.sign(receipt)))]
+            vec![ToClient::Receipt(epoch, Box::new(signer.receipt(receipt)))]
         }));
         Ok(())
     }

@@ -66,6 +66,9 @@ impl Replica {
             LedgerQuery::Part(seq, path) => return self.send_ledger_part(from, nonce, seq, path),
             LedgerQuery::Batches { epoch, after, certified } => {
                 let end = self.end_of(epoch);
+
+                // We have judged the client's right in our current state. A later batch might
+                // revoke it, so the client gets none of those (LG-1).
                 let last = end.map_or(self.executed(), |end| end.min(self.executed()));
                 let range = ArchiveRange { after, last, certified, bytes: LEDGER_BATCHES_BYTES };
                 let records = if end.is_some_and(|end| end <= after) {

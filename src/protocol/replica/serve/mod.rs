@@ -1,10 +1,43 @@
-//! Answering clients. **A mistake here gives clients a wrong answer.**
+//! Answering clients: requests, reads and watches. **A mistake here gives clients a wrong answer.**
+//!
+//! A client believes no single replica. It counts matching answers, and the number that it needs
+//! depends on what it asks.
+//!
+//! | question | answers needed | why they suffice |
+//! | --- | --- | --- |
+//! | the result of an ordered request | `f + 1` | One is correct, and executed the agreed order. |
+//! | a read of the latest data | `2f + 1` | One is correct and took part in the latest write. |
+//! | the next event of a watch | `f + 1` | One is correct, and events never change. |
+//!
+//! # Reads
+//!
+//! Ordering a read would make it linearizable, at the price of three phases and a disk sync.
+//! Instead, the client sends it to all replicas, and each answers from its own state
+//! ([`on_query`]). But a correct replica may be behind. Suppose that replicas 0, 1 and 2 commit a
+//! put, 0 and 1 execute it, and the client gets its two replies. Now a read goes out. Replica 3 has
+//! missed the put, replica 2 has not executed it yet, and replica 1 lies. Three answers would
+//! match, and all be stale.
+//!
+//! The **read barrier** prevents that: a replica answers a read only after it has executed every
+//! batch for which it had sent a commit when the read arrived. So replica 2 waits. In general, the
+//! quorum that committed a write and the quorum that answers a read share a correct replica, whose
+//! answer includes the write. If concurrent writes keep the answers from matching, the client
+//! orders the read.
+//!
+//! # Watches
+//!
+//! A watch is a **stream** of pages from each replica. The replica stores only a position and a
+//! credit for it, and makes each page from the history in the state ([`send_pages`]). So a slow
+//! client costs no memory, and a client that reconnects continues where it was. A stream needs no
+//! barrier: it may be late, but it never skips an event.
 //!
 //! # Invariants
 //!
-//! - A read is answered only from a state that contains every write that may have completed
-//!   before the read arrived (RD).
-//! - A replica reports the end of a timer only after it has measured the whole duration (TM-2).
+//! | invariant | enforced by |
+//! | --- | --- |
+//! | A read is answered from a state with every write that may have completed before it arrived (RD-3). | [`reads`] |
+//! | A replica that cannot trust its state answers no read, and sends no page (RD-5). | [`may_answer_reads`] |
+//! | A replica reports the end of a timer only after it has measured the whole duration (TM-2). | [`agreed_timers`] |
 //!
 //! | file | contents |
 //! | --- | --- |
@@ -15,6 +48,10 @@
 //! | `agreed_timers` | measuring and reporting the timers of the service (TM) |
 //! | `ledger` | states and executed batches for snapshots and ledgers (LG) |
 //! | `deferred` | responses that another thread prepares |
+//!
+//! [`on_query`]: crate::Replica::on_query
+//! [`send_pages`]: crate::Replica::send_pages
+//! [`may_answer_reads`]: crate::Replica::may_answer_reads
 
 pub(crate) mod agreed_timers;
 pub(crate) mod clients;

@@ -1,13 +1,15 @@
 //! Quorum reads, and the read barrier that makes them linearizable (RD-2 to RD-5).
 //!
-//! A client accepts a write with `W` replies and a quorum read with `Q` answers. Take any write
-//! that was accepted before the read began. It was decided, so `Q` replicas had sent a commit for
-//! it. One correct replica among them also answers the read. That replica must have executed the
-//! write first.
+//! The **read barrier** is the highest number for which this replica may have sent a commit. It
+//! answers a read after executing all numbers up to the barrier at the read's arrival. [The parent
+//! module](super) explains why.
 //!
-//! So each replica has a **read barrier**: the highest number for which it may have sent a commit.
-//! It answers a read after executing all numbers up to the barrier at the read's arrival. After a
-//! restart, the barrier comes from the log and from the start answers of other replicas.
+//! | event | barrier |
+//! | --- | --- |
+//! | The replica commits a batch. | rises to that number |
+//! | It starts. | rises to the prepared batches in its log and in its peers' start answers |
+//! | It enters a view. | falls if the new-view has dropped a batch, which was therefore not decided |
+//! | It begins an epoch. | is the first number of the epoch |
 
 use super::deferred::DeferredAnswer;
 use super::streams::Streams;
@@ -76,7 +78,7 @@ struct PendingQuery {
 #[derive(Default)]
 pub(crate) struct Reads {
     /// The highest number that may have been decided in each view. The read barrier is the highest
-    /// of them.
+    /// of them. They are kept apart because a new-view can rule out only those of earlier views.
     barriers: BTreeMap<View, Seq>,
     /// Waiting queries in order of arrival, and so of their barriers.
     pending: VecDeque<PendingQuery>,
@@ -148,11 +150,18 @@ impl Reads {
         executed: Seq,
         is_ruled_out: impl Fn(View, Seq) -> bool,
     ) {
+        // No entry can delay a read any more. Dropping them keeps the map from growing with each
+        // view.
         if self.barrier() <= executed {
             self.barriers.clear();
         }
+
+        // An entry that is ruled out also stood for lower numbers, which may well have been
+        // decided. The new-view has chosen all of those, so its last number takes the entry's
+        // place.
         self.barriers.retain(|prepared_in, seq| !is_ruled_out(*prepared_in, *seq));
         self.raise_barrier(view, last_chosen);
+
         let barrier = self.barrier();
         for pending in &mut self.pending {
             pending.barrier = pending.barrier.min(barrier);
@@ -172,6 +181,9 @@ impl Reads {
         if !self.has_room(&pending, max_bytes_each) {
             return Err(pending);
         }
+        // `pop` looks only at the first query, and `blocked_since` searches by barrier.
+        let is_in_order = self.pending.back().is_none_or(|last| last.barrier <= pending.barrier);
+        assert!(is_in_order, "waiting queries are sorted by their barriers");
         self.note_held(&pending);
         self.pending.push_back(pending);
         Ok(())
@@ -215,7 +227,9 @@ impl Reads {
 
     /// Takes the first waiting query if its barrier was executed.
     fn pop(&mut self, executed: Seq) -> Option<PendingQuery> {
-        self.pending.front().filter(|pending| pending.barrier <= executed)?;
+        if self.pending.front()?.barrier > executed {
+            return None;
+        }
         let pending = self.pending.pop_front()?;
         self.note_released(&pending);
         Some(pending)
@@ -240,6 +254,8 @@ impl Replica {
 
     /// Answers a query about the latest state, or keeps it until its barrier is executed.
     pub(crate) fn on_query(&mut self, from: ClientProcess, query: Query) -> Result<(), Reject> {
+        // The barrier is fixed now. Later commits are concurrent with the read, and waiting for
+        // them could starve it.
         let barrier = self.reads.barrier();
         let executed = self.executed();
         if !self.may_answer_reads() {
@@ -266,6 +282,9 @@ impl Replica {
         let may_answer = self.may_answer_reads();
         self.reads.watches.wake_oldest(|since| !may_answer || now.since(since) >= QUERY_TIMEOUT);
         self.answer_released(Reads::pop_watch);
+
+        // If we cannot answer, we release all queries, to refuse them. Their clients then need not
+        // wait for a timeout.
         let executed = if may_answer { self.executed() } else { Seq(u64::MAX) };
         self.answer_released(|reads| reads.pop(executed));
         if may_answer {
@@ -276,12 +295,13 @@ impl Replica {
     fn answer_released(&mut self, next: impl Fn(&mut Reads) -> Option<PendingQuery>) {
         let mut spent = Work(0);
         while spent < WORK_PER_STEP
-            && let Some(PendingQuery { from, query, since, .. }) = next(&mut self.reads)
+            && let Some(PendingQuery { from, query, since, barrier }) = next(&mut self.reads)
         {
             if self.now.instant.since(since) >= QUERY_TIMEOUT {
                 continue;
             }
             if self.may_answer_reads() {
+                assert!(barrier <= self.executed(), "a read waits for its barrier");
                 spent = spent.plus(self.answer_query(from, query, since).max(PLAIN_READ));
             } else {
                 self.reject_query(from, &query);
@@ -336,6 +356,8 @@ impl Replica {
         let (awaited, work) = reader.awaits(from.client, &operation);
         if let Some(ranges) = awaited {
             let query = Query::Read(number, operation);
+
+            // It has passed its barrier, and now waits only for the data to change.
             let barrier = Seq::GENESIS;
             let pending = PendingQuery { from, query, barrier, since };
             let max_bytes = self.epoch.parameters.bundle_bytes;
@@ -357,6 +379,8 @@ impl Replica {
             self.out.reply(from, message(&operation, answer));
             return work;
         }
+
+        // The reader is a snapshot, so the other thread answers from the state of this moment.
         self.out.defer_answer(DeferredAnswer::to_query(from, move || {
             let answer = reader.query(from.client, &operation);
             (answer.work, vec![message(&operation, answer)])
@@ -366,10 +390,13 @@ impl Replica {
 
     /// Whether this replica answers reads at all (RD-5).
     fn may_answer_reads(&self) -> bool {
-        self.may_vote()
-            && self.transfer.is_none()
-            && !self.checkpoints.diverged
-            && !self.has_executed_epoch()
+        // Until it may vote, a replica does not know its barrier.
+        let knows_barrier = self.may_vote();
+        let trusts_state = self.transfer.is_none() && !self.checkpoints.diverged;
+
+        // The next epoch may have begun and accepted writes that we will never hear of.
+        let is_current = !self.has_executed_epoch();
+        knows_barrier && trusts_state && is_current
     }
 }
 

@@ -1,7 +1,9 @@
 //! The streams of watches (RD-8, RD-12, RD-13).
 //!
-//! A stream is a position and a credit. Its pages come from the history in the state, so a slow client costs no
-//! memory.
+//! A stream is a position and a credit. Its pages come from the history in the state, so a slow
+//! client costs no memory. The client opens a stream with a **grant**, and repeats that to say how
+//! far it has got and how many more bytes it will take. Both sides count the bytes since the stream
+//! began, as TCP does, so a repeated grant gives no extra credit.
 //!
 //! The event loop makes cheap pages itself. The worker makes the others, and the replica does not learn where
 //! they end. So a deferred page uses up all credit, and the client's next grant tells the position.
@@ -74,9 +76,12 @@ struct Stream {
     topic: Topic,
     /// Where the next page begins.
     position: Position,
+    /// The credit that all pages so far have used.
     spent: u64,
     /// The stream has credit while it has spent less than this.
     limit: u64,
+    /// Whether large events go out in full. Otherwise only their digests do, because other replicas
+    /// carry them (RD-13).
     is_carrier: bool,
     /// The arrival of the last grant; none if the client has cancelled the stream.
     granted: Option<Instant>,
@@ -170,6 +175,9 @@ impl Streams {
             turn: None,
             entry: self.index.add(key, now, Vec::new()),
         });
+
+        // A stream only moves forward. To get lost pages again, the client restarts it under a
+        // higher number, and then its earlier grants no longer count.
         if id.restarts < stream.id.restarts {
             return Err(Reject::Duplicate);
         }
@@ -179,7 +187,12 @@ impl Streams {
             stream.spent = spent;
             stream.limit = spent;
         }
+
+        // A deferred page has arrived once the client has counted its credit.
         stream.is_deferred &= spent < stream.spent;
+
+        // The client may be ahead of this stream, thanks to the other replicas. Then we skip what
+        // it has.
         stream.position = stream.position.max(position);
         stream.spent = stream.spent.max(spent);
         stream.limit = stream.limit.max(spent.saturating_add(credit.min(MAX_CREDIT)));
@@ -306,6 +319,8 @@ impl Replica {
         let empty = Page { stream: id, epoch, spent, from, events, through, is_refused: false };
         let max_bytes = stream.limit.saturating_sub(spent).min(self.epoch.parameters.result_bytes);
         if max_bytes == 0 {
+            // Each grant gets a page, so that the client can see a gap. It takes the same path as a
+            // deferred page, or it would overtake that and look like one.
             if owes_page && stream.is_deferred {
                 self.out.defer_answer(DeferredAnswer::page(to, move || (Work(0), empty)));
             } else if owes_page {
@@ -318,6 +333,8 @@ impl Replica {
         let may_work_inline = self.reads.streams.may_work_inline(to.client, self.now.instant);
         let inline = if may_work_inline { read(&stream.topic, MAX_INLINE_WORK) } else { None };
         let Some((changes, work)) = inline else {
+            // We will not learn where the worker's page ends. So it uses up all credit, and the
+            // stream pauses until the next grant tells us the position.
             stream.spent = spent.saturating_add(MAX_CREDIT);
             stream.is_deferred = true;
             let topic = stream.topic.clone();

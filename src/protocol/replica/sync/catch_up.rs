@@ -335,7 +335,11 @@ impl Replica {
             return false;
         }
         let is_stuck = self.transfer.is_none() && !self.can_execute_next();
-        let best = self.checkpoints.best().filter(|best| is_stuck && best.seq() > self.executed());
-        best.cloned().map(|best| self.begin_transfer(best)).is_some()
+        let Some(best) = self.checkpoints.best().cloned() else { return false };
+        if !is_stuck || best.seq() <= self.executed() {
+            return false;
+        }
+        self.begin_transfer(best);
+        true
     }
 }

@@ -50,8 +50,13 @@ struct Request {
 
 impl Transfer {
     fn new(target: Verified<CheckpointCertificate>, assembly: TreeDownload) -> Transfer {
-        let (requested, excluded, brief) = Default::default();
-        Transfer { target, assembly, requested, excluded, brief }
+        Transfer {
+            target,
+            assembly,
+            requested: BTreeMap::new(),
+            excluded: BTreeSet::new(),
+            brief: BTreeMap::new(),
+        }
     }
 
     pub(super) fn target(&self) -> Seq {
@@ -149,6 +154,9 @@ impl Replica {
             None => {
                 let digest = target.digest();
                 let own = self.executor.state().tree().clone();
+
+                // Peers can send only the changes since our state, but not if that state was never
+                // one of theirs.
                 let is_unrelated = self.checkpoints.diverged || self.executor.lacks_base();
                 let download = if is_unrelated { TreeDownload::new } else { TreeDownload::later };
                 Transfer::new(target, download(digest, own))

@@ -5,6 +5,8 @@
 //! further fault is postponed until then. A faulty replica also counts after it has left the cluster:
 //! clients may still trust it for a while (EP-14).
 
+#![expect(clippy::disallowed_methods, reason = "byzantine replicas sign without the vote guard")]
+
 use super::replicas::{DiskStatus, Membership, Node};
 use super::{Host, Task, World};
 use crate::plan::{Event, Fault};

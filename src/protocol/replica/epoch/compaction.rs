@@ -1,0 +1,46 @@
+//! What the log keeps when its older records are deleted (CP-2).
+//!
+//! Records about one number, such as votes, are obsolete once a stable checkpoint covers that number.
+//! The others say which key this replica has and which view it is in. A restart needs them however
+//! old they are, so each compacted log begins with a copy of them, its **head**.
+
+use crate::{Compaction, Record, Replica};
+use quorate_message::{CheckpointCertificate, Signed};
+
+impl Replica {
+    /// Permits to compact the log if a checkpoint became stable while handling this input.
+    ///
+    /// This runs last, so that the new head of the log includes all changes.
+    pub(crate) fn permit_compaction(&mut self) {
+        if let Some(below) = self.compact_below.take() {
+            self.retained.clear();
+            let head = self.compacted_head();
+            self.out.compact(Compaction { below, begins_epoch: false, head });
+        }
+    }
+
+    /// The first records of a log that begins at the stable checkpoint.
+    pub(super) fn compacted_head(&self) -> Vec<Record> {
+        let mut head = self.voting_keys.records(self.epoch.number());
+        if let Some(certificate) = &self.checkpoints.certificate {
+            head.push(Record::Stable(CheckpointCertificate::clone(certificate)));
+        }
+
+        // Without these two, we would restart in view 0, and could vote in views that we have left.
+        if let Some(entered) = self.views.entered() {
+            head.push(Record::NewView(Signed::clone(entered)));
+        }
+        if let Some(own) = self.views.own_view_change() {
+            head.push(Record::ViewChange(Signed::clone(own)));
+        }
+
+        // Others may have left the view because of our complaint. If we took it back, the rest
+        // might never follow them, and neither group would be a quorum.
+        if self.wanted_view() > self.view() {
+            head.push(Record::Complaint(self.wanted_view()));
+        }
+        head.extend(self.vote_reservation.repeated(self.view(), self.stable()));
+        head.extend(self.watchdog.accusations.repeated().map(Record::Evidence));
+        head
+    }
+}

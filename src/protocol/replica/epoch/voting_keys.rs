@@ -1,0 +1,115 @@
+//! The voting keys of a replica: that of this epoch, and that of the next one (EP-2).
+//!
+//! Their secrets are records of the log, so a lost log takes the key with it. The key for the next
+//! epoch is logged long before it is announced. So no crash can make the cluster list a key whose
+//! secret is gone.
+//!
+//! Only `epoch` can get a signer or a secret from here. It passes the signer to the vote guard.
+
+use crate::Record;
+use quorate_core::crypto::{PublicKey, Signer, SignerFactory, SigningDomain, VotingSecret};
+use quorate_core::types::Epoch;
+use quorate_message::{NextKey, Signed, TimerReport, Verified};
+use std::sync::Arc;
+
+/// Returns new random bytes with each call.
+pub type RandomBytes = Box<dyn FnMut() -> [u8; 32] + Send>;
+
+pub(crate) struct VotingKeys {
+    /// The secret of the key that the epoch lists. None if this replica lost it.
+    current: Option<VotingSecret>,
+    next_key: PublicKey,
+    next_secret: VotingSecret,
+    random: RandomBytes,
+    create: SignerFactory,
+    /// The permanent key. It signs what a replica must be able to say without a voting key.
+    identity: PublicKey,
+    identity_signer: Arc<dyn Signer>,
+}
+
+impl VotingKeys {
+    /// The keys of a replica whose log has these secrets, the oldest first.
+    pub(super) fn new(
+        mut secrets: Vec<VotingSecret>,
+        random: RandomBytes,
+        create: SignerFactory,
+        (identity, identity_signer): (PublicKey, Arc<dyn Signer>),
+    ) -> VotingKeys {
+        let next_secret = secrets.pop().expect("the caller gives a new log its first secret");
+        let (next_key, _) = next_secret.signer(create);
+        let current = secrets.pop();
+        VotingKeys { current, next_key, next_secret, random, create, identity, identity_signer }
+    }
+
+    /// Moves on to an epoch that lists this key for the replica. See [`VotingKeys::signer_for`].
+    pub(super) fn begin_epoch(&mut self, listed: Option<PublicKey>) -> Option<Arc<dyn Signer>> {
+        // The epoch does not use the key that we had ready. We do not keep it for a later one, or
+        // an old copy of the disk would have the key of that epoch, but none of its votes.
+        if listed != Some(self.next_key) {
+            self.replace_next();
+        }
+        self.signer_for(listed)
+    }
+
+    /// Returns the signer of the key that the epoch lists, and forgets the secrets of earlier keys.
+    ///
+    /// None if this replica does not have that key, and so must not vote in this epoch.
+    pub(super) fn signer_for(&mut self, listed: Option<PublicKey>) -> Option<Arc<dyn Signer>> {
+        if listed == Some(self.next_key) {
+            self.current = Some(self.replace_next());
+        }
+
+        // An epoch keeps our previous key if we announced none, e.g. because we were down (EP-4).
+        let (key, signer) = self.current.as_ref()?.signer(self.create);
+        if listed != Some(key) {
+            self.current = None;
+            return None;
+        }
+        Some(signer)
+    }
+
+    /// Draws a new key for the next epoch. Returns the secret of the one that it replaces.
+    fn replace_next(&mut self) -> VotingSecret {
+        let secret = self.next_secret.next(&(self.random)());
+        (self.next_key, _) = secret.signer(self.create);
+        std::mem::replace(&mut self.next_secret, secret)
+    }
+
+    /// Whether this replica has the key that the epoch lists.
+    pub(super) fn has_current(&self) -> bool {
+        self.current.is_some()
+    }
+
+    pub(super) fn next_key(&self) -> PublicKey {
+        self.next_key
+    }
+
+    /// The permanent key.
+    pub(crate) fn identity(&self) -> PublicKey {
+        self.identity
+    }
+
+    pub(super) fn sign_announcement(
+        &self,
+        body: NextKey,
+        epoch: SigningDomain,
+    ) -> Verified<Signed<NextKey>> {
+        Verified::sign(body, epoch, self.identity_signer.as_ref())
+    }
+
+    pub(crate) fn sign_report(
+        &self,
+        body: TimerReport,
+        epoch: SigningDomain,
+    ) -> Verified<Signed<TimerReport>> {
+        Verified::sign(body, epoch, self.identity_signer.as_ref())
+    }
+
+    /// The records with which each log of an epoch begins. The oldest secret comes first.
+    pub(super) fn records(&self, epoch: Epoch) -> Vec<Record> {
+        let mut records = vec![Record::Epoch(epoch)];
+        records.extend(self.current.clone().map(Record::VotingSecret));
+        records.push(Record::VotingSecret(self.next_secret.clone()));
+        records
+    }
+}
