@@ -113,6 +113,8 @@ impl PreparedCertificate {
         prepares: impl IntoIterator<Item = &'a Verified<Signed<Prepare>>>,
     ) -> Option<Verified<PreparedCertificate>> {
         let body = &proposal.body;
+
+        // The pre-prepare is the primary's vote, so a prepare of the primary does not count.
         let matching = prepares
             .into_iter()
             .filter(|vote| {

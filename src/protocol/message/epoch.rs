@@ -174,10 +174,15 @@ impl ActiveEpoch {
 
     /// The epoch that follows this one, if the configuration is its.
     pub fn followed_by(&self, next: Configuration) -> Option<Arc<ActiveEpoch>> {
+        // Each configuration names the id of the one before, so the ids form a hash chain back to
+        // the genesis.
         let follows = next.epoch == self.number().next()
             && next.previous == self.id
             && next.start > self.start;
-        let mut next = ActiveEpoch::new(Arc::clone(&self.genesis), next).filter(|_| follows)?;
+        if !follows {
+            return None;
+        }
+        let mut next = ActiveEpoch::new(Arc::clone(&self.genesis), next)?;
         let has_left = |member: &&Member| next.member(member.id).is_none();
         next.former = self.members.iter().filter(has_left).cloned().collect();
         Some(Arc::new(next))
@@ -253,7 +258,7 @@ pub struct EpochProof {
 impl EpochProof {
     /// Whether a certificate is for the same checkpoint and state. Its signers may differ.
     pub fn has_checkpoint(&self, other: &CheckpointCertificate) -> bool {
-        (self.certificate.seq(), self.certificate.digest()) == (other.seq(), other.digest())
+        self.certificate.seq() == other.seq() && self.certificate.digest() == other.digest()
     }
 
     /// The configuration in the state that the certificate names. The caller verifies the certificate.

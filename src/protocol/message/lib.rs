@@ -5,8 +5,13 @@
 //! - [`Certificate`], [`Evidence`]: signatures that prove something to others.
 //! - [`PeerMessage`], [`ClientMessage`]: everything that is sent over connections.
 //!
-//! The [`Verifier`] turns received messages into ones with [`Verified`] parts. The replica accepts no
-//! others.
+//! The [`Verifier`] turns received messages into ones with [`Verified`] parts. The replica accepts
+//! no others, so it cannot forget to check a signature.
+//!
+//! `Verified` says who signed a message, and that the message is well formed. It does not say that
+//! the message is true, recent or wanted: its author may be faulty, and anybody may replay it.
+//!
+//! In the comments, `Q` is the size of a quorum, `2f + 1` of `3f + 1` replicas, and `W` is `f + 1`.
 
 pub mod address;
 mod admins;

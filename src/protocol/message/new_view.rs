@@ -1,4 +1,17 @@
 //! Computes the batches that a new view must start with (VC-9).
+//!
+//! The new primary runs this to build its new-view, and each backup runs it again to check that. It
+//! is the step that keeps decided batches: one of the view-changes is from a correct replica that
+//! committed the batch, and so contains its prepared certificate, or a checkpoint above it.
+//!
+//! For example, with a stable checkpoint at 4:
+//!
+//! | number | view-change 1 | view-change 2 | view-change 3 | chosen |
+//! | --- | --- | --- | --- | --- |
+//! | 5 | `A` in view 0 | | | `A` |
+//! | 6 | `B` in view 0 | `C` in view 1 | | `C`, because its view is higher |
+//! | 7 | | | | the null batch |
+//! | 8 | | | `D` in view 1 | `D` |
 
 use super::batch::NULL;
 use super::bodies::ViewChange;
@@ -24,6 +37,8 @@ pub fn decide<'a>(
     start: Seq,
     view_changes: impl IntoIterator<Item = &'a ViewChange> + Clone,
 ) -> NewViewPlan {
+    // Everything up to the highest checkpoint is executed and certified, so it needs no further
+    // votes. Replicas that lack it fetch the state.
     let stable = view_changes
         .clone()
         .into_iter()
@@ -32,6 +47,9 @@ pub fn decide<'a>(
         .unwrap_or(start);
     let best = highest_prepared(view_changes, stable);
     let highest = best.last_key_value().map_or(stable, |(seq, _)| *seq);
+
+    // Nobody in the quorum has prepared the numbers in the gaps, so nothing was decided there. They
+    // still need a batch, or execution could never pass them.
     let chosen = (stable.0 + 1..=highest.0)
         .map(Seq)
         .map(|seq| (seq, best.get(&seq).map_or(NULL, |(_, digest)| *digest)))
@@ -47,6 +65,8 @@ fn highest_prepared<'a>(
     let mut best: BTreeMap<Seq, (View, Digest)> = BTreeMap::new();
     for certificate in view_changes.into_iter().flat_map(|change| &change.prepared) {
         if certificate.seq() > stable {
+            // If a batch was decided in some view, all certificates from that view on are for it.
+            // Older ones may be for other batches, so the highest view wins.
             let candidate = (certificate.view(), certificate.digest());
             let entry = best.entry(certificate.seq()).or_insert(candidate);
             *entry = candidate.max(*entry);

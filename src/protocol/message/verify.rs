@@ -27,7 +27,7 @@ use quorate_core::crypto::{self, Check, PublicKey, Scheme};
 use quorate_core::types::{Committee, Epoch, MAX_REPLICA_IDS, ReplicaId, RequestNumber, Seq, View};
 use quorate_core::wire;
 use quorate_state::stream::MAX_PREVIOUS_RANGES;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Maximum signed messages in a start answer: one of each kind.
@@ -79,8 +79,13 @@ impl<S: Scheme> Verifier<S> {
     /// Decodes and verifies a replica's message. Returns the epoch that it names, too.
     pub fn peer_frame(&self, frame: &[u8]) -> Result<(Epoch, VerifiedPeerMessage), Reject> {
         let (epoch, message) = PeerMessage::split_frame(frame).ok_or(Reject::Malformed)?;
+
+        // We have no keys for another epoch, and its format may differ. So the content is never
+        // decoded. The replica only learns that the sender is elsewhere, and helps it with epoch
+        // proofs.
         if epoch != self.epoch.number() {
-            // An answer to late epoch proofs would cause another answer.
+            // Epoch proofs are not answered, or two replicas could send them back and forth
+            // forever.
             ensure(!PeerMessage::is_epoch_proofs(message), Reject::OtherEpoch)?;
             return Ok((epoch, VerifiedPeerMessage::OtherEpoch));
         }
@@ -123,6 +128,7 @@ impl<S: Scheme> Verifier<S> {
             }
             PeerMessage::Status(status) => VerifiedPeerMessage::Status(self.status(status)?),
             PeerMessage::Fetch(fetch) => VerifiedPeerMessage::Fetch(self.fetch(fetch)?),
+            // The replica keeps a batch only if a proposal or certificate names its digest.
             PeerMessage::Batch(batch) => VerifiedPeerMessage::Batch(batch),
             PeerMessage::Decided(certificate, batch) => self.decided(certificate, batch)?,
             PeerMessage::Part(seq, path, part) => {
@@ -234,6 +240,9 @@ impl<S: Scheme> Verifier<S> {
         let configuration = epoch_proof.proved_configuration().ok_or(Reject::BadEpochProof)?;
         // Every later state of the epoch has this entry, too. Only the first one begins it.
         ensure(configuration.start == certificate.seq(), Reject::BadEpochProof)?;
+
+        // The members of an old epoch may have kept their keys, and could sign another end for it.
+        // We stay with the end that we know (EP-9).
         let known = self.epoch.genesis().proof_after(self.epoch.number());
         let is_same = known.is_none_or(|known| known.has_checkpoint(&certificate));
         ensure(is_same, Reject::ContradictsClusterFile)?;
@@ -256,6 +265,8 @@ impl<S: Scheme> Verifier<S> {
         proposal: Signed<PrePrepare>,
         batch: Option<Batch>,
     ) -> Result<VerifiedPeerMessage, Reject> {
+        // The signature covers only the digest, so anybody who forwards the proposal could attach
+        // another batch.
         require_body(proposal.body.digest, batch.as_ref())?;
         let proposal = self.signed(proposal)?;
         let proposed = batch.map_or(Proposed::Null, |batch| self.proposed(batch));
@@ -294,6 +305,8 @@ impl<S: Scheme> Verifier<S> {
         let collected = collect_items(&batch, &mut checks);
         let verdict = match collected.and_then(|()| self.verify_signatures(checks)) {
             Ok(()) => Ok(VerifiedBatch::checked(batch)),
+            // The primary is to blame here. The connection that brought the batch may be that of a
+            // correct replica.
             Err(Reject::BadSignature) => Err(Reject::ForgedRequest),
             Err(reject) => Err(reject),
         };
@@ -318,6 +331,8 @@ impl<S: Scheme> Verifier<S> {
         batches.into_iter().map(check).collect()
     }
 
+    /// A status is unsigned, and only a hint. It must not make its receiver allocate much, or
+    /// overflow.
     fn status(&self, status: Status) -> Result<Status, Reject> {
         let slots = status.slots.len() as u64;
         if slots > self.epoch.parameters.window
@@ -446,6 +461,9 @@ impl<'a> SignatureChecks<'a> {
     fn add<T: Body>(&mut self, body: &T, signature: crypto::Signature) -> Verdict {
         let key = body.named_key().map_or_else(|| self.key(body.author()), Ok)?;
         let epoch = self.context.epoch;
+
+        // A replica's signature counts in one epoch only. A client's request must survive the
+        // change of the epoch, so it is signed for the cluster.
         let signed_for = match body.author() {
             Author::Replica(_) => epoch.id(),
             Author::Client(_) => epoch.cluster().domain(),
@@ -456,6 +474,9 @@ impl<'a> SignatureChecks<'a> {
     }
 
     /// Requires exactly `needed` members in strictly ascending order.
+    ///
+    /// The order rules out that one replica counts twice. The exact count bounds the signatures
+    /// that a certificate can make us check.
     fn members(&self, members: &[Endorsement], needed: usize) -> Verdict {
         let ordered = members.windows(2).all(|pair| pair[0].by < pair[1].by);
         ensure(members.len() == needed && ordered, Reject::BadCertificate)
@@ -507,6 +528,7 @@ fn require_number(seq: Seq) -> Verdict {
 }
 
 fn require_place(view: View, seq: Seq) -> Verdict {
+    // Number 0 is the state before the first batch.
     if seq == Seq::GENESIS {
         return Err(Reject::OutOfRange);
     }
@@ -523,11 +545,14 @@ impl Rules for Request {
         {
             return Err(Reject::TooLarge);
         }
-        // CL-4
+        // Replicas store each result until the client acknowledges it. The window bounds how many
+        // that can be (CL-4).
         let end = self.acknowledged.0.saturating_add(parameters.client_window);
         let is_in_window = self.last().is_some_and(|last| last.0 <= end);
         ensure(self.acknowledged < self.first && is_in_window, Reject::OutOfRange)?;
-        // GV-1
+        // A command carries the signatures of administrators. They are checked here, in parallel
+        // and before ordering, so that execution can rely on them. One command of a limited size
+        // bounds that work (GV-1).
         let mut commands = self.operations.iter().filter(|operation| Command::is_one(operation));
         let Some(command) = commands.next() else { return Ok(()) };
         ensure(commands.next().is_none() && command.len() <= MAX_COMMAND_BYTES, Reject::TooLarge)?;
@@ -585,6 +610,8 @@ impl Rules for super::bodies::Checkpoint {
     }
 
     fn quorum_rules(&self, epoch: &ActiveEpoch) -> Verdict {
+        // One diverged replica may sign a wrong state. But if a quorum certifies another last state
+        // than the one that we know, the old members are forging history (EP-9).
         let end = epoch.genesis().proof_after(epoch.number()).map(|proof| &proof.certificate);
         let agrees = end.is_none_or(|end| end.seq() != self.seq || end.digest() == self.digest);
         ensure(agrees, Reject::ContradictsClusterFile)
@@ -594,6 +621,7 @@ impl Rules for super::bodies::Checkpoint {
 impl Rules for ViewChange {
     fn rules(&self, checks: &mut SignatureChecks<'_>) -> Verdict {
         require_view(self.view)?;
+        // A correct replica prepares only within its window. The limit bounds our work.
         if self.view == View::FIRST || self.prepared.len() as u64 > checks.window() {
             return Err(Reject::BadViewChange);
         }
@@ -603,8 +631,13 @@ impl Rules for ViewChange {
         let mut previous = self.stable_seq(checks.context.epoch.start());
         let end = previous.plus(checks.window());
         for certificate in &self.prepared {
-            let in_order = previous < certificate.seq() && certificate.seq() <= end;
-            if !in_order || certificate.view() >= self.view {
+            // The new view fills each gap below the highest certificate with a null batch, so a
+            // distant number would make it huge.
+            let is_in_order = previous < certificate.seq() && certificate.seq() <= end;
+
+            // A view-change reports on the views before its own.
+            let is_earlier = certificate.view() < self.view;
+            if !is_in_order || !is_earlier {
                 return Err(Reject::BadViewChange);
             }
             certificate.collect(checks)?;
@@ -621,6 +654,7 @@ impl Rules for NewView {
             return Err(Reject::BadNewView);
         }
         checks.require_primary(self.by, self.view)?;
+        // The view-changes come first: only valid ones bound the work of the next step.
         self.check_view_changes(checks)?;
         self.check_pre_prepares(checks)
     }
@@ -644,37 +678,33 @@ impl Rules for Receipt {
 }
 
 impl NewView {
+    /// Requires valid view-changes of a quorum of distinct replicas, all for this view.
     fn check_view_changes(&self, checks: &mut SignatureChecks<'_>) -> Verdict {
-        let replicas: BTreeMap<ReplicaId, &ViewChange> =
-            self.view_changes.iter().map(|change| (change.body.by, &change.body)).collect();
-        let in_order = self.view_changes.windows(2).all(|pair| pair[0].body.by < pair[1].body.by);
-        if replicas.len() != checks.context.committee.quorum()
-            || self.view_changes.len() != replicas.len()
-            || !in_order
-            || self.view_changes.iter().any(|change| change.body.view != self.view)
-        {
-            return Err(Reject::BadNewView);
-        }
+        // With fewer, or with one replica twice, the primary could leave out all correct replicas
+        // that have committed a decided batch.
+        let is_quorum = self.view_changes.len() == checks.context.committee.quorum();
+        let are_distinct =
+            self.view_changes.windows(2).all(|pair| pair[0].body.by < pair[1].body.by);
+        ensure(is_quorum && are_distinct, Reject::BadNewView)?;
+
+        // An older view-change would lack what its author has committed since.
+        let are_current = self.view_changes.iter().all(|change| change.body.view == self.view);
+        ensure(are_current, Reject::BadNewView)?;
+
         self.view_changes.iter().try_for_each(|change| checks.signed(change))
     }
 
-    /// Recomputes the pre-prepares and compares them (VC-11).
+    /// Requires exactly the proposals that follow from the view-changes (VC-11). The primary may
+    /// choose its quorum, but nothing else.
     fn check_pre_prepares(&self, checks: &mut SignatureChecks<'_>) -> Verdict {
-        let expected = new_view::decide(
-            checks.context.epoch.start(),
-            self.view_changes.iter().map(|change| &change.body),
-        );
-        let matches = expected.chosen.len() == self.pre_prepares.len()
-            && expected.chosen.iter().zip(&self.pre_prepares).all(|((seq, digest), proposal)| {
-                let body = &proposal.body;
-                body.seq == *seq
-                    && body.digest == *digest
-                    && body.view == self.view
-                    && body.by == self.by
-            });
-        if !matches {
-            return Err(Reject::BadNewView);
-        }
+        let view_changes = self.view_changes.iter().map(|change| &change.body);
+        let expected = new_view::decide(checks.context.epoch.start(), view_changes)
+            .chosen
+            .into_iter()
+            .map(|(seq, digest)| PrePrepare { view: self.view, seq, digest, by: self.by });
+        let proposed = self.pre_prepares.iter().map(|proposal| proposal.body);
+        ensure(proposed.eq(expected), Reject::BadNewView)?;
+
         self.pre_prepares.iter().try_for_each(|proposal| checks.signed(proposal))
     }
 }
