@@ -103,10 +103,27 @@ impl FromStr for Span {
     type Err = SpanError;
 
     fn from_str(text: &str) -> Result<Span, SpanError> {
-        // It panics if the nanoseconds carry into the largest number of seconds.
-        let parsed = crate::panic_guard::catch_panic(|| humantime::parse_duration(text).ok());
-        parsed.ok().flatten().map(Span::from).ok_or(SpanError)
+        // `humantime` can add the terms itself, but panics if their nanoseconds carry into the
+        // largest number of seconds. One term alone cannot do that.
+        let mut total = Duration::ZERO;
+        let mut rest = text;
+        loop {
+            let (term, later) = split_after_unit(rest);
+            let duration = humantime::parse_duration(term).map_err(|_| SpanError)?;
+            total = total.checked_add(duration).ok_or(SpanError)?;
+            if later.is_empty() {
+                return Ok(Span::from(total));
+            }
+            rest = later;
+        }
     }
+}
+
+/// Splits `1m 30s` into `1m ` and `30s`.
+fn split_after_unit(text: &str) -> (&str, &str) {
+    let unit = text.find(char::is_alphabetic).unwrap_or(text.len());
+    let next_number = text[unit..].find(|c: char| c.is_ascii_digit());
+    text.split_at(next_number.map_or(text.len(), |offset| unit + offset))
 }
 
 crate::serialize_as_text!(Timestamp, Span);
@@ -146,5 +163,13 @@ mod tests {
         }
         assert_eq!("18446744073709551615s 1000000000ns".parse::<Span>(), Err(SpanError));
         assert_eq!("5".parse::<Span>(), Err(SpanError));
+    }
+
+    #[test]
+    fn terms_of_a_duration_are_added() {
+        for text in ["1m 30s", "1m30s", "1 min 29.5s 500ms"] {
+            assert_eq!(text.parse(), Ok(Span::seconds(90)), "{text}");
+        }
+        assert_eq!("1m 30".parse::<Span>(), Err(SpanError));
     }
 }
