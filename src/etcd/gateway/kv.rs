@@ -201,6 +201,9 @@ impl Gateway {
     fn read_excerpt(&self, excerpt: &Excerpt, range: &Range, check: &Check) -> pb::RangeResponse {
         self.0.metrics.mirror_hits.inc();
         let (kvs, more) = select(excerpt.items(), range, KeyValue::clone);
+
+        // The items are unchanged up to `through`, which may be later than the check. The header
+        // must not name a revision below one of theirs.
         let header = self.header(excerpt.through.max(check.confirmed.latest));
         pb::RangeResponse { header, kvs, more, count: signed(excerpt.count()) }
     }

@@ -1,9 +1,14 @@
 //! The latest revision of the store, for linearizable reads.
 //!
-//! A read takes place at the latest revision when it was received, or at a later one. To learn that revision, the
-//! gateway asks all replicas (RD-10). One such check serves all reads that waited when it was sent, and no others.
-//! If the responses do not tell the revision, the reads wait for an ordered check. Ordered checks count against the
-//! gateway's rate, so only one is in flight.
+//! A read must include every write that was acknowledged before it arrived. To learn the revision
+//! that includes them, the gateway asks all replicas (RD-10). That is a **revision check**.
+//!
+//! One check serves all reads that waited when it was sent, and no others. A read must never join a
+//! check that is in flight: the replicas may have answered that one before a write which the read's
+//! caller has already seen.
+//!
+//! If the responses do not tell the revision, the reads wait for an ordered check. Ordered checks
+//! count against the gateway's rate, so only one is in flight.
 
 use super::errors;
 use super::feed::Feed;
@@ -77,6 +82,9 @@ impl Revisions {
     /// The result of a check that is sent after this call.
     pub(super) async fn check(&self) -> Result<Check, Error> {
         let (sender, answer) = oneshot::channel();
+
+        // A recent check's age counts from here, because the replicas may have answered
+        // immediately.
         let sent = self.now();
         let checked = async {
             self.reads.send(sender).await.map_err(|_| Error::Closed)?;
@@ -132,6 +140,8 @@ async fn send_checks(
                 () = async { if Instant::now() < due { sleep_until(due).await } }, if has_room => break,
             }
         }
+
+        // The group is closed before the check is sent. Later reads wait for the next one.
         let waiting = all_waiting(first, &mut reads);
         let client = client.clone();
         let feed = mirror.feed();

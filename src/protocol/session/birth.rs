@@ -47,10 +47,13 @@ impl BirthQuery {
                 round.retry_at = now.plus(round.pause);
             }
             _ => {
-                let (executed, bounds) = Default::default();
-                let retry_at = now.plus(retry_interval);
-                let pause = retry_interval;
-                self.round = Some(Round { began: now, executed, bounds, retry_at, pause });
+                self.round = Some(Round {
+                    began: now,
+                    executed: Tally::default(),
+                    bounds: Tally::default(),
+                    retry_at: now.plus(retry_interval),
+                    pause: retry_interval,
+                });
                 self.nonce = Nonce(self.nonce.0.wrapping_add(1));
             }
         }
@@ -73,8 +76,16 @@ impl BirthQuery {
             self.round.as_mut().filter(|_| nonce == self.nonce).ok_or(Reject::WrongNonce)?;
         round.executed.record(from, executed);
         round.bounds.record(from, bound);
-        let born = round.executed.reached_by(committee.weak_quorum()).map(Seq::next);
-        Ok(born.filter(|born| round.bounds.count_where(|bound| bound < born) >= committee.quorum()))
+        // A correct replica has executed this number, so `born` is not in the future.
+        let Some(executed) = round.executed.reached_by(committee.weak_quorum()) else {
+            return Ok(None);
+        };
+        let born = executed.next();
+
+        // A faulty replica and a lagging one could still agree on a number that is about to expire.
+        // A quorum includes a correct replica that is up to date, and its bound rules that out.
+        let is_recent = round.bounds.count_where(|bound| *bound < born) >= committee.quorum();
+        Ok(is_recent.then_some(born))
     }
 }
 

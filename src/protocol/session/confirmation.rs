@@ -71,6 +71,9 @@ impl Confirmation {
         if self.due().is_none_or(|due| due > now) {
             return;
         }
+
+        // A query keeps its nonce while we repeat it, so that slow members can still answer. We
+        // begin a new one after it has succeeded, or when its result would soon be too old.
         let is_done = |asked: Instant| {
             self.valid_until == Some(asked.plus(VALID_FOR))
                 || now.since(asked) >= VALID_FOR.halved()
@@ -83,9 +86,12 @@ impl Confirmation {
         out.send(Recipient::All, ClientMessage::Confirm(self.nonce));
     }
 
-    /// Requires that a member has not confirmed the current query. To check a signature takes long.
+    /// Requires that a member has not confirmed the current query yet. The caller asks this before
+    /// it checks the signature, which takes long.
     pub(super) fn require_open(&self, from: ReplicaId, nonce: Nonce) -> Result<(), Reject> {
-        self.asked.filter(|_| nonce == self.nonce).ok_or(Reject::WrongNonce)?;
+        if self.asked.is_none() || nonce != self.nonce {
+            return Err(Reject::WrongNonce);
+        }
         if self.confirmed.contains(&from) { Err(Reject::Duplicate) } else { Ok(()) }
     }
 
@@ -100,6 +106,7 @@ impl Confirmation {
         self.confirmed.insert(from);
         let asked = self.asked.expect("the query is open");
         if self.confirmed.len() == committee.quorum() {
+            // The time counts from our query. A faulty member could delay the last answer.
             self.valid_until = Some(asked.plus(VALID_FOR));
         }
         Ok(())

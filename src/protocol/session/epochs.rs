@@ -75,12 +75,10 @@ impl<S: Scheme> Epochs<S> {
             self.ask(now, from, out);
             return Err(Reject::OtherEpoch);
         }
-        let later = epoch
-            .0
-            .checked_sub(1)
-            .and_then(|index| usize::try_from(index).ok())
-            .and_then(|index| self.later.get(index));
-        let known = later.map_or(&self.first, |later| &later.epoch);
+        let known = match epoch.0.checked_sub(1) {
+            None => &self.first,
+            Some(index) => &self.later[index as usize].epoch,
+        };
         Ok(Verifier::for_epoch(Arc::clone(known), &self.scheme))
     }
 

@@ -7,6 +7,11 @@
 //!
 //! # Accepting answers
 //!
+//! Up to `f` of the `3f + 1` replicas may lie, so one answer means nothing. A **weak quorum**, `W`,
+//! is `f + 1` replicas: two of four, of which one is correct. A **quorum**, `Q`, is `2f + 1`: three
+//! of four, which share a correct replica with every other quorum. So `W` answers prove that
+//! something is true, and `Q` answers that it is also the latest.
+//!
 //! - *Operations* (RP-1): `W` replicas report the same operation digest, result and sequence
 //!   number. One of them is correct. The reported view may differ.
 //! - *Quorum reads* (RD-2): `Q` replicas report the same result, last changed at the same
@@ -60,10 +65,23 @@
 //!
 //! # Sessions
 //!
-//! A [`Session`] stands for one process, and stores nothing on disk. Before its first request, after an
-//! expiry and after an idle time, it asks the replicas for the `born` of a new session (CL-16). With
-//! [`Session::stay_ready`], it does so in advance. Its numbers continue across sessions.
-//! It sends up to `client_window` numbers above the lowest open one (CL-4).
+//! A client repeats its requests, and any replica can replay them. Yet each operation must be
+//! executed at most once. So each process numbers its operations, and the replicated state has a
+//! **session** for it, with the results of the executed numbers. A repeated number gets the stored
+//! result. Each request also *acknowledges* the numbers whose results the process has, and the
+//! replicas then delete those. A process may be at most `client_window` numbers ahead of its
+//! acknowledgement (CL-4).
+//!
+//! Processes exit without notice, so the state evicts the least recently used sessions. A replay of
+//! an evicted session's request must not create it again, or it would be executed a second time.
+//! Remembering all evicted sessions would defeat the eviction. Instead, each session is named after
+//! a recent sequence number, `born`, and the state keeps one number for each client: its **floor**,
+//! the highest `born` that it has evicted. If the session born at 500 is evicted, no session born
+//! at 500 or earlier can be created any more (CL-14).
+//!
+//! So before its first request, after an expiry and after an idle time, a process asks the replicas
+//! for a `born` (CL-16). With [`Session::stay_ready`], it does so in advance. Its numbers continue
+//! across sessions, and it stores nothing on disk.
 
 mod answers;
 mod arrivals;

@@ -1,4 +1,7 @@
-//! When a copy of the store's data may answer a read (RD-11).
+//! When a gateway's copy of the store's data may answer a read (RD-11).
+//!
+//! The gateway's `mirror` module explains the idea. The decisions are here, without I/O, so that
+//! the simulator can check them.
 
 use super::outcome::ReplicaResponses;
 use quorate_core::types::{Instant, Span};
@@ -61,13 +64,23 @@ impl RevisionCheck {
 
     /// Decides whether a copy may answer a read that arrived before this check was sent.
     pub fn judge(&self, read: &Range, copy: Validity) -> MirrorVerdict {
+        // The copy outlives the client's right to read it. Only the check shows that it still has
+        // that right.
         if !self.readable.as_ref().is_some_and(|readable| readable.covers(&read.keys)) {
             return MirrorVerdict::Miss;
         }
-        let needed = match read.revision {
-            0 => self.latest.max(copy.since),
-            past if copy.since <= past && self.first.is_some_and(|first| first <= past) => past,
-            _ => return MirrorVerdict::Miss,
+        let needed = if read.revision == 0 {
+            // The copy may have been loaded at a later revision than the check names. That is fine
+            // for a read of the latest data, once all its parts have reached that revision.
+            self.latest.max(copy.since)
+        } else {
+            // The copy has no history. And the cluster refuses a compacted revision, so we must too.
+            let is_unchanged_since = copy.since <= read.revision;
+            let is_not_compacted = self.first.is_some_and(|first| first <= read.revision);
+            if !is_unchanged_since || !is_not_compacted {
+                return MirrorVerdict::Miss;
+            }
+            read.revision
         };
         if copy.through >= needed { MirrorVerdict::Hit } else { MirrorVerdict::Behind }
     }
@@ -125,7 +138,9 @@ impl RecentCheck {
     /// response. None if the read needs a new check.
     pub fn for_read(&self, now: Instant, answered: u64) -> Option<RevisionCheck> {
         let (_, check) = self.last.as_ref().filter(|(sent, _)| now.since(*sent) < self.max_age)?;
-        // A compaction may have followed the check.
+
+        // An application must see its own writes, even in a stale read. And a compaction may have
+        // followed the check, so we no longer know the first revision.
         Some(RevisionCheck { latest: check.latest.max(answered), first: None, ..check.clone() })
     }
 

@@ -108,7 +108,25 @@ pub struct ReadResponse {
     pub how: ReadSource,
 }
 
-/// The answers of a quorum or more, each of one replica (RD-10).
+/// The answers of a quorum or more to the question "what is the latest revision?" (RD-10).
+///
+/// Under load, the replicas never give the same answer. So the client looks for a number that is
+///
+/// - **high enough**: it includes every write that was acknowledged before the question, and
+/// - **real**: a correct replica has reached it, so that the client can wait for it.
+///
+/// A quorum has committed each acknowledged write, and its correct members answer only after
+/// executing it. With four replicas these are at least two, so at least two of four answers include
+/// the write, or one of three. The second highest of four answers is therefore high enough, and so
+/// is the highest of three. A number is real if two replicas report it or a higher one.
+///
+/// | answers | high enough | real | result |
+/// | --- | --- | --- | --- |
+/// | 9, 8, 7, 7 | 8 | 8 | 8 |
+/// | 8, 8, 7 | 8 | 8 | 8 |
+/// | 99, 8, 7 | 99 | 8 | None yet. The 99 may be a lie, or the only answer with the latest write. |
+///
+/// In the last case, the client waits for the fourth answer, or for a watch to reach that revision.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ReplicaResponses {
     /// The results, in the service's encoding.
@@ -144,14 +162,23 @@ impl ReplicaResponses {
         self.results.iter().filter_map(revision).collect()
     }
 
+    /// Returns the lowest number that is high enough, if it is also real.
+    ///
     /// `reached` is a value that a correct replica is known to have reached.
     fn latest_if_reached(&self, mut numbers: Vec<u64>, reached: Option<u64>) -> Option<u64> {
         numbers.sort_unstable_by(|one, other| other.cmp(one));
-        // Answers without a number tell nothing, also those of correct replicas.
-        let silent = self.results.len().checked_sub(numbers.len())?;
-        let latest = *numbers.get(self.knowing.checked_sub(silent + 1)?)?;
-        let reached = reached.max(numbers.get(self.weak_quorum - 1).copied());
-        (Some(latest) <= reached).then_some(latest)
+
+        // A refusal has no number, and may have come from one of the replicas that we count on.
+        let refusals = self.results.len().checked_sub(numbers.len())?;
+        let knowing = self.knowing.checked_sub(refusals)?;
+
+        // At least that many numbers include all acknowledged writes. So the highest `knowing`
+        // numbers all do, and we take the lowest of them.
+        let high_enough = *numbers.get(knowing.checked_sub(1)?)?;
+
+        let reported_by_a_correct_one = numbers.get(self.weak_quorum - 1).copied();
+        let real = reached.max(reported_by_a_correct_one)?;
+        (high_enough <= real).then_some(high_enough)
     }
 
     /// The highest value that a correct replica has reached.

@@ -1,4 +1,11 @@
 //! Reads that are not ordered: quorum reads (RD-2) and proved reads (RD-6).
+//!
+//! A **quorum read** asks the replicas for a result, and compares their answers. The [`Query`] says
+//! how many must match. If too few do, because of concurrent writes or a liar, the read is
+//! *ordered*: submitted like a write, which always works but is slower.
+//!
+//! A **proved read** asks one replica at a time for data with a proof. It needs no comparison, but
+//! is only as recent as the last checkpoint.
 
 use super::answers::{KeptResult, MAX_KEPT_BYTES};
 use super::arrivals::Arrivals;
@@ -55,6 +62,8 @@ pub enum Query {
 
 /// A replica's answer to a quorum read: the result or its digest, and when the data last changed.
 /// `None` if the replica cannot answer now.
+///
+/// The number keeps answers from before a change and after its reversal from matching.
 type QuorumAnswer = Option<(KeptResult, Seq)>;
 
 struct QuorumRead {
@@ -97,6 +106,45 @@ impl QuorumRead {
         })
     }
 
+    /// How many answers must match.
+    fn needed_matches(&self, committee: Committee) -> usize {
+        match self.query {
+            Query::Past => committee.weak_quorum(),
+            Query::Latest | Query::Each | Query::Revision => committee.quorum(),
+        }
+    }
+
+    /// Whether a read of all replicas need not wait for the remaining ones.
+    fn has_enough_responses(&self, matching: usize, committee: Committee, believed: u64) -> bool {
+        if self.results.len() < committee.quorum() {
+            return false;
+        }
+        self.answers.count() == committee.size()
+            || matching >= committee.quorum()
+            || self.tells_revision(committee, believed)
+    }
+
+    /// Limits the wait for further answers, after one has arrived.
+    ///
+    /// The missing replicas may be faulty, and never answer. If they are correct, they will
+    /// probably answer soon after the others.
+    fn shorten_waits(&mut self, now: Instant, committee: Committee, read_timeout: Span) {
+        let spread = self.last_answer.max(MIN_SPREAD).min(read_timeout);
+        let spread_of_equal = spread.max(MIN_SPREAD_OF_EQUAL);
+
+        // A faulty replica could always answer just before the others are asked.
+        if let Some(others_at) = &mut self.others_at {
+            *others_at = (*others_at).min(now.plus(spread_of_equal));
+        }
+        let has_quorum = self.answers.count_where(Option::is_some) >= committee.quorum();
+        let wait = match self.query {
+            Query::Latest if has_quorum => spread_of_equal,
+            Query::Each | Query::Revision if has_quorum => spread,
+            _ => read_timeout,
+        };
+        self.end_by(now.plus(wait), committee);
+    }
+
     /// Brings the end of the wait forward, once `W` replicas have answered.
     ///
     /// Fewer answers may all be from faulty replicas, which need no time to make them up. The correct ones may be far
@@ -109,15 +157,18 @@ impl QuorumRead {
 
     /// The results of a read of all replicas, if a quorum has answered.
     fn responses(&self, committee: Committee, believed: u64) -> Option<ReplicaResponses> {
-        // A quorum has committed to each acknowledged write. Some of its members may be faulty, and some may
-        // not have answered.
-        let missing = committee.size() - self.results.len();
-        (self.results.len() >= committee.quorum()).then(|| ReplicaResponses {
-            results: self.results.clone(),
-            knowing: committee.quorum() - committee.faults() - missing,
-            weak_quorum: committee.weak_quorum(),
-            believed,
-        })
+        if self.results.len() < committee.quorum() {
+            return None;
+        }
+
+        // A quorum has committed each acknowledged write. Up to `f` of its members are faulty, and
+        // all replicas that have not answered may be among the others.
+        let silent = committee.size() - self.results.len();
+        let knowing = committee.quorum() - committee.faults() - silent;
+        assert!(knowing > 0, "two quorums share a correct replica");
+
+        let weak_quorum = committee.weak_quorum();
+        Some(ReplicaResponses { results: self.results.clone(), knowing, weak_quorum, believed })
     }
 
     fn tells_revision(&self, committee: Committee, believed: u64) -> bool {
@@ -132,10 +183,14 @@ impl QuorumRead {
     fn extended(&self, arrivals: &Arrivals, committee: Committee, now: Instant) -> Option<Instant> {
         let awaited = committee.replicas().filter(|replica| self.check_sender(*replica).is_ok());
         let senders = awaited.filter(|replica| arrivals.is_sending(*replica, now)).count();
+        if senders == 0 || !self.can_be_ordered() {
+            return None;
+        }
+
+        // Fewer than `W` senders may all be faulty, and trickle data for ever. Then we wait only a
+        // few times as long as the last answer took.
         let last_answer = (senders < committee.weak_quorum()).then_some(self.last_answer);
-        arrivals
-            .extend(now, self.asked, last_answer)
-            .filter(|_| senders > 0 && self.can_be_ordered())
+        arrivals.extend(now, self.asked, last_answer)
     }
 
     /// Checks that a replica was asked, and has not answered yet.
@@ -176,7 +231,7 @@ impl ProofRead {
         let awaited = self.asked.iter().filter(|replica| !self.answered.contains(replica));
         let senders = awaited.filter(|replica| arrivals.is_sending(**replica, now)).count();
         let has_asked_all = committee.replicas().all(|replica| self.asked.contains(&replica));
-        senders >= committee.weak_quorum() || senders > 0 && has_asked_all
+        senders >= committee.weak_quorum() || (senders > 0 && has_asked_all)
     }
 }
 
@@ -424,72 +479,64 @@ impl Reads {
         if !read.can_be_ordered() && result.len() > MAX_STATE_BYTES {
             return Err(Reject::TooLarge);
         }
+
         let room = || MAX_KEPT_BYTES.saturating_sub(self.kept_bytes());
         let kept = KeptResult::new(&result, read.kept_results(), room);
         let read = self.by_quorum.get_mut(&number).expect("the read was found above");
         let matching = read.answers.record(from, Some((kept, changed)));
-        let weak_quorum = self.committee.weak_quorum();
-        let quorum = self.committee.quorum();
-        let passed = now.since(read.asked);
-        read.last_answer = passed;
+
+        read.last_answer = now.since(read.asked);
         if read.answers.count() == 1 && result.len() <= SMALL_BYTES {
-            self.round_trip.record(passed.min(self.settings.read_timeout));
+            self.round_trip.record(read.last_answer.min(self.settings.read_timeout));
         }
-        let spread = passed.max(MIN_SPREAD).min(self.settings.read_timeout);
-        if let Some(others_at) = &mut read.others_at {
-            // A faulty replica could always answer just before the others are asked.
-            *others_at = (*others_at).min(now.plus(spread.max(MIN_SPREAD_OF_EQUAL)));
+        if !read.can_be_ordered() {
+            read.results.push(result.clone());
         }
-        let (needed, timeout) = match read.query {
-            // After a quorum of different answers, the others get a little time to complete one.
-            Query::Latest if read.answers.count_where(Option::is_some) >= quorum => {
-                (quorum, spread.max(MIN_SPREAD_OF_EQUAL))
+        read.shorten_waits(now, self.committee, self.settings.read_timeout);
+
+        if !read.can_be_ordered() {
+            if read.has_enough_responses(matching, self.committee, self.believed) {
+                self.end_read_of_all(number, out);
             }
-            Query::Latest => (quorum, self.settings.read_timeout),
-            Query::Past => (weak_quorum, self.settings.read_timeout),
-            Query::Each | Query::Revision => {
-                read.results.push(result);
-                let has_quorum = read.results.len() >= quorum;
-                let timeout = if has_quorum { spread } else { self.settings.read_timeout };
-                read.end_by(now.plus(timeout), self.committee);
-                let is_complete = read.answers.count() == self.committee.size();
-                let is_told = read.tells_revision(self.committee, self.believed);
-                if has_quorum && (is_complete || matching >= quorum || is_told) {
-                    self.end_read_of_all(number, out);
-                }
-                return Ok(());
-            }
-        };
-        read.end_by(now.plus(timeout), self.committee);
-        if matching >= needed {
-            if read.query == Query::Past {
-                let wrong = read.replicas_with(|other| contradicts_revision(&result, other));
-                for replica in wrong {
-                    out.count_wrong_answer(replica);
-                }
-            }
-            if read.query == Query::Latest {
-                let wrong =
-                    read.replicas_with(|other| contradicts_latest(&read.operation, &result, other));
-                for replica in wrong {
-                    out.count_wrong_answer(replica);
-                }
-                let answered = read.answers.replicas_where(|_| true);
-                self.accepted.add(number, read.operation.clone(), result.clone(), answered);
-            }
-            if read.is_overdue {
-                // Replicas that were asked later have answered before these.
-                let silent = read.first_asked.iter().filter(|id| read.answers.of(**id).is_none());
-                self.slow.extend(silent.map(|replica| (*replica, now.plus(SLOW_FOR))));
-            }
-            self.by_quorum.remove(&number);
-            let answer = ReadResponse { result, how: ReadSource::Quorum { changed } };
-            out.report(Ticket::Read(number), TicketOutcome::Read(answer));
-            return Ok(());
+        } else if matching >= read.needed_matches(self.committee) {
+            self.accept_result(now, number, result, changed, out);
+        } else {
+            self.ask_others_if_needed(number, out);
+            self.order_if_quorum_is_impossible(number);
         }
-        self.ask_others_if_needed(number, out);
-        self.order_if_quorum_is_impossible(number);
         Ok(())
+    }
+
+    /// Ends a read for which enough answers match, and names the replicas that have lied.
+    fn accept_result(
+        &mut self,
+        now: Instant,
+        number: RequestNumber,
+        result: Blob,
+        changed: Seq,
+        out: &mut Output,
+    ) {
+        let read = self.by_quorum.remove(&number).expect("only an open read gets answers");
+
+        // A different answer is not always a lie: the replica may be behind or ahead.
+        let liars = read.replicas_with(|other| match read.query {
+            Query::Past => contradicts_revision(&result, other),
+            _ => contradicts_latest(&read.operation, &result, other),
+        });
+        for replica in liars {
+            out.count_wrong_answer(replica);
+        }
+        if read.query == Query::Latest {
+            let answered = read.answers.replicas_where(|_| true);
+            self.accepted.add(number, read.operation.clone(), result.clone(), answered);
+        }
+        if read.is_overdue {
+            // Replicas that were asked later have answered before these.
+            let silent = read.first_asked.iter().filter(|id| read.answers.of(**id).is_none());
+            self.slow.extend(silent.map(|replica| (*replica, now.plus(SLOW_FOR))));
+        }
+        let answer = ReadResponse { result, how: ReadSource::Quorum { changed } };
+        out.report(Ticket::Read(number), TicketOutcome::Read(answer));
     }
 
     /// Reports the answers of the replicas, if a quorum has answered.
@@ -525,10 +572,7 @@ impl Reads {
     fn order_if_quorum_is_impossible(&mut self, number: RequestNumber) {
         let Some(read) = self.by_quorum.get(&number) else { return };
         let missing = self.committee.size() - read.answers.count();
-        let needed = match read.query {
-            Query::Past => self.committee.weak_quorum(),
-            _ => self.committee.quorum(),
-        };
+        let needed = read.needed_matches(self.committee);
         let is_possible = read.answers.max_matching(Option::is_some) + missing >= needed;
         if !is_possible && read.can_be_ordered() {
             self.order(number);
@@ -597,6 +641,8 @@ impl Reads {
             Ok(proved) => {
                 let seq = proved.seq();
                 let time = proved.time;
+
+                // A proof stays valid for ever, so a faulty replica could show a very old state.
                 if seq >= read.freshness.seq && time >= read.freshness.time {
                     self.with_proof.remove(&number);
                     let result = proved.result.clone();

@@ -1,4 +1,7 @@
 //! Ordered operations: assigns their numbers, counts the replies, and retries.
+//!
+//! A **bundle** is a list of operations that travel in one signed request. Each operation has a
+//! number of its own, and is **open** until `W` replicas have reported the same result for it.
 
 use super::delivery::{Delivery, Sent};
 use super::outcome::{
@@ -184,6 +187,7 @@ impl Requests {
 
     /// Signs further requests for this `born`, unless it is too low.
     pub(super) fn begin_session(&mut self, now: Instant, born: Seq) {
+        // Replicas treat a lower `born` of the same process as expired.
         if born >= self.min_born {
             self.author.session.born = born;
             self.min_born = born;
@@ -232,7 +236,8 @@ impl Requests {
         self.bundles.values().filter(|bundle| matches!(bundle.ticket, Ticket::Read(_))).count()
     }
 
-    /// The number to acknowledge: all below the lowest one that is still needed.
+    /// The number to acknowledge: all below the lowest one that is still needed. Replicas delete
+    /// the results up to it, so it must never pass an open operation.
     pub(super) fn acknowledged(&self) -> RequestNumber {
         self.lowest_needed().map_or(self.used, |number| RequestNumber(number.0 - 1))
     }
@@ -412,6 +417,8 @@ impl Requests {
             }
             let count = bundle.operations.len() as u64;
             let last = first.0 + (count - 1);
+
+            // Replicas would reject it. Later bundles wait too, so that numbers are sent in order.
             if last > end.0 {
                 break;
             }
@@ -488,6 +495,9 @@ impl Requests {
         let Some(operation) = self.open.get_mut(&reply.number) else {
             return Err(Reject::Unrequested);
         };
+
+        // The digest covers the session and the key. So a reply for the same number of another
+        // process, or of an earlier session, cannot pass for ours.
         if operation.digest != Some(reply.operation) {
             return Err(Reject::WrongDigest);
         }
@@ -501,11 +511,9 @@ impl Requests {
             }
         };
         let report = Report { outcome, seq: reply.seq };
-        if operation
-            .reports
-            .of(from)
-            .is_some_and(|known| *known == report || known.rank() > report.rank())
-        {
+        // Replies may overtake each other. An old refusal must not replace the result.
+        let is_stale = |known: &Report| *known == report || known.rank() > report.rank();
+        if operation.reports.of(from).is_some_and(is_stale) {
             return Err(Reject::Duplicate);
         }
         let bundle = operation.bundle;
@@ -513,6 +521,9 @@ impl Requests {
         if let Some(bundle) = self.bundles.get_mut(&bundle) {
             bundle.refusals.remove(from);
         }
+
+        // One of `W` replicas is correct, and a correct one replies only after the batch was
+        // decided.
         if matching < self.config.committee.weak_quorum() {
             return Ok(());
         }
@@ -579,7 +590,8 @@ impl Requests {
         let first = operation.bundle;
         let bundle = self.bundles.get_mut(&first).expect("open operations have a bundle");
         let index = usize::try_from(number.0 - first.0).expect("an index in the bundle");
-        bundle.outcomes[index] = Some(done);
+        let earlier = bundle.outcomes[index].replace(done);
+        assert!(earlier.is_none(), "an operation gets one outcome");
         if bundle.outcomes.iter().all(Option::is_some) {
             let mut bundle = self.remove(first).expect("the bundle was found above");
             let done = std::mem::take(&mut bundle.outcomes).into_iter().flatten().collect();
@@ -618,6 +630,7 @@ impl Requests {
         let ticket = bundle.ticket;
         let declined = bundle.declined;
         match ticket {
+            // A signed request cannot be taken back: any replica may still get it executed.
             Ticket::Submitted(..) if bundle.sent.is_some() => {
                 bundle.caller = Caller::WasToldUnknown;
                 self.give_up_receipts(first, ReceiptFailure::TooLate);
@@ -638,8 +651,10 @@ impl Requests {
 
     /// Gives up a bundle, so that its numbers can be acknowledged. False if it is not open.
     pub(super) fn abandon(&mut self, ticket: Ticket) -> bool {
-        let first = self.bundles.iter().find(|(_, bundle)| bundle.ticket == ticket);
-        first.map(|(first, _)| *first).is_some_and(|first| self.remove(first).is_some())
+        let found = self.bundles.iter().find(|(_, bundle)| bundle.ticket == ticket);
+        let Some((&first, _)) = found else { return false };
+        self.remove(first);
+        true
     }
 
     fn remove(&mut self, first: RequestNumber) -> Option<Bundle> {
@@ -670,8 +685,8 @@ impl Requests {
             let numbers = sent.request.body.numbers();
             let mut open =
                 self.open.range(RequestNumber(*numbers.start())..=RequestNumber(*numbers.end()));
-            let is_answered =
-                open.all(|(_, sent)| sent.reports.of(from).is_some_and(Report::is_executed));
+            let is_answered = open
+                .all(|(_, operation)| operation.reports.of(from).is_some_and(Report::is_executed));
             if !is_answered && !waiting.contains(&sent.request.body.first) {
                 self.delivery.repeat(now, (from, marker), sent, out);
             }

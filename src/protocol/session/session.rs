@@ -37,7 +37,8 @@ pub const MAX_OUTCOMES: usize = 8_192;
 /// Maximum answers of one replica that wait for a confirmation.
 const MAX_UNCONFIRMED: usize = 512;
 
-/// Whether the session counts how many members send the same.
+/// Whether a message is believed because enough members send the same. That is safe only while
+/// these are still the members, so it must wait for their confirmation (EP-14).
 fn counts_members(message: &ToClient) -> bool {
     match message {
         ToClient::Reply(_)
@@ -55,6 +56,14 @@ fn counts_members(message: &ToClient) -> bool {
         | ToClient::Ledger(..)
         | ToClient::Confirmed(..) => false,
     }
+}
+
+/// The answers of one replica that have arrived before the members confirmed their epoch.
+#[derive(Default)]
+struct UnconfirmedAnswers {
+    messages: Vec<ToClient>,
+    /// The bytes of their results, and of those that were dropped.
+    bytes: usize,
 }
 
 /// The identity of a client and the cluster that it uses.
@@ -99,8 +108,7 @@ pub struct Session<S> {
     client: ClientId,
     committee: Committee,
     confirmation: Confirmation,
-    /// Answers that came before the confirmation.
-    unconfirmed: BTreeMap<ReplicaId, (usize, Vec<ToClient>)>,
+    unconfirmed: BTreeMap<ReplicaId, UnconfirmedAnswers>,
     settings: Settings,
     service: Arc<dyn RawService>,
     epochs: Epochs<S>,
@@ -337,7 +345,8 @@ impl<S: Scheme> Session<S> {
         from: ReplicaId,
         message: ToClient,
     ) -> Result<(), Reject> {
-        // Replicas that joined later prove it by epoch proofs.
+        // Only members count towards a quorum. A replica that we do not know may belong to a later
+        // epoch, and can still lead us there.
         let may_be_later = matches!(message, ToClient::EpochProofs(_) | ToClient::Confirmed(..));
         if !may_be_later && !self.committee.has(from) {
             return Err(Reject::UnknownAuthor);
@@ -354,17 +363,10 @@ impl<S: Scheme> Session<S> {
             self.require_latest(now, from, *epoch)?;
         }
         if !self.confirmation.is_valid(now) && counts_members(&message) {
-            // An idle session expects no answers.
-            if self.is_busy() {
-                let max_bytes = self.parameters().client_kept_bytes;
-                let (bytes, waiting) = self.unconfirmed.entry(from).or_default();
-                *bytes = bytes.saturating_add(message.result_bytes());
-                if waiting.len() < MAX_UNCONFIRMED && *bytes as u64 <= max_bytes {
-                    waiting.push(message);
-                }
-            }
+            self.keep_until_confirmed(from, message);
             return Ok(());
         }
+
         let verdict = match message {
             ToClient::Reply(reply) => {
                 if reply.client == self.client {
@@ -405,14 +407,30 @@ impl<S: Scheme> Session<S> {
             ToClient::Confirmed(epoch, signed) => self.on_confirmed(now, from, epoch, signed),
             ToClient::Session { nonce, executed, bound, view, .. } => {
                 self.views.record(from, view);
-                let born = self.birth.add(from, nonce, (executed, bound), self.committee);
-                born.map(|born| {
-                    born.into_iter().for_each(|born| self.requests.begin_session(now, born))
+                self.birth.add(from, nonce, (executed, bound), self.committee).map(|born| {
+                    if let Some(born) = born {
+                        self.requests.begin_session(now, born);
+                    }
                 })
             }
         };
         self.advance(now);
         verdict
+    }
+
+    /// Keeps an answer, so that it can count as soon as the epoch is confirmed. An answer that is
+    /// dropped here is asked for again.
+    fn keep_until_confirmed(&mut self, from: ReplicaId, message: ToClient) {
+        // An idle session expects no answers.
+        if !self.is_busy() {
+            return;
+        }
+        let max_bytes = self.parameters().client_kept_bytes;
+        let kept = self.unconfirmed.entry(from).or_default();
+        kept.bytes = kept.bytes.saturating_add(message.result_bytes());
+        if kept.messages.len() < MAX_UNCONFIRMED && kept.bytes as u64 <= max_bytes {
+            kept.messages.push(message);
+        }
     }
 
     /// Rejects an answer from another epoch than the latest known one. Two quorums of different
@@ -437,7 +455,7 @@ impl<S: Scheme> Session<S> {
         epoch: Epoch,
         signed: Signed<message::Confirmation>,
     ) -> Result<(), Reject> {
-        if (signed.body.client, signed.body.by) != (self.client, from) {
+        if signed.body.client != self.client || signed.body.by != from {
             return Err(Reject::NotFromAuthor);
         }
         self.require_latest(now, from, epoch)?;
@@ -446,8 +464,8 @@ impl<S: Scheme> Session<S> {
         // The signature is that of a member.
         self.confirmation.add(from, signed.body.nonce, self.committee)?;
         if self.confirmation.is_valid(now) {
-            for (from, (_, waiting)) in std::mem::take(&mut self.unconfirmed) {
-                for message in waiting {
+            for (from, kept) in std::mem::take(&mut self.unconfirmed) {
+                for message in kept.messages {
                     // Rejected messages have no effect.
                     let _ = self.on_message(now, from, message);
                 }
@@ -458,6 +476,9 @@ impl<S: Scheme> Session<S> {
     }
 
     /// Counts a report of an expiry, and ends the session after `W` of them (CL-13).
+    ///
+    /// One faulty replica must not make our outcomes unknown. But one correct replica is enough,
+    /// however far behind it is, because an expiry is permanent.
     fn on_expired(&mut self, from: ReplicaId, number: RequestNumber) -> Result<(), Reject> {
         if self.requests.count_expiry(from, number)? >= self.committee.weak_quorum() {
             self.requests.end_session(&mut self.out);
@@ -560,6 +581,8 @@ impl<S: Scheme> Session<S> {
         let operation = self.reads.operation(number).expect("the read is open").clone();
         let client = self.client;
         let epoch_proofs = self.epochs.epoch_proofs_to(epoch);
+
+        // The members of an earlier epoch may have turned faulty, and could certify anything.
         let is_current = self.epochs.is_current(epoch, &certificate);
         let proof = SavedProof { client, operation, epoch_proofs, certificate, content, protocol };
         let verifier = self
@@ -587,10 +610,13 @@ impl<S: Scheme> Session<S> {
         Ok(())
     }
 
+    /// Forgets all answers so far, and asks the new members. Answers of different epochs never
+    /// count together, because each epoch may have `f` faulty members of its own (EP-19).
     fn begin_epoch(&mut self, now: Instant) {
-        // Answers of different members never count together.
-        // Replicas report views as if all belonged to epoch 0.
         let latest = Arc::clone(self.epochs.latest());
+
+        // Replicas name views as if all belonged to epoch 0, so that replies need not name their
+        // epoch.
         self.committee = latest.committee().for_clients();
         self.confirmation.begin_epoch();
         self.unconfirmed.clear();
@@ -684,7 +710,7 @@ mod audit {
                 fixed: client, committee, settings, stays_ready;
             });
             audit.one_per_replica("senders of unconfirmed answers", unconfirmed.len());
-            for (_, waiting) in unconfirmed.values() {
+            for UnconfirmedAnswers { messages: waiting, bytes: _ } in unconfirmed.values() {
                 audit.at_most("unconfirmed answers of a replica", waiting.len(), MAX_UNCONFIRMED);
                 let bytes = waiting.iter().map(ToClient::result_bytes).sum();
                 audit.at_most(

@@ -76,8 +76,14 @@ pub(super) struct Session {
 
 impl Session {
     pub(super) fn new(client: ClientId, id: SessionId) -> Session {
-        let (acknowledged, highest) = Default::default();
-        Session::of(client, SessionRecord { id, acknowledged, highest, kept_bytes: 0, last_use: 0 })
+        let record = SessionRecord {
+            id,
+            acknowledged: RequestNumber(0),
+            highest: RequestNumber(0),
+            kept_bytes: 0,
+            last_use: 0,
+        };
+        Session::of(client, record)
     }
 
     fn of(client: ClientId, record: SessionRecord) -> Session {

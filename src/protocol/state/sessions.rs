@@ -1,5 +1,9 @@
 //! All sessions of one client: which exist, and which are evicted (CL-14, CL-15).
 //!
+//! A session remembers which operations of a process were executed, so that none is executed twice.
+//! When one is evicted, the client's **floor** rises to its `born`, and no session at or below the
+//! floor can be created again. So a replayed request finds either its session or the floor.
+//!
 //! | key | value |
 //! | --- | --- |
 //! | `01 client(4)` | the [`ClientSessionsRecord`] |
@@ -40,7 +44,12 @@ pub(super) struct Sessions {
 
 /// Whether a session is expired, given the `born` of its process's current session (CL-14).
 pub(super) fn is_expired(session: SessionId, current: Option<Seq>, floor: Seq) -> bool {
-    current != Some(session.born) && session.born <= floor.max(current.unwrap_or_default())
+    // The floor only forbids creating a session. One that exists may well be below it.
+    if current == Some(session.born) {
+        return false;
+    }
+    let was_replaced = current.is_some_and(|current| session.born < current);
+    was_replaced || session.born <= floor
 }
 
 /// The floor of a client in the tree.
@@ -90,6 +99,9 @@ impl Sessions {
     /// have no effect (CL-14). [`Sessions::put_back`] must follow.
     pub(super) fn take(&mut self, client: ClientId, id: SessionId, seq: Seq) -> Option<Session> {
         let current = self.get(id.process).map(|session| session.id().born);
+
+        // The eviction of a session from the future would raise the floor above all honest new
+        // ones.
         if id.born > seq || is_expired(id, current, self.record.floor) {
             return None;
         }
@@ -112,6 +124,8 @@ impl Sessions {
         limits: &Limits,
         seq: Seq,
     ) -> bool {
+        // Anybody can replay a request. That must neither create a session nor keep one alive, or
+        // it could push out the sessions that are in use.
         if !is_used {
             if !session.is_new() {
                 self.insert(session);
@@ -188,8 +202,8 @@ pub struct SessionSummary {
 pub(super) fn remove_all(tree: &mut Tree, client: ClientId, seq: Seq) {
     let all = KeyRange::prefix(&client_key(client));
     let keys: Vec<Vec<u8>> = tree.range(&all).map(|(key, _)| key.to_vec()).collect();
-    for key in keys.iter() {
-        drop(tree.remove(key, seq));
+    for key in &keys {
+        tree.remove(key, seq);
     }
 }
 

@@ -78,7 +78,10 @@ pub enum StopError {
 /// Checks that this binary supports the protocol version of an epoch.
 pub fn require_version(epoch: &ActiveEpoch) -> Result<(), StopError> {
     let parameters = &epoch.parameters;
-    parameters.are_supported().then_some(()).ok_or(StopError::Version(parameters.protocol_version))
+    if !parameters.are_supported() {
+        return Err(StopError::Version(parameters.protocol_version));
+    }
+    Ok(())
 }
 
 pub struct EventLoop {
@@ -167,8 +170,14 @@ impl EventLoop {
                     return self.begin_step(effects, replica, host);
                 }
             }
+
+            // Timers come last, so that a timeout does not expire while its answer waits in the
+            // inbox.
             self.inputs.push_back(Input::Tick);
         }
+
+        // Results wait in memory until the step is released, so a step ends early if they are
+        // large.
         let mut effects = Effects::default();
         while effects.answer_bytes() <= self.server.limits.step_result_bytes
             && let Some(input) = self.inputs.pop_front()
@@ -196,6 +205,7 @@ impl EventLoop {
         replica: &mut Replica,
         host: &mut dyn Host,
     ) -> Result<Progress, StopError> {
+        // Small batches are checked right here, so that their votes leave with this step.
         while let checked = self.server.check_or_submit(effects.take_checks())
             && !checked.is_empty()
         {
@@ -203,13 +213,21 @@ impl EventLoop {
                 effects.merge(self.handle(Input::BatchChecked(verdict), replica, host));
             }
         }
-        // Before anything is written: a newer binary continues in the epoch before.
+
+        // If a new epoch needs a newer binary, we stop before we write anything about it. That
+        // binary then starts from the previous epoch.
         require_version(replica.epoch())?;
         if self.server.follow_epoch(replica.epoch()) {
             host.on_epoch(replica);
         }
-        // Reserved votes were sent before their records were synced.
+
+        // The last step always syncs. It releases the vote reservation, which is only safe if all
+        // votes under it are on disk.
         let step = if self.has_stopped { Step::with_sync(effects) } else { Step::new(effects) };
+        assert!(
+            !matches!(self.state, State::InStep(_)),
+            "a step's outputs may rest on earlier records"
+        );
         self.state = State::InStep(step);
         Ok(Progress::Reached(Stage::Handled))
     }

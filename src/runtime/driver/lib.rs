@@ -1,7 +1,8 @@
 //! The server around a replica, without sockets, files, clocks or threads of its own.
 //!
-//! The node runs this code on real ones. The simulator runs the same code on simulated ones, and
-//! decides from its seed which part runs next.
+//! A replica only computes: it takes an input, and returns records to write and messages to send.
+//! This crate feeds it and carries those out. The node runs this code on real sockets and files. The
+//! simulator runs the same code on simulated ones, and decides from its seed which part runs next.
 //!
 //! ```text
 //! frames ─▶ Server::receive ─▶ inbox ─▶ EventLoop ─▶ Replica
@@ -11,6 +12,26 @@
 //! frames ◀─ outboxes ◀─┬───────────────────┤
 //!                      └─ Server::run_answers
 //! ```
+//!
+//! # Nothing leaves before it is on disk
+//!
+//! A replica that sends a vote and then forgets it in a crash may contradict itself. So the event
+//! loop works in **steps**, one at a time ([`Step`]):
+//!
+//! 1. It passes all waiting events to the replica, and merges their effects ([`EventLoop::advance`]).
+//! 2. It appends their records to the log, and sends the few messages that depend on none.
+//! 3. It syncs the log. Only that yields a [`Durable`](quorate_replica::Durable), without which the
+//!    other outputs cannot be taken out of the effects.
+//! 4. It releases those outputs: votes, replies, and states to save.
+//!
+//! Events that arrive during a sync form the next step. So under load, many votes share one sync.
+//! If the disk is full, the step waits, and to its peers the replica is down.
+//!
+//! # No sender can take all the time
+//!
+//! Any peer or client may be hostile. Each has a bounded queue of its own, which the event loop
+//! serves in turn, and a budget of CPU time, which is charged before its signatures are checked.
+//! Expensive work, such as checking a large batch or making a proof, runs on workers.
 //!
 //! | module | purpose |
 //! | --- | --- |

@@ -70,6 +70,9 @@ impl Step {
         if compaction.is_some() || !records.is_empty() {
             outlet.disk().append(compaction.clone(), records)?;
         }
+
+        // These are queries, forwarded requests, and votes under a reservation that is on disk
+        // already. Sending them now lets the peers work while we sync.
         let has_sent = !immediate.is_empty();
         for outgoing in immediate.drain(..) {
             outlet.send(outgoing);
@@ -78,6 +81,7 @@ impl Step {
     }
 
     fn sync(&mut self, disk: &mut dyn Disk) -> Result<Stage, StorageError> {
+        // A step whose outputs need no sync has them from its beginning.
         if self.outputs.is_none() {
             let durable = disk.sync()?;
             self.outputs = Some(take(&mut self.parts.after_sync).release(&durable));
@@ -88,6 +92,7 @@ impl Step {
     fn release(&mut self, outlet: &mut dyn Outlet) -> Stage {
         let outputs = self.outputs.take().expect("the step is synced");
         let Outputs { messages, answers, archive, archive_reads, saves, notices } = outputs;
+
         outlet.report(&self.parts.records, &notices);
         for outgoing in messages {
             outlet.send(outgoing);

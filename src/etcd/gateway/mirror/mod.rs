@@ -1,8 +1,48 @@
-//! A bounded copy of the data that is being read, so that a read needs only the revision check (RD-11).
+//! A bounded copy of the data that is being read, so that a read needs only the revision check
+//! (RD-11).
 //!
-//! A read that misses goes to the cluster. The pages of a list enter the mirror as they pass; after other reads,
-//! a task reads one page ahead. A [feed](crate::feed) keeps the copy current. The mirror has one feed, so a gateway
-//! that may read several separate ranges mirrors the one that was read first.
+//! A gateway trusts no replica. Without a copy, each list would have to cross the network several
+//! times, to be compared. The mirror lets the gateway answer from its own memory, and still be
+//! linearizable. It separates two questions.
+//!
+//! **What is the data at revision `r`?** That never changes, so `f + 1` matching replicas are
+//! enough, however old their answer is. The mirror loads pages at a fixed revision, and a
+//! [feed](crate::feed) applies all later changes from a watch. So the copy is always right as of
+//! some revision, `through`. But it may be old, and the watch cannot tell: a faulty replica and one
+//! that is cut off can report for ever that nothing has changed.
+//!
+//! **Which revision is the latest?** That needs a quorum, and it must be asked after the read has
+//! arrived. But the answer is one number, and one such **revision check** serves all reads that
+//! wait ([`crate::revisions`]).
+//!
+//! # The way of a read
+//!
+//! 1. It waits for a check that is sent after its arrival ([`Revisions::check`]). Each replica
+//!    answers only when it has executed all batches that it has voted to commit. So the result
+//!    includes every write that was acknowledged before, by any gateway ([`ReplicaResponses`]).
+//! 2. If the mirror has the keys and has reached that revision, it answers ([`Mirror::look_up`],
+//!    [`RevisionCheck::judge`]). If it is slightly behind, the read waits for the feed.
+//! 3. Otherwise the gateway reads the keys from the replicas, at that revision.
+//!
+//! For example, a put through another gateway returns revision 8. A get arrives here while the
+//! mirror is at 7. Its check returns 8 or more, so it waits for the put's event.
+//!
+//! The mirror may also be ahead of the check, say at 9. A correct replica has executed that
+//! revision, so a quorum has committed it, and each later check returns at least 9. So no later
+//! read goes back behind this one, and the write need not have been acknowledged yet.
+//!
+//! The check also names the mirrored keys, and the replicas refuse it if this client may no longer
+//! read them. So the removal of a right takes effect as fast as a write.
+//!
+//! # Filling the mirror
+//!
+//! The pages of a list that misses enter the mirror as they pass. After other misses, a task reads
+//! one page ahead. The mirror has one feed, so a gateway that may read several separate ranges
+//! mirrors the one that was read first.
+//!
+//! [`Revisions::check`]: crate::revisions::Revisions::check
+//! [`ReplicaResponses`]: quorate_session::outcome::ReplicaResponses
+//! [`RevisionCheck::judge`]: quorate_session::mirror::RevisionCheck::judge
 
 mod segments;
 mod task;
@@ -123,12 +163,15 @@ impl Mirror {
     }
 
     fn look_up_now(&self, range: &Range, check: &Check) -> Lookup {
-        self.excerpt(range, check.confirmed.latest)
-            .map_or(Lookup::Miss, |excerpt| judge(excerpt, range, check))
+        match self.excerpt(range, check.confirmed.latest) {
+            Some(excerpt) => judge(excerpt, range, check),
+            None => Lookup::Miss,
+        }
     }
 
     /// Waits until a range is a hit or a miss. That may never happen.
     async fn wait_for(&self, range: &Range, check: &Check) -> Option<Excerpt> {
+        // We subscribe before we look, so that no change between the two is missed.
         let mut progress = self.shared.progress.subscribe();
         loop {
             match self.look_up_now(range, check) {
@@ -187,10 +230,8 @@ pub(super) fn takes_pages_of(range: &Range) -> bool {
 
 /// Decides whether an excerpt may answer a read (RD-11).
 fn judge(excerpt: Excerpt, range: &Range, check: &Check) -> Lookup {
-    match check
-        .confirmed
-        .judge(range, Validity { since: excerpt.changed, through: excerpt.through })
-    {
+    let validity = Validity { since: excerpt.changed, through: excerpt.through };
+    match check.confirmed.judge(range, validity) {
         MirrorVerdict::Hit => Lookup::Hit(excerpt),
         MirrorVerdict::Behind => {
             let sending = time_to_send(excerpt.sizes(range).sum());
@@ -236,6 +277,9 @@ impl Shared {
         if !feed.keys().covers(&page.keys) || !segments.wants(&page.keys) {
             return;
         }
+
+        // The mirror has moved on while the page was on its way, and has skipped the changes of
+        // these keys. Without them, the page would pass for current.
         let mut later = Vec::new();
         let mut through = page.revision;
         while through < segments.through() {

@@ -1,5 +1,19 @@
 //! Watches: the events on which the streams of `W` replicas agree (RD-8, RD-12, RD-13).
 //!
+//! A faulty replica could invent an event, or leave one out. So a watch subscribes at all replicas,
+//! and each sends a **stream** of pages. A page claims "after this position come exactly these
+//! events, and no others up to that revision". Pages end at different places, so the client
+//! compares events and not pages. It **believes** the next event when `W` streams have it next, and
+//! it believes that there is none up to a revision when `W` streams say so. One of them is correct,
+//! and each stream has no gap since the last believed position. So no event is forged, lost or
+//! reordered.
+//!
+//! A watch is never wrong, but may be late: a faulty replica and one that is cut off can agree for
+//! ever that nothing new has happened.
+//!
+//! Events that are not believed yet wait in memory, so each stream may send only as much as its
+//! **credit** allows.
+//!
 //! | file | contains |
 //! | --- | --- |
 //! | `stream` | what one replica has sent, and its credit |

@@ -81,6 +81,8 @@ impl Stream {
         let mut new = Vec::new();
         for (revision, event) in page.events {
             position = position.after_event(revision).ok_or(Reject::Malformed)?;
+
+            // The replica may repeat events, or send some that we have believed from others.
             if position > self.end {
                 new.push((position, event));
             }

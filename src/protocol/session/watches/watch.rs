@@ -90,8 +90,9 @@ impl Watch {
         senders: &Senders,
         out: &mut Output,
     ) -> Result<(), Reject> {
-        let stream = self.streams.get_mut(&from);
-        let stream = stream
+        let stream = self
+            .streams
+            .get_mut(&from)
             .filter(|stream| stream.restarts == page.stream.restarts)
             .ok_or(Reject::Unrequested)?;
         if page.from <= stream.end {
@@ -110,6 +111,8 @@ impl Watch {
         let weak_quorum = senders.committee.weak_quorum();
         let mut reached = 0;
         self.awaits_carriers = false;
+
+        // If the caller takes nothing, we stop here. The streams then run out of credit, and pause.
         while self.ready_cost < self.credit {
             let quiet_through = self.quiet_through(weak_quorum);
             if quiet_through > self.believed.through {
@@ -137,6 +140,7 @@ impl Watch {
     }
 
     fn advance_to(&mut self, believed: Position) {
+        assert!(believed > self.believed, "a watch delivers each event once, and in order");
         self.believed = believed;
         for stream in self.streams.values_mut() {
             stream.skip_to(believed);
@@ -151,6 +155,8 @@ impl Watch {
     }
 
     fn next_event(&self, weak_quorum: usize) -> NextEvent {
+        // An event of a later revision can be next only when `W` streams have shown that there is
+        // none before it. Then `believe` has moved the position up to that revision.
         let next = self.believed.after_event(self.believed.through.saturating_add(1));
         let claims = || {
             let first = self.streams.values().filter_map(Stream::first_claim);

@@ -1,8 +1,30 @@
 //! An ordered, authenticated map with cheap snapshots. It stores the replicated state.
 //!
+//! Replicas that do not trust each other need four things of their state, however large it is:
+//!
+//! | need | how | function |
+//! | --- | --- | --- |
+//! | to compare it at each checkpoint | one digest, which costs only as much as has changed | [`Tree::digest`] |
+//! | to save and serve it while execution goes on | snapshots that share their nodes | `clone` |
+//! | to prove a part to a client | the path from the root, with digests for the rest | [`Tree::prove`] |
+//! | to fetch it from peers that may lie | parts that are verified one by one | [`TreeDownload`] |
+//!
+//! A Merkle tree gives all four: the digest of each node covers those of its children. For the keys
+//! `cat`, `cow` and `dog`, it looks like this, if we draw letters in place of half bytes:
+//!
+//! ```text
+//! root ─┬─ c ─ branch ─┬─ a ─ leaf "cat"
+//!       │              └─ o ─ leaf "cow"
+//!       └─ d ─ leaf "dog"
+//! ```
+//!
+//! A put of `cow` copies and hashes its leaf, the branch and the root. A proof of all keys that
+//! begin with `c` has the root, the branch and both leaves, and only a digest for `dog`. It also
+//! proves that `cub` does not exist, because the branch has no slot for `u`.
+//!
 //! # Structure
 //!
-//! The tree is a radix trie over the nibbles of the keys, with path compression. A branch stores
+//! The tree is a radix trie over the nibbles (half bytes) of the keys, with path compression. A branch stores
 //! the nibbles that it skips (its *prefix*) and a *slot* for each nibble that follows in some key.
 //! An extra first slot holds the key that ends at the branch. A slot contains a leaf (one complete
 //! key) or another branch. Every branch but the root has at least two slots.

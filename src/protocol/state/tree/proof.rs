@@ -72,8 +72,10 @@ impl Proof {
         outline::walk(&self.items, Path::root(), |path, item| {
             let overlaps = range.may_overlap(path);
             match item {
+                // A digest in place of a subtree is genuine, but could hide keys of the range.
                 Item::Hidden(_) if overlaps => Err(ProofError::Hidden),
                 Item::Hidden(_) => Ok(()),
+                // Each range has exactly one proof, so a liar cannot make it larger.
                 _ if !overlaps => Err(ProofError::OutsideRange),
                 Item::LeafDigest { key, .. } if range.contains(key) => Err(ProofError::Hidden),
                 Item::LeafDigest { .. } | Item::Branch { .. } => Ok(()),
