@@ -79,14 +79,14 @@ impl Checker {
         if self.epochs.known[&epoch.number()].id != epoch.id() {
             self.fail_client(format!("{client:?} follows a false epoch: {epoch:?}"));
         }
-        let inbox = self.inboxes.entry(client).or_default();
+        let inbox = self.traffic.inboxes.entry(client).or_default();
         inbox.now = now;
         inbox.epoch = epoch.number();
     }
 
     /// Records a message that a correct client sends.
     pub fn record_client_message(&mut self, client: ClientProcess, message: &ClientMessage) {
-        let inbox = self.inboxes.entry(client).or_default();
+        let inbox = self.traffic.inboxes.entry(client).or_default();
         match message {
             ClientMessage::Request(request) => {
                 let born = request.body.session.born;
@@ -94,7 +94,7 @@ impl Checker {
                 if std::mem::replace(&mut inbox.born, born) != born {
                     // A liar's report may have waited for a confirmation, and count for the new session.
                     if let Some(senders) = inbox.senders.get_mut(&(Content::Expired, inbox.epoch)) {
-                        senders.retain(|sender| self.faulty.contains(sender));
+                        senders.retain(|sender| self.roster.faulty.contains(sender));
                     }
                     self.check_born(client, born);
                 }
@@ -115,12 +115,12 @@ impl Checker {
 
     /// Records a message that reaches a client, if it may count.
     pub fn record_delivery(&mut self, client: ClientProcess, from: ReplicaId, message: &ToClient) {
-        let known = self.inboxes.entry(client).or_default().epoch;
+        let known = self.traffic.inboxes.entry(client).or_default().epoch;
         if !self.is_member(known, from) || self.audit(known, message).is_err() {
             return;
         }
         let quorum = self.quorum(known);
-        let inbox = self.inboxes.entry(client).or_default();
+        let inbox = self.traffic.inboxes.entry(client).or_default();
         let mut count = |content| {
             let senders = inbox.senders.entry((content, known)).or_default();
             senders.insert(from);
@@ -185,12 +185,12 @@ impl Checker {
         if !self.replay.has_admins() {
             return Some(Instant(u64::MAX));
         }
-        self.inboxes.get(&client)?.confirmed_until.get(&epoch).copied()
+        self.traffic.inboxes.get(&client)?.confirmed_until.get(&epoch).copied()
     }
 
     /// Whether `W` members of one confirmed epoch have sent this.
     fn was_told(&self, client: ClientProcess, content: Content) -> bool {
-        let Some(inbox) = self.inboxes.get(&client) else { return false };
+        let Some(inbox) = self.traffic.inboxes.get(&client) else { return false };
         let mut epochs = inbox.senders.range((content, Epoch::FIRST)..=(content, inbox.epoch));
         epochs.any(|((_, epoch), senders)| {
             senders.len() >= self.weak_quorum(*epoch)
@@ -200,13 +200,13 @@ impl Checker {
 
     /// Returns the members that have sent this in the client's latest epoch, and that epoch.
     fn senders(&mut self, client: ClientProcess, content: Content) -> (BTreeSet<ReplicaId>, Epoch) {
-        let inbox = self.inboxes.entry(client).or_default();
+        let inbox = self.traffic.inboxes.entry(client).or_default();
         (inbox.senders.get(&(content, inbox.epoch)).cloned().unwrap_or_default(), inbox.epoch)
     }
 
     /// Checks that a client's latest epoch is confirmed now (EP-14).
     pub(super) fn check_confirmation(&mut self, client: ClientProcess) {
-        let Inbox { now, epoch, .. } = *self.inboxes.entry(client).or_default();
+        let Inbox { now, epoch, .. } = *self.traffic.inboxes.entry(client).or_default();
         if self.confirmed_until(client, epoch).is_none_or(|until| until <= now) {
             self.fail_client(format!("{client:?} counted answers without a confirmation"));
         }
@@ -233,7 +233,7 @@ impl Checker {
             // The ticket of a read does not show the number under which it was ordered.
             Ticket::Read(_) | Ticket::Proof(_) => RequestNumber(0)..=RequestNumber(u64::MAX),
         };
-        let all = self.inboxes.get(&client).into_iter().flat_map(|inbox| &inbox.refusals);
+        let all = self.traffic.inboxes.get(&client).into_iter().flat_map(|inbox| &inbox.refusals);
         let mut senders = BTreeMap::<(Epoch, bool), BTreeSet<ReplicaId>>::new();
         for refused in all.filter(|one| one.refusal == refusal && numbers.contains(&one.number)) {
             senders.entry((refused.epoch, refused.is_ordered)).or_default().insert(refused.by);
@@ -283,7 +283,7 @@ impl Checker {
             are_sent &= senders.len() >= results.iter().filter(|other| *other == result).count();
             all.extend(senders);
         }
-        let Inbox { epoch, believed, .. } = *self.inboxes.entry(client).or_default();
+        let Inbox { epoch, believed, .. } = *self.traffic.inboxes.entry(client).or_default();
         let members = self.configuration(epoch).members.len();
         revisions.sort_by(|one, other| other.cmp(one));
         let highest = |rank: usize| revisions.get(rank.checked_sub(1)?).copied();
@@ -300,7 +300,7 @@ impl Checker {
     /// Checks that the `born` of a new session follows from the responses to a recent query, in an epoch that
     /// was confirmed then (CL-16).
     fn check_born(&mut self, client: ClientProcess, born: Seq) {
-        let Inbox { now, reports, earlier_reports, .. } = &self.inboxes[&client];
+        let Inbox { now, reports, earlier_reports, .. } = &self.traffic.inboxes[&client];
         let follows_from = |reports: &Reports, epoch: Epoch| {
             let count = |is_counted: &dyn Fn(Seq, Seq) -> bool| {
                 let counted = reports

@@ -16,9 +16,10 @@ impl Checker {
     /// Whether a quorum of an epoch may have signed, if all byzantine members did.
     pub(super) fn may_be_quorum(&self, epoch: Epoch, signers: &BTreeSet<ReplicaId>) -> bool {
         let signers = self
+            .roster
             .faulty
             .difference(signers)
-            .filter(|id| self.may_sign_anything(**id, epoch))
+            .filter(|id| self.roster.may_sign_anything(**id, epoch))
             .chain(signers);
         signers.filter(|id| self.is_member(epoch, **id)).count() >= self.quorum(epoch)
     }
@@ -40,7 +41,7 @@ impl Checker {
             if !self.is_member(claim.content.0, *by) {
                 return Err(format!("{by:?} is no member"));
             }
-            let may_lie = self.may_sign_anything(*by, claim.content.0);
+            let may_lie = self.roster.may_sign_anything(*by, claim.content.0);
             if !may_lie && !self.ledger.has_signed(*by, &claim.content) {
                 return Err(format!("{by:?} did not sign it"));
             }
@@ -89,7 +90,7 @@ impl Checker {
     /// from them.
     pub(super) fn check_new_view(&mut self, id: ReplicaId, epoch: Epoch, new_view: &NewView) {
         let digest = Digest::of(&wire::encode(new_view));
-        if !self.checked.insert(digest) {
+        if !self.contents.checked.insert(digest) {
             return;
         }
         let view_changes: Vec<&ViewChange> =

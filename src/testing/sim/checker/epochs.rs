@@ -86,21 +86,21 @@ impl Checker {
             self.fail(Invariant::Monotony, problem);
         }
         self.check_waiting_requests(id, replica);
-        self.observations.remove(&id);
-        self.start_answers.remove(&id);
-        self.shown_evidence.remove(&id);
-        self.recorded_views.remove(&id);
-        self.reserved.remove(&id);
-        self.promises.entry(id).or_default().inherited = None;
+        self.inspections.observations.remove(&id);
+        self.inspections.start_answers.remove(&id);
+        self.durability.shown_evidence.remove(&id);
+        self.durability.recorded_views.remove(&id);
+        self.durability.reserved.remove(&id);
+        self.durability.promises.entry(id).or_default().inherited = None;
         self.primaries.forget(id);
         self.enter_epoch(id, epoch);
     }
 
     /// Checks that a replica keeps its waiting requests in a new epoch (EP-7).
     fn check_waiting_requests(&mut self, id: ReplicaId, replica: &Replica) {
-        let Some(before) = self.observations.get(&id) else { return };
+        let Some(before) = self.inspections.observations.get(&id) else { return };
         // The announcements and reports of the replicas become invalid: up to four of each.
-        let kept = replica.memory_usage().waiting + 4 * self.identities.len();
+        let kept = replica.memory_usage().waiting + 4 * self.roster.identities.len();
         if before.executed == replica.executed().0 && kept < before.held.waiting {
             self.fail(Invariant::Progress, format!("{id:?} dropped requests in a new epoch"));
         }
@@ -155,7 +155,7 @@ impl Checker {
     pub(super) fn check_restored_epoch(&mut self, id: ReplicaId) {
         let epoch = self.epoch_of(id);
         let voted = self.epochs.voted_in.get(&id).copied();
-        if voted > Some(epoch) && !self.exempted.contains_key(&id) {
+        if voted > Some(epoch) && !self.roster.exempted.contains_key(&id) {
             let problem = format!("{id:?} started in {epoch:?}, but it has voted in {voted:?}");
             self.fail(Invariant::Durability, problem);
         }
@@ -180,7 +180,7 @@ impl Checker {
         let epoch = self.epoch_of(id);
         let is_enough = |signers: &BTreeSet<_>| self.may_be_quorum(epoch, signers);
         let stable = self.ledger.highest_stable(epoch, is_enough);
-        if self.honest.contains(&id) && stable < self.start_of(epoch) {
+        if self.roster.honest.contains(&id) && stable < self.start_of(epoch) {
             let problem = format!("{id:?} stopped before a quorum had the state of {epoch:?}");
             self.fail(Invariant::Certificates, problem);
         }
@@ -188,12 +188,12 @@ impl Checker {
 
     /// Records that a peer answered a starting replica.
     pub fn record_start_answer(&mut self, id: ReplicaId, by: ReplicaId) {
-        self.start_answers.entry(id).or_default().insert(by);
+        self.inspections.start_answers.entry(id).or_default().insert(by);
     }
 
     /// Checks that a replica votes only after a quorum of answers, its own included (ST-4).
     pub(super) fn check_start_answers(&mut self, id: ReplicaId) {
-        let mut answers = self.start_answers.get(&id).cloned().unwrap_or_default();
+        let mut answers = self.inspections.start_answers.get(&id).cloned().unwrap_or_default();
         answers.insert(id);
         let epoch = self.epoch_of(id);
         answers.retain(|by| self.is_member(epoch, *by));
@@ -219,7 +219,7 @@ impl Checker {
         let is_saved = stable == Seq::GENESIS
             || on_disk.lost_state
             || on_disk.states.range(stable..).next().is_some();
-        if self.honest.contains(&id) && !is_saved {
+        if self.roster.honest.contains(&id) && !is_saved {
             let problem = format!("{id:?} votes, but its disk lacks the state at {stable:?}");
             self.fail(Invariant::Durability, problem);
         }
@@ -242,7 +242,7 @@ impl Checker {
         let held = answer.held.iter().filter(|held| !matches!(***held, SignedVote::NewView(_)));
         let mut own = held
             .flat_map(|held| ledger::votes_in(epoch, &message_of(held)))
-            .filter(|vote| vote.by == id && self.honest.contains(&id));
+            .filter(|vote| vote.by == id && self.roster.honest.contains(&id));
         own.find(|vote| !on_disk.knows_of(vote))
     }
 

@@ -33,8 +33,11 @@ impl Checker {
     /// Records the votes that a replica has just signed.
     pub(super) fn record_unexposed(&mut self, id: ReplicaId, epoch: Epoch, message: &PeerMessage) {
         for (vote, signature) in votes_in(epoch, message).into_iter().zip(signatures_in(message)) {
-            if vote.by == id && self.is_accountable(id, epoch) && !self.ledger.has_sent(&vote) {
-                self.unexposed.entry(id).or_default().insert(vote, signature);
+            if vote.by == id
+                && self.roster.is_accountable(id, epoch)
+                && !self.ledger.has_sent(&vote)
+            {
+                self.durability.unexposed.entry(id).or_default().insert(vote, signature);
             }
         }
     }
@@ -76,7 +79,8 @@ impl Checker {
         output: &impl bincode::Encode,
         on_disk: impl Fn() -> OnDisk<'a>,
     ) {
-        let Some(unexposed) = self.unexposed.get(&id).filter(|unexposed| !unexposed.is_empty())
+        let Some(unexposed) =
+            self.durability.unexposed.get(&id).filter(|unexposed| !unexposed.is_empty())
         else {
             return;
         };
@@ -98,7 +102,8 @@ impl Checker {
         what: &str,
         on_disk: impl Fn() -> OnDisk<'a>,
     ) {
-        let mut votes = self.unexposed.get(&id).into_iter().flat_map(|votes| votes.keys());
+        let mut votes =
+            self.durability.unexposed.get(&id).into_iter().flat_map(|votes| votes.keys());
         let is_early = |vote: &&Vote| {
             vote.kind == VoteKind::Commit && on_disk().check_durable(vote, true).is_err()
         };
@@ -113,13 +118,13 @@ impl Checker {
         let missing = max_faulty(self.configuration(epoch).members.len());
         let is_enough = |vote: &Vote| {
             let exposed = self.ledger.senders(&vote.content());
-            let correct = exposed.iter().filter(|id| self.is_accountable(**id, epoch));
+            let correct = exposed.iter().filter(|id| self.roster.is_accountable(**id, epoch));
             correct.count() + missing >= self.quorum(epoch)
         };
         if !is_enough(commit) {
             return;
         }
-        let earlier = self.certifiable.get(&(epoch, seq)).into_iter().flatten();
+        let earlier = self.durability.certifiable.get(&(epoch, seq)).into_iter().flatten();
         if let Some(other) =
             earlier.into_iter().find(|other| other.digest != commit.digest && is_enough(other))
         {
@@ -127,18 +132,24 @@ impl Checker {
                 format!("certificates for both {other:?} and {commit:?} can be assembled");
             self.fail(Invariant::Agreement, problem);
         }
-        self.certifiable.entry((epoch, seq)).or_default().push(*commit);
+        self.durability.certifiable.entry((epoch, seq)).or_default().push(*commit);
     }
 
     /// Checks that a follower gets the agreed batches after a number, with valid certificates (LG-1).
     fn check_ledger(&mut self, id: ReplicaId, mut reached: Seq, records: &[LedgerRecord]) {
-        for record in records.iter().filter(|_| self.honest.contains(&id)).collect::<Vec<_>>() {
+        for record in
+            records.iter().filter(|_| self.roster.honest.contains(&id)).collect::<Vec<_>>()
+        {
             let claim = match record {
                 LedgerRecord::Decided(certificate, batch) => {
                     reached = reached.next();
                     let digest = batch.as_ref().map_or(NULL, Batch::digest);
                     if (certificate.seq(), certificate.digest()) != (reached, digest)
-                        || self.executed.get(&id).is_none_or(|executed| reached > *executed)
+                        || self
+                            .decisions
+                            .executed
+                            .get(&id)
+                            .is_none_or(|executed| reached > *executed)
                     {
                         self.fail(
                             Invariant::Clients,
@@ -161,8 +172,8 @@ impl Checker {
     /// Checks that no replica closes the connection of a correct one (LI-4).
     pub fn check_rejection(&mut self, id: ReplicaId, from: ReplicaId, reject: Reject) {
         if matches!(reject, Reject::BadSignature | Reject::Malformed)
-            && !self.faulty.contains(&from)
-            && !self.exempted.contains_key(&from)
+            && !self.roster.faulty.contains(&from)
+            && !self.roster.exempted.contains_key(&from)
         {
             self.fail(
                 Invariant::FalseAccusation,
@@ -183,6 +194,6 @@ impl Checker {
     }
 
     pub fn batch(&self, digest: Digest) -> Option<&Batch> {
-        self.batches.get(&digest)
+        self.contents.batches.get(&digest)
     }
 }

@@ -72,7 +72,7 @@ impl Checker {
             let problem = format!("{id:?} has {summary:?} at s{seq}, expected {expected:?}");
             self.fail(Invariant::Validity, problem);
         }
-        let latest = self.latest_clock.0.saturating_add(self.cluster.tolerance);
+        let latest = self.inspections.latest_clock.0.saturating_add(self.cluster.tolerance);
         if summary.time.0 > latest {
             let problem = format!(
                 "agreed time {:?} at s{seq} is ahead of all clocks; the limit is {latest}",
@@ -193,7 +193,7 @@ impl Checker {
                 }
             }
             ToClient::ReadAnswer { operation, result, changed, .. } => {
-                let operation = self.queries.get(operation);
+                let operation = self.traffic.queries.get(operation);
                 operation.filter(|_| self.replay.executed() >= executed).is_none_or(|operation| {
                     self.replay.accepts_read(client, operation, executed, result, changed.0)
                 })
@@ -208,7 +208,7 @@ impl Checker {
                 self.may_report_expiry(to, *number, executed)
             }
             ToClient::Refused(_, _, Refusal::Unlisted) => {
-                let key = self.processes.get(&to).and_then(|process| process.key);
+                let key = self.traffic.processes.get(&to).and_then(|process| process.key);
                 key.is_none_or(|key| !self.replay.has_key(client, key, executed))
             }
             ToClient::Proved { .. } => {
@@ -224,7 +224,7 @@ impl Checker {
             ToClient::Receipt(_, receipt) => {
                 let Receipt { client: whose, names, number, seq, time, operation, result, by } =
                     receipt.body;
-                self.receipts.insert((by, whose, number.0, seq.0, operation, result));
+                self.traffic.receipts.insert((by, whose, number.0, seq.0, operation, result));
                 let answer = self.replay.answer(whose, operation, number.0);
                 by == id
                     && whose == client
@@ -267,8 +267,8 @@ impl Checker {
     /// It must be allowed to vote. It must have executed as far as ever before, because it may have
     /// answered reads there.
     pub(super) fn check_may_answer_reads(&mut self, id: ReplicaId, executed: u64, may_vote: bool) {
-        let ever = self.highest_executed.get(&id).copied().unwrap_or_default();
-        let is_behind = executed < ever && !self.may_lack_data(id);
+        let ever = self.decisions.highest_executed.get(&id).copied().unwrap_or_default();
+        let is_behind = executed < ever && !self.roster.may_lack_data(id);
         if !may_vote || is_behind {
             let problem = format!(
                 "{id:?} at s{executed} answered a read; may vote: {may_vote}, once at s{ever}"
@@ -295,23 +295,23 @@ impl Checker {
         message: &VerifiedClientMessage,
     ) {
         if let VerifiedClientMessage::Grant(grant) = message {
-            self.topics.insert((client, grant.stream.watch), grant.topic.clone());
+            self.traffic.topics.insert((client, grant.stream.watch), grant.topic.clone());
         }
         let Some(query) = Query::asked(client, message) else { return };
-        if !self.honest.contains(&id) || self.may_lack_data(id) {
+        if !self.roster.honest.contains(&id) || self.roster.may_lack_data(id) {
             return;
         }
         let required = self.required_for_reads(id);
-        self.read_positions.entry((id, query)).or_default().push(required);
+        self.traffic.read_positions.entry((id, query)).or_default().push(required);
     }
 
     /// Checks what a replica would do with a read now. A real one rarely arrives at the critical moment.
     pub(super) fn check_read_barrier(&mut self, id: ReplicaId, replica: &Replica) {
         let Some(barrier) = replica.read_barrier() else { return };
-        let executed = self.executed.get(&id).copied().unwrap_or_default();
+        let executed = self.decisions.executed.get(&id).copied().unwrap_or_default();
         let barrier = barrier.max(executed).0;
         let required = self.required_for_reads(id);
-        if barrier < required && !self.may_lack_data(id) {
+        if barrier < required && !self.roster.may_lack_data(id) {
             let problem =
                 format!("{id:?} would answer a read at s{barrier}, before decided s{required}");
             self.fail(Invariant::Clients, problem);
@@ -321,7 +321,7 @@ impl Checker {
     fn required_for_reads(&self, id: ReplicaId) -> u64 {
         let is_decided =
             |content: &VoteContent| self.may_be_quorum(content.0, &self.ledger.senders(content));
-        let executed = self.executed.get(&id).copied().unwrap_or_default().0;
+        let executed = self.decisions.executed.get(&id).copied().unwrap_or_default().0;
         let decided = self.ledger.committed_above(id, executed).filter(is_decided);
         decided.map(|(_, _, _, seq, _)| seq).max().unwrap_or_default()
     }
@@ -331,10 +331,10 @@ impl Checker {
     /// A query that was delivered twice may be answered twice, in any order. So the lowest
     /// recorded number applies.
     pub(super) fn check_read_position(&mut self, id: ReplicaId, executed: u64, query: Query) {
-        let positions = self.read_positions.entry((id, query)).or_default();
+        let positions = self.traffic.read_positions.entry((id, query)).or_default();
         let lowest = (0..positions.len()).min_by_key(|index| positions[*index]);
         let required = lowest.map_or(0, |index| positions.swap_remove(index));
-        if executed < required && !self.may_lack_data(id) {
+        if executed < required && !self.roster.may_lack_data(id) {
             let problem = format!(
                 "{id:?} at s{executed} answered {query:?} before executing decided s{required}"
             );
@@ -349,7 +349,7 @@ impl Checker {
         ticket: Ticket,
         outcome: &TicketOutcome,
     ) {
-        let submission = self.tickets.get(&(client, ticket)).cloned().unwrap_or_default();
+        let submission = self.traffic.tickets.get(&(client, ticket)).cloned().unwrap_or_default();
         let Submission { operations, known } = submission;
         match (ticket, outcome) {
             (Ticket::Submitted(..), TicketOutcome::Done(done)) => {
@@ -473,9 +473,10 @@ impl Checker {
             && receipt.result == done.result;
         let members: BTreeSet<ReplicaId> = certificate.voters().collect();
         let epoch = Epoch(receipt.epoch_proofs.len() as u64);
-        let may_lie = |id: &ReplicaId| self.may_sign_anything(*id, epoch);
-        let said =
-            |id: &ReplicaId| self.receipts.contains(&(*id, client, number, seq, operation, result));
+        let may_lie = |id: &ReplicaId| self.roster.may_sign_anything(*id, epoch);
+        let said = |id: &ReplicaId| {
+            self.traffic.receipts.contains(&(*id, client, number, seq, operation, result))
+        };
         let are_enough = members.len() >= self.quorum(epoch)
             && members.iter().all(|id| self.is_member(epoch, *id) && (may_lie(id) || said(id)));
         let are_signed = certificate.endorsements().iter().all(|member| {
@@ -500,8 +501,8 @@ impl Checker {
         known: u64,
         done: &Done,
     ) -> Vec<u64> {
-        self.highest_learned = self.highest_learned.max(done.seq.0);
-        let process = self.processes.entry(client).or_default();
+        self.traffic.highest_learned = self.traffic.highest_learned.max(done.seq.0);
+        let process = self.traffic.processes.entry(client).or_default();
         let name = process.names.get(operation).copied();
         let answered =
             |name| self.replay.answered(client.client, name, done.seq, &done.result).collect();
@@ -524,8 +525,11 @@ impl Checker {
 
     /// Checks that a client counts wrong answers only for replicas that were faulty at some time.
     pub fn check_accusation(&mut self, client: ClientProcess, id: ReplicaId) {
-        let was_faulty = self.faulty.contains(&id) || self.repaired.contains_key(&id);
-        if self.honest.contains(&id) && !was_faulty && !self.exempted.contains_key(&id) {
+        let was_faulty = self.roster.faulty.contains(&id) || self.roster.repaired.contains_key(&id);
+        if self.roster.honest.contains(&id)
+            && !was_faulty
+            && !self.roster.exempted.contains_key(&id)
+        {
             self.fail_client(format!("{client:?} counted a wrong answer of the correct {id:?}"));
         }
     }
@@ -537,7 +541,7 @@ impl Checker {
 
     /// Checks a replica's whole data at the end of a run.
     pub fn inspect_last(&mut self, id: ReplicaId, replica: &Replica) {
-        if self.honest.contains(&id) {
+        if self.roster.honest.contains(&id) {
             self.audit_component(id, replica);
             self.check_content(id, replica);
         }

@@ -1,8 +1,9 @@
 //! Checks complaints: a failed primary is replaced, a working one is kept for its term, and faulty
 //! replicas can neither end a view nor choose the next one.
 
+use super::inspection::Observation;
 use super::members::max_faulty;
-use super::{Checker, Invariant, Observation};
+use super::{Checker, Invariant};
 use quorate_core::types::{Epoch, Instant, ReplicaId, Span};
 use quorate_replica::{Settings, ViewChangeReason};
 use std::collections::{BTreeMap, BTreeSet};
@@ -60,7 +61,7 @@ impl Checker {
     ///
     /// This applies only if the backup holds a request and no replica has executed more.
     pub(super) fn check_wait(&mut self, id: ReplicaId, seen: &Observation) {
-        let ahead = self.highest_executed.values().any(|other| *other > seen.executed);
+        let ahead = self.decisions.highest_executed.values().any(|other| *other > seen.executed);
         if !seen.waits || ahead || self.primary(self.epoch_of(id), seen.view) == id {
             self.primaries.waits.remove(&id);
             return;
@@ -144,7 +145,7 @@ impl Checker {
     /// Whether a view is the next one, except for at most `f` whose primaries may have declined (VC-22).
     fn may_follow(&self, epoch: Epoch, left: u64, wanted: u64) -> bool {
         let may_decline =
-            |id| self.primaries.decliners.contains(&id) || !self.is_accountable(id, epoch);
+            |id| self.primaries.decliners.contains(&id) || !self.roster.is_accountable(id, epoch);
         (left + 1..=left + 1 + max_faulty(self.configuration(epoch).members.len()) as u64)
             .contains(&wanted)
             && (left + 1..wanted).all(|view| may_decline(self.primary(epoch, view)))
@@ -166,11 +167,11 @@ impl Checker {
             // Only a correct replica's own reason moves the view.
             _ if !self.may_follow(epoch, left, wanted) => false,
             ViewChangeReason::ProvenFaulty => {
-                !self.allows_faulty_primaries && !self.is_accountable(primary, epoch)
+                !self.allows_faulty_primaries && !self.roster.is_accountable(primary, epoch)
             }
             ViewChangeReason::PrimaryResigned => {
                 self.complainers(epoch, left + 1).contains(&primary)
-                    || !self.is_accountable(primary, epoch)
+                    || !self.roster.is_accountable(primary, epoch)
             }
             _ => true,
         };

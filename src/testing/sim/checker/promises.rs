@@ -22,16 +22,16 @@ pub(super) struct Promises {
 impl Checker {
     /// Records that a replica compacts its log, and appends this many records in the same step.
     pub fn record_compaction(&mut self, id: ReplicaId, records: usize) {
-        let promises = self.promises.entry(id).or_default();
+        let promises = self.durability.promises.entry(id).or_default();
         promises.is_weakened = true;
         promises.spared_records = promises.spared_records.max(records as u64);
     }
 
     /// Checks that a reservation still covers the votes that an earlier crash may have lost (OP-4).
     pub(super) fn check_reservation_kept(&mut self, id: ReplicaId, (view, up_to): (u64, u64)) {
-        let promises = self.promises.entry(id).or_default();
+        let promises = self.durability.promises.entry(id).or_default();
         promises.is_weakened |=
-            self.reserved.get(&id).is_some_and(|before| *before > (view, up_to));
+            self.durability.reserved.get(&id).is_some_and(|before| *before > (view, up_to));
         if let Some((_, before)) = promises.inherited.filter(|(of, to)| *of == view && *to > up_to)
         {
             let problem =
@@ -43,7 +43,9 @@ impl Checker {
     /// Checks after a sync that the log still accounts for all votes that the replica has sent (ST-3).
     pub fn check_promises<'a>(&mut self, id: ReplicaId, on_disk: impl Fn() -> OnDisk<'a>) {
         self.export_sync(id, &on_disk);
-        let Some(promises) = self.promises.get_mut(&id).filter(|known| known.is_weakened) else {
+        let Some(promises) =
+            self.durability.promises.get_mut(&id).filter(|known| known.is_weakened)
+        else {
             return;
         };
         let on_disk = on_disk();

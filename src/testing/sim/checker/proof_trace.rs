@@ -117,8 +117,9 @@ impl Checker {
         let Some(mut trace) = self.proof_trace.take() else { return };
         if self.epochs.known.contains_key(&epoch) {
             let members = self.configuration(epoch).members.iter().map(|member| member.id.0);
-            let is_faulty =
-                |id| !self.is_accountable(id, epoch) || self.may_sign_anything(id, epoch);
+            let is_faulty = |id| {
+                !self.roster.is_accountable(id, epoch) || self.roster.may_sign_anything(id, epoch)
+            };
             let faulty: Vec<u16> = members.clone().filter(|id| is_faulty(ReplicaId(*id))).collect();
             if trace.faulty.get(&epoch) != Some(&faulty) {
                 let line = json!({

@@ -8,7 +8,7 @@ use quorate_message::{Reject, ToClient};
 impl Checker {
     /// Checks the size of a frame for a client, and the memory for decoding it.
     pub fn check_response_frame(&mut self, from: ReplicaId, frame: &[u8]) {
-        if self.faulty.contains(&from) {
+        if self.roster.faulty.contains(&from) {
             return;
         }
         let limit_in = |epoch| {
@@ -28,7 +28,7 @@ impl Checker {
 
     /// Checks why a session has rejected a message.
     pub fn check_rejected(&mut self, from: ReplicaId, message: &ToClient, reject: Reject) {
-        if reject.is_forgery() && !self.faulty.contains(&from) {
+        if reject.is_forgery() && !self.roster.faulty.contains(&from) {
             self.fail(Invariant::Clients, format!("a client blames {from:?} for {message:?}"));
         }
     }

@@ -44,7 +44,8 @@ impl Checker {
 
         let commits = || self.ledger.commits(epoch).rev().take(MAX_COMMITS);
         let is_lone = |commit: &VoteContent| {
-            !self.decided.contains_key(&Seq(commit.3)) && self.ledger.signers(commit).len() == 1
+            !self.decisions.digests.contains_key(&Seq(commit.3))
+                && self.ledger.signers(commit).len() == 1
         };
         let is_exposed = |commit @ (_, _, view, seq, _): &VoteContent| {
             replicas.iter().any(|(id, replica)| {
@@ -55,7 +56,7 @@ impl Checker {
         let overruled = || commits().filter(|commit| self.is_overruled(commit));
         let asking = self.ledger.view_change_authors_from(epoch, view.next().0);
         Risks {
-            has_stale_view_change: asking.iter().any(|id| self.exempted.contains_key(id)),
+            has_stale_view_change: asking.iter().any(|id| self.roster.exempted.contains_key(id)),
             has_lone_commit: commits().any(is_lone),
             has_commit_above_checkpoint: commits().any(|(.., seq, _)| *seq > checkpoint),
             has_overruled_commit: overruled().next().is_some(),

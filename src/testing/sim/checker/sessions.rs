@@ -170,7 +170,7 @@ impl Process {
 impl Checker {
     /// Checks that a process signs no operation in a way that could execute it twice (CL-13).
     pub(super) fn check_signed_once(&mut self, request: &Request) {
-        let process = self.processes.entry(request.process()).or_default();
+        let process = self.traffic.processes.entry(request.process()).or_default();
         let mut operations = (request.first.0..=u64::MAX).zip(&request.operations);
         if !operations.all(|(number, operation)| process.sign(request, number, operation)) {
             self.fail_client(format!(
@@ -191,7 +191,7 @@ impl Checker {
                 },
             )
         };
-        if let Some(process) = self.processes.keys().find(is_wrong) {
+        if let Some(process) = self.traffic.processes.keys().find(is_wrong) {
             let executions = &self.replay.executions[process];
             self.fail(Invariant::Validity, format!("{process:?} had {executions:?} executed"));
         }
@@ -217,7 +217,7 @@ impl Checker {
         number: RequestNumber,
         executed: u64,
     ) -> bool {
-        let id = self.processes.get(&to).and_then(|process| process.signed.get(&number.0));
+        let id = self.traffic.processes.get(&to).and_then(|process| process.signed.get(&number.0));
         let sessions = self
             .replay
             .summary(executed)

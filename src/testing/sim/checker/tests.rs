@@ -3,23 +3,30 @@
 mod violations;
 
 use self::violations::VIOLATIONS;
-use super::ledger::{Claim, digest_of};
+use super::history::Query;
+use super::inspection::Observation;
+use super::ledger::{Claim, VoteKind, digest_of, votes_in};
 use super::members::id_of;
 use super::*;
 use crate::history::Action;
 use quorate_core::crypto::{PublicKey, SecretKey};
 use quorate_core::model::{Model, ModelSigner};
+use quorate_core::types::{ClientProcess, Digest, Span, Timestamp};
 use quorate_core::types::{Instant, Nonce, ProcessId, RequestNumber, SessionId, View};
 use quorate_core::wire::List;
 use quorate_kv::{KvOperation, KvOutcome, KvResult};
+use quorate_message::batch::NULL;
 use quorate_message::{
     Admins, Change, ChangeProposal, Checkpoint, CheckpointCertificate, Command, Commit,
     Configuration, Genesis, NewView, NextKey, Parameters, PrePrepare, Prepare, ProposalId, Reply,
     ReplyOutcome, SignedProposal, ToClient, Verdict, VerifiedClientMessage, Verifier, ViewChange,
 };
+use quorate_message::{Batch, Body, Evidence, Item, PeerMessage, Request, Signed};
 use quorate_replica::Record;
 use quorate_replica::To;
 use quorate_replica::ViewChangeReason;
+use quorate_replica::{Notice, Outgoing};
+use quorate_session::Ticket;
 use quorate_session::{Done, TicketOutcome};
 use quorate_state::{Refusal, Tree};
 
@@ -217,7 +224,7 @@ fn accept_put_result(checker: &mut Checker) {
 
 /// The same, after replies of these replicas.
 fn accept_put_result_of(checker: &mut Checker, senders: &[u16]) {
-    let inbox = checker.inboxes.entry(PROCESS).or_default();
+    let inbox = checker.traffic.inboxes.entry(PROCESS).or_default();
     inbox.confirmed_until.insert(Epoch::FIRST, Instant(1));
     let ToClient::Reply(mut correct) = reply("") else { unreachable!() };
     correct.outcome = ReplyOutcome::Executed(put_result().to_bytes().into());
@@ -376,7 +383,7 @@ fn reports_each_violation() {
 fn reports_nothing_for_correct_behaviour() {
     let mut checker = checker();
     let batch = execute_put(&mut checker);
-    checker.latest_clock = Timestamp(1_000);
+    checker.inspections.latest_clock = Timestamp(1_000);
     let summary = checker.replay.summary(1).cloned().expect("executed");
     checker.check_summary(r(0), 1, &summary);
     let true_result = put_result().to_bytes();
@@ -565,7 +572,7 @@ fn accepts_checkpoint_vote_with_saved_state() {
 fn checks_votes_again_in_later_epoch() {
     let mut checker = checker();
     checker.exempt(r(1));
-    checker.checked.insert(A);
+    checker.contents.checked.insert(A);
     send(&mut checker, 1, &prepare(1, 0, 1, A), &[]);
     assert_eq!(checker.violation, None);
     checker.end_exemption(r(1), Epoch::FIRST);

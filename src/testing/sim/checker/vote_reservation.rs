@@ -56,7 +56,8 @@ impl Checker {
         end: u64,
         range: (u64, u64),
     ) {
-        let before = self.observations.get(&id).map_or(0, |observation| observation.view);
+        let before =
+            self.inspections.observations.get(&id).map_or(0, |observation| observation.view);
         if !(before..=now).contains(&range.0) || range.1 > end {
             let (view, up_to) = range;
             let problem =
@@ -64,7 +65,7 @@ impl Checker {
             self.fail(Invariant::Bounds, problem);
         }
         self.check_reservation_kept(id, range);
-        self.reserved.insert(id, range);
+        self.durability.reserved.insert(id, range);
     }
 
     /// Records the latest view and reservation in the log of a starting replica.
@@ -77,13 +78,13 @@ impl Checker {
             Record::ViewChange(view_change) => Some(view_change.body.view.0),
             _ => None,
         });
-        self.recorded_views.insert(id, views.max().unwrap_or_default());
-        self.reserved.remove(&id);
+        self.durability.recorded_views.insert(id, views.max().unwrap_or_default());
+        self.durability.reserved.remove(&id);
         let reserved = records.iter().rev().find_map(|record| match record {
             Record::Reserved(view, up_to) => Some((view.0, up_to.0)),
             _ => None,
         });
-        self.promises.entry(id).or_default().inherited = reserved;
+        self.durability.promises.entry(id).or_default().inherited = reserved;
         let Some((view, up_to)) = reserved else { return };
         let proposed = records.iter().filter_map(|record| match record {
             Record::PrePrepare(signed, _) if signed.body.view.0 == view => Some(signed.body.seq.0),
@@ -93,7 +94,7 @@ impl Checker {
             _ => None,
         });
         if proposed.max() < Some(up_to) {
-            self.reserved.insert(id, (view, up_to));
+            self.durability.reserved.insert(id, (view, up_to));
         }
     }
 
@@ -109,8 +110,9 @@ impl Checker {
     /// Checks that a primary gives up its view only for a reserved number that it has not executed
     /// (OP-5).
     pub(super) fn check_abdication(&mut self, id: ReplicaId, left: u64) {
-        let executed = self.observations.get(&id).map_or(0, |observation| observation.executed);
-        let reserved = self.reserved.get(&id);
+        let executed =
+            self.inspections.observations.get(&id).map_or(0, |observation| observation.executed);
+        let reserved = self.durability.reserved.get(&id);
         let may_lack = reserved.is_some_and(|(view, seq)| *view == left && *seq > executed);
         if self.primary(self.epoch_of(id), left) != id || !may_lack {
             let problem = format!(

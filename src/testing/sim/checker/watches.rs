@@ -25,7 +25,7 @@ impl Checker {
             self.fail(Invariant::Clients, format!("{id:?} sent a page, but may not vote"));
         }
         self.check_epoch_of_answer(id, page.epoch, executed);
-        let topic = self.topics.get(&(to, page.stream.watch));
+        let topic = self.traffic.topics.get(&(to, page.stream.watch));
         let Some(topic) = topic.filter(|_| self.replay.executed() >= executed) else { return };
         let end = page.from.after_page(page.events.iter().map(|event| event.0), page.through);
         let expected = self.events_between(topic, page.from, end, executed);
@@ -53,7 +53,7 @@ impl Checker {
         to: Position,
     ) {
         self.check_confirmation(client);
-        let inbox = self.inboxes.entry(client).or_default();
+        let inbox = self.traffic.inboxes.entry(client).or_default();
         inbox.believed = inbox.believed.max(to.through);
         let expected = self.events_between(topic, from, to, self.replay.executed());
         if !expected.is_some_and(|expected| expected.iter().map(|event| &event.1).eq(events)) {

@@ -70,7 +70,7 @@ pub(super) const VIOLATIONS: &[(&str, Invariant, Violate)] = &[
         execute_put(checker);
         let mut summary = checker.replay.summary(1).cloned().expect("executed");
         summary.sessions[0].1.clear();
-        checker.latest_clock = Timestamp(1_000);
+        checker.inspections.latest_clock = Timestamp(1_000);
         checker.check_summary(r(0), 1, &summary);
     }),
     ("wrong data", Invariant::Validity, |checker| {
@@ -78,7 +78,7 @@ pub(super) const VIOLATIONS: &[(&str, Invariant, Violate)] = &[
         checker.compare_content(r(0), 1, &nothing().to_bytes());
     }),
     ("two conflicting votes", Invariant::Honesty, |checker| {
-        checker.checked.extend([A, B]);
+        checker.contents.checked.extend([A, B]);
         let first = prepare(1, 0, 1, A);
         let second = prepare(1, 0, 1, B);
         let records = [prepare_record(&first), prepare_record(&second)];
@@ -245,14 +245,14 @@ pub(super) const VIOLATIONS: &[(&str, Invariant, Violate)] = &[
         checker.check_restored_evidence(r(1), &[]);
     }),
     ("a sent vote that is not on disk", Invariant::Durability, |checker| {
-        checker.checked.insert(A);
+        checker.contents.checked.insert(A);
         send(checker, 1, &prepare(1, 0, 1, A), &[]);
     }),
     ("a sent commit whose certificate is not on disk", Invariant::Durability, |checker| {
         send(checker, 1, &commit(1, 0, 1, A), &[prepare_record(&prepare(1, 0, 1, A))]);
     }),
     ("a sent vote whose new-view is not on disk", Invariant::Durability, |checker| {
-        checker.checked.insert(A);
+        checker.contents.checked.insert(A);
         let vote = prepare(2, 1, 1, A);
         send(checker, 2, &vote, &[prepare_record(&vote)]);
     }),
@@ -278,14 +278,14 @@ pub(super) const VIOLATIONS: &[(&str, Invariant, Violate)] = &[
     }),
     ("a wrong agreed time", Invariant::Time, |checker| {
         execute_put(checker);
-        checker.latest_clock = Timestamp(1_000);
+        checker.inspections.latest_clock = Timestamp(1_000);
         let mut summary = checker.replay.summary(1).cloned().expect("executed");
         summary.time.0 += 1;
         checker.check_summary(r(0), 1, &summary);
     }),
     ("an agreed time ahead of all clocks", Invariant::Time, |checker| {
         checker.cluster.tolerance = 10;
-        checker.latest_clock = Timestamp(500);
+        checker.inspections.latest_clock = Timestamp(500);
         execute_put(checker);
         let summary = checker.replay.summary(1).cloned().expect("executed");
         checker.check_summary(r(0), 1, &summary);
@@ -323,14 +323,14 @@ pub(super) const VIOLATIONS: &[(&str, Invariant, Violate)] = &[
     }),
     ("a result older than its request", Invariant::Clients, |checker| {
         execute_put(checker);
-        checker.highest_learned = 1;
+        checker.traffic.highest_learned = 1;
         accept_put_result(checker);
     }),
     ("one result accepted for two operations", Invariant::Clients, |checker| {
         execute_put(checker);
         accept_put_result(checker);
         assert_eq!(checker.violation, None);
-        checker.highest_learned = 0;
+        checker.traffic.highest_learned = 0;
         accept_put_result(checker);
     }),
     ("a correct result from one member and an outsider", Invariant::Clients, |checker| {
@@ -343,7 +343,7 @@ pub(super) const VIOLATIONS: &[(&str, Invariant, Violate)] = &[
         checker.check_verified(r(2), Epoch::FIRST, &prepare(0, 0, 1, A));
     }),
     ("a compaction that loses a sent vote", Invariant::Durability, |checker| {
-        checker.checked.insert(A);
+        checker.contents.checked.insert(A);
         let vote = prepare(1, 0, 1, A);
         let states = BTreeMap::new();
         send(checker, 1, &vote, &[prepare_record(&vote)]);
@@ -421,7 +421,7 @@ pub(super) const VIOLATIONS: &[(&str, Invariant, Violate)] = &[
         }
     }),
     ("a log that is not truncated", Invariant::Bounds, |checker| {
-        checker.checked.insert(A);
+        checker.contents.checked.insert(A);
         let stable = stable_at(12);
         let old = (1..8).flat_map(|seq| (0..3).map(move |view| prepare(1, view, seq, A)));
         let records: Vec<Record> = old.map(|vote| prepare_record(&vote)).chain([stable]).collect();
