@@ -101,9 +101,12 @@ impl World {
 
     /// The checker has already compared the outcome with the agreed history.
     pub(super) fn note_checkup_outcome(&mut self, service: Service, outcome: &TicketOutcome) {
+        let has_liar = self.nodes.iter().any(|node| node.byzantine.is_some());
         let is_result = match outcome {
             TicketOutcome::Receipted { receipts, .. } => receipts.is_ok(),
-            TicketOutcome::Each(answers) => answers.latest_revision().is_some(),
+            // A liar can spoil each check if one correct replica is always much slower than the
+            // others. The client then orders the query, as RD-10 allows.
+            TicketOutcome::Each(answers) => answers.latest_revision().is_some() || has_liar,
             TicketOutcome::Read(_) => true,
             _ => false,
         };
