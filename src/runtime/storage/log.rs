@@ -141,7 +141,7 @@ impl Log {
             }
         }
         for path in found.values() {
-            remove(&*files, path);
+            remove(&*files, path)?;
         }
         let mut random = [0; 16];
         files.randomize(&mut random);
@@ -263,7 +263,7 @@ impl Log {
         // A crash interrupted the removal of these segments. They may hold an old secret.
         let leftover = found.split_off(&manifest.first);
         for number in found.into_keys() {
-            remove(&*log.files, &segment_path(directory, number));
+            remove(&*log.files, &segment_path(directory, number))?;
         }
         old_segments.extend(leftover.into_keys().map(|number| (number, Seq::GENESIS)));
         log.old_segments = old_segments;
@@ -493,7 +493,7 @@ impl Log {
         self.manifest = manifest;
         let kept = self.old_segments.split_off(&first);
         for number in std::mem::replace(&mut self.old_segments, kept).into_keys() {
-            remove(&*self.files, &segment_path(&self.directory, number));
+            remove(&*self.files, &segment_path(&self.directory, number))?;
         }
         Ok(())
     }
@@ -565,10 +565,14 @@ fn create_segment(
     Ok(Active { number: header.number, path, file, bytes, end })
 }
 
-/// Removes an unneeded file. If that fails, the next start removes it.
-fn remove(files: &dyn FileSystem, path: &Path) {
-    if let Err(error) = files.remove(path) {
-        tracing::warn!(path = %path.display(), %error, "an unneeded file was not removed");
+/// Removes a segment. A failure stops the replica, because the segment may hold a voting secret that
+/// must not outlive its epoch (EP-2). The next start tries again.
+fn remove(files: &dyn FileSystem, path: &Path) -> Result<(), StorageError> {
+    match files.remove(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            Err(StorageError::fatal("removing", path, error))
+        }
+        _ => Ok(()),
     }
 }
 

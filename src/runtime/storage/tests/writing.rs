@@ -364,6 +364,29 @@ fn beginning_of_epoch_erases_old_secret_from_disk() {
     }
 }
 
+/// EP-2: a replica must not go on in the new epoch while a file keeps the old secret.
+#[test]
+fn beginning_of_epoch_fails_if_old_secret_cannot_be_erased() {
+    let secret = [0x5c; 32];
+    let restart = Compaction { below: Seq(8), begins_epoch: true, head: vec![note(1)] };
+    for failing in 0..40 {
+        let files = SimulatedFiles::new(0);
+        let (mut log, _) = open(&files, SMALL).expect("a new log");
+        write(&mut log, &[Record::VotingSecret(VotingSecret::new(secret)), vote(9)]);
+        files.fail_operation(Some(failing));
+        if log.append(Some(&restart), &[]).is_err() || log.sync().is_err() {
+            continue;
+        }
+        files.fail_operation(None);
+        let disk = files.copy(0);
+        for path in disk.paths() {
+            let bytes = disk.read(&path).expect("a file");
+            let has_secret = bytes.windows(32).any(|window| window == secret);
+            assert!(!has_secret, "operation {failing} failed, and {path:?} keeps the secret");
+        }
+    }
+}
+
 /// EP-2: a crash comes after the creation of the new segment, and the epoch begins after the restart.
 #[test]
 fn beginning_of_epoch_after_crash_erases_old_secret_from_disk() {
