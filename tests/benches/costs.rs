@@ -10,11 +10,11 @@ use quorate_kv::{Action, Content, Field, KvOperation, Range, Sort};
 use quorate_message::bodies::MAX_REPORTED_TIMERS;
 use quorate_message::verify::MAX_EPOCH_PROOFS;
 use quorate_message::{
-    Batch, ClientMessage, Evidence, Fetch, Item, NewView, Parameters, PeerMessage, Received,
-    Request, Signed, SignedVote, SlotStatus, StartAnswer, Status, UnverifiedMessage,
-    VerifiedPeerMessage, Verifier, ViewChange,
+    Batch, BatchItem, ClientMessage, Evidence, Fetch, NewView, Parameters, PeerMessage,
+    ReceivedMessage, Request, Signed, SignedVote, SlotStatus, StartAnswer, StatusMessage,
+    UnverifiedMessage, VerifiedPeerMessage, Verifier, ViewChange,
 };
-use quorate_replica::{Durable, Input, Outgoing, Settings, To};
+use quorate_replica::{Durable, Input, Outgoing, ReplicaSettings, To};
 use quorate_state::KeyRange;
 use quorate_state::tree::{Part, Path, Tree, TreeDownload};
 use std::collections::BTreeMap;
@@ -115,13 +115,13 @@ impl Bench {
         let (_, judged) = self.verifier.verify_messages(vec![((), decoded)]).remove(0);
         cost.judging = began.elapsed();
         let input = match judged.expect("a valid signature") {
-            Received::Peer(epoch, message) => {
+            ReceivedMessage::Peer(epoch, message) => {
                 if let VerifiedPeerMessage::Part(_, path, part) = *message {
                     return Cost { handling: self.accept_part(&path, part), ..cost };
                 }
                 Input::Peer { from: ReplicaId(3), epoch, message }
             }
-            Received::Client(message) => {
+            ReceivedMessage::Client(message) => {
                 Input::Client { from: world::process_of(ClientId(1)), message }
             }
         };
@@ -185,7 +185,7 @@ fn new_view(world: &World, view: u64, replicas: [u16; 3]) -> Signed<NewView> {
 ///
 /// Three large results are stored for client 1.
 fn filled() -> World {
-    let mut world = World::with(4, Parameters::default(), Settings::default());
+    let mut world = World::with(4, Parameters::default(), ReplicaSettings::default());
     let put = |key: &[u8], bytes: usize| KvOperation::put(key, &vec![7; bytes]).to_bytes();
     let mut number = 0;
     let mut submit = |world: &mut World, puts: Vec<Vec<u8>>| {
@@ -214,7 +214,7 @@ fn fetches_of_large_batches(world: &mut World) -> Vec<Kind> {
     let operation = vec![7; (2 << 20) - 1_000];
     let batch = |world: &World, number: u64| {
         let requests = [number, number + 1].map(|first| world.request(3, first, 0, &[&operation]));
-        Batch::new(world.now_at(ReplicaId(1)).wall, requests.map(Item::Request).into())
+        Batch::new(world.now_at(ReplicaId(1)).wall, requests.map(BatchItem::Request).into())
     };
     // An answer with decided batches ends with the one that reaches `batch_bytes`.
     for offset in 0..2 {
@@ -265,7 +265,7 @@ fn sort_all_keys() -> Vec<u8> {
 /// A decided batch whose operations each sort all keys, until the client exceeds its rate (WK-2).
 fn decided_scans(world: &World, seq: u64) -> PeerMessage {
     let request = world.request(3, 7, 0, &[&sort_all_keys()[..]; 256]);
-    let batch = Batch::new(world.now_at(ReplicaId(1)).wall, vec![Item::Request(request)]);
+    let batch = Batch::new(world.now_at(ReplicaId(1)).wall, vec![BatchItem::Request(request)]);
     PeerMessage::Decided(world.committed(0, seq, batch.digest(), &[0, 2, 3]), Some(batch))
 }
 
@@ -307,7 +307,8 @@ fn reports_and_answers(world: &World, fetched_state: &Tree) -> Vec<Kind> {
     let report = |ended: &[(u64, Seq)]| PeerMessage::TimerReport(world.timer_report(3, ended));
     let stable = world.replica(1).stable_certificate().expect("a stable checkpoint");
     let request = world.request(2, 1, 0, &vec![&[][..]; 256]);
-    let batch = Batch::new(world.now_at(ReplicaId(1)).wall, vec![Item::Request(request); 1_900]);
+    let batch =
+        Batch::new(world.now_at(ReplicaId(1)).wall, vec![BatchItem::Request(request); 1_900]);
     let part = fetched_state.part(&Path::root(), 4 << 20).expect("the root");
     vec![
         Kind::peer("next key", &PeerMessage::NextKey(world.next_key(3, 1))),
@@ -325,21 +326,21 @@ fn kinds(world: &World, fetches: Vec<Kind>, fetched_state: &Tree) -> Vec<Kind> {
     let next = world.replica(1).executed().0 + 1;
     let vote = world.prepare(3, 0, next, Digest::default());
     let empty = |count: usize| world.request(2, 1, 0, &vec![&[][..]; count]);
-    let items: Vec<Item> = (1..=512)
-        .map(|first| Item::Request(world.request(2, first, 0, &[&first.to_le_bytes()])))
+    let items: Vec<BatchItem> = (1..=512)
+        .map(|first| BatchItem::Request(world.request(2, first, 0, &[&first.to_le_bytes()])))
         .collect();
     let batch = Batch::new(world.now_at(ReplicaId(1)).wall, items);
     let proposal = world.pre_prepare(0, next, batch.digest());
     let committed = world.committed(0, next, batch.digest(), &[0, 2, 3]);
     let decided = PeerMessage::Decided(committed, Some(batch.clone()));
-    let status = Status {
+    let status = StatusMessage {
         view: View(0),
         active: true,
         votes: true,
         stable: Seq(0),
         executed: stable,
         slots: vec![SlotStatus::Empty; 512].into(),
-        ..Status::default()
+        ..StatusMessage::default()
     };
     let conflict = (new_view(world, 5, [0, 1, 2]), new_view(world, 5, [1, 2, 3]));
     let evidence = Evidence::NewView(Box::new(conflict.0), Box::new(conflict.1));

@@ -12,7 +12,7 @@ use quorate_core::wire::Blob;
 use quorate_message::{Prepare, Signed};
 use quorate_replica::{Compaction, Record, Save};
 use quorate_state::Tree;
-use quorate_storage::{Found, Identity, Options, Storage};
+use quorate_storage::{DiskOwner, Found, Storage, StorageOptions};
 use std::path::Path;
 use std::sync::mpsc::{self, Receiver};
 use std::time::Instant;
@@ -28,12 +28,12 @@ fn vote(seq: u64) -> Record {
 }
 
 fn open(directory: &Path) -> (Storage, Found, Receiver<(Seq, Digest)>) {
-    let identity = Identity { cluster: ClusterId(Digest::default()), replica: ReplicaId(0) };
+    let identity = DiskOwner { cluster: ClusterId(Digest::default()), replica: ReplicaId(0) };
     let (tell, reports) = mpsc::channel();
     let on_saved = move |saved: Result<_, _>| {
         tell.send(saved.expect("the disk works")).expect("the benchmark waits for it");
     };
-    let (storage, found) = Storage::open(directory, identity, Options::default(), on_saved)
+    let (storage, found) = Storage::open(directory, identity, StorageOptions::default(), on_saved)
         .unwrap_or_else(|error| panic!("{error}"));
     (storage, found, reports)
 }

@@ -11,10 +11,12 @@ use quorate_core::random::Random;
 use quorate_core::types::{ClientId, Digest, Seq, Span, Timestamp};
 use quorate_kv::{
     Action, Block, Compare, Content, Delete, Field, Filter, KeyValue, KvOperation, LeaseId,
-    LeaseOperation, Put, Range, Relation, Sort, Summary, Target, Watch,
+    LeaseOperation, Put, Range, Relation, Sort, StoreSummary, Target, WatchQuery,
 };
 use quorate_state::work::{CAP, Work};
-use quorate_state::{ClientRecord, KeyRange, Limits, Moment, Right, Rights, Snapshot, State};
+use quorate_state::{
+    ClientRecord, KeyRange, Moment, RawSnapshot, RequestLimits, Right, Rights, State,
+};
 use rustix::time::{ClockId, clock_gettime};
 use std::hint::black_box;
 use std::sync::Arc;
@@ -160,7 +162,7 @@ impl Candidate {
 
     fn build(&self) -> Store {
         let mut store = Store {
-            state: State::genesis(Arc::new(KeyValue), Limits::default(), [CLIENT]),
+            state: State::genesis(Arc::new(KeyValue), RequestLimits::default(), [CLIENT]),
             at: Moment { seq: Seq(1), time: Timestamp(0) },
         };
         store.run(&KvOperation::Lease(LeaseOperation::Grant(LEASE, Span::seconds(9))));
@@ -250,7 +252,7 @@ impl Candidate {
             Kind::ReadEarlier => read(Range { revision: 1, ..count }),
             Kind::Watch => {
                 let after = latest.saturating_sub(self.keys as u64);
-                KvOperation::Watch(Watch { keys, after, until: latest, skip: 0 })
+                KvOperation::Watch(WatchQuery { keys, after, until: latest, skip: 0 })
             }
             Kind::Unexecuted => {
                 let deletes = some_keys().map(|key| Action::delete(&key));
@@ -328,18 +330,21 @@ impl Store {
         self.apply(&operation.to_bytes())
     }
 
-    fn summary(&self) -> Summary {
-        Summary::of(&Snapshot::new(self.state.tree()))
+    fn summary(&self) -> StoreSummary {
+        StoreSummary::of(&RawSnapshot::new(self.state.tree()))
     }
 
     /// Deletes all history but the latest revision. Larger operations delete more of it.
     fn delete_history(&mut self) {
-        self.state.set_limits(Limits { history_bytes: 0, ..Limits::default() }, self.at.seq);
+        self.state.set_limits(
+            RequestLimits { history_bytes: 0, ..RequestLimits::default() },
+            self.at.seq,
+        );
         self.run(&KvOperation::put(b"t/", &[0; 4 << 10]));
         while self.summary().history_bytes > 8 << 10 {
             self.run(&KvOperation::Revision);
         }
-        self.state.set_limits(Limits::default(), self.at.seq);
+        self.state.set_limits(RequestLimits::default(), self.at.seq);
     }
 }
 

@@ -18,7 +18,7 @@ use quorate_message::{
     PreparedCertificate, Request, Signed, Verified, ViewChange,
 };
 use quorate_net::client_query::ClientQuery;
-use quorate_net::{Endpoint, Limits};
+use quorate_net::{ConnectionLimits, Endpoint};
 use quorate_state::KeyRange;
 use quorate_state::tree::Path;
 use quorate_testkit::internal::admin;
@@ -454,7 +454,7 @@ impl Attack {
     fn of_replica(cluster: &Cluster, rate: u32, frames: Vec<Bytes>) -> Attack {
         let config = cluster.config(usize::from(FAULTY));
         let identity = config.keys().expect("valid keys").identity;
-        let from = Endpoint::new(config.directory, identity, Limits::default());
+        let from = Endpoint::new(config.directory, identity, ConnectionLimits::default());
         Attack { from: from.expect("a listed identity"), first: Vec::new(), frames, rate }
     }
 
@@ -608,7 +608,7 @@ async fn client_hello(cluster: &Cluster) -> Vec<u8> {
     let endpoint = Endpoint::new(
         directory,
         cluster.client_config(1).keys().expect("valid keys").identity,
-        Limits::default(),
+        ConnectionLimits::default(),
     )
     .expect("a listed identity");
     let seen = async {

@@ -6,13 +6,13 @@ use quorate_core::crypto::SecretKey;
 use quorate_core::types::{ClientId, Digest, ReplicaId, Seq, Span, Timestamp};
 use quorate_kv::{Action, Delete, KvOperation, LeaseId, LeaseOperation, Put};
 use quorate_ledger::directory::{Appender, Resume};
-use quorate_ledger::format::{Condition, DiskLabel, Header, Kind, Writer};
+use quorate_ledger::format::{Condition, DiskLabel, Header, LedgerFileKind, Writer};
 use quorate_ledger::{LedgerRecord, state_records};
 use quorate_message::{
-    AdminRequest, Admins, Batch, Change, ChangeProposal, ClientChange, ClientRequest, Command,
-    Item, ProposalId, Signed, SignedProposal, Verdict,
+    AdminRequest, AdminVerdict, Admins, Batch, BatchItem, Change, ChangeProposal, ClientChange,
+    ClientRequest, Command, ProposalId, Signed, SignedProposal,
 };
-use quorate_replica::Settings;
+use quorate_replica::ReplicaSettings;
 use quorate_state::{KeyRange, Owner, Rights};
 use serde_json::{Value, json};
 use std::fs;
@@ -109,7 +109,7 @@ fn stretch(first: u64, last: u64) -> Value {
 fn send(recorder: &mut Recorder, client: u32, operation: &[u8]) -> u64 {
     let number = recorder.solo.executed() + 1;
     let request = recorder.solo.request(client, number, number - 1, &[operation]);
-    recorder.decide(vec![Item::Request(request)])
+    recorder.decide(vec![BatchItem::Request(request)])
 }
 
 /// The vote with which the only administrator changes a client.
@@ -129,7 +129,7 @@ fn approved_by_last(admins: &Admins, recorder: &Recorder, serial: u64, change: C
     });
     let key = client_key(99 - last as u32);
     signed
-        .vote(Verdict::Approve, &recorder.solo.genesis.cluster(), &key)
+        .vote(AdminVerdict::Approve, &recorder.solo.genesis.cluster(), &key)
         .expect("an administrator");
     Command::Vote(signed).to_operation().to_vec()
 }
@@ -150,14 +150,14 @@ fn show_finds_every_change_of_a_key_and_nothing_else() {
         KvOperation::Do(Action::Put(Put { key, value, lease, returns_previous: false })).to_bytes()
     };
     let first = cluster.request(1, 1, 0, &[&put("k", "\x1b[2J\nkind: gap"), &put("k2", "")]);
-    recorder.decide(vec![Item::Request(first.clone())]);
+    recorder.decide(vec![BatchItem::Request(first.clone())]);
     // A repeated request, one that reuses its numbers, and one that a stranger signed in a client's name.
     let stranger = SecretKey::from_seed(&[60; 32]);
     let mut forged = cluster.request(2, 1, 0, &[&put("k", "forged")]).body;
     forged.key = stranger.public();
     let forged = Signed::sign(forged, &cluster.genesis.cluster(), &stranger);
     let reused = cluster.request(1, 2, 0, &[&put("k", "reused")]);
-    recorder.decide([first, reused, forged].map(Item::Request).to_vec());
+    recorder.decide([first, reused, forged].map(BatchItem::Request).to_vec());
     send(&mut recorder, 2, &KvOperation::compare_and_set(b"k", None, b"failed").to_bytes());
     let delete = Delete { keys: KeyRange::prefix(b"k"), returns_previous: false };
     send(&mut recorder, 2, &KvOperation::Do(Action::Delete(delete)).to_bytes());
@@ -169,8 +169,9 @@ fn show_finds_every_change_of_a_key_and_nothing_else() {
         send(&mut recorder, 3, &lease(LeaseOperation::Grant(LeaseId(9), Span::seconds(5))));
     send(&mut recorder, 3, &leased(Some(LeaseId(9))));
     for replica in [0, 2] {
-        recorder
-            .decide(vec![Item::TimerReport(cluster.timer_report(replica, &[(9, Seq(started))]))]);
+        recorder.decide(vec![BatchItem::TimerReport(
+            cluster.timer_report(replica, &[(9, Seq(started))]),
+        )]);
     }
     let auditor = Auditor::of(&cluster);
     auditor.store("ledger", &recorder.records);
@@ -203,7 +204,7 @@ fn change_appears_once_with_its_approvers() {
     let mut recorder = Recorder::default();
     let vote = approved(&recorder, 1, revoke_client_3());
     let request = recorder.solo.request(0, 1, 0, &[&put("a", "1"), &vote]);
-    recorder.decide(vec![Item::Request(request)]);
+    recorder.decide(vec![BatchItem::Request(request)]);
     // Its result says "executed", too.
     send(&mut recorder, 1, &vote);
     send(&mut recorder, 3, &put("a", "revoked"));
@@ -291,7 +292,7 @@ fn forged_ledger_fails_before_its_operations_are_shown() {
     forge("invented", "ForgedRequest", &|records| {
         let mut request = cluster.write(0, 4);
         request.body.operations = vec![put("k0", "invented").into()].into();
-        let batch = Batch::new(Timestamp(0), vec![Item::Request(request)]);
+        let batch = Batch::new(Timestamp(0), vec![BatchItem::Request(request)]);
         records[3] =
             LedgerRecord::Decided(cluster.any_committed(0, 4, batch.digest()), Some(batch));
     });
@@ -355,7 +356,7 @@ fn snapshot_is_valid_only_as_it_was_written() {
         }
         writer.finish().expect("memory")
     };
-    let encode = |records: &[LedgerRecord]| encode_as(Kind::Snapshot, records);
+    let encode = |records: &[LedgerRecord]| encode_as(LedgerFileKind::Snapshot, records);
     let verify = |code, bytes: &[u8]| {
         fs::write(auditor.directory.path().join("file"), bytes).expect("a writable disk");
         auditor.text(code, "snapshot verify file")
@@ -374,7 +375,7 @@ fn snapshot_is_valid_only_as_it_was_written() {
     assert!(verify(4, &encode(&[])).contains("is empty"));
     auditor.text(0, "snapshot verify file --allow-empty");
     assert!(restore(4, "").contains("file is empty"));
-    verify(4, &encode_as(Kind::Disk, &[]));
+    verify(4, &encode_as(LedgerFileKind::Disk, &[]));
     assert!(restore(4, "").contains("all inputs are empty"));
     let inner_gap = [&recorder.records[..3], &records].concat();
     assert!(verify(4, &encode(&inner_gap)).contains("at most one state"));
@@ -384,7 +385,7 @@ fn snapshot_is_valid_only_as_it_was_written() {
             let batch = recorder.solo.batch(*seq);
             LedgerRecord::Prepared(recorder.solo.any_prepared(0, *seq, batch.digest()), Some(batch))
         });
-        encode_as(Kind::Disk, &[recorder.state(), prepared.collect()].concat())
+        encode_as(LedgerFileKind::Disk, &[recorder.state(), prepared.collect()].concat())
     };
     assert!(verify(0, &disk(&[9, 10])).contains("prepared batches: 2"));
     for numbers in [&[9, 9][..], &[10, 9], &[8]] {
@@ -471,7 +472,7 @@ fn restore_names_the_input_that_is_invalid_alone() {
 #[test]
 fn compare_names_the_replicas_that_forked_the_history() {
     let [(first, ours), (_, theirs)] = [(R3, "ours"), (R2, "theirs")].map(|(isolated, value)| {
-        let settings = Settings { eager_batches: u64::MAX, ..Settings::default() };
+        let settings = ReplicaSettings { eager_batches: u64::MAX, ..ReplicaSettings::default() };
         let mut world = World::of(world::Cluster::with_distinct_keys(), settings);
         world.order(1..=10);
         world.lose_disk(R3);
@@ -565,7 +566,7 @@ fn invalid_batch_does_not_shield_its_signers() {
     auditor.store("ours", &recorder.records);
     let mut request = cluster.write(0, 4);
     request.body.operations = vec![put("k0", "invented").into()].into();
-    let batch = Batch::new(Timestamp(0), vec![Item::Request(request)]);
+    let batch = Batch::new(Timestamp(0), vec![BatchItem::Request(request)]);
     let compare = |name: &str, view, rest: &[LedgerRecord]| {
         let certificate = cluster.any_committed(view, 4, batch.digest());
         let forked = [LedgerRecord::Decided(certificate, Some(batch.clone()))];

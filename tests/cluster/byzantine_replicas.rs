@@ -6,7 +6,7 @@ use crate::support::{
 };
 use quorate_byzantine::behaviours;
 use quorate_client::KeyValueClient;
-use quorate_net::status::Status;
+use quorate_net::status::NodeStatus;
 use quorate_testkit::internal::{ProcessError, Processes, admin};
 
 /// The byzantine replica is the primary of view 1.
@@ -30,7 +30,7 @@ async fn cluster_tolerates_a_quarter_of_byzantine_behaviours() {
 }
 
 /// The status of a replica, if it answers.
-fn status(processes: &Processes, id: u16) -> Option<Status> {
+fn status(processes: &Processes, id: u16) -> Option<NodeStatus> {
     tokio::task::block_in_place(|| admin::status(processes.admin(id))).ok()
 }
 
@@ -66,7 +66,7 @@ async fn run_behaviour(behaviour: &str) {
     // Without the primary and the byzantine replica, both others must take part. So none of the
     // correct replicas may still be starting or behind.
     until("the correct replicas vote and have executed the same", async || {
-        let statuses: Option<Vec<Status>> =
+        let statuses: Option<Vec<NodeStatus>> =
             CORRECT.iter().map(|id| status(&processes, *id)).collect();
         statuses.is_some_and(|statuses| {
             statuses.iter().all(|status| {
@@ -85,7 +85,7 @@ async fn run_behaviour(behaviour: &str) {
         async move { write_and_read(&client, "in a view change").await }
     });
     until("the correct backups complain", async || {
-        let has_complained = |status: Status| status.last_view_change.is_some();
+        let has_complained = |status: NodeStatus| status.last_view_change.is_some();
         [2, 3].into_iter().all(|id| status(&processes, id).is_some_and(has_complained))
     })
     .await;

@@ -5,8 +5,8 @@ use quorate_client::internal::ClientConfig;
 use quorate_config::*;
 use quorate_core::types::{ClientId, ReplicaId};
 use quorate_message::Parameters;
-use quorate_net::{Limits, Principal};
-use quorate_node::internal::{Log, ReplicaConfig, StorageSettings};
+use quorate_net::{ConnectionLimits, Principal};
+use quorate_node::internal::{LogSettings, ReplicaConfig, StorageSettings};
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, chown, symlink};
 use std::path::Path;
@@ -35,8 +35,8 @@ fn files_from_init_load_with_their_keys_and_defaults() {
     for (id, path) in (0..).map(ReplicaId).zip(&layout.replicas) {
         let config = ReplicaConfig::load(path).expect("the file just written");
         assert_eq!((config.id, config.directory.cluster()), (id, layout.id));
-        assert_eq!(config.settings, quorate_replica::Settings::default());
-        assert_eq!(config.limits, Limits::default());
+        assert_eq!(config.settings, quorate_replica::ReplicaSettings::default());
+        assert_eq!(config.limits, ConnectionLimits::default());
         let keys = config.keys().expect("the keys just written");
         assert_eq!(
             config.directory.principal_of(&keys.identity.public()),
@@ -48,7 +48,7 @@ fn files_from_init_load_with_their_keys_and_defaults() {
     for (id, path) in (0..).map(ClientId).zip(&layout.clients) {
         let config = ClientConfig::load(path).expect("the file just written");
         assert_eq!(config.id, id);
-        assert_eq!(config.settings, quorate_session::Settings::default());
+        assert_eq!(config.settings, quorate_session::ClientSettings::default());
         config.keys().expect("the keys just written");
     }
     let mode = |path: &Path| fs::metadata(path).expect("it is there").permissions().mode() & 0o777;
@@ -288,16 +288,16 @@ fn commented_settings_are_valid_and_show_the_defaults() {
     uncomment(replica);
     uncomment(client);
     let config = ReplicaConfig::load(replica).expect("all entries are known");
-    assert_eq!(config.settings, quorate_replica::Settings::default());
-    assert_eq!(config.limits, Limits::default());
+    assert_eq!(config.settings, quorate_replica::ReplicaSettings::default());
+    assert_eq!(config.limits, ConnectionLimits::default());
     assert_eq!(config.storage, StorageSettings::default());
-    assert_eq!(config.log, Log::default());
+    assert_eq!(config.log, LogSettings::default());
     assert_eq!(config.listen.as_deref(), Some("0.0.0.0:7100"));
     assert!(config.admin_allowed_hosts.is_empty());
     let text = fs::read_to_string(replica).expect("a file");
     assert_eq!(text.lines().filter(|line| is_entry(line)).count(), 7 + 5 + 12 + 10 + 2);
     let config = ClientConfig::load(client).expect("all entries are known");
-    assert_eq!(config.settings, quorate_session::Settings::default());
+    assert_eq!(config.settings, quorate_session::ClientSettings::default());
     let text = fs::read_to_string(client).expect("a file");
     assert_eq!(text.lines().filter(|line| is_entry(line)).count(), 6 + 5);
 }

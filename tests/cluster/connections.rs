@@ -10,8 +10,10 @@ use quorate_core::crypto::{SecretKey, Signer};
 use quorate_core::types::{ClientId, Digest, Nonce, ReplicaId, Seq, View};
 use quorate_core::wire;
 use quorate_message::{ActiveEpoch, ClientMessage, Parameters, PeerMessage, Prepare, Signed};
-use quorate_net::status::Status;
-use quorate_net::{Connection, DialError, Endpoint, Identity, Limits, Principal, Refusal};
+use quorate_net::status::NodeStatus;
+use quorate_net::{
+    Connection, ConnectionLimits, ConnectionRefusal, DialError, Endpoint, Identity, Principal,
+};
 use quorate_node::internal::{ConnectionRuntime, Interceptor};
 use quorate_testkit::internal::admin;
 use std::net::SocketAddr;
@@ -31,12 +33,12 @@ async fn node_reports_health_status_and_metrics() {
     assert_eq!(ask(admin, "/livez").0, 200);
     let is_ready = async || ask(admin, "/readyz") == (200, "ready\n".to_owned());
     until("the node is ready", is_ready).await;
-    let has_checkpoint = |status: &Status| status.stable > 0;
+    let has_checkpoint = |status: &NodeStatus| status.stable > 0;
     within("a checkpoint", cluster.node(1).wait_for(has_checkpoint)).await;
 
     let (code, status) = ask(admin, "/status");
     assert_eq!(code, 200);
-    let status: Status = serde_json::from_str(&status).expect("a status");
+    let status: NodeStatus = serde_json::from_str(&status).expect("a status");
     let role = if status.primary == 1 { "primary" } else { "backup" };
     assert_eq!((status.id, status.role.to_string().as_str()), (1, role));
     assert_eq!(status.peers.len(), 3);
@@ -134,7 +136,7 @@ async fn replica_that_sends_bad_signature_is_disconnected_and_may_return() {
     .await;
     // The status arrives on a later connection.
     cluster.start_replica(3).await;
-    let has_sent_status = |status: &quorate_net::status::Status| {
+    let has_sent_status = |status: &quorate_net::status::NodeStatus| {
         status.peers.iter().any(|peer| peer.id == 3 && peer.view.is_some())
     };
     within("a status of replica 3", cluster.node(1).wait_for(has_sent_status)).await;
@@ -191,7 +193,7 @@ async fn replica_with_different_parameters_is_told_the_difference() {
     pin_new_cluster(&cluster.layout.replicas[3], &cluster.layout);
     pin_new_cluster(&cluster.layout.clients[0], &cluster.layout);
     cluster.start_replica(3).await;
-    let names_parameters = |status: &Status| {
+    let names_parameters = |status: &NodeStatus| {
         status
             .peers
             .iter()
@@ -234,13 +236,14 @@ async fn unknown_key_is_refused_only_temporarily_while_replica_starts() {
     let node = cluster.node_builder(0).interceptor(PausedStart(Mutex::new(paused)));
     let starting = tokio::spawn(node.connection_runtime(ConnectionRuntime::Caller).start());
     let identity = Identity::new(Principal::Client(ClientId(9)), SecretKey::from_seed(&[9; 32]));
-    let endpoint = Endpoint::new(cluster.client_config(0).directory, identity, Limits::default())
-        .expect("a client may have any key");
+    let endpoint =
+        Endpoint::new(cluster.client_config(0).directory, identity, ConnectionLimits::default())
+            .expect("a client may have any key");
     until("a temporary refusal", async || {
         let error = endpoint.dial(ReplicaId(0)).await.expect_err("the key is not listed");
         let DialError::Refused { refusal, .. } = error else { return false };
-        assert!(!matches!(refusal, Refusal::KeyRefused(_)), "{refusal}");
-        matches!(refusal, Refusal::NotListedYet)
+        assert!(!matches!(refusal, ConnectionRefusal::KeyRefused(_)), "{refusal}");
+        matches!(refusal, ConnectionRefusal::NotListedYet)
     })
     .await;
     drop(resume);
@@ -325,8 +328,8 @@ impl Interceptor for PausedStart {
 pub async fn as_replica(cluster: &Cluster, id: usize, to: u16) -> Connection {
     let config = cluster.config(id);
     let identity = config.keys().expect("valid keys").identity;
-    let endpoint =
-        Endpoint::new(config.directory, identity, Limits::default()).expect("a listed identity");
+    let endpoint = Endpoint::new(config.directory, identity, ConnectionLimits::default())
+        .expect("a listed identity");
     within("a connection", endpoint.dial(ReplicaId(to))).await.expect("an accepted connection")
 }
 

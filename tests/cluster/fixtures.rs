@@ -7,10 +7,10 @@ use crate::support::{ReplicaProcesses, copy_directory, quorate, until_found};
 use quorate_config::{ClusterFile, base_file, ports};
 use quorate_core::types::Digest;
 use quorate_kv::KeyValue;
-use quorate_ledger::{Audit, Event};
+use quorate_ledger::{LedgerAudit, ReplayEvent};
 use quorate_message::version;
 use quorate_node::internal::ReplicaConfig;
-use quorate_state::Cause;
+use quorate_state::StepCause;
 use quorate_testkit::internal::{Processes, existing_layout};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -72,20 +72,20 @@ fn replay(directory: &Path, name: &str) -> Value {
     let file = ClusterFile::load(&directory.join("cluster.toml")).expect("a valid cluster file");
     let genesis = file.genesis().checked().expect("a genesis");
     let path = directory.join(name);
-    let open = if path.is_dir() { Audit::ledger } else { Audit::snapshot };
+    let open = if path.is_dir() { LedgerAudit::ledger } else { LedgerAudit::snapshot };
     let mut audit = open(&path, genesis, Arc::new(KeyValue)).expect("a header");
     let mut results = Digest([0; 32]);
     let mut operations = 0;
     let mut expiries = 0;
     while let Some(event) = audit.next_event().expect("a valid record") {
-        let Event::Batch(batch) = event else { continue };
+        let ReplayEvent::Batch(batch) = event else { continue };
         for operation in batch.executed.operations {
             match operation.cause {
-                Cause::Request { result, .. } => {
+                StepCause::Request { result, .. } => {
                     results = Digest::of_parts(&[&results.0, &result]);
                     operations += 1;
                 }
-                Cause::Expiry { .. } => expiries += 1,
+                StepCause::Expiry { .. } => expiries += 1,
             }
         }
     }

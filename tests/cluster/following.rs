@@ -8,7 +8,7 @@ use quorate_client::internal::{Pace, save_snapshot};
 use quorate_client::{Client, KeyValueClient, Ledger, LedgerError, LedgerEvent, Seq};
 use quorate_core::types::{Epoch, ReplicaId};
 use quorate_kv::KeyValue;
-use quorate_ledger::{Audit, LedgerRecord};
+use quorate_ledger::{LedgerAudit, LedgerRecord};
 use quorate_message::{LedgerResponse, Parameters, ToClient};
 use std::fs::{self, File};
 use std::os::unix::fs::PermissionsExt;
@@ -32,9 +32,9 @@ fn files_in(directory: &Path) -> Vec<PathBuf> {
 }
 
 /// Verifies a snapshot or ledger offline. Returns the result, and the numbers around each gap.
-fn verify(cluster: &Cluster, path: &Path) -> (Audit, Vec<(u64, u64)>) {
+fn verify(cluster: &Cluster, path: &Path) -> (LedgerAudit, Vec<(u64, u64)>) {
     let genesis = Arc::clone(cluster.client_config(0).directory.genesis());
-    let open = if path.is_dir() { Audit::ledger } else { Audit::snapshot };
+    let open = if path.is_dir() { LedgerAudit::ledger } else { LedgerAudit::snapshot };
     let mut audit = open(path, genesis, Arc::new(KeyValue)).expect("a header");
     while audit.next_event().expect("a valid record").is_some() {}
     audit.executor().expect("a complete state");

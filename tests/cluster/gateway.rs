@@ -13,7 +13,7 @@ use quorate_gateway::api::etcdserverpb::watch_client::WatchClient;
 use quorate_gateway::api::etcdserverpb::watch_request::RequestUnion;
 use quorate_gateway::api::v3lockpb::lock_client::LockClient;
 use quorate_gateway::api::v3lockpb::{LockRequest, UnlockRequest};
-use quorate_gateway::{Gateway, Options, Security};
+use quorate_gateway::{Gateway, GatewayOptions, Security};
 use quorate_testkit::Cluster;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -32,7 +32,7 @@ async fn connect(cluster: &Cluster, client: usize) -> Gateway {
     let builder = cluster.client_builder(client).expect("a client");
     let id = builder.directory().cluster();
     let client = KeyValueClient::new(builder.connect().await.expect("a configuration"));
-    Gateway::new(client, id, Options::default())
+    Gateway::new(client, id, GatewayOptions::default())
 }
 
 fn put(key: &str, value: &str) -> pb::PutRequest {

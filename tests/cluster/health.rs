@@ -3,7 +3,7 @@
 use crate::support::{Cluster, frequent_checkpoints, quorate, until, within};
 use quorate_config::{Layout, ports};
 use quorate_message::Parameters;
-use quorate_net::status::Status;
+use quorate_net::status::NodeStatus;
 use quorate_node::NodeBuilder;
 use quorate_node::internal::ReplicaConfig;
 use quorate_testkit::internal::admin;
@@ -48,10 +48,10 @@ pub async fn wait_for_page(address: SocketAddr, path: &str, code: u16, text: &st
 pub async fn start_gateway(
     builder: quorate_client::ClientBuilder,
 ) -> (SocketAddr, quorate_client::KeyValueClient) {
-    use quorate_gateway::{Gateway, Options, Security};
+    use quorate_gateway::{Gateway, GatewayOptions, Security};
     let cluster = builder.directory().cluster();
     let client = crate::support::connect(builder).await;
-    let gateway = Gateway::new(client.clone(), cluster, Options::default());
+    let gateway = Gateway::new(client.clone(), cluster, GatewayOptions::default());
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = listener.local_addr().expect("an address");
     tokio::spawn(async move { gateway.serve(listener, Security::Plain).await });
@@ -212,7 +212,7 @@ async fn second_recovery_shows_its_remaining_wait() {
         Cluster::start(Parameters { recovery_spacing, ..frequent_checkpoints() }).await;
     cluster.wait_until_executed(0).await;
     start_without_data(&mut cluster, &[3], "first").await;
-    within("a new key", cluster.node(3).wait_for(Status::is_voting)).await;
+    within("a new key", cluster.node(3).wait_for(NodeStatus::is_voting)).await;
     start_without_data(&mut cluster, &[3], "second").await;
     wait_for_status(&cluster.layout, |status| {
         status["advice"].to_string().contains("gets a new voting key in 4")
@@ -281,7 +281,7 @@ async fn replica_raises_an_alarm_if_a_copy_of_its_key_claims_a_lost_disk() {
         .start()
         .await
         .expect("the copy starts");
-    let has_alarm = |status: &Status| status.foreign_key.is_some();
+    let has_alarm = |status: &NodeStatus| status.foreign_key.is_some();
     within("the alarm", cluster.node(2).wait_for(has_alarm)).await;
     thief.stop().await.expect("a regular stop");
     within("the next epoch", cluster.node(2).wait_for(|status| status.epoch > 0)).await;

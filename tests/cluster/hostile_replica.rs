@@ -24,7 +24,7 @@ use quorate_message::{
     Parameters, Signed, ToClient, Verified,
 };
 use quorate_net::client_query::encode_response;
-use quorate_net::{Acceptor, Connection, Endpoint, Limits, Principal};
+use quorate_net::{Acceptor, Connection, ConnectionLimits, Endpoint, Principal};
 use quorate_state::stream::Position;
 use quorate_state::{KeyRange, Tree};
 use quorate_testkit::internal::admin;
@@ -413,7 +413,7 @@ impl Battle {
         let config = cluster.config(3);
         let address = config.listen_address().expect("an address");
         let identity = config.keys().expect("valid keys").identity;
-        let endpoint = Endpoint::new(config.directory, identity, Limits::default());
+        let endpoint = Endpoint::new(config.directory, identity, ConnectionLimits::default());
         let runtime = tokio::runtime::Handle::current();
         let mut acceptor = Acceptor::listen(&endpoint.expect("a listed key"), address, runtime)
             .await

@@ -7,7 +7,7 @@ use crate::support::{Cluster, expect_exit, frequent_checkpoints, peer_frame, unt
 use quorate_core::types::ClientId;
 use quorate_kv::KeyValue;
 use quorate_message::{Evidence, Parameters, PeerMessage};
-use quorate_state::{Context, Data, KeyRange, RawService, Snapshot};
+use quorate_state::{KeyRange, RawContext, RawData, RawService, RawSnapshot};
 use std::sync::Arc;
 use tokio::task::block_in_place;
 
@@ -96,12 +96,12 @@ async fn accused_cannot_erase_evidence_by_ending_the_epoch() {
 struct DifferentService;
 
 impl RawService for DifferentService {
-    fn apply(&self, context: &Context, operation: &[u8], data: &mut Data<'_>) -> Vec<u8> {
+    fn apply(&self, context: &RawContext, operation: &[u8], data: &mut RawData<'_>) -> Vec<u8> {
         data.put(b"extra", "value");
         KeyValue.apply(context, operation, data)
     }
 
-    fn query(&self, client: ClientId, operation: &[u8], data: &Snapshot<'_>) -> Vec<u8> {
+    fn query(&self, client: ClientId, operation: &[u8], data: &RawSnapshot<'_>) -> Vec<u8> {
         KeyValue.query(client, operation, data)
     }
 

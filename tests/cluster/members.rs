@@ -11,8 +11,8 @@ use quorate_core::name::Name;
 use quorate_core::types::{ReplicaId, Timestamp};
 use quorate_core::wire::Blob;
 use quorate_message::{
-    Change, ChangeProposal, ClientChange, Command, CommandRefusal, Overview, Parameters,
-    ProposalId, ProposalStatus, ReplicaRef, ReplicaRequest, Response, SignedProposal, Verdict,
+    AdminVerdict, Change, ChangeProposal, ClientChange, Command, CommandRefusal, Overview,
+    Parameters, ProposalId, ProposalStatus, ReplicaRef, ReplicaRequest, Response, SignedProposal,
 };
 use quorate_node::{NodeBuilder, NodeError};
 use quorate_state::{KeyRange, Owner};
@@ -57,7 +57,7 @@ impl Admin {
         let changes = vec![change].into();
         let mut signed =
             SignedProposal::new(ChangeProposal { id, expires, admins, basis, changes });
-        signed.vote(Verdict::Approve, &self.cluster, &self.key);
+        signed.vote(AdminVerdict::Approve, &self.cluster, &self.key);
         let result = within("a vote", self.client.command(&Command::Vote(signed))).await;
         match result.expect("an answer") {
             Ok(Response::Voted(standing)) => standing.status,

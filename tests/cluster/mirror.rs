@@ -5,7 +5,7 @@ use quorate_client::KeyValueClient;
 use quorate_gateway::api::etcdserverpb as pb;
 use quorate_gateway::api::etcdserverpb::kv_client::KvClient;
 use quorate_gateway::api::etcdserverpb::lease_client::LeaseClient;
-use quorate_gateway::{Gateway, Options, Security};
+use quorate_gateway::{Gateway, GatewayOptions, Security};
 use quorate_kv::KvOperation;
 use quorate_testkit::Cluster;
 use std::net::SocketAddr;
@@ -23,10 +23,11 @@ struct Served {
 
 impl Served {
     async fn new(cluster: &Cluster, client: usize, mirror_bytes: usize) -> Served {
-        Served::with(cluster, client, Options { mirror_bytes, ..Options::default() }).await
+        Served::with(cluster, client, GatewayOptions { mirror_bytes, ..GatewayOptions::default() })
+            .await
     }
 
-    async fn with(cluster: &Cluster, client: usize, options: Options) -> Served {
+    async fn with(cluster: &Cluster, client: usize, options: GatewayOptions) -> Served {
         let builder = cluster.client_builder(client).expect("a client");
         let id = builder.directory().cluster();
         let client = KeyValueClient::new(builder.connect().await.expect("a configuration"));
@@ -313,7 +314,12 @@ async fn serializable_reads_see_own_writes_and_need_no_replica_within_their_maxi
     for serializable_age in [Some(Duration::from_secs(3_600)), Some(Duration::from_millis(1)), None]
     {
         gateways.push(
-            Served::with(&cluster, 0, Options { serializable_age, ..Options::default() }).await,
+            Served::with(
+                &cluster,
+                0,
+                GatewayOptions { serializable_age, ..GatewayOptions::default() },
+            )
+            .await,
         );
     }
     let patient = &gateways[0];

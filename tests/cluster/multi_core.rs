@@ -2,7 +2,7 @@
 //! the replica has a thread of its own.
 
 use crate::support::{Cluster, frequent_checkpoints, within};
-use quorate_net::status::Status;
+use quorate_net::status::NodeStatus;
 use quorate_node::internal::ConnectionRuntime;
 
 /// Concurrent operations of the client.
@@ -44,7 +44,7 @@ async fn nodes_on_caller_runtime_restart_during_writes() {
                 last = written.seq.0;
             }
             start_replica(&mut cluster, id).await;
-            let has_caught_up = |status: &Status| status.is_voting() && status.executed >= last;
+            let has_caught_up = |status: &NodeStatus| status.is_voting() && status.executed >= last;
             within("the replica catches up", cluster.node(id).wait_for(has_caught_up)).await;
         }
     }

@@ -20,7 +20,7 @@ use quorate_gateway::api::v3electionpb::election_client::ElectionClient;
 use quorate_gateway::api::v3electionpb::{CampaignRequest, LeaderRequest};
 use quorate_gateway::api::v3lockpb::lock_client::LockClient;
 use quorate_gateway::api::v3lockpb::{LockRequest, UnlockRequest};
-use quorate_gateway::{Gateway, Options, Security};
+use quorate_gateway::{Gateway, GatewayOptions, Security};
 use quorate_message::{Parameters, PeerMessage, ToClient};
 use quorate_node::internal::Interceptor;
 use quorate_replica::{Outgoing, To};
@@ -45,7 +45,7 @@ struct Served {
 impl Served {
     async fn new(builder: ClientBuilder) -> Served {
         let cluster = builder.directory().cluster();
-        let gateway = Gateway::new(connect(builder).await, cluster, Options::default());
+        let gateway = Gateway::new(connect(builder).await, cluster, GatewayOptions::default());
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let address = listener.local_addr().expect("an address");
         let server = gateway.clone();

@@ -17,7 +17,7 @@ use quorate_gateway::api::etcdserverpb::watch_client::WatchClient;
 use quorate_gateway::api::etcdserverpb::watch_request::RequestUnion;
 use quorate_gateway::api::mvccpb::event::EventType;
 use quorate_gateway::api::mvccpb::{Event, KeyValue};
-use quorate_gateway::{Gateway, Options};
+use quorate_gateway::{Gateway, GatewayOptions};
 use quorate_testkit::Cluster;
 use std::collections::{BTreeMap, VecDeque};
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
@@ -35,7 +35,7 @@ async fn connect(cluster: &Cluster, client: usize, mirror_bytes: usize) -> Gatew
     let builder = cluster.client_builder(client).expect("a client");
     let id = builder.directory().cluster();
     let client = KeyValueClient::new(builder.connect().await.expect("a configuration"));
-    Gateway::new(client, id, Options { mirror_bytes, ..Options::default() })
+    Gateway::new(client, id, GatewayOptions { mirror_bytes, ..GatewayOptions::default() })
 }
 
 fn store(gateway: &Gateway) -> KvClient<Gateway> {

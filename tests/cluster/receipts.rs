@@ -31,7 +31,7 @@ pub fn end_first_epoch(cluster: &Cluster, processes: &ReplicaProcesses) -> Recei
     let mut forged = Receipt::from_bytes(&genuine).expect("a receipt");
     let claim = &forged.certificate;
     let votes = [0, 1, 2].map(|id: u16| {
-        let vote = message::Receipt {
+        let vote = message::ReceiptBody {
             client: claim.client(),
             names: claim.names(),
             number: claim.number(),

@@ -10,7 +10,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use quorate_client::Edit;
 use quorate_gateway::api::etcdserverpb as pb;
 use quorate_gateway::api::etcdserverpb::kv_client::KvClient;
-use quorate_gateway::{Gateway, Options, Security};
+use quorate_gateway::{Gateway, GatewayOptions, Security};
 use quorate_kv::MAX_REQUESTS;
 use quorate_message::Parameters;
 use serde_json::{Value, json};
@@ -312,7 +312,7 @@ fn base64(text: &str) -> String {
 /// Serves client 0.
 fn serve(runtime: &Runtime, cluster: &Cluster, has_consent: bool) -> (Gateway, SocketAddr) {
     runtime.block_on(async {
-        let options = Options { has_consent, ..Options::default() };
+        let options = GatewayOptions { has_consent, ..GatewayOptions::default() };
         let gateway = Gateway::new(cluster.client(0).await, cluster.layout.id, options);
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let address = listener.local_addr().expect("an address");

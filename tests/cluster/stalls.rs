@@ -6,7 +6,7 @@ use crate::support::{
 };
 use quorate_client::KeyValueClient;
 use quorate_message::Parameters;
-use quorate_net::status::Status;
+use quorate_net::status::NodeStatus;
 use quorate_testkit::internal::{Processes, admin};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -140,7 +140,7 @@ async fn write(client: &KeyValueClient, phase: &str) -> u64 {
 
 /// Waits until all replicas vote, are connected, and have executed up to this number.
 async fn wait_until_executed(processes: &Processes, executed: u64) {
-    let is_ready = |status: &Status| {
+    let is_ready = |status: &NodeStatus| {
         let is_connected = status.peers.iter().all(|peer| peer.connected);
         status.is_voting() && status.executed >= executed && is_connected
     };

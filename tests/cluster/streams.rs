@@ -5,7 +5,7 @@ use quorate_client::{Action, Delete, KeyRange, KeyValueClient};
 use quorate_gateway::api::etcdserverpb as pb;
 use quorate_gateway::api::etcdserverpb::watch_client::WatchClient;
 use quorate_gateway::api::etcdserverpb::watch_request::RequestUnion;
-use quorate_gateway::{Gateway, Options};
+use quorate_gateway::{Gateway, GatewayOptions};
 use quorate_message::ToClient;
 use quorate_testkit::Cluster;
 use std::sync::Arc;
@@ -94,7 +94,7 @@ async fn gateway_fetches_previous_values_only_for_watches_that_want_them() {
     let writer = writer(&cluster).await;
     let (client, received) = counting_client(&cluster).await;
     let id = cluster.client_builder(1).expect("a client").directory().cluster();
-    let gateway = Gateway::new(client, id, Options::default());
+    let gateway = Gateway::new(client, id, GatewayOptions::default());
     for (key, bytes) in [("plain", VALUE_BYTES), ("unwatched", VALUE_BYTES), ("wanted", 1_000)] {
         writer.put(key.as_bytes(), &vec![0; bytes]).await.expect("written");
     }
@@ -116,7 +116,7 @@ async fn short_watches_do_not_keep_a_large_revision_from_arriving() {
     let writer = writer(&cluster).await;
     let (client, received) = counting_client(&cluster).await;
     let id = cluster.client_builder(1).expect("a client").directory().cluster();
-    let gateway = Gateway::new(client, id, Options::default());
+    let gateway = Gateway::new(client, id, GatewayOptions::default());
     for key in 0..20 {
         writer.put(&[b'a', key], &[key; VALUE_BYTES]).await.expect("written");
     }

@@ -10,8 +10,8 @@ use quorate_config::{InitOptions, Layout, Ports};
 use quorate_core::crypto::SecretKey;
 use quorate_core::types::{Digest, Epoch, ProcessId, ReplicaId, Seq, SessionId, Span};
 use quorate_message::{Parameters, PeerMessage};
-use quorate_net::status::Status;
-use quorate_net::{Endpoint, Limits};
+use quorate_net::status::NodeStatus;
+use quorate_net::{ConnectionLimits, Endpoint};
 use quorate_node::internal::ReplicaConfig;
 use quorate_node::{Node, NodeBuilder};
 use quorate_storage as storage;
@@ -68,7 +68,7 @@ pub fn until_found<T>(description: &str, mut find: impl FnMut() -> Option<T>) ->
 }
 
 /// Asks a replica for its status until it answers. On a busy machine, that may take a while.
-pub async fn status_of(processes: &Processes, id: u16) -> Status {
+pub async fn status_of(processes: &Processes, id: u16) -> NodeStatus {
     let mut answer = None;
     until("a status", async || {
         answer = tokio::task::block_in_place(|| admin::status(processes.admin(id))).ok();
@@ -183,7 +183,8 @@ impl Cluster {
     pub fn client_endpoint(&self, client: usize) -> Endpoint {
         let config = self.client_config(client);
         let identity = config.keys().expect("valid keys").identity;
-        Endpoint::new(config.directory, identity, Limits::default()).expect("a listed identity")
+        Endpoint::new(config.directory, identity, ConnectionLimits::default())
+            .expect("a listed identity")
     }
 
     pub async fn client(&self, client: usize) -> KeyValueClient {
@@ -198,7 +199,8 @@ impl Cluster {
     /// Waits until all running replicas vote and have executed up to this number.
     pub async fn wait_until_executed(&self, executed: u64) {
         for node in self.nodes.iter().flatten() {
-            let has_executed = |status: &Status| status.is_voting() && status.executed >= executed;
+            let has_executed =
+                |status: &NodeStatus| status.is_voting() && status.executed >= executed;
             within("a replica catches up", node.wait_for(has_executed)).await;
         }
     }
@@ -210,7 +212,7 @@ impl Cluster {
         until("all replicas are idle in one view", async || {
             let statuses: Vec<_> = self.nodes.iter().flatten().map(Node::status).collect();
             let first = statuses.first().map(|status| status.view);
-            let is_idle = |status: &Status| status.active && status.view_change_timer.is_none();
+            let is_idle = |status: &NodeStatus| status.active && status.view_change_timer.is_none();
             view = first.filter(|view| {
                 statuses.iter().all(|status| is_idle(status) && status.view == *view)
             });
@@ -375,13 +377,13 @@ pub fn copy_directory(from: &Path, to: &Path) {
 /// The digests of all states on the disk of a stopped replica.
 pub fn stored_states(cluster: &Cluster, id: usize) -> BTreeMap<Seq, Digest> {
     let config = cluster.config(id);
-    let identity = storage::Identity {
+    let identity = storage::DiskOwner {
         cluster: config.directory.cluster(),
         replica: ReplicaId(u16::try_from(id).expect("four")),
     };
-    let options = storage::Options {
+    let options = storage::StorageOptions {
         segment_bytes: config.storage.segment_bytes,
-        ..storage::Options::default()
+        ..storage::StorageOptions::default()
     };
     let opened = Storage::open(&config.data, identity, options, |_| ());
     let (_, found) = opened.expect("a regular stop");

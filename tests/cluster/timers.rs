@@ -3,7 +3,7 @@
 use crate::support::{
     Cluster, frequent_checkpoints, replace_in_file, start_processes, status_of, until, within,
 };
-use quorate_net::status::Status;
+use quorate_net::status::NodeStatus;
 use quorate_testkit::internal::Processes;
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ async fn status_shows_when_backup_will_complain() {
         before.view_change_timer.as_ref().map(|timer| usize::from(timer.suspected_primary));
     assert_eq!(suspects, Some(id(0)));
     let timer = before.view_change_timer.as_ref().expect("awaited above");
-    let complaint = |status: &Status| {
+    let complaint = |status: &NodeStatus| {
         status.last_view_change.clone().filter(|complaint| complaint.view == timer.next_view)
     };
     let after = within("a complaint", node.wait_for(|status| complaint(status).is_some())).await;

@@ -6,7 +6,7 @@ use crate::support::{
 };
 use quorate_client::KeyValueClient;
 use quorate_config::ports;
-use quorate_net::status::Status;
+use quorate_net::status::NodeStatus;
 use quorate_testkit::internal::{ProcessError, admin};
 use std::fs::{self, File};
 use std::net::SocketAddr;
@@ -202,7 +202,7 @@ fn start_proxy(listener: Arc<TcpListener>, targets: Vec<SocketAddr>) -> JoinSet<
 }
 
 /// The status at this address, if the replica answers.
-fn status_at(admin: SocketAddr) -> Option<Status> {
+fn status_at(admin: SocketAddr) -> Option<NodeStatus> {
     tokio::task::block_in_place(|| admin::status(admin)).ok()
 }
 

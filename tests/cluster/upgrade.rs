@@ -7,7 +7,7 @@ use crate::support::{
 use quorate_client::KeyValueClient;
 use quorate_core::types::Digest;
 use quorate_kv::KeyValue;
-use quorate_ledger::{Audit, Event};
+use quorate_ledger::{LedgerAudit, ReplayEvent};
 use quorate_message::version::{self, testing};
 use quorate_testkit::internal::{ProcessError, admin};
 use serde_json::{Value, json};
@@ -125,16 +125,16 @@ fn check_hash_chain(cluster: &Cluster) {
     let mut protocol = OLD;
     let mut seen = BTreeSet::new();
     let ledger = cluster.layout.directory.join("ledger");
-    let mut audit = Audit::ledger(&ledger, genesis, Arc::new(KeyValue)).expect("a ledger");
+    let mut audit = LedgerAudit::ledger(&ledger, genesis, Arc::new(KeyValue)).expect("a ledger");
     while let Some(event) = audit.next_event().expect("a valid record") {
         match event {
-            Event::Epoch(epoch) => protocol = epoch.parameters.protocol_version,
-            Event::Batch(batch) => {
+            ReplayEvent::Epoch(epoch) => protocol = epoch.parameters.protocol_version,
+            ReplayEvent::Batch(batch) => {
                 let tag: &[u8] = if protocol == NEW { b"quorate test chain" } else { b"" };
                 chain = Digest::of_parts(&[tag, &chain.0, &batch.digest.0]);
             }
-            Event::Checkpoint(_) => _ = seen.insert(protocol),
-            Event::Part | Event::State { .. } | Event::Pending(_) => {}
+            ReplayEvent::Checkpoint(_) => _ = seen.insert(protocol),
+            ReplayEvent::Part | ReplayEvent::State { .. } | ReplayEvent::Pending(_) => {}
         }
     }
     assert_eq!(seen, BTreeSet::from([OLD, NEW]));

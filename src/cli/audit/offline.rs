@@ -9,7 +9,7 @@ use quorate_client::internal::ClientConfig;
 use quorate_config::{ClusterFile, ConfigError};
 use quorate_core::crypto::{ClusterId, Ed25519};
 use quorate_core::panic_guard::catch_panic;
-use quorate_ledger::{Audit, FileError};
+use quorate_ledger::{FileError, LedgerAudit};
 use quorate_message::VerifiedGenesis;
 use quorate_session::statement::{Report, VerifyError};
 use quorate_state::RawService;
@@ -87,7 +87,7 @@ pub fn configuration(globals: &Globals, missing: &str) -> Result<ClientConfig, F
 }
 
 /// Verifies all records, with a progress bar, and reports what they prove.
-pub fn verify_all(audit: &mut Audit, service: &dyn RawService) -> Result<Report, AuditError> {
+pub fn verify_all(audit: &mut LedgerAudit, service: &dyn RawService) -> Result<Report, AuditError> {
     let bar = progress_bar(audit.total_bytes());
     let mut totals = Totals::default();
     while let Some(event) = audit.next_event()? {

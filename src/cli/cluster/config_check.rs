@@ -4,7 +4,7 @@ use crate::Failure;
 use crate::globals::Globals;
 use clap::Args;
 use quorate_client::internal::ClientConfig;
-use quorate_config::parse::Kind;
+use quorate_config::parse::ConfigKind;
 use quorate_config::{ClusterFile, ConfigError, ConfigWarning};
 use quorate_core::crypto::ClusterId;
 use quorate_core::types::Committee;
@@ -75,19 +75,19 @@ impl CheckedFile {
 
     /// Loads a file of any kind with its keys, and describes it.
     fn load(&mut self, path: &Path) -> Result<(ClusterId, String), ConfigError> {
-        match Kind::of(path, &quorate_config::read(path)?)? {
-            Kind::Cluster => {
+        match ConfigKind::of(path, &quorate_config::read(path)?)? {
+            ConfigKind::Cluster => {
                 let file = ClusterFile::load(path)?;
                 self.warnings = file.warnings();
                 Ok((file.id(), describe_cluster(&file)))
             }
-            Kind::Replica => {
+            ConfigKind::Replica => {
                 let config = ReplicaConfig::load(path)?;
                 self.warnings = config.warnings();
                 config.keys()?;
                 Ok((config.cluster.id(), describe_replica(&config)?))
             }
-            Kind::Client => {
+            ConfigKind::Client => {
                 let config = ClientConfig::load(path)?;
                 self.warnings = config.cluster.warnings();
                 config.keys()?;

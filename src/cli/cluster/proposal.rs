@@ -11,7 +11,7 @@ use quorate_admin::governance::{
     AdminKey, OversizedProposal, ProposalReport, PublicFile, Review, fetch_all,
 };
 use quorate_config::ClusterFile;
-use quorate_message::{ProposalId, SignedProposal, Verdict};
+use quorate_message::{AdminVerdict, ProposalId, SignedProposal};
 use serde::Serialize;
 use std::fmt;
 use std::path::PathBuf;
@@ -117,9 +117,9 @@ impl Command {
                 print_proposal(globals, &review.report, &file)
             }
             Command::Approve { voting, digest, force } => {
-                voting.run(globals, Verdict::Approve, digest.as_deref(), force)
+                voting.run(globals, AdminVerdict::Approve, digest.as_deref(), force)
             }
-            Command::Withdraw(voting) => voting.run(globals, Verdict::Withdraw, None, false),
+            Command::Withdraw(voting) => voting.run(globals, AdminVerdict::Withdraw, None, false),
             Command::Submit { file, force } => {
                 let cluster = globals.config()?.cluster;
                 let signed = SignedProposal::load(&file, &cluster.id())?;
@@ -162,13 +162,13 @@ impl Voting {
     fn run(
         self,
         globals: &Globals,
-        verdict: Verdict,
+        verdict: AdminVerdict,
         digest: Option<&str>,
         force: bool,
     ) -> Result<(), Failure> {
         let (file, mut review) = self.source.load(globals)?;
         let key = AdminKey::load(&self.admin_key)?;
-        if verdict == Verdict::Approve {
+        if verdict == AdminVerdict::Approve {
             review = review.for_approval(&key, force)?;
             confirm(&review.report.text(&file), review.signed.proposal.digest(), "digest", digest)?;
         }

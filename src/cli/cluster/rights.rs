@@ -3,7 +3,7 @@
 use crate::Failure;
 use clap::Args;
 use quorate_admin::governance::rights::{with_right, without_right};
-use quorate_config::Grant;
+use quorate_config::AccessGrant;
 use quorate_core::size::Size;
 use quorate_state::{ClientRefusal, Right, Rights, Touched};
 
@@ -12,7 +12,7 @@ pub struct RightsArgs {
     /// Access to the keys with a prefix: r:PREFIX, w:PREFIX, rw:PREFIX or none; may be repeated.
     /// rw: covers all keys, and \xNN is any byte
     #[arg(long, value_name = "RIGHT", required = true)]
-    pub allow: Vec<Grant>,
+    pub allow: Vec<AccessGrant>,
     /// The client's rate limit, in writes per second on average
     #[arg(long, value_name = "WRITES", value_parser = clap::value_parser!(u32).range(1..))]
     pub max_rate: Option<u32>,
@@ -23,14 +23,14 @@ pub struct RightsArgs {
 }
 
 impl RightsArgs {
-    pub fn grants(&self) -> Result<Vec<Grant>, Failure> {
+    pub fn grants(&self) -> Result<Vec<AccessGrant>, Failure> {
         warn_of_stars(&self.allow);
-        Grant::combine(&self.allow).map_err(Failure::usage)
+        AccessGrant::combine(&self.allow).map_err(Failure::usage)
     }
 
     pub fn rights(&self) -> Result<Rights, Failure> {
         let max_bytes = self.max_bytes.map(|size| size.0);
-        Ok(Rights { max_rate: self.max_rate, max_bytes, ..Grant::rights(&self.grants()?) })
+        Ok(Rights { max_rate: self.max_rate, max_bytes, ..AccessGrant::rights(&self.grants()?) })
     }
 }
 
@@ -40,10 +40,10 @@ impl RightsArgs {
 pub struct RightsEdit {
     /// Add this right, and keep the others; may be repeated
     #[arg(long, value_name = "RIGHT", conflicts_with = "allow")]
-    add: Vec<Grant>,
+    add: Vec<AccessGrant>,
     /// Remove this right, written as in 'quorate client list', and keep the others; may be repeated
     #[arg(long, value_name = "RIGHT", conflicts_with = "allow")]
-    remove: Vec<Grant>,
+    remove: Vec<AccessGrant>,
     #[command(flatten)]
     all: RightsArgs,
 }
@@ -56,15 +56,15 @@ impl RightsEdit {
         if !self.all.allow.is_empty() {
             return self.all.rights();
         }
-        if self.add.contains(&Grant::NONE) || self.remove.contains(&Grant::NONE) {
+        if self.add.contains(&AccessGrant::NONE) || self.remove.contains(&AccessGrant::NONE) {
             return Err(Failure::usage("to remove all rights, pass --allow none"));
         }
         warn_of_stars(&self.add);
         let mut rights = current.clone();
-        for right in Grant::rights(&self.remove).keys {
+        for right in AccessGrant::rights(&self.remove).keys {
             rights = without_right(&rights, &right).ok_or_else(|| not_held(&right, current))?;
         }
-        for right in Grant::rights(&self.add).keys {
+        for right in AccessGrant::rights(&self.add).keys {
             rights = with_right(&rights, right);
         }
         rights.max_rate = self.all.max_rate.or(current.max_rate);
@@ -73,9 +73,9 @@ impl RightsEdit {
             return Err(Failure::usage(ClientRefusal::Rights));
         }
         // The user wants to take access away, and must not believe that this has worked.
-        for removed in Grant::rights(&self.remove).keys.iter().filter(|right| right.write) {
+        for removed in AccessGrant::rights(&self.remove).keys.iter().filter(|right| right.write) {
             if rights.allow(&Touched { keys: removed.keys.clone(), is_written: true }) {
-                let removed = Grant::describe(removed);
+                let removed = AccessGrant::describe(removed);
                 note!(
                     "WARNING: the client's other rights still let it write the keys of {removed}"
                 );
@@ -86,15 +86,15 @@ impl RightsEdit {
 }
 
 fn not_held(right: &Right, current: &Rights) -> Failure {
-    let held = Vec::from_iter(current.keys.iter().map(Grant::describe));
+    let held = Vec::from_iter(current.keys.iter().map(AccessGrant::describe));
     Failure::usage(format!(
         "the client has no right {}: --remove takes one of its rights as a whole, and it has {}",
-        Grant::describe(right),
+        AccessGrant::describe(right),
         if held.is_empty() { "none".to_owned() } else { held.join(" ") }
     ))
 }
 
-fn warn_of_stars(grants: &[Grant]) {
+fn warn_of_stars(grants: &[AccessGrant]) {
     for grant in grants.iter().filter(|grant| grant.ends_with_star()) {
         note!(
             "WARNING: '*' is no wildcard, so {grant} covers only keys with a literal '*': omit it"

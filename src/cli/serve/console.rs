@@ -6,7 +6,7 @@ use crate::globals::{Globals, on_runtime};
 use crate::signals::Stops;
 use axum::Router;
 use clap::Args;
-use quorate_console::{Options, StartError, Token};
+use quorate_console::{ConsoleError, ConsoleOptions, Token};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
@@ -38,7 +38,7 @@ impl Serve {
     pub fn run(self, globals: &Globals) -> Result<(), Failure> {
         let config = globals.config()?;
         let token = self.token_file.as_deref().map(Token::load_or_create).transpose();
-        let options = Options {
+        let options = ConsoleOptions {
             listen: self.listen,
             token: token.map_err(Failure::local)?,
             timeout: globals.timeout(),
@@ -58,10 +58,10 @@ impl Serve {
     }
 }
 
-impl From<StartError> for Failure {
-    fn from(error: StartError) -> Failure {
+impl From<ConsoleError> for Failure {
+    fn from(error: ConsoleError) -> Failure {
         match error {
-            StartError::Exposed(_) => Failure::usage(error),
+            ConsoleError::Exposed(_) => Failure::usage(error),
             _ => Failure::local(error),
         }
     }

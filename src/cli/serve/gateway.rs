@@ -10,8 +10,8 @@ use clap::Args;
 use quorate_client::{ClientBuilder, KeyValueClient};
 use quorate_core::size::Size;
 use quorate_core::types::Span;
-use quorate_gateway::{Gateway, Options, Security, ServeError};
-use quorate_node::internal::Log;
+use quorate_gateway::{Gateway, GatewayOptions, Security, ServeError};
+use quorate_node::internal::LogSettings;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use tokio::net::TcpListener;
@@ -57,7 +57,7 @@ pub struct Serve {
 
 impl Serve {
     pub fn run(&self, globals: &Globals) -> Result<(), Failure> {
-        start_logging(&Log::default())?;
+        start_logging(&LogSettings::default())?;
         raise_file_limit();
         // Unlike a command, a gateway keeps the configured retry interval: it learns the primary.
         let mut builder = ClientBuilder::from_config(&globals.service_config(&self.directories)?)?;
@@ -87,7 +87,7 @@ impl Serve {
             let address = listener.local_addr().map_err(Failure::local)?;
             let cluster = builder.directory().cluster();
             let client = builder.connect().await?;
-            let options = Options {
+            let options = GatewayOptions {
                 advertise: self.advertise.clone(),
                 has_consent: self.consent,
                 mirror_bytes: self.mirror.0.try_into().unwrap_or(usize::MAX),

@@ -3,7 +3,7 @@
 use crate::signals::Stops;
 use crate::{Exit, Failure};
 use clap::Args;
-use quorate_node::internal::{Log, LogFormat, ReplicaConfig, StorageError};
+use quorate_node::internal::{LogFormat, LogSettings, ReplicaConfig, StorageError};
 use quorate_node::{NodeBuilder, NodeError};
 use rustix::fs::Mode;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -121,7 +121,7 @@ impl From<NodeError> for Failure {
 }
 
 /// Starts to write the log to standard error.
-pub fn start_logging(log: &Log) -> Result<(), Failure> {
+pub fn start_logging(log: &LogSettings) -> Result<(), Failure> {
     let filter = log.filter().map_err(Failure::local)?;
     // A log that cannot be written must not stop the node. By default, the library reports such
     // errors to standard error and panics if that fails too.

@@ -98,7 +98,7 @@ const ETCD_VERSION: &str = "3.7.1";
 
 /// Settings of a gateway.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub struct GatewayOptions {
     /// The addresses that clients are told to use. If there are none, they are told the one they have used.
     pub advertise: Vec<String>,
     /// Whether applications may propose and approve changes in the name of the client's party.
@@ -110,9 +110,9 @@ pub struct Options {
     pub serializable_age: Option<Duration>,
 }
 
-impl Default for Options {
-    fn default() -> Options {
-        Options {
+impl Default for GatewayOptions {
+    fn default() -> GatewayOptions {
+        GatewayOptions {
             advertise: Vec::new(),
             has_consent: false,
             mirror_bytes: 256 << 20,
@@ -125,13 +125,13 @@ impl Default for Options {
 ///
 /// ```no_run
 /// use quorate_client::{ClientBuilder, KeyValueClient};
-/// use quorate_gateway::{Gateway, Options, Security};
+/// use quorate_gateway::{Gateway, GatewayOptions, Security};
 ///
 /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
 /// let builder = ClientBuilder::from_file("client-0.toml")?;
 /// let cluster = builder.directory().cluster();
 /// let client = KeyValueClient::new(builder.connect().await?);
-/// let gateway = Gateway::new(client, cluster, Options::default());
+/// let gateway = Gateway::new(client, cluster, GatewayOptions::default());
 /// let listener = tokio::net::TcpListener::bind("127.0.0.1:2379").await?;
 /// gateway.serve(listener, Security::Plain).await?;
 /// # Ok(())
@@ -147,7 +147,7 @@ struct Inner {
     highest: AtomicU64,
     /// The revision of the latest compaction through this gateway.
     compacted: AtomicU64,
-    options: Options,
+    options: GatewayOptions,
     quorum: Quorum,
     revisions: Revisions,
     feeds: Arc<Feeds>,
@@ -166,7 +166,7 @@ pub fn etcd_cluster_id(cluster: ClusterId) -> u64 {
 
 impl Gateway {
     /// Creates a gateway on the current Tokio runtime.
-    pub fn new(client: KeyValueClient, cluster: ClusterId, options: Options) -> Gateway {
+    pub fn new(client: KeyValueClient, cluster: ClusterId, options: GatewayOptions) -> Gateway {
         let feeds = Arc::new(Feeds::new(client.clone()));
         let mirror = Mirror::new(client.clone(), Arc::clone(&feeds), options.mirror_bytes);
         Gateway(Arc::new(Inner {

@@ -12,7 +12,7 @@ use super::outage::Effect;
 use super::{Gateway, errors};
 use bytes::Bytes;
 use quorate_client::Error;
-use quorate_client::internal::Entry;
+use quorate_client::internal::QueueEntry;
 use quorate_core::sync::Mutex;
 use quorate_core::types::Span;
 use quorate_kv::{
@@ -153,7 +153,7 @@ impl Gateway {
     }
 
     /// Deletes a key from a queue after its request was given up. If that fails for long, it ends with its lease.
-    async fn leave(&self, name: &[u8], entry: &Entry) {
+    async fn leave(&self, name: &[u8], entry: &QueueEntry) {
         for _ in 0..MAX_ATTEMPTS {
             if self.try_to_leave(name, entry).await == Ok(true) {
                 return;
@@ -164,7 +164,7 @@ impl Gateway {
 
     /// Deletes a key, unless it may be a lock that another request with the same lease has got. Returns whether
     /// there is nothing left to do.
-    async fn try_to_leave(&self, name: &[u8], entry: &Entry) -> Result<bool, Error> {
+    async fn try_to_leave(&self, name: &[u8], entry: &QueueEntry) -> Result<bool, Error> {
         let client = &self.0.client;
         // Each request writes the key. So no other one relies on it if it has not changed since.
         let mut unused = client.txn().when(Compare::modified(&entry.key, entry.revision));
@@ -199,7 +199,7 @@ impl Gateway {
         }
     }
 
-    async fn await_turn(&self, name: &Bytes, entry: &Entry) -> Result<u64, Status> {
+    async fn await_turn(&self, name: &Bytes, entry: &QueueEntry) -> Result<u64, Status> {
         let mut group = Group::Arriving;
         loop {
             let readers = self.0.queues.of(name, std::mem::replace(&mut group, Group::Woken));

@@ -12,7 +12,7 @@ use quorate_client::internal::{current_epoch, follow_epochs, member_connections,
 use quorate_core::types::{Committee, ReplicaId};
 use quorate_core::wire::Priority;
 use quorate_kv::KvOperation;
-use quorate_net::heartbeat::{self, Standing};
+use quorate_net::heartbeat::{self, ReplicaStanding};
 use quorate_net::status::MAX_REQUEST_WAIT;
 use quorate_net::{ConnectionState, PeerConnection};
 use std::collections::BTreeMap;
@@ -64,7 +64,7 @@ impl Quorum {
 struct Observation {
     member: ReplicaId,
     /// None before the first heartbeat.
-    standing: Option<Standing>,
+    standing: Option<ReplicaStanding>,
     arrivals: Arrivals,
     refuses_key: bool,
 }
@@ -102,9 +102,9 @@ impl Detector {
             member.arrivals = observation.arrivals;
             member.silent_ticks = if is_silent { member.silent_ticks.saturating_add(1) } else { 0 };
             if member.silent_ticks < MAX_SILENT_TICKS {
-                let standing = observation.standing.unwrap_or(Standing::Serving);
-                voting += usize::from(standing != Standing::NotVoting);
-                serving += usize::from(standing == Standing::Serving);
+                let standing = observation.standing.unwrap_or(ReplicaStanding::Serving);
+                voting += usize::from(standing != ReplicaStanding::NotVoting);
+                serving += usize::from(standing == ReplicaStanding::Serving);
             }
         }
         let is_enough = voting >= committee.quorum() && serving >= committee.weak_quorum();
@@ -192,12 +192,12 @@ fn report(has_quorum: &watch::Sender<bool>, is_present: bool) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use Standing::{NotVoting, Serving, Stuck};
+    use ReplicaStanding::{NotVoting, Serving, Stuck};
 
     /// How a replica behaves in each tick.
     #[derive(Clone, Copy)]
     enum Sends {
-        Heartbeats(Standing),
+        Heartbeats(ReplicaStanding),
         PartsOfOneFrame,
         Refusals,
         Nothing,

@@ -10,7 +10,7 @@ use quorate_client::Client;
 use quorate_client::internal::{current_epoch, member_connections};
 use quorate_core::sync::Mutex;
 use quorate_kv::{KvOperation, MAX_PAGE_BYTES};
-use quorate_net::Limits;
+use quorate_net::ConnectionLimits;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -145,7 +145,8 @@ async fn count_ticks(stalls: Weak<Stalls>, client: Client) {
         stalls.on_tick(Observation {
             latest: stalls.latest.load(Ordering::Relaxed),
             is_receiving: last_part.is_some_and(|arrived| arrived >= previous_tick),
-            max_ticks: Limits::default().transfer_timeout(page_bytes).as_secs() / TICK.as_secs(),
+            max_ticks: ConnectionLimits::default().transfer_timeout(page_bytes).as_secs()
+                / TICK.as_secs(),
         });
     }
 }

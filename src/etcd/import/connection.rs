@@ -31,7 +31,7 @@ const DEFAULT_PORT: u16 = 2379;
 const PING_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Where etcd is, and how to authenticate.
-pub struct Source {
+pub struct EtcdSource {
     /// The client URL of one member. Without a scheme, it has TLS if there are TLS files.
     pub url: String,
     pub tls: Option<TlsFiles>,
@@ -47,7 +47,7 @@ pub struct TlsFiles {
     pub identity: Option<(PathBuf, PathBuf)>,
 }
 
-/// A checked [`Source`].
+/// A checked [`EtcdSource`].
 pub(crate) struct Connector {
     pub(crate) url: String,
     authority: Authority,
@@ -70,7 +70,7 @@ fn host_of(authority: &Authority) -> &str {
 }
 
 impl Connector {
-    pub(crate) fn new(Source { url, tls, user }: Source) -> Result<Connector, ImportError> {
+    pub(crate) fn new(EtcdSource { url, tls, user }: EtcdSource) -> Result<Connector, ImportError> {
         // What precedes an `@` may be a password.
         let shown =
             url.rsplit_once('@').map_or_else(|| url.clone(), |(_, host)| format!("...@{host}"));

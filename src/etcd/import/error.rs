@@ -1,6 +1,6 @@
 //! Why an import stops.
 
-use crate::Problem;
+use crate::ImportProblem;
 use quorate_client::Blob;
 use quorate_kv::LeaseId;
 use std::path::PathBuf;
@@ -72,7 +72,7 @@ pub enum ImportError {
     Rights,
     /// A change in etcd after the plan exceeds a limit.
     #[error("{0}; correct that in etcd, and repeat the import with --overwrite")]
-    Limit(Problem),
+    Limit(ImportProblem),
     #[error(
         "the store cannot take etcd's data, so nothing was written: correct the listed \
          problems, or import a part with --prefix"

@@ -2,7 +2,7 @@
 
 use crate::connection::{Channel, Connector};
 use crate::identity::Identity;
-use crate::{ImportError, Source, SourceError};
+use crate::{EtcdSource, ImportError, SourceError};
 use bytes::Bytes;
 use quorate_client::KeyRange;
 use quorate_core::crypto::ClusterId;
@@ -88,7 +88,7 @@ fn timed_out<T>(_: T) -> Status {
 impl Etcd {
     /// Connects, and requires that the keys can be read. A mistake in the options is reported without retries.
     pub(crate) async fn connect(
-        source: Source,
+        source: EtcdSource,
         keys: &KeyRange,
         target: ClusterId,
     ) -> Result<Etcd, ImportError> {

@@ -1,9 +1,9 @@
 //! The steps from a plan to a verified copy.
 
-use crate::{Comparison, Import, ImportError, Plan, Summary};
+use crate::{Import, ImportError, ImportSummary, Plan, StoreComparison};
 
 #[derive(Clone, Copy, Debug)]
-pub struct Options {
+pub struct ImportOptions {
     /// Whether data that etcd does not have may be replaced or deleted.
     pub overwrite: bool,
     /// Whether to keep copying etcd's changes until a request to stop.
@@ -14,11 +14,11 @@ pub struct Options {
 
 impl Plan {
     /// Requires that etcd's data fits, and replaces nothing without permission.
-    pub fn check(&self, options: Options) -> Result<(), ImportError> {
+    pub fn check(&self, options: ImportOptions) -> Result<(), ImportError> {
         if !self.problems.is_empty() {
             return Err(ImportError::DoesNotFit);
         }
-        let Comparison { changed, extra, .. } = self.comparison;
+        let StoreComparison { changed, extra, .. } = self.comparison;
         let leases = self.changed_leases.len() as u64;
         if changed + extra + leases > 0 && !options.overwrite {
             return Err(ImportError::WouldOverwrite { changed, extra, leases });
@@ -34,9 +34,9 @@ impl Import<'_> {
     pub async fn execute(
         mut self,
         plan: &Plan,
-        options: Options,
+        options: ImportOptions,
         mut stop: impl AsyncFnMut(),
-    ) -> Result<(Comparison, Summary), ImportError> {
+    ) -> Result<(StoreComparison, ImportSummary), ImportError> {
         plan.check(options)?;
         unless_stopped(stop(), self.copy(plan, options.revision_margin)).await?;
         let revision = plan.comparison.revision;

@@ -6,7 +6,7 @@
 use crate::ImportError;
 use crate::writer::{execute, patiently};
 use quorate_client::{Error, KeyRange, KeyValueClient, KvOutcome, KvRefusal};
-use quorate_kv::{KvOperation, Watch};
+use quorate_kv::{KvOperation, WatchQuery};
 use std::collections::BTreeSet;
 
 pub(crate) struct Guard {
@@ -51,7 +51,7 @@ impl Guard {
     async fn check_between(&self, mut after: u64, until: u64) -> Result<bool, ImportError> {
         let mut has_expired = false;
         while after < until {
-            let watch = Watch { keys: self.keys.clone(), after, until, skip: 0 };
+            let watch = WatchQuery { keys: self.keys.clone(), after, until, skip: 0 };
             let (events, through) = match execute(&self.client, KvOperation::Watch(watch)).await {
                 Ok((_, KvOutcome::Events { events, through })) => (events, through),
                 Ok(_) => return Err(Error::Unreadable.into()),

@@ -4,7 +4,7 @@
 
 use crate::etcd::Etcd;
 use crate::writer::{Writer, execute};
-use crate::{ImportError, Problem};
+use crate::{ImportError, ImportProblem};
 use futures_util::future::try_join_all;
 use quorate_client::{Blob, Error, KeyRange, KeyValueClient, KvRefusal};
 use quorate_core::sync::Mutex;
@@ -115,7 +115,7 @@ impl Leases {
         }
         let (ttl, conflict) = self.inspect(lease).await?;
         if conflict.is_some() {
-            return Err(ImportError::Limit(Problem::LeaseInUse { lease }));
+            return Err(ImportError::Limit(ImportProblem::LeaseInUse { lease }));
         }
         grant(&self.client, lease, ttl).await?;
         self.held.lock().insert(lease, (ttl, next_renewal(ttl)));

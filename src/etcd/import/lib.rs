@@ -29,11 +29,11 @@ mod pairs;
 mod plan;
 mod writer;
 
-pub use connection::{Source, TlsFiles};
+pub use connection::{EtcdSource, TlsFiles};
 pub use error::{ImportError, SourceError, counted};
-pub use execute::{Options, unless_stopped};
-pub use pairs::{Comparison, Difference};
-pub use plan::{Plan, Problem};
+pub use execute::{ImportOptions, unless_stopped};
+pub use pairs::{KeyDifference, StoreComparison};
+pub use plan::{ImportProblem, Plan};
 
 use changes::Changes;
 use etcd::Etcd;
@@ -56,7 +56,7 @@ const LEASE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What an import is doing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stage {
+pub enum ImportStage {
     Checking,
     Copying,
     Following,
@@ -64,9 +64,9 @@ pub enum Stage {
 }
 
 /// Shows the progress of an import.
-pub trait Progress {
+pub trait ImportProgress {
     /// A stage begins that passes this many of etcd's keys. Following has no end, and counts changes.
-    fn begin(&self, stage: Stage, keys: Option<u64>);
+    fn begin(&self, stage: ImportStage, keys: Option<u64>);
     /// So many more keys or changes are done.
     fn advance(&self, count: u64);
 }
@@ -78,14 +78,14 @@ pub struct Import<'a> {
     keys: KeyRange,
     leases: Leases,
     guard: Guard,
-    progress: &'a dyn Progress,
+    progress: &'a dyn ImportProgress,
     written: u64,
     deleted: u64,
 }
 
 /// The result of a complete import.
 #[derive(Clone, Copy, Debug)]
-pub struct Summary {
+pub struct ImportSummary {
     /// Puts and deletions in the store.
     pub written: u64,
     pub deleted: u64,
@@ -100,11 +100,11 @@ pub struct Summary {
 impl<'a> Import<'a> {
     /// Connects to etcd, to import the keys with a prefix.
     pub async fn connect(
-        source: Source,
+        source: EtcdSource,
         prefix: &[u8],
         client: KeyValueClient,
         cluster: ClusterId,
-        progress: &'a dyn Progress,
+        progress: &'a dyn ImportProgress,
     ) -> Result<Import<'a>, ImportError> {
         let keys = KeyRange::prefix(prefix);
         let etcd = Etcd::connect(source, &keys, cluster).await?;
@@ -119,7 +119,7 @@ impl<'a> Import<'a> {
         self.guard.start().await?;
         let revision = self.etcd.revision().await?;
         let mut survey = plan::Survey::new(revision, limits);
-        let mut pairs = self.begin_pass(Stage::Checking, revision).await?;
+        let mut pairs = self.begin_pass(ImportStage::Checking, revision).await?;
         while let Some(pair) = self.next_pair(&mut pairs).await? {
             survey.add(&pair);
         }
@@ -132,7 +132,7 @@ impl<'a> Import<'a> {
         self.remove_leases(&plan.changed_leases).await?;
         self.raise_above(plan.comparison.revision, margin).await?;
         self.leases.hold(&plan.leases).await?;
-        self.write_differences(Stage::Copying, plan.comparison.revision).await.map(drop)
+        self.write_differences(ImportStage::Copying, plan.comparison.revision).await.map(drop)
     }
 
     /// Copies etcd's changes after a revision, until `stop` completes.
@@ -145,7 +145,7 @@ impl<'a> Import<'a> {
         let mut stop = std::pin::pin!(stop);
         let mut ticks = interval(LEASE_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        self.progress.begin(Stage::Following, None);
+        self.progress.begin(ImportStage::Following, None);
         loop {
             let next = tokio::select! {
                 () = &mut stop => return Ok(()),
@@ -157,9 +157,9 @@ impl<'a> Import<'a> {
                 Some(Err(ImportError::Compacted)) => {
                     let latest = self.etcd.revision().await?;
                     self.guard.check().await?;
-                    self.write_differences(Stage::Copying, latest).await?;
+                    self.write_differences(ImportStage::Copying, latest).await?;
                     changes = Changes::after(&self.etcd, latest);
-                    self.progress.begin(Stage::Following, None);
+                    self.progress.begin(ImportStage::Following, None);
                 }
                 Some(changed) => {
                     self.guard.check().await?;
@@ -170,16 +170,16 @@ impl<'a> Import<'a> {
     }
 
     /// Copies what following has not reached yet, and compares both stores at etcd's latest revision.
-    async fn catch_up(&mut self) -> Result<Comparison, ImportError> {
+    async fn catch_up(&mut self) -> Result<StoreComparison, ImportError> {
         self.settle_leases().await?;
         let latest = self.etcd.revision().await?;
         self.guard.check().await?;
-        let found = self.write_differences(Stage::Comparing, latest).await?;
+        let found = self.write_differences(ImportStage::Comparing, latest).await?;
         if found.is_equal() { Ok(found) } else { self.compare(latest).await }
     }
 
     /// Compares the keys, values and lease IDs of the store with those of etcd at a revision.
-    async fn compare(&mut self, revision: u64) -> Result<Comparison, ImportError> {
+    async fn compare(&mut self, revision: u64) -> Result<StoreComparison, ImportError> {
         self.compare_without(revision, &BTreeSet::new()).await
     }
 
@@ -188,11 +188,11 @@ impl<'a> Import<'a> {
         &mut self,
         revision: u64,
         ended: &BTreeSet<LeaseId>,
-    ) -> Result<Comparison, ImportError> {
+    ) -> Result<StoreComparison, ImportError> {
         self.guard.check().await?;
-        let mut comparison = Comparison::at(revision);
+        let mut comparison = StoreComparison::at(revision);
         let mut order = Order::default();
-        let mut pairs = self.begin_pass(Stage::Comparing, revision).await?;
+        let mut pairs = self.begin_pass(ImportStage::Comparing, revision).await?;
         while let Some(mut pair) = self.next_pair(&mut pairs).await? {
             pair.etcd.take_if(|entry| ended.contains(&entry.lease));
             comparison.add(&pair);
@@ -207,9 +207,9 @@ impl<'a> Import<'a> {
     /// Renews all leases for the last time, and raises the revision again if etcd has used up the margin.
     async fn finish(
         mut self,
-        mut comparison: Comparison,
+        mut comparison: StoreComparison,
         margin: u64,
-    ) -> Result<(Comparison, Summary), ImportError> {
+    ) -> Result<(StoreComparison, ImportSummary), ImportError> {
         if comparison.is_equal() {
             // Leases expire in etcd even after its clients have stopped. No other change is copied any more.
             // The revision is read first, so that no lease stays that has ended before it.
@@ -226,7 +226,7 @@ impl<'a> Import<'a> {
         let etcd_revision = self.etcd.revision().await?;
         let revision = self.raise_above(etcd_revision, margin).await?;
         let Import { written, deleted, .. } = self;
-        Ok((comparison, Summary { written, deleted, leases, revision, etcd_revision }))
+        Ok((comparison, ImportSummary { written, deleted, leases, revision, etcd_revision }))
     }
 
     /// Removes the leases that etcd does not list, and holds new ones. TTLs do not matter while the import renews them.
@@ -293,7 +293,7 @@ impl<'a> Import<'a> {
         Ok(at.revision)
     }
 
-    async fn begin_pass(&self, stage: Stage, revision: u64) -> Result<Pairs, ImportError> {
+    async fn begin_pass(&self, stage: ImportStage, revision: u64) -> Result<Pairs, ImportError> {
         self.progress.begin(stage, Some(self.etcd.count(revision).await?));
         Ok(Pairs::new(&self.etcd, revision, &self.client, &self.keys))
     }
@@ -307,10 +307,10 @@ impl<'a> Import<'a> {
     /// Makes the store equal to etcd at a revision. Returns the differences that it found.
     async fn write_differences(
         &mut self,
-        stage: Stage,
+        stage: ImportStage,
         revision: u64,
-    ) -> Result<Comparison, ImportError> {
-        let mut found = Comparison::at(revision);
+    ) -> Result<StoreComparison, ImportError> {
+        let mut found = StoreComparison::at(revision);
         let mut order = Order::default();
         let mut updates = Updates::default();
         let mut pairs = self.begin_pass(stage, revision).await?;
@@ -348,7 +348,7 @@ impl<'a> Import<'a> {
                 continue;
             };
             // etcd may have changed since the plan.
-            if let Some(problem) = Problem::of_entry(&key, &entry, &parameters) {
+            if let Some(problem) = ImportProblem::of_entry(&key, &entry, &parameters) {
                 return Err(ImportError::Limit(problem));
             }
             if entry.lease != LeaseId::NONE {

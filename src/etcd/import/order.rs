@@ -3,7 +3,7 @@
 //! A write cannot change the past, so a key can only move to the end of that order.
 
 use crate::pairs::Pair;
-use crate::{Comparison, Difference};
+use crate::{KeyDifference, StoreComparison};
 use quorate_client::Blob;
 
 /// One of etcd's keys, and the revisions at which both stores created it.
@@ -45,11 +45,11 @@ impl Order {
     }
 
     /// Reports the keys that differ only in their place.
-    pub(crate) fn compare(&mut self, comparison: &mut Comparison) {
+    pub(crate) fn compare(&mut self, comparison: &mut StoreComparison) {
         for (creation, _) in
             self.places().filter(|(creation, is_in_place)| creation.is_equal && !is_in_place)
         {
-            comparison.add_difference(Difference::Changed, &creation.key);
+            comparison.add_difference(KeyDifference::Changed, &creation.key);
         }
     }
 
@@ -73,7 +73,7 @@ mod tests {
     /// Returns how many keys count as changed, and the keys to create. Revision 0 stands for a missing key.
     fn judge(creations: &[(u64, u64)]) -> (u64, String) {
         let mut order = Order::default();
-        let mut comparison = Comparison::default();
+        let mut comparison = StoreComparison::default();
         let entry = |created| {
             (created > 0).then(|| Entry { value: Blob::default(), lease: LeaseId::NONE, created })
         };

@@ -52,7 +52,7 @@ pub(crate) struct Pair {
 
 /// How a key in the store differs from that in etcd.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Difference {
+pub enum KeyDifference {
     /// Only etcd has it.
     Missing,
     /// It has another value or lease, or another place in the order of creation.
@@ -63,22 +63,22 @@ pub enum Difference {
 
 /// The differences between the store and etcd at a revision.
 #[derive(Clone, Debug, Default)]
-pub struct Comparison {
+pub struct StoreComparison {
     /// The revision of etcd.
     pub revision: u64,
     /// The number of etcd's keys.
     pub keys: u64,
-    /// The number of keys with each [`Difference`].
+    /// The number of keys with each [`KeyDifference`].
     pub missing: u64,
     pub changed: u64,
     pub extra: u64,
     /// The first keys with each difference.
-    pub examples: Vec<(Difference, Blob)>,
+    pub examples: Vec<(KeyDifference, Blob)>,
 }
 
-impl Comparison {
-    pub(crate) fn at(revision: u64) -> Comparison {
-        Comparison { revision, ..Comparison::default() }
+impl StoreComparison {
+    pub(crate) fn at(revision: u64) -> StoreComparison {
+        StoreComparison { revision, ..StoreComparison::default() }
     }
 
     /// Whether both stores have the same keys, values and lease IDs, in the same order of creation.
@@ -86,23 +86,23 @@ impl Comparison {
         self.examples.is_empty()
     }
 
-    pub(crate) fn add(&mut self, pair: &Pair) -> Option<Difference> {
+    pub(crate) fn add(&mut self, pair: &Pair) -> Option<KeyDifference> {
         self.keys += u64::from(pair.etcd.is_some());
         let difference = match (&pair.etcd, &pair.stored) {
             (etcd, stored) if etcd == stored => return None,
-            (_, None) => Difference::Missing,
-            (None, _) => Difference::Extra,
-            _ => Difference::Changed,
+            (_, None) => KeyDifference::Missing,
+            (None, _) => KeyDifference::Extra,
+            _ => KeyDifference::Changed,
         };
         self.add_difference(difference, &pair.key);
         Some(difference)
     }
 
-    pub(crate) fn add_difference(&mut self, difference: Difference, key: &Blob) {
+    pub(crate) fn add_difference(&mut self, difference: KeyDifference, key: &Blob) {
         let count = match difference {
-            Difference::Missing => &mut self.missing,
-            Difference::Extra => &mut self.extra,
-            Difference::Changed => &mut self.changed,
+            KeyDifference::Missing => &mut self.missing,
+            KeyDifference::Extra => &mut self.extra,
+            KeyDifference::Changed => &mut self.changed,
         };
         *count += 1;
         if *count <= MAX_EXAMPLES as u64 {

@@ -4,7 +4,7 @@ use crate::leases::{Conflict, Leases, for_each_lease};
 use crate::order::Order;
 use crate::pairs::{Entry, Pair};
 use crate::writer::execute;
-use crate::{Comparison, ImportError};
+use crate::{ImportError, StoreComparison};
 use quorate_client::internal::current_epoch;
 use quorate_client::{Blob, Error, KeyValueClient};
 use quorate_core::types::{ClientId, Span};
@@ -23,7 +23,7 @@ const MAX_PROBLEMS: usize = 1_000;
 #[derive(Clone, Debug, Default)]
 pub struct Plan {
     /// The differences that it would remove.
-    pub comparison: Comparison,
+    pub comparison: StoreComparison,
     /// What etcd's keys count against `data_bytes`.
     pub bytes: u64,
     /// The leases with their TTLs.
@@ -31,14 +31,14 @@ pub struct Plan {
     /// Those of the leases that the store has with another TTL.
     pub changed_leases: Vec<LeaseId>,
     /// Why etcd's data does not fit.
-    pub problems: Vec<Problem>,
+    pub problems: Vec<ImportProblem>,
     /// The number of further problems.
     pub unlisted_problems: u64,
 }
 
 /// Data in etcd that does not fit into the store.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Problem {
+pub enum ImportProblem {
     #[error("the key \"{}\" has {} bytes, but the limit is {MAX_KEY_BYTES}", key.escape_ascii(), key.len())]
     KeyTooLong { key: Blob },
     #[error(
@@ -79,26 +79,30 @@ pub enum Problem {
     Reserved { key: Blob },
 }
 
-impl Problem {
-    pub(crate) fn of_entry(key: &[u8], entry: &Entry, parameters: &Parameters) -> Option<Problem> {
+impl ImportProblem {
+    pub(crate) fn of_entry(
+        key: &[u8],
+        entry: &Entry,
+        parameters: &Parameters,
+    ) -> Option<ImportProblem> {
         let bytes = entry.value.len();
         let limit = max_value_bytes(parameters.result_bytes);
         if key.len() > MAX_KEY_BYTES {
-            return Some(Problem::KeyTooLong { key: key.into() });
+            return Some(ImportProblem::KeyTooLong { key: key.into() });
         }
         if key.starts_with(REQUESTS_PREFIX.as_bytes()) {
-            return Some(Problem::Reserved { key: key.into() });
+            return Some(ImportProblem::Reserved { key: key.into() });
         }
-        (bytes > limit).then(|| Problem::ValueTooLarge { key: key.into(), bytes, limit })
+        (bytes > limit).then(|| ImportProblem::ValueTooLarge { key: key.into(), bytes, limit })
     }
 
     /// The key, if the problem is that of one key.
     pub fn key(&self) -> Option<&[u8]> {
         match self {
-            Problem::KeyTooLong { key }
-            | Problem::ValueTooLarge { key, .. }
-            | Problem::Protected { key }
-            | Problem::Reserved { key } => Some(key),
+            ImportProblem::KeyTooLong { key }
+            | ImportProblem::ValueTooLarge { key, .. }
+            | ImportProblem::Protected { key }
+            | ImportProblem::Reserved { key } => Some(key),
             _ => None,
         }
     }
@@ -146,7 +150,7 @@ pub(crate) struct Survey {
 
 impl Survey {
     pub(crate) fn new(revision: u64, limits: Limits) -> Survey {
-        let plan = Plan { comparison: Comparison::at(revision), ..Plan::default() };
+        let plan = Plan { comparison: StoreComparison::at(revision), ..Plan::default() };
         Survey { plan, limits, replaced_bytes: 0, leased: BTreeMap::new(), order: Order::default() }
     }
 
@@ -156,12 +160,12 @@ impl Survey {
         // The store would refuse it in the middle of the import. Even an equal key may be created again, for its order.
         let is_protected =
             self.limits.policies.iter().any(|protection| pair.key.starts_with(&protection.prefix));
-        self.plan.report(is_protected.then(|| Problem::Protected { key: pair.key.clone() }));
+        self.plan.report(is_protected.then(|| ImportProblem::Protected { key: pair.key.clone() }));
         let bytes = |entry: &Entry| stored_bytes(&pair.key, entry.value.len(), entry.lease);
         self.replaced_bytes += pair.stored.as_ref().map_or(0, bytes);
         let Some(entry) = &pair.etcd else { return };
         self.plan.bytes += bytes(entry);
-        self.plan.report(Problem::of_entry(&pair.key, entry, &self.limits.parameters));
+        self.plan.report(ImportProblem::of_entry(&pair.key, entry, &self.limits.parameters));
         if entry.lease != LeaseId::NONE {
             let (keys, weight) = self.leased.entry(entry.lease).or_default();
             *keys += 1;
@@ -180,38 +184,39 @@ impl Survey {
         let cap = Work::of_time(limits.parameters.operation_work);
         for (lease, (keys, weight)) in leased {
             plan.report(
-                weight.exceeds_limit(cap).then_some(Problem::LeaseTooHeavy { lease, keys }),
+                weight.exceeds_limit(cap).then_some(ImportProblem::LeaseTooHeavy { lease, keys }),
             );
             ids.insert(lease);
         }
         let leases = ids.len() as u64;
         if leases > limits.parameters.leases {
-            plan.problems.push(Problem::TooManyLeases { leases, limit: limits.parameters.leases });
+            plan.problems
+                .push(ImportProblem::TooManyLeases { leases, limit: limits.parameters.leases });
             ids.clear();
         }
         let ids = Vec::from_iter(ids);
         for (lease, (ttl, conflict)) in for_each_lease(&ids, |id| imported.inspect(id)).await? {
             match conflict {
                 Some(Conflict::Replaceable) => plan.changed_leases.push(lease),
-                Some(Conflict::InUse) => plan.report(Some(Problem::LeaseInUse { lease })),
+                Some(Conflict::InUse) => plan.report(Some(ImportProblem::LeaseInUse { lease })),
                 None => {}
             }
             plan.leases.insert(lease, ttl);
         }
         let bytes = limits.used_bytes.saturating_sub(replaced_bytes) + plan.bytes;
         if bytes > limits.parameters.data_bytes {
-            plan.problems.push(Problem::Full { bytes, limit: limits.parameters.data_bytes });
+            plan.problems.push(ImportProblem::Full { bytes, limit: limits.parameters.data_bytes });
         }
         let bytes = plan.bytes + leases * LEASE_BYTES;
         if let Some(limit) = limits.quota.filter(|limit| bytes > *limit) {
-            plan.problems.push(Problem::Quota { bytes, limit });
+            plan.problems.push(ImportProblem::Quota { bytes, limit });
         }
         Ok(plan)
     }
 }
 
 impl Plan {
-    fn report(&mut self, problem: Option<Problem>) {
+    fn report(&mut self, problem: Option<ImportProblem>) {
         if self.problems.len() < MAX_PROBLEMS {
             self.problems.extend(problem);
         } else {

@@ -2,12 +2,12 @@
 
 use super::Context;
 use super::clock::wall_clock;
-use quorate_admin::evidence::{Record, RecordSummary};
-use quorate_admin::health::{Health, Problem, Row, Verdict};
+use quorate_admin::evidence::{HeldEvidence, RecordSummary};
+use quorate_admin::health::{Health, HealthVerdict, ReplicaProblem, Row};
 use quorate_core::name::Name;
 use quorate_core::types::{Digest, Epoch, ReplicaId, Timestamp, View};
 use quorate_message::ActiveEpoch;
-use quorate_net::status::{Status, highest_credible};
+use quorate_net::status::{NodeStatus, highest_credible};
 use serde::Serialize;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use std::sync::Arc;
 pub(super) struct Findings {
     pub(super) health: Health,
     pub(super) epoch: Arc<ActiveEpoch>,
-    pub(super) evidence: Arc<[Record]>,
+    pub(super) evidence: Arc<[HeldEvidence]>,
     pub(super) revision: Option<u64>,
 }
 
@@ -149,17 +149,17 @@ pub(super) fn describe(
         },
         reported: reported_view(health, epoch),
         replicas: health.rows.iter().map(|row| describe_replica(row, health)).collect(),
-        evidence: evidence.iter().map(Record::summary).collect(),
+        evidence: evidence.iter().map(HeldEvidence::summary).collect(),
         history: history.clone(),
     }
 }
 
-fn level(verdict: Verdict) -> Level {
+fn level(verdict: HealthVerdict) -> Level {
     match verdict {
-        Verdict::Healthy => Level::Healthy,
-        Verdict::Starting | Verdict::Degraded | Verdict::Full => Level::Degraded,
-        Verdict::Stalled | Verdict::NoQuorum => Level::Unavailable,
-        Verdict::FaultLimitExceeded => Level::Unsafe,
+        HealthVerdict::Healthy => Level::Healthy,
+        HealthVerdict::Starting | HealthVerdict::Degraded | HealthVerdict::Full => Level::Degraded,
+        HealthVerdict::Stalled | HealthVerdict::NoQuorum => Level::Unavailable,
+        HealthVerdict::FaultLimitExceeded => Level::Unsafe,
     }
 }
 
@@ -178,7 +178,7 @@ fn verified_checkpoint(row: &Row) -> Option<u64> {
 
 /// The view that a correct replica has reached, and the term of its primary.
 fn reported_view(health: &Health, epoch: &ActiveEpoch) -> ReportedView {
-    let statuses: Vec<&Status> = health
+    let statuses: Vec<&NodeStatus> = health
         .rows
         .iter()
         .filter_map(|row| row.answer.as_ref().ok())
@@ -220,14 +220,14 @@ fn describe_replica(row: &Row, health: &Health) -> ReplicaReport {
         problem: row.problem.map(|problem| problem.to_string()),
         verified: VerifiedReplica {
             wrong_answers: row.wrong_answers,
-            is_proven_faulty: row.problem == Some(Problem::ProvenFaulty),
+            is_proven_faulty: row.problem == Some(ReplicaProblem::ProvenFaulty),
             stable_checkpoint: verified_checkpoint(row),
         },
         reported,
     }
 }
 
-fn describe_state(status: &Status) -> String {
+fn describe_state(status: &NodeStatus) -> String {
     if status.in_state_transfer {
         "fetching state".to_owned()
     } else if status.is_voting() && !status.active {

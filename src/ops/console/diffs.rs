@@ -2,7 +2,7 @@
 
 use quorate_admin::governance::rights::RightsChange;
 use quorate_admin::items::DiffLine;
-use quorate_message::parameters::Difference;
+use quorate_message::parameters::ParameterChange;
 use quorate_message::{Change, ClientChange};
 use serde::Serialize;
 
@@ -55,7 +55,7 @@ pub(super) fn describe_change(change: &Change) -> Diff {
     let lines: Vec<(LineKind, String)> = match change {
         Change::SetParameters { from, to } => {
             title = "set parameters".to_owned();
-            let both = |Difference { name, from, to }| {
+            let both = |ParameterChange { name, from, to }| {
                 [
                     (LineKind::Remove, format!("{name} = {from}")),
                     (LineKind::Add, format!("{name} = {to}")),

@@ -68,7 +68,7 @@ const RETRY_INTERVAL: Span = Span::milliseconds(100);
 
 /// Why a console cannot start.
 #[derive(Debug, thiserror::Error)]
-pub enum StartError {
+pub enum ConsoleError {
     #[error(
         "{0} is reachable from other hosts, and the console does not encrypt its token or your data: \
          listen on 127.0.0.1 and use an SSH tunnel, or pass --allow-remote"
@@ -84,7 +84,7 @@ pub enum StartError {
     Token(#[from] TokenError),
 }
 
-pub struct Options {
+pub struct ConsoleOptions {
     /// Port 0 picks a free port.
     pub listen: SocketAddr,
     /// `None` for a random token.
@@ -99,9 +99,9 @@ pub struct Options {
     pub is_demo: bool,
 }
 
-impl Default for Options {
-    fn default() -> Options {
-        Options {
+impl Default for ConsoleOptions {
+    fn default() -> ConsoleOptions {
+        ConsoleOptions {
             listen: (Ipv4Addr::LOCALHOST, 0).into(),
             token: None,
             timeout: None,
@@ -136,15 +136,15 @@ pub struct Console {
 /// Starts a console with a client's configuration. The `extra` routes pass the same checks as its own.
 pub async fn start(
     config: ClientConfig,
-    options: Options,
+    options: ConsoleOptions,
     extra: Router,
-) -> Result<Console, StartError> {
+) -> Result<Console, ConsoleError> {
     let listen = options.listen;
     if !listen.ip().is_loopback() && !options.allows_remote {
-        return Err(StartError::Exposed(listen));
+        return Err(ConsoleError::Exposed(listen));
     }
     let context = Arc::new(connect(config, &options).await?);
-    let cannot_listen = |error| StartError::Listen(listen, error);
+    let cannot_listen = |error| ConsoleError::Listen(listen, error);
     let listener = TcpListener::bind(listen).await.map_err(cannot_listen)?;
     let mut address = listener.local_addr().map_err(cannot_listen)?;
     if address.ip().is_unspecified() {
@@ -162,7 +162,10 @@ pub async fn start(
     Ok(Console { url: format!("http://{address}/#token={token}"), context, _tasks: tasks })
 }
 
-async fn connect(mut config: ClientConfig, options: &Options) -> Result<Context, StartError> {
+async fn connect(
+    mut config: ClientConfig,
+    options: &ConsoleOptions,
+) -> Result<Context, ConsoleError> {
     config.settings.retry_interval = config.settings.retry_interval.min(RETRY_INTERVAL);
     let timeout = options.timeout.unwrap_or(MAX_REQUEST_WAIT);
     let observer = Observer::new(ClientBuilder::from_config(&config)?, SURVEY_TIMEOUT)?;
@@ -211,16 +214,16 @@ impl Console {
         self.context.wrong_answers.add_client(client);
     }
 
-    pub fn marker(&self) -> Marker {
-        Marker(Arc::clone(&self.context))
+    pub fn marker(&self) -> FaultReporter {
+        FaultReporter(Arc::clone(&self.context))
     }
 }
 
 /// Tells the console about the faults that the demo injects, and asks what it has noticed.
 #[derive(Clone)]
-pub struct Marker(Arc<Context>);
+pub struct FaultReporter(Arc<Context>);
 
-impl Marker {
+impl FaultReporter {
     /// Draws a mark on a replica's lane.
     pub fn mark(&self, kind: MarkKind, replica: ReplicaId, text: String) {
         self.0.tracer.mark(replica, kind, self.0.observer.survey.epoch().number(), text);

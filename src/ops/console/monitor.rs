@@ -10,7 +10,7 @@ use super::{ApiError, Context};
 use axum::Json;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
-use quorate_admin::evidence::{Accused, Record};
+use quorate_admin::evidence::{Accused, HeldEvidence};
 use quorate_admin::health::{Observations, compare_answers, reports_evidence};
 use quorate_client::internal::probe;
 use quorate_core::sync::Mutex;
@@ -46,7 +46,7 @@ pub(super) struct Monitor {
     probes: watch::Sender<Probes>,
     is_evidence_reported: watch::Sender<bool>,
     /// The verified records that the replicas last presented.
-    evidence: Mutex<Arc<[Record]>>,
+    evidence: Mutex<Arc<[HeldEvidence]>>,
     history: Mutex<VecDeque<Sample>>,
 }
 

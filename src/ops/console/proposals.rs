@@ -14,7 +14,7 @@ use quorate_client::Client;
 use quorate_client::internal::current_epoch;
 use quorate_core::name::Name;
 use quorate_core::types::Timestamp;
-use quorate_message::{Admins, CommandRefusal, ProposalStatus, SignedProposal, Verdict};
+use quorate_message::{AdminVerdict, Admins, CommandRefusal, ProposalStatus, SignedProposal};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -138,7 +138,7 @@ fn header(signed: &SignedProposal, status: &ProposalStatus) -> ProposalHeader {
         expires: proposal.expires,
         titles: report.titles(),
         approved_by: report.approvers,
-        withdrawn_by: signed.voters(Verdict::Withdraw).0,
+        withdrawn_by: signed.voters(AdminVerdict::Withdraw).0,
         approvals: proposal.needed(),
     }
 }

@@ -9,7 +9,7 @@ use axum::extract::{Query, State};
 use quorate_client::internal::TraceReader;
 use quorate_core::sync::Mutex;
 use quorate_core::types::{Epoch, ReplicaId, Span};
-use quorate_diagram::{Lane, LaneKind, MarkKind, Trace};
+use quorate_diagram::{LaneKind, Lifeline, MarkKind, Trace};
 use quorate_message::ActiveEpoch;
 use quorate_net::trace::Counterpart;
 use serde::Deserialize;
@@ -73,9 +73,9 @@ pub(super) async fn get_trace(
     Json(Trace { lanes: lanes(&context.observer.survey.epoch()), ..changes })
 }
 
-fn lanes(epoch: &ActiveEpoch) -> Vec<Lane> {
+fn lanes(epoch: &ActiveEpoch) -> Vec<Lifeline> {
     let lane =
-        |who, name: &str, kind| Lane { id: lane_id(who), name: name.into(), kind, note: None };
+        |who, name: &str, kind| Lifeline { id: lane_id(who), name: name.into(), kind, note: None };
     let mut lanes = vec![lane(Counterpart::Clients, "clients", LaneKind::Client)];
     for member in epoch.members.iter() {
         lanes.push(lane(Counterpart::Replica(member.id), member.name.as_str(), LaneKind::Replica));

@@ -36,7 +36,7 @@ pub fn page(trace: &Trace) -> String {
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Trace {
     pub now_us: u64,
-    pub lanes: Vec<Lane>,
+    pub lanes: Vec<Lifeline>,
     pub arrows: Vec<Arrow>,
     pub marks: Vec<Mark>,
     /// Only a simulation has a title.
@@ -48,7 +48,7 @@ pub struct Trace {
 }
 
 #[derive(Clone, Debug, Serialize)]
-pub struct Lane {
+pub struct Lifeline {
     /// `r0` for a replica, `c1` for a client, `clients` for all clients together.
     pub id: String,
     pub name: String,

@@ -17,13 +17,13 @@ use quorate_message::batch::{ItemKey, NULL};
 use quorate_message::epoch::{CONFIGURATION, PROTOCOL};
 use quorate_message::origin::ClientConflict;
 use quorate_message::{
-    Batch, ChangeRecord, Command, Configuration, ExecutedOperation, FutureTime, Item, NextKey,
+    Batch, BatchItem, ChangeRecord, Command, Configuration, ExecutedOperation, FutureTime, NextKey,
     Parameters, Reject, ReplyOutcome, Request, Subject, TimerReport, VerifiedGenesis, version,
 };
 use quorate_state::work::{BATCH_CAP, Work};
 use quorate_state::{
-    Base, Cause, ClientRecord, ExecutionOutcome, Limits, Moment, NumberStatus, RawService,
-    Registry, RequestRef, State, Step, Tree,
+    Base, ClientRecord, ExecutionOutcome, ExecutionStep, Moment, NumberStatus, RawService,
+    Registry, RequestLimits, RequestRef, State, StepCause, Tree,
 };
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -71,7 +71,7 @@ pub struct ExecutedItem {
 }
 
 impl ExecutedItem {
-    fn new(item: &Item, outcome: ItemOutcome) -> ExecutedItem {
+    fn new(item: &BatchItem, outcome: ItemOutcome) -> ExecutedItem {
         let operations = item.operations();
         let bytes = wire::size(item);
         ExecutedItem { key: item.key(), last: item.last(), operations, bytes, outcome }
@@ -91,7 +91,7 @@ pub enum ItemOutcome {
 
 /// The outcome of executing a batch.
 #[derive(Default)]
-pub struct Executed {
+pub struct BatchOutcome {
     /// Outcomes to report to clients.
     pub answers: Vec<OperationReply>,
     pub items: Vec<ExecutedItem>,
@@ -121,7 +121,7 @@ pub struct Executed {
 /// The tree does not hold a state of this protocol version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the state has no protocol data: it is damaged, or another version wrote it")]
-pub struct NotAState;
+pub struct RestoreStateError;
 
 /// The replicated state, and the service that executes operations on it.
 pub struct Executor {
@@ -192,17 +192,21 @@ impl Executor {
     }
 
     /// Restores the state from the tree of a checkpoint.
-    pub fn restore(service: Arc<dyn RawService>, tree: Tree) -> Result<Executor, NotAState> {
-        let state = State::from_tree(Arc::clone(&service), tree).map_err(|_| NotAState)?;
-        let agreed = state.system(PROTOCOL).ok_or(NotAState)?;
-        let agreed = wire::decode(agreed, wire::MAX_BYTES).map_err(|_| NotAState)?;
-        let configuration = state.system(CONFIGURATION).ok_or(NotAState)?;
-        let configuration = wire::decode(configuration, wire::MAX_BYTES).map_err(|_| NotAState)?;
+    pub fn restore(
+        service: Arc<dyn RawService>,
+        tree: Tree,
+    ) -> Result<Executor, RestoreStateError> {
+        let state = State::from_tree(Arc::clone(&service), tree).map_err(|_| RestoreStateError)?;
+        let agreed = state.system(PROTOCOL).ok_or(RestoreStateError)?;
+        let agreed = wire::decode(agreed, wire::MAX_BYTES).map_err(|_| RestoreStateError)?;
+        let configuration = state.system(CONFIGURATION).ok_or(RestoreStateError)?;
+        let configuration =
+            wire::decode(configuration, wire::MAX_BYTES).map_err(|_| RestoreStateError)?;
         Ok(Executor { service, state, agreed, configuration, lacks_base: false })
     }
 
     /// Creates an executor for another state, after a state transfer.
-    pub fn replace(&self, tree: Tree) -> Result<Executor, NotAState> {
+    pub fn replace(&self, tree: Tree) -> Result<Executor, RestoreStateError> {
         Executor::restore(Arc::clone(&self.service), tree)
     }
 
@@ -241,13 +245,13 @@ impl Executor {
         &self.state
     }
 
-    /// Fills [`Executed::operations`] from now on.
+    /// Fills [`BatchOutcome::operations`] from now on.
     pub fn start_trace(&mut self) {
         self.state.start_trace();
     }
 
     /// Executes the next decided batch. The null batch has no body.
-    pub fn execute(&mut self, digest: Digest, batch: Option<&Batch>) -> Executed {
+    pub fn execute(&mut self, digest: Digest, batch: Option<&Batch>) -> BatchOutcome {
         assert_eq!(
             batch.map_or(NULL, Batch::digest),
             digest,
@@ -260,13 +264,13 @@ impl Executor {
         if let Some(batch) = batch {
             agreed.time = agreed.time.max(batch.time());
         }
-        let mut executed = Executed::default();
+        let mut executed = BatchOutcome::default();
         let last_client_change = self.state.last_client_change();
         let last_timer_change = self.state.last_timer_change();
         for item in batch.into_iter().flat_map(Batch::items) {
             let outcome = match item {
-                Item::Request(request) => self.execute_request(&request.body, &mut executed),
-                Item::NextKey(next) => {
+                BatchItem::Request(request) => self.execute_request(&request.body, &mut executed),
+                BatchItem::NextKey(next) => {
                     if self.accepts_next_key(&next.body, self.agreed.time) {
                         executed.planned = true;
                         self.announce(&next.body);
@@ -274,14 +278,14 @@ impl Executor {
                     ItemOutcome::Executed
                 }
                 // A renewal in the same batch counts.
-                Item::TimerReport(_) => continue,
+                BatchItem::TimerReport(_) => continue,
             };
             executed.items.push(ExecutedItem::new(item, outcome));
         }
         let cap = executed.work.plus(BATCH_CAP);
         let proposed = batch.map_or(self.agreed.time, Batch::time);
         for item in batch.into_iter().flat_map(Batch::items) {
-            let Item::TimerReport(report) = item else { continue };
+            let BatchItem::TimerReport(report) = item else { continue };
             self.execute_report(&report.body, proposed, cap, &mut executed);
             executed.items.push(ExecutedItem::new(item, ItemOutcome::Executed));
         }
@@ -344,7 +348,7 @@ impl Executor {
         report: &TimerReport,
         proposed: Timestamp,
         cap: Work,
-        executed: &mut Executed,
+        executed: &mut BatchOutcome,
     ) {
         let committee = self.configuration.committee();
         let Some(committee) = committee.filter(|_| self.accepts_report(report)) else { return };
@@ -411,17 +415,17 @@ impl Executor {
     }
 
     /// Whether a request, announcement or report may still have an effect.
-    pub fn is_open(&self, item: &Item, now: Timestamp) -> bool {
+    pub fn is_open(&self, item: &BatchItem, now: Timestamp) -> bool {
         match item {
-            Item::Request(request) => self.require_open(&request.body).is_ok(),
-            Item::NextKey(next) => self.accepts_next_key(&next.body, now),
-            Item::TimerReport(report) => self.accepts_report(&report.body),
+            BatchItem::Request(request) => self.require_open(&request.body).is_ok(),
+            BatchItem::NextKey(next) => self.accepts_next_key(&next.body, now),
+            BatchItem::TimerReport(report) => self.accepts_report(&report.body),
         }
     }
 
     /// Executes a whole request, unless the batch has reached its cap. The work of one request is bounded
     /// by its client's debt (WK-2), and its results by the room in its session (CL-8).
-    fn execute_request(&mut self, request: &Request, executed: &mut Executed) -> ItemOutcome {
+    fn execute_request(&mut self, request: &Request, executed: &mut BatchOutcome) -> ItemOutcome {
         match self.require_open(request) {
             Err(Reject::UnknownClient) => ItemOutcome::Unsigned,
             Err(_) => ItemOutcome::Repeated,
@@ -434,7 +438,7 @@ impl Executor {
         }
     }
 
-    fn apply(&mut self, request: &Request, executed: &mut Executed) {
+    fn apply(&mut self, request: &Request, executed: &mut BatchOutcome) {
         let moment = Moment { seq: self.agreed.seq, time: self.agreed.time };
         let reference = RequestRef {
             client: request.client,
@@ -475,11 +479,10 @@ impl Executor {
 
     /// Takes the traced steps of one item. A request has at most one command (GV-1); `change` is the index of
     /// the change that it may have made.
-    fn take_operations(&mut self, executed: &mut Executed, change: Option<usize>) {
+    fn take_operations(&mut self, executed: &mut BatchOutcome, change: Option<usize>) {
         let Agreed { seq, time, .. } = self.agreed;
-        for Step { cause, writes } in self.state.take_steps() {
-            let is_command =
-                matches!(&cause, Cause::Request { operation, .. } if Command::is_one(operation));
+        for ExecutionStep { cause, writes } in self.state.take_steps() {
+            let is_command = matches!(&cause, StepCause::Request { operation, .. } if Command::is_one(operation));
             let change =
                 change.filter(|_| is_command).and_then(|at| executed.changes.get(at)).cloned();
             let index = executed.operations.len() as u64;
@@ -488,7 +491,7 @@ impl Executor {
     }
 
     /// Writes the protocol's data and the sessions into the tree, and takes a snapshot of it.
-    fn seal(&mut self, executed: &mut Executed) {
+    fn seal(&mut self, executed: &mut BatchOutcome) {
         let seq = self.agreed.seq;
         if let Some(next) = self.agreed.next_epoch.begin(seq, &self.configuration) {
             self.state.set_limits(limits(&next.parameters), seq);
@@ -507,8 +510,8 @@ impl Executor {
     }
 }
 
-fn limits(parameters: &Parameters) -> Limits {
-    Limits {
+fn limits(parameters: &Parameters) -> RequestLimits {
+    RequestLimits {
         sessions: parameters.client_sessions,
         kept_bytes: parameters.client_kept_bytes,
         result_bytes: parameters.result_bytes,

@@ -24,7 +24,7 @@ mod next_epoch;
 mod time_correction;
 
 pub use executor::{
-    Agreed, Executed, ExecutedItem, Executor, ItemOutcome, NotAState, OperationReply,
+    Agreed, BatchOutcome, ExecutedItem, Executor, ItemOutcome, OperationReply, RestoreStateError,
 };
 pub use governance::entries::changes_after;
 pub use governance::history::basis_of;

@@ -3,15 +3,15 @@
 //! All replicas make the same mistake in them, so their digests agree. The mistake shows only when
 //! a quota or a limit is reached, or when a lease expires.
 
-use crate::records::Summary;
+use crate::records::StoreSummary;
 use crate::{LeaseId, capacity, history, lease, usage};
 use quorate_core::audit::{Audit, Audited};
 use quorate_core::types::ClientId;
-use quorate_state::{KeyRange, Snapshot};
+use quorate_state::{KeyRange, RawSnapshot};
 use std::collections::BTreeMap;
 
 /// The data of the store, to be audited.
-pub struct Bookkeeping<'a>(pub &'a Snapshot<'a>);
+pub struct Bookkeeping<'a>(pub &'a RawSnapshot<'a>);
 
 impl Audited for Bookkeeping<'_> {
     fn audit(&self, audit: &mut Audit) {
@@ -26,7 +26,7 @@ impl Audited for Bookkeeping<'_> {
         keys_by_lease.remove(&LeaseId::NONE);
         let leases_by_client = lease::audit(snapshot, keys_by_lease, audit);
 
-        let summary = Summary::of(snapshot);
+        let summary = StoreSummary::of(snapshot);
         audit.recounted(
             "the bytes of the data",
             summary.data_bytes,

@@ -6,13 +6,13 @@ use super::operation::{
     Action, Block, BlockOutcome, Compare, Content, Delete, Field, Filter, Item, KvOutcome,
     KvRefusal, MAX_PAGE_BYTES, Put, Range, Relation, Sort, Target,
 };
-use super::records::{Record, Summary};
+use super::records::{KeyRecord, StoreSummary};
 use super::{history, lease, policy, usage};
 use crate::{LeaseId, PolicyError, REQUESTS_PREFIX};
 use quorate_core::types::ClientId;
 use quorate_core::wire::{Blob, List};
-use quorate_state::Context;
-use quorate_state::data::{Snapshot, Value};
+use quorate_state::RawContext;
+use quorate_state::data::{RawSnapshot, StoredValue};
 use quorate_state::tree::KeyRange;
 use quorate_state::work::{self, ITEM, Work};
 use std::borrow::Cow;
@@ -45,9 +45,9 @@ pub(super) struct Changes {
 
 /// The evaluation of one operation.
 pub(super) struct Evaluation<'a> {
-    snapshot: &'a Snapshot<'a>,
+    snapshot: &'a RawSnapshot<'a>,
     /// None for queries, which change nothing.
-    context: Option<&'a Context>,
+    context: Option<&'a RawContext>,
     /// The revision that the changes get.
     next: u64,
     changes: Changes,
@@ -63,8 +63,8 @@ pub(super) struct Evaluation<'a> {
 impl<'a> Evaluation<'a> {
     /// Begins an operation. Changes get the revision `next`.
     pub(super) fn new(
-        snapshot: &'a Snapshot<'a>,
-        context: Option<&'a Context>,
+        snapshot: &'a RawSnapshot<'a>,
+        context: Option<&'a RawContext>,
         next: u64,
     ) -> Evaluation<'a> {
         let (changes, changed, weights) = Default::default();
@@ -141,14 +141,14 @@ impl<'a> Evaluation<'a> {
             }
         }
         let is_value = matches!(compare.target, Target::Value(_));
-        !is_empty || !is_value && holds(compare, &Record::NOTHING)
+        !is_empty || !is_value && holds(compare, &KeyRecord::NOTHING)
     }
 
     // Reading.
 
     fn range(&mut self, range: &Range) -> Result<KvOutcome, KvRefusal> {
         if range.revision > 0 {
-            Summary::of(self.snapshot).require(range.revision)?;
+            StoreSummary::of(self.snapshot).require(range.revision)?;
         }
         if range.content == Content::Count && (range.counts_all || range.filter.is_none()) {
             let (count, next) = self.count(range);
@@ -181,12 +181,13 @@ impl<'a> Evaluation<'a> {
         let until = next.clone().or_else(|| range.keys.until.clone());
         let keys = KeyRange { from: range.keys.from.clone(), until };
         let stored = self.snapshot.count_keys(&history::present_range(&keys));
-        let own =
-            self.own_changes(range).map(|(_, record)| match Record::from_bytes(record).version {
+        let own = self.own_changes(range).map(|(_, record)| {
+            match KeyRecord::from_bytes(record).version {
                 0 => -1,
                 1 => 1,
                 _ => 0,
-            });
+            }
+        });
         (stored.saturating_add_signed(removed_since + own.sum::<i64>()), next)
     }
 
@@ -215,7 +216,7 @@ impl<'a> Evaluation<'a> {
             let keys = history::earlier_in(snapshot, &range.keys, range.revision);
             return self.select(range, keys.map(|Earlier { key, record, .. }| (key, record)));
         }
-        let counted = |record| Record::of(snapshot.counted(record));
+        let counted = |record| KeyRecord::of(snapshot.counted(record));
         let mut own =
             self.own_changes(range).map(|(key, record)| (&key[..], counted(record))).peekable();
         let mut others = history::latest_in(snapshot, &range.keys).peekable();
@@ -235,7 +236,7 @@ impl<'a> Evaluation<'a> {
     fn select<'r>(
         &self,
         range: &Range,
-        records: impl Iterator<Item = (Cow<'r, [u8]>, Option<Record<'r>>)>,
+        records: impl Iterator<Item = (Cow<'r, [u8]>, Option<KeyRecord<'r>>)>,
     ) -> Result<(Page, u64), KvRefusal> {
         let max_bytes = if range.is_whole() { self.max_returned_bytes() } else { MAX_PAGE_BYTES };
         let mut page = Page::new(range, max_bytes);
@@ -252,7 +253,7 @@ impl<'a> Evaluation<'a> {
             }
             scanned += usize::from(record.is_some());
             let is_wanted =
-                |record: &Record<'_>| range.filter.is_none_or(|filter| filter.accepts(record));
+                |record: &KeyRecord<'_>| range.filter.is_none_or(|filter| filter.accepts(record));
             let Some(record) = record.filter(is_wanted) else { continue };
             match &range.sort {
                 _ if range.content == Content::Count => {}
@@ -278,7 +279,7 @@ impl<'a> Evaluation<'a> {
     }
 
     /// Returns a previous item, if the action asks for it.
-    fn previous(&mut self, key: &[u8], record: &Record<'_>) -> Result<Item, KvRefusal> {
+    fn previous(&mut self, key: &[u8], record: &KeyRecord<'_>) -> Result<Item, KvRefusal> {
         self.add_returned(ITEM_BYTES + key.len() + record.value.len())?;
         Ok(record.item(key, true))
     }
@@ -310,14 +311,14 @@ impl<'a> Evaluation<'a> {
         let missing = || KvRefusal::Missing { key: key.clone() };
         let kept = before.as_ref().ok_or_else(missing);
         let value = match value {
-            Some(value) => Value::uncounted(value),
+            Some(value) => StoredValue::uncounted(value),
             None => kept.clone()?.value,
         };
         let lease = match lease {
             Some(lease) => *lease,
             None => kept?.lease,
         };
-        let record = Record {
+        let record = KeyRecord {
             created: before.map_or(self.next, |before| before.created),
             version: before.map_or(1, |before| before.version + 1),
             lease,
@@ -364,15 +365,15 @@ impl<'a> Evaluation<'a> {
     }
 
     /// The record of a key that this operation deletes.
-    fn stamp(&self) -> Record<'static> {
-        Record {
+    fn stamp(&self) -> KeyRecord<'static> {
+        KeyRecord {
             modified: self.next,
             owner: self.context.map_or(ClientId::NONE, |context| context.client),
-            ..Record::NOTHING
+            ..KeyRecord::NOTHING
         }
     }
 
-    fn change(&mut self, key: &Blob, before: Option<&Record<'_>>, record: &Record<'_>) {
+    fn change(&mut self, key: &Blob, before: Option<&KeyRecord<'_>>, record: &KeyRecord<'_>) {
         let written = Some(record).filter(|record| record.version > 0);
         for (record, sign) in [(before, -1), (written, 1)] {
             let Some(record) = record else { continue };
@@ -388,13 +389,19 @@ impl<'a> Evaluation<'a> {
     }
 
     /// The changes, if the policies allow them and there is room for them. A client that only deletes needs none.
-    pub(super) fn finish(self, summary: &Summary, context: &Context) -> Result<Changes, KvRefusal> {
+    pub(super) fn finish(
+        self,
+        summary: &StoreSummary,
+        context: &RawContext,
+    ) -> Result<Changes, KvRefusal> {
         let Changes { records, bytes } = &self.changes;
         if self.changed.keys().any(|key| key.starts_with(REQUESTS_PREFIX.as_bytes())) {
             return Err(PolicyError::Reserved.into());
         }
-        let changed =
-            self.changed.iter().map(|(key, place)| (key, Record::from_bytes(&records[*place].1)));
+        let changed = self
+            .changed
+            .iter()
+            .map(|(key, place)| (key, KeyRecord::from_bytes(&records[*place].1)));
         policy::require_allowed(self.snapshot, context, changed, self.has_consent)?;
         let data = context.space.data;
         let added: i64 = bytes.values().sum();
@@ -409,7 +416,7 @@ impl<'a> Evaluation<'a> {
     }
 }
 
-fn holds(compare: &Compare, record: &Record<'_>) -> bool {
+fn holds(compare: &Compare, record: &KeyRecord<'_>) -> bool {
     let order = match &compare.target {
         Target::Value(value) => record.value.read_head(value.len() + 1).0.cmp(value),
         Target::Version(version) => record.version.cmp(version),
@@ -443,7 +450,7 @@ impl Page {
     }
 
     /// Adds an item. If there is no room for it, the next page begins there.
-    fn add(&mut self, key: &[u8], record: &Record<'_>) -> bool {
+    fn add(&mut self, key: &[u8], record: &KeyRecord<'_>) -> bool {
         let value_bytes = if self.has_values { record.value.len() } else { 0 };
         let bytes = self.bytes + ITEM_BYTES + key.len() + value_bytes;
         if self.items.len() >= self.limit || bytes > self.max_bytes && !self.items.is_empty() {
@@ -457,7 +464,7 @@ impl Page {
 }
 
 impl Filter {
-    fn accepts(&self, record: &Record<'_>) -> bool {
+    fn accepts(&self, record: &KeyRecord<'_>) -> bool {
         let Filter { modified, created } = self;
         (modified.0..=modified.1).contains(&record.modified)
             && (created.0..=created.1).contains(&record.created)
@@ -465,7 +472,7 @@ impl Filter {
 }
 
 /// A key, its value if the order depends on that, and its record.
-type Sorted<'a> = (Cow<'a, [u8]>, &'a [u8], Record<'a>);
+type Sorted<'a> = (Cow<'a, [u8]>, &'a [u8], KeyRecord<'a>);
 
 impl Sort {
     fn order(&self, one: &Sorted<'_>, other: &Sorted<'_>) -> Ordering {

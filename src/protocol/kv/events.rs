@@ -1,11 +1,11 @@
 //! The events of a watch, from the history (RD-8).
 
 use super::history::{self, Change, Kind, MARKS, present_range};
-use super::operation::{Event, Item, KvOutcome, KvRefusal, MAX_PAGE_BYTES, Watch};
-use super::records::{Record, SUMMARY, Summary};
+use super::operation::{Event, Item, KvOutcome, KvRefusal, MAX_PAGE_BYTES, WatchQuery};
+use super::records::{KeyRecord, SUMMARY, StoreSummary};
 use quorate_core::wire;
-use quorate_state::data::Snapshot;
-use quorate_state::stream::{Changes, Position, Topic};
+use quorate_state::data::RawSnapshot;
+use quorate_state::stream::{Position, Topic, TopicChanges};
 use quorate_state::tree::KeyRange;
 use quorate_state::work::{self, ITEM};
 
@@ -16,40 +16,43 @@ const MAX_EVENTS: usize = 1_000;
 const EVENT_BYTES: usize = 200;
 
 /// One page of the changes that a watch asks for, with their previous values.
-pub(super) fn events(snapshot: &Snapshot<'_>, watch: &Watch) -> Result<KvOutcome, KvRefusal> {
+pub(super) fn events(
+    snapshot: &RawSnapshot<'_>,
+    watch: &WatchQuery,
+) -> Result<KvOutcome, KvRefusal> {
     let (events, through) = page(snapshot, watch, &[KeyRange::all()], MAX_PAGE_BYTES)?;
     Ok(KvOutcome::Events { events: events.into(), through })
 }
 
 /// The next page of a stream (RD-8).
 pub(super) fn stream(
-    snapshot: &Snapshot<'_>,
+    snapshot: &RawSnapshot<'_>,
     topic: &Topic,
     from: Position,
     max_bytes: u64,
-) -> Result<Changes, KvRefusal> {
+) -> Result<TopicChanges, KvRefusal> {
     let watch =
-        Watch { keys: topic.keys.clone(), after: from.through, until: 0, skip: from.events };
+        WatchQuery { keys: topic.keys.clone(), after: from.through, until: 0, skip: from.events };
     let max_bytes = usize::try_from(max_bytes).unwrap_or(usize::MAX).min(MAX_PAGE_BYTES);
     let (events, through) = page(snapshot, &watch, &topic.previous, max_bytes)?;
-    let awaited = (through >= Summary::of(snapshot).revision).then(|| {
+    let awaited = (through >= StoreSummary::of(snapshot).revision).then(|| {
         if topic.reports_revisions {
             return vec![KeyRange::single(&[SUMMARY])];
         }
         vec![present_range(&topic.keys), KeyRange::single(&[MARKS])]
     });
     let events = events.iter().map(|event| (event.revision, wire::encode(event).into())).collect();
-    Ok(Changes { events, through, awaited })
+    Ok(TopicChanges { events, through, awaited })
 }
 
 /// The next events of a watch, and the revision up to which they are complete. At least one event fits.
 fn page(
-    snapshot: &Snapshot<'_>,
-    watch: &Watch,
+    snapshot: &RawSnapshot<'_>,
+    watch: &WatchQuery,
     previous: &[KeyRange],
     max_bytes: usize,
 ) -> Result<(Vec<Event>, u64), KvRefusal> {
-    let summary = Summary::of(snapshot);
+    let summary = StoreSummary::of(snapshot);
     if watch.after.saturating_add(1) < summary.first {
         return Err(KvRefusal::Compacted);
     }
@@ -88,8 +91,8 @@ fn page(
 ///
 /// Two searches take turns, and either gives the result. One scans the history up to the first match, which is
 /// short for a busy watch. The other visits all later changes of the watched keys: none for an idle watch.
-fn first_match(snapshot: &Snapshot<'_>, watch: &Watch, end: u64) -> Option<u64> {
-    let Watch { keys, after, .. } = watch;
+fn first_match(snapshot: &RawSnapshot<'_>, watch: &WatchQuery, end: u64) -> Option<u64> {
+    let WatchQuery { keys, after, .. } = watch;
     let since = history::first_batch_after(snapshot, *after)?;
     let mut own = history::revisions_since(snapshot, keys, since);
     let mut lowest = None;
@@ -106,13 +109,13 @@ fn first_match(snapshot: &Snapshot<'_>, watch: &Watch, end: u64) -> Option<u64> 
 /// A change with its records, whose values are not read yet.
 struct Found<'a> {
     change: Change<'a>,
-    after: Option<Record<'a>>,
-    before: Option<Record<'a>>,
+    after: Option<KeyRecord<'a>>,
+    before: Option<KeyRecord<'a>>,
 }
 
 impl<'a> Found<'a> {
     /// `previous` are the keys whose events include the previous record.
-    fn of(snapshot: &Snapshot<'a>, change: Change<'a>, previous: &[KeyRange]) -> Found<'a> {
+    fn of(snapshot: &RawSnapshot<'a>, change: Change<'a>, previous: &[KeyRange]) -> Found<'a> {
         let Change { revision, key, kind, .. } = change;
         snapshot.count(ITEM.plus(work::step(key).times(previous.len() as u64)));
         let is_wanted = kind != Kind::Creation && previous.iter().any(|keys| keys.contains(key));

@@ -2,8 +2,8 @@
 //!
 //! | key | value |
 //! | --- | --- |
-//! | `00` | [`Summary`] |
-//! | `01 key` | the [`Record`] of a key |
+//! | `00` | [`StoreSummary`] |
+//! | `01 key` | the [`KeyRecord`] of a key |
 //! | `02 key 0000 revision(8)` | the record that a change at this revision replaced or deleted |
 //! | `03 revision(8) index(4) kind(1) key` | a [`Change`]; for a deletion, the client that made it |
 //! | `04`, `05`, `08` | leases: see `lease` |
@@ -17,15 +17,15 @@
 
 use super::evaluate::Changes;
 use super::operation::Event;
-use super::records::{Record, SUMMARY, Summary};
+use super::records::{KeyRecord, SUMMARY, StoreSummary};
 use super::{capacity, lease, usage};
 use bincode::{Decode, Encode};
 use quorate_core::types::{ClientId, Seq};
 use quorate_core::wire::{self, Blob};
-use quorate_state::data::{Data, Snapshot, Value, data_key};
+use quorate_state::data::{RawData, RawSnapshot, StoredValue, data_key};
 use quorate_state::namespace::key_in;
 use quorate_state::tree::KeyRange;
-use quorate_state::{Cause, Context, KeyWrite};
+use quorate_state::{KeyWrite, RawContext, StepCause};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
@@ -52,7 +52,7 @@ struct Marks {
 }
 
 impl Marks {
-    fn of(snapshot: &Snapshot<'_>) -> Marks {
+    fn of(snapshot: &RawSnapshot<'_>) -> Marks {
         snapshot
             .get(&[MARKS])
             .and_then(|value| wire::decode(value.read(), 16).ok())
@@ -71,20 +71,20 @@ pub fn key_of(write: &KeyWrite) -> Option<&[u8]> {
 }
 
 /// The changes of the store's keys among the writes of one executed operation, in the order of their keys.
-pub fn events_of(cause: &Cause, writes: &[KeyWrite]) -> Vec<Event> {
+pub fn events_of(cause: &StepCause, writes: &[KeyWrite]) -> Vec<Event> {
     let writer = match cause {
-        Cause::Request { client, .. } => Some(*client),
-        Cause::Expiry { .. } => None,
+        StepCause::Request { client, .. } => Some(*client),
+        StepCause::Expiry { .. } => None,
     };
     let summary = writes
         .iter()
         .find(|write| *write.key == [SUMMARY])
         .and_then(|write| wire::decode(write.value.as_ref()?, wire::MAX_BYTES).ok());
     // Every change of a key raises the revision.
-    let Some(Summary { revision, .. }) = summary else { return Vec::new() };
+    let Some(StoreSummary { revision, .. }) = summary else { return Vec::new() };
     let event = |write: &KeyWrite| {
         let key = key_of(write)?;
-        let item = |record: &Blob| Record::from_bytes(record).item(key, true);
+        let item = |record: &Blob| KeyRecord::from_bytes(record).item(key, true);
         let previous = write.previous.as_ref().map(item);
         let item = write.value.as_ref().map(item);
         Some(Event { revision, key: key.into(), item, previous, writer })
@@ -104,20 +104,20 @@ fn region_range(region: u8, keys: &KeyRange) -> KeyRange {
 }
 
 /// The current record of a key.
-pub(super) fn latest<'a>(snapshot: &Snapshot<'a>, key: &[u8]) -> Option<Record<'a>> {
-    snapshot.get(&key_in(PRESENT, &[key])).map(Record::of)
+pub(super) fn latest<'a>(snapshot: &RawSnapshot<'a>, key: &[u8]) -> Option<KeyRecord<'a>> {
+    snapshot.get(&key_in(PRESENT, &[key])).map(KeyRecord::of)
 }
 
 /// The current records of a range, in the order of their keys.
 pub(super) fn latest_in<'v, 'a>(
-    snapshot: &'v Snapshot<'a>,
+    snapshot: &'v RawSnapshot<'a>,
     keys: &KeyRange,
-) -> impl Iterator<Item = (&'a [u8], Record<'a>)> + use<'v, 'a> {
+) -> impl Iterator<Item = (&'a [u8], KeyRecord<'a>)> + use<'v, 'a> {
     snapshot.range(&present_range(keys)).map(record_of)
 }
 
-fn record_of<'a>((key, value): (&'a [u8], Value<'a>)) -> (&'a [u8], Record<'a>) {
-    (&key[1..], Record::of(value))
+fn record_of<'a>((key, value): (&'a [u8], StoredValue<'a>)) -> (&'a [u8], KeyRecord<'a>) {
+    (&key[1..], KeyRecord::of(value))
 }
 
 /// The beginning of the entries of a key's replaced records.
@@ -158,49 +158,53 @@ fn split_replaced(entry: &[u8]) -> (Cow<'_, [u8]>, u64) {
 
 /// The record that a change at this revision replaced.
 pub(super) fn replaced<'a>(
-    snapshot: &Snapshot<'a>,
+    snapshot: &RawSnapshot<'a>,
     key: &[u8],
     revision: u64,
-) -> Option<Record<'a>> {
-    snapshot.get(&replaced_key(key, revision)).map(Record::of)
+) -> Option<KeyRecord<'a>> {
+    snapshot.get(&replaced_key(key, revision)).map(KeyRecord::of)
 }
 
 /// The record of a key at a revision.
-pub(super) fn at<'a>(snapshot: &Snapshot<'a>, key: &[u8], revision: u64) -> Option<Record<'a>> {
-    let existed = |record: &Record<'_>| record.modified <= revision;
+pub(super) fn at<'a>(
+    snapshot: &RawSnapshot<'a>,
+    key: &[u8],
+    revision: u64,
+) -> Option<KeyRecord<'a>> {
+    let existed = |record: &KeyRecord<'_>| record.modified <= revision;
     latest(snapshot, key).filter(existed).or_else(|| {
         let later =
             KeyRange::between(&replaced_key(key, revision + 1), &replaced_key(key, u64::MAX));
-        snapshot.range(&later).next().map(|(_, record)| Record::of(record)).filter(existed)
+        snapshot.range(&later).next().map(|(_, record)| KeyRecord::of(record)).filter(existed)
     })
 }
 
 /// The first batch with a change after a revision. The stamps in the tree lead to all entries written since.
-pub(super) fn first_batch_after(snapshot: &Snapshot<'_>, revision: u64) -> Option<Seq> {
+pub(super) fn first_batch_after(snapshot: &RawSnapshot<'_>, revision: u64) -> Option<Seq> {
     let (entry, _) = snapshot.range(&changes_range(revision, u64::MAX)).next()?;
     snapshot.written_at(entry)
 }
 
 /// The revisions of all changes of these keys that were made in this batch or later, among some others, in no order.
 pub(super) fn revisions_since<'v, 'a>(
-    snapshot: &'v Snapshot<'a>,
+    snapshot: &'v RawSnapshot<'a>,
     keys: &KeyRange,
     since: Seq,
 ) -> impl Iterator<Item = u64> + use<'v, 'a> {
     let present = snapshot.range_since(&present_range(keys), since);
     let replaced = snapshot.range_since(&replaced_range(keys), since);
-    present.map(|(_, record)| Record::of(record).modified).chain(
-        replaced.flat_map(|(key, record)| [split_replaced(key).1, Record::of(record).modified]),
+    present.map(|(_, record)| KeyRecord::of(record).modified).chain(
+        replaced.flat_map(|(key, record)| [split_replaced(key).1, KeyRecord::of(record).modified]),
     )
 }
 
 /// For each key of a range, the first record that was replaced after a revision. `since` is the [`first_batch_after`] it.
 fn replaced_after<'v, 'a>(
-    snapshot: &'v Snapshot<'a>,
+    snapshot: &'v RawSnapshot<'a>,
     keys: &KeyRange,
     revision: u64,
     since: Option<Seq>,
-) -> impl Iterator<Item = (Cow<'a, [u8]>, Record<'a>)> + use<'v, 'a> {
+) -> impl Iterator<Item = (Cow<'a, [u8]>, KeyRecord<'a>)> + use<'v, 'a> {
     let mut rest = replaced_range(keys);
     std::iter::from_fn(move || {
         loop {
@@ -208,7 +212,7 @@ fn replaced_after<'v, 'a>(
             let (key, replaced_at) = split_replaced(entry);
             if replaced_at > revision {
                 rest.from = replaced_key(&key, u64::MAX).into();
-                return Some((key, Record::of(record)));
+                return Some((key, KeyRecord::of(record)));
             }
             rest.from = replaced_key(&key, revision + 1).into();
         }
@@ -219,14 +223,14 @@ fn replaced_after<'v, 'a>(
 pub(super) struct Earlier<'a> {
     pub(super) key: Cow<'a, [u8]>,
     /// Its record at the revision.
-    pub(super) record: Option<Record<'a>>,
+    pub(super) record: Option<KeyRecord<'a>>,
     pub(super) exists_now: bool,
 }
 
 /// Merges current records and those of [`replaced_after`], in the order of their keys.
 fn merge<'a>(
-    present: impl Iterator<Item = (&'a [u8], Record<'a>)>,
-    replaced: impl Iterator<Item = (Cow<'a, [u8]>, Record<'a>)>,
+    present: impl Iterator<Item = (&'a [u8], KeyRecord<'a>)>,
+    replaced: impl Iterator<Item = (Cow<'a, [u8]>, KeyRecord<'a>)>,
     revision: u64,
 ) -> impl Iterator<Item = Earlier<'a>> {
     let mut present = present.peekable();
@@ -242,7 +246,7 @@ fn merge<'a>(
 
 /// The keys of a range at an earlier revision, in order.
 pub(super) fn earlier_in<'v, 'a>(
-    snapshot: &'v Snapshot<'a>,
+    snapshot: &'v RawSnapshot<'a>,
     keys: &KeyRange,
     revision: u64,
 ) -> impl Iterator<Item = Earlier<'a>> + use<'v, 'a> {
@@ -252,7 +256,7 @@ pub(super) fn earlier_in<'v, 'a>(
 
 /// Like [`earlier_in`], but without most keys that have not changed since.
 pub(super) fn changed_in<'v, 'a>(
-    snapshot: &'v Snapshot<'a>,
+    snapshot: &'v RawSnapshot<'a>,
     keys: &KeyRange,
     revision: u64,
 ) -> impl Iterator<Item = Earlier<'a>> + use<'v, 'a> {
@@ -272,11 +276,11 @@ fn changes_of(revision: u64) -> Vec<KeyRange> {
 
 /// The keys of the service's data that are written with a revision, if a read must wait for it. Replicas
 /// that lag a little answer a read at the latest revision like the others.
-pub(super) fn awaited_revision(snapshot: &Snapshot<'_>, revision: u64) -> Option<Vec<KeyRange>> {
+pub(super) fn awaited_revision(snapshot: &RawSnapshot<'_>, revision: u64) -> Option<Vec<KeyRange>> {
     if revision == 0 {
         return None;
     }
-    let latest = Summary::of(snapshot).revision;
+    let latest = StoreSummary::of(snapshot).revision;
     let must_wait = latest < revision && revision <= latest.saturating_add(MAX_AWAITED_REVISIONS);
     must_wait.then(|| changes_of(revision))
 }
@@ -287,7 +291,7 @@ pub(super) struct Change<'a> {
     pub(super) revision: u64,
     pub(super) key: &'a [u8],
     pub(super) kind: Kind,
-    writer: Value<'a>,
+    writer: StoredValue<'a>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -298,7 +302,7 @@ pub(super) enum Kind {
 }
 
 impl<'a> Change<'a> {
-    fn of((entry, writer): (&'a [u8], Value<'a>)) -> Change<'a> {
+    fn of((entry, writer): (&'a [u8], StoredValue<'a>)) -> Change<'a> {
         let (head, key) = entry.split_first_chunk::<14>().unwrap_or((&[0; 14], &[]));
         let revision = u64::from_be_bytes(head[1..9].try_into().expect("8 bytes"));
         let kind = match head[13] {
@@ -318,7 +322,7 @@ impl<'a> Change<'a> {
 
 /// The changes after a revision, and up to another one, that are in the history.
 pub(super) fn changes_after<'v, 'a>(
-    snapshot: &'v Snapshot<'a>,
+    snapshot: &'v RawSnapshot<'a>,
     after: u64,
     end: u64,
 ) -> impl Iterator<Item = Change<'a>> + use<'v, 'a> {
@@ -336,23 +340,23 @@ pub(super) fn data_bytes(key: &[u8], value_bytes: usize) -> u64 {
 }
 
 /// The bytes that a current key takes.
-pub(super) fn present_bytes(key: &[u8], record: &Record<'_>) -> i64 {
+pub(super) fn present_bytes(key: &[u8], record: &KeyRecord<'_>) -> i64 {
     capacity::stored_bytes(key, record.value.len(), record.lease).cast_signed()
 }
 
 /// Changes a key, and keeps the previous record in the history. Returns that record.
 fn change(
-    data: &mut Data<'_>,
-    summary: &mut Summary,
+    data: &mut RawData<'_>,
+    summary: &mut StoreSummary,
     index: u32,
     key: &[u8],
     bytes: &Blob,
 ) -> Option<Blob> {
-    let next = &Record::from_bytes(bytes);
+    let next = &KeyRecord::from_bytes(bytes);
     let written = (next.version > 0).then(|| bytes.clone());
     let before = data
         .replace_and_move(&key_in(PRESENT, &[key]), written, || replaced_key(key, next.modified));
-    lease::follow_key(data, key, before.as_deref().map(Record::from_bytes).as_ref(), next);
+    lease::follow_key(data, key, before.as_deref().map(KeyRecord::from_bytes).as_ref(), next);
     let (kind, writer) = match (next.version, &before) {
         (0, _) => (Kind::Deletion, next.owner.0.to_le_bytes()[..].into()),
         (_, None) => (Kind::Creation, Blob::default()),
@@ -371,10 +375,10 @@ fn change_bytes(key: &[u8], replaced: Option<&Blob>) -> u64 {
 
 /// Writes the changes of an operation. All have the next revision.
 pub(super) fn write(
-    data: &mut Data<'_>,
-    summary: &mut Summary,
+    data: &mut RawData<'_>,
+    summary: &mut StoreSummary,
     Changes { records, bytes }: &Changes,
-    context: &Context,
+    context: &RawContext,
 ) {
     // New data ends up in the history, and a client without a quota may put it there (WK-2).
     let growth = bytes.get(&context.client).copied().unwrap_or(0);
@@ -388,16 +392,16 @@ pub(super) fn write(
 
 /// Deletes current keys in the next revision, without looking them up first.
 pub(super) fn delete_all(
-    data: &mut Data<'_>,
-    summary: &mut Summary,
+    data: &mut RawData<'_>,
+    summary: &mut StoreSummary,
     keys: &[Blob],
     owner: ClientId,
 ) {
     let mut bytes_of_clients = BTreeMap::new();
-    let next = Record { modified: summary.revision + 1, owner, ..Record::NOTHING }.to_bytes();
+    let next = KeyRecord { modified: summary.revision + 1, owner, ..KeyRecord::NOTHING }.to_bytes();
     for (index, key) in (0..).zip(keys) {
         let before = change(data, summary, index, key, &next).unwrap_or_default();
-        let before = Record::from_bytes(&before);
+        let before = KeyRecord::from_bytes(&before);
         *bytes_of_clients.entry(before.owner).or_default() -= present_bytes(key, &before);
     }
     summary.revision += u64::from(!keys.is_empty());
@@ -405,10 +409,10 @@ pub(super) fn delete_all(
 }
 
 fn add_data_bytes(
-    data: &mut Data<'_>,
-    summary: &mut Summary,
+    data: &mut RawData<'_>,
+    summary: &mut StoreSummary,
     of_clients: &BTreeMap<ClientId, i64>,
-    writer: Option<&Context>,
+    writer: Option<&RawContext>,
 ) {
     for (client, added) in of_clients.iter().filter(|(_, added)| **added != 0) {
         summary.data_bytes = summary.data_bytes.saturating_add_signed(*added);
@@ -417,7 +421,7 @@ fn add_data_bytes(
 }
 
 /// Raises the latest revision, and gives up the history before it. The new marks wake all waiting watches.
-pub(super) fn raise(data: &mut Data<'_>, summary: &mut Summary, revision: u64) {
+pub(super) fn raise(data: &mut RawData<'_>, summary: &mut StoreSummary, revision: u64) {
     if revision > summary.revision {
         summary.revision = revision;
         summary.first = revision;
@@ -427,7 +431,7 @@ pub(super) fn raise(data: &mut Data<'_>, summary: &mut Summary, revision: u64) {
 }
 
 /// Stores the summary, if it has changed.
-pub(super) fn save(data: &mut Data<'_>, before: &Summary, summary: &Summary) {
+pub(super) fn save(data: &mut RawData<'_>, before: &StoreSummary, summary: &StoreSummary) {
     if before != summary {
         data.put(&[SUMMARY], wire::encode(summary));
     }
@@ -438,10 +442,10 @@ pub(super) fn save(data: &mut Data<'_>, before: &Summary, summary: &Summary) {
 ///
 /// It pauses at half the cap, unless the operation would then leave the history larger, and a quarter above its limit.
 pub(super) fn remove_old_changes(
-    data: &mut Data<'_>,
-    before: &Summary,
-    summary: &mut Summary,
-    context: &Context,
+    data: &mut RawData<'_>,
+    before: &StoreSummary,
+    summary: &mut StoreSummary,
+    context: &RawContext,
 ) {
     let added_bytes = summary.history_bytes.saturating_sub(before.history_bytes);
     if summary.unmarked_bytes > context.space.history / 4 {
@@ -483,7 +487,7 @@ pub(super) fn remove_old_changes(
 }
 
 /// Deletes the whole history at once. The caller compacts at a later revision.
-pub(super) fn clear(data: &mut Data<'_>) {
+pub(super) fn clear(data: &mut RawData<'_>) {
     for region in [REPLACED, CHANGES] {
         let all = KeyRange::prefix(&[region]);
         let keys: Vec<Vec<u8>> = data.snapshot().range(&all).map(|(key, _)| key.to_vec()).collect();
@@ -491,13 +495,13 @@ pub(super) fn clear(data: &mut Data<'_>) {
             drop(data.remove(key));
         }
     }
-    let before = Summary::of(&data.snapshot());
-    save(data, &before, &Summary { history_bytes: 0, ..before });
+    let before = StoreSummary::of(&data.snapshot());
+    save(data, &before, &StoreSummary { history_bytes: 0, ..before });
 }
 
 /// Removes a change, and the record that it replaced. Returns their bytes.
-fn remove_change(data: &mut Data<'_>, entry: &[u8]) -> u64 {
-    let Change { revision, key, kind, .. } = Change::of((entry, Value::uncounted(&[])));
+fn remove_change(data: &mut RawData<'_>, entry: &[u8]) -> u64 {
+    let Change { revision, key, kind, .. } = Change::of((entry, StoredValue::uncounted(&[])));
     data.remove(entry);
     let replaced = (kind != Kind::Creation).then(|| data.remove(&replaced_key(key, revision)));
     change_bytes(key, replaced.flatten().as_ref())

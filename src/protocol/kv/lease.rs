@@ -8,15 +8,15 @@
 //! A lease is an agreed timer with the same number.
 
 use super::operation::{KvOutcome, KvRefusal, LeaseOperation};
-use super::records::{Record, Summary};
+use super::records::{KeyRecord, StoreSummary};
 use super::usage::{self, LEASE_BYTES, Usage};
 use crate::LeaseId;
 use crate::limits::{LIMITED_LEASES, LIMITED_TTL, LimitError, MAX_TTL};
 use bincode::{Decode, Encode};
 use quorate_core::types::{ClientId, Span, Timestamp};
 use quorate_core::wire::{self, Blob};
-use quorate_state::Context;
-use quorate_state::data::{Data, Snapshot};
+use quorate_state::RawContext;
+use quorate_state::data::{RawData, RawSnapshot};
 use quorate_state::namespace::key_in;
 use quorate_state::tree::KeyRange;
 use quorate_state::work::{BRANCH, CAP, KEY_BYTE, STALE_BRANCH, Work};
@@ -78,28 +78,28 @@ pub(super) fn max_weight(cap: Work) -> Work {
 }
 
 /// The [weight](weight_of) of a stored key.
-pub(super) fn weight(key: &[u8], record: &Record<'_>) -> i64 {
+pub(super) fn weight(key: &[u8], record: &KeyRecord<'_>) -> i64 {
     weight_of(key, record.value.len()).0.cast_signed()
 }
 
-fn find(snapshot: &Snapshot<'_>, lease: LeaseId) -> Option<Lease> {
+fn find(snapshot: &RawSnapshot<'_>, lease: LeaseId) -> Option<Lease> {
     let value = snapshot.get(&key_in(LEASES, &[&lease.0.to_be_bytes()]))?;
     wire::decode(value.read(), wire::MAX_BYTES).ok()
 }
 
-fn store(data: &mut Data<'_>, lease: LeaseId, record: &Lease) {
+fn store(data: &mut RawData<'_>, lease: LeaseId, record: &Lease) {
     data.put(&key_in(LEASES, &[&lease.0.to_be_bytes()]), wire::encode(record));
 }
 
 /// Whether the client may see and revoke a lease: its own, or any if it has all rights.
-fn is_visible(lease: &Lease, context: &Context) -> bool {
+fn is_visible(lease: &Lease, context: &RawContext) -> bool {
     lease.client == context.client || context.may_do_everything
 }
 
 fn require_visible(
-    snapshot: &Snapshot<'_>,
+    snapshot: &RawSnapshot<'_>,
     lease: LeaseId,
-    context: &Context,
+    context: &RawContext,
 ) -> Result<Lease, KvRefusal> {
     let found = find(snapshot, lease).ok_or(KvRefusal::NoLease { lease })?;
     if is_visible(&found, context) {
@@ -113,9 +113,9 @@ fn require_visible(
 /// A client with few rights can take the number of a lease that has ended. Clients with all rights must
 /// not take that lease for their own: it could end at any time, with their keys.
 fn require_usable(
-    snapshot: &Snapshot<'_>,
+    snapshot: &RawSnapshot<'_>,
     lease: LeaseId,
-    context: &Context,
+    context: &RawContext,
 ) -> Result<Lease, KvRefusal> {
     let found = require_visible(snapshot, lease, context)?;
     if found.client == context.client || found.is_shared {
@@ -126,19 +126,19 @@ fn require_usable(
 
 /// Requires a lease to which the client may add keys.
 pub(super) fn require(
-    snapshot: &Snapshot<'_>,
+    snapshot: &RawSnapshot<'_>,
     lease: LeaseId,
-    context: &Context,
+    context: &RawContext,
 ) -> Result<(), KvRefusal> {
     require_usable(snapshot, lease, context).map(drop)
 }
 
 /// Requires that a lease with this much more weight can still expire in one revision.
 pub(super) fn require_room(
-    snapshot: &Snapshot<'_>,
+    snapshot: &RawSnapshot<'_>,
     lease: LeaseId,
     added: i64,
-    context: &Context,
+    context: &RawContext,
 ) -> Result<(), KvRefusal> {
     let weight = find(snapshot, lease).map_or(0, |lease| lease.weight).saturating_add_signed(added);
     let max = max_weight(context.cap);
@@ -150,12 +150,12 @@ pub(super) fn require_room(
 
 /// Updates the leases of a key after it has changed.
 pub(super) fn follow_key(
-    data: &mut Data<'_>,
+    data: &mut RawData<'_>,
     key: &[u8],
-    before: Option<&Record<'_>>,
-    next: &Record<'_>,
+    before: Option<&KeyRecord<'_>>,
+    next: &KeyRecord<'_>,
 ) {
-    let size_of = |record: &Record<'_>| (record.lease, weight(key, record));
+    let size_of = |record: &KeyRecord<'_>| (record.lease, weight(key, record));
     let before = before.map(size_of).unwrap_or_default();
     let next = size_of(next);
     if before == next {
@@ -181,13 +181,13 @@ pub(super) fn follow_key(
 }
 
 /// The keys of a lease, in order. Its weight limits their bytes.
-pub(super) fn keys_of(snapshot: &Snapshot<'_>, lease: LeaseId) -> Vec<Blob> {
+pub(super) fn keys_of(snapshot: &RawSnapshot<'_>, lease: LeaseId) -> Vec<Blob> {
     let keys = KeyRange::prefix(&key_in(KEYS, &[&lease.0.to_be_bytes()]));
     snapshot.range(&keys).map(|(key, _)| snapshot.counted(&key[9..]).read().into()).collect()
 }
 
 /// Deletes a lease. The caller deletes its keys.
-pub(super) fn remove(data: &mut Data<'_>, summary: &mut Summary, lease: LeaseId) {
+pub(super) fn remove(data: &mut RawData<'_>, summary: &mut StoreSummary, lease: LeaseId) {
     summary.leases = summary.leases.saturating_sub(1);
     if let Some(Lease { client, .. }) = find(&data.snapshot(), lease) {
         usage::add_leases(data, client, -1);
@@ -200,8 +200,8 @@ pub(super) fn remove(data: &mut Data<'_>, summary: &mut Summary, lease: LeaseId)
 fn require_limits(
     ttl: Span,
     own: u64,
-    summary: &Summary,
-    context: &Context,
+    summary: &StoreSummary,
+    context: &RawContext,
 ) -> Result<(), LimitError> {
     let is_limited = !context.may_do_everything;
     let max = context.space.leases;
@@ -223,9 +223,9 @@ fn require_limits(
 /// Executes an operation on leases. The caller deletes a revoked lease, with its keys.
 pub(super) fn execute(
     operation: &LeaseOperation,
-    summary: &mut Summary,
-    context: &Context,
-    data: &mut Data<'_>,
+    summary: &mut StoreSummary,
+    context: &RawContext,
+    data: &mut RawData<'_>,
 ) -> Result<KvOutcome, KvRefusal> {
     let (id, lease) = match *operation {
         LeaseOperation::Grant(id, ttl) => {
@@ -240,7 +240,7 @@ pub(super) fn execute(
                 usage.require_room(LEASE_BYTES, limit)?;
             }
             require_limits(ttl, usage.leases, summary, context)?;
-            let Context { client, may_do_everything: is_shared, .. } = *context;
+            let RawContext { client, may_do_everything: is_shared, .. } = *context;
             usage::add_leases(data, client, 1);
             summary.leases += 1;
             let ttl = ttl.max(MIN_TTL);
@@ -278,8 +278,8 @@ pub(super) fn execute(
 /// Compares the keys and the weight of each lease with the keys that name it. Returns how many leases each client has.
 #[cfg(feature = "testing")]
 pub(super) fn audit(
-    snapshot: &Snapshot<'_>,
-    mut keys_by_lease: std::collections::BTreeMap<LeaseId, Vec<(&[u8], Record<'_>)>>,
+    snapshot: &RawSnapshot<'_>,
+    mut keys_by_lease: std::collections::BTreeMap<LeaseId, Vec<(&[u8], KeyRecord<'_>)>>,
     audit: &mut quorate_core::audit::Audit,
 ) -> std::collections::BTreeMap<ClientId, u64> {
     let attached = snapshot.range(&KeyRange::prefix(&[KEYS])).count();

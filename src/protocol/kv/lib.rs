@@ -51,10 +51,10 @@ pub use limits::{
 pub use operation::{
     Action, Block, BlockOutcome, Compare, Content, Delete, Event, Field, Filter, Item, KvOperation,
     KvOutcome, KvRefusal, KvResult, LeaseOperation, MAX_ACTIONS, MAX_BLOCKS, MAX_LIST,
-    MAX_PAGE_BYTES, MAX_RAISED_REVISION, Put, Range, Relation, Sort, Target, Watch,
+    MAX_PAGE_BYTES, MAX_RAISED_REVISION, Put, Range, Relation, Sort, Target, WatchQuery,
 };
 pub use policy::PolicyError;
-pub use records::Summary;
+pub use records::StoreSummary;
 
 use evaluate::{Changes, Evaluation};
 use quorate_core::types::ClientId;
@@ -62,7 +62,7 @@ use quorate_state::rights::Touched;
 use quorate_state::stream::{self, Position, Topic};
 use quorate_state::tree::KeyRange;
 use quorate_state::work::ITEM;
-use quorate_state::{Context, Data, Denial, MAX_RESTORED_REVISION, RawService, Snapshot};
+use quorate_state::{Denial, MAX_RESTORED_REVISION, RawContext, RawData, RawService, RawSnapshot};
 
 /// Bytes of the operation that renews a lease.
 const RENEWAL_BYTES: usize = 16;
@@ -75,13 +75,13 @@ const BYTES_PER_MALFORMED_PART: usize = 32;
 pub struct KeyValue;
 
 impl RawService for KeyValue {
-    fn apply(&self, context: &Context, operation: &[u8], data: &mut Data<'_>) -> Vec<u8> {
+    fn apply(&self, context: &RawContext, operation: &[u8], data: &mut RawData<'_>) -> Vec<u8> {
         let operation = counted(operation, &data.snapshot());
         let result = operation.map(|operation| apply(&operation, context, data));
         result.unwrap_or_else(KvResult::Refused).to_bytes()
     }
 
-    fn query(&self, client: ClientId, operation: &[u8], data: &Snapshot<'_>) -> Vec<u8> {
+    fn query(&self, client: ClientId, operation: &[u8], data: &RawSnapshot<'_>) -> Vec<u8> {
         let result = counted(operation, data).and_then(|operation| query(&operation, client, data));
         let done = |(revision, outcome)| KvResult::Done { revision, outcome };
         result.map_or_else(KvResult::Refused, done).to_bytes()
@@ -96,7 +96,7 @@ impl RawService for KeyValue {
         }
     }
 
-    fn proved_range(&self, operation: &[u8], data: &Snapshot<'_>) -> Option<KeyRange> {
+    fn proved_range(&self, operation: &[u8], data: &RawSnapshot<'_>) -> Option<KeyRange> {
         proved_keys(operation, data).map(|keys| history::present_range(&keys))
     }
 
@@ -109,8 +109,9 @@ impl RawService for KeyValue {
             && matches!(checked(operation), Ok(KvOperation::Lease(LeaseOperation::KeepAlive(_))))
     }
 
-    fn statistics(&self, data: &Snapshot<'_>) -> Vec<(&'static str, u64)> {
-        let Summary { revision, first, data_bytes, history_bytes, leases, .. } = Summary::of(data);
+    fn statistics(&self, data: &RawSnapshot<'_>) -> Vec<(&'static str, u64)> {
+        let StoreSummary { revision, first, data_bytes, history_bytes, leases, .. } =
+            StoreSummary::of(data);
         vec![
             ("revision", revision),
             ("first_revision", first),
@@ -120,21 +121,21 @@ impl RawService for KeyValue {
         ]
     }
 
-    fn revision(&self, data: &Snapshot<'_>) -> Option<u64> {
-        Some(Summary::of(data).revision)
+    fn revision(&self, data: &RawSnapshot<'_>) -> Option<u64> {
+        Some(StoreSummary::of(data).revision)
     }
 
-    fn restore(&self, revision: u64, data: &mut Data<'_>) {
+    fn restore(&self, revision: u64, data: &mut RawData<'_>) {
         history::clear(data);
         consent::clear(data, revision);
         raise_revision(data, revision).expect("a restore limits the revision");
     }
 
-    fn is_unused(&self, prefix: &[u8], data: &Snapshot<'_>) -> Option<bool> {
+    fn is_unused(&self, prefix: &[u8], data: &RawSnapshot<'_>) -> Option<bool> {
         Some(history::latest_in(data, &KeyRange::prefix(prefix)).next().is_none())
     }
 
-    fn awaits(&self, operation: &[u8], data: &Snapshot<'_>) -> Option<Vec<KeyRange>> {
+    fn awaits(&self, operation: &[u8], data: &RawSnapshot<'_>) -> Option<Vec<KeyRange>> {
         match counted(operation, data).ok()? {
             KvOperation::Do(Action::Range(range)) => {
                 history::awaited_revision(data, range.revision)
@@ -148,15 +149,15 @@ impl RawService for KeyValue {
         topic: &Topic,
         from: Position,
         max_bytes: u64,
-        data: &Snapshot<'_>,
-    ) -> Option<stream::Changes> {
+        data: &RawSnapshot<'_>,
+    ) -> Option<stream::TopicChanges> {
         operation::require_range(&topic.keys).ok()?;
         events::stream(data, topic, from, max_bytes).ok()
     }
 
     /// The timers are those of the leases.
-    fn timer_ended(&self, context: &Context, timer: u64, data: &mut Data<'_>) {
-        let before = Summary::of(&data.snapshot());
+    fn timer_ended(&self, context: &RawContext, timer: u64, data: &mut RawData<'_>) {
+        let before = StoreSummary::of(&data.snapshot());
         let mut summary = before;
         end_lease(LeaseId(timer), &mut summary, context, data);
         data.upkeep(|data| history::remove_old_changes(data, &before, &mut summary, context));
@@ -171,11 +172,11 @@ impl RawService for KeyValue {
 /// Raises the latest revision and compacts the history there, as [`KvOperation::RaiseRevision`] does, for a restore.
 ///
 /// Keys and leases stay as they are. Has no effect if the store has reached that revision.
-pub fn raise_revision(data: &mut Data<'_>, revision: u64) -> Result<(), KvRefusal> {
+pub fn raise_revision(data: &mut RawData<'_>, revision: u64) -> Result<(), KvRefusal> {
     if revision > MAX_RESTORED_REVISION {
         return Err(KvRefusal::RevisionTooHigh { limit: MAX_RESTORED_REVISION });
     }
-    let before = Summary::of(&data.snapshot());
+    let before = StoreSummary::of(&data.snapshot());
     let mut summary = before;
     history::raise(data, &mut summary, revision);
     history::save(data, &before, &summary);
@@ -183,7 +184,7 @@ pub fn raise_revision(data: &mut Data<'_>, revision: u64) -> Result<(), KvRefusa
 }
 
 /// The keys for which the proof of a query is complete. None if the query cannot be proved.
-fn proved_keys(operation: &[u8], data: &Snapshot<'_>) -> Option<KeyRange> {
+fn proved_keys(operation: &[u8], data: &RawSnapshot<'_>) -> Option<KeyRange> {
     let Ok(KvOperation::Do(Action::Range(range))) = checked(operation) else { return None };
     // The data may be a replica's unverified claim, and there is no meter. So no history may be read.
     if !range.is_provable() {
@@ -195,7 +196,7 @@ fn proved_keys(operation: &[u8], data: &Snapshot<'_>) -> Option<KeyRange> {
 
 /// The keys for which the proof of a query is complete, and all their items, whatever the query returns
 /// of them.
-pub fn proved_items(operation: &[u8], data: &Snapshot<'_>) -> Option<(KeyRange, Vec<Item>)> {
+pub fn proved_items(operation: &[u8], data: &RawSnapshot<'_>) -> Option<(KeyRange, Vec<Item>)> {
     let keys = proved_keys(operation, data)?;
     let items =
         history::latest_in(data, &keys).map(|(key, record)| record.item(key, true)).collect();
@@ -209,7 +210,7 @@ fn checked(operation: &[u8]) -> Result<KvOperation, KvRefusal> {
 }
 
 /// Like [`checked`], and counts that work.
-fn counted(bytes: &[u8], data: &Snapshot<'_>) -> Result<KvOperation, KvRefusal> {
+fn counted(bytes: &[u8], data: &RawSnapshot<'_>) -> Result<KvOperation, KvRefusal> {
     let operation = KvOperation::from_bytes(bytes).map_err(|_| KvRefusal::Unreadable);
     let parts =
         operation.as_ref().map_or(bytes.len() / BYTES_PER_MALFORMED_PART, KvOperation::count_parts);
@@ -221,7 +222,7 @@ fn counted(bytes: &[u8], data: &Snapshot<'_>) -> Result<KvOperation, KvRefusal> 
 fn query(
     operation: &KvOperation,
     client: ClientId,
-    data: &Snapshot<'_>,
+    data: &RawSnapshot<'_>,
 ) -> Result<(u64, KvOutcome), KvRefusal> {
     if !operation.is_read() {
         return Err(KvRefusal::WriteAsQuery);
@@ -243,7 +244,7 @@ fn query(
             found
         }
         KvOperation::Revision | KvOperation::Size | KvOperation::CheckRead(_) => {
-            let summary = Summary::of(data);
+            let summary = StoreSummary::of(data);
             data.ignore_changes();
             let is_size = *operation != KvOperation::Revision;
             let outcome = if is_size { summary.size() } else { KvOutcome::Revision };
@@ -257,8 +258,8 @@ fn query(
 }
 
 /// Executes an operation. A refused one only removes history that is not needed any more.
-fn apply(operation: &KvOperation, context: &Context, data: &mut Data<'_>) -> KvResult {
-    let before = Summary::of(&data.snapshot());
+fn apply(operation: &KvOperation, context: &RawContext, data: &mut RawData<'_>) -> KvResult {
+    let before = StoreSummary::of(&data.snapshot());
     let mut summary = before;
     let outcome = match operation {
         KvOperation::Lease(operation) => {
@@ -291,7 +292,12 @@ fn apply(operation: &KvOperation, context: &Context, data: &mut Data<'_>) -> KvR
 }
 
 /// Deletes a lease and its keys, in one revision.
-fn end_lease(id: LeaseId, summary: &mut Summary, context: &Context, data: &mut Data<'_>) {
+fn end_lease(
+    id: LeaseId,
+    summary: &mut StoreSummary,
+    context: &RawContext,
+    data: &mut RawData<'_>,
+) {
     // The weight of the lease limits this work. The cap must not keep a lease alive.
     data.lift_cap();
     let keys = lease::keys_of(&data.snapshot(), id);
@@ -301,9 +307,9 @@ fn end_lease(id: LeaseId, summary: &mut Summary, context: &Context, data: &mut D
 
 fn evaluate(
     operation: &KvOperation,
-    summary: &mut Summary,
-    context: &Context,
-    snapshot: &Snapshot<'_>,
+    summary: &mut StoreSummary,
+    context: &RawContext,
+    snapshot: &RawSnapshot<'_>,
 ) -> Result<(KvOutcome, Changes), KvRefusal> {
     let mut evaluation = Evaluation::new(snapshot, Some(context), summary.revision + 1);
     let outcome = match operation {

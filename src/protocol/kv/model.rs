@@ -13,7 +13,8 @@ use self::policies::Shared;
 use self::retention::{Retention, present_bytes};
 use crate::{
     Action, Block, BlockOutcome, Compare, Content, Delete, Event, Field, Item, KvOperation,
-    KvOutcome, KvRefusal, KvResult, LeaseId, LeaseOperation, Put, Range, Relation, Target, Watch,
+    KvOutcome, KvRefusal, KvResult, LeaseId, LeaseOperation, Put, Range, Relation, Target,
+    WatchQuery,
 };
 use quorate_core::types::{ClientId, Epoch, ReplicaId, Seq, Span};
 use quorate_core::wire::{Blob, List};
@@ -380,8 +381,8 @@ impl Store {
     }
 
     /// Finds the changes after a revision.
-    fn watch(&self, watch: &Watch, now: &Draft) -> Result<KvOutcome, KvRefusal> {
-        let Watch { keys, after, until, skip } = watch;
+    fn watch(&self, watch: &WatchQuery, now: &Draft) -> Result<KvOutcome, KvRefusal> {
+        let WatchQuery { keys, after, until, skip } = watch;
         let Draft { first, latest, .. } = *now;
         if after + 1 < first {
             return Err(KvRefusal::Compacted);

@@ -40,7 +40,7 @@ pub enum KvOperation {
     /// Creates, renews or ends a lease.
     Lease(LeaseOperation),
     /// Asks for one page of the changes of keys.
-    Watch(Watch),
+    Watch(WatchQuery),
     /// Asks for the size of the store.
     Size,
     /// Raises the latest revision to this one, and deletes the history before it. Keys and leases stay as they
@@ -56,7 +56,7 @@ pub enum KvOperation {
 
 /// Asks for changes of keys after a revision.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct Watch {
+pub struct WatchQuery {
     /// The keys.
     pub keys: KeyRange,
     /// The last revision whose changes are known.
@@ -635,7 +635,7 @@ impl KvOperation {
         if let KvOperation::RaiseRevision(_) = self {
             return vec![Touched::written(KeyRange::all()), Touched::read(KeyRange::all())];
         }
-        if let KvOperation::Watch(Watch { keys, .. }) | KvOperation::CheckRead(keys) = self {
+        if let KvOperation::Watch(WatchQuery { keys, .. }) | KvOperation::CheckRead(keys) = self {
             return vec![Touched::read(keys.clone())];
         }
         let mut touched: Vec<Touched> =
@@ -689,7 +689,7 @@ impl KvOperation {
             | KvOperation::Size
             | KvOperation::Usage
             | KvOperation::Lease(_) => Ok(()),
-            KvOperation::Watch(Watch { keys, .. }) | KvOperation::CheckRead(keys) => {
+            KvOperation::Watch(WatchQuery { keys, .. }) | KvOperation::CheckRead(keys) => {
                 require_range(keys)
             }
         }

@@ -4,13 +4,13 @@
 
 use super::consent::{MAX_EDITS, MAX_REQUEST_BYTES, MAX_REQUESTS, REQUESTS_PREFIX, RequestStatus};
 use super::history;
-use super::records::Record;
+use super::records::KeyRecord;
 use crate::LeaseId;
 use crate::limits::LIMITED_KEY_BYTES;
 use bincode::{Decode, Encode};
 use quorate_core::types::{ClientId, Seq};
 use quorate_core::wire::Blob;
-use quorate_state::{ClientRecord, Context, Owner, Policy, Snapshot};
+use quorate_state::{ClientRecord, Owner, Policy, RawContext, RawSnapshot};
 use std::collections::BTreeMap;
 
 /// Why a policy forbids an operation.
@@ -70,12 +70,12 @@ pub enum PolicyError {
 
 /// The records of clients, each read once in an operation.
 pub(super) struct Clients<'a> {
-    snapshot: &'a Snapshot<'a>,
+    snapshot: &'a RawSnapshot<'a>,
     known: BTreeMap<ClientId, Option<(ClientRecord, Seq)>>,
 }
 
 impl<'a> Clients<'a> {
-    pub(super) fn new(snapshot: &'a Snapshot<'a>) -> Clients<'a> {
+    pub(super) fn new(snapshot: &'a RawSnapshot<'a>) -> Clients<'a> {
         Clients { snapshot, known: BTreeMap::new() }
     }
 
@@ -89,9 +89,9 @@ impl<'a> Clients<'a> {
 ///
 /// `has_consent` says that they are those of a request with enough consents.
 pub(super) fn require_allowed<'r>(
-    snapshot: &Snapshot<'_>,
-    context: &Context,
-    changes: impl Iterator<Item = (&'r Blob, Record<'r>)>,
+    snapshot: &RawSnapshot<'_>,
+    context: &RawContext,
+    changes: impl Iterator<Item = (&'r Blob, KeyRecord<'r>)>,
     has_consent: bool,
 ) -> Result<(), PolicyError> {
     let mut changes = changes.peekable();
@@ -119,7 +119,7 @@ pub(super) fn require_allowed<'r>(
 /// Only its creator's party has ever written an owned key. So the last writer tells the owner.
 fn require_owner(
     clients: &mut Clients<'_>,
-    context: &Context,
+    context: &RawContext,
     key: Blob,
 ) -> Result<(), PolicyError> {
     if context.owner == Owner::Nobody {

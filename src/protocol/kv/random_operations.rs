@@ -5,7 +5,7 @@ use crate::{
     Action, Block, Compare, ConsentOperation, Content, Delete, Edit, Field, Filter, KvOperation,
     LIMITED_KEY_BYTES, LeaseId, LeaseOperation, MAX_ACTIONS, MAX_BLOCKS, MAX_EDITS, MAX_KEY_BYTES,
     MAX_LIST, MAX_RAISED_REVISION, MAX_REQUEST_BYTES, MAX_TTL, Put, REQUESTS_PREFIX, Range,
-    Relation, Sort, Target, Watch,
+    Relation, Sort, Target, WatchQuery,
 };
 use quorate_core::random::Random;
 use quorate_core::types::Span;
@@ -224,11 +224,11 @@ impl Draw<'_> {
         self.random.below(3) > 0
     }
 
-    fn watch(&mut self) -> Watch {
+    fn watch(&mut self) -> WatchQuery {
         let after = self.revision();
         let until = if self.is_likely() { 0 } else { self.revision() };
         let skip = if self.is_likely() { 0 } else { 1 };
-        Watch { keys: self.keys(), after: after.saturating_sub(5).max(1), until, skip }
+        WatchQuery { keys: self.keys(), after: after.saturating_sub(5).max(1), until, skip }
     }
 
     fn lease(&mut self) -> LeaseOperation {

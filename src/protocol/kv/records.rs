@@ -5,13 +5,13 @@ use crate::LeaseId;
 use bincode::{Decode, Encode};
 use quorate_core::types::ClientId;
 use quorate_core::wire::{self, Blob};
-use quorate_state::data::{Data, Snapshot, Value};
+use quorate_state::data::{RawData, RawSnapshot, StoredValue};
 
 pub(super) const SUMMARY: u8 = 0x00;
 
 /// The state of the whole store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct Summary {
+pub struct StoreSummary {
     /// The latest revision. Each operation that changes keys raises it by one.
     pub revision: u64,
     /// The lowest revision that can be read; 0 if no history was deleted.
@@ -26,13 +26,13 @@ pub struct Summary {
     pub(super) unmarked_bytes: u64,
 }
 
-impl Summary {
+impl StoreSummary {
     /// Reads the summary.
-    pub fn of(snapshot: &Snapshot<'_>) -> Summary {
+    pub fn of(snapshot: &RawSnapshot<'_>) -> StoreSummary {
         let summary = snapshot
             .get(&[SUMMARY])
             .and_then(|value| wire::decode(value.read(), wire::MAX_BYTES).ok());
-        summary.unwrap_or(Summary {
+        summary.unwrap_or(StoreSummary {
             revision: 1,
             first: 0,
             data_bytes: 0,
@@ -42,7 +42,7 @@ impl Summary {
         })
     }
 
-    pub(super) fn add_history(&mut self, data: &Data<'_>, bytes: u64) {
+    pub(super) fn add_history(&mut self, data: &RawData<'_>, bytes: u64) {
         data.count_history(bytes);
         self.history_bytes += bytes;
         self.unmarked_bytes += bytes;
@@ -50,7 +50,7 @@ impl Summary {
 
     /// The size of the store, for its users.
     pub(super) fn size(&self) -> KvOutcome {
-        let Summary { first, data_bytes, history_bytes, leases, .. } = *self;
+        let StoreSummary { first, data_bytes, history_bytes, leases, .. } = *self;
         KvOutcome::Size { first, data_bytes, history_bytes, leases }
     }
 
@@ -68,7 +68,7 @@ impl Summary {
 
 /// A key's value and history. In the state, its fields have fixed places, and the value follows.
 #[derive(Clone, Copy, Debug)]
-pub struct Record<'a> {
+pub struct KeyRecord<'a> {
     /// The revision at which the key was created.
     pub created: u64,
     /// The revision of the last change.
@@ -79,37 +79,37 @@ pub struct Record<'a> {
     pub lease: LeaseId,
     /// The client that wrote the key last.
     pub owner: ClientId,
-    pub value: Value<'a>,
+    pub value: StoredValue<'a>,
 }
 
 /// Bytes of a record before its value.
 const RECORD_BYTES: usize = 36;
 
-impl<'a> Record<'a> {
+impl<'a> KeyRecord<'a> {
     /// The record of a key that does not exist.
-    pub(super) const NOTHING: Record<'a> = Record {
+    pub(super) const NOTHING: KeyRecord<'a> = KeyRecord {
         created: 0,
         modified: 0,
         version: 0,
         lease: LeaseId::NONE,
         owner: ClientId(0),
-        value: Value::uncounted(&[]),
+        value: StoredValue::uncounted(&[]),
     };
 
     /// Decodes a record that was counted when it was written or replaced.
-    pub(super) fn from_bytes(bytes: &'a [u8]) -> Record<'a> {
-        Record::of(Value::uncounted(bytes))
+    pub(super) fn from_bytes(bytes: &'a [u8]) -> KeyRecord<'a> {
+        KeyRecord::of(StoredValue::uncounted(bytes))
     }
 
     /// Decodes a record of the state. A damaged one is read as some other record: the replica must notice
     /// the damage at the next checkpoint, and not stop before.
-    pub(super) fn of(stored: Value<'a>) -> Record<'a> {
+    pub(super) fn of(stored: StoredValue<'a>) -> KeyRecord<'a> {
         let has_head = stored.len() >= RECORD_BYTES;
         let (head, value) = stored.read_head(if has_head { RECORD_BYTES } else { 0 });
         let head: &[u8; RECORD_BYTES] = head.try_into().unwrap_or(&[0; RECORD_BYTES]);
         let number = |at: usize| u64::from_le_bytes(head[at..at + 8].try_into().expect("8 bytes"));
         let short = |at: usize| u32::from_le_bytes(head[at..at + 4].try_into().expect("4 bytes"));
-        Record {
+        KeyRecord {
             created: number(0),
             modified: number(8),
             version: number(16),
@@ -132,7 +132,7 @@ impl<'a> Record<'a> {
     /// The record with its key.
     pub(super) fn item(&self, key: &[u8], has_value: bool) -> Item {
         let value = if has_value { self.value.read().into() } else { Blob::default() };
-        let Record { created, modified, version, lease, owner, .. } = *self;
+        let KeyRecord { created, modified, version, lease, owner, .. } = *self;
         Item { key: key.into(), value, created, modified, version, lease, writer: owner }
     }
 }

@@ -15,7 +15,8 @@ use quorate_core::types::{ProcessId, RequestNumber, Seq, SessionId, Span, Timest
 use quorate_core::wire::{Blob, List};
 use quorate_state::work::{CAP, Meter, Work};
 use quorate_state::{
-    ExecutionOutcome, Kept, Limits, Moment, RequestRef, Space, State, Tree, answer_from_proof,
+    ExecutionOutcome, Kept, Moment, RequestLimits, RequestRef, Space, State, Tree,
+    answer_from_proof,
 };
 use std::sync::Arc;
 
@@ -27,7 +28,7 @@ const LEASES: u64 = 25_000;
 struct Solo {
     tree: Tree,
     seq: u64,
-    context: Context,
+    context: RawContext,
 }
 
 impl Solo {
@@ -37,7 +38,7 @@ impl Solo {
         let time = Timestamp(0);
         let seq = Seq(0);
         let may_do_everything = false;
-        let context = Context {
+        let context = RawContext {
             client: CLIENT,
             owner: Default::default(),
             time,
@@ -58,7 +59,7 @@ impl Solo {
         self.seq += 1;
         let changes = &mut Vec::new();
         let meter = Meter::new(cap);
-        let mut data = Data::new(&mut self.tree, changes, &meter, Seq(self.seq), CLIENT);
+        let mut data = RawData::new(&mut self.tree, changes, &meter, Seq(self.seq), CLIENT);
         let result =
             data.attempt(|data| KeyValue.apply(&self.context, &operation.to_bytes(), data))?;
         Some(KvResult::from_bytes(&result).expect("a valid result"))
@@ -69,12 +70,12 @@ impl Solo {
     }
 
     fn query(&self, operation: &KvOperation) -> KvResult {
-        let result = KeyValue.query(CLIENT, &operation.to_bytes(), &Snapshot::new(&self.tree));
+        let result = KeyValue.query(CLIENT, &operation.to_bytes(), &RawSnapshot::new(&self.tree));
         KvResult::from_bytes(&result).expect("a valid result")
     }
 
-    fn summary(&self) -> Summary {
-        Summary::of(&Snapshot::new(&self.tree))
+    fn summary(&self) -> StoreSummary {
+        StoreSummary::of(&RawSnapshot::new(&self.tree))
     }
 }
 
@@ -104,13 +105,18 @@ fn all_at(revision: u64) -> Action {
 }
 
 fn watch_after(after: u64) -> KvOperation {
-    KvOperation::Watch(Watch { keys: KeyRange::all(), after, until: 0, skip: 0 })
+    KvOperation::Watch(WatchQuery { keys: KeyRange::all(), after, until: 0, skip: 0 })
 }
 
 /// The next page of a stream without previous values.
-fn stream(store: &Solo, keys: KeyRange, from: Position, max_bytes: u64) -> Option<stream::Changes> {
+fn stream(
+    store: &Solo,
+    keys: KeyRange,
+    from: Position,
+    max_bytes: u64,
+) -> Option<stream::TopicChanges> {
     let topic = Topic { keys, previous: Default::default(), reports_revisions: false };
-    KeyValue.changes(&topic, from, max_bytes, &Snapshot::new(&store.tree))
+    KeyValue.changes(&topic, from, max_bytes, &RawSnapshot::new(&store.tree))
 }
 
 /// A block without comparisons.
@@ -165,7 +171,7 @@ fn highest_raised_revision_leaves_room_for_a_restore() {
     store.run(&KvOperation::RaiseRevision(limit));
     let changes = &mut Vec::new();
     let meter = Meter::new(CAP);
-    let mut data = Data::new(&mut store.tree, changes, &meter, Seq(3), CLIENT);
+    let mut data = RawData::new(&mut store.tree, changes, &meter, Seq(3), CLIENT);
     assert!(raise_revision(&mut data, i64::MAX.cast_unsigned()).is_err());
     assert_eq!(raise_revision(&mut data, 2 * limit), Ok(()));
     assert_eq!((store.summary().revision, store.summary().first), (2 * limit, 2 * limit));
@@ -177,9 +183,9 @@ fn raised_revision_wakes_every_waiting_query() {
     let read = get_at("a", 2).to_bytes();
     let of_stream =
         stream(&store, KeyRange::all(), Position::after(1), 100).expect("a page").awaited;
-    let awaited = [of_stream, KeyValue.awaits(&read, &Snapshot::new(&store.tree))];
+    let awaited = [of_stream, KeyValue.awaits(&read, &RawSnapshot::new(&store.tree))];
     store.run(&KvOperation::RaiseRevision(1_000));
-    let snapshot = Snapshot::new(&store.tree);
+    let snapshot = RawSnapshot::new(&store.tree);
     for ranges in awaited {
         assert!(ranges.expect("it waits").iter().any(|keys| snapshot.range(keys).next().is_some()));
     }
@@ -196,7 +202,8 @@ fn events_name_who_wrote_and_who_deleted() {
         store.run(&if is_put { KvOperation::put(b"a", b"") } else { KvOperation::delete(b"a") });
     }
     for until in [3, 5] {
-        let watch = KvOperation::Watch(Watch { keys: KeyRange::all(), after: 1, until, skip: 0 });
+        let watch =
+            KvOperation::Watch(WatchQuery { keys: KeyRange::all(), after: 1, until, skip: 0 });
         let KvResult::Done { outcome: KvOutcome::Events { events, .. }, .. } = store.query(&watch)
         else {
             panic!("no events");
@@ -268,7 +275,7 @@ fn keys_of_a_lease_fit_into_a_result() {
     let attached = (0..500).take_while(|index| is_done(&store.run(&attach(*index)))).count();
     assert!(attached > 300, "{attached}");
     let revoked = store.run(&KvOperation::Lease(LeaseOperation::Revoke(LeaseId(7))));
-    assert!(revoked.to_bytes().len() as u64 <= Limits::default().result_bytes);
+    assert!(revoked.to_bytes().len() as u64 <= RequestLimits::default().result_bytes);
 }
 
 #[test]
@@ -360,7 +367,7 @@ fn data_and_history_stay_within_their_space() {
     for _ in 0..200 {
         drop(store.run(&KvOperation::Revision));
     }
-    let Summary { data_bytes, history_bytes, .. } = store.summary();
+    let StoreSummary { data_bytes, history_bytes, .. } = store.summary();
     assert_eq!(data_bytes, 0);
     assert!(history_bytes < 1_000, "only the last change is left");
 }
@@ -414,7 +421,7 @@ fn long_range_is_read_in_pages() {
 #[test]
 fn filtered_range_ends_its_page_after_many_keys() {
     let mut store = Solo::new();
-    let record = records::Record { version: 1, ..records::Record::NOTHING }.to_bytes();
+    let record = records::KeyRecord { version: 1, ..records::KeyRecord::NOTHING }.to_bytes();
     for key in 0..=50_000_u16 {
         store.tree.put(&entry_key(&key.to_be_bytes()), record.clone(), Seq(1));
     }
@@ -463,7 +470,7 @@ fn watch_returns_each_change_of_large_transactions_once() {
     let mut skip = 0;
     let mut seen = Vec::new();
     while after < 4 {
-        let watch = Watch { keys: KeyRange::all(), after, until: 4, skip };
+        let watch = WatchQuery { keys: KeyRange::all(), after, until: 4, skip };
         let answer = store.query(&KvOperation::Watch(watch));
         assert!(answer.to_bytes().len() <= 1 << 21, "at most two large values");
         let KvResult::Done { outcome: KvOutcome::Events { events, through }, .. } = answer else {
@@ -515,7 +522,7 @@ fn stream_has_previous_values_only_of_the_requested_keys() {
     let previous = vec![KeyRange::single(b"b")].into();
     let topic = Topic { keys: KeyRange::all(), previous, reports_revisions: false };
     let events = KeyValue
-        .changes(&topic, Position::after(3), 1_000, &Snapshot::new(&store.tree))
+        .changes(&topic, Position::after(3), 1_000, &RawSnapshot::new(&store.tree))
         .expect("a page")
         .events
         .into_iter()
@@ -683,9 +690,9 @@ proptest! {
         let mut state = state();
         let mut model = Model::new(history_bytes);
         let mut random = Random::new(seed);
-        state.set_limits(Limits { history_bytes, ..Limits::default() }, Seq(0));
+        state.set_limits(RequestLimits { history_bytes, ..RequestLimits::default() }, Seq(0));
         for seq in 1..=count {
-            let latest = Summary::of(&Snapshot::new(state.tree())).revision;
+            let latest = StoreSummary::of(&RawSnapshot::new(state.tree())).revision;
             let operation = operations::draw(&mut random, "", latest);
             let bytes = operation.to_bytes();
             if operation.is_read() {
@@ -699,7 +706,7 @@ proptest! {
             let result = execute(&mut state, seq, &bytes).result;
             let expected = model.execute(&bytes, seq, seq);
             prop_assert_eq!(KvResult::from_bytes(&result), Ok(expected), "{:?}", operation);
-            let summary = Summary::of(&Snapshot::new(state.tree()));
+            let summary = StoreSummary::of(&RawSnapshot::new(state.tree()));
             prop_assert_eq!((summary.first, summary.history_bytes), model.retained_at(seq));
         }
     }
@@ -723,7 +730,7 @@ proptest! {
 }
 
 fn state() -> State {
-    State::genesis(Arc::new(KeyValue), Limits::default(), [CLIENT])
+    State::genesis(Arc::new(KeyValue), RequestLimits::default(), [CLIENT])
 }
 
 /// Executes an operation whose request number is `seq`.
@@ -769,7 +776,7 @@ fn quiet_stream_is_woken_before_its_history_is_deleted() {
     for _ in 0..300 {
         store.put("busy", &"x".repeat(200));
         let is_written =
-            |keys| Snapshot::new(&store.tree).range_since(keys, Seq(store.seq)).count() > 0;
+            |keys| RawSnapshot::new(&store.tree).range_since(keys, Seq(store.seq)).count() > 0;
         if page.awaited.iter().flatten().any(is_written) {
             page = next(&store, page.through);
             wakes += 1;

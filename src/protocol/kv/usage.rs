@@ -9,10 +9,10 @@ use super::operation::{KvOutcome, KvRefusal};
 use bincode::{Decode, Encode};
 use quorate_core::types::ClientId;
 use quorate_core::wire::{self, MAX_BYTES};
-use quorate_state::data::{Data, Snapshot};
+use quorate_state::data::{RawData, RawSnapshot};
 use quorate_state::namespace::key_in;
 use quorate_state::work::ITEM;
-use quorate_state::{Context, KeyRange, Owner};
+use quorate_state::{KeyRange, Owner, RawContext};
 use std::collections::BTreeMap;
 
 const CLIENTS: u8 = 0x06;
@@ -32,7 +32,7 @@ pub(super) struct Usage {
 }
 
 impl Usage {
-    pub(super) fn of(snapshot: &Snapshot<'_>, client: ClientId) -> Usage {
+    pub(super) fn of(snapshot: &RawSnapshot<'_>, client: ClientId) -> Usage {
         snapshot
             .get(&client_key(client))
             .and_then(|value| wire::decode(value.read(), MAX_BYTES).ok())
@@ -58,7 +58,7 @@ fn party_key(owner: &Owner) -> Vec<u8> {
     key_in(PARTIES, &[&wire::encode(owner)])
 }
 
-fn party_bytes(snapshot: &Snapshot<'_>, owner: &Owner) -> u64 {
+fn party_bytes(snapshot: &RawSnapshot<'_>, owner: &Owner) -> u64 {
     snapshot
         .get(&party_key(owner))
         .and_then(|value| wire::decode(value.read(), 8).ok())
@@ -68,8 +68,8 @@ fn party_bytes(snapshot: &Snapshot<'_>, owner: &Owner) -> u64 {
 /// Requires that the client of an operation stays within its own quota, and within that of its party. `added` has
 /// the bytes that the data of each client gains or loses. An operation that does not add to a quota needs no room in it.
 pub(super) fn require_room(
-    snapshot: &Snapshot<'_>,
-    context: &Context,
+    snapshot: &RawSnapshot<'_>,
+    context: &RawContext,
     added: &BTreeMap<ClientId, i64>,
 ) -> Result<(), KvRefusal> {
     let Some(own) = added.get(&context.client).filter(|own| **own > 0) else { return Ok(()) };
@@ -93,10 +93,10 @@ pub(super) fn require_room(
 
 /// Changes the bytes of a client. `writer` is the operation that writes keys, if it is one.
 pub(super) fn add_bytes(
-    data: &mut Data<'_>,
+    data: &mut RawData<'_>,
     client: ClientId,
     bytes: i64,
-    writer: Option<&Context>,
+    writer: Option<&RawContext>,
 ) {
     let mut usage = Usage::of(&data.snapshot(), client);
     let party = match writer.filter(|writer| writer.client == client) {
@@ -114,13 +114,13 @@ pub(super) fn add_bytes(
     store(data, client, &usage);
 }
 
-pub(super) fn add_leases(data: &mut Data<'_>, client: ClientId, leases: i64) {
+pub(super) fn add_leases(data: &mut RawData<'_>, client: ClientId, leases: i64) {
     let mut usage = Usage::of(&data.snapshot(), client);
     usage.leases = usage.leases.saturating_add_signed(leases);
     store(data, client, &usage);
 }
 
-fn store(data: &mut Data<'_>, client: ClientId, usage: &Usage) {
+fn store(data: &mut RawData<'_>, client: ClientId, usage: &Usage) {
     if usage.total() == 0 {
         data.remove(&client_key(client));
     } else {
@@ -128,7 +128,7 @@ fn store(data: &mut Data<'_>, client: ClientId, usage: &Usage) {
     }
 }
 
-fn add_party_bytes(data: &mut Data<'_>, owner: Option<&Owner>, added: i64) {
+fn add_party_bytes(data: &mut RawData<'_>, owner: Option<&Owner>, added: i64) {
     let Some(owner) = owner.filter(|_| added != 0) else { return };
     match party_bytes(&data.snapshot(), owner).saturating_add_signed(added) {
         0 => data.remove(&party_key(owner)),
@@ -137,7 +137,7 @@ fn add_party_bytes(data: &mut Data<'_>, owner: Option<&Owner>, added: i64) {
 }
 
 /// What all clients and parties use.
-pub(super) fn list(snapshot: &Snapshot<'_>) -> KvOutcome {
+pub(super) fn list(snapshot: &RawSnapshot<'_>) -> KvOutcome {
     let entries = |region| {
         let all = snapshot.range(&KeyRange::prefix(&[region])).inspect(|_| snapshot.count(ITEM));
         all.map(|(key, value)| (&key[1..], value.read()))
@@ -155,7 +155,7 @@ pub(super) fn list(snapshot: &Snapshot<'_>) -> KvOutcome {
 /// Compares the usage of all clients and parties with the bytes and leases that each client has.
 #[cfg(feature = "testing")]
 pub(super) fn audit(
-    snapshot: &Snapshot<'_>,
+    snapshot: &RawSnapshot<'_>,
     bytes: BTreeMap<ClientId, u64>,
     leases: BTreeMap<ClientId, u64>,
     audit: &mut quorate_core::audit::Audit,

@@ -18,7 +18,7 @@ pub const NULL: Digest = Digest([0; 32]);
 
 /// An item of a batch.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
-pub enum Item {
+pub enum BatchItem {
     /// A client's request.
     Request(Signed<Request>),
     /// A replica's voting key for the next epoch.
@@ -73,19 +73,19 @@ impl Lane {
     }
 }
 
-impl Item {
+impl BatchItem {
     /// The key of this item.
     pub fn key(&self) -> ItemKey {
         match self {
-            Item::Request(Signed { body, .. }) => {
+            BatchItem::Request(Signed { body, .. }) => {
                 let Request { client, session, first, acknowledged, key, .. } = *body;
                 let lane = Lane::of(&body.operations);
                 ItemKey::Request(RequestKey { client, session, first, acknowledged, key, lane })
             }
-            Item::NextKey(Signed { body, .. }) => {
+            BatchItem::NextKey(Signed { body, .. }) => {
                 ItemKey::NextKey(body.replica, Digest::of(&wire::encode(body)))
             }
-            Item::TimerReport(Signed { body, .. }) => {
+            BatchItem::TimerReport(Signed { body, .. }) => {
                 ItemKey::TimerReport(body.replica, Digest::of(&wire::encode(body)))
             }
         }
@@ -94,38 +94,38 @@ impl Item {
     /// The number of a request's operations; 0 for other items.
     pub fn operations(&self) -> u64 {
         match self {
-            Item::Request(request) => request.body.operations.len() as u64,
-            Item::NextKey(_) | Item::TimerReport(_) => 0,
+            BatchItem::Request(request) => request.body.operations.len() as u64,
+            BatchItem::NextKey(_) | BatchItem::TimerReport(_) => 0,
         }
     }
 
     /// The number of a request's last operation; 0 for other items.
     pub fn last(&self) -> u64 {
         match self {
-            Item::Request(request) => request.body.last().map_or(u64::MAX, |number| number.0),
-            Item::NextKey(_) | Item::TimerReport(_) => 0,
+            BatchItem::Request(request) => request.body.last().map_or(u64::MAX, |number| number.0),
+            BatchItem::NextKey(_) | BatchItem::TimerReport(_) => 0,
         }
     }
 }
 
 /// An item as the digest of its batch covers it (ID-8).
-struct AbridgedItem<'a>(&'a Item);
+struct AbridgedItem<'a>(&'a BatchItem);
 
 impl Encode for AbridgedItem<'_> {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
         match self.0 {
             // An encoded enum begins with its variant's index.
-            Item::Request(Signed { body, signature }) => {
+            BatchItem::Request(Signed { body, signature }) => {
                 (0u32, body.abridged(), signature).encode(encoder)
             }
-            item @ (Item::NextKey(_) | Item::TimerReport(_)) => item.encode(encoder),
+            item @ (BatchItem::NextKey(_) | BatchItem::TimerReport(_)) => item.encode(encoder),
         }
     }
 }
 
 struct Inner {
     time: Timestamp,
-    items: List<Item>,
+    items: List<BatchItem>,
     digest: Digest,
     size: usize,
 }
@@ -136,7 +136,7 @@ pub struct Batch(Arc<Inner>);
 
 impl Batch {
     /// A batch of these items.
-    pub fn new(time: Timestamp, items: Vec<Item>) -> Batch {
+    pub fn new(time: Timestamp, items: Vec<BatchItem>) -> Batch {
         let abridged: List<AbridgedItem<'_>> = items.iter().map(AbridgedItem).collect();
         let digest = Digest::of(&wire::encode(&(time, abridged)));
         let items = List(items);
@@ -155,7 +155,7 @@ impl Batch {
     }
 
     /// The items in the order of execution.
-    pub fn items(&self) -> &[Item] {
+    pub fn items(&self) -> &[BatchItem] {
         &self.0.items
     }
 

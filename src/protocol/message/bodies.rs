@@ -241,7 +241,7 @@ pub struct NewView {
 ///
 /// Other parties can verify it. It is not a vote, and it never becomes invalid.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]
-pub struct Receipt {
+pub struct ReceiptBody {
     /// The client of the operation.
     pub client: ClientId,
     /// The names of that client and of its party. Neither ever changes.
@@ -297,10 +297,10 @@ pub struct Confirmation {
     pub by: ReplicaId,
 }
 
-impl Receipt {
+impl ReceiptBody {
     /// Whether both receipts agree in everything but the signer.
-    pub fn has_equal_content(&self, other: &Receipt) -> bool {
-        Receipt { by: self.by, ..*other } == *self
+    pub fn has_equal_content(&self, other: &ReceiptBody) -> bool {
+        ReceiptBody { by: self.by, ..*other } == *self
     }
 }
 
@@ -347,5 +347,5 @@ body!(Commit, b"quorate1 commit_", true, self => Author::Replica(self.by));
 body!(Checkpoint, b"quorate1 checkpt", true, self => Author::Replica(self.by));
 body!(ViewChange, b"quorate1 viewchg", true, self => Author::Replica(self.by));
 body!(NewView, b"quorate1 newview", true, self => Author::Replica(self.by));
-body!(Receipt, b"quorate1 receipt", true, self => Author::Replica(self.by));
+body!(ReceiptBody, b"quorate1 receipt", true, self => Author::Replica(self.by));
 body!(Confirmation, b"quorate1 confirm", true, self => Author::Replica(self.by));

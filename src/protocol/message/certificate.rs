@@ -7,7 +7,7 @@
 //! then checked by the [`super::Verifier`].
 
 use super::bodies::{
-    Author, Body, Checkpoint, ClientNames, Commit, PrePrepare, Prepare, Receipt, Signed,
+    Author, Body, Checkpoint, ClientNames, Commit, PrePrepare, Prepare, ReceiptBody, Signed,
 };
 use super::verified::Verified;
 use bincode::{Decode, Encode};
@@ -87,7 +87,7 @@ macro_rules! claims {
 claims! {
     CommitClaim for Commit { view: View, seq: Seq, digest: Digest }
     CheckpointClaim for Checkpoint { seq: Seq, digest: Digest }
-    ReceiptClaim for Receipt {
+    ReceiptClaim for ReceiptBody {
         client: ClientId, names: ClientNames, number: RequestNumber, seq: Seq, time: Timestamp,
         operation: Digest, result: Digest
     }
@@ -229,10 +229,10 @@ impl ReceiptCertificate {
     /// Builds a certificate from the receipts that match `expected`. None if there are too few.
     pub fn new<'a>(
         committee: Committee,
-        expected: &Receipt,
-        receipts: impl IntoIterator<Item = &'a Verified<Signed<Receipt>>>,
+        expected: &ReceiptBody,
+        receipts: impl IntoIterator<Item = &'a Verified<Signed<ReceiptBody>>>,
     ) -> Option<Verified<Self>> {
-        let Receipt { client, names, number, seq, time, operation, result, by: _ } = *expected;
+        let ReceiptBody { client, names, number, seq, time, operation, result, by: _ } = *expected;
         let claim = ReceiptClaim { client, names, number, seq, time, operation, result };
         Self::from_matching(committee, claim, receipts)
     }

@@ -8,7 +8,9 @@ use super::admins::Admins;
 use super::basis::{Basis, Staleness};
 use super::epoch::{Configuration, Contact, Member};
 use super::parameters::Parameters;
-use super::proposal::{Applied, MAX_CHANGES, ProposalId, ProposalStatus, SignedProposal, Standing};
+use super::proposal::{
+    Applied, MAX_CHANGES, ProposalId, ProposalStanding, ProposalStatus, SignedProposal,
+};
 use super::reject::Reject;
 use bincode::{Decode, Encode};
 use quorate_core::crypto::{Check, ClusterId, PublicKey};
@@ -68,7 +70,7 @@ pub enum Command {
 /// The response to each kind of command.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 pub enum Response {
-    Voted(Standing),
+    Voted(ProposalStanding),
     Changed(Applied),
     Overview(Box<Overview>),
     Proposal(SignedProposal, ProposalStatus),

@@ -2,7 +2,7 @@
 
 use super::batch::{Batch, ItemKey};
 use super::bodies::{
-    Checkpoint, Commit, Confirmation, NewView, NextKey, PrePrepare, Prepare, Receipt, Request,
+    Checkpoint, Commit, Confirmation, NewView, NextKey, PrePrepare, Prepare, ReceiptBody, Request,
     Signed, TimerReport, ViewChange,
 };
 use super::certificate::{CheckpointCertificate, CommitCertificate, PreparedCertificate};
@@ -43,7 +43,7 @@ pub enum PeerMessage {
     /// The certificate of a stable checkpoint.
     Stable(CheckpointCertificate),
     /// The sender's status (VC-15).
-    Status(Status),
+    Status(StatusMessage),
     /// A request for missing data.
     Fetch(Fetch),
     /// A batch, requested by digest.
@@ -114,7 +114,7 @@ pub enum VerifiedPeerMessage {
     ViewChange(Verified<Signed<ViewChange>>),
     NewView(Verified<Signed<NewView>>),
     Stable(Verified<CheckpointCertificate>),
-    Status(Status),
+    Status(StatusMessage),
     Fetch(Fetch),
     Batch(Batch),
     Decided(Verified<CommitCertificate>, Option<Batch>),
@@ -146,7 +146,7 @@ pub enum SlotStatus {
 
 /// What the sender has and lacks. Receivers send the messages that it has lost again (VC-15).
 #[derive(Clone, PartialEq, Eq, Debug, Default, Encode, Decode)]
-pub struct Status {
+pub struct StatusMessage {
     /// The sender's view, or the view that it asks for.
     pub view: View,
     /// Whether the sender has entered that view.
@@ -309,7 +309,7 @@ pub enum ToClient {
         view: View,
     },
     /// A signed receipt, and the epoch in which it was signed.
-    Receipt(Epoch, Box<Signed<Receipt>>),
+    Receipt(Epoch, Box<Signed<ReceiptBody>>),
     /// The proofs of later epochs, in order.
     EpochProofs(List<EpochProof>),
     /// The replica is a member of this epoch.

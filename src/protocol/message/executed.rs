@@ -2,7 +2,7 @@
 
 use super::proposal::ChangeRecord;
 use quorate_core::types::{Seq, Timestamp};
-use quorate_state::{Cause, KeyWrite};
+use quorate_state::{KeyWrite, StepCause};
 
 /// An operation or a timer expiry that was executed, exactly once and at this place of the total order.
 ///
@@ -17,7 +17,7 @@ pub struct ExecutedOperation {
     /// The agreed time of the batch.
     pub time: Timestamp,
     /// Who caused it; for a request, also the operation and its result.
-    pub cause: Cause,
+    pub cause: StepCause,
     /// The changed keys of the service's data. For the key-value store, `quorate_kv::events_of` decodes them.
     pub writes: Vec<KeyWrite>,
     /// The change of replicas, clients or administrators that it made, with the approvers.

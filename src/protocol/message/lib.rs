@@ -45,10 +45,10 @@ mod vote;
 
 pub use admins::Admins;
 pub use basis::{Basis, Staleness, Subject};
-pub use batch::{Batch, Item, ItemKey};
+pub use batch::{Batch, BatchItem, ItemKey};
 pub use bodies::{
     Author, Body, Checkpoint, ClientNames, Commit, Confirmation, FutureTime, MAX_REPORTED_TIMERS,
-    NewView, NextKey, PrePrepare, Prepare, Receipt, Request, Signed, TimerReport, ViewChange,
+    NewView, NextKey, PrePrepare, Prepare, ReceiptBody, Request, Signed, TimerReport, ViewChange,
 };
 pub use certificate::{
     Certificate, CheckpointCertificate, CommitCertificate, Endorsement, PreparedCertificate,
@@ -58,7 +58,7 @@ pub use command::{
     Command, CommandRefusal, CommandResult, Learner, NextMember, Overview, Response,
 };
 pub use envelope::{
-    ClientMessage, Fetch, PeerMessage, Reply, ReplyOutcome, SlotStatus, StartAnswer, Status,
+    ClientMessage, Fetch, PeerMessage, Reply, ReplyOutcome, SlotStatus, StartAnswer, StatusMessage,
     ToClient, VerifiedClientMessage, VerifiedPeerMessage, VerifiedStartAnswer,
 };
 pub use epoch::{ActiveEpoch, Configuration, Contact, EpochProof, Member, VerifiedEpochProof};
@@ -69,14 +69,14 @@ pub use ledger::{LEDGER_PART_BYTES, LedgerQuery, LedgerRecord, LedgerResponse, s
 pub use origin::Origin;
 pub use parameters::Parameters;
 pub use proposal::{
-    AdminVote, Applied, Approvers, Change, ChangeProposal, ChangeRecord, ClientChange, ProposalId,
-    ProposalStatus, ReplicaRef, SignedProposal, Standing, Verdict,
+    AdminVerdict, AdminVote, Applied, Approvers, Change, ChangeProposal, ChangeRecord,
+    ClientChange, ProposalId, ProposalStanding, ProposalStatus, ReplicaRef, SignedProposal,
 };
 pub use reject::Reject;
 pub use requests::{AdminRequest, ClientRequest, PartyKeys, PartyRequest, ReplicaRequest};
 pub use response::ResponseHead;
 pub use transport::{Marker, Offer};
-pub use unverified::{Received, UnverifiedMessage};
+pub use unverified::{ReceivedMessage, UnverifiedMessage};
 pub use verified::Verified;
 pub use verified_batch::{BatchVerdict, Proposed, UnverifiedBatch, VerifiedBatch};
 pub use verify::Verifier;

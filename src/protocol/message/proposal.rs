@@ -189,18 +189,18 @@ impl ChangeProposal {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, Decode)]
-pub enum Verdict {
+pub enum AdminVerdict {
     Approve,
     /// Final: it overrides this administrator's approval.
     Withdraw,
 }
 
-impl Verdict {
+impl AdminVerdict {
     /// The bytes that an administrator signs for the proposal with this digest.
     pub fn statement(self, cluster: &ClusterId, proposal: Digest) -> Vec<u8> {
         let tag = match self {
-            Verdict::Approve => b"quorate1 approve",
-            Verdict::Withdraw => b"quorate1 withdrw",
+            AdminVerdict::Approve => b"quorate1 approve",
+            AdminVerdict::Withdraw => b"quorate1 withdrw",
         };
         statement(tag, cluster, &proposal)
     }
@@ -210,7 +210,7 @@ impl Verdict {
 pub struct AdminVote {
     /// The position of the administrator in the proposal.
     pub admin: u8,
-    pub verdict: Verdict,
+    pub verdict: AdminVerdict,
     pub signature: Signature,
 }
 
@@ -231,7 +231,7 @@ impl SignedProposal {
     /// Adds a vote. Returns the name of the voter; none if the proposal does not list its key.
     pub fn vote(
         &mut self,
-        verdict: Verdict,
+        verdict: AdminVerdict,
         cluster: &ClusterId,
         signer: &dyn Signer,
     ) -> Option<Name> {
@@ -251,7 +251,7 @@ impl SignedProposal {
             Err(index) => votes.insert(index, vote),
             Ok(index)
                 if (votes[index].verdict, vote.verdict)
-                    == (Verdict::Approve, Verdict::Withdraw) =>
+                    == (AdminVerdict::Approve, AdminVerdict::Withdraw) =>
             {
                 votes[index] = vote;
             }
@@ -261,7 +261,7 @@ impl SignedProposal {
     }
 
     /// The administrators with this verdict.
-    pub fn voters(&self, verdict: Verdict) -> List<Name> {
+    pub fn voters(&self, verdict: AdminVerdict) -> List<Name> {
         let votes = self.votes.iter().filter(|vote| vote.verdict == verdict);
         votes
             .filter_map(|vote| self.proposal.admins.names.get(usize::from(vote.admin)).cloned())
@@ -332,7 +332,7 @@ impl ProposalStatus {
 
 /// The status of a proposal, and who approves it.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
-pub struct Standing {
+pub struct ProposalStanding {
     pub status: ProposalStatus,
     pub approvers: List<Name>,
 }

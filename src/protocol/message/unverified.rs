@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// A received message that passed all checks that need no state.
 #[derive(Clone, Debug)]
-pub enum Received {
+pub enum ReceivedMessage {
     /// From a replica, with the epoch that the message names.
     Peer(Epoch, Box<VerifiedPeerMessage>),
     /// From a client.
@@ -24,7 +24,7 @@ pub enum Received {
 
 /// A message that passed all checks but that of its signatures.
 pub struct UnverifiedMessage {
-    content: Received,
+    content: ReceivedMessage,
     checks: Vec<Check>,
 }
 
@@ -54,19 +54,21 @@ impl<S: Scheme> Verifier<S> {
     pub fn decode_peer(&self, frame: &[u8]) -> Result<UnverifiedMessage, Reject> {
         self.decode(frame, |verifier, bytes| {
             let (epoch, message) = verifier.peer_frame(bytes)?;
-            Ok(Received::Peer(epoch, Box::new(message)))
+            Ok(ReceivedMessage::Peer(epoch, Box::new(message)))
         })
     }
 
     /// Decodes a client's message, and checks everything but its signatures.
     pub fn decode_client(&self, frame: &[u8]) -> Result<UnverifiedMessage, Reject> {
-        self.decode(frame, |verifier, bytes| verifier.client_bytes(bytes).map(Received::Client))
+        self.decode(frame, |verifier, bytes| {
+            verifier.client_bytes(bytes).map(ReceivedMessage::Client)
+        })
     }
 
     fn decode(
         &self,
         frame: &[u8],
-        check: impl FnOnce(Verifier<&SignatureCollector>, &[u8]) -> Result<Received, Reject>,
+        check: impl FnOnce(Verifier<&SignatureCollector>, &[u8]) -> Result<ReceivedMessage, Reject>,
     ) -> Result<UnverifiedMessage, Reject> {
         let collector = SignatureCollector::default();
         let content = check(self.with_scheme(&collector), frame)?;
@@ -80,7 +82,7 @@ impl<S: Scheme> Verifier<S> {
     pub fn verify_messages<K: Ord + Copy>(
         &self,
         mut messages: Vec<(K, UnverifiedMessage)>,
-    ) -> Vec<(K, Result<Received, Reject>)> {
+    ) -> Vec<(K, Result<ReceivedMessage, Reject>)> {
         let counts: Vec<usize> = messages.iter().map(|(_, message)| message.signatures()).collect();
         let checks: Vec<Check> = messages
             .iter_mut()
@@ -115,8 +117,8 @@ impl UnverifiedMessage {
     /// Whether the sender asks for data for which a replica may search a whole window.
     pub fn is_query(&self) -> bool {
         let peer = match &self.content {
-            Received::Peer(_, peer) => peer,
-            Received::Client(query) => {
+            ReceivedMessage::Peer(_, peer) => peer,
+            ReceivedMessage::Client(query) => {
                 use VerifiedClientMessage::{Ledger, Marker};
                 return matches!(query, Ledger(..) | Marker(..));
             }

@@ -27,7 +27,7 @@
 //! Each case is a contradiction. So every decided batch is genuine. The argument does not depend
 //! on timing, or on which replicas check.
 
-use super::batch::{Batch, Item};
+use super::batch::{Batch, BatchItem};
 use super::bodies::{PrePrepare, Prepare, Signed};
 use super::command::{Command, MAX_COMMAND_SIGNATURES};
 use super::reject::Reject;
@@ -89,11 +89,11 @@ impl UnverifiedBatch {
     /// The maximum number of signatures in the batch.
     pub fn signatures(&self) -> usize {
         let items = self.0.items();
-        let has_command = |item: &&Item| match item {
-            Item::Request(request) => {
+        let has_command = |item: &&BatchItem| match item {
+            BatchItem::Request(request) => {
                 request.body.operations.iter().any(|operation| Command::is_one(operation))
             }
-            Item::NextKey(_) | Item::TimerReport(_) => false,
+            BatchItem::NextKey(_) | BatchItem::TimerReport(_) => false,
         };
         items.len() + MAX_COMMAND_SIGNATURES * items.iter().filter(has_command).count()
     }
@@ -115,7 +115,7 @@ impl UnverifiedBatch {
         self.0
     }
 
-    pub(super) fn items(&self) -> &[Item] {
+    pub(super) fn items(&self) -> &[BatchItem] {
         self.0.items()
     }
 }

@@ -4,15 +4,15 @@
 //! need state are checked by the replica. The verifier collects all signatures of a message, including those in
 //! certificates, removes duplicates, and verifies them together.
 
-use super::batch::{Batch, Item, NULL};
+use super::batch::{Batch, BatchItem, NULL};
 use super::bodies::{
     Author, Body, Confirmation, MAX_REPORTED_TIMERS, NewView, NextKey, PrePrepare, Prepare,
-    Receipt, Request, Signed, TimerReport, ViewChange,
+    ReceiptBody, Request, Signed, TimerReport, ViewChange,
 };
 use super::certificate::{Certificate, Claim, CommitCertificate, Endorsement, PreparedCertificate};
 use super::command::{Command, MAX_COMMAND_BYTES};
 use super::envelope::{
-    ClientMessage, Fetch, PeerMessage, StartAnswer, Status, VerifiedClientMessage,
+    ClientMessage, Fetch, PeerMessage, StartAnswer, StatusMessage, VerifiedClientMessage,
     VerifiedPeerMessage, VerifiedStartAnswer,
 };
 use super::epoch::{ActiveEpoch, EpochProof, VerifiedEpochProof};
@@ -333,7 +333,7 @@ impl<S: Scheme> Verifier<S> {
 
     /// A status is unsigned, and only a hint. It must not make its receiver allocate much, or
     /// overflow.
-    fn status(&self, status: Status) -> Result<Status, Reject> {
+    fn status(&self, status: StatusMessage) -> Result<StatusMessage, Reject> {
         let slots = status.slots.len() as u64;
         if slots > self.epoch.parameters.window
             || status.view_changes.len() > self.epoch.committee().size()
@@ -503,9 +503,9 @@ fn ensure(holds: bool, reject: Reject) -> Verdict {
 
 fn collect_items(batch: &UnverifiedBatch, checks: &mut SignatureChecks<'_>) -> Verdict {
     batch.items().iter().try_for_each(|item| match item {
-        Item::Request(request) => checks.signed(request),
-        Item::NextKey(next) => checks.signed(next),
-        Item::TimerReport(report) => checks.signed(report),
+        BatchItem::Request(request) => checks.signed(request),
+        BatchItem::NextKey(next) => checks.signed(next),
+        BatchItem::TimerReport(report) => checks.signed(report),
     })
 }
 
@@ -666,7 +666,7 @@ impl Rules for Confirmation {
     }
 }
 
-impl Rules for Receipt {
+impl Rules for ReceiptBody {
     fn rules(&self, checks: &mut SignatureChecks<'_>) -> Verdict {
         checks.require_in_epoch(self.seq)?;
         require_place(View::FIRST, self.seq)?;

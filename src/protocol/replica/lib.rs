@@ -70,7 +70,7 @@ pub use epoch::voting_keys::RandomBytes;
 pub use outgoing::Remote;
 pub use serve::deferred::DeferredAnswer;
 pub use serve::ledger::{ArchiveRange, ArchiveRead};
-pub use settings::Settings;
+pub use settings::ReplicaSettings;
 pub use watchdog::{MAX_EVIDENCE, MAX_REPEATED_EVIDENCE_BYTES};
 
 use agreement::checkpoints::Checkpoints;
@@ -126,7 +126,7 @@ pub struct Replica {
     committee: Committee,
     /// The epoch proofs from the first epoch to the current one.
     epoch_proofs: Vec<Arc<EpochProof>>,
-    settings: Settings,
+    settings: ReplicaSettings,
     participation: Participation,
     /// The nonce of the latest start query.
     start_nonce: Nonce,

@@ -9,7 +9,7 @@ use crate::{Notice, Record, Replica, To, ViewChangeReason};
 use quorate_core::types::{Instant, ReplicaId, Seq, View};
 use quorate_execution::NextEpoch;
 use quorate_message::batch::ItemKey;
-use quorate_message::{Evidence, Fetch, Item, Offer, PeerMessage, Reject, Verified};
+use quorate_message::{BatchItem, Evidence, Fetch, Offer, PeerMessage, Reject, Verified};
 
 impl Replica {
     // Complaints.
@@ -137,9 +137,9 @@ impl Replica {
         }
         for item in self.mempool.take_offered(offered, keys, self.now.instant) {
             let message = match item {
-                Item::Request(request) => PeerMessage::Relay(request),
-                Item::NextKey(next) => PeerMessage::NextKey(next),
-                Item::TimerReport(report) => PeerMessage::TimerReport(report),
+                BatchItem::Request(request) => PeerMessage::Relay(request),
+                BatchItem::NextKey(next) => PeerMessage::NextKey(next),
+                BatchItem::TimerReport(report) => PeerMessage::TimerReport(report),
             };
             self.out.send(To::Peer(to), message);
         }

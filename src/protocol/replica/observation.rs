@@ -1,6 +1,6 @@
 //! What the watchdog and the mempool may read.
 
-use crate::Settings;
+use crate::ReplicaSettings;
 use crate::agreement::checkpoints::Checkpoints;
 use crate::agreement::entries::Entries;
 use crate::agreement::views::Views;
@@ -21,7 +21,7 @@ pub(crate) struct Observation<'a> {
     /// The highest executed number with a commit certificate.
     pub(crate) provable_through: Seq,
     pub(crate) window_end: Seq,
-    pub(crate) settings: &'a Settings,
+    pub(crate) settings: &'a ReplicaSettings,
     pub(crate) epoch: &'a ActiveEpoch,
     pub(crate) views: &'a Views,
     pub(crate) entries: &'a Entries,

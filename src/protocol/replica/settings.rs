@@ -8,7 +8,7 @@ use quorate_message::ActiveEpoch;
 
 /// The settings of one replica. All times are measured by its own clock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Settings {
+pub struct ReplicaSettings {
     /// Initial view-change timeout, for the execution of a request and for a new-view (VC-8).
     pub view_change_timeout: Span,
     /// Maximum view-change timeout. It must exceed the slowest view change that may occur,
@@ -47,16 +47,16 @@ pub struct Settings {
     pub vote_reservation: u64,
 }
 
-impl Settings {
+impl ReplicaSettings {
     /// `E`: the longest extension of a timeout by a transfer (TR-3).
     pub fn max_extension(&self, epoch: &ActiveEpoch) -> Span {
         epoch.max_extension().min(self.max_view_change_timeout)
     }
 }
 
-impl Default for Settings {
-    fn default() -> Settings {
-        Settings {
+impl Default for ReplicaSettings {
+    fn default() -> ReplicaSettings {
+        ReplicaSettings {
             view_change_timeout: Span::milliseconds(1_000),
             max_view_change_timeout: Span::seconds(20),
             term: Span::seconds(60),

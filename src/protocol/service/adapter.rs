@@ -66,9 +66,9 @@ struct Adapter<S>(S);
 impl<S: Service> Adapter<S> {
     fn execute(
         &self,
-        context: &raw::Context,
+        context: &raw::RawContext,
         operation: S::Operation,
-        data: &mut raw::Data<'_>,
+        data: &mut raw::RawData<'_>,
     ) -> Result<Vec<u8>, ServiceError> {
         let time = Duration::from_micros(context.time.0);
         let mut data = Data::new(data, self.0.operation_keys(context.client.0, &operation));
@@ -87,7 +87,7 @@ impl<S: Service> Adapter<S> {
         &self,
         client: ClientId,
         query: S::Query,
-        data: &raw::Snapshot<'_>,
+        data: &raw::RawSnapshot<'_>,
     ) -> Result<Vec<u8>, ServiceError> {
         let response =
             Snapshot::read(data, self.keys_of(&query), |data| self.0.query(client.0, query, data))?;
@@ -96,7 +96,12 @@ impl<S: Service> Adapter<S> {
 }
 
 impl<S: Service> RawService for Adapter<S> {
-    fn apply(&self, context: &raw::Context, request: &[u8], data: &mut raw::Data<'_>) -> Vec<u8> {
+    fn apply(
+        &self,
+        context: &raw::RawContext,
+        request: &[u8],
+        data: &mut raw::RawData<'_>,
+    ) -> Vec<u8> {
         let result = match Request::<S>::decode(request) {
             Some(Request::Operation(operation)) => self.execute(context, operation, data),
             // A client orders a query if the replicas' responses differ (RD-2).
@@ -106,7 +111,7 @@ impl<S: Service> RawService for Adapter<S> {
         result.unwrap_or_else(encode_error)
     }
 
-    fn query(&self, client: ClientId, request: &[u8], data: &raw::Snapshot<'_>) -> Vec<u8> {
+    fn query(&self, client: ClientId, request: &[u8], data: &raw::RawSnapshot<'_>) -> Vec<u8> {
         let result = match Request::<S>::decode(request) {
             Some(Request::Operation(_)) => Err(ServiceError::NotAQuery),
             Some(Request::Query(query)) => self.answer(client, query, data),
@@ -130,7 +135,7 @@ impl<S: Service> RawService for Adapter<S> {
         }
     }
 
-    fn timer_ended(&self, context: &raw::Context, timer: u64, data: &mut raw::Data<'_>) {
+    fn timer_ended(&self, context: &raw::RawContext, timer: u64, data: &mut raw::RawData<'_>) {
         let all = vec![Touched::read(KeyRange::all()), Touched::written(KeyRange::all())];
         let mut data = Data::new(data, all);
         self.0.timer_expired(timer, Duration::from_micros(context.time.0), &mut data);

@@ -46,14 +46,14 @@ impl Guard {
 }
 
 enum Source<'a> {
-    Query(&'a raw::Snapshot<'a>),
-    Operation(raw::Snapshot<'a>),
+    Query(&'a raw::RawSnapshot<'a>),
+    Operation(raw::RawSnapshot<'a>),
 }
 
 impl<'a> Snapshot<'a> {
     /// Runs a query.
     pub(crate) fn read<T>(
-        raw: &raw::Snapshot<'_>,
+        raw: &raw::RawSnapshot<'_>,
         declared: Vec<Touched>,
         query: impl FnOnce(&Snapshot<'_>) -> T,
     ) -> Result<T, ServiceError> {
@@ -80,14 +80,14 @@ impl<'a> Snapshot<'a> {
             .map_while(|(key, value)| Some((key, self.decode(value)?)))
     }
 
-    fn raw(&self) -> &raw::Snapshot<'a> {
+    fn raw(&self) -> &raw::RawSnapshot<'a> {
         match &self.source {
             Source::Query(raw) => raw,
             Source::Operation(raw) => raw,
         }
     }
 
-    fn decode<T: DeserializeOwned>(&self, stored: raw::Value<'_>) -> Option<T> {
+    fn decode<T: DeserializeOwned>(&self, stored: raw::StoredValue<'_>) -> Option<T> {
         self.raw().count(raw::work::ITEM);
         let value = codec::decode(stored.read());
         if value.is_none() {
@@ -101,12 +101,12 @@ impl<'a> Snapshot<'a> {
 ///
 /// Changes are visible immediately. If the operation fails, all of them are rolled back.
 pub struct Data<'a> {
-    raw: raw::Data<'a>,
+    raw: raw::RawData<'a>,
     guard: Guard,
 }
 
 impl<'a> Data<'a> {
-    pub(crate) fn new(raw: &'a mut raw::Data<'_>, declared: Vec<Touched>) -> Data<'a> {
+    pub(crate) fn new(raw: &'a mut raw::RawData<'_>, declared: Vec<Touched>) -> Data<'a> {
         Data { raw: raw.reborrow(), guard: Guard::new(declared) }
     }
 

@@ -6,7 +6,7 @@ use quorate_core::crypto::PublicKey;
 use quorate_core::types::{
     ClientId, Epoch, ProcessId, ReplicaId, RequestNumber, Seq, SessionId, Span, Timestamp,
 };
-use quorate_state::{ClientRecord, ExecutionOutcome, Limits, Moment, RequestRef, State};
+use quorate_state::{ClientRecord, ExecutionOutcome, Moment, RequestLimits, RequestRef, State};
 use serde::de::DeserializeOwned;
 use std::marker::PhantomData;
 use std::time::Duration;
@@ -29,7 +29,7 @@ pub struct Harness<S> {
 impl<S: Service> Harness<S> {
     /// Starts the service without data.
     pub fn new(service: S) -> Harness<S> {
-        let state = State::genesis(into_raw(service), Limits::default(), []);
+        let state = State::genesis(into_raw(service), RequestLimits::default(), []);
         Harness { state, times: vec![Timestamp(0)], now: Timestamp(0), service: PhantomData }
     }
 

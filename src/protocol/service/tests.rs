@@ -6,7 +6,8 @@ use quorate_core::crypto::PublicKey;
 use quorate_core::types::{ClientId, ProcessId, RequestNumber, Seq, SessionId, Timestamp};
 use quorate_core::wire::Blob;
 use quorate_state::{
-    ClientRecord, ExecutionOutcome, Limits, Moment, NumberStatus, RequestRef, Right, Rights, State,
+    ClientRecord, ExecutionOutcome, Moment, NumberStatus, RequestLimits, RequestRef, Right, Rights,
+    State,
 };
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -73,7 +74,7 @@ fn listing(entries: &[(&str, u8)]) -> Result<Listing, ServiceError> {
 }
 
 fn new_state() -> State {
-    State::genesis(into_raw(Script), Limits::default(), [CLIENT])
+    State::genesis(into_raw(Script), RequestLimits::default(), [CLIENT])
 }
 
 /// Orders any bytes, as a malicious client can.

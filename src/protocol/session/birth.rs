@@ -6,14 +6,14 @@
 
 use super::outcome::Recipient;
 use super::output::Output;
-use super::settings::Settings;
+use super::settings::ClientSettings;
 use super::tally::Tally;
 use quorate_core::types::{Committee, Instant, Nonce, ReplicaId, Seq, Span};
 use quorate_message::{ClientMessage, Reject};
 
 /// The query for `born`.
 pub(super) struct BirthQuery {
-    settings: Settings,
+    settings: ClientSettings,
     nonce: Nonce,
     round: Option<Round>,
 }
@@ -28,7 +28,7 @@ struct Round {
 }
 
 impl BirthQuery {
-    pub(super) fn new(nonce: Nonce, settings: Settings) -> BirthQuery {
+    pub(super) fn new(nonce: Nonce, settings: ClientSettings) -> BirthQuery {
         BirthQuery { settings, nonce, round: None }
     }
 
@@ -39,7 +39,7 @@ impl BirthQuery {
 
     /// Asks all replicas, unless they still have time to respond.
     pub(super) fn ask_if_due(&mut self, now: Instant, out: &mut Output) {
-        let Settings { retry_interval, max_retry_interval, timeout, .. } = self.settings;
+        let ClientSettings { retry_interval, max_retry_interval, timeout, .. } = self.settings;
         match &mut self.round {
             Some(round) if now < round.retry_at => return,
             Some(round) if now.since(round.began) < timeout.halved() => {

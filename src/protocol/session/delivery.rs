@@ -5,7 +5,7 @@
 
 use super::outcome::Recipient;
 use super::output::Output;
-use super::settings::Settings;
+use super::settings::ClientSettings;
 use quorate_core::types::{Committee, Instant, Latency, Nonce, ReplicaId, SessionId, Span};
 use quorate_core::wire;
 use quorate_message::transport::{SMALL_BYTES, transfer_time};
@@ -67,7 +67,7 @@ impl Sent {
 /// What the requests of a process share.
 pub(super) struct Delivery {
     members: Committee,
-    settings: Settings,
+    settings: ClientSettings,
     /// `E` (TR-3).
     max_extension: Span,
     primary: ReplicaId,
@@ -83,7 +83,11 @@ pub(super) struct Delivery {
 }
 
 impl Delivery {
-    pub(super) fn new(members: Committee, parameters: &Parameters, settings: Settings) -> Delivery {
+    pub(super) fn new(
+        members: Committee,
+        parameters: &Parameters,
+        settings: ClientSettings,
+    ) -> Delivery {
         Delivery {
             members,
             settings,
@@ -259,7 +263,7 @@ impl Delivery {
     /// The delay grows with the latency, because retries would slow a busy cluster down. It is limited, so a primary
     /// that always answers just in time gains little.
     fn retry_delay(&self) -> Span {
-        let Settings { retry_interval, max_retry_interval, .. } = self.settings;
+        let ClientSettings { retry_interval, max_retry_interval, .. } = self.settings;
         let limit = retry_interval.times(MAX_RETRY_FACTOR).min(max_retry_interval);
         self.latency.average().times(2).min(limit).max(retry_interval)
     }

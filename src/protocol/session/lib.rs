@@ -120,6 +120,6 @@ pub use reads::{MAX_READS, Query};
 pub use receipt::Receipt;
 pub use requests::{MAX_WAITING_BYTES, MAX_WAITING_OPERATIONS};
 pub use session::{MAX_OUTCOMES, Session, Setup};
-pub use settings::Settings;
+pub use settings::ClientSettings;
 pub use watches::{MAX_WATCHES, WatchId, WatchProgress};
 pub use wrong_answers::WrongAnswers;

@@ -18,7 +18,7 @@ use quorate_message::epoch::{PROTOCOL, agreed_time};
 use quorate_message::{CheckpointCertificate, EpochProof, Reject, Verified, Verifier};
 use quorate_state::state::system_key;
 use quorate_state::tree::{Proof, ProofError};
-use quorate_state::{KeyRange, RawService, Snapshot, answer_from_proof, data};
+use quorate_state::{KeyRange, RawService, RawSnapshot, answer_from_proof, data};
 
 /// A verified answer, with its proof for others.
 #[derive(Clone, PartialEq, Debug)]
@@ -115,7 +115,7 @@ impl SavedProof {
         content.require_root(root).map_err(InvalidProof::Content)?;
         // The keys in the proof determine the range that the operation reads. The proof must be
         // complete for that range (RD-7).
-        let range = service.proved_range(&operation, &Snapshot::new(&content.claimed()));
+        let range = service.proved_range(&operation, &RawSnapshot::new(&content.claimed()));
         let range = data::data_range(&range.ok_or(InvalidProof::NoSuchProof)?);
         let entries = content.verify(root, &range).map_err(InvalidProof::Content)?;
         let record = KeyRange::single(&system_key(PROTOCOL));

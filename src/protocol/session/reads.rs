@@ -15,7 +15,7 @@ use super::outcome::{
 };
 use super::output::Output;
 use super::proved::{InvalidProof, ProvedAnswer};
-use super::settings::Settings;
+use super::settings::ClientSettings;
 use super::tally::Tally;
 use super::wrong_answers::{AcceptedReads, contradicts_latest, contradicts_revision};
 use quorate_core::types::{
@@ -245,7 +245,7 @@ pub(super) struct OrderedRead {
 /// All reads in progress that are not yet ordered.
 pub(super) struct Reads {
     committee: Committee,
-    settings: Settings,
+    settings: ClientSettings,
     /// The next read's number. The first one is random, so that answers to reads of an earlier
     /// session do not match.
     next: RequestNumber,
@@ -265,7 +265,7 @@ pub(super) struct Reads {
 impl Reads {
     pub(super) fn new(
         committee: Committee,
-        settings: Settings,
+        settings: ClientSettings,
         nonce: Nonce,
         max_extension: Span,
     ) -> Reads {

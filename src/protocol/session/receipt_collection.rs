@@ -10,14 +10,14 @@ use super::epochs::Epochs;
 use super::outcome::{Done, ReceiptFailure, Recipient, Ticket, TicketOutcome};
 use super::output::Output;
 use super::receipt;
-use super::settings::Settings;
+use super::settings::ClientSettings;
 use quorate_core::crypto::Scheme;
 use quorate_core::types::{
     ClientId, Committee, Digest, Epoch, Instant, ReplicaId, RequestNumber, Seq, Span,
 };
 use quorate_core::wire::List;
 use quorate_message::{
-    ClientMessage, EpochProof, Receipt, ReceiptCertificate, Reject, Request, Signed, Verified,
+    ClientMessage, EpochProof, ReceiptBody, ReceiptCertificate, Reject, Request, Signed, Verified,
     VerifiedGenesis,
 };
 use std::collections::BTreeMap;
@@ -36,12 +36,12 @@ struct Expected {
     operation: Digest,
     result: Digest,
     /// Receipts of the latest known epoch.
-    signed: BTreeMap<ReplicaId, Verified<Signed<Receipt>>>,
+    signed: BTreeMap<ReplicaId, Verified<Signed<ReceiptBody>>>,
 }
 
 impl Expected {
     /// The most receipts with the same content. Replies have neither time nor names, so any receipt may state wrong ones.
-    fn matching(&self) -> Vec<&Verified<Signed<Receipt>>> {
+    fn matching(&self) -> Vec<&Verified<Signed<ReceiptBody>>> {
         let like = |one| {
             self.signed.values().filter(|receipt| receipt.body.has_equal_content(one)).collect()
         };
@@ -90,7 +90,7 @@ pub(super) struct ReceiptCollector {
     client: ClientId,
     committee: Committee,
     epoch: Epoch,
-    settings: Settings,
+    settings: ClientSettings,
     /// By the first number of the bundle.
     pending: BTreeMap<RequestNumber, Pending>,
     closed: Vec<RequestNumber>,
@@ -100,7 +100,7 @@ impl ReceiptCollector {
     pub(super) fn new(
         client: ClientId,
         committee: Committee,
-        settings: Settings,
+        settings: ClientSettings,
     ) -> ReceiptCollector {
         let pending = BTreeMap::new();
         let closed = Vec::new();
@@ -164,7 +164,7 @@ impl ReceiptCollector {
         &self,
         from: ReplicaId,
         epoch: Epoch,
-        receipt: &Receipt,
+        receipt: &ReceiptBody,
     ) -> Result<(), Reject> {
         if receipt.client != self.client || receipt.by != from {
             return Err(Reject::NotFromAuthor);
@@ -198,11 +198,11 @@ impl ReceiptCollector {
     /// Adds a verified receipt of the latest epoch, and reports the outcome if it was the last one needed.
     pub(super) fn add<S: Scheme>(
         &mut self,
-        receipt: Verified<Signed<Receipt>>,
+        receipt: Verified<Signed<ReceiptBody>>,
         epochs: &Epochs<S>,
         out: &mut Output,
     ) {
-        let Receipt { number, by, .. } = receipt.body;
+        let ReceiptBody { number, by, .. } = receipt.body;
         let Some((first, pending)) = self.pending.range_mut(..=number).next_back() else { return };
         let first = *first;
         let index = usize::try_from(number.0 - first.0).ok();

@@ -9,7 +9,7 @@ use super::outcome::{
 };
 use super::output::Output;
 use super::receipt_collection::ExecutedBundle;
-use super::settings::Settings;
+use super::settings::ClientSettings;
 use super::tally::Tally;
 use super::wrong_answers::AcceptedResults;
 use quorate_core::crypto::{ClusterId, Signer};
@@ -43,7 +43,7 @@ pub(super) struct Author {
 pub(super) struct Config {
     pub(super) committee: Committee,
     pub(super) parameters: Parameters,
-    pub(super) settings: Settings,
+    pub(super) settings: ClientSettings,
 }
 
 /// A replica's reply about one number.

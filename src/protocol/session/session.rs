@@ -9,7 +9,7 @@ use super::proved::{InvalidProof, SavedProof};
 use super::reads::{MAX_READS, Query, Reads};
 use super::receipt_collection::ReceiptCollector;
 use super::requests::{Author, Config, Requests};
-use super::settings::Settings;
+use super::settings::ClientSettings;
 use super::views::Views;
 use super::watches::{WatchId, WatchProgress, Watches};
 use super::wrong_answers::WrongAnswers;
@@ -22,7 +22,7 @@ use quorate_message as message;
 use quorate_message::stream::Page;
 use quorate_message::transport::{MAX_OFFERED, SMALL_BYTES};
 use quorate_message::{
-    ActiveEpoch, CheckpointCertificate, ClientMessage, EpochProof, Parameters, Receipt, Reject,
+    ActiveEpoch, CheckpointCertificate, ClientMessage, EpochProof, Parameters, ReceiptBody, Reject,
     ResponseHead, Signed, ToClient, VerifiedGenesis,
 };
 use quorate_state::stream::{Position, Topic};
@@ -109,7 +109,7 @@ pub struct Session<S> {
     committee: Committee,
     confirmation: Confirmation,
     unconfirmed: BTreeMap<ReplicaId, UnconfirmedAnswers>,
-    settings: Settings,
+    settings: ClientSettings,
     service: Arc<dyn RawService>,
     epochs: Epochs<S>,
     birth: BirthQuery,
@@ -125,7 +125,7 @@ pub struct Session<S> {
 
 impl<S: Scheme> Session<S> {
     /// Creates the state of a process. Its id must be random, and its connections must name it (CL-2).
-    pub fn new(setup: Setup<S>, settings: Settings, process: ProcessId) -> Session<S> {
+    pub fn new(setup: Setup<S>, settings: ClientSettings, process: ProcessId) -> Session<S> {
         let Setup { client, signer, genesis, service, scheme } = setup;
         let committee = genesis.committee();
         let session = SessionId::first(process);
@@ -650,7 +650,7 @@ impl<S: Scheme> Session<S> {
         now: Instant,
         from: ReplicaId,
         epoch: Epoch,
-        receipt: Signed<Receipt>,
+        receipt: Signed<ReceiptBody>,
     ) -> Result<(), Reject> {
         self.receipts.require_expected(from, epoch, &receipt.body)?;
         let receipt = self.epochs.verifier(now, from, epoch, &mut self.out)?.signed(receipt)?;

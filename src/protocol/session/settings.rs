@@ -4,7 +4,7 @@ use quorate_core::types::Span;
 
 /// Timeouts of a client. They affect speed, not safety.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Settings {
+pub struct ClientSettings {
     /// How long the primary alone has to answer, before all replicas are asked. Doubles with each
     /// retry.
     pub retry_interval: Span,
@@ -18,7 +18,7 @@ pub struct Settings {
     pub proof_timeout: Span,
 }
 
-impl Settings {
+impl ClientSettings {
     /// How long a quorum read waits for the first `f + 1` answers, before it is ordered. Longer than for
     /// further answers, because connections may still be opening.
     pub(super) fn first_answer_timeout(&self) -> Span {
@@ -26,9 +26,9 @@ impl Settings {
     }
 }
 
-impl Default for Settings {
-    fn default() -> Settings {
-        Settings {
+impl Default for ClientSettings {
+    fn default() -> ClientSettings {
+        ClientSettings {
             retry_interval: Span::milliseconds(500),
             max_retry_interval: Span::seconds(5),
             timeout: Span::seconds(30),

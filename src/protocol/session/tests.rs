@@ -36,7 +36,7 @@ const BUNDLE: u64 = 4;
 const BUNDLE_BYTES: u64 = 64;
 const RESULT_BYTES: u64 = 256;
 
-const SETTINGS: Settings = Settings {
+const SETTINGS: ClientSettings = ClientSettings {
     retry_interval: Span(100),
     max_retry_interval: Span(400),
     timeout: Span(10_000),
@@ -91,17 +91,17 @@ impl TestClient {
         TestClient::with_settings(replicas, SETTINGS)
     }
 
-    fn with_settings(replicas: u16, settings: Settings) -> TestClient {
+    fn with_settings(replicas: u16, settings: ClientSettings) -> TestClient {
         TestClient::with_genesis(genesis(replicas), settings)
     }
 
-    fn with_genesis(genesis: Genesis, settings: Settings) -> TestClient {
+    fn with_genesis(genesis: Genesis, settings: ClientSettings) -> TestClient {
         TestClient::with_verified(genesis.checked().expect("a valid genesis"), settings)
     }
 
     fn with_verified(
         genesis: Arc<quorate_message::VerifiedGenesis>,
-        settings: Settings,
+        settings: ClientSettings,
     ) -> TestClient {
         let setup = Setup {
             client: ME,

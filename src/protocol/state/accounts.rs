@@ -7,7 +7,7 @@
 use super::namespace::{ACCOUNTS, key_in};
 use super::tree::{KeyRange, Tree};
 use super::work::{ALL_RIGHTS_SHARE, CLIENT_SHARE, Meter};
-use super::{Context, Denial, Rights};
+use super::{Denial, RawContext, Rights};
 use bincode::{Decode, Encode};
 use quorate_core::types::{ClientId, Seq, Span, Timestamp};
 use quorate_core::wire::{self, MAX_BYTES};
@@ -58,8 +58,8 @@ pub(super) enum Purchase {
 }
 
 impl Purchase {
-    fn cost(self, meter: &Meter, context: &Context) -> Span {
-        let Context { space, may_do_everything, .. } = context;
+    fn cost(self, meter: &Meter, context: &RawContext) -> Span {
+        let RawContext { space, may_do_everything, .. } = context;
         let share = if *may_do_everything { ALL_RIGHTS_SHARE } else { CLIENT_SHARE };
         let (bytes, max_rate) = match self {
             Purchase::Operation { bytes, max_rate } => (bytes, max_rate),
@@ -85,14 +85,14 @@ impl Accounts {
     }
 
     /// How long the client must wait until its debt allows another operation.
-    pub(super) fn retry_after(&self, context: &Context) -> Span {
+    pub(super) fn retry_after(&self, context: &RawContext) -> Span {
         debt(self.of(context.client).paid_until, context.time).minus(MAX_DEBT)
     }
 
     /// Requires that the client's debt allows another operation.
     pub(super) fn admit(
         &self,
-        context: &Context,
+        context: &RawContext,
         is_renewal: impl FnOnce() -> bool,
     ) -> Result<(), Denial> {
         let retry_after = self.retry_after(context);
@@ -101,7 +101,7 @@ impl Accounts {
     }
 
     /// How long the client's timers must be postponed, if at all.
-    pub(super) fn timer_delay(&self, context: &Context) -> Option<Span> {
+    pub(super) fn timer_delay(&self, context: &RawContext) -> Option<Span> {
         let debt = debt(self.of(context.client).timers_paid_until, context.time);
         (debt > MAX_DEBT).then_some(debt)
     }
@@ -110,7 +110,7 @@ impl Accounts {
     pub(super) fn pay(
         &mut self,
         tree: &mut Tree,
-        context: &Context,
+        context: &RawContext,
         purchase: Purchase,
         meter: &Meter,
     ) {

@@ -5,13 +5,13 @@
 //! little-endian bytes. The genesis names the digest of the tree, so the file needs no checksum.
 
 use super::clients::{self, ClientRecord};
-use super::data::Data;
+use super::data::RawData;
 use super::namespace::DATA;
 use super::policy::{self, Protection};
 use super::timers::{self, Timer};
 use super::tree::{Entry, KeyRange, Stamps, Tree};
 use super::work::Meter;
-use super::{RawService, Snapshot};
+use super::{RawService, RawSnapshot};
 use quorate_core::format::{Format, MAX_HEADER_BYTES, VersionError};
 use quorate_core::types::{ClientId, Digest, MAX_CLIENTS, Seq};
 use quorate_core::wire::{self, Blob, MAX_BYTES};
@@ -59,7 +59,7 @@ impl Base {
             let seq = Seq(u64::MAX);
             let meter = Meter::without_cap();
             let mut changes = Vec::new();
-            let mut data = Data::new(&mut state, &mut changes, &meter, seq, ClientId::NONE);
+            let mut data = RawData::new(&mut state, &mut changes, &meter, seq, ClientId::NONE);
             service.restore(revision, &mut data);
         }
         let records = (0..)
@@ -143,8 +143,8 @@ impl Base {
     }
 
     /// The service's data.
-    pub fn data(&self) -> Snapshot<'_> {
-        Snapshot::new(&self.tree)
+    pub fn data(&self) -> RawSnapshot<'_> {
+        RawSnapshot::new(&self.tree)
     }
 
     pub fn into_tree(self) -> Tree {

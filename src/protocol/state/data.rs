@@ -1,8 +1,8 @@
 //! The service's access to its own part of the state.
 //!
 //! The first byte of a key in the tree tells whether it belongs to the system, the sessions or the
-//! service. Services see only their own keys, without that byte: through [`Data`] when they apply
-//! an operation, and through [`Snapshot`] when they answer a query. Both count their work (WK-1).
+//! service. Services see only their own keys, without that byte: through [`RawData`] when they apply
+//! an operation, and through [`RawSnapshot`] when they answer a query. Both count their work (WK-1).
 
 use super::clients::{self, ClientRecord};
 use super::limits::DEFAULT_RESULT_BYTES;
@@ -43,15 +43,15 @@ pub fn data_range(range: &KeyRange) -> KeyRange {
 
 /// A stored value. Its length is free, and its bytes count when they are read.
 #[derive(Clone, Copy, Debug)]
-pub struct Value<'a> {
+pub struct StoredValue<'a> {
     bytes: &'a [u8],
     meter: Option<&'a Meter>,
 }
 
-impl<'a> Value<'a> {
+impl<'a> StoredValue<'a> {
     /// Bytes that were counted already, such as those of the operation.
-    pub const fn uncounted(bytes: &'a [u8]) -> Value<'a> {
-        Value { bytes, meter: None }
+    pub const fn uncounted(bytes: &'a [u8]) -> StoredValue<'a> {
+        StoredValue { bytes, meter: None }
     }
 
     pub fn len(&self) -> usize {
@@ -71,35 +71,35 @@ impl<'a> Value<'a> {
     }
 
     /// Reads at most `count` bytes from the beginning. Returns them with the unread rest.
-    pub fn read_head(self, count: usize) -> (&'a [u8], Value<'a>) {
+    pub fn read_head(self, count: usize) -> (&'a [u8], StoredValue<'a>) {
         let (head, rest) = self.bytes.split_at(count.min(self.len()));
-        (Value { bytes: head, ..self }.read(), Value { bytes: rest, ..self })
+        (StoredValue { bytes: head, ..self }.read(), StoredValue { bytes: rest, ..self })
     }
 }
 
 /// Read-only access to the service's data. For a query, it records when the data that was read last changed.
-pub struct Snapshot<'a> {
+pub struct RawSnapshot<'a> {
     tree: &'a Tree,
     meter: Option<&'a Meter>,
     is_query: bool,
     changed: Cell<Seq>,
 }
 
-impl<'a> Snapshot<'a> {
+impl<'a> RawSnapshot<'a> {
     /// A snapshot of the service's data in this tree, without a meter.
     ///
     /// Clients verify proofs on such a snapshot of a smaller tree. So a provable answer must not depend on the
     /// counted work.
-    pub fn new(tree: &'a Tree) -> Snapshot<'a> {
-        Snapshot { tree, meter: None, is_query: true, changed: Cell::new(Seq::GENESIS) }
+    pub fn new(tree: &'a Tree) -> RawSnapshot<'a> {
+        RawSnapshot { tree, meter: None, is_query: true, changed: Cell::new(Seq::GENESIS) }
     }
 
-    pub(super) fn metered(tree: &'a Tree, meter: &'a Meter) -> Snapshot<'a> {
-        Snapshot { meter: Some(meter), ..Snapshot::new(tree) }
+    pub(super) fn metered(tree: &'a Tree, meter: &'a Meter) -> RawSnapshot<'a> {
+        RawSnapshot { meter: Some(meter), ..RawSnapshot::new(tree) }
     }
 
     /// The value of a key.
-    pub fn get(&self, key: &[u8]) -> Option<Value<'a>> {
+    pub fn get(&self, key: &[u8]) -> Option<StoredValue<'a>> {
         self.entry(&data_key(key)).map(|entry| self.counted(&entry.value))
     }
 
@@ -145,17 +145,17 @@ impl<'a> Snapshot<'a> {
     pub fn range<'v>(
         &'v self,
         range: &KeyRange,
-    ) -> impl Iterator<Item = (&'a [u8], Value<'a>)> + use<'v, 'a> {
+    ) -> impl Iterator<Item = (&'a [u8], StoredValue<'a>)> + use<'v, 'a> {
         self.range_since(range, Seq::GENESIS)
     }
 
-    /// Like [`Snapshot::range`], but only the keys that were written in this batch or later. It skips unchanged
+    /// Like [`RawSnapshot::range`], but only the keys that were written in this batch or later. It skips unchanged
     /// subtrees without visiting their keys.
     pub fn range_since<'v>(
         &'v self,
         range: &KeyRange,
         seq: Seq,
-    ) -> impl Iterator<Item = (&'a [u8], Value<'a>)> + use<'v, 'a> {
+    ) -> impl Iterator<Item = (&'a [u8], StoredValue<'a>)> + use<'v, 'a> {
         let bounds = range.from.len() + range.until.as_ref().map_or(0, |until| until.len());
         self.count(READ.plus(KEY_BYTE.times(bounds as u64)));
         let range = data_range(range);
@@ -199,11 +199,11 @@ impl<'a> Snapshot<'a> {
     }
 
     /// Makes bytes of the service's own count like a stored value.
-    pub fn counted<'b>(&self, bytes: &'b [u8]) -> Value<'b>
+    pub fn counted<'b>(&self, bytes: &'b [u8]) -> StoredValue<'b>
     where
         'a: 'b,
     {
-        Value { bytes, meter: self.meter }
+        StoredValue { bytes, meter: self.meter }
     }
 
     /// Whether work that can continue later should stop, to stay clear of the cap.
@@ -235,14 +235,14 @@ enum Progress<'a> {
 
 /// An iterator over a range. When dropped, it tells the snapshot how far the range was read.
 struct Reading<'v, 'a> {
-    snapshot: &'v Snapshot<'a>,
+    snapshot: &'v RawSnapshot<'a>,
     entries: Entries<'a>,
     range: KeyRange,
     progress: Progress<'a>,
 }
 
 impl<'a> Iterator for Reading<'_, 'a> {
-    type Item = (&'a [u8], Value<'a>);
+    type Item = (&'a [u8], StoredValue<'a>);
 
     fn next(&mut self) -> Option<Self::Item> {
         let next = self.entries.next();
@@ -268,15 +268,15 @@ impl Drop for Reading<'_, '_> {
 
 /// A changed key of the tree, with the value that a rollback restores.
 #[derive(Clone, Debug)]
-pub struct Change {
+pub struct TreeChange {
     pub(super) key: Vec<u8>,
     pub(super) previous: Option<Blob>,
 }
 
 /// Read and write access to the service's data for one operation or timer expiry.
-pub struct Data<'a> {
+pub struct RawData<'a> {
     tree: &'a mut Tree,
-    changes: &'a mut Vec<Change>,
+    changes: &'a mut Vec<TreeChange>,
     /// The number of changes that earlier operations have made.
     earlier_changes: usize,
     meter: &'a Meter,
@@ -285,20 +285,20 @@ pub struct Data<'a> {
     payer: ClientId,
 }
 
-impl<'a> Data<'a> {
+impl<'a> RawData<'a> {
     /// Access to the service's data in this tree. Writes are marked with `seq`, and appended to `changes`.
     pub fn new(
         tree: &'a mut Tree,
-        changes: &'a mut Vec<Change>,
+        changes: &'a mut Vec<TreeChange>,
         meter: &'a Meter,
         seq: Seq,
         payer: ClientId,
-    ) -> Data<'a> {
-        Data { tree, earlier_changes: changes.len(), changes, meter, seq, payer }
+    ) -> RawData<'a> {
+        RawData { tree, earlier_changes: changes.len(), changes, meter, seq, payer }
     }
 
     /// Runs the service. If it reaches the meter's cap, rolls back its changes and returns none.
-    pub fn attempt<T>(&mut self, service: impl FnOnce(&mut Data<'a>) -> T) -> Option<T> {
+    pub fn attempt<T>(&mut self, service: impl FnOnce(&mut RawData<'a>) -> T) -> Option<T> {
         let result = self.meter.run(|| service(self));
         if result.is_none() {
             self.roll_back();
@@ -307,8 +307,8 @@ impl<'a> Data<'a> {
     }
 
     /// Read-only access, which lets `apply` share code with `query`.
-    pub fn snapshot(&self) -> Snapshot<'_> {
-        Snapshot { is_query: false, ..Snapshot::metered(self.tree, self.meter) }
+    pub fn snapshot(&self) -> RawSnapshot<'_> {
+        RawSnapshot { is_query: false, ..RawSnapshot::metered(self.tree, self.meter) }
     }
 
     /// Sets the value of a key, and returns the previous one.
@@ -328,7 +328,7 @@ impl<'a> Data<'a> {
     /// Sets or deletes a key. Moves its previous value to another key, where it need not be hashed again, and returns it.
     ///
     /// # Panics
-    /// Like [`Data::put`].
+    /// Like [`RawData::put`].
     pub fn replace_and_move(
         &mut self,
         key: &[u8],
@@ -359,7 +359,7 @@ impl<'a> Data<'a> {
     pub fn roll_back(&mut self) {
         self.lift_cap();
         self.meter.forget_history();
-        for Change { key, previous } in
+        for TreeChange { key, previous } in
             self.changes.split_off(self.earlier_changes).into_iter().rev()
         {
             self.replace(key, previous.map(|value| Entry::new(value, self.seq)));
@@ -378,16 +378,16 @@ impl<'a> Data<'a> {
         self.meter.count_history(bytes);
     }
 
-    /// Does work that no client pays for. It has no cap, so the service must limit it: see [`Snapshot::is_half_spent`].
-    pub fn upkeep(&mut self, work: impl FnOnce(&mut Data<'_>)) {
+    /// Does work that no client pays for. It has no cap, so the service must limit it: see [`RawSnapshot::is_half_spent`].
+    pub fn upkeep(&mut self, work: impl FnOnce(&mut RawData<'_>)) {
         let meter = Meter::without_cap();
-        work(&mut Data { meter: &meter, ..self.reborrow() });
+        work(&mut RawData { meter: &meter, ..self.reborrow() });
         self.meter.count_upkeep(meter.spent());
     }
 
     /// The same access with a shorter lifetime.
-    pub fn reborrow(&mut self) -> Data<'_> {
-        Data { tree: self.tree, changes: self.changes, ..*self }
+    pub fn reborrow(&mut self) -> RawData<'_> {
+        RawData { tree: self.tree, changes: self.changes, ..*self }
     }
 
     /// Writes or removes a key of the tree. It counts last, so that a rollback knows the change.
@@ -407,7 +407,7 @@ impl<'a> Data<'a> {
         };
         let access = access.plus(KEY_BYTE.times(key.len() as u64));
         if is_changed {
-            self.changes.push(Change { key, previous: value.cloned() });
+            self.changes.push(TreeChange { key, previous: value.cloned() });
         }
         self.meter.count(access);
         self.meter.count_bytes(written.unwrap_or(0) + value.map_or(0, |old| old.len()));
@@ -420,12 +420,18 @@ mod tests {
     use super::*;
     use crate::namespace::{SESSIONS, SYSTEM};
 
-    fn keys(snapshot: &Snapshot<'_>, range: &KeyRange) -> Vec<Vec<u8>> {
+    fn keys(snapshot: &RawSnapshot<'_>, range: &KeyRange) -> Vec<Vec<u8>> {
         snapshot.range(range).map(|(key, _)| key.to_vec()).collect()
     }
 
-    fn change<T>(tree: &mut Tree, seq: u64, service: impl FnOnce(&mut Data<'_>) -> T) -> T {
-        service(&mut Data::new(tree, &mut Vec::new(), &Meter::without_cap(), Seq(seq), ClientId(0)))
+    fn change<T>(tree: &mut Tree, seq: u64, service: impl FnOnce(&mut RawData<'_>) -> T) -> T {
+        service(&mut RawData::new(
+            tree,
+            &mut Vec::new(),
+            &Meter::without_cap(),
+            Seq(seq),
+            ClientId(0),
+        ))
     }
 
     fn sample_data() -> Tree {
@@ -439,8 +445,8 @@ mod tests {
     /// RD-2: a client relies on `changed` to tell an old answer from a new one.
     #[test]
     fn each_kind_of_read_notes_the_batch_that_changed_its_result() {
-        let reads: [fn(&Snapshot<'_>) -> String; 7] = [
-            |data| format!("{:?}", data.get(b"b").map(Value::read)),
+        let reads: [fn(&RawSnapshot<'_>) -> String; 7] = [
+            |data| format!("{:?}", data.get(b"b").map(StoredValue::read)),
             |data| format!("{:?}", data.written_at(b"b")),
             |data| format!("{:?}", keys(data, &KeyRange::between(b"a", b"c"))),
             |data| format!("{:?}", data.range(&KeyRange::all()).nth(1).map(|(key, _)| key)),
@@ -467,8 +473,8 @@ mod tests {
                 )),
             }
             for (index, read) in reads.iter().enumerate() {
-                let snapshot = Snapshot::new(&tree);
-                if read(&snapshot) != read(&Snapshot::new(&before)) {
+                let snapshot = RawSnapshot::new(&tree);
+                if read(&snapshot) != read(&RawSnapshot::new(&before)) {
                     assert_eq!(snapshot.changed(), Seq(seq), "read {index}");
                 }
             }
@@ -482,10 +488,10 @@ mod tests {
             tree.put(&key_in(namespace, &[b"b"]), Blob::from("foreign"), Seq(9));
         }
         for key in [[SYSTEM, b'b'], [SESSIONS, b'b'], [DATA, b'b']] {
-            assert!(Snapshot::new(&tree).get(&key).is_none());
+            assert!(RawSnapshot::new(&tree).get(&key).is_none());
             assert!(change(&mut tree, 10, |data| data.remove(&key)).is_none());
         }
-        let snapshot = Snapshot::new(&tree);
+        let snapshot = RawSnapshot::new(&tree);
         assert_eq!(keys(&snapshot, &KeyRange::all()), [&b""[..], b"a", b"b", b"c"]);
         assert_eq!(keys(&snapshot, &KeyRange::prefix(&[0xff, 0xff])), [b""; 0]);
         assert_eq!(tree.len(), 8);
@@ -495,7 +501,7 @@ mod tests {
     fn accepts_key_of_maximum_length() {
         let mut tree = Tree::new();
         change(&mut tree, 1, |data| data.put(&[7; MAX_KEY_BYTES], ""));
-        assert!(Snapshot::new(&tree).get(&[7; MAX_KEY_BYTES]).is_some());
+        assert!(RawSnapshot::new(&tree).get(&[7; MAX_KEY_BYTES]).is_some());
     }
 
     #[test]
@@ -508,13 +514,13 @@ mod tests {
     fn reversed_range_is_empty() {
         let tree = sample_data();
         let backwards = KeyRange { from: Blob::from("c"), until: Some(Blob::from("a")) };
-        assert_eq!(keys(&Snapshot::new(&tree), &backwards), [b""; 0]);
+        assert_eq!(keys(&RawSnapshot::new(&tree), &backwards), [b""; 0]);
     }
 
     #[test]
     fn unread_range_does_not_count_as_changed() {
         let tree = sample_data();
-        let snapshot = Snapshot::new(&tree);
+        let snapshot = RawSnapshot::new(&tree);
         drop(snapshot.range(&KeyRange::all()));
         assert_eq!(snapshot.changed(), Seq::GENESIS);
     }
@@ -522,7 +528,7 @@ mod tests {
     #[test]
     fn changed_is_the_latest_write_of_all_keys_read() {
         let tree = sample_data();
-        let snapshot = Snapshot::new(&tree);
+        let snapshot = RawSnapshot::new(&tree);
         snapshot.get(b"c");
         assert_eq!(snapshot.changed(), Seq(4));
         snapshot.get(b"a");
@@ -533,7 +539,7 @@ mod tests {
     fn deletion_counts_as_change_of_missing_key() {
         let mut tree = sample_data();
         change(&mut tree, 7, |data| data.remove(b"b"));
-        let snapshot = Snapshot::new(&tree);
+        let snapshot = RawSnapshot::new(&tree);
         assert!(snapshot.get(b"b").is_none());
         assert_eq!(snapshot.changed(), Seq(7));
     }
@@ -542,7 +548,7 @@ mod tests {
     fn complete_range_covers_deletion_at_its_end() {
         let mut tree = sample_data();
         change(&mut tree, 7, |data| data.remove(b"c"));
-        let snapshot = Snapshot::new(&tree);
+        let snapshot = RawSnapshot::new(&tree);
         assert_eq!(keys(&snapshot, &KeyRange::between(b"a", b"d")).len(), 2);
         assert_eq!(snapshot.changed(), Seq(7), "the deleted key belongs to the range");
     }
@@ -552,7 +558,7 @@ mod tests {
     fn partial_range_covers_at_least_entries_taken() {
         let mut tree = sample_data();
         change(&mut tree, 7, |data| data.put(b"a", "again"));
-        let snapshot = Snapshot::new(&tree);
+        let snapshot = RawSnapshot::new(&tree);
         assert_eq!(snapshot.range(&KeyRange::all()).take(2).count(), 2);
         assert_eq!(snapshot.changed(), Seq(7));
     }

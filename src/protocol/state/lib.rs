@@ -29,7 +29,7 @@ pub mod work;
 
 pub use base::{Base, BaseError};
 pub use clients::{ClientKeys, ClientRecord, Owner};
-pub use data::{Data, Snapshot, Value};
+pub use data::{RawData, RawSnapshot, StoredValue};
 pub use denial::Denial;
 pub use limits::party_bytes;
 pub use policy::{Policy, PolicyRefusal, Protection};
@@ -39,8 +39,8 @@ pub use rights::{Right, Rights, Touched};
 pub use session::{Kept, REPLY_OVERHEAD};
 pub use sessions::SessionSummary;
 pub use state::{
-    Cause, Executed, ExecutionOutcome, KeyWrite, Limits, Moment, NotAState, NumberStatus, Refusal,
-    RequestRef, State, Step,
+    ExecutionOutcome, ExecutionStep, KeyWrite, Moment, NotAStateError, NumberStatus,
+    OperationOutcome, Refusal, RequestLimits, RequestRef, State, StepCause,
 };
 pub use tree::{Entry, KeyRange, Tree};
 pub use work::Work;
@@ -54,7 +54,7 @@ use quorate_core::wire::{self, Blob};
 
 /// The circumstances of an operation. They are the same on every replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Context {
+pub struct RawContext {
     /// The client that signed the operation. The client is listed; the service decides what it may
     /// do.
     pub client: ClientId,
@@ -109,19 +109,19 @@ pub struct QueryOutput {
 ///
 /// - [`RawService::apply`] must answer queries, too: a client orders a query if the replicas' answers differ.
 /// - [`RawService::touches`] must name every key that the operation reads or writes.
-/// - Keys have at most [`data::MAX_KEY_BYTES`], results at most [`Limits::result_bytes`].
+/// - Keys have at most [`data::MAX_KEY_BYTES`], results at most [`RequestLimits::result_bytes`].
 pub trait RawService: Send + Sync {
     /// Applies an operation and returns its result.
     ///
     /// The replica also calls it for read-only operations that are ordered like writes (RD-1).
-    /// [`Data::snapshot`] lets them share the code of [`RawService::query`].
-    fn apply(&self, context: &Context, operation: &[u8], data: &mut Data<'_>) -> Vec<u8>;
+    /// [`RawData::snapshot`] lets them share the code of [`RawService::query`].
+    fn apply(&self, context: &RawContext, operation: &[u8], data: &mut RawData<'_>) -> Vec<u8>;
 
     /// Answers a read-only operation on executed data, and refuses operations that write (RD-2).
     ///
     /// A query has no agreed time. Refuse operations that need it: clients can send them with
     /// `Client::read_ordered`, and [`RawService::apply`] answers them.
-    fn query(&self, client: ClientId, operation: &[u8], data: &Snapshot<'_>) -> Vec<u8>;
+    fn query(&self, client: ClientId, operation: &[u8], data: &RawSnapshot<'_>) -> Vec<u8>;
 
     /// The keys that [`RawService::query`] may read for this operation.
     ///
@@ -133,7 +133,7 @@ pub trait RawService: Send + Sync {
     ///
     /// Override it for operations that may stop early, such as lists with a limit. The client
     /// repeats the call with only the proved keys in `data`, and must get the same range.
-    fn proved_range(&self, operation: &[u8], _data: &Snapshot<'_>) -> Option<KeyRange> {
+    fn proved_range(&self, operation: &[u8], _data: &RawSnapshot<'_>) -> Option<KeyRange> {
         self.proof_range(operation)
     }
 
@@ -155,7 +155,7 @@ pub trait RawService: Send + Sync {
     ///
     /// The replica asks again when one of the keys has changed. The answer must not depend on the time at
     /// which it is given: so it matches those of other replicas, which may be ahead.
-    fn awaits(&self, _operation: &[u8], _data: &Snapshot<'_>) -> Option<Vec<KeyRange>> {
+    fn awaits(&self, _operation: &[u8], _data: &RawSnapshot<'_>) -> Option<Vec<KeyRange>> {
         None
     }
 
@@ -168,33 +168,33 @@ pub trait RawService: Send + Sync {
         _topic: &stream::Topic,
         _from: stream::Position,
         _max_bytes: u64,
-        _data: &Snapshot<'_>,
-    ) -> Option<stream::Changes> {
+        _data: &RawSnapshot<'_>,
+    ) -> Option<stream::TopicChanges> {
         None
     }
 
-    /// Acts on the end of a timer that [`Data::start_timer`] has started.
+    /// Acts on the end of a timer that [`RawData::start_timer`] has started.
     ///
     /// A timer never ends before its time has passed since the operation that started it. It may end
-    /// seconds later. No client has caused this: [`Context::client`] is [`ClientId::NONE`].
-    fn timer_ended(&self, _context: &Context, _timer: u64, _data: &mut Data<'_>) {}
+    /// seconds later. No client has caused this: [`RawContext::client`] is [`ClientId::NONE`].
+    fn timer_ended(&self, _context: &RawContext, _timer: u64, _data: &mut RawData<'_>) {}
 
     /// The latest revision, if the service gives its clients numbers that must never go back.
-    fn revision(&self, _data: &Snapshot<'_>) -> Option<u64> {
+    fn revision(&self, _data: &RawSnapshot<'_>) -> Option<u64> {
         None
     }
 
     /// Prepares restored data for a new cluster, which continues at this revision (RS-3), at most
     /// [`MAX_RESTORED_REVISION`]. It is called only if the service has a [`RawService::revision`].
-    fn restore(&self, _revision: u64, _data: &mut Data<'_>) {}
+    fn restore(&self, _revision: u64, _data: &mut RawData<'_>) {}
 
     /// Whether no key has this prefix. None if the service does not enforce policies (PO-2).
-    fn is_unused(&self, _prefix: &[u8], _data: &Snapshot<'_>) -> Option<bool> {
+    fn is_unused(&self, _prefix: &[u8], _data: &RawSnapshot<'_>) -> Option<bool> {
         None
     }
 
     /// Numbers about the service's data, with short names, for operators.
-    fn statistics(&self, _data: &Snapshot<'_>) -> Vec<(&'static str, u64)> {
+    fn statistics(&self, _data: &RawSnapshot<'_>) -> Vec<(&'static str, u64)> {
         Vec::new()
     }
 
@@ -220,5 +220,5 @@ pub fn answer_from_proof<K: AsRef<[u8]>>(
     for (key, value, changed) in entries {
         tree.put(key.as_ref(), value, changed);
     }
-    service.query(client, operation, &Snapshot::new(&tree))
+    service.query(client, operation, &RawSnapshot::new(&tree))
 }

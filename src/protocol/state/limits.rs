@@ -9,7 +9,7 @@ pub(super) const DEFAULT_RESULT_BYTES: u64 = (1_536 + 64) << 10;
 
 /// The limits for clients' requests. They are part of the state, because they affect execution.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct Limits {
+pub struct RequestLimits {
     /// Maximum sessions of a client (CL-15).
     pub sessions: u64,
     /// Maximum bytes of results stored for a session (CL-8).
@@ -37,7 +37,7 @@ pub fn party_bytes(data_bytes: u64, party_percent: u64) -> u64 {
     bytes.try_into().unwrap_or(u64::MAX)
 }
 
-impl Limits {
+impl RequestLimits {
     /// Replaces a result above the limit by a refusal.
     pub(super) fn bounded(&self, result: Vec<u8>, service: &dyn RawService) -> Vec<u8> {
         let bytes = result.len() as u64;
@@ -51,9 +51,9 @@ impl Limits {
     }
 }
 
-impl Default for Limits {
-    fn default() -> Limits {
-        Limits {
+impl Default for RequestLimits {
+    fn default() -> RequestLimits {
+        RequestLimits {
             sessions: 1_024,
             kept_bytes: 5 << 20,
             result_bytes: DEFAULT_RESULT_BYTES,

@@ -1,10 +1,10 @@
 //! Snapshots of the state, for answers that are computed later or on another thread.
 
 use super::clients;
-use super::data::{Snapshot, data_range};
-use super::limits::Limits;
+use super::data::{RawSnapshot, data_range};
+use super::limits::RequestLimits;
 use super::session::{Kept, Session};
-use super::stream::{Changes, Position, Topic};
+use super::stream::{Position, Topic, TopicChanges};
 use super::tree::{KeyRange, Tree};
 use super::work::{ALLOWANCE, CAP, Meter, Work};
 use super::{Denial, QueryOutput, RawService, Touched};
@@ -15,12 +15,12 @@ use std::sync::Arc;
 #[derive(Clone)]
 pub struct Reader {
     service: Arc<dyn RawService>,
-    limits: Limits,
+    limits: RequestLimits,
     tree: Tree,
 }
 
 impl Reader {
-    pub(super) fn new(service: Arc<dyn RawService>, limits: Limits, tree: Tree) -> Reader {
+    pub(super) fn new(service: Arc<dyn RawService>, limits: RequestLimits, tree: Tree) -> Reader {
         Reader { service, limits, tree }
     }
 
@@ -69,14 +69,14 @@ impl Reader {
         if let Err(denial) = self.admit(meter, client, operation) {
             return (self.service.refusal(denial), record_changed);
         }
-        let view = Snapshot::metered(&self.tree, meter);
+        let view = RawSnapshot::metered(&self.tree, meter);
         let result = self.service.query(client, operation, &view);
         (self.limits.bounded(result, &*self.service), view.changed().max(record_changed))
     }
 
     /// Numbers about the service's data, for operators.
     pub fn statistics(&self) -> Vec<(&'static str, u64)> {
-        self.service.statistics(&Snapshot::new(&self.tree))
+        self.service.statistics(&RawSnapshot::new(&self.tree))
     }
 
     /// The ranges of the tree whose changes a query waits for. None if it can be answered now.
@@ -86,7 +86,7 @@ impl Reader {
         let meter = Meter::new(CAP);
         let ranges = meter.run(|| {
             self.admit(&meter, client, operation).ok()?;
-            self.service.awaits(operation, &Snapshot::metered(&self.tree, &meter))
+            self.service.awaits(operation, &RawSnapshot::metered(&self.tree, &meter))
         });
         (ranges.flatten().map(|ranges| ranges.iter().map(data_range).collect()), meter.spent())
     }
@@ -100,15 +100,15 @@ impl Reader {
         topic: &Topic,
         from: Position,
         max_bytes: u64,
-    ) -> Option<(Option<Changes>, Work)> {
+    ) -> Option<(Option<TopicChanges>, Work)> {
         let meter = Meter::new(cap);
         let changes = meter.run(|| {
             self.require(&meter, client, || vec![Touched::read(topic.keys.clone())]).ok()?;
-            let data = Snapshot::metered(&self.tree, &meter);
+            let data = RawSnapshot::metered(&self.tree, &meter);
             let changes = self.service.changes(topic, from, max_bytes, &data)?;
             meter.count_bytes(changes.events.iter().map(|(_, event)| event.len()).sum());
             let awaited = changes.awaited.map(|ranges| ranges.iter().map(data_range).collect());
-            Some(Changes { awaited, ..changes })
+            Some(TopicChanges { awaited, ..changes })
         })?;
         Some((changes, meter.spent()))
     }
@@ -131,7 +131,7 @@ impl Reader {
 
     /// The keys of the tree that prove the answer; none if the operation cannot be proved.
     pub fn proved_range(&self, operation: &[u8]) -> Option<KeyRange> {
-        let range = self.service.proved_range(operation, &Snapshot::new(&self.tree))?;
+        let range = self.service.proved_range(operation, &RawSnapshot::new(&self.tree))?;
         Some(data_range(&range))
     }
 }

@@ -7,7 +7,7 @@ use super::policy::{self, Policy, PolicyRefusal, Protection};
 use super::rights::{MAX_RANGES, Rights};
 use super::state::{Moment, protocol_key, system_key};
 use super::tree::{KeyRange, Tree};
-use super::{RawService, Snapshot};
+use super::{RawService, RawSnapshot};
 use bincode::{Decode, Encode};
 use quorate_core::crypto::PublicKey;
 use quorate_core::types::{ClientId, MAX_CLIENTS, Span, Timestamp};
@@ -220,7 +220,7 @@ impl<'a> Registry<'a> {
         let old = self.policy(&new.prefix);
         let is_unused = self
             .service
-            .is_unused(&new.prefix, &Snapshot::new(&self.tree))
+            .is_unused(&new.prefix, &RawSnapshot::new(&self.tree))
             .ok_or(PolicyRefusal::Unsupported)?;
         if !(is_unused || old.is_some_and(|old| new.policy.may_take_over_from(&old))) {
             return Err(PolicyRefusal::NotEmpty);
@@ -265,11 +265,11 @@ mod tests {
     struct NoService;
 
     impl RawService for NoService {
-        fn apply(&self, _: &crate::Context, _: &[u8], _: &mut crate::Data<'_>) -> Vec<u8> {
+        fn apply(&self, _: &crate::RawContext, _: &[u8], _: &mut crate::RawData<'_>) -> Vec<u8> {
             Vec::new()
         }
 
-        fn query(&self, _: ClientId, _: &[u8], _: &Snapshot<'_>) -> Vec<u8> {
+        fn query(&self, _: ClientId, _: &[u8], _: &RawSnapshot<'_>) -> Vec<u8> {
             Vec::new()
         }
 

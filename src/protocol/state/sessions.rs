@@ -9,7 +9,7 @@
 //! | `01 client(4)` | the [`ClientSessionsRecord`] |
 //! | `01 client(4) 00 ...`, `01 client(4) 01 ...` | the sessions and their replies ([`super::session`]) |
 
-use super::limits::Limits;
+use super::limits::RequestLimits;
 use super::namespace::{SESSIONS, key_in};
 use super::session::{Session, decode};
 use super::tree::{KeyRange, Tree};
@@ -121,7 +121,7 @@ impl Sessions {
         tree: &mut Tree,
         mut session: Session,
         is_used: bool,
-        limits: &Limits,
+        limits: &RequestLimits,
         seq: Seq,
     ) -> bool {
         // Anybody can replay a request. That must neither create a session nor keep one alive, or

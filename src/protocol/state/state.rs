@@ -31,12 +31,12 @@ mod metered;
 mod tests;
 mod trace;
 
-pub use super::limits::{Limits, Refusal};
-pub use trace::{Cause, KeyWrite, Step};
+pub use super::limits::{Refusal, RequestLimits};
+pub use trace::{ExecutionStep, KeyWrite, StepCause};
 
 use super::accounts::Accounts;
 use super::clients::{self, ClientRecord, client_in, put_client};
-use super::data::{Change, data_range};
+use super::data::{TreeChange, data_range};
 use super::namespace::{SYSTEM, key_in};
 use super::reader::{Reader, Replies};
 use super::registry::Registry;
@@ -46,7 +46,7 @@ use super::timers::{self, Timer};
 use super::tree::{KeyRange, Tree};
 use super::work::{CAP, COMMAND, REPLY_BYTE, Work};
 use super::{
-    Base, Context, Protection, QueryOutput, RawService, Rights, Space, party_bytes, policy,
+    Base, Protection, QueryOutput, RawContext, RawService, Rights, Space, party_bytes, policy,
 };
 use quorate_core::crypto::PublicKey;
 use quorate_core::operations::Operations;
@@ -90,7 +90,7 @@ pub struct RequestRef<'a> {
 
 /// The outcome of one operation of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Executed {
+pub struct OperationOutcome {
     /// The number of the operation.
     pub number: RequestNumber,
     /// The digest of the requested operation (CL-2).
@@ -134,24 +134,24 @@ pub enum NumberStatus {
 /// The tree does not contain a state of this version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("not a readable state: another version wrote it, or it is not the state of a replica")]
-pub struct NotAState;
+pub struct NotAStateError;
 
 /// The replicated state and its service. A clone is a snapshot.
 #[derive(Clone)]
 pub struct State {
     service: Arc<dyn RawService>,
-    limits: Limits,
+    limits: RequestLimits,
     tree: Tree,
     accounts: Accounts,
     /// What the service has changed recently. Not part of the replicated state.
-    changes: Vec<Change>,
+    changes: Vec<TreeChange>,
     /// The recent work. Not part of the replicated state.
     work: Work,
     cached: BTreeMap<ClientId, CachedClient>,
     /// The clients with newly expired numbers. Not part of the replicated state.
     expired: BTreeSet<ClientId>,
     /// The recent steps, if they are recorded. Not part of the replicated state.
-    trace: Option<Vec<Step>>,
+    trace: Option<Vec<ExecutionStep>>,
 }
 
 /// Executes an operation that is not for the service. None if it is for the service.
@@ -168,7 +168,7 @@ impl State {
     /// The state of a new cluster with these clients.
     pub fn genesis(
         service: Arc<dyn RawService>,
-        limits: Limits,
+        limits: RequestLimits,
         clients: impl IntoIterator<Item = ClientId>,
     ) -> State {
         let mut state = State::with_tree(service, limits, Tree::new());
@@ -180,20 +180,21 @@ impl State {
     }
 
     /// The state of a restored cluster. The caller sets all clients, which also creates their indexes.
-    pub fn on_base(service: Arc<dyn RawService>, limits: Limits, base: Base) -> State {
+    pub fn on_base(service: Arc<dyn RawService>, limits: RequestLimits, base: Base) -> State {
         let mut state = State::with_tree(service, limits, base.into_tree());
         state.set_limits(limits, Seq::GENESIS);
         state
     }
 
     /// Restores the state from a tree that was read from disk or transferred.
-    pub fn from_tree(service: Arc<dyn RawService>, tree: Tree) -> Result<State, NotAState> {
-        let stored = tree.get(&system_key(LIMITS)).ok_or(NotAState)?;
-        let limits: Limits = wire::decode(&stored.value, MAX_BYTES).map_err(|_| NotAState)?;
+    pub fn from_tree(service: Arc<dyn RawService>, tree: Tree) -> Result<State, NotAStateError> {
+        let stored = tree.get(&system_key(LIMITS)).ok_or(NotAStateError)?;
+        let limits: RequestLimits =
+            wire::decode(&stored.value, MAX_BYTES).map_err(|_| NotAStateError)?;
         Ok(State::with_tree(service, limits, tree))
     }
 
-    fn with_tree(service: Arc<dyn RawService>, limits: Limits, tree: Tree) -> State {
+    fn with_tree(service: Arc<dyn RawService>, limits: RequestLimits, tree: Tree) -> State {
         let accounts = Accounts::load(&tree);
         let changes = Vec::new();
         State {
@@ -231,13 +232,13 @@ impl State {
     }
 
     /// The current limits.
-    pub fn limits(&self) -> &Limits {
+    pub fn limits(&self) -> &RequestLimits {
         &self.limits
     }
 
     /// Sets the limits for later requests. Stored results are kept even if they exceed the new
     /// limits.
-    pub fn set_limits(&mut self, limits: Limits, seq: Seq) {
+    pub fn set_limits(&mut self, limits: RequestLimits, seq: Seq) {
         self.limits = limits;
         self.tree.put(&system_key(LIMITS), wire::encode(&limits).into(), seq);
     }
@@ -354,7 +355,7 @@ impl State {
         at: &Moment,
         request: RequestRef<'_>,
         mut protocol: impl FnMut(&[u8], &mut Registry<'_>) -> Option<Vec<u8>>,
-    ) -> Vec<Executed> {
+    ) -> Vec<OperationOutcome> {
         let client = request.client;
         let Some(mut sessions) = self.take_sessions(client) else { return Vec::new() };
         let mut outcomes = Vec::new();
@@ -377,7 +378,15 @@ impl State {
                             let RequestRef { key, session, .. } = request;
                             let operation = operation.clone();
                             let result = result.clone();
-                            Cause::Request { client, name, key, session, number, operation, result }
+                            StepCause::Request {
+                                client,
+                                name,
+                                key,
+                                session,
+                                number,
+                                operation,
+                                result,
+                            }
                         });
                         let kept =
                             Kept { operation: requested, seq: at.seq, time: at.time, result };
@@ -386,7 +395,7 @@ impl State {
                     }
                 };
                 self.work = self.work.plus(REPLY_BYTE.times(outcome.reply_bytes()));
-                outcomes.push(Executed { number, operation: requested, outcome });
+                outcomes.push(OperationOutcome { number, operation: requested, outcome });
             }
             let is_used = outcomes
                 .iter()
@@ -415,7 +424,7 @@ impl State {
     }
 
     /// Executes a request whose operations are all for the service.
-    pub fn execute(&mut self, at: &Moment, request: RequestRef<'_>) -> Vec<Executed> {
+    pub fn execute(&mut self, at: &Moment, request: RequestRef<'_>) -> Vec<OperationOutcome> {
         self.execute_with(at, request, |_, _| None)
     }
 
@@ -494,9 +503,10 @@ impl State {
         self.service.proof_range(operation).map(|range| data_range(&range))
     }
 
-    fn context(&self, at: &Moment, client: ClientId) -> Context {
-        let Limits { data_bytes, party_percent, history_bytes, operation_work, leases, .. } =
-            self.limits;
+    fn context(&self, at: &Moment, client: ClientId) -> RawContext {
+        let RequestLimits {
+            data_bytes, party_percent, history_bytes, operation_work, leases, ..
+        } = self.limits;
         let record = self.client(client);
         let rights = record.as_ref().map(|record| &record.rights);
         let may_write = rights.is_some_and(Rights::allow_some_write);
@@ -513,13 +523,13 @@ impl State {
         let cap = if may_do_everything { Work::of_time(operation_work) } else { CAP };
         let owner = record.map(|record| record.owner.clone()).unwrap_or_default();
         let Moment { seq, time } = *at;
-        Context { client, owner, time, seq, space, may_do_everything, may_write, cap }
+        RawContext { client, owner, time, seq, space, may_do_everything, may_write, cap }
     }
 
     /// Applies an operation, and returns its result. None if the client was revoked.
     fn apply(
         &mut self,
-        context: &Context,
+        context: &RawContext,
         operation: &Blob,
         protocol: &mut Protocol<'_>,
     ) -> Option<Blob> {

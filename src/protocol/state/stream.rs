@@ -48,7 +48,7 @@ impl Position {
 
 /// The events that follow a position.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Changes {
+pub struct TopicChanges {
     /// Each event in the service's encoding, with its revision.
     pub events: Vec<(u64, Blob)>,
     /// There are no other events up to this revision. Later ones belong to the next revision, which has more.

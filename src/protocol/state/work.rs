@@ -4,7 +4,7 @@
 //! digests or snapshots, because replicas would then refuse different operations. The prices are part of
 //! the protocol version. `cargo bench -p quorate-benches --bench work` compares them with CPU time.
 
-use super::limits::{DEFAULT_RESULT_BYTES, Limits};
+use super::limits::{DEFAULT_RESULT_BYTES, RequestLimits};
 use super::tree::Walk;
 use quorate_core::types::Span;
 use std::cell::Cell;
@@ -135,7 +135,7 @@ impl Meter {
         Meter { cap, spent, bytes, history_bytes, upkeep, max_result_bytes: DEFAULT_RESULT_BYTES }
     }
 
-    pub(super) fn with_limits(cap: Work, limits: &Limits) -> Meter {
+    pub(super) fn with_limits(cap: Work, limits: &RequestLimits) -> Meter {
         Meter { max_result_bytes: limits.result_bytes, ..Meter::new(cap) }
     }
 

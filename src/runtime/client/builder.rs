@@ -10,10 +10,10 @@ use quorate_core::crypto::Ed25519;
 use quorate_core::types::{ClientId, ReplicaId, Span};
 use quorate_kv::KeyValue;
 use quorate_message::ToClient;
-use quorate_net::{Directory, Endpoint, Limits, Recipient};
+use quorate_net::{ConnectionLimits, Directory, Endpoint, FrameSink};
 use quorate_service::Service;
 use quorate_service::internal::into_raw;
-use quorate_session::{Session, Settings, Setup};
+use quorate_session::{ClientSettings, Session, Setup};
 use quorate_state::RawService;
 use std::path::Path;
 use std::sync::Arc;
@@ -44,7 +44,7 @@ pub struct ClientBuilder {
     client: ClientId,
     pub(super) keys: Keys,
     pub(super) directory: Arc<Directory>,
-    settings: Settings,
+    settings: ClientSettings,
     cluster_path: Option<Arc<Path>>,
     service: Arc<dyn RawService>,
     observer: Option<MessageObserver>,
@@ -78,7 +78,7 @@ impl ClientBuilder {
             client,
             keys,
             directory,
-            settings: Settings::default(),
+            settings: ClientSettings::default(),
             cluster_path: None,
             service: Arc::new(KeyValue),
             observer: None,
@@ -125,8 +125,11 @@ impl ClientBuilder {
     /// the TLS key is invalid. Any number of clients may use the same keys, each with its own session.
     pub async fn connect(self) -> Result<Client, ConnectError> {
         let genesis = Arc::clone(self.directory.genesis());
-        let endpoint =
-            Endpoint::new(Arc::clone(&self.directory), self.keys.identity, Limits::default())?;
+        let endpoint = Endpoint::new(
+            Arc::clone(&self.directory),
+            self.keys.identity,
+            ConnectionLimits::default(),
+        )?;
         let setup = Setup {
             client: self.client,
             signer: Box::new(self.keys.signer),
@@ -138,7 +141,7 @@ impl ClientBuilder {
         session.stay_ready();
 
         let (sender, frames) = mpsc::channel(MAX_FRAMES);
-        let recipient = Recipient::new(sender, session.max_response_bytes());
+        let recipient = FrameSink::new(sender, session.max_response_bytes());
         let connections = Connections { peers: Arc::default(), endpoint, recipient };
         connections
             .peers

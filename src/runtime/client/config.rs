@@ -1,12 +1,12 @@
 //! `client-N.toml`: the configuration of one client.
 
 use quorate_config::keys::{KeyError, KeyFiles, Keys};
-use quorate_config::parse::{Kind, parse};
+use quorate_config::parse::{ConfigKind, parse};
 use quorate_config::text::{RawSpan, table};
 use quorate_config::{ClusterFile, ConfigError, ServiceDirectories, beside, read, wrong};
 use quorate_core::types::ClientId;
 use quorate_net::Directory;
-use quorate_session::Settings;
+use quorate_session::ClientSettings;
 use serde::Deserialize;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -29,7 +29,7 @@ pub struct ClientConfig {
     /// Paths of its private keys.
     pub key_files: KeyFiles,
     /// Settings of the client.
-    pub settings: Settings,
+    pub settings: ClientSettings,
 }
 
 #[derive(Deserialize)]
@@ -46,7 +46,7 @@ struct RawClient {
     settings: RawSettings,
 }
 
-table!(RawSettings of Settings {
+table!(RawSettings of ClientSettings {
     retry_interval: RawSpan > 0,
     max_retry_interval: RawSpan,
     timeout: RawSpan > 0,
@@ -66,14 +66,14 @@ impl ClientConfig {
         path: &Path,
         own: &ServiceDirectories,
     ) -> Result<ClientConfig, ConfigError> {
-        let raw: RawClient = parse(Kind::Client, path, &read(path)?)?;
+        let raw: RawClient = parse(ConfigKind::Client, path, &read(path)?)?;
         let cluster_path = beside(path, &raw.cluster);
         let cluster = ClusterFile::load_pinned(&cluster_path, path, &raw.cluster_id)?;
         let (cluster, followed_path) = own.follow(cluster, &cluster_path)?;
         let directory = Arc::new(cluster.directory_of(&cluster_path)?);
         let id = ClientId(raw.id);
         raw.settings.require_positive("settings").map_err(|what| wrong(path, what))?;
-        let settings: Settings = raw.settings.into();
+        let settings: ClientSettings = raw.settings.into();
         if settings.max_retry_interval < settings.retry_interval {
             let what = "settings.max_retry_interval must not be less than settings.retry_interval";
             return Err(wrong(path, what.to_string()));

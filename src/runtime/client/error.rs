@@ -192,8 +192,11 @@ mod tests {
     fn causes_that_differ_only_in_numbers_are_both_written() {
         let refused = |id, supported| {
             let principal = quorate_net::Principal::Replica(ReplicaId(id));
-            let refusal =
-                quorate_net::Refusal::VersionMismatch { principal, supported, version: 2 };
+            let refusal = quorate_net::ConnectionRefusal::VersionMismatch {
+                principal,
+                supported,
+                version: 2,
+            };
             let replica = ReplicaId(id);
             let address = "host".to_owned();
             (

@@ -188,16 +188,16 @@ impl KeyValueClient {
         name: &[u8],
         lease: LeaseId,
         value: &[u8],
-    ) -> Result<Entry, Error> {
+    ) -> Result<QueueEntry, Error> {
         let (at, created) = self.execute_persistently(&enter_queue(name, lease, value)).await?;
         let KvOutcome::Txn(blocks) = created else { return Err(Error::Unreadable) };
         let is_new = blocks.iter().any(|block| block.has_matched);
-        Ok(Entry { key: key_in_queue(name, lease), revision: at.revision, is_new })
+        Ok(QueueEntry { key: key_in_queue(name, lease), revision: at.revision, is_new })
     }
 
     /// Tells where a key stands among those under its name: the one that was created first leads.
     #[doc(hidden)]
-    pub async fn place_in_queue(&self, name: &[u8], entry: &Entry) -> Result<Place, Error> {
+    pub async fn place_in_queue(&self, name: &[u8], entry: &QueueEntry) -> Result<Place, Error> {
         loop {
             match self.read_place(name, entry).await {
                 Err(Error::Service(KvRefusal::Compacted)) => {}
@@ -207,7 +207,7 @@ impl KeyValueClient {
         }
     }
 
-    async fn read_place(&self, name: &[u8], entry: &Entry) -> Result<Place, Error> {
+    async fn read_place(&self, name: &[u8], entry: &QueueEntry) -> Result<Place, Error> {
         let revision = self.revision().await?;
         let head = Range { limit: SHORT_QUEUE, sort: None, content: Content::Keys, ..queue(name) };
         let mut head = self.range(head, ReadMode::Quorum).await?.found;
@@ -258,7 +258,7 @@ impl KeyValueClient {
 }
 
 /// A key in a queue, as one call has written it.
-pub struct Entry {
+pub struct QueueEntry {
     /// The key.
     pub key: Vec<u8>,
     /// The revision of that write.

@@ -107,7 +107,7 @@ pub use quorate_session::{
     Done, Freshness, ReadFailure, ReadSource, Receipt, ReceiptFailure, SavedProof as Proof,
     SubmitError,
 };
-pub use quorate_state::{Cause, Denial, KeyRange, KeyWrite, Policy, Protection, Refusal};
+pub use quorate_state::{Denial, KeyRange, KeyWrite, Policy, Protection, Refusal, StepCause};
 pub use typed::{CallError, TypedClient};
 pub use watch::Watch;
 
@@ -119,7 +119,7 @@ pub mod internal {
     pub use crate::health::{await_late_answers, current_epoch, offences, probe, wrong_answers};
     pub use crate::health::{member_connections, request_timeout};
     pub use crate::known_epochs::{KnownEpochs, follow_epochs, learn_current_epoch};
-    pub use crate::lease::Entry;
+    pub use crate::lease::QueueEntry;
     pub use crate::ledger::{Pace, SavedSnapshot, save_snapshot};
     #[cfg(feature = "metrics")]
     pub use crate::metrics::ReplicaMetrics;

@@ -13,9 +13,11 @@ use quorate_net::client_query::{BadResponse, ClientQuery, decode_response};
 use quorate_net::endpoint::BadEndpoint;
 use quorate_net::peer_connection::state_after;
 use quorate_net::status::EvidenceRecord;
-use quorate_net::status::Status;
+use quorate_net::status::NodeStatus;
 use quorate_net::trace::TraceReport;
-use quorate_net::{Connection, ConnectionState, DialError, Endpoint, Limits, Refusal};
+use quorate_net::{
+    Connection, ConnectionLimits, ConnectionRefusal, ConnectionState, DialError, Endpoint,
+};
 use quorate_session::epoch_proofs::verifier_after;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
@@ -72,7 +74,7 @@ struct Timed<T> {
     round_trip: Duration,
 }
 
-impl Timed<Status> {
+impl Timed<NodeStatus> {
     fn clock_offset(&self) -> ClockOffset {
         let error = self.round_trip / 2;
         let local = self.asked.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default() + error;
@@ -125,7 +127,7 @@ impl Survey {
     pub fn new(builder: ClientBuilder, timeout: Duration) -> Result<Survey, BadEndpoint> {
         let epoch = Mutex::new(builder.directory.genesis().latest_epoch());
         // A connection that no host accepts must fail before the timeout, or it would look like a hung replica.
-        let mut limits = Limits::default();
+        let mut limits = ConnectionLimits::default();
         limits.handshake_timeout = limits.handshake_timeout.min(timeout / 4 * 3);
         let endpoint = Endpoint::new(builder.directory, builder.keys.identity, limits)?;
         Ok(Survey { endpoint, epoch, timeout })
@@ -137,16 +139,16 @@ impl Survey {
     }
 
     /// Asks each member of the latest epoch for its status.
-    pub async fn statuses(&self) -> Responses<Status> {
+    pub async fn statuses(&self) -> Responses<NodeStatus> {
         self.statuses_and_clocks().await.0
     }
 
     /// Like [`Survey::statuses`], and measures the clock of each replica that responds.
     pub async fn statuses_and_clocks(
         &self,
-    ) -> (Responses<Status>, BTreeMap<ReplicaId, ClockOffset>) {
+    ) -> (Responses<NodeStatus>, BTreeMap<ReplicaId, ClockOffset>) {
         loop {
-            let mut answers: Responses<Timed<Status>> =
+            let mut answers: Responses<Timed<NodeStatus>> =
                 self.ask(ClientQuery::Status, self.timeout).await;
             let epoch_proofs =
                 answers.values().flatten().filter_map(|timed| timed.response.epoch_proofs());
@@ -281,7 +283,10 @@ impl QueryConnection {
                 DialError::Unreachable { error, .. } => Some(error.to_string()),
                 _ => None,
             },
-            is_hung: matches!(error, DialError::Refused { refusal: Refusal::HandshakeTimeout, .. }),
+            is_hung: matches!(
+                error,
+                DialError::Refused { refusal: ConnectionRefusal::HandshakeTimeout, .. }
+            ),
             is_refusal: matches!(
                 state_after(&error),
                 ConnectionState::Refused(_) | ConnectionState::KeyRefused(_)

@@ -4,7 +4,7 @@ use super::KeyValueClient;
 use super::error::Error;
 use super::subscriptions::Subscription;
 use futures_core::Stream;
-use quorate_kv::{Event, KvOperation, KvOutcome, KvRefusal, Watch as PageQuery};
+use quorate_kv::{Event, KvOperation, KvOutcome, KvRefusal, WatchQuery as PageQuery};
 use quorate_session::WatchProgress;
 use quorate_state::stream::{Position, Topic};
 use quorate_state::{Denial, KeyRange};

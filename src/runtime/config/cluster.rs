@@ -1,8 +1,8 @@
 //! `cluster.toml`: the replicas, clients and parameters of a cluster.
 
 use super::parameter_table::ParameterTable;
-use super::parse::{Kind, parse};
-use super::{ConfigError, Grant, read, template, wrong};
+use super::parse::{ConfigKind, parse};
+use super::{AccessGrant, ConfigError, read, template, wrong};
 use quorate_core::crypto::{ClusterId, Ed25519, PublicKey};
 use quorate_core::format::{Format, RETIRED_VERSION, VersionError};
 use quorate_core::hex::unhex;
@@ -54,7 +54,7 @@ pub struct ReplicaEntry {
 pub struct ClientEntry {
     pub name: Name,
     /// The keys that it may read and write.
-    pub allow: Vec<Grant>,
+    pub allow: Vec<AccessGrant>,
     /// Its rate limit, in writes per second.
     pub max_rate: Option<u32>,
     /// Its quota, in bytes.
@@ -67,7 +67,11 @@ pub struct ClientEntry {
 
 impl ClientEntry {
     pub fn rights(&self) -> Rights {
-        Rights { max_rate: self.max_rate, max_bytes: self.max_bytes, ..Grant::rights(&self.allow) }
+        Rights {
+            max_rate: self.max_rate,
+            max_bytes: self.max_bytes,
+            ..AccessGrant::rights(&self.allow)
+        }
     }
 
     /// The limits that it has, with their values in TOML.
@@ -176,7 +180,7 @@ impl ClusterFile {
     /// Parses and checks the text of a file. Errors name the path.
     pub fn parse(path: &Path, text: &str) -> Result<ClusterFile, ConfigError> {
         require_version(path, text)?;
-        let raw: RawCluster = parse(Kind::Cluster, path, text)?;
+        let raw: RawCluster = parse(ConfigKind::Cluster, path, text)?;
         let file = raw.checked().map_err(|what| wrong(path, what))?;
         file.directory_of(path)?;
         Ok(file)
@@ -259,7 +263,7 @@ fn require_version(path: &Path, text: &str) -> Result<(), ConfigError> {
 /// `None` if the text is no cluster file, or its version is no number. The parser then explains the mistake.
 fn declared_version(text: &str) -> Option<u16> {
     let table: toml::Table = toml::from_str(text).ok()?;
-    if Kind::in_table(&table) != Some(Kind::Cluster) {
+    if ConfigKind::in_table(&table) != Some(ConfigKind::Cluster) {
         return None;
     }
     match table.get("parameters").and_then(|parameters| parameters.get("protocol_version")) {
@@ -382,9 +386,11 @@ pub(super) fn name(owner: &str, text: &str) -> Result<Name, String> {
     text.parse().map_err(|error| format!("{owner}: {error}"))
 }
 
-pub(super) fn grants(owner: &str, texts: &[String]) -> Result<Vec<Grant>, String> {
-    let grants: Result<Vec<Grant>, _> = texts.iter().map(|text| text.parse()).collect();
-    grants.and_then(|grants| Grant::combine(&grants)).map_err(|error| format!("{owner}: {error}"))
+pub(super) fn grants(owner: &str, texts: &[String]) -> Result<Vec<AccessGrant>, String> {
+    let grants: Result<Vec<AccessGrant>, _> = texts.iter().map(|text| text.parse()).collect();
+    grants
+        .and_then(|grants| AccessGrant::combine(&grants))
+        .map_err(|error| format!("{owner}: {error}"))
 }
 
 /// The host and port of an address, in a form that ignores case and leading zeros of the port.

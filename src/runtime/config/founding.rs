@@ -9,7 +9,7 @@ use super::cluster::{ClientEntry, ReplicaEntry, canonical_address, require_addre
 use super::init::{create_key_directory, require_free_number, write_new};
 use super::party::{Founder, PartyFile};
 use super::paths::{CONFIG, paths};
-use super::{ClusterFile, ConfigError, Grant, InitError, KeyError, keys, template};
+use super::{AccessGrant, ClusterFile, ConfigError, InitError, KeyError, keys, template};
 use quorate_core::crypto::{PublicKey, SecretKey};
 use quorate_core::name::{Name, NameError};
 use quorate_core::types::{Committee, MIN_REPLICAS};
@@ -103,8 +103,8 @@ pub struct PartyOptions {
     pub name: Name,
     /// Address of its replica, as `host:port`.
     pub address: String,
-    /// Rights of its first client, from [`Grant::combine`].
-    pub allow: Vec<Grant>,
+    /// Rights of its first client, from [`AccessGrant::combine`].
+    pub allow: Vec<AccessGrant>,
     /// Rate limit of its first client, in writes per second.
     pub max_rate: Option<u32>,
     /// Quota of its first client, in bytes.

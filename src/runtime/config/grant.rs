@@ -11,7 +11,7 @@ use std::str::FromStr;
 /// In a prefix, `\xNN` is any byte. Another party may have chosen the prefix, so it is printed as one word of
 /// ASCII, which parses to the same grant.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Grant(Option<Right>);
+pub struct AccessGrant(Option<Right>);
 
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum GrantError {
@@ -26,26 +26,26 @@ pub enum GrantError {
     TooLarge,
 }
 
-impl Grant {
-    pub const NONE: Grant = Grant(None);
+impl AccessGrant {
+    pub const NONE: AccessGrant = AccessGrant(None);
 
     /// Read and write access to all keys.
-    pub fn everything() -> Grant {
-        Grant(Some(Right { keys: KeyRange::all(), read: true, write: true }))
+    pub fn everything() -> AccessGrant {
+        AccessGrant(Some(Right { keys: KeyRange::all(), read: true, write: true }))
     }
 
     /// Checks the grants of one client. `none` becomes the empty list.
-    pub fn combine(grants: &[Grant]) -> Result<Vec<Grant>, GrantError> {
+    pub fn combine(grants: &[AccessGrant]) -> Result<Vec<AccessGrant>, GrantError> {
         match grants {
-            [Grant(None)] => Ok(Vec::new()),
-            _ if grants.contains(&Grant::NONE) => Err(GrantError::Contradiction),
-            _ if !Grant::rights(grants).are_valid() => Err(GrantError::TooLarge),
+            [AccessGrant(None)] => Ok(Vec::new()),
+            _ if grants.contains(&AccessGrant::NONE) => Err(GrantError::Contradiction),
+            _ if !AccessGrant::rights(grants).are_valid() => Err(GrantError::TooLarge),
             _ => Ok(grants.to_vec()),
         }
     }
 
     /// The rights of a client with these grants.
-    pub fn rights(grants: &[Grant]) -> Rights {
+    pub fn rights(grants: &[AccessGrant]) -> Rights {
         let keys = grants.iter().filter_map(|grant| grant.0.clone()).collect();
         Rights { keys, ..Rights::default() }
     }
@@ -53,7 +53,7 @@ impl Grant {
     /// Prints a right as a grant. A hand-made proposal can contain any range, which must not pass for a prefix.
     pub fn describe(right: &Right) -> String {
         if right.keys == KeyRange::prefix(&right.keys.from) && (right.read || right.write) {
-            Grant(Some(right.clone())).to_string()
+            AccessGrant(Some(right.clone())).to_string()
         } else {
             format!("({})", describe::right(right))
         }
@@ -77,23 +77,23 @@ pub fn unescape(text: &str) -> Option<Vec<u8>> {
     Some(bytes)
 }
 
-impl FromStr for Grant {
+impl FromStr for AccessGrant {
     type Err = GrantError;
 
-    fn from_str(text: &str) -> Result<Grant, GrantError> {
+    fn from_str(text: &str) -> Result<AccessGrant, GrantError> {
         let invalid = || GrantError::Syntax(text.into());
         match text.split_once(':') {
-            None if text == "none" => Ok(Grant::NONE),
+            None if text == "none" => Ok(AccessGrant::NONE),
             Some((access @ ("r" | "w" | "rw"), prefix)) if !prefix.contains(char::is_control) => {
                 let keys = KeyRange::prefix(&unescape(prefix).ok_or_else(invalid)?);
-                Ok(Grant(Some(Right { keys, read: access != "w", write: access != "r" })))
+                Ok(AccessGrant(Some(Right { keys, read: access != "w", write: access != "r" })))
             }
             _ => Err(invalid()),
         }
     }
 }
 
-impl fmt::Display for Grant {
+impl fmt::Display for AccessGrant {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Some(Right { keys, read, write }) = &self.0 else { return out.write_str("none") };
         write!(out, "{}{}:", if *read { "r" } else { "" }, if *write { "w" } else { "" })?;
@@ -113,11 +113,11 @@ mod tests {
         for byte in 0..=u8::MAX {
             let keys = KeyRange::prefix(&[byte, b'x', b'4', b'1', byte]);
             let right = Right { keys, read: byte % 3 != 0, write: byte % 3 != 1 };
-            let text = Grant::describe(&right);
+            let text = AccessGrant::describe(&right);
             assert!(text.bytes().all(|byte| byte.is_ascii_graphic()), "{text}");
-            assert_eq!(text.parse(), Ok(Grant(Some(right))));
+            assert_eq!(text.parse(), Ok(AccessGrant(Some(right))));
         }
-        for grant in [Grant::NONE, Grant::everything()] {
+        for grant in [AccessGrant::NONE, AccessGrant::everything()] {
             assert_eq!(grant.to_string().parse(), Ok(grant));
         }
     }
@@ -127,13 +127,13 @@ mod tests {
         for text in
             ["", "rw", ":a", "none:", "r:\n", r"r:\", r"r:\n", r"r:\x4", r"r:\x+4", r"r:\x4é"]
         {
-            assert_eq!(text.parse::<Grant>(), Err(GrantError::Syntax(text.into())));
+            assert_eq!(text.parse::<AccessGrant>(), Err(GrantError::Syntax(text.into())));
         }
     }
 
     #[test]
     fn range_is_not_shown_as_prefix() {
-        let right = |keys| Grant::describe(&Right { keys, read: true, write: true });
+        let right = |keys| AccessGrant::describe(&Right { keys, read: true, write: true });
         assert_eq!(right(KeyRange::prefix(b"dune/")), "rw:dune/");
         let open = KeyRange { from: "dune/".into(), until: None };
         assert_eq!(right(open), "(read and write all keys from \"dune/\" on)");

@@ -4,7 +4,7 @@ use super::cluster::{ClientEntry, ReplicaEntry};
 use super::founding::{FoundingError, check_names};
 use super::party::default_grants;
 use super::paths::{CONFIG, KEYS, paths};
-use super::{ClusterFile, ConfigError, Grant, KeyError, keys, template};
+use super::{AccessGrant, ClusterFile, ConfigError, KeyError, keys, template};
 use quorate_core::crypto::{ClusterId, PublicKey, SecretKey};
 use quorate_core::name::Name;
 use quorate_core::types::{Committee, MAX_REPLICAS, MIN_REPLICAS, ReplicaId};
@@ -32,7 +32,7 @@ pub struct InitOptions {
     /// Number of administrators. More than half of them must approve a change.
     pub admins: u16,
     /// The parties, with the rights of their own clients; see [`InitOptions::with_parties`].
-    pub parties: Vec<(Name, Vec<Grant>)>,
+    pub parties: Vec<(Name, Vec<AccessGrant>)>,
     /// Host of all replicas. Their addresses may be changed later.
     pub host: String,
     /// Ports of the replicas.
@@ -375,10 +375,10 @@ impl InitOptions {
             };
             ReplicaEntry { name, address: format!("{}:{port}", self.host), key, tls_key }
         };
-        let with_all_rights =
-            (0..self.clients).map(|id| (Name::numbered("client", id), vec![Grant::everything()]));
+        let with_all_rights = (0..self.clients)
+            .map(|id| (Name::numbered("client", id), vec![AccessGrant::everything()]));
         let profiles = with_all_rights.chain(self.parties.iter().cloned());
-        let client = |((name, allow), party): ((Name, Vec<Grant>), &NewKeys)| {
+        let client = |((name, allow), party): ((Name, Vec<AccessGrant>), &NewKeys)| {
             let (key, tls_key) = party.public();
             ClientEntry { name, allow, max_rate: None, max_bytes: None, key, tls_key }
         };

@@ -33,7 +33,7 @@ mod warning;
 
 pub use cluster::ClusterFile;
 pub use follower::{FileFollower, FollowError, InstallError, install_epochs};
-pub use grant::{Grant, GrantError, unescape};
+pub use grant::{AccessGrant, GrantError, unescape};
 pub use init::{InitError, InitOptions, Layout, Ports, init, init_admin, init_replica};
 pub use keys::{KeyError, KeyFiles, Keys, ReplicaKeys};
 pub use service::ServiceDirectories;

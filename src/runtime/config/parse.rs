@@ -5,28 +5,28 @@ use std::path::Path;
 
 /// The kind of a configuration file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Kind {
+pub enum ConfigKind {
     Cluster,
     Replica,
     Client,
 }
 
-impl Kind {
+impl ConfigKind {
     /// Detects the kind of a file by keys that only this kind has.
-    pub fn of(path: &Path, text: &str) -> Result<Kind, ConfigError> {
+    pub fn of(path: &Path, text: &str) -> Result<ConfigKind, ConfigError> {
         let table: toml::Table =
             toml::from_str(text).map_err(|error| syntax_error(path, text, &error))?;
-        Ok(Kind::in_table(&table).unwrap_or(Kind::Cluster))
+        Ok(ConfigKind::in_table(&table).unwrap_or(ConfigKind::Cluster))
     }
 
-    pub(super) fn in_table(table: &toml::Table) -> Option<Kind> {
+    pub(super) fn in_table(table: &toml::Table) -> Option<ConfigKind> {
         let has = |key: &str| table.contains_key(key);
         if has("data") || has("admin") {
-            Some(Kind::Replica)
+            Some(ConfigKind::Replica)
         } else if has("cluster") {
-            Some(Kind::Client)
+            Some(ConfigKind::Client)
         } else if has("replica") || has("client") {
-            Some(Kind::Cluster)
+            Some(ConfigKind::Cluster)
         } else {
             None
         }
@@ -36,30 +36,30 @@ impl Kind {
     /// of its own directory.
     fn example(self) -> &'static str {
         match self {
-            Kind::Cluster => include_str!("templates/cluster.toml"),
-            Kind::Replica => include_str!("templates/replica-0.toml"),
-            Kind::Client => include_str!("templates/client-0.toml"),
+            ConfigKind::Cluster => include_str!("templates/cluster.toml"),
+            ConfigKind::Replica => include_str!("templates/replica-0.toml"),
+            ConfigKind::Client => include_str!("templates/client-0.toml"),
         }
     }
 
     fn name(self) -> &'static str {
         match self {
-            Kind::Cluster => "cluster",
-            Kind::Replica => "replica",
-            Kind::Client => "client",
+            ConfigKind::Cluster => "cluster",
+            ConfigKind::Replica => "replica",
+            ConfigKind::Client => "client",
         }
     }
 }
 
 /// Parses a file of this kind.
 pub fn parse<T: serde::de::DeserializeOwned>(
-    kind: Kind,
+    kind: ConfigKind,
     path: &Path,
     text: &str,
 ) -> Result<T, ConfigError> {
     toml::from_str(text).map_err(|error| {
         let table = toml::from_str::<toml::Table>(text).ok();
-        match table.as_ref().and_then(Kind::in_table) {
+        match table.as_ref().and_then(ConfigKind::in_table) {
             Some(found) if found != kind => ConfigError::OtherKind {
                 path: path.to_path_buf(),
                 found: found.name(),
@@ -78,7 +78,7 @@ pub fn parse<T: serde::de::DeserializeOwned>(
 }
 
 /// Names the right table, if the error is about a setting in another one.
-fn misplaced(kind: Kind, text: &str, error: &toml::de::Error) -> Option<String> {
+fn misplaced(kind: ConfigKind, text: &str, error: &toml::de::Error) -> Option<String> {
     fn table_at_end(text: &str) -> Option<&str> {
         text.lines().rev().map(str::trim).find(|line| line.starts_with('['))
     }

@@ -3,7 +3,7 @@
 use super::cluster::{ClientEntry, ReplicaEntry, grants, key, name, require_address};
 use super::parse::printable_message;
 use super::template::{quoted, quoted_list};
-use super::{ConfigError, Grant, read, wrong};
+use super::{AccessGrant, ConfigError, read, wrong};
 use quorate_core::crypto::{Check, Ed25519, PublicKey, Scheme, SecretKey, Signature, Signer};
 use quorate_core::format::{self, Format, RETIRED_VERSION, VersionError};
 use quorate_core::hex::{hex, unhex};
@@ -236,7 +236,7 @@ impl RawParty {
 
 /// The default rights of a party's first client. It may read everything, because the party's replica has
 /// all data anyway.
-pub fn default_grants(party: &Name) -> Vec<Grant> {
+pub fn default_grants(party: &Name) -> Vec<AccessGrant> {
     let grants = [format!("rw:{party}/"), "r:".to_string()];
     grants.iter().map(|text| text.parse().expect("a name is a valid prefix")).collect()
 }

@@ -6,7 +6,7 @@
 //! installed release apply.
 
 use super::parameter_table::ParameterTable;
-use super::{ClusterFile, Grant};
+use super::{AccessGrant, ClusterFile};
 use quorate_core::crypto::ClusterId;
 use quorate_core::hex::hex;
 use quorate_core::wire;
@@ -18,7 +18,7 @@ pub(super) fn quoted(text: &str) -> String {
 }
 
 /// Writes rights as a list in TOML.
-pub(super) fn quoted_list(grants: &[Grant]) -> String {
+pub(super) fn quoted_list(grants: &[AccessGrant]) -> String {
     let grants: Vec<String> = grants.iter().map(|grant| quoted(&grant.to_string())).collect();
     format!("[{}]", grants.join(", "))
 }

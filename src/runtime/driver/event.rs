@@ -1,7 +1,7 @@
 //! The events that the event loop handles.
 
 use quorate_core::types::Principal;
-use quorate_message::{Received, UnverifiedMessage};
+use quorate_message::{ReceivedMessage, UnverifiedMessage};
 use quorate_replica::{Input, Remote};
 use quorate_storage::StorageError;
 
@@ -13,13 +13,14 @@ pub(crate) enum Event {
     SaveFailed(StorageError),
 }
 
-pub(crate) fn input_of(from: Remote, message: Received) -> Input {
+pub(crate) fn input_of(from: Remote, message: ReceivedMessage) -> Input {
     match (from, message) {
-        (Remote::Replica(from), Received::Peer(epoch, message)) => {
+        (Remote::Replica(from), ReceivedMessage::Peer(epoch, message)) => {
             Input::Peer { from, epoch, message }
         }
-        (Remote::Client(from), Received::Client(message)) => Input::Client { from, message },
-        (Remote::Replica(_), Received::Client(_)) | (Remote::Client(_), Received::Peer(..)) => {
+        (Remote::Client(from), ReceivedMessage::Client(message)) => Input::Client { from, message },
+        (Remote::Replica(_), ReceivedMessage::Client(_))
+        | (Remote::Client(_), ReceivedMessage::Peer(..)) => {
             unreachable!("connections decode messages by the kind of their sender")
         }
     }

@@ -51,7 +51,7 @@ pub trait Host {
 
 /// The result of [`EventLoop::advance`].
 #[derive(Debug)]
-pub enum Progress {
+pub enum LoopProgress {
     /// There is nothing to do until this deadline, or until [`Server::wait_for_events`] returns.
     Idle(Instant),
     /// A step has reached this stage.
@@ -115,7 +115,7 @@ impl EventLoop {
         &mut self,
         replica: &mut Replica,
         host: &mut dyn Host,
-    ) -> Result<Progress, StopError> {
+    ) -> Result<LoopProgress, StopError> {
         match &mut self.state {
             State::Starting(first) => {
                 let first = std::mem::take(first);
@@ -127,10 +127,12 @@ impl EventLoop {
                 match step.advance(&mut ServerOutlet { server, followed, replica, host }) {
                     Ok(Stage::Released) => {
                         self.state = State::AfterStep;
-                        Ok(Progress::Reached(Stage::Released))
+                        Ok(LoopProgress::Reached(Stage::Released))
                     }
-                    Ok(stage) => Ok(Progress::Reached(stage)),
-                    Err(error) if error.is_full() => Ok(Progress::DiskFull(error, DISK_FULL_RETRY)),
+                    Ok(stage) => Ok(LoopProgress::Reached(stage)),
+                    Err(error) if error.is_full() => {
+                        Ok(LoopProgress::DiskFull(error, DISK_FULL_RETRY))
+                    }
                     Err(error) => Err(error.into()),
                 }
             }
@@ -151,16 +153,16 @@ impl EventLoop {
         &mut self,
         replica: &mut Replica,
         host: &mut dyn Host,
-    ) -> Result<Progress, StopError> {
+    ) -> Result<LoopProgress, StopError> {
         if self.has_stopped {
-            return Ok(Progress::Stopped);
+            return Ok(LoopProgress::Stopped);
         }
         if self.inputs.is_empty() {
             match self.server.inbox.take(self.server.limits.step_events) {
                 Some(events) if events.is_empty() => {
                     let deadline = replica.next_deadline();
                     if deadline > self.server.platform.now().instant {
-                        return Ok(Progress::Idle(deadline));
+                        return Ok(LoopProgress::Idle(deadline));
                     }
                 }
                 Some(events) => self.queue_inputs(events, host)?,
@@ -204,7 +206,7 @@ impl EventLoop {
         mut effects: Effects,
         replica: &mut Replica,
         host: &mut dyn Host,
-    ) -> Result<Progress, StopError> {
+    ) -> Result<LoopProgress, StopError> {
         // Small batches are checked right here, so that their votes leave with this step.
         while let checked = self.server.check_or_submit(effects.take_checks())
             && !checked.is_empty()
@@ -229,7 +231,7 @@ impl EventLoop {
             "a step's outputs may rest on earlier records"
         );
         self.state = State::InStep(step);
-        Ok(Progress::Reached(Stage::Handled))
+        Ok(LoopProgress::Reached(Stage::Handled))
     }
 
     fn queue_inputs(&mut self, events: Vec<Event>, host: &mut dyn Host) -> Result<(), StopError> {

@@ -4,7 +4,7 @@
 //! clients together get a fixed share of each round, so many clients cannot delay the votes of
 //! peers. The work in one step is limited, in total and for each source.
 
-use crate::Limits;
+use crate::QueueLimits;
 use quorate_core::sync::Mutex;
 use quorate_core::types::{ClientId, Principal, ReplicaId, Span};
 use quorate_link::Room;
@@ -126,7 +126,7 @@ pub(crate) struct Inbox<T> {
 }
 
 impl<T> Inbox<T> {
-    pub(crate) fn new(limits: &Limits) -> Inbox<T> {
+    pub(crate) fn new(limits: &QueueLimits) -> Inbox<T> {
         let queues = Queues {
             room: limits.inbox,
             max_clients_bytes: limits.inbox_client_bytes,
@@ -433,9 +433,9 @@ mod audit {
 mod tests {
     use super::*;
 
-    const MAX_MESSAGES: usize = Limits::DEFAULT.inbox.frames;
-    const MAX_BYTES: usize = Limits::DEFAULT.inbox.bytes;
-    const MAX_CLIENTS_BYTES: usize = Limits::DEFAULT.inbox_client_bytes;
+    const MAX_MESSAGES: usize = QueueLimits::DEFAULT.inbox.frames;
+    const MAX_BYTES: usize = QueueLimits::DEFAULT.inbox.bytes;
+    const MAX_CLIENTS_BYTES: usize = QueueLimits::DEFAULT.inbox_client_bytes;
     const PEER: Source = Source::Peer(ReplicaId(1));
     const OTHER_PEER: Source = Source::Peer(ReplicaId(2));
 
@@ -458,7 +458,7 @@ mod tests {
 
     #[test]
     fn serves_sources_in_turn_and_limits_clients_in_each_round() {
-        let inbox = Inbox::new(&Limits::DEFAULT);
+        let inbox = Inbox::new(&QueueLimits::DEFAULT);
         fill(&inbox, PEER, 100..103);
         fill(&inbox, OTHER_PEER, 200..201);
         for id in 0..20 {
@@ -473,7 +473,7 @@ mod tests {
     /// X6: a source that sends much work cannot keep other messages out of a step.
     #[test]
     fn limits_work_of_one_source_in_each_step() {
-        let inbox = Inbox::new(&Limits::DEFAULT);
+        let inbox = Inbox::new(&QueueLimits::DEFAULT);
         let heavy = Weight { bytes: 1, work: MAX_WORK_PER_SOURCE.halved() };
         for item in 0..5 {
             assert_eq!(inbox.try_put(PEER, item, heavy), Ok(true));
@@ -487,7 +487,7 @@ mod tests {
 
     #[test]
     fn discarding_a_source_frees_its_room_and_lets_it_send_again() {
-        let inbox = Inbox::new(&Limits::DEFAULT);
+        let inbox = Inbox::new(&QueueLimits::DEFAULT);
         fill(&inbox, PEER, 0..5);
         fill(&inbox, OTHER_PEER, 10..11);
         inbox.discard(PEER);
@@ -499,7 +499,7 @@ mod tests {
 
     #[test]
     fn takes_urgent_events_first() {
-        let inbox = Inbox::new(&Limits::DEFAULT);
+        let inbox = Inbox::new(&QueueLimits::DEFAULT);
         fill(&inbox, PEER, [1, 2]);
         inbox.put_urgent(0);
         assert_eq!(inbox.take(3).expect("open"), [0, 1, 2]);
@@ -508,7 +508,7 @@ mod tests {
     /// X6
     #[test]
     fn full_queue_of_one_source_leaves_room_for_others() {
-        let inbox = Inbox::new(&Limits::DEFAULT);
+        let inbox = Inbox::new(&QueueLimits::DEFAULT);
         fill(&inbox, PEER, 0..MAX_MESSAGES as u32);
         assert_eq!(inbox.try_put(PEER, 0, LIGHT), Ok(false));
         assert_eq!(inbox.try_put(Source::Relayed(ReplicaId(1)), 0, LIGHT), Ok(true));
@@ -517,7 +517,7 @@ mod tests {
 
     #[test]
     fn limits_bytes_of_one_source_but_accepts_one_larger_message() {
-        let inbox = Inbox::new(&Limits::DEFAULT);
+        let inbox = Inbox::new(&QueueLimits::DEFAULT);
         assert_eq!(inbox.try_put(PEER, 0, bytes(MAX_BYTES + 1)), Ok(true));
         assert_eq!(inbox.try_put(PEER, 0, LIGHT), Ok(false));
     }
@@ -525,7 +525,7 @@ mod tests {
     /// K6
     #[test]
     fn limits_bytes_of_all_clients_together() {
-        let inbox = Inbox::new(&Limits::DEFAULT);
+        let inbox = Inbox::new(&QueueLimits::DEFAULT);
         let max_clients = u32::try_from(MAX_CLIENTS_BYTES / MAX_BYTES).expect("few");
         for id in 0..max_clients {
             assert_eq!(inbox.try_put(client(id), 0, bytes(MAX_BYTES)), Ok(true));
@@ -536,7 +536,7 @@ mod tests {
 
     #[tokio::test]
     async fn waiting_source_continues_when_its_queue_has_room() {
-        let inbox = Arc::new(Inbox::new(&Limits::DEFAULT));
+        let inbox = Arc::new(Inbox::new(&QueueLimits::DEFAULT));
         fill(&inbox, PEER, 0..MAX_MESSAGES as u32);
         let blocked = Arc::clone(&inbox);
         let blocked = tokio::spawn(async move { blocked.put(PEER, 7, LIGHT).await });
@@ -548,7 +548,7 @@ mod tests {
 
     #[tokio::test]
     async fn closing_refuses_new_and_waiting_messages() {
-        let inbox = Arc::new(Inbox::new(&Limits::DEFAULT));
+        let inbox = Arc::new(Inbox::new(&QueueLimits::DEFAULT));
         fill(&inbox, PEER, 0..MAX_MESSAGES as u32);
         let blocked = Arc::clone(&inbox);
         let blocked = tokio::spawn(async move { blocked.put(PEER, 7, LIGHT).await });

@@ -64,9 +64,9 @@ mod server;
 mod step;
 
 pub use disk::Disk;
-pub use event_loop::{EventLoop, Host, Progress, StopError, require_version};
+pub use event_loop::{EventLoop, Host, LoopProgress, StopError, require_version};
 pub use inbox::{Depth, Source};
-pub use limits::Limits;
+pub use limits::QueueLimits;
 pub use outboxes::{OpenOutbox, Outboxes};
 pub use platform::{Platform, Sleep};
 pub use receive::ReceiveError;

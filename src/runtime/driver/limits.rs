@@ -4,7 +4,7 @@ use quorate_link::Room;
 
 /// Nodes use the defaults. The simulator also draws small limits, so that its loads reach them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Limits {
+pub struct QueueLimits {
     /// Events after which a step takes no further round from the inbox.
     pub step_events: usize,
     /// Bytes of results after which a step takes no further input. The outboxes are bounded; the effects
@@ -29,8 +29,8 @@ pub struct Limits {
     pub inline_batch_signatures: usize,
 }
 
-impl Limits {
-    pub const DEFAULT: Limits = Limits {
+impl QueueLimits {
+    pub const DEFAULT: QueueLimits = QueueLimits {
         step_events: 512,
         step_result_bytes: 8 << 20,
         inbox: Room { frames: 1_024, bytes: 16 << 20 },

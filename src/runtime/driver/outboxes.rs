@@ -1,6 +1,6 @@
 //! Outgoing messages: an outbox for each peer, and for each connected process of a client.
 
-use crate::Limits;
+use crate::QueueLimits;
 use bytes::Bytes;
 use quorate_core::sync::Mutex;
 use quorate_core::types::{ClientId, ClientProcess, ProcessId, ReplicaId};
@@ -51,7 +51,7 @@ impl Drop for OpenOutbox<'_> {
 }
 
 impl Outboxes {
-    pub(crate) fn new(limits: &Limits) -> Outboxes {
+    pub(crate) fn new(limits: &QueueLimits) -> Outboxes {
         Outboxes {
             process_room: limits.process_outbox,
             max_client_bytes: limits.client_outbox_bytes,
@@ -181,7 +181,7 @@ mod tests {
     /// K6
     #[test]
     fn processes_that_read_nothing_are_bounded_and_do_not_block_their_siblings() {
-        let outboxes = Outboxes::new(&Limits::DEFAULT);
+        let outboxes = Outboxes::new(&QueueLimits::DEFAULT);
         let _connections: Vec<_> = (0..=20).map(|id| outboxes.open(process(id))).collect();
         let number = RequestNumber(1);
         let epoch = Epoch::FIRST;

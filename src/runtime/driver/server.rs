@@ -5,7 +5,7 @@ use crate::budget::Budgets;
 use crate::checks::Checks;
 use crate::event::Event;
 use crate::inbox::Inbox;
-use crate::{Depth, Limits, Outboxes, Platform, Source};
+use crate::{Depth, Outboxes, Platform, QueueLimits, Source};
 use quorate_core::crypto::Scheme;
 use quorate_core::sync::RwLock;
 use quorate_message::{ActiveEpoch, Verifier};
@@ -16,7 +16,7 @@ use std::sync::Arc;
 /// The queues and budgets of one replica. Any thread may use them.
 pub struct Server {
     pub(crate) platform: Arc<dyn Platform>,
-    pub(crate) limits: Limits,
+    pub(crate) limits: QueueLimits,
     pub(crate) inbox: Arc<Inbox<Event>>,
     pub(crate) budgets: Arc<Budgets>,
     pub(crate) outboxes: Outboxes,
@@ -30,7 +30,7 @@ impl Server {
     pub fn new(
         platform: Arc<dyn Platform>,
         scheme: &'static dyn Scheme,
-        limits: Limits,
+        limits: QueueLimits,
         epoch: Arc<ActiveEpoch>,
     ) -> Arc<Server> {
         Arc::new(Server {

@@ -1,12 +1,12 @@
 //! Verifies a snapshot or ledger on disk, record by record.
 
-use crate::coverage::{Coverage, Status};
+use crate::coverage::{BatchStatus, Coverage};
 use crate::directory::DirectoryReader;
 use crate::file::{self, FileError};
-use crate::format::Kind;
+use crate::format::LedgerFileKind;
 use crate::order::RecordOrder;
 use crate::prefetch::{self, Cached, Fetched, Group, Input};
-use crate::{Event, LedgerRecord, Replay};
+use crate::{LedgerRecord, Replay, ReplayEvent};
 use quorate_execution::Executor;
 use quorate_message::VerifiedGenesis;
 use quorate_state::RawService;
@@ -17,7 +17,7 @@ use std::sync::mpsc::Receiver;
 /// A [`Replay`] of a snapshot or ledger on disk. A second thread reads ahead and verifies signatures.
 ///
 /// After an error, it must not be used further.
-pub struct Audit {
+pub struct LedgerAudit {
     replay: Replay<Cached>,
     order: RecordOrder,
     groups: Receiver<Group>,
@@ -29,17 +29,17 @@ pub struct Audit {
     coverage: Coverage,
 }
 
-impl Audit {
+impl LedgerAudit {
     /// Opens a snapshot file.
     pub fn snapshot(
         path: &Path,
         genesis: Arc<VerifiedGenesis>,
         service: Arc<dyn RawService>,
-    ) -> Result<Audit, FileError> {
+    ) -> Result<LedgerAudit, FileError> {
         let reader = file::open(path, genesis.cluster(), false)?;
         let bytes = path.metadata().map_err(|error| FileError::new(path, error))?.len();
         let kind = reader.header().kind;
-        Audit::start(Input::Snapshot(path.to_owned(), reader), kind, bytes, genesis, service)
+        LedgerAudit::start(Input::Snapshot(path.to_owned(), reader), kind, bytes, genesis, service)
     }
 
     /// Opens the directory of a ledger.
@@ -47,26 +47,27 @@ impl Audit {
         path: &Path,
         genesis: Arc<VerifiedGenesis>,
         service: Arc<dyn RawService>,
-    ) -> Result<Audit, FileError> {
+    ) -> Result<LedgerAudit, FileError> {
         let reader = DirectoryReader::open(path, genesis.cluster())?;
         let bytes = reader.total_bytes();
-        Audit::start(Input::Ledger(reader), Kind::Ledger, bytes, genesis, service)
+        LedgerAudit::start(Input::Ledger(reader), LedgerFileKind::Ledger, bytes, genesis, service)
     }
 
     fn start(
         input: Input,
-        kind: Kind,
+        kind: LedgerFileKind,
         total_bytes: u64,
         genesis: Arc<VerifiedGenesis>,
         service: Arc<dyn RawService>,
-    ) -> Result<Audit, FileError> {
-        let replay = Replay::new(genesis, service, Cached::default()).for_disk(kind == Kind::Disk);
+    ) -> Result<LedgerAudit, FileError> {
+        let replay =
+            Replay::new(genesis, service, Cached::default()).for_disk(kind == LedgerFileKind::Disk);
         let path = input.path().to_owned();
         let groups = prefetch::start(input, Arc::clone(replay.verifier().epoch()))
             .map_err(|error| FileError::new(&path, error))?;
         let fetched = Vec::new().into_iter();
         let coverage = Coverage::default();
-        Ok(Audit {
+        Ok(LedgerAudit {
             replay,
             order: RecordOrder::new(kind),
             groups,
@@ -79,7 +80,7 @@ impl Audit {
     }
 
     /// Verifies the next record. None at the current end; a ledger may have more records later.
-    pub fn next_event(&mut self) -> Result<Option<Event>, FileError> {
+    pub fn next_event(&mut self) -> Result<Option<ReplayEvent>, FileError> {
         self.read()?.map(|record| self.apply(record)).transpose()
     }
 
@@ -98,14 +99,17 @@ impl Audit {
         }
     }
 
-    pub(crate) fn apply(&mut self, record: LedgerRecord) -> Result<Event, FileError> {
+    pub(crate) fn apply(&mut self, record: LedgerRecord) -> Result<ReplayEvent, FileError> {
         let placed = self.order.advance(&record);
         let event = self.replay.apply(record).map_err(|error| FileError::new(&self.path, error))?;
         placed.map_err(|problem| FileError::new(&self.path, problem))?;
         match &event {
-            Event::Batch(batch) => self.coverage.extend(batch.seq, Status::Decided),
-            Event::State { seq, .. } => self.coverage.extend(*seq, Status::Missing),
-            Event::Epoch(_) | Event::Part | Event::Checkpoint(_) | Event::Pending(_) => {}
+            ReplayEvent::Batch(batch) => self.coverage.extend(batch.seq, BatchStatus::Decided),
+            ReplayEvent::State { seq, .. } => self.coverage.extend(*seq, BatchStatus::Missing),
+            ReplayEvent::Epoch(_)
+            | ReplayEvent::Part
+            | ReplayEvent::Checkpoint(_)
+            | ReplayEvent::Pending(_) => {}
         }
         self.coverage.certify(self.replay.certified());
         Ok(event)
@@ -121,7 +125,7 @@ impl Audit {
     }
 
     /// What the header says. Nobody signs it.
-    pub fn kind(&self) -> Kind {
+    pub fn kind(&self) -> LedgerFileKind {
         self.order.kind()
     }
 

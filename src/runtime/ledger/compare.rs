@@ -5,7 +5,7 @@
 //! apart from the re-execution, so an invalid record does not hide those in or after it.
 
 use crate::file::FileError;
-use crate::{Audit, Cached, Event, LedgerRecord};
+use crate::{Cached, LedgerAudit, LedgerRecord, ReplayEvent};
 use quorate_core::types::{Digest, ReplicaId, Seq};
 use quorate_message::certificate::Claim;
 use quorate_message::{
@@ -21,7 +21,7 @@ const MAX_CHECKPOINTS: usize = 65_536;
 
 /// How two ledgers relate.
 #[derive(Debug, Default)]
-pub struct Comparison {
+pub struct LedgerComparison {
     /// The highest number at which both have the same hash chain.
     pub last_match: Seq,
     /// The batches of each ledger below `last_match` that a gap separates from the next match. They
@@ -83,7 +83,7 @@ struct Run {
 
 /// One of the two ledgers.
 struct Side<'a> {
-    audit: &'a mut Audit,
+    audit: &'a mut LedgerAudit,
     /// Follows the epoch proofs even after the re-execution has failed.
     verifier: Verifier<Cached>,
     epoch_proofs: Vec<EpochProof>,
@@ -96,7 +96,7 @@ struct Side<'a> {
 }
 
 impl Side<'_> {
-    fn new(audit: &mut Audit) -> Side<'_> {
+    fn new(audit: &mut LedgerAudit) -> Side<'_> {
         let verifier = audit.replay().verifier();
         Side {
             verifier: Verifier::for_epoch(Arc::clone(verifier.epoch()), verifier.scheme().clone()),
@@ -119,8 +119,8 @@ impl Side<'_> {
     /// Verifies a record in full. Returns the hash chain that it leads to, if it is a new one.
     fn execute(&mut self, record: LedgerRecord) -> Result<Option<(Seq, Digest)>, FileError> {
         match self.audit.apply(record)? {
-            Event::Batch(batch) => self.run_at(batch.seq).last = batch.seq,
-            Event::State { after, seq } if after < seq => {
+            ReplayEvent::Batch(batch) => self.run_at(batch.seq).last = batch.seq,
+            ReplayEvent::State { after, seq } if after < seq => {
                 self.runs.insert(seq, Run { last: seq, matched: seq });
             }
             _ => return Ok(None),
@@ -144,17 +144,17 @@ struct Comparer<'a> {
     chains: Facts<Digest>,
     commits: Facts<InEpoch<CommitCertificate>>,
     checkpoints: Facts<InEpoch<CheckpointCertificate>>,
-    result: Comparison,
+    result: LedgerComparison,
 }
 
 /// Reads two ledgers side by side, up to their current ends. `progress` gets the bytes read of both.
-pub fn compare(ledgers: [&mut Audit; 2], mut progress: impl FnMut(u64)) -> Comparison {
+pub fn compare(ledgers: [&mut LedgerAudit; 2], mut progress: impl FnMut(u64)) -> LedgerComparison {
     let mut comparer = Comparer {
         sides: ledgers.map(Side::new),
         chains: Facts(BTreeMap::new()),
         commits: Facts(BTreeMap::new()),
         checkpoints: Facts(BTreeMap::new()),
-        result: Comparison::default(),
+        result: LedgerComparison::default(),
     };
     while let Some(side) = comparer.lagging_side() {
         comparer.forget_passed(side);
@@ -162,7 +162,10 @@ pub fn compare(ledgers: [&mut Audit; 2], mut progress: impl FnMut(u64)) -> Compa
         progress(comparer.sides.iter().map(|side| side.audit.bytes_read()).sum());
     }
     let Comparer { sides, result, .. } = comparer;
-    Comparison { not_compared: sides.map(|side| side.not_compared(result.last_match)), ..result }
+    LedgerComparison {
+        not_compared: sides.map(|side| side.not_compared(result.last_match)),
+        ..result
+    }
 }
 
 impl Comparer<'_> {
@@ -258,7 +261,7 @@ impl Comparer<'_> {
     }
 }
 
-impl Comparison {
+impl LedgerComparison {
     /// The number through which all batches in either ledger provably belong to both histories.
     pub fn same_through(&self) -> Seq {
         let doubts = self

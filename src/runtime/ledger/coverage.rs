@@ -4,7 +4,7 @@ use quorate_core::types::Seq;
 
 /// What is known about a batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Status {
+pub enum BatchStatus {
     /// It is not in the input. A later certified state contains its effects.
     Missing,
     /// A quorum committed it. Its results are those of this binary: no checkpoint confirms them.
@@ -18,7 +18,7 @@ pub enum Status {
 pub struct Stretch {
     pub first: Seq,
     pub last: Seq,
-    pub status: Status,
+    pub status: BatchStatus,
 }
 
 /// The status of every batch from number 1 to the end of the input.
@@ -33,7 +33,7 @@ impl Coverage {
 
     /// The stretches of missing batches.
     pub fn gaps(&self) -> impl DoubleEndedIterator<Item = &Stretch> {
-        self.0.iter().filter(|stretch| stretch.status == Status::Missing)
+        self.0.iter().filter(|stretch| stretch.status == BatchStatus::Missing)
     }
 
     /// The last number.
@@ -42,7 +42,7 @@ impl Coverage {
     }
 
     /// Adds the batches up to `last`, if there are any.
-    pub(crate) fn extend(&mut self, last: Seq, status: Status) {
+    pub(crate) fn extend(&mut self, last: Seq, status: BatchStatus) {
         let first = self.reached().next();
         match self.0.last_mut() {
             _ if last < first => {}
@@ -53,10 +53,10 @@ impl Coverage {
 
     /// Notes that the execution matches a checkpoint. That says nothing about batches before a gap.
     pub(crate) fn certify(&mut self, checkpoint: Seq) {
-        let Some(decided) = self.0.pop_if(|stretch| stretch.status == Status::Decided) else {
+        let Some(decided) = self.0.pop_if(|stretch| stretch.status == BatchStatus::Decided) else {
             return;
         };
-        self.extend(checkpoint.min(decided.last), Status::Certified);
-        self.extend(decided.last, Status::Decided);
+        self.extend(checkpoint.min(decided.last), BatchStatus::Certified);
+        self.extend(decided.last, BatchStatus::Decided);
     }
 }

@@ -1,7 +1,7 @@
 //! Opens the files of snapshots and ledgers, and names them in errors.
 
 use crate::ReplayError;
-use crate::format::{FormatError, Kind, Reader};
+use crate::format::{FormatError, LedgerFileKind, RecordReader};
 use quorate_core::crypto::ClusterId;
 use std::ffi::OsString;
 use std::fs::File;
@@ -11,19 +11,19 @@ use std::path::{Path, PathBuf};
 /// Bytes of the buffer of a file.
 pub(crate) const BUFFER_BYTES: usize = 256 << 10;
 
-pub(crate) type FileReader = Reader<BufReader<File>>;
+pub(crate) type FileReader = RecordReader<BufReader<File>>;
 
 /// A problem with a file or directory.
 #[derive(Debug, thiserror::Error)]
 #[error("{}: {problem}", path.display())]
 pub struct FileError {
     pub path: PathBuf,
-    pub problem: Problem,
+    pub problem: FileProblem,
 }
 
 /// What is wrong with a file or directory.
 #[derive(Debug, thiserror::Error)]
-pub enum Problem {
+pub enum FileProblem {
     #[error("{0}: check the path, the permissions and the free space")]
     Io(#[from] io::Error),
     #[error(transparent)]
@@ -55,23 +55,23 @@ pub enum Problem {
     Locked,
 }
 
-impl From<FormatError> for Problem {
-    fn from(error: FormatError) -> Problem {
+impl From<FormatError> for FileProblem {
+    fn from(error: FormatError) -> FileProblem {
         match error {
-            FormatError::Io(error) => Problem::Io(error),
-            error => Problem::Format(error),
+            FormatError::Io(error) => FileProblem::Io(error),
+            error => FileProblem::Format(error),
         }
     }
 }
 
 impl FileError {
-    pub(crate) fn new(path: &Path, problem: impl Into<Problem>) -> FileError {
+    pub(crate) fn new(path: &Path, problem: impl Into<FileProblem>) -> FileError {
         FileError { path: path.to_owned(), problem: problem.into() }
     }
 
     /// Whether the contents are invalid. Otherwise they could not be read or written.
     pub fn is_invalid(&self) -> bool {
-        use Problem::{Format, Io, Locked, NoSegments, NotAFile, Replay};
+        use FileProblem::{Format, Io, Locked, NoSegments, NotAFile, Replay};
         !matches!(
             self.problem,
             Io(_)
@@ -93,14 +93,14 @@ pub(crate) fn open(
     let open = || {
         // Opening a pipe would block.
         if !path.metadata()?.is_file() {
-            return Err(Problem::NotAFile);
+            return Err(FileProblem::NotAFile);
         }
-        let reader = Reader::new(BufReader::with_capacity(BUFFER_BYTES, File::open(path)?))?;
+        let reader = RecordReader::new(BufReader::with_capacity(BUFFER_BYTES, File::open(path)?))?;
         let header = reader.header();
-        match (header.kind == Kind::Ledger, is_segment) {
-            _ if header.cluster != cluster => Err(Problem::OtherCluster(header.cluster)),
-            (true, false) => Err(Problem::NotASnapshot),
-            (false, true) => Err(Problem::NotASegment),
+        match (header.kind == LedgerFileKind::Ledger, is_segment) {
+            _ if header.cluster != cluster => Err(FileProblem::OtherCluster(header.cluster)),
+            (true, false) => Err(FileProblem::NotASnapshot),
+            (false, true) => Err(FileProblem::NotASegment),
             _ => Ok(reader),
         }
     };

@@ -28,7 +28,7 @@ const CHECKSUM_BYTES: usize = 32;
 
 /// What a file is for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Kind {
+pub enum LedgerFileKind {
     /// A state and the decided batches after it.
     Snapshot = 0,
     /// The state and the decided and prepared batches on one replica's disk.
@@ -40,7 +40,7 @@ pub enum Kind {
 /// The start of a file. Nobody signs it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Header {
-    pub kind: Kind,
+    pub kind: LedgerFileKind,
     pub cluster: ClusterId,
 }
 
@@ -53,7 +53,7 @@ impl Header {
         let rest = bytes.strip_prefix(MAGIC).ok_or(FormatError::NoHeader)?;
         let [version, kind, cluster @ ..] = rest else { return Err(FormatError::NoHeader) };
         Format::Ledger.require_version(u16::from(*version))?;
-        let kinds = [Kind::Snapshot, Kind::Disk, Kind::Ledger];
+        let kinds = [LedgerFileKind::Snapshot, LedgerFileKind::Disk, LedgerFileKind::Ledger];
         let kind = *kinds.get(usize::from(*kind)).ok_or(FormatError::NoHeader)?;
         let cluster = cluster.try_into().map_err(|_| FormatError::Truncated { offset: 0 })?;
         Ok(Header { kind, cluster: ClusterId(Digest(cluster)) })
@@ -135,7 +135,7 @@ pub struct Writer<W> {
 impl<W: Write> Writer<W> {
     /// Writes the header. A disk gets a label that claims no votes: see [`Writer::for_disk`].
     pub fn new(out: W, header: Header) -> io::Result<Writer<W>> {
-        if header.kind == Kind::Disk {
+        if header.kind == LedgerFileKind::Disk {
             let label = DiskLabel { replica: ReplicaId(0), condition: Condition::NoVotingKey };
             return Writer::for_disk(out, header.cluster, label);
         }
@@ -144,7 +144,7 @@ impl<W: Write> Writer<W> {
 
     /// Writes the header and the label of a disk.
     pub fn for_disk(out: W, cluster: ClusterId, label: DiskLabel) -> io::Result<Writer<W>> {
-        let header = Header { kind: Kind::Disk, cluster }.to_bytes();
+        let header = Header { kind: LedgerFileKind::Disk, cluster }.to_bytes();
         Writer::begin(out, &[&header[..], &label.to_bytes()].concat())
     }
 
@@ -189,7 +189,7 @@ impl<W: Write> Writer<W> {
 }
 
 /// Reads the records of a file, without verifying their signatures.
-pub struct Reader<R> {
+pub struct RecordReader<R> {
     input: R,
     header: Header,
     label: Option<DiskLabel>,
@@ -200,20 +200,28 @@ pub struct Reader<R> {
     has_ended: bool,
 }
 
-impl<R: Read> Reader<R> {
+impl<R: Read> RecordReader<R> {
     /// Reads the header.
-    pub fn new(mut input: R) -> Result<Reader<R>, FormatError> {
+    pub fn new(mut input: R) -> Result<RecordReader<R>, FormatError> {
         let mut bytes = Vec::new();
         input.by_ref().take(HEADER_BYTES as u64).read_to_end(&mut bytes)?;
         let header = Header::from_bytes(&bytes)?;
         let mut label = None;
-        if header.kind == Kind::Disk {
+        if header.kind == LedgerFileKind::Disk {
             input.by_ref().take(LABEL_BYTES as u64).read_to_end(&mut bytes)?;
             label = Some(DiskLabel::from_bytes(&bytes[HEADER_BYTES..])?);
         }
         let checksum = Digest::of(&bytes);
         let offset = bytes.len() as u64;
-        Ok(Reader { input, header, label, checksum, offset, frame: Vec::new(), has_ended: false })
+        Ok(RecordReader {
+            input,
+            header,
+            label,
+            checksum,
+            offset,
+            frame: Vec::new(),
+            has_ended: false,
+        })
     }
 
     pub fn header(&self) -> Header {
@@ -263,7 +271,7 @@ impl<R: Read> Reader<R> {
         Ok(record)
     }
 
-    /// Continues a file without an end. The output must append at [`Reader::offset`].
+    /// Continues a file without an end. The output must append at [`RecordReader::offset`].
     pub fn into_writer<W: Write>(self, out: W) -> Writer<W> {
         Writer { out, checksum: self.checksum, bytes: self.offset }
     }
@@ -276,7 +284,7 @@ impl<R: Read> Reader<R> {
     }
 }
 
-impl<R: Read + Seek> Reader<R> {
+impl<R: Read + Seek> RecordReader<R> {
     /// Forgets the bytes of an incomplete frame, so that the next call reads them again.
     pub fn rewind(&mut self) -> Result<(), FormatError> {
         self.frame.clear();
@@ -290,7 +298,7 @@ mod tests {
     use super::*;
 
     fn read_all(file: &[u8]) -> Result<usize, FormatError> {
-        let mut reader = Reader::new(file)?;
+        let mut reader = RecordReader::new(file)?;
         let mut count = 0;
         while reader.read()?.is_some() {
             count += 1;
@@ -300,7 +308,8 @@ mod tests {
 
     #[test]
     fn any_changed_missing_or_added_byte_is_an_error() {
-        let header = Header { kind: Kind::Disk, cluster: ClusterId(Digest::of(b"cluster")) };
+        let header =
+            Header { kind: LedgerFileKind::Disk, cluster: ClusterId(Digest::of(b"cluster")) };
         let mut writer = Writer::new(Vec::new(), header).expect("memory");
         for _ in 0..2 {
             writer.write(&LedgerRecord::State(None)).expect("memory");

@@ -1,7 +1,7 @@
 //! Snapshots and ledgers. Both are a certified state and the batches after it, so they share one
 //! [`format`](mod@format) and one verifier, [`Replay`]. The verifier needs only the genesis and the service.
 //!
-//! [`directory`] stores a ledger. [`Audit`] verifies files, and [`compare()`] finds forks.
+//! [`directory`] stores a ledger. [`LedgerAudit`] verifies files, and [`compare()`] finds forks.
 
 mod audit;
 mod compare;
@@ -14,10 +14,10 @@ mod prefetch;
 mod replay;
 pub mod restore;
 
-pub use audit::Audit;
-pub use compare::{Comparison, Fork, compare};
-pub use coverage::{Coverage, Status, Stretch};
-pub use file::{FileError, Problem};
+pub use audit::LedgerAudit;
+pub use compare::{Fork, LedgerComparison, compare};
+pub use coverage::{BatchStatus, Coverage, Stretch};
+pub use file::{FileError, FileProblem};
 pub use prefetch::Cached;
 pub use quorate_message::{ExecutedOperation, LedgerRecord, state_records};
-pub use replay::{Event, ExecutedBatch, PendingBatch, Replay, ReplayError};
+pub use replay::{ExecutedBatch, PendingBatch, Replay, ReplayError, ReplayEvent};

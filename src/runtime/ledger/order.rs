@@ -1,23 +1,23 @@
 //! Which records each kind of file may have, and in which order. Audits and restores share these rules.
 
-use crate::format::Kind;
-use crate::{LedgerRecord, Problem};
+use crate::format::LedgerFileKind;
+use crate::{FileProblem, LedgerRecord};
 use quorate_core::types::Seq;
 
 /// The place in one snapshot or ledger. It checks no signatures.
 pub(crate) struct RecordOrder {
-    kind: Kind,
+    kind: LedgerFileKind,
     epoch_start: Seq,
     /// The number of the last state or batch.
     reached: Seq,
 }
 
 impl RecordOrder {
-    pub(crate) fn new(kind: Kind) -> RecordOrder {
+    pub(crate) fn new(kind: LedgerFileKind) -> RecordOrder {
         RecordOrder { kind, epoch_start: Seq::GENESIS, reached: Seq::GENESIS }
     }
 
-    pub(crate) fn kind(&self) -> Kind {
+    pub(crate) fn kind(&self) -> LedgerFileKind {
         self.kind
     }
 
@@ -27,14 +27,14 @@ impl RecordOrder {
     }
 
     /// Refuses a record that this kind of file cannot have here.
-    pub(crate) fn advance(&mut self, record: &LedgerRecord) -> Result<(), Problem> {
+    pub(crate) fn advance(&mut self, record: &LedgerRecord) -> Result<(), FileProblem> {
         match record {
-            LedgerRecord::Prepared(..) if self.kind != Kind::Disk => {
-                return Err(Problem::Undecided);
+            LedgerRecord::Prepared(..) if self.kind != LedgerFileKind::Disk => {
+                return Err(FileProblem::Undecided);
             }
             LedgerRecord::Prepared(certificate, _) => self.add_batch(certificate.seq())?,
-            LedgerRecord::State(_) if self.kind == Kind::Snapshot && !self.is_empty() => {
-                return Err(Problem::Misplaced);
+            LedgerRecord::State(_) if self.kind == LedgerFileKind::Snapshot && !self.is_empty() => {
+                return Err(FileProblem::Misplaced);
             }
             LedgerRecord::State(certificate) => {
                 let seq =
@@ -48,8 +48,8 @@ impl RecordOrder {
         Ok(())
     }
 
-    fn add_batch(&mut self, seq: Seq) -> Result<(), Problem> {
+    fn add_batch(&mut self, seq: Seq) -> Result<(), FileProblem> {
         let previous = std::mem::replace(&mut self.reached, seq);
-        if seq > previous { Ok(()) } else { Err(Problem::Misplaced) }
+        if seq > previous { Ok(()) } else { Err(FileProblem::Misplaced) }
     }
 }

@@ -3,7 +3,7 @@
 use quorate_core::crypto::Scheme;
 use quorate_core::panic_guard::{Panicked, catch_panic};
 use quorate_core::types::{Digest, Epoch, Seq, Timestamp, View};
-use quorate_execution::{Executed, Executor};
+use quorate_execution::{BatchOutcome, Executor};
 use quorate_message::batch::NULL;
 use quorate_message::{
     ActiveEpoch, Batch, CheckpointCertificate, CommitCertificate, EpochProof, LedgerRecord, Origin,
@@ -18,7 +18,7 @@ use std::sync::Arc;
 const MAX_UNCERTIFIED: usize = 4_096;
 
 /// What a valid record has proven.
-pub enum Event {
+pub enum ReplayEvent {
     /// This epoch has begun.
     Epoch(Arc<ActiveEpoch>),
     /// A state has begun or continued, and needs more parts.
@@ -52,8 +52,8 @@ pub struct ExecutedBatch {
     pub time: Timestamp,
     /// None for the null batch. It may contain requests without an effect (CM-2, CL-1).
     pub batch: Option<Batch>,
-    /// [`Executed::operations`] says what happened.
-    pub executed: Executed,
+    /// [`BatchOutcome::operations`] says what happened.
+    pub executed: BatchOutcome,
 }
 
 /// Why a record is invalid.
@@ -154,7 +154,7 @@ impl<S: Scheme + Clone> Replay<S> {
     }
 
     /// Verifies the next record.
-    pub fn apply(&mut self, record: LedgerRecord) -> Result<Event, ReplayError> {
+    pub fn apply(&mut self, record: LedgerRecord) -> Result<ReplayEvent, ReplayError> {
         // A service trusts its state, but a faulty quorum can sign any.
         catch_panic(|| self.apply_unguarded(record)).unwrap_or_else(|panicked| {
             self.stage = Stage::Missing;
@@ -162,7 +162,7 @@ impl<S: Scheme + Clone> Replay<S> {
         })
     }
 
-    fn apply_unguarded(&mut self, record: LedgerRecord) -> Result<Event, ReplayError> {
+    fn apply_unguarded(&mut self, record: LedgerRecord) -> Result<ReplayEvent, ReplayError> {
         // That of the genesis. Later ones are checked when they begin.
         require_version(self.verifier.epoch())?;
         match record {
@@ -180,13 +180,19 @@ impl<S: Scheme + Clone> Replay<S> {
                     .certificate(certificate)
                     .map_err(|why| ReplayError::Certificate(seq, why))?;
                 self.verify_batch(seq, digest, batch.as_ref())?;
-                Ok(Event::Pending(PendingBatch { seq, view, digest, batch, is_decided: true }))
+                Ok(ReplayEvent::Pending(PendingBatch {
+                    seq,
+                    view,
+                    digest,
+                    batch,
+                    is_decided: true,
+                }))
             }
             LedgerRecord::Decided(certificate, batch) => self.execute(certificate, batch),
             LedgerRecord::Checkpoint(certificate) => {
                 let certificate = self.verify_checkpoint(certificate)?;
                 self.compare(&certificate)?;
-                Ok(Event::Checkpoint(certificate))
+                Ok(ReplayEvent::Checkpoint(certificate))
             }
             LedgerRecord::Prepared(certificate, batch) => {
                 let seq = certificate.seq();
@@ -196,7 +202,13 @@ impl<S: Scheme + Clone> Replay<S> {
                     .certificate(certificate)
                     .map_err(|why| ReplayError::Certificate(seq, why))?;
                 self.verify_batch(seq, digest, batch.as_ref())?;
-                Ok(Event::Pending(PendingBatch { seq, view, digest, batch, is_decided: false }))
+                Ok(ReplayEvent::Pending(PendingBatch {
+                    seq,
+                    view,
+                    digest,
+                    batch,
+                    is_decided: false,
+                }))
             }
         }
     }
@@ -266,7 +278,7 @@ impl<S: Scheme + Clone> Replay<S> {
         &self.epoch_proofs
     }
 
-    fn begin_epoch(&mut self, proof: EpochProof) -> Result<Event, ReplayError> {
+    fn begin_epoch(&mut self, proof: EpochProof) -> Result<ReplayEvent, ReplayError> {
         let next = self.verifier.epoch().number().next();
         let chain = self.verifier.chain(vec![proof.clone()]);
         let verified = chain.map_err(|why| ReplayError::EpochProof(next, why))?.remove(0);
@@ -279,13 +291,13 @@ impl<S: Scheme + Clone> Replay<S> {
         let scheme = self.verifier.scheme().clone();
         self.verifier = Verifier::for_epoch(Arc::clone(&verified.epoch), scheme);
         self.epoch_proofs.push(proof);
-        Ok(Event::Epoch(verified.epoch))
+        Ok(ReplayEvent::Epoch(verified.epoch))
     }
 
     fn begin_state(
         &mut self,
         certificate: Option<CheckpointCertificate>,
-    ) -> Result<Event, ReplayError> {
+    ) -> Result<ReplayEvent, ReplayError> {
         let certificate = match (certificate, self.epoch_proofs.last()) {
             (Some(certificate), _) => self.verify_checkpoint(certificate)?.into_inner(),
             (None, Some(proof)) => proof.certificate.clone(),
@@ -300,15 +312,15 @@ impl<S: Scheme + Clone> Replay<S> {
         }
         let download = TreeDownload::new(certificate.digest(), Tree::new());
         self.stage = Stage::Loading(seq, Box::new(download));
-        Ok(Event::Part)
+        Ok(ReplayEvent::Part)
     }
 
     /// The base needs no certificate, because the genesis names its digest.
-    fn begin_base(&mut self) -> Result<Event, ReplayError> {
+    fn begin_base(&mut self) -> Result<ReplayEvent, ReplayError> {
         let origin = self.wanted_base().ok_or(ReplayError::NoEpochProof(Epoch::FIRST.next()))?;
         let download = TreeDownload::new(origin.base, Tree::new());
         self.stage = Stage::Loading(Seq::GENESIS, Box::new(download));
-        Ok(Event::Part)
+        Ok(ReplayEvent::Part)
     }
 
     fn read_state(&self, tree: Tree) -> Option<Executor> {
@@ -320,7 +332,7 @@ impl<S: Scheme + Clone> Replay<S> {
         }
     }
 
-    fn add_part(&mut self, path: &Path, part: Part) -> Result<Event, ReplayError> {
+    fn add_part(&mut self, path: &Path, part: Part) -> Result<ReplayEvent, ReplayError> {
         if let Stage::Loading(seq, download) = &mut self.stage {
             download.accept(path, part).map_err(|why| ReplayError::Part(*seq, why))?;
         } else {
@@ -334,21 +346,21 @@ impl<S: Scheme + Clone> Replay<S> {
             Ok(tree) => tree,
             Err(download) => {
                 self.stage = Stage::Loading(seq, Box::new(download));
-                return Ok(Event::Part);
+                return Ok(ReplayEvent::Part);
             }
         };
         self.checkpoints = BTreeMap::from([(seq, tree.digest())]);
         let executor = self.read_state(tree).filter(|executor| executor.executed() == seq);
         self.stage = Stage::Ready(Box::new(executor.ok_or(ReplayError::Unreadable(seq))?));
         self.certified = seq;
-        Ok(Event::State { after: std::mem::replace(&mut self.reached, seq), seq })
+        Ok(ReplayEvent::State { after: std::mem::replace(&mut self.reached, seq), seq })
     }
 
     fn execute(
         &mut self,
         certificate: CommitCertificate,
         batch: Option<Batch>,
-    ) -> Result<Event, ReplayError> {
+    ) -> Result<ReplayEvent, ReplayError> {
         let seq = certificate.seq();
         let digest = certificate.digest();
         let epoch = self.executor()?.configuration().epoch;
@@ -371,7 +383,7 @@ impl<S: Scheme + Clone> Replay<S> {
         }
         self.reached = seq;
         let time = executor.agreed().time;
-        Ok(Event::Batch(Box::new(ExecutedBatch { seq, digest, time, batch, executed })))
+        Ok(ReplayEvent::Batch(Box::new(ExecutedBatch { seq, digest, time, batch, executed })))
     }
 
     /// Checks the clients' signatures, too. So even a quorum of replicas cannot invent a request.

@@ -5,5 +5,5 @@ pub mod limits;
 mod outbox;
 
 pub use backoff::Backoff;
-pub use limits::Limits;
+pub use limits::ConnectionLimits;
 pub use outbox::{Outbox, PIECE_BYTES, Piece, Room};

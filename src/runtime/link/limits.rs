@@ -4,7 +4,7 @@ use std::time::Duration;
 
 /// Limits of one node's connections.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Limits {
+pub struct ConnectionLimits {
     /// Maximum time from the TCP connection to the end of the handshake.
     pub handshake_timeout: Duration,
     /// Maximum concurrent handshakes.
@@ -39,9 +39,9 @@ pub const MIN_BYTES_PER_SECOND: usize = 32 << 10;
 /// Minimum time between two reports that a large frame is arriving (TR-3).
 pub const SENDING_INTERVAL: Duration = Duration::from_millis(50);
 
-impl Default for Limits {
-    fn default() -> Limits {
-        Limits {
+impl Default for ConnectionLimits {
+    fn default() -> ConnectionLimits {
+        ConnectionLimits {
             handshake_timeout: Duration::from_secs(5),
             max_handshakes: 256,
             max_handshakes_per_address: 64,
@@ -56,7 +56,7 @@ impl Default for Limits {
     }
 }
 
-impl Limits {
+impl ConnectionLimits {
     /// Maximum time to transfer this many bytes.
     pub fn transfer_timeout(&self, bytes: usize) -> Duration {
         self.message_timeout + Duration::from_secs((bytes / MIN_BYTES_PER_SECOND) as u64)

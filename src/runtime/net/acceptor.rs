@@ -8,7 +8,7 @@ use crate::directory::Directory;
 use crate::endpoint::{Connection, Endpoint, Shared, first_message, prepare, require_protocol};
 use crate::frame::{FrameReader, FrameWriter};
 use crate::hello::{Hello, HelloResponse};
-use crate::refusal::Refusal;
+use crate::refusal::ConnectionRefusal;
 use crate::verifier::refusal_of;
 use bytes::Bytes;
 use quorate_core::types::{Principal, ProcessId, RateLimit, Span};
@@ -255,18 +255,18 @@ async fn accept_all(
                 Ok((stream, from)) => {
                     let address = network_of(from.ip());
                     if !handshakes.may_begin(address) {
-                        shared.count(&Refusal::TooManyFailures, &address);
+                        shared.count(&ConnectionRefusal::TooManyFailures, &address);
                         continue;
                     }
                     if let Some(ended) = handshakes.make_room(address, &shared) {
-                        shared.count(&Refusal::HandshakeEvicted, &ended);
+                        shared.count(&ConnectionRefusal::HandshakeEvicted, &ended);
                     }
                     let handshake = handshake(Arc::clone(&shared), stream, from, ready.clone());
                     let task = handshakes.tasks.spawn_on(handshake, &runtime);
                     handshakes.running.push((address, task));
                 }
                 Err(error) => {
-                    shared.count(&Refusal::HandshakeFailed(error.to_string()), &"unknown peer");
+                    shared.count(&ConnectionRefusal::HandshakeFailed(error.to_string()), &"unknown peer");
                     tokio::time::sleep(ERROR_PAUSE).await;
                 }
             }
@@ -276,7 +276,7 @@ async fn accept_all(
 
 /// A refused connection, and how to tell the peer.
 struct RefusedConnection {
-    refusal: Refusal,
+    refusal: ConnectionRefusal,
     notification: Notification,
 }
 
@@ -290,8 +290,8 @@ enum Notification {
     Text(Principal, Box<(FrameReader, FrameWriter)>),
 }
 
-impl From<Refusal> for RefusedConnection {
-    fn from(refusal: Refusal) -> RefusedConnection {
+impl From<ConnectionRefusal> for RefusedConnection {
+    fn from(refusal: ConnectionRefusal) -> RefusedConnection {
         RefusedConnection { refusal, notification: Notification::None }
     }
 }
@@ -304,7 +304,7 @@ async fn handshake(
 ) -> HandshakeResult {
     let admitted =
         tokio::time::timeout(shared.limits.handshake_timeout, admit(&shared, stream, from));
-    match admitted.await.unwrap_or(Err(Refusal::HandshakeTimeout.into())) {
+    match admitted.await.unwrap_or(Err(ConnectionRefusal::HandshakeTimeout.into())) {
         // Sending fails only if the acceptor was dropped.
         Ok(connection) => {
             let outcome = match connection.principal {
@@ -371,7 +371,7 @@ async fn check_hello(
     shared: &Shared,
     reader: &mut FrameReader,
     principal: Principal,
-) -> Result<(Permit, ProcessId), Refusal> {
+) -> Result<(Permit, ProcessId), ConnectionRefusal> {
     let hello: Hello = first_message(reader).await?;
     shared.hello.check(&hello, principal, shared.directory.protocol_version())?;
     Ok((shared.admission.admit(principal, Instant::now())?, hello.process))
@@ -381,7 +381,7 @@ impl Notification {
     /// Sends the reason to the peer and waits until it closes the connection.
     ///
     /// Closing a socket with unread data would discard the reason before the peer reads it.
-    async fn send(self, shared: &Shared, refusal: &Refusal) {
+    async fn send(self, shared: &Shared, refusal: &ConnectionRefusal) {
         match self {
             Notification::None => {}
             Notification::Alert(mut stream) => {

@@ -1,7 +1,7 @@
 //! Limits the number and the rate of incoming connections.
 
-use crate::limits::Limits;
-use crate::refusal::Refusal;
+use crate::limits::ConnectionLimits;
+use crate::refusal::ConnectionRefusal;
 use quorate_core::sync::Mutex;
 use quorate_core::types::{self, Principal, RateLimit, Span};
 use std::collections::BTreeMap;
@@ -20,7 +20,7 @@ pub(super) fn rate_limit_time(start: Instant, now: Instant) -> types::Instant {
 
 /// Open connections and limits of one node.
 pub struct Admission {
-    limits: Limits,
+    limits: ConnectionLimits,
     start: Instant,
     state: Mutex<State>,
 }
@@ -70,7 +70,7 @@ pub struct Permit {
 }
 
 impl Admission {
-    pub fn new(limits: Limits) -> Admission {
+    pub fn new(limits: ConnectionLimits) -> Admission {
         Admission { limits, start: Instant::now(), state: Mutex::default() }
     }
 
@@ -81,24 +81,24 @@ impl Admission {
         self: &Arc<Admission>,
         principal: Principal,
         now: Instant,
-    ) -> Result<Permit, Refusal> {
+    ) -> Result<Permit, ConnectionRefusal> {
         let mut state = self.state.lock();
         let state = &mut *state;
         let is_client = matches!(principal, Principal::Client(_));
         let member = state.members.entry(principal).or_default();
         if is_client && member.open.len() >= self.limits.max_connections_per_client {
-            return Err(Refusal::TooManyConnectionsOfClient(member.open.len()));
+            return Err(ConnectionRefusal::TooManyConnectionsOfClient(member.open.len()));
         }
         let cost = Span::seconds(1).0 / u64::from(self.rate_of(principal).max(1));
         if !member.rate.try_charge(rate_limit_time(self.start, now), Span(cost), BURST) {
-            return Err(Refusal::TooManyReconnects);
+            return Err(ConnectionRefusal::TooManyReconnects);
         }
         let own = member.open.len();
         if is_client
             && state.client_connections >= self.limits.max_client_connections
             && !state.end_one_of_most(own + 1)
         {
-            return Err(Refusal::TooManyConnections(state.client_connections));
+            return Err(ConnectionRefusal::TooManyConnections(state.client_connections));
         }
         let member = state.members.entry(principal).or_default();
         if !is_client {

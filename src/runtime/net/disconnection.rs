@@ -1,6 +1,6 @@
 //! Why there is no connection to a replica.
 
-use super::{DialError, Refusal};
+use super::{ConnectionRefusal, DialError};
 use std::fmt;
 use std::io::ErrorKind;
 use std::sync::Arc;
@@ -28,7 +28,7 @@ pub enum DisconnectCause {
     /// The replica belongs to another cluster.
     OtherCluster,
     /// One side refused the other for another reason.
-    Refused(Box<Refusal>),
+    Refused(Box<ConnectionRefusal>),
     /// An established connection ended.
     Ended,
     /// This client has ended the connection for a while, because of what the replica sent.
@@ -48,8 +48,8 @@ impl From<&DialError> for Disconnection {
             DialError::Unknown(_) => DisconnectCause::UnknownReplica,
             DialError::Unreachable { error, .. } => DisconnectCause::Io(error.kind()),
             DialError::Refused { refusal, .. } => match refusal {
-                Refusal::NotListed(_) => DisconnectCause::UnknownKey,
-                Refusal::ClusterMismatch(_) => DisconnectCause::OtherCluster,
+                ConnectionRefusal::NotListed(_) => DisconnectCause::UnknownKey,
+                ConnectionRefusal::ClusterMismatch(_) => DisconnectCause::OtherCluster,
                 other => DisconnectCause::Refused(Box::new(other.clone())),
             },
         };

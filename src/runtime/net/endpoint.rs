@@ -5,8 +5,8 @@ use crate::directory::Directory;
 use crate::frame::{FrameError, FrameReader, FrameWriter, Stream};
 use crate::hello::{Hello, HelloResponse, MAX_HELLO_BYTES, sanitize};
 use crate::identity::Identity;
-use crate::limits::Limits;
-use crate::refusal::{Counters, Refusal};
+use crate::limits::ConnectionLimits;
+use crate::refusal::{ConnectionRefusal, Counters};
 use crate::tls::{Materials, PROTOCOL};
 use crate::verifier::{decode_key, refusal_of};
 use bytes::Bytes;
@@ -65,7 +65,7 @@ pub enum DialError {
         replica: String,
         address: String,
         /// The reason.
-        refusal: Refusal,
+        refusal: ConnectionRefusal,
     },
 }
 
@@ -78,7 +78,7 @@ pub struct Endpoint {
 pub(crate) struct Shared {
     pub directory: Arc<Directory>,
     pub hello: Hello,
-    pub limits: Limits,
+    pub limits: ConnectionLimits,
     pub counters: Counters,
     pub admission: Arc<Admission>,
     pub server: Arc<ServerConfig>,
@@ -112,7 +112,7 @@ impl Endpoint {
     pub fn new(
         directory: impl Into<Arc<Directory>>,
         identity: Identity,
-        limits: Limits,
+        limits: ConnectionLimits,
     ) -> Result<Endpoint, BadEndpoint> {
         let directory = directory.into();
         let local = identity.principal;
@@ -157,7 +157,7 @@ impl Endpoint {
     }
 
     /// The limits of connections.
-    pub fn limits(&self) -> &Limits {
+    pub fn limits(&self) -> &ConnectionLimits {
         &self.shared.limits
     }
 
@@ -184,7 +184,7 @@ impl Endpoint {
         let error = match dialed.await {
             Ok(Ok(connection)) => return Ok(connection),
             Ok(Err(error)) => error,
-            Err(_) => refused(self.label(to), &address, Refusal::HandshakeTimeout),
+            Err(_) => refused(self.label(to), &address, ConnectionRefusal::HandshakeTimeout),
         };
         if let DialError::Refused { refusal, .. } = &error {
             self.shared.count(refusal, &format_args!("{} at {address}", self.label(to)));
@@ -225,7 +225,11 @@ impl Endpoint {
         Err(latest)
     }
 
-    async fn handshake(&self, to: ReplicaId, stream: TcpStream) -> Result<Connection, Refusal> {
+    async fn handshake(
+        &self,
+        to: ReplicaId,
+        stream: TcpStream,
+    ) -> Result<Connection, ConnectionRefusal> {
         let failed = |error: io::Error| refusal_of(&error);
         let principal = Principal::Replica(to);
         let address = stream.peer_addr().map_err(failed)?;
@@ -234,13 +238,13 @@ impl Endpoint {
             .shared
             .materials
             .client(principal)
-            .map_err(|error| Refusal::HandshakeFailed(error.to_string()))?;
+            .map_err(|error| ConnectionRefusal::HandshakeFailed(error.to_string()))?;
         let name = ServerName::try_from("quorate").expect("a valid host name");
         let connector = tokio_rustls::TlsConnector::from(Arc::new(config));
         let stream =
             connector.connect(name, stream).await.map_err(|error| match failed(error) {
                 // An outsider can send an alert before the peer has proved its key.
-                Refusal::KeyRefused(reason) => Refusal::RefusedByPeer(reason),
+                ConnectionRefusal::KeyRefused(reason) => ConnectionRefusal::RefusedByPeer(reason),
                 other => other,
             })?;
         let tls = stream.get_ref().1;
@@ -262,11 +266,11 @@ impl Endpoint {
             // The reason of an outdated replica asks us to upgrade, although it is the one that must.
             HelloResponse::Refused(hello, _) if hello.is_older_than(version) => {
                 let supported = hello.versions.0;
-                let mismatch = Refusal::VersionMismatch { principal, supported, version };
-                return Err(Refusal::RefusedByPeer(mismatch.to_string()));
+                let mismatch = ConnectionRefusal::VersionMismatch { principal, supported, version };
+                return Err(ConnectionRefusal::RefusedByPeer(mismatch.to_string()));
             }
             HelloResponse::Refused(_, reason) => {
-                return Err(Refusal::RefusedByPeer(sanitize(&reason)));
+                return Err(ConnectionRefusal::RefusedByPeer(sanitize(&reason)));
             }
         };
         // No idle timeout: a replica may have nothing to send to peers that dialed it. TCP detects
@@ -276,7 +280,7 @@ impl Endpoint {
     }
 }
 
-fn refused(replica: String, address: &str, refusal: Refusal) -> DialError {
+fn refused(replica: String, address: &str, refusal: ConnectionRefusal) -> DialError {
     DialError::Refused { replica, address: address.to_string(), refusal }
 }
 
@@ -304,22 +308,29 @@ pub(crate) fn prepare(stream: &TcpStream, max_silence: Duration) -> io::Result<(
 }
 
 /// Fails unless both sides agreed on the protocol.
-pub(crate) fn require_protocol(agreed: Option<&[u8]>) -> Result<(), Refusal> {
-    (agreed == Some(PROTOCOL)).then_some(()).ok_or(Refusal::WrongProtocol)
+pub(crate) fn require_protocol(agreed: Option<&[u8]>) -> Result<(), ConnectionRefusal> {
+    (agreed == Some(PROTOCOL)).then_some(()).ok_or(ConnectionRefusal::WrongProtocol)
 }
 
 /// Reads the first message of the peer.
-pub(crate) async fn first_message<T: wire::Wire>(reader: &mut FrameReader) -> Result<T, Refusal> {
+pub(crate) async fn first_message<T: wire::Wire>(
+    reader: &mut FrameReader,
+) -> Result<T, ConnectionRefusal> {
     let frame = match reader.next().await {
         Ok(Some(frame)) => frame,
-        Ok(None) => return Err(Refusal::HandshakeFailed("the peer closed the connection".into())),
+        Ok(None) => {
+            return Err(ConnectionRefusal::HandshakeFailed(
+                "the peer closed the connection".into(),
+            ));
+        }
         Err(FrameError::Io(error)) => return Err(refusal_of(&error)),
         Err(FrameError::Truncated) => {
-            return Err(Refusal::HandshakeFailed(FrameError::Truncated.to_string()));
+            return Err(ConnectionRefusal::HandshakeFailed(FrameError::Truncated.to_string()));
         }
-        Err(error) => return Err(Refusal::BadHello(error.to_string())),
+        Err(error) => return Err(ConnectionRefusal::BadHello(error.to_string())),
     };
-    wire::decode(&frame, MAX_HELLO_BYTES).map_err(|error| Refusal::BadHello(error.to_string()))
+    wire::decode(&frame, MAX_HELLO_BYTES)
+        .map_err(|error| ConnectionRefusal::BadHello(error.to_string()))
 }
 
 impl Shared {
@@ -334,9 +345,10 @@ impl Shared {
     pub fn principal_of(
         &self,
         raw_keys: Option<&[rustls::pki_types::CertificateDer<'_>]>,
-    ) -> Result<(Principal, PublicKey), Refusal> {
-        let key = decode_key(raw_keys.and_then(<[_]>::first).ok_or(Refusal::NoKey)?)?;
-        let principal = self.directory.principal_of(&key).ok_or(Refusal::NotListed(key))?;
+    ) -> Result<(Principal, PublicKey), ConnectionRefusal> {
+        let key = decode_key(raw_keys.and_then(<[_]>::first).ok_or(ConnectionRefusal::NoKey)?)?;
+        let principal =
+            self.directory.principal_of(&key).ok_or(ConnectionRefusal::NotListed(key))?;
         Ok((principal, key))
     }
 
@@ -350,7 +362,7 @@ impl Shared {
     }
 
     /// Counts a refusal and logs it, at a limited rate per cause.
-    pub fn count(&self, refusal: &Refusal, peer: &dyn fmt::Display) {
+    pub fn count(&self, refusal: &ConnectionRefusal, peer: &dyn fmt::Display) {
         if let Some(suppressed) = self.counters.count(refusal.cause()) {
             tracing::warn!(cause = refusal.cause(), %peer, suppressed, "connection refused: \
                                                                         {refusal}");

@@ -8,7 +8,7 @@
 
 use crate::admission::Permit;
 use crate::alarm::Alarm;
-use crate::limits::Limits;
+use crate::limits::ConnectionLimits;
 use bytes::{Buf, Bytes, BytesMut};
 use quorate_link::Piece;
 use quorate_link::limits::SENDING_INTERVAL;
@@ -81,7 +81,7 @@ pub struct FrameReader<R = ReadHalf<Stream>> {
     /// The pieces of an incomplete bulk frame.
     pieces: Vec<u8>,
     limit: usize,
-    limits: Limits,
+    limits: ConnectionLimits,
     idle_timeout: Option<Duration>,
     /// Reads since the last complete frame, and for that frame.
     reads: usize,
@@ -103,7 +103,7 @@ struct Observer {
 
 impl<R: AsyncRead + Unpin> FrameReader<R> {
     /// Creates a reader of frames with at most `limit` bytes.
-    pub fn new(stream: R, limit: usize, limits: Limits) -> FrameReader<R> {
+    pub fn new(stream: R, limit: usize, limits: ConnectionLimits) -> FrameReader<R> {
         FrameReader {
             stream,
             read_buffer: vec![0; READ_BYTES].into(),
@@ -275,13 +275,13 @@ impl Observer {
 pub struct FrameWriter<W = WriteHalf<Stream>> {
     stream: W,
     buffer: Vec<u8>,
-    limits: Limits,
+    limits: ConnectionLimits,
     is_broken: bool,
     _permit: Option<Arc<Permit>>,
 }
 
 impl<W: AsyncWrite + Unpin> FrameWriter<W> {
-    pub fn new(stream: W, limits: Limits) -> FrameWriter<W> {
+    pub fn new(stream: W, limits: ConnectionLimits) -> FrameWriter<W> {
         FrameWriter { stream, buffer: Vec::new(), limits, is_broken: false, _permit: None }
     }
 

@@ -1,6 +1,6 @@
 //! Heartbeats, from which a client learns of an outage without sending requests (TR-4).
 //!
-//! A client asks for them on its connection to a replica, which then sends its [`Standing`] twice a second. They are
+//! A client asks for them on its connection to a replica, which then sends its [`ReplicaStanding`] twice a second. They are
 //! no responses, so they also arrive while the client's own messages wait on a slow link, or for its budget.
 
 use bytes::Bytes;
@@ -16,7 +16,7 @@ pub const REQUEST: &[u8] = b"quorate heartbeats";
 
 /// What a replica claims about itself.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Standing {
+pub enum ReplicaStanding {
     /// It votes, and knows of nothing that keeps the cluster from executing requests. It may be in a view change.
     Serving,
     /// It votes, but hears no quorum, or has waited for longer than view changes can explain.
@@ -25,21 +25,22 @@ pub enum Standing {
     NotVoting,
 }
 
-impl Standing {
-    const ALL: [Standing; 3] = [Standing::Serving, Standing::Stuck, Standing::NotVoting];
+impl ReplicaStanding {
+    const ALL: [ReplicaStanding; 3] =
+        [ReplicaStanding::Serving, ReplicaStanding::Stuck, ReplicaStanding::NotVoting];
 
     /// The heartbeat that claims this standing.
     pub fn frame(self) -> Bytes {
         Bytes::from_static(match self {
-            Standing::Serving => b"quorate serving",
-            Standing::Stuck => b"quorate stuck",
-            Standing::NotVoting => b"quorate not voting",
+            ReplicaStanding::Serving => b"quorate serving",
+            ReplicaStanding::Stuck => b"quorate stuck",
+            ReplicaStanding::NotVoting => b"quorate not voting",
         })
     }
 
     /// None if the frame is no heartbeat.
-    pub fn decode(frame: &[u8]) -> Option<Standing> {
-        Standing::ALL.into_iter().find(|standing| standing.frame() == frame)
+    pub fn decode(frame: &[u8]) -> Option<ReplicaStanding> {
+        ReplicaStanding::ALL.into_iter().find(|standing| standing.frame() == frame)
     }
 }
 
@@ -49,7 +50,7 @@ pub struct Heard {
     /// The number of all frames. On a slow link, a heartbeat may wait behind many others.
     pub frames: u64,
     /// The latest heartbeat, and when it arrived.
-    pub heartbeat: Option<(Standing, Instant)>,
+    pub heartbeat: Option<(ReplicaStanding, Instant)>,
 }
 
 /// Notes the heartbeats among the frames of one replica.
@@ -60,7 +61,7 @@ impl Listener {
     pub(crate) fn on_frame(&self, frame: &[u8]) {
         let mut heard = self.0.lock();
         heard.frames += 1;
-        if let Some(standing) = Standing::decode(frame) {
+        if let Some(standing) = ReplicaStanding::decode(frame) {
             heard.heartbeat = Some((standing, Instant::now()));
         }
     }
@@ -77,7 +78,7 @@ mod tests {
     #[test]
     fn other_frames_are_counted_and_leave_the_standing_unchanged() {
         let listener = Listener::default();
-        for standing in Standing::ALL {
+        for standing in ReplicaStanding::ALL {
             listener.on_frame(&standing.frame());
             listener.on_frame(b"quorate serving, or not");
             assert_eq!(listener.heard().heartbeat.map(|(latest, _)| latest), Some(standing));

@@ -2,7 +2,7 @@
 //! learn which parts differ.
 
 use crate::directory::Directory;
-use crate::refusal::Refusal;
+use crate::refusal::ConnectionRefusal;
 use bincode::{Decode, Encode};
 use quorate_core::crypto::{ClusterId, PublicKey};
 use quorate_core::types::{Digest, Principal, ProcessId};
@@ -87,7 +87,7 @@ pub(crate) enum HelloResponse {
 
 impl HelloResponse {
     /// A refusal with its reason.
-    pub fn refused(ours: &Hello, refusal: &Refusal) -> HelloResponse {
+    pub fn refused(ours: &Hello, refusal: &ConnectionRefusal) -> HelloResponse {
         HelloResponse::Refused(ours.clone(), Blob::from(truncate(&refusal.to_string())))
     }
 }
@@ -126,7 +126,12 @@ impl Hello {
 
     /// Checks the peer's hello against the member whose TLS key it has shown, and the protocol
     /// version of the latest known epoch.
-    pub fn check(&self, theirs: &Hello, shown: Principal, version: u16) -> Result<(), Refusal> {
+    pub fn check(
+        &self,
+        theirs: &Hello,
+        shown: Principal,
+        version: u16,
+    ) -> Result<(), ConnectionRefusal> {
         let is_usable = |offered: &u16| match shown {
             // The cluster may have switched since that epoch. A replica stops by itself in an epoch that it does
             // not support (EP-15).
@@ -135,13 +140,17 @@ impl Hello {
         };
         if !theirs.versions.iter().any(is_usable) {
             let supported = theirs.versions.0.clone();
-            return Err(Refusal::VersionMismatch { principal: shown, supported, version });
+            return Err(ConnectionRefusal::VersionMismatch {
+                principal: shown,
+                supported,
+                version,
+            });
         }
         if theirs.cluster != self.cluster {
-            return Err(Refusal::ClusterMismatch(self.describe_mismatch(theirs, shown)));
+            return Err(ConnectionRefusal::ClusterMismatch(self.describe_mismatch(theirs, shown)));
         }
         if theirs.principal != shown {
-            return Err(Refusal::IdentityMismatch { claimed: theirs.principal, shown });
+            return Err(ConnectionRefusal::IdentityMismatch { claimed: theirs.principal, shown });
         }
         Ok(())
     }

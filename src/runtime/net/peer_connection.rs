@@ -2,7 +2,7 @@
 //!
 //! Frames to send wait in an outbox, even while the peer is unreachable. They are not interpreted.
 
-use super::{Connection, DialError, DisconnectCause, Disconnection, Endpoint, Refusal};
+use super::{Connection, ConnectionRefusal, DialError, DisconnectCause, Disconnection, Endpoint};
 use crate::heartbeat::{self, Heard};
 use crate::saturation::Saturation;
 use crate::{FrameError, FrameReader};
@@ -23,14 +23,14 @@ const MAX_RECEIVED_BYTES: usize = 4 << 20;
 
 /// Where the connections of a client put the frames of the replicas.
 #[derive(Clone)]
-pub struct Recipient {
-    frames: mpsc::Sender<Received>,
+pub struct FrameSink {
+    frames: mpsc::Sender<ReceivedFrame>,
     max_frame_bytes: Arc<AtomicUsize>,
 }
 
-impl Recipient {
-    pub fn new(frames: mpsc::Sender<Received>, max_frame_bytes: usize) -> Recipient {
-        Recipient { frames, max_frame_bytes: Arc::new(AtomicUsize::new(max_frame_bytes)) }
+impl FrameSink {
+    pub fn new(frames: mpsc::Sender<ReceivedFrame>, max_frame_bytes: usize) -> FrameSink {
+        FrameSink { frames, max_frame_bytes: Arc::new(AtomicUsize::new(max_frame_bytes)) }
     }
 
     /// Changes the limit, also for open connections.
@@ -44,7 +44,7 @@ impl Recipient {
 }
 
 /// A received frame. It counts against the connection's limit until it is dropped.
-pub struct Received {
+pub struct ReceivedFrame {
     /// The sender.
     pub from: ReplicaId,
     /// The sender's TLS key. Later, another replica may have the same number.
@@ -166,7 +166,7 @@ impl PeerConnection {
     /// Connects and reconnects forever, and passes received frames to the recipient.
     ///
     /// Without a recipient, any frame from the replica ends the connection.
-    pub async fn run(&self, endpoint: &Endpoint, recipient: Option<Recipient>) -> ! {
+    pub async fn run(&self, endpoint: &Endpoint, recipient: Option<FrameSink>) -> ! {
         loop {
             tokio::select! {
                 biased;
@@ -181,7 +181,7 @@ impl PeerConnection {
         }
     }
 
-    async fn stay_connected(&self, endpoint: &Endpoint, recipient: Option<&Recipient>) -> ! {
+    async fn stay_connected(&self, endpoint: &Endpoint, recipient: Option<&FrameSink>) -> ! {
         let mut backoff = Backoff::default();
         loop {
             let mut lasted = Span::ZERO;
@@ -208,7 +208,7 @@ impl PeerConnection {
     }
 
     /// Transfers frames in both directions until the connection ends, and returns the reason.
-    async fn transfer(&self, connection: Connection, recipient: Option<&Recipient>) -> String {
+    async fn transfer(&self, connection: Connection, recipient: Option<&FrameSink>) -> String {
         let Connection { tls_key, mut reader, mut writer, .. } = connection;
         let sent_at = Arc::clone(&self.sent_at);
         reader.observe_arrivals(move || *sent_at.lock() = Some(Instant::now()));
@@ -244,7 +244,7 @@ impl PeerConnection {
         &self,
         tls_key: PublicKey,
         reader: &mut FrameReader,
-        recipient: &Recipient,
+        recipient: &FrameSink,
     ) -> String {
         loop {
             reader.set_limit(recipient.max_frame_bytes());
@@ -280,14 +280,14 @@ impl PeerConnection {
         tls_key: PublicKey,
         frame: Result<Bytes, OversizedFrameError>,
         reads: usize,
-    ) -> Received {
+    ) -> ReceivedFrame {
         let bytes = frame.as_ref().map_or(0, Bytes::len).min(MAX_RECEIVED_BYTES);
         let bytes = u32::try_from(bytes).expect("the limit fits in 32 bits");
         let _permit = Arc::clone(&self.capacity)
             .acquire_many_owned(bytes)
             .await
             .expect("the semaphore is never closed");
-        Received { from: self.to, tls_key, frame, reads, _permit }
+        ReceivedFrame { from: self.to, tls_key, frame, reads, _permit }
     }
 
     pub fn set_connected(&self) {
@@ -329,15 +329,15 @@ pub fn state_after(error: &DialError) -> ConnectionState {
         }
         DialError::Refused { refusal, .. } => match refusal {
             // Temporary reasons.
-            Refusal::HandshakeFailed(_)
-            | Refusal::NotListedYet
-            | Refusal::HandshakeTimeout
-            | Refusal::HandshakeEvicted
-            | Refusal::TooManyFailures
-            | Refusal::TooManyConnectionsOfClient(..)
-            | Refusal::TooManyConnections(_)
-            | Refusal::TooManyReconnects => ConnectionState::Unreachable(reason),
-            Refusal::KeyRefused(_) => ConnectionState::KeyRefused(reason),
+            ConnectionRefusal::HandshakeFailed(_)
+            | ConnectionRefusal::NotListedYet
+            | ConnectionRefusal::HandshakeTimeout
+            | ConnectionRefusal::HandshakeEvicted
+            | ConnectionRefusal::TooManyFailures
+            | ConnectionRefusal::TooManyConnectionsOfClient(..)
+            | ConnectionRefusal::TooManyConnections(_)
+            | ConnectionRefusal::TooManyReconnects => ConnectionState::Unreachable(reason),
+            ConnectionRefusal::KeyRefused(_) => ConnectionState::KeyRefused(reason),
             _ => ConnectionState::Refused(reason),
         },
     }

@@ -1,6 +1,6 @@
 //! The connections of a node to the replicas, which follow changes of the members.
 
-use super::{Endpoint, Listed, PeerConnection, Principal, Recipient, Room};
+use super::{Endpoint, FrameSink, Listed, PeerConnection, Principal, Room};
 use quorate_core::crypto::PublicKey;
 use quorate_core::sync::RwLock;
 use quorate_core::types::ReplicaId;
@@ -28,7 +28,7 @@ impl PeerConnections {
     /// Connects to the new replicas of the endpoint's directory, and disconnects from those that it
     /// does not list any more. See [`PeerConnection::run`]. A replica with another address stays connected: that
     /// address may be an older one.
-    pub fn update_from_directory(&self, endpoint: &Endpoint, recipient: Option<&Recipient>) {
+    pub fn update_from_directory(&self, endpoint: &Endpoint, recipient: Option<&FrameSink>) {
         let mut listed = endpoint.directory().replicas();
         if let Principal::Replica(own) = endpoint.principal() {
             listed.remove(&own);

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 /// Why a connection was refused or failed. The codes in brackets are faults in `docs/faults.md`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub enum ConnectionRefusal {
     /// The peer presented no key (X4).
     #[error("it presented no TLS key: it is not a quorate node, or the port is wrong")]
     NoKey,
@@ -114,30 +114,32 @@ pub enum Refusal {
     TooManyReconnects,
 }
 
-impl Refusal {
+impl ConnectionRefusal {
     /// The label of this reason in metrics.
     pub fn cause(&self) -> &'static str {
         match self {
-            Refusal::NoKey => "no_key",
-            Refusal::NotListed(_) | Refusal::NotListedYet => "not_listed",
-            Refusal::WrongPrincipal { .. } => "wrong_principal",
-            Refusal::OwnAddress(_) => "own_address",
-            Refusal::WrongKeyType => "wrong_key_type",
-            Refusal::BadSignature => "bad_signature",
-            Refusal::OldTls => "old_tls",
-            Refusal::WrongProtocol => "wrong_protocol",
-            Refusal::HandshakeFailed(_) => "handshake_failed",
-            Refusal::RefusedByPeer(_) | Refusal::KeyRefused(_) => "refused_by_peer",
-            Refusal::HandshakeTimeout => "handshake_timeout",
-            Refusal::HandshakeEvicted => "handshake_evicted",
-            Refusal::TooManyFailures => "too_many_failures",
-            Refusal::ClusterMismatch(_) => "cluster_mismatch",
-            Refusal::VersionMismatch { .. } => "version_mismatch",
-            Refusal::IdentityMismatch { .. } => "identity_mismatch",
-            Refusal::BadHello(_) => "bad_hello",
-            Refusal::TooManyConnectionsOfClient(..) => "too_many_connections_of_client",
-            Refusal::TooManyConnections(_) => "too_many_connections",
-            Refusal::TooManyReconnects => "too_many_reconnects",
+            ConnectionRefusal::NoKey => "no_key",
+            ConnectionRefusal::NotListed(_) | ConnectionRefusal::NotListedYet => "not_listed",
+            ConnectionRefusal::WrongPrincipal { .. } => "wrong_principal",
+            ConnectionRefusal::OwnAddress(_) => "own_address",
+            ConnectionRefusal::WrongKeyType => "wrong_key_type",
+            ConnectionRefusal::BadSignature => "bad_signature",
+            ConnectionRefusal::OldTls => "old_tls",
+            ConnectionRefusal::WrongProtocol => "wrong_protocol",
+            ConnectionRefusal::HandshakeFailed(_) => "handshake_failed",
+            ConnectionRefusal::RefusedByPeer(_) | ConnectionRefusal::KeyRefused(_) => {
+                "refused_by_peer"
+            }
+            ConnectionRefusal::HandshakeTimeout => "handshake_timeout",
+            ConnectionRefusal::HandshakeEvicted => "handshake_evicted",
+            ConnectionRefusal::TooManyFailures => "too_many_failures",
+            ConnectionRefusal::ClusterMismatch(_) => "cluster_mismatch",
+            ConnectionRefusal::VersionMismatch { .. } => "version_mismatch",
+            ConnectionRefusal::IdentityMismatch { .. } => "identity_mismatch",
+            ConnectionRefusal::BadHello(_) => "bad_hello",
+            ConnectionRefusal::TooManyConnectionsOfClient(..) => "too_many_connections_of_client",
+            ConnectionRefusal::TooManyConnections(_) => "too_many_connections",
+            ConnectionRefusal::TooManyReconnects => "too_many_reconnects",
         }
     }
 }

@@ -16,7 +16,7 @@ pub const MAX_REQUEST_WAIT: Duration = Duration::from_secs(5);
 
 /// The status of a node at a recent moment. All times are in milliseconds.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub struct Status {
+pub struct NodeStatus {
     /// Number of the replica.
     pub id: u16,
     /// Version of the program.
@@ -57,7 +57,7 @@ pub struct Status {
     /// Whether the replica is that primary.
     pub role: Role,
     /// Whether the replica may vote, or why not.
-    pub participation: Participation,
+    pub participation: ReportedParticipation,
     /// Whether the replica handles messages, or why not.
     pub run_state: RunState,
     /// Why checkpoints cannot be written. Meanwhile the replica signs none. Absent if they can be
@@ -124,7 +124,7 @@ pub enum Role {
 /// Whether a replica may vote, or why not.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Participation {
+pub enum ReportedParticipation {
     /// The replica queries its peers before it votes.
     Starting,
     /// The replica has no voting key in this epoch.
@@ -172,7 +172,7 @@ macro_rules! display_as_in_json {
         }
     )*};
 }
-display_as_in_json!(Role, Participation, RunState, DiskProblem);
+display_as_in_json!(Role, ReportedParticipation, RunState, DiskProblem);
 
 /// The clients, as a replica reports them to one of them.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -281,7 +281,7 @@ pub struct MemoryStatus {
     pub signed_votes: usize,
 }
 
-impl Status {
+impl NodeStatus {
     /// The epoch proofs to the epoch of the replica. They are not verified.
     #[doc(hidden)]
     pub fn epoch_proofs(&self) -> Option<List<EpochProof>> {
@@ -290,7 +290,7 @@ impl Status {
 
     /// Moves all times forward, for a status that was published a while ago.
     #[doc(hidden)]
-    pub fn after(&self, elapsed_ms: u64) -> Status {
+    pub fn after(&self, elapsed_ms: u64) -> NodeStatus {
         let mut later = self.clone();
         later.age_ms += elapsed_ms;
         later.uptime_ms += elapsed_ms;
@@ -326,7 +326,7 @@ impl Status {
 
     /// Whether the replica may vote.
     pub fn is_voting(&self) -> bool {
-        self.participation == Participation::Voting
+        self.participation == ReportedParticipation::Voting
     }
 
     /// How many sequence numbers the replica is behind the highest one that a correct peer has
@@ -371,7 +371,7 @@ pub enum NotReady {
     #[error("it has done nothing for {} s: its disk may hang", .0 / 1_000)]
     Hangs(u64),
     #[error("it does not vote: it is {0}")]
-    NotVoting(Participation),
+    NotVoting(ReportedParticipation),
     #[error("its state was wrong and is being replaced")]
     Diverged,
     #[error("it fetches the state from its peers")]
@@ -380,7 +380,7 @@ pub enum NotReady {
     CannotWriteCheckpoints(DiskProblem),
     #[error("{connected} replicas are connected, and {quorum} are needed")]
     CutOff { connected: usize, quorum: usize },
-    /// Holds [`Status::no_progress_ms`].
+    /// Holds [`NodeStatus::no_progress_ms`].
     #[error("it has waited {} s without executing a request: run 'quorate status'", .0 / 1_000)]
     NoProgress(u64),
 }
@@ -423,7 +423,7 @@ impl EvidenceSummary {
 
 /// The status of an idle replica of four in view 0, except for the given fields.
 #[cfg(any(test, feature = "testing"))]
-pub fn status_with(id: u16, fields: &serde_json::Value) -> Status {
+pub fn status_with(id: u16, fields: &serde_json::Value) -> NodeStatus {
     let peers: Vec<_> = (0..4)
         .filter(|peer| *peer != id)
         .map(|id| serde_json::json!({ "id": id, "connected": true, "last_seen_ago_ms": 0 }))

@@ -35,16 +35,16 @@ pub struct TraceReport {
 pub struct TraceEvent {
     pub at: Instant,
     pub epoch: Epoch,
-    pub step: Step,
+    pub step: TraceStep,
 }
 
 /// What a node did.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
-pub enum Step {
-    Sent(Counterpart, Summary),
+pub enum TraceStep {
+    Sent(Counterpart, MessageSummary),
     /// Sent to all other members.
-    Broadcast(Summary),
-    Received(Counterpart, Summary),
+    Broadcast(MessageSummary),
+    Received(Counterpart, MessageSummary),
     /// The node proposed the request with this tag for this sequence number.
     Batched(Tag, Seq),
     Prepared(View, Seq),
@@ -70,7 +70,7 @@ pub enum Counterpart {
 
 /// A message without its content.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]
-pub struct Summary {
+pub struct MessageSummary {
     pub kind: MessageKind,
     pub view: Option<View>,
     pub seq: Option<Seq>,
@@ -137,7 +137,7 @@ impl TraceReport {
 mod tests {
     use super::*;
 
-    fn received(step: Step, count: usize) -> Result<TraceReport, BadResponse> {
+    fn received(step: TraceStep, count: usize) -> Result<TraceReport, BadResponse> {
         let event = TraceEvent { at: Instant(1), epoch: Epoch::FIRST, step };
         let report =
             TraceReport { now: Instant(2), events: vec![event; count].into(), is_cut: false };
@@ -146,9 +146,9 @@ mod tests {
 
     #[test]
     fn report_is_bounded_in_events_and_bytes() {
-        let complaint = |bytes| Step::Complains(View(1), Reason::new(&"x".repeat(bytes)));
+        let complaint = |bytes| TraceStep::Complains(View(1), Reason::new(&"x".repeat(bytes)));
         assert!(received(complaint(80), MAX_EVENTS).is_ok());
-        assert!(received(Step::Executed(Seq(1)), MAX_EVENTS + 1).is_err());
+        assert!(received(TraceStep::Executed(Seq(1)), MAX_EVENTS + 1).is_err());
         assert!(received(complaint(MAX_REPORT_BYTES), 1).is_err());
     }
 

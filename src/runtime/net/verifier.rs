@@ -5,7 +5,7 @@
 
 use crate::directory::Directory;
 use crate::identity::KEY_PREFIX;
-use crate::refusal::Refusal;
+use crate::refusal::ConnectionRefusal;
 use quorate_core::crypto::PublicKey;
 use quorate_core::types::Principal;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -19,9 +19,9 @@ use rustls::{
 use std::sync::Arc;
 
 /// Decodes a raw public key. An Ed25519 key has exactly one encoding.
-pub(crate) fn decode_key(raw_key: &[u8]) -> Result<PublicKey, Refusal> {
+pub(crate) fn decode_key(raw_key: &[u8]) -> Result<PublicKey, ConnectionRefusal> {
     let bytes = raw_key.strip_prefix(&KEY_PREFIX).and_then(|rest| rest.try_into().ok());
-    bytes.map(PublicKey).ok_or(Refusal::WrongKeyType)
+    bytes.map(PublicKey).ok_or(ConnectionRefusal::WrongKeyType)
 }
 
 /// Verifies the key of a peer.
@@ -34,14 +34,20 @@ pub(crate) struct Verifier {
 }
 
 impl Verifier {
-    fn verify(&self, raw_key: &[u8]) -> Result<(), Refusal> {
+    fn verify(&self, raw_key: &[u8]) -> Result<(), ConnectionRefusal> {
         let key = decode_key(raw_key)?;
         let is_outdated = self.expected.is_none() && self.directory.is_outdated();
-        let unlisted = if is_outdated { Refusal::NotListedYet } else { Refusal::NotListed(key) };
+        let unlisted = if is_outdated {
+            ConnectionRefusal::NotListedYet
+        } else {
+            ConnectionRefusal::NotListed(key)
+        };
         let found = self.directory.principal_of(&key).ok_or(unlisted)?;
         match self.expected {
-            Some(expected) if found != expected => Err(Refusal::WrongPrincipal { expected, found }),
-            None if found == self.local => Err(Refusal::OwnAddress(found)),
+            Some(expected) if found != expected => {
+                Err(ConnectionRefusal::WrongPrincipal { expected, found })
+            }
+            None if found == self.local => Err(ConnectionRefusal::OwnAddress(found)),
             Some(_) | None => Ok(()),
         }
     }
@@ -63,44 +69,48 @@ fn verify_signature(
 ///
 /// The error selects the alert, by which the peer tells a key that is not listed yet from one that
 /// is not listed.
-fn as_tls(refusal: Refusal) -> rustls::Error {
+fn as_tls(refusal: ConnectionRefusal) -> rustls::Error {
     rustls::Error::InvalidCertificate(match refusal {
-        Refusal::NotListedYet => CertificateError::UnknownIssuer,
+        ConnectionRefusal::NotListedYet => CertificateError::UnknownIssuer,
         other => CertificateError::Other(OtherError(Arc::new(other))),
     })
 }
 
 /// The reason of a failed handshake.
-pub(crate) fn refusal_of(error: &std::io::Error) -> Refusal {
+pub(crate) fn refusal_of(error: &std::io::Error) -> ConnectionRefusal {
     let tls = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
-    let Some(tls) = tls else { return Refusal::HandshakeFailed(error.to_string()) };
+    let Some(tls) = tls else { return ConnectionRefusal::HandshakeFailed(error.to_string()) };
     match tls {
-        rustls::Error::InvalidCertificate(CertificateError::BadSignature) => Refusal::BadSignature,
+        rustls::Error::InvalidCertificate(CertificateError::BadSignature) => {
+            ConnectionRefusal::BadSignature
+        }
         rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)
         | rustls::Error::AlertReceived(rustls::AlertDescription::UnknownCA) => {
-            Refusal::NotListedYet
+            ConnectionRefusal::NotListedYet
         }
         rustls::Error::InvalidCertificate(CertificateError::Other(OtherError(other))) => {
-            match other.downcast_ref::<Refusal>() {
+            match other.downcast_ref::<ConnectionRefusal>() {
                 Some(refusal) => refusal.clone(),
-                None => Refusal::HandshakeFailed(other.to_string()),
+                None => ConnectionRefusal::HandshakeFailed(other.to_string()),
             }
         }
-        rustls::Error::NoCertificatesPresented => Refusal::NoKey,
+        rustls::Error::NoCertificatesPresented => ConnectionRefusal::NoKey,
         rustls::Error::PeerIncompatible(PeerIncompatible::IncorrectCertificateTypeExtension) => {
-            Refusal::WrongKeyType
+            ConnectionRefusal::WrongKeyType
         }
-        rustls::Error::NoApplicationProtocol => Refusal::WrongProtocol,
+        rustls::Error::NoApplicationProtocol => ConnectionRefusal::WrongProtocol,
         rustls::Error::PeerIncompatible(
             PeerIncompatible::SupportedVersionsExtensionRequired
             | PeerIncompatible::ServerDoesNotSupportTls12Or13
             | PeerIncompatible::ServerTlsVersionIsDisabledByOurConfig,
-        ) => Refusal::OldTls,
+        ) => ConnectionRefusal::OldTls,
         rustls::Error::AlertReceived(alert @ rustls::AlertDescription::CertificateUnknown) => {
-            Refusal::KeyRefused(describe_alert(*alert))
+            ConnectionRefusal::KeyRefused(describe_alert(*alert))
         }
-        rustls::Error::AlertReceived(alert) => Refusal::RefusedByPeer(describe_alert(*alert)),
-        other => Refusal::HandshakeFailed(other.to_string()),
+        rustls::Error::AlertReceived(alert) => {
+            ConnectionRefusal::RefusedByPeer(describe_alert(*alert))
+        }
+        other => ConnectionRefusal::HandshakeFailed(other.to_string()),
     }
 }
 

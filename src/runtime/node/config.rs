@@ -1,12 +1,12 @@
 //! `replica-N.toml`: the configuration of one replica.
 
 use quorate_config::keys::{KeyError, KeyFiles, ReplicaKeys};
-use quorate_config::parse::{Kind, parse};
+use quorate_config::parse::{ConfigKind, parse};
 use quorate_config::text::{RawSize, RawSpan, table};
 use quorate_config::{ClusterFile, ConfigError, ServiceDirectories, beside, read, wrong};
 use quorate_core::types::ReplicaId;
-use quorate_net::{Directory, Limits};
-use quorate_replica::Settings;
+use quorate_net::{ConnectionLimits, Directory};
+use quorate_replica::ReplicaSettings;
 use serde::Deserialize;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::{Component, Path, PathBuf};
@@ -41,31 +41,31 @@ pub struct ReplicaConfig {
     /// Host names accepted in requests to the admin address, besides the default ones.
     pub admin_allowed_hosts: Vec<String>,
     /// Settings of the text log.
-    pub log: Log,
+    pub log: LogSettings,
     /// Settings of the replica.
-    pub settings: Settings,
+    pub settings: ReplicaSettings,
     /// Limits of connections.
-    pub limits: Limits,
+    pub limits: ConnectionLimits,
     /// Settings of the storage.
     pub storage: StorageSettings,
 }
 
 /// Settings of the text log.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Log {
+pub struct LogSettings {
     /// Format of the lines.
     pub format: LogFormat,
     /// `error`, `warn`, `info`, `debug` or `trace`; or a list with levels for single modules.
     pub level: String,
 }
 
-impl Default for Log {
-    fn default() -> Log {
-        Log { format: LogFormat::Text, level: "info".to_string() }
+impl Default for LogSettings {
+    fn default() -> LogSettings {
+        LogSettings { format: LogFormat::Text, level: "info".to_string() }
     }
 }
 
-impl Log {
+impl LogSettings {
     /// Parses the level. Refuses unknown words: the filter would take them for the names of
     /// modules, and log nothing.
     pub fn filter(&self) -> Result<Targets, String> {
@@ -142,9 +142,9 @@ struct RawReplica {
     storage: RawStorage,
 }
 
-table!(RawLog of Log { format: LogFormat, level: String });
+table!(RawLog of LogSettings { format: LogFormat, level: String });
 
-table!(RawSettings of Settings {
+table!(RawSettings of ReplicaSettings {
     view_change_timeout: RawSpan > 0,
     max_view_change_timeout: RawSpan,
     term: RawSpan > 0,
@@ -159,7 +159,7 @@ table!(RawSettings of Settings {
     vote_reservation: u64,
 });
 
-table!(RawLimits of Limits {
+table!(RawLimits of ConnectionLimits {
     handshake_timeout: RawSpan > 0,
     max_handshakes: usize > 0,
     max_handshakes_per_address: usize > 0,
@@ -186,7 +186,7 @@ impl ReplicaConfig {
         path: &Path,
         own: &ServiceDirectories,
     ) -> Result<ReplicaConfig, ConfigError> {
-        let raw: RawReplica = parse(Kind::Replica, path, &read(path)?)?;
+        let raw: RawReplica = parse(ConfigKind::Replica, path, &read(path)?)?;
         let cluster_path = beside(path, &raw.cluster);
         let cluster = ClusterFile::load_pinned(&cluster_path, path, &raw.cluster_id)?;
         let (cluster, followed_path) = own.follow(cluster, &cluster_path)?;

@@ -1,7 +1,7 @@
 //! Fits the limits of connections into the limit of open files. A node that cannot open its next log file stops (K6).
 
 use crate::NodeError;
-use quorate_net::Limits;
+use quorate_net::ConnectionLimits;
 use quorate_net::http_listener::HttpLimits;
 use rustix::process::{Resource, getrlimit};
 
@@ -13,9 +13,9 @@ const MIN_CONNECTIONS: usize = 16;
 
 /// Lowers the configured limits as far as this process requires.
 pub(crate) fn fit_connections(
-    mut limits: Limits,
+    mut limits: ConnectionLimits,
     replicas: usize,
-) -> Result<(Limits, HttpLimits), NodeError> {
+) -> Result<(ConnectionLimits, HttpLimits), NodeError> {
     let allowed = getrlimit(Resource::Nofile).current;
     let allowed = allowed.and_then(|files| usize::try_from(files).ok()).unwrap_or(usize::MAX);
     let mut admin = HttpLimits::DEFAULT;

@@ -6,9 +6,9 @@ use quorate_core::sync::Mutex;
 use quorate_core::types::{Committee, ReplicaId};
 use quorate_core::wire::Priority;
 use quorate_net::Outbox;
-use quorate_net::heartbeat::{INTERVAL, Standing};
-use quorate_net::status::{PeerStatus, RunState, Status};
-use quorate_replica::Settings;
+use quorate_net::heartbeat::{INTERVAL, ReplicaStanding};
+use quorate_net::status::{NodeStatus, PeerStatus, RunState};
+use quorate_replica::ReplicaSettings;
 use std::time::{Duration, Instant};
 
 /// Minimum time without a sign of life after which a peer, or the event loop, counts as gone.
@@ -19,24 +19,24 @@ const SILENT_INTERVALS: u64 = 15;
 
 /// The standing of this replica.
 pub(super) struct Heartbeats {
-    settings: Settings,
+    settings: ReplicaSettings,
     /// The latest assessment, and when it was made.
-    latest: Mutex<(Standing, Instant)>,
+    latest: Mutex<(ReplicaStanding, Instant)>,
 }
 
 impl Heartbeats {
-    pub(super) fn new(settings: Settings) -> Heartbeats {
-        Heartbeats { settings, latest: Mutex::new((Standing::NotVoting, Instant::now())) }
+    pub(super) fn new(settings: ReplicaSettings) -> Heartbeats {
+        Heartbeats { settings, latest: Mutex::new((ReplicaStanding::NotVoting, Instant::now())) }
     }
 
     /// Derives the standing from a new status.
-    pub(super) fn assess(&self, status: &Status, members: Committee) {
+    pub(super) fn assess(&self, status: &NodeStatus, members: Committee) {
         let standing = if status.run_state != RunState::Running || !status.is_voting() {
-            Standing::NotVoting
+            ReplicaStanding::NotVoting
         } else if self.hears_quorum(status, members) && !self.has_waited_too_long(status, members) {
-            Standing::Serving
+            ReplicaStanding::Serving
         } else {
-            Standing::Stuck
+            ReplicaStanding::Stuck
         };
         *self.latest.lock() = (standing, Instant::now());
     }
@@ -49,18 +49,18 @@ impl Heartbeats {
         }
     }
 
-    fn standing(&self, now: Instant) -> Standing {
+    fn standing(&self, now: Instant) -> ReplicaStanding {
         let (standing, assessed) = *self.latest.lock();
         // With many cores, the connections continue while a disk blocks the event loop.
         let hangs = now.saturating_duration_since(assessed) > self.max_silence();
-        if hangs { Standing::NotVoting } else { standing }
+        if hangs { ReplicaStanding::NotVoting } else { standing }
     }
 
     fn max_silence(&self) -> Duration {
         MIN_SILENCE.max(self.settings.status_interval.times(SILENT_INTERVALS).into())
     }
 
-    fn hears_quorum(&self, status: &Status, members: Committee) -> bool {
+    fn hears_quorum(&self, status: &NodeStatus, members: Committee) -> bool {
         let is_heard = |peer: &&PeerStatus| {
             let silence = peer.last_seen_ago_ms.map_or(Duration::MAX, Duration::from_millis);
             members.has(ReplicaId(peer.id)) && silence <= self.max_silence()
@@ -70,7 +70,7 @@ impl Heartbeats {
 
     /// A faulty peer can be heard and never vote, and so hide that too few replicas are left. Only time tells that
     /// from view changes: one of `f + 1` primaries is correct, and each gets a timeout and its extension (TR-3).
-    fn has_waited_too_long(&self, status: &Status, members: Committee) -> bool {
+    fn has_waited_too_long(&self, status: &NodeStatus, members: Committee) -> bool {
         let primaries = members.weak_quorum() as u64;
         let explained = self.settings.max_view_change_timeout.times(2 * primaries);
         // A primary may also hold back a waiting request for a moment (LI-6), however short the timeouts are.
@@ -86,13 +86,13 @@ mod tests {
     use quorate_net::status::status_with;
     use serde_json::{Value, json};
 
-    fn assessed(settings: Settings, fields: &Value) -> Heartbeats {
+    fn assessed(settings: ReplicaSettings, fields: &Value) -> Heartbeats {
         let heartbeats = Heartbeats::new(settings);
         heartbeats.assess(&status_with(0, fields), Committee::new(4).expect("a valid size"));
         heartbeats
     }
 
-    fn standing(settings: Settings, fields: &Value) -> Standing {
+    fn standing(settings: ReplicaSettings, fields: &Value) -> ReplicaStanding {
         assessed(settings, fields).latest.lock().0
     }
 
@@ -104,12 +104,12 @@ mod tests {
             );
             standing(settings, &json!({ "peers": peers }))
         };
-        let usual = Settings::default();
-        assert_eq!(hearing(usual, [(1, 0), (2, 3_000)]), Standing::Serving);
-        assert_eq!(hearing(usual, [(1, 0), (2, 3_001)]), Standing::Stuck);
-        assert_eq!(hearing(usual, [(1, 0), (4, 0)]), Standing::Stuck, "4 is no member");
-        let quiet = Settings { status_interval: Span::seconds(1), ..usual };
-        assert_eq!(hearing(quiet, [(1, 0), (2, 6_000)]), Standing::Serving);
+        let usual = ReplicaSettings::default();
+        assert_eq!(hearing(usual, [(1, 0), (2, 3_000)]), ReplicaStanding::Serving);
+        assert_eq!(hearing(usual, [(1, 0), (2, 3_001)]), ReplicaStanding::Stuck);
+        assert_eq!(hearing(usual, [(1, 0), (4, 0)]), ReplicaStanding::Stuck, "4 is no member");
+        let quiet = ReplicaSettings { status_interval: Span::seconds(1), ..usual };
+        assert_eq!(hearing(quiet, [(1, 0), (2, 6_000)]), ReplicaStanding::Serving);
     }
 
     #[test]
@@ -117,21 +117,21 @@ mod tests {
         let waiting = |settings, seconds: u64| {
             standing(settings, &json!({ "active": false, "no_progress_ms": seconds * 1_000 }))
         };
-        let usual = Settings::default();
-        assert_eq!(waiting(usual, 80), Standing::Serving);
-        assert_eq!(waiting(usual, 81), Standing::Stuck);
-        let patient = Settings { max_view_change_timeout: Span::seconds(300), ..usual };
-        assert_eq!(waiting(patient, 1_000), Standing::Serving);
+        let usual = ReplicaSettings::default();
+        assert_eq!(waiting(usual, 80), ReplicaStanding::Serving);
+        assert_eq!(waiting(usual, 81), ReplicaStanding::Stuck);
+        let patient = ReplicaSettings { max_view_change_timeout: Span::seconds(300), ..usual };
+        assert_eq!(waiting(patient, 1_000), ReplicaStanding::Serving);
     }
 
     #[test]
     fn replica_without_a_key_a_disk_or_an_event_loop_does_not_vote() {
-        let settings = Settings::default();
+        let settings = ReplicaSettings::default();
         for fields in [json!({ "participation": "halted" }), json!({ "run_state": "disk full" })] {
-            assert_eq!(standing(settings, &fields), Standing::NotVoting);
+            assert_eq!(standing(settings, &fields), ReplicaStanding::NotVoting);
         }
         let later = Duration::from_secs(4);
         let heartbeats = assessed(settings, &json!({}));
-        assert_eq!(heartbeats.standing(Instant::now() + later), Standing::NotVoting);
+        assert_eq!(heartbeats.standing(Instant::now() + later), ReplicaStanding::NotVoting);
     }
 }

@@ -13,8 +13,8 @@ use super::{NodeError, Published};
 use quorate_config::FileFollower;
 use quorate_core::crypto::PublicKey;
 use quorate_core::types::{Epoch, Instant, Seq, Span};
-use quorate_driver::{Disk, EventLoop, Host, Progress, Server, Stage};
-use quorate_net::status::{DiskProblem, PeerStatus, RunState, Status, TimerStatus};
+use quorate_driver::{Disk, EventLoop, Host, LoopProgress, Server, Stage};
+use quorate_net::status::{DiskProblem, NodeStatus, PeerStatus, RunState, TimerStatus};
 use quorate_net::{Alarm, ConnectionState, Endpoint, PeerConnections};
 use quorate_replica::{Effects, Input, Notice, Now, Outgoing, Record, Replica};
 use quorate_storage::{Storage, StorageError};
@@ -155,9 +155,9 @@ impl NodeHost {
         let mut sync_began = None;
         loop {
             match event_loop.advance(replica, self)? {
-                Progress::Idle(deadline) => self.wait_for_events(deadline).await,
-                Progress::Reached(Stage::Handled) => self.handled_at = self.clock.now().instant,
-                Progress::Reached(Stage::Appended { has_sent, will_sync }) => {
+                LoopProgress::Idle(deadline) => self.wait_for_events(deadline).await,
+                LoopProgress::Reached(Stage::Handled) => self.handled_at = self.clock.now().instant,
+                LoopProgress::Reached(Stage::Appended { has_sent, will_sync }) => {
                     // The sync blocks the connections, too.
                     if has_sent {
                         yield_now().await;
@@ -165,19 +165,19 @@ impl NodeHost {
                     sync_began =
                         (will_sync && self.storage.has_waiting()).then(std::time::Instant::now);
                 }
-                Progress::Reached(Stage::Synced) => {
+                LoopProgress::Reached(Stage::Synced) => {
                     sync_began.inspect(|began| self.monitor.on_sync(began.elapsed().into()));
                 }
-                Progress::Reached(Stage::Released) => {
+                LoopProgress::Reached(Stage::Released) => {
                     self.send_delayed();
                     // Lets the connections write this step's messages and read input for the next step.
                     yield_now().await;
                     self.publish_if_due(replica);
                 }
-                Progress::DiskFull(error, pause) => {
+                LoopProgress::DiskFull(error, pause) => {
                     self.wait_for_room(replica, error, pause).await?
                 }
-                Progress::Stopped => return Ok(()),
+                LoopProgress::Stopped => return Ok(()),
             }
         }
     }
@@ -280,7 +280,7 @@ impl NodeHost {
         let now = clocks.instant;
         let primary = replica.epoch().committee().primary(replica.view()).0;
         self.metrics.set_pending_checkpoint_writes(self.storage.states_waiting());
-        let mut status = Status {
+        let mut status = NodeStatus {
             run_state,
             checkpoint_write_error: self.checkpoint_write_error,
             next_deadline_ms: milliseconds(replica.next_deadline().since(now)),

@@ -85,7 +85,7 @@ mod tests;
 pub use builder::NodeBuilder;
 pub use error::NodeError;
 pub use quorate_config::ConfigError;
-pub use quorate_net::status::{DiskProblem, Participation, Role, RunState, Status};
+pub use quorate_net::status::{DiskProblem, NodeStatus, ReportedParticipation, Role, RunState};
 pub use running::Node;
 
 /// For Quorate's own binary and tests. Not part of the public API.
@@ -93,7 +93,7 @@ pub use running::Node;
 pub mod internal {
     pub use crate::admin_listener::serve_metrics;
     pub use crate::builder::ConnectionRuntime;
-    pub use crate::config::{Log, LogFormat, ReplicaConfig, StorageSettings};
+    pub use crate::config::{LogFormat, LogSettings, ReplicaConfig, StorageSettings};
     pub use crate::incidents::{DismissError, Dismissal, dismiss};
     pub use crate::interceptor::Interceptor;
     pub use crate::salvage::{SalvageError, SavedDisk, save_disk};

@@ -2,7 +2,7 @@
 //!
 //! Their names and labels are part of the interface. The library adds `_total` to the names of
 //! counters. Each node has its own registry, because several nodes may share a process. Gauges that
-//! mirror the replica's state are set at each scrape, from the latest [`Status`].
+//! mirror the replica's state are set at each scrape, from the latest [`NodeStatus`].
 
 use super::causes::{describe_reject, describe_view_change};
 use prometheus_client::encoding::EncodeLabelSet;
@@ -14,7 +14,7 @@ use prometheus_client::registry::Registry;
 use quorate_core::types::ReplicaId;
 use quorate_driver::Depth;
 use quorate_message::{ActiveEpoch, Reject};
-use quorate_net::status::{RunState, Status};
+use quorate_net::status::{NodeStatus, RunState};
 use quorate_net::{Directory, Principal};
 use quorate_replica::ViewChangeReason;
 use std::sync::Arc;
@@ -311,7 +311,12 @@ impl Metrics {
     }
 
     /// Writes all metrics in the OpenMetrics text format.
-    pub(super) fn scrape(&self, status: &Status, epoch: &ActiveEpoch, traffic: &Traffic) -> String {
+    pub(super) fn scrape(
+        &self,
+        status: &NodeStatus,
+        epoch: &ActiveEpoch,
+        traffic: &Traffic,
+    ) -> String {
         let reasons = status.not_ready_reasons(epoch.committee().quorum());
         self.is_ready.set(i64::from(reasons.is_empty()));
         self.time_tolerance_seconds.set(epoch.parameters.time_tolerance.0 as f64 / 1e6);
@@ -349,7 +354,7 @@ impl Metrics {
         }
     }
 
-    fn set_status(&self, status: &Status) {
+    fn set_status(&self, status: &NodeStatus) {
         self.no_progress_seconds.set(status.no_progress_ms as f64 / 1e3);
         self.clock_seconds.set(status.clock_ms as f64 / 1e3);
         self.is_impersonated.set(i64::from(status.foreign_key.is_some()));

@@ -6,7 +6,7 @@ use super::metrics::{Metrics, Phase, Sender};
 use super::progress::{Position, Progress};
 use quorate_core::types::{Instant, ReplicaId, Seq, Span, View};
 use quorate_message::{ActiveEpoch, Reject, VerifiedPeerMessage};
-use quorate_net::status::{Status, ViewChangeStatus};
+use quorate_net::status::{NodeStatus, ViewChangeStatus};
 use quorate_replica::{Input, Notice, Record, ViewChangeReason};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -77,14 +77,14 @@ impl Monitor {
         sorted.get(sorted.len().saturating_sub(1) / 2).copied()
     }
 
-    pub(super) fn record_progress(&mut self, now: Instant, status: &Status) {
+    pub(super) fn record_progress(&mut self, now: Instant, status: &NodeStatus) {
         let view = (status.epoch, status.view, status.active);
         self.progress.record(now, Position { view, executed: status.executed });
     }
 
     /// Returns how long requests or a view change have waited while nothing was executed. Unlike the timers of
     /// the protocol, this does not restart with each view.
-    pub(super) fn measure_wait(&mut self, now: Instant, status: &Status) -> Span {
+    pub(super) fn measure_wait(&mut self, now: Instant, status: &NodeStatus) -> Span {
         let is_waiting = status.memory.waiting_requests > 0 || !status.active;
         let earlier = self.waiting.filter(|(executed, _)| *executed == status.executed);
         self.waiting = is_waiting.then(|| earlier.unwrap_or((status.executed, now)));
@@ -92,7 +92,7 @@ impl Monitor {
     }
 
     /// Logs each key that someone else has announced in this replica's name.
-    pub(super) fn report_foreign_key(&mut self, status: &Status) {
+    pub(super) fn report_foreign_key(&mut self, status: &NodeStatus) {
         if let Some(key) = &status.foreign_key
             && self.foreign_key != status.foreign_key
         {

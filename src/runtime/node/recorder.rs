@@ -5,10 +5,12 @@ use super::clock::Clock;
 use quorate_core::sync::Mutex;
 use quorate_core::types::{Digest, Epoch, Instant, Seq, Span, View};
 use quorate_message::{
-    Batch, Item, PeerMessage, Request, Signed, ToClient, VerifiedClientMessage, VerifiedPeerMessage,
+    Batch, BatchItem, PeerMessage, Request, Signed, ToClient, VerifiedClientMessage,
+    VerifiedPeerMessage,
 };
 use quorate_net::trace::{
-    Counterpart, MAX_EVENTS, MessageKind, Reason, Step, Summary, Tag, TraceEvent, TraceReport,
+    Counterpart, MAX_EVENTS, MessageKind, MessageSummary, Reason, Tag, TraceEvent, TraceReport,
+    TraceStep,
 };
 use quorate_replica::{Input, Notice, Outgoing, Record, To};
 use std::collections::VecDeque;
@@ -47,11 +49,11 @@ struct Ring {
 impl Ring {
     fn push(&mut self, event: TraceEvent) {
         match event.step {
-            Step::Received(Counterpart::Clients, _) if self.requests >= MAX_REQUESTS => return,
-            Step::Received(Counterpart::Clients, _) => self.requests += 1,
-            Step::Sent(Counterpart::Clients, reply) if reply.seq == self.replied => return,
-            Step::Sent(Counterpart::Clients, reply) => self.replied = reply.seq,
-            Step::Executed(_) => self.requests = 0,
+            TraceStep::Received(Counterpart::Clients, _) if self.requests >= MAX_REQUESTS => return,
+            TraceStep::Received(Counterpart::Clients, _) => self.requests += 1,
+            TraceStep::Sent(Counterpart::Clients, reply) if reply.seq == self.replied => return,
+            TraceStep::Sent(Counterpart::Clients, reply) => self.replied = reply.seq,
+            TraceStep::Executed(_) => self.requests = 0,
             _ => {}
         }
         if self.events.len() >= MAX_EVENTS {
@@ -80,7 +82,7 @@ impl Recorder {
         TraceReport { now, events, is_cut: known.is_none() }
     }
 
-    fn record<I: IntoIterator<Item = Step>>(&self, epoch: Epoch, steps: impl FnOnce() -> I) {
+    fn record<I: IntoIterator<Item = TraceStep>>(&self, epoch: Epoch, steps: impl FnOnce() -> I) {
         if !self.is_recording.load(Ordering::Relaxed) {
             return;
         }
@@ -100,10 +102,12 @@ impl Recorder {
         match input {
             Input::Peer { from, epoch, message } => self.record(*epoch, || {
                 let from = Counterpart::Replica(*from);
-                summarise_received(message).map(|summary| Step::Received(from, summary))
+                summarise_received(message).map(|summary| TraceStep::Received(from, summary))
             }),
             Input::Client { message: VerifiedClientMessage::Request(signed), .. } => {
-                self.record(current, || [Step::Received(Counterpart::Clients, request(signed))]);
+                self.record(current, || {
+                    [TraceStep::Received(Counterpart::Clients, request(signed))]
+                });
             }
             _ => {}
         }
@@ -114,14 +118,14 @@ impl Recorder {
         match outgoing {
             Outgoing::Peer(to, epoch, message) => self.record(*epoch, || {
                 let sent = summarise_sent(message).map(|summary| match to {
-                    To::Everyone => Step::Broadcast(summary),
-                    To::Peer(to) => Step::Sent(Counterpart::Replica(*to), summary),
+                    To::Everyone => TraceStep::Broadcast(summary),
+                    To::Peer(to) => TraceStep::Sent(Counterpart::Replica(*to), summary),
                 });
                 sent.into_iter().chain(batched_requests(message))
             }),
             Outgoing::Client(_, ToClient::Reply(reply)) => self.record(current, || {
                 let reply = summary(MessageKind::Reply, Some(reply.view), Some(reply.seq));
-                [Step::Sent(Counterpart::Clients, reply)]
+                [TraceStep::Sent(Counterpart::Clients, reply)]
             }),
             Outgoing::Client(..) | Outgoing::Reserved(..) => {}
         }
@@ -129,7 +133,7 @@ impl Recorder {
 
     pub(super) fn on_effects(&self, current: Epoch, records: &[Record], notices: &[Notice]) {
         let prepared = |record: &Record| match record {
-            Record::Prepared(votes, _) => Some(Step::Prepared(votes.view(), votes.seq())),
+            Record::Prepared(votes, _) => Some(TraceStep::Prepared(votes.view(), votes.seq())),
             _ => None,
         };
         self.record(current, || {
@@ -138,37 +142,37 @@ impl Recorder {
     }
 }
 
-fn step_of(notice: &Notice) -> Option<Step> {
+fn step_of(notice: &Notice) -> Option<TraceStep> {
     Some(match notice {
-        Notice::Decided(seq, _, view) => Step::Decided(*view, *seq),
-        Notice::Executed(seq, _) => Step::Executed(*seq),
-        Notice::Stable(seq, _) => Step::Stable(*seq),
+        Notice::Decided(seq, _, view) => TraceStep::Decided(*view, *seq),
+        Notice::Executed(seq, _) => TraceStep::Executed(*seq),
+        Notice::Stable(seq, _) => TraceStep::Stable(*seq),
         Notice::Complains { wanted, why, .. } => {
-            Step::Complains(*wanted, Reason::new(describe_view_change(*why).1))
+            TraceStep::Complains(*wanted, Reason::new(describe_view_change(*why).1))
         }
-        Notice::Entered(view) => Step::EnteredView(*view),
-        Notice::BeganEpoch(_, seq) => Step::BeganEpoch(*seq),
-        Notice::Evidence(evidence) => Step::Evidence(evidence.accused()),
-        Notice::TransferBegan(seq) => Step::TransferBegan(*seq),
-        Notice::TransferDone(seq) => Step::TransferDone(*seq),
+        Notice::Entered(view) => TraceStep::EnteredView(*view),
+        Notice::BeganEpoch(_, seq) => TraceStep::BeganEpoch(*seq),
+        Notice::Evidence(evidence) => TraceStep::Evidence(evidence.accused()),
+        Notice::TransferBegan(seq) => TraceStep::TransferBegan(*seq),
+        Notice::TransferDone(seq) => TraceStep::TransferDone(*seq),
         _ => return None,
     })
 }
 
-fn summary(kind: MessageKind, view: Option<View>, seq: Option<Seq>) -> Summary {
-    Summary { kind, view, seq, tag: None, requests: None }
+fn summary(kind: MessageKind, view: Option<View>, seq: Option<Seq>) -> MessageSummary {
+    MessageSummary { kind, view, seq, tag: None, requests: None }
 }
 
-fn vote(kind: MessageKind, view: Option<View>, seq: Seq, digest: Digest) -> Summary {
-    Summary { tag: digest.0.first_chunk().copied(), ..summary(kind, view, Some(seq)) }
+fn vote(kind: MessageKind, view: Option<View>, seq: Seq, digest: Digest) -> MessageSummary {
+    MessageSummary { tag: digest.0.first_chunk().copied(), ..summary(kind, view, Some(seq)) }
 }
 
 fn tag_of(request: &Signed<Request>) -> Option<Tag> {
     request.signature.0.first_chunk().copied()
 }
 
-fn request(signed: &Signed<Request>) -> Summary {
-    Summary { tag: tag_of(signed), ..summary(MessageKind::Request, None, None) }
+fn request(signed: &Signed<Request>) -> MessageSummary {
+    MessageSummary { tag: tag_of(signed), ..summary(MessageKind::Request, None, None) }
 }
 
 /// Summarises a sent or a received message. Both ends must give the same summary.
@@ -212,29 +216,29 @@ macro_rules! summarise {
     }};
 }
 
-fn summarise_received(message: &VerifiedPeerMessage) -> Option<Summary> {
+fn summarise_received(message: &VerifiedPeerMessage) -> Option<MessageSummary> {
     summarise!(VerifiedPeerMessage, message)
 }
 
-fn summarise_sent(message: &PeerMessage) -> Option<Summary> {
+fn summarise_sent(message: &PeerMessage) -> Option<MessageSummary> {
     let requests = match message {
         PeerMessage::Propose(_, batch) => u32::try_from(requests_in(batch).count()).ok(),
         _ => None,
     };
-    summarise!(PeerMessage, message).map(|summary| Summary { requests, ..summary })
+    summarise!(PeerMessage, message).map(|summary| MessageSummary { requests, ..summary })
 }
 
 fn requests_in(batch: &Option<Batch>) -> impl Iterator<Item = &Signed<Request>> {
     batch.iter().flat_map(Batch::items).filter_map(|item| match item {
-        Item::Request(request) => Some(request),
-        Item::NextKey(_) | Item::TimerReport(_) => None,
+        BatchItem::Request(request) => Some(request),
+        BatchItem::NextKey(_) | BatchItem::TimerReport(_) => None,
     })
 }
 
-fn batched_requests(message: &PeerMessage) -> Vec<Step> {
+fn batched_requests(message: &PeerMessage) -> Vec<TraceStep> {
     let PeerMessage::Propose(proposal, batch) = message else { return Vec::new() };
     let tags = requests_in(batch).take(MAX_REQUESTS).filter_map(tag_of);
-    tags.map(|tag| Step::Batched(tag, proposal.body.seq)).collect()
+    tags.map(|tag| TraceStep::Batched(tag, proposal.body.seq)).collect()
 }
 
 #[cfg(test)]

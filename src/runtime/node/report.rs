@@ -12,7 +12,7 @@ use quorate_message::{EpochProof, Evidence, SavedEvidence};
 use quorate_net::client_query::{ClientQuery, encode_response, records_that_fit};
 use quorate_net::status::{
     self, ChangeStatus, ClientsStatus, DiskProblem, EvidenceRecord, EvidenceSummary, MemoryStatus,
-    Role, RunState, Status,
+    NodeStatus, Role, RunState,
 };
 use quorate_replica::{Now, Participation, Replica};
 use quorate_storage::StorageError;
@@ -27,7 +27,7 @@ pub(super) fn answer(
 ) -> Bytes {
     match query {
         ClientQuery::Status => {
-            encode_response(&Status { clients, ..Status::clone(&published.status()) })
+            encode_response(&NodeStatus { clients, ..NodeStatus::clone(&published.status()) })
         }
         ClientQuery::Evidence => encode_response(&records_that_fit(&published.evidence())),
         ClientQuery::Trace => recorder.report(cursor).frame(),
@@ -35,11 +35,11 @@ pub(super) fn answer(
 }
 
 /// The part of the status that the replica itself knows. The event loop adds the rest.
-pub(super) fn status_of(replica: &Replica, cluster: String, primary: u16, now: Now) -> Status {
+pub(super) fn status_of(replica: &Replica, cluster: String, primary: u16, now: Now) -> NodeStatus {
     let id = replica.id().0;
     let held = replica.memory_usage();
     let (term, term_used) = replica.term();
-    Status {
+    NodeStatus {
         id,
         version: env!("CARGO_PKG_VERSION").to_owned(),
         cluster,
@@ -147,12 +147,12 @@ pub(super) fn disk_problem(error: &StorageError) -> DiskProblem {
     if error.is_read_only() { DiskProblem::ReadOnly } else { DiskProblem::Full }
 }
 
-fn participation_of(replica: &Replica) -> status::Participation {
+fn participation_of(replica: &Replica) -> status::ReportedParticipation {
     match replica.participation() {
-        Participation::Starting { .. } => status::Participation::Starting,
-        Participation::AwaitingNextEpoch => status::Participation::AwaitingNextEpoch,
-        Participation::Voting => status::Participation::Voting,
-        Participation::Halted => status::Participation::Halted,
+        Participation::Starting { .. } => status::ReportedParticipation::Starting,
+        Participation::AwaitingNextEpoch => status::ReportedParticipation::AwaitingNextEpoch,
+        Participation::Voting => status::ReportedParticipation::Voting,
+        Participation::Halted => status::ReportedParticipation::Halted,
     }
 }
 

@@ -3,7 +3,7 @@
 use crate::NodeError;
 use quorate_core::sync::Mutex;
 use quorate_driver::Server;
-use quorate_net::status::{EvidenceRecord, Status};
+use quorate_net::status::{EvidenceRecord, NodeStatus};
 use quorate_replica::Input;
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -42,12 +42,15 @@ impl Node {
     }
 
     /// The latest status. While the replica handles messages, it is less than a second old.
-    pub fn status(&self) -> Arc<Status> {
+    pub fn status(&self) -> Arc<NodeStatus> {
         self.published.status()
     }
 
     /// Waits, without a time limit, until the status meets a condition.
-    pub async fn wait_for(&self, mut condition: impl FnMut(&Status) -> bool) -> Arc<Status> {
+    pub async fn wait_for(
+        &self,
+        mut condition: impl FnMut(&NodeStatus) -> bool,
+    ) -> Arc<NodeStatus> {
         let mut statuses = self.published.status.subscribe();
         let found = statuses.wait_for(|snapshot| condition(&snapshot.status)).await;
         Arc::clone(&found.expect("this node holds the sender").status)
@@ -78,7 +81,7 @@ impl Node {
     pub async fn hand_over(&self) {
         self.server.put_input(Input::HandOver);
         let timeout = Duration::from_millis(self.status().view_change_timeout_ms);
-        let has_successor = |status: &Status| status.active && !status.is_primary();
+        let has_successor = |status: &NodeStatus| status.active && !status.is_primary();
         // Without a quorum, no replica can take over.
         let _ = tokio::time::timeout(timeout, self.wait_for(has_successor)).await;
     }
@@ -121,12 +124,12 @@ impl Drop for Node {
 /// A status with the time of its publication.
 #[derive(Clone)]
 struct StatusSnapshot {
-    status: Arc<Status>,
+    status: Arc<NodeStatus>,
     at: Instant,
 }
 
 impl StatusSnapshot {
-    fn now(mut status: Status, evidence: &[EvidenceRecord]) -> StatusSnapshot {
+    fn now(mut status: NodeStatus, evidence: &[EvidenceRecord]) -> StatusSnapshot {
         status.evidence = evidence.iter().map(|record| record.summary.clone()).collect();
         StatusSnapshot { status: Arc::new(status), at: Instant::now() }
     }
@@ -140,7 +143,11 @@ pub(crate) struct Published {
 }
 
 impl Published {
-    pub(crate) fn new(cluster: String, status: Status, evidence: Vec<EvidenceRecord>) -> Published {
+    pub(crate) fn new(
+        cluster: String,
+        status: NodeStatus,
+        evidence: Vec<EvidenceRecord>,
+    ) -> Published {
         let status = watch::Sender::new(StatusSnapshot::now(status, &evidence));
         Published { cluster, status, evidence: Mutex::new(Arc::new(evidence)) }
     }
@@ -150,13 +157,13 @@ impl Published {
     }
 
     /// The latest status, with its times moved forward to now.
-    pub(crate) fn status(&self) -> Arc<Status> {
+    pub(crate) fn status(&self) -> Arc<NodeStatus> {
         let StatusSnapshot { status, at } = self.status.borrow().clone();
         let elapsed = u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX);
         Arc::new(status.after(elapsed))
     }
 
-    pub(crate) fn set_status(&self, status: Status) {
+    pub(crate) fn set_status(&self, status: NodeStatus) {
         self.status.send_replace(StatusSnapshot::now(status, &self.evidence()));
     }
 

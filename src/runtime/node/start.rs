@@ -17,7 +17,7 @@ use super::{Node, NodeBuilder, NodeError, Published, admin};
 use quorate_config::{FileFollower, base_file};
 use quorate_core::crypto::{ClusterId, Ed25519, PublicKey, VotingSecret, ed25519_signer};
 use quorate_core::types::{Instant, Nonce, ReplicaId, Seq};
-use quorate_driver::{Host, Limits, Server, require_version};
+use quorate_driver::{Host, QueueLimits, Server, require_version};
 use quorate_message::{ActiveEpoch, Verifier};
 use quorate_net::refusal::Counters;
 use quorate_net::{Acceptor, Alarm, Endpoint};
@@ -104,11 +104,16 @@ async fn assemble(
     let clock = Clock::start().ahead_by(options.clock_ahead);
     let metrics = Arc::new(Metrics::new(Arc::clone(endpoint.directory())));
     let platform = Arc::new(System { clock, metrics: Arc::clone(&metrics) });
-    let server =
-        Server::new(platform, &Ed25519, Limits::DEFAULT, ActiveEpoch::first(Arc::clone(&genesis)));
+    let server = Server::new(
+        platform,
+        &Ed25519,
+        QueueLimits::DEFAULT,
+        ActiveEpoch::first(Arc::clone(&genesis)),
+    );
     let segment_bytes = config.storage.segment_bytes;
     let ledger_bytes = config.storage.ledger_bytes;
-    let storage_options = storage::Options { segment_bytes, ledger_bytes, ..Default::default() };
+    let storage_options =
+        storage::StorageOptions { segment_bytes, ledger_bytes, ..Default::default() };
     let data = config.data.clone();
     let directory = DataDirectory { id, cluster, data, options: storage_options };
     let (storage, found) = open_storage(directory, server.on_saved())?;
@@ -268,7 +273,7 @@ struct DataDirectory {
     id: ReplicaId,
     cluster: ClusterId,
     data: PathBuf,
-    options: storage::Options,
+    options: storage::StorageOptions,
 }
 
 fn random_bytes() -> [u8; 32] {
@@ -282,7 +287,7 @@ fn open_storage(
     on_saved: OnSaved,
 ) -> Result<(Storage, storage::Found), NodeError> {
     let DataDirectory { id, cluster, data, options } = directory;
-    let identity = storage::Identity { cluster, replica: id };
+    let identity = storage::DiskOwner { cluster, replica: id };
     let opened = Storage::open(&data, identity, options, on_saved);
     let (storage, found) = opened.map_err(|error| {
         if error.is_full() { NodeError::DiskFullAtStart(error) } else { NodeError::Storage(error) }

@@ -10,7 +10,7 @@ use quorate_core::types::{
 };
 use quorate_core::wire::Blob;
 use quorate_message::{
-    Batch, Commit, Item, LedgerRecord, PeerMessage, PrePrepare, Prepare, Request, Signed,
+    Batch, BatchItem, Commit, LedgerRecord, PeerMessage, PrePrepare, Prepare, Request, Signed,
     StartAnswer,
 };
 use quorate_replica::{Input, Outgoing};
@@ -101,7 +101,7 @@ async fn decide_in_one_step(before_step: impl FnOnce(&Path)) -> Vec<LedgerRecord
         acknowledged: RequestNumber(0),
         operations: vec![Blob::from(vec![0; 1 << 17])].into(),
     };
-    let items = vec![Item::Request(Signed::sign(request, &cluster, &client))];
+    let items = vec![BatchItem::Request(Signed::sign(request, &cluster, &client))];
     let batch = Batch::new(clock::Clock::start().now().wall, items);
     let digest = batch.digest();
     let [(primary, primary_key), (backup, backup_key)] = &peers;

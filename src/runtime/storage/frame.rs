@@ -16,7 +16,7 @@
 //!
 //! Integers are little-endian. This module reads and writes no files.
 
-use super::Identity;
+use super::DiskOwner;
 use quorate_core::crypto::ClusterId;
 use quorate_core::types::{Digest, ReplicaId};
 
@@ -44,7 +44,7 @@ const HEADER_FIELDS: usize = 8 + 4 + 4 + 32 + 16 + 8 + 4;
 /// The identity of a log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Name {
-    pub(super) identity: Identity,
+    pub(super) identity: DiskOwner,
     /// A random id. It excludes segments of an earlier log of the same replica.
     pub(super) random: [u8; 16],
 }
@@ -99,7 +99,7 @@ impl Name {
         let cluster = bytes[8..40].try_into().expect("32 bytes");
         let random = bytes[40..56].try_into().expect("16 bytes");
         let identity =
-            Identity { cluster: ClusterId(Digest(cluster)), replica: ReplicaId(replica) };
+            DiskOwner { cluster: ClusterId(Digest(cluster)), replica: ReplicaId(replica) };
         Ok(Name { identity, random })
     }
 }

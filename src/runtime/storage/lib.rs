@@ -82,7 +82,7 @@ const STATES: &str = "states.redb";
 
 /// The owner of a data directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Identity {
+pub struct DiskOwner {
     pub cluster: ClusterId,
     /// The replica in it.
     pub replica: ReplicaId,
@@ -90,7 +90,7 @@ pub struct Identity {
 
 /// Settings of the storage.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub struct StorageOptions {
     /// Bytes of a log segment. At most two segments more than needed are on disk.
     pub segment_bytes: u64,
     /// Frames of the log with at least this many bytes take no further record.
@@ -103,9 +103,9 @@ pub struct Options {
     pub has_threads: bool,
 }
 
-impl Default for Options {
-    fn default() -> Options {
-        Options {
+impl Default for StorageOptions {
+    fn default() -> StorageOptions {
+        StorageOptions {
             segment_bytes: 16 << 20,
             frame_bytes: 64 << 20,
             cache_bytes: 8 << 20,
@@ -166,8 +166,8 @@ impl Storage {
     /// reports a full disk once and retries until there is room; other errors are final.
     pub fn open(
         directory: &Path,
-        identity: Identity,
-        options: Options,
+        identity: DiskOwner,
+        options: StorageOptions,
         on_saved: impl Fn(Result<(Seq, Digest), StorageError>) + Send + 'static,
     ) -> Result<(Storage, Found), StorageError> {
         if directory.exists() && !directory.is_dir() {
@@ -188,8 +188,8 @@ impl Storage {
     pub fn open_on(
         files: Arc<dyn FileSystem>,
         directory: &Path,
-        identity: Identity,
-        options: Options,
+        identity: DiskOwner,
+        options: StorageOptions,
         on_saved: OnSaved,
     ) -> Result<(Storage, Found), StorageError> {
         let cache_bytes = options.cache_bytes;
@@ -202,8 +202,8 @@ impl Storage {
     fn open_with(
         files: Arc<dyn FileSystem>,
         directory: &Path,
-        identity: Identity,
-        options: Options,
+        identity: DiskOwner,
+        options: StorageOptions,
         on_saved: OnSaved,
         open_states: impl FnOnce(&Path, Seq) -> Result<(Box<dyn StateStore>, Loaded), StorageError>,
     ) -> Result<(Storage, Found), StorageError> {
@@ -326,7 +326,7 @@ pub fn require_version(directory: &Path) -> Result<(), StorageError> {
 
 /// The content of a stopped replica's data directory.
 pub struct Inspected {
-    pub identity: Identity,
+    pub identity: DiskOwner,
     /// The records of the log, or its damage.
     pub log: Result<Vec<Record>, StorageError>,
     pub states: BTreeMap<Seq, Tree>,
@@ -343,7 +343,8 @@ pub fn inspect(directory: &Path) -> Result<Option<Inspected>, StorageError> {
         return Ok(None);
     };
     let identity = manifest.name.identity;
-    let options = Options { segment_bytes: 1 << 16, has_threads: false, ..Options::default() };
+    let options =
+        StorageOptions { segment_bytes: 1 << 16, has_threads: false, ..StorageOptions::default() };
     let (log, below) = match Log::open(files.clone(), &directory.join("log"), identity, &options) {
         Ok((_, replayed)) => (Ok(replayed.records), replayed.below),
         Err(damage @ (StorageError::Damaged { .. } | StorageError::Missing { .. })) => {

@@ -11,7 +11,7 @@ use super::manifest::Manifest;
 use super::preallocation::Preallocator;
 use super::replay::{End, Segment, require_identity};
 use super::synced::Synced;
-use super::{Identity, Options, ensure_directory};
+use super::{DiskOwner, StorageOptions, ensure_directory};
 use quorate_core::types::Seq;
 use quorate_core::wire::MAX_BYTES;
 use quorate_replica::Durable;
@@ -103,8 +103,8 @@ impl Log {
     pub fn open(
         files: Arc<dyn FileSystem>,
         directory: &Path,
-        identity: Identity,
-        options: &Options,
+        identity: DiskOwner,
+        options: &StorageOptions,
     ) -> Result<(Log, Replayed), StorageError> {
         ensure_directory(&*files, directory)?;
         let names = files
@@ -127,8 +127,8 @@ impl Log {
     fn create(
         files: Arc<dyn FileSystem>,
         directory: &Path,
-        identity: Identity,
-        options: &Options,
+        identity: DiskOwner,
+        options: &StorageOptions,
         found: &BTreeMap<u64, PathBuf>,
     ) -> Result<(Log, Replayed), StorageError> {
         for path in found.values() {
@@ -163,7 +163,7 @@ impl Log {
     fn new(
         files: Arc<dyn FileSystem>,
         directory: &Path,
-        options: &Options,
+        options: &StorageOptions,
         manifest: Manifest,
         active: Active,
         preallocator: Preallocator,
@@ -193,7 +193,7 @@ impl Log {
     fn replay(
         files: Arc<dyn FileSystem>,
         directory: &Path,
-        options: &Options,
+        options: &StorageOptions,
         manifest: Manifest,
         mut found: BTreeMap<u64, PathBuf>,
     ) -> Result<(Log, Replayed), StorageError> {

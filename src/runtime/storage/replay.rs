@@ -15,7 +15,7 @@
 //!
 //! A file that is too short is read as if it ended in zeros.
 
-use super::Identity;
+use super::DiskOwner;
 use super::entry::{self, Content, Entry};
 use super::error::StorageError;
 use super::frame::{
@@ -57,7 +57,7 @@ impl Segment<'_> {
     }
 
     /// Reads the header, and checks that it belongs to this segment and replica.
-    pub(super) fn header(&self, identity: Identity) -> Result<Header, StorageError> {
+    pub(super) fn header(&self, identity: DiskOwner) -> Result<Header, StorageError> {
         let header = Header::decode(self.bytes).map_err(|bad| match bad {
             BadHeader::NotALog => self.damaged(0, "the file does not begin like a segment"),
             BadHeader::WrongChecksum => {
@@ -177,7 +177,7 @@ fn highest_of(entries: &[Entry]) -> Seq {
 pub(super) fn require_identity(
     path: &Path,
     name: &Name,
-    identity: Identity,
+    identity: DiskOwner,
 ) -> Result<(), StorageError> {
     let found = name.identity;
     if found == identity {

@@ -19,12 +19,12 @@ mod room;
 mod states;
 mod writing;
 
-fn identity() -> Identity {
-    Identity { cluster: ClusterId(Digest([7; 32])), replica: ReplicaId(2) }
+fn identity() -> DiskOwner {
+    DiskOwner { cluster: ClusterId(Digest([7; 32])), replica: ReplicaId(2) }
 }
 
-fn options(segment_bytes: u64) -> Options {
-    Options { segment_bytes, cache_bytes: 1 << 20, ..Options::default() }
+fn options(segment_bytes: u64) -> StorageOptions {
+    StorageOptions { segment_bytes, cache_bytes: 1 << 20, ..StorageOptions::default() }
 }
 
 /// A record with a number.

@@ -166,7 +166,7 @@ impl Target {
 
 /// Raises the connection limit of the replicas if the default is too low.
 fn allow_clients(layout: &Layout, clients: u32) -> Result<(), BenchError> {
-    let default = quorate_net::Limits::default().max_client_connections;
+    let default = quorate_net::ConnectionLimits::default().max_client_connections;
     let needed = usize::try_from(clients).unwrap_or(usize::MAX).saturating_add(SPARE_CONNECTIONS);
     if needed <= default {
         return Ok(());

@@ -8,9 +8,9 @@ use quorate_core::crypto::PublicKey;
 use quorate_core::types::{ReplicaId, View};
 use quorate_core::wire::{self, List};
 use quorate_message::{
-    AdminVote, Batch, Body, ChangeProposal, Checkpoint, CheckpointCertificate, Command, Commit,
-    CommitCertificate, Confirmation, Endorsement, EpochProof, Evidence, Item, NewView, NextKey,
-    PeerMessage, PrePrepare, Prepare, PreparedCertificate, Receipt, Request, Signed,
+    AdminVote, Batch, BatchItem, Body, ChangeProposal, Checkpoint, CheckpointCertificate, Command,
+    Commit, CommitCertificate, Confirmation, Endorsement, EpochProof, Evidence, NewView, NextKey,
+    PeerMessage, PrePrepare, Prepare, PreparedCertificate, ReceiptBody, Request, Signed,
     SignedProposal, SignedVote, StartAnswer, TimerReport, ToClient, ViewChange,
 };
 
@@ -62,7 +62,7 @@ macro_rules! votes {
 }
 
 votes!(PrePrepare Primary, Prepare Backup, Commit, Checkpoint, ViewChange, NewView Primary);
-votes!(Receipt, Confirmation);
+votes!(ReceiptBody, Confirmation);
 
 impl Statement for Request {
     fn attribute(&mut self, _: ReplicaId, key: PublicKey) {
@@ -101,7 +101,7 @@ structs! {
     Prepare { ; view, seq, digest, by }
     Commit { ; view, seq, digest, by }
     Checkpoint { ; seq, digest, by }
-    Receipt { ; client, names, number, seq, time, operation, result, by }
+    ReceiptBody { ; client, names, number, seq, time, operation, result, by }
     Confirmation { ; client, nonce, by }
     NextKey { ; replica, identity, replaces, key, disk_was_lost }
     TimerReport { ; replica, identity, ended, future_time }
@@ -152,12 +152,12 @@ impl Visit for Request {
     }
 }
 
-impl Visit for Item {
+impl Visit for BatchItem {
     fn visit(&mut self, visitor: &mut impl Visitor) -> bool {
         match self {
-            Item::Request(request) => request.visit(visitor),
-            Item::NextKey(next) => next.visit(visitor),
-            Item::TimerReport(report) => report.visit(visitor),
+            BatchItem::Request(request) => request.visit(visitor),
+            BatchItem::NextKey(next) => next.visit(visitor),
+            BatchItem::TimerReport(report) => report.visit(visitor),
         }
     }
 }

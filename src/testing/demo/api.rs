@@ -12,7 +12,7 @@ use axum::{Json, Router};
 use quorate_byzantine::{behaviours, find_behaviour};
 use quorate_client::Client;
 use quorate_client::internal::await_late_answers;
-use quorate_console::{ApiError, MarkKind, Marker};
+use quorate_console::{ApiError, FaultReporter, MarkKind};
 use quorate_core::types::ReplicaId;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -24,7 +24,7 @@ pub(crate) struct Controls {
     load: Arc<Load>,
     /// The clients of the gateways.
     gateways: Vec<Client>,
-    marker: OnceLock<Marker>,
+    marker: OnceLock<FaultReporter>,
 }
 
 #[derive(Deserialize)]
@@ -97,7 +97,7 @@ impl Controls {
     }
 
     /// From now on, actions appear in the console's diagram.
-    pub(crate) fn draw_with(&self, marker: Marker) {
+    pub(crate) fn draw_with(&self, marker: FaultReporter) {
         self.marker.get_or_init(|| marker);
     }
 

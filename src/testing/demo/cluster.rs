@@ -8,7 +8,7 @@ use crate::{POLL_INTERVAL, TIMEOUT, wait_until};
 use quorate_byzantine::{ActsAs, find_behaviour};
 use quorate_config::Layout;
 use quorate_core::types::{Committee, ReplicaId};
-use quorate_net::status::Status;
+use quorate_net::status::NodeStatus;
 use quorate_node::internal::{Dismissal, ReplicaConfig, dismiss};
 use quorate_testkit::internal::{Processes, admin};
 use serde::Serialize;
@@ -228,7 +228,7 @@ impl Cluster {
     }
 
     /// Waits until all replicas work together, and returns the status of one.
-    pub(crate) async fn settle(&self) -> Result<Status, DemoError> {
+    pub(crate) async fn settle(&self) -> Result<NodeStatus, DemoError> {
         let mut status = None;
         wait_until("the replicas did not become healthy", async || {
             status = self.settled_status().await?;
@@ -239,14 +239,14 @@ impl Cluster {
     }
 
     /// The status of a replica, if it answers.
-    pub(crate) async fn status(&self, id: u16) -> Option<Status> {
+    pub(crate) async fn status(&self, id: u16) -> Option<NodeStatus> {
         let address = self.members.get(usize::from(id))?.admin;
         tokio::task::spawn_blocking(move || admin::status(address).ok()).await.ok()?
     }
 
     /// The status of a replica, if all vote in the same view and are connected to each other.
-    async fn settled_status(&self) -> Result<Option<Status>, DemoError> {
-        let mut agreed: Option<Status> = None;
+    async fn settled_status(&self) -> Result<Option<NodeStatus>, DemoError> {
+        let mut agreed: Option<NodeStatus> = None;
         for id in self.ids() {
             self.state.lock().await.require_alive(id)?;
             let Some(status) = self.status(id).await else { return Ok(None) };
@@ -320,7 +320,7 @@ impl Cluster {
                 if state.actions != actions || state.guarantees(self.committee).faulty > 1 {
                     return None;
                 }
-                let Some(Status { epoch, view, primary, .. }) = status else { continue };
+                let Some(NodeStatus { epoch, view, primary, .. }) = status else { continue };
                 let views_ahead = (u64::from(id) + size - u64::from(primary)) % size;
                 let goal = *goal.get_or_insert((epoch, view + views_ahead));
                 if (epoch, view) < goal {

@@ -5,7 +5,7 @@
 
 use crate::{DemoError, Purpose};
 use quorate_config::paths::{CONFIG, KEYS};
-use quorate_config::{ClusterFile, Grant, InitOptions, Layout, Ports, ports};
+use quorate_config::{AccessGrant, ClusterFile, InitOptions, Layout, Ports, ports};
 use quorate_core::types::Span;
 use quorate_message::Parameters;
 use std::fs::{self, File, Permissions, TryLockError};
@@ -95,7 +95,7 @@ impl DemoDirectory {
             // The user plays the first party, and should be able to try any key.
             Purpose::Demo => {
                 options.clients = 0;
-                options.parties[0].1 = vec![Grant::everything()];
+                options.parties[0].1 = vec![AccessGrant::everything()];
                 options.parameters.history_bytes = 16 << 20;
             }
             // Tests may check what a party must not do, so the client with all rights belongs to none of them.

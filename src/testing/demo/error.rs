@@ -60,7 +60,7 @@ pub enum DemoError {
     #[error(transparent)]
     Behaviour(#[from] quorate_byzantine::UnknownBehaviour),
     #[error(transparent)]
-    Console(#[from] quorate_console::StartError),
+    Console(#[from] quorate_console::ConsoleError),
     #[error(transparent)]
     Toml(#[from] toml::de::Error),
 }

@@ -163,7 +163,7 @@ impl Demo {
         let load = Load::start(client.clone());
         let controls =
             Controls::new(Arc::clone(cluster), Arc::clone(&load), gateway_clients.clone());
-        let options = quorate_console::Options {
+        let options = quorate_console::ConsoleOptions {
             listen: addresses.console,
             allows_remote: true,
             allowed_hosts: addresses.hosts,
@@ -200,7 +200,7 @@ impl Demo {
             address.set_ip(Ipv4Addr::LOCALHOST.into());
         }
         let urls = hosts.iter().map(|host| format!("http://{host}:{}", address.port()));
-        let options = quorate_gateway::Options {
+        let options = quorate_gateway::GatewayOptions {
             advertise: urls.collect(),
             has_consent: true,
             ..Default::default()

@@ -2,7 +2,7 @@
 
 use crate::http;
 use quorate_net::status::EvidenceRecord;
-use quorate_net::status::Status;
+use quorate_net::status::NodeStatus;
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -18,7 +18,7 @@ pub fn get(address: SocketAddr, path: &str) -> io::Result<(u16, String)> {
 }
 
 /// Requests the status of a node.
-pub fn status(address: SocketAddr) -> io::Result<Status> {
+pub fn status(address: SocketAddr) -> io::Result<NodeStatus> {
     parse(&get(address, "/status")?.1)
 }
 

@@ -40,7 +40,7 @@ pub use {
         Checkpoint, Commit, NewView, Parameters, PeerMessage, PrePrepare, Prepare, Reply,
         ReplyOutcome, Signed, ToClient, ViewChange,
     },
-    quorate_node::Status,
+    quorate_node::NodeStatus,
 };
 
 /// For Quorate's own binary and tests. Not part of the public API.

@@ -15,7 +15,7 @@ use quorate_core::sync::Mutex;
 use quorate_core::types::Committee;
 use quorate_kv::KeyValue;
 use quorate_message::Parameters;
-use quorate_net::status::Status;
+use quorate_net::status::NodeStatus;
 use quorate_node::internal::ReplicaConfig;
 use quorate_node::{Node, NodeBuilder, NodeError};
 use quorate_service::Service;
@@ -269,7 +269,7 @@ impl Cluster {
     }
 
     /// The latest status of a replica, if it runs.
-    pub fn status(&self, id: u16) -> Option<Arc<Status>> {
+    pub fn status(&self, id: u16) -> Option<Arc<NodeStatus>> {
         self.nodes.get(&id).map(Node::status)
     }
 
@@ -300,7 +300,7 @@ impl Cluster {
         };
         let size = u16::try_from(self.layout.replicas.len()).unwrap_or(u16::MAX);
         let quorum = Committee::new(size).map_or(usize::from(size), |committee| committee.quorum());
-        let is_ready = |status: &Status| status.not_ready_reasons(quorum).is_empty();
+        let is_ready = |status: &NodeStatus| status.not_ready_reasons(quorum).is_empty();
         if tokio::time::timeout(TIMEOUT, node.wait_for(is_ready)).await.is_err() {
             let reasons = node.status().not_ready_reasons(quorum);
             let why = reasons.iter().map(ToString::to_string).collect();

@@ -168,8 +168,8 @@ fn verifier_accepts_all_golden_messages() {
 #[test]
 fn domain_tags_are_unchanged() {
     use quorate_message::{
-        Checkpoint, Commit, NewView, NextKey, PrePrepare, Prepare, Receipt, Request, TimerReport,
-        ViewChange,
+        Checkpoint, Commit, NewView, NextKey, PrePrepare, Prepare, ReceiptBody, Request,
+        TimerReport, ViewChange,
     };
     assert_eq!(&Request::TAG, b"quorate1 request");
     assert_eq!(&NextKey::TAG, b"quorate1 new key");
@@ -180,5 +180,5 @@ fn domain_tags_are_unchanged() {
     assert_eq!(&Checkpoint::TAG, b"quorate1 checkpt");
     assert_eq!(&ViewChange::TAG, b"quorate1 viewchg");
     assert_eq!(&NewView::TAG, b"quorate1 newview");
-    assert_eq!(&Receipt::TAG, b"quorate1 receipt");
+    assert_eq!(&ReceiptBody::TAG, b"quorate1 receipt");
 }

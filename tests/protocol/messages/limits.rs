@@ -15,7 +15,7 @@ use quorate_message::command::MAX_COMMAND_BYTES;
 use quorate_message::stream::{Grant, StreamId};
 use quorate_message::{
     Admins, Basis, Change, ChangeProposal, ClientMessage, Command, Fetch, Genesis, Offer, Origin,
-    Parameters, PeerMessage, ProposalId, SignedProposal, Status,
+    Parameters, PeerMessage, ProposalId, SignedProposal, StatusMessage,
 };
 use quorate_state::policy::require_settable;
 use quorate_state::stream::{Position, Topic};
@@ -66,7 +66,7 @@ fn lists_in_messages() {
     });
     assert_limit(MAX_REPLICA_IDS.into(), |count| {
         let markers = repeated((world::R0, sent), count);
-        is_valid(PeerMessage::Status(Status { markers, ..samples.status() }))
+        is_valid(PeerMessage::Status(StatusMessage { markers, ..samples.status() }))
     });
     assert_limit(64, |count| {
         let previous = repeated(KeyRange::all(), count);

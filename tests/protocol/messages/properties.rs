@@ -14,11 +14,11 @@ use quorate_core::types::{
 use quorate_core::wire::{self, Blob, List, Malformed, Wire};
 use quorate_message::ResponseHead;
 use quorate_message::{
-    Batch, Checkpoint, CheckpointCertificate, ClientMessage, Commit, CommitCertificate,
-    Endorsement, EpochProof, Evidence, Fetch, FutureTime, Genesis, Item, Marker, NewView, NextKey,
-    Offer, Parameters, PeerMessage, PrePrepare, Prepare, PreparedCertificate, Receipt,
+    Batch, BatchItem, Checkpoint, CheckpointCertificate, ClientMessage, Commit, CommitCertificate,
+    Endorsement, EpochProof, Evidence, Fetch, FutureTime, Genesis, Marker, NewView, NextKey, Offer,
+    Parameters, PeerMessage, PrePrepare, Prepare, PreparedCertificate, ReceiptBody,
     ReceiptCertificate, Reject, Reply, ReplyOutcome, Request, Signed, SignedVote, StartAnswer,
-    Status, TimerReport, ToClient, Verifier, ViewChange,
+    StatusMessage, TimerReport, ToClient, Verifier, ViewChange,
 };
 use quorate_replica::Record;
 use quorate_state::Refusal;
@@ -102,9 +102,9 @@ fn stable() -> impl Strategy<Value = CheckpointCertificate> {
     (place(), members()).prop_map(|((_, seq, digest, _), members)| stable_of(seq, digest, members))
 }
 
-fn receipt() -> impl Strategy<Value = Receipt> {
+fn receipt() -> impl Strategy<Value = ReceiptBody> {
     (number(), number(), number(), digest(), digest(), replica()).prop_map(
-        |(client, number, seq, operation, result, by)| Receipt {
+        |(client, number, seq, operation, result, by)| ReceiptBody {
             client: ClientId(u32::try_from(client % 1000).expect("small")),
             names: quorate_message::ClientNames::new(&result.0, &Default::default()),
             number: RequestNumber(number),
@@ -189,11 +189,11 @@ fn epoch_proofs() -> impl Strategy<Value = List<EpochProof>> {
     vec(stable().prop_map(epoch_proof), 0..3).prop_map(List)
 }
 
-fn item() -> impl Strategy<Value = Item> {
+fn item() -> impl Strategy<Value = BatchItem> {
     prop_oneof![
-        request().prop_map(Item::Request),
-        next_key().prop_map(Item::NextKey),
-        timer_report().prop_map(Item::TimerReport),
+        request().prop_map(BatchItem::Request),
+        next_key().prop_map(BatchItem::NextKey),
+        timer_report().prop_map(BatchItem::TimerReport),
     ]
 }
 
@@ -242,10 +242,10 @@ fn held() -> impl Strategy<Value = SignedVote> {
     ]
 }
 
-fn status() -> impl Strategy<Value = Status> {
+fn status() -> impl Strategy<Value = StatusMessage> {
     let slots = vec(select(Samples::new().slots()), 0..10);
     let parts = (number(), any::<bool>(), number(), number(), slots, vec(replica(), 0..6));
-    parts.prop_map(|(view, active, stable, executed, slots, view_changes)| Status {
+    parts.prop_map(|(view, active, stable, executed, slots, view_changes)| StatusMessage {
         view: View(view),
         active,
         votes: active,
@@ -299,7 +299,7 @@ fn peer_message() -> impl Strategy<Value = PeerMessage> {
         (number(), vec(request(), 0..3)).prop_map(|(number, requests)| {
             let items = requests
                 .into_iter()
-                .map(|request| (Item::Request(request).key(), number > 5))
+                .map(|request| (BatchItem::Request(request).key(), number > 5))
                 .collect();
             PeerMessage::Offer(Offer { sent: Instant(number), items })
         }),
@@ -717,7 +717,7 @@ fn signature_covers_each_bit_of_a_receipt() {
         flipped[bit / 8] ^= 1 << (bit % 8);
         let other = wire::decode(&flipped, wire::MAX_BYTES);
         let taken =
-            other.is_ok_and(|other: Signed<Receipt>| cluster.verifier.signed(other).is_ok());
+            other.is_ok_and(|other: Signed<ReceiptBody>| cluster.verifier.signed(other).is_ok());
         assert!(!taken, "a receipt, bit {bit}");
     }
     for bit in bits(receipted.len()) {

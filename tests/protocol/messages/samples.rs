@@ -11,10 +11,10 @@ use quorate_core::wire::{self, Blob, List};
 use quorate_message::batch::NULL;
 use quorate_message::stream::{Grant, Page, StreamId, StreamedEvent};
 use quorate_message::{
-    Batch, CheckpointCertificate, ClientMessage, Commit, Confirmation, EpochProof, Evidence, Fetch,
-    Genesis, Item, LedgerQuery, LedgerRecord, LedgerResponse, Marker, NewView, Offer, PeerMessage,
-    PreparedCertificate, Reply, ReplyOutcome, Signed, SignedVote, SlotStatus, StartAnswer, Status,
-    ToClient, ViewChange,
+    Batch, BatchItem, CheckpointCertificate, ClientMessage, Commit, Confirmation, EpochProof,
+    Evidence, Fetch, Genesis, LedgerQuery, LedgerRecord, LedgerResponse, Marker, NewView, Offer,
+    PeerMessage, PreparedCertificate, Reply, ReplyOutcome, Signed, SignedVote, SlotStatus,
+    StartAnswer, StatusMessage, ToClient, ViewChange,
 };
 use quorate_replica::Record;
 use quorate_state::stream::{Position, Topic};
@@ -136,7 +136,7 @@ variants! {
         Complaint(_) => "complaint",
         Retained(_) => "retained",
     }
-    name_of_item, ITEM, Item, "item": {
+    name_of_item, ITEM, BatchItem, "item": {
         Request(_) => "request",
         NextKey(_) => "next-key",
         TimerReport(_) => "timer-report",
@@ -184,11 +184,11 @@ impl Samples {
         tree().prove(&KeyRange::prefix(b"fruit/"))
     }
 
-    pub(crate) fn items(&self) -> Vec<Item> {
+    pub(crate) fn items(&self) -> Vec<BatchItem> {
         vec![
-            Item::Request(self.cluster.sign(request_body(1, 5, 4, &["put a", "", "get b"]))),
-            Item::NextKey(self.cluster.next_key(3, 1)),
-            Item::TimerReport(self.cluster.timer_report(2, &[(7, Seq(4))])),
+            BatchItem::Request(self.cluster.sign(request_body(1, 5, 4, &["put a", "", "get b"]))),
+            BatchItem::NextKey(self.cluster.next_key(3, 1)),
+            BatchItem::TimerReport(self.cluster.timer_report(2, &[(7, Seq(4))])),
         ]
     }
 
@@ -245,7 +245,7 @@ impl Samples {
             Fetch::Part(Seq(8), path(&[6, 6, 7]), None, 4096),
             Fetch::Stable(Seq(4)),
             Fetch::Proposal(View(2), Seq(9)),
-            Fetch::Offered(Instant(800), self.batch().items().iter().map(Item::key).collect()),
+            Fetch::Offered(Instant(800), self.batch().items().iter().map(BatchItem::key).collect()),
         ]
     }
 
@@ -288,8 +288,8 @@ impl Samples {
         ]
     }
 
-    pub(crate) fn status(&self) -> Status {
-        Status {
+    pub(crate) fn status(&self) -> StatusMessage {
+        StatusMessage {
             view: View(2),
             active: false,
             votes: true,

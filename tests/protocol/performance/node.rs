@@ -6,7 +6,9 @@ use bytes::Bytes;
 use quorate_core::sync::Mutex;
 use quorate_core::types::{Epoch, Nonce, ReplicaId, Span};
 use quorate_core::wire;
-use quorate_driver::{Disk, EventLoop, Host, Limits, Platform, Progress, Server, Sleep, Stage};
+use quorate_driver::{
+    Disk, EventLoop, Host, LoopProgress, Platform, QueueLimits, Server, Sleep, Stage,
+};
 use quorate_kv::KeyValue;
 use quorate_link::{Outbox, Room};
 use quorate_message::{EpochProof, LedgerRecord, VerifiedGenesis, Verifier};
@@ -81,7 +83,7 @@ impl Node {
         let server = Server::new(
             platform.clone(),
             &CountingScheme,
-            Limits::DEFAULT,
+            QueueLimits::DEFAULT,
             replica.epoch().clone(),
         );
         let peers = replica_ids().filter(|peer| *peer != id);
@@ -110,7 +112,7 @@ impl Node {
         }
         let mut advance =
             || self.event_loop.advance(&mut self.replica, &mut self.disk).expect("no fault");
-        while matches!(advance(), Progress::Reached(stage) if stage != Stage::Released) {}
+        while matches!(advance(), LoopProgress::Reached(stage) if stage != Stage::Released) {}
         _ = poll(self.server.run_checks());
         _ = poll(self.server.run_answers(|message, send| send(message)));
         let own = self.replica.id();

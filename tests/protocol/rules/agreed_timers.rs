@@ -2,8 +2,8 @@
 
 use quorate_core::types::{ClientId, ReplicaId, Seq, Span};
 use quorate_kv::{Action, KvOperation, KvOutcome, KvResult, LeaseId, LeaseOperation, Put};
-use quorate_message::{Batch, Item, Parameters, PeerMessage};
-use quorate_replica::{Notice, Settings, ViewChangeReason};
+use quorate_message::{Batch, BatchItem, Parameters, PeerMessage};
+use quorate_replica::{Notice, ReplicaSettings, ViewChangeReason};
 use world::solo::{Solo, get};
 use world::{Flight, R0, World, put};
 
@@ -75,7 +75,7 @@ fn outage_of_cluster_ends_no_lease() {
 /// TM-4: the renewal takes eight seconds to reach the backups, behind a large proposal.
 #[test]
 fn slow_transfer_ends_no_lease() {
-    let mut world = World::with(4, Parameters::default(), Settings::default());
+    let mut world = World::with(4, Parameters::default(), ReplicaSettings::default());
     submit(&mut world, 1, &[&grant(5), &attach()]);
     world.pass(Span::seconds(1));
     assert_eq!(holders(&world), 4);
@@ -152,7 +152,7 @@ fn one_replica_cannot_end_a_lease_and_renewals_void_its_reports() {
         Seq(seq)
     };
     let report = |solo: &mut Solo, replica: u16, started: Seq| {
-        let report = Item::TimerReport(solo.timer_report(replica, &[(LEASE.0, started)]));
+        let report = BatchItem::TimerReport(solo.timer_report(replica, &[(LEASE.0, started)]));
         let batch = Batch::new(solo.wall(), vec![report]);
         solo.decide(0, solo.executed() + 1, &batch);
     };
@@ -200,7 +200,7 @@ fn reports_of_timers_do_not_excuse_a_withheld_key() {
     let key = solo.next_key(2, 0);
     assert_eq!(solo.peer(2, PeerMessage::NextKey(key)).reject(), None);
     let step = Span(solo.replica().view_change_timeout().0 * 3 / 4);
-    let decide = |solo: &mut Solo, item: Item| {
+    let decide = |solo: &mut Solo, item: BatchItem| {
         let batch = Batch::new(solo.wall(), vec![item]);
         let seq = solo.executed() + 1;
         solo.decide(0, seq, &batch);
@@ -209,9 +209,9 @@ fn reports_of_timers_do_not_excuse_a_withheld_key() {
     let reasons = (1..=7).map(|number| {
         let operation = lease(LeaseOperation::Grant(LeaseId(number), Span::seconds(2)));
         let request = solo.request(0, number, number - 1, &[&operation]);
-        let started = decide(&mut solo, Item::Request(request));
+        let started = decide(&mut solo, BatchItem::Request(request));
         let report = solo.timer_report(2, &[(number, started)]);
-        decide(&mut solo, Item::TimerReport(report));
+        decide(&mut solo, BatchItem::TimerReport(report));
         solo.pass(step).complaints()
     });
     let first = reasons.flatten().next();

@@ -2,7 +2,7 @@
 
 use crate::commands::order;
 use quorate_core::types::{ProcessId, SessionId, Span, View};
-use quorate_message::{Batch, Item, ReplyOutcome, Request, Signed, ToClient};
+use quorate_message::{Batch, BatchItem, ReplyOutcome, Request, Signed, ToClient};
 use world::solo::{Out, Solo};
 use world::{Cluster, R0, World, get, put};
 
@@ -22,7 +22,7 @@ fn reads(cluster: &Cluster, client: u32, process: u128) -> Signed<Request> {
 }
 
 fn batch_of_reads(solo: &Solo, processes: std::ops::Range<u128>) -> Batch {
-    let items = processes.map(|process| Item::Request(reads(solo, 1, process)));
+    let items = processes.map(|process| BatchItem::Request(reads(solo, 1, process)));
     Batch::new(solo.wall(), items.collect())
 }
 
@@ -67,7 +67,7 @@ fn backup_keeps_waiting_for_a_skipped_request() {
     let mut solo = solo_with_value();
     let victim = solo.write(2, 1);
     solo.submit(&victim);
-    let items = [batch_of_reads(&solo, 0..32).items(), &[Item::Request(victim)]].concat();
+    let items = [batch_of_reads(&solo, 0..32).items(), &[BatchItem::Request(victim)]].concat();
     let batch = Batch::new(solo.wall(), items);
     solo.decide(0, 2, &batch);
     assert_eq!(solo.pass(Span::milliseconds(1_100)).complaints().len(), 1);

@@ -1,8 +1,10 @@
 //! Checkpoints: rules CP-1 to CP-5.
 
 use quorate_core::types::{Digest, ReplicaId, Seq, Span, Timestamp};
-use quorate_message::{Batch, Evidence, Fetch, Item, Parameters, PeerMessage, Reject, Verified};
-use quorate_replica::{Notice, Record, Settings, ViewChangeReason};
+use quorate_message::{
+    Batch, BatchItem, Evidence, Fetch, Parameters, PeerMessage, Reject, Verified,
+};
+use quorate_replica::{Notice, Record, ReplicaSettings, ViewChangeReason};
 use world::parameters;
 use world::solo::{Behind, Out, Solo, put};
 
@@ -113,7 +115,7 @@ fn restarted_replica_signs_no_conflicting_checkpoint() {
     assert_eq!(solo.executed(), 0);
     let mut out = Out::default();
     for seq in 1..=8 {
-        let batch = Batch::new(solo.wall(), vec![Item::Request(solo.write(2, seq))]);
+        let batch = Batch::new(solo.wall(), vec![BatchItem::Request(solo.write(2, seq))]);
         out.extend(solo.decide(0, seq, &batch));
     }
     assert_eq!(solo.executed(), 8);
@@ -189,7 +191,7 @@ fn diverged_replica_stops_and_fetches_correct_state() {
     donor.advance_to(8);
     let mut solo = Solo::new(1);
     solo.decide_up_to(7);
-    let other = Batch::new(solo.wall(), vec![Item::Request(solo.write(2, 1))]);
+    let other = Batch::new(solo.wall(), vec![BatchItem::Request(solo.write(2, 1))]);
     solo.decide(0, 8, &other);
     let certified = donor.disk.states[&Seq(8)].digest();
     let own = solo.replica().state().digest();
@@ -242,7 +244,7 @@ fn state_digest_covers_data_sessions_time_history_and_next_keys() {
     let base = 1_700_000_000_000_000;
     let plain = |solo: &Solo, seq: u64| solo.request(0, seq, seq - 1, &[&put("a", "b")]);
     let with = |solo: &Solo, seq: u64, time: u64| {
-        Batch::new(Timestamp(base + time), vec![Item::Request(plain(solo, seq))])
+        Batch::new(Timestamp(base + time), vec![BatchItem::Request(plain(solo, seq))])
     };
     let all = [
         digest_after(|solo, seq| with(solo, seq, 9)),
@@ -253,7 +255,7 @@ fn state_digest_covers_data_sessions_time_history_and_next_keys() {
         digest_after(|solo, seq| match seq {
             8 => Batch::new(
                 Timestamp(base + 9),
-                vec![Item::Request(solo.request(0, 8, 7, &[&put("a", "c")]))],
+                vec![BatchItem::Request(solo.request(0, 8, 7, &[&put("a", "c")]))],
             ),
             _ => with(solo, seq, 9),
         }),
@@ -261,17 +263,17 @@ fn state_digest_covers_data_sessions_time_history_and_next_keys() {
         digest_after(|solo, seq| match seq {
             8 => Batch::new(
                 Timestamp(base + 9),
-                vec![Item::Request(solo.request(0, 8, 6, &[&put("a", "b")]))],
+                vec![BatchItem::Request(solo.request(0, 8, 6, &[&put("a", "b")]))],
             ),
             _ => with(solo, seq, 9),
         }),
         // An announced key; then the same with another key.
         digest_after(|solo, seq| match seq {
-            8 => Batch::new(Timestamp(base + 9), vec![Item::NextKey(solo.next_key(3, 0))]),
+            8 => Batch::new(Timestamp(base + 9), vec![BatchItem::NextKey(solo.next_key(3, 0))]),
             _ => with(solo, seq, 9),
         }),
         digest_after(|solo, seq| match seq {
-            8 => Batch::new(Timestamp(base + 9), vec![Item::NextKey(solo.next_key(3, 1))]),
+            8 => Batch::new(Timestamp(base + 9), vec![BatchItem::NextKey(solo.next_key(3, 1))]),
             _ => with(solo, seq, 9),
         }),
     ];
@@ -284,7 +286,7 @@ fn state_digest_covers_data_sessions_time_history_and_next_keys() {
 #[test]
 fn state_digest_covers_parameters() {
     let after = |parameters: Parameters| {
-        let mut solo = Solo::with(4, 1, parameters, Settings::default());
+        let mut solo = Solo::with(4, 1, parameters, ReplicaSettings::default());
         solo.decide_up_to(8);
         solo.replica().state().digest()
     };

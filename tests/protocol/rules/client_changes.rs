@@ -321,7 +321,7 @@ fn stolen_key_is_invalid_at_once() {
     // A faulty primary proposes times that lie behind by less than the tolerance, which is 10 s.
     solo.now = solo.now.plus(Span::seconds(9));
     let stolen = request(&solo, ClientId(3), &client_key(3), 1, &put("a", "stolen"));
-    let item = quorate_message::Item::Request(stolen);
+    let item = quorate_message::BatchItem::Request(stolen);
     let early = quorate_core::types::Timestamp(solo.wall().0 - 9_500_000);
     let batch = quorate_message::Batch::new(early, vec![item]);
     let next = solo.executed() + 1;

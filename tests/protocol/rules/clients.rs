@@ -3,8 +3,8 @@
 use quorate_core::types::{ClientId, Epoch, RequestNumber, Seq, Span};
 use quorate_core::wire::Blob;
 use quorate_kv::{KeyValue, KvResult};
-use quorate_message::{Item, Parameters, PeerMessage, Reject, ReplyOutcome, ToClient};
-use quorate_replica::Settings;
+use quorate_message::{BatchItem, Parameters, PeerMessage, Reject, ReplyOutcome, ToClient};
+use quorate_replica::ReplicaSettings;
 use quorate_state::{ClientRecord, Refusal, State};
 use std::sync::Arc;
 use world::parameters;
@@ -92,7 +92,7 @@ fn request_stops_waiting_when_its_number_is_acknowledged() {
 /// CM-2: the request is refused at execution.
 #[test]
 fn request_stops_waiting_when_it_is_refused_at_execution() {
-    let mut solo = Solo::with(4, 1, world::room_for_one_result(), Settings::default());
+    let mut solo = Solo::with(4, 1, world::room_for_one_result(), ReplicaSettings::default());
     let request = solo.request(0, 2, 0, &[&put("a", "b")]);
     solo.submit(&request);
     assert_eq!(solo.replica().memory_usage().waiting, 1);
@@ -178,12 +178,12 @@ fn largest_request_fits_in_batch() {
         ..parameters()
     };
     assert!(Parameters { bundle_bytes: 4_001, ..parameters }.check().is_err());
-    let mut solo = Solo::with(4, 0, parameters, Settings::default());
+    let mut solo = Solo::with(4, 0, parameters, ReplicaSettings::default());
     let operation = vec![b'x'; 1_000];
     let request = solo.request(0, 1, 0, &[&operation, &operation, &operation, &operation]);
     let out = solo.submit(&request);
     let batch = out.proposals()[0].1.clone();
-    assert_eq!(batch.items(), [Item::Request(request)]);
+    assert_eq!(batch.items(), [BatchItem::Request(request)]);
     assert!(solo.is_genuine(&batch));
 }
 
@@ -191,7 +191,7 @@ fn largest_request_fits_in_batch() {
 #[test]
 fn all_clients_may_fill_their_windows_at_once() {
     let parameters = Parameters { client_window: 20, bundle_operations: 4, ..parameters() };
-    let mut solo = Solo::with(4, 1, parameters, Settings::default());
+    let mut solo = Solo::with(4, 1, parameters, ReplicaSettings::default());
     for client in 0..4 {
         for number in 1..=20 {
             let request = solo.request(client, number, 0, &[&put("a", "b")]);
@@ -205,7 +205,7 @@ fn all_clients_may_fill_their_windows_at_once() {
 #[test]
 fn waiting_requests_of_one_client_are_limited() {
     let parameters = Parameters { client_window: 20, bundle_operations: 4, ..parameters() };
-    let mut solo = Solo::with(4, 1, parameters, Settings::default());
+    let mut solo = Solo::with(4, 1, parameters, ReplicaSettings::default());
     for number in 1..=200 {
         let request = solo.write(0, number);
         solo.submit(&request);
@@ -249,13 +249,13 @@ fn replica_replies_after_state_transfer_to_older_request() {
 
 /// A replica at number 8. Its state no longer lists client 3.
 pub fn without_client_three(id: u16) -> Solo {
-    let mut solo = Solo::with(4, id, parameters(), Settings::default());
+    let mut solo = Solo::with(4, id, parameters(), ReplicaSettings::default());
     solo.advance_to(8);
     let tree = solo.disk.states[&Seq(8)].clone();
     let mut state = State::from_tree(Arc::new(KeyValue), tree).expect("its own state");
     let revoked = ClientRecord { is_revoked: true, ..ClientRecord::default() };
     state.set_client(ClientId(3), revoked, Seq(8));
-    let mut other = Solo::before_start(4, id, parameters(), Settings::default());
+    let mut other = Solo::before_start(4, id, parameters(), ReplicaSettings::default());
     other.disk.states.insert(Seq(8), state.tree().clone());
     let _ = other.start();
     let _ = other.answer_start();

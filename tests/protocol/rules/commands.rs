@@ -5,9 +5,9 @@ use quorate_core::name::Name;
 use quorate_core::types::{ClientId, RequestNumber, Span, Timestamp};
 use quorate_core::wire::{self, Blob};
 use quorate_message::{
-    Applied, Basis, Change, ChangeProposal, ClientChange, ClientRequest, Command, CommandRefusal,
-    CommandResult, Overview, ProposalId, ProposalStatus, ReplyOutcome, Request, Response, Signed,
-    SignedProposal, Verdict,
+    AdminVerdict, Applied, Basis, Change, ChangeProposal, ClientChange, ClientRequest, Command,
+    CommandRefusal, CommandResult, Overview, ProposalId, ProposalStatus, ReplyOutcome, Request,
+    Response, Signed, SignedProposal,
 };
 use quorate_state::{NumberStatus, Owner, Rights};
 use world::solo::{Out, SESSION, Solo};
@@ -102,7 +102,7 @@ pub fn overview(solo: &mut Solo) -> Overview {
 pub fn signed(
     cluster: &Cluster,
     proposal: &ChangeProposal,
-    verdict: Verdict,
+    verdict: AdminVerdict,
     keys: &[&SecretKey],
 ) -> Command {
     let mut signed = SignedProposal::new(proposal.clone());
@@ -132,7 +132,7 @@ pub fn approved_for(
         basis,
         changes: vec![change].into(),
     };
-    signed(cluster, &proposal, Verdict::Approve, &[&client_key(99)])
+    signed(cluster, &proposal, AdminVerdict::Approve, &[&client_key(99)])
 }
 
 /// The only first administrator makes a change.

@@ -6,11 +6,11 @@
 use quorate_core::types::{Epoch, ReplicaId, RequestNumber, Seq, Span, Timestamp};
 use quorate_core::wire::{Blob, List};
 use quorate_message::{
-    Batch, ClientMessage, EpochProof, Fetch, Item, NextKey, Parameters, PeerMessage, Reject,
+    Batch, BatchItem, ClientMessage, EpochProof, Fetch, NextKey, Parameters, PeerMessage, Reject,
     Signed, SignedVote, ToClient, VerifiedPeerMessage,
 };
 use quorate_replica::{
-    Durable, Effects, Input, Notice, Participation, Record, Settings, To, ViewChangeReason,
+    Durable, Effects, Input, Notice, Participation, Record, ReplicaSettings, To, ViewChangeReason,
 };
 use world::solo::{Behind, Out, Solo, get, parts_asked, put};
 use world::{Disk, R0, R1, R2, R3, RANDOM, World, parameters, voting_secret};
@@ -47,7 +47,7 @@ fn replica_one_is_first_primary_of_epoch_one() {
     let request = solo.write(1, 1);
     let proposals = solo.submit(&request).proposals();
     assert_eq!(proposals[0].0, Seq(41));
-    assert_eq!(proposals[0].1.items(), [Item::Request(request)]);
+    assert_eq!(proposals[0].1.items(), [BatchItem::Request(request)]);
 }
 
 /// EP-2.
@@ -115,7 +115,7 @@ fn primary_proposes_next_key() {
     let mut solo = Solo::new(0);
     let next = solo.next_key(3, 1);
     let out = solo.peer(3, PeerMessage::NextKey(next.clone()));
-    assert_eq!(out.proposals()[0].1.items(), [Item::NextKey(next)]);
+    assert_eq!(out.proposals()[0].1.items(), [BatchItem::NextKey(next)]);
 }
 
 /// EP-3.
@@ -248,7 +248,7 @@ fn empty_batches_end_epoch_of_idle_cluster() {
 /// CP-4, VC-20: a faulty primary lets one batch be executed in each timeout.
 #[test]
 fn primary_delays_end_of_epoch_for_one_term_at_most() {
-    let settings = Settings { term: Span::seconds(2), ..Settings::default() };
+    let settings = ReplicaSettings { term: Span::seconds(2), ..ReplicaSettings::default() };
     let mut solo = Solo::with(4, 1, parameters(), settings);
     let next = solo.next_key(3, 1);
     solo.order_next_key(1, &next);
@@ -487,7 +487,7 @@ fn new_primary_proposes_request_of_former_epoch() {
     let request = solo.write(1, 1);
     solo.submit(&request);
     end_epoch(&mut solo);
-    assert_eq!(solo.answer_start().proposals()[0].1.items(), [Item::Request(request)]);
+    assert_eq!(solo.answer_start().proposals()[0].1.items(), [BatchItem::Request(request)]);
 }
 
 /// EP-7: the crash comes before the epoch proof is on disk, before the new log, or after it.
@@ -522,10 +522,10 @@ fn replica_that_missed_epochs_gets_epoch_proofs_and_state_and_votes() {
     for missed in [1, 3] {
         let parameters = Parameters { recovery_spacing: Span::ZERO, ..parameters() };
         // Long intervals keep the minutes of waiting cheap.
-        let settings = Settings {
+        let settings = ReplicaSettings {
             view_change_timeout: Span::seconds(10),
             status_interval: Span::seconds(2),
-            ..Settings::default()
+            ..ReplicaSettings::default()
         };
         let mut world = World::with(7, parameters, settings);
         let absent = ReplicaId(5);
@@ -678,7 +678,7 @@ fn primary_cannot_skip_the_wait_for_keys() {
     let early = Timestamp(wall.0 - tolerance.0);
     let late = Timestamp(wall.0 + tolerance.0);
     // Only the faulty primary itself claims a lost disk.
-    let lost = Batch::new(early, vec![Item::NextKey(solo.next_key(0, 1))]);
+    let lost = Batch::new(early, vec![BatchItem::NextKey(solo.next_key(0, 1))]);
     let empty = Batch::new(late, Vec::new());
     for (seq, batch) in (1..).zip([lost, empty]) {
         let out = solo.prepare_batch(0, seq, &batch);
@@ -840,7 +840,7 @@ fn in_next_epoch(id: u16) -> Solo {
 
 /// A replica that has lost its disk in epoch 0, after its start.
 fn without_disk(id: u16) -> Solo {
-    let mut solo = Solo::before_start(4, id, parameters(), Settings::default());
+    let mut solo = Solo::before_start(4, id, parameters(), ReplicaSettings::default());
     solo.lose_disk();
     let next = solo.next_key(id, 1);
     let out = solo.start();

@@ -3,7 +3,7 @@
 use quorate_core::types::{ProcessId, Seq, SessionId, Span, View};
 use quorate_kv::{KvOperation, LeaseId, LeaseOperation};
 use quorate_message::{Parameters, PeerMessage, Request};
-use quorate_replica::Settings;
+use quorate_replica::ReplicaSettings;
 use world::{R0, R1, R2, R3, World, put};
 
 /// Longer than four timeouts.
@@ -21,7 +21,7 @@ fn complain_as_replica_3(world: &mut World) {
 fn requests_that_are_never_ordered_do_not_keep_out_an_offered_one() {
     let parameters =
         Parameters { client_window: 16, bundle_operations: 16, ..Parameters::default() };
-    let mut world = World::with(4, parameters, Settings::default());
+    let mut world = World::with(4, parameters, ReplicaSettings::default());
     world.order(1..=20);
     world.pass(Span::seconds(1));
     let data = put("a", &"x".repeat(40));
@@ -55,7 +55,7 @@ fn requests_that_are_never_ordered_do_not_keep_out_an_offered_one() {
 /// Each message takes 10 ms. Replica 3 sends the primary timer reports that a renewal is about to invalidate.
 #[test]
 fn invalid_timer_reports_do_not_keep_out_an_offered_one() {
-    let mut world = World::with(4, Parameters::default(), Settings::default());
+    let mut world = World::with(4, Parameters::default(), ReplicaSettings::default());
     let lease = |operation| KvOperation::Lease(operation).to_bytes();
     let grant = |id| lease(LeaseOperation::Grant(LeaseId(id), Span::seconds(600)));
     world.submit(&world.request(0, 1, 0, &[&grant(7), &grant(8)]), R0);

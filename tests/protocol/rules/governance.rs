@@ -10,9 +10,9 @@ use quorate_core::crypto::{SecretKey, Signer};
 use quorate_core::types::{ClientId, ReplicaId, Span, Timestamp};
 use quorate_kv::KvOperation;
 use quorate_message::{
-    AdminRequest, Batch, Change, ChangeProposal, ClientChange, Command, CommandRefusal, FutureTime,
-    Item, Parameters, PartyKeys, PartyRequest, ProposalId, ProposalStatus, Reject, ReplicaRef,
-    Response, Staleness, Subject, TimerReport, Verdict,
+    AdminRequest, AdminVerdict, Batch, BatchItem, Change, ChangeProposal, ClientChange, Command,
+    CommandRefusal, FutureTime, Parameters, PartyKeys, PartyRequest, ProposalId, ProposalStatus,
+    Reject, ReplicaRef, Response, Staleness, Subject, TimerReport,
 };
 use quorate_replica::Notice;
 use quorate_state::{ClientRefusal, KeyRange, Owner, Policy, PolicyRefusal, Right, Rights};
@@ -45,7 +45,7 @@ fn write(solo: &mut Solo, proposer: &str, changes: Vec<Change>) -> ChangeProposa
 
 type Status = Result<ProposalStatus, CommandRefusal>;
 
-fn vote(solo: &mut Solo, proposal: &ChangeProposal, verdict: Verdict, by: &[&str]) -> Status {
+fn vote(solo: &mut Solo, proposal: &ChangeProposal, verdict: AdminVerdict, by: &[&str]) -> Status {
     let keys: Vec<SecretKey> = by.iter().copied().map(admin_key).collect();
     let command = signed(solo, proposal, verdict, &keys.iter().collect::<Vec<_>>());
     match send(solo, &command)? {
@@ -55,7 +55,7 @@ fn vote(solo: &mut Solo, proposal: &ChangeProposal, verdict: Verdict, by: &[&str
 }
 
 fn approve(solo: &mut Solo, proposal: &ChangeProposal, by: &[&str]) -> Status {
-    vote(solo, proposal, Verdict::Approve, by)
+    vote(solo, proposal, AdminVerdict::Approve, by)
 }
 
 /// The first of these administrators proposes, and all of them approve.
@@ -149,10 +149,13 @@ fn withdrawn_expired_and_stale_proposals_are_never_executed() {
         proposal
     };
     let first = open(&mut solo);
-    assert_eq!(vote(&mut solo, &first, Verdict::Withdraw, &["cora"]), Ok(ProposalStatus::Open));
+    assert_eq!(
+        vote(&mut solo, &first, AdminVerdict::Withdraw, &["cora"]),
+        Ok(ProposalStatus::Open)
+    );
     assert_eq!(approve(&mut solo, &first, &["cora", "dune"]), Ok(ProposalStatus::Open), "a replay");
     assert_eq!(
-        vote(&mut solo, &first, Verdict::Withdraw, &["bolt"]),
+        vote(&mut solo, &first, AdminVerdict::Withdraw, &["bolt"]),
         Ok(ProposalStatus::Withdrawn)
     );
     assert_eq!(approve(&mut solo, &first, &ALL), Ok(ProposalStatus::Withdrawn));
@@ -193,7 +196,7 @@ fn approval_of_a_file_with_a_later_serial_number_can_be_withdrawn() {
     approve(&mut solo, &early, &["dune"]).expect("opened");
     let late = with_serial(20);
     assert_eq!(approve(&mut solo, &late, &["dune"]), Ok(ProposalStatus::Open));
-    assert_eq!(vote(&mut solo, &late, Verdict::Withdraw, &["bolt"]), Ok(ProposalStatus::Open));
+    assert_eq!(vote(&mut solo, &late, AdminVerdict::Withdraw, &["bolt"]), Ok(ProposalStatus::Open));
     assert_eq!(approve(&mut solo, &late, &["dune", "bolt", "cora"]), Ok(ProposalStatus::Open));
     // No proposal stays open without being listed.
     for dead in [early.clone(), with_serial(19), with_serial(u64::MAX - 1)] {
@@ -237,10 +240,10 @@ fn only_enough_approvals_under_the_current_key_of_an_approver_retry() {
         send_as(&mut solo, 4, &key(seed), &command).expect("open");
         !solo.replica().state().policies().is_empty()
     };
-    assert!(!is_executed(70, Verdict::Withdraw, &["dune"]));
-    assert!(!is_executed(70, Verdict::Approve, &["bolt"]));
-    assert!(!is_executed(60, Verdict::Approve, by), "a previous key");
-    assert!(is_executed(70, Verdict::Approve, by));
+    assert!(!is_executed(70, AdminVerdict::Withdraw, &["dune"]));
+    assert!(!is_executed(70, AdminVerdict::Approve, &["bolt"]));
+    assert!(!is_executed(60, AdminVerdict::Approve, by), "a previous key");
+    assert!(is_executed(70, AdminVerdict::Approve, by));
 }
 
 /// GV-5
@@ -370,7 +373,7 @@ fn published_request_cannot_be_used_for_another_name_or_owner() {
     request.owner = party("dune");
     let add = Change::Client(ClientChange::Add { request, rights: Rights::default() });
     let proposal = write(&mut solo, "dune", vec![add]);
-    let command = signed(&solo, &proposal, Verdict::Approve, &[&admin_key("dune")]);
+    let command = signed(&solo, &proposal, AdminVerdict::Approve, &[&admin_key("dune")]);
     let request = solo.request(1, 1, 0, &[&command.to_operation()]);
     assert_eq!(solo.verifier.request(request).err(), Some(Reject::BadSignature));
 }
@@ -383,7 +386,7 @@ fn proposal_changes_the_rights_of_many_clients_but_makes_few_other_changes() {
         let mut changes = vec![set_rights(&solo, 3, rights("p/")); of_rights];
         changes.extend(vec![Change::SetNeeded(3); others]);
         let proposal = write(&mut solo, "dune", changes);
-        let command = signed(&solo, &proposal, Verdict::Approve, &[&admin_key("dune")]);
+        let command = signed(&solo, &proposal, AdminVerdict::Approve, &[&admin_key("dune")]);
         let request = solo.request(1, 1, 0, &[&command.to_operation()]);
         solo.verifier.request(request).err()
     };
@@ -541,7 +544,7 @@ fn correction_of_the_agreed_time_revives_and_extends_no_proposal() {
     });
     let future_time = Some(FutureTime { time: solo.wall(), corrections: 0 });
     let report = |by| solo.sign(TimerReport { future_time, ..solo.timer_report(by, &[]).body });
-    let reports = Vec::from([0, 2, 3].map(report).map(Item::TimerReport));
+    let reports = Vec::from([0, 2, 3].map(report).map(BatchItem::TimerReport));
     let future = solo.wall();
     let mut seq = solo.executed() + 1;
     solo.wall_offset = 0;

@@ -5,7 +5,7 @@ use quorate_kv::{
     Action, Block, Content, Field, KvOperation, LeaseId, LeaseOperation, Range, Sort,
 };
 use quorate_message::{Parameters, PeerMessage};
-use quorate_replica::Settings;
+use quorate_replica::ReplicaSettings;
 use quorate_state::KeyRange;
 use world::solo::Solo;
 use world::{R0, R1, R2, R3, World, put};
@@ -27,7 +27,7 @@ fn large_put(key: u64) -> Vec<u8> {
 /// The backups execute the batch immediately. The primary is not heard for 3 s, as if it were a slower machine.
 #[test]
 fn slow_primary_keeps_its_view_and_waiting_renewal_keeps_its_lease() {
-    let mut world = World::with(4, Parameters::default(), Settings::default());
+    let mut world = World::with(4, Parameters::default(), ReplicaSettings::default());
     let lease = |operation| KvOperation::Lease(operation).to_bytes();
     let grant = lease(LeaseOperation::Grant(LeaseId(7), Span::seconds(2)));
     for (number, operation) in (1..).zip([large_put(1), large_put(2), large_put(3), grant]) {
@@ -52,7 +52,7 @@ fn slow_primary_keeps_its_view_and_waiting_renewal_keeps_its_lease() {
 
 /// Returns after how many tenths of a second a backup complains about a request that follows a heavy batch.
 fn patience(primary_has_executed: bool) -> Option<u64> {
-    let mut solo = Solo::with(4, 1, Parameters::default(), Settings::default());
+    let mut solo = Solo::with(4, 1, Parameters::default(), ReplicaSettings::default());
     for (seq, operation) in (1..).zip([large_put(1), large_put(2), scans()]) {
         solo.decide(0, seq, &solo.batch_of(&[&solo.request(0, seq, seq - 1, &[&operation])]));
     }
@@ -73,7 +73,7 @@ fn backup_waits_for_the_primary_only_while_it_may_still_be_executing() {
 /// The first batch counts 1,024 ms of work, and the second one 512 ms.
 #[test]
 fn lighter_batch_does_not_shorten_the_wait() {
-    let mut solo = Solo::with(4, 1, Parameters::default(), Settings::default());
+    let mut solo = Solo::with(4, 1, Parameters::default(), ReplicaSettings::default());
     let deletes = [3, 4].map(|key| KvOperation::delete(key.to_string().as_bytes()).to_bytes());
     let operations = (1..=4)
         .map(large_put)

@@ -2,7 +2,7 @@
 
 use quorate_core::types::{Digest, ReplicaId, View};
 use quorate_message::{Batch, Evidence, NewView, NextKey, Parameters, PeerMessage, Reject};
-use quorate_replica::{Record, Settings};
+use quorate_replica::{Record, ReplicaSettings};
 use world::solo::{Solo, put};
 use world::{R0, World, client_key, parameters};
 
@@ -97,7 +97,7 @@ fn evidence_records_are_limited_in_number_and_size() {
 fn compacted_log_repeats_only_small_evidence() {
     for (proposals, is_repeated) in [(2, true), (1_000, false)] {
         let parameters = Parameters { window: 512, ..parameters() };
-        let mut solo = Solo::with(4, 3, parameters, Settings::default());
+        let mut solo = Solo::with(4, 3, parameters, ReplicaSettings::default());
         solo.peer(2, PeerMessage::Evidence(conflicting_new_views(&solo, proposals)));
         assert_eq!(solo.replica().evidence().len(), 1);
         let head = solo.advance_to(8).compaction.expect("the log is compacted").head;
@@ -144,7 +144,7 @@ fn memory_for_proposals_is_limited_by_window() {
 #[test]
 fn relayed_requests_are_limited_to_four_client_windows() {
     let parameters = Parameters { client_window: 20, bundle_operations: 4, ..parameters() };
-    let mut solo = Solo::with(4, 0, parameters, Settings::default());
+    let mut solo = Solo::with(4, 0, parameters, ReplicaSettings::default());
     for number in 1..=200 {
         let request = solo.write(0, number);
         let out = solo.peer(1, PeerMessage::Relay(request));

@@ -3,10 +3,10 @@
 use quorate_core::types::{ClientId, Digest, ReplicaId, RequestNumber, Seq, Span, View};
 use quorate_core::wire::List;
 use quorate_message::{
-    Batch, ClientMessage, Item, Parameters, PeerMessage, PreparedCertificate, Request, Signed,
-    StartAnswer, Status, ToClient,
+    Batch, BatchItem, ClientMessage, Parameters, PeerMessage, PreparedCertificate, Request, Signed,
+    StartAnswer, StatusMessage, ToClient,
 };
-use quorate_replica::{Input, Notice, Settings};
+use quorate_replica::{Input, Notice, ReplicaSettings};
 use world::{Flight, R0, R1, R2, R3, World, client_key, parameters, put};
 
 /// `docs/testing.md` shows this test as an example.
@@ -24,7 +24,7 @@ fn stopped_primary_is_replaced() {
 #[test]
 fn fair_primary_with_long_backlog_keeps_view() {
     let parameters = Parameters { batch_items: 1, ..parameters() };
-    let mut world = World::with(4, parameters, Settings::default());
+    let mut world = World::with(4, parameters, ReplicaSettings::default());
     for number in 1..=20 {
         world.submit_to_all(&world.write(0, number));
         world.submit_to_all(&world.write(1, number));
@@ -112,7 +112,7 @@ fn primary_that_proposes_only_executed_requests_is_replaced() {
     world.crash(R0);
     world.submit_to_all(&world.write(0, 2));
     for seq in 2..=30 {
-        propose(&mut world, seq, vec![Item::Request(old.clone())]);
+        propose(&mut world, seq, vec![BatchItem::Request(old.clone())]);
         world.pass(Span::milliseconds(150));
     }
     assert!(world.replies(0, 2).len() >= 3, "{:?} {:?}", world.views(), world.executed());
@@ -142,7 +142,8 @@ fn state_transfer_switches_to_later_state_with_silent_source() {
 /// The others begin the next epoch while replica 5 receives only announcements of keys.
 #[test]
 fn replica_that_missed_epoch_asks_for_no_view_change() {
-    let patient = Settings { view_change_timeout: Span::seconds(20), ..Settings::default() };
+    let patient =
+        ReplicaSettings { view_change_timeout: Span::seconds(20), ..ReplicaSettings::default() };
     let mut world = World::with(7, parameters(), patient);
     world.order(1..=3);
     world.lose(|flight| {
@@ -222,7 +223,7 @@ fn lost_offer_or_request_is_repeated_with_the_next_status() {
         world.submit(&request, R1);
         world.deliver_all();
         world.heal();
-        world.pass(Settings::default().status_interval.times(2));
+        world.pass(ReplicaSettings::default().status_interval.times(2));
         assert_eq!(world.executed(), [1; 4]);
     }
 }
@@ -257,7 +258,8 @@ fn requests_that_a_replica_relays_to_backups_start_no_timer() {
 
 #[test]
 fn undecided_batches_of_old_views_are_deleted() {
-    let settings = Settings { max_view_change_timeout: Span::seconds(4), ..Settings::default() };
+    let settings =
+        ReplicaSettings { max_view_change_timeout: Span::seconds(4), ..ReplicaSettings::default() };
     let mut world = World::with(4, parameters(), settings);
     world.lose(|flight| matches!(flight.message, PeerMessage::Prepare(_)));
     world.submit_to_all(&world.write(0, 1));
@@ -374,7 +376,7 @@ fn primary_is_replaced_if_queries_wait_while_it_fills_a_gap_slowly() {
     send_reads(&mut world, &[R1, R2, R3]);
     for seq in 1..=7 {
         let request = world.write(0, seq);
-        propose(&mut world, seq, vec![Item::Request(request)]);
+        propose(&mut world, seq, vec![BatchItem::Request(request)]);
         world.pass(Span::milliseconds(700));
     }
     assert_eq!(answered_reads(&world), 3);
@@ -390,7 +392,7 @@ fn idle_replica_sends_its_status_often_while_a_peer_is_behind() {
     world.history.clear();
     for _ in 0..5 {
         world.inject(R3, R1, status_at_genesis());
-        world.pass(Settings::default().status_interval);
+        world.pass(ReplicaSettings::default().status_interval);
     }
     let is_status = |flight: &&Flight| {
         (flight.from, flight.to) == (R1, R2) && matches!(flight.message, PeerMessage::Status(_))
@@ -421,13 +423,13 @@ fn query_at_restarted_replica_that_is_behind_costs_no_view() {
 
 /// The status of a replica that has executed nothing.
 fn status_at_genesis() -> PeerMessage {
-    PeerMessage::Status(Status {
+    PeerMessage::Status(StatusMessage {
         view: View(0),
         active: true,
         votes: true,
         stable: Seq(0),
         executed: Seq(0),
-        ..Status::default()
+        ..StatusMessage::default()
     })
 }
 
@@ -474,7 +476,7 @@ fn primary_that_proposes_only_void_requests_is_replaced() {
     let body = Request { key: key.public(), ..genuine.body };
     let void = Signed::sign(body, &world.genesis.cluster(), &key);
     for seq in 1..=30 {
-        propose(&mut world, seq, vec![Item::Request(void.clone())]);
+        propose(&mut world, seq, vec![BatchItem::Request(void.clone())]);
         world.pass(Span::milliseconds(150));
     }
     assert!(world.replies(0, 1).len() >= 3);
@@ -492,7 +494,7 @@ fn pass_with_latency(world: &mut World, latency: Span) {
 }
 
 /// Sends all backups a proposal of replica 0 for view 0.
-fn propose(world: &mut World, seq: u64, items: Vec<Item>) {
+fn propose(world: &mut World, seq: u64, items: Vec<BatchItem>) {
     let batch = Batch::new(world.now_at(R0).wall, items);
     let proposal = world.pre_prepare(0, seq, batch.digest());
     for to in [R1, R2, R3] {
@@ -510,7 +512,7 @@ fn view_changes_of(world: &World, id: ReplicaId) -> usize {
 #[test]
 fn client_with_two_requests_of_one_number_causes_no_view_change() {
     for value in ["same", "other"] {
-        let mut world = World::with(4, world::room_for_one_result(), Settings::default());
+        let mut world = World::with(4, world::room_for_one_result(), ReplicaSettings::default());
         let refused = world.request(1, 70, 0, &[&put("a", "same")]);
         let waiting = world.request(1, 70, 1, &[&put("a", value)]);
         for round in 0..25 {
@@ -535,7 +537,7 @@ fn client_with_two_requests_of_one_number_causes_no_view_change() {
 #[test]
 fn cluster_serves_with_a_delay_above_the_time_tolerance() {
     let parameters = Parameters { time_tolerance: Span::milliseconds(100), ..parameters() };
-    let mut world = World::with(4, parameters, Settings::default());
+    let mut world = World::with(4, parameters, ReplicaSettings::default());
     world.submit_to_all(&world.write(0, 1));
     for _ in 0..6 {
         world.hold(|_| true);

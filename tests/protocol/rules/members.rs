@@ -87,7 +87,7 @@ fn session(cluster: &Cluster) -> Session<Ed25519> {
         service: Arc::new(KeyValue),
         scheme: Ed25519,
     };
-    Session::new(setup, client::Settings::default(), ProcessId(7))
+    Session::new(setup, client::ClientSettings::default(), ProcessId(7))
 }
 
 fn confirm(session: &mut Session<Ed25519>, cluster: &Cluster, now: Instant, by: &[u16]) {
@@ -330,7 +330,7 @@ fn request_has_one_command_with_valid_and_distinct_votes() {
     assert_eq!(changed(|command| command.votes.0[0].admin = 1), Some(Reject::Malformed));
     assert_eq!(changed(|command| command.proposal.id.serial = 2), Some(Reject::BadSignature));
     assert_eq!(
-        changed(|command| command.votes.0[0].verdict = quorate_message::Verdict::Withdraw),
+        changed(|command| command.votes.0[0].verdict = quorate_message::AdminVerdict::Withdraw),
         Some(Reject::BadSignature)
     );
     assert_eq!(

@@ -3,9 +3,9 @@
 use quorate_core::types::{ReplicaId, RequestNumber, Seq, Span, Timestamp, View};
 use quorate_message::batch::NULL;
 use quorate_message::{
-    Author, Batch, Evidence, Fetch, Item, Parameters, PeerMessage, PrePrepare, Reject, Signed,
+    Author, Batch, BatchItem, Evidence, Fetch, Parameters, PeerMessage, PrePrepare, Reject, Signed,
 };
-use quorate_replica::{Record, Settings, To};
+use quorate_replica::{Record, ReplicaSettings, To};
 use world::parameters;
 use world::solo::{Out, Solo, put};
 
@@ -28,7 +28,7 @@ fn primary_proposes_single_request_at_once() {
     let proposals = out.proposals();
     assert_eq!(proposals.len(), 1);
     assert_eq!(proposals[0].0, Seq(1));
-    assert_eq!(proposals[0].1.items(), [Item::Request(request)]);
+    assert_eq!(proposals[0].1.items(), [BatchItem::Request(request)]);
 }
 
 /// The primary has at most `pipeline` undecided proposals. Requests that come then wait for the
@@ -59,7 +59,7 @@ fn requests_beyond_undecided_bytes_limit_share_next_batch() {
         4,
         0,
         parameters,
-        Settings { pipeline: 20, eager_batches: 20, ..Settings::default() },
+        ReplicaSettings { pipeline: 20, eager_batches: 20, ..ReplicaSettings::default() },
     );
     let mut out = Out::default();
     for number in 1..=11 {
@@ -76,7 +76,7 @@ fn requests_beyond_undecided_bytes_limit_share_next_batch() {
 /// With `eager_batches: 1`, a second small batch waits until the first is decided.
 #[test]
 fn small_batch_waits_for_decision_of_eager_batches() {
-    let settings = Settings { pipeline: 8, eager_batches: 1, ..Settings::default() };
+    let settings = ReplicaSettings { pipeline: 8, eager_batches: 1, ..ReplicaSettings::default() };
     let mut solo = Solo::with(4, 0, parameters(), settings);
     let mut out = Out::default();
     for number in 1..=3 {
@@ -94,7 +94,8 @@ fn small_batch_waits_for_decision_of_eager_batches() {
 #[test]
 fn distant_primary_has_more_small_batches_in_progress() {
     for (durations, in_progress) in [([30, 30], 6), ([2, 30], 1), ([30, 2], 1)] {
-        let settings = Settings { pipeline: 8, eager_batches: 1, ..Settings::default() };
+        let settings =
+            ReplicaSettings { pipeline: 8, eager_batches: 1, ..ReplicaSettings::default() };
         let mut solo = Solo::with(4, 0, parameters(), settings);
         for (number, duration) in (1..).zip(durations) {
             let proposals = solo.submit(&solo.write(0, number)).proposals();
@@ -130,7 +131,8 @@ fn batching_delay_is_limited_by_agreement_time_and_setting() {
 
 #[test]
 fn batching_delay_does_not_apply_to_single_client() {
-    let settings = Settings { batching_delay: Span::seconds(1), ..Settings::default() };
+    let settings =
+        ReplicaSettings { batching_delay: Span::seconds(1), ..ReplicaSettings::default() };
     let mut solo = Solo::with(4, 0, parameters(), settings);
     for number in 1..10 {
         let proposals = solo.submit(&solo.write(0, number)).proposals();
@@ -142,7 +144,7 @@ fn batching_delay_does_not_apply_to_single_client() {
 #[test]
 fn batch_keeps_limit_of_requests() {
     let parameters = Parameters { batch_items: 2, ..parameters() };
-    let settings = Settings { pipeline: 1, ..Settings::default() };
+    let settings = ReplicaSettings { pipeline: 1, ..ReplicaSettings::default() };
     let mut solo = Solo::with(4, 0, parameters, settings);
     let mut out = Out::default();
     for number in 1..=6 {
@@ -162,7 +164,7 @@ fn batch_keeps_limit_of_bytes() {
         bundle_operations: 4,
         ..parameters()
     };
-    let settings = Settings { pipeline: 1, ..Settings::default() };
+    let settings = ReplicaSettings { pipeline: 1, ..ReplicaSettings::default() };
     let mut solo = Solo::with(4, 0, parameters, settings);
     let large = put("a", &"x".repeat(1_500));
     let mut out = Out::default();
@@ -182,7 +184,7 @@ fn batch_keeps_limit_of_bytes() {
 #[test]
 fn primary_proposes_nothing_above_window() {
     let parameters = Parameters { checkpoint_interval: 8, window: 16, ..parameters() };
-    let settings = Settings { pipeline: 64, ..Settings::default() };
+    let settings = ReplicaSettings { pipeline: 64, ..ReplicaSettings::default() };
     let mut solo = Solo::with(4, 0, parameters, settings);
     let mut out = Out::default();
     for number in 1..=20 {
@@ -297,7 +299,7 @@ fn two_proposals_for_one_number_are_evidence() {
 #[test]
 fn second_proposal_is_evidence_though_first_was_not_accepted() {
     let mut solo = Solo::new(1);
-    let bad_time = Batch::new(Timestamp(9), vec![Item::Request(solo.write(0, 1))]);
+    let bad_time = Batch::new(Timestamp(9), vec![BatchItem::Request(solo.write(0, 1))]);
     assert_eq!(solo.propose(0, 1, &bad_time).reject(), Some(Reject::BadTime));
     let again = solo.propose(0, 1, &bad_time);
     assert!(again.evidence().is_empty(), "a repeated pre-prepare is no evidence");
@@ -334,7 +336,7 @@ fn rejects_proposal_whose_batch_has_another_digest() {
 #[test]
 fn rejects_invalid_batches() {
     let parameters = Parameters { batch_items: 3, ..parameters() };
-    let mut solo = Solo::with(4, 1, parameters, Settings::default());
+    let mut solo = Solo::with(4, 1, parameters, ReplicaSettings::default());
     let good = solo.write(0, 1);
     let mut forged = solo.write(1, 1);
     forged.signature.0[3] ^= 1;
@@ -401,7 +403,7 @@ fn accepts_batch_chosen_by_new_view_despite_forged_request() {
 #[test]
 fn accepts_batch_chosen_by_new_view_despite_bad_time() {
     let mut solo = Solo::new(3);
-    let batch = Batch::new(Timestamp(5), vec![Item::Request(solo.write(0, 1))]);
+    let batch = Batch::new(Timestamp(5), vec![BatchItem::Request(solo.write(0, 1))]);
     let certificate = solo.prepared(0, 1, batch.digest(), &[1, 2]);
     solo.enter(1, vec![certificate]);
     let out = solo.peer(2, PeerMessage::Batch(batch.clone()));
@@ -415,7 +417,7 @@ fn rejects_batch_with_time_beyond_tolerance() {
     let tolerance = solo.genesis.parameters.time_tolerance.0;
     let wall = solo.wall().0;
     let at = |solo: &Solo, time: u64, number: u64| {
-        Batch::new(Timestamp(time), vec![Item::Request(solo.write(0, number))])
+        Batch::new(Timestamp(time), vec![BatchItem::Request(solo.write(0, number))])
     };
     let oldest =
         wall - tolerance - solo.replica().view_change_timeout().plus(solo.epoch.max_extension()).0;
@@ -434,7 +436,7 @@ fn rejects_batch_with_time_beyond_tolerance() {
 #[test]
 fn accepts_bad_time_if_weak_quorum_accepted_batch() {
     let mut solo = Solo::of(7, 1);
-    let batch = Batch::new(Timestamp(9), vec![Item::Request(solo.write(0, 1))]);
+    let batch = Batch::new(Timestamp(9), vec![BatchItem::Request(solo.write(0, 1))]);
     assert_eq!(solo.propose(0, 1, &batch).reject(), Some(Reject::BadTime));
     let out = solo.prepare_from(2, 0, 1, batch.digest());
     assert!(out.prepares().is_empty(), "two of three");
@@ -749,7 +751,7 @@ fn proposals_are_fetched_up_to_twice_the_pipeline_ahead() {
 
 /// A primary whose first batch took `duration` to be decided. Two other clients' requests wait.
 fn primary_after_one_batch(duration: Span, batching_delay: Span) -> Solo {
-    let settings = Settings { pipeline: 1, batching_delay, ..Settings::default() };
+    let settings = ReplicaSettings { pipeline: 1, batching_delay, ..ReplicaSettings::default() };
     let mut solo = Solo::with(4, 0, parameters(), settings);
     let (_, batch) = solo.submit(&solo.write(0, 1)).proposals()[0].clone();
     for other in 1..3 {

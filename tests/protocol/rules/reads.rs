@@ -6,7 +6,7 @@ use quorate_execution::Agreed;
 use quorate_kv::{Action, KvOperation, Range, entry_key};
 use quorate_message::epoch::PROTOCOL;
 use quorate_message::{ClientMessage, PeerMessage, Reject, StartAnswer, ToClient};
-use quorate_replica::{Participation, Settings};
+use quorate_replica::{Participation, ReplicaSettings};
 use quorate_state::KeyRange;
 use quorate_state::state::system_key;
 use world::parameters;
@@ -262,7 +262,7 @@ fn restarted_replica_answers_no_reads_before_executing_start_answers() {
 /// RD-5.
 #[test]
 fn replica_without_disk_answers_no_reads() {
-    let mut solo = Solo::before_start(4, 3, parameters(), Settings::default());
+    let mut solo = Solo::before_start(4, 3, parameters(), ReplicaSettings::default());
     solo.lose_disk();
     let _ = solo.start();
     assert!(is_not_ready(&mut solo));

@@ -5,9 +5,10 @@ use quorate_core::types::{ClientId, Digest, Epoch, ReplicaId, RequestNumber, Seq
 use quorate_core::wire::{self, Blob};
 use quorate_kv::KeyValue;
 use quorate_message::{
-    ClientMessage, PeerMessage, Receipt, ReceiptCertificate, Reject, ReplyOutcome, Signed, ToClient,
+    ClientMessage, PeerMessage, ReceiptBody, ReceiptCertificate, Reject, ReplyOutcome, Signed,
+    ToClient,
 };
-use quorate_replica::Settings;
+use quorate_replica::ReplicaSettings;
 use quorate_session as client;
 use quorate_session::{Recipient, Session, Setup, TicketOutcome, receipt};
 use quorate_state::Refusal;
@@ -23,7 +24,7 @@ fn receipt_names_operation_result_and_number() {
     let reply = solo.decide(0, 1, &batch).replies().remove(1);
     let ReplyOutcome::Executed(result) = reply.outcome else { panic!("it was refused") };
     let receipt = receipt_of(&mut solo, 2, 2);
-    let expected = Receipt {
+    let expected = ReceiptBody {
         client: ClientId(2),
         names: quorate_message::ClientNames::new(b"client-2", &crate::commands::party("admin-0")),
         number: RequestNumber(2),
@@ -73,7 +74,7 @@ fn only_executed_operations_have_receipts() {
 /// A refusal is not stored (RP-2).
 #[test]
 fn refused_operation_has_no_receipt() {
-    let mut solo = Solo::with(4, 1, world::room_for_one_result(), Settings::default());
+    let mut solo = Solo::with(4, 1, world::room_for_one_result(), ReplicaSettings::default());
     let request = solo.request(0, 2, 0, &[&put("a", "b")]);
     let batch = solo.batch_of(&[&request]);
     solo.decide(0, 1, &batch);
@@ -129,7 +130,7 @@ fn starting_replica_signs_no_receipts() {
 /// EP-5.
 #[test]
 fn replica_without_disk_signs_receipts_in_next_epoch() {
-    let mut solo = Solo::before_start(4, 3, parameters(), Settings::default());
+    let mut solo = Solo::before_start(4, 3, parameters(), ReplicaSettings::default());
     solo.lose_disk();
     let _ = solo.start();
     let next = solo.next_key(3, 1);
@@ -178,7 +179,7 @@ fn receipts_prove_execution_to_others() {
         service: Arc::new(KeyValue),
         scheme: Ed25519,
     };
-    let settings = client::Settings::default();
+    let settings = client::ClientSettings::default();
     let mut session = Session::new(setup, settings, SESSION.process);
     let mut saved = Vec::new();
     for round in 0..40 {
@@ -218,7 +219,7 @@ fn ask(solo: &mut Solo, client: u32, number: u64) -> Out {
     solo.client(client, ClientMessage::Receipt(SESSION, RequestNumber(number)))
 }
 
-fn receipt_of(solo: &mut Solo, client: u32, number: u64) -> Signed<Receipt> {
+fn receipt_of(solo: &mut Solo, client: u32, number: u64) -> Signed<ReceiptBody> {
     let out = ask(solo, client, number);
     assert_eq!(out.reject(), None);
     match &out.to_clients()[..] {

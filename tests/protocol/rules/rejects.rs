@@ -9,7 +9,7 @@ use quorate_message::{
     Author, Batch, ClientMessage, EpochProof, Evidence, Fetch, NextKey, Parameters, PeerMessage,
     Reject, StartAnswer,
 };
-use quorate_replica::{Input, Settings, To};
+use quorate_replica::{Input, ReplicaSettings, To};
 use world::parameters;
 use world::solo::{Behind, Out, Solo, get, put};
 
@@ -142,8 +142,12 @@ fn checkpoint_of_no_interval() -> Option<Reject> {
 }
 
 fn request_with_too_many_operations() -> Option<Reject> {
-    let solo =
-        Solo::with(4, 1, Parameters { bundle_operations: 2, ..parameters() }, Settings::default());
+    let solo = Solo::with(
+        4,
+        1,
+        Parameters { bundle_operations: 2, ..parameters() },
+        ReplicaSettings::default(),
+    );
     let operation = put("a", "b");
     let request = solo.request(0, 1, 0, &[&operation, &operation, &operation]);
     solo.verify(PeerMessage::Relay(request))
@@ -339,7 +343,7 @@ fn fetch_of_unknown_batch() -> Option<Reject> {
 }
 
 fn read_before_start_answers() -> Option<Reject> {
-    let mut solo = Solo::before_start(4, 3, parameters(), Settings::default());
+    let mut solo = Solo::before_start(4, 3, parameters(), ReplicaSettings::default());
     let _ = solo.start();
     solo.client(0, ClientMessage::Read(RequestNumber(1), Blob::from(get("a")))).reject()
 }

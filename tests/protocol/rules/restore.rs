@@ -4,13 +4,15 @@ use quorate_core::crypto::PublicKey;
 use quorate_core::name::Name;
 use quorate_core::types::{Seq, Span, Timestamp};
 use quorate_core::wire::List;
-use quorate_kv::{KeyValue, Summary};
-use quorate_ledger::restore::{Input, LeftOut, Options, RestoreError, Restored, Until, restore};
+use quorate_kv::{KeyValue, StoreSummary};
+use quorate_ledger::restore::{
+    LeftOut, RestoreError, RestoreInput, RestoreOptions, Restored, Until, restore,
+};
 use quorate_ledger::{LedgerRecord, ReplayError};
 use quorate_message::batch::NULL;
 use quorate_message::origin::{ClientConflict, number_clients};
 use quorate_message::{
-    ActiveEpoch, Admins, Batch, EpochProof, Genesis, Item, Origin, PeerMessage, Reject,
+    ActiveEpoch, Admins, Batch, BatchItem, EpochProof, Genesis, Origin, PeerMessage, Reject,
 };
 use quorate_replica::{DiskSnapshot, has_voting_key};
 use quorate_state::{Base, ClientKeys, ClientRecord, Owner, RawService, Tree};
@@ -23,7 +25,7 @@ const MARGIN: u64 = 1_000;
 /// A batch at this time that writes a key. Each has its own request number.
 fn write(solo: &Solo, number: u64, key: &str) -> Batch {
     let request = solo.request(1, number, 0, &[&put(key, "value")]);
-    Batch::new(Timestamp(solo.wall().0 + number), vec![Item::Request(request)])
+    Batch::new(Timestamp(solo.wall().0 + number), vec![BatchItem::Request(request)])
 }
 
 fn disk(solo: &Solo) -> Vec<LedgerRecord> {
@@ -63,12 +65,12 @@ fn combine_in(
     until: Until,
 ) -> Result<Restored, RestoreError> {
     let service: Arc<dyn RawService> = Arc::new(KeyValue);
-    let inputs = inputs.iter().enumerate().map(|(index, records)| Input {
+    let inputs = inputs.iter().enumerate().map(|(index, records)| RestoreInput {
         name: index.to_string(),
         is_disk: true,
         records: Box::new(records.iter().cloned().map(Ok)),
     });
-    let options = Options { until, revision_margin: MARGIN };
+    let options = RestoreOptions { until, revision_margin: MARGIN };
     let genesis = Arc::clone(&cluster.genesis);
     let scheme = cluster.signatures.clone();
     restore(genesis, &service, scheme, inputs.collect(), options, |_| Ok(base))
@@ -169,7 +171,8 @@ fn restore_stops_anywhere_but_revision_exceeds_that_of_all_inputs() {
     for until in [Until::Seq(Seq(2)), Until::Time(Timestamp(solo.wall().0 + 2))] {
         let restored = combine(&[&ledger[..1], &ledger], until).expect("a valid ledger");
         assert_eq!((keys(&restored), restored.seq, restored.end), ("ab".into(), Seq(2), Seq(3)));
-        let Summary { revision, first, history_bytes, .. } = Summary::of(&restored.base.data());
+        let StoreSummary { revision, first, history_bytes, .. } =
+            StoreSummary::of(&restored.base.data());
         assert_eq!((revision, first, history_bytes), (4 + MARGIN, 4 + MARGIN, 0));
     }
     assert_eq!(

@@ -5,7 +5,7 @@ use quorate_kv::KeyValue;
 use quorate_message::PeerMessage;
 use quorate_replica::{Durable, Input, Outgoing, Participation, Record};
 use quorate_state as service;
-use quorate_state::{Context, Data, KeyRange, RawService};
+use quorate_state::{KeyRange, RawContext, RawData, RawService};
 use std::sync::Arc;
 use world::{Disk, R0, R1, R2, R3, World};
 
@@ -159,12 +159,17 @@ fn slow_replica_accepts_chosen_batches_once_its_window_moves() {
 struct DifferentService;
 
 impl RawService for DifferentService {
-    fn apply(&self, context: &Context, operation: &[u8], data: &mut Data<'_>) -> Vec<u8> {
+    fn apply(&self, context: &RawContext, operation: &[u8], data: &mut RawData<'_>) -> Vec<u8> {
         data.put(b"extra", "value");
         KeyValue.apply(context, operation, data)
     }
 
-    fn query(&self, client: ClientId, operation: &[u8], data: &service::Snapshot<'_>) -> Vec<u8> {
+    fn query(
+        &self,
+        client: ClientId,
+        operation: &[u8],
+        data: &service::RawSnapshot<'_>,
+    ) -> Vec<u8> {
         KeyValue.query(client, operation, data)
     }
 

@@ -4,7 +4,7 @@ use quorate_core::crypto::Ed25519;
 use quorate_core::types::{ClientId, ProcessId, Seq, SessionId, Span, View};
 use quorate_kv::{KeyValue, KvResult};
 use quorate_message::{ClientMessage, Parameters, Request, Signed};
-use quorate_replica::Settings;
+use quorate_replica::ReplicaSettings;
 use quorate_session as client;
 use quorate_session::{ReadSource, Recipient, Session, Setup, TicketOutcome};
 use quorate_state::Refusal;
@@ -13,7 +13,7 @@ use world::solo::{get, put};
 use world::{R0, R1, World, client_key, parameters};
 
 fn world_with_one_session() -> World {
-    World::with(4, Parameters { client_sessions: 1, ..parameters() }, Settings::default())
+    World::with(4, Parameters { client_sessions: 1, ..parameters() }, ReplicaSettings::default())
 }
 
 /// CL-13, K2: the operation is executed, its replies are lost, and a sibling evicts the session.
@@ -98,7 +98,7 @@ impl Caller {
             service: Arc::new(KeyValue),
             scheme: Ed25519,
         };
-        let settings = client::Settings::default();
+        let settings = client::ClientSettings::default();
         let session = Session::new(setup, settings, ProcessId(process));
         Caller { session }
     }

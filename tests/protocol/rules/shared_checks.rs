@@ -2,8 +2,8 @@
 //! of replica 1 to check a batch at once.
 
 use quorate_core::types::{Digest, Span};
-use quorate_message::{Batch, Item, Reject};
-use quorate_replica::{Record, Settings};
+use quorate_message::{Batch, BatchItem, Reject};
+use quorate_replica::{Record, ReplicaSettings};
 use world::parameters;
 use world::solo::{Out, Solo};
 
@@ -23,7 +23,7 @@ fn backup_checks_batch_at_once_in_its_turn() {
 /// OP-2.
 #[test]
 fn all_backups_check_small_batches_at_once() {
-    let settings = Settings { shared_checks_min_requests: 2, ..settings() };
+    let settings = ReplicaSettings { shared_checks_min_requests: 2, ..settings() };
     let mut solo = Solo::with(4, 1, parameters(), settings);
     let small = solo.batch(1);
     let large = solo.batch_of(&[&solo.write(0, 2), &solo.write(1, 2)]);
@@ -156,7 +156,7 @@ fn new_primary_does_not_propose_unchecked_requests() {
     out.extend(solo.pass(Span::seconds(1)));
     assert_eq!((solo.view(), solo.replica().is_active()), (1, true), "it is the primary");
     let items = out.proposals().into_iter().flat_map(|(_, batch)| batch.items().to_vec());
-    assert_eq!(items.collect::<Vec<Item>>(), []);
+    assert_eq!(items.collect::<Vec<BatchItem>>(), []);
     assert_eq!(solo.replica().memory_usage().waiting, 0);
 }
 
@@ -192,7 +192,7 @@ fn unchecked_batch_stays_unchecked_after_restart() {
 #[test]
 fn own_prepare_does_not_count_for_shared_check_after_restart() {
     let timeout = Span::seconds(5);
-    let settings = Settings { shared_checks_timeout: timeout, ..settings() };
+    let settings = ReplicaSettings { shared_checks_timeout: timeout, ..settings() };
     let mut solo = Solo::with(7, 1, parameters(), settings);
     let batch = solo.batch(1);
     solo.propose(0, 1, &batch);
@@ -224,12 +224,12 @@ fn votes_for_one_batch_do_not_count_for_another() {
 }
 
 /// Shared checks for batches of any size. The view-change timeout is too long to matter.
-fn settings() -> Settings {
-    Settings {
+fn settings() -> ReplicaSettings {
+    ReplicaSettings {
         shared_checks_min_requests: 1,
         view_change_timeout: Span::seconds(60),
         max_view_change_timeout: Span::seconds(60),
-        ..Settings::default()
+        ..ReplicaSettings::default()
     }
 }
 

@@ -5,9 +5,9 @@ use quorate_core::name::Name;
 use quorate_core::types::{ClientId, ProcessId, Seq, SessionId, Span};
 use quorate_kv::{KvOperation, LeaseId, LeaseOperation};
 use quorate_message::{
-    Batch, Change, ClientChange, Command, Item, Parameters, PeerMessage, Request, Signed,
+    Batch, BatchItem, Change, ClientChange, Command, Parameters, PeerMessage, Request, Signed,
 };
-use quorate_replica::{Notice, Settings, ViewChangeReason};
+use quorate_replica::{Notice, ReplicaSettings, ViewChangeReason};
 use quorate_state::Rights;
 use world::solo::Solo;
 use world::{Cluster, R0, R1, World, parameters, put};
@@ -27,7 +27,7 @@ fn has_complaints(world: &World) -> bool {
 #[test]
 fn share_of_a_client_does_not_depend_on_the_path_of_its_requests() {
     for is_relayed in [false, true] {
-        let settings = Settings { eager_batches: u64::MAX, ..Settings::default() };
+        let settings = ReplicaSettings { eager_batches: u64::MAX, ..ReplicaSettings::default() };
         let mut primary = Solo::with(4, 0, parameters(), settings);
         let mut proposed = 0;
         for process in 0..20 {
@@ -38,8 +38,11 @@ fn share_of_a_client_does_not_depend_on_the_path_of_its_requests() {
                 primary.submit(&request)
             };
             let batches = out.proposals();
-            proposed +=
-                batches.iter().flat_map(|(_, batch)| batch.items()).map(Item::last).sum::<u64>();
+            proposed += batches
+                .iter()
+                .flat_map(|(_, batch)| batch.items())
+                .map(BatchItem::last)
+                .sum::<u64>();
         }
         assert_eq!(proposed, 2 * parameters().client_window);
         let other = primary.write(0, 1);
@@ -51,7 +54,7 @@ fn share_of_a_client_does_not_depend_on_the_path_of_its_requests() {
 #[test]
 fn backlog_of_a_client_causes_no_view_change() {
     let parameters = Parameters { client_window: 2, bundle_operations: 2, ..parameters() };
-    let mut world = World::with(4, parameters, Settings::default());
+    let mut world = World::with(4, parameters, ReplicaSettings::default());
     world.hold(|_| true);
     let requests =
         Vec::from_iter((0..8).map(|number| request(&world, number, &[&put("a", "")[..]; 2])));

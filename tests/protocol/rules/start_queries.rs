@@ -3,14 +3,14 @@
 use quorate_core::types::{Digest, Nonce, Seq, Span, View};
 use quorate_core::wire::List;
 use quorate_message::{PeerMessage, Reject, SignedVote, StartAnswer};
-use quorate_replica::{Notice, Participation, Settings};
+use quorate_replica::{Notice, Participation, ReplicaSettings};
 use world::solo::Solo;
 use world::{Disk, parameters};
 
 /// ST-4: the query is repeated.
 #[test]
 fn starting_replica_queries_others_with_nonce() {
-    let mut solo = Solo::before_start(4, 1, parameters(), Settings::default());
+    let mut solo = Solo::before_start(4, 1, parameters(), ReplicaSettings::default());
     let mut out = solo.start();
     out.extend(solo.pass(Span::seconds(1)));
     let asked = out.pick(|message| match message {
@@ -231,7 +231,7 @@ fn restart_during_view_change_starts_no_timer_before_answers() {
 
 /// A replica that has just started, before any answer.
 fn starting(id: u16) -> Solo {
-    let mut solo = Solo::before_start(4, id, parameters(), Settings::default());
+    let mut solo = Solo::before_start(4, id, parameters(), ReplicaSettings::default());
     let _ = solo.start();
     solo
 }

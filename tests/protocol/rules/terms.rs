@@ -1,8 +1,8 @@
 //! Terms and hand-overs: rules VC-20 and VC-21.
 
 use quorate_core::types::{ReplicaId, Span, View};
-use quorate_message::{Batch, Item, Parameters, PeerMessage};
-use quorate_replica::{Input, Notice, Settings, ViewChangeReason};
+use quorate_message::{Batch, BatchItem, Parameters, PeerMessage};
+use quorate_replica::{Input, Notice, ReplicaSettings, ViewChangeReason};
 use world::solo::{Out, Solo};
 use world::{R0, R1, R2, R3, World, parameters, put};
 
@@ -14,7 +14,7 @@ fn each_replica_is_primary_in_turn() {
     let mut world = cluster(4);
     write_for(&mut world, Span::seconds(20));
     assert_eq!(entered(&world, R2), [1, 2, 3, 4]);
-    let timeout = Settings::default().view_change_timeout;
+    let timeout = ReplicaSettings::default().view_change_timeout;
     assert!(world.running().all(|replica| replica.view_change_timeout() == timeout));
 }
 
@@ -68,7 +68,7 @@ fn executions_do_not_extend_the_wait_for_a_new_view() {
 /// VC-21, M-6: the statuses of the new primary wait behind its large new-view.
 #[test]
 fn new_primary_has_the_whole_timeout() {
-    let settings = Settings { view_change_timeout: Span::seconds(10), ..settings() };
+    let settings = ReplicaSettings { view_change_timeout: Span::seconds(10), ..settings() };
     let mut solo = Solo::with(4, 3, parameters(), settings);
     solo.others_complain(1);
     assert_eq!(solo.pass(Span::seconds(9)).complaints(), []);
@@ -80,7 +80,7 @@ fn idle_time_does_not_count() {
     let mut world = World::new(4);
     for number in 1..=3 {
         world.order(number..=number);
-        world.pass(Settings::default().term);
+        world.pass(ReplicaSettings::default().term);
     }
     assert_eq!(world.views(), [View(0); 4]);
 }
@@ -203,7 +203,7 @@ fn small_batches() -> Parameters {
 /// Replica 0 proposes a batch of 40 kB to these replicas.
 fn propose_large_batch(world: &mut World, seq: u64, to: &[ReplicaId]) {
     let request = world.request(0, seq, seq - 1, &[&put("large", &"x".repeat(40_000))]);
-    let batch = Batch::new(world.now_at(R1).wall, vec![Item::Request(request)]);
+    let batch = Batch::new(world.now_at(R1).wall, vec![BatchItem::Request(request)]);
     let message = PeerMessage::Propose(world.pre_prepare(0, seq, batch.digest()), Some(batch));
     for to in to.iter() {
         world.inject(R0, *to, message.clone());
@@ -211,8 +211,8 @@ fn propose_large_batch(world: &mut World, seq: u64, to: &[ReplicaId]) {
     world.deliver_all();
 }
 
-fn settings() -> Settings {
-    Settings { term: TERM, ..Settings::default() }
+fn settings() -> ReplicaSettings {
+    ReplicaSettings { term: TERM, ..ReplicaSettings::default() }
 }
 
 fn cluster(replicas: u16) -> World {

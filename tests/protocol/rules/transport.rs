@@ -3,9 +3,9 @@
 use quorate_core::types::{Digest, Instant, ReplicaId, Seq, Span};
 use quorate_core::wire::List;
 use quorate_message::{
-    Fetch, Item, Marker, Offer, Parameters, PeerMessage, Request, Signed, Status,
+    BatchItem, Fetch, Marker, Offer, Parameters, PeerMessage, Request, Signed, StatusMessage,
 };
-use quorate_replica::{Input, Settings, To, ViewChangeReason};
+use quorate_replica::{Input, ReplicaSettings, To, ViewChangeReason};
 use world::solo::{Solo, parts_asked};
 use world::{R0, R3, put};
 
@@ -13,7 +13,7 @@ fn large_request(solo: &Solo) -> Signed<Request> {
     solo.request(0, 1, 0, &[&put("large", &"x".repeat(500_000))])
 }
 
-fn own_status(solo: &mut Solo) -> Status {
+fn own_status(solo: &mut Solo) -> StatusMessage {
     let statuses = solo.pass(solo.settings.status_interval).pick(|message| match message {
         PeerMessage::Status(status) => Some(status.clone()),
         _ => None,
@@ -28,7 +28,7 @@ fn proposal_is_repeated_once_for_each_marker_that_has_overtaken_it() {
     let before = solo.next_marker();
     solo.submit(&solo.write(0, 1));
     let copies = |solo: &mut Solo, marker| {
-        let status = Status { markers: List(vec![(R0, marker)]), ..solo.status(0, 0, 0) };
+        let status = StatusMessage { markers: List(vec![(R0, marker)]), ..solo.status(0, 0, 0) };
         solo.hear_status(2, status).proposals().len()
     };
     let after = solo.next_marker();
@@ -47,14 +47,14 @@ fn proposal_is_repeated_once_for_each_marker_that_has_overtaken_it() {
 fn primary_that_awaits_a_transfer_gets_more_time_while_it_is_heard() {
     for (awaits_transfer, heard_for, expected) in [(false, 60, 10), (true, 5, 15), (true, 600, 130)]
     {
-        let mut solo = Solo::with(4, 1, Parameters::default(), Settings::default());
+        let mut solo = Solo::with(4, 1, Parameters::default(), ReplicaSettings::default());
         solo.submit(&solo.write(0, 1));
         let tenths = (1..600).find(|tenths| {
             let complaints = solo.pass(Span::milliseconds(100)).complaints();
             if *tenths <= heard_for {
                 solo.peer(
                     0,
-                    PeerMessage::Status(Status { awaits_transfer, ..solo.status(0, 0, 0) }),
+                    PeerMessage::Status(StatusMessage { awaits_transfer, ..solo.status(0, 0, 0) }),
                 );
             }
             !complaints.is_empty()
@@ -67,7 +67,7 @@ fn primary_that_awaits_a_transfer_gets_more_time_while_it_is_heard() {
 #[test]
 fn primary_awaits_a_transfer_only_with_large_proposals_and_a_quorum() {
     for (is_large, heard, expected) in [(true, 2, true), (true, 1, false), (false, 3, false)] {
-        let mut solo = Solo::with(4, 0, Parameters::default(), Settings::default());
+        let mut solo = Solo::with(4, 0, Parameters::default(), ReplicaSettings::default());
         solo.pass(Span::seconds(2));
         solo.submit(&if is_large { large_request(&solo) } else { solo.write(0, 1) });
         for by in 1..=heard {
@@ -82,7 +82,7 @@ fn primary_awaits_a_transfer_only_with_large_proposals_and_a_quorum() {
 fn batch_is_not_fetched_while_the_primarys_copy_may_be_arriving() {
     let marker = PeerMessage::Marker(Marker { proposed: Seq(1), ..Marker::default() });
     for (marker_at, expected) in [(30, 30), (1_000, 200)] {
-        let mut solo = Solo::with(4, 1, Parameters::default(), Settings::default());
+        let mut solo = Solo::with(4, 1, Parameters::default(), ReplicaSettings::default());
         solo.input(Input::Sending(R0));
         for by in [0, 2, 3] {
             solo.commit_from(by, 0, 1, solo.batch(1).digest());
@@ -103,7 +103,7 @@ fn batch_is_not_fetched_while_the_primarys_copy_may_be_arriving() {
 fn primary_fetches_a_request_from_each_backup_that_offers_it() {
     let mut solo = Solo::new(0);
     let request = solo.write(0, 1);
-    let key = Item::Request(request.clone()).key();
+    let key = BatchItem::Request(request.clone()).key();
     let fetches = |solo: &mut Solo, by, is_open| {
         let offer = Offer { sent: Instant(1), items: List(vec![(key, is_open)]) };
         solo.peer(by, PeerMessage::Offer(offer)).fetches().len()
@@ -119,10 +119,13 @@ fn primary_fetches_a_request_from_each_backup_that_offers_it() {
 /// TR-3: the backup still needs the votes for what has just arrived.
 #[test]
 fn end_of_a_transfer_leaves_a_whole_timeout() {
-    let mut solo = Solo::with(4, 1, Parameters::default(), Settings::default());
+    let mut solo = Solo::with(4, 1, Parameters::default(), ReplicaSettings::default());
     solo.submit(&solo.write(0, 1));
     for awaits_transfer in [true, true, true, false] {
-        solo.peer(0, PeerMessage::Status(Status { awaits_transfer, ..solo.status(0, 0, 0) }));
+        solo.peer(
+            0,
+            PeerMessage::Status(StatusMessage { awaits_transfer, ..solo.status(0, 0, 0) }),
+        );
         assert_eq!(solo.pass(Span::milliseconds(900)).complaints(), []);
     }
     assert_eq!(solo.pass(Span::milliseconds(100)).complaints().len(), 1);
@@ -131,10 +134,10 @@ fn end_of_a_transfer_leaves_a_whole_timeout() {
 /// VC-20: the primary holds back its new-view and each batch for as long as it can.
 #[test]
 fn extensions_count_towards_the_term() {
-    let mut solo = Solo::with(4, 3, Parameters::default(), Settings::default());
+    let mut solo = Solo::with(4, 3, Parameters::default(), ReplicaSettings::default());
     solo.others_complain(1);
     let seconds = (1..200).find(|second: &u64| {
-        let status = Status { awaits_transfer: true, ..solo.status(1, 0, 0) };
+        let status = StatusMessage { awaits_transfer: true, ..solo.status(1, 0, 0) };
         solo.peer(1, PeerMessage::Status(status.clone()));
         let mut out = solo.pass(Span::milliseconds(500));
         solo.peer(1, PeerMessage::Status(status));
@@ -153,7 +156,7 @@ fn extensions_count_towards_the_term() {
 /// NC-11, SY-1: replica 0 claims to be ahead, and trickles.
 #[test]
 fn slow_source_of_certificates_is_avoided() {
-    let mut solo = Solo::with(4, 1, Parameters::default(), Settings::default());
+    let mut solo = Solo::with(4, 1, Parameters::default(), ReplicaSettings::default());
     for _ in 0..100 {
         solo.input(Input::Sending(R0));
         for (by, executed) in [(0, 1_000), (2, solo.executed() + 1)] {
@@ -173,7 +176,7 @@ fn slow_source_of_certificates_is_avoided() {
 fn backup_that_takes_no_proposals_is_left_out_until_it_has() {
     let parameters =
         Parameters { batch_bytes: 9_000, bundle_bytes: 2_000, ..Parameters::default() };
-    let mut solo = Solo::with(4, 0, parameters, Settings::default());
+    let mut solo = Solo::with(4, 0, parameters, ReplicaSettings::default());
     let reaches_r3 = |solo: &mut Solo| {
         let seq = solo.executed() + 1;
         let out = solo.submit(&solo.request(0, seq, seq - 1, &[&put("a", &"b".repeat(1_900))]));
@@ -198,7 +201,10 @@ fn complaint_passes_over_at_most_f_members_that_decline() {
     {
         let mut solo = Solo::of(7, 6);
         for by in decliners {
-            solo.peer(*by, PeerMessage::Status(Status { declines: true, ..solo.status(0, 0, 0) }));
+            solo.peer(
+                *by,
+                PeerMessage::Status(StatusMessage { declines: true, ..solo.status(0, 0, 0) }),
+            );
         }
         solo.submit(&solo.write(0, 1));
         assert_eq!(
@@ -211,7 +217,7 @@ fn complaint_passes_over_at_most_f_members_that_decline() {
 /// Returns how many of 400 batches a replica executes in 20 seconds. The correct peers answer their first fetch after
 /// this delay, and replica 0 answers each one just in time.
 fn catch_up(first_delay: Span, is_attacked: bool) -> u64 {
-    let mut solo = Solo::with(4, 1, Parameters::default(), Settings::default());
+    let mut solo = Solo::with(4, 1, Parameters::default(), ReplicaSettings::default());
     let just_in_time = solo.settings.fetch_timeout.minus(Span::milliseconds(100));
     let mut due = Vec::<(Instant, u16, u64)>::new();
     let mut was_asked = [false; 4];
@@ -258,7 +264,7 @@ fn barely_prompt_peer_does_not_get_all_fetches_of_certificates() {
 /// NC-11, SY-2: the peers have moved on, so they never send these batches.
 #[test]
 fn fetches_of_deleted_batches_leave_room_for_a_state_transfer() {
-    let mut solo = Solo::with(4, 1, Parameters::default(), Settings::default());
+    let mut solo = Solo::with(4, 1, Parameters::default(), ReplicaSettings::default());
     for seq in 129..200 {
         let digest = solo.batch(seq).digest();
         for by in [0, 2, 3] {

@@ -6,7 +6,7 @@ use quorate_message::batch::NULL;
 use quorate_message::{
     Batch, Evidence, Fetch, PeerMessage, Reject, Signed, SlotStatus, ViewChange,
 };
-use quorate_replica::{Notice, Record, Settings, To, ViewChangeReason};
+use quorate_replica::{Notice, Record, ReplicaSettings, To, ViewChangeReason};
 use world::parameters;
 use world::solo::{Behind, Out, Solo};
 
@@ -214,7 +214,8 @@ fn timers_run_if_missing_number_was_executed_by_too_few() {
 /// NC-2.
 #[test]
 fn backup_forwards_lost_request_until_execution() {
-    let settings = Settings { view_change_timeout: Span::seconds(60), ..Settings::default() };
+    let settings =
+        ReplicaSettings { view_change_timeout: Span::seconds(60), ..ReplicaSettings::default() };
     let mut solo = Solo::with(4, 1, parameters(), settings);
     let request = solo.write(0, 1);
     let out = solo.submit(&request);
@@ -318,9 +319,10 @@ fn joins_view_change_of_weak_quorum_then_starts_timer() {
 /// VC-8.
 #[test]
 fn timeout_doubles_with_each_failed_view_up_to_maximum() {
-    let settings = Settings { max_view_change_timeout: Span::seconds(7), ..Settings::default() };
+    let settings =
+        ReplicaSettings { max_view_change_timeout: Span::seconds(7), ..ReplicaSettings::default() };
     // No peer sends a status here. With this interval, none counts as down.
-    let settings = Settings { status_interval: Span::seconds(10), ..settings };
+    let settings = ReplicaSettings { status_interval: Span::seconds(10), ..settings };
     let mut solo = Solo::with(7, 6, parameters(), settings);
     let ask = |solo: &mut Solo, view: u64| solo.others_complain(view);
     ask(&mut solo, 1);
@@ -892,7 +894,7 @@ fn senders(view_changes: &[Signed<ViewChange>]) -> Vec<u16> {
 }
 
 /// A status with these states of the numbers above the stable checkpoint.
-fn status_with_slots(solo: &Solo, states: &[SlotStatus]) -> quorate_message::Status {
+fn status_with_slots(solo: &Solo, states: &[SlotStatus]) -> quorate_message::StatusMessage {
     let mut status = solo.status(0, 0, 0);
     status.slots = List(states.to_vec());
     status

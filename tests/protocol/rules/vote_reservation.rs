@@ -2,7 +2,9 @@
 
 use quorate_core::types::{Digest, Seq, View};
 use quorate_message::{PeerMessage, SignedVote};
-use quorate_replica::{Input, Notice, Outgoing, Participation, Record, Settings, ViewChangeReason};
+use quorate_replica::{
+    Input, Notice, Outgoing, Participation, Record, ReplicaSettings, ViewChangeReason,
+};
 use world::parameters;
 use world::solo::{Out, Solo};
 
@@ -172,7 +174,7 @@ fn log_compaction_keeps_reservation() {
 }
 
 fn solo(id: u16) -> Solo {
-    let settings = Settings { vote_reservation: AHEAD, ..Settings::default() };
+    let settings = ReplicaSettings { vote_reservation: AHEAD, ..ReplicaSettings::default() };
     Solo::with(4, id, parameters(), settings)
 }
 

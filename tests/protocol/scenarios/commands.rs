@@ -27,10 +27,11 @@ use quorate_core::wire::Blob;
 use quorate_kv::KvOperation;
 use quorate_message::batch::NULL;
 use quorate_message::{
-    Author, Batch, Checkpoint, CheckpointCertificate, Evidence, Fetch, Item, PeerMessage,
-    PrePrepare, Reject, Request, Signed, Status, ToClient, VerifiedClientMessage, ViewChange,
+    Author, Batch, BatchItem, Checkpoint, CheckpointCertificate, Evidence, Fetch, PeerMessage,
+    PrePrepare, Reject, Request, Signed, StatusMessage, ToClient, VerifiedClientMessage,
+    ViewChange,
 };
-use quorate_replica::{Notice, Replica, Settings};
+use quorate_replica::{Notice, Replica, ReplicaSettings};
 use std::collections::{BTreeMap, BTreeSet};
 use world::faulty::{Claim, corrupt_part, make_non_canonical};
 use world::show;
@@ -352,8 +353,11 @@ impl Scenario {
     fn cluster(&mut self, words: &Words) {
         let mut rules = parameters();
         // Optimisations that suppress messages are off, so that scenarios see all of them.
-        let mut settings =
-            Settings { eager_batches: u64::MAX, vote_reservation: 0, ..Settings::default() };
+        let mut settings = ReplicaSettings {
+            eager_batches: u64::MAX,
+            vote_reservation: 0,
+            ..ReplicaSettings::default()
+        };
         let mut replicas = 4;
         let mut clients = 4;
         for (name, value) in &words.options {
@@ -560,7 +564,7 @@ impl Scenario {
             if sorted.number("non-canonical") == Some(at) {
                 make_non_canonical(&mut request.signature);
             }
-            items.push(Item::Request(request));
+            items.push(BatchItem::Request(request));
         }
         let batch = Batch::new(Timestamp(time), items);
         self.world().batches.insert(batch.digest(), batch.clone());
@@ -661,13 +665,13 @@ impl Scenario {
                 PeerMessage::NewView(new_view)
             }
             "complaint" => PeerMessage::Complaint(view),
-            "status" => PeerMessage::Status(Status {
+            "status" => PeerMessage::Status(StatusMessage {
                 view,
                 active: true,
                 votes: true,
                 stable: Seq(words.number("stable").unwrap_or(0)),
                 executed: Seq(words.number("executed").unwrap_or(0)),
-                ..Status::default()
+                ..StatusMessage::default()
             }),
             "fetch" => PeerMessage::Fetch(Fetch::Decided(words.seq())),
             "evidence" => {

@@ -3,7 +3,7 @@
 use quorate_core::types::{ClientId, Digest, ReplicaId, Seq, View};
 use quorate_core::wire::{self, Blob};
 use quorate_kv::{Action, KeyValue, KvOperation, KvResult, Put};
-use quorate_message::{Batch, Item, PeerMessage, Request};
+use quorate_message::{Batch, BatchItem, PeerMessage, Request};
 use quorate_replica::Notice;
 use quorate_state::RawService;
 use std::collections::{BTreeMap, BTreeSet};
@@ -121,7 +121,7 @@ fn check_exactly_once(
     for seq in 1..=last {
         let Some(digest) = executed.get(&Seq(seq)) else { return Ok(()) };
         for item in world.batches.get(digest).map_or(&[][..], Batch::items) {
-            let Item::Request(request) = item else { continue };
+            let BatchItem::Request(request) = item else { continue };
             let Request { client, first, acknowledged, operations, .. } = &request.body;
             let floor = floors.entry(*client).or_default();
             *floor = (*floor).max(acknowledged.0);
@@ -147,7 +147,7 @@ fn check_exactly_once(
         if replica.executed() != Seq(last) || replica.is_diverged() {
             continue;
         }
-        let data = quorate_state::Snapshot::new(replica.state().tree());
+        let data = quorate_state::RawSnapshot::new(replica.state().tree());
         for (key, value) in &values {
             let found = KeyValue.query(ClientId(0), &KvOperation::get(key).to_bytes(), &data);
             let found = KvResult::from_bytes(&found).expect("a result");

@@ -10,7 +10,9 @@ use quorate_kv::{
     Action, Block, ChangeRequest, Compare, Consent, ConsentOperation, Delete, Edit, KvOperation,
     KvOutcome, KvRefusal, KvResult, LeaseId, Put, RequestStatus,
 };
-use quorate_message::{Command, CommandRefusal, CommandResult, ProposalStatus, Response, Standing};
+use quorate_message::{
+    Command, CommandRefusal, CommandResult, ProposalStanding, ProposalStatus, Response,
+};
 use quorate_session::statement::{
     self, Expectation, ExpectationOptions, Statement, UnexpectedError,
 };
@@ -138,7 +140,8 @@ fn refusals_of_commands_and_of_other_services_are_refusals() {
     assert_refusal(&execute_bytes(&command));
 
     let status = ProposalStatus::Refused(CommandRefusal::Size);
-    let vote: CommandResult = Ok(Response::Voted(Standing { status, approvers: List::default() }));
+    let vote: CommandResult =
+        Ok(Response::Voted(ProposalStanding { status, approvers: List::default() }));
     assert_refusal(&with_result(&command, wire::encode(&vote)));
 
     let denied_by_service = wire::encode(&(1_u8, 0_u32, Denial::Unlisted));

@@ -10,7 +10,7 @@ use quorate_message::epoch::PROTOCOL;
 use quorate_session::SavedProof;
 use quorate_session::statement::{self, Report};
 use quorate_state::state::system_key;
-use quorate_state::{KeyRange, Limits, Moment, RequestRef, State};
+use quorate_state::{KeyRange, Moment, RequestLimits, RequestRef, State};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
@@ -37,7 +37,7 @@ pub fn proof_file(cluster: &Cluster, query: &KvOperation) -> Vec<u8> {
         KvOperation::put(b"a/4", b"x"),
         KvOperation::put(b"b", b"y"),
     ];
-    let mut state = State::genesis(Arc::new(KeyValue), Limits::default(), [CLIENT]);
+    let mut state = State::genesis(Arc::new(KeyValue), RequestLimits::default(), [CLIENT]);
     let request = RequestRef {
         client: CLIENT,
         key: crate::support::client_key(),

@@ -9,17 +9,19 @@ use quorate_core::types::{
 use quorate_core::wire::{self, Blob, List};
 use quorate_kv::{
     Action, Block, Compare, Content, Delete, Field, Filter, KeyValue, KvOperation, LeaseId,
-    LeaseOperation, Put, Range, Sort, Watch,
+    LeaseOperation, Put, Range, Sort, WatchQuery,
 };
 use quorate_message as message;
 use quorate_message::{
-    Admins, Change, ChangeProposal, Command, CommandRefusal, CommandResult, Configuration,
-    Overview, ProposalId, ReceiptCertificate, Request, Response, Signed, SignedProposal, Verdict,
+    AdminVerdict, Admins, Change, ChangeProposal, Command, CommandRefusal, CommandResult,
+    Configuration, Overview, ProposalId, ReceiptCertificate, Request, Response, Signed,
+    SignedProposal,
 };
 use quorate_session::Receipt;
 use quorate_session::statement::{self, Report};
 use quorate_state::{
-    ClientRecord, ExecutionOutcome, KeyRange, Limits, Moment, RequestRef, Rights, State, clients,
+    ClientRecord, ExecutionOutcome, KeyRange, Moment, RequestLimits, RequestRef, Rights, State,
+    clients,
 };
 use std::sync::Arc;
 
@@ -41,7 +43,8 @@ const OPEN: &str = r#"key: "a/2" value: "open" create revision: 4 mod revision: 
 
 impl Store {
     pub fn new(cluster: Cluster) -> Store {
-        let state = State::genesis(Arc::new(KeyValue), Limits::default(), [0, 1].map(ClientId));
+        let state =
+            State::genesis(Arc::new(KeyValue), RequestLimits::default(), [0, 1].map(ClientId));
         let command_result = Err(CommandRefusal::Size);
         let mut store = Store { cluster, state, client: ClientId(0), executed: 0, command_result };
         for (key, value) in [("a/1", "paid"), ("a/1", "refunded"), ("a/2", "open")] {
@@ -77,7 +80,7 @@ impl Store {
         let operation = kept.operation;
         let result = Digest::of(&kept.result);
         let owner = quorate_state::Owner::Party("acme".parse().expect("a name"));
-        let body = |by| message::Receipt {
+        let body = |by| message::ReceiptBody {
             client,
             names: message::ClientNames::new(format!("client-{client}").as_bytes(), &owner),
             number: first,
@@ -211,7 +214,7 @@ fn changed_receipt_of_list_is_invalid_or_true() {
         &page(&format!("only keys that match the filter: yes count ignoring filter and limit: 2 items: - {OPEN}")),
     );
     store.check(
-        KvOperation::Watch(Watch { keys: KeyRange::all(), after: 2, until: 3, skip: 0 }),
+        KvOperation::Watch(WatchQuery { keys: KeyRange::all(), after: 2, until: 3, skip: 0 }),
         r#"type: watch range: from: "" until excluding: no end after revision: 2 through revision: 3
         skip events: 0"#,
         &format!(
@@ -220,7 +223,7 @@ fn changed_receipt_of_list_is_invalid_or_true() {
         ),
     );
     store.check(
-        KvOperation::Watch(Watch { keys: KeyRange::all(), after: 2, until: 3, skip: 1 }),
+        KvOperation::Watch(WatchQuery { keys: KeyRange::all(), after: 2, until: 3, skip: 1 }),
         r#"type: watch range: from: "" until excluding: no end after revision: 2 through revision: 3
         skip events: 1"#,
         "type: events events: none first events omitted up to: 1 through revision: 3 store revision: 4",
@@ -371,7 +374,7 @@ fn changed_receipt_of_admin_operation_is_invalid_or_true() {
     };
     let digest = proposal.digest();
     let mut signed = SignedProposal::new(proposal);
-    signed.vote(Verdict::Approve, &store.cluster.epoch.cluster(), &ModelSigner(key(13)));
+    signed.vote(AdminVerdict::Approve, &store.cluster.epoch.cluster(), &ModelSigner(key(13)));
     let command = Command::Vote(signed);
     store.check_bytes(
         &command.to_operation(),
@@ -422,12 +425,12 @@ fn changed_receipt_of_admin_operation_is_invalid_or_true() {
 #[test]
 fn changed_receipt_of_denial_is_invalid_or_true() {
     let mut store = Store::new(Cluster::new());
-    store.state.set_limits(Limits { result_bytes: 40, ..Limits::default() }, Seq(1));
+    store.state.set_limits(RequestLimits { result_bytes: 40, ..RequestLimits::default() }, Seq(1));
     let delete = Delete { keys: KeyRange::single(b"a/2"), returns_previous: true };
     let delete = KvOperation::Do(Action::Delete(delete));
     let text = r#"type: delete range: key: "a/2" returns previous: yes"#;
     store.check(delete.clone(), text, "type: executed, result too large bytes: 91 limit bytes: 40");
-    store.state.set_limits(Limits::default(), Seq(2));
+    store.state.set_limits(RequestLimits::default(), Seq(2));
     let rights = Rights { keys: List::default(), ..Rights::default() };
     store.state.set_client(ClientId(0), ClientRecord { rights, ..Default::default() }, Seq(2));
     let denied = r#"type: refused reason: permission denied access: write range: key: "a/2""#;

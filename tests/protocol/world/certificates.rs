@@ -4,8 +4,9 @@ use crate::Cluster;
 use quorate_core::types::{ClientId, Digest, ReplicaId, RequestNumber, Seq, Timestamp};
 use quorate_core::wire::Blob;
 use quorate_message::{
-    Batch, Body, Checkpoint, CheckpointCertificate, Commit, CommitCertificate, Endorsement, Item,
-    Parameters, Prepare, PreparedCertificate, Receipt, ReceiptCertificate, Request, Signed,
+    Batch, BatchItem, Body, Checkpoint, CheckpointCertificate, Commit, CommitCertificate,
+    Endorsement, Parameters, Prepare, PreparedCertificate, ReceiptBody, ReceiptCertificate,
+    Request, Signed,
 };
 
 /// Number of listed clients in each cluster.
@@ -56,12 +57,12 @@ impl Cluster {
     /// A batch with one request of client 0.
     pub fn batch(&self, first: u64) -> Batch {
         let request = self.sign(request_body(0, first, 0, &["put"]));
-        Batch::new(Timestamp(1_000), vec![Item::Request(request)])
+        Batch::new(Timestamp(1_000), vec![BatchItem::Request(request)])
     }
 
     /// A receipt of client 1's operation `put` with number 7.
-    pub fn receipt(&self, by: u16, seq: u64, result: Digest) -> Signed<Receipt> {
-        self.sign(Receipt { by: ReplicaId(by), ..receipt_body(seq, result) })
+    pub fn receipt(&self, by: u16, seq: u64, result: Digest) -> Signed<ReceiptBody> {
+        self.sign(ReceiptBody { by: ReplicaId(by), ..receipt_body(seq, result) })
     }
 
     /// A certificate of the lowest backups.
@@ -98,8 +99,8 @@ pub fn request_body(client: u32, first: u64, acknowledged: u64, operations: &[&s
 }
 
 /// The body of a receipt of client 1's operation `put` with number 7.
-pub fn receipt_body(seq: u64, result: Digest) -> Receipt {
-    Receipt {
+pub fn receipt_body(seq: u64, result: Digest) -> ReceiptBody {
+    ReceiptBody {
         client: ClientId(1),
         names: quorate_message::ClientNames::new(b"client-1", &Default::default()),
         number: RequestNumber(7),
@@ -125,7 +126,7 @@ macro_rules! impl_vote {
         }
     )*};
 }
-impl_vote!(Prepare, Commit, Checkpoint, Receipt);
+impl_vote!(Prepare, Commit, Checkpoint, ReceiptBody);
 
 /// A vote as a member of a certificate.
 pub fn endorsement<T: Vote>(vote: &Signed<T>) -> Endorsement {

@@ -18,7 +18,7 @@ use quorate_message::epoch::CONFIGURATION;
 use quorate_message::{
     ActiveEpoch, Author, Body, Checkpoint, CheckpointCertificate, Commit, CommitCertificate,
     Configuration, Endorsement, EpochProof, Genesis, NewView, NextKey, Parameters, PrePrepare,
-    Prepare, PreparedCertificate, Receipt, ReceiptCertificate, Request, Signed, TimerReport,
+    Prepare, PreparedCertificate, ReceiptBody, ReceiptCertificate, Request, Signed, TimerReport,
     Verified, VerifiedGenesis, Verifier, ViewChange, new_view,
 };
 use quorate_state::state::system_key;
@@ -497,7 +497,7 @@ pub fn stable_of(seq: Seq, digest: Digest, checkpoints: Vec<Endorsement>) -> Che
 }
 
 /// A receipt certificate with any content. The authors follow from `receipts`.
-pub fn receipted_of(said: Receipt, receipts: Vec<Endorsement>) -> ReceiptCertificate {
-    let Receipt { client, names, number, seq, time, operation, result, .. } = said;
+pub fn receipted_of(said: ReceiptBody, receipts: Vec<Endorsement>) -> ReceiptCertificate {
+    let ReceiptBody { client, names, number, seq, time, operation, result, .. } = said;
     forged(&(client, names, number, seq, time, operation, result, List(receipts)))
 }

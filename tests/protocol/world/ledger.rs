@@ -6,9 +6,11 @@ use quorate_core::crypto::ed25519_signer;
 use quorate_core::types::{Digest, ReplicaId, Seq, View};
 use quorate_core::wire;
 use quorate_kv::KeyValue;
-use quorate_ledger::{Event, ExecutedOperation, Replay, state_records};
-use quorate_message::{ActiveEpoch, Batch, Endorsement, Genesis, Item, LedgerRecord, PeerMessage};
-use quorate_replica::Settings;
+use quorate_ledger::{ExecutedOperation, Replay, ReplayEvent, state_records};
+use quorate_message::{
+    ActiveEpoch, Batch, BatchItem, Endorsement, Genesis, LedgerRecord, PeerMessage,
+};
+use quorate_replica::ReplicaSettings;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -34,7 +36,7 @@ pub struct Recorder {
 
 impl Default for Recorder {
     fn default() -> Recorder {
-        let mut solo = Solo::stopped(1, Cluster::with_distinct_keys(), Settings::default());
+        let mut solo = Solo::stopped(1, Cluster::with_distinct_keys(), ReplicaSettings::default());
         solo.restart();
         Recorder { solo, records: Vec::new() }
     }
@@ -42,7 +44,7 @@ impl Default for Recorder {
 
 impl Recorder {
     /// Decides the next batch, and returns its number.
-    pub fn decide(&mut self, items: Vec<Item>) -> u64 {
+    pub fn decide(&mut self, items: Vec<BatchItem>) -> u64 {
         let solo = &mut self.solo;
         let batch = Batch::new(solo.wall(), items);
         let seq = solo.executed() + 1;
@@ -60,7 +62,7 @@ impl Recorder {
     /// Client 0 writes until this number is executed.
     pub fn fill(&mut self, last: u64) {
         for seq in self.solo.executed() + 1..=last {
-            self.decide(vec![Item::Request(self.solo.write(0, seq))]);
+            self.decide(vec![BatchItem::Request(self.solo.write(0, seq))]);
         }
     }
 
@@ -150,7 +152,7 @@ impl Original {
         let mut replay = Replay::new(genesis, Arc::new(KeyValue), scheme);
         let events = records.into_iter().map_while(|record| replay.apply(record).ok());
         let batches = events.filter_map(|event| match event {
-            Event::Batch(batch) => Some((batch.seq, batch.executed.operations)),
+            ReplayEvent::Batch(batch) => Some((batch.seq, batch.executed.operations)),
             _ => None,
         });
         batches.collect()

@@ -19,7 +19,7 @@ use quorate_message::{
     Batch, ClientMessage, Parameters, PeerMessage, Reject, Request, Signed, ToClient,
     VerifiedClientMessage,
 };
-use quorate_replica::{Input, Notice, Now, Outgoing, Participation, Replica, Settings, To};
+use quorate_replica::{Input, Notice, Now, Outgoing, Participation, Replica, ReplicaSettings, To};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::{Deref, RangeInclusive};
 
@@ -97,16 +97,16 @@ pub fn parameters() -> Parameters {
 impl World {
     /// Starts a cluster. All replicas may vote.
     pub fn new(replicas: u16) -> World {
-        World::with(replicas, parameters(), Settings::default())
+        World::with(replicas, parameters(), ReplicaSettings::default())
     }
 
-    pub fn with(replicas: u16, parameters: Parameters, settings: Settings) -> World {
+    pub fn with(replicas: u16, parameters: Parameters, settings: ReplicaSettings) -> World {
         // All replicas vote and reply, so tests see every message.
-        let settings = Settings { eager_batches: u64::MAX, ..settings };
+        let settings = ReplicaSettings { eager_batches: u64::MAX, ..settings };
         World::of(Cluster::new(replicas, 4, parameters), settings)
     }
 
-    pub fn of(cluster: Cluster, settings: Settings) -> World {
+    pub fn of(cluster: Cluster, settings: ReplicaSettings) -> World {
         let nodes = (0..cluster.size()).map(|id| Node::stopped(id, cluster.clone(), settings));
         let mut world = World {
             nodes: nodes.collect(),

@@ -8,7 +8,7 @@ use quorate_kv::KeyValue;
 use quorate_message::{Author, EpochProof, LedgerRecord, LedgerResponse};
 use quorate_replica::{
     ArchiveRead, Compaction, DeferredAnswer, DiskContents, Durable, Effects, Input, Notice, Now,
-    Outgoing, Participation, Record, Replica, Save, Settings, StartError, StartOptions,
+    Outgoing, Participation, Record, Replica, ReplicaSettings, Save, StartError, StartOptions,
 };
 use quorate_state::{RawService, Tree};
 use quorate_storage::StorageError;
@@ -74,7 +74,7 @@ pub struct Node {
     pub id: ReplicaId,
     /// The cluster in the epoch of this replica.
     pub cluster: Cluster,
-    pub settings: Settings,
+    pub settings: ReplicaSettings,
     pub service: Arc<dyn RawService>,
     pub replica: Option<Replica>,
     pub disk: Disk,
@@ -100,7 +100,7 @@ impl Deref for Node {
 
 impl Node {
     /// A replica with an empty disk, before its start.
-    pub fn stopped(id: u16, cluster: Cluster, settings: Settings) -> Node {
+    pub fn stopped(id: u16, cluster: Cluster, settings: ReplicaSettings) -> Node {
         // A first voting key that is not the permanent key is the one after a lost disk.
         let genesis = &cluster.genesis;
         let index = usize::from(id);

@@ -8,7 +8,7 @@ use quorate_core::wire::Blob;
 use quorate_kv::{Action, KvOperation, KvOutcome, KvResult, Put};
 use quorate_message::batch::{ItemKey, NULL};
 use quorate_message::{
-    Batch, Evidence, Fetch, Item, PeerMessage, PreparedCertificate, ReplyOutcome, ToClient,
+    Batch, BatchItem, Evidence, Fetch, PeerMessage, PreparedCertificate, ReplyOutcome, ToClient,
 };
 use quorate_replica::{Notice, Participation, Record, Replica};
 
@@ -91,18 +91,18 @@ fn operation(bytes: &Blob) -> String {
     }
 }
 
-fn item(item: &Item) -> String {
+fn item(item: &BatchItem) -> String {
     match item {
-        Item::Request(request) => {
+        BatchItem::Request(request) => {
             let body = &request.body;
             let operations: Vec<String> = body.operations.iter().map(operation).collect();
             format!("{:?}{:?} {}", body.client, body.first, operations.join(" + "))
         }
-        Item::NextKey(next) if next.body.disk_was_lost => {
+        BatchItem::NextKey(next) if next.body.disk_was_lost => {
             format!("{:?} lost its disk", next.body.replica)
         }
-        Item::NextKey(next) => format!("next key of {:?}", next.body.replica),
-        Item::TimerReport(report) => format!("timers of {:?}", report.body.replica),
+        BatchItem::NextKey(next) => format!("next key of {:?}", next.body.replica),
+        BatchItem::TimerReport(report) => format!("timers of {:?}", report.body.replica),
     }
 }
 
@@ -113,7 +113,7 @@ pub fn batch(batch: &Batch) -> String {
         0 => "empty".to_string(),
         1..=3 => items.iter().map(item).collect::<Vec<_>>().join(", "),
         count => {
-            let owner = |item: &Item| match item.key() {
+            let owner = |item: &BatchItem| match item.key() {
                 ItemKey::Request(key) => format!("{:?}{:?}", key.client, key.first),
                 ItemKey::NextKey(replica, _) | ItemKey::TimerReport(replica, _) => {
                     format!("{replica:?}")
@@ -290,7 +290,7 @@ impl World {
         let kind = kind(message);
         match message {
             PeerMessage::Relay(request) => {
-                format!("relay [{}]", item(&Item::Request(request.clone())))
+                format!("relay [{}]", item(&BatchItem::Request(request.clone())))
             }
             PeerMessage::Propose(signed, _) => {
                 self.vote(kind, signed.body.view, signed.body.seq, signed.body.digest)

@@ -5,12 +5,14 @@ pub use crate::{Out, SESSION, get, put};
 use quorate_core::types::{ClientId, Digest, Instant, ReplicaId, Seq, Span, Timestamp, View};
 use quorate_core::wire::{self, List};
 use quorate_message::{
-    Batch, Checkpoint, CheckpointCertificate, ClientMessage, Commit, Evidence, Fetch, Item,
+    Batch, BatchItem, Checkpoint, CheckpointCertificate, ClientMessage, Commit, Evidence, Fetch,
     NewView, NextKey, Parameters, PeerMessage, Prepare, PreparedCertificate, Proposed, Reject,
-    Reply, Request, Signed, SignedVote, SlotStatus, StartAnswer, Status, ToClient, Verified,
+    Reply, Request, Signed, SignedVote, SlotStatus, StartAnswer, StatusMessage, ToClient, Verified,
     VerifiedClientMessage, ViewChange,
 };
-use quorate_replica::{Input, Notice, Outgoing, Participation, Settings, To, ViewChangeReason};
+use quorate_replica::{
+    Input, Notice, Outgoing, Participation, ReplicaSettings, To, ViewChangeReason,
+};
 use quorate_state::tree::Path;
 
 /// The replica under test.
@@ -24,11 +26,11 @@ impl Solo {
 
     pub fn of(replicas: u16, id: u16) -> Solo {
         // All replicas reply, and each vote needs a sync.
-        let settings = Settings { vote_reservation: 0, ..Settings::default() };
+        let settings = ReplicaSettings { vote_reservation: 0, ..ReplicaSettings::default() };
         Solo::with(replicas, id, parameters(), settings)
     }
 
-    pub fn with(replicas: u16, id: u16, parameters: Parameters, settings: Settings) -> Solo {
+    pub fn with(replicas: u16, id: u16, parameters: Parameters, settings: ReplicaSettings) -> Solo {
         let mut solo = Solo::before_start(replicas, id, parameters, settings);
         let _ = solo.start();
         solo.answer_start();
@@ -40,10 +42,10 @@ impl Solo {
         replicas: u16,
         id: u16,
         parameters: Parameters,
-        settings: Settings,
+        settings: ReplicaSettings,
     ) -> Solo {
         // Small batches are proposed at once, unless the test changes these settings.
-        let usual = Settings::default();
+        let usual = ReplicaSettings::default();
         let eager_batches = if settings.eager_batches == usual.eager_batches {
             u64::MAX
         } else {
@@ -51,7 +53,7 @@ impl Solo {
         };
         let waits = settings.batching_delay != usual.batching_delay;
         let batching_delay = if waits { settings.batching_delay } else { Span(0) };
-        let settings = Settings { eager_batches, batching_delay, ..settings };
+        let settings = ReplicaSettings { eager_batches, batching_delay, ..settings };
         Solo::stopped(id, Cluster::new(replicas, 4, parameters), settings)
     }
 
@@ -172,7 +174,7 @@ impl Solo {
     }
 
     pub fn batch_of(&self, requests: &[&Signed<Request>]) -> Batch {
-        let items = requests.iter().map(|request| Item::Request((*request).clone())).collect();
+        let items = requests.iter().map(|request| BatchItem::Request((*request).clone())).collect();
         Batch::new(self.wall(), items)
     }
 
@@ -321,7 +323,7 @@ impl Solo {
 
     /// Decides a batch with these announcements.
     pub fn order_next_keys(&mut self, seq: u64, all: Vec<Signed<NextKey>>) -> Out {
-        let batch = Batch::new(self.wall(), all.into_iter().map(Item::NextKey).collect());
+        let batch = Batch::new(self.wall(), all.into_iter().map(BatchItem::NextKey).collect());
         let out = self.decide(0, seq, &batch);
         assert_eq!(self.executed(), seq, "{:?}", out.rejects());
         out
@@ -335,14 +337,14 @@ impl Solo {
         self.hear_status(2, status)
     }
 
-    pub fn status(&self, view: u64, stable: u64, executed: u64) -> Status {
-        Status {
+    pub fn status(&self, view: u64, stable: u64, executed: u64) -> StatusMessage {
+        StatusMessage {
             view: View(view),
             active: true,
             votes: true,
             stable: Seq(stable),
             executed: Seq(executed),
-            ..Status::default()
+            ..StatusMessage::default()
         }
     }
 
@@ -354,7 +356,7 @@ impl Solo {
     /// The replica receives a status, after a pause long enough that it answers again.
     ///
     /// Unless the status names markers, the replica first sends its next one, and the sender has taken it (TR-2).
-    pub fn hear_status(&mut self, by: u16, mut status: Status) -> Out {
+    pub fn hear_status(&mut self, by: u16, mut status: StatusMessage) -> Out {
         if status.markers.is_empty() {
             status.markers = List(vec![(self.id, self.next_marker())]);
         } else {

@@ -7,7 +7,7 @@ use quorate_core::types::{ClientId, ReplicaId, Span};
 use quorate_core::wire;
 use quorate_kv::KvOperation;
 use quorate_message::{ClientMessage, Parameters};
-use quorate_replica::{Replica, Settings};
+use quorate_replica::{Replica, ReplicaSettings};
 use world::{Cluster, R3, Signatures, World, client_key, replica_key};
 
 /// The byzantine replica. It also runs, so that its own messages can be changed and sent.
@@ -71,7 +71,7 @@ impl Live {
         let forgeable = vec![replica_key(BYZANTINE.0).public(), client_key(FAULTY_CLIENT).public()];
         let signatures = Signatures::Modelled { forgeable };
         let cluster = Cluster::with_signatures(4, 2, parameters, signatures);
-        Live { world: World::of(cluster, Settings::default()), submitted: Vec::new() }
+        Live { world: World::of(cluster, ReplicaSettings::default()), submitted: Vec::new() }
     }
 
     /// The correct client sends a write to all replicas.

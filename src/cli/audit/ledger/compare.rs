@@ -4,10 +4,10 @@ use crate::audit::offline::{OfflineArgs, progress_bar};
 use crate::globals::Globals;
 use crate::{Failure, files};
 use clap::Args;
-use quorate_admin::audit::{Verdict, judge};
+use quorate_admin::audit::{ComparisonVerdict, judge};
 use quorate_admin::evidence;
 use quorate_durable::{Access, create_dir_all};
-use quorate_ledger::{Audit, Comparison, compare};
+use quorate_ledger::{LedgerAudit, LedgerComparison, compare};
 use quorate_session::statement::ProvedConflict;
 use quorate_state::RawService;
 use std::path::{Path, PathBuf};
@@ -39,7 +39,7 @@ pub struct Compare {
 impl Compare {
     pub fn run(&self, globals: &Globals, service: Arc<dyn RawService>) -> Result<(), Failure> {
         let genesis = self.offline.genesis(globals)?;
-        let open = |path| Audit::ledger(path, Arc::clone(&genesis), Arc::clone(&service));
+        let open = |path| LedgerAudit::ledger(path, Arc::clone(&genesis), Arc::clone(&service));
         let mut first = open(&self.first)?;
         let mut second = open(&self.second)?;
         let bar = progress_bar(first.total_bytes().saturating_add(second.total_bytes()));
@@ -48,19 +48,19 @@ impl Compare {
         let (verdict, report) = judge(&mut comparison, [&first, &second], genesis)?;
         globals.output().show(&report)?;
         let result = match verdict {
-            Verdict::Same => Ok(()),
-            Verdict::Partial => Err(Failure::refused(
+            ComparisonVerdict::Same => Ok(()),
+            ComparisonVerdict::Partial => Err(Failure::refused(
                 "some batches before a gap may be of another history, because the other ledger lacks \
                  them: compare with a ledger that has them",
             )),
-            Verdict::Forked(conflicts) => self.report_fork(&comparison, &conflicts),
+            ComparisonVerdict::Forked(conflicts) => self.report_fork(&comparison, &conflicts),
         };
         result.map_err(Failure::beside_answer)
     }
 
     fn report_fork(
         &self,
-        comparison: &Comparison,
+        comparison: &LedgerComparison,
         conflicts: &[ProvedConflict],
     ) -> Result<(), Failure> {
         for error in &comparison.errors {
@@ -81,7 +81,7 @@ impl Compare {
     }
 }
 
-fn save(directory: &Path, comparison: &Comparison) -> Result<(), Failure> {
+fn save(directory: &Path, comparison: &LedgerComparison) -> Result<(), Failure> {
     create_dir_all(directory, Access::Public).map_err(|error| {
         let directory = directory.display();
         Failure::local(format!("cannot create {directory} ({error}): check the permissions"))

@@ -9,7 +9,7 @@ use crate::output::{Output, Reader, json_in_ascii, print_to_reader};
 use clap::Args;
 use indicatif::ProgressBar;
 use quorate_admin::audit::{Search, Totals};
-use quorate_ledger::Audit;
+use quorate_ledger::LedgerAudit;
 use quorate_session::statement::Encoding;
 use quorate_state::RawService;
 use std::path::PathBuf;
@@ -66,7 +66,7 @@ impl Show {
         encoding: Encoding,
     ) -> Result<(), Failure> {
         let genesis = self.offline.genesis(globals)?;
-        let mut audit = Audit::ledger(&self.directory, genesis, Arc::clone(&service))?;
+        let mut audit = LedgerAudit::ledger(&self.directory, genesis, Arc::clone(&service))?;
         let filter = self.filter.to_filter();
         let output = globals.output();
         let search = Search::new(&filter, encoding);
@@ -100,7 +100,7 @@ struct Printer<'a> {
 
 impl Printer<'_> {
     /// Prints the entries up to the current end of the ledger.
-    fn catch_up(&mut self, audit: &mut Audit) -> Result<Reader, Failure> {
+    fn catch_up(&mut self, audit: &mut LedgerAudit) -> Result<Reader, Failure> {
         let incomplete = |error| {
             let Failure { exit, message, .. } = Failure::from(error);
             Failure::new(exit, format!("{message}; the output is incomplete"))

@@ -5,7 +5,7 @@ use crate::Failure;
 use crate::audit::offline::{OfflineArgs, verify_all};
 use crate::globals::Globals;
 use clap::Args;
-use quorate_ledger::Audit;
+use quorate_ledger::LedgerAudit;
 use quorate_state::RawService;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -33,7 +33,7 @@ pub struct Verify {
 impl Verify {
     pub fn run(&self, globals: &Globals, service: Arc<dyn RawService>) -> Result<(), Failure> {
         let genesis = self.offline.genesis(globals)?;
-        let mut audit = Audit::ledger(&self.directory, genesis, Arc::clone(&service))?;
+        let mut audit = LedgerAudit::ledger(&self.directory, genesis, Arc::clone(&service))?;
         let report = verify_all(&mut audit, &*service)?;
         self.requirements.of_reader(false).check(&audit)?;
         globals.output().show(&report)?;

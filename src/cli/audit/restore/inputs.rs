@@ -2,9 +2,9 @@
 
 use crate::Failure;
 use crate::audit::offline::{empty_input, progress_bar};
-use quorate_admin::founding::Disk;
+use quorate_admin::founding::DiskInput;
 use quorate_core::crypto::ClusterId;
-use quorate_ledger::restore::{Input, InputFile};
+use quorate_ledger::restore::{InputFile, RestoreInput};
 use std::path::PathBuf;
 
 /// Returns the inputs, and the disks among them.
@@ -12,7 +12,7 @@ pub(super) fn open(
     paths: &[PathBuf],
     cluster: ClusterId,
     allow_empty: bool,
-) -> Result<(Vec<Input<'static, Failure>>, Vec<Disk>), Failure> {
+) -> Result<(Vec<RestoreInput<'static, Failure>>, Vec<DiskInput>), Failure> {
     let bar = progress_bar(0);
     let mut inputs = Vec::new();
     let mut disks = Vec::new();
@@ -20,7 +20,7 @@ pub(super) fn open(
         let mut file = InputFile::open(path, cluster)?;
         let bar = bar.clone();
         bar.inc_length(file.total_bytes);
-        disks.extend(file.label.map(|label| Disk { path: path.clone(), label }));
+        disks.extend(file.label.map(|label| DiskInput { path: path.clone(), label }));
         let subject = format!("{} is", path.display());
         let is_disk = file.label.is_some();
         let records = std::iter::from_fn(move || {
@@ -32,7 +32,7 @@ pub(super) fn open(
             }
             record.map_err(Failure::from).transpose()
         });
-        inputs.push(Input {
+        inputs.push(RestoreInput {
             name: path.display().to_string(),
             is_disk,
             records: Box::new(records),

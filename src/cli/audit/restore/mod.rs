@@ -13,7 +13,7 @@ use quorate_admin::founding::{Restore, RestoreReport, SetupError, load_party};
 use quorate_config::{ClusterFile, InitError, base_file, founding};
 use quorate_core::crypto::Ed25519;
 use quorate_core::types::{Seq, Timestamp};
-use quorate_ledger::restore::{self, Options, REVISION_MARGIN, RestoreError, Until};
+use quorate_ledger::restore::{self, REVISION_MARGIN, RestoreError, RestoreOptions, Until};
 use quorate_message::Origin;
 use quorate_state::RawService;
 use serde::Serialize;
@@ -124,8 +124,10 @@ impl Command {
         let genesis = Arc::clone(ClusterFile::load(path)?.directory_of(path)?.genesis());
         let old = genesis.cluster();
         let until = self.until_seq.map(Seq).map(Until::Seq).or(self.until_time.map(Until::Time));
-        let options =
-            Options { until: until.unwrap_or(Until::End), revision_margin: self.revision_margin };
+        let options = RestoreOptions {
+            until: until.unwrap_or(Until::End),
+            revision_margin: self.revision_margin,
+        };
         let (inputs, disks) = inputs::open(&self.inputs, old, self.allow_empty)?;
         let load_base = |origin: &Origin| {
             Ok(base_file::load(path, origin, show_progress("loading"))

@@ -6,7 +6,7 @@ use crate::globals::Globals;
 use clap::Args;
 use quorate_admin::audit::Requirements;
 use quorate_core::types::Seq;
-use quorate_ledger::Audit;
+use quorate_ledger::LedgerAudit;
 use quorate_state::RawService;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -36,8 +36,11 @@ pub struct Verify {
 
 impl Verify {
     pub fn run(&self, globals: &Globals, service: Arc<dyn RawService>) -> Result<(), Failure> {
-        let mut audit =
-            Audit::snapshot(&self.file, self.offline.genesis(globals)?, Arc::clone(&service))?;
+        let mut audit = LedgerAudit::snapshot(
+            &self.file,
+            self.offline.genesis(globals)?,
+            Arc::clone(&service),
+        )?;
         let report = verify_all(&mut audit, &*service)?;
         let through = self.require_through.map(Seq);
         Requirements { from: None, through, allow_empty: self.allow_empty }.check(&audit)?;

@@ -5,7 +5,7 @@ use crate::globals::Globals;
 use comfy_table::{Table, presets::NOTHING};
 use quorate_admin::governance::clients::{ListedClient, ListedKeys, PartyUsage, usage};
 use quorate_client::KeyValueClient;
-use quorate_config::Grant;
+use quorate_config::AccessGrant;
 use quorate_core::size::Size;
 use quorate_session::statement::Encoding;
 use serde::Serialize;
@@ -56,7 +56,7 @@ fn table(clients: &[Row]) -> Table {
     for Row { client, uses_party_quota, used_bytes } in clients {
         let rights = match &client.rights[..] {
             _ if client.is_revoked => "revoked".into(),
-            [] => Grant::NONE.to_string(),
+            [] => AccessGrant::NONE.to_string(),
             rights => rights.join(" "),
         };
         table.add_row([

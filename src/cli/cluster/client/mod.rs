@@ -9,7 +9,7 @@ use crate::Failure;
 use crate::globals::Globals;
 use clap::{Subcommand, ValueEnum};
 use quorate_admin::governance::clients;
-use quorate_config::Grant;
+use quorate_config::AccessGrant;
 use quorate_core::name::Name;
 use quorate_core::types::{ClientId, Span};
 use quorate_message::ClientChange;
@@ -143,7 +143,7 @@ impl Command {
                 let (_, record) = find(globals, &name)?;
                 let is_write = access == Access::Write;
                 let right = clients::deciding_right(&record.rights, key.as_bytes(), is_write);
-                let right = Grant::describe(right.map_err(Failure::refused)?);
+                let right = AccessGrant::describe(right.map_err(Failure::refused)?);
                 let text = format!("allowed by the right {right}\n");
                 globals.output().print(&text, &Allowed { allowed: true, right })
             }

@@ -6,7 +6,7 @@ use crate::globals::{Globals, on_runtime};
 use crate::output::Reader;
 use crate::{Exit, Failure};
 use clap::Args;
-use quorate_admin::health::{Checkup, Observer, Verdict};
+use quorate_admin::health::{Checkup, HealthVerdict, Observer};
 use quorate_core::types::Span;
 use quorate_core::wire::Blob;
 use quorate_net::status::MAX_REQUEST_WAIT;
@@ -81,9 +81,9 @@ fn require_available(Checkup { health, is_refused, .. }: &Checkup) -> Result<(),
         let message = "the replicas refuse this client: see their reasons above, and check that it has \
                        their cluster.toml";
         (Exit::NotAuthorised, message)
-    } else if health.verdict == Verdict::Full {
+    } else if health.verdict == HealthVerdict::Full {
         (Exit::NoQuorum, "the cluster is full")
-    } else if health.verdict == Verdict::Starting {
+    } else if health.verdict == HealthVerdict::Starting {
         (Exit::NoQuorum, "the cluster is still starting")
     } else {
         (Exit::NoQuorum, "the cluster is not available")

@@ -11,8 +11,8 @@ use clap::Args;
 use indicatif::ProgressBar;
 use progress::Bar;
 use quorate_import::{
-    Comparison, Import, ImportError, Options, Source, SourceError, Summary, TlsFiles,
-    unless_stopped,
+    EtcdSource, Import, ImportError, ImportOptions, ImportSummary, SourceError, StoreComparison,
+    TlsFiles, unless_stopped,
 };
 use report::{Report, describe_plan, describe_result};
 use std::ffi::OsString;
@@ -89,7 +89,7 @@ struct Credentials {
 }
 
 impl Credentials {
-    fn source(&self, url: &str) -> Result<Source, Failure> {
+    fn source(&self, url: &str) -> Result<EtcdSource, Failure> {
         let user = match (&self.user, &self.password) {
             (None, _) => None,
             (Some(name), Some(password)) => Some((name.clone(), password.clone())),
@@ -102,7 +102,7 @@ impl Credentials {
         };
         let identity = self.cert.clone().zip(self.key.clone());
         let tls = self.cacert.clone().map(|authority| TlsFiles { authority, identity });
-        Ok(Source { url: url.to_owned(), tls, user })
+        Ok(EtcdSource { url: url.to_owned(), tls, user })
     }
 }
 
@@ -113,7 +113,7 @@ impl Command {
         let cluster = config.directory.cluster();
         let output = globals.output();
         let Command { overwrite, follow, revision_margin, .. } = *self;
-        let options = Options { overwrite, follow, revision_margin };
+        let options = ImportOptions { overwrite, follow, revision_margin };
         globals.run(async |client| {
             let mut stops = Stops::new()?;
             let bar = Bar(ProgressBar::no_length());
@@ -139,7 +139,7 @@ impl Command {
     }
 }
 
-fn judge(comparison: &Comparison, summary: &Summary) -> Result<(), Failure> {
+fn judge(comparison: &StoreComparison, summary: &ImportSummary) -> Result<(), Failure> {
     if !comparison.is_equal() {
         return Err(Failure::not_verified(
             "the stores differ, because a client still writes to etcd or a lease expired in the store: \

@@ -1,15 +1,15 @@
 //! Shows what an import is doing.
 
 use indicatif::{ProgressBar, ProgressStyle};
-use quorate_import::{Progress, Stage};
+use quorate_import::{ImportProgress, ImportStage};
 use std::time::Duration;
 
 /// A progress bar, shown only on a terminal.
 pub(super) struct Bar(pub ProgressBar);
 
-impl Progress for Bar {
-    fn begin(&self, stage: Stage, keys: Option<u64>) {
-        if stage == Stage::Following {
+impl ImportProgress for Bar {
+    fn begin(&self, stage: ImportStage, keys: Option<u64>) {
+        if stage == ImportStage::Following {
             self.0.suspend(|| {
                 note!("Following etcd. To finish, stop etcd's clients and then press Ctrl-C.");
             });
@@ -22,10 +22,10 @@ impl Progress for Bar {
         self.0.set_length(keys.unwrap_or(0));
         self.0.reset();
         self.0.set_message(match stage {
-            Stage::Checking => "checking",
-            Stage::Copying => "copying",
-            Stage::Following => "following",
-            Stage::Comparing => "comparing",
+            ImportStage::Checking => "checking",
+            ImportStage::Copying => "copying",
+            ImportStage::Following => "following",
+            ImportStage::Comparing => "comparing",
         });
         self.0.enable_steady_tick(Duration::from_millis(200));
     }

@@ -2,7 +2,7 @@
 
 use quorate_admin::items::KeyJson;
 use quorate_client::Blob;
-use quorate_import::{Comparison, Difference, Plan, Problem, Summary, counted};
+use quorate_import::{ImportProblem, ImportSummary, KeyDifference, Plan, StoreComparison, counted};
 use serde::Serialize;
 
 #[derive(Serialize)]
@@ -39,9 +39,9 @@ struct ProblemJson {
 
 impl Report {
     /// There is no result after a dry run or a refused plan.
-    pub(super) fn new(plan: &Plan, result: Option<(&Comparison, &Summary)>) -> Report {
+    pub(super) fn new(plan: &Plan, result: Option<(&StoreComparison, &ImportSummary)>) -> Report {
         let (after, summary) = result.unzip();
-        let problem = |problem: &Problem| ProblemJson {
+        let problem = |problem: &ImportProblem| ProblemJson {
             message: problem.to_string(),
             key: problem.key().map(KeyJson::new).unwrap_or_default(),
         };
@@ -62,8 +62,8 @@ impl Report {
 }
 
 impl ComparisonJson {
-    fn new(comparison: &Comparison) -> ComparisonJson {
-        let Comparison { revision, keys, missing, changed, extra, .. } = *comparison;
+    fn new(comparison: &StoreComparison) -> ComparisonJson {
+        let StoreComparison { revision, keys, missing, changed, extra, .. } = *comparison;
         let is_equal = comparison.is_equal();
         ComparisonJson {
             etcd_revision: revision,
@@ -77,7 +77,7 @@ impl ComparisonJson {
 }
 
 pub(super) fn describe_plan(plan: &Plan) -> String {
-    let Comparison { revision, keys, missing, changed, extra, .. } = plan.comparison;
+    let StoreComparison { revision, keys, missing, changed, extra, .. } = plan.comparison;
     let mut text = format!(
         "etcd has {} and {} at revision {revision}, which take {} bytes of data_bytes.\n\
          Keys to add: {missing}, to replace: {changed}, to delete: {extra}.\n",
@@ -85,7 +85,7 @@ pub(super) fn describe_plan(plan: &Plan) -> String {
         counted(plan.leases.len() as u64, "lease"),
         plan.bytes,
     );
-    text += &describe_examples(&plan.comparison, &[Difference::Changed, Difference::Extra]);
+    text += &describe_examples(&plan.comparison, &[KeyDifference::Changed, KeyDifference::Extra]);
     text.extend(plan.changed_leases.iter().map(|id| format!("  different TTL: lease {id}\n")));
     text.extend(plan.problems.iter().map(|problem| format!("Problem: {problem}\n")));
     if plan.unlisted_problems > 0 {
@@ -94,8 +94,8 @@ pub(super) fn describe_plan(plan: &Plan) -> String {
     text
 }
 
-pub(super) fn describe_result(comparison: &Comparison, summary: &Summary) -> String {
-    let Comparison { revision, keys, missing, changed, extra, .. } = *comparison;
+pub(super) fn describe_result(comparison: &StoreComparison, summary: &ImportSummary) -> String {
+    let StoreComparison { revision, keys, missing, changed, extra, .. } = *comparison;
     let done = format!(
         "Wrote {} and deleted {}, with {}. The store is at revision {}.\n",
         counted(summary.written, "key"),
@@ -108,18 +108,18 @@ pub(super) fn describe_result(comparison: &Comparison, summary: &Summary) -> Str
     if comparison.is_equal() {
         return format!("{compared}: the stores are equal.\n");
     }
-    let all = [Difference::Missing, Difference::Changed, Difference::Extra];
+    let all = [KeyDifference::Missing, KeyDifference::Changed, KeyDifference::Extra];
     let examples = describe_examples(comparison, &all);
     format!("{compared}: {missing} missing, {changed} different, {extra} extra.\n{examples}")
 }
 
-fn describe_examples(comparison: &Comparison, shown: &[Difference]) -> String {
+fn describe_examples(comparison: &StoreComparison, shown: &[KeyDifference]) -> String {
     let examples = comparison.examples.iter().filter(|(difference, _)| shown.contains(difference));
-    let line = |(difference, key): &(Difference, Blob)| {
+    let line = |(difference, key): &(KeyDifference, Blob)| {
         let difference = match difference {
-            Difference::Missing => "only in etcd",
-            Difference::Changed => "different",
-            Difference::Extra => "not in etcd",
+            KeyDifference::Missing => "only in etcd",
+            KeyDifference::Changed => "different",
+            KeyDifference::Extra => "not in etcd",
         };
         format!("  {difference}: \"{}\"\n", key.escape_ascii())
     };

@@ -8,7 +8,7 @@ use crate::select::select;
 use quorate_core::random::Random;
 use quorate_kv::model::Store;
 use quorate_kv::{
-    Action, Content, Field, Filter, KvOperation, KvOutcome, KvResult, Sort, Watch,
+    Action, Content, Field, Filter, KvOperation, KvOutcome, KvResult, Sort, WatchQuery,
     random_operations,
 };
 use quorate_session::mirror::RevisionCheck;
@@ -28,7 +28,7 @@ impl History {
         let KvResult::Done { revision, outcome } = result else { return None };
         if revision > self.latest {
             let after = std::mem::replace(&mut self.latest, revision);
-            let watch = Watch { keys: KeyRange::all(), after, until: revision, skip: 0 };
+            let watch = WatchQuery { keys: KeyRange::all(), after, until: revision, skip: 0 };
             let Some(KvOutcome::Events { events, .. }) = self.execute(&KvOperation::Watch(watch))
             else {
                 panic!("no events");

@@ -4,16 +4,16 @@ use super::AuditError;
 use super::summary::stretches;
 use quorate_core::crypto::Ed25519;
 use quorate_core::types::{Digest, Seq};
-use quorate_ledger::{Audit, Comparison, Fork, Status};
+use quorate_ledger::{BatchStatus, Fork, LedgerAudit, LedgerComparison};
 use quorate_message::{VerifiedGenesis, Verifier};
 use quorate_session::fields;
 use quorate_session::statement::{
-    Describe, Fields, ProvedConflict, Report, Value, verify_evidence_record,
+    Describe, FieldValue, Fields, ProvedConflict, Report, verify_evidence_record,
 };
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-pub enum Verdict {
+pub enum ComparisonVerdict {
     /// The ledgers agree where they overlap.
     Same,
     /// Some batches before a gap may be of another history.
@@ -25,10 +25,10 @@ pub enum Verdict {
 /// Judges the comparison of two ledgers. A fork counts even if a ledger is invalid; the errors then stay in
 /// `comparison`.
 pub fn judge(
-    comparison: &mut Comparison,
-    [first, second]: [&Audit; 2],
+    comparison: &mut LedgerComparison,
+    [first, second]: [&LedgerAudit; 2],
     genesis: Arc<VerifiedGenesis>,
-) -> Result<(Verdict, Report), AuditError> {
+) -> Result<(ComparisonVerdict, Report), AuditError> {
     let proven = fields! {
         cluster: genesis.cluster(),
         first_ledger: describe_ledger(first, &comparison.not_compared[0]),
@@ -45,7 +45,7 @@ pub fn judge(
             .map(|record| verify_evidence_record(&verifier, record))
             .collect::<Result<Vec<_>, _>>()?;
         let report = report_fork(proven.and(describe_fork(fork)), &conflicts);
-        return Ok((Verdict::Forked(conflicts), report));
+        return Ok((ComparisonVerdict::Forked(conflicts), report));
     }
     if !comparison.errors.is_empty() {
         return Err(comparison.errors.remove(0).into());
@@ -56,9 +56,12 @@ pub fn judge(
     let not_proven = fields! { later_batches: "The histories may differ after that number." };
     let report = Report::new("comparison", proven, not_proven);
     Ok(if comparison.not_compared.iter().all(Vec::is_empty) {
-        (Verdict::Same, report.with_verdict("The ledgers agree where they overlap."))
+        (ComparisonVerdict::Same, report.with_verdict("The ledgers agree where they overlap."))
     } else {
-        (Verdict::Partial, report.with_verdict("The ledgers can be compared only IN PART."))
+        (
+            ComparisonVerdict::Partial,
+            report.with_verdict("The ledgers can be compared only IN PART."),
+        )
     })
 }
 
@@ -71,7 +74,7 @@ fn report_fork(proven: Fields, conflicts: &[ProvedConflict]) -> Report {
             voting_key: conflict.key,
         }
     });
-    let faulty = fields! { signed_both_histories: Value::from_iter(faulty) };
+    let faulty = fields! { signed_both_histories: FieldValue::from_iter(faulty) };
     let not_proven = fields! {
         true_history: "Quorums signed both. Neither is more valid than the other.",
         other_replicas: "Replicas that are not named may be faulty, too.",
@@ -80,13 +83,13 @@ fn report_fork(proven: Fields, conflicts: &[ProvedConflict]) -> Report {
         .with_verdict("The ledgers have FORKED.")
 }
 
-fn describe_ledger(audit: &Audit, not_compared: &[RangeInclusive<Seq>]) -> Fields {
+fn describe_ledger(audit: &LedgerAudit, not_compared: &[RangeInclusive<Seq>]) -> Fields {
     let stretch =
         |numbers: &RangeInclusive<Seq>| fields! { first: numbers.start(), last: numbers.end() };
     fields! {
         reaches_sequence_number: audit.coverage().reached(),
-        missing_batches: stretches(audit, Status::Missing),
-        batches_not_compared: Value::from_iter(not_compared.iter().map(stretch)),
+        missing_batches: stretches(audit, BatchStatus::Missing),
+        batches_not_compared: FieldValue::from_iter(not_compared.iter().map(stretch)),
     }
 }
 

@@ -4,7 +4,7 @@ use super::AuditError;
 use quorate_core::types::{Seq, Timestamp};
 use quorate_core::wire::Blob;
 use quorate_ledger::ExecutedOperation;
-use quorate_state::{Cause, KeyRange, State};
+use quorate_state::{KeyRange, State, StepCause};
 
 /// An operation must match all conditions that are given.
 pub struct OperationFilter {
@@ -23,7 +23,7 @@ pub struct OperationFilter {
 impl OperationFilter {
     /// Whether an operation matches the conditions other than the keys. It has changed the clients `subjects`.
     pub(super) fn matches(&self, operation: &ExecutedOperation, subjects: &[Blob]) -> bool {
-        let (Cause::Request { name, .. } | Cause::Expiry { owner_name: name, .. }) =
+        let (StepCause::Request { name, .. } | StepCause::Expiry { owner_name: name, .. }) =
             &operation.cause;
         let mut names = subjects.iter().chain([name]);
         self.client.as_ref().is_none_or(|client| names.any(|name| client.as_bytes() == &**name))

@@ -1,4 +1,4 @@
-//! Judges snapshots and ledgers that [`quorate_ledger::Audit`] verifies: what they prove, whether they are
+//! Judges snapshots and ledgers that [`quorate_ledger::LedgerAudit`] verifies: what they prove, whether they are
 //! complete, who did what, and whether two of them have the same history.
 
 mod comparison;
@@ -9,7 +9,7 @@ mod search;
 mod subjects;
 mod summary;
 
-pub use comparison::{Verdict, judge};
+pub use comparison::{ComparisonVerdict, judge};
 pub use error::AuditError;
 pub use filter::OperationFilter;
 pub use requirements::Requirements;

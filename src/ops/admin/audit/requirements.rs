@@ -2,8 +2,8 @@
 
 use super::AuditError;
 use quorate_core::types::Seq;
-use quorate_ledger::format::Kind;
-use quorate_ledger::{Audit, Stretch};
+use quorate_ledger::format::LedgerFileKind;
+use quorate_ledger::{LedgerAudit, Stretch};
 
 pub struct Requirements {
     /// A ledger must have this batch, and no gap after it.
@@ -15,8 +15,8 @@ pub struct Requirements {
 
 impl Requirements {
     /// Checks an input that was read to its current end.
-    pub fn check(&self, audit: &Audit) -> Result<(), AuditError> {
-        let is_ledger = audit.kind() == Kind::Ledger;
+    pub fn check(&self, audit: &LedgerAudit) -> Result<(), AuditError> {
+        let is_ledger = audit.kind() == LedgerFileKind::Ledger;
         let input = if is_ledger { "ledger" } else { "snapshot" };
         if audit.is_empty() && !self.allow_empty {
             return Err(AuditError::Empty { input });

@@ -7,11 +7,13 @@ use super::OperationFilter;
 use super::subjects::ChangedClients;
 use quorate_core::types::Seq;
 use quorate_core::wire::Blob;
-use quorate_ledger::{Audit, Event, ExecutedBatch, ExecutedOperation, FileError, Status};
+use quorate_ledger::{
+    BatchStatus, ExecutedBatch, ExecutedOperation, FileError, LedgerAudit, ReplayEvent,
+};
 use quorate_message::Configuration;
 use quorate_session::fields;
 use quorate_session::statement::{Describe, Encoding, Fields, or_else};
-use quorate_state::{Cause, KeyRange, Snapshot};
+use quorate_state::{KeyRange, RawSnapshot, StepCause};
 use std::collections::VecDeque;
 
 /// The size of the held operations above which they are released without waiting for a checkpoint.
@@ -20,7 +22,7 @@ const MAX_HELD_BYTES: usize = 64 << 20;
 /// The memory that a held operation or key takes besides its bytes, roughly.
 const OVERHEAD_BYTES: usize = 200;
 
-/// Turns the events of an [`Audit`] into entries. Call [`Search::drain`] after each event.
+/// Turns the events of an [`LedgerAudit`] into entries. Call [`Search::drain`] after each event.
 pub struct Search<'a> {
     filter: &'a OperationFilter,
     encoding: Encoding,
@@ -50,13 +52,15 @@ impl<'a> Search<'a> {
     }
 
     /// Adds the event that the audit has just returned.
-    pub fn add(&mut self, event: &Event, audit: &Audit) -> Result<(), FileError> {
+    pub fn add(&mut self, event: &ReplayEvent, audit: &LedgerAudit) -> Result<(), FileError> {
         match event {
-            Event::Batch(batch) => self.hold(batch, audit)?,
-            Event::State { after, seq } if after < seq => self.add_gap(*after, *seq, audit)?,
-            Event::State { .. } | Event::Checkpoint(_) => self.confirm(audit),
-            Event::Epoch(epoch) => self.add_epoch(epoch, audit),
-            Event::Part | Event::Pending(_) => {}
+            ReplayEvent::Batch(batch) => self.hold(batch, audit)?,
+            ReplayEvent::State { after, seq } if after < seq => {
+                self.add_gap(*after, *seq, audit)?
+            }
+            ReplayEvent::State { .. } | ReplayEvent::Checkpoint(_) => self.confirm(audit),
+            ReplayEvent::Epoch(epoch) => self.add_epoch(epoch, audit),
+            ReplayEvent::Part | ReplayEvent::Pending(_) => {}
         }
         if self.held_bytes > MAX_HELD_BYTES {
             self.release_unconfirmed();
@@ -81,7 +85,7 @@ impl<'a> Search<'a> {
         })
     }
 
-    fn hold(&mut self, batch: &ExecutedBatch, audit: &Audit) -> Result<(), FileError> {
+    fn hold(&mut self, batch: &ExecutedBatch, audit: &LedgerAudit) -> Result<(), FileError> {
         let clients = ChangedClients::of(batch, audit.executor()?.state());
         for operation in &batch.executed.operations {
             let changes = |keys: &KeyRange| self.encoding.changes(operation, keys);
@@ -97,14 +101,12 @@ impl<'a> Search<'a> {
     }
 
     /// Releases what the latest checkpoint confirms.
-    fn confirm(&mut self, audit: &Audit) {
+    fn confirm(&mut self, audit: &LedgerAudit) {
         let checkpoint = audit.replay().certified();
-        let certified = audit
-            .coverage()
-            .stretches()
-            .iter()
-            .rev()
-            .find(|stretch| stretch.last == checkpoint && stretch.status == Status::Certified);
+        let certified =
+            audit.coverage().stretches().iter().rev().find(|stretch| {
+                stretch.last == checkpoint && stretch.status == BatchStatus::Certified
+            });
         let Some(certified) = certified else { return };
         if let Some((_, last)) = self.unconfirmed.take_if(|(first, _)| *first <= checkpoint) {
             self.unconfirmed = (last > checkpoint).then_some((checkpoint.next(), last));
@@ -131,7 +133,7 @@ impl<'a> Search<'a> {
     }
 
     /// An approved change of the replicas or parameters is only a plan until an epoch begins with it.
-    fn add_epoch(&mut self, configuration: &Configuration, audit: &Audit) {
+    fn add_epoch(&mut self, configuration: &Configuration, audit: &LedgerAudit) {
         self.confirm(audit);
         self.release(configuration.start, None);
         let executor =
@@ -144,7 +146,7 @@ impl<'a> Search<'a> {
         }
     }
 
-    fn add_gap(&mut self, after: Seq, seq: Seq, audit: &Audit) -> Result<(), FileError> {
+    fn add_gap(&mut self, after: Seq, seq: Seq, audit: &LedgerAudit) -> Result<(), FileError> {
         self.release_unconfirmed();
         self.unconfirmed = None;
         let executor = audit.executor()?;
@@ -155,7 +157,7 @@ impl<'a> Search<'a> {
             agreed_time_after_gap: executor.agreed().time,
         };
         if let Some(keys) = self.filter.keys.as_ref().filter(|keys| keys.is_single()) {
-            let data = Snapshot::new(executor.state().tree());
+            let data = RawSnapshot::new(executor.state().tree());
             entry =
                 entry.and(fields! { key_after_gap: self.encoding.describe_key(&keys.from, &data) });
         }
@@ -166,8 +168,8 @@ impl<'a> Search<'a> {
 
 fn memory_of(operation: &ExecutedOperation, revoked: &[Blob]) -> usize {
     let own = match &operation.cause {
-        Cause::Request { operation, result, .. } => operation.len() + result.len(),
-        Cause::Expiry { .. } => 0,
+        StepCause::Request { operation, result, .. } => operation.len() + result.len(),
+        StepCause::Expiry { .. } => 0,
     };
     let writes = operation.writes.iter().map(|write| {
         let values = write.previous.iter().chain(&write.value).map(|value| value.len());

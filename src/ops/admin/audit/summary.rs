@@ -3,11 +3,11 @@
 use super::AuditError;
 use quorate_core::panic_guard::catch_panic;
 use quorate_core::types::Seq;
-use quorate_ledger::format::Kind;
-use quorate_ledger::{Audit, Event, Status, Stretch};
+use quorate_ledger::format::LedgerFileKind;
+use quorate_ledger::{BatchStatus, LedgerAudit, ReplayEvent, Stretch};
 use quorate_session::fields;
-use quorate_session::statement::{Describe, Fields, Report, Value, or_else, report_signed};
-use quorate_state::{RawService, Snapshot};
+use quorate_session::statement::{Describe, FieldValue, Fields, Report, or_else, report_signed};
+use quorate_state::{RawService, RawSnapshot};
 
 /// What the records so far contained.
 #[derive(Default)]
@@ -20,12 +20,12 @@ pub struct Totals {
 }
 
 impl Totals {
-    pub fn count(&mut self, event: &Event) {
-        if let Event::Batch(batch) = event {
+    pub fn count(&mut self, event: &ReplayEvent) {
+        if let ReplayEvent::Batch(batch) = event {
             self.operations += batch.executed.operations.len() as u64;
             self.changes += batch.executed.changes.len() as u64;
         }
-        if let Event::Pending(batch) = event {
+        if let ReplayEvent::Pending(batch) = event {
             self.prepared += u64::from(!batch.is_decided);
             self.pending.push(batch.seq);
         }
@@ -39,7 +39,11 @@ impl Totals {
     }
 
     /// The report on an input that was read to its end.
-    pub fn report(&self, audit: &Audit, service: &dyn RawService) -> Result<Report, AuditError> {
+    pub fn report(
+        &self,
+        audit: &LedgerAudit,
+        service: &dyn RawService,
+    ) -> Result<Report, AuditError> {
         let executor = audit.executor()?;
         let replay = audit.replay();
         let agreed = executor.agreed();
@@ -53,11 +57,11 @@ impl Totals {
             epoch: replay.verifier().epoch().number(),
             hash_chain: agreed.chain,
             last_certified_checkpoint: or_else(&positive(replay.certified()), "none"),
-            batches_certified_by_checkpoints: stretches(audit, Status::Certified),
-            batches_only_committed: stretches(audit, Status::Decided),
+            batches_certified_by_checkpoints: stretches(audit, BatchStatus::Certified),
+            batches_only_committed: stretches(audit, BatchStatus::Decided),
         };
         let has_decided =
-            coverage.stretches().iter().any(|stretch| stretch.status == Status::Decided);
+            coverage.stretches().iter().any(|stretch| stretch.status == BatchStatus::Decided);
         let results = "No checkpoint confirms the results of the batches that are only\n\
             committed. They are right if this binary has the cluster's service.";
         let not_proven = fields! {}.and_if(has_decided, fields! { results });
@@ -69,19 +73,19 @@ impl Totals {
             rewritten cannot be detected offline.";
         let epoch_end = replay.verifier().epoch().proven_end();
         Ok(match audit.kind() {
-            Kind::Ledger => {
+            LedgerFileKind::Ledger => {
                 let gaps = "Nothing is known about the operations in the missing batches.";
-                let missing = fields! { missing_batches: stretches(audit, Status::Missing) };
+                let missing = fields! { missing_batches: stretches(audit, BatchStatus::Missing) };
                 let gaps = fields! {}.and_if(coverage.gaps().next().is_some(), fields! { gaps });
                 let not_proven = gaps.and(not_proven).and(fields! { end });
                 report_signed("ledger", epoch_end, proven.and(missing).and(computed), not_proven)
             }
-            kind @ (Kind::Snapshot | Kind::Disk) => {
+            kind @ (LedgerFileKind::Snapshot | LedgerFileKind::Disk) => {
                 let state = coverage.gaps().next_back().map(|gap| gap.last);
                 let proven = proven.and(
                     fields! { starts_from_checkpoint: or_else(&state, "none, from the genesis") },
                 );
-                let data = Snapshot::new(executor.state().tree());
+                let data = RawSnapshot::new(executor.state().tree());
                 let statistics = catch_panic(|| service.statistics(&data))
                     .map_err(AuditError::UnreadableState)?;
                 // The genesis does not name the service, and a state does not show that it is another one's.
@@ -94,7 +98,8 @@ impl Totals {
                     disk: "The file is the disk of one replica. Its prepared batches may not\n\
                         be decided, and other disks may have later ones.",
                 };
-                let not_proven = not_proven.and_if(kind == Kind::Disk, disk).and(fields! { end });
+                let not_proven =
+                    not_proven.and_if(kind == LedgerFileKind::Disk, disk).and(fields! { end });
                 report_signed("snapshot", epoch_end, proven, not_proven)
             }
         })
@@ -102,7 +107,7 @@ impl Totals {
 }
 
 /// The numbers of the batches with this status.
-pub(super) fn stretches(audit: &Audit, status: Status) -> Value {
+pub(super) fn stretches(audit: &LedgerAudit, status: BatchStatus) -> FieldValue {
     let stretches = audit.coverage().stretches().iter().filter(|stretch| stretch.status == status);
     stretches.map(|Stretch { first, last, .. }| fields! { first, last }).collect()
 }

@@ -6,7 +6,7 @@ mod record;
 #[cfg(test)]
 mod tests;
 
-pub use record::{Record, RecordError, RecordSummary, accused_label, describe};
+pub use record::{HeldEvidence, RecordError, RecordSummary, accused_label, describe};
 
 use quorate_client::internal::{NoResponse, Responses, Survey, is_refused};
 use quorate_core::crypto::Ed25519;
@@ -24,7 +24,7 @@ const MAX_RECORDS: usize = 128;
 /// The evidence of all replicas.
 pub struct Collection {
     /// The verified records, by ID.
-    pub records: BTreeMap<String, Record>,
+    pub records: BTreeMap<String, HeldEvidence>,
     gaps: BTreeMap<ReplicaId, Gap>,
     /// The latest epoch, whose members were queried.
     pub epoch: Arc<ActiveEpoch>,
@@ -86,7 +86,7 @@ impl Collection {
     fn add(&mut self, from: ReplicaId, presented: &[EvidenceRecord], verifier: &Verifier<Ed25519>) {
         let mut errors = Vec::new();
         for EvidenceRecord { record, .. } in presented.iter().take(MAX_RECORDS) {
-            match Record::verify(record, verifier) {
+            match HeldEvidence::verify(record, verifier) {
                 Ok(record) => {
                     self.records.entry(record.id()).or_insert(record).holders.insert(from);
                 }
@@ -100,7 +100,7 @@ impl Collection {
     }
 
     /// The record whose ID starts with `prefix`, if there is exactly one.
-    pub fn find(&self, prefix: &str) -> Option<&Record> {
+    pub fn find(&self, prefix: &str) -> Option<&HeldEvidence> {
         let mut matching = self.records.iter().filter(|(id, _)| id.starts_with(prefix));
         let (_, record) = matching.next()?;
         matching.next().is_none().then_some(record)
@@ -129,7 +129,7 @@ struct CollectionJson {
 
 impl Serialize for Collection {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let records = self.records.values().map(Record::to_json).collect();
+        let records = self.records.values().map(HeldEvidence::to_json).collect();
         CollectionJson { records, warnings: self.warnings().collect() }.serialize(serializer)
     }
 }
@@ -144,9 +144,9 @@ pub struct Accused {
 
 impl Accused {
     /// Sorts evidence by whether it counts against a current member.
-    pub fn new(evidence: &[Record], epoch: &ActiveEpoch) -> Accused {
+    pub fn new(evidence: &[HeldEvidence], epoch: &ActiveEpoch) -> Accused {
         let mut accused = Accused::default();
-        for Record { conflict, .. } in evidence {
+        for HeldEvidence { conflict, .. } in evidence {
             let id = conflict.evidence.accused();
             let same =
                 || evidence.iter().filter(|held| held.conflict.identity == conflict.identity);

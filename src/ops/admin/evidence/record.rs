@@ -10,7 +10,7 @@ use serde::Serialize;
 use std::collections::BTreeSet;
 
 /// A verified record and the replicas that hold it.
-pub struct Record {
+pub struct HeldEvidence {
     /// What a third party needs to verify the conflict.
     pub saved: SavedEvidence,
     pub conflict: ProvedConflict,
@@ -44,13 +44,16 @@ pub(super) struct RecordJson {
     record: String,
 }
 
-impl Record {
+impl HeldEvidence {
     /// Decodes and verifies a record in hexadecimal. It has no holders yet.
-    pub(super) fn verify(hex: &str, verifier: &Verifier<Ed25519>) -> Result<Record, RecordError> {
+    pub(super) fn verify(
+        hex: &str,
+        verifier: &Verifier<Ed25519>,
+    ) -> Result<HeldEvidence, RecordError> {
         let bytes = unhex(hex).ok_or(RecordError::NotHex)?;
         let saved = wire::decode(&bytes, wire::MAX_BYTES).map_err(VerifyError::from)?;
         let conflict = verify_evidence_record(verifier, &saved)?;
-        Ok(Record { saved, conflict, holders: BTreeSet::new() })
+        Ok(HeldEvidence { saved, conflict, holders: BTreeSet::new() })
     }
 
     /// The ID does not depend on the order of the two messages.

@@ -32,7 +32,7 @@ fn record_of_later_epoch_is_valid_only_with_its_epoch_proofs() {
     let verify = |epoch_proofs: Vec<EpochProof>| {
         let record =
             SavedEvidence { epoch_proofs: epoch_proofs.into(), evidence: evidence.clone() };
-        Record::verify(&hex(&wire::encode(&record)), &verifier)
+        HeldEvidence::verify(&hex(&wire::encode(&record)), &verifier)
     };
     let record = verify(vec![epoch_proof(first, &next)]).expect("a valid record");
     assert!(describe(&record.conflict).ends_with(" in epoch 1"));

@@ -9,7 +9,7 @@ mod terms;
 
 pub use join::{JoinOptions, join};
 pub use report::RestoreReport;
-pub use restore::{Disk, Restore};
+pub use restore::{DiskInput, Restore};
 pub use terms::Terms;
 
 use quorate_config::founding::FoundingError;

@@ -21,12 +21,12 @@ pub struct Restore {
     pub restored: Restored,
     /// The id of the old cluster.
     pub old: ClusterId,
-    pub disks: Vec<Disk>,
+    pub disks: Vec<DiskInput>,
     pub until: Until,
 }
 
 /// An input that is a disk.
-pub struct Disk {
+pub struct DiskInput {
     pub path: PathBuf,
     pub label: DiskLabel,
 }

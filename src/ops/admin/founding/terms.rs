@@ -5,7 +5,7 @@ use quorate_config::ClusterFile;
 use quorate_core::name::Name;
 use quorate_core::types::{Committee, Digest};
 use quorate_message::command::MAX_COMMAND_BYTES;
-use quorate_message::parameters::Difference;
+use quorate_message::parameters::ParameterChange;
 use quorate_message::{Parameters, describe};
 use serde::{Serialize, Serializer};
 use std::fmt;
@@ -109,7 +109,7 @@ impl Terms {
             return writeln!(out, "\nAll parameters have their defaults.");
         }
         writeln!(out, "\nParameters that differ from the defaults:")?;
-        for Difference { name, from: default, to: value } in changed {
+        for ParameterChange { name, from: default, to: value } in changed {
             writeln!(out, "  {name} = {value} (default: {default})")?;
         }
         Ok(())

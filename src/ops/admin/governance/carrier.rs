@@ -6,8 +6,8 @@ use quorate_client::internal::{ClientConfig, Survey};
 use quorate_client::{Client, ClientBuilder, ConnectError, Error};
 use quorate_core::name::Name;
 use quorate_message::{
-    Change, ChangeProposal, ClientChange, Command, CommandRefusal, CommandResult, ProposalStatus,
-    Response, SignedProposal, Verdict,
+    AdminVerdict, Change, ChangeProposal, ClientChange, Command, CommandRefusal, CommandResult,
+    ProposalStatus, Response, SignedProposal,
 };
 use quorate_state::Owner;
 use std::time::Duration;
@@ -37,9 +37,9 @@ impl Carrier<'_> {
         signed: SignedProposal,
         force: bool,
     ) -> Result<ProposalReport, GovernanceError> {
-        let is_withdrawal = !signed.voters(Verdict::Withdraw).is_empty();
+        let is_withdrawal = !signed.voters(AdminVerdict::Withdraw).is_empty();
         // A withdrawal must not wait for a healthy cluster, unless the file's approvals are enough.
-        let is_enough = signed.proposal.has_enough(&signed.voters(Verdict::Approve));
+        let is_enough = signed.proposal.has_enough(&signed.voters(AdminVerdict::Approve));
         if is_enough || !is_withdrawal {
             checks::online(self, &signed.proposal, force).await?;
         }
@@ -61,7 +61,7 @@ impl Carrier<'_> {
         let proposal = signed.proposal.clone();
         let id = proposal.id.clone();
         let expires = proposal.expires;
-        let is_withdrawal = !signed.voters(Verdict::Withdraw).is_empty();
+        let is_withdrawal = !signed.voters(AdminVerdict::Withdraw).is_empty();
         let loss = self.expected_loss(&proposal).await.unwrap_or(KeyLossError::Unexplained);
         let reply = self.carry(Command::Vote(signed)).await;
         match reply.map_err(|error| GovernanceError::Vote { id: id.clone(), error })? {

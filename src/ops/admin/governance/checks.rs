@@ -3,14 +3,14 @@
 
 use super::members::address_of;
 use super::{ArgumentError, Carrier, GovernanceError, RefusedError};
-use crate::health::Problem;
+use crate::health::ReplicaProblem;
 use quorate_client::internal::Survey;
 use quorate_config::ClusterFile;
 use quorate_core::name::Name;
 use quorate_core::types::{Committee, ReplicaId, Span};
 use quorate_message::proposal::MAX_LIFETIME;
 use quorate_message::{Admins, Change, ChangeProposal, Learner, NextMember, Overview, Parameters};
-use quorate_net::status::Status;
+use quorate_net::status::NodeStatus;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
@@ -186,7 +186,7 @@ async fn require_support(
     force: bool,
 ) -> Result<(), GovernanceError> {
     let statuses = survey.statuses().await;
-    let supports = |status: &Status| status.protocol_version >= version;
+    let supports = |status: &NodeStatus| status.protocol_version >= version;
     let outdated: Vec<ReplicaId> = statuses
         .iter()
         .filter(|(_, status)| !status.as_ref().is_ok_and(supports))
@@ -232,7 +232,7 @@ async fn count_participants(
     let statuses = survey.statuses().await;
     let committee = survey.epoch().committee();
     let takes_part = |next: &&NextMember| match statuses.get(&next.member.id) {
-        Some(status) => Problem::reported(next.member.id, status, committee).is_none(),
+        Some(status) => ReplicaProblem::reported(next.member.id, status, committee).is_none(),
         None => next.has_announced,
     };
     // A member that moves may be on its way when the next epoch begins.

@@ -3,7 +3,7 @@
 use super::{ArgumentError, GovernanceError, Planner, RefusedError};
 use quorate_client::internal::current_epoch;
 use quorate_client::{Client, Error, KeyValueClient, ReadMode};
-use quorate_config::{ClusterFile, Grant, new_client};
+use quorate_config::{AccessGrant, ClusterFile, new_client};
 use quorate_core::crypto::PublicKey;
 use quorate_core::name::Name;
 use quorate_core::size::Size;
@@ -47,7 +47,7 @@ impl ListedClient {
             name: record.name.escape_ascii().to_string(),
             owner: record.owner.to_string(),
             is_revoked: record.is_revoked,
-            rights: record.rights.keys.iter().map(Grant::describe).collect(),
+            rights: record.rights.keys.iter().map(AccessGrant::describe).collect(),
             max_rate: record.rights.max_rate,
             max_bytes: record.rights.max_bytes.map(Size),
             keys: keys.collect(),

@@ -10,7 +10,7 @@ use quorate_core::wire;
 use quorate_message::command::MAX_COMMAND_BYTES;
 use quorate_message::proposal::KEPT_PROPOSALS;
 use quorate_message::{
-    Change, ChangeProposal, Command, ProposalId, Response, SignedProposal, Verdict,
+    AdminVerdict, Change, ChangeProposal, Command, ProposalId, Response, SignedProposal,
 };
 
 /// Room in a command for the votes of all administrators.
@@ -61,7 +61,7 @@ impl Proposer {
         let mut signed = SignedProposal::new(proposal);
         for key in &self.keys {
             key.name_in(admins)?;
-            key.sign(|signer| signed.vote(Verdict::Approve, &file.id(), signer))?;
+            key.sign(|signer| signed.vote(AdminVerdict::Approve, &file.id(), signer))?;
         }
         Ok(signed)
     }

@@ -9,8 +9,8 @@ use quorate_core::name::Name;
 use quorate_core::types::Timestamp;
 use quorate_message::describe::{self, names};
 use quorate_message::{
-    Applied, Change, ChangeProposal, ClientChange, ProposalStatus, SignedProposal, Standing,
-    Verdict,
+    AdminVerdict, Applied, Change, ChangeProposal, ClientChange, ProposalStanding, ProposalStatus,
+    SignedProposal,
 };
 use quorate_state::Policy;
 use serde::{Serialize, Serializer};
@@ -38,14 +38,14 @@ pub struct ProposalReport {
 impl ProposalReport {
     pub fn new(signed: &SignedProposal, status: Option<ProposalStatus>) -> ProposalReport {
         let proposal = signed.proposal.clone();
-        let approvers = signed.voters(Verdict::Approve).0;
+        let approvers = signed.voters(AdminVerdict::Approve).0;
         let warnings = warnings::of(&proposal, |_| None);
         ProposalReport { proposal, approvers, status, warnings, consequences: None }
     }
 
     pub(super) fn after_vote(
         proposal: ChangeProposal,
-        Standing { status, approvers }: Standing,
+        ProposalStanding { status, approvers }: ProposalStanding,
     ) -> ProposalReport {
         let report = ProposalReport::new(&SignedProposal::new(proposal), Some(status));
         ProposalReport { approvers: approvers.0, ..report }
@@ -371,7 +371,7 @@ fn next_step(change: &Change, applied: &Applied, binary: &str) -> Option<String>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_config::Grant;
+    use quorate_config::AccessGrant;
     use quorate_core::types::Digest;
     use quorate_message::{Admins, Basis, ProposalId};
     use quorate_state::Rights;
@@ -379,7 +379,7 @@ mod tests {
     #[test]
     fn many_changes_do_not_scroll_a_warning_away_unnoticed() {
         let grant = |(number, right): (u16, &str)| {
-            let to = Grant::rights(&[right.parse().expect("a right")]);
+            let to = AccessGrant::rights(&[right.parse().expect("a right")]);
             let name = Name::numbered("client", number);
             Change::Client(ClientChange::SetRights { name, from: Rights::default(), to })
         };

@@ -5,7 +5,7 @@ use super::{
 };
 use quorate_config::ClusterFile;
 use quorate_core::crypto::ClusterId;
-use quorate_message::{ProposalId, ProposalStatus, SignedProposal, Verdict};
+use quorate_message::{AdminVerdict, ProposalId, ProposalStatus, SignedProposal};
 
 /// A proposal from the cluster or from a file, with all warnings for its reader.
 pub struct Review {
@@ -55,7 +55,7 @@ impl Review {
         if !self.report.is_open() {
             self.report = self.report.require_success()?;
         }
-        if self.signed.voters(Verdict::Withdraw).contains(voter) {
+        if self.signed.voters(AdminVerdict::Withdraw).contains(voter) {
             return Err(RefusedError::Withdrawn(voter.clone()).into());
         }
         // Nobody could open such a proposal to withdraw an approval.
@@ -76,7 +76,7 @@ impl Review {
     pub fn sign(
         mut self,
         key: &AdminKey,
-        verdict: Verdict,
+        verdict: AdminVerdict,
     ) -> Result<SignedProposal, GovernanceError> {
         key.name_in(&self.signed.proposal.admins)?;
         key.sign(|signer| self.signed.vote(verdict, &self.cluster, signer))?;
@@ -88,18 +88,18 @@ impl Review {
         self,
         carrier: &Carrier<'_>,
         key: &AdminKey,
-        verdict: Verdict,
+        verdict: AdminVerdict,
         force: bool,
     ) -> Result<ProposalReport, GovernanceError> {
-        if verdict == Verdict::Approve {
+        if verdict == AdminVerdict::Approve {
             let is_executed = self.report.applied().is_some();
             checks::online(carrier, &self.signed.proposal, force || is_executed).await?;
         }
         let report = carrier.send_votes(self.sign(key, verdict)?).await?;
         match (verdict, report.applied()) {
-            (Verdict::Approve, _) => Ok(report.require_success()?),
-            (Verdict::Withdraw, Some(_)) => Err(RefusedError::AlreadyExecuted.into()),
-            (Verdict::Withdraw, None) => Ok(report),
+            (AdminVerdict::Approve, _) => Ok(report.require_success()?),
+            (AdminVerdict::Withdraw, Some(_)) => Err(RefusedError::AlreadyExecuted.into()),
+            (AdminVerdict::Withdraw, None) => Ok(report),
         }
     }
 }

@@ -83,10 +83,12 @@ pub(super) fn table(changes: &[RightsChange<'_>]) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_config::Grant;
+    use quorate_config::AccessGrant;
 
     fn rights(grants: &str) -> Rights {
-        Grant::rights(&Vec::from_iter(grants.split(' ').map(|text| text.parse().expect("a right"))))
+        AccessGrant::rights(&Vec::from_iter(
+            grants.split(' ').map(|text| text.parse().expect("a right")),
+        ))
     }
 
     fn right(grant: &str) -> Right {

@@ -1,14 +1,14 @@
 //! What the operator should do.
 
-use super::{Cause, Health, Problem, Row, Verdict, rounded_span};
+use super::{Health, HealthCause, HealthVerdict, ReplicaProblem, Row, rounded_span};
 use quorate_core::types::{Committee, ReplicaId};
-use quorate_net::status::{DiskProblem, NotReady, Participation};
+use quorate_net::status::{DiskProblem, NotReady, ReportedParticipation};
 
 /// A recommended action.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Advice {
     /// This replica does not participate.
-    Replica(ReplicaId, Problem),
+    Replica(ReplicaId, ReplicaProblem),
     /// A quorum participates, and the reports show no reason why nothing is executed.
     Stalled,
     /// No replica responds at all.
@@ -57,26 +57,29 @@ impl Advice {
 
 pub(super) fn advise(
     rows: &[Row],
-    causes: &[Cause],
-    verdict: Verdict,
+    causes: &[HealthCause],
+    verdict: HealthVerdict,
     committee: Committee,
 ) -> Vec<Advice> {
     // The headline of a starting cluster has the only advice: to wait.
-    let needs_advice =
-        |row: &&Row| verdict != Verdict::Starting || row.problem != Some(Problem::Starting);
+    let needs_advice = |row: &&Row| {
+        verdict != HealthVerdict::Starting || row.problem != Some(ReplicaProblem::Starting)
+    };
     let repairs = rows
         .iter()
         .filter(needs_advice)
         .filter_map(|row| Some(Advice::Replica(row.id, row.problem?)));
     let may_be_lost = |row: &&Row| match &row.answer {
-        Ok(status) => status.participation == Participation::AwaitingNextEpoch,
+        Ok(status) => status.participation == ReportedParticipation::AwaitingNextEpoch,
         Err(silence) => !silence.is_refusal,
     };
     let lost = rows.iter().filter(may_be_lost).count();
     let for_cluster = match verdict {
         _ if rows.iter().all(|row| row.answer.is_err()) => Some(Advice::OldClusterFile),
-        Verdict::Stalled if !causes.iter().any(Cause::may_explain_stall) => Some(Advice::Stalled),
-        Verdict::NoQuorum if lost + committee.quorum() > committee.size() => {
+        HealthVerdict::Stalled if !causes.iter().any(HealthCause::may_explain_stall) => {
+            Some(Advice::Stalled)
+        }
+        HealthVerdict::NoQuorum if lost + committee.quorum() > committee.size() => {
             Some(Advice::LostQuorum)
         }
         _ => None,
@@ -84,7 +87,7 @@ pub(super) fn advise(
     repairs.chain(for_cluster).collect()
 }
 
-fn describe_repair(id: ReplicaId, problem: Problem, health: &Health) -> String {
+fn describe_repair(id: ReplicaId, problem: ReplicaProblem, health: &Health) -> String {
     let row = health.rows.iter().find(|row| row.id == id).expect("advice comes from a row");
     // Some problems end by themselves only while the cluster executes requests.
     let is_available = health.is_probe_executed;
@@ -98,43 +101,47 @@ fn describe_repair(id: ReplicaId, problem: Problem, health: &Health) -> String {
     let recovery_wait_ms = row.answer.as_ref().map_or(0, |status| status.recovery_wait_ms);
     let inspect = "stop it, and check whether its host is compromised";
     match problem {
-        Problem::Starting => format!("replica {name} is starting: wait"),
-        Problem::Refused => format!("replica {name} and this client refuse each other: {error}"),
-        Problem::Unreachable => {
+        ReplicaProblem::Starting => format!("replica {name} is starting: wait"),
+        ReplicaProblem::Refused => {
+            format!("replica {name} and this client refuse each other: {error}")
+        }
+        ReplicaProblem::Unreachable => {
             let address = replicas.addresses.get(&id).map_or("its address", String::as_str);
             format!("start replica {name}, or restore the network to {address}: {error}")
         }
-        Problem::Unresponsive => format!(
+        ReplicaProblem::Unresponsive => format!(
             "replica {name} accepts connections but does not respond: its disk hangs, or it is \
              starting, paused or overloaded; check /readyz?verbose at its admin address"
         ),
-        Problem::Behind(ms) => format!(
+        ReplicaProblem::Behind(ms) => format!(
             "replica {name} is {} behind the others: unless that shrinks, check its bandwidth, disk \
              and CPU",
             rounded_span(ms)
         ),
-        Problem::ProvenFaulty => format!(
+        ReplicaProblem::ProvenFaulty => format!(
             "replica {name} signed conflicting messages: run 'quorate evidence list', {inspect} or \
              its key is in use twice. After the repair, each party runs 'quorate evidence dismiss'"
         ),
-        Problem::WrongAnswers => format!(
+        ReplicaProblem::WrongAnswers => format!(
             "replica {name} gave this client an answer that contradicts the agreed history, and \
              was outvoted: {inspect}"
         ),
-        Problem::InvalidCertificate => {
+        ReplicaProblem::InvalidCertificate => {
             let error = row.verified.as_ref().err().map(ToString::to_string).unwrap_or_default();
             format!("replica {name} reports an invalid checkpoint certificate ({error}): {inspect}")
         }
-        Problem::WrongId => format!("replica {name} claims to be another replica: {inspect}"),
-        Problem::Impersonated => format!(
+        ReplicaProblem::WrongId => {
+            format!("replica {name} claims to be another replica: {inspect}")
+        }
+        ReplicaProblem::Impersonated => format!(
             "replica {name} reports that someone else has announced a voting key in its name: if \
              its TLS key may be stolen, run 'quorate member replace'"
         ),
-        Problem::UnreachableForPeers => format!(
+        ReplicaProblem::UnreachableForPeers => format!(
             "several replicas report that they cannot connect to replica {name}: check its address \
              and firewall"
         ),
-        Problem::NotReady(NotReady::NotVoting(Participation::AwaitingNextEpoch))
+        ReplicaProblem::NotReady(NotReady::NotVoting(ReportedParticipation::AwaitingNextEpoch))
             if is_available && recovery_wait_ms > 0 =>
         {
             format!(
@@ -143,7 +150,7 @@ fn describe_repair(id: ReplicaId, problem: Problem, health: &Health) -> String {
                 rounded_span(recovery_wait_ms)
             )
         }
-        Problem::NotReady(reason) => {
+        ReplicaProblem::NotReady(reason) => {
             format!("replica {name} {}", advise_not_ready(reason, is_available))
         }
     }
@@ -162,23 +169,23 @@ fn advise_not_ready(reason: NotReady, is_available: bool) -> &'static str {
         CannotWriteLog(DiskProblem::ReadOnly) | CannotWriteCheckpoints(DiskProblem::ReadOnly) => {
             "has a read-only disk: mount it writable, and it continues by itself"
         }
-        NotVoting(Participation::Starting) if is_available => {
+        NotVoting(ReportedParticipation::Starting) if is_available => {
             "queries the others before it votes: wait; if that does not end, check its connections"
         }
-        NotVoting(Participation::Starting) => {
+        NotVoting(ReportedParticipation::Starting) => {
             "votes only after a quorum has answered it: start or reconnect the missing replicas"
         }
-        NotVoting(Participation::AwaitingNextEpoch) if is_available => {
+        NotVoting(ReportedParticipation::AwaitingNextEpoch) if is_available => {
             "has no voting key, and votes again in the next epoch: wait"
         }
-        NotVoting(Participation::AwaitingNextEpoch) => {
+        NotVoting(ReportedParticipation::AwaitingNextEpoch) => {
             "has no voting key, and gets one only while the others execute requests: repair them first"
         }
-        NotVoting(Participation::Halted) => {
+        NotVoting(ReportedParticipation::Halted) => {
             "has lost data, runs on an old copy of its data, or runs twice: make sure that no other \
              process uses its keys, empty its data directory, and start it with --recover"
         }
-        NotVoting(Participation::Voting | Participation::Unknown) => {
+        NotVoting(ReportedParticipation::Voting | ReportedParticipation::Unknown) => {
             "reports an unknown state: check its version and its log"
         }
         NotReady::Diverged => {

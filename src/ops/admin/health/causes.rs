@@ -1,10 +1,10 @@
 //! Conditions of the whole cluster that stop it, or soon will.
 
-use super::{Problem, Replicas, Row, rounded_span};
+use super::{ReplicaProblem, Replicas, Row, rounded_span};
 use quorate_client::internal::ClockOffset;
 use quorate_core::types::{Committee, ReplicaId};
 use quorate_message::Parameters;
-use quorate_net::status::{NotReady, Participation, highest_credible, is_data_full};
+use quorate_net::status::{NotReady, ReportedParticipation, highest_credible, is_data_full};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A clock is reported if it is off by the time tolerance divided by this.
@@ -18,7 +18,7 @@ const NEARLY_FULL_PERCENT: u128 = 90;
 
 /// A reason why the cluster is not healthy, beyond the problems of single replicas.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Cause {
+pub enum HealthCause {
     /// So many replicas report that they have no voting key that the rest is no quorum.
     KeysLost(Vec<ReplicaId>),
     /// The replicas that respond form groups without connections between them.
@@ -45,41 +45,43 @@ pub enum Cause {
     PastEvidence { accused: ReplicaId, holders: BTreeSet<ReplicaId> },
 }
 
-impl Cause {
+impl HealthCause {
     /// The name in the JSON output.
     pub fn name(&self) -> &'static str {
         match self {
-            Cause::KeysLost(_) => "keys_lost",
-            Cause::Partition(_) => "partition",
-            Cause::CutLinks(_) => "cut_links",
-            Cause::SaturatedLinks { .. } => "saturated_links",
-            Cause::SlowSyncs { .. } => "slow_syncs",
-            Cause::ClocksSplit => "clocks_split",
-            Cause::ClockSkew { .. } => "clock_skew",
-            Cause::NearlyFull { .. } => "nearly_full",
-            Cause::Full { .. } => "full",
-            Cause::NoProgress(_) => "no_progress",
-            Cause::PastDivergence { .. } => "past_divergence",
-            Cause::PastEvidence { .. } => "past_evidence",
+            HealthCause::KeysLost(_) => "keys_lost",
+            HealthCause::Partition(_) => "partition",
+            HealthCause::CutLinks(_) => "cut_links",
+            HealthCause::SaturatedLinks { .. } => "saturated_links",
+            HealthCause::SlowSyncs { .. } => "slow_syncs",
+            HealthCause::ClocksSplit => "clocks_split",
+            HealthCause::ClockSkew { .. } => "clock_skew",
+            HealthCause::NearlyFull { .. } => "nearly_full",
+            HealthCause::Full { .. } => "full",
+            HealthCause::NoProgress(_) => "no_progress",
+            HealthCause::PastDivergence { .. } => "past_divergence",
+            HealthCause::PastEvidence { .. } => "past_evidence",
         }
     }
 
     pub fn may_explain_stall(&self) -> bool {
         !matches!(
             self,
-            Cause::NoProgress(_) | Cause::PastDivergence { .. } | Cause::PastEvidence { .. }
+            HealthCause::NoProgress(_)
+                | HealthCause::PastDivergence { .. }
+                | HealthCause::PastEvidence { .. }
         )
     }
 
     pub fn describe(&self, replicas: &Replicas) -> String {
         match self {
-            Cause::KeysLost(lost) => format!(
+            HealthCause::KeysLost(lost) => format!(
                 "replicas {} report that they have lost their voting keys, and the rest is no \
                  quorum. This does not end by itself: stop them and put their data back, or \
                  follow \"Lost quorum\" in docs/backup.md",
                 replicas.names(lost.iter().copied())
             ),
-            Cause::Partition(sides) => {
+            HealthCause::Partition(sides) => {
                 let sides = sides
                     .iter()
                     .map(|side| format!("{{{}}}", replicas.names(side.iter().copied())));
@@ -89,7 +91,7 @@ impl Cause {
                     sides.collect::<Vec<_>>().join(" and ")
                 )
             }
-            Cause::CutLinks(links) => {
+            HealthCause::CutLinks(links) => {
                 let links = links.iter().map(|(first, second)| {
                     format!("{} and {}", replicas.name(*first), replicas.name(*second))
                 });
@@ -99,7 +101,7 @@ impl Cause {
                     links.collect::<Vec<_>>().join(", ")
                 )
             }
-            Cause::SaturatedLinks { replica, to } => {
+            HealthCause::SaturatedLinks { replica, to } => {
                 let links = to.iter().map(|(peer, kbit_s)| {
                     format!("{} at {:.1} Mbit/s", replicas.name(*peer), *kbit_s as f64 / 1e3)
                 });
@@ -110,17 +112,17 @@ impl Cause {
                     links.collect::<Vec<_>>().join(", to ")
                 )
             }
-            Cause::SlowSyncs { replica, ms } => format!(
+            HealthCause::SlowSyncs { replica, ms } => format!(
                 "replica {} takes {} to sync its log, which delays writes: check its disk",
                 replicas.name(*replica),
                 rounded_span(*ms)
             ),
-            Cause::ClocksSplit => {
+            HealthCause::ClocksSplit => {
                 "no majority of the clocks agrees, so the named ones may be right: \
                                    compare all clocks, also this host's, with a time source"
                     .to_owned()
             }
-            Cause::ClockSkew { replica, ms, tolerance_ms } => format!(
+            HealthCause::ClockSkew { replica, ms, tolerance_ms } => format!(
                 "the clock of replica {} is {} {} the median, and clocks must agree within {}: \
                  synchronise them",
                 replicas.name(*replica),
@@ -128,23 +130,25 @@ impl Cause {
                 if *ms < 0 { "behind" } else { "ahead of" },
                 rounded_span(*tolerance_ms)
             ),
-            Cause::NearlyFull { bytes, limit } | Cause::Full { bytes, limit } => format!(
-                "the data takes {bytes} of {limit} bytes, and writes that do not fit are refused: \
+            HealthCause::NearlyFull { bytes, limit } | HealthCause::Full { bytes, limit } => {
+                format!(
+                    "the data takes {bytes} of {limit} bytes, and writes that do not fit are refused: \
                  delete data, or raise data_bytes with 'quorate config set'"
-            ),
-            Cause::PastDivergence { replica, seq } => format!(
+                )
+            }
+            HealthCause::PastDivergence { replica, seq } => format!(
                 "replica {} reports that its state differed from the certified one at checkpoint \
                  {seq}, so it may have given wrong results: follow \"Diverged replica\" in \
                  docs/runbooks.md",
                 replicas.name(*replica)
             ),
-            Cause::PastEvidence { accused, holders } => format!(
+            HealthCause::PastEvidence { accused, holders } => format!(
                 "replica {accused} signed conflicting messages in an earlier epoch: see 'quorate \
                  evidence list'. If it was repaired or replaced, run 'quorate evidence dismiss \
                  --against {accused}' on the host of replica {}",
                 replicas.names(holders.iter().copied())
             ),
-            Cause::NoProgress(ms) => {
+            HealthCause::NoProgress(ms) => {
                 format!(
                     "nothing has been executed for {} although requests are pending",
                     rounded_span(*ms)
@@ -161,58 +165,59 @@ pub fn find_causes(
     is_available: bool,
     committee: Committee,
     parameters: &Parameters,
-) -> Vec<Cause> {
+) -> Vec<HealthCause> {
     let mut causes = Vec::new();
     let statuses = || rows.iter().filter_map(|row| Some((row.id, row.answer.as_ref().ok()?)));
     let lost: Vec<ReplicaId> = statuses()
-        .filter(|(_, status)| status.participation == Participation::AwaitingNextEpoch)
+        .filter(|(_, status)| status.participation == ReportedParticipation::AwaitingNextEpoch)
         .map(|(id, _)| id)
         .collect();
     if !is_available && lost.len() + committee.quorum() > committee.size() {
-        causes.push(Cause::KeysLost(lost));
+        causes.push(HealthCause::KeysLost(lost));
     }
     let sides = find_sides(rows);
     let links: Vec<_> = sides.iter().flat_map(|side| find_cut_links(rows, side)).collect();
     if sides.len() > 1 {
-        causes.push(Cause::Partition(sides));
+        causes.push(HealthCause::Partition(sides));
     }
     if !links.is_empty() {
-        causes.push(Cause::CutLinks(links));
+        causes.push(HealthCause::CutLinks(links));
     }
     causes.extend(rows.iter().filter_map(|row| {
         let saturated = |peer| Some((peer, row.peer(peer)?.saturated_kbit_s?));
         let to: Vec<_> = committee.replicas().filter_map(saturated).collect();
-        (!to.is_empty()).then_some(Cause::SaturatedLinks { replica: row.id, to })
+        (!to.is_empty()).then_some(HealthCause::SaturatedLinks { replica: row.id, to })
     }));
     causes.extend(rows.iter().filter_map(|row| {
         let ms = row.sync_ms().filter(|ms| *ms >= SLOW_SYNC_MS)?;
-        Some(Cause::SlowSyncs { replica: row.id, ms })
+        Some(HealthCause::SlowSyncs { replica: row.id, ms })
     }));
     let tolerance_ms = parameters.time_tolerance.0 / 1_000;
     causes.extend(rows.iter().filter_map(|row| {
         let ClockOffset { ms, error_ms } = row.clock?;
         let is_skewed = ms.unsigned_abs().saturating_sub(error_ms) > tolerance_ms / SKEW_DIVISOR;
-        is_skewed.then_some(Cause::ClockSkew { replica: row.id, ms, tolerance_ms })
+        is_skewed.then_some(HealthCause::ClockSkew { replica: row.id, ms, tolerance_ms })
     }));
-    let skewed = causes.iter().filter(|cause| matches!(cause, Cause::ClockSkew { .. })).count();
+    let skewed =
+        causes.iter().filter(|cause| matches!(cause, HealthCause::ClockSkew { .. })).count();
     if skewed > 0 && 2 * skewed >= rows.iter().filter(|row| row.clock.is_some()).count() {
-        causes.push(Cause::ClocksSplit);
+        causes.push(HealthCause::ClocksSplit);
     }
     let limit = parameters.data_bytes;
     let is_large =
         |bytes: &u64| u128::from(*bytes) * 100 >= u128::from(limit) * NEARLY_FULL_PERCENT;
     causes.extend(data_bytes.filter(is_large).map(|bytes| {
         if is_data_full(bytes, limit) {
-            Cause::Full { bytes, limit }
+            HealthCause::Full { bytes, limit }
         } else {
-            Cause::NearlyFull { bytes, limit }
+            HealthCause::NearlyFull { bytes, limit }
         }
     }));
     let waits = statuses().map(|(_, status)| status.no_progress_ms);
     let wait = highest_credible(waits, committee.faults());
-    causes.extend(wait.filter(|ms| !is_available && *ms > 0).map(Cause::NoProgress));
+    causes.extend(wait.filter(|ms| !is_available && *ms > 0).map(HealthCause::NoProgress));
     causes.extend(statuses().filter_map(|(replica, status)| {
-        Some(Cause::PastDivergence { replica, seq: status.diverged_at? })
+        Some(HealthCause::PastDivergence { replica, seq: status.diverged_at? })
     }));
     causes
 }
@@ -220,7 +225,7 @@ pub fn find_causes(
 /// The cut links within one side. A replica that hangs or does not vote is silent for another reason.
 fn find_cut_links(rows: &[Row], side: &BTreeSet<ReplicaId>) -> Vec<(ReplicaId, ReplicaId)> {
     let is_running = |row: &&Row| match row.problem {
-        Some(Problem::NotReady(reason)) => {
+        Some(ReplicaProblem::NotReady(reason)) => {
             matches!(reason, NotReady::CutOff { .. } | NotReady::NoProgress(_))
         }
         _ => true,
@@ -236,8 +241,9 @@ fn find_cut_links(rows: &[Row], side: &BTreeSet<ReplicaId>) -> Vec<(ReplicaId, R
 fn find_sides(rows: &[Row]) -> Vec<BTreeSet<ReplicaId>> {
     let mut sides: Vec<Vec<&Row>> = Vec::new();
     // A replica that is starting has had no time to connect.
-    for row in
-        rows.iter().filter(|row| row.answer.is_ok() && row.problem != Some(Problem::Starting))
+    for row in rows
+        .iter()
+        .filter(|row| row.answer.is_ok() && row.problem != Some(ReplicaProblem::Starting))
     {
         let is_connected =
             |other: &&Row| !row.cannot_reach(other.id) && !other.cannot_reach(row.id);

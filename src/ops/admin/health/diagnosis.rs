@@ -3,7 +3,7 @@
 
 use super::{Replicas, Row, rounded_span};
 use quorate_core::types::{Committee, ReplicaId};
-use quorate_net::status::{Participation, RunState, Status};
+use quorate_net::status::{NodeStatus, ReportedParticipation, RunState};
 
 /// Lists the causes, the most important ones first.
 pub(super) fn diagnose(rows: &[Row], committee: Committee, replicas: &Replicas) -> Vec<String> {
@@ -31,7 +31,7 @@ pub(super) fn diagnose(rows: &[Row], committee: Committee, replicas: &Replicas) 
 /// What one replica waits for, and when it acts by itself.
 fn pending_step(
     id: ReplicaId,
-    status: &Status,
+    status: &NodeStatus,
     committee: Committee,
     replicas: &Replicas,
 ) -> String {
@@ -55,7 +55,7 @@ fn pending_step(
     if status.is_stalled() {
         return format!("replica {id} has processed nothing for {}", rounded_span(status.age_ms));
     }
-    if status.participation == Participation::AwaitingNextEpoch {
+    if status.participation == ReportedParticipation::AwaitingNextEpoch {
         return format!("replica {id} has no voting key, and needs a quorum of others to get one");
     }
     if !status.is_voting() {
@@ -100,7 +100,7 @@ fn pending_step(
 /// The number of lines is limited, since a faulty replica may report any number of peers.
 fn lost_connections(
     id: ReplicaId,
-    status: &Status,
+    status: &NodeStatus,
     rows: &[Row],
     replicas: &Replicas,
 ) -> Vec<String> {
@@ -118,7 +118,7 @@ fn lost_connections(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::health::Problem;
+    use crate::health::ReplicaProblem;
     use quorate_client::internal::NoResponse;
     use quorate_net::status::status_with;
     use serde_json::{Value, json};
@@ -145,7 +145,7 @@ mod tests {
             is_refusal: false,
             is_hung: false,
         };
-        let problem = Some(Problem::Unreachable);
+        let problem = Some(ReplicaProblem::Unreachable);
         Row { answer: Err(silence), problem, ..row(id, json!({})) }
     }
 

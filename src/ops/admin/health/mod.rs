@@ -17,9 +17,9 @@ mod tests;
 mod tolerance;
 
 pub use advice::Advice;
-pub use causes::Cause;
+pub use causes::HealthCause;
 pub use observer::{Checkup, Observer, compare_answers, reports_evidence};
-pub use problem::Problem;
+pub use problem::ReplicaProblem;
 pub use replicas::Replicas;
 pub use row::{CertificateError, Row};
 
@@ -28,7 +28,7 @@ use quorate_client::internal::{ClockOffset, Responses};
 use quorate_core::crypto::Ed25519;
 use quorate_core::types::{Committee, ReplicaId, Span};
 use quorate_message::{ActiveEpoch, Verifier};
-use quorate_net::status::{ChangeStatus, ClientsStatus, Status, highest_credible};
+use quorate_net::status::{ChangeStatus, ClientsStatus, NodeStatus, highest_credible};
 use quorate_session::WrongAnswers;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -36,12 +36,12 @@ use std::collections::BTreeMap;
 /// The health of the cluster in one word.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Verdict {
+pub enum HealthVerdict {
     /// Requests are executed, and nothing needs attention.
     Healthy,
     /// The replicas have just started, and are still connecting. Requests may be executed already.
     Starting,
-    /// Requests are executed, but a replica has a problem, or there is a [`Cause`].
+    /// Requests are executed, but a replica has a problem, or there is a [`HealthCause`].
     Degraded,
     /// Requests are executed, but writes that add data are refused.
     Full,
@@ -58,7 +58,7 @@ pub enum Verdict {
 pub struct Observations {
     /// Whether the cluster has executed a request in time.
     pub is_probe_executed: bool,
-    pub answers: Responses<Status>,
+    pub answers: Responses<NodeStatus>,
     pub clocks: BTreeMap<ReplicaId, ClockOffset>,
     pub accused: Accused,
     pub wrong_answers: WrongAnswers,
@@ -66,8 +66,8 @@ pub struct Observations {
 
 /// Health of the cluster.
 pub struct Health {
-    pub verdict: Verdict,
-    pub causes: Vec<Cause>,
+    pub verdict: HealthVerdict,
+    pub causes: Vec<HealthCause>,
     pub is_probe_executed: bool,
     pub committee: Committee,
     pub replicas: Replicas,
@@ -103,20 +103,25 @@ impl Health {
             causes::find_causes(&rows, data_bytes, is_probe_executed, committee, &epoch.parameters);
         let is_starting = startup::is_cluster_starting(&rows, committee);
         let past = observed.accused.past.into_iter();
-        causes.extend(past.map(|(accused, holders)| Cause::PastEvidence { accused, holders }));
+        causes
+            .extend(past.map(|(accused, holders)| HealthCause::PastEvidence { accused, holders }));
         let byzantine =
-            rows.iter().filter(|row| row.problem.is_some_and(Problem::is_byzantine)).count();
+            rows.iter().filter(|row| row.problem.is_some_and(ReplicaProblem::is_byzantine)).count();
         let has_quorum = participating >= committee.quorum();
         let verdict = match is_probe_executed {
-            _ if byzantine > committee.faults() => Verdict::FaultLimitExceeded,
-            true if causes.iter().any(|cause| matches!(cause, Cause::Full { .. })) => Verdict::Full,
-            _ if is_starting && byzantine == 0 => Verdict::Starting,
-            true if participating == committee.size() && causes.is_empty() => Verdict::Healthy,
-            true => Verdict::Degraded,
-            false if has_quorum => Verdict::Stalled,
-            false => Verdict::NoQuorum,
+            _ if byzantine > committee.faults() => HealthVerdict::FaultLimitExceeded,
+            true if causes.iter().any(|cause| matches!(cause, HealthCause::Full { .. })) => {
+                HealthVerdict::Full
+            }
+            _ if is_starting && byzantine == 0 => HealthVerdict::Starting,
+            true if participating == committee.size() && causes.is_empty() => {
+                HealthVerdict::Healthy
+            }
+            true => HealthVerdict::Degraded,
+            false if has_quorum => HealthVerdict::Stalled,
+            false => HealthVerdict::NoQuorum,
         };
-        let diagnosis = if is_probe_executed && has_quorum || verdict == Verdict::Starting {
+        let diagnosis = if is_probe_executed && has_quorum || verdict == HealthVerdict::Starting {
             Vec::new()
         } else {
             diagnosis::diagnose(&rows, committee, &replicas)
@@ -144,11 +149,12 @@ impl Health {
     /// Whether the cluster executes all requests, and its answers can be trusted.
     pub fn is_available(&self) -> bool {
         match self.verdict {
-            Verdict::Healthy | Verdict::Degraded => true,
-            Verdict::Starting => self.is_probe_executed,
-            Verdict::Full | Verdict::Stalled | Verdict::NoQuorum | Verdict::FaultLimitExceeded => {
-                false
-            }
+            HealthVerdict::Healthy | HealthVerdict::Degraded => true,
+            HealthVerdict::Starting => self.is_probe_executed,
+            HealthVerdict::Full
+            | HealthVerdict::Stalled
+            | HealthVerdict::NoQuorum
+            | HealthVerdict::FaultLimitExceeded => false,
         }
     }
 
@@ -162,7 +168,11 @@ impl Health {
 
     /// Number of replicas that can be stopped now, whichever they are.
     pub fn failures_tolerated(&self) -> usize {
-        if self.is_available() || self.verdict == Verdict::Full { self.spare_replicas } else { 0 }
+        if self.is_available() || self.verdict == HealthVerdict::Full {
+            self.spare_replicas
+        } else {
+            0
+        }
     }
 
     /// The health in one line.
@@ -177,23 +187,25 @@ impl Health {
         };
         let count = format!("{participating} of {size} replicas participating");
         match self.verdict {
-            Verdict::Healthy => format!("healthy: all {size} replicas participating; {tolerates}"),
-            Verdict::Starting => {
+            HealthVerdict::Healthy => {
+                format!("healthy: all {size} replicas participating; {tolerates}")
+            }
+            HealthVerdict::Starting => {
                 "starting: the replicas are connecting to each other; ask again in a few seconds"
                     .to_owned()
             }
-            Verdict::Degraded if participating < quorum => format!(
+            HealthVerdict::Degraded if participating < quorum => format!(
                 "degraded: {count}; requests are still executed, but depend on a replica with a problem"
             ),
-            Verdict::Degraded => format!("degraded: {count}; {tolerates}"),
-            Verdict::Full => {
+            HealthVerdict::Degraded => format!("degraded: {count}; {tolerates}"),
+            HealthVerdict::Full => {
                 format!("FULL: reads and deletes work, but large writes are refused; {count}")
             }
-            Verdict::Stalled => {
+            HealthVerdict::Stalled => {
                 format!("STALLED: {count}, but a test request was not executed in time")
             }
-            Verdict::NoQuorum => format!("UNAVAILABLE: {count}, {quorum} required"),
-            Verdict::FaultLimitExceeded => format!(
+            HealthVerdict::NoQuorum => format!("UNAVAILABLE: {count}, {quorum} required"),
+            HealthVerdict::FaultLimitExceeded => format!(
                 "FAULT LIMIT EXCEEDED: more than {} of {size} replicas are faulty; answers may be wrong",
                 self.committee.faults()
             ),
@@ -203,7 +215,7 @@ impl Health {
 
 /// Describes the change in progress that enough replicas report for one of them to be correct.
 fn describe_change(
-    answers: &Responses<Status>,
+    answers: &Responses<NodeStatus>,
     committee: Committee,
     replicas: &Replicas,
 ) -> Vec<String> {
@@ -227,7 +239,7 @@ fn describe_change(
     lines
 }
 
-fn service_numbers(answers: &Responses<Status>, committee: Committee) -> BTreeMap<String, u64> {
+fn service_numbers(answers: &Responses<NodeStatus>, committee: Committee) -> BTreeMap<String, u64> {
     let reports = || answers.values().flatten().map(|status| &status.service);
     let credible = |name: &String| {
         let values = reports().filter_map(|numbers| numbers.get(name).copied());

@@ -1,7 +1,7 @@
 //! Collects what the health of a cluster is derived from, for `status` and the console.
 
 use super::{Health, Observations, Replicas};
-use crate::evidence::{Accused, Collection, Record};
+use crate::evidence::{Accused, Collection, HeldEvidence};
 use quorate_client::internal::{
     Responses, Survey, await_late_answers, is_refused, probe, wrong_answers,
 };
@@ -10,7 +10,7 @@ use quorate_core::crypto::{ClusterId, Ed25519};
 use quorate_core::wire::Blob;
 use quorate_message::Verifier;
 use quorate_net::Directory;
-use quorate_net::status::Status;
+use quorate_net::status::NodeStatus;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -66,7 +66,7 @@ impl Observer {
     }
 
     /// Fetches the evidence that the replicas hold, and returns the valid records.
-    pub async fn fetch_evidence(&self) -> Vec<Record> {
+    pub async fn fetch_evidence(&self) -> Vec<HeldEvidence> {
         let answers = self.survey.evidence_of_quorum().await;
         let verifier = self.verifier.clone();
         let epoch = self.survey.epoch();
@@ -89,7 +89,7 @@ impl Observer {
 }
 
 /// Whether any replica claims to hold evidence.
-pub fn reports_evidence(answers: &Responses<Status>) -> bool {
+pub fn reports_evidence(answers: &Responses<NodeStatus>) -> bool {
     answers.values().flatten().any(|status| !status.evidence.is_empty())
 }
 

@@ -2,12 +2,12 @@
 
 use quorate_client::internal::NoResponse;
 use quorate_core::types::{Committee, ReplicaId};
-use quorate_net::status::{NotReady, Status};
+use quorate_net::status::{NodeStatus, NotReady};
 use std::fmt;
 
 /// Why a replica does not participate.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Problem {
+pub enum ReplicaProblem {
     /// It has just started, and is still connecting.
     Starting,
     Unreachable,
@@ -32,53 +32,58 @@ pub enum Problem {
     NotReady(NotReady),
 }
 
-impl Problem {
+impl ReplicaProblem {
     /// The problem that shows in a replica's own response.
     pub fn reported(
         id: ReplicaId,
-        answer: &Result<Status, NoResponse>,
+        answer: &Result<NodeStatus, NoResponse>,
         committee: Committee,
-    ) -> Option<Problem> {
+    ) -> Option<ReplicaProblem> {
         match answer {
-            Err(NoResponse { is_refusal: true, .. }) => Some(Problem::Refused),
-            Err(NoResponse { is_hung: true, .. }) => Some(Problem::Unresponsive),
-            Err(_) => Some(Problem::Unreachable),
-            Ok(status) if status.id != id.0 => Some(Problem::WrongId),
-            Ok(status) if status.foreign_key.is_some() => Some(Problem::Impersonated),
-            Ok(status) => {
-                status.not_ready_reasons(committee.quorum()).first().copied().map(Problem::NotReady)
-            }
+            Err(NoResponse { is_refusal: true, .. }) => Some(ReplicaProblem::Refused),
+            Err(NoResponse { is_hung: true, .. }) => Some(ReplicaProblem::Unresponsive),
+            Err(_) => Some(ReplicaProblem::Unreachable),
+            Ok(status) if status.id != id.0 => Some(ReplicaProblem::WrongId),
+            Ok(status) if status.foreign_key.is_some() => Some(ReplicaProblem::Impersonated),
+            Ok(status) => status
+                .not_ready_reasons(committee.quorum())
+                .first()
+                .copied()
+                .map(ReplicaProblem::NotReady),
         }
     }
 
     /// Whether this client has seen the replica misbehave. Reports of other replicas never suffice.
     pub(super) fn is_byzantine(self) -> bool {
-        use Problem::{InvalidCertificate, ProvenFaulty, WrongAnswers, WrongId};
+        use ReplicaProblem::{InvalidCertificate, ProvenFaulty, WrongAnswers, WrongId};
         matches!(self, ProvenFaulty | WrongAnswers | InvalidCertificate | WrongId)
     }
 }
 
-impl fmt::Display for Problem {
+impl fmt::Display for ReplicaProblem {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.write_str(match self {
-            Problem::Starting => "starting",
-            Problem::Unreachable => "unreachable",
-            Problem::Unresponsive => "unresponsive",
-            Problem::Behind(_) => "behind",
-            Problem::Refused => "connection refused",
-            Problem::ProvenFaulty => "proven faulty",
-            Problem::WrongAnswers => "wrong answers",
-            Problem::InvalidCertificate => "invalid certificate",
-            Problem::WrongId => "wrong id",
-            Problem::Impersonated => "impersonated",
-            Problem::UnreachableForPeers | Problem::NotReady(NotReady::CutOff { .. }) => "cut off",
-            Problem::NotReady(NotReady::Stopped) => "stopped",
-            Problem::NotReady(NotReady::Hangs(_)) => "stalled",
-            Problem::NotReady(NotReady::Diverged) => "diverged",
-            Problem::NotReady(NotReady::FetchingState) => "fetching state",
-            Problem::NotReady(NotReady::NoProgress(_)) => "no progress",
-            Problem::NotReady(NotReady::NotVoting(participation)) => return participation.fmt(out),
-            Problem::NotReady(
+            ReplicaProblem::Starting => "starting",
+            ReplicaProblem::Unreachable => "unreachable",
+            ReplicaProblem::Unresponsive => "unresponsive",
+            ReplicaProblem::Behind(_) => "behind",
+            ReplicaProblem::Refused => "connection refused",
+            ReplicaProblem::ProvenFaulty => "proven faulty",
+            ReplicaProblem::WrongAnswers => "wrong answers",
+            ReplicaProblem::InvalidCertificate => "invalid certificate",
+            ReplicaProblem::WrongId => "wrong id",
+            ReplicaProblem::Impersonated => "impersonated",
+            ReplicaProblem::UnreachableForPeers
+            | ReplicaProblem::NotReady(NotReady::CutOff { .. }) => "cut off",
+            ReplicaProblem::NotReady(NotReady::Stopped) => "stopped",
+            ReplicaProblem::NotReady(NotReady::Hangs(_)) => "stalled",
+            ReplicaProblem::NotReady(NotReady::Diverged) => "diverged",
+            ReplicaProblem::NotReady(NotReady::FetchingState) => "fetching state",
+            ReplicaProblem::NotReady(NotReady::NoProgress(_)) => "no progress",
+            ReplicaProblem::NotReady(NotReady::NotVoting(participation)) => {
+                return participation.fmt(out);
+            }
+            ReplicaProblem::NotReady(
                 NotReady::CannotWriteLog(disk) | NotReady::CannotWriteCheckpoints(disk),
             ) => return disk.fmt(out),
         })

@@ -1,16 +1,16 @@
 //! The JSON form of a [`Checkup`].
 
-use super::{Checkup, Replicas, Row, Verdict};
+use super::{Checkup, HealthVerdict, Replicas, Row};
 use quorate_core::name::Name;
 use quorate_core::types::{Digest, ReplicaId};
-use quorate_net::status::{ClientsStatus, Status};
+use quorate_net::status::{ClientsStatus, NodeStatus};
 use serde::{Serialize, Serializer};
 use std::collections::BTreeMap;
 
 #[derive(Serialize)]
 struct CheckupJson<'a> {
     cluster: Digest,
-    health: Verdict,
+    health: HealthVerdict,
     available: bool,
     test_request_ms: Option<u64>,
     causes: Vec<CauseJson>,
@@ -54,7 +54,7 @@ struct RowJson<'a> {
     lag: Option<u64>,
     verified_checkpoint: Option<u64>,
     certificate_error: Option<String>,
-    status: Option<&'a Status>,
+    status: Option<&'a NodeStatus>,
 }
 
 impl Serialize for Checkup {

@@ -1,14 +1,14 @@
 //! The findings about one replica.
 
 use super::causes::offsets_from_median;
-use super::{Observations, Problem};
+use super::{Observations, ReplicaProblem};
 use quorate_client::internal::{ClockOffset, NoResponse, Responses};
 use quorate_core::crypto::Ed25519;
 use quorate_core::hex::unhex;
 use quorate_core::types::{Committee, ReplicaId};
 use quorate_core::wire::{self, List, Malformed, Wire};
 use quorate_message::{CheckpointCertificate, EpochProof, Reject, Verifier};
-use quorate_net::status::{MAX_REQUEST_WAIT, NotReady, PeerStatus, Status, highest_credible};
+use quorate_net::status::{MAX_REQUEST_WAIT, NodeStatus, NotReady, PeerStatus, highest_credible};
 use quorate_session::epoch_proofs::verifier_after;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -31,11 +31,11 @@ pub enum CertificateError {
 pub struct Row {
     pub id: ReplicaId,
     /// The status that the replica reports, or why there is no answer.
-    pub answer: Result<Status, NoResponse>,
+    pub answer: Result<NodeStatus, NoResponse>,
     /// Checkpoint number proved by the reported certificate, or why the certificate is invalid.
     pub verified: Result<u64, CertificateError>,
     /// Why the replica does not participate; `None` if it does.
-    pub problem: Option<Problem>,
+    pub problem: Option<ReplicaProblem>,
     /// Its clock, relative to the median of all clocks.
     pub clock: Option<ClockOffset>,
     /// Its answers to this client that contradicted the agreed history.
@@ -86,18 +86,18 @@ pub(super) fn assess_replicas(
     let clocks = offsets_from_median(clocks, committee);
     let executed = answers.values().flatten().map(|status| status.executed);
     let furthest = highest_credible(executed, committee.faults());
-    let lag = |(status, furthest): (&Status, u64)| furthest.saturating_sub(status.executed);
+    let lag = |(status, furthest): (&NodeStatus, u64)| furthest.saturating_sub(status.executed);
     let last_seen = last_seen_by_peers(answers, committee);
     let mut rows = Vec::from_iter(answers.iter().map(|(&id, answer)| {
         let verified = answer.as_ref().map_or(Ok(0), |status| verify_checkpoint(status, verifier));
         let problem = if accused.proven_faulty.contains(&id) {
-            Some(Problem::ProvenFaulty)
+            Some(ReplicaProblem::ProvenFaulty)
         } else if wrong_answers.contains_key(&id) {
-            Some(Problem::WrongAnswers)
+            Some(ReplicaProblem::WrongAnswers)
         } else if verified.is_err() {
-            Some(Problem::InvalidCertificate)
+            Some(ReplicaProblem::InvalidCertificate)
         } else {
-            Problem::reported(id, answer, committee)
+            ReplicaProblem::reported(id, answer, committee)
         };
         Row {
             id,
@@ -122,29 +122,32 @@ fn cross_check(
     rows: &[Row],
     is_probe_executed: bool,
     committee: Committee,
-) -> Option<Problem> {
+) -> Option<ReplicaProblem> {
     let others = || rows.iter().filter(|other| other.id != row.id && other.answer.is_ok());
     let problem = row.problem.filter(|problem| match problem {
-        Problem::NotReady(NotReady::NoProgress(_)) => is_probe_executed,
-        Problem::NotReady(NotReady::CutOff { .. }) => others().count() + 1 >= committee.quorum(),
+        ReplicaProblem::NotReady(NotReady::NoProgress(_)) => is_probe_executed,
+        ReplicaProblem::NotReady(NotReady::CutOff { .. }) => {
+            others().count() + 1 >= committee.quorum()
+        }
         _ => true,
     });
     let witnesses = others().filter(|other| other.cannot_reach(row.id)).count();
     let delays = others().filter_map(|other| other.peer(row.id)?.behind_ms);
     let delay = highest_credible(delays, committee.faults());
     problem
-        .or((witnesses >= committee.weak_quorum()).then_some(Problem::UnreachableForPeers))
-        .or(delay.filter(|ms| *ms >= MAX_BEHIND_MS).map(Problem::Behind))
+        .or((witnesses >= committee.weak_quorum()).then_some(ReplicaProblem::UnreachableForPeers))
+        .or(delay.filter(|ms| *ms >= MAX_BEHIND_MS).map(ReplicaProblem::Behind))
 }
 
 /// The time within which a correct peer has received a message from each replica.
 fn last_seen_by_peers(
-    answers: &Responses<Status>,
+    answers: &Responses<NodeStatus>,
     committee: Committee,
 ) -> BTreeMap<ReplicaId, u64> {
     let last_seen = |id: ReplicaId| {
-        let reported =
-            |status: &Status| status.peers.iter().find(|peer| peer.id == id.0)?.last_seen_ago_ms;
+        let reported = |status: &NodeStatus| {
+            status.peers.iter().find(|peer| peer.id == id.0)?.last_seen_ago_ms
+        };
         let mut times: Vec<u64> = answers.values().flatten().filter_map(reported).collect();
         times.sort_unstable();
         Some((id, *times.get(committee.faults())?))
@@ -153,7 +156,7 @@ fn last_seen_by_peers(
 }
 
 fn verify_checkpoint(
-    status: &Status,
+    status: &NodeStatus,
     verifier: &Verifier<Ed25519>,
 ) -> Result<u64, CertificateError> {
     let Some(certificate) = &status.stable_certificate else { return Ok(0) };

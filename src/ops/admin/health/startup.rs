@@ -3,9 +3,9 @@
 //! A new process needs a moment to connect to the others. Until then, the reports look exactly like those of a network
 //! partition, and only the replica's age tells the difference.
 
-use super::{Problem, Row};
+use super::{ReplicaProblem, Row};
 use quorate_core::types::Committee;
-use quorate_net::status::{NotReady, Participation};
+use quorate_net::status::{NotReady, ReportedParticipation};
 
 /// For how long after its start a replica may still be connecting. After that, the usual diagnosis applies.
 const STARTUP_MS: u64 = 10_000;
@@ -21,7 +21,7 @@ pub(super) fn mark_starting(rows: &mut [Row]) {
             None => others.any(|other| !row.is_linked_to(other)),
         };
         if is_new(row) && is_connecting {
-            rows[index].problem = Some(Problem::Starting);
+            rows[index].problem = Some(ReplicaProblem::Starting);
         }
     }
 }
@@ -31,19 +31,20 @@ pub(super) fn is_cluster_starting(rows: &[Row], committee: Committee) -> bool {
     // With fewer new replicas, the others are down or have run for a while. Their outage must not pass for a
     // start, even if some replicas restart again and again, or lie about their age.
     let new = rows.iter().filter(|row| is_new(row)).count();
-    new >= committee.quorum() && rows.iter().any(|row| row.problem == Some(Problem::Starting))
+    new >= committee.quorum()
+        && rows.iter().any(|row| row.problem == Some(ReplicaProblem::Starting))
 }
 
 fn is_new(row: &Row) -> bool {
     row.answer.as_ref().is_ok_and(|status| status.uptime_ms < STARTUP_MS)
 }
 
-fn ends_once_connected(problem: Problem) -> bool {
+fn ends_once_connected(problem: ReplicaProblem) -> bool {
     matches!(
         problem,
-        Problem::UnreachableForPeers
-            | Problem::NotReady(
-                NotReady::CutOff { .. } | NotReady::NotVoting(Participation::Starting)
+        ReplicaProblem::UnreachableForPeers
+            | ReplicaProblem::NotReady(
+                NotReady::CutOff { .. } | NotReady::NotVoting(ReportedParticipation::Starting)
             )
     )
 }

@@ -50,7 +50,7 @@ fn assert_degraded(health: &Health, tolerated: usize, text: &str) {
         .chain(advice(health))
         .collect();
     assert!(lines.iter().any(|line| line.contains(text)), "{lines:?}");
-    assert_eq!((health.verdict, health.failures_tolerated()), (Verdict::Degraded, tolerated));
+    assert_eq!((health.verdict, health.failures_tolerated()), (HealthVerdict::Degraded, tolerated));
 }
 
 fn judge(observed: Observations) -> Health {
@@ -85,18 +85,18 @@ fn one_replica_cannot_rename_the_client() {
 fn replica_with_invalid_certificate_does_not_participate() {
     let invalid = json!({ "stable": 8, "stable_certificate": "00ff" });
     let health = health([json!({}), invalid, json!({}), json!({})]);
-    assert_eq!(health.verdict, Verdict::Degraded);
-    assert_eq!(health.advice, [Advice::Replica(ReplicaId(1), Problem::InvalidCertificate)]);
+    assert_eq!(health.verdict, HealthVerdict::Degraded);
+    assert_eq!(health.advice, [Advice::Replica(ReplicaId(1), ReplicaProblem::InvalidCertificate)]);
     assert!(advice(&health)[0].contains("replica 1 reports an invalid checkpoint certificate"));
     assert!(health.rows[0].problem.is_none(), "a replica may have no certificate yet");
 }
 
 #[test]
 fn no_report_makes_a_cluster_healthy_that_executes_nothing() {
-    assert_eq!(judge(observe(false, all(json!({})))).verdict, Verdict::Stalled);
+    assert_eq!(judge(observe(false, all(json!({})))).verdict, HealthVerdict::Stalled);
     let waiting = judge(observe(false, all(json!({ "no_progress_ms": 9_000 }))));
-    assert_eq!((waiting.verdict, waiting.failures_tolerated()), (Verdict::Stalled, 0));
-    assert_eq!(waiting.causes, [Cause::NoProgress(9_000)]);
+    assert_eq!((waiting.verdict, waiting.failures_tolerated()), (HealthVerdict::Stalled, 0));
+    assert_eq!(waiting.causes, [HealthCause::NoProgress(9_000)]);
 }
 
 #[test]
@@ -132,7 +132,7 @@ fn replica_is_behind_if_a_weak_quorum_says_so_whatever_it_claims() {
 #[test]
 fn slow_syncs_are_named_and_very_slow_ones_leave_no_tolerance() {
     let with = |ms: u64| health([json!({ "sync_ms": ms }), json!({}), json!({}), json!({})]);
-    assert_eq!(with(20).verdict, Verdict::Healthy);
+    assert_eq!(with(20).verdict, HealthVerdict::Healthy);
     assert_degraded(&with(300), 1, "replica 0 takes 300ms");
     assert_degraded(&with(2_000), 0, "replica 0 takes 2s");
 }
@@ -143,7 +143,7 @@ fn local_clock_decides_between_two_halves() {
         let clocks = [ms, ms, 0, 0].map(|ms| ClockOffset { ms, error_ms: 1 });
         let clocks = (0..).map(ReplicaId).zip(clocks).collect();
         let health = judge(Observations { clocks, ..observe(true, all(json!({}))) });
-        let skew = |id| Cause::ClockSkew { replica: ReplicaId(id), ms, tolerance_ms: 10_000 };
+        let skew = |id| HealthCause::ClockSkew { replica: ReplicaId(id), ms, tolerance_ms: 10_000 };
         assert_eq!(health.causes[..2], [skew(0), skew(1)]);
         assert_degraded(&health, 0, "no majority of the clocks");
     }
@@ -152,7 +152,7 @@ fn local_clock_decides_between_two_halves() {
 #[test]
 fn hand_over_is_healthy() {
     let changing = json!({ "view": 1, "active": false, "no_progress_ms": 200 });
-    assert_eq!(health(all(changing)).verdict, Verdict::Healthy);
+    assert_eq!(health(all(changing)).verdict, HealthVerdict::Healthy);
 }
 
 #[test]
@@ -160,7 +160,7 @@ fn partition_has_sides_and_is_no_byzantine_fault_even_if_a_replica_denies_it() {
     for last in [without(3, &[0, 1]), json!({})] {
         let reports = [without(0, &[2, 3]), without(1, &[2, 3]), without(2, &[0, 1]), last];
         let health = judge(observe(false, reports));
-        assert_eq!((health.verdict, health.participating), (Verdict::NoQuorum, 0));
+        assert_eq!((health.verdict, health.participating), (HealthVerdict::NoQuorum, 0));
         let cause = health.causes[0].describe(&Replicas::default());
         assert!(cause.contains("partition into {0, 1} and {2, 3}"), "{cause}");
     }
@@ -179,11 +179,14 @@ fn unconnected(uptimes_ms: [u64; 4]) -> [Value; 4] {
 fn new_replicas_without_connections_are_starting_and_no_partition() {
     for is_probe_executed in [true, false] {
         let health = judge(observe(is_probe_executed, unconnected([300, 200, 100, u64::MAX])));
-        assert_eq!((health.verdict, health.is_available()), (Verdict::Starting, is_probe_executed));
-        assert_eq!(health.rows[0].problem, Some(Problem::Starting));
+        assert_eq!(
+            (health.verdict, health.is_available()),
+            (HealthVerdict::Starting, is_probe_executed)
+        );
+        assert_eq!(health.rows[0].problem, Some(ReplicaProblem::Starting));
         assert!(health.causes.is_empty() && health.diagnosis.is_empty());
     }
-    assert_eq!(health(all(json!({ "uptime_ms": 100 }))).verdict, Verdict::Healthy);
+    assert_eq!(health(all(json!({ "uptime_ms": 100 }))).verdict, HealthVerdict::Healthy);
 }
 
 #[test]
@@ -198,17 +201,17 @@ fn restarted_replica_is_starting_and_no_partition() {
 #[test]
 fn start_hides_neither_the_outage_of_an_older_cluster_nor_a_liar() {
     let older = judge(observe(false, unconnected([10_000, 10_000, 0, 0])));
-    assert_eq!(older.verdict, Verdict::NoQuorum);
-    assert!(matches!(older.causes[..], [Cause::Partition(_)]));
+    assert_eq!(older.verdict, HealthVerdict::NoQuorum);
+    assert!(matches!(older.causes[..], [HealthCause::Partition(_)]));
 
     let mut half_down = observe(false, unconnected([60_000, 0, 0, 0]));
     let down = NoResponse { why: String::new(), cause: None, is_refusal: false, is_hung: false };
     half_down.answers.extend([2, 3].map(|id| (ReplicaId(id), Err(down.clone()))));
-    assert_eq!(judge(half_down).verdict, Verdict::NoQuorum);
+    assert_eq!(judge(half_down).verdict, HealthVerdict::NoQuorum);
 
     let mut observed = observe(true, unconnected([0; 4]));
     observed.wrong_answers.insert(ReplicaId(1), 1);
-    assert_eq!(judge(observed).verdict, Verdict::Degraded);
+    assert_eq!(judge(observed).verdict, HealthVerdict::Degraded);
 }
 
 #[test]
@@ -218,7 +221,7 @@ fn replicas_that_are_down_are_no_partition() {
     let down = NoResponse { why: String::new(), cause: None, is_refusal: false, is_hung: false };
     observed.answers.extend([2, 3].map(|id| (ReplicaId(id), Err(down.clone()))));
     let health = judge(observed);
-    assert_eq!((health.verdict, health.participating), (Verdict::NoQuorum, 2));
+    assert_eq!((health.verdict, health.participating), (HealthVerdict::NoQuorum, 2));
     assert_eq!(health.causes, []);
     assert_eq!(health.advice.last(), Some(&Advice::LostQuorum));
 }
@@ -230,8 +233,8 @@ fn false_report_harms_only_its_author() {
     lie["no_progress_ms"] = json!(u64::MAX);
     lie["evidence"] = json!([{ "replica": 0, "kind": "commit" }]);
     let health = health([json!({}), json!({}), json!({}), lie]);
-    assert_eq!((health.verdict, health.participating), (Verdict::Degraded, 3));
-    assert!(matches!(&health.causes[..], [Cause::Partition(sides)] if sides[0].len() == 3));
+    assert_eq!((health.verdict, health.participating), (HealthVerdict::Degraded, 3));
+    assert!(matches!(&health.causes[..], [HealthCause::Partition(sides)] if sides[0].len() == 3));
 }
 
 #[test]
@@ -240,7 +243,7 @@ fn clock_is_reported_well_before_the_tolerance_whatever_the_local_clock_says() {
         let clocks = (0..).map(ReplicaId).zip(offsets.map(|ms| ClockOffset { ms, error_ms }));
         judge(Observations { clocks: clocks.collect(), ..observe(true, all(json!({}))) }).causes
     };
-    let skew = |ms| [Cause::ClockSkew { replica: ReplicaId(3), ms, tolerance_ms: 10_000 }];
+    let skew = |ms| [HealthCause::ClockSkew { replica: ReplicaId(3), ms, tolerance_ms: 10_000 }];
     assert_eq!(causes([60_000, 60_000, 60_000, 63_000], 1), skew(3_000));
     assert_eq!(causes([60_000, 60_000, 60_000, 63_000], 1_000), [], "slow responses");
     assert_eq!(causes([5, 5, 5, i64::MIN], 1), skew(i64::MIN));
@@ -251,7 +254,7 @@ fn waiting_is_not_advised_if_too_many_keys_are_lost() {
     let lost = || json!({ "participation": "awaiting_next_epoch" });
     assert!(advice(&health([lost(), json!({}), json!({}), json!({})]))[0].contains("wait"));
     let health = judge(observe(false, [lost(), json!({}), lost(), json!({})]));
-    assert_eq!(health.causes, [Cause::KeysLost(vec![ReplicaId(0), ReplicaId(2)])]);
+    assert_eq!(health.causes, [HealthCause::KeysLost(vec![ReplicaId(0), ReplicaId(2)])]);
     assert!(advice(&health).iter().all(|advice| !advice.contains("wait")));
 }
 
@@ -276,7 +279,7 @@ fn one_peer_cannot_make_a_dead_replica_look_alive() {
 fn full_disks_are_named_and_are_no_byzantine_fault() {
     let full = || json!({ "checkpoint_write_error": "disk full" });
     let health = health([full(), full(), json!({}), json!({})]);
-    assert_eq!((health.verdict, health.failures_tolerated()), (Verdict::Degraded, 0));
+    assert_eq!((health.verdict, health.failures_tolerated()), (HealthVerdict::Degraded, 0));
     assert!(advice(&health)[0].starts_with("replica 0 has a full disk"));
 }
 
@@ -285,7 +288,7 @@ fn fault_limit_is_exceeded_only_by_observed_misbehaviour() {
     let mut observed = observe(true, all(json!({})));
     observed.accused.proven_faulty.insert(ReplicaId(0));
     observed.wrong_answers.insert(ReplicaId(1), 1);
-    assert_eq!(judge(observed).verdict, Verdict::FaultLimitExceeded);
+    assert_eq!(judge(observed).verdict, HealthVerdict::FaultLimitExceeded);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use super::{Names, lane_id};
 use quorate_core::types::{Epoch, ReplicaId};
 use quorate_diagram::{Mark, MarkKind};
-use quorate_net::trace::{Counterpart, Step, TraceEvent};
+use quorate_net::trace::{Counterpart, TraceEvent, TraceStep};
 
 /// A mark that has no id yet.
 pub(super) fn on_lane(
@@ -25,39 +25,42 @@ pub(super) fn from_event(
     names: &Names,
 ) -> Option<Mark> {
     let (kind, view, seq, text) = match &event.step {
-        Step::Prepared(view, seq) => {
+        TraceStep::Prepared(view, seq) => {
             (MarkKind::Prepared, Some(view), Some(seq), format!("prepared batch {seq}"))
         }
-        Step::Decided(view, seq) => {
+        TraceStep::Decided(view, seq) => {
             (MarkKind::Decided, Some(view), Some(seq), format!("decided batch {seq}"))
         }
-        Step::Executed(seq) => {
+        TraceStep::Executed(seq) => {
             (MarkKind::Executed, None, Some(seq), format!("executed batch {seq}"))
         }
-        Step::Stable(seq) => {
+        TraceStep::Stable(seq) => {
             (MarkKind::Stable, None, Some(seq), format!("checkpoint {seq} is stable"))
         }
-        Step::Complains(view, reason) => {
+        TraceStep::Complains(view, reason) => {
             let text = format!("wants view {view}: {:?}", reason.to_text());
             (MarkKind::Complains, Some(view), None, text)
         }
-        Step::EnteredView(view) => {
+        TraceStep::EnteredView(view) => {
             (MarkKind::EnteredView, Some(view), None, format!("entered view {view}"))
         }
-        Step::BeganEpoch(seq) => {
+        TraceStep::BeganEpoch(seq) => {
             (MarkKind::Epoch, None, Some(seq), format!("began epoch {}", event.epoch.0))
         }
-        Step::Evidence(accused) => {
+        TraceStep::Evidence(accused) => {
             let name = names.get(accused).map_or("a former member", String::as_str);
             (MarkKind::Evidence, None, None, format!("reports evidence against {name}"))
         }
-        Step::TransferBegan(seq) => {
+        TraceStep::TransferBegan(seq) => {
             (MarkKind::Transfer, None, Some(seq), format!("fetches the state of checkpoint {seq}"))
         }
-        Step::TransferDone(seq) => {
+        TraceStep::TransferDone(seq) => {
             (MarkKind::Transfer, None, Some(seq), format!("has the state of checkpoint {seq}"))
         }
-        Step::Sent(..) | Step::Broadcast(_) | Step::Received(..) | Step::Batched(..) => {
+        TraceStep::Sent(..)
+        | TraceStep::Broadcast(_)
+        | TraceStep::Received(..)
+        | TraceStep::Batched(..) => {
             return None;
         }
     };

@@ -15,7 +15,9 @@ use super::clock::RemoteClock;
 use quorate_core::hex::hex;
 use quorate_core::types::{Committee, Epoch, ReplicaId, Seq};
 use quorate_diagram::{Arrow, ArrowKind, Mark, MarkKind, Trace};
-use quorate_net::trace::{Counterpart, MessageKind, Step, Summary, Tag, TraceEvent, TraceReport};
+use quorate_net::trace::{
+    Counterpart, MessageKind, MessageSummary, Tag, TraceEvent, TraceReport, TraceStep,
+};
 use std::collections::{BTreeMap, VecDeque};
 
 /// Maximum ends of arrows, and maximum marks, that are kept of one replica.
@@ -43,7 +45,7 @@ pub(super) fn lane_id(who: Counterpart) -> String {
 /// What both ends know about a message. Its retransmissions are equal.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Message {
-    summary: Summary,
+    summary: MessageSummary,
     epoch: Epoch,
     from: Counterpart,
     to: Counterpart,
@@ -144,7 +146,7 @@ impl Timeline {
     ) {
         let own = Counterpart::Replica(author);
         let peers = || members.replicas().filter(|id| *id != author).map(Counterpart::Replica);
-        let mut add = |end: End, other: Counterpart, summary: Summary| {
+        let mut add = |end: End, other: Counterpart, summary: MessageSummary| {
             let (from, to) = if end == End::Sender { (own, other) } else { (other, own) };
             let is_possible = match (from, to) {
                 (Counterpart::Clients, _) => summary.kind == MessageKind::Request,
@@ -157,10 +159,10 @@ impl Timeline {
             }
         };
         match event.step {
-            Step::Sent(to, summary) => add(End::Sender, to, summary),
-            Step::Broadcast(summary) => peers().for_each(|to| add(End::Sender, to, summary)),
-            Step::Received(from, summary) => add(End::Receiver, from, summary),
-            Step::Batched(tag, seq) => {
+            TraceStep::Sent(to, summary) => add(End::Sender, to, summary),
+            TraceStep::Broadcast(summary) => peers().for_each(|to| add(End::Sender, to, summary)),
+            TraceStep::Received(from, summary) => add(End::Receiver, from, summary),
+            TraceStep::Batched(tag, seq) => {
                 for from in peers().chain([Counterpart::Clients]) {
                     let request =
                         Message { summary: request(tag), epoch: event.epoch, from, to: own };
@@ -288,8 +290,14 @@ fn pop_excess<T>(
     entries.pop_front().map(|(_, entry)| entry)
 }
 
-fn request(tag: Tag) -> Summary {
-    Summary { kind: MessageKind::Request, view: None, seq: None, tag: Some(tag), requests: None }
+fn request(tag: Tag) -> MessageSummary {
+    MessageSummary {
+        kind: MessageKind::Request,
+        view: None,
+        seq: None,
+        tag: Some(tag),
+        requests: None,
+    }
 }
 
 fn to_arrow((message, id): &ArrowKey, flight: &Flight) -> Arrow {

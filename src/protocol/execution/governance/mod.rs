@@ -29,9 +29,9 @@ use quorate_core::types::{ClientId, Digest};
 use quorate_core::wire::{self, List};
 use quorate_message::proposal::{KEPT_PROPOSALS, MAX_LIFETIME};
 use quorate_message::{
-    Applied, Approvers, Change, ChangeProposal, ChangeRecord, ClientChange, Command,
-    CommandRefusal, CommandResult, Configuration, Overview, ProposalId, ProposalStatus, Response,
-    SignedProposal, Standing, Verdict,
+    AdminVerdict, Applied, Approvers, Change, ChangeProposal, ChangeRecord, ClientChange, Command,
+    CommandRefusal, CommandResult, Configuration, Overview, ProposalId, ProposalStanding,
+    ProposalStatus, Response, SignedProposal,
 };
 use quorate_state::{ClientRecord, Owner, Registry};
 
@@ -176,23 +176,23 @@ impl Governance<'_, '_> {
         signed: SignedProposal,
         carrier: &ClientRecord,
         key: PublicKey,
-    ) -> Result<Standing, CommandRefusal> {
+    ) -> Result<ProposalStanding, CommandRefusal> {
         // Votes for other bytes under a used id fail at the serial number.
         let known =
             self.find(&signed.proposal.id).filter(|known| known.signed.proposal == signed.proposal);
         let mut stored = known.map_or_else(|| self.open(&signed), Ok)?;
         if stored.status.is_open() {
-            let repeats_enough = signed.proposal.has_enough(&signed.voters(Verdict::Approve));
+            let repeats_enough = signed.proposal.has_enough(&signed.voters(AdminVerdict::Approve));
             let recorded: Vec<_> =
                 signed.votes.into_iter().filter(|vote| stored.signed.record(*vote)).collect();
-            let approvers = stored.signed.voters(Verdict::Approve);
+            let approvers = stored.signed.voters(AdminVerdict::Approve);
             // Votes are public. Others must not choose the moment at which a blocked proposal is executed.
             let is_retry = repeats_enough
                 && carrier.is_party_client()
                 && carrier.is_current_key(&key)
                 && approvers.iter().any(|name| carrier.owner == Owner::Party(name.clone()));
             let may_execute =
-                is_retry || recorded.iter().any(|vote| vote.verdict == Verdict::Approve);
+                is_retry || recorded.iter().any(|vote| vote.verdict == AdminVerdict::Approve);
             let proposal = &stored.signed.proposal;
             if !approvers.contains(&proposal.id.proposer) {
                 stored.status = ProposalStatus::Withdrawn;
@@ -205,7 +205,10 @@ impl Governance<'_, '_> {
                 stored.store(self.registry);
             }
         }
-        Ok(Standing { status: stored.status, approvers: stored.signed.voters(Verdict::Approve) })
+        Ok(ProposalStanding {
+            status: stored.status,
+            approvers: stored.signed.voters(AdminVerdict::Approve),
+        })
     }
 
     /// Tries to execute a proposal that has enough approvals.

@@ -10,7 +10,7 @@ use super::{ChangeRequest, Edit};
 use bincode::{Decode, Encode};
 use quorate_core::types::Digest;
 use quorate_core::wire::{self, List, MAX_BYTES};
-use quorate_state::data::{Data, Snapshot, Value};
+use quorate_state::data::{RawData, RawSnapshot, StoredValue};
 use quorate_state::namespace::key_in;
 use quorate_state::tree::KeyRange;
 use quorate_state::work::ITEM;
@@ -37,11 +37,11 @@ impl Header {
         self.keys.iter().any(|key| other.keys.contains(key))
     }
 
-    pub(super) fn store(&self, data: &mut Data<'_>) {
+    pub(super) fn store(&self, data: &mut RawData<'_>) {
         data.put(&key_of(HEADERS, self.request.number), wire::encode(self));
     }
 
-    fn decode(snapshot: &Snapshot<'_>, value: Value<'_>) -> Option<Header> {
+    fn decode(snapshot: &RawSnapshot<'_>, value: StoredValue<'_>) -> Option<Header> {
         let header: Header = wire::decode(value.read(), MAX_BYTES).ok()?;
         let parties = header.request.protection.policy.parties().len();
         snapshot.count(ITEM.times(2 + (parties + header.keys.len() / 8) as u64));
@@ -53,13 +53,13 @@ fn key_of(region: u8, number: u64) -> Vec<u8> {
     key_in(region, &[&number.to_be_bytes()])
 }
 
-pub(super) fn header(snapshot: &Snapshot<'_>, number: u64) -> Option<Header> {
+pub(super) fn header(snapshot: &RawSnapshot<'_>, number: u64) -> Option<Header> {
     Header::decode(snapshot, snapshot.get(&key_of(HEADERS, number))?)
 }
 
 /// The requests after a number, the oldest first.
 pub(super) fn headers_after<'v>(
-    snapshot: &'v Snapshot<'_>,
+    snapshot: &'v RawSnapshot<'_>,
     number: u64,
 ) -> impl Iterator<Item = Header> + 'v {
     let from = [&key_of(HEADERS, number)[..], &[0]].concat();
@@ -67,31 +67,31 @@ pub(super) fn headers_after<'v>(
     entries.filter_map(|(_, value)| Header::decode(snapshot, value))
 }
 
-pub(super) fn edits(snapshot: &Snapshot<'_>, number: u64) -> Option<List<Edit>> {
+pub(super) fn edits(snapshot: &RawSnapshot<'_>, number: u64) -> Option<List<Edit>> {
     let edits: List<Edit> =
         wire::decode(snapshot.get(&key_of(EDITS, number))?.read(), MAX_BYTES).ok()?;
     snapshot.count(ITEM.times(edits.len() as u64));
     Some(edits)
 }
 
-pub(super) fn last_number(snapshot: &Snapshot<'_>) -> u64 {
+pub(super) fn last_number(snapshot: &RawSnapshot<'_>) -> u64 {
     snapshot.get(&[LAST_NUMBER]).and_then(|value| wire::decode(value.read(), 8).ok()).unwrap_or(0)
 }
 
 /// Stores the edits of a new request, and uses up its number.
-pub(super) fn open(data: &mut Data<'_>, number: u64, edits: &List<Edit>) {
+pub(super) fn open(data: &mut RawData<'_>, number: u64, edits: &List<Edit>) {
     data.put(&key_of(EDITS, number), wire::encode(edits));
     data.put(&[LAST_NUMBER], wire::encode(&number));
 }
 
-pub(super) fn remove(data: &mut Data<'_>, number: u64) {
+pub(super) fn remove(data: &mut RawData<'_>, number: u64) {
     data.remove(&key_of(HEADERS, number));
     data.remove(&key_of(EDITS, number));
 }
 
 /// Drops all requests, for a restore. Numbers continue above the new revision, so that none of those that
 /// the old cluster gave out later means another request (RS-3).
-pub(crate) fn clear(data: &mut Data<'_>, revision: u64) {
+pub(crate) fn clear(data: &mut RawData<'_>, revision: u64) {
     let snapshot = data.snapshot();
     let numbers = Vec::from_iter(headers_after(&snapshot, 0).map(|header| header.request.number));
     let last = last_number(&snapshot).max(revision);

@@ -7,16 +7,16 @@ use super::{
 };
 use crate::evaluate::{Changes, Evaluation};
 use crate::policy::Clients;
-use crate::{Action, KvOutcome, KvRefusal, PolicyError, Summary, history};
+use crate::{Action, KvOutcome, KvRefusal, PolicyError, StoreSummary, history};
 use quorate_core::name::Name;
 use quorate_core::types::ClientId;
 use quorate_core::wire::List;
 use quorate_state::work::ITEM;
-use quorate_state::{Context, Data, Denial, Policy, Protection, Snapshot, Touched};
+use quorate_state::{Denial, Policy, Protection, RawContext, RawData, RawSnapshot, Touched};
 
 /// The requests as one client finds them.
 struct Requests<'a> {
-    snapshot: &'a Snapshot<'a>,
+    snapshot: &'a RawSnapshot<'a>,
     clients: Clients<'a>,
     client: ClientId,
 }
@@ -35,7 +35,7 @@ struct Effects {
 pub(crate) fn query(
     operation: &ConsentOperation,
     client: ClientId,
-    snapshot: &Snapshot<'_>,
+    snapshot: &RawSnapshot<'_>,
 ) -> Result<KvOutcome, KvRefusal> {
     let mut requests = Requests::new(snapshot, client);
     match operation {
@@ -50,9 +50,9 @@ pub(crate) fn query(
 
 pub(crate) fn execute(
     operation: &ConsentOperation,
-    summary: &mut Summary,
-    context: &Context,
-    data: &mut Data<'_>,
+    summary: &mut StoreSummary,
+    context: &RawContext,
+    data: &mut RawData<'_>,
 ) -> Result<KvOutcome, KvRefusal> {
     let snapshot = data.snapshot();
     let mut requests = Requests::new(&snapshot, context.client);
@@ -81,7 +81,7 @@ pub(crate) fn execute(
 }
 
 impl<'a> Requests<'a> {
-    fn new(snapshot: &'a Snapshot<'a>, client: ClientId) -> Requests<'a> {
+    fn new(snapshot: &'a RawSnapshot<'a>, client: ClientId) -> Requests<'a> {
         Requests { snapshot, clients: Clients::new(snapshot), client }
     }
 
@@ -96,7 +96,7 @@ impl<'a> Requests<'a> {
     }
 
     /// The party for which the client may consent under this policy.
-    fn party(&mut self, protection: &Protection, context: &Context) -> Result<Name, KvRefusal> {
+    fn party(&mut self, protection: &Protection, context: &RawContext) -> Result<Name, KvRefusal> {
         self.require_right(protection, true)?;
         let named =
             context.owner.party().filter(|party| protection.policy.parties().contains(party));
@@ -143,8 +143,8 @@ impl<'a> Requests<'a> {
     fn propose(
         &mut self,
         edits: &[Edit],
-        summary: &Summary,
-        context: &Context,
+        summary: &StoreSummary,
+        context: &RawContext,
     ) -> Result<Effects, KvRefusal> {
         let protection = self.consent_policy(edits)?;
         self.require_right(&protection, false)?;
@@ -212,8 +212,8 @@ impl<'a> Requests<'a> {
     fn approve(
         &mut self,
         number: u64,
-        summary: &Summary,
-        context: &Context,
+        summary: &StoreSummary,
+        context: &RawContext,
     ) -> Result<Effects, KvRefusal> {
         let (header, edits) = self.find(number)?;
         let party = self.party(&header.request.protection, context)?;
@@ -235,8 +235,8 @@ impl<'a> Requests<'a> {
         &self,
         mut effects: Effects,
         party: Name,
-        summary: &Summary,
-        context: &Context,
+        summary: &StoreSummary,
+        context: &RawContext,
     ) -> Result<Effects, KvRefusal> {
         let request = &mut effects.header.request;
         let revision = summary.revision + 1;
@@ -270,7 +270,7 @@ impl<'a> Requests<'a> {
         others.map(close).collect()
     }
 
-    fn withdraw(&mut self, number: u64, context: &Context) -> Result<Effects, KvRefusal> {
+    fn withdraw(&mut self, number: u64, context: &RawContext) -> Result<Effects, KvRefusal> {
         let (mut header, edits) = self.find(number)?;
         let request = &mut header.request;
         let party = self.party(&request.protection, context)?;

@@ -34,11 +34,11 @@ proptest! {
     #[test]
     fn store_matches_model_at_its_limits(seed: u64) {
         let random = &mut Random::new(seed);
-        let limits = Limits {
+        let limits = RequestLimits {
             data_bytes: if random.in_thousand(500) { 2 * draw_bytes(random) } else { 1 << 20 },
             party_percent: if random.in_thousand(500) { 50 } else { 100 },
             leases: random.between(1, 5),
-            ..Limits::default()
+            ..RequestLimits::default()
         };
         let clients: Vec<ClientRecord> = (0..4).map(|_| draw_client(random)).collect();
         let mut state = State::genesis(Arc::new(KeyValue), limits, []);

@@ -384,7 +384,7 @@ fn restore_keeps_policies_and_drops_requests() {
     let number = store.propose(ACME, Edit::put(b"p/a", b""));
     let base = Base::new(&KeyValue, store.state.tree().clone(), store.clients.clone(), Some(1_000));
     let base = Base::from_tree(base.into_tree()).expect("a valid base");
-    store.state = State::on_base(Arc::new(KeyValue), Limits::default(), base);
+    store.state = State::on_base(Arc::new(KeyValue), RequestLimits::default(), base);
     assert_eq!(store.approve(BOLT, number), Err(PolicyError::NoRequest { number }.into()));
     assert!(store.put(ACME, "p/a", "").is_err());
     assert_eq!(store.propose(ACME, Edit::put(b"p/a", b"")), 1_001);
@@ -396,7 +396,7 @@ proptest! {
     #[test]
     fn policies_match_model(seed: u64) {
         let mut store = Parties::new();
-        let mut model = Model::new(Limits::default().history_bytes);
+        let mut model = Model::new(RequestLimits::default().history_bytes);
         let random = &mut Random::new(seed);
         let policies = [Policy::WriteOnce, Policy::Owned, consent(1), consent(2), consent(2), consent(3)];
         model.follow(&[], &store.clients, 0);
@@ -409,7 +409,7 @@ proptest! {
                 _ => {}
             }
             model.follow(&store.state.policies(), &store.clients, store.seq);
-            let latest = Summary::of(&Snapshot::new(store.state.tree())).revision;
+            let latest = StoreSummary::of(&RawSnapshot::new(store.state.tree())).revision;
             let operation = operations::draw_shared(random, "", latest, model.last_request());
             let has_all_rights = store.clients[client as usize].rights.are_unlimited();
             if has_all_rights || matches!(operation, KvOperation::Consent(_)) {

@@ -14,7 +14,9 @@ const FULL: Result<(), KvRefusal> = Err(KvRefusal::PartyQuota { limit: 10_000 })
 
 fn limited() -> Parties {
     let mut store = Parties::new();
-    store.state.set_limits(Limits { data_bytes: 40_000, ..Limits::default() }, Seq(0));
+    store
+        .state
+        .set_limits(RequestLimits { data_bytes: 40_000, ..RequestLimits::default() }, Seq(0));
     for client in [ACME, ACME_TOO, BOLT] {
         store.set_rights(client, rights("k", true));
     }

@@ -18,7 +18,7 @@ struct Shared {
 
 impl Shared {
     fn new(quota: Option<u64>, history_bytes: u64) -> Shared {
-        let limits = Limits { history_bytes, ..Limits::default() };
+        let limits = RequestLimits { history_bytes, ..RequestLimits::default() };
         let mut state = State::genesis(Arc::new(KeyValue), limits, [CLIENT]);
         let keys = vec![Right { keys: KeyRange::prefix(b"t/"), read: true, write: true }].into();
         let rights = Rights { keys, max_bytes: quota, ..Rights::default() };
@@ -27,7 +27,7 @@ impl Shared {
     }
 
     fn without_quota() -> Shared {
-        Shared::new(None, Limits::default().history_bytes)
+        Shared::new(None, RequestLimits::default().history_bytes)
     }
 
     /// Executes an operation in the current batch.
@@ -75,8 +75,8 @@ impl Shared {
         }
     }
 
-    fn summary(&self) -> Summary {
-        Summary::of(&Snapshot::new(self.state.tree()))
+    fn summary(&self) -> StoreSummary {
+        StoreSummary::of(&RawSnapshot::new(self.state.tree()))
     }
 }
 
@@ -274,7 +274,7 @@ fn weight_bounds_the_expiry_of_keys_that_were_deepened_on_separate_paths() {
     for key in keys.iter() {
         store.deepen(key);
     }
-    let weights = keys.iter().map(|key| lease::weight(key, &records::Record::NOTHING));
+    let weights = keys.iter().map(|key| lease::weight(key, &records::KeyRecord::NOTHING));
     let weight = lease::EMPTY_WEIGHT.plus(Work(weights.sum::<i64>().unsigned_abs()));
     let (_, work) = store.run(TENANT, &KvOperation::Lease(LeaseOperation::Revoke(LeaseId(1))));
     assert!(work <= weight && weight < work.times(2), "{work:?} {weight:?}");
@@ -301,7 +301,7 @@ fn cap_does_not_stop_the_expiry_of_a_lease() {
     store.run(&attach(b"a", 100_000, LeaseId(1)));
     let changes = &mut Vec::new();
     let meter = Meter::new(ALLOWANCE);
-    let mut data = Data::new(&mut store.tree, changes, &meter, Seq(9), CLIENT);
+    let mut data = RawData::new(&mut store.tree, changes, &meter, Seq(9), CLIENT);
     data.attempt(|data| KeyValue.timer_ended(&store.context, 1, data));
     assert_eq!(store.summary().data_bytes, 0);
 }
@@ -387,7 +387,7 @@ fn idle_watch_catches_up_without_scanning_the_changes_of_other_keys() {
     }
     let through = store.summary().revision;
     let watch = |after, until| {
-        KvOperation::Watch(Watch { keys: KeyRange::prefix(b"idle/"), after, until, skip: 0 })
+        KvOperation::Watch(WatchQuery { keys: KeyRange::prefix(b"idle/"), after, until, skip: 0 })
     };
     let reader = store.state.reader();
     let answer = reader.query(CLIENT, &watch(after, through).to_bytes());
@@ -455,7 +455,8 @@ fn work_of(store: &Shared, operation: &KvOperation) -> Work {
 #[test]
 fn reads_of_the_past_do_not_depend_on_the_number_of_later_changes() {
     let mut store = Shared::without_quota();
-    let page = KvOperation::Watch(Watch { keys: KeyRange::all(), after: 1, until: 100, skip: 0 });
+    let page =
+        KvOperation::Watch(WatchQuery { keys: KeyRange::all(), after: 1, until: 100, skip: 0 });
     let [few, many] = [100, 10_000].map(|changes| {
         for _ in 0..changes {
             _ = store.run(CLIENT, &KvOperation::put(b"hot", b""));
@@ -531,7 +532,7 @@ fn client_with_all_rights_deletes_100_000_keys_that_can_still_be_counted_and_wat
         counts.push(count);
     }
     assert!(counts.len() > 1 && counts.iter().sum::<u64>() == 100_000, "{counts:?}");
-    let last = Watch { keys: KeyRange::all(), after: before, until: 0, skip: 99_999 };
+    let last = WatchQuery { keys: KeyRange::all(), after: before, until: 0, skip: 99_999 };
     let result = store.query(&KvOperation::Watch(last));
     assert!(
         matches!(result, KvResult::Done { outcome: KvOutcome::Events { events, .. }, .. } if events.len() == 1)
@@ -555,7 +556,9 @@ fn cap_of_a_client_with_all_rights_is_a_parameter_and_its_refusal_is_paid_for() 
     assert!(retry_after < work.times(2).time(), "it pays twice its work, not eight times");
     store.pass(MINUTE);
     let operation_work = Span::milliseconds(700);
-    store.state.set_limits(Limits { operation_work, ..Limits::default() }, store.at.seq);
+    store
+        .state
+        .set_limits(RequestLimits { operation_work, ..RequestLimits::default() }, store.at.seq);
     assert_eq!(store.run(CLIENT, &scans).0, too_much_work(Work::of_time(operation_work)));
     assert!(is_rate_limited(&store.run(CLIENT, &KvOperation::Revision).0));
 }

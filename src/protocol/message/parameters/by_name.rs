@@ -45,7 +45,7 @@ pub struct Assignment {
 
 /// A parameter that has changed: `window: 512 -> 1024`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Difference {
+pub struct ParameterChange {
     pub name: &'static str,
     pub from: ParameterValue,
     pub to: ParameterValue,
@@ -117,9 +117,9 @@ impl Parameters {
     }
 
     /// The parameters that have another value in `next`.
-    pub fn diff(self, next: Parameters) -> impl Iterator<Item = Difference> {
+    pub fn diff(self, next: Parameters) -> impl Iterator<Item = ParameterChange> {
         let pairs = self.values().zip(next.values()).filter(|(from, to)| from != to);
-        pairs.map(|((name, from), (_, to))| Difference { name, from, to })
+        pairs.map(|((name, from), (_, to))| ParameterChange { name, from, to })
     }
 }
 
@@ -153,7 +153,7 @@ impl fmt::Display for ParameterValue {
     }
 }
 
-impl fmt::Display for Difference {
+impl fmt::Display for ParameterChange {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(out, "{}: {} -> {}", self.name, self.from, self.to)
     }

@@ -4,7 +4,7 @@
 mod by_name;
 mod limits;
 
-pub use by_name::{Assignment, Difference, Parameter, ParameterError, ParameterValue};
+pub use by_name::{Assignment, Parameter, ParameterChange, ParameterError, ParameterValue};
 pub use limits::PART_BYTES;
 
 use super::version;

@@ -15,7 +15,7 @@ use quorate_core::types::{Digest, Instant, ReplicaId, Seq, Span};
 use quorate_execution::ItemOutcome;
 use quorate_message::batch::NULL;
 use quorate_message::{
-    Batch, Commit, CommitCertificate, Item, LedgerRecord, PeerMessage, PrePrepare, Prepare,
+    Batch, BatchItem, Commit, CommitCertificate, LedgerRecord, PeerMessage, PrePrepare, Prepare,
     Proposed, Reject, Reply, Signed, ToClient, Verified, VerifiedBatch,
 };
 use quorate_state::work;
@@ -225,7 +225,7 @@ impl Replica {
     }
 
     /// Whether an accepted batch that is not executed yet contains this item.
-    pub(crate) fn is_awaiting_execution(&self, waiting: &Item) -> bool {
+    pub(crate) fn is_awaiting_execution(&self, waiting: &BatchItem) -> bool {
         let batches = self
             .views
             .accepted(self.executed().next())
@@ -525,7 +525,7 @@ impl Replica {
     }
 
     /// Passes the effects of an executed batch on to the other components and to the clients.
-    fn on_executed(&mut self, seq: Seq, executed: quorate_execution::Executed) {
+    fn on_executed(&mut self, seq: Seq, executed: quorate_execution::BatchOutcome) {
         let now = self.now.instant;
         self.mempool.on_executed(&executed, observe!(self));
         if let Some(accepted) = self.views.slot(seq).and_then(|slot| slot.accepted_at) {

@@ -15,7 +15,7 @@ use crate::Replica;
 use quorate_core::crypto::{Signer, SigningDomain};
 use quorate_core::types::{Digest, Seq, View};
 use quorate_message::{
-    Confirmation, PrePrepare, Receipt, Signed, Verified, Vote, VoteId, VoteKind,
+    Confirmation, PrePrepare, ReceiptBody, Signed, Verified, Vote, VoteId, VoteKind,
 };
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ pub(crate) struct ReceiptSigner {
 }
 
 impl ReceiptSigner {
-    pub(crate) fn receipt(&self, body: Receipt) -> Signed<Receipt> {
+    pub(crate) fn receipt(&self, body: ReceiptBody) -> Signed<ReceiptBody> {
         Signed::sign(body, self.domain, self.signer.as_ref())
     }
 

@@ -23,7 +23,7 @@ use quorate_execution::NextEpoch;
 use quorate_message::epoch::CONFIGURATION;
 use quorate_message::verify::MAX_EPOCH_PROOFS;
 use quorate_message::{
-    CheckpointCertificate, Confirmation, Contact, EpochProof, Item, Learner, Member, NextKey,
+    BatchItem, CheckpointCertificate, Confirmation, Contact, EpochProof, Learner, Member, NextKey,
     PeerMessage, Reject, Signed, ToClient, Verified, VerifiedEpochProof,
 };
 use quorate_state::KeyRange;
@@ -133,7 +133,7 @@ impl Replica {
         if !self.executor.accepts_next_key(&next.body, now) {
             return Err(Reject::WrongNextKey);
         }
-        self.enqueue_item(Item::NextKey(next.into_inner()), Some(from))
+        self.enqueue_item(BatchItem::NextKey(next.into_inner()), Some(from))
     }
 
     /// Returns a voting key that someone else has announced with this replica's permanent key. That

@@ -21,10 +21,12 @@ use crate::sync::fetches::Fetches;
 use crate::sync::peers::Peers;
 use crate::sync::sources::Sources;
 use crate::watchdog::Watchdog;
-use crate::{Effects, Notice, Now, Participation, Record, Replica, Settings, VerifiedRecord};
+use crate::{
+    Effects, Notice, Now, Participation, Record, Replica, ReplicaSettings, VerifiedRecord,
+};
 use quorate_core::crypto::{PublicKey, Scheme, Signer, SignerFactory, VotingSecret};
 use quorate_core::types::{Nonce, RateLimit, ReplicaId, Seq};
-use quorate_execution::{Executor, NotAState};
+use quorate_execution::{Executor, RestoreStateError};
 use quorate_message::origin::{ClientConflict, Origin};
 use quorate_message::{
     ActiveEpoch, Batch, CheckpointCertificate, Commit, EpochProof, PrePrepare, Prepare,
@@ -37,7 +39,7 @@ use std::sync::Arc;
 /// The inputs of a start, besides the contents of the disk.
 pub struct StartOptions {
     pub id: ReplicaId,
-    pub settings: Settings,
+    pub settings: ReplicaSettings,
     /// The permanent key of this replica, and its signer.
     pub identity: (PublicKey, Arc<dyn Signer>),
     /// Creates the signers of voting keys.
@@ -145,7 +147,7 @@ pub enum StartError {
     },
     /// The saved state cannot be read.
     #[error("the saved state cannot be read ({0}): {RECOVER}")]
-    State(#[from] NotAState),
+    State(#[from] RestoreStateError),
     /// A restored cluster has no checkpoint yet, and the replica has no base.
     #[error(
         "this cluster starts from a restored state, but base.state is missing: put the file that \

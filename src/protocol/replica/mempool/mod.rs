@@ -33,9 +33,9 @@ use batching_delay::{BatchingDelay, batch_limits};
 use offers::Offers;
 use pool::requester_of;
 use quorate_core::types::{ClientId, Instant, Seq, SessionId, Span};
-use quorate_execution::{Executed, ExecutedItem, ItemOutcome};
+use quorate_execution::{BatchOutcome, ExecutedItem, ItemOutcome};
 use quorate_message::batch::ItemKey;
-use quorate_message::{Item, Parameters};
+use quorate_message::{BatchItem, Parameters};
 use quorate_state::{NumberStatus, State};
 use shares::{Shares, share};
 use std::collections::BTreeMap;
@@ -71,7 +71,7 @@ impl Mempool {
     /// Adds a verified item. Returns false if it waits already or its room is full.
     pub(crate) fn add(
         &mut self,
-        item: Item,
+        item: BatchItem,
         room: Room,
         now: Instant,
         parameters: &Parameters,
@@ -83,12 +83,12 @@ impl Mempool {
     }
 
     /// Marks an item of a proposed batch, so that it is not proposed again.
-    pub(crate) fn mark_proposed(&mut self, item: &Item) {
+    pub(crate) fn mark_proposed(&mut self, item: &BatchItem) {
         self.pool.mark_proposed(item);
     }
 
     /// Removes the items that the batch just executed has settled.
-    pub(crate) fn on_executed(&mut self, executed: &Executed, replica: &Observation<'_>) {
+    pub(crate) fn on_executed(&mut self, executed: &BatchOutcome, replica: &Observation<'_>) {
         let executor = replica.executor;
         let mut sessions = BTreeMap::new();
         // In reverse, so that the first skipped request gets the next turn.
@@ -114,8 +114,8 @@ impl Mempool {
         }
         if executed.changed_timers {
             self.pool.remove_void_of_replicas(|item| match item {
-                Item::TimerReport(report) => !executor.accepts_report(&report.body),
-                Item::Request(_) | Item::NextKey(_) => false,
+                BatchItem::TimerReport(report) => !executor.accepts_report(&report.body),
+                BatchItem::Request(_) | BatchItem::NextKey(_) => false,
             });
         }
         self.delay.count_expected_clients(&executed.items, &self.pool);
@@ -221,10 +221,10 @@ impl Mempool {
     }
 
     /// Returns the items of the next batch, and marks them as proposed.
-    pub(crate) fn take_batch(&mut self, replica: &Observation<'_>) -> Vec<Item> {
+    pub(crate) fn take_batch(&mut self, replica: &Observation<'_>) -> Vec<BatchItem> {
         self.delay.end();
         // A request that has expired while it waited would fill the ledger without a pause (LI-6).
-        let is_stale = |item: &Item| matches!(item, Item::Request(request) if replica.executor.require_open(&request.body).is_err());
+        let is_stale = |item: &BatchItem| matches!(item, BatchItem::Request(request) if replica.executor.require_open(&request.body).is_err());
         // One batch can be agreed on while the next one is sent.
         let half = usize::try_from(self.allowance(&replica.epoch.parameters) / 2);
         self.pool.pick(

@@ -9,7 +9,7 @@ use crate::watchdog::is_behind;
 use quorate_core::types::{Instant, ReplicaId, Span};
 use quorate_message::batch::ItemKey;
 use quorate_message::transport::MAX_OFFERED;
-use quorate_message::{Item, Offer};
+use quorate_message::{BatchItem, Offer};
 use quorate_state::NumberStatus;
 
 /// Minimum time between two offers.
@@ -73,7 +73,7 @@ impl Mempool {
         offered: Instant,
         keys: &[ItemKey],
         now: Instant,
-    ) -> Vec<Item> {
+    ) -> Vec<BatchItem> {
         keys.iter().filter_map(|key| self.pool.forward(*key, offered, now)).collect()
     }
 

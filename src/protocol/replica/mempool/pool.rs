@@ -12,7 +12,7 @@ use quorate_core::crypto::PublicKey;
 use quorate_core::types::{ClientId, Instant, ReplicaId, RequestNumber, SessionId};
 use quorate_core::wire;
 use quorate_execution::{ExecutedItem, ItemOutcome};
-use quorate_message::Item;
+use quorate_message::BatchItem;
 use quorate_message::batch::{ItemKey, Lane, RequestKey};
 use quorate_message::transport::MAX_OFFERED;
 use std::collections::{BTreeMap, BTreeSet};
@@ -92,7 +92,7 @@ pub(super) fn requester_of(key: ItemKey) -> Requester {
 #[derive(Clone, Debug)]
 pub struct PendingItem {
     /// The request or announcement.
-    pub item: Item,
+    pub item: BatchItem,
     /// When it arrived at this replica, or this view began.
     pub since: Instant,
     proposed: bool,
@@ -158,7 +158,7 @@ impl Pool {
     /// Adds an item, unless it waits already or its requester has no room. Returns whether it was added.
     pub(super) fn insert(
         &mut self,
-        item: Item,
+        item: BatchItem,
         room: Room,
         since: Instant,
         max_requests: u64,
@@ -254,9 +254,9 @@ impl Pool {
         &mut self,
         (max_items, max_bytes): (usize, usize),
         usual_bytes: usize,
-        is_stale: impl Fn(&Item) -> bool,
+        is_stale: impl Fn(&BatchItem) -> bool,
         mut admit: impl FnMut(&Pool, Requester, usize) -> Result<(), Hold>,
-    ) -> Vec<Item> {
+    ) -> Vec<BatchItem> {
         let mut picked = Vec::new();
         let mut too_large = Vec::new();
         let mut bytes = 0;
@@ -374,7 +374,7 @@ impl Pool {
     }
 
     /// Marks an item of a proposed batch, so that it is not proposed again.
-    pub(super) fn mark_proposed(&mut self, item: &Item) {
+    pub(super) fn mark_proposed(&mut self, item: &BatchItem) {
         self.set_proposed(item.key());
     }
 
@@ -499,16 +499,16 @@ impl Pool {
         }
     }
 
-    pub(super) fn remove_void(&mut self, is_void: impl Fn(&Item) -> bool) {
+    pub(super) fn remove_void(&mut self, is_void: impl Fn(&BatchItem) -> bool) {
         self.remove_void_below(None, is_void);
     }
 
     /// Removes the items of replicas that are invalid.
-    pub(super) fn remove_void_of_replicas(&mut self, is_void: impl Fn(&Item) -> bool) {
+    pub(super) fn remove_void_of_replicas(&mut self, is_void: impl Fn(&BatchItem) -> bool) {
         self.remove_void_below(Some(Requester::Client(ClientId(0), Lane::Control)), is_void);
     }
 
-    fn remove_void_below(&mut self, end: Option<Requester>, is_void: impl Fn(&Item) -> bool) {
+    fn remove_void_below(&mut self, end: Option<Requester>, is_void: impl Fn(&BatchItem) -> bool) {
         let end = end.map_or(Bound::Unbounded, Bound::Excluded);
         let items = self.queues.range((Bound::Unbounded, end)).flat_map(|(_, queue)| &queue.items);
         let void = items.filter(|(_, pending)| is_void(&pending.item));
@@ -556,7 +556,12 @@ impl Pool {
     }
 
     /// Returns an unproposed item of the offer with this time, unless it was forwarded since.
-    pub(super) fn forward(&mut self, key: ItemKey, offered: Instant, now: Instant) -> Option<Item> {
+    pub(super) fn forward(
+        &mut self,
+        key: ItemKey,
+        offered: Instant,
+        now: Instant,
+    ) -> Option<BatchItem> {
         let pending = self.find_mut(key).filter(|pending| !pending.proposed)?;
         if pending.forwarded >= Some(pending.offered?.min(offered)) {
             return None;
@@ -777,7 +782,9 @@ mod tests {
         let mut pool = Pool::new(usize::MAX);
         assert!((1..5).all(|key| add(&mut pool, next_key(key), 1)));
         assert!(!add(&mut pool, next_key(7), 1));
-        pool.remove_void(|item| matches!(item, Item::NextKey(next) if next.body.key.0[0] == 2));
+        pool.remove_void(
+            |item| matches!(item, BatchItem::NextKey(next) if next.body.key.0[0] == 2),
+        );
         assert!(add(&mut pool, next_key(7), 1));
     }
 
@@ -810,9 +817,11 @@ mod tests {
         ];
         let mut pool = Pool::new(usize::MAX);
         let items = changes.map(|change| {
-            let Item::Request(mut request) = request(ANNA, 4, &[SMALL]) else { unreachable!() };
+            let BatchItem::Request(mut request) = request(ANNA, 4, &[SMALL]) else {
+                unreachable!()
+            };
             change(&mut request.body);
-            Item::Request(request)
+            BatchItem::Request(request)
         });
         assert!(items.iter().all(|item| add(&mut pool, item.clone(), 1)));
         pool.remove(items[0].key());
@@ -832,7 +841,7 @@ mod tests {
         assert_eq!(pool.oldest(), Some(Instant(2)));
     }
 
-    fn request(client: ClientId, first: u64, operations: &[&[u8]]) -> Item {
+    fn request(client: ClientId, first: u64, operations: &[&[u8]]) -> BatchItem {
         let body = Request {
             client,
             key: PublicKey([1; 32]),
@@ -842,10 +851,10 @@ mod tests {
             operations: operations.iter().map(|operation| Blob::from(*operation)).collect(),
         };
         let key = SecretKey::from_seed(&[1; 32]);
-        Item::Request(Signed::sign(body, &ClusterId(Digest::default()), &key))
+        BatchItem::Request(Signed::sign(body, &ClusterId(Digest::default()), &key))
     }
 
-    fn next_key(first_byte: u8) -> Item {
+    fn next_key(first_byte: u8) -> BatchItem {
         let mut key = PublicKey([0; 32]);
         let replica = ReplicaId(3);
         let identity = key;
@@ -853,15 +862,15 @@ mod tests {
         key.0[0] = first_byte;
         let body = NextKey { replica, identity, replaces, key, disk_was_lost: true };
         let signer = SecretKey::from_seed(&[1; 32]);
-        Item::NextKey(Signed::sign(body, &ClusterId(Digest::default()), &signer))
+        BatchItem::NextKey(Signed::sign(body, &ClusterId(Digest::default()), &signer))
     }
 
-    fn add(pool: &mut Pool, item: Item, since: u64) -> bool {
+    fn add(pool: &mut Pool, item: BatchItem, since: u64) -> bool {
         pool.insert(item, Room::Common, Instant(since), u64::MAX)
     }
 
     /// The client and the first number of a request.
-    fn name(item: &Item) -> (ClientId, u64) {
+    fn name(item: &BatchItem) -> (ClientId, u64) {
         name_of(item.key())
     }
 

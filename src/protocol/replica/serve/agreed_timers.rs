@@ -12,7 +12,7 @@ use crate::sync::catch_up::IDLE_FACTOR;
 use crate::{Replica, To};
 use quorate_core::types::{Instant, ReplicaId, Seq, Span};
 use quorate_message::{
-    Item, MAX_REPORTED_TIMERS, PeerMessage, Reject, Signed, TimerReport, Verified,
+    BatchItem, MAX_REPORTED_TIMERS, PeerMessage, Reject, Signed, TimerReport, Verified,
 };
 use quorate_state::State;
 use std::collections::btree_map::Entry;
@@ -198,7 +198,7 @@ impl Replica {
         if !self.executor.accepts_report(&report.body) {
             return Err(Reject::WrongTimer);
         }
-        self.enqueue_item(Item::TimerReport(report.into_inner()), Some(from))
+        self.enqueue_item(BatchItem::TimerReport(report.into_inner()), Some(from))
     }
 }
 

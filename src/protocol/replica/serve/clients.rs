@@ -12,8 +12,8 @@ use quorate_core::wire::Blob;
 use quorate_message::epoch::PROTOCOL;
 use quorate_message::transport::MAX_OFFERED;
 use quorate_message::{
-    CheckpointCertificate, ClientNames, Item, Receipt, Reject, Reply, ReplyOutcome, Request,
-    Signed, ToClient, Verified, VerifiedClientMessage,
+    BatchItem, CheckpointCertificate, ClientNames, ReceiptBody, Reject, Reply, ReplyOutcome,
+    Request, Signed, ToClient, Verified, VerifiedClientMessage,
 };
 use quorate_state::tree::KeyRange;
 use quorate_state::{Kept, NumberStatus, Refusal, Touched};
@@ -86,7 +86,7 @@ impl Replica {
         self.report_expiry(from, body.session, body.numbers());
         self.resend_results(from, body);
         open?;
-        self.enqueue_item(Item::Request(request.into_inner()), None)
+        self.enqueue_item(BatchItem::Request(request.into_inner()), None)
     }
 
     /// Handles a request that a backup forwards (NC-2).
@@ -100,13 +100,13 @@ impl Replica {
             return Err(Reject::Unrequested);
         }
         self.executor.require_open(&request.body)?;
-        self.enqueue_item(Item::Request(request.into_inner()), Some(from))
+        self.enqueue_item(BatchItem::Request(request.into_inner()), Some(from))
     }
 
     /// Adds a request or announcement to the pool, and proposes it if this replica is the primary.
     pub(crate) fn enqueue_item(
         &mut self,
-        item: Item,
+        item: BatchItem,
         peer: Option<ReplicaId>,
     ) -> Result<(), Reject> {
         // At the primary, each backup has room of its own for what it forwards. So a client that
@@ -270,7 +270,7 @@ impl Replica {
         let signer = self.vote_guard.receipt_signer();
         self.out.defer_answer(DeferredAnswer::to_client(from, move || {
             let Some(stored) = results.get(number) else { return Vec::new() };
-            let receipt = Receipt {
+            let receipt = ReceiptBody {
                 client: from.client,
                 names: ClientNames::new(&record.name, &record.owner),
                 number,

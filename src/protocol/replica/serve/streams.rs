@@ -21,7 +21,7 @@ use quorate_core::wire::{self, Blob, List};
 use quorate_message::stream::{Grant, MAX_CREDIT, Page, STREAM_LIFETIME, StreamId, StreamedEvent};
 use quorate_message::{Reject, ToClient};
 use quorate_state::KeyRange;
-use quorate_state::stream::{Changes, Position, Topic};
+use quorate_state::stream::{Position, Topic, TopicChanges};
 use quorate_state::work::Work;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -261,7 +261,7 @@ impl Streams {
     }
 }
 
-/// See [`Changes::awaited`].
+/// See [`TopicChanges::awaited`].
 type Awaited = Option<Vec<KeyRange>>;
 
 /// No change of a key continues the stream.
@@ -362,8 +362,8 @@ impl Replica {
 }
 
 /// Adds changes to an empty page. Without changes, the page is a refusal.
-fn fill_page(empty: Page, changes: Option<&Changes>, is_carrier: bool) -> Page {
-    let Some(Changes { events, through, .. }) = changes else {
+fn fill_page(empty: Page, changes: Option<&TopicChanges>, is_carrier: bool) -> Page {
+    let Some(TopicChanges { events, through, .. }) = changes else {
         return Page { is_refused: true, ..empty };
     };
     let streamed = |event: &Blob| {

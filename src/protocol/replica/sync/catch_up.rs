@@ -11,8 +11,8 @@ use crate::{Replica, To};
 use quorate_core::types::{ReplicaId, Seq};
 use quorate_core::wire;
 use quorate_message::{
-    Batch, CheckpointCertificate, CommitCertificate, Fetch, Marker, PeerMessage, Reject, Status,
-    Verified,
+    Batch, CheckpointCertificate, CommitCertificate, Fetch, Marker, PeerMessage, Reject,
+    StatusMessage, Verified,
 };
 
 /// Maximum commit certificates in one answer.
@@ -122,7 +122,7 @@ impl Replica {
         self.entries.decided_through().min(self.executed())
     }
 
-    fn status(&self) -> Status {
+    fn status(&self) -> StatusMessage {
         let executed = self.provable_through();
         // A replica that fetches the state at the start of an epoch is far below the window.
         let max = executed.plus(self.epoch.parameters.window).min(self.window_end());
@@ -132,7 +132,7 @@ impl Replica {
         let view_changes = self.views.view_changes();
         let current = view_changes.filter(|message| message.body.view >= self.view());
         let view_changes = current.map(|message| message.body.by).collect();
-        Status {
+        StatusMessage {
             view: self.view(),
             active: self.is_active(),
             votes: self.may_vote(),
@@ -179,7 +179,11 @@ impl Replica {
     /// Handles the status of a replica, and sends the messages that the peer lacks.
     ///
     /// These are much larger than the status, so their rate is limited.
-    pub(crate) fn on_status(&mut self, from: ReplicaId, status: Status) -> Result<(), Reject> {
+    pub(crate) fn on_status(
+        &mut self,
+        from: ReplicaId,
+        status: StatusMessage,
+    ) -> Result<(), Reject> {
         let now = self.now.instant;
         let pause = self.settings.status_interval.halved();
         if status.executed < self.provable_through() {
@@ -205,7 +209,7 @@ impl Replica {
     }
 
     /// Sends the stable checkpoint and this replica's later checkpoint messages.
-    fn help_with_checkpoints(&mut self, from: ReplicaId, status: &Status) {
+    fn help_with_checkpoints(&mut self, from: ReplicaId, status: &StatusMessage) {
         // A replica that left needs the first certificate of the epoch to stop.
         let has_left = !self.committee.has(from) && status.stable == self.epoch.start();
         if has_left || status.stable < self.checkpoints.highest_certified() {

@@ -2,7 +2,7 @@
 
 use quorate_core::types::{Instant, Nonce, ReplicaId, Seq};
 use quorate_core::wire::List;
-use quorate_message::{Marker, Parameters, Status};
+use quorate_message::{Marker, Parameters, StatusMessage};
 use std::collections::{BTreeMap, VecDeque};
 
 /// A backup gets no proposal while this many times `batch_bytes` are on their way to it. That is more than the
@@ -57,7 +57,12 @@ impl Deliveries {
 
     // Markers.
 
-    pub(super) fn on_status(&mut self, from: ReplicaId, status: &Status, is_beyond_window: bool) {
+    pub(super) fn on_status(
+        &mut self,
+        from: ReplicaId,
+        status: &StatusMessage,
+        is_beyond_window: bool,
+    ) {
         let recipient = self.recipients.entry(from).or_default();
         recipient.status = status.sent;
         recipient.is_beyond_window = is_beyond_window;

@@ -1,7 +1,7 @@
 //! The other replicas: their statuses and their latest messages.
 
 use quorate_core::types::{Committee, Instant, ReplicaId, Seq, Span, View};
-use quorate_message::{Signed, SignedVote, Status, Verified, Vote, VoteId, VoteKind};
+use quorate_message::{Signed, SignedVote, StatusMessage, Verified, Vote, VoteId, VoteKind};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ impl LatestVotes {
 /// The data about another replica.
 #[derive(Default)]
 struct Peer {
-    status: Option<Status>,
+    status: Option<StatusMessage>,
     /// When its last message arrived.
     heard: Option<Instant>,
     /// When it was last heard while its status said that it awaits a transfer, and the view of that status.
@@ -141,7 +141,7 @@ impl Peers {
     pub(crate) fn on_status(
         &mut self,
         from: ReplicaId,
-        status: Option<Status>,
+        status: Option<StatusMessage>,
         now: Instant,
         pause: Span,
     ) -> bool {
@@ -181,8 +181,9 @@ impl Peers {
     /// Returns the number of peers that are in a view and have executed a number.
     pub(crate) fn count_ahead(&self, view: View, seq: Seq) -> usize {
         let statuses = self.peers.values().filter_map(|peer| peer.status.as_ref());
-        let is_ahead =
-            |status: &&Status| status.active && status.view == view && status.executed >= seq;
+        let is_ahead = |status: &&StatusMessage| {
+            status.active && status.view == view && status.executed >= seq
+        };
         statuses.filter(is_ahead).count()
     }
 

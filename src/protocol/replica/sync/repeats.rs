@@ -6,7 +6,7 @@ use crate::agreement::slot::Slot;
 use crate::serve::deferred::DeferredAnswer;
 use crate::{Replica, To};
 use quorate_core::types::{ReplicaId, Seq};
-use quorate_message::{Batch, PeerMessage, Signed, SlotStatus, Status};
+use quorate_message::{Batch, PeerMessage, Signed, SlotStatus, StatusMessage};
 
 impl Replica {
     /// The other members, and the learners that are in contact.
@@ -36,7 +36,7 @@ impl Replica {
     }
 
     /// Sends a peer what it has lost, once it has taken the previous repetition.
-    pub(super) fn repeat_lost(&mut self, to: ReplicaId, status: &Status) {
+    pub(super) fn repeat_lost(&mut self, to: ReplicaId, status: &StatusMessage) {
         if !self.deliveries.may_repeat(to) {
             return;
         }
@@ -60,7 +60,7 @@ impl Replica {
     }
 
     /// Returns the evidence against the primary of a view that this replica wants to leave (EV-1).
-    fn evidence_for(&self, status: &Status) -> Option<PeerMessage> {
+    fn evidence_for(&self, status: &StatusMessage) -> Option<PeerMessage> {
         let evidence = self.watchdog.accusations.against(self.committee.primary(status.view))?;
         let has_complained = self.wanted_view() > self.views.last_entered().max(status.view);
         has_complained.then(|| PeerMessage::Evidence(evidence.clone().into_inner()))
@@ -77,7 +77,7 @@ impl Replica {
     }
 
     /// Returns the votes within its window that a peer in the same view has lost.
-    fn lost_votes(&mut self, to: ReplicaId, status: &Status) -> Vec<PeerMessage> {
+    fn lost_votes(&mut self, to: ReplicaId, status: &StatusMessage) -> Vec<PeerMessage> {
         let parameters = &self.epoch.parameters;
         let taken = self.deliveries.taken(to);
         let window = status.stable.next()..=status.stable.plus(parameters.window);

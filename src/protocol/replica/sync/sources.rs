@@ -3,7 +3,7 @@
 //! A download that is *late* is requested from another peer, too. It still occupies its first source until the
 //! response arrives or a marker shows that it is *lost*. So a full link gets no further requests.
 
-use crate::Settings;
+use crate::ReplicaSettings;
 use quorate_core::types::{Digest, Instant, ReplicaId, Seq, Span};
 use quorate_message::transport::SMALL_BYTES;
 use quorate_message::{ActiveEpoch, Marker};
@@ -119,7 +119,7 @@ pub(crate) struct Sources {
 }
 
 impl Sources {
-    pub(crate) fn new(settings: &Settings, epoch: &ActiveEpoch) -> Sources {
+    pub(crate) fn new(settings: &ReplicaSettings, epoch: &ActiveEpoch) -> Sources {
         let timeout = settings.fetch_timeout;
         Sources::with(Patience { timeout, limit: timeout.plus(settings.max_extension(epoch)) })
     }

@@ -37,7 +37,7 @@ pub use evidence::{MAX_EVIDENCE, MAX_REPEATED_EVIDENCE_BYTES};
 use crate::mempool::Pool;
 use crate::observation::Observation;
 use crate::sync::catch_up::IDLE_FACTOR;
-use crate::{Settings, ViewChangeReason};
+use crate::{ReplicaSettings, ViewChangeReason};
 use complaints::Complaints;
 use evidence::Accusations;
 use quorate_core::types::{Instant, ReplicaId, Seq, Span, View};
@@ -92,7 +92,7 @@ impl Watchdog {
     pub(crate) fn new(
         id: ReplicaId,
         epoch: Arc<ActiveEpoch>,
-        settings: &Settings,
+        settings: &ReplicaSettings,
         now: Instant,
     ) -> Watchdog {
         let mut watchdog = Watchdog {
@@ -202,7 +202,7 @@ impl Watchdog {
     // Events.
 
     /// Starts the timers and the term of a view that this replica has asked for.
-    pub(crate) fn on_new_view(&mut self, settings: &Settings, now: Instant) {
+    pub(crate) fn on_new_view(&mut self, settings: &ReplicaSettings, now: Instant) {
         self.term_left = settings.term;
         self.grace_left = settings.term.halved().halved();
         self.waited_for_view = Span::ZERO;
@@ -211,7 +211,7 @@ impl Watchdog {
     }
 
     /// Starts the timers and the term of a view. An extended wait for its new-view counts towards the term.
-    pub(crate) fn on_enter_view(&mut self, settings: &Settings, now: Instant) {
+    pub(crate) fn on_enter_view(&mut self, settings: &ReplicaSettings, now: Instant) {
         let waited = self.waited_for_view;
         self.on_new_view(settings, now);
         self.term_left = self.term_left.minus(waited);

@@ -1,6 +1,6 @@
 //! The view-change timeout (VC-8), and the latencies that other timers scale with.
 
-use crate::Settings;
+use crate::ReplicaSettings;
 use quorate_core::types::{Instant, Span};
 use std::collections::VecDeque;
 
@@ -32,7 +32,7 @@ impl Samples {
 
 /// The timeouts that adapt to the network.
 pub(crate) struct Timeouts {
-    settings: Settings,
+    settings: ReplicaSettings,
     view_change: Span,
     /// When the view-change timeout last shrank, or the view changed.
     shrunk: Instant,
@@ -41,7 +41,7 @@ pub(crate) struct Timeouts {
 }
 
 impl Timeouts {
-    pub(super) fn new(settings: &Settings, now: Instant) -> Timeouts {
+    pub(super) fn new(settings: &ReplicaSettings, now: Instant) -> Timeouts {
         Timeouts {
             settings: *settings,
             view_change: settings.view_change_timeout,
@@ -127,8 +127,10 @@ mod tests {
     /// Covers N1.
     #[test]
     fn timeout_stays_above_several_agreement_times() {
-        let settings =
-            Settings { view_change_timeout: Span::milliseconds(100), ..Settings::default() };
+        let settings = ReplicaSettings {
+            view_change_timeout: Span::milliseconds(100),
+            ..ReplicaSettings::default()
+        };
         let mut now = Instant(0);
         let mut timeouts = Timeouts::new(&settings, now);
         for _ in 0..6 {

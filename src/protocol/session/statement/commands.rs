@@ -1,13 +1,13 @@
 //! Describes the operations that the service never sees: commands, and the list of clients.
 
 use super::operations::undecoded;
-use super::report::{Describe, Fields, Value, fields, or_else};
+use super::report::{Describe, FieldValue, Fields, fields, or_else};
 use quorate_core::wire::{self, Blob};
 use quorate_message::parameters::ParameterValue;
 use quorate_message::{
-    Admins, Applied, Approvers, Basis, ChangeProposal, ChangeRecord, Command, CommandResult,
-    Configuration, Learner, Member, NextMember, Overview, Parameters, ProposalStatus, Response,
-    SignedProposal, Standing, Verdict,
+    AdminVerdict, Admins, Applied, Approvers, Basis, ChangeProposal, ChangeRecord, Command,
+    CommandResult, Configuration, Learner, Member, NextMember, Overview, Parameters,
+    ProposalStanding, ProposalStatus, Response, SignedProposal,
 };
 use quorate_state::{ClientKeys, ClientRecord, Right, Rights, clients};
 
@@ -24,7 +24,7 @@ pub(super) fn describe(operation: &Blob, result: &Blob) -> Option<(Fields, Field
             let from_client = clients::decode_query(operation)?;
             let listed = clients::decode_answer(result).map(|listed| {
                 let listed = listed.iter().map(|(client, record)| fields! { client, record });
-                fields! { type: "clients", first_clients: Value::from_iter(listed) }
+                fields! { type: "clients", first_clients: FieldValue::from_iter(listed) }
             });
             (fields! { type: "client list", from_client }, listed)
         }
@@ -56,9 +56,9 @@ fn describe_proposal(signed: &SignedProposal) -> Fields {
         expires,
         claimed_admins: admins,
         basis,
-        changes: Value::from_iter(changes.iter().map(text)),
-        approvals: signed.voters(Verdict::Approve),
-        withdrawals: signed.voters(Verdict::Withdraw),
+        changes: FieldValue::from_iter(changes.iter().map(text)),
+        approvals: signed.voters(AdminVerdict::Approve),
+        withdrawals: signed.voters(AdminVerdict::Withdraw),
     }
 }
 
@@ -67,7 +67,7 @@ pub(super) fn describe_change(ChangeRecord { applied, changes, by }: &ChangeReco
         Approvers::Admins(id, approved_by) => fields! { proposal: text(id), approved_by },
         Approvers::Client(made_by_client) => fields! { made_by_client },
     };
-    fields! { applied, changes: Value::from_iter(changes.iter().map(text)) }.and(by)
+    fields! { applied, changes: FieldValue::from_iter(changes.iter().map(text)) }.and(by)
 }
 
 fn describe_status(status: &ProposalStatus) -> Fields {
@@ -84,7 +84,7 @@ fn describe_status(status: &ProposalStatus) -> Fields {
 
 fn describe_result(result: &CommandResult) -> Fields {
     match result {
-        Ok(Response::Voted(Standing { status, approvers })) => {
+        Ok(Response::Voted(ProposalStanding { status, approvers })) => {
             fields! { type: "voted", approved_by: approvers }.and(describe_status(status))
         }
         Ok(Response::Changed(change)) => fields! { type: "changed", change },
@@ -98,13 +98,13 @@ fn describe_result(result: &CommandResult) -> Fields {
 }
 
 impl Describe for Parameters {
-    fn describe(&self) -> Value {
-        Value::Fields(Fields::of(self.values()))
+    fn describe(&self) -> FieldValue {
+        FieldValue::Fields(Fields::of(self.values()))
     }
 }
 
 impl Describe for ParameterValue {
-    fn describe(&self) -> Value {
+    fn describe(&self) -> FieldValue {
         match self {
             ParameterValue::Number(number) => number.describe(),
             ParameterValue::Size(size) => size.0.describe(),
@@ -117,9 +117,9 @@ impl Describe for ParameterValue {
 macro_rules! describe_structs {
     ($($type:ident { $($field:ident $(: $value:expr)?),* $(,)? })*) => {$(
         impl Describe for $type {
-            fn describe(&self) -> Value {
+            fn describe(&self) -> FieldValue {
                 let $type { $($field),* } = self;
-                Value::Fields(fields! { $($field $(: $value)?),* })
+                FieldValue::Fields(fields! { $($field $(: $value)?),* })
             }
         }
     )*};

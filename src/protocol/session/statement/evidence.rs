@@ -1,6 +1,6 @@
 //! Describes the two messages of an evidence record.
 
-use super::report::{Describe, Fields, Value, fields, or_else};
+use super::report::{Describe, FieldValue, Fields, fields, or_else};
 use quorate_core::types::Digest;
 use quorate_core::wire;
 use quorate_message::{
@@ -57,8 +57,8 @@ fn new_view(message: &NewView) -> Fields {
         type: "new-view",
         replica: by,
         view,
-        claimed_view_changes: Value::from_iter(view_changes.iter().map(|one| view_change(&one.body))),
-        claimed_pre_prepares: Value::from_iter(pre_prepares.iter().map(|one| pre_prepare(&one.body))),
+        claimed_view_changes: FieldValue::from_iter(view_changes.iter().map(|one| view_change(&one.body))),
+        claimed_pre_prepares: FieldValue::from_iter(pre_prepares.iter().map(|one| pre_prepare(&one.body))),
         message_digest: digest_of(message),
     }
 }
@@ -69,13 +69,13 @@ fn digest_of(message: &impl Body) -> Digest {
 }
 
 impl Describe for CheckpointCertificate {
-    fn describe(&self) -> Value {
-        Value::Fields(fields! { sequence_number: self.seq(), state: self.digest() })
+    fn describe(&self) -> FieldValue {
+        FieldValue::Fields(fields! { sequence_number: self.seq(), state: self.digest() })
     }
 }
 
 impl Describe for PreparedCertificate {
-    fn describe(&self) -> Value {
-        Value::Fields(pre_prepare(&self.proposal().body))
+    fn describe(&self) -> FieldValue {
+        FieldValue::Fields(pre_prepare(&self.proposal().body))
     }
 }

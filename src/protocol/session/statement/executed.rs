@@ -2,11 +2,11 @@
 
 use super::commands::{self, describe_change};
 use super::operations::{self, undecoded};
-use super::report::{Describe, Fields, Value, fields, or_else};
+use super::report::{Describe, FieldValue, Fields, fields, or_else};
 use quorate_core::wire::Blob;
 use quorate_kv::{self as kv, KvOperation, LeaseId};
 use quorate_message::ExecutedOperation;
-use quorate_state::{Cause, KeyRange, KeyWrite, Snapshot};
+use quorate_state::{KeyRange, KeyWrite, RawSnapshot, StepCause};
 
 /// How the operations and the data of a service are shown.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -44,7 +44,7 @@ impl Encoding {
     }
 
     /// Describes one key of a state.
-    pub fn describe_key(self, key: &[u8], data: &Snapshot<'_>) -> Value {
+    pub fn describe_key(self, key: &[u8], data: &RawSnapshot<'_>) -> FieldValue {
         let found = match self {
             Encoding::Store => kv::proved_items(&KvOperation::get(key).to_bytes(), data)
                 .and_then(|(_, items)| items.first().map(Describe::describe)),
@@ -55,9 +55,9 @@ impl Encoding {
         or_else(&found, "it does not exist")
     }
 
-    fn describe_cause(self, cause: &Cause) -> (&'static str, Fields) {
+    fn describe_cause(self, cause: &StepCause) -> (&'static str, Fields) {
         match cause {
-            Cause::Request { client, name, key, session, number, operation, result } => {
+            StepCause::Request { client, name, key, session, number, operation, result } => {
                 let (operation, result) =
                     commands::describe(operation, result).unwrap_or_else(|| match self {
                         Encoding::Store => operations::describe(operation, result),
@@ -74,10 +74,10 @@ impl Encoding {
                 };
                 ("request", request)
             }
-            Cause::Expiry { timer, owner, owner_name } => {
+            StepCause::Expiry { timer, owner, owner_name } => {
                 let (kind, id) = match self {
                     Encoding::Store => {
-                        ("lease expiry", fields! { lease: Value::Lease(LeaseId(*timer)) })
+                        ("lease expiry", fields! { lease: FieldValue::Lease(LeaseId(*timer)) })
                     }
                     Encoding::Bytes => ("timer expiry", fields! { timer }),
                 };
@@ -91,10 +91,10 @@ impl Encoding {
         self,
         executed: &ExecutedOperation,
         keys: Option<&KeyRange>,
-    ) -> (Value, u64) {
+    ) -> (FieldValue, u64) {
         let ExecutedOperation { cause, writes, .. } = executed;
         let is_shown = |key: &[u8]| keys.is_none_or(|keys| keys.contains(key));
-        let (shown, all): (Vec<Value>, usize) = match self {
+        let (shown, all): (Vec<FieldValue>, usize) = match self {
             Encoding::Store => {
                 let events = kv::events_of(cause, writes);
                 let shown = events.iter().filter(|event| is_shown(&event.key));
@@ -106,14 +106,14 @@ impl Encoding {
             }
         };
         let others = (all - shown.len()) as u64;
-        (Value::List(shown), others)
+        (FieldValue::List(shown), others)
     }
 }
 
 impl Describe for KeyWrite {
-    fn describe(&self) -> Value {
+    fn describe(&self) -> FieldValue {
         let KeyWrite { key, previous, value } = self;
-        Value::Fields(fields! {
+        FieldValue::Fields(fields! {
             key,
             // In JSON, a value that is not UTF-8 is null, too.
             is_created: previous.is_none() && value.is_some(),

@@ -1,7 +1,7 @@
 //! The report of each kind of statement: what it proves, and what it does not.
 
 use super::effects::Ending;
-use super::report::{Describe, Fields, Report, Value, fields, or_else};
+use super::report::{Describe, FieldValue, Fields, Report, fields, or_else};
 use super::verification::{ProvedConflict, ProvedKeys, Statement};
 use super::{commands, evidence, operations};
 use crate::receipt::ProvedOperation;
@@ -141,7 +141,7 @@ impl ProvedConflict {
     /// The statement as it is shown.
     pub fn report(&self) -> Report {
         let ProvedConflict { cluster, epoch, name, identity: _, key, evidence } = self;
-        let messages: Value = evidence::describe(evidence).into_iter().collect();
+        let messages: FieldValue = evidence::describe(evidence).into_iter().collect();
         let proven = fields! {
             cluster,
             epoch,

@@ -37,7 +37,7 @@ mod verification;
 pub use executed::Encoding;
 pub use expectation::{Expectation, ExpectationOptions, ExpectationOptionsError, UnexpectedError};
 pub use facts::report_signed;
-pub use report::{Describe, Fields, Report, Value, or_else};
+pub use report::{Describe, FieldValue, Fields, Report, or_else};
 pub use txn::{NoTxnError, ProvedTxn};
 pub use verification::{
     ProvedConflict, ProvedKeys, Statement, VerifyError, verify, verify_evidence,

@@ -5,13 +5,13 @@
 //! out. A result that does not fit its operation is shown as bytes.
 
 use super::policies::{self, describe_request};
-use super::report::{Describe, Fields, Value, fields, or_else};
+use super::report::{Describe, FieldValue, Fields, fields, or_else};
 use crate::receipt::ProvedOperation;
 use quorate_core::wire::Blob;
 use quorate_kv::{
     Action, Block, BlockOutcome, Compare, Content, Delete, Event, Field, Filter, Item, KvOperation,
     KvOutcome, KvRefusal, KvResult, LeaseId, LeaseOperation, LimitError, Put, Range, Relation,
-    Sort, Target, Watch,
+    Sort, Target, WatchQuery,
 };
 use quorate_message::Command;
 use quorate_state::{Denial, KeyRange};
@@ -45,7 +45,7 @@ fn describe_operation(operation: &KvOperation) -> Fields {
                 (0_u64..).zip(blocks).map(|(block, Block { compares, then, otherwise })| {
                     fields! { block, if: compares, then, else: otherwise }
                 });
-            fields! { type: "txn", blocks: Value::from_iter(blocks) }
+            fields! { type: "txn", blocks: FieldValue::from_iter(blocks) }
         }
         KvOperation::Compact(revision) => fields! { type: "compact", before_revision: revision },
         KvOperation::RaiseRevision(revision) => {
@@ -57,7 +57,7 @@ fn describe_operation(operation: &KvOperation) -> Fields {
         KvOperation::Consent(operation) => policies::describe_operation(operation),
         KvOperation::CheckRead(keys) => fields! { type: "check read access", range: keys },
         KvOperation::Lease(operation) => describe_lease_operation(*operation),
-        KvOperation::Watch(Watch { keys, after, until, skip }) => fields! {
+        KvOperation::Watch(WatchQuery { keys, after, until, skip }) => fields! {
             type: "watch",
             range: keys,
             after_revision: after,
@@ -68,7 +68,7 @@ fn describe_operation(operation: &KvOperation) -> Fields {
 }
 
 fn describe_lease_operation(operation: LeaseOperation) -> Fields {
-    let on = |kind: &'static str, lease| fields! { type: kind, lease: Value::Lease(lease) };
+    let on = |kind: &'static str, lease| fields! { type: kind, lease: FieldValue::Lease(lease) };
     match operation {
         LeaseOperation::Grant(lease, ttl) => on("lease grant", lease).and(fields! { ttl }),
         LeaseOperation::KeepAlive(lease) => on("lease keep-alive", lease),
@@ -100,7 +100,7 @@ fn describe_action(action: &Action) -> Fields {
             type: "put",
             key,
             value: or_else(value, "unchanged"),
-            lease: lease.map_or(Value::Words("unchanged"), Value::Lease),
+            lease: lease.map_or(FieldValue::Words("unchanged"), FieldValue::Lease),
             returns_previous,
         }
         // In JSON, a value that is not UTF-8 is null, too.
@@ -112,20 +112,20 @@ fn describe_action(action: &Action) -> Fields {
     }
 }
 
-fn unless_zero(number: u64, meaning: &'static str) -> Value {
+fn unless_zero(number: u64, meaning: &'static str) -> FieldValue {
     or_else(&Some(number).filter(|number| *number > 0), meaning)
 }
 
 impl Describe for Action {
-    fn describe(&self) -> Value {
-        Value::Fields(describe_action(self))
+    fn describe(&self) -> FieldValue {
+        FieldValue::Fields(describe_action(self))
     }
 }
 
 impl Describe for KeyRange {
-    fn describe(&self) -> Value {
+    fn describe(&self) -> FieldValue {
         let KeyRange { from, until } = self;
-        Value::Fields(if self.is_single() {
+        FieldValue::Fields(if self.is_single() {
             fields! { key: from }
         } else {
             fields! { from, until_excluding: or_else(until, "no end") }
@@ -134,7 +134,7 @@ impl Describe for KeyRange {
 }
 
 impl Describe for Filter {
-    fn describe(&self) -> Value {
+    fn describe(&self) -> FieldValue {
         let Filter {
             modified: (min_mod_revision, max_mod_revision),
             created: (min_create_revision, max_create_revision),
@@ -145,7 +145,7 @@ impl Describe for Filter {
 }
 
 impl Describe for Sort {
-    fn describe(&self) -> Value {
+    fn describe(&self) -> FieldValue {
         let Sort { by, is_descending } = self;
         let by = match by {
             Field::Key => "key",
@@ -154,19 +154,19 @@ impl Describe for Sort {
             Field::Created => "create revision",
             Field::Modified => "mod revision",
         };
-        Value::Fields(fields! { by, descending: is_descending })
+        FieldValue::Fields(fields! { by, descending: is_descending })
     }
 }
 
 impl Describe for Compare {
-    fn describe(&self) -> Value {
+    fn describe(&self) -> FieldValue {
         let Compare { keys, target, relation } = self;
         let (field, operand) = match target {
             Target::Value(value) => ("value", value.describe()),
             Target::Version(version) => ("version", version.describe()),
             Target::Created(revision) => ("create revision", revision.describe()),
             Target::Modified(revision) => ("mod revision", revision.describe()),
-            Target::Lease(lease) => ("lease", Value::Lease(*lease)),
+            Target::Lease(lease) => ("lease", FieldValue::Lease(*lease)),
         };
         let relation = match relation {
             Relation::Equal => "=",
@@ -174,13 +174,13 @@ impl Describe for Compare {
             Relation::Greater => ">",
             Relation::Less => "<",
         };
-        Value::Fields(fields! { range: keys, field, relation, operand })
+        FieldValue::Fields(fields! { range: keys, field, relation, operand })
     }
 }
 
 impl Describe for Item {
-    fn describe(&self) -> Value {
-        Value::Fields(describe_item(self, true))
+    fn describe(&self) -> FieldValue {
+        FieldValue::Fields(describe_item(self, true))
     }
 }
 
@@ -190,15 +190,15 @@ fn describe_item(item: &Item, has_value: bool) -> Fields {
         .and_if(has_value, fields! { value })
         .and(fields! { create_revision: created, mod_revision: modified })
         .and_if(*version > 0, fields! { version })
-        .and(fields! { lease: Value::Lease(*lease), written_by_client: writer })
+        .and(fields! { lease: FieldValue::Lease(*lease), written_by_client: writer })
 }
 
 impl Describe for Event {
-    fn describe(&self) -> Value {
+    fn describe(&self) -> FieldValue {
         let Event { revision, key, item, previous, writer } = self;
         // Version 0 marks a previous item whose value was too large to be included.
         let previous = previous.as_ref().map(|item| describe_item(item, item.version > 0));
-        Value::Fields(fields! {
+        FieldValue::Fields(fields! {
             revision,
             key,
             item: or_else(item, "deleted"),
@@ -250,11 +250,11 @@ fn describe_outcome(
                 LeaseOperation::List => return None,
             };
             // The result does not say whether the list was truncated.
-            let keys = Value::from_iter(keys.iter().map(|key| fields! { key }));
+            let keys = FieldValue::from_iter(keys.iter().map(|key| fields! { key }));
             fields! { type: kind, ttl, remaining }.and_if(lists_keys, fields! { first_keys: keys })
         }
         KvOutcome::Leases(leases) => {
-            let leases = Value::from_iter(leases.iter().copied().map(Value::Lease));
+            let leases = FieldValue::from_iter(leases.iter().copied().map(FieldValue::Lease));
             fields! { type: "leases", visible_to_client: leases }
         }
         KvOutcome::Events { events, through } => {
@@ -275,14 +275,17 @@ fn describe_outcome(
             fields! { type: "change request" }.and(describe_request(request)).and(fields! { edits })
         }
         KvOutcome::Requests(requests) => {
-            let first_visible_to_client = Value::from_iter(requests.iter().map(describe_request));
+            let first_visible_to_client =
+                FieldValue::from_iter(requests.iter().map(describe_request));
             fields! { type: "change requests", first_visible_to_client }
         }
         KvOutcome::Usage { clients, parties } => {
-            let clients =
-                Value::from_iter(clients.iter().map(|(client, bytes)| fields! { client, bytes }));
-            let parties =
-                Value::from_iter(parties.iter().map(|(owner, bytes)| fields! { owner, bytes }));
+            let clients = FieldValue::from_iter(
+                clients.iter().map(|(client, bytes)| fields! { client, bytes }),
+            );
+            let parties = FieldValue::from_iter(
+                parties.iter().map(|(owner, bytes)| fields! { owner, bytes }),
+            );
             fields! { type: "usage", clients, parties }
         }
     })
@@ -295,7 +298,7 @@ fn describe_page(range: &Range, items: &[Item], count: u64, next: &Option<Blob>)
         (false, Some(_)) => fields! { count_at_least: count },
     };
     let items =
-        |has_value| Value::from_iter(items.iter().map(|item| describe_item(item, has_value)));
+        |has_value| FieldValue::from_iter(items.iter().map(|item| describe_item(item, has_value)));
     let items = match range.content {
         Content::Items => fields! { items: items(true) },
         Content::Keys => fields! { items_without_values: items(false) },
@@ -315,7 +318,7 @@ fn describe_blocks(
     operation: &KvOperation,
     blocks: &[Block],
     outcomes: &[BlockOutcome],
-) -> Option<Value> {
+) -> Option<FieldValue> {
     let mut block_at = BTreeMap::from([(0_u32, 0_u32)]);
     let describe = |(place, BlockOutcome { has_matched, outcomes }): (u32, &BlockOutcome)| {
         let number = *block_at.get(&place)?;
@@ -329,7 +332,7 @@ fn describe_blocks(
             }
             describe_outcome(operation, Some(action), outcome)
         });
-        Some(fields! { block: number, branch, results: results.collect::<Option<Value>>()? })
+        Some(fields! { block: number, branch, results: results.collect::<Option<FieldValue>>()? })
     };
     (0..).zip(outcomes).map(describe).collect()
 }
@@ -346,7 +349,7 @@ fn describe_limit(limit: &LimitError) -> (&'static str, Fields) {
             ("too many leases of the client", fields! { limit: max })
         }
         LimitError::LeaseWeight { lease, max } => {
-            ("lease too heavy", fields! { lease: Value::Lease(*lease), limit: max })
+            ("lease too heavy", fields! { lease: FieldValue::Lease(*lease), limit: max })
         }
         LimitError::LeaseTtl { max } => ("lease TTL too long", fields! { limit: max }),
     }
@@ -373,7 +376,7 @@ fn describe_refusal(refusal: &KvRefusal) -> Fields {
 
 /// The reason for a refusal, and its details.
 fn explain_refusal(refusal: &KvRefusal) -> (&'static str, Fields) {
-    let lease = |lease: &LeaseId| fields! { lease: Value::Lease(*lease) };
+    let lease = |lease: &LeaseId| fields! { lease: FieldValue::Lease(*lease) };
     match refusal {
         KvRefusal::Unreadable => ("malformed operation", fields! {}),
         KvRefusal::KeyEmpty => ("empty key", fields! {}),

@@ -1,6 +1,6 @@
 //! Describes policies, change requests, and their refusals.
 
-use super::report::{Describe, Fields, Value, fields, or_else};
+use super::report::{Describe, FieldValue, Fields, fields, or_else};
 use quorate_kv::{ChangeRequest, Consent, ConsentOperation, Edit, PolicyError, RequestStatus};
 use quorate_state::{Owner, Policy, Protection};
 
@@ -44,16 +44,16 @@ fn describe_status(status: RequestStatus) -> Fields {
 }
 
 impl Describe for Consent {
-    fn describe(&self) -> Value {
+    fn describe(&self) -> FieldValue {
         let Consent { party, client, seq } = self;
-        Value::Fields(fields! { party, client, sequence_number: seq })
+        FieldValue::Fields(fields! { party, client, sequence_number: seq })
     }
 }
 
 impl Describe for Edit {
-    fn describe(&self) -> Value {
+    fn describe(&self) -> FieldValue {
         let Edit { key, value, replaces } = self;
-        Value::Fields(fields! {
+        FieldValue::Fields(fields! {
             key,
             // In JSON, a value that is not UTF-8 is null, too.
             is_deleted: value.is_none(),
@@ -64,20 +64,20 @@ impl Describe for Edit {
 }
 
 impl Describe for Protection {
-    fn describe(&self) -> Value {
+    fn describe(&self) -> FieldValue {
         let Protection { prefix, policy, since } = self;
         let policy = match policy {
             Policy::WriteOnce => fields! { type: "write-once" },
             Policy::Owned => fields! { type: "owned" },
             Policy::Consent { needed, parties } => fields! { type: "consent", needed, parties },
         };
-        Value::Fields(fields! { prefix }.and(policy).and(fields! { since_change: since }))
+        FieldValue::Fields(fields! { prefix }.and(policy).and(fields! { since_change: since }))
     }
 }
 
 impl Describe for Owner {
-    fn describe(&self) -> Value {
-        Value::Bytes(self.to_string().as_str().into())
+    fn describe(&self) -> FieldValue {
+        FieldValue::Bytes(self.to_string().as_str().into())
     }
 }
 

@@ -1,6 +1,6 @@
 //! A tree of named values, and its two renderings.
 //!
-//! Words come only from `&'static str`, and a verdict may add validated names. Bytes from a file can only be a [`Value::Bytes`], which is
+//! Words come only from `&'static str`, and a verdict may add validated names. Bytes from a file can only be a [`FieldValue::Bytes`], which is
 //! always quoted and escaped. So a key, a value or a name cannot pose as output.
 
 use quorate_core::crypto::{ClusterId, PublicKey, Signature, SigningDomain};
@@ -36,10 +36,10 @@ pub struct Report {
 
 /// Named values, in the order in which they are shown.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Fields(pub Vec<(&'static str, Value)>);
+pub struct Fields(pub Vec<(&'static str, FieldValue)>);
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Value {
+pub enum FieldValue {
     /// Null in JSON. The text says what that means.
     Null(&'static str),
     Words(&'static str),
@@ -51,7 +51,7 @@ pub enum Value {
     Time(Timestamp),
     Hex(Vec<u8>),
     Bytes(Blob),
-    List(Vec<Value>),
+    List(Vec<FieldValue>),
     Fields(Fields),
 }
 
@@ -68,13 +68,13 @@ pub(super) use crate::fields;
 
 /// A part of a statement.
 pub trait Describe {
-    fn describe(&self) -> Value;
+    fn describe(&self) -> FieldValue;
 }
 
 macro_rules! describe {
     ($($($type:ty),+ => |$this:ident| $value:expr;)*) => {$($(
         impl Describe for $type {
-            fn describe(&self) -> Value {
+            fn describe(&self) -> FieldValue {
                 let $this = self;
                 $value
             }
@@ -83,43 +83,43 @@ macro_rules! describe {
 }
 
 describe! {
-    Value => |value| value.clone();
-    Fields => |fields| Value::Fields(fields.clone());
-    &'static str => |words| Value::Words(words);
-    bool => |flag| Value::Flag(*flag);
-    u64 => |number| Value::Number(*number);
-    u16, u32 => |number| Value::Number(u64::from(*number));
+    FieldValue => |value| value.clone();
+    Fields => |fields| FieldValue::Fields(fields.clone());
+    &'static str => |words| FieldValue::Words(words);
+    bool => |flag| FieldValue::Flag(*flag);
+    u64 => |number| FieldValue::Number(*number);
+    u16, u32 => |number| FieldValue::Number(u64::from(*number));
     ClientId, Epoch, ReplicaId, RequestNumber, Seq, View => |number| number.0.describe();
-    Span => |span| Value::Span(*span);
-    Timestamp => |time| Value::Time(*time);
-    Digest, PublicKey, Signature => |bytes| Value::Hex(bytes.0.to_vec());
+    Span => |span| FieldValue::Span(*span);
+    Timestamp => |time| FieldValue::Time(*time);
+    Digest, PublicKey, Signature => |bytes| FieldValue::Hex(bytes.0.to_vec());
     ClusterId => |id| id.0.describe();
     SigningDomain => |domain| domain.0.describe();
-    Name => |name| Value::Bytes(name.as_str().into());
-    Blob => |bytes| Value::Bytes(bytes.clone());
+    Name => |name| FieldValue::Bytes(name.as_str().into());
+    Blob => |bytes| FieldValue::Bytes(bytes.clone());
 }
 
 impl<T: Describe> Describe for [T] {
-    fn describe(&self) -> Value {
-        Value::List(self.iter().map(T::describe).collect())
+    fn describe(&self) -> FieldValue {
+        FieldValue::List(self.iter().map(T::describe).collect())
     }
 }
 
 impl<T: Describe> Describe for List<T> {
-    fn describe(&self) -> Value {
+    fn describe(&self) -> FieldValue {
         self.0[..].describe()
     }
 }
 
-impl<T: Describe> FromIterator<T> for Value {
-    fn from_iter<I: IntoIterator<Item = T>>(values: I) -> Value {
-        Value::List(values.into_iter().map(|value| value.describe()).collect())
+impl<T: Describe> FromIterator<T> for FieldValue {
+    fn from_iter<I: IntoIterator<Item = T>>(values: I) -> FieldValue {
+        FieldValue::List(values.into_iter().map(|value| value.describe()).collect())
     }
 }
 
 /// An optional value, with the meaning of its absence.
-pub fn or_else<T: Describe>(value: &Option<T>, meaning: &'static str) -> Value {
-    value.as_ref().map_or(Value::Null(meaning), T::describe)
+pub fn or_else<T: Describe>(value: &Option<T>, meaning: &'static str) -> FieldValue {
+    value.as_ref().map_or(FieldValue::Null(meaning), T::describe)
 }
 
 impl Fields {
@@ -245,9 +245,9 @@ impl Serialize for Fields {
         let mut object = serializer.serialize_map(None)?;
         for (name, value) in &self.0 {
             let name = json_name(name);
-            let unit = if matches!(value, Value::Span(_)) { "_ms" } else { "" };
+            let unit = if matches!(value, FieldValue::Span(_)) { "_ms" } else { "" };
             object.serialize_entry(&format!("{name}{unit}"), value)?;
-            if let Value::Bytes(bytes) = value {
+            if let FieldValue::Bytes(bytes) = value {
                 object.serialize_entry(&format!("{name}_hex"), &hex(bytes))?;
             }
         }
@@ -255,23 +255,23 @@ impl Serialize for Fields {
     }
 }
 
-impl Serialize for Value {
+impl Serialize for FieldValue {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self {
-            Value::Null(_) | Value::Lease(LeaseId::NONE) => serializer.serialize_none(),
-            Value::Words(words) => words.replace('\n', " ").serialize(serializer),
-            Value::Flag(flag) => flag.serialize(serializer),
-            Value::Number(number) => number.serialize(serializer),
-            Value::Lease(lease) => lease.serialize(serializer),
-            Value::Span(span) if span.0.is_multiple_of(1_000) => {
+            FieldValue::Null(_) | FieldValue::Lease(LeaseId::NONE) => serializer.serialize_none(),
+            FieldValue::Words(words) => words.replace('\n', " ").serialize(serializer),
+            FieldValue::Flag(flag) => flag.serialize(serializer),
+            FieldValue::Number(number) => number.serialize(serializer),
+            FieldValue::Lease(lease) => lease.serialize(serializer),
+            FieldValue::Span(span) if span.0.is_multiple_of(1_000) => {
                 span.as_millis().serialize(serializer)
             }
-            Value::Span(span) => (span.0 as f64 / 1e3).serialize(serializer),
-            Value::Time(time) => time.serialize(serializer),
-            Value::Hex(bytes) => hex(bytes).serialize(serializer),
-            Value::Bytes(bytes) => str::from_utf8(bytes).ok().serialize(serializer),
-            Value::List(values) => values.serialize(serializer),
-            Value::Fields(fields) => fields.serialize(serializer),
+            FieldValue::Span(span) => (span.0 as f64 / 1e3).serialize(serializer),
+            FieldValue::Time(time) => time.serialize(serializer),
+            FieldValue::Hex(bytes) => hex(bytes).serialize(serializer),
+            FieldValue::Bytes(bytes) => str::from_utf8(bytes).ok().serialize(serializer),
+            FieldValue::List(values) => values.serialize(serializer),
+            FieldValue::Fields(fields) => fields.serialize(serializer),
         }
     }
 }
@@ -299,36 +299,36 @@ impl Fields {
     }
 }
 
-impl Value {
+impl FieldValue {
     fn text(&self) -> Text {
         match self {
-            Value::Null(words) | Value::Words(words) if words.contains('\n') => {
+            FieldValue::Null(words) | FieldValue::Words(words) if words.contains('\n') => {
                 Text::Block(words.lines().map(str::to_owned).collect())
             }
-            Value::Null(words) | Value::Words(words) => Text::Inline((*words).to_owned()),
-            Value::Flag(flag) => Text::Inline(if *flag { "yes" } else { "no" }.to_owned()),
-            Value::Number(number) => Text::Inline(number.to_string()),
-            Value::Lease(LeaseId::NONE) => Text::Inline("none".to_owned()),
-            Value::Lease(lease) => Text::Inline(lease.to_string()),
-            Value::Span(span) => Text::Inline(span.to_string()),
-            Value::Time(time) => Text::Inline(time.to_string()),
-            Value::Hex(bytes) => Text::Inline(hex(bytes)),
-            Value::Bytes(bytes) => quote(bytes),
-            Value::List(values) => list_text(values),
-            Value::Fields(fields) if fields.0.is_empty() => Text::Inline("none".to_owned()),
-            Value::Fields(fields) => Text::Block(fields.lines()),
+            FieldValue::Null(words) | FieldValue::Words(words) => Text::Inline((*words).to_owned()),
+            FieldValue::Flag(flag) => Text::Inline(if *flag { "yes" } else { "no" }.to_owned()),
+            FieldValue::Number(number) => Text::Inline(number.to_string()),
+            FieldValue::Lease(LeaseId::NONE) => Text::Inline("none".to_owned()),
+            FieldValue::Lease(lease) => Text::Inline(lease.to_string()),
+            FieldValue::Span(span) => Text::Inline(span.to_string()),
+            FieldValue::Time(time) => Text::Inline(time.to_string()),
+            FieldValue::Hex(bytes) => Text::Inline(hex(bytes)),
+            FieldValue::Bytes(bytes) => quote(bytes),
+            FieldValue::List(values) => list_text(values),
+            FieldValue::Fields(fields) if fields.0.is_empty() => Text::Inline("none".to_owned()),
+            FieldValue::Fields(fields) => Text::Block(fields.lines()),
         }
     }
 }
 
-fn list_text(values: &[Value]) -> Text {
+fn list_text(values: &[FieldValue]) -> Text {
     let mut inline = Vec::new();
     let mut lines = Vec::new();
     for value in values {
         match value.text() {
             Text::Inline(text) => {
                 lines.push(format!("- {text}"));
-                inline.extend(matches!(value, Value::Number(_)).then_some(text));
+                inline.extend(matches!(value, FieldValue::Number(_)).then_some(text));
             }
             Text::Block(block) => {
                 let marks = std::iter::once("- ").chain(std::iter::repeat("  "));

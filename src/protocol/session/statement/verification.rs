@@ -12,7 +12,7 @@ use quorate_core::wire::Malformed;
 use quorate_kv as kv;
 use quorate_kv::{Item, KeyValue};
 use quorate_message::{Evidence, Reject, SavedEvidence, Verified, Verifier};
-use quorate_state::{KeyRange, Snapshot};
+use quorate_state::{KeyRange, RawSnapshot};
 
 /// What a receipt or a proof proves.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -134,7 +134,7 @@ fn verify_proof<S: Scheme>(
     // The content has just been verified, for the range that the same query selects in it.
     let content = answer.content.claimed();
     let (keys, items) =
-        kv::proved_items(&query, &Snapshot::new(&content)).ok_or(InvalidProof::NoSuchProof)?;
+        kv::proved_items(&query, &RawSnapshot::new(&content)).ok_or(InvalidProof::NoSuchProof)?;
     Ok(ProvedKeys {
         cluster: verifier.epoch().cluster(),
         epoch: verifier.epoch().number(),

@@ -7,7 +7,7 @@ const MEGABYTE: usize = 1 << 20;
 impl TestClient {
     fn with_defaults() -> TestClient {
         let parameters = Parameters::default();
-        TestClient::with_genesis(Genesis { parameters, ..genesis(4) }, Settings::default())
+        TestClient::with_genesis(Genesis { parameters, ..genesis(4) }, ClientSettings::default())
     }
 
     /// The recipient and the first number of each outgoing request.
@@ -83,8 +83,10 @@ fn large_request_waits_for_a_limited_time_while_the_primary_answers() {
 #[test]
 fn retry_follows_the_latency_up_to_a_limit() {
     let retry_after = |latency: fn(Span) -> Span| {
-        let mut client =
-            TestClient::with_settings(4, Settings { max_retry_interval: Span(4_000), ..SETTINGS });
+        let mut client = TestClient::with_settings(
+            4,
+            ClientSettings { max_retry_interval: Span(4_000), ..SETTINGS },
+        );
         let mut pause = Span::ZERO;
         for number in 1..=40 {
             client.submit(&["a"]);

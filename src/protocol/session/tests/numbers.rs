@@ -284,7 +284,7 @@ fn operation_after_a_pause_uses_the_born_that_was_chosen_in_advance() {
 /// CL-16
 #[test]
 fn only_an_idle_session_is_replaced() {
-    let settings = Settings { timeout: Span::seconds(60), ..SETTINGS };
+    let settings = ClientSettings { timeout: Span::seconds(60), ..SETTINGS };
     let mut client = TestClient::with_settings(4, settings);
     client.submit(&["a"]);
     client.now = client.now.plus(Span::seconds(5));

@@ -10,8 +10,8 @@ use quorate_message::{Checkpoint, CheckpointCertificate, Verified, Verifier};
 use quorate_state::state::system_key;
 use quorate_state::tree::{Proof, ProofError};
 use quorate_state::{
-    Context, Data, KeyRange, Limits, Moment, RawService, RequestRef, Snapshot, Space, State, Tree,
-    data,
+    KeyRange, Moment, RawContext, RawData, RawService, RawSnapshot, RequestLimits, RequestRef,
+    Space, State, Tree, data,
 };
 
 pub(super) const CHECKPOINT: Seq = Seq(128);
@@ -30,7 +30,7 @@ fn get(key: &str) -> Blob {
 
 /// The state of a correct replica at the checkpoint, with one key.
 pub(super) fn state(value: &str) -> Tree {
-    let mut state = State::genesis(Arc::new(KeyValue), Limits::default(), [ME]);
+    let mut state = State::genesis(Arc::new(KeyValue), RequestLimits::default(), [ME]);
     let request = RequestRef {
         client: ME,
         key: client_key().public(),
@@ -260,7 +260,7 @@ fn list_proof_must_cover_the_range_up_to_last_key() {
     let mut tree = state("value");
     let space = Space { data: 1 << 20, history: 1 << 20, client: None, party: None, leases: 0 };
     let may_do_everything = true;
-    let context = Context {
+    let context = RawContext {
         owner: Default::default(),
         client: ME,
         time: TIME,
@@ -274,7 +274,11 @@ fn list_proof_must_cover_the_range_up_to_last_key() {
         let put = KvOperation::put(&key.to_be_bytes(), b"x").to_bytes();
         let changes = &mut Vec::new();
         let meter = &quorate_state::work::Meter::without_cap();
-        KeyValue.apply(&context, &put, &mut Data::new(&mut tree, changes, meter, CHECKPOINT, ME));
+        KeyValue.apply(
+            &context,
+            &put,
+            &mut RawData::new(&mut tree, changes, meter, CHECKPOINT, ME),
+        );
     }
     let list = |from: &[u8], limit| {
         let keys = KeyRange { from: from.into(), until: None };
@@ -287,13 +291,13 @@ fn list_proof_must_cover_the_range_up_to_last_key() {
         proved.map(|proved| KvResult::from_bytes(&proved.result).expect("a result"))
     };
     let list_proof = |operation: &KvOperation| {
-        let range = KeyValue.proved_range(&operation.to_bytes(), &Snapshot::new(&tree));
+        let range = KeyValue.proved_range(&operation.to_bytes(), &RawSnapshot::new(&tree));
         tree.prove(&data::data_range(&range.expect("a list is provable")))
     };
     let two = list(b"", 2);
     let proof = list_proof(&two);
     assert!(wire::size(&proof) < 8 << 10, "{} bytes", wire::size(&proof));
-    let expected = KeyValue.query(ME, &two.to_bytes(), &Snapshot::new(&tree));
+    let expected = KeyValue.query(ME, &two.to_bytes(), &RawSnapshot::new(&tree));
     assert_eq!(check(proof, &two), Ok(KvResult::from_bytes(&expected).expect("a result")));
     let too_short = check(list_proof(&list(b"", 1)), &two);
     assert!(matches!(too_short, Err(InvalidProof::Content(_))), "{too_short:?}");

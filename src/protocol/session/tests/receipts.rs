@@ -15,8 +15,8 @@ pub(super) fn body(
     seq: u64,
     operation: &str,
     result: &str,
-) -> message::Receipt {
-    message::Receipt {
+) -> message::ReceiptBody {
+    message::ReceiptBody {
         client: ME,
         names: message::ClientNames::new(b"client-0", &Default::default()),
         number: RequestNumber(number),
@@ -28,7 +28,11 @@ pub(super) fn body(
     }
 }
 
-fn signed_by(signer: u16, replicas: u16, body: message::Receipt) -> Signed<message::Receipt> {
+fn signed_by(
+    signer: u16,
+    replicas: u16,
+    body: message::ReceiptBody,
+) -> Signed<message::ReceiptBody> {
     Signed::sign(body, &genesis(replicas).cluster(), &replica_key(signer))
 }
 
@@ -43,12 +47,16 @@ impl TestClient {
     }
 
     /// Delivers a receipt signed by one of four replicas.
-    fn deliver_receipt(&mut self, body: message::Receipt) -> Result<(), Reject> {
+    fn deliver_receipt(&mut self, body: message::ReceiptBody) -> Result<(), Reject> {
         self.deliver_receipt_of(4, body)
     }
 
     /// Delivers a receipt signed by one of this many replicas.
-    fn deliver_receipt_of(&mut self, replicas: u16, body: message::Receipt) -> Result<(), Reject> {
+    fn deliver_receipt_of(
+        &mut self,
+        replicas: u16,
+        body: message::ReceiptBody,
+    ) -> Result<(), Reject> {
         let by = body.by.0;
         self.deliver(by, ToClient::Receipt(Epoch::FIRST, signed_by(by, replicas, body).into()))
     }
@@ -101,9 +109,10 @@ fn receipt() -> Receipt {
 fn receipt_with_another_time_or_name_does_not_count() {
     let truth = body(0, 1, 9, "a", "fine");
     let names = message::ClientNames::new(b"other", &Default::default());
-    for lie in
-        [message::Receipt { time: Timestamp(0), ..truth }, message::Receipt { names, ..truth }]
-    {
+    for lie in [
+        message::ReceiptBody { time: Timestamp(0), ..truth },
+        message::ReceiptBody { names, ..truth },
+    ] {
         let mut client = TestClient::new();
         client.submit_with_receipts(&["a"]);
         client.deliver_replies(0..3, &executed(1, 9, "a", "fine"));
@@ -179,7 +188,7 @@ fn rejects_false_and_forged_receipts() {
         (body(3, 1, 8, "a", "fine"), Reject::WrongDigest),
         (body(3, 1, 9, "b", "fine"), Reject::WrongDigest),
         (body(3, 2, 9, "a", "fine"), Reject::Unrequested),
-        (message::Receipt { client: ClientId(1), ..valid_body(3) }, Reject::NotFromAuthor),
+        (message::ReceiptBody { client: ClientId(1), ..valid_body(3) }, Reject::NotFromAuthor),
     ];
     for (lie, reject) in lies {
         assert_eq!(client.deliver_receipt(lie), Err(reject), "{lie:?}");
@@ -465,8 +474,11 @@ fn receipt_with_any_flipped_bit_is_rejected() {
 }
 
 /// A certificate with the given parts. The library itself builds only valid ones.
-fn certificate(body: message::Receipt, members: Vec<message::Endorsement>) -> ReceiptCertificate {
-    let message::Receipt { client, names, number, seq, time, operation, result, .. } = body;
+fn certificate(
+    body: message::ReceiptBody,
+    members: Vec<message::Endorsement>,
+) -> ReceiptCertificate {
+    let message::ReceiptBody { client, names, number, seq, time, operation, result, .. } = body;
     let parts = (client, names, number, seq, time, operation, result, List(members));
     wire::decode(&wire::encode(&parts), wire::MAX_BYTES).expect("the parts of a certificate")
 }
@@ -549,9 +561,9 @@ proptest! {
                 };
                 let by = ReplicaId(named.unwrap_or(signer));
                 let body = if is_correct {
-                    message::Receipt { by, ..body(signer, 1, 9, "a", "fine") }
+                    message::ReceiptBody { by, ..body(signer, 1, 9, "a", "fine") }
                 } else {
-                    message::Receipt { by, ..lie }
+                    message::ReceiptBody { by, ..lie }
                 };
                 let signature = signed_by(signer, replicas, body).signature;
                 message::Endorsement { by, signature }

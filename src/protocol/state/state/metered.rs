@@ -1,12 +1,12 @@
 //! Runs the service under the meter, and charges its clients (WK).
 
-use super::{Cause, Moment, State};
+use super::{Moment, State, StepCause};
 use crate::accounts::{self, Purchase};
 use crate::clients::{ClientRecord, client_in};
-use crate::data::Data;
+use crate::data::RawData;
 use crate::timers::{self, Timer};
 use crate::work::{Meter, Work};
-use crate::{Context, Denial};
+use crate::{Denial, RawContext};
 use quorate_core::types::ClientId;
 
 impl State {
@@ -39,7 +39,7 @@ impl State {
     /// Applies an operation of the service, unless the client's debt or rights forbid it. Returns its result and its work.
     pub(super) fn apply_metered(
         &mut self,
-        context: &Context,
+        context: &RawContext,
         client: &ClientRecord,
         operation: &[u8],
     ) -> (Vec<u8>, Work) {
@@ -50,7 +50,7 @@ impl State {
         }
         let meter = Meter::with_limits(context.cap, &self.limits);
         let mut data =
-            Data::new(&mut self.tree, &mut self.changes, &meter, context.seq, context.client);
+            RawData::new(&mut self.tree, &mut self.changes, &meter, context.seq, context.client);
         let result = data.attempt(|data| {
             meter.count_bytes(operation.len());
             client.require(&meter, || service.touches(context.client, operation))?;
@@ -70,7 +70,7 @@ impl State {
     /// Charges a command like an operation that reads its result from the state, and returns it.
     pub(super) fn charge_command(
         &mut self,
-        context: &Context,
+        context: &RawContext,
         client: &ClientRecord,
         operation: &[u8],
         result: &[u8],
@@ -93,9 +93,9 @@ impl State {
         let without_client = self.context(at, ClientId::NONE);
         let first_change = self.changes.len();
         // There is no client to tell if the expiry reaches the cap.
-        Data::new(&mut self.tree, &mut self.changes, &meter, at.seq, owner)
+        RawData::new(&mut self.tree, &mut self.changes, &meter, at.seq, owner)
             .attempt(|data| self.service.timer_ended(&without_client, id, data));
-        let expiry = |owner_name| Cause::Expiry { timer: id, owner, owner_name };
+        let expiry = |owner_name| StepCause::Expiry { timer: id, owner, owner_name };
         self.record_step(first_change, owner, expiry);
         // The quota of a revoked owner counts, too.
         context.space.client =

@@ -3,12 +3,12 @@
 use super::super::namespace::SESSIONS;
 use super::super::tree::TreeDownload;
 use super::*;
-use crate::Data;
-use crate::{Denial, Snapshot};
+use crate::RawData;
+use crate::{Denial, RawSnapshot};
 use proptest::prelude::*;
 use quorate_core::types::ProcessId;
 
-const LIMITS: Limits = Limits {
+const LIMITS: RequestLimits = RequestLimits {
     sessions: 3,
     kept_bytes: 20 + 3 * REPLY_OVERHEAD,
     result_bytes: 7,
@@ -115,7 +115,8 @@ fn later_session_of_a_process_replaces_and_fences_the_earlier_one() {
 /// CL-15: two replies of each of four sessions exceed twice the limit of one session.
 #[test]
 fn least_recently_used_session_loses_its_replies_and_continues() {
-    let mut state = State::genesis(Arc::new(Journal), Limits { sessions: 9, ..LIMITS }, [ALICE]);
+    let mut state =
+        State::genesis(Arc::new(Journal), RequestLimits { sessions: 9, ..LIMITS }, [ALICE]);
     for process in 1..=4 {
         state.execute(
             &moment(1),
@@ -131,7 +132,7 @@ fn least_recently_used_session_loses_its_replies_and_continues() {
 /// CL-14
 #[test]
 fn refused_request_creates_no_session() {
-    let limits = Limits { kept_bytes: 7 + REPLY_OVERHEAD, ..LIMITS };
+    let limits = RequestLimits { kept_bytes: 7 + REPLY_OVERHEAD, ..LIMITS };
     let mut state = State::genesis(Arc::new(Journal), limits, [ALICE]);
     assert!(matches!(
         single(run(&mut state, 1, ALICE, 2, 0, &["a"])).outcome,
@@ -159,7 +160,7 @@ fn acknowledged_operation_is_deleted_and_not_executed_again() {
 fn lowest_open_number_always_has_room() {
     let limit = 20 + 2 * REPLY_OVERHEAD;
     let mut state =
-        State::genesis(Arc::new(Journal), Limits { kept_bytes: limit, ..LIMITS }, [ALICE]);
+        State::genesis(Arc::new(Journal), RequestLimits { kept_bytes: limit, ..LIMITS }, [ALICE]);
     executed(single(run(&mut state, 1, ALICE, 2, 0, &["bbbbbb"])));
     let refused = single(run(&mut state, 2, ALICE, 3, 0, &["c"]));
     let refusal = Refusal::TooMuchKept { bytes: 7 + REPLY_OVERHEAD, limit };
@@ -176,7 +177,7 @@ fn lowest_open_number_always_has_room() {
 /// CL-7
 #[test]
 fn refused_operation_stops_rest_of_request() {
-    let limits = Limits { kept_bytes: 8 + REPLY_OVERHEAD, ..LIMITS };
+    let limits = RequestLimits { kept_bytes: 8 + REPLY_OVERHEAD, ..LIMITS };
     let mut state = State::genesis(Arc::new(Journal), limits, [ALICE]);
     let outcomes = run(&mut state, 1, ALICE, 1, 0, &["a", "b", ""]);
     assert!(matches!(outcomes[0].outcome, ExecutionOutcome::Executed(_)));
@@ -205,7 +206,7 @@ fn revoked() -> ClientRecord {
 
 #[test]
 fn result_above_limit_is_stored_as_refusal() {
-    let limits = Limits { result_bytes: 200, kept_bytes: 300 + REPLY_OVERHEAD, ..LIMITS };
+    let limits = RequestLimits { result_bytes: 200, kept_bytes: 300 + REPLY_OVERHEAD, ..LIMITS };
     let mut state = State::genesis(Arc::new(LargeResults), limits, [ALICE]);
     let kept = executed(single(run(&mut state, 1, ALICE, 1, 0, &["a"])));
     let denial = Denial::ResultTooLarge { bytes: 1000, limit: 200 };
@@ -224,7 +225,7 @@ fn refuses_query_above_operation_limit() {
 fn limits_are_restored_from_the_tree() {
     let mut state = journal();
     let before = state.digest();
-    let limits = Limits { sessions: 4, ..LIMITS };
+    let limits = RequestLimits { sessions: 4, ..LIMITS };
     state.set_limits(limits, Seq(1));
     assert_ne!(state.digest(), before);
     let state = restarted(state, Seq(2));
@@ -301,7 +302,7 @@ fn snapshot_is_not_affected_by_later_requests() {
 
 #[test]
 fn service_receives_client_time_and_sequence_number() {
-    let mut state = State::genesis(Arc::new(ReportContext), Limits::default(), [BOB]);
+    let mut state = State::genesis(Arc::new(ReportContext), RequestLimits::default(), [BOB]);
     let at = Moment { seq: Seq(7), time: Timestamp(9) };
     let operations = vec![Blob::default()].into();
     let asked = request(BOB, SESSION, 1, 0, &operations);
@@ -419,13 +420,13 @@ fn transfer(behind: &Tree, ahead: &Tree) -> Result<(), TestCaseError> {
 struct Journal;
 
 impl RawService for Journal {
-    fn apply(&self, _context: &Context, operation: &[u8], data: &mut Data<'_>) -> Vec<u8> {
+    fn apply(&self, _context: &RawContext, operation: &[u8], data: &mut RawData<'_>) -> Vec<u8> {
         let count = data.snapshot().range(&KeyRange::all()).count() as u64;
         data.put(&count.to_be_bytes(), operation);
         operation.iter().copied().chain([count as u8]).collect()
     }
 
-    fn query(&self, _client: ClientId, operation: &[u8], _data: &Snapshot<'_>) -> Vec<u8> {
+    fn query(&self, _client: ClientId, operation: &[u8], _data: &RawSnapshot<'_>) -> Vec<u8> {
         operation.to_vec()
     }
 
@@ -438,11 +439,11 @@ impl RawService for Journal {
 struct LargeResults;
 
 impl RawService for LargeResults {
-    fn apply(&self, _context: &Context, _operation: &[u8], _data: &mut Data<'_>) -> Vec<u8> {
+    fn apply(&self, _context: &RawContext, _operation: &[u8], _data: &mut RawData<'_>) -> Vec<u8> {
         vec![0; 1000]
     }
 
-    fn query(&self, _client: ClientId, _operation: &[u8], _data: &Snapshot<'_>) -> Vec<u8> {
+    fn query(&self, _client: ClientId, _operation: &[u8], _data: &RawSnapshot<'_>) -> Vec<u8> {
         vec![0; 1000]
     }
 
@@ -455,11 +456,11 @@ impl RawService for LargeResults {
 struct ReportContext;
 
 impl RawService for ReportContext {
-    fn apply(&self, context: &Context, _operation: &[u8], _data: &mut Data<'_>) -> Vec<u8> {
+    fn apply(&self, context: &RawContext, _operation: &[u8], _data: &mut RawData<'_>) -> Vec<u8> {
         format!("{:?} {:?} {:?}", context.client, context.time, context.seq).into_bytes()
     }
 
-    fn query(&self, client: ClientId, _operation: &[u8], _data: &Snapshot<'_>) -> Vec<u8> {
+    fn query(&self, client: ClientId, _operation: &[u8], _data: &RawSnapshot<'_>) -> Vec<u8> {
         format!("{client:?}").into_bytes()
     }
 
@@ -498,7 +499,7 @@ fn run(
     first: u64,
     acknowledged: u64,
     operations: &[&str],
-) -> Vec<Executed> {
+) -> Vec<OperationOutcome> {
     let operations: Operations =
         operations.iter().map(|operation| Blob::from(*operation)).collect();
     state.execute(&moment(seq), request(client, SESSION, first, acknowledged, &operations))
@@ -511,7 +512,7 @@ fn run_in(
     session: SessionId,
     first: u64,
     operation: &str,
-) -> Vec<Executed> {
+) -> Vec<OperationOutcome> {
     state.execute(
         &moment(seq),
         request(ALICE, session, first, first - 1, &vec![operation.into()].into()),
@@ -546,12 +547,12 @@ fn assert_no_effect(state: &mut State, session: SessionId, first: u64) {
     assert_eq!(state.digest(), before);
 }
 
-fn single(mut outcomes: Vec<Executed>) -> Executed {
+fn single(mut outcomes: Vec<OperationOutcome>) -> OperationOutcome {
     assert_eq!(outcomes.len(), 1, "{outcomes:?}");
     outcomes.remove(0)
 }
 
-fn executed(executed: Executed) -> Kept {
+fn executed(executed: OperationOutcome) -> Kept {
     match executed.outcome {
         ExecutionOutcome::Executed(kept) => kept,
         other => panic!("not executed now: {other:?}"),
@@ -559,7 +560,7 @@ fn executed(executed: Executed) -> Kept {
 }
 
 fn stored_values(state: &State) -> Vec<Blob> {
-    let view = Snapshot::new(state.tree());
+    let view = RawSnapshot::new(state.tree());
     view.range(&KeyRange::all()).map(|(_, value)| value.read().into()).collect()
 }
 

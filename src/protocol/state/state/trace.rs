@@ -13,15 +13,15 @@ use std::collections::BTreeMap;
 
 /// An operation or a timer expiry that was executed.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Step {
-    pub cause: Cause,
+pub struct ExecutionStep {
+    pub cause: StepCause,
     /// The keys of the service's data that were written or deleted, in ascending order.
     pub writes: Vec<KeyWrite>,
 }
 
-/// What caused a [`Step`].
+/// What caused a [`ExecutionStep`].
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Cause {
+pub enum StepCause {
     /// A client's operation. Its result may be a refusal by the service.
     Request {
         client: ClientId,
@@ -54,7 +54,7 @@ impl State {
     }
 
     /// The steps since the last call.
-    pub fn take_steps(&mut self) -> Vec<Step> {
+    pub fn take_steps(&mut self) -> Vec<ExecutionStep> {
         self.trace.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
@@ -63,7 +63,7 @@ impl State {
         &mut self,
         first: usize,
         client: ClientId,
-        cause: impl FnOnce(Blob) -> Cause,
+        cause: impl FnOnce(Blob) -> StepCause,
     ) {
         let Some(trace) = &mut self.trace else { return };
         let mut before = BTreeMap::new();
@@ -78,6 +78,6 @@ impl State {
         let writes =
             writes.filter(|write| write.previous.is_some() || write.value.is_some()).collect();
         let name = client_in(&self.tree, client).map(|record| record.name);
-        trace.push(Step { cause: cause(name.unwrap_or_default()), writes });
+        trace.push(ExecutionStep { cause: cause(name.unwrap_or_default()), writes });
     }
 }

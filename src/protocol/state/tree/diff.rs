@@ -11,7 +11,7 @@ use std::iter;
 
 /// A difference between two trees.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Difference<'a> {
+pub enum TreeDifference<'a> {
     /// The entry is new or has changed.
     Put(&'a [u8], &'a Entry),
     /// The entry was removed.
@@ -22,11 +22,11 @@ pub enum Difference<'a> {
 }
 
 /// An iterator over the differences. Each key and each branch occurs once.
-pub struct Changes<'a> {
+pub struct TreeDifferences<'a> {
     /// The pairs still to compare, the next one last.
     open: Vec<Pair<'a>>,
     /// The difference in the stamp of the last branch, which is returned first.
-    stamp_change: Option<Difference<'a>>,
+    stamp_change: Option<TreeDifference<'a>>,
 }
 
 /// The nodes of both trees at the same position. At least one exists.
@@ -48,10 +48,10 @@ struct Side<'a> {
 
 impl Tree {
     /// The changes from `before` to this tree, in the order of keys.
-    pub fn changes_since<'a>(&'a self, before: &'a Tree) -> Changes<'a> {
+    pub fn changes_since<'a>(&'a self, before: &'a Tree) -> TreeDifferences<'a> {
         self.digest();
         before.digest();
-        let mut changes = Changes { open: Vec::new(), stamp_change: None };
+        let mut changes = TreeDifferences { open: Vec::new(), stamp_change: None };
         if self.digest() != before.digest() {
             changes.compare_branches(0, &before.root, &self.root);
         }
@@ -117,14 +117,14 @@ impl Branch {
     }
 }
 
-impl<'a> Changes<'a> {
+impl<'a> TreeDifferences<'a> {
     /// Compares the stamps of two branches at the same position, and adds their slots to the
     /// queue.
     fn compare_branches(&mut self, depth: usize, before: &'a Branch, after: &'a Branch) {
         let stamp = after.own_stamp();
         if stamp != before.own_stamp() {
             // Either branch may be an empty root.
-            self.stamp_change = Some(Difference::Stamp(after.path_nibbles(depth), stamp));
+            self.stamp_change = Some(TreeDifference::Stamp(after.path_nibbles(depth), stamp));
         }
         for step in Step::all().rev() {
             let before = before.slot(step);
@@ -146,7 +146,7 @@ impl<'a> Changes<'a> {
         }
     }
 
-    fn compare(&mut self, pair: Pair<'a>) -> Option<Difference<'a>> {
+    fn compare(&mut self, pair: Pair<'a>) -> Option<TreeDifference<'a>> {
         match (pair.before, pair.after) {
             (None, None) => None,
             (Some(side), None) | (None, Some(side)) => {
@@ -162,10 +162,12 @@ impl<'a> Changes<'a> {
         depth: usize,
         side: Side<'a>,
         is_added: bool,
-    ) -> Option<Difference<'a>> {
+    ) -> Option<TreeDifference<'a>> {
         let branch = match side.node {
-            Node::Leaf(leaf) if is_added => return Some(Difference::Put(&leaf.key, &leaf.entry)),
-            Node::Leaf(leaf) => return Some(Difference::Remove(&leaf.key)),
+            Node::Leaf(leaf) if is_added => {
+                return Some(TreeDifference::Put(&leaf.key, &leaf.entry));
+            }
+            Node::Leaf(leaf) => return Some(TreeDifference::Remove(&leaf.key)),
             Node::Branch(branch) => branch,
         };
         let depth = depth + branch.prefix.len() - side.skipped;
@@ -175,7 +177,7 @@ impl<'a> Changes<'a> {
             self.push(Pair { depth: depth + 1, before, after });
         }
         let stamp = branch.own_stamp()?;
-        Some(Difference::Stamp(branch.path_nibbles(depth), Some(stamp).filter(|_| is_added)))
+        Some(TreeDifference::Stamp(branch.path_nibbles(depth), Some(stamp).filter(|_| is_added)))
     }
 
     fn compare_both(
@@ -183,7 +185,7 @@ impl<'a> Changes<'a> {
         depth: usize,
         before: Side<'a>,
         after: Side<'a>,
-    ) -> Option<Difference<'a>> {
+    ) -> Option<TreeDifference<'a>> {
         let mut steps = before.steps(depth);
         let mut others = after.steps(depth);
         let mut common = 0;
@@ -219,11 +221,10 @@ impl<'a> Changes<'a> {
         depth: usize,
         before: Side<'a>,
         after: Side<'a>,
-    ) -> Option<Difference<'a>> {
+    ) -> Option<TreeDifference<'a>> {
         match (before.node, after.node) {
-            (Node::Leaf(before), Node::Leaf(after)) => {
-                (before.entry != after.entry).then_some(Difference::Put(&after.key, &after.entry))
-            }
+            (Node::Leaf(before), Node::Leaf(after)) => (before.entry != after.entry)
+                .then_some(TreeDifference::Put(&after.key, &after.entry)),
             (Node::Branch(before), Node::Branch(after)) => {
                 self.compare_branches(depth, before, after);
                 self.stamp_change.take()
@@ -240,7 +241,7 @@ impl<'a> Changes<'a> {
         at: Step,
         descendant: Side<'a>,
         is_added: bool,
-    ) -> Option<Difference<'a>> {
+    ) -> Option<TreeDifference<'a>> {
         let Node::Branch(branch) = side.node else { unreachable!("leaves have no slots") };
         for step in Step::all().rev() {
             let own = branch.slot(step).map(Side::of);
@@ -249,14 +250,14 @@ impl<'a> Changes<'a> {
             self.push(Pair { depth: depth + 1, before, after });
         }
         let stamp = branch.own_stamp()?;
-        Some(Difference::Stamp(branch.path_nibbles(depth), Some(stamp).filter(|_| is_added)))
+        Some(TreeDifference::Stamp(branch.path_nibbles(depth), Some(stamp).filter(|_| is_added)))
     }
 }
 
-impl<'a> Iterator for Changes<'a> {
-    type Item = Difference<'a>;
+impl<'a> Iterator for TreeDifferences<'a> {
+    type Item = TreeDifference<'a>;
 
-    fn next(&mut self) -> Option<Difference<'a>> {
+    fn next(&mut self) -> Option<TreeDifference<'a>> {
         if let Some(stamp_change) = self.stamp_change.take() {
             return Some(stamp_change);
         }

@@ -89,7 +89,7 @@ pub struct Accepted {
 
 /// The progress of a download.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Progress {
+pub struct DownloadProgress {
     /// The number of accepted parts.
     pub parts: u64,
     /// The accepted bytes.
@@ -257,8 +257,8 @@ impl TreeDownload {
     }
 
     /// The progress so far.
-    pub fn progress(&self) -> Progress {
-        Progress { parts: self.parts, bytes: self.bytes, missing: self.missing.len() }
+    pub fn progress(&self) -> DownloadProgress {
+        DownloadProgress { parts: self.parts, bytes: self.bytes, missing: self.missing.len() }
     }
 
     /// Adds the items of a verified part. `parent_depth` is the depth of the parent branch.

@@ -83,8 +83,8 @@ mod proof;
 mod range;
 
 pub use build::{InvalidEntries, Stamps};
-pub use diff::{Changes, Difference};
-pub use download::{Accepted, PartError, Progress, TreeDownload};
+pub use diff::{TreeDifference, TreeDifferences};
+pub use download::{Accepted, DownloadProgress, PartError, TreeDownload};
 pub use node::Entry;
 pub(crate) use node::Walk;
 pub use outline::InvalidShape;

@@ -4,7 +4,7 @@ use super::sources::{Answer, Sources};
 use super::{LedgerError, Replay};
 use quorate_core::types::ReplicaId;
 use quorate_core::wire;
-use quorate_ledger::{Event, ReplayError};
+use quorate_ledger::{ReplayError, ReplayEvent};
 use quorate_message::{LedgerQuery, LedgerRecord, LedgerResponse, Reject};
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -65,7 +65,7 @@ impl Batches {
         sources: &mut Sources,
         replay: &mut Replay,
         is_decided: bool,
-    ) -> Result<Option<(LedgerRecord, Event)>, LedgerError> {
+    ) -> Result<Option<(LedgerRecord, ReplayEvent)>, LedgerError> {
         loop {
             if let Some(applied) = self.apply_received(sources, replay)? {
                 self.wait = None;
@@ -151,7 +151,7 @@ impl Batches {
         &mut self,
         sources: &mut Sources,
         replay: &mut Replay,
-    ) -> Result<Option<(LedgerRecord, Event)>, LedgerError> {
+    ) -> Result<Option<(LedgerRecord, ReplayEvent)>, LedgerError> {
         let Some((from, records)) = &mut self.received else { return Ok(None) };
         while let Some(record) = records.pop_front() {
             if !is_next(&record, replay) {

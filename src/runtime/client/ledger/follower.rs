@@ -8,7 +8,7 @@ use crate::{Client, Error};
 use quorate_config::base_file;
 use quorate_core::types::{Seq, Timestamp};
 use quorate_ledger::directory::{Appender, Resume};
-use quorate_ledger::{Event, FileError, LedgerRecord, ReplayError, state_records};
+use quorate_ledger::{FileError, LedgerRecord, ReplayError, ReplayEvent, state_records};
 use quorate_message::ExecutedOperation;
 use std::path::Path;
 
@@ -151,14 +151,14 @@ impl Ledger {
             };
             self.saved_epochs = self.replay.epoch_proofs().len();
             match event {
-                Event::Batch(batch) if batch.seq > self.after => {
+                ReplayEvent::Batch(batch) if batch.seq > self.after => {
                     let seq = batch.seq;
                     let time = batch.time;
                     let operations = batch.executed.operations;
                     return Ok(Some(LedgerEvent::Batch { seq, time, operations }));
                 }
-                Event::State { seq: Seq::GENESIS, .. } => self.lacks_base = false,
-                Event::State { after, seq } if seq > self.after.max(after) => {
+                ReplayEvent::State { seq: Seq::GENESIS, .. } => self.lacks_base = false,
+                ReplayEvent::State { after, seq } if seq > self.after.max(after) => {
                     let after = self.after.max(after);
                     if self.after > Seq::GENESIS && !self.allows_gaps {
                         return Err(LedgerError::Gap { after });
@@ -178,7 +178,7 @@ impl Ledger {
     }
 
     /// Verifies the next record that the directory already has.
-    fn read_directory(&mut self) -> Result<Option<Event>, FileError> {
+    fn read_directory(&mut self) -> Result<Option<ReplayEvent>, FileError> {
         let Some(reader) = self.resume.as_mut().map(Resume::reader) else { return Ok(None) };
         let Some(record) = reader.read()? else {
             self.appender = self.resume.take().map(Resume::into_appender).transpose()?;
@@ -190,11 +190,11 @@ impl Ledger {
     }
 
     /// Verifies and saves the next record, or a whole state.
-    async fn fetch(&mut self) -> Result<Event, LedgerError> {
+    async fn fetch(&mut self) -> Result<ReplayEvent, LedgerError> {
         let Ledger { sources, replay, batches, pace, .. } = self;
         let appender = self.appender.as_mut().ok_or(Error::Closed)?;
         if self.lacks_base && save_base(&sources.client, replay, appender)? {
-            return Ok(Event::State { after: Seq::GENESIS, seq: Seq::GENESIS });
+            return Ok(ReplayEvent::State { after: Seq::GENESIS, seq: Seq::GENESIS });
         }
         if replay.executor().is_ok() {
             if batches.is_drained() {
@@ -224,7 +224,7 @@ impl Ledger {
             return Err(LedgerError::StateDeleted);
         }
         appender.sync()?;
-        Ok(Event::State { after, seq: replay.reached() })
+        Ok(ReplayEvent::State { after, seq: replay.reached() })
     }
 }
 

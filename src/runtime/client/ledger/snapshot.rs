@@ -8,7 +8,7 @@ use crate::health::current_epoch;
 use quorate_core::types::{Epoch, Seq, Timestamp};
 use quorate_durable::{Access, PartialFile};
 use quorate_ledger::LedgerRecord;
-use quorate_ledger::format::{Header, Kind, Reader, Writer};
+use quorate_ledger::format::{Header, LedgerFileKind, RecordReader, Writer};
 use std::fs::File;
 use std::io::{self, BufWriter};
 use std::path::Path;
@@ -35,7 +35,8 @@ pub async fn save_snapshot(
     path: &Path,
     pace: &Pace,
 ) -> Result<SavedSnapshot, LedgerError> {
-    let header = Header { kind: Kind::Snapshot, cluster: current_epoch(client).cluster() };
+    let header =
+        Header { kind: LedgerFileKind::Snapshot, cluster: current_epoch(client).cluster() };
     let mut sources = Sources::new(client);
     let present = sources.present().await?;
     for _ in 0..MAX_ATTEMPTS {
@@ -108,7 +109,8 @@ impl SnapshotFile<'_> {
 /// A mistyped name must not destroy a key or a part of a ledger.
 fn require_replaceable(path: &Path) -> io::Result<()> {
     if path.metadata().is_ok_and(|found| found.is_file() && found.len() > 0)
-        && !Reader::new(File::open(path)?).is_ok_and(|old| old.header().kind == Kind::Snapshot)
+        && !RecordReader::new(File::open(path)?)
+            .is_ok_and(|old| old.header().kind == LedgerFileKind::Snapshot)
     {
         let problem = "it exists and is not a snapshot; choose another name";
         return Err(io::Error::new(io::ErrorKind::AlreadyExists, problem));

@@ -7,7 +7,7 @@ use super::receive::Oversized;
 use crate::guard::{Guard, Offences};
 use quorate_core::sync::Mutex;
 use quorate_core::types::{ReplicaId, RequestNumber};
-use quorate_net::Received;
+use quorate_net::ReceivedFrame;
 use quorate_session::WrongAnswers;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,7 +33,7 @@ pub(crate) struct Conduct {
 impl ClientTask {
     /// Waits briefly for the answers that were not needed. A command that exits after one request
     /// would otherwise miss a liar who answers last.
-    pub(super) async fn await_late_answers(&mut self, frames: &mut mpsc::Receiver<Received>) {
+    pub(super) async fn await_late_answers(&mut self, frames: &mut mpsc::Receiver<ReceivedFrame>) {
         let deadline = tokio::time::Instant::now() + MAX_LATE_WAIT;
         // The timeout alone would not end a flood of frames.
         while self.expects_late_answer() && tokio::time::Instant::now() < deadline {

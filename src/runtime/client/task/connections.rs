@@ -15,7 +15,7 @@ pub(crate) struct Connections {
     pub(crate) peers: Arc<PeerConnections>,
     pub(crate) endpoint: Endpoint,
     /// Receives the frames of all replicas.
-    pub(crate) recipient: quorate_net::Recipient,
+    pub(crate) recipient: quorate_net::FrameSink,
 }
 
 impl Connections {

@@ -41,7 +41,7 @@ use quorate_core::types::{Instant, ReplicaId, Span};
 use quorate_core::wire::Blob;
 use quorate_message::batch::Lane;
 use quorate_message::{EpochProof, LedgerQuery, LedgerResponse};
-use quorate_net::{Alarm, Received};
+use quorate_net::{Alarm, ReceivedFrame};
 use quorate_session::outcome::Done;
 use quorate_session::{Session, WatchProgress};
 use std::ops::ControlFlow;
@@ -69,7 +69,7 @@ pub(super) struct Submission {
 pub(super) struct Channels {
     pub(super) commands: mpsc::Receiver<Command>,
     pub(super) data: mpsc::Receiver<Submission>,
-    pub(super) frames: mpsc::Receiver<Received>,
+    pub(super) frames: mpsc::Receiver<ReceivedFrame>,
 }
 
 /// A message from a [`Client`](super::Client) to its task.
@@ -173,7 +173,7 @@ impl ClientTask {
     async fn on_command(
         &mut self,
         command: Command,
-        frames: &mut mpsc::Receiver<Received>,
+        frames: &mut mpsc::Receiver<ReceivedFrame>,
     ) -> ControlFlow<()> {
         match command {
             Command::Submit(submission) => self.push(Lane::Control, submission),
@@ -204,7 +204,7 @@ impl ClientTask {
     }
 
     /// Handles a frame, and those that wait behind it.
-    fn on_frames(&mut self, first: Received, waiting: &mut mpsc::Receiver<Received>) {
+    fn on_frames(&mut self, first: ReceivedFrame, waiting: &mut mpsc::Receiver<ReceivedFrame>) {
         self.notice_sleep();
         self.on_frame(first);
         for _ in 1..MAX_AT_ONCE {

@@ -14,8 +14,8 @@ use crate::guard::{Offence, cost_of};
 use quorate_core::types::{Instant, ReplicaId};
 use quorate_core::wire;
 use quorate_message::{ResponseHead, ToClient};
-use quorate_net::Received;
-use quorate_net::heartbeat::Standing;
+use quorate_net::ReceivedFrame;
+use quorate_net::heartbeat::ReplicaStanding;
 use quorate_session::{Ticket, TicketOutcome};
 use std::time::Duration;
 
@@ -28,7 +28,10 @@ pub(super) struct Oversized {
 }
 
 impl ClientTask {
-    pub(super) fn on_frame(&mut self, Received { from, tls_key, frame, reads, .. }: Received) {
+    pub(super) fn on_frame(
+        &mut self,
+        ReceivedFrame { from, tls_key, frame, reads, .. }: ReceivedFrame,
+    ) {
         // The frame may have waited while the members changed.
         if self.session.epoch().member(from).is_none_or(|member| member.identity != tls_key) {
             tracing::debug!(%from, "dropped a message of a replica that has left");
@@ -55,7 +58,7 @@ impl ClientTask {
     fn take_frame(&mut self, now: Instant, from: ReplicaId, frame: &[u8]) -> Result<u64, Offence> {
         let bytes = frame.len() as u64;
         // The connection has noted it already.
-        if Standing::decode(frame).is_some() {
+        if ReplicaStanding::decode(frame).is_some() {
             return Ok(bytes);
         }
         let head = ResponseHead::of(frame).map_err(|_| Offence::Malformed)?;

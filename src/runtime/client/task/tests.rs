@@ -12,11 +12,11 @@ use quorate_core::wire::{self, Blob};
 use quorate_kv::KeyValue;
 use quorate_message::batch::Lane;
 use quorate_message::{Genesis, Parameters, Reply, ReplyOutcome, ToClient, VerifiedGenesis};
+use quorate_net::{ConnectionLimits, Directory, Identity, PeerConnection, Principal};
 use quorate_net::{ConnectionState, DisconnectCause, Disconnection, Endpoint, PeerConnections};
-use quorate_net::{Directory, Identity, Limits, PeerConnection, Principal};
 use quorate_session::Session;
 use quorate_session::outcome::Done;
-use quorate_session::{Settings, Setup};
+use quorate_session::{ClientSettings, Setup};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
@@ -52,7 +52,7 @@ fn session(genesis: &Arc<VerifiedGenesis>) -> Session<Ed25519> {
         service: Arc::new(KeyValue),
         scheme: Ed25519,
     };
-    Session::new(setup, Settings::default(), PROCESS)
+    Session::new(setup, ClientSettings::default(), PROCESS)
 }
 
 /// Four replicas, none of them connected.
@@ -60,11 +60,12 @@ fn connections() -> Connections {
     let tls_key = key(30);
     let directory = Directory::new(genesis(), vec!["127.0.0.1:1".to_owned(); 4]);
     let identity = Identity::new(Principal::Client(ClientId(0)), tls_key);
-    let endpoint = Endpoint::new(directory.expect("valid members"), identity, Limits::default());
+    let endpoint =
+        Endpoint::new(directory.expect("valid members"), identity, ConnectionLimits::default());
     Connections {
         peers: Arc::new(PeerConnections::idle((0..4).map(ReplicaId))),
         endpoint: endpoint.expect("a listed key"),
-        recipient: quorate_net::Recipient::new(mpsc::channel(1).0, wire::MAX_BYTES),
+        recipient: quorate_net::FrameSink::new(mpsc::channel(1).0, wire::MAX_BYTES),
     }
 }
 

@@ -2,8 +2,8 @@
 
 use super::{DirectoryReader, measure, segment_name};
 use crate::LedgerRecord;
-use crate::file::{BUFFER_BYTES, FileError, Problem};
-use crate::format::{Header, Kind, Writer};
+use crate::file::{BUFFER_BYTES, FileError, FileProblem};
+use crate::format::{Header, LedgerFileKind, Writer};
 use quorate_core::crypto::ClusterId;
 use quorate_durable::{self as durable, Access};
 use std::fs::{self, File, OpenOptions, TryLockError};
@@ -28,7 +28,7 @@ impl Resume {
     /// Locks a ledger. Creates it if the directory does not exist or has no segment.
     pub fn open(directory: &Path, cluster: ClusterId) -> Result<Resume, FileError> {
         let lock = lock(directory).map_err(|problem| FileError::new(directory, problem))?;
-        if measure(directory).is_err_and(|error| matches!(error.problem, Problem::NoSegments)) {
+        if measure(directory).is_err_and(|error| matches!(error.problem, FileProblem::NoSegments)) {
             let create = || publish(directory, 0, &mut create_hidden(directory, cluster)?);
             create().map_err(|error| FileError::new(directory, error))?;
         }
@@ -153,12 +153,12 @@ impl Appender {
 }
 
 /// Creates and locks the directory. Only its owner may enter it, because a ledger has all the data.
-fn lock(directory: &Path) -> Result<File, Problem> {
+fn lock(directory: &Path) -> Result<File, FileProblem> {
     durable::create_dir_all(directory, Access::Private)?;
     let handle = File::open(directory)?;
     match handle.try_lock() {
         Ok(()) => Ok(handle),
-        Err(TryLockError::WouldBlock) => Err(Problem::Locked),
+        Err(TryLockError::WouldBlock) => Err(FileProblem::Locked),
         Err(TryLockError::Error(error)) => Err(error.into()),
     }
 }
@@ -168,7 +168,7 @@ fn create_hidden(directory: &Path, cluster: ClusterId) -> io::Result<FileWriter>
     // A crash may have left one. If it cannot be removed, creating it fails.
     let _ = fs::remove_file(&path);
     let file = BufWriter::with_capacity(BUFFER_BYTES, File::create_new(path)?);
-    Writer::new(file, Header { kind: Kind::Ledger, cluster })
+    Writer::new(file, Header { kind: LedgerFileKind::Ledger, cluster })
 }
 
 fn publish(directory: &Path, number: u64, hidden: &mut FileWriter) -> io::Result<()> {

@@ -16,7 +16,7 @@ mod tests;
 pub use appender::{Appender, Resume};
 
 use crate::LedgerRecord;
-use crate::file::{self, FileError, FileReader, Problem};
+use crate::file::{self, FileError, FileProblem, FileReader};
 use crate::format::FormatError;
 use quorate_core::crypto::ClusterId;
 use std::collections::BTreeMap;
@@ -41,15 +41,15 @@ fn measure(directory: &Path) -> Result<u64, FileError> {
                 .parse()
                 .ok()
                 .filter(|number| segment_name(*number) == text)
-                .ok_or_else(|| Problem::SegmentName(name.clone()))?;
+                .ok_or_else(|| FileProblem::SegmentName(name.clone()))?;
             sizes.insert(number, entry.path().metadata()?.len());
         }
-        if sizes.is_empty() { Err(Problem::NoSegments) } else { Ok(sizes) }
+        if sizes.is_empty() { Err(FileProblem::NoSegments) } else { Ok(sizes) }
     };
     let sizes = list().map_err(|problem| FileError::new(directory, problem))?;
     match (0..).zip(sizes.keys()).find(|(expected, number)| expected != *number) {
         Some((missing, _)) => {
-            Err(FileError::new(&directory.join(segment_name(missing)), Problem::MissingSegment))
+            Err(FileError::new(&directory.join(segment_name(missing)), FileProblem::MissingSegment))
         }
         None => Ok(sizes.into_values().fold(0, u64::saturating_add)),
     }

@@ -1,5 +1,5 @@
 use super::*;
-use crate::format::{Header, Kind, Writer};
+use crate::format::{Header, LedgerFileKind, Writer};
 use quorate_core::types::Digest;
 use std::fs::{self, File};
 
@@ -24,7 +24,7 @@ fn read_on(reader: &mut DirectoryReader) -> Result<usize, FileError> {
         .try_fold(0, |count, record| record.map(|_| count + 1))
 }
 
-fn count(directory: &Path) -> Result<usize, Problem> {
+fn count(directory: &Path) -> Result<usize, FileProblem> {
     let count =
         DirectoryReader::open(directory, CLUSTER).and_then(|mut reader| read_on(&mut reader));
     count.map_err(|error| error.problem)
@@ -73,7 +73,7 @@ fn only_one_appender_gets_the_ledger() {
     let directory = tempfile::tempdir().expect("a directory");
     let _first = appender(directory.path());
     let second = Resume::open(directory.path(), CLUSTER).err().map(|error| error.problem);
-    assert!(matches!(second, Some(Problem::Locked)), "{second:?}");
+    assert!(matches!(second, Some(FileProblem::Locked)), "{second:?}");
 }
 
 #[test]
@@ -91,12 +91,15 @@ fn missing_cut_or_foreign_segment_is_an_error() {
         })
     };
     let removed = problem(&|path| fs::remove_file(path).expect("a segment"));
-    assert!(matches!(removed, Problem::MissingSegment));
+    assert!(matches!(removed, FileProblem::MissingSegment));
     let renamed =
         problem(&|path| fs::rename(path, path.with_file_name("1.ledger")).expect("moved"));
-    assert!(matches!(renamed, Problem::SegmentName(_)));
+    assert!(matches!(renamed, FileProblem::SegmentName(_)));
     let unended = problem(&|path| cut(path, 40));
-    assert!(matches!(unended, Problem::Format(FormatError::Truncated { .. })));
-    assert!(matches!(replace(Kind::Snapshot, CLUSTER), Problem::NotASegment));
-    assert!(matches!(replace(Kind::Ledger, ClusterId(Digest([2; 32]))), Problem::OtherCluster(_)));
+    assert!(matches!(unended, FileProblem::Format(FormatError::Truncated { .. })));
+    assert!(matches!(replace(LedgerFileKind::Snapshot, CLUSTER), FileProblem::NotASegment));
+    assert!(matches!(
+        replace(LedgerFileKind::Ledger, ClusterId(Digest([2; 32]))),
+        FileProblem::OtherCluster(_)
+    ));
 }

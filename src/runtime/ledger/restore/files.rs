@@ -1,7 +1,7 @@
 //! Opens the inputs of a restore.
 
 use crate::directory::DirectoryReader;
-use crate::format::{DiskLabel, Kind};
+use crate::format::{DiskLabel, LedgerFileKind};
 use crate::order::RecordOrder;
 use crate::prefetch::Input;
 use crate::{FileError, LedgerRecord, file};
@@ -25,7 +25,7 @@ impl InputFile {
         Ok(if metadata.is_dir() {
             let reader = DirectoryReader::open(path, cluster)?;
             let total_bytes = reader.total_bytes();
-            let order = RecordOrder::new(Kind::Ledger);
+            let order = RecordOrder::new(LedgerFileKind::Ledger);
             InputFile { input: Input::Ledger(reader), order, label: None, total_bytes }
         } else {
             let reader = file::open(path, cluster, false)?;
@@ -46,7 +46,7 @@ impl InputFile {
     /// Whether it has had no state or batch so far, and is no disk. A replica may have
     /// prepared nothing, or lack the state of its epoch (RS-1).
     pub fn is_empty_backup(&self) -> bool {
-        self.order.kind() != Kind::Disk && self.order.is_empty()
+        self.order.kind() != LedgerFileKind::Disk && self.order.is_empty()
     }
 
     /// The bytes of the records so far.

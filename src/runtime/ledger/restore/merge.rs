@@ -3,8 +3,8 @@
 use super::forks::{ForkCheck, history_digest};
 use super::pending::{Pending, Tail};
 use super::stop::Stop;
-use super::{CLUSTER_FILE, Input, Point, RestoreError, UnreachedEpoch, Until};
-use crate::{Event, LedgerRecord, Replay, ReplayError};
+use super::{CLUSTER_FILE, Point, RestoreError, RestoreInput, UnreachedEpoch, Until};
+use crate::{LedgerRecord, Replay, ReplayError, ReplayEvent};
 use quorate_core::crypto::{PublicKey, Scheme};
 use quorate_core::types::{Committee, Epoch, Seq};
 use quorate_execution::Executor;
@@ -67,7 +67,7 @@ impl Merge {
     /// Reads an input to its end. The replay is new, so no other input can cause its errors.
     pub(super) fn read<S: Scheme + Clone, E: From<RestoreError>>(
         &mut self,
-        Input { name, is_disk, records }: Input<'_, E>,
+        RestoreInput { name, is_disk, records }: RestoreInput<'_, E>,
         replay: Replay<S>,
     ) -> Result<(), E> {
         let mut replay = replay.for_disk(is_disk);
@@ -102,29 +102,29 @@ impl Merge {
             (_, Err(_)) => {}
         }
         match replay.apply(record).map_err(invalid(input))? {
-            Event::Batch(batch) => {
+            ReplayEvent::Batch(batch) => {
                 self.batches.add(input, batch.seq, batch.digest)?;
                 let executor = replay.executor().map_err(invalid(input))?;
                 self.forks.add(input, batch.seq, history_digest(executor))
             }
-            Event::State { seq, .. } => {
+            ReplayEvent::State { seq, .. } => {
                 let executor = replay.executor().map_err(invalid(input))?;
                 self.stop.after_gap(executor);
                 self.forks.add(input, seq, history_digest(executor))
             }
-            Event::Epoch(epoch) => {
+            ReplayEvent::Epoch(epoch) => {
                 let proof = replay.epoch_proofs().last().expect("it began this epoch");
                 self.forks.add(input, proof.certificate.seq(), proof.certificate.digest())?;
                 self.add_epoch(input, epoch)
             }
-            Event::Pending(batch) => {
+            ReplayEvent::Pending(batch) => {
                 if batch.is_decided {
                     self.batches.add(input, batch.seq, batch.digest)?;
                 }
                 self.pending.add(input, replay.verifier().epoch().number(), batch);
                 Ok(())
             }
-            Event::Part | Event::Checkpoint(_) => Ok(()),
+            ReplayEvent::Part | ReplayEvent::Checkpoint(_) => Ok(()),
         }
     }
 

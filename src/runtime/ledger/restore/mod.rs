@@ -21,20 +21,20 @@ use quorate_execution::Executor;
 use quorate_message::origin::ClientConflict;
 use quorate_message::{ActiveEpoch, Origin, Parameters, VerifiedGenesis};
 use quorate_state::{
-    Base, ClientRecord, MAX_RESTORED_REVISION, Protection, RawService, Snapshot, Tree,
+    Base, ClientRecord, MAX_RESTORED_REVISION, Protection, RawService, RawSnapshot, Tree,
 };
 use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
-/// The default for [`Options::revision_margin`].
+/// The default for [`RestoreOptions::revision_margin`].
 pub const REVISION_MARGIN: u64 = 1_000_000_000;
 
 /// The name of the cluster file among those of the inputs.
 const CLUSTER_FILE: &str = "the cluster file";
 
 /// A snapshot, a disk or a ledger.
-pub struct Input<'a, E> {
+pub struct RestoreInput<'a, E> {
     /// Its name in errors.
     pub name: String,
     /// A disk may lack its state and any of its batches (RS-1).
@@ -53,7 +53,7 @@ pub enum Until {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct Options {
+pub struct RestoreOptions {
     pub until: Until,
     /// How far the revision rises above the highest one in any input.
     pub revision_margin: u64,
@@ -219,8 +219,8 @@ pub fn restore<S: Scheme + Clone, E: From<RestoreError>>(
     genesis: Arc<VerifiedGenesis>,
     service: &Arc<dyn RawService>,
     scheme: S,
-    inputs: Vec<Input<'_, E>>,
-    Options { until, revision_margin }: Options,
+    inputs: Vec<RestoreInput<'_, E>>,
+    RestoreOptions { until, revision_margin }: RestoreOptions,
     load_base: impl FnOnce(&Origin) -> Result<Option<Base>, E>,
 ) -> Result<Restored, E> {
     let mut merge = Merge::new(ActiveEpoch::first(Arc::clone(&genesis)), until);
@@ -243,7 +243,7 @@ pub fn restore<S: Scheme + Clone, E: From<RestoreError>>(
             highest.checked_add(revision_margin).filter(|raised| *raised <= MAX_RESTORED_REVISION);
         raised.map(|raised| (highest, raised)).ok_or(RestoreError::Revision)
     };
-    let revisions = service.revision(&Snapshot::new(&last.tree)).map(raise).transpose()?;
+    let revisions = service.revision(&RawSnapshot::new(&last.tree)).map(raise).transpose()?;
     let later = last.clients.clone();
     let later_policies = last.policies.clone();
     let Point { seq, time, parameters, tree, mut clients, policies } = stop.unwrap_or(last);

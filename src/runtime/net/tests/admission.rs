@@ -2,7 +2,7 @@
 
 use super::support::*;
 use crate::admission::Admission;
-use crate::{FrameError, Limits, Refusal};
+use crate::{ConnectionLimits, ConnectionRefusal, FrameError};
 use quorate_core::types::{ClientId, ReplicaId};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -27,7 +27,7 @@ async fn newest_connection_of_replica_replaces_older_one() {
 
 #[tokio::test]
 async fn connections_are_limited_per_client_and_in_total() {
-    let limits = Limits {
+    let limits = ConnectionLimits {
         max_connections_per_client: 2,
         max_client_connections: 3,
         ..TestCluster::default().limits
@@ -56,7 +56,7 @@ async fn connections_are_limited_per_client_and_in_total() {
 
 #[tokio::test]
 async fn client_with_most_connections_cannot_keep_out_others() {
-    let limits = Limits { max_client_connections: 3, ..TestCluster::default().limits };
+    let limits = ConnectionLimits { max_client_connections: 3, ..TestCluster::default().limits };
     let mut cluster = TestCluster { limits, ..TestCluster::default() };
     let (listening, mut acceptor) = cluster.listen().await;
     let greedy = cluster.endpoint(client(0));
@@ -72,10 +72,10 @@ async fn client_with_most_connections_cannot_keep_out_others() {
 
 #[test]
 fn new_connections_are_limited_in_rate() {
-    let limits = Limits {
+    let limits = ConnectionLimits {
         max_replica_connections_per_second: 2,
         max_client_connections_per_second: 5,
-        ..Limits::default()
+        ..ConnectionLimits::default()
     };
     let admission = Arc::new(Admission::new(limits));
     let start = Instant::now();
@@ -85,7 +85,7 @@ fn new_connections_are_limited_in_rate() {
         for _ in 0..burst {
             admit(principal, start).expect("a burst of four seconds' worth is allowed");
         }
-        assert_eq!(admit(principal, start), Err(Refusal::TooManyReconnects));
+        assert_eq!(admit(principal, start), Err(ConnectionRefusal::TooManyReconnects));
     }
     admit(replica(2), start).expect("each member has its own rate");
     admit(replica(1), after(500)).expect("first_client is allowed after half a second");

@@ -2,7 +2,7 @@
 
 use super::support::*;
 use crate::endpoint::BadEndpoint;
-use crate::{DialError, Endpoint, Identity, Refusal};
+use crate::{ConnectionRefusal, DialError, Endpoint, Identity};
 use bytes::Bytes;
 use quorate_core::types::ReplicaId;
 use quorate_message::Parameters;
@@ -110,7 +110,7 @@ async fn listed_key_of_wrong_replica_is_refused() {
     cluster.addresses.swap(0, 2);
     let endpoint = cluster.endpoint(replica(1));
     let error = endpoint.dial(ReplicaId(2)).await.expect_err("replica 0 answers");
-    let expected = Refusal::WrongPrincipal { expected: replica(2), found: replica(0) };
+    let expected = ConnectionRefusal::WrongPrincipal { expected: replica(2), found: replica(0) };
     assert!(
         matches!(&error, DialError::Refused { refusal, .. } if *refusal == expected),
         "{error}"

@@ -4,7 +4,7 @@ use super::support::{client, replica};
 use crate::frame::FrameWriter;
 use crate::hello::{Fingerprints, Hello, HelloResponse};
 use crate::tls::PROTOCOL;
-use crate::{Limits, Principal};
+use crate::{ConnectionLimits, Principal};
 use quorate_core::crypto::ClusterId;
 use quorate_core::hex::{hex, unhex};
 use quorate_core::types::{Digest, ProcessId};
@@ -37,7 +37,10 @@ fn hello(principal: Principal) -> Hello {
 /// The bytes that TLS carries for a message.
 async fn frame(message: Vec<u8>) -> String {
     let mut bytes = Vec::new();
-    FrameWriter::new(&mut bytes, Limits::default()).write(&[message.into()]).await.expect("memory");
+    FrameWriter::new(&mut bytes, ConnectionLimits::default())
+        .write(&[message.into()])
+        .await
+        .expect("memory");
     hex(&bytes)
 }
 

@@ -2,7 +2,7 @@
 
 use super::support::*;
 use crate::frame::{FrameReader, FrameWriter};
-use crate::{FrameError, Limits};
+use crate::{ConnectionLimits, FrameError};
 use bytes::Bytes;
 use quorate_core::wire;
 use std::io;
@@ -11,7 +11,7 @@ use tokio::io::{AsyncWriteExt, DuplexStream, duplex};
 
 fn reader(limit: usize) -> (DuplexStream, FrameReader<DuplexStream>) {
     let (near, far) = duplex(1 << 16);
-    (near, FrameReader::new(far, limit, Limits::default()))
+    (near, FrameReader::new(far, limit, ConnectionLimits::default()))
 }
 
 #[tokio::test]
@@ -70,8 +70,8 @@ async fn frame_length_above_limit_is_refused_and_never_allocated_in_advance() {
 }
 
 /// Limits with a short timeout.
-fn short_timeout() -> Limits {
-    Limits { message_timeout: Duration::from_millis(100), ..Limits::default() }
+fn short_timeout() -> ConnectionLimits {
+    ConnectionLimits { message_timeout: Duration::from_millis(100), ..ConnectionLimits::default() }
 }
 
 #[tokio::test]
@@ -142,7 +142,7 @@ async fn write_to_peer_that_stops_reading_times_out_and_ends_connection() {
 #[tokio::test]
 async fn cancelled_write_ends_connection() {
     let (near, _far) = duplex(1000);
-    let mut writer = FrameWriter::new(near, Limits::default());
+    let mut writer = FrameWriter::new(near, ConnectionLimits::default());
     let large = [Bytes::from(vec![0; 2000])];
     tokio::select! {
         biased;

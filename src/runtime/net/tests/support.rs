@@ -2,7 +2,7 @@
 
 use crate::tls::PROTOCOL;
 use crate::verifier::Verifier;
-use crate::{Acceptor, Connection, Directory, Endpoint, Identity, Limits, Principal};
+use crate::{Acceptor, Connection, ConnectionLimits, Directory, Endpoint, Identity, Principal};
 use bytes::Bytes;
 use quorate_core::crypto::{PublicKey, SecretKey};
 use quorate_core::types::{ClientId, ReplicaId};
@@ -46,7 +46,7 @@ pub struct TestCluster {
     pub name: &'static str,
     pub parameters: Parameters,
     pub addresses: [String; REPLICAS as usize],
-    pub limits: Limits,
+    pub limits: ConnectionLimits,
 }
 
 impl Default for TestCluster {
@@ -56,10 +56,10 @@ impl Default for TestCluster {
             name: "test",
             parameters: Parameters::default(),
             addresses: [unused(), unused(), unused(), unused()],
-            limits: Limits {
+            limits: ConnectionLimits {
                 handshake_timeout: TEST_TIMEOUT,
                 replica_idle_timeout: TEST_TIMEOUT,
-                ..Limits::default()
+                ..ConnectionLimits::default()
             },
         }
     }

@@ -3,7 +3,7 @@
 use super::support::*;
 use crate::hello::{Hello, HelloResponse, MAX_HELLO_BYTES};
 use crate::tls::PROTOCOL;
-use crate::{Acceptor, DialError, Endpoint, Limits, Principal};
+use crate::{Acceptor, ConnectionLimits, DialError, Endpoint, Principal};
 use quorate_core::crypto::ClusterId;
 use quorate_core::types::{Digest, ReplicaId};
 use quorate_core::wire;
@@ -63,11 +63,11 @@ async fn garbage_is_refused_and_does_not_block_members() {
 /// Fault X1: hundreds of connections that send nothing, or a byte now and then.
 #[tokio::test]
 async fn unfinished_handshakes_do_not_block_members() {
-    let limits = Limits {
+    let limits = ConnectionLimits {
         max_handshakes: 16,
         max_handshakes_per_address: 16,
         handshake_timeout: TEST_TIMEOUT,
-        ..Limits::default()
+        ..ConnectionLimits::default()
     };
     let mut cluster = TestCluster { limits, ..TestCluster::default() };
     let (listening, mut acceptor) = cluster.listen().await;
@@ -87,7 +87,11 @@ async fn unfinished_handshakes_do_not_block_members() {
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn oldest_handshake_is_evicted_if_all_addresses_have_one() {
-    let limits = Limits { max_handshakes: 4, handshake_timeout: TEST_TIMEOUT, ..Limits::default() };
+    let limits = ConnectionLimits {
+        max_handshakes: 4,
+        handshake_timeout: TEST_TIMEOUT,
+        ..ConnectionLimits::default()
+    };
     let (listening, acceptor) = TestCluster { limits, ..TestCluster::default() }.listen().await;
     let mut idle = Vec::new();
     for host in 2..=7 {
@@ -104,7 +108,11 @@ async fn oldest_handshake_is_evicted_if_all_addresses_have_one() {
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn handshakes_of_strangers_are_evicted_before_those_from_replica_address() {
-    let limits = Limits { max_handshakes: 4, handshake_timeout: TEST_TIMEOUT, ..Limits::default() };
+    let limits = ConnectionLimits {
+        max_handshakes: 4,
+        handshake_timeout: TEST_TIMEOUT,
+        ..ConnectionLimits::default()
+    };
     let mut cluster = TestCluster { limits, ..TestCluster::default() };
     let (listening, mut acceptor) = cluster.listen().await;
     // Replica 1 connects from 127.0.0.1, so this address becomes known.
@@ -125,7 +133,11 @@ async fn handshakes_of_strangers_are_evicted_before_those_from_replica_address()
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn only_few_handshakes_from_replica_address_are_protected() {
-    let limits = Limits { max_handshakes: 8, handshake_timeout: TEST_TIMEOUT, ..Limits::default() };
+    let limits = ConnectionLimits {
+        max_handshakes: 8,
+        handshake_timeout: TEST_TIMEOUT,
+        ..ConnectionLimits::default()
+    };
     let mut cluster = TestCluster { limits, ..TestCluster::default() };
     let (listening, mut acceptor) = cluster.listen().await;
     connect(&cluster.endpoint(replica(1)), &mut acceptor).await;
@@ -185,7 +197,10 @@ async fn is_open(stream: &mut TcpStream) -> bool {
 
 #[tokio::test]
 async fn slow_handshake_times_out() {
-    let limits = Limits { handshake_timeout: Duration::from_millis(300), ..Limits::default() };
+    let limits = ConnectionLimits {
+        handshake_timeout: Duration::from_millis(300),
+        ..ConnectionLimits::default()
+    };
     let mut cluster = TestCluster { limits, ..TestCluster::default() };
     let (listening, acceptor) = cluster.listen().await;
     let mut stream = send_raw(acceptor.local_addr(), &[0x16, 3, 1]).await;
@@ -193,7 +208,7 @@ async fn slow_handshake_times_out() {
     wait_for_refusal(&listening, "handshake_timeout").await;
     // The deadline also covers the hello after the TLS handshake. On a slow machine it may expire
     // earlier, which is fine.
-    let limits = Limits { handshake_timeout: Duration::from_secs(1), ..limits };
+    let limits = ConnectionLimits { handshake_timeout: Duration::from_secs(1), ..limits };
     let (listening, acceptor) = TestCluster { limits, ..TestCluster::default() }.listen().await;
     let credentials = Credentials::of(replica(1));
     if let Ok(mut stream) = dial(tls_config(credentials, &[PROTOCOL]), acceptor.local_addr()).await

@@ -8,7 +8,7 @@ mod segment;
 mod tests;
 mod writer;
 
-use super::Options;
+use super::StorageOptions;
 use super::file_system::{FileSystem, OsFileSystem};
 use quorate_core::sync::{Mutex, ignore_poison};
 use quorate_core::types::Seq;
@@ -71,7 +71,11 @@ struct State {
 
 impl Archive {
     /// Opens the archive in a data directory that this process has locked.
-    pub(super) fn open(files: Arc<dyn FileSystem>, data: &Path, options: &Options) -> Archive {
+    pub(super) fn open(
+        files: Arc<dyn FileSystem>,
+        data: &Path,
+        options: &StorageOptions,
+    ) -> Archive {
         let state = Mutex::new(State::default());
         let due = Condvar::new();
         let shared = Arc::new(Shared { files, directory: data.join(DIRECTORY), state, due });

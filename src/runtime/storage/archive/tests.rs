@@ -11,7 +11,7 @@ fn batch(seq: u64) -> LedgerRecord {
 
 /// Runs an archive until it has written these batches.
 fn write(data: &Path, max_bytes: u64, numbers: RangeInclusive<u64>) -> ArchiveReader {
-    let options = Options { ledger_bytes: max_bytes, ..Options::default() };
+    let options = StorageOptions { ledger_bytes: max_bytes, ..StorageOptions::default() };
     let archive = Archive::open(Arc::new(crate::OsFileSystem), data, &options);
     archive.append(numbers.map(batch).collect(), false);
     archive.reader()

@@ -7,7 +7,7 @@ use super::SimulatedFiles;
 use crate::file_system::{FileSystem, Handle};
 use crate::state_writer::{OnSaved, StateStore};
 use crate::states::{Job, Loaded};
-use crate::{Found, Identity, Options, STATES, Storage, StorageError};
+use crate::{DiskOwner, Found, STATES, Storage, StorageError, StorageOptions};
 use quorate_core::sync::Mutex;
 use quorate_core::types::Seq;
 use quorate_state::Tree;
@@ -35,8 +35,8 @@ impl StatesInMemory {
         &self,
         files: &SimulatedFiles,
         directory: &Path,
-        identity: Identity,
-        options: Options,
+        identity: DiskOwner,
+        options: StorageOptions,
         on_saved: OnSaved,
     ) -> Result<(Storage, Found), StorageError> {
         let shared = Arc::new(files.clone());

@@ -21,7 +21,7 @@ mod rows;
 mod snapshot;
 mod values;
 
-use super::Identity;
+use super::DiskOwner;
 use super::error::{self, StorageError};
 use super::file_system::FileSystem;
 use super::store;
@@ -31,7 +31,7 @@ use quorate_core::types::{Digest, ReplicaId, Seq};
 use quorate_core::wire;
 use quorate_replica::Save;
 use quorate_state::Tree;
-use quorate_state::tree::{Difference, Entry, KeyRange, Stamps};
+use quorate_state::tree::{Entry, KeyRange, Stamps, TreeDifference};
 use redb::{
     Database, Durability, ReadTransaction, ReadableDatabase, ReadableTable, TableDefinition,
     WriteTransaction,
@@ -68,7 +68,7 @@ pub(super) enum Job {
 pub(super) struct States {
     files: Arc<dyn FileSystem>,
     path: PathBuf,
-    identity: Identity,
+    identity: DiskOwner,
     /// Maximum bytes of the database's cache.
     cache_bytes: usize,
     /// None only while the database is reopened.
@@ -121,7 +121,7 @@ enum StoreError {
     Store(redb::Error),
     /// The content is invalid.
     Corrupt(&'static str),
-    Foreign(Identity),
+    Foreign(DiskOwner),
     OtherVersion(u32),
 }
 
@@ -139,7 +139,7 @@ impl States {
     pub(super) fn open(
         files: Arc<dyn FileSystem>,
         path: &FilePath,
-        identity: Identity,
+        identity: DiskOwner,
         cache_bytes: usize,
         stable: Seq,
     ) -> Result<(States, Loaded), StorageError> {
@@ -302,7 +302,7 @@ fn commit(mut transaction: WriteTransaction) -> Result<(), StoreError> {
 }
 
 /// Records the owner and the version of a new database, or checks those of an existing one.
-fn check_owner(transaction: &WriteTransaction, identity: Identity) -> Result<(), StoreError> {
+fn check_owner(transaction: &WriteTransaction, identity: DiskOwner) -> Result<(), StoreError> {
     let mut about = transaction.open_table(ABOUT)?;
     let found = about.get("whose")?.map(|found| found.value().to_vec());
     match found {
@@ -322,7 +322,7 @@ fn check_owner(transaction: &WriteTransaction, identity: Identity) -> Result<(),
             }
             let (cluster, replica) = wire::decode::<(ClusterId, ReplicaId)>(owner, owner.len())
                 .map_err(|_| StoreError::Corrupt("its owner is missing"))?;
-            let other = Identity { cluster, replica };
+            let other = DiskOwner { cluster, replica };
             if other == identity { Ok(()) } else { Err(StoreError::Foreign(other)) }
         }
     }
@@ -547,9 +547,9 @@ fn write_delta(
     };
     for change in tree.changes_since(before) {
         let (key, entry) = match change {
-            Difference::Put(key, entry) => (key, Some(entry)),
-            Difference::Remove(key) => (key, None),
-            Difference::Stamp(branch, stamp) => {
+            TreeDifference::Put(key, entry) => (key, Some(entry)),
+            TreeDifference::Remove(key) => (key, None),
+            TreeDifference::Stamp(branch, stamp) => {
                 stamped.insert((seq.0, &branch[..]), stamp.map(|stamp| stamp.0))?;
                 continue;
             }
@@ -574,7 +574,7 @@ fn write_delta(
 fn write_stamps(transaction: &WriteTransaction, tree: &Tree) -> Result<(), StoreError> {
     let mut stamps = transaction.open_table(STAMPS)?;
     for change in tree.changes_since(&Tree::new()) {
-        if let Difference::Stamp(branch, Some(stamp)) = change {
+        if let TreeDifference::Stamp(branch, Some(stamp)) = change {
             stamps.insert(&branch[..], stamp.0)?;
         }
     }

@@ -267,8 +267,8 @@ fn record_in_wrong_place_is_refused() {
 fn log_of_another_replica_or_cluster_is_refused() {
     let sample = sample();
     let others = [
-        Identity { replica: ReplicaId(1), ..identity() },
-        Identity { cluster: ClusterId(Digest([8; 32])), ..identity() },
+        DiskOwner { replica: ReplicaId(1), ..identity() },
+        DiskOwner { cluster: ClusterId(Digest([8; 32])), ..identity() },
     ];
     for other in others {
         let files = Arc::new(sample.files.copy(0));

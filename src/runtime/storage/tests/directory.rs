@@ -7,7 +7,7 @@ type Reports = Receiver<Result<(Seq, Digest), StorageError>>;
 
 fn open_as(
     directory: &Path,
-    identity: Identity,
+    identity: DiskOwner,
 ) -> Result<(Storage, Found, Reports), StorageError> {
     let (tell, reports) = mpsc::channel();
     let on_saved = move |saved| drop(tell.send(saved));
@@ -82,7 +82,7 @@ fn second_process_on_one_directory_is_refused() {
 fn directory_of_another_replica_or_cluster_is_refused() {
     let directory = directory();
     open(directory.path());
-    let other = Identity { replica: ReplicaId(3), ..identity() };
+    let other = DiskOwner { replica: ReplicaId(3), ..identity() };
     let refused = open_as(directory.path(), other).err();
     assert!(matches!(refused, Some(StorageError::Foreign { replica: ReplicaId(2), .. })));
     fs::remove_dir_all(directory.path().join("log")).expect("it exists");

@@ -8,8 +8,8 @@ pub(super) fn log_directory() -> &'static Path {
     Path::new("/")
 }
 
-pub(super) fn without_threads(segment_bytes: u64) -> Options {
-    Options { has_threads: false, ..options(segment_bytes) }
+pub(super) fn without_threads(segment_bytes: u64) -> StorageOptions {
+    StorageOptions { has_threads: false, ..options(segment_bytes) }
 }
 
 pub(super) fn open(
@@ -21,7 +21,7 @@ pub(super) fn open(
 
 fn open_with(
     files: &SimulatedFiles,
-    options: &Options,
+    options: &StorageOptions,
 ) -> Result<(Log, log::Replayed), StorageError> {
     Log::open(Arc::new(files.restart()), log_directory(), identity(), options)
 }
@@ -248,7 +248,7 @@ fn partial_write_on_full_disk_leaves_no_damage() {
 #[test]
 fn compaction_survives_when_next_frame_is_delayed() {
     let files = SimulatedFiles::new(0);
-    let options = Options { frame_bytes: 600, ..without_threads(SMALL) };
+    let options = StorageOptions { frame_bytes: 600, ..without_threads(SMALL) };
     let (mut log, _) = open_with(&files, &options).expect("a new log");
     write(&mut log, &[vote(1)]);
     let compaction =
@@ -270,7 +270,7 @@ fn compaction_survives_when_next_frame_is_delayed() {
 #[test]
 fn large_sync_is_split_into_frames() {
     let files = SimulatedFiles::new(0);
-    let options = Options { frame_bytes: 600, ..without_threads(SMALL) };
+    let options = StorageOptions { frame_bytes: 600, ..without_threads(SMALL) };
     let (mut log, _) = open_with(&files, &options).expect("a new log");
     let votes: Vec<Record> = (1..=100).map(vote).collect();
     let before = files.syncs();

@@ -6,7 +6,7 @@ use quorate_core::types::{Digest, Seq, Timestamp, View};
 use quorate_core::wire::{self, List, Wire};
 use quorate_message::stream::{Page, StreamedEvent};
 use quorate_message::{
-    Batch, Checkpoint, Commit, NextKey, PeerMessage, Prepare, Status, TimerReport, ToClient,
+    Batch, Checkpoint, Commit, NextKey, PeerMessage, Prepare, StatusMessage, TimerReport, ToClient,
     ViewChange,
 };
 
@@ -116,7 +116,7 @@ impl Behaviour for Stuffer {
 }
 
 /// One message of each kind that a replica keeps, about a place in or near the window.
-fn useless_messages(sender: &mut ByzantineReplica, status: &Status) -> Vec<PeerMessage> {
+fn useless_messages(sender: &mut ByzantineReplica, status: &StatusMessage) -> Vec<PeerMessage> {
     let parameters = sender.epoch.parameters;
     let random = &mut sender.random;
     let view = View(status.view.0.saturating_add(random.below(2) * random.below(50)));

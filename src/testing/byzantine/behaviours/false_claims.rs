@@ -5,8 +5,8 @@ use quorate_core::types::{Digest, ReplicaId, Seq, Timestamp};
 use quorate_core::wire::Blob;
 use quorate_kv::{KvOperation, LeaseOperation};
 use quorate_message::{
-    Batch, Commit, Evidence, FutureTime, Item, NextKey, PeerMessage, PrePrepare, Prepare, Signed,
-    TimerReport,
+    Batch, BatchItem, Commit, Evidence, FutureTime, NextKey, PeerMessage, PrePrepare, Prepare,
+    Signed, TimerReport,
 };
 use std::collections::BTreeMap;
 
@@ -35,7 +35,7 @@ pub(super) fn end_epochs(Outbound { sender, message, .. }: Outbound) -> Vec<Peer
             if sender.is_me(proposal.body.by) && sender.random.in_thousand(100) =>
         {
             let other = random_other_replica(sender);
-            let forged = lost_disk(sender, other).map(Item::NextKey);
+            let forged = lost_disk(sender, other).map(BatchItem::NextKey);
             let batch = Batch::new(batch.time(), forged.into_iter().collect());
             let body = PrePrepare { digest: batch.digest(), ..proposal.body };
             vec![PeerMessage::Propose(sender.sign(body), Some(batch))]
@@ -94,9 +94,9 @@ pub(super) fn speak_for_others(Outbound { sender, message, .. }: Outbound) -> Ve
             let choice = sender.random.any();
             let claims = claims_for_others(sender, Timestamp(0), choice);
             let relayed = claims.into_iter().map(|claim| match claim {
-                Item::Request(request) => PeerMessage::Relay(request),
-                Item::NextKey(next) => PeerMessage::NextKey(next),
-                Item::TimerReport(report) => PeerMessage::TimerReport(report),
+                BatchItem::Request(request) => PeerMessage::Relay(request),
+                BatchItem::NextKey(next) => PeerMessage::NextKey(next),
+                BatchItem::TimerReport(report) => PeerMessage::TimerReport(report),
             });
             relayed.chain([message.clone()]).collect()
         }
@@ -120,14 +120,14 @@ pub(super) fn speak_for_others(Outbound { sender, message, .. }: Outbound) -> Ve
 }
 
 /// Either a report or an announcement for each member, and for one replica that is none.
-fn claims_for_others(sender: &ByzantineReplica, time: Timestamp, choice: u64) -> Vec<Item> {
+fn claims_for_others(sender: &ByzantineReplica, time: Timestamp, choice: u64) -> Vec<BatchItem> {
     let started: BTreeMap<u64, Seq> = sender.sent.iter().flat_map(started_timers).collect();
     let identity = sender.identity.key();
     let claim = |replica| {
         if choice.is_multiple_of(2) {
             let ended = started.clone().into_iter().collect();
             let future_time = Some(FutureTime { time, corrections: 0 });
-            return Item::TimerReport(sender.sign(TimerReport {
+            return BatchItem::TimerReport(sender.sign(TimerReport {
                 replica,
                 identity,
                 ended,
@@ -136,7 +136,7 @@ fn claims_for_others(sender: &ByzantineReplica, time: Timestamp, choice: u64) ->
         }
         let replaces = sender.epoch.voting_key(replica).unwrap_or(identity);
         let disk_was_lost = choice % 4 == 1;
-        Item::NextKey(sender.sign(NextKey {
+        BatchItem::NextKey(sender.sign(NextKey {
             replica,
             identity,
             replaces,
@@ -154,8 +154,8 @@ fn claims_for_others(sender: &ByzantineReplica, time: Timestamp, choice: u64) ->
 fn started_timers(message: &PeerMessage) -> Vec<(u64, Seq)> {
     let PeerMessage::Propose(proposal, Some(batch)) = message else { return Vec::new() };
     let operations = batch.items().iter().flat_map(|item| match item {
-        Item::Request(request) => &request.body.operations[..],
-        Item::NextKey(_) | Item::TimerReport(_) => &[],
+        BatchItem::Request(request) => &request.body.operations[..],
+        BatchItem::NextKey(_) | BatchItem::TimerReport(_) => &[],
     });
     let started = operations.filter_map(|operation| match KvOperation::from_bytes(operation) {
         Ok(KvOperation::Lease(LeaseOperation::Grant(id, _) | LeaseOperation::KeepAlive(id))) => {

@@ -10,7 +10,7 @@ use quorate_message::batch::NULL;
 use quorate_message::{
     Batch, Body, CheckpointCertificate, CommitCertificate, Endorsement, Evidence, Fetch, Marker,
     NewView, NextKey, Offer, PeerMessage, PrePrepare, PreparedCertificate, Signed, StartAnswer,
-    Status, TimerReport, ToClient, ViewChange,
+    StatusMessage, TimerReport, ToClient, ViewChange,
 };
 use std::collections::BTreeMap;
 
@@ -399,30 +399,30 @@ fn new_view_variants(sender: &ByzantineReplica, body: &NewView) -> Vec<NewView> 
     all
 }
 
-fn status_variants(status: &Status) -> Vec<Status> {
+fn status_variants(status: &StatusMessage) -> Vec<StatusMessage> {
     let mut all = Vec::new();
     for seq in around(status.executed.0).into_iter().chain([status.executed.0 + 1_000]) {
-        all.push(Status { executed: Seq(seq), ..status.clone() });
+        all.push(StatusMessage { executed: Seq(seq), ..status.clone() });
     }
     for seq in around(status.stable.0).into_iter().chain([0]) {
-        all.push(Status { stable: Seq(seq), ..status.clone() });
+        all.push(StatusMessage { stable: Seq(seq), ..status.clone() });
     }
     for view in around(status.view.0) {
-        all.push(Status { view: View(view), ..status.clone() });
+        all.push(StatusMessage { view: View(view), ..status.clone() });
     }
-    all.push(Status { active: !status.active, ..status.clone() });
-    all.push(Status { votes: !status.votes, ..status.clone() });
-    all.push(Status { declines: !status.declines, ..status.clone() });
-    all.push(Status { awaits_transfer: !status.awaits_transfer, ..status.clone() });
+    all.push(StatusMessage { active: !status.active, ..status.clone() });
+    all.push(StatusMessage { votes: !status.votes, ..status.clone() });
+    all.push(StatusMessage { declines: !status.declines, ..status.clone() });
+    all.push(StatusMessage { awaits_transfer: !status.awaits_transfer, ..status.clone() });
     for sent in [0, u64::MAX].map(Instant) {
         let markers = status.markers.iter().map(|(of, _)| (*of, sent)).collect();
-        all.push(Status { sent, markers, ..status.clone() });
+        all.push(StatusMessage { sent, markers, ..status.clone() });
     }
     for slots in lists(&status.slots) {
-        all.push(Status { slots: List(slots), ..status.clone() });
+        all.push(StatusMessage { slots: List(slots), ..status.clone() });
     }
     for view_changes in lists(&status.view_changes) {
-        all.push(Status { view_changes: List(view_changes), ..status.clone() });
+        all.push(StatusMessage { view_changes: List(view_changes), ..status.clone() });
     }
     all
 }

@@ -3,7 +3,7 @@
 use super::{ByzantineReplica, Outbound};
 use quorate_core::types::{Digest, Instant, Nonce, ReplicaId, Seq, View};
 use quorate_core::wire;
-use quorate_message::{Fetch, PeerMessage, Prepare, SlotStatus, Status};
+use quorate_message::{Fetch, PeerMessage, Prepare, SlotStatus, StatusMessage};
 use quorate_state::tree::Path;
 
 pub(super) fn silent(_: Outbound) -> Vec<PeerMessage> {
@@ -112,7 +112,7 @@ fn noise(sender: &mut ByzantineReplica) -> PeerMessage {
                 .collect();
             let executed = Seq(any_number(sender));
             let view_changes = (0..count / 8).map(|id| ReplicaId(id as u16)).collect();
-            PeerMessage::Status(Status {
+            PeerMessage::Status(StatusMessage {
                 view,
                 active: sender.random.in_thousand(500),
                 votes: true,

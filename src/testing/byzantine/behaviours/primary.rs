@@ -6,7 +6,7 @@ use quorate_core::types::{
 };
 use quorate_core::wire::Blob;
 use quorate_message::{
-    Batch, Commit, Item, PeerMessage, PrePrepare, Prepare, Request, Signed, Status,
+    Batch, BatchItem, Commit, PeerMessage, PrePrepare, Prepare, Request, Signed, StatusMessage,
 };
 use std::collections::BTreeMap;
 
@@ -114,8 +114,10 @@ pub(super) fn wrong_digest(Outbound { sender, message, .. }: Outbound) -> Vec<Pe
 fn forged(batch: &Batch) -> Option<Batch> {
     let mut items = batch.items().to_vec();
     match items.first_mut()? {
-        Item::Request(request) => request.body.operations = vec![Blob::from("a forgery")].into(),
-        Item::NextKey(_) | Item::TimerReport(_) => return None,
+        BatchItem::Request(request) => {
+            request.body.operations = vec![Blob::from("a forgery")].into()
+        }
+        BatchItem::NextKey(_) | BatchItem::TimerReport(_) => return None,
     }
     Some(Batch::new(batch.time(), items))
 }
@@ -129,7 +131,7 @@ pub(super) fn forged_request(Outbound { sender, message, .. }: Outbound) -> Vec<
 pub(super) fn usurped_request(Outbound { sender, message, .. }: Outbound) -> Vec<PeerMessage> {
     let Some((body, batch)) = own(sender, &message) else { return vec![message] };
     let mut items = batch.items().to_vec();
-    let Some(Item::Request(request)) = items.first_mut() else { return vec![message] };
+    let Some(BatchItem::Request(request)) = items.first_mut() else { return vec![message] };
     let key = sender.signer.key();
     let usurped = Request { key, ..request.body.clone() };
     *request = Signed::sign(usurped, &sender.epoch.cluster(), sender.signer.as_ref());
@@ -159,7 +161,7 @@ pub(super) fn forge_together(Outbound { sender, to, message }: Outbound) -> Vec<
 /// Every second batch contains its items twice. The others repeat the items of the previous batch.
 #[derive(Default)]
 pub(super) struct Doubler {
-    before: Vec<Item>,
+    before: Vec<BatchItem>,
     last: Option<(View, Seq, Batch)>,
 }
 
@@ -207,9 +209,9 @@ pub(super) fn withhold(Outbound { sender, to, message }: Outbound) -> Vec<PeerMe
 
 pub(super) fn censor(Outbound { sender, message, .. }: Outbound) -> Vec<PeerMessage> {
     let Some((body, batch)) = own(sender, &message) else { return vec![message] };
-    let is_censored = |item: &&Item| match item {
-        Item::Request(request) => request.body.client == ClientId(0),
-        Item::NextKey(_) | Item::TimerReport(_) => false,
+    let is_censored = |item: &&BatchItem| match item {
+        BatchItem::Request(request) => request.body.client == ClientId(0),
+        BatchItem::NextKey(_) | BatchItem::TimerReport(_) => false,
     };
     let kept = batch.items().iter().filter(|item| !is_censored(item)).cloned().collect();
     vec![propose(sender, body, Batch::new(batch.time(), kept))]
@@ -270,13 +272,13 @@ pub(super) fn reserve_the_end(Outbound { sender, message, .. }: Outbound) -> Vec
 
 /// Proposes the first version of each request, however often its client signs it again.
 #[derive(Default)]
-pub(super) struct StaleProposer(BTreeMap<(ClientId, SessionId, RequestNumber), Item>);
+pub(super) struct StaleProposer(BTreeMap<(ClientId, SessionId, RequestNumber), BatchItem>);
 
 impl Behaviour for StaleProposer {
     fn on_send(&mut self, Outbound { sender, message, .. }: Outbound) -> Vec<PeerMessage> {
         let Some((body, batch)) = own(sender, &message) else { return vec![message] };
-        let first = |item: &Item| {
-            let Item::Request(Signed { body, .. }) = item else { return item.clone() };
+        let first = |item: &BatchItem| {
+            let BatchItem::Request(Signed { body, .. }) = item else { return item.clone() };
             self.0
                 .entry((body.client, body.session, body.first))
                 .or_insert_with(|| item.clone())
@@ -301,7 +303,7 @@ const MAX_REPLAYED: usize = 256;
 impl RequestReplayer {
     fn remember(&mut self, message: &PeerMessage) {
         let PeerMessage::Propose(_, Some(batch)) = message else { return };
-        if let Some(Item::Request(request)) = batch.items().first()
+        if let Some(BatchItem::Request(request)) = batch.items().first()
             && self.seen.len() < MAX_REPLAYED
         {
             self.seen.entry(batch.digest()).or_insert_with(|| request.clone());
@@ -315,7 +317,7 @@ impl RequestReplayer {
 
     /// The batch with an old request in front, within the limit of items.
     fn with_old_request(&self, sender: &mut ByzantineReplica, batch: &Batch) -> Batch {
-        let Some(old) = self.pick(sender).map(Item::Request) else { return batch.clone() };
+        let Some(old) = self.pick(sender).map(BatchItem::Request) else { return batch.clone() };
         let others = batch.items().iter().filter(|item| item.key() != old.key()).cloned();
         let max_items = usize::try_from(sender.epoch.parameters.batch_items).unwrap_or(usize::MAX);
         Batch::new(batch.time(), [old.clone()].into_iter().chain(others).take(max_items).collect())
@@ -396,7 +398,7 @@ pub(super) fn stall(Outbound { message, .. }: Outbound) -> Vec<PeerMessage> {
     match message {
         PeerMessage::Propose(..) | PeerMessage::NewView(_) => vec![],
         PeerMessage::Status(status) => {
-            vec![PeerMessage::Status(Status { awaits_transfer: true, ..status })]
+            vec![PeerMessage::Status(StatusMessage { awaits_transfer: true, ..status })]
         }
         message => vec![message],
     }

@@ -8,14 +8,14 @@ use crate::history::Judgement;
 use quorate_core::types::{ClientId, ClientProcess, Digest, Epoch, ReplicaId, RequestNumber};
 use quorate_core::wire::Blob;
 use quorate_kv::audit::Bookkeeping;
-use quorate_kv::{Action, KeyValue, KvOperation, KvResult, Range, Summary, Watch};
-use quorate_message::{Receipt, ReplyOutcome, Signed, ToClient, VerifiedClientMessage};
+use quorate_kv::{Action, KeyValue, KvOperation, KvResult, Range, StoreSummary, WatchQuery};
+use quorate_message::{ReceiptBody, ReplyOutcome, Signed, ToClient, VerifiedClientMessage};
 use quorate_replica::{Notice, Participation, Replica};
 use quorate_session::receipt::Receipt as Receipted;
 use quorate_session::{
     Done, ReadFailure, ReadResponse, ReadSource, ReplicaResponses, Ticket, TicketOutcome,
 };
-use quorate_state::{KeyRange, RawService, Refusal, Snapshot};
+use quorate_state::{KeyRange, RawService, RawSnapshot, Refusal};
 use std::collections::BTreeSet;
 
 /// Maximum waiting reads that a replica answers in one step.
@@ -137,11 +137,11 @@ impl Checker {
             return;
         }
         // Without regard to the rights of any client.
-        let data = Snapshot::new(replica.state().tree());
+        let data = RawSnapshot::new(replica.state().tree());
         self.audit_component(id, &Bookkeeping(&data));
         let content = KeyValue.query(ClientId(0), &operation, &data);
         self.compare_content(id, seq, &content);
-        let summary = Summary::of(&data);
+        let summary = StoreSummary::of(&data);
         let expected = self.replay.retained(seq);
         if (summary.first, summary.history_bytes) != expected {
             let problem = format!("{id:?} has {summary:?} at s{seq}, expected {expected:?}");
@@ -149,7 +149,7 @@ impl Checker {
         }
         let first = expected.0.max(1);
         let range = Range { revision: first, ..Range::of(KeyRange::all()) };
-        let changes = Watch { keys: KeyRange::all(), after: first - 1, until: first, skip: 0 };
+        let changes = WatchQuery { keys: KeyRange::all(), after: first - 1, until: first, skip: 0 };
         for operation in [KvOperation::Do(Action::Range(range)), KvOperation::Watch(changes)] {
             let bytes = operation.to_bytes();
             if *KeyValue.query(ClientId(0), &bytes, &data) != *self.replay.query(&bytes, seq) {
@@ -222,7 +222,7 @@ impl Checker {
             | ToClient::Marker(..)
             | ToClient::Confirmed(..) => true,
             ToClient::Receipt(_, receipt) => {
-                let Receipt { client: whose, names, number, seq, time, operation, result, by } =
+                let ReceiptBody { client: whose, names, number, seq, time, operation, result, by } =
                     receipt.body;
                 self.traffic.receipts.insert((by, whose, number.0, seq.0, operation, result));
                 let answer = self.replay.answer(whose, operation, number.0);

@@ -121,7 +121,7 @@ impl Checker {
         }
     }
 
-    fn record_observation(&mut self, id: ReplicaId, now: Observation) -> Observation {
+    pub(super) fn record_observation(&mut self, id: ReplicaId, now: Observation) -> Observation {
         self.inspections.latest_clock = self.inspections.latest_clock.max(now.wall);
         let before = self.inspections.observations.insert(id, now).unwrap_or_default();
         if now.view < before.view || now.stable < before.stable || now.executed < before.executed {

@@ -3,7 +3,7 @@
 use super::{Checker, Invariant};
 use quorate_core::audit::{Audit, Audited};
 use quorate_core::types::{ClientId, ClientProcess, Instant, ReplicaId, Span};
-use quorate_driver::{Limits, Source};
+use quorate_driver::{QueueLimits, Source};
 use quorate_link::Room;
 use quorate_replica::{Effects, Outgoing, Remote, Replica};
 use std::collections::BTreeMap;
@@ -50,7 +50,12 @@ impl Checker {
         }
     }
 
-    pub fn check_inbox(&mut self, id: ReplicaId, queues: &[(Source, Vec<usize>)], limits: &Limits) {
+    pub fn check_inbox(
+        &mut self,
+        id: ReplicaId,
+        queues: &[(Source, Vec<usize>)],
+        limits: &QueueLimits,
+    ) {
         let mut of_clients = Vec::new();
         for (source, sizes) in queues {
             self.check_queue(id, "inbox of a source", sizes, limits.inbox);
@@ -64,7 +69,7 @@ impl Checker {
         &mut self,
         id: ReplicaId,
         outboxes: &[(ClientProcess, [Vec<usize>; 2])],
-        limits: &Limits,
+        limits: &QueueLimits,
     ) {
         let mut totals = BTreeMap::<ClientId, usize>::new();
         for (to, sizes) in outboxes {
@@ -94,7 +99,7 @@ impl Checker {
         &mut self,
         id: ReplicaId,
         waiting: &[(Remote, usize, Instant)],
-        limits: &Limits,
+        limits: &QueueLimits,
     ) {
         for (to, ..) in waiting {
             let siblings = waiting.iter().filter(|(other, ..)| match (to, other) {

@@ -5,7 +5,7 @@ use super::inspection::Observation;
 use super::members::max_faulty;
 use super::{Checker, Invariant};
 use quorate_core::types::{Epoch, Instant, ReplicaId, Span};
-use quorate_replica::{Settings, ViewChangeReason};
+use quorate_replica::{ReplicaSettings, ViewChangeReason};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Steps that a backup may take after its timeout before it complains.
@@ -36,7 +36,7 @@ struct Term {
 pub(super) struct PrimaryChecks {
     waits: BTreeMap<ReplicaId, Wait>,
     terms: BTreeMap<ReplicaId, Term>,
-    settings: Settings,
+    settings: ReplicaSettings,
     decliners: Vec<ReplicaId>,
     /// The highest view that each replica has complained for, in each epoch.
     complaints: BTreeMap<Epoch, BTreeMap<ReplicaId, u64>>,
@@ -99,7 +99,7 @@ impl Checker {
     }
 
     /// Sets the settings of the correct replicas.
-    pub fn expect_terms(&mut self, settings: &Settings, decliners: &[ReplicaId]) {
+    pub fn expect_terms(&mut self, settings: &ReplicaSettings, decliners: &[ReplicaId]) {
         self.primaries.settings = *settings;
         self.primaries.decliners = decliners.to_vec();
     }
@@ -110,7 +110,7 @@ impl Checker {
             self.primaries.terms.remove(&id);
             return;
         }
-        let Settings { term: length, view_change_timeout, .. } = self.primaries.settings;
+        let ReplicaSettings { term: length, view_change_timeout, .. } = self.primaries.settings;
         let view = (self.epoch_of(id), seen.view);
         let executed = (seen.executed, seen.instant);
         let new = Term { view, executed, busy: Span::ZERO };

@@ -13,8 +13,8 @@ use quorate_core::wire::{self, Blob};
 use quorate_kv::model::Store;
 use quorate_kv::{Action, KvOperation, KvOutcome, KvRefusal, KvResult, LeaseId};
 use quorate_message::{
-    Batch, Command, CommandRefusal, CommandResult, Configuration, Genesis, Item, ItemKey,
-    Parameters, ProposalStatus, Request, Response, Standing, TimerReport,
+    Batch, BatchItem, Command, CommandRefusal, CommandResult, Configuration, Genesis, ItemKey,
+    Parameters, ProposalStanding, ProposalStatus, Request, Response, TimerReport,
 };
 use quorate_state::{Denial, KeyRange, SessionSummary};
 use std::collections::{BTreeMap, BTreeSet};
@@ -143,17 +143,17 @@ impl Replay {
             is_skipping |= operations >= MIN_OPERATIONS_BEFORE_SKIP
                 && self.skipped.get(&Seq(self.executed)) == Some(&item.key());
             match item {
-                Item::Request(_) if is_skipping => {}
-                Item::Request(request) => {
+                BatchItem::Request(_) if is_skipping => {}
+                BatchItem::Request(request) => {
                     operations += request.body.operations.len();
                     self.request(&request.body, time);
                 }
-                Item::NextKey(next) => self.members.announce(&next.body, time.0),
-                Item::TimerReport(_) => {}
+                BatchItem::NextKey(next) => self.members.announce(&next.body, time.0),
+                BatchItem::TimerReport(_) => {}
             }
         }
         for item in batch.into_iter().flat_map(Batch::items) {
-            let Item::TimerReport(report) = item else { continue };
+            let BatchItem::TimerReport(report) = item else { continue };
             let present = self.members.present();
             let is_member = present.members.iter().any(|member| {
                 (member.id, member.identity) == (report.body.replica, report.body.identity)
@@ -406,7 +406,7 @@ impl Replay {
     fn count_command(&mut self, result: &CommandResult) {
         let name = |text: String| text.split(['(', ' ']).next().unwrap_or_default().to_string();
         let refusal = match result {
-            Ok(Response::Voted(Standing { status, .. })) => {
+            Ok(Response::Voted(ProposalStanding { status, .. })) => {
                 self.events.count(&format!("proposal {}", name(format!("{status:?}"))));
                 let (ProposalStatus::Blocked(refusal) | ProposalStatus::Refused(refusal)) = status
                 else {

@@ -5,7 +5,7 @@ use quorate_byzantine::signatures::{Role, Statement, Visit, Visitor};
 use quorate_core::crypto::Check;
 use quorate_core::types::{ClientId, Epoch, ReplicaId};
 use quorate_message::{
-    AdminVote, Author, ChangeProposal, EpochProof, PeerMessage, Signed, ToClient, Verdict,
+    AdminVerdict, AdminVote, Author, ChangeProposal, EpochProof, PeerMessage, Signed, ToClient,
 };
 
 /// Finds a signature that is invalid in an epoch, or whose signer lacks the role.
@@ -37,7 +37,7 @@ impl Visitor for Audit<'_> {
     }
 
     fn admin(&mut self, proposal: &ChangeProposal, vote: &mut AdminVote) -> bool {
-        let tag = if vote.verdict == Verdict::Approve {
+        let tag = if vote.verdict == AdminVerdict::Approve {
             b"quorate1 approve"
         } else {
             b"quorate1 withdrw"

@@ -105,7 +105,7 @@ impl Checker {
         }
     }
 
-    fn check_window(&mut self, vote: &Vote) {
+    pub(super) fn check_window(&mut self, vote: &Vote) {
         let window = self.window(vote.epoch);
         // The known checkpoint is a lower limit of the highest one, and saves a search.
         if vote.seq <= self.known_stable.saturating_add(window) {
@@ -122,7 +122,7 @@ impl Checker {
         }
     }
 
-    fn check_notice(&mut self, id: ReplicaId, notice: &Notice) {
+    pub(super) fn check_notice(&mut self, id: ReplicaId, notice: &Notice) {
         self.export_notice(id, notice);
         match notice {
             Notice::Decided(seq, digest, view) => {

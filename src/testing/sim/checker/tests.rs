@@ -17,11 +17,11 @@ use quorate_core::wire::List;
 use quorate_kv::{KvOperation, KvOutcome, KvResult};
 use quorate_message::batch::NULL;
 use quorate_message::{
-    Admins, Change, ChangeProposal, Checkpoint, CheckpointCertificate, Command, Commit,
-    Configuration, Genesis, NewView, NextKey, Parameters, PrePrepare, Prepare, ProposalId, Reply,
-    ReplyOutcome, SignedProposal, ToClient, Verdict, VerifiedClientMessage, Verifier, ViewChange,
+    AdminVerdict, Admins, Change, ChangeProposal, Checkpoint, CheckpointCertificate, Command,
+    Commit, Configuration, Genesis, NewView, NextKey, Parameters, PrePrepare, Prepare, ProposalId,
+    Reply, ReplyOutcome, SignedProposal, ToClient, VerifiedClientMessage, Verifier, ViewChange,
 };
-use quorate_message::{Batch, Body, Evidence, Item, PeerMessage, Request, Signed};
+use quorate_message::{Batch, BatchItem, Body, Evidence, PeerMessage, Request, Signed};
 use quorate_replica::Record;
 use quorate_replica::To;
 use quorate_replica::ViewChangeReason;
@@ -107,7 +107,7 @@ fn put(first: u64) -> Signed<Request> {
     sign(Request { client, key, session, first, acknowledged, operations })
 }
 
-fn batch(items: Vec<Item>) -> Batch {
+fn batch(items: Vec<BatchItem>) -> Batch {
     Batch::new(Timestamp(1_000), items)
 }
 
@@ -121,7 +121,7 @@ fn execute_put(checker: &mut Checker) -> Batch {
     let request = put(1);
     checker.record_request(&request.body);
     sign_put(checker, &request.body);
-    let batch = batch(vec![Item::Request(request)]);
+    let batch = batch(vec![BatchItem::Request(request)]);
     checker.record_batch(&propose(&batch));
     checker.record_decision(r(0), Seq(1), batch.digest());
     checker.check_execution(r(0), Seq(1), batch.digest());
@@ -295,16 +295,16 @@ fn proposal_of(change: Change) -> SignedProposal {
 fn execute_command(checker: &mut Checker, change: Change, up_to: u64) {
     let mut signed = proposal_of(change);
     let admin = SecretKey::from_seed(&[ADMIN; 32]).public();
-    signed.vote(Verdict::Approve, &genesis().cluster(), &ModelSigner(admin));
+    signed.vote(AdminVerdict::Approve, &genesis().cluster(), &ModelSigner(admin));
     let body =
         Request { operations: vec![Command::Vote(signed).to_operation()].into(), ..put(1).body };
     checker.record_request(&body);
-    execute_then_next_keys(checker, vec![Item::Request(sign(body))], false, up_to);
+    execute_then_next_keys(checker, vec![BatchItem::Request(sign(body))], false, up_to);
 }
 
 fn execute_then_next_keys(
     checker: &mut Checker,
-    first: Vec<Item>,
+    first: Vec<BatchItem>,
     disk_was_lost: bool,
     up_to: u64,
 ) {
@@ -313,7 +313,8 @@ fn execute_then_next_keys(
     for next in announced.iter() {
         checker.record_next_key(&next.body);
     }
-    let items: Vec<Item> = first.into_iter().chain(announced.map(Item::NextKey)).collect();
+    let items: Vec<BatchItem> =
+        first.into_iter().chain(announced.map(BatchItem::NextKey)).collect();
     let mut digests = Vec::new();
     for items in items.chunks(2) {
         let batch = batch(items.to_vec());
@@ -535,20 +536,20 @@ fn crash_undoes_decision_that_no_disk_supports() {
     let on_disk = OnDisk { records: vec![&stable], states: &states, lost_state: false };
     kept.record_crash(r(0), &on_disk);
     assert_eq!(
-        kept.decided.get(&Seq(1)),
+        kept.decisions.digests.get(&Seq(1)),
         Some(&digest),
         "a decision below a stable checkpoint was undone"
     );
     kept.record_decision_in_view(r(0), 1, Seq(1), digest);
     kept.record_crash(r(0), &empty);
-    assert_eq!(kept.decided.get(&Seq(1)), Some(&digest), "a final decision was undone");
+    assert_eq!(kept.decisions.digests.get(&Seq(1)), Some(&digest), "a final decision was undone");
 
     let mut shared = checker();
     let digest = decide_with_own_commit(&mut shared);
     shared.record_decision_in_view(r(1), 0, Seq(1), digest);
     shared.record_crash(r(0), &empty);
     assert_eq!(
-        shared.decided.get(&Seq(1)),
+        shared.decisions.digests.get(&Seq(1)),
         Some(&digest),
         "a decision that another replica knows was undone"
     );

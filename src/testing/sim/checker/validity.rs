@@ -5,7 +5,7 @@ use quorate_core::crypto::{Check, PublicKey, SigningDomain};
 use quorate_core::types::{ClientId, Digest, Epoch, ReplicaId};
 use quorate_core::wire;
 use quorate_message::batch::NULL;
-use quorate_message::{Batch, Body, Item, NextKey, PeerMessage, Request, Signed};
+use quorate_message::{Batch, BatchItem, Body, NextKey, PeerMessage, Request, Signed};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The batches that were sent, and the items that were really signed.
@@ -76,8 +76,8 @@ impl Checker {
                 return Err(format!("it has {:?} twice", item.key()));
             }
             match item {
-                Item::Request(request) => self.validate_request(request)?,
-                Item::NextKey(next) => {
+                BatchItem::Request(request) => self.validate_request(request)?,
+                BatchItem::NextKey(next) => {
                     let digest = Digest::of(&wire::encode(&next.body));
                     // Byzantine replicas may invent keys. Their announcements have no effect.
                     let signer = self.roster.identities.get(&next.body.identity);
@@ -87,7 +87,7 @@ impl Checker {
                         return Err(format!("{:?} was not signed by the replica", item.key()));
                     }
                 }
-                Item::TimerReport(report) => {
+                BatchItem::TimerReport(report) => {
                     let digest = Digest::of(&wire::encode(&report.body));
                     let signer = self.roster.identities.get(&report.body.identity);
                     let is_known = signer.is_none_or(|signer| self.roster.faulty.contains(signer))

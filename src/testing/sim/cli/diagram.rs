@@ -1,7 +1,7 @@
 //! Draws a recorded run with the console's space-time diagram, in one self-contained HTML file.
 
 use quorate_core::types::{Digest, Seq, View};
-use quorate_diagram::{Arrow, ArrowKind, Lane, LaneKind, Mark, MarkKind, Trace, Violation};
+use quorate_diagram::{Arrow, ArrowKind, LaneKind, Lifeline, Mark, MarkKind, Trace, Violation};
 use quorate_message::{Batch, Fetch, PeerMessage, ReplyOutcome, Request};
 use quorate_sim::Report;
 use quorate_sim::recording::{Content, Entry, Event, Notice, Participant, Recording};
@@ -56,12 +56,17 @@ fn lane_id(participant: Participant) -> String {
     }
 }
 
-fn lane(participant: Participant, recording: &Recording) -> Lane {
+fn lane(participant: Participant, recording: &Recording) -> Lifeline {
     let (kind, name) = match participant {
         Participant::Client(id) => (LaneKind::Client, format!("client c{}", id.0)),
         Participant::Replica(id) => (LaneKind::Replica, format!("replica r{}", id.0)),
     };
-    Lane { id: lane_id(participant), name, kind, note: recording.notes.get(&participant).cloned() }
+    Lifeline {
+        id: lane_id(participant),
+        name,
+        kind,
+        note: recording.notes.get(&participant).cloned(),
+    }
 }
 
 /// What an arrow says about its message.

@@ -23,7 +23,7 @@ use quorate_state::Tree;
 use quorate_storage::file_system::FileSystem;
 use quorate_storage::log::Log;
 use quorate_storage::simulated::{SimulatedFiles, StatesInMemory, set_aside};
-use quorate_storage::{Found, Identity, OnSaved, Options, Storage, StorageError, Worker};
+use quorate_storage::{DiskOwner, Found, OnSaved, Storage, StorageError, StorageOptions, Worker};
 use std::collections::BTreeMap;
 use std::mem::take;
 use std::path::Path;
@@ -54,7 +54,7 @@ const LEDGER_BYTES: [u64; 5] = [0, 8 << 10, 64 << 10, 1 << 30, 1 << 30];
 /// A simulated disk of one replica.
 pub struct Disk {
     files: SimulatedFiles,
-    options: Options,
+    options: StorageOptions,
     /// None if the disk has the state database.
     states_in_memory: Option<StatesInMemory>,
     open: Option<Open>,
@@ -79,7 +79,7 @@ pub struct Disk {
 
 /// What a running process has.
 struct Open {
-    identity: Identity,
+    identity: DiskOwner,
     /// None after a shutdown.
     storage: Option<Storage>,
     /// States to write whose result was not reported yet.
@@ -196,7 +196,7 @@ impl Disk {
         Disk {
             states_in_memory: (random.below(STORES_EVERY) > 0).then(StatesInMemory::default),
             files: SimulatedFiles::new(random.any()),
-            options: Options {
+            options: StorageOptions {
                 segment_bytes,
                 frame_bytes,
                 cache_bytes: 1 << 20,
@@ -233,7 +233,7 @@ impl Disk {
     /// Opens the storage for a new process. `recover` first sets all existing data aside.
     pub fn open(
         &mut self,
-        identity: Identity,
+        identity: DiskOwner,
         recover: bool,
         on_saved: OnSaved,
     ) -> Result<Found, StorageError> {
@@ -275,7 +275,7 @@ impl Disk {
 
     fn open_files(
         &self,
-        identity: Identity,
+        identity: DiskOwner,
         on_saved: OnSaved,
     ) -> Result<(Storage, Found), StorageError> {
         let path = Path::new(DIRECTORY);
@@ -291,7 +291,7 @@ impl Disk {
     fn open_log(
         &self,
         files: &SimulatedFiles,
-        identity: Identity,
+        identity: DiskOwner,
     ) -> Result<(Log, DurableData), StorageError> {
         let directory = Path::new(DIRECTORY).join("log");
         let opened = Log::open(Arc::new(files.clone()), &directory, identity, &self.options);
@@ -530,7 +530,7 @@ impl Disk {
     }
 
     /// Checks that the log is readable whichever sectors of its last write are lost.
-    fn check_torn_write(&self, identity: Identity) {
+    fn check_torn_write(&self, identity: DiskOwner) {
         let is_good = |seed, kept| {
             let files = self.files.copy(seed);
             files.lose_power(kept);
@@ -568,7 +568,7 @@ impl Disk {
     /// report it.
     fn find_remaining(
         &mut self,
-        identity: Identity,
+        identity: DiskOwner,
         remaining_states: Option<BTreeMap<Seq, Tree>>,
     ) {
         let files = self.files.copy(0);

@@ -13,7 +13,7 @@ fn vote(seq: u64) -> Record {
 }
 
 fn start(disk: &mut Disk) -> Option<String> {
-    let identity = Identity { cluster: CLUSTER, replica: ReplicaId(1) };
+    let identity = DiskOwner { cluster: CLUSTER, replica: ReplicaId(1) };
     let found =
         disk.open(identity, false, Box::new(drop)).unwrap_or_else(|error| panic!("{error}"));
     disk.adopt(&found)
@@ -94,7 +94,7 @@ fn directory_whose_name_was_not_synced_is_created_again() {
         let mut disk = Disk::new(&mut random);
         disk.files.fail_sync(Some(seed % 4));
         drop(disk.open(
-            Identity { cluster: CLUSTER, replica: ReplicaId(1) },
+            DiskOwner { cluster: CLUSTER, replica: ReplicaId(1) },
             false,
             Box::new(drop),
         ));

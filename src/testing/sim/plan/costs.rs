@@ -5,10 +5,10 @@ use super::{ClientAttack, CrashPoint, Fault, GOOD_NETWORK, Plan};
 use crate::Options;
 use quorate_core::random::Random;
 use quorate_core::types::{Instant, ReplicaId, Span};
-use quorate_driver::Limits;
+use quorate_driver::QueueLimits;
 use quorate_link::Room;
 use quorate_message::Parameters;
-use quorate_replica::{Remote, Settings};
+use quorate_replica::{Remote, ReplicaSettings};
 
 /// Random runs with connections, per thousand.
 const WITH_TCP: u64 = 250;
@@ -52,7 +52,7 @@ pub struct Tcp {
     /// The links of the replicas, repeated if there are more of these.
     pub replicas: Vec<Link>,
     pub clients: Link,
-    pub limits: quorate_link::Limits,
+    pub limits: quorate_link::ConnectionLimits,
 }
 
 impl Tcp {
@@ -128,7 +128,7 @@ fn add_fault(random: &mut Random, plan: &mut Plan, fault: impl Fn(ReplicaId) -> 
 
 fn shrink_queues(random: &mut Random, plan: &mut Plan) {
     plan.peer_outbox = Room { frames: one_of(random, &[128, 1_024]), bytes: 256 << 10 };
-    plan.limits = Limits {
+    plan.limits = QueueLimits {
         step_events: one_of(random, &[8, 512]),
         step_result_bytes: one_of(random, &[0, 500, 1 << 20]),
         inbox: Room { frames: one_of(random, &[4, 16]), bytes: one_of(random, &[2_000, 20_000]) },
@@ -145,7 +145,7 @@ fn shrink_queues(random: &mut Random, plan: &mut Plan) {
 fn add_connections(random: &mut Random, plan: &mut Plan) {
     let timeout = Span::milliseconds(one_of(random, &[700, 2_000, 10_000])).into();
     let kinds = random.between(1, 4);
-    let limits = quorate_link::Limits {
+    let limits = quorate_link::ConnectionLimits {
         replica_idle_timeout: timeout,
         message_timeout: timeout,
         ..Default::default()
@@ -168,12 +168,12 @@ fn add_connections(random: &mut Random, plan: &mut Plan) {
 /// Correct replicas with the default settings, a light load, and one put of 1 MB.
 fn put_on_slow_links(plan: &mut Plan, mbits: u64) {
     let link = Link { mbits, ..Link::FAST };
-    let limits = quorate_link::Limits::default();
+    let limits = quorate_link::ConnectionLimits::default();
     plan.tcp = Some(Tcp { replicas: vec![link], clients: link, limits });
     plan.parameters = Parameters::default();
-    plan.settings = Settings::default();
-    plan.limits = Limits::DEFAULT;
-    plan.retry_interval = quorate_session::Settings::default().retry_interval;
+    plan.settings = ReplicaSettings::default();
+    plan.limits = QueueLimits::DEFAULT;
+    plan.retry_interval = quorate_session::ClientSettings::default().retry_interval;
     (plan.byzantine_behaviours, plan.twins, plan.hostile, plan.changes) = Default::default();
     (plan.has_party, plan.has_lock, plan.starves_threads, plan.max_step_delay) = Default::default();
     plan.faults = vec![(Instant(1_000_000), Fault::LargePut(1_000_000))];

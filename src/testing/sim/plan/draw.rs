@@ -10,10 +10,10 @@ use quorate_byzantine::behaviours;
 use quorate_core::model::Signatures;
 use quorate_core::random::Random;
 use quorate_core::types::{ClientId, Instant, ReplicaId, Span};
-use quorate_driver::Limits;
+use quorate_driver::QueueLimits;
 use quorate_link::Room;
 use quorate_message::Parameters;
-use quorate_replica::Settings;
+use quorate_replica::ReplicaSettings;
 use quorate_state::REPLY_OVERHEAD;
 
 /// One in this many seeds uses real signatures.
@@ -60,7 +60,7 @@ pub(super) fn plan(random: &mut Random, options: &Options) -> Plan {
         large_values: random.in_thousand(300),
         has_lock: random.in_thousand(300),
         skips_key_wait: options.directed || options.seed % 8 != 3,
-        limits: Limits::DEFAULT,
+        limits: QueueLimits::DEFAULT,
         peer_outbox: Room::PEER,
         tcp: None,
         decliners: Vec::new(),
@@ -211,8 +211,8 @@ fn limits_in_bytes(random: &mut Random, parameters: &mut Parameters) {
     parameters.batch_bytes = random.between(2_500, 6_000);
 }
 
-fn settings(random: &mut Random) -> Settings {
-    Settings {
+fn settings(random: &mut Random) -> ReplicaSettings {
+    ReplicaSettings {
         view_change_timeout: Span::milliseconds(random.between(150, 1_000)),
         max_view_change_timeout: Span::seconds(8),
         term: Span::milliseconds(one_of(random, &[100, 1_000, 3_000, 10_000, 20_000])),

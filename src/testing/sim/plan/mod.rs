@@ -24,10 +24,10 @@ use super::Options;
 use quorate_core::model::Signatures;
 use quorate_core::random::Random;
 use quorate_core::types::{Instant, ReplicaId, Span};
-use quorate_driver::Limits;
+use quorate_driver::QueueLimits;
 use quorate_link::Room;
 use quorate_message::Parameters;
-use quorate_replica::Settings;
+use quorate_replica::ReplicaSettings;
 use std::collections::BTreeSet;
 
 /// Quality of the network.
@@ -115,7 +115,7 @@ pub struct Plan {
     pub replicas: u16,
     /// Parameters in the genesis.
     pub parameters: Parameters,
-    pub settings: Settings,
+    pub settings: ReplicaSettings,
     /// Number of correct client processes.
     pub clients: u32,
     /// Number of those that use the keys of the first one, besides that one.
@@ -143,7 +143,7 @@ pub struct Plan {
     /// Whether wall clocks jump over the wait for a missing voting key, once everything has healed.
     pub skips_key_wait: bool,
     /// The queues of each server.
-    pub limits: Limits,
+    pub limits: QueueLimits,
     pub peer_outbox: Room,
     /// Connections with costs, instead of the lossy network.
     pub tcp: Option<Tcp>,

@@ -204,11 +204,11 @@ impl World {
             scheme: self.plan.signatures,
         };
         let interval = self.plan.retry_interval;
-        let settings = client::Settings {
+        let settings = client::ClientSettings {
             retry_interval: Span(random.between(interval.0 / 10, interval.0)),
             max_retry_interval: interval.times(4),
             timeout: self.plan.timeout,
-            ..client::Settings::default()
+            ..client::ClientSettings::default()
         };
         let process = ProcessId(u128::from(random.any()));
         let mut session = Session::new(setup, settings, process);

@@ -5,7 +5,7 @@ use super::{Host, Task, World};
 use crate::plan::{CrashPoint, Fault, GOOD_NETWORK, Stage};
 use crate::recording::Event;
 use quorate_core::types::{Epoch, ReplicaId, Span};
-use quorate_driver::Limits;
+use quorate_driver::QueueLimits;
 use std::collections::BTreeSet;
 
 /// Maximum time for which most runs simulate the wait for a missing voting key.
@@ -295,7 +295,7 @@ impl World {
         // Connections and senders of bad signatures may have to wait for seconds.
         let is_prompt = self.plan.tcp.is_none()
             && !self.plan.sends_bad_signatures
-            && self.plan.limits.inbox == Limits::DEFAULT.inbox;
+            && self.plan.limits.inbox == QueueLimits::DEFAULT.inbox;
         if is_calm && is_prompt && settings.view_change_timeout >= again {
             // Work that a pause, a slow check or a slow disk delayed may still take its time.
             let is_quick = |node: &&Node| {

@@ -12,9 +12,9 @@ use quorate_core::random::Random;
 use quorate_core::types::{ClientId, Epoch, ReplicaId, Span, Timestamp};
 use quorate_core::wire::{self, Blob};
 use quorate_message::{
-    AdminRequest, Admins, Change, ChangeProposal, ClientChange, ClientRequest, Command,
-    CommandRefusal, CommandResult, Overview, Parameters, ProposalId, ProposalStatus, ReplicaRef,
-    Response, SignedProposal, Verdict,
+    AdminRequest, AdminVerdict, Admins, Change, ChangeProposal, ClientChange, ClientRequest,
+    Command, CommandRefusal, CommandResult, Overview, Parameters, ProposalId, ProposalStatus,
+    ReplicaRef, Response, SignedProposal,
 };
 use quorate_state::{KeyRange, Owner, Right, Rights};
 use std::collections::BTreeSet;
@@ -132,7 +132,7 @@ impl World {
     fn sign_votes(
         &self,
         proposal: ChangeProposal,
-        verdict: Verdict,
+        verdict: AdminVerdict,
         keys: &[usize],
     ) -> SignedProposal {
         let mut signed = SignedProposal::new(proposal);
@@ -166,7 +166,7 @@ impl World {
         let proposal = leftover.filter(|_| planned.is_executed).or(planned.proposal.clone())?;
         let keys =
             if planned.is_executed { ADMIN_KEYS.to_vec() } else { vec![proposer_key(&proposal)] };
-        Some(self.sign_votes(proposal, Verdict::Approve, &keys))
+        Some(self.sign_votes(proposal, AdminVerdict::Approve, &keys))
     }
 
     /// Draws a command with which a client tries to get more rights: an old vote, or that of one faulty administrator.
@@ -206,7 +206,8 @@ impl World {
         let random = &mut self.links.random;
         let admins = first_admins();
         let id = ProposalId { proposer: admins.names[1].clone(), serial: random.between(1, 3) };
-        let verdict = if random.in_thousand(200) { Verdict::Withdraw } else { Verdict::Approve };
+        let verdict =
+            if random.in_thousand(200) { AdminVerdict::Withdraw } else { AdminVerdict::Approve };
         let expires =
             Timestamp(self.nodes[0].clock.read(self.now).wall.0.saturating_add(LIFETIME.0));
         let changes = vec![Change::Client(change)].into();
@@ -245,7 +246,7 @@ impl World {
                 self.log(|| format!("** votes for {}: {change:?}", proposal.id));
                 let keys =
                     if is_opened { ADMIN_KEYS.to_vec() } else { vec![proposer_key(&proposal)] };
-                Command::Vote(self.sign_votes(proposal, Verdict::Approve, &keys))
+                Command::Vote(self.sign_votes(proposal, AdminVerdict::Approve, &keys))
             }
         };
         let client = index % self.clients.len();
@@ -442,7 +443,7 @@ impl World {
         planned.leftover = Some(copy.clone());
         if self.links.random.in_thousand(600) {
             let proposer = proposer_key(&copy);
-            let vote = Command::Vote(self.sign_votes(copy, Verdict::Approve, &[proposer]));
+            let vote = Command::Vote(self.sign_votes(copy, AdminVerdict::Approve, &[proposer]));
             let client = (index + 1) % self.clients.len();
             self.submit_extra(client, Purpose::Check, vec![vote.to_operation()]);
         }

@@ -4,7 +4,7 @@ use crate::checker::{Checker, Vote};
 use crate::disk::Disk;
 use quorate_byzantine::ByzantineReplica;
 use quorate_core::types::{Epoch, ReplicaId, Span};
-use quorate_driver::{Host, Limits};
+use quorate_driver::{Host, QueueLimits};
 use quorate_message::{
     EpochProof, LedgerRecord, PeerMessage, VerifiedPeerMessage, VerifiedStartAnswer,
 };
@@ -46,7 +46,7 @@ pub(super) struct Observer<'a> {
     pub(super) checker: &'a mut Checker,
     pub(super) disk: &'a mut Disk,
     pub(super) byzantine: Option<&'a mut ByzantineReplica>,
-    pub(super) limits: &'a Limits,
+    pub(super) limits: &'a QueueLimits,
     pub(super) observed: &'a mut Observed,
 }
 

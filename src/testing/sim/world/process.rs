@@ -8,7 +8,7 @@ use super::{Host, Task, World};
 use crate::executor::{Executor, Request};
 use crate::plan::CrashPoint;
 use quorate_core::types::{Instant, Principal, ReplicaId, Span};
-use quorate_driver::{EventLoop, Progress, Server, Stage, StopError};
+use quorate_driver::{EventLoop, LoopProgress, Server, Stage, StopError};
 use quorate_link::Outbox;
 use quorate_message::Reject;
 use quorate_replica::{Effects, Input, Notice, Outgoing, Remote};
@@ -256,14 +256,14 @@ impl World {
         process.state = LoopState::Busy(self.now);
         match progress {
             _ if node.disk.has_crashed() => self.crash_in_file_operation(host),
-            Ok(Progress::Reached(stage)) => {
+            Ok(LoopProgress::Reached(stage)) => {
                 for notice in take(&mut process.observed.notices) {
                     self.record_notice(host, &notice);
                 }
                 self.reach(host, stage);
                 return true;
             }
-            Ok(Progress::Idle(deadline)) => {
+            Ok(LoopProgress::Idle(deadline)) => {
                 process.state = LoopState::Idle(deadline);
                 if !process.executor.has(Thread::Inbox) {
                     let server = Arc::clone(&process.server);
@@ -272,11 +272,11 @@ impl World {
                         .spawn(Thread::Inbox, async move { server.wait_for_events().await });
                 }
             }
-            Ok(Progress::DiskFull(_, pause)) => {
+            Ok(LoopProgress::DiskFull(_, pause)) => {
                 self.coverage.count("fault no room on disk");
                 self.block_loop(host, pause);
             }
-            Ok(Progress::Stopped) => node.disk.close(),
+            Ok(LoopProgress::Stopped) => node.disk.close(),
             Err(StopError::Storage(error)) => self.handle_disk_failure(host, &error),
             Err(StopError::RolledBack) => self.schedule_start_without_data(host),
             Err(StopError::Removed(_)) => self.stop_if_removed(host),

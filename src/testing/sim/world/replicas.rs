@@ -19,9 +19,9 @@ use quorate_driver::{Host as _, Server};
 use quorate_kv::KeyValue;
 use quorate_message::{ActiveEpoch, Verifier};
 use quorate_replica::{
-    DiskContents, Notice, Now, Remote, Replica, Settings, StartError, StartOptions,
+    DiskContents, Notice, Now, Remote, Replica, ReplicaSettings, StartError, StartOptions,
 };
-use quorate_storage::{Found, Identity, StorageError};
+use quorate_storage::{DiskOwner, Found, StorageError};
 use std::collections::{BTreeSet, VecDeque};
 use std::error::Error;
 use std::rc::Rc;
@@ -168,7 +168,7 @@ impl World {
         let node = &mut self.nodes[host];
         node.begin_process();
         node.clock.restart(now);
-        let identity = Identity { cluster: self.genesis.cluster(), replica: node.id };
+        let identity = DiskOwner { cluster: self.genesis.cluster(), replica: node.id };
         let executor = Executor::new(node.clock.read(now));
         let scheme = match self.plan.signatures {
             Signatures::Modelled => &Signatures::Modelled,
@@ -209,7 +209,7 @@ impl World {
         };
         let origin = StartOptions {
             id: node.id,
-            settings: Settings {
+            settings: ReplicaSettings {
                 decline_turn: self.plan.decliners.contains(&node.id),
                 ..self.plan.settings
             },

@@ -5,7 +5,7 @@ use super::{clusters, refused};
 use quorate_core::types::{ClientId, Digest, ReplicaId, RequestNumber, Seq, Timestamp, View};
 use quorate_message::{
     Batch, Commit, CommitCertificate, Endorsement, Parameters, PeerMessage, Prepare,
-    PreparedCertificate, Receipt, ReceiptCertificate, Reject, Signed, Verified,
+    PreparedCertificate, ReceiptBody, ReceiptCertificate, Reject, Signed, Verified,
 };
 use world::certificates::{CLIENTS, digest, endorsement, endorsements, parameters, receipt_body};
 use world::{Cluster, committed_of, prepared_of, receipted_of, stable_of};
@@ -260,23 +260,23 @@ fn rejects_receipts_with_different_contents() {
             |body, members| cluster.verifier.certificate(receipted_of(body, members)).map(drop);
         assert_eq!(judge(body, members.clone()), Ok(()));
         let others = [
-            Receipt { client: ClientId(2), ..body },
-            Receipt {
+            ReceiptBody { client: ClientId(2), ..body },
+            ReceiptBody {
                 names: quorate_message::ClientNames::new(b"other", &Default::default()),
                 ..body
             },
-            Receipt { number: RequestNumber(8), ..body },
-            Receipt { seq: Seq(5), ..body },
-            Receipt { time: Timestamp(5), ..body },
-            Receipt { operation: digest("another"), ..body },
-            Receipt { result: digest("another"), ..body },
+            ReceiptBody { number: RequestNumber(8), ..body },
+            ReceiptBody { seq: Seq(5), ..body },
+            ReceiptBody { time: Timestamp(5), ..body },
+            ReceiptBody { operation: digest("another"), ..body },
+            ReceiptBody { result: digest("another"), ..body },
         ];
         for other in others {
             assert_eq!(judge(other, members.clone()), Err(Reject::BadSignature), "{other:?}");
             // One member with another content invalidates the certificate.
             let mut mixed = members.clone();
             let by = mixed[1].by;
-            mixed[1] = endorsement(&cluster.sign(Receipt { by, ..other }));
+            mixed[1] = endorsement(&cluster.sign(ReceiptBody { by, ..other }));
             assert_eq!(judge(body, mixed), Err(Reject::BadSignature), "{other:?}");
         }
     }
@@ -286,8 +286,8 @@ fn rejects_receipts_with_different_contents() {
 fn rejects_receipts_for_number_zero() {
     for cluster in clusters() {
         let body = receipt_body(SEQ.0, digest("a"));
-        let zero = Receipt { number: RequestNumber(0), ..body };
-        let sign = |by: &u16| cluster.sign(Receipt { by: ReplicaId(*by), ..zero });
+        let zero = ReceiptBody { number: RequestNumber(0), ..body };
+        let sign = |by: &u16| cluster.sign(ReceiptBody { by: ReplicaId(*by), ..zero });
         let members = cluster.lowest().iter().map(|by| endorsement(&sign(by))).collect();
         let forged = receipted_of(zero, members);
         assert_eq!(refused(cluster.verifier.certificate(forged)), Reject::OutOfRange);
@@ -367,7 +367,7 @@ fn verifier_accepts_certificates_built_from_votes() {
         assert!(CommitCertificate::new(committee, VIEW, SEQ, a, few).is_none());
         let doubled = commits.iter().take(usize::from(cluster.quorum()) - 1).cycle().take(50);
         assert!(CommitCertificate::new(committee, VIEW, SEQ, a, doubled).is_none());
-        let receipts: Vec<Verified<Signed<Receipt>>> = (0..cluster.size())
+        let receipts: Vec<Verified<Signed<ReceiptBody>>> = (0..cluster.size())
             .rev()
             .flat_map(|by| [cluster.receipt(by, SEQ.0, digest("b")), cluster.receipt(by, SEQ.0, a)])
             .map(|receipt| cluster.verifier.signed(receipt).expect("true"))
@@ -376,7 +376,7 @@ fn verifier_accepts_certificates_built_from_votes() {
         let few = receipts.iter().take(2 * usize::from(cluster.quorum()) - 1);
         assert!(ReceiptCertificate::new(committee, &body, few).is_none());
         let made = ReceiptCertificate::new(committee, &body, &receipts).expect("enough");
-        assert_eq!(made.body_of(&made.endorsements()[0]), Receipt { by: ReplicaId(0), ..body });
+        assert_eq!(made.body_of(&made.endorsements()[0]), ReceiptBody { by: ReplicaId(0), ..body });
         assert!(cluster.verifier.certificate(made.into_inner()).is_ok());
 
         let made = CommitCertificate::new(committee, VIEW, SEQ, a, &commits).expect("enough");

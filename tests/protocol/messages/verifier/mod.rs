@@ -10,7 +10,7 @@ mod views;
 use crate::samples::Samples;
 use quorate_core::types::{ClientId, Nonce, ReplicaId, Seq, View};
 use quorate_core::wire::{self, List};
-use quorate_message::{Author, Fetch, PeerMessage, Reject, Status};
+use quorate_message::{Author, Fetch, PeerMessage, Reject, StatusMessage};
 use world::certificates::{digest, request_body};
 use world::{Cluster, stable_of};
 
@@ -125,10 +125,10 @@ fn rejects_impossible_numbers_and_views() {
         let root = quorate_state::tree::Path::root();
         assert_eq!(peer(PeerMessage::Part(Seq(number), root, part)), expected);
         let statuses = [
-            Status { view: View(number), ..status.clone() },
-            Status { stable: Seq(number), ..status.clone() },
+            StatusMessage { view: View(number), ..status.clone() },
+            StatusMessage { stable: Seq(number), ..status.clone() },
             // The status has four slots above the executed number.
-            Status { executed: Seq(number - 4), ..status.clone() },
+            StatusMessage { executed: Seq(number - 4), ..status.clone() },
         ];
         for status in statuses {
             assert_eq!(peer(PeerMessage::Status(status.clone())), expected, "{status:?}");
@@ -141,7 +141,7 @@ fn rejects_impossible_numbers_and_views() {
     assert_eq!(refused(cluster.verifier.peer(genesis)), Reject::OutOfRange);
     let end = PeerMessage::Checkpoint(cluster.checkpoint(1, u64::MAX - 3, a));
     assert_eq!(refused(cluster.verifier.peer(end)), Reject::OutOfRange);
-    let end = Status { executed: Seq(u64::MAX), ..status };
+    let end = StatusMessage { executed: Seq(u64::MAX), ..status };
     assert_eq!(refused(cluster.verifier.peer(PeerMessage::Status(end))), Reject::OutOfRange);
 }
 
@@ -163,7 +163,7 @@ fn rejects_status_with_too_many_slots_or_replicas() {
     let status = |slots: usize, ids: u16| {
         let view_changes = (0..ids).map(ReplicaId).collect();
         let slots = List(vec![Empty; slots]);
-        PeerMessage::Status(Status { slots, view_changes, ..Samples::new().status() })
+        PeerMessage::Status(StatusMessage { slots, view_changes, ..Samples::new().status() })
     };
     assert!(cluster.verifier.peer(status(8, 4)).is_ok());
     assert_eq!(refused(cluster.verifier.peer(status(9, 4))), Reject::TooLarge);

@@ -5,7 +5,7 @@ use quorate_core::types::{ClientId, RequestNumber, Timestamp};
 use quorate_core::wire::Blob;
 use quorate_message::Proposed;
 use quorate_message::{
-    Author, Batch, ClientMessage, Item, Parameters, PeerMessage, Reject, Signed,
+    Author, Batch, BatchItem, ClientMessage, Parameters, PeerMessage, Reject, Signed,
     VerifiedPeerMessage,
 };
 use world::Cluster;
@@ -21,7 +21,7 @@ fn judge(
     let alone = cluster.verifier.request(request.clone()).map(drop);
     let relayed = cluster.verifier.peer(PeerMessage::Relay(request.clone())).map(drop);
     let sent = cluster.verifier.client(ClientMessage::Request(request.clone())).map(drop);
-    let batched = verdict_on(cluster, Batch::new(Timestamp(1), vec![Item::Request(request)]));
+    let batched = verdict_on(cluster, Batch::new(Timestamp(1), vec![BatchItem::Request(request)]));
     assert_eq!(
         [&relayed, &sent, &batched],
         [&alone; 3],
@@ -81,7 +81,7 @@ fn signature_and_digests_cover_every_byte_of_a_large_operation() {
     let large = "x".repeat(300);
     let genuine = cluster.sign(request_body(0, 1, 0, &["a", &large, &large]));
     assert!(cluster.verifier.request(genuine.clone()).is_ok());
-    let digest = |request| Batch::new(Timestamp(1), vec![Item::Request(request)]).digest();
+    let digest = |request| Batch::new(Timestamp(1), vec![BatchItem::Request(request)]).digest();
     for at in [0, 150, 299] {
         let mut other = large.clone();
         other.replace_range(at..=at, "y");
@@ -105,11 +105,11 @@ fn rejects_read_above_bundle_size() {
     }
 }
 
-fn item(cluster: &Cluster, client: u32, first: u64, operations: &[&str]) -> Item {
-    Item::Request(cluster.sign(request_body(client, first, 0, operations)))
+fn item(cluster: &Cluster, client: u32, first: u64, operations: &[&str]) -> BatchItem {
+    BatchItem::Request(cluster.sign(request_body(client, first, 0, operations)))
 }
 
-fn judge_batch(cluster: &Cluster, items: Vec<Item>) -> Result<(), Reject> {
+fn judge_batch(cluster: &Cluster, items: Vec<BatchItem>) -> Result<(), Reject> {
     let batch = Batch::new(Timestamp(1), items);
     // The verifier accepts the proposal and judges its batch separately, because a batch that a
     // new-view chose is accepted whatever it contains (NC-7).
@@ -147,7 +147,7 @@ fn verdict_on(cluster: &Cluster, batch: Batch) -> Result<(), Reject> {
 fn rejects_batch_above_limits() {
     let cluster = Cluster::of(4);
     assert_eq!(judge_batch(&cluster, vec![]), Ok(()), "an empty batch");
-    let items: Vec<Item> = (1..=4).map(|first| item(&cluster, 0, first, &["a"])).collect();
+    let items: Vec<BatchItem> = (1..=4).map(|first| item(&cluster, 0, first, &["a"])).collect();
     assert_eq!(judge_batch(&cluster, items[..3].to_vec()), Ok(()));
     assert_eq!(judge_batch(&cluster, items), Err(Reject::TooLarge));
 
@@ -184,7 +184,7 @@ fn rejects_batch_with_repeated_item() {
     assert_eq!(verdict, Err(Reject::RepeatedItem));
     let others = vec![one, item(&cluster, 1, 1, &["a"]), item(&cluster, 0, 2, &["a"])];
     assert_eq!(judge_batch(&cluster, others), Ok(()));
-    let next_key = |lost_disks| Item::NextKey(cluster.next_key(2, lost_disks));
+    let next_key = |lost_disks| BatchItem::NextKey(cluster.next_key(2, lost_disks));
     assert_eq!(judge_batch(&cluster, vec![next_key(0), next_key(1)]), Ok(()));
     assert_eq!(judge_batch(&cluster, vec![next_key(0), next_key(0)]), Err(Reject::RepeatedItem));
 }
@@ -193,18 +193,18 @@ fn rejects_batch_with_repeated_item() {
 #[test]
 fn rejects_batch_with_one_invalid_item() {
     let cluster = Cluster::of(4);
-    let good: Vec<Item> = (1..=3).map(|first| item(&cluster, 0, first, &["a"])).collect();
-    let spoilers: [(Reject, Item); 4] = [
+    let good: Vec<BatchItem> = (1..=3).map(|first| item(&cluster, 0, first, &["a"])).collect();
+    let spoilers: [(Reject, BatchItem); 4] = [
         (Reject::ForgedRequest, {
             let body = request_body(1, 1, 0, &["a"]);
-            Item::Request(cluster.sign_as(Author::Client(ClientId(2)), body))
+            BatchItem::Request(cluster.sign_as(Author::Client(ClientId(2)), body))
         }),
         (Reject::OutOfRange, item(&cluster, 1, 1, &[])),
         (Reject::TooLarge, item(&cluster, 1, 1, &["a"; 5])),
         (Reject::ForgedRequest, {
             let Signed { body, mut signature } = cluster.next_key(1, 0);
             signature.0[0] ^= 1;
-            Item::NextKey(Signed { body, signature })
+            BatchItem::NextKey(Signed { body, signature })
         }),
     ];
     for (cause, spoiler) in spoilers {

@@ -5,7 +5,8 @@ use bytes::Bytes;
 use quorate_core::types::{ClientId, Epoch, ReplicaId, Seq, Timestamp, View};
 use quorate_core::wire;
 use quorate_message::{
-    Author, Batch, Item, PeerMessage, PrePrepare, Received, Reject, UnverifiedMessage, Verifier,
+    Author, Batch, BatchItem, PeerMessage, PrePrepare, ReceivedMessage, Reject, UnverifiedMessage,
+    Verifier,
 };
 use world::certificates::request_body;
 
@@ -25,7 +26,7 @@ fn frames(samples: &Samples) -> Vec<(From, Bytes)> {
 }
 
 /// A verdict as text, to compare it.
-fn text(verdict: Result<Received, Reject>) -> String {
+fn text(verdict: Result<ReceivedMessage, Reject>) -> String {
     format!("{verdict:?}")
 }
 
@@ -35,10 +36,10 @@ fn alone<S: quorate_core::crypto::Scheme>(
     frame: &[u8],
 ) -> String {
     text(match from {
-        From::Peer => {
-            verifier.peer_frame(frame).map(|(epoch, peer)| Received::Peer(epoch, Box::new(peer)))
-        }
-        From::Client => verifier.client_bytes(frame).map(Received::Client),
+        From::Peer => verifier
+            .peer_frame(frame)
+            .map(|(epoch, peer)| ReceivedMessage::Peer(epoch, Box::new(peer))),
+        From::Client => verifier.client_bytes(frame).map(ReceivedMessage::Client),
     })
 }
 
@@ -106,7 +107,7 @@ fn proposal_with_forged_request_passes_until_its_batch_is_checked() {
     let verifier = &samples.cluster.verifier;
     let body = request_body(0, 1, 0, &["a"]);
     let forged = samples.cluster.sign_as(Author::Client(ClientId(1)), body);
-    let batch = Batch::new(Timestamp(1), vec![Item::Request(forged)]);
+    let batch = Batch::new(Timestamp(1), vec![BatchItem::Request(forged)]);
     let view = View::FIRST;
     let seq = Seq(1);
     let proposal = PrePrepare { view, seq, digest: batch.digest(), by: ReplicaId(0) };

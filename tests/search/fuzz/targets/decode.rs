@@ -12,7 +12,7 @@ use quorate_message::{ClientMessage, Evidence, Genesis, PeerMessage, ToClient};
 use quorate_net::client_query;
 use quorate_net::hello;
 use quorate_net::status::EvidenceRecord;
-use quorate_net::status::Status;
+use quorate_net::status::NodeStatus;
 use quorate_replica::Record;
 use quorate_session::Receipt;
 use quorate_session::proved::SavedProof;
@@ -67,7 +67,7 @@ fuzz_target!(|data: &[u8]| {
             }
         }
         _ => {
-            let _ = client_query::decode_response::<Status>(bytes);
+            let _ = client_query::decode_response::<NodeStatus>(bytes);
             let _ = client_query::decode_response::<Vec<EvidenceRecord>>(bytes);
             let _ = quorate_net::trace::TraceReport::from_frame(bytes);
         }

@@ -6,7 +6,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use quorate_net::{FrameError, FrameReader, Limits};
+use quorate_net::{ConnectionLimits, FrameError, FrameReader};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, ReadBuf};
@@ -54,7 +54,7 @@ fuzz_target!(|data: &[u8]| {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
     runtime.expect("a runtime").block_on(async {
         let stream = Pieces { bytes, sizes: *sizes };
-        let mut reader = FrameReader::new(stream, LIMIT, Limits::default());
+        let mut reader = FrameReader::new(stream, LIMIT, ConnectionLimits::default());
         for frame in frames {
             assert_eq!(reader.next().await.expect("a whole frame").as_deref(), Some(frame));
         }

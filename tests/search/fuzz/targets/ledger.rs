@@ -6,7 +6,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use quorate_ledger::format::Reader;
+use quorate_ledger::format::RecordReader;
 use world::ledger::Original;
 
 thread_local! {
@@ -14,7 +14,7 @@ thread_local! {
 }
 
 fuzz_target!(|data: &[u8]| {
-    match Reader::new(data) {
+    match RecordReader::new(data) {
         Ok(mut reader) => while let Ok(Some(_)) = reader.read() {},
         Err(_) => _ = ORIGINAL.with(|original| original.forge(data)),
     }

@@ -9,17 +9,18 @@ use libfuzzer_sys::fuzz_target;
 use quorate_core::crypto::ClusterId;
 use quorate_core::types::{Digest, ReplicaId, Seq, View};
 use quorate_replica::Record;
-use quorate_storage::{Identity, Options, Storage, StorageError};
+use quorate_storage::{DiskOwner, Storage, StorageError, StorageOptions};
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use tempfile::TempDir;
 
-const IDENTITY: Identity = Identity { cluster: ClusterId(Digest([7; 32])), replica: ReplicaId(2) };
+const IDENTITY: DiskOwner =
+    DiskOwner { cluster: ClusterId(Digest([7; 32])), replica: ReplicaId(2) };
 
-fn options() -> Options {
-    Options { segment_bytes: 2_048, cache_bytes: 1 << 20, ..Options::default() }
+fn options() -> StorageOptions {
+    StorageOptions { segment_bytes: 2_048, cache_bytes: 1 << 20, ..StorageOptions::default() }
 }
 
 fn open(directory: &Path) -> Result<(Storage, Vec<Record>), StorageError> {

@@ -6,15 +6,15 @@ use std::collections::BTreeMap;
 type StoredEntries = BTreeMap<Box<[u8]>, Entry>;
 
 /// Applies the changes to the stored entries, as a state writer does.
-fn store_changes(changes: Changes<'_>, entries: &mut StoredEntries, stamps: &mut Stamps) {
+fn store_changes(changes: TreeDifferences<'_>, entries: &mut StoredEntries, stamps: &mut Stamps) {
     for change in changes {
         match change {
-            Difference::Put(key, entry) => drop(entries.insert(key.into(), entry.clone())),
-            Difference::Remove(key) => {
+            TreeDifference::Put(key, entry) => drop(entries.insert(key.into(), entry.clone())),
+            TreeDifference::Remove(key) => {
                 assert!(entries.remove(key).is_some(), "a removed key existed");
             }
-            Difference::Stamp(nibbles, Some(stamp)) => drop(stamps.insert(nibbles, stamp)),
-            Difference::Stamp(nibbles, None) => {
+            TreeDifference::Stamp(nibbles, Some(stamp)) => drop(stamps.insert(nibbles, stamp)),
+            TreeDifference::Stamp(nibbles, None) => {
                 assert!(stamps.remove(&nibbles).is_some(), "a removed stamp existed");
             }
         }
@@ -27,14 +27,14 @@ fn rebuild_tree(entries: &StoredEntries, stamps: &Stamps) -> Tree {
 }
 
 /// Applies the changes between two trees to the first one.
-fn apply_changes(before: &Tree, changes: Changes<'_>, stamps: &Stamps) -> Tree {
+fn apply_changes(before: &Tree, changes: TreeDifferences<'_>, stamps: &Stamps) -> Tree {
     let mut entries = Vec::new();
     let mut stamped = Vec::new();
     for change in changes {
         match change {
-            Difference::Put(key, entry) => entries.push((Box::from(key), Some(entry.clone()))),
-            Difference::Remove(key) => entries.push((Box::from(key), None)),
-            Difference::Stamp(nibbles, _) => stamped.push(nibbles),
+            TreeDifference::Put(key, entry) => entries.push((Box::from(key), Some(entry.clone()))),
+            TreeDifference::Remove(key) => entries.push((Box::from(key), None)),
+            TreeDifference::Stamp(nibbles, _) => stamped.push(nibbles),
         }
     }
     let stamped = stamped.iter().map(|nibbles| &**nibbles);
@@ -103,8 +103,8 @@ fn equal_trees_have_no_differences() {
     let key = Digest::of(&7u64.to_le_bytes());
     after.put(&key.0[..16], Blob::from("new"), Seq(2));
     let entry = Entry::new(Blob::from("new"), Seq(2));
-    let changes: Vec<Difference> = after.changes_since(&before).collect();
-    assert_eq!(changes, [Difference::Put(&key.0[..16], &entry)]);
+    let changes: Vec<TreeDifference> = after.changes_since(&before).collect();
+    assert_eq!(changes, [TreeDifference::Put(&key.0[..16], &entry)]);
 }
 
 #[test]
@@ -112,8 +112,8 @@ fn changes_are_in_order_of_keys() {
     let before = tree_of(&[]);
     let after = grown(500);
     let changes = after.changes_since(&before).filter_map(|change| match change {
-        Difference::Put(key, _) => Some(key),
-        Difference::Remove(_) | Difference::Stamp(..) => None,
+        TreeDifference::Put(key, _) => Some(key),
+        TreeDifference::Remove(_) | TreeDifference::Stamp(..) => None,
     });
     let content = content(&after, &KeyRange::all());
     assert!(changes.eq(content.iter().map(|(key, _)| &key[..])));

@@ -11,9 +11,9 @@ use quorate_core::types::{ClientId, Seq, Span, Timestamp};
 use quorate_core::wire;
 use quorate_kv::model::Store;
 use quorate_message::{
-    AdminVote, Admins, Applied, Basis, Change, ChangeProposal, ClientChange, Command,
-    CommandRefusal, CommandResult, Overview, ProposalId, ProposalStatus, Response, SignedProposal,
-    Standing, Verdict,
+    AdminVerdict, AdminVote, Admins, Applied, Basis, Change, ChangeProposal, ClientChange, Command,
+    CommandRefusal, CommandResult, Overview, ProposalId, ProposalStanding, ProposalStatus,
+    Response, SignedProposal,
 };
 use quorate_state::{ClientRefusal, Owner, Policy, Protection};
 use std::collections::{BTreeMap, BTreeSet};
@@ -51,7 +51,7 @@ fn approvers<'a>(
     proposal: &ChangeProposal,
     votes: impl IntoIterator<Item = &'a AdminVote>,
 ) -> Vec<Name> {
-    let approvals = votes.into_iter().filter(|vote| vote.verdict == Verdict::Approve);
+    let approvals = votes.into_iter().filter(|vote| vote.verdict == AdminVerdict::Approve);
     approvals.map(|vote| proposal.admins.names[usize::from(vote.admin)].clone()).collect()
 }
 
@@ -212,7 +212,11 @@ impl Members {
     }
 
     /// GV-4
-    fn vote(&mut self, signed: &SignedProposal, at: Occasion) -> Result<Standing, CommandRefusal> {
+    fn vote(
+        &mut self,
+        signed: &SignedProposal,
+        at: Occasion,
+    ) -> Result<ProposalStanding, CommandRefusal> {
         let id = &signed.proposal.id;
         let known = self.governance.find(id).filter(|known| known.proposal == signed.proposal);
         let mut opened = match known {
@@ -226,7 +230,7 @@ impl Members {
         }
         let approvers = opened.approvers().into();
         self.governance.opened.entry(id.proposer.clone()).or_default().insert(id.serial, opened);
-        Ok(Standing { status, approvers })
+        Ok(ProposalStanding { status, approvers })
     }
 
     /// GV-3
@@ -304,10 +308,11 @@ impl Members {
         let mut has_new_approval = false;
         for vote in &signed.votes {
             let earlier = opened.votes.get(&vote.admin).map(|earlier| earlier.verdict);
-            if let (None, _) | (Some(Verdict::Approve), Verdict::Withdraw) = (earlier, vote.verdict)
+            if let (None, _) | (Some(AdminVerdict::Approve), AdminVerdict::Withdraw) =
+                (earlier, vote.verdict)
             {
                 opened.votes.insert(vote.admin, *vote);
-                has_new_approval |= vote.verdict == Verdict::Approve;
+                has_new_approval |= vote.verdict == AdminVerdict::Approve;
             }
         }
         let approvers = opened.approvers();

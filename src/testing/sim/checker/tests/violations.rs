@@ -30,7 +30,7 @@ pub(super) const VIOLATIONS: &[(&str, Invariant, Violate)] = &[
         checker.check_notice(r(0), &Notice::Diverged { seq: Seq(4), certified: A, own: B });
     }),
     ("an unsigned request", Invariant::Validity, |checker| {
-        let batch = batch(vec![Item::Request(put(1))]);
+        let batch = batch(vec![BatchItem::Request(put(1))]);
         checker.record_batch(&propose(&batch));
         checker.check_batch(r(0), Epoch::FIRST, batch.digest());
     }),
@@ -38,7 +38,7 @@ pub(super) const VIOLATIONS: &[(&str, Invariant, Violate)] = &[
         let mut request = put(1);
         checker.record_request(&request.body);
         request.signature.0[0] ^= 1;
-        let batch = batch(vec![Item::Request(request)]);
+        let batch = batch(vec![BatchItem::Request(request)]);
         checker.record_batch(&propose(&batch));
         checker.check_batch(r(0), Epoch::FIRST, batch.digest());
     }),
@@ -48,7 +48,7 @@ pub(super) const VIOLATIONS: &[(&str, Invariant, Violate)] = &[
     ("a batch with a repeated request", Invariant::Validity, |checker| {
         let request = put(1);
         checker.record_request(&request.body);
-        let batch = batch(vec![Item::Request(request.clone()), Item::Request(request)]);
+        let batch = batch(vec![BatchItem::Request(request.clone()), BatchItem::Request(request)]);
         checker.record_batch(&propose(&batch));
         checker.check_batch(r(0), Epoch::FIRST, batch.digest());
     }),
@@ -57,12 +57,12 @@ pub(super) const VIOLATIONS: &[(&str, Invariant, Violate)] = &[
         for request in requests.iter() {
             checker.record_request(&request.body);
         }
-        let batch = batch(requests.into_iter().map(Item::Request).collect());
+        let batch = batch(requests.into_iter().map(BatchItem::Request).collect());
         checker.record_batch(&propose(&batch));
         checker.check_batch(r(0), Epoch::FIRST, batch.digest());
     }),
     ("a voting key that the replica did not announce", Invariant::Validity, |checker| {
-        let batch = batch(vec![Item::NextKey(next_key(1, true))]);
+        let batch = batch(vec![BatchItem::NextKey(next_key(1, true))]);
         checker.record_batch(&propose(&batch));
         checker.check_batch(r(1), Epoch::FIRST, batch.digest());
     }),

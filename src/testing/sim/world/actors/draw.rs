@@ -11,8 +11,8 @@ use quorate_core::random::Random;
 use quorate_core::types::{ClientId, ReplicaId, Span, Timestamp};
 use quorate_core::wire::Blob;
 use quorate_message::{
-    AdminRequest, Change, ChangeProposal, ClientChange, ClientRequest, Command, Overview,
-    Parameters, PartyKeys, PartyRequest, ProposalId, ReplicaRef, SignedProposal, Verdict,
+    AdminRequest, AdminVerdict, Change, ChangeProposal, ClientChange, ClientRequest, Command,
+    Overview, Parameters, PartyKeys, PartyRequest, ProposalId, ReplicaRef, SignedProposal,
 };
 use quorate_state::{ClientRecord, KeyRange, Owner, Policy, Protection, Right, Rights};
 use std::collections::BTreeSet;
@@ -106,7 +106,7 @@ impl Draw<'_> {
         for voter in voters {
             let signer = self.keyring.get(&admins.keys[voter]).expect("actors have all keys");
             let withdraws = self.random.in_thousand(withdrawals);
-            let verdict = if withdraws { Verdict::Withdraw } else { Verdict::Approve };
+            let verdict = if withdraws { AdminVerdict::Withdraw } else { AdminVerdict::Approve };
             signed.vote(verdict, &self.cluster, signer.as_ref());
         }
         signed
