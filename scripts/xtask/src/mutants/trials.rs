@@ -42,7 +42,8 @@ pub struct Surveyed {
 }
 
 /// Ignored tests that are too long to run for each mistake, or need an idle machine.
-const LEFT_OUT: [&str; 3] = ["changes::", "torture::", "attacks::writes_stay_fast"];
+const LEFT_OUT: [&str; 3] =
+    ["membership::changes::", "faults::torture::", "byzantine::attacks::writes_stay_fast"];
 
 /// A mistake may allocate without end.
 const MEMORY_LIMIT: u64 = 8 << 30;

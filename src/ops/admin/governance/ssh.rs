@@ -121,7 +121,7 @@ fn take_string<'a>(input: &mut &'a [u8]) -> Option<&'a [u8]> {
     input.split_off(..length)
 }
 
-/// `tests/cluster/ssh_agent.rs` uses OpenSSH's agent. These tests cover what that one never sends.
+/// `tests/cluster/membership/ssh_agent.rs` uses OpenSSH's agent. These tests cover what that one never sends.
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,4 +1,4 @@
-//! S13: kills replicas at random moments under load. No acknowledged write may be lost, and all
+//! kills replicas at random moments under load. No acknowledged write may be lost, and all
 //! results must be linearizable.
 //!
 //! `QUORATE_ROUNDS` is the number of rounds (default 20), and `QUORATE_SEED` the seed of the

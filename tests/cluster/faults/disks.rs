@@ -271,7 +271,7 @@ async fn replica_with_full_disk_stops_until_there_is_space() {
             .is_ok_and(|(code, reason)| code == 503 && reason.contains("disk full"))
     })
     .await;
-    crate::health::wait_for_status(&scenario.cluster.layout, |status| {
+    crate::operation::health::wait_for_status(&scenario.cluster.layout, |status| {
         status["health"] == "degraded" && status["advice"].to_string().contains("3 has a full disk")
     })
     .await;

@@ -1,7 +1,7 @@
 //! Two parties share records: through the command line, and through a gateway.
 
-use crate::console::Console;
-use crate::receipts::end_first_epoch;
+use crate::client::receipts::end_first_epoch;
+use crate::operation::console::Console;
 use crate::support::{
     Cluster, ReplicaProcesses, TEST_TIMEOUT, expect_exit, frequent_checkpoints, send_http,
     start_processes, until_found,
@@ -191,7 +191,7 @@ fn proposal_above_the_limit_of_results_hides_no_other() {
 fn repeated_registration_of_a_name_keeps_its_first_seal() {
     let cluster = Cluster::create_files(frequent_checkpoints());
     let _processes = start_processes(&cluster, &[0, 1, 2, 3]);
-    let page = include_str!("../../docs/records.md");
+    let page = include_str!("../../../docs/records.md");
     let recipe =
         page.split("```").find_map(|block| block.strip_prefix("bash\nseal() {")).expect("a recipe");
     let timeout = TEST_TIMEOUT.as_secs();

@@ -1,6 +1,6 @@
 //! The API of `quorate console`, against real clusters.
 
-use crate::receipts::end_first_epoch;
+use crate::client::receipts::end_first_epoch;
 use crate::support::{
     Cluster, expect_exit, frequent_checkpoints, quorate, replica_processes, send_http,
     start_processes, until_found,

@@ -17,7 +17,7 @@ fn read(path: &str) -> String {
 #[cfg(feature = "gateway")]
 mod metrics {
     use super::{ALERTS, Cluster, Parameters, read};
-    use crate::services::{Service, free_addresses};
+    use crate::operation::system_services::{Service, free_addresses};
     use crate::support::{send_http, until, until_found};
     use bytes::Bytes;
     use quorate_testkit::internal::admin;
@@ -59,7 +59,7 @@ mod metrics {
         client.put(b"key", b"first").await.expect("written");
         cluster.stop_replica(0).await;
         client.put(b"key", b"second").await.expect("written");
-        let mut faulty = crate::connections::as_replica(&cluster, 0, 1).await;
+        let mut faulty = crate::operation::connections::as_replica(&cluster, 0, 1).await;
         faulty.writer.write(&[Bytes::from_static(b"garbage")]).await.expect("an open connection");
         let mut missing = named(None);
         until("a replica exports all metrics", async || {
@@ -93,7 +93,7 @@ mod metrics {
             .await
             .expect("a cluster");
         let builder = cluster.client_builder(0).expect("a client");
-        let (gateway, client) = crate::health::start_gateway(builder).await;
+        let (gateway, client) = crate::operation::health::start_gateway(builder).await;
         send_http(gateway, "POST /v3/kv/range", "Host: localhost", b"");
         let mut missing = named(Some("gateway"));
         until("the gateway exports all metrics", async || {

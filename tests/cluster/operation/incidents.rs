@@ -1,8 +1,8 @@
 //! Evidence and divergences stay visible until an operator dismisses them.
 
-use crate::attacks::view_change;
-use crate::connections::as_replica;
-use crate::health::{has_cause, start_without_data, wait_for_page, wait_for_status};
+use crate::byzantine::attacks::view_change;
+use crate::operation::connections::as_replica;
+use crate::operation::health::{has_cause, start_without_data, wait_for_page, wait_for_status};
 use crate::support::{Cluster, expect_exit, frequent_checkpoints, peer_frame, until, within};
 use quorate_core::types::ClientId;
 use quorate_kv::KeyValue;

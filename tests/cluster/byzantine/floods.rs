@@ -1,7 +1,7 @@
 //! Floods from strangers, clients and a replica. Others must be served meanwhile, and the node's
 //! memory must stay below the limits stated here.
 
-use crate::connections::{as_client, as_replica};
+use crate::operation::connections::{as_client, as_replica};
 use crate::support::{
     self, Cluster, POLL_INTERVAL, SESSION, peer_frame, start_processes, until, within,
 };

@@ -4,7 +4,7 @@ mod configuration;
 mod discovery;
 mod election;
 #[expect(dead_code, reason = "the test replaces `main`")]
-#[path = "../../src/runtime/client/examples/job_queue.rs"]
+#[path = "../../../src/runtime/client/examples/job_queue.rs"]
 mod job_queue;
 
 use crate::support::{Cluster, frequent_checkpoints, within};
@@ -103,7 +103,7 @@ async fn job_queue_example_hands_the_job_of_a_stalled_worker_to_another() {
 
 #[test]
 fn store_guide_shows_the_tested_examples() {
-    let page = include_str!("../../docs/store.md");
+    let page = include_str!("../../../docs/store.md");
     for (file, code) in [
         ("configuration.rs", include_str!("recipes/configuration.rs")),
         ("discovery.rs", include_str!("recipes/discovery.rs")),

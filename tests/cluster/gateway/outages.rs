@@ -1,7 +1,7 @@
 //! A gateway that cannot serve says so, and one that is only slow does not.
 
-use crate::health::wait_for_page;
-use crate::stalls::{Link, Proxy};
+use crate::faults::stalls::{Link, Proxy};
+use crate::operation::health::wait_for_page;
 use crate::support::{
     Cluster, connect, replace_in_file, send_http, start_processes, status_of, until, within,
 };

@@ -41,7 +41,8 @@ fn leaf_commands(command: &str) -> Vec<String> {
 fn page_shows_what_every_command_prints() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let read = |name: &str| {
-        std::fs::read_to_string(root.join("tests/cluster/json_reference").join(name)).expect(name)
+        std::fs::read_to_string(root.join("tests/cluster/commands/json_reference").join(name))
+            .expect(name)
     };
     let commands = &Vec::from_iter([""].into_iter().chain(HIDDEN).flat_map(leaf_commands));
     let sections = std::thread::scope(|scope| {

@@ -1,6 +1,6 @@
 //! `scripts/cluster.sh`, in a checkout of its own.
 
-use crate::demo::processes_in;
+use crate::getting_started::demo::processes_in;
 use crate::support::{TEST_TIMEOUT, quorate, until_found};
 use std::fs;
 use std::net::TcpListener;

@@ -572,7 +572,7 @@ async fn json_has_the_form_that_patroni_reads_and_is_closed_to_web_pages() {
 async fn http_request_succeeds_only_if_all_of_it_was_carried_out() {
     let cluster = Cluster::builder().start().await.expect("a cluster");
     let builder = cluster.client_builder(0).expect("a client");
-    let (address, client) = crate::health::start_gateway(builder).await;
+    let (address, client) = crate::operation::health::start_gateway(builder).await;
     let post = |path: &str, content_type: &str, body: &str| {
         let headers = format!("Host: localhost\r\nContent-Type: {content_type}");
         send_http(address, &format!("POST {path}"), &headers, body.as_bytes())

@@ -1,7 +1,7 @@
 //! A faulty replica, a faulty client or a stranger sends the most expensive messages. Writes of
 //! others must keep a third of their speed, and the view must not change.
 
-use crate::connections::as_replica;
+use crate::operation::connections::as_replica;
 use crate::support::{
     Cluster, ReplicaProcesses, SESSION, peer_frame, start_processes, status_of, until, within,
 };

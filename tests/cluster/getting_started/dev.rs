@@ -1,6 +1,6 @@
 //! `quorate dev`. `tests/external/pytest` and `tests/go/example` use it, too.
 
-use crate::demo::processes_in;
+use crate::getting_started::demo::processes_in;
 use crate::support::{quorate, send_http, until_found};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use rustix::process::{Pid, Signal, kill_process};

@@ -2,8 +2,8 @@
 //!
 //! `QUORATE_KEYS` is the number of values of 1,000 bytes that are written before the load (default 1,000).
 
+use crate::faults::torture::Load;
 use crate::support::{Cluster, ReplicaProcesses, expect_exit, start_processes, until_found};
-use crate::torture::Load;
 use quorate_client::KeyValueClient;
 use quorate_config::ports;
 use quorate_core::random::Random;

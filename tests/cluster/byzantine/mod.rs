@@ -1,0 +1,11 @@
+//! Replicas, clients and strangers that lie, flood or equivocate.
+
+pub mod attacks;
+mod behaviours;
+#[cfg(target_os = "linux")]
+mod floods;
+#[cfg(all(target_os = "linux", feature = "gateway"))]
+mod hostile_replica;
+#[cfg(feature = "testing")]
+mod malicious_replica;
+mod twins;

@@ -1,0 +1,10 @@
+//! The Rust client, and services that applications write themselves.
+
+mod cluster_file;
+mod coordination;
+mod custom_service;
+mod operations;
+pub mod receipts;
+mod recipes;
+mod sessions;
+mod streams;

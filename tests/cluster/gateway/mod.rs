@@ -1,0 +1,7 @@
+//! The etcd gateway.
+
+mod api;
+mod mirror;
+mod model;
+mod outages;
+mod records;

@@ -1,0 +1,9 @@
+//! Founding a cluster, and changing its members, parties and version.
+
+mod changes;
+mod founding;
+mod governance;
+mod members;
+mod ssh_agent;
+#[cfg(feature = "testing")]
+mod upgrade;
