@@ -331,7 +331,7 @@ pub fn expect_exit(layout: &Layout, code: i32, line: &str) -> String {
 /// Starts these replicas in processes of their own.
 pub fn start_processes(cluster: &Cluster, ids: &[u16]) -> ReplicaProcesses {
     let mut processes = replica_processes(cluster);
-    for id in ids.iter() {
+    for id in ids {
         processes.start(*id).expect("the replica starts");
     }
     processes

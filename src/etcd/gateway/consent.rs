@@ -178,7 +178,7 @@ impl Gateway {
             }
         }
         if range.keys_only {
-            for item in kvs.iter_mut() {
+            for item in &mut kvs {
                 item.value.clear();
             }
         }

@@ -130,7 +130,7 @@ async fn follow(client: &Client, has_quorum: &watch::Sender<bool>) {
     let mut inquiry = JoinSet::new();
     while let Some(connections) = member_connections(client) {
         let committee = current_epoch(client).committee();
-        for connection in connections.iter() {
+        for connection in &connections {
             request_heartbeats_if_missing(connection);
         }
         let observations = Vec::from_iter(connections.iter().map(|connection| observe(connection)));

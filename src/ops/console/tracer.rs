@@ -77,7 +77,7 @@ fn lanes(epoch: &ActiveEpoch) -> Vec<Lifeline> {
     let lane =
         |who, name: &str, kind| Lifeline { id: lane_id(who), name: name.into(), kind, note: None };
     let mut lanes = vec![lane(Counterpart::Clients, "clients", LaneKind::Client)];
-    for member in epoch.members.iter() {
+    for member in &epoch.members {
         lanes.push(lane(Counterpart::Replica(member.id), member.name.as_str(), LaneKind::Replica));
     }
     lanes

@@ -47,7 +47,7 @@ impl WrongAnswerCounts {
     /// The wrong answers of the members. A new member does not inherit those of an earlier one with its number.
     pub(super) fn of_members(&self, epoch: &ActiveEpoch) -> WrongAnswers {
         let mut counts = self.0.lock();
-        for member in epoch.members.iter() {
+        for member in &epoch.members {
             let earlier = counts.identities.insert(member.id, member.identity);
             if earlier.is_some_and(|identity| identity != member.identity) {
                 counts.forget(member.id);

@@ -491,7 +491,7 @@ pub(super) fn clear(data: &mut RawData<'_>) {
     for region in [REPLACED, CHANGES] {
         let all = KeyRange::prefix(&[region]);
         let keys: Vec<Vec<u8>> = data.snapshot().range(&all).map(|(key, _)| key.to_vec()).collect();
-        for key in keys.iter() {
+        for key in &keys {
             drop(data.remove(key));
         }
     }

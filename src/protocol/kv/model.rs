@@ -550,7 +550,7 @@ fn read(range: &Range, keys: &Keys) -> KvOutcome {
     let next = found.get(limit).map(|item| item.key.clone());
     found.truncate(limit);
     if range.content == Content::Keys {
-        for item in found.iter_mut() {
+        for item in &mut found {
             item.value = Blob::default();
         }
     }

@@ -243,7 +243,7 @@ fn largest_operations_do_not_outgrow_the_history() {
     store.context.space.data = 1 << 30;
     store.context.space.history = limit;
     let keys = Vec::from_iter((0..128).map(|key| format!("key{key}")));
-    for key in keys.iter() {
+    for key in &keys {
         drop(store.put(key, &"x".repeat(1_000_000)));
     }
     let touch = |key: &String| {
@@ -516,7 +516,7 @@ fn stream_has_the_same_events_for_every_size_of_its_pages() {
 #[test]
 fn stream_has_previous_values_only_of_the_requested_keys() {
     let mut store = Solo::new();
-    for key in ["a", "b", "a", "b"].iter() {
+    for key in &["a", "b", "a", "b"] {
         drop(store.put(key, "x"));
     }
     let previous = vec![KeyRange::single(b"b")].into();

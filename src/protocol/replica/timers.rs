@@ -37,7 +37,7 @@ const TIMERS: [Timer; 13] = [
 impl Replica {
     /// Runs all timers.
     pub(super) fn on_tick(&mut self) {
-        for timer in TIMERS.iter() {
+        for timer in &TIMERS {
             (timer.run)(self);
         }
     }

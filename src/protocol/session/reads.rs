@@ -351,7 +351,7 @@ impl Reads {
         if query == Query::Past {
             first_asked = self.in_turn(now, number);
             first_asked.truncate(self.committee.weak_quorum());
-            for id in first_asked.iter() {
+            for id in &first_asked {
                 out.send(Recipient::One(*id), message.clone());
             }
             let least = Span(self.settings.read_timeout.0 / ASK_OTHERS_DIVISOR);

@@ -113,7 +113,7 @@ impl ReceiptCollector {
         self.epoch = epoch;
         for pending in self.pending.values_mut() {
             pending.early_retry = EarlyRetry::At(now);
-            for expected in pending.expected.iter_mut() {
+            for expected in &mut pending.expected {
                 expected.signed.clear();
             }
         }
@@ -356,7 +356,7 @@ mod audit {
                 fixed: retry_at, pause, early_retry;
             });
             audit.recounted("the number of expected receipts", expected.len(), bundle.done.len());
-            for receipt in expected.iter() {
+            for receipt in expected {
                 receipt.audit(audit);
             }
         }

@@ -530,7 +530,7 @@ impl Requests {
         if let ReportedOutcome::Executed(result) = outcome {
             let wrong =
                 operation.reports.replicas_where(|other| other.is_executed() && *other != report);
-            for replica in wrong.iter() {
+            for replica in &wrong {
                 out.count_wrong_answer(*replica);
             }
             self.accepted.add(&reply, result, wrong);

@@ -178,7 +178,7 @@ mod audit {
         fn audit(&self, audit: &mut Audit) {
             let AcceptedReads(reads) = self;
             audit.at_most("accepted reads", reads.len(), MAX_ACCEPTED_READS);
-            for read in reads.iter() {
+            for read in reads {
                 read.audit(audit);
             }
         }

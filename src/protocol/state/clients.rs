@@ -212,7 +212,7 @@ pub(super) fn put_client(tree: &mut Tree, client: ClientId, record: &ClientRecor
         }
     }
     let id = || Blob::from(client.0.to_be_bytes().to_vec());
-    for key in after.iter() {
+    for key in &after {
         drop(tree.put(key, id(), seq));
     }
     if client >= next_client(tree) {

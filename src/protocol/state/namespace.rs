@@ -16,7 +16,7 @@ pub const ACCOUNTS: u8 = 0x03;
 pub fn key_in(namespace: u8, parts: &[&[u8]]) -> Vec<u8> {
     let mut key = Vec::with_capacity(1 + parts.iter().map(|part| part.len()).sum::<usize>());
     key.push(namespace);
-    for part in parts.iter() {
+    for part in parts {
         key.extend_from_slice(part);
     }
     key

@@ -225,7 +225,7 @@ impl Comparer<'_> {
             return self.result.add_fork(Fork::History(seq));
         }
         self.result.last_match = seq;
-        for side in self.sides.iter_mut() {
+        for side in &mut self.sides {
             side.run_at(seq).matched = seq;
         }
     }

@@ -236,7 +236,7 @@ mod tests {
 
     fn outbox(room: Room, frames: &[(usize, Priority)]) -> Outbox {
         let outbox = Outbox::new(room);
-        for (bytes, priority) in frames.iter() {
+        for (bytes, priority) in frames {
             outbox.push(vec![0; *bytes].into(), *priority);
         }
         outbox

@@ -112,7 +112,7 @@ impl Host for NodeHost {
         }
         self.monitor.on_records(self.handled_at, records);
         self.recorder.on_effects(self.epoch, records, notices);
-        for notice in notices.iter() {
+        for notice in notices {
             self.on_notice(replica, self.handled_at, notice);
         }
     }

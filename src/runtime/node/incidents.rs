@@ -115,7 +115,7 @@ impl Incidents {
     }
 
     fn keep_current_evidence(&mut self, replica: &Replica) {
-        for evidence in replica.evidence().iter() {
+        for evidence in replica.evidence() {
             self.keep_evidence(evidence, replica);
         }
     }

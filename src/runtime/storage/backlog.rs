@@ -41,7 +41,7 @@ impl Backlog {
     /// Removes up to `max` jobs, the oldest first.
     pub(super) fn take(&mut self, max: usize) -> Vec<Job> {
         let taken: Vec<Job> = self.jobs.drain(..max.min(self.jobs.len())).collect();
-        for job in taken.iter() {
+        for job in &taken {
             self.discount(job);
         }
         taken

@@ -140,7 +140,7 @@ impl Visit for Request {
                 continue;
             };
             let SignedProposal { proposal, votes } = &mut signed;
-            for vote in votes.0.iter_mut() {
+            for vote in &mut votes.0 {
                 is_changed |= visitor.admin(proposal, vote);
             }
             if is_changed {

@@ -263,7 +263,7 @@ impl Cluster {
     /// Forgets which replicas were byzantine, for clients that have not seen it.
     pub(crate) async fn forget_past_faults(&self) {
         let mut state = self.state.lock().await;
-        for replica in state.replicas.iter_mut() {
+        for replica in &mut state.replicas {
             replica.was_byzantine = false;
         }
     }

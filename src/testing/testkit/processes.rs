@@ -279,7 +279,7 @@ impl Processes {
     /// Stops all replicas in order, and waits until their processes have ended.
     pub fn terminate_all(&mut self) {
         let running: Vec<u16> = self.children.keys().copied().collect();
-        for id in running.iter() {
+        for id in &running {
             self.signal(*id, Signal::TERM);
         }
         for id in running {

@@ -147,7 +147,7 @@ fn shared_cluster_file_only_gains_epochs() {
 fn swapped_cluster_file_is_refused() {
     let cluster = Cluster::create_files(frequent_checkpoints());
     let mut file = load(&cluster);
-    for replica in file.replicas[1..].iter_mut() {
+    for replica in &mut file.replicas[1..] {
         replica.key = new_key().public();
     }
     fs::write(&cluster.layout.cluster, file.to_text()).expect("a writable disk");
@@ -204,7 +204,7 @@ fn readers_cannot_keep_a_cluster_file_old() {
     let [chain, _] = forked_chains(&cluster);
     let locks =
         [path.clone(), path.with_file_name("")].map(|path| fs::File::open(path).expect("readable"));
-    for file in locks.iter() {
+    for file in &locks {
         file.lock_shared().expect("a lock");
     }
     quorate_config::install_epochs(path, cluster.layout.id, chain.proofs.clone()).expect("saved");

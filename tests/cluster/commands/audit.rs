@@ -351,7 +351,7 @@ fn snapshot_is_valid_only_as_it_was_written() {
     let encode_as = |kind, records: &[LedgerRecord]| {
         let header = Header { kind, cluster: auditor.file.id() };
         let mut writer = Writer::new(Vec::new(), header).expect("memory");
-        for record in records.iter() {
+        for record in records {
             writer.write(record).expect("memory");
         }
         writer.finish().expect("memory")

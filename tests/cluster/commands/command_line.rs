@@ -78,7 +78,7 @@ fn rejects_missing_or_ambiguous_keys_and_values() {
         &["list", "key", "--prefix-hex", "00"],
         &["list", "--from", "key", "--from-hex", "00"],
     ];
-    for arguments in refused.iter() {
+    for arguments in &refused {
         assert_usage(arguments);
     }
 }
@@ -344,7 +344,7 @@ fn rejects_options_that_do_not_apply() {
         &["elect", "name", "value", "--follow"],
         &["status", "--watch", "--every", "0s"],
     ];
-    for arguments in refused.iter() {
+    for arguments in &refused {
         assert_usage(arguments);
     }
 }

@@ -252,7 +252,7 @@ async fn kill_and_restart(processes: &mut Processes, load: &Load, random: &mut R
     load.wait_for_answers(random.between(1, 30)).await;
     wait_randomly(random, 30).await;
     let victims = choose_victims(processes, random);
-    for id in victims.iter() {
+    for id in &victims {
         processes.kill(*id);
     }
     if victims.len() == 1 && random.in_thousand(500) {

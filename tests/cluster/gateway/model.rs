@@ -141,7 +141,7 @@ impl Model {
         let more = kvs.len() > limit;
         kvs.truncate(limit);
         if request.keys_only {
-            for item in kvs.iter_mut() {
+            for item in &mut kvs {
                 item.value.clear();
             }
         }

@@ -362,7 +362,7 @@ async fn slow_link_is_neither_an_outage_nor_a_stall() {
     served.wait_until_serving().await;
     let mut watch = served.watch(0, true).await.expect("a watch");
 
-    for proxy in proxies.iter() {
+    for proxy in &proxies {
         proxy.set(Link::Slow(Duration::from_millis(250)));
     }
     let began = Instant::now();

@@ -169,7 +169,7 @@ fn killed_cluster_leaves_no_process_and_the_next_one_deletes_its_files() {
     assert!(next.process.wait().expect("it ends").success());
     let mut next = Dev::start(temporary.path(), "");
     assert!(!killed.directory().exists() && other.directory().exists());
-    for path in [reused, copy].iter() {
+    for path in &[reused, copy] {
         std::fs::remove_dir_all(path).expect("it was kept");
     }
     for dev in [&mut other, &mut next] {

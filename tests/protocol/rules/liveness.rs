@@ -171,11 +171,11 @@ fn slow_disk_at_end_of_epoch_causes_no_view_change() {
 #[test]
 fn agreed_time_ahead_of_all_clocks_does_not_stop_cluster() {
     let mut world = World::new(4);
-    for node in world.nodes.iter_mut() {
+    for node in &mut world.nodes {
         node.wall_offset = 3_600_000_000;
     }
     world.order(1..=1);
-    for node in world.nodes.iter_mut() {
+    for node in &mut world.nodes {
         node.wall_offset = 0;
     }
     world.order(2..=2);
@@ -555,7 +555,7 @@ fn cluster_serves_with_a_delay_above_the_time_tolerance() {
 fn complaints_that_ended_a_view_survive_a_restart() {
     let mut world = World::new(7);
     let faulty = [5, 6].map(ReplicaId);
-    for id in faulty.iter() {
+    for id in &faulty {
         world.crash(*id);
     }
     world.lose(|flight| {
@@ -564,7 +564,7 @@ fn complaints_that_ended_a_view_survive_a_restart() {
         !(is_up && matches!(flight.message, PeerMessage::Complaint(_)))
     });
     for to in [R1, R2, R3] {
-        for id in faulty.iter() {
+        for id in &faulty {
             world.inject(*id, to, PeerMessage::Complaint(View(100)));
         }
     }

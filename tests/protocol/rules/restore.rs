@@ -345,7 +345,7 @@ fn fork_below_the_latest_state_is_found() {
 fn restore_does_not_stop_at_a_batch_with_a_wrong_time() {
     let mut world = world::World::new(4);
     for (number, offset) in [(1, 0), (2, 86_400_000_000), (3, 0)] {
-        for node in world.nodes.iter_mut() {
+        for node in &mut world.nodes {
             node.wall_offset = offset;
         }
         world.pass(Span::seconds(5));

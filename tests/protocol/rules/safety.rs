@@ -82,7 +82,7 @@ fn primary_remembers_new_view_of_past_view_after_restart() {
 #[test]
 fn stable_checkpoint_survives_crash_before_compaction() {
     let mut world = World::new(4);
-    for node in world.nodes.iter_mut() {
+    for node in &mut world.nodes {
         node.keeps_whole_log = true;
     }
     world.order(1..=45);

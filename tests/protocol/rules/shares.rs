@@ -58,7 +58,7 @@ fn backlog_of_a_client_causes_no_view_change() {
     world.hold(|_| true);
     let requests =
         Vec::from_iter((0..8).map(|number| request(&world, number, &[&put("a", "")[..]; 2])));
-    for request in requests.iter() {
+    for request in &requests {
         world.submit(request, R0);
     }
     // The guest keeps its queue at the primary full, so the forwarded request finds no room.

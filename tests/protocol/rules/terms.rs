@@ -205,7 +205,7 @@ fn propose_large_batch(world: &mut World, seq: u64, to: &[ReplicaId]) {
     let request = world.request(0, seq, seq - 1, &[&put("large", &"x".repeat(40_000))]);
     let batch = Batch::new(world.now_at(R1).wall, vec![BatchItem::Request(request)]);
     let message = PeerMessage::Propose(world.pre_prepare(0, seq, batch.digest()), Some(batch));
-    for to in to.iter() {
+    for to in to {
         world.inject(R0, *to, message.clone());
     }
     world.deliver_all();

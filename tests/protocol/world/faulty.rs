@@ -155,7 +155,7 @@ impl World {
             "doubled" => prepares = vec![prepares[0]; prepares.len()],
             "primary" => prepares[0] = own(claim.signer),
             "forged" => {
-                for prepare in prepares.iter_mut() {
+                for prepare in &mut prepares {
                     *prepare = own(prepare.by);
                 }
             }

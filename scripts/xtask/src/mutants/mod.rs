@@ -73,7 +73,7 @@ pub fn run(options: &Options) -> Result {
     let (sample, candidates) = options.selection.choose(seed)?;
     eprintln!("{} of {candidates} mistakes, with --seed {seed}", sample.len());
     if options.list || sample.is_empty() {
-        for mistake in sample.iter() {
+        for mistake in &sample {
             println!("{}  {}", mistake.name(), mistake.code);
         }
         return Ok(());

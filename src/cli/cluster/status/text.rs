@@ -7,7 +7,7 @@ use quorate_admin::items::{display_bytes, quote_truncated};
 pub fn describe(Checkup { cluster, health, probe_ms, .. }: &Checkup) -> String {
     let replicas = &health.replicas;
     let mut text = format!("Cluster {}: {}\n", cluster.0.short(), health.headline());
-    for cause in health.causes.iter() {
+    for cause in &health.causes {
         text += &format!("  - {}\n", cause.describe(replicas));
     }
     text += &format!("\n{}\n", table(health));
@@ -34,7 +34,7 @@ pub fn describe(Checkup { cluster, health, probe_ms, .. }: &Checkup) -> String {
     ];
     for (title, lines) in sections.into_iter().filter(|(_, lines)| !lines.is_empty()) {
         text += &format!("\n{title}\n");
-        for line in lines.iter() {
+        for line in lines {
             text += &format!("  {line}\n");
         }
     }

@@ -232,7 +232,7 @@ impl Segments {
 
     /// Applies all changes after the previous `through`, up to the new one.
     pub(super) fn apply(&mut self, changes: &[Change], through: u64) {
-        for change in changes.iter() {
+        for change in changes {
             self.apply_one(change);
         }
         self.through = through;

@@ -112,7 +112,7 @@ impl Powers {
     /// The powers if a proposal is executed now.
     pub fn after(&self, proposal: &ChangeProposal) -> Powers {
         let mut powers = self.clone();
-        for change in proposal.changes.iter() {
+        for change in &proposal.changes {
             powers.apply(change, &proposal.id.proposer);
         }
         // The removal of a party cancels its admissions, also those of the same proposal.

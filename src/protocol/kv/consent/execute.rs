@@ -69,7 +69,7 @@ pub(crate) fn execute(
     }
     if let Some((changes, stale)) = executed {
         history::write(data, summary, &changes, context);
-        for header in stale.iter() {
+        for header in &stale {
             header.store(data);
         }
     }

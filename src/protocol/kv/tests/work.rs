@@ -268,10 +268,10 @@ fn weight_bounds_the_expiry_of_keys_that_were_deepened_on_separate_paths() {
     let mut store = Shared::without_quota();
     let keys = [1, 2, 3, 4].map(|first| [&[b't', b'/', first][..], &[0x11; 97]].concat());
     assert!(store.prepare(&grant(LeaseId(1))));
-    for key in keys.iter() {
+    for key in &keys {
         assert!(store.prepare(&attach(key, 0, LeaseId(1))));
     }
-    for key in keys.iter() {
+    for key in &keys {
         store.deepen(key);
     }
     let weights = keys.iter().map(|key| lease::weight(key, &records::KeyRecord::NOTHING));

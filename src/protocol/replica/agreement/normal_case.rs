@@ -218,7 +218,7 @@ impl Replica {
     /// Executed batches are left out: a request that was refused there may be proposed again.
     pub(crate) fn mark_proposed(&mut self, seq: Seq, batch: &Batch) {
         if seq > self.executed() {
-            for item in batch.items().iter() {
+            for item in batch.items() {
                 self.mempool.mark_proposed(item);
             }
         }

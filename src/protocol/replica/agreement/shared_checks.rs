@@ -330,7 +330,7 @@ mod tests {
             let mut checks: BTreeMap<ReplicaId, usize> = BTreeMap::new();
             for seq in (1..=4 * (u64::from(replicas) - 1)).map(Seq) {
                 let mut chosen: Vec<ReplicaId> = checkers(committee, view, seq).collect();
-                for checker in chosen.iter() {
+                for checker in &chosen {
                     *checks.entry(*checker).or_default() += 1;
                 }
                 assert!(!chosen.contains(&committee.primary(view)));

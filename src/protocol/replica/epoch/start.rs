@@ -462,7 +462,7 @@ impl Replica {
         let view = body.view;
         if body.by == self.id {
             self.vote_guard.remember(body);
-            for proposal in body.pre_prepares.iter() {
+            for proposal in &body.pre_prepares {
                 self.vote_guard.remember(&proposal.body);
             }
         }

@@ -162,7 +162,7 @@ impl Mempool {
         self.pool.forget_proposed();
         let accepted = replica.views.accepted(replica.executed.next());
         for batch in accepted.filter_map(|(_, digest)| replica.entries.batch(digest)) {
-            for item in batch.items().iter() {
+            for item in batch.items() {
                 self.pool.mark_proposed(item);
             }
         }

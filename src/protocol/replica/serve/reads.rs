@@ -171,7 +171,7 @@ impl Reads {
     /// Begins an epoch. The state at its start includes all earlier decisions.
     pub(crate) fn reset_barrier(&mut self, start: Seq) {
         self.barriers = BTreeMap::from([(View::FIRST, start)]);
-        for pending in self.pending.iter_mut() {
+        for pending in &mut self.pending {
             pending.barrier = start;
         }
     }

@@ -38,7 +38,7 @@ impl<T> Watches<T> {
     pub(super) fn add(&mut self, watch: T, since: Instant, ranges: Vec<KeyRange>) -> WatchId {
         self.added += 1;
         let id = (since, self.added);
-        for range in ranges.iter() {
+        for range in &ranges {
             insert(&mut self.index, range, id);
         }
         self.idle.insert(id, (watch, ranges));
@@ -66,7 +66,7 @@ impl<T> Watches<T> {
     /// Wakes a watch, unless it is woken already.
     pub(super) fn wake_watch(&mut self, id: WatchId) {
         let Some((watch, ranges)) = self.idle.remove(&id) else { return };
-        for range in ranges.iter() {
+        for range in &ranges {
             remove(&mut self.index, range, id);
         }
         self.woken.push_back(watch);

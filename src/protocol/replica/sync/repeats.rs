@@ -25,7 +25,7 @@ impl Replica {
         if self.others().filter(has_room).count() + 1 >= self.committee.quorum() {
             peers.retain(has_room);
         }
-        for to in peers.iter() {
+        for to in &peers {
             self.deliveries.note_proposal(*to, (seq, bytes), parameters, now);
         }
         if peers.len() == all {

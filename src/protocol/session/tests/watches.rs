@@ -161,7 +161,7 @@ impl TestClient {
     fn wait_for_new_carrier(&mut self, sending: &[u16]) -> (Span, u16, Grant) {
         let began = self.now;
         for _ in 0..1_000 {
-            for by in sending.iter() {
+            for by in sending {
                 self.session.on_sending(self.now, ReplicaId(*by));
             }
             self.wait_for_deadline();

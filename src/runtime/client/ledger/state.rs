@@ -118,7 +118,7 @@ pub(super) async fn download(
     replay.apply(record)?;
     // The first query makes a replica keep the state.
     let all = sources.available(usize::MAX);
-    for to in all.iter() {
+    for to in &all {
         sources.ask(*to, LedgerQuery::Part(seq, Path::root()));
     }
     let first = all.first().copied();

@@ -374,7 +374,7 @@ fn read_all(transaction: &ReadTransaction) -> Result<(Stored, Loaded), StoreErro
         {
             let (after, delta) = read_delta(transaction, seq, &before, &mut stamps, &large_values)?;
             last = after;
-            for digest in delta.added.iter() {
+            for digest in &delta.added {
                 _ = stored.values.retain(digest);
             }
             stored.deltas.insert(seq, delta);

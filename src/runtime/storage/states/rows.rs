@@ -48,7 +48,7 @@ impl Row {
             self.bytes.extend_from_slice(&(length as u32).to_le_bytes());
         }
         self.bytes.extend_from_slice(key);
-        for part in parts.iter() {
+        for part in parts {
             self.bytes.extend_from_slice(part);
         }
     }

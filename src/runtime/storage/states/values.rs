@@ -135,7 +135,7 @@ impl Values {
     ) -> Result<(), StoreError> {
         let length = value.len() as u32;
         let bytes = HEAD_BYTES as u32 + length;
-        for part in [&digest.0[..], &length.to_le_bytes(), value].iter() {
+        for part in &[&digest.0[..], &length.to_le_bytes(), value] {
             self.content.extend(*part);
         }
         self.places.insert(digest, Place { pack: self.open, bytes, references });

@@ -327,7 +327,7 @@ impl RequestReplayer {
 impl Behaviour for RequestReplayer {
     fn on_send(&mut self, Outbound { sender, message, .. }: Outbound) -> Vec<PeerMessage> {
         if matches!(message, PeerMessage::Status(_)) {
-            for received in sender.received.iter() {
+            for received in &sender.received {
                 self.remember(received);
             }
             return self

@@ -141,7 +141,7 @@ fn restart(checker: &mut Checker, id: u16, executed: u64) {
 }
 
 fn record_signed(checker: &mut Checker, message: &PeerMessage) {
-    for vote in votes_in(Epoch::FIRST, message).iter() {
+    for vote in &votes_in(Epoch::FIRST, message) {
         checker.ledger.record_signed(vote);
     }
 }
@@ -310,7 +310,7 @@ fn execute_then_next_keys(
 ) {
     let announced = [(0, false), (1, false), (2, false), (3, disk_was_lost)]
         .map(|(replica, lost)| next_key(replica, lost));
-    for next in announced.iter() {
+    for next in &announced {
         checker.record_next_key(&next.body);
     }
     let items: Vec<BatchItem> =
@@ -511,7 +511,7 @@ fn decide_with_own_commit(checker: &mut Checker) -> Digest {
     let batch = execute_put(checker);
     let digest = batch.digest();
     checker.record_decision_in_view(r(0), 0, Seq(1), digest);
-    for vote in votes_in(Epoch::FIRST, &commit(1, 0, 1, digest)).iter() {
+    for vote in &votes_in(Epoch::FIRST, &commit(1, 0, 1, digest)) {
         checker.ledger.record_signed(vote);
         checker.ledger.record_sent(vote).expect("no conflicting vote");
     }

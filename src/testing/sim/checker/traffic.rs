@@ -43,7 +43,7 @@ impl Checker {
         ticket: Ticket,
         operations: Vec<Blob>,
     ) {
-        for operation in operations.iter() {
+        for operation in &operations {
             self.record_query(operation);
         }
         self.traffic.processes.entry(client).or_default().submit(ticket, &operations);

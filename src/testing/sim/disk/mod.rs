@@ -160,7 +160,7 @@ impl quorate_driver::Disk for Disk {
     }
 
     fn append_to_archive(&mut self, records: Vec<LedgerRecord>, is_checkpoint: bool) {
-        for record in records.iter() {
+        for record in &records {
             self.archived.append(record);
         }
         self.storage().append_to_archive(records, is_checkpoint);
@@ -380,7 +380,7 @@ impl Disk {
     pub fn work(&mut self, worker: Worker) {
         if self.has_work(worker) {
             self.with_shortage(400, |disk| {
-                for storage in disk.process().storage.iter_mut() {
+                for storage in &mut disk.process().storage {
                     storage.work(worker);
                 }
                 disk.record_writes(worker == Worker::Archive);
@@ -550,7 +550,7 @@ impl Disk {
 
     /// Ends the process within one of its next operations.
     pub fn plan_crash(&mut self, random: &mut Random) {
-        for open in self.open.iter_mut() {
+        for open in &mut self.open {
             open.will_crash = true;
         }
         self.files.end_after(draw_operations(random));

@@ -119,7 +119,7 @@ impl World {
         self.moves_until = self.now;
         self.inject(&next);
         self.keep_busy();
-        for client in self.clients.iter_mut() {
+        for client in &mut self.clients {
             client.left += OPERATIONS_AFTER_MOVE;
         }
     }

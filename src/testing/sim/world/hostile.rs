@@ -330,7 +330,7 @@ impl World {
         let mut request = Signed::sign(body, &self.genesis.cluster(), signer.as_ref());
         request.signature.0[0] ^= u8::from(is_forged);
         let message = Rc::new(ClientMessage::Request(request));
-        for to in to.iter() {
+        for to in to {
             self.send_to_replica(from, *to, &message);
         }
     }

@@ -259,7 +259,7 @@ impl World {
         {
             skipped = Some(epoch);
             self.log(|| "** all wall clocks skip the wait for keys".to_string());
-            for node in self.nodes.iter_mut() {
+            for node in &mut self.nodes {
                 node.clock.jump(self.now, KEY_WAIT_JUMP);
             }
             // Backups refuse the times of proposals that are on their way.

@@ -182,7 +182,7 @@ impl World {
     pub(super) fn deliver_to_party(&mut self, from: ReplicaId, message: ToClient) {
         match message {
             ToClient::Ledger(_, LedgerResponse::Records(records)) => {
-                for record in records.iter() {
+                for record in &records {
                     self.follow_record(from, record);
                 }
             }

@@ -171,11 +171,11 @@ impl World {
                 }
             }
         };
-        for (to, outbox) in process.peers.iter() {
+        for (to, outbox) in &process.peers {
             take(Remote::Replica(*to), outbox);
         }
         for (to, socket) in process.sockets.iter().filter(|(to, _)| !is_deaf(**to)) {
-            for outbox in socket.borrow().outbox.iter() {
+            for outbox in &socket.borrow().outbox {
                 take(*to, outbox);
             }
         }

@@ -278,7 +278,7 @@ impl World {
     fn report_sending(&mut self, path: Path) {
         match path {
             (Remote::Replica(from), Remote::Replica(to)) => {
-                for process in self.nodes[host_of(to)].running.iter() {
+                for process in &self.nodes[host_of(to)].running {
                     process.server.note_sending(from);
                 }
                 self.wake_at(host_of(to), self.now);

@@ -54,7 +54,7 @@ pub fn run(script: &str, commands: &[String]) -> Section {
                 _ => {
                     let (command, objects) = shell.run(&words);
                     assert!(!objects.is_empty(), "{line}: no output");
-                    for object in objects.iter() {
+                    for object in &objects {
                         shape.add(object);
                     }
                     let name = commands.iter().find(|name| command.starts_with(*name));
@@ -80,7 +80,7 @@ fn widen(shape: &mut Shape, fields: &str, examples: &[&str]) {
         let shapes = shape.find(field);
         assert!(!shapes.is_empty(), "there is no field {field}");
         for shape in shapes {
-            for example in examples.iter() {
+            for example in examples {
                 shape.add_type(&parse(example));
             }
         }
@@ -131,7 +131,7 @@ impl Shell {
             }
             words => (words, self.expect(0, words)),
         };
-        for object in objects.iter() {
+        for object in &objects {
             self.remember("", object);
         }
         (words.join(" "), objects)

@@ -39,7 +39,7 @@ impl Shape {
             Value::String(_) => self.scalars.extend(["string"]),
             Value::Array(values) => {
                 let elements = self.elements.get_or_insert_default();
-                for value in values.iter() {
+                for value in values {
                     elements.add(value);
                 }
             }

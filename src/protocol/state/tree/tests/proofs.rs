@@ -81,7 +81,7 @@ pub(super) fn items() -> impl Strategy<Value = Item> {
 
 fn steps(nibbles: &[u8]) -> Steps {
     let mut steps = Steps::default();
-    for nibble in nibbles.iter() {
+    for nibble in nibbles {
         steps.insert(Step::after(&[nibble << 4], 0));
     }
     steps

@@ -54,7 +54,7 @@ pub(super) const VIOLATIONS: &[(&str, Invariant, Violate)] = &[
     }),
     ("a batch with too many items", Invariant::Validity, |checker| {
         let requests: Vec<_> = (1..4).map(put).collect();
-        for request in requests.iter() {
+        for request in &requests {
             checker.record_request(&request.body);
         }
         let batch = batch(requests.into_iter().map(BatchItem::Request).collect());
@@ -97,7 +97,7 @@ pub(super) const VIOLATIONS: &[(&str, Invariant, Violate)] = &[
         sign_as_step(checker, 1, prepare(1, 0, 1, A));
     }),
     ("a view-change without the certificate of a commit", Invariant::Honesty, |checker| {
-        for vote in votes_in(Epoch::FIRST, &commit(1, 0, 1, A)).iter() {
+        for vote in &votes_in(Epoch::FIRST, &commit(1, 0, 1, A)) {
             checker.ledger.record_sent(vote).expect("no conflicting vote");
         }
         let left = view_change(1, 1);
@@ -416,7 +416,7 @@ pub(super) const VIOLATIONS: &[(&str, Invariant, Violate)] = &[
         checker.audit_component(r(0), &Component(|audit| audit.recounted("the bytes", 10, 9)));
     }),
     ("a vote above the window", Invariant::Bounds, |checker| {
-        for vote in votes_in(Epoch::FIRST, &prepare(1, 0, 9, A)).iter() {
+        for vote in &votes_in(Epoch::FIRST, &prepare(1, 0, 9, A)) {
             checker.check_window(vote);
         }
     }),
