@@ -239,7 +239,7 @@ impl Gateway {
         let (kvs, has_more) = select(items.into_iter(), wanted, |item| item);
         // At an earlier revision, the next part may begin with a key that did not exist then.
         let more =
-            has_more || parts.next.is_some() && !is_count && count > signed(kvs.len() as u64);
+            has_more || (parts.next.is_some() && !is_count && count > signed(kvs.len() as u64));
         Ok(pb::RangeResponse { header: self.header(latest), kvs, more, count })
     }
 

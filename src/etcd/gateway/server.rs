@@ -297,7 +297,7 @@ impl Gateway {
             is_allowed_host(request.headers(), &hosts)
         };
         let can_be_rebound = scheme == "http" && request.version() < Version::HTTP_2;
-        request.headers().contains_key(header::ORIGIN) || can_be_rebound && !has_known_host()
+        request.headers().contains_key(header::ORIGIN) || (can_be_rebound && !has_known_host())
     }
 
     /// Why a health check fails; empty if it succeeds. As in etcd, only `/health` reports a full store.

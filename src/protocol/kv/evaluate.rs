@@ -141,7 +141,7 @@ impl<'a> Evaluation<'a> {
             }
         }
         let is_value = matches!(compare.target, Target::Value(_));
-        !is_empty || !is_value && holds(compare, &KeyRecord::NOTHING)
+        !is_empty || (!is_value && holds(compare, &KeyRecord::NOTHING))
     }
 
     // Reading.
@@ -247,7 +247,7 @@ impl<'a> Evaluation<'a> {
             // A filter may skip any number of keys, so the page can end before it is full.
             let has_scanned_enough =
                 record.is_some() && scanned >= MAX_SCANNED && !range.is_whole();
-            if has_scanned_enough || range.revision > 0 && self.must_pause_at(&key, range) {
+            if has_scanned_enough || (range.revision > 0 && self.must_pause_at(&key, range)) {
                 page.next = Some(key[..].into());
                 break;
             }
@@ -453,7 +453,7 @@ impl Page {
     fn add(&mut self, key: &[u8], record: &KeyRecord<'_>) -> bool {
         let value_bytes = if self.has_values { record.value.len() } else { 0 };
         let bytes = self.bytes + ITEM_BYTES + key.len() + value_bytes;
-        if self.items.len() >= self.limit || bytes > self.max_bytes && !self.items.is_empty() {
+        if self.items.len() >= self.limit || (bytes > self.max_bytes && !self.items.is_empty()) {
             self.next = Some(key.into());
             return false;
         }

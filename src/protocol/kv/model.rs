@@ -209,7 +209,7 @@ impl Store {
         let caller = self.caller;
         let owner = found.owner;
         let is_allowed =
-            caller.id == owner.id || caller.has_all_rights && (owner.has_all_rights || !is_used);
+            caller.id == owner.id || (caller.has_all_rights && (owner.has_all_rights || !is_used));
         if is_allowed { Ok(found) } else { Err(KvRefusal::OtherLease { lease }) }
     }
 

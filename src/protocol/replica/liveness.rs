@@ -178,7 +178,7 @@ impl Replica {
     fn empty_batch_deadline(&self) -> Option<Instant> {
         let is_needed = self.needs_empty_batches() && self.next_seq_to_propose().is_some();
         if self.epoch_end().is_some()
-            || is_needed && self.lacks_first_checkpoint(self.highest_proposed())
+            || (is_needed && self.lacks_first_checkpoint(self.highest_proposed()))
         {
             return is_needed.then_some(self.watchdog.last_progress());
         }

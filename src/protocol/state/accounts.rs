@@ -96,7 +96,8 @@ impl Accounts {
         is_renewal: impl FnOnce() -> bool,
     ) -> Result<(), Denial> {
         let retry_after = self.retry_after(context);
-        let is_admitted = retry_after == Span::ZERO || retry_after <= RENEWAL_GRACE && is_renewal();
+        let is_admitted =
+            retry_after == Span::ZERO || (retry_after <= RENEWAL_GRACE && is_renewal());
         if is_admitted { Ok(()) } else { Err(Denial::RateLimited { retry_after }) }
     }
 

@@ -598,7 +598,7 @@ impl State {
         let with_result = bytes.saturating_add(place);
         *has_room = *has_room
             && (with_result.saturating_add(place) <= limit
-                || with_result <= limit && session.is_lowest_open(&self.tree, number));
+                || (with_result <= limit && session.is_lowest_open(&self.tree, number)));
         (!*has_room).then_some(ExecutionOutcome::Refused(Refusal::TooMuchKept { bytes, limit }))
     }
 }

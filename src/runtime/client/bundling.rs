@@ -177,7 +177,7 @@ impl Bundler {
             let fits = all.len() as u64 + next.count() <= max_operations
                 && bytes + next.bytes() <= max_bytes;
             // Empty and oversized writes go alone, so that their refusal concerns only them.
-            callers.is_empty() || !all.is_empty() && next.count() > 0 && fits
+            callers.is_empty() || (!all.is_empty() && next.count() > 0 && fits)
         }) {
             if next.is_abandoned(now) {
                 continue;

@@ -73,7 +73,7 @@ struct Queue {
 
 impl Queue {
     fn exceeds(&self, room: Room) -> bool {
-        self.frames.len() > room.frames || self.bytes > room.bytes && self.frames.len() > 1
+        self.frames.len() > room.frames || (self.bytes > room.bytes && self.frames.len() > 1)
     }
 
     fn remove(&mut self, end: fn(&mut VecDeque<Bytes>) -> Option<Bytes>) -> Bytes {

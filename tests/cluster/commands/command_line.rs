@@ -555,7 +555,7 @@ fn client_is_added_gets_new_keys_and_is_revoked() {
     let (code, message) = manage(&["rotate", "client-0", "--dir", &path("own"), "--overlap", "0s"]);
     let join = "client join client-0 --id 0 --dir";
     assert!(
-        code == Some(0) || message.contains("now invalid") && message.contains(join),
+        code == Some(0) || (message.contains("now invalid") && message.contains(join)),
         "{message}"
     );
     expect_exit(&cluster.layout, 0, &format!("{join} own"));

@@ -198,7 +198,7 @@ fn undecided_batch_in_log_is_decided_after_restart() {
     let mut world = World::new(4);
     world.lose(|flight| {
         let is_prepare = matches!(flight.message, PeerMessage::Prepare(_));
-        matches!(flight.message, PeerMessage::Commit(_)) || is_prepare && flight.to != R1
+        matches!(flight.message, PeerMessage::Commit(_)) || (is_prepare && flight.to != R1)
     });
     world.order(1..=1);
     for id in world.ids() {

@@ -45,7 +45,7 @@ impl Segment {
     }
 
     fn is_too_large(&self) -> bool {
-        self.items.len() > MAX_ITEMS || self.items.len() > 1 && self.bytes > MAX_SEGMENT_BYTES
+        self.items.len() > MAX_ITEMS || (self.items.len() > 1 && self.bytes > MAX_SEGMENT_BYTES)
     }
 
     fn write(&mut self, item: &KeyValue, kind: EventType) {

@@ -193,7 +193,7 @@ async fn require_support(
         .map(|(id, _)| *id)
         .collect();
     let has_quorum = statuses.len() - outdated.len() >= survey.epoch().committee().quorum();
-    if !(outdated.is_empty() || force && has_quorum) {
+    if !(outdated.is_empty() || (force && has_quorum)) {
         return Err(RefusedError::OutdatedMembers { version, outdated }.into());
     }
     if !quorate_message::version::is_supported(version) {

@@ -10,7 +10,7 @@ use quorate_state::{Right, Rights, Touched};
 pub fn with_right(rights: &Rights, right: Right) -> Rights {
     let mut rights = rights.clone();
     let allows = |is_written| rights.allow(&Touched { keys: right.keys.clone(), is_written });
-    let is_new = right.read && !allows(false) || right.write && !allows(true);
+    let is_new = (right.read && !allows(false)) || (right.write && !allows(true));
     if is_new {
         rights.keys.0.push(right);
     }

@@ -121,7 +121,7 @@ impl Health {
             false if has_quorum => HealthVerdict::Stalled,
             false => HealthVerdict::NoQuorum,
         };
-        let diagnosis = if is_probe_executed && has_quorum || verdict == HealthVerdict::Starting {
+        let diagnosis = if (is_probe_executed && has_quorum) || verdict == HealthVerdict::Starting {
             Vec::new()
         } else {
             diagnosis::diagnose(&rows, committee, &replicas)

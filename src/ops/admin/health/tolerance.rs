@@ -19,7 +19,8 @@ pub(super) fn count_spare_replicas(
         |row: &&Row| row.problem.is_none() && row.sync_ms().is_none_or(|ms| ms < MAX_SYNC_MS);
     let work_together = |first: &Row, second: &Row| {
         first.id == second.id
-            || first.is_linked_to(second) && clock_gap_ms(first, second) <= time_tolerance.0 / 1_000
+            || (first.is_linked_to(second)
+                && clock_gap_ms(first, second) <= time_tolerance.0 / 1_000)
     };
     let mut group: Vec<&Row> = rows.iter().filter(is_fit).collect();
     // Finding the largest group takes exponential time. A smaller one only understates the tolerance.

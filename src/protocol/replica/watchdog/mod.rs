@@ -192,7 +192,7 @@ impl Watchdog {
             Some(ViewChangeReason::ProvenFaulty)
         } else if self.complaints.has_complained(primary, views.current()) {
             Some(ViewChangeReason::PrimaryResigned)
-        } else if replica.peers.is_disconnected(primary) || !views.is_active() && lags() {
+        } else if replica.peers.is_disconnected(primary) || (!views.is_active() && lags()) {
             Some(ViewChangeReason::PrimaryUnavailable)
         } else {
             None

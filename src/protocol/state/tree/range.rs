@@ -55,7 +55,7 @@ impl KeyRange {
             (Some(_), None) => false,
             (Some(until), Some(other)) => until >= other,
         };
-        other.is_empty() || self.from <= other.from && ends_later
+        other.is_empty() || (self.from <= other.from && ends_later)
     }
 
     /// Whether the range cannot contain any key.

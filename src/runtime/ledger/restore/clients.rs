@@ -59,7 +59,7 @@ fn keeps_all_keys(earlier: &Rights, later: &Rights) -> bool {
             && (!right.write || later.allow(&Touched::written(right.keys.clone())))
     };
     // Unlimited rights also show the leases of others (CM-4).
-    later.are_unlimited() || !earlier.are_unlimited() && earlier.keys.iter().all(is_kept)
+    later.are_unlimited() || (!earlier.are_unlimited() && earlier.keys.iter().all(is_kept))
 }
 
 fn common_right(one: &Right, other: &Right) -> Option<Right> {

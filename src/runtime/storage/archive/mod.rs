@@ -119,7 +119,7 @@ impl Archive {
     /// Queues records. After a checkpoint, they are written and synced immediately: the log will soon
     /// be deleted. So is its certificate: without it, a damaged log would make the state useless (RS-1).
     pub fn append(&self, records: Vec<LedgerRecord>, is_checkpoint: bool) {
-        if self.worker.is_none() || records.is_empty() && !is_checkpoint {
+        if self.worker.is_none() || (records.is_empty() && !is_checkpoint) {
             return;
         }
         let has_certificate =

@@ -94,7 +94,7 @@ fn forge<T: Visit + Clone>(sender: &mut ByzantineReplica, mut message: T) -> Vec
     message.visit(&mut count);
     let signatures = count.visited;
     // Single votes are frequent, and messages with certificates rare.
-    if signatures == 0 || signatures == 1 && sender.random.in_thousand(600) {
+    if signatures == 0 || (signatures == 1 && sender.random.in_thousand(600)) {
         return vec![message];
     }
     let mut messages = Vec::new();

@@ -243,7 +243,7 @@ impl Checker {
             senders.len() >= needed && self.confirmed_until(client, epoch).is_some()
         });
         let is_justified =
-            are_enough || refusal == Refusal::Expired && self.was_told(client, Content::Expired);
+            are_enough || (refusal == Refusal::Expired && self.was_told(client, Content::Expired));
         if !is_justified {
             self.fail_client(format!("{client:?} gave up after too few refusals: {refusal:?}"));
         }

@@ -31,7 +31,7 @@ impl OnDisk<'_> {
         let holds = match vote.kind {
             VoteKind::Propose => self.has_proposal(vote) || self.is_reserved(vote),
             VoteKind::Prepare => {
-                self.has_prepare(vote) && self.has_new_view(vote.view) || self.is_reserved(vote)
+                (self.has_prepare(vote) && self.has_new_view(vote.view)) || self.is_reserved(vote)
             }
             VoteKind::Commit => self.has_prepared(vote) && self.has_new_view(vote.view),
             VoteKind::Checkpoint => self.has_checkpoint(vote, is_new),
@@ -39,7 +39,7 @@ impl OnDisk<'_> {
             VoteKind::NewView => self.has_new_view(vote.view),
         };
         let is_settled = vote.seq > 0 && self.stable() >= vote.seq;
-        if self.epoch() > vote.epoch || self.epoch() == vote.epoch && (holds || is_settled) {
+        if self.epoch() > vote.epoch || (self.epoch() == vote.epoch && (holds || is_settled)) {
             Ok(())
         } else {
             Err(format!("{vote:?} was sent before its data was on disk"))
@@ -55,7 +55,7 @@ impl OnDisk<'_> {
             VoteKind::ViewChange => self.has_view_change(vote),
             VoteKind::NewView => self.has_new_view(vote.view),
         };
-        knows || vote.seq > 0 && self.stable() >= vote.seq
+        knows || (vote.seq > 0 && self.stable() >= vote.seq)
     }
 
     /// Whether a later epoch, a stable checkpoint or a later view has made a vote irrelevant.

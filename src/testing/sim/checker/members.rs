@@ -436,7 +436,7 @@ impl Members {
         let is_rested = member.last_loss.is_none_or(|(at, pause)| time - at >= pause);
         let is_accepted = if next.disk_was_lost {
             member.has_new_disk
-                || is_rested && (absent.len() < max || absent.contains(&next.replica))
+                || (is_rested && (absent.len() < max || absent.contains(&next.replica)))
         } else {
             !member.has_announced
         };
@@ -466,7 +466,7 @@ impl Members {
             let all = self.draft.members.len();
             let is_quorum = announced >= (all + (all - 1) / 3 + 1).div_ceil(2);
             let wait = KEY_WAIT + 2 * present.parameters.time_tolerance.0;
-            if announced == all || is_quorum && time >= changed_at + wait {
+            if announced == all || (is_quorum && time >= changed_at + wait) {
                 let intervals = (at + window - start).div_ceil(interval);
                 self.end = Some(start + intervals * interval);
             }

@@ -43,7 +43,7 @@ impl Checker {
     pub fn check_queue(&mut self, id: ReplicaId, name: &str, sizes: &[usize], room: Room) {
         let frames = sizes.len();
         let bytes = sizes.iter().sum::<usize>();
-        if frames > room.frames || frames > 1 && bytes > room.bytes {
+        if frames > room.frames || (frames > 1 && bytes > room.bytes) {
             let problem =
                 format!("the {name} at {id:?} has {frames} frames of {bytes} bytes, but {room:?}");
             self.fail(Invariant::Bounds, problem);

@@ -36,7 +36,8 @@ impl Checker {
         let is_true = expected.is_some_and(|expected| {
             expected.len() == page.events.len() && expected.iter().zip(&page.events).all(is_same)
         });
-        if !is_true || end > page.from && !self.replay.may_read(to.client, &topic.keys, executed) {
+        if !is_true || (end > page.from && !self.replay.may_read(to.client, &topic.keys, executed))
+        {
             let problem =
                 format!("{id:?} at s{executed} sent {to:?} a wrong page of {topic:?}: {page:?}");
             self.fail(Invariant::Clients, problem);

@@ -267,8 +267,8 @@ impl World {
     /// Submits a further request, unless too many are open.
     pub(super) fn submit_request(&mut self, index: usize) {
         let is_done = self.clients[index].left == 0;
-        let goes_on = self.plan.is_busy && self.healed.is_none() || self.has_unserved_client();
-        if is_done && !goes_on || self.clients[index].has_given_up {
+        let goes_on = (self.plan.is_busy && self.healed.is_none()) || self.has_unserved_client();
+        if (is_done && !goes_on) || self.clients[index].has_given_up {
             return;
         }
         if self.clients[index].pending.len() < MAX_PENDING {

@@ -173,7 +173,7 @@ impl World {
                 && !self.is_unreliable(other)
                 && epoch_of(other) < node.renewed_in
         };
-        self.is_unreliable(node) || node.renewed_in.is_some() && self.nodes.iter().any(is_behind)
+        self.is_unreliable(node) || (node.renewed_in.is_some() && self.nodes.iter().any(is_behind))
     }
 
     fn is_unreliable(&self, node: &Node) -> bool {

@@ -561,7 +561,7 @@ impl World {
         let node = &self.nodes[host];
         let other = self.nodes.get(usize::from(to.0));
         !self.plan.may_change_members()
-            || node.contacts.contains(&to)
-                && other.is_some_and(|other| other.contacts.contains(&node.id))
+            || (node.contacts.contains(&to)
+                && other.is_some_and(|other| other.contacts.contains(&node.id)))
     }
 }

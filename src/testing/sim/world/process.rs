@@ -334,8 +334,8 @@ impl World {
     fn after_append(&mut self, host: Host, has_sent: bool, will_sync: bool) {
         let Some(process) = &self.nodes[host].running else { return };
         let Observed { has_records, compacts, .. } = process.observed;
-        if compacts && self.crash_if_armed(host, CrashPoint::Compacted)
-            || has_records && self.crash_if_armed(host, CrashPoint::Appended)
+        if (compacts && self.crash_if_armed(host, CrashPoint::Compacted))
+            || (has_records && self.crash_if_armed(host, CrashPoint::Appended))
         {
             return;
         }

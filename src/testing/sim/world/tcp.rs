@@ -153,8 +153,8 @@ impl World {
     pub(super) fn can_write(&self, from: Host, to: Remote) -> bool {
         let path = (Remote::Replica(self.nodes[from].id), to);
         self.plan.tcp.is_none()
-            || self.open_since(ends_of(path)).is_some()
-                && self.connections.streams.get(&path).is_none_or(|stream| stream.unsent == 0)
+            || (self.open_since(ends_of(path)).is_some()
+                && self.connections.streams.get(&path).is_none_or(|stream| stream.unsent == 0))
     }
 
     fn stream_mut(&mut self, path: Path) -> &mut Stream {
@@ -378,8 +378,8 @@ impl World {
         let limits = &self.tcp().limits;
         let (began, bytes) = stream.write;
         let is_between_replicas = matches!(path, (Remote::Replica(_), Remote::Replica(_)));
-        stream.unsent > 0 && exceeds(began, limits.transfer_timeout(bytes))
-            || is_between_replicas && exceeds(stream.last_arrival, limits.replica_idle_timeout)
+        (stream.unsent > 0 && exceeds(began, limits.transfer_timeout(bytes)))
+            || (is_between_replicas && exceeds(stream.last_arrival, limits.replica_idle_timeout))
     }
 
     fn dial(&mut self, ends @ (from, to): Ends) {

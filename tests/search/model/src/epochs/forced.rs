@@ -92,7 +92,9 @@ impl Epochs {
                 let own = &state.replicas[replica];
                 let wrote = |batch: usize| at.batches[batch].is_some_and(|batch| batch.write);
                 (0..2).any(|batch| at.closings[batch].has(replica) && wrote(batch))
-                    || own.is_correct() && own.epoch as usize == epoch && state.shows_write(replica)
+                    || (own.is_correct()
+                        && own.epoch as usize == epoch
+                        && state.shows_write(replica))
             };
             let replies = members(&at.keys).and(ReplicaSet::filter(replied)).len();
             let byzantine =

@@ -10,7 +10,7 @@ impl Epochs {
     pub fn is_open(&self, state: &State, epoch: usize) -> bool {
         let reports = |replica: usize| {
             let own = &state.replicas[replica];
-            own.byzantine || own.has_disk() && own.epoch as usize >= epoch && !own.lacks_state
+            own.byzantine || (own.has_disk() && own.epoch as usize >= epoch && !own.lacks_state)
         };
         let keys = &state.epoch(epoch).keys;
         members(keys).and(ReplicaSet::filter(reports)).len() >= quorum(keys)
@@ -38,8 +38,8 @@ impl Epochs {
         };
         // If all changes are refused, no further epoch is needed.
         let needs_no_epoch = newest == self.last_epoch()
-            || state.epoch(newest).batches[0].is_none()
-                && self.possible_batches(&state, newest).is_empty();
+            || (state.epoch(newest).batches[0].is_none()
+                && self.possible_batches(&state, newest).is_empty());
         needs_no_epoch && ReplicaSet::filter(has_entered).and(members(keys)).len() >= quorum(keys)
     }
 }

@@ -55,7 +55,7 @@ impl Epochs {
             let places = if state.faults_are_over { 1 } else { self.batches[epoch] };
             let is_present = |replica: usize| {
                 let own = &state.replicas[replica];
-                own.byzantine && !state.faults_are_over || own.epoch as usize == epoch
+                (own.byzantine && !state.faults_are_over) || own.epoch as usize == epoch
             };
             let present = members(&at.keys).and(ReplicaSet::filter(is_present));
             if present.len() >= quorum(&at.keys) && at.batches.iter().flatten().count() < places {
