@@ -83,7 +83,9 @@ async fn forward(
             }
             // A fragment may end within a revision. Repeating its events after a failure is harmless.
             let last = response.events.last().and_then(|event| event.kv.as_ref());
-            if let Some(last) = last.filter(|_| !response.fragment) {
+            if !response.fragment
+                && let Some(last) = last
+            {
                 through = last.mod_revision.try_into().unwrap_or(through);
             }
             if sender.send(Ok(response.events)).await.is_err() {

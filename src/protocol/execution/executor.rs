@@ -350,8 +350,10 @@ impl Executor {
         cap: Work,
         executed: &mut BatchOutcome,
     ) {
-        let committee = self.configuration.committee();
-        let Some(committee) = committee.filter(|_| self.accepts_report(report)) else { return };
+        if !self.accepts_report(report) {
+            return;
+        }
+        let Some(committee) = self.configuration.committee() else { return };
         let moment = Moment { seq: self.agreed.seq, time: self.agreed.time };
         let epoch = self.configuration.epoch;
         let needed = committee.weak_quorum();

@@ -428,7 +428,11 @@ impl NextEpoch {
     /// in the next epoch, so it could still sign in this one. Without a quorum of new keys, too few members
     /// may be running to begin the next epoch.
     pub(crate) fn update_end(&mut self, at: Seq, time: Timestamp, current: &Configuration) {
-        let Some(since) = self.ends_since.filter(|_| self.end.is_none()) else { return };
+        // Replicas limit their votes by the end, so it never moves once it is fixed.
+        if self.end.is_some() {
+            return;
+        }
+        let Some(since) = self.ends_since else { return };
         let announced = self.members.iter().filter(|planned| planned.has_announced).count();
         // A faulty primary may move the time by the tolerance, back at first and then ahead.
         let wait = KEY_WAIT.plus(current.parameters.time_tolerance.times(2));

@@ -67,14 +67,13 @@ impl<'a> Evaluation<'a> {
         context: Option<&'a RawContext>,
         next: u64,
     ) -> Evaluation<'a> {
-        let (changes, changed, weights) = Default::default();
         Evaluation {
             snapshot,
             context,
             next,
-            changes,
-            changed,
-            weights,
+            changes: Default::default(),
+            changed: Default::default(),
+            weights: Default::default(),
             returned_bytes: 0,
             has_consent: false,
         }

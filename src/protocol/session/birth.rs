@@ -72,8 +72,10 @@ impl BirthQuery {
         (executed, bound): (Seq, Seq),
         committee: Committee,
     ) -> Result<Option<Seq>, Reject> {
-        let round =
-            self.round.as_mut().filter(|_| nonce == self.nonce).ok_or(Reject::WrongNonce)?;
+        if nonce != self.nonce {
+            return Err(Reject::WrongNonce);
+        }
+        let round = self.round.as_mut().ok_or(Reject::WrongNonce)?;
         round.executed.record(from, executed);
         round.bounds.record(from, bound);
         // A correct replica has executed this number, so `born` is not in the future.

@@ -614,7 +614,9 @@ impl Reads {
     /// Repeats queries whose proofs were forgotten, because the session learned of a new epoch.
     pub(super) fn retry_now(&mut self, out: &mut Output) {
         for (number, read) in &mut self.with_proof {
-            if let Some(last) = read.asked.last().filter(|_| read.awaits_epoch_proofs) {
+            if read.awaits_epoch_proofs
+                && let Some(last) = read.asked.last()
+            {
                 let query = ClientMessage::Prove(*number, read.operation.clone());
                 out.send(Recipient::One(*last), query);
                 read.awaits_epoch_proofs = false;

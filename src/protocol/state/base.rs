@@ -193,13 +193,16 @@ fn valid_clients(tree: &Tree) -> Option<Vec<ClientRecord>> {
             let found: Protection = wire::decode(&entry.value, MAX_BYTES).ok()?;
             policy::require_settable(&found.prefix, &found.policy, policies.iter().cloned())
                 .ok()?;
-            (policy::entry_key(&found.prefix).ok()? == key && found.since == 0).then_some(())?;
+            if policy::entry_key(&found.prefix).ok()? != key || found.since != 0 {
+                return None;
+            }
             policies.push(found);
         } else {
             let timer: Timer = wire::decode(&entry.value, MAX_BYTES).ok()?;
             let is_timer = key == timers::key_of(u64::from_be_bytes(*key.last_chunk()?));
-            (is_timer && timer == Timer::new(timer.owner, timer.span, Seq::GENESIS))
-                .then_some(())?;
+            if !is_timer || timer != Timer::new(timer.owner, timer.span, Seq::GENESIS) {
+                return None;
+            }
         }
     }
     (records.len() <= MAX_CLIENTS && are_distinct(&records)).then_some(records)

@@ -163,8 +163,10 @@ impl Sessions {
 
     /// Evicts the least recently used session if there are too many. Returns whether it did.
     fn evict(&mut self, tree: &mut Tree, max_sessions: u64, seq: Seq) -> bool {
-        let is_full = self.by_use.len() as u64 > max_sessions;
-        let oldest = self.by_use.values().next().copied().filter(|_| is_full);
+        if self.by_use.len() as u64 <= max_sessions {
+            return false;
+        }
+        let oldest = self.by_use.values().next().copied();
         let Some(born) = oldest.and_then(|process| self.remove(tree, process, seq)) else {
             return false;
         };

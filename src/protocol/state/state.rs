@@ -543,7 +543,7 @@ impl State {
         if result.is_some() {
             self.work = self.work.plus(COMMAND);
         }
-        if let Some(result) = result.as_ref().filter(|_| is_charged) {
+        if is_charged && let Some(result) = &result {
             self.charge_command(context, &client, operation, result);
         }
         let result = result

@@ -35,7 +35,9 @@ impl Position {
     /// The position after the next event, if that has this revision. None if the revision is before the position.
     pub fn after_event(self, revision: u64) -> Option<Position> {
         let before = self.max(Position::after(revision.checked_sub(1)?));
-        (before.through < revision).then_some(())?;
+        if before.through >= revision {
+            return None;
+        }
         Some(Position { events: before.events.checked_add(1)?, ..before })
     }
 

@@ -129,10 +129,16 @@ struct Exhausted;
 
 impl Meter {
     pub fn new(cap: Work) -> Meter {
-        let (bytes, history_bytes, upkeep) = Default::default();
         let cap = Cell::new(cap);
         let spent = Cell::new(OPERATION);
-        Meter { cap, spent, bytes, history_bytes, upkeep, max_result_bytes: DEFAULT_RESULT_BYTES }
+        Meter {
+            cap,
+            spent,
+            bytes: Default::default(),
+            history_bytes: Default::default(),
+            upkeep: Default::default(),
+            max_result_bytes: DEFAULT_RESULT_BYTES,
+        }
     }
 
     pub(super) fn with_limits(cap: Work, limits: &RequestLimits) -> Meter {

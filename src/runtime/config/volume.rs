@@ -109,7 +109,9 @@ impl Volume<'_> {
             return Err(VolumeError::WrongKey);
         }
         // A replica that joins fetches a later state.
-        if let Some(origin) = origin.filter(|_| founder.is_some()) {
+        if founder.is_some()
+            && let Some(origin) = origin
+        {
             base_file::load(&self.cluster(), &origin, |_, _| ())?.ok_or(VolumeError::NoBase)?;
         }
         write_private(self.first_key(), text.as_bytes())

@@ -133,8 +133,12 @@ impl Server {
 
 impl<T> Queues<T> {
     fn new(max_waiting: usize) -> Queues<T> {
-        let (waiting, turns) = Default::default();
-        Queues { waiting, turns, was_client: false, max_waiting }
+        Queues {
+            waiting: Default::default(),
+            turns: Default::default(),
+            was_client: false,
+            max_waiting,
+        }
     }
 
     /// Adds an answer, unless too many wait for the same recipient.

@@ -125,12 +125,11 @@ impl Budgets {
         parameters: &Parameters,
         committee: Committee,
     ) -> Budgets {
-        let (accounts, idle) = Default::default();
         Budgets {
             platform,
             reserves: Mutex::new(Reserves::of(parameters, committee)),
-            accounts,
-            idle,
+            accounts: Default::default(),
+            idle: Default::default(),
         }
     }
 

@@ -99,8 +99,10 @@ pub enum ReplayError {
 }
 
 fn require_version(epoch: &ActiveEpoch) -> Result<(), ReplayError> {
-    let error = ReplayError::Version(epoch.number(), epoch.parameters.protocol_version);
-    epoch.parameters.are_supported().then_some(()).ok_or(error)
+    if !epoch.parameters.are_supported() {
+        return Err(ReplayError::Version(epoch.number(), epoch.parameters.protocol_version));
+    }
+    Ok(())
 }
 
 /// The state that the records so far have established.

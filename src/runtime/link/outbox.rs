@@ -100,8 +100,13 @@ pub struct Outbox {
 
 impl Outbox {
     pub fn new(room: Room) -> Outbox {
-        let (urgent, bulk) = Default::default();
-        let queues = Queues { urgent, bulk, taken: 0, room, dropped: 0 };
+        let queues = Queues {
+            urgent: Default::default(),
+            bulk: Default::default(),
+            taken: 0,
+            room,
+            dropped: 0,
+        };
         Outbox { queues: Mutex::new(queues), filled: Notify::new() }
     }
 

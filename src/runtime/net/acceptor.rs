@@ -142,8 +142,13 @@ impl Handshakes {
             .into_iter()
             .filter_map(|address| address.parse::<SocketAddr>().ok());
         let replica_addresses = listed.map(|address| network_of(address.ip())).collect();
-        let (tasks, running, failing) = Default::default();
-        Handshakes { tasks, running, replica_addresses, failing, start: Instant::now() }
+        Handshakes {
+            tasks: Default::default(),
+            running: Default::default(),
+            replica_addresses,
+            failing: Default::default(),
+            start: Instant::now(),
+        }
     }
 
     /// Whether this address may begin a handshake.

@@ -309,7 +309,7 @@ pub(crate) fn prepare(stream: &TcpStream, max_silence: Duration) -> io::Result<(
 
 /// Fails unless both sides agreed on the protocol.
 pub(crate) fn require_protocol(agreed: Option<&[u8]>) -> Result<(), ConnectionRefusal> {
-    (agreed == Some(PROTOCOL)).then_some(()).ok_or(ConnectionRefusal::WrongProtocol)
+    if agreed == Some(PROTOCOL) { Ok(()) } else { Err(ConnectionRefusal::WrongProtocol) }
 }
 
 /// Reads the first message of the peer.

@@ -251,7 +251,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
                 if self.reads > MAX_SMALL_READS + incomplete / MIN_READ_BYTES {
                     return Err(FrameError::TooManyPieces);
                 }
-                if let Some(observer) = self.observer.as_mut().filter(|_| incomplete > SMALL_BYTES) {
+                if incomplete > SMALL_BYTES && let Some(observer) = &mut self.observer {
                     observer.report_if_due();
                 }
                 Ok(bytes)

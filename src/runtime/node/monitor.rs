@@ -52,16 +52,15 @@ pub(super) struct Monitor {
 
 impl Monitor {
     pub(super) fn new(metrics: Arc<Metrics>) -> Monitor {
-        let (times, peers, progress, latest_syncs) = Default::default();
         Monitor {
             metrics,
-            times,
-            peers,
+            times: Default::default(),
+            peers: Default::default(),
             last_view_change: None,
             waiting: None,
             foreign_key: None,
-            progress,
-            latest_syncs,
+            progress: Default::default(),
+            latest_syncs: Default::default(),
         }
     }
 

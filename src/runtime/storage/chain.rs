@@ -2,6 +2,7 @@
 
 use super::error::StorageError;
 use super::file_system::FileSystem;
+use crate::error::IoResult;
 use quorate_core::types::Epoch;
 use quorate_core::wire;
 use quorate_message::EpochProof;
@@ -69,8 +70,7 @@ impl Chain {
     /// Writes the epoch proof with which an epoch begins, durably. An existing file is replaced.
     pub(super) fn write(&self, epoch: Epoch, epoch_proof: &EpochProof) -> Result<(), StorageError> {
         let path = self.path(epoch);
-        self.replace(&path, &wire::encode(epoch_proof))
-            .map_err(|error| StorageError::from_io("writing", &path, error))
+        self.replace(&path, &wire::encode(epoch_proof)).or_full_or_fatal("writing", &path)
     }
 
     fn replace(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {

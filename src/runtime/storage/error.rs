@@ -240,6 +240,25 @@ impl StorageError {
     }
 }
 
+/// Says what the storage was doing when an I/O operation failed.
+pub(crate) trait IoResult<T> {
+    /// For an operation that must not be retried, such as a sync.
+    fn or_fatal(self, doing: &'static str, path: &Path) -> Result<T, StorageError>;
+
+    /// For an operation that may be retried if the disk is full.
+    fn or_full_or_fatal(self, doing: &'static str, path: &Path) -> Result<T, StorageError>;
+}
+
+impl<T> IoResult<T> for io::Result<T> {
+    fn or_fatal(self, doing: &'static str, path: &Path) -> Result<T, StorageError> {
+        self.map_err(|error| StorageError::fatal(doing, path, error))
+    }
+
+    fn or_full_or_fatal(self, doing: &'static str, path: &Path) -> Result<T, StorageError> {
+        self.map_err(|error| StorageError::from_io(doing, path, error))
+    }
+}
+
 /// The files of a data directory number their own formats. All lower numbers belong to the retired protocol version.
 fn describe_other_version(found: u32, expected: u32) -> String {
     if found < expected {

@@ -209,5 +209,5 @@ pub(super) fn read_body(segment: &[u8], offset: usize, head: Head) -> Option<&[u
     let padding = segment.get(begin + head.length..offset + frame_bytes(head.length));
     let is_whole = crc32fast::hash(body) == head.body
         && padding.unwrap_or_default().iter().all(|byte| *byte == 0);
-    body.strip_suffix(&[END]).filter(|_| is_whole)
+    if is_whole { body.strip_suffix(&[END]) } else { None }
 }

@@ -57,6 +57,7 @@ pub use chain::has_epoch_ended;
 pub use error::StorageError;
 pub use state_writer::OnSaved;
 
+use crate::error::IoResult;
 use chain::Chain;
 use file_system::{FileSystem, OsFileSystem};
 use lock::Lock;
@@ -219,9 +220,7 @@ impl Storage {
         let (states, loaded) = open_states(&states_path, replayed.below)?;
         let (chain, epoch_proofs) =
             Chain::open(files.clone(), directory.join(chain::EPOCH_PROOFS))?;
-        files
-            .sync_directory(directory)
-            .map_err(|error| StorageError::fatal("syncing", directory, error))?;
+        files.sync_directory(directory).or_fatal("syncing", directory)?;
         let found = Found {
             records: replayed.records,
             states: loaded.states,
@@ -288,7 +287,7 @@ impl Storage {
         let path = self.directory.join(ROLLED_BACK);
         let marked =
             self.files.create(&path).and_then(|_| self.files.sync_directory(&self.directory));
-        marked.map_err(|error| StorageError::from_io("creating", &path, error))
+        marked.or_full_or_fatal("creating", &path)
     }
 
     /// Whether the thread of a worker would be awake.
@@ -370,7 +369,7 @@ fn ensure_directory(files: &dyn FileSystem, directory: &Path) -> Result<(), Stor
         return match files.sync_directory(parent) {
             // The parent belongs to another user, who created this directory too.
             Err(error) if cannot_sync(&error) => Ok(()),
-            named => named.map_err(|error| StorageError::fatal("syncing", parent, error)),
+            named => named.or_fatal("syncing", parent),
         };
     }
     ensure_directory(files, parent)?;

@@ -4,6 +4,7 @@
 //! state, so other users must not read it.
 
 use super::error::StorageError;
+use crate::error::IoResult;
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{Read, Seek, Write};
 use std::os::unix::fs::MetadataExt;
@@ -14,8 +15,7 @@ const ROOT: u32 = 0;
 
 /// Refuses a directory that other users can read, change or replace.
 pub(super) fn require_private(directory: &Path) -> Result<(), StorageError> {
-    let found = fs::metadata(directory)
-        .map_err(|error| StorageError::from_io("opening", directory, error))?;
+    let found = fs::metadata(directory).or_full_or_fatal("opening", directory)?;
     let path = directory.to_owned();
     let ours = rustix::process::geteuid().as_raw();
     if ![ours, ROOT].contains(&found.uid()) {
@@ -42,7 +42,7 @@ impl Lock {
             .read(true)
             .write(true)
             .open(&path)
-            .map_err(|error| StorageError::from_io("opening", &path, error))?;
+            .or_full_or_fatal("opening", &path)?;
         require_locked(directory, &file, file.try_lock())?;
         // For the error message of another process. The lock holds without it.
         let _ = file.set_len(0).and_then(|()| file.rewind());
@@ -55,7 +55,7 @@ impl Lock {
         let path = directory.join("lock");
         let file = match File::open(&path) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
-            opened => opened.map_err(|error| StorageError::fatal("opening", &path, error))?,
+            opened => opened.or_fatal("opening", &path)?,
         };
         require_locked(directory, &file, file.try_lock_shared())?;
         Ok(Some(Lock { _file: file }))

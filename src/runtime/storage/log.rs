@@ -12,6 +12,7 @@ use super::preallocation::Preallocator;
 use super::replay::{End, Segment, require_identity};
 use super::synced::Synced;
 use super::{DiskOwner, StorageOptions, ensure_directory};
+use crate::error::IoResult;
 use quorate_core::types::Seq;
 use quorate_core::wire::MAX_BYTES;
 use quorate_replica::Durable;
@@ -107,9 +108,7 @@ impl Log {
         options: &StorageOptions,
     ) -> Result<(Log, Replayed), StorageError> {
         ensure_directory(&*files, directory)?;
-        let names = files
-            .names(directory)
-            .map_err(|error| StorageError::fatal("reading", directory, error))?;
+        let names = files.names(directory).or_fatal("reading", directory)?;
         let numbers: BTreeMap<u64, PathBuf> = names
             .iter()
             .filter_map(|name| Some((segment_number(name)?, directory.join(name))))
@@ -132,8 +131,7 @@ impl Log {
         found: &BTreeMap<u64, PathBuf>,
     ) -> Result<(Log, Replayed), StorageError> {
         for path in found.values() {
-            let bytes =
-                files.read(path).map_err(|error| StorageError::fatal("reading", path, error))?;
+            let bytes = files.read(path).or_fatal("reading", path)?;
             if bytes.iter().skip(HEADER_BYTES).any(|byte| *byte != 0) {
                 let why =
                     format!("{} holds records, and the manifest names their owner", path.display());
@@ -213,7 +211,7 @@ impl Log {
                 let why = format!("the log has the segments {} to {last}", manifest.first);
                 return Err(StorageError::Missing { path, why });
             };
-            let bytes = bytes.map_err(|error| StorageError::fatal("reading", &path, error))?;
+            let bytes = bytes.or_fatal("reading", &path)?;
             let segment = Segment { path: &path, bytes: &bytes, number, is_last: number == last };
             let header = segment.header(manifest.name.identity)?;
             let follows = before.is_none_or(|end| end.chain == header.chain);
@@ -240,8 +238,7 @@ impl Log {
             let why = "the manifest names no segment".to_owned();
             return Err(StorageError::Missing { path: segment_path(directory, last), why });
         };
-        let file =
-            files.open(&path).map_err(|error| StorageError::from_io("opening", &path, error))?;
+        let file = files.open(&path).or_full_or_fatal("opening", &path)?;
         let active = Active { number: last, path, file, bytes: bytes.len() as u64, end };
         let preallocator = Preallocator::new(files.clone(), directory, options.has_threads);
         let mut log = Log::new(files, directory, options, manifest, active, preallocator)?;
@@ -255,9 +252,7 @@ impl Log {
         } else {
             log.active.rewrite_last_frame(bytes)?;
         }
-        log.files
-            .sync_directory(directory)
-            .map_err(|error| StorageError::fatal("syncing", directory, error))?;
+        log.files.sync_directory(directory).or_fatal("syncing", directory)?;
         let cut_bytes = std::mem::take(&mut log.active.end.torn);
         let segments = old_segments.len() + 1;
         // A crash interrupted the removal of these segments. They may hold an old secret.
@@ -431,7 +426,7 @@ impl Log {
             self.buffer.truncate(unsealed_bytes);
             return Err(StorageError::from_io("writing", path, error));
         }
-        self.active.file.sync().map_err(|error| StorageError::fatal("syncing", path, error))?;
+        self.active.file.sync().or_fatal("syncing", path)?;
         self.active.end.offset += self.buffer.len();
         self.synced.store(self.active.end(&self.manifest.name));
         self.active.end.chain = chain;
@@ -516,8 +511,8 @@ impl Active {
             let zeros = vec![0; self.end.torn];
             self.file
                 .write_at(self.end.offset as u64, &zeros)
-                .map_err(|error| StorageError::from_io("writing", &self.path, error))?;
-            self.file.sync().map_err(|error| StorageError::fatal("syncing", &self.path, error))?;
+                .or_full_or_fatal("writing", &self.path)?;
+            self.file.sync().or_fatal("syncing", &self.path)?;
             self.end.torn = 0;
         }
         Ok(())
@@ -534,10 +529,8 @@ impl Active {
         bytes.truncate(offset);
         // In a debug build, `resize` would write the megabytes one by one.
         bytes.extend_from_slice(&vec![0; length - bytes.len()]);
-        self.file
-            .write_at(last as u64, &bytes[last..])
-            .map_err(|error| StorageError::from_io("writing", &self.path, error))?;
-        self.file.sync().map_err(|error| StorageError::fatal("syncing", &self.path, error))
+        self.file.write_at(last as u64, &bytes[last..]).or_full_or_fatal("writing", &self.path)?;
+        self.file.sync().or_fatal("syncing", &self.path)
     }
 }
 

@@ -4,6 +4,7 @@
 
 use super::error::StorageError;
 use super::file_system::FileSystem;
+use crate::error::IoResult;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -83,8 +84,8 @@ impl Preallocator {
         self.work();
         if self.ready.is_none_or(|ready| ready < bytes) {
             self.ready = None;
-            let made = create(&*self.files, &self.path, bytes)
-                .map_err(|error| StorageError::from_io("writing", &self.path, error))?;
+            let made =
+                create(&*self.files, &self.path, bytes).or_full_or_fatal("writing", &self.path)?;
             self.ready = Some(made);
         }
         Ok(&self.path)

@@ -7,6 +7,7 @@
 use super::error::StorageError;
 use super::file_system::{FileSystem, Handle};
 use super::frame::{Name, Place, checksum};
+use crate::error::IoResult;
 use std::io::ErrorKind;
 use std::path::Path;
 
@@ -31,12 +32,12 @@ impl Synced {
             Err(error) if error.kind() == ErrorKind::NotFound => files.create(&path),
             opened => opened,
         };
-        let file = file.map_err(|error| StorageError::from_io("opening", &path, error))?;
+        let file = file.or_full_or_fatal("opening", &path)?;
         let mut bytes = [0; BYTES];
         match file.read_at(0, &mut bytes) {
             // The file is new or was cut short: it holds no position.
             Err(error) if error.kind() == ErrorKind::UnexpectedEof => {}
-            read => read.map_err(|error| StorageError::fatal("reading", &path, error))?,
+            read => read.or_fatal("reading", &path)?,
         }
         let number = |at| u64::from_le_bytes(*bytes[at..].first_chunk().expect("there are twenty"));
         let segment = number(0);

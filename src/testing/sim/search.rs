@@ -53,8 +53,12 @@ pub struct Search {
 
 impl Search {
     pub fn new(seed: u64) -> Search {
-        let (summaries, kept, situations) = Default::default();
-        Search { random: Random::new(seed), summaries, kept, situations }
+        Search {
+            random: Random::new(seed),
+            summaries: Default::default(),
+            kept: Default::default(),
+            situations: Default::default(),
+        }
     }
 
     /// Returns the next schedule to run.

@@ -279,8 +279,10 @@ impl Checkpoints {
 
     /// The vote of a replica for the start of the epoch, until that checkpoint has a certificate.
     pub(crate) fn uncertified_vote(&self, by: ReplicaId) -> Option<&Signed<Checkpoint>> {
-        let tally = self.votes.get(&self.stable).filter(|_| self.certificate.is_none())?;
-        tally.vote_of(by).map(|vote| &**vote)
+        if self.certificate.is_some() {
+            return None;
+        }
+        self.votes.get(&self.stable)?.vote_of(by).map(|vote| &**vote)
     }
 
     /// Returns the missing own vote for a checkpoint with a saved state (CP-1).

@@ -90,7 +90,7 @@ impl Replica {
         let earlier = self.views.slot(seq).and_then(|slot| slot.unaccepted.clone());
         let is_known =
             earlier.as_ref().is_some_and(|earlier| earlier.body.digest() == batch.digest());
-        if let Some(earlier) = earlier.filter(|_| !is_known) {
+        if !is_known && let Some(earlier) = earlier {
             self.report_evidence(proposal.conflict(&earlier.proposal));
 
             // A faulty primary could otherwise keep us checking one batch after another for the

@@ -58,8 +58,13 @@ pub(crate) struct Mempool {
 
 impl Mempool {
     pub(crate) fn new(max_bytes_per_client: usize) -> Mempool {
-        let (shares, delay, allowance, offers) = Default::default();
-        Mempool { pool: Pool::new(max_bytes_per_client), shares, delay, allowance, offers }
+        Mempool {
+            pool: Pool::new(max_bytes_per_client),
+            shares: Default::default(),
+            delay: Default::default(),
+            allowance: Default::default(),
+            offers: Default::default(),
+        }
     }
 
     pub(crate) fn pool(&self) -> &Pool {

@@ -111,7 +111,10 @@ impl Replica {
     ) -> Result<(), Reject> {
         // At the primary, each backup has room of its own for what it forwards. So a client that
         // fills its queue here cannot keep out a request for which a backup's timer runs (NC-2).
-        let room = peer.filter(|_| self.views.is_primary()).map_or(Room::Common, Room::Of);
+        let room = match peer {
+            Some(backup) if self.views.is_primary() => Room::Of(backup),
+            _ => Room::Common,
+        };
         if !self.mempool.add(item.clone(), room, self.now.instant, &self.epoch.parameters) {
             return Err(Reject::Duplicate);
         }
@@ -220,12 +223,10 @@ impl Replica {
         let state = self.executor.state();
         let (certificate, epoch) = self.stable_proof();
         // A proof shows parts of other keys, too. The current rights count, not those at the checkpoint.
-        let may_read = self.may_read_all(from.client);
-        let certificate =
-            certificate.filter(|_| may_read && state.proof_range(&operation).is_some());
+        let may_prove = self.may_read_all(from.client) && state.proof_range(&operation).is_some();
         let tree =
             certificate.as_ref().and_then(|stable| self.checkpoints.state(stable.seq())).cloned();
-        let Some((certificate, tree)) = certificate.zip(tree) else {
+        let (true, Some(certificate), Some(tree)) = (may_prove, certificate, tree) else {
             self.out.reply(from, ToClient::NotReady(number));
             return Err(Reject::NotReady);
         };

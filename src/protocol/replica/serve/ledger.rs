@@ -121,9 +121,10 @@ impl Replica {
         let mut records = Vec::from_iter(stable.cloned().map(LedgerRecord::Checkpoint));
         let mut bytes = 0;
         for seq in (range.after.0..range.last.0).map(|before| Seq(before).next()) {
-            let Some(decided) = self.entries.executable(seq).filter(|_| bytes < range.bytes) else {
+            if bytes >= range.bytes {
                 break;
-            };
+            }
+            let Some(decided) = self.entries.executable(seq) else { break };
             let batch = self.entries.batch(decided.digest()).cloned();
             let certificate = CommitCertificate::clone(decided);
             bytes += wire::size(&certificate) + batch.as_ref().map_or(0, |batch| batch.size());

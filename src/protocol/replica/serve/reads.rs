@@ -98,10 +98,16 @@ impl Reads {
 
     /// Returns when waiting queries or watches must be examined next.
     fn deadline(&self, executed: Seq, may_answer: bool, now: Instant) -> Option<Instant> {
-        let first = self.pending.front().filter(|first| first.barrier <= executed || !may_answer);
-        let has_pages = may_answer && self.streams.index.has_woken();
-        let turn = self.streams.next_turn().filter(|_| may_answer);
-        (first.is_some() || self.watches.has_woken() || has_pages).then_some(now).or(turn)
+        if !may_answer {
+            // Waiting queries are refused immediately, and streams pause.
+            let has_queries = !self.pending.is_empty() || self.watches.has_woken();
+            return has_queries.then_some(now);
+        }
+        let is_first_ready = self.pending.front().is_some_and(|first| first.barrier <= executed);
+        if is_first_ready || self.watches.has_woken() || self.streams.index.has_woken() {
+            return Some(now);
+        }
+        self.streams.next_turn()
     }
 
     /// Wakes the watches that wait for one of these keys of the tree.

@@ -126,8 +126,14 @@ pub struct Entries<'a> {
 
 impl<'a> Entries<'a> {
     pub(super) fn new(root: &'a Branch, range: &KeyRange) -> Entries<'a> {
-        let (open, first, last, since, walk) = Default::default();
-        let mut entries = Entries { open, range: range.clone(), first, last, since, walk };
+        let mut entries = Entries {
+            open: Default::default(),
+            range: range.clone(),
+            first: Default::default(),
+            last: Default::default(),
+            since: Default::default(),
+            walk: Default::default(),
+        };
         entries.enter(root, Some(0), Some(0));
         entries
     }

@@ -92,7 +92,7 @@ impl Batches {
             let spent = now.elapsed().min(PATIENCE + POLL_INTERVAL);
             if (is_check_due || is_searching) && self.is_drained() {
                 sources.check_cluster().await?;
-                if let Some(wait) = self.wait.as_mut().filter(|_| is_searching) {
+                if is_searching && let Some(wait) = &mut self.wait {
                     wait.searched += spent;
                 }
             }

@@ -184,7 +184,7 @@ impl Download<'_> {
                 .available(MAX_OPEN)
                 .into_iter()
                 .find(|to| asked.is_none_or(|(last, _)| last != to));
-            if let Some(to) = to.filter(|_| has_room) {
+            if has_room && let Some(to) = to {
                 self.asked.insert(path.clone(), (to, Instant::now()));
                 self.sources.ask(to, LedgerQuery::Part(self.seq, path));
             }

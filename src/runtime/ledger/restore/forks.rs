@@ -45,9 +45,10 @@ impl ForkCheck {
         digest: Digest,
     ) -> Result<(), RestoreError> {
         if let Some((other, proven)) = self.proven_at(seq) {
-            return (proven == digest)
-                .then_some(())
-                .ok_or_else(|| RestoreError::conflict(other, input, seq));
+            if proven != digest {
+                return Err(RestoreError::conflict(other, input, seq));
+            }
+            return Ok(());
         }
         match self.0.last_mut() {
             Some(run) if run.input == input && run.first.plus(run.digests.len() as u64) == seq => {

@@ -51,14 +51,13 @@ impl Merge {
                 .expect("each epoch starts at a higher number");
             epochs.insert(epoch.number(), (epoch, None));
         }
-        let (latest, earlier, batches, pending) = Default::default();
         Merge {
-            latest,
-            earlier,
+            latest: Default::default(),
+            earlier: Default::default(),
             stop: Stop::new(until),
             forks,
-            batches,
-            pending,
+            batches: Default::default(),
+            pending: Default::default(),
             first_epoch,
             epochs,
         }
@@ -133,7 +132,7 @@ impl Merge {
         let (known, other) = self.epochs.entry(epoch.number()).or_insert((epoch, None));
         let other = other.get_or_insert_with(|| input.into());
         let conflict = || RestoreError::conflict(other, input, start.min(known.start()));
-        (known.start() == start).then_some(()).ok_or_else(conflict)
+        if known.start() == start { Ok(()) } else { Err(conflict()) }
     }
 
     pub(super) fn add_state(&mut self, executor: Option<Executor>) {

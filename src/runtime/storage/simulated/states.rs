@@ -4,6 +4,7 @@
 //! crashes, full disks and failed syncs still decide which version a start finds.
 
 use super::SimulatedFiles;
+use crate::error::IoResult;
 use crate::file_system::{FileSystem, Handle};
 use crate::state_writer::{OnSaved, StateStore};
 use crate::states::{Job, Loaded};
@@ -41,9 +42,7 @@ impl StatesInMemory {
     ) -> Result<(Storage, Found), StorageError> {
         let shared = Arc::new(files.clone());
         Storage::open_with(shared, directory, identity, options, on_saved, |path, stable| {
-            let mut store = self
-                .load(files, path)
-                .map_err(|error| StorageError::from_io("reading", path, error))?;
+            let mut store = self.load(files, path).or_full_or_fatal("reading", path)?;
             // The version may exist only in the cache of the system.
             store.commit(store.current.clone())?;
             let latest = store.current.keys().next_back().copied().unwrap_or_default();
@@ -79,10 +78,8 @@ impl Store {
         let mut versions = self.versions.0.lock();
         let number = versions.len() as u64 + 1;
         versions.insert(number, next.clone());
-        self.file
-            .write_at(0, &number.to_le_bytes())
-            .map_err(|error| StorageError::from_io("writing", &self.path, error))?;
-        self.file.sync().map_err(|error| StorageError::fatal("syncing", &self.path, error))?;
+        self.file.write_at(0, &number.to_le_bytes()).or_full_or_fatal("writing", &self.path)?;
+        self.file.sync().or_fatal("syncing", &self.path)?;
         self.current = next;
         Ok(())
     }

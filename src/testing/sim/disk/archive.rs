@@ -81,7 +81,8 @@ impl Archived {
         reader: Option<ArchiveReader>,
         files: &SimulatedFiles,
     ) -> Option<String> {
-        (self.queued, self.is_due) = Default::default();
+        self.queued = Default::default();
+        self.is_due = Default::default();
         let kept = self
             .durable
             .clone()

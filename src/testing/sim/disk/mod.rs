@@ -243,7 +243,10 @@ impl Disk {
             self.archived = Archived::new(self.options.ledger_bytes);
             self.is_marked_rolled_back = false;
             set_aside(&self.files, Path::new(DIRECTORY))?;
-            (self.durable, self.lost_state, self.unsynced, self.proven) = Default::default();
+            self.durable = Default::default();
+            self.lost_state = Default::default();
+            self.unsynced = Default::default();
+            self.proven = Default::default();
         }
         let saved = Arc::<Mutex<Vec<_>>>::default();
         let has_state_error = Arc::<AtomicBool>::default();

@@ -174,8 +174,14 @@ fn put_on_slow_links(plan: &mut Plan, mbits: u64) {
     plan.settings = ReplicaSettings::default();
     plan.limits = QueueLimits::DEFAULT;
     plan.retry_interval = quorate_session::ClientSettings::default().retry_interval;
-    (plan.byzantine_behaviours, plan.twins, plan.hostile, plan.changes) = Default::default();
-    (plan.has_party, plan.has_lock, plan.starves_threads, plan.max_step_delay) = Default::default();
+    plan.byzantine_behaviours = Default::default();
+    plan.twins = Default::default();
+    plan.hostile = Default::default();
+    plan.changes = Default::default();
+    plan.has_party = Default::default();
+    plan.has_lock = Default::default();
+    plan.starves_threads = Default::default();
+    plan.max_step_delay = Default::default();
     plan.faults = vec![(Instant(1_000_000), Fault::LargePut(1_000_000))];
     plan.heals_at = Instant(2_000_000);
     plan.timeout = Span::seconds(120);

@@ -64,8 +64,13 @@ impl World {
             .session
             .watch(self.now, topic.clone(), position, credit)
             .expect("the only watch");
-        let (values, waiting) = Default::default();
-        client.mirror = Some(Mirror { watch, topic, position, values, waiting });
+        client.mirror = Some(Mirror {
+            watch,
+            topic,
+            position,
+            values: Default::default(),
+            waiting: Default::default(),
+        });
     }
 
     /// Checks and applies what the client's watch has learned.
