@@ -124,7 +124,8 @@ pub fn binary_name() -> &'static str {
     SERVICE_BINARY.get().map_or("quorate", String::as_str)
 }
 
-/// The command that starts a replica. Only root can read the keys of the packaged one, which must not run as root.
+/// The command that starts a replica. Only root can read the keys of the packaged one, which must
+/// not run as root.
 pub fn start_command(config: &str) -> String {
     let packaged = Path::new("/etc/quorate/config/replica.toml");
     if std::fs::canonicalize(config).is_ok_and(|path| path == packaged) {

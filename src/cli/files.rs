@@ -69,7 +69,8 @@ pub fn read_file_or_stdin(path: &Path) -> Result<Vec<u8>, Failure> {
     Ok(bytes)
 }
 
-/// Parses a path that is written to a configuration file, where a relative one would have another meaning.
+/// Parses a path that is written to a configuration file, where a relative one would have another
+/// meaning.
 pub fn absolute(text: &str) -> std::io::Result<String> {
     std::path::absolute(text).map(|path| path.display().to_string())
 }

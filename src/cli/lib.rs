@@ -1,7 +1,7 @@
 //! Quorate is a Byzantine fault-tolerant replication service, based on PBFT with signatures.
 //!
-//! This package is the `quorate` binary, a replicated key-value store. As a library, it has one function:
-//! [`run`] gives a service of your own the same server and admin commands.
+//! This package is the `quorate` binary, a replicated key-value store. As a library, it has one
+//! function: [`run`] gives a service of your own the same server and admin commands.
 //!
 //! | crate | use it to |
 //! | --- | --- |
@@ -32,11 +32,12 @@ use failure::{Exit, Failure};
 use quorate_service::Service;
 use std::process::ExitCode;
 
-/// Runs the command line of a server binary for your service. Call it from `main`, outside any async
-/// runtime.
+/// Runs the command line of a server binary for your service. Call it from `main`, outside any
+/// async runtime.
 ///
-/// The binary has the commands that operate a cluster, such as `init`, `party`, `node`, `status`, `proposal`
-/// and `snapshot`. Their options, logging, signals and exit codes are those of `quorate`.
+/// The binary has the commands that operate a cluster, such as `init`, `party`, `node`, `status`,
+/// `proposal` and `snapshot`. Their options, logging, signals and exit codes are those of
+/// `quorate`.
 ///
 /// ```no_run
 /// # use quorate_service::{Context, Data, Service, Snapshot};

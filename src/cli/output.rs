@@ -79,8 +79,8 @@ pub fn print_json(value: &impl Serialize) -> Result<(), Failure> {
     print(format!("{}\n", json_in_ascii(value)).as_bytes())
 }
 
-/// Serializes a value in printable ASCII. JSON allows raw C1 controls and bidirectional overrides in
-/// strings, and a terminal would act on them.
+/// Serializes a value in printable ASCII. JSON allows raw C1 controls and bidirectional overrides
+/// in strings, and a terminal would act on them.
 pub fn json_in_ascii(value: &impl Serialize) -> String {
     let mut text = String::new();
     for unit in

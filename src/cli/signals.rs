@@ -40,8 +40,8 @@ impl Stops {
         Stops::of(&[SignalKind::terminate(), SignalKind::interrupt()])
     }
 
-    /// Also catches SIGQUIT and the other fatal signals, except those that are ignored, as SIGHUP is
-    /// under `nohup`. Child processes then ignore them too.
+    /// Also catches SIGQUIT and the other fatal signals, except those that are ignored, as SIGHUP
+    /// is under `nohup`. Child processes then ignore them too.
     pub fn all_fatal() -> Result<Stops, Failure> {
         let mut kinds = vec![SignalKind::terminate(), SignalKind::interrupt(), SignalKind::quit()];
         let ignored = ignored_signals();

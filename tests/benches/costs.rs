@@ -77,7 +77,8 @@ impl Bench {
         }
     }
 
-    /// Checks a part as a state transfer does. The replica has no transfer, and would drop the part.
+    /// Checks a part as a state transfer does. The replica has no transfer, and would drop the
+    /// part.
     fn accept_part(&self, path: &Path, part: Part) -> Duration {
         let mut download = TreeDownload::new(self.fetched_state, Tree::new());
         let began = Instant::now();
@@ -85,7 +86,8 @@ impl Bench {
         began.elapsed()
     }
 
-    /// Returns the cost of a message, and the peak bytes that one round allocates besides the frame.
+    /// Returns the cost of a message, and the peak bytes that one round allocates besides the
+    /// frame.
     fn measure(&mut self, kind: &Kind) -> (Cost, u64) {
         let mut costs = Vec::with_capacity(ROUNDS);
         let mut peak_bytes = 0;
@@ -146,7 +148,8 @@ impl Bench {
     }
 }
 
-/// Lets the allocator sort the blocks that earlier messages have freed. It sorts some at each large allocation.
+/// Lets the allocator sort the blocks that earlier messages have freed. It sorts some at each large
+/// allocation.
 fn settle_allocator() {
     for _ in 0..10_000 {
         drop(std::hint::black_box(Vec::<u8>::with_capacity(64 << 10)));
@@ -207,8 +210,8 @@ fn filled() -> World {
     world
 }
 
-/// Gives replica 1 three batches of the maximum size: two decided ones, and a proposal behind a gap.
-/// Returns the largest fetches for them.
+/// Gives replica 1 three batches of the maximum size: two decided ones, and a proposal behind a
+/// gap. Returns the largest fetches for them.
 fn fetches_of_large_batches(world: &mut World) -> Vec<Kind> {
     let first = world.replica(1).executed().0 + 1;
     let operation = vec![7; (2 << 20) - 1_000];

@@ -1,8 +1,8 @@
 //! Searches for the operations with the most CPU time for each unit of counted work (WK-1).
 //!
-//! A candidate is a store and a kind of operation. Its time includes what the operations cause later: the
-//! next checkpoint, and deleting their history. The search mutates the worst candidate of each kind. It
-//! fails if one is more than ten times worse than a plain put.
+//! A candidate is a store and a kind of operation. Its time includes what the operations cause
+//! later: the next checkpoint, and deleting their history. The search mutates the worst candidate
+//! of each kind. It fails if one is more than ten times worse than a plain put.
 //!
 //! `QUORATE_SEARCH_SECONDS` sets the length of the search.
 #![allow(missing_docs)]
@@ -67,7 +67,8 @@ struct Candidate {
     value_bytes: usize,
     /// The keys are spread over this many long prefixes.
     paths: usize,
-    /// Further keys that leave each prefix at each of its nibbles. They make the tree deep and wide.
+    /// Further keys that leave each prefix at each of its nibbles. They make the tree deep and
+    /// wide.
     neighbours: usize,
     /// Ranges in the client's rights; 0 for all rights.
     rights: usize,
@@ -266,7 +267,8 @@ impl Candidate {
         operation.to_bytes()
     }
 
-    /// Measures one batch of operations. Takes the faster of two runs, because other processes disturb the caches.
+    /// Measures one batch of operations. Takes the faster of two runs, because other processes
+    /// disturb the caches.
     fn measure(self) -> Measured {
         let store = self.build();
         let [one, other] = [(); 2].map(|()| self.measure_on(&store));

@@ -1,7 +1,8 @@
 //! Runs the bank example, and so `quorate::run`, as real processes.
 //!
-//! `cargo test` builds the example only as a test harness. So this test contains the example, and becomes
-//! it when started under the name `bank`. It has no harness, which would reject the example's arguments.
+//! `cargo test` builds the example only as a test harness. So this test contains the example, and
+//! becomes it when started under the name `bank`. It has no harness, which would reject the
+//! example's arguments.
 
 #[allow(unused, reason = "the example's own tests are not built here")]
 #[path = "../../src/protocol/service/examples/bank.rs"]

@@ -2,7 +2,8 @@
 //!
 //! Tests wait for conditions and not for fixed times. The timeout suits the slowest machine.
 
-// The simulator's checker of linearizability. A dependency on the simulator would compile all of it.
+// The simulator's checker of linearizability. A dependency on the simulator would compile all of
+// it.
 mod byzantine;
 mod client;
 mod commands;

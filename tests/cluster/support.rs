@@ -269,7 +269,8 @@ impl ReplicaProcesses {
         command
     }
 
-    /// Runs a command of client 0 in the cluster's directory. It must succeed. Returns its JSON output.
+    /// Runs a command of client 0 in the cluster's directory. It must succeed. Returns its JSON
+    /// output.
     pub fn json(&self, line: &str) -> serde_json::Value {
         let output = self.expect(0, &format!("{line} -o json"));
         serde_json::from_str(&output).expect("one object")
@@ -316,8 +317,8 @@ pub fn quorate() -> Command {
     command
 }
 
-/// Runs the binary in the cluster's directory, and requires an exit code. Returns the standard output
-/// after a success, else the error message.
+/// Runs the binary in the cluster's directory, and requires an exit code. Returns the standard
+/// output after a success, else the error message.
 pub fn expect_exit(layout: &Layout, code: i32, line: &str) -> String {
     let output = quorate()
         .current_dir(&layout.directory)

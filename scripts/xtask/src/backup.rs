@@ -1,4 +1,5 @@
-//! Measures snapshots and restores of a large state, and the cost of keeping and verifying a ledger.
+//! Measures snapshots and restores of a large state, and the cost of keeping and verifying a
+//! ledger.
 
 use crate::Result;
 use crate::cluster::{Cluster, REPLICAS};

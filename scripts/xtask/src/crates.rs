@@ -1,4 +1,5 @@
-//! Checks that the crates can be published, and that released fixtures are unchanged. See docs/releasing.md.
+//! Checks that the crates can be published, and that released fixtures are unchanged. See
+//! docs/releasing.md.
 
 use crate::Result;
 use crate::process::{CommandExt, cargo};

@@ -1,4 +1,5 @@
-//! Checks that the files and headings exist that Markdown files link to, and that code and configuration name.
+//! Checks that the files and headings exist that Markdown files link to, and that code and
+//! configuration name.
 
 use crate::Result;
 use crate::process::CommandExt;
@@ -63,8 +64,8 @@ fn links(text: &str) -> impl Iterator<Item = &str> {
     targets.filter(|target| !target.contains("://"))
 }
 
-/// Skips patterns such as `tests/protocol/scenarios/NAME.scenario`, and files directly in `config`, because a
-/// party's directory has such files, too.
+/// Skips patterns such as `tests/protocol/scenarios/NAME.scenario`, and files directly in `config`,
+/// because a party's directory has such files, too.
 fn paths(text: &str) -> impl Iterator<Item = &str> {
     let is_in_repository = |word: &&str| {
         DIRECTORIES.iter().any(|directory| word.starts_with(directory))
@@ -76,8 +77,8 @@ fn paths(text: &str) -> impl Iterator<Item = &str> {
         .filter(|path| !path.contains("NAME") && !path.contains('*'))
 }
 
-/// The pages that any text names, as links from the root. A section is named by its anchor, or as in
-/// "Lost quorum" in docs/backup.md.
+/// The pages that any text names, as links from the root. A section is named by its anchor, or as
+/// in "Lost quorum" in docs/backup.md.
 fn mentions(text: &str) -> impl Iterator<Item = String> {
     text.match_indices("docs/").filter_map(|(start, _)| {
         let (before, rest) = text.split_at(start);

@@ -1,4 +1,5 @@
-//! What the downloads of snapshots and of the ledger share: their client, the bandwidth and the progress bar.
+//! What the downloads of snapshots and of the ledger share: their client, the bandwidth and the
+//! progress bar.
 
 use crate::Failure;
 use crate::globals::Globals;

@@ -61,8 +61,8 @@ Exits with 4 if verification fails.")]
     },
     /// Make your own replica stop reporting evidence, or its past divergence
     ///
-    /// Renames the record's file in the data directory. Run it on the replica's host, with the replica's
-    /// configuration, after the cause is repaired. The replica may be running.
+    /// Renames the record's file in the data directory. Run it on the replica's host, with the
+    /// replica's configuration, after the cause is repaired. The replica may be running.
     #[command(after_help = "Examples:
   quorate evidence dismiss --against 1 --config replica.toml
   quorate evidence dismiss --divergence --config replica.toml

@@ -56,8 +56,8 @@ impl OfflineArgs {
     }
 }
 
-/// Chooses between two files of one cluster. The id does not cover the epoch proofs, so the sender of a file
-/// may have removed some, or have had the quorum of an ended epoch sign others (EP-9).
+/// Chooses between two files of one cluster. The id does not cover the epoch proofs, so the sender
+/// of a file may have removed some, or have had the quorum of an ended epoch sign others (EP-9).
 fn with_most_epochs(
     own: ClusterFile,
     given: ClusterFile,
@@ -131,7 +131,8 @@ pub fn empty_input(subject: impl Display) -> Failure {
     ))
 }
 
-/// Runs code that decodes a state from a file. A faulty quorum can sign a state over which it panics.
+/// Runs code that decodes a state from a file. A faulty quorum can sign a state over which it
+/// panics.
 pub fn decode_state<T>(decode: impl FnOnce() -> Result<T, Failure>) -> Result<T, Failure> {
     catch_panic(decode).map_err(AuditError::UnreadableState)?
 }

@@ -20,9 +20,9 @@ use std::path::PathBuf;
 pub enum Command {
     /// Verify a receipt or a proof
     ///
-    /// Needs only the cluster file and the cluster id, and contacts no replica. State the key and the value
-    /// that you expect: a genuine receipt may prove something else than its sender claims. The output has
-    /// two parts: what the file proves, and what it does not.
+    /// Needs only the cluster file and the cluster id, and contacts no replica. State the key and
+    /// the value that you expect: a genuine receipt may prove something else than its sender
+    /// claims. The output has two parts: what the file proves, and what it does not.
     Verify(Verify),
 }
 
@@ -73,10 +73,12 @@ struct ExpectationArgs {
     /// Require that the operation deleted the key
     #[arg(long)]
     expect_absent: bool,
-    /// Require that at least these parties approved the change, in a change request that was executed
+    /// Require that at least these parties approved the change, in a change request that was
+    /// executed
     #[arg(long, value_name = "PARTIES", value_delimiter = ',', action = ArgAction::Set)]
     expect_consent: Option<Vec<Name>>,
-    /// Require the proof of a read instead of a receipt: the key had the value, or none, at some checkpoint
+    /// Require the proof of a read instead of a receipt: the key had the value, or none, at some
+    /// checkpoint
     #[arg(long)]
     expect_proof: bool,
     /// Require that the operation was refused, whichever it was

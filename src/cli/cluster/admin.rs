@@ -23,8 +23,9 @@ pub enum Command {
     List,
     /// Create a private admin key, and its public request
     ///
-    /// Writes DIR/keys/admin.key, and NAME.admin to the current directory. The fingerprint is the public key.
-    /// With --ssh-key, it uses a key in ssh-agent instead, which may be on a hardware token.
+    /// Writes DIR/keys/admin.key, and NAME.admin to the current directory. The fingerprint is the
+    /// public key. With --ssh-key, it uses a key in ssh-agent instead, which may be on a hardware
+    /// token.
     #[command(after_help = "Examples:
   quorate admin new echo --dir vault
   quorate admin new echo --ssh-key quorate-admin.pub")]
@@ -96,7 +97,8 @@ pub struct Add {
     /// The requests of the new administrators, from 'quorate admin new'
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
-    /// A file's fingerprint, as its author told you; once for each FILE. Without it, the command asks
+    /// A file's fingerprint, as its author told you; once for each FILE. Without it, the command
+    /// asks
     #[arg(long)]
     fingerprint: Vec<String>,
     #[command(flatten)]

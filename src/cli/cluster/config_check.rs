@@ -15,8 +15,8 @@ use std::path::{Path, PathBuf};
 
 /// Validate configuration files
 ///
-/// Checks each file and the files that it references, including private keys. Warns of valid settings that
-/// are probably mistakes.
+/// Checks each file and the files that it references, including private keys. Warns of valid
+/// settings that are probably mistakes.
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate config check demo/config/*.toml

@@ -16,8 +16,8 @@ use std::slice;
 
 /// Create a trial cluster on this machine
 ///
-/// Writes the configuration and private keys of all replicas and clients, and never overwrites a file. This
-/// machine then has every key: for production, see 'quorate party --help'.
+/// Writes the configuration and private keys of all replicas and clients, and never overwrites a
+/// file. This machine then has every key: for production, see 'quorate party --help'.
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate init --dir demo
@@ -32,11 +32,12 @@ pub struct Init {
     name: String,
     #[command(flatten)]
     trial: Trial,
-    /// Found the cluster from these parties. Each gets a replica, an admin key, and a client that may write only
-    /// under the party's name
+    /// Found the cluster from these parties. Each gets a replica, an admin key, and a client that
+    /// may write only under the party's name
     #[arg(long, value_name = "NAME,...", value_delimiter = ',', conflicts_with = "replicas")]
     parties: Vec<Name>,
-    /// Succeed without a change if the directory already has a trial cluster, e.g. in a container that starts again
+    /// Succeed without a change if the directory already has a trial cluster, e.g. in a container
+    /// that starts again
     #[arg(long)]
     if_missing: bool,
 }
@@ -51,7 +52,8 @@ pub struct NewCluster {
     pub set: Vec<Assignment>,
 }
 
-/// Refuses a protocol version that this binary cannot write. The new file would be taken for that of another release.
+/// Refuses a protocol version that this binary cannot write. The new file would be taken for that
+/// of another release.
 fn parse_first_parameter(text: &str) -> Result<Assignment, String> {
     let assignment = text.parse::<Assignment>().map_err(|error| error.to_string())?;
     if Parameters::default().with(slice::from_ref(&assignment)).are_supported() {

@@ -25,7 +25,8 @@ pub enum Command {
     List,
     /// Create a new replica's private keys and configuration, and its public request
     ///
-    /// Run this on the host of the new replica. It writes replica-N.member to the current directory.
+    /// Run this on the host of the new replica. It writes replica-N.member to the current
+    /// directory.
     #[command(after_help = "Examples:
   quorate member new --id 4 --address db5:7100 --cluster cluster.toml --dir /etc/quorate")]
     New(New),
@@ -55,7 +56,8 @@ pub enum Command {
     },
     /// Propose to change the address of a member
     ///
-    /// Run this while the replica is still at its old address. Move it once the next epoch has started.
+    /// Run this while the replica is still at its old address. Move it once the next epoch has
+    /// started.
     #[command(after_help = "Examples:
   quorate member move 2 --address db6:7100 --admin-key keys/admin.key")]
     Move {
@@ -95,8 +97,8 @@ pub struct New {
 pub struct Add {
     /// The new replica's request, from 'quorate member new'
     file: PathBuf,
-    /// Name of the new replica; a party's replica has the party's name [default: that of the member it
-    /// replaces, unless its party was removed; or replica-ID]
+    /// Name of the new replica; a party's replica has the party's name [default: that of the member
+    /// it replaces, unless its party was removed; or replica-ID]
     #[arg(long)]
     name: Option<Name>,
     #[command(flatten)]

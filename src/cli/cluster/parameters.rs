@@ -17,7 +17,8 @@ pub enum Command {
     Show,
     /// Propose to change parameters of the running cluster
     ///
-    /// They apply from the next epoch on. 'quorate config show' lists their names and current values.
+    /// They apply from the next epoch on. 'quorate config show' lists their names and current
+    /// values.
     #[command(after_help = "Examples:
   quorate config set data_bytes=8GiB time_tolerance=20s --admin-key keys/admin.key")]
     Set {

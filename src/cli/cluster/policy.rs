@@ -26,8 +26,8 @@ pub enum Command {
     /// Propose a policy for an empty prefix, or other parties for a consent policy
     ///
     /// The same proposal lets the own client of each party in --parties read and write the prefix.
-    /// Policies cannot overlap, and protected keys cannot have a lease. A consent policy is replaced only
-    /// if the approvals include its own consent.
+    /// Policies cannot overlap, and protected keys cannot have a lease. A consent policy is
+    /// replaced only if the approvals include its own consent.
     #[command(after_help = "Examples:
   quorate policy set audit/ write-once --admin-key keys/admin.key
   quorate policy set names/ owned --parties acme,bolt --admin-key keys/admin.key
@@ -163,7 +163,8 @@ impl Set {
     }
 }
 
-/// Saves the others a vote in vain. The cluster checks it again, so this client need not be able to.
+/// Saves the others a vote in vain. The cluster checks it again, so this client need not be able
+/// to.
 fn require_empty(globals: &Globals, prefix: &[u8]) -> Result<(), Failure> {
     let first = Range { limit: 1, content: Content::Keys, ..Range::of(KeyRange::prefix(prefix)) };
     match globals.run(async |store| store.range(first, ReadMode::Quorum).await) {

@@ -18,8 +18,9 @@ use std::path::PathBuf;
 
 /// List, show, approve or withdraw proposed changes
 ///
-/// The commands 'party', 'member', 'client', 'admin', 'policy' and 'config set' create proposals. A proposal is executed
-/// as soon as enough administrators have approved it. It becomes stale if something that it depends on is changed first.
+/// The commands 'party', 'member', 'client', 'admin', 'policy' and 'config set' create proposals. A
+/// proposal is executed as soon as enough administrators have approved it. It becomes stale if
+/// something that it depends on is changed first.
 #[derive(Subcommand)]
 pub enum Command {
     /// List the open proposals
@@ -37,14 +38,15 @@ pub enum Command {
     Show {
         #[command(flatten)]
         source: Source,
-        /// Write the proposal with its votes to this file, for an administrator without a connection
+        /// Write the proposal with its votes to this file, for an administrator without a
+        /// connection
         #[arg(long, value_name = "FILE")]
         save: Option<PathBuf>,
     },
     /// Approve a proposal
     ///
-    /// Shows the proposal and asks before it signs, unless --digest is given. With a file, it contacts no
-    /// replica, and adds the approval to the file.
+    /// Shows the proposal and asks before it signs, unless --digest is given. With a file, it
+    /// contacts no replica, and adds the approval to the file.
     #[command(after_help = "Examples:
   quorate proposal approve acme/7 --admin-key keys/admin.key
   quorate proposal approve change --cluster cluster.toml --admin-key keys/admin.key")]

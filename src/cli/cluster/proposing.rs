@@ -19,8 +19,8 @@ type Plan<'a> = Box<dyn FnOnce(Planner<'_>) -> Result<Vec<Change>, GovernanceErr
 
 #[derive(Args)]
 pub struct Proposing {
-    /// Private admin key of the proposer, or the .pub file of a key in ssh-agent; repeat it to add the approvals
-    /// of other administrators
+    /// Private admin key of the proposer, or the .pub file of a key in ssh-agent; repeat it to add
+    /// the approvals of other administrators
     #[arg(long = "admin-key", value_name = "FILE")]
     admin_keys: Vec<PathBuf>,
     /// Time after which the proposal can no longer be executed; at most 30d
@@ -32,16 +32,16 @@ pub struct Proposing {
     /// Save it unsigned, for this administrator whose key is on another machine
     #[arg(long, value_name = "NAME", requires = "save", conflicts_with = "admin_keys")]
     proposer: Option<Name>,
-    /// Propose the change even if the cluster could lose its quorum or an open proposal, or if the number of
-    /// approvals is unsafe
+    /// Propose the change even if the cluster could lose its quorum or an open proposal, or if the
+    /// number of approvals is unsafe
     #[arg(long)]
     force: bool,
 }
 
 #[derive(Args)]
 pub struct Approvals {
-    /// Number of administrators who must approve later changes [default: a quorum, e.g. 3 of 4, if the
-    /// number of administrators changes]
+    /// Number of administrators who must approve later changes [default: a quorum, e.g. 3 of 4, if
+    /// the number of administrators changes]
     #[arg(long = "approvals", id = "approvals", value_name = "N")]
     pub count: Option<u16>,
 }

@@ -50,7 +50,8 @@ impl fmt::Display for NewRequest {
     }
 }
 
-/// Fails before any key is created, if its request file cannot be created. An older request is replaced.
+/// Fails before any key is created, if its request file cannot be created. An older request is
+/// replaced.
 pub fn require_writable(file: &str) -> Result<(), Failure> {
     if Path::new(file).exists() { Ok(()) } else { files::require_new(file.as_ref()) }
 }
@@ -69,8 +70,9 @@ impl Fingerprint {
     }
 }
 
-/// Requires that the user has seen what is about to be signed: by passing its digest with `--OPTION`, or by
-/// answering on a terminal. Someone else may have chosen what an id or a file stands for.
+/// Requires that the user has seen what is about to be signed: by passing its digest with
+/// `--OPTION`, or by answering on a terminal. Someone else may have chosen what an id or a file
+/// stands for.
 pub fn confirm(
     shown: &str,
     digest: impl ToString,

@@ -16,8 +16,8 @@ pub struct RightsArgs {
     /// The client's rate limit, in writes per second on average
     #[arg(long, value_name = "WRITES", value_parser = clap::value_parser!(u32).range(1..))]
     pub max_rate: Option<u32>,
-    /// The client's own storage quota, e.g. 1GiB, which applies in addition to its party's; deletes are always
-    /// allowed [default: only its party's quota, or none if it has all rights]
+    /// The client's own storage quota, e.g. 1GiB, which applies in addition to its party's; deletes
+    /// are always allowed [default: only its party's quota, or none if it has all rights]
     #[arg(long, value_name = "SIZE")]
     pub max_bytes: Option<Size>,
 }

@@ -111,7 +111,8 @@ fn files_below(path: PathBuf) -> Vec<PathBuf> {
     entries.flat_map(|entry| files_below(entry.expect("a name").path())).collect()
 }
 
-/// The first subcommand or option of a command line that does not exist. Values may be placeholders.
+/// The first subcommand or option of a command line that does not exist. Values may be
+/// placeholders.
 fn unknown_word<'a>(mut command: &Command, line: &'a str) -> Option<&'a str> {
     let words = line.split_whitespace().take_while(|word| *word != "--");
     let mut has_options = false;

@@ -38,15 +38,16 @@ pub enum Command {
     },
     /// Request a change of up to 32 keys, with your party's consent
     ///
-    /// The request covers the keys as they are now. It becomes stale if another request changes one of them.
+    /// The request covers the keys as they are now. It becomes stale if another request changes one
+    /// of them.
     #[command(after_help = "Examples:
   quorate consent propose --put contracts/fee 120
   quorate consent propose --put contracts/2027 - --delete contracts/draft < contract.txt")]
     Propose(Propose),
     /// Consent to a request; the last consent that it needs executes it
     ///
-    /// On a terminal, it shows the request and asks first. In a script it does not, because a number always stands
-    /// for the same change.
+    /// On a terminal, it shows the request and asks first. In a script it does not, because a
+    /// number always stands for the same change.
     #[command(after_help = "Examples:
   quorate consent approve 7
   quorate consent approve 7 --receipt contract.receipt")]
@@ -59,7 +60,8 @@ pub enum Command {
     },
     /// Take your party's consent back, or decline to give it
     ///
-    /// This is final. It closes the request if your party proposed it, or if too few parties are left.
+    /// This is final. It closes the request if your party proposed it, or if too few parties are
+    /// left.
     #[command(after_help = "Examples:
   quorate consent withdraw 7")]
     Withdraw(Decide),
@@ -144,7 +146,8 @@ fn fetch(globals: &Globals, number: u64) -> Result<RequestReport, Failure> {
     globals.run(async |store| RequestReport::fetch(store, store.request(number).await?).await)
 }
 
-/// Asks the user whether to consent. An approval of a closed request changes nothing, so it needs no question.
+/// Asks the user whether to consent. An approval of a closed request changes nothing, so it needs
+/// no question.
 fn confirm(report: &RequestReport) -> Result<(), Failure> {
     if report.request.status != RequestStatus::Open {
         return Ok(());

@@ -68,8 +68,8 @@ impl Descendants {
     }
 }
 
-/// Releases children that have ended, except for the command, for which another function waits. Returns whether
-/// there was any.
+/// Releases children that have ended, except for the command, for which another function waits.
+/// Returns whether there was any.
 pub fn release_ended(command: Option<u32>) -> bool {
     let ended = children()
         .remove(&own_id())
@@ -106,8 +106,8 @@ fn children() -> BTreeMap<i32, Vec<Process>> {
     children
 }
 
-/// Reads a line such as `7 (name) S 1 7 7 34816 7 ...`: the number, the state, the parent, the group, the session, the
-/// terminal and its foreground group.
+/// Reads a line such as `7 (name) S 1 7 7 34816 7 ...`: the number, the state, the parent, the
+/// group, the session, the terminal and its foreground group.
 fn parse(state: &str) -> Option<Process> {
     // The name may contain anything.
     let id = state.split_once(' ')?.0;

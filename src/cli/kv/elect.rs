@@ -17,11 +17,11 @@ use std::ffi::OsString;
 /// Campaign in an election, or print its leader
 ///
 /// With a value, campaigns until this process is elected, and prints its fencing token. The process
-/// stays the leader until a signal stops it, and then resigns. If it loses leadership, it immediately
-/// prints "lost" and exits with 3.
+/// stays the leader until a signal stops it, and then resigns. If it loses leadership, it
+/// immediately prints "lost" and exits with 3.
 ///
-/// Without a value, prints the current leader's value. The holder of 'quorate lock NAME' also counts as
-/// the leader.
+/// Without a value, prints the current leader's value. The holder of 'quorate lock NAME' also
+/// counts as the leader.
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate elect scheduler host-1 --ttl 15s

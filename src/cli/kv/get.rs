@@ -35,7 +35,8 @@ pub struct Get {
     prefix: bool,
     #[command(flatten)]
     options: ReadArgs,
-    /// Make an ordered read, and write its receipt to this new file; with '--read proved', write the proof
+    /// Make an ordered read, and write its receipt to this new file; with '--read proved', write
+    /// the proof
     #[arg(long, value_name = "FILE")]
     receipt: Option<PathBuf>,
 }

@@ -13,8 +13,8 @@ use serde::Serialize;
 
 /// Grant, renew and revoke leases
 ///
-/// Attach a key to a lease with 'quorate put --lease'. The key is deleted when the lease expires or is
-/// revoked.
+/// Attach a key to a lease with 'quorate put --lease'. The key is deleted when the lease expires or
+/// is revoked.
 #[derive(Subcommand)]
 #[command(after_help = "Examples:
   quorate lease grant 30s

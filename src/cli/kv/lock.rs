@@ -22,12 +22,12 @@ const FORWARDED: [Signal; 3] = [Signal::USR1, Signal::USR2, Signal::ALARM];
 /// Run a command while holding a lock
 ///
 /// Waits for the lock, then runs the command. If the lock is lost, the command and all its child
-/// processes are killed. The environment variable QUORATE_TOKEN holds the fencing token, which is higher
-/// for each later holder.
+/// processes are killed. The environment variable QUORATE_TOKEN holds the fencing token, which is
+/// higher for each later holder.
 ///
-/// SIGUSR1, SIGUSR2 and SIGALRM are forwarded to the command. Other fatal signals stop it with SIGTERM, and the
-/// lock is held until it exits. If this process crashes or is killed with SIGKILL, the command continues without
-/// the lock.
+/// SIGUSR1, SIGUSR2 and SIGALRM are forwarded to the command. Other fatal signals stop it with
+/// SIGTERM, and the lock is held until it exits. If this process crashes or is killed with SIGKILL,
+/// the command continues without the lock.
 ///
 /// '-o json' affects only the errors of 'quorate lock', not the output of the command.
 #[derive(Args)]
@@ -78,7 +78,8 @@ impl Lock {
         }
     }
 
-    /// Runs the command until it has ended, or the lock is lost. Then ends all processes that it has started.
+    /// Runs the command until it has ended, or the lock is lost. Then ends all processes that it
+    /// has started.
     async fn run_command(
         &self,
         lock: &LockGuard,

@@ -13,8 +13,8 @@ use std::ffi::OsString;
 
 /// Watch keys for changes
 ///
-/// Runs until it is stopped, and prints every event exactly once. Each line has the revision, 'put' or
-/// 'del', the key and the value.
+/// Runs until it is stopped, and prints every event exactly once. Each line has the revision, 'put'
+/// or 'del', the key and the value.
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate watch settings/

@@ -12,9 +12,9 @@ use std::path::PathBuf;
 
 /// Serve a web page that shows the cluster, its protocol and its data
 ///
-/// The console is a client, so it trusts no replica: the page separates what it has verified from what
-/// the replicas merely report. Anyone with the printed URL can read what this client can read. The console
-/// changes no data.
+/// The console is a client, so it trusts no replica: the page separates what it has verified from
+/// what the replicas merely report. Anyone with the printed URL can read what this client can read.
+/// The console changes no data.
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate console
@@ -23,7 +23,8 @@ pub struct Serve {
     /// Address to listen on; port 0 picks a free port
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7080", value_parser = resolve)]
     listen: SocketAddr,
-    /// File with the access token; created if it does not exist [default: a new token at each start]
+    /// File with the access token; created if it does not exist [default: a new token at each
+    /// start]
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
     /// Allow an address other than loopback, e.g. in a container; the traffic is not encrypted

@@ -13,7 +13,8 @@ pub struct Directories {
     state_dir: Option<PathBuf>,
     /// Read the private keys from here, whatever their permissions, e.g. systemd's credentials
     ///
-    /// The files keep their names. A replica's first voting key must then be in --state-dir, where it can be deleted.
+    /// The files keep their names. A replica's first voting key must then be in --state-dir, where
+    /// it can be deleted.
     #[arg(long, value_name = "DIR", help_heading = HEADING, requires = "state_dir")]
     key_dir: Option<PathBuf>,
 }

@@ -19,8 +19,8 @@ use tokio::net::TcpListener;
 /// Run a gateway that serves the etcd v3 API
 ///
 /// Run the gateway next to your application; existing etcd clients work unchanged. The application
-/// trusts only the gateway, which accepts a response only if enough replicas agree on it. Several gateways
-/// may use the same client configuration.
+/// trusts only the gateway, which accepts a response only if enough replicas agree on it. Several
+/// gateways may use the same client configuration.
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate gateway
@@ -29,7 +29,8 @@ pub struct Serve {
     /// Address to listen on
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:2379", value_parser = resolve)]
     listen: SocketAddr,
-    /// URL to advertise to clients, e.g. https://10.0.0.7:2379 [default: the address they connected to]
+    /// URL to advertise to clients, e.g. https://10.0.0.7:2379 [default: the address they connected
+    /// to]
     #[arg(long, value_name = "URL")]
     advertise: Vec<String>,
     /// Let applications propose and approve changes in the name of this client's party
@@ -38,8 +39,8 @@ pub struct Serve {
     /// Memory for a verified copy of the data, which speeds up reads; 0 turns it off
     #[arg(long, value_name = "SIZE", default_value = "256MiB")]
     mirror: Size,
-    /// Answer serializable reads from the mirror, with data that is at most this old, e.g. 1s [default: they are
-    /// linearizable]
+    /// Answer serializable reads from the mirror, with data that is at most this old, e.g. 1s
+    /// [default: they are linearizable]
     #[arg(long, value_name = "DURATION")]
     serializable_age: Option<Span>,
     /// TLS server certificate, in PEM format

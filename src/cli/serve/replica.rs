@@ -18,8 +18,9 @@ use tracing_subscriber::util::SubscriberInitExt;
 pub struct ServeArgs {
     /// Rejoin the cluster if the data directory is empty although this replica ran before
     ///
-    /// The replica fetches the state from the others, and votes again in the next epoch. Existing data is
-    /// never moved or deleted, so this flag can stay in a systemd unit or a pod's arguments.
+    /// The replica fetches the state from the others, and votes again in the next epoch. Existing
+    /// data is never moved or deleted, so this flag can stay in a systemd unit or a pod's
+    /// arguments.
     #[arg(long)]
     recover: bool,
     /// Also stop when standard input closes, e.g. because the parent process exited

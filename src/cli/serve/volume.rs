@@ -16,14 +16,15 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Prepare the volume of a replica in a container, as the Helm chart does
 ///
-/// The volume gets config/cluster.toml, which the replica keeps current, keys/replica.key until the first start,
-/// and the data directory, data.
+/// The volume gets config/cluster.toml, which the replica keeps current, keys/replica.key until the
+/// first start, and the data directory, data.
 #[derive(Subcommand)]
 #[command(after_help = "Examples:
   quorate volume prepare --cluster /etc/quorate/cluster.toml
   quorate volume receive first-key < keys/replica.key")]
 pub enum Command {
-    /// Create the directories and the cluster file; if there is no data, wait for the first voting key
+    /// Create the directories and the cluster file; if there is no data, wait for the first voting
+    /// key
     #[command(after_help = "Examples:
   quorate volume prepare --cluster /etc/quorate/cluster.toml")]
     Prepare {
@@ -42,7 +43,8 @@ pub enum Command {
     Receive {
         /// What standard input contains
         content: Content,
-        /// Refuse a key that is not the first voting key of this founding replica; the Helm chart sets it
+        /// Refuse a key that is not the first voting key of this founding replica; the Helm chart
+        /// sets it
         #[arg(long, value_name = "ID", env = "QUORATE_FOUNDER")]
         founder: Option<u16>,
         #[command(flatten)]
@@ -91,7 +93,8 @@ impl Command {
                     Content::BaseState => Volume(&mount.dir).receive_base_state(stdin())?,
                 };
                 let file = file.display().to_string();
-                // The sender must delete its key now, so a failure to print is no failure of the command.
+                // The sender must delete its key now, so a failure to print is no failure of the
+                // command.
                 output.announce(&format!("Wrote {file}."), &Installed { file });
                 Ok(())
             }
@@ -118,7 +121,8 @@ async fn await_first_key(volume: &Volume<'_>, output: Output) -> Result<(), Fail
             return Err(Failure::local("stopped before the first voting key arrived"));
         }
     }
-    // The container ends with this process, and would kill the command that sent the key before it reports success.
+    // The container ends with this process, and would kill the command that sent the key before it
+    // reports success.
     tokio::time::sleep(10 * POLL_INTERVAL).await;
     narrate!(output, "The first voting key has arrived.");
     Ok(())

@@ -155,8 +155,8 @@ impl Gateway {
         self.fetch_report(number).await.map_err(|error| errors::of(&error))
     }
 
-    /// `get /quorate/consent/N` shows a request with its diff. A range below the prefix has one line for each open
-    /// one, because a party could make the diffs of all too large to fetch.
+    /// `get /quorate/consent/N` shows a request with its diff. A range below the prefix has one
+    /// line for each open one, because a party could make the diffs of all too large to fetch.
     pub(super) async fn read_virtual(
         &self,
         rest: &[u8],
@@ -187,7 +187,8 @@ impl Gateway {
         Ok(pb::RangeResponse { header, kvs, more: false, count })
     }
 
-    /// A put proposes, approves or withdraws. As its previous value, it returns the request's status.
+    /// A put proposes, approves or withdraws. As its previous value, it returns the request's
+    /// status.
     pub(super) async fn put_virtual(
         &self,
         rest: &[u8],

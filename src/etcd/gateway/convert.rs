@@ -30,8 +30,8 @@ fn bytes(blob: Blob) -> Bytes {
     Bytes::from_owner(blob)
 }
 
-/// The keys of a request: a single one without an end, and all from the first one on if the end is a zero
-/// byte.
+/// The keys of a request: a single one without an end, and all from the first one on if the end is
+/// a zero byte.
 pub(super) fn keys(key: &Bytes, end: &Bytes) -> Result<KeyRange, Status> {
     match &end[..] {
         _ if key.is_empty() => Err(errors::empty_key()),
@@ -112,7 +112,8 @@ pub(super) fn delete(request: &pb::DeleteRangeRequest) -> Result<Delete, Status>
 }
 
 fn compare(request: &pb::Compare) -> Result<Compare, Status> {
-    // The numbers of keys are not negative. So they are never less than 0, and always differ from the highest.
+    // The numbers of keys are not negative. So they are never less than 0, and always differ from
+    // the highest.
     let is_negative = match &request.target_union {
         Some(
             TargetUnion::Version(number)

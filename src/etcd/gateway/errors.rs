@@ -48,14 +48,15 @@ fn exceeded(mut status: Status, limit: &'static str, why: &impl Display) -> Stat
     status
 }
 
-/// Like [`exceeded`], for a limit that etcd lacks. No client expects an exact text, so it can say more.
+/// Like [`exceeded`], for a limit that etcd lacks. No client expects an exact text, so it can say
+/// more.
 fn exceeded_own(limit: &'static str, why: &impl Display) -> Status {
     let message = format!("{}: {why}", request_too_large().message());
     exceeded(Status::invalid_argument(message), limit, why)
 }
 
-/// The error of a failed request. Clients of etcd do not repeat a write after any of these, so an unknown
-/// outcome stays unknown.
+/// The error of a failed request. Clients of etcd do not repeat a write after any of these, so an
+/// unknown outcome stays unknown.
 pub(super) fn of(error: &Error) -> Status {
     match error {
         Error::Service(refusal) => of_refusal(refusal),
@@ -86,8 +87,8 @@ pub(super) fn of(error: &Error) -> Status {
 /// Maximum time for which a request waits because of the client's rate in the cluster.
 const MAX_PAUSE: Duration = Duration::from_secs(5);
 
-/// Repeats a request that the cluster refuses because of the client's rate. etcd slows clients down, and
-/// refuses nothing.
+/// Repeats a request that the cluster refuses because of the client's rate. etcd slows clients
+/// down, and refuses nothing.
 pub(super) async fn patiently<T, Attempt: Future<Output = Result<T, Error>>>(
     mut request: impl FnMut() -> Attempt,
 ) -> Result<T, Error> {

@@ -1,8 +1,8 @@
 //! The latest changes of keys, which all watches of a gateway and its mirror share.
 //!
-//! A feed has one watch in the cluster, whatever the number of clients. A watch of a client remembers only
-//! the next revision that it needs. So a slow client costs no memory: if the feed does not have that revision
-//! any more, the changes come from the history of the store.
+//! A feed has one watch in the cluster, whatever the number of clients. A watch of a client
+//! remembers only the next revision that it needs. So a slow client costs no memory: if the feed
+//! does not have that revision any more, the changes come from the history of the store.
 
 use super::api::mvccpb::{self, event::EventType};
 use super::convert::{key_value, signed};
@@ -25,13 +25,16 @@ use tokio::time::{Instant, sleep_until};
 /// Maximum memory of the changes in a feed, besides its oldest revision.
 const MAX_FEED_BYTES: usize = 32 << 20;
 
-/// Maximum memory of the oldest revision. Without it, each watch of a large deletion would make the replicas scan that.
+/// Maximum memory of the oldest revision. Without it, each watch of a large deletion would make the
+/// replicas scan that.
 const MAX_REVISION_BYTES: usize = 256 << 20;
 
-/// Memory of a change besides its keys and values: its slot in the queue, and up to eight allocations.
+/// Memory of a change besides its keys and values: its slot in the queue, and up to eight
+/// allocations.
 const CHANGE_OVERHEAD: usize = 640;
 
-/// Maximum bytes of the changes in one answer to a client. All changes of a revision are in the same answer.
+/// Maximum bytes of the changes in one answer to a client. All changes of a revision are in the
+/// same answer.
 pub(super) const MAX_ANSWER_BYTES: usize = 1 << 20;
 
 /// Maximum watches of all clients that read the history at the same time.
@@ -71,7 +74,8 @@ impl From<Event> for Change {
 }
 
 impl Change {
-    /// Converts events. On a slow link, their previous values may take long, so each event counts as progress.
+    /// Converts events. On a slow link, their previous values may take long, so each event counts
+    /// as progress.
     pub(super) async fn of_all(
         client: &KeyValueClient,
         events: Vec<Event>,
@@ -85,7 +89,8 @@ impl Change {
         changes
     }
 
-    /// Converts an event. Reads the previous value if the event leaves it out, because both are large.
+    /// Converts an event. Reads the previous value if the event leaves it out, because both are
+    /// large.
     async fn of(client: &KeyValueClient, mut event: Event) -> Change {
         if event.previous.as_ref().is_some_and(|previous| previous.version == 0) {
             event.previous = loop {
@@ -199,7 +204,8 @@ impl Recent {
         Ok(Found { changes, through: self.through, is_cut: false })
     }
 
-    /// The positions from the revision `next` on at which a subscriber may have changes. There may be none.
+    /// The positions from the revision `next` on at which a subscriber may have changes. There may
+    /// be none.
     fn unseen(&mut self, id: u64, next: u64) -> (Position, Position) {
         let unseen = &mut self.subscribers.get(id).unseen;
         *unseen = unseen.filter(|(_, last)| last.revision >= next);
@@ -293,7 +299,8 @@ impl Feed {
         self.recent.lock().changes(keys, (Position::start_of(next), Position::end_of(u64::MAX)))
     }
 
-    /// Subscribes a watch to the changes of these keys from a revision on, and wakes it for the first time.
+    /// Subscribes a watch to the changes of these keys from a revision on, and wakes it for the
+    /// first time.
     pub(super) fn subscribe(
         self: Arc<Feed>,
         keys: KeyRange,
@@ -370,7 +377,8 @@ pub(super) struct Feeds {
     client: KeyValueClient,
     feeds: Mutex<Vec<Weak<Feed>>>,
     news: watch::Sender<()>,
-    /// Limits the tasks that read the history for watches. The client library allows some hundred watches.
+    /// Limits the tasks that read the history for watches. The client library allows some hundred
+    /// watches.
     pub(super) histories: Arc<Semaphore>,
     pub(super) stalls: Arc<Stalls>,
 }
@@ -396,8 +404,9 @@ impl Feeds {
 
     /// A feed with the changes of these keys from now on. `latest` is the latest revision.
     ///
-    /// If the gateway may not read all keys, the feed has the shortest prefix that it may read. So there is about
-    /// one feed for each of its rights: each feed receives messages for each revision.
+    /// If the gateway may not read all keys, the feed has the shortest prefix that it may read. So
+    /// there is about one feed for each of its rights: each feed receives messages for each
+    /// revision.
     pub(super) async fn of(&self, keys: &KeyRange, latest: u64) -> Result<Arc<Feed>, Error> {
         if let Some(feed) = self.find(keys) {
             return Ok(feed);
@@ -481,7 +490,8 @@ async fn follow(
     news: watch::Sender<()>,
 ) {
     let Some(mut watch) = feed.upgrade().map(|feed| feed.watch(&client)) else { return };
-    // A restart loses what has arrived of the next revision. So each one waits until the previous one has delivered.
+    // A restart loses what has arrived of the next revision. So each one waits until the previous
+    // one has delivered.
     let mut update_at = Instant::now() + FIRST_UPDATE;
     let mut may_restart = true;
     loop {

@@ -1,8 +1,8 @@
 //! The methods of gRPC with JSON over HTTP/1.1, for clients such as Patroni.
 //!
-//! A request becomes one of gRPC, and its answers become JSON. Numbers of 64 bits are strings, bytes are in
-//! base64, and zero values are left out. Streams have one object for each line. There are no headers that
-//! would allow web pages to use the gateway.
+//! A request becomes one of gRPC, and its answers become JSON. Numbers of 64 bits are strings,
+//! bytes are in base64, and zero values are left out. Streams have one object for each line. There
+//! are no headers that would allow web pages to use the gateway.
 
 use super::Gateway;
 use super::api::DEFINITIONS;
@@ -221,7 +221,8 @@ fn from_json(kind: MessageDescriptor, body: &[u8]) -> Result<DynamicMessage, Sta
     Ok(message)
 }
 
-/// The body of a call of gRPC, with a message for each object. All are parsed before any is carried out.
+/// The body of a call of gRPC, with a message for each object. All are parsed before any is carried
+/// out.
 fn frames_of(method: &MethodDescriptor, body: &[u8]) -> Result<Bytes, Status> {
     let mut frames = BytesMut::new();
     let mut rest = body;

@@ -33,8 +33,8 @@ const MAX_PARTS: usize = 2;
 /// How often a read of the latest revision starts again because that revision was compacted.
 const MAX_RESTARTS: usize = 8;
 
-/// Limits the ranges that are read at the same time. More would hold up writes and renewals of leases, because the
-/// client library has a limit for all requests.
+/// Limits the ranges that are read at the same time. More would hold up writes and renewals of
+/// leases, because the client library has a limit for all requests.
 static READS: Semaphore = Semaphore::const_new(256);
 
 /// A range at one revision, which is read in parts.
@@ -105,8 +105,8 @@ impl<'a> Parts<'a> {
     }
 }
 
-/// Runs a read to its end, even if the caller stops waiting: the session keeps the read open, so it must keep its
-/// permit.
+/// Runs a read to its end, even if the caller stops waiting: the session keeps the read open, so it
+/// must keep its permit.
 async fn with_permit<T: Send + 'static>(
     permits: &'static Semaphore,
     read: impl Future<Output = T> + Send + 'static,
@@ -137,7 +137,8 @@ impl Gateway {
         Ok((Range { revision, ..range }, check))
     }
 
-    /// Reads keys. If a compaction overtakes a long list, the list is assembled in the mirror, which needs no history.
+    /// Reads keys. If a compaction overtakes a long list, the list is assembled in the mirror,
+    /// which needs no history.
     pub(super) async fn read(
         &self,
         request: &pb::RangeRequest,
@@ -160,7 +161,8 @@ impl Gateway {
         Err(errors::compacted())
     }
 
-    /// Answers a read from the mirror without a new check, if the client and the operator allow that (RD-11).
+    /// Answers a read from the mirror without a new check, if the client and the operator allow
+    /// that (RD-11).
     async fn read_serializable(&self, request: &pb::RangeRequest) -> Option<pb::RangeResponse> {
         if !request.serializable || request.revision > 0 {
             return None;
@@ -257,7 +259,8 @@ impl Gateway {
             return answers.send(message(response)).await.map_err(gone);
         }
         let (range, check) = self.checked(request).await?;
-        // A client may stop receiving, so a stream must hold neither an excerpt nor more than a few parts.
+        // A client may stop receiving, so a stream must hold neither an excerpt nor more than a few
+        // parts.
         let excerpt = self.0.mirror.look_up(&range, &check).await;
         let small = excerpt.filter(|excerpt| fits_one_part(excerpt, &range));
         if let Some(response) = small.map(|excerpt| self.read_excerpt(&excerpt, &range, &check)) {
@@ -292,7 +295,8 @@ impl Gateway {
         Ok((at.revision, outcome))
     }
 
-    /// Like [`Gateway::execute`]. None if the operation was refused because it would return too much.
+    /// Like [`Gateway::execute`]. None if the operation was refused because it would return too
+    /// much.
     pub(super) async fn execute_if_small(
         &self,
         operation: KvOperation,

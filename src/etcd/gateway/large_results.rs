@@ -1,8 +1,9 @@
 //! Transactions that return more than the cluster stores for one operation.
 //!
-//! Such a transaction is executed without its results. The gateway then reads them from the history, in pages. A
-//! transaction changes each key at most once. So at any point within it, a key is as it was in the revision before, unless
-//! an earlier action has changed it. Then it is as it is in the transaction's own revision.
+//! Such a transaction is executed without its results. The gateway then reads them from the
+//! history, in pages. A transaction changes each key at most once. So at any point within it, a key
+//! is as it was in the revision before, unless an earlier action has changed it. Then it is as it
+//! is in the transaction's own revision.
 
 use super::api::etcdserverpb as pb;
 use super::api::etcdserverpb::request_op::Request;

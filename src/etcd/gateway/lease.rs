@@ -42,7 +42,8 @@ impl Gateway {
         }
     }
 
-    /// Like [`Gateway::lease`]. None if the lease has expired, even if another client has taken its number.
+    /// Like [`Gateway::lease`]. None if the lease has expired, even if another client has taken its
+    /// number.
     async fn live_lease(&self, operation: LeaseOperation) -> Result<Option<LeaseState>, Status> {
         match self.lease(operation).await {
             Ok(state) => Ok(Some(state)),
@@ -53,7 +54,8 @@ impl Gateway {
         }
     }
 
-    /// Renews a lease. An expired lease has no time to live: an error would end the stream for all leases.
+    /// Renews a lease. An expired lease has no time to live: an error would end the stream for all
+    /// leases.
     async fn renew(&self, id: i64) -> Result<pb::LeaseKeepAliveResponse, Status> {
         let (revision, ttl) =
             match self.live_lease(LeaseOperation::KeepAlive(LeaseId(id.cast_unsigned()))).await? {
@@ -102,15 +104,16 @@ impl Lease for Gateway {
         let gateway = self.clone();
         let renewals = request.into_inner().map(move |request| {
             let gateway = gateway.clone();
-            // The stream is not polled while its client reads nothing. A renewal that stopped with it would keep its
-            // place in the queue of the gateway's client.
+            // The stream is not polled while its client reads nothing. A renewal that stopped with
+            // it would keep its place in the queue of the gateway's client.
             let renewal =
                 tokio::spawn(
                     async move { gateway.unless_overdue(gateway.renew(request?.id)).await? },
                 );
             async move { renewal.await.unwrap_or_else(|_| Err(errors::timeout())) }
         });
-        // Many renewals at the same time share a request to the cluster. The first error ends the stream.
+        // Many renewals at the same time share a request to the cluster. The first error ends the
+        // stream.
         Ok(Response::new(Box::pin(renewals.buffered(MAX_RENEWALS))))
     }
 

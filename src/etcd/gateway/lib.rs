@@ -1,8 +1,8 @@
 //! The gateway: an etcd v3 server that keeps its data in a Quorate cluster.
 //!
-//! It runs beside an application, with a client key of its own. It accepts only matching answers of enough
-//! replicas, so the application need not trust any server of the cluster. `docs/etcd.md` lists its calls, and
-//! the differences from etcd.
+//! It runs beside an application, with a client key of its own. It accepts only matching answers of
+//! enough replicas, so the application need not trust any server of the cluster. `docs/etcd.md`
+//! lists its calls, and the differences from etcd.
 //!
 //! | file | contains |
 //! | --- | --- |
@@ -99,14 +99,16 @@ const ETCD_VERSION: &str = "3.7.1";
 /// Settings of a gateway.
 #[derive(Clone, Debug)]
 pub struct GatewayOptions {
-    /// The addresses that clients are told to use. If there are none, they are told the one they have used.
+    /// The addresses that clients are told to use. If there are none, they are told the one they
+    /// have used.
     pub advertise: Vec<String>,
     /// Whether applications may propose and approve changes in the name of the client's party.
     pub has_consent: bool,
-    /// Maximum memory of the copy of the data from which reads are answered; 0 for none. The default is 256 MiB.
+    /// Maximum memory of the copy of the data from which reads are answered; 0 for none. The
+    /// default is 256 MiB.
     pub mirror_bytes: usize,
-    /// Maximum age of the data with which the mirror answers a `serializable` read, without asking the replicas.
-    /// By default there is none, and such reads are linearizable.
+    /// Maximum age of the data with which the mirror answers a `serializable` read, without asking
+    /// the replicas. By default there is none, and such reads are linearizable.
     pub serializable_age: Option<Duration>,
 }
 

@@ -27,7 +27,8 @@ use tokio::sync::{Mutex as AsyncMutex, mpsc, oneshot};
 use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status};
 
-/// Maximum attempts to leave a queue. The cluster may refuse some of them because of the client's maximum rate.
+/// Maximum attempts to leave a queue. The cluster may refuse some of them because of the client's
+/// maximum rate.
 const MAX_ATTEMPTS: u32 = 100;
 
 /// Leaders that wait for the client.
@@ -36,12 +37,14 @@ const MAX_LEADERS: usize = 4;
 /// The requests for a lock that take turns.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Group {
-    /// Those with this lease share a key. One that is given up could otherwise delete the key of the next.
+    /// Those with this lease share a key. One that is given up could otherwise delete the key of
+    /// the next.
     Lease(i64),
-    /// Those that read the queue for the first time. Each read scans the whole queue, and the replicas would
-    /// not keep up with thousands together.
+    /// Those that read the queue for the first time. Each read scans the whole queue, and the
+    /// replicas would not keep up with thousands together.
     Arriving,
-    /// Those that read it again. One of them may hold the lock now, so it must not wait for all arrivals.
+    /// Those that read it again. One of them may hold the lock now, so it must not wait for all
+    /// arrivals.
     Woken,
 }
 
@@ -93,7 +96,8 @@ fn not_leader() -> Status {
 }
 
 impl Gateway {
-    /// The lease of a request. Without one, a new lease ends a minute later, if the lock is not released.
+    /// The lease of a request. Without one, a new lease ends a minute later, if the lock is not
+    /// released.
     async fn lease_or_new(&self, lease: i64) -> Result<i64, Status> {
         if lease != 0 {
             return Ok(lease);
@@ -104,8 +108,9 @@ impl Gateway {
         self.unless_overdue(self.execute(KvOperation::Lease(grant))).await?.map(|_| id)
     }
 
-    /// Creates a key for a lease under a name, and waits until it leads. Returns the key, and the revision at
-    /// which it was created. If the client gives up, the key leaves the queue, so that others need not wait.
+    /// Creates a key for a lease under a name, and waits until it leads. Returns the key, and the
+    /// revision at which it was created. If the client gives up, the key leaves the queue, so that
+    /// others need not wait.
     async fn lead(
         &self,
         name: Bytes,
@@ -136,7 +141,8 @@ impl Gateway {
                     return;
                 }
             };
-            // A waiter whose call ends leaves the queue below. One that was told its turn keeps its key.
+            // A waiter whose call ends leaves the queue below. One that was told its turn keeps its
+            // key.
             effect.set_possible(false);
             let leads = tokio::select! {
                 leads = gateway.await_turn(&name, &entry) => leads,
@@ -152,7 +158,8 @@ impl Gateway {
         leads.await.unwrap_or_else(|_| Err(errors::timeout())).map_err(without_code)
     }
 
-    /// Deletes a key from a queue after its request was given up. If that fails for long, it ends with its lease.
+    /// Deletes a key from a queue after its request was given up. If that fails for long, it ends
+    /// with its lease.
     async fn leave(&self, name: &[u8], entry: &QueueEntry) {
         for _ in 0..MAX_ATTEMPTS {
             if self.try_to_leave(name, entry).await == Ok(true) {
@@ -162,14 +169,15 @@ impl Gateway {
         }
     }
 
-    /// Deletes a key, unless it may be a lock that another request with the same lease has got. Returns whether
-    /// there is nothing left to do.
+    /// Deletes a key, unless it may be a lock that another request with the same lease has got.
+    /// Returns whether there is nothing left to do.
     async fn try_to_leave(&self, name: &[u8], entry: &QueueEntry) -> Result<bool, Error> {
         let client = &self.0.client;
         // Each request writes the key. So no other one relies on it if it has not changed since.
         let mut unused = client.txn().when(Compare::modified(&entry.key, entry.revision));
         if !entry.is_new {
-            // An earlier request may have got the lock, but not as long as another key is before this one.
+            // An earlier request may have got the lock, but not as long as another key is before
+            // this one.
             match client.place_in_queue(name, entry).await? {
                 Place::Behind { key, created, .. } => {
                     unused = unused.when(was_created(&key, created))
@@ -181,8 +189,8 @@ impl Gateway {
         Ok(entry.is_new || left.has_matched)
     }
 
-    /// Deletes a key that leads. A deletion that is executed late does not match a lock that was taken again.
-    /// Returns none if the key does not exist, or was created at another revision.
+    /// Deletes a key that leads. A deletion that is executed late does not match a lock that was
+    /// taken again. Returns none if the key does not exist, or was created at another revision.
     async fn release(&self, key: &[u8], created: Option<u64>) -> Result<Option<u64>, Error> {
         let client = &self.0.client;
         loop {

@@ -20,7 +20,8 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-/// Time for which the result of a probe answers further health checks. It limits the load that they cause.
+/// Time for which the result of a probe answers further health checks. It limits the load that they
+/// cause.
 const PROBE_VALIDITY: Duration = Duration::from_secs(1);
 
 /// The key that `etcdctl endpoint health` reads.
@@ -57,7 +58,8 @@ impl Gateway {
         self.probe_cluster().await
     }
 
-    /// `etcdctl endpoint health` calls no health check, but reads one key. That read would not notice a stall.
+    /// `etcdctl endpoint health` calls no health check, but reads one key. That read would not
+    /// notice a stall.
     pub(super) fn fail_health_read_if_stalled(
         &self,
         read: &pb::RangeRequest,
@@ -76,7 +78,8 @@ impl Gateway {
             return condition;
         }
         let gateway = self.clone();
-        // The probe outlives a caller that gives up, so that the next caller does not start another one.
+        // The probe outlives a caller that gives up, so that the next caller does not start another
+        // one.
         let probing = tokio::spawn(async move {
             let (is_executed, size) = tokio::join!(
                 probe(gateway.0.client.client(), MAX_REQUEST_WAIT),
@@ -93,7 +96,8 @@ impl Gateway {
         probing.await.unwrap_or(Condition::Unavailable)
     }
 
-    /// Whether the gateway serves requests and watches. With a full store it does: clients must be able to delete keys.
+    /// Whether the gateway serves requests and watches. With a full store it does: clients must be
+    /// able to delete keys.
     async fn is_serving(&self) -> bool {
         matches!(self.condition().await, Condition::Healthy | Condition::Full)
     }

@@ -95,7 +95,8 @@ impl Metrics {
     /// Counts a request. `path` is that of its method.
     pub(super) fn count(&self, path: &str, answer: &HeaderMap, duration: Duration) {
         let code = Status::from_header_map(answer).map_or(Code::Ok, |status| status.code());
-        // Clients choose the path, so unknown ones get no metric of their own. An outage refuses those, too.
+        // Clients choose the path, so unknown ones get no metric of their own. An outage refuses
+        // those, too.
         let is_known =
             code != Code::Unimplemented && (code != Code::Unavailable || is_method(path));
         let method = if is_known { path.trim_matches('/') } else { "unknown" };

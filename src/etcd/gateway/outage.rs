@@ -38,7 +38,8 @@ impl Kind {
             "Range" | "LeaseTimeToLive" | "LeaseLeases" | "Leader" | "Status" | "Alarm"
             | "Check" => Kind::Read,
             "Lock" | "Campaign" => Kind::Queue,
-            // A renewal may be executed after its stream has ended, as in etcd. That only prolongs the lease.
+            // A renewal may be executed after its stream has ended, as in etcd. That only prolongs
+            // the lease.
             "Watch" | "LeaseKeepAlive" | "Observe" | "RangeStream" => Kind::Stream,
             // "Request timed out" promises nothing, so it is right for any method.
             _ => Kind::Write,
@@ -46,8 +47,8 @@ impl Kind {
     }
 }
 
-/// Whether a call may leave a change behind if it is ended now. Clients repeat a call after "no leader", so only a
-/// call without an effect may get that error.
+/// Whether a call may leave a change behind if it is ended now. Clients repeat a call after "no
+/// leader", so only a call without an effect may get that error.
 #[derive(Clone, Default)]
 pub(super) struct Effect(Arc<AtomicBool>);
 
@@ -81,9 +82,10 @@ impl Gateway {
         response.unwrap_or_else(Status::into_http)
     }
 
-    /// Gives up work that has taken longer than the gateway's timeout, if there is no quorum. Each request to the
-    /// cluster has that timeout, but a call may wait for those of others first. With a quorum, a call that needs
-    /// many requests may take longer, such as a long list on a slow link.
+    /// Gives up work that has taken longer than the gateway's timeout, if there is no quorum. Each
+    /// request to the cluster has that timeout, but a call may wait for those of others first. With
+    /// a quorum, a call that needs many requests may take longer, such as a long list on a slow
+    /// link.
     pub(super) async fn unless_overdue<T>(
         &self,
         work: impl Future<Output = T>,
@@ -116,7 +118,8 @@ impl Gateway {
             response = self.call_method(request) => Some(response),
             () = quorum.outage() => None,
         };
-        // The call is dropped before its effect is read. So a waiter that gets its lock after that gives it back.
+        // The call is dropped before its effect is read. So a waiter that gets its lock after that
+        // gives it back.
         let response = response.ok_or_else(|| effect.error())?;
         let has_ended = response.headers().contains_key(Status::GRPC_STATUS);
         if kind == Kind::Stream && !has_ended {
@@ -126,7 +129,8 @@ impl Gateway {
     }
 }
 
-/// Passes the messages of a stream on, and ends it with "no leader" in an outage. Each frame has whole messages.
+/// Passes the messages of a stream on, and ends it with "no leader" in an outage. Each frame has
+/// whole messages.
 fn until_outage(messages: Body, quorum: Quorum) -> Body {
     let frames = stream::unfold(Some((messages, quorum)), |open| async move {
         let (mut messages, quorum) = open?;

@@ -1,7 +1,7 @@
 //! The keys for which a feed fetches previous values: those of the watches with `prev_kv`.
 //!
-//! The feed follows their needs with a delay, because each change restarts its watch in the cluster. Meanwhile, a watch
-//! reads the changes that lack its previous values from the history.
+//! The feed follows their needs with a delay, because each change restarts its watch in the
+//! cluster. Meanwhile, a watch reads the changes that lack its previous values from the history.
 
 use quorate_state::KeyRange;
 use quorate_state::stream::MAX_PREVIOUS_RANGES;
@@ -39,7 +39,8 @@ impl PreviousValues {
         interest
     }
 
-    /// Takes the ranges that the watches need now, in a feed that has reached a revision. Returns whether they changed.
+    /// Takes the ranges that the watches need now, in a feed that has reached a revision. Returns
+    /// whether they changed.
     pub(super) fn update(&mut self, through: u64) -> bool {
         let mut needed: Vec<KeyRange> = Vec::new();
         for interest in self.interests.iter().filter_map(Weak::upgrade) {

@@ -1,11 +1,13 @@
-//! Whether the cluster has a quorum, as far as this gateway can tell from the heartbeats of the replicas (TR-4).
+//! Whether the cluster has a quorum, as far as this gateway can tell from the heartbeats of the
+//! replicas (TR-4).
 //!
-//! It has one while `Q` replicas are heard and vote, and `W` of them say that they can serve. The correct replicas
-//! alone meet both conditions, so liars cannot cause an outage. One of the `W` is correct, so liars cannot hide an
-//! outage that the correct replicas see. The time that requests take plays no role: a slow link or a view change
-//! delays them, too.
+//! It has one while `Q` replicas are heard and vote, and `W` of them say that they can serve. The
+//! correct replicas alone meet both conditions, so liars cannot cause an outage. One of the `W` is
+//! correct, so liars cannot hide an outage that the correct replicas see. The time that requests
+//! take plays no role: a slow link or a view change delays them, too.
 //!
-//! Time is counted in ticks of this task. If the gateway's own process is paused, it does not blame the replicas.
+//! Time is counted in ticks of this task. If the gateway's own process is paused, it does not blame
+//! the replicas.
 
 use quorate_client::Client;
 use quorate_client::internal::{current_epoch, follow_epochs, member_connections, probe};
@@ -27,15 +29,18 @@ const TICK: Duration = Duration::from_millis(250);
 /// Ticks without any data after which a replica is not heard: three seconds.
 const MAX_SILENT_TICKS: u32 = 12;
 
-/// Ticks for which a quorum may be missing before that is an outage: one second. The members may have changed.
+/// Ticks for which a quorum may be missing before that is an outage: one second. The members may
+/// have changed.
 const MAX_DOUBTFUL_TICKS: u32 = 4;
 
-/// Whether the cluster has a quorum. A new gateway assumes so until the replicas have had time to connect.
+/// Whether the cluster has a quorum. A new gateway assumes so until the replicas have had time to
+/// connect.
 #[derive(Clone)]
 pub(super) struct Quorum(watch::Receiver<bool>);
 
 impl Quorum {
-    /// Follows the heartbeats, and the epochs that say whose heartbeats count, until all clones are dropped.
+    /// Follows the heartbeats, and the epochs that say whose heartbeats count, until all clones are
+    /// dropped.
     pub(super) fn follow(client: Client) -> Quorum {
         let (sender, receiver) = watch::channel(true);
         tokio::spawn(async move {
@@ -108,7 +113,8 @@ impl Detector {
             }
         }
         let is_enough = voting >= committee.quorum() && serving >= committee.weak_quorum();
-        // The calls of a revoked client fail with an error that names the cause. "No leader" would hide that error.
+        // The calls of a revoked client fail with an error that names the cause. "No leader" would
+        // hide that error.
         let refusals = observations.iter().filter(|observation| observation.refuses_key).count();
         let is_revoked = refusals >= committee.quorum();
         self.doubtful_ticks =
@@ -165,7 +171,8 @@ fn request_heartbeats_if_missing(connection: &PeerConnection) {
     }
 }
 
-/// Sends requests in place of the applications, which may be idle or refused. Otherwise a false outage would last.
+/// Sends requests in place of the applications, which may be idle or refused. Otherwise a false
+/// outage would last.
 async fn inquire(client: Client) {
     // The responses name the current epoch, whose members may be others.
     let read = client.read_each(KvOperation::Revision.to_bytes().into());

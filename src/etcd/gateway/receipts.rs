@@ -1,4 +1,5 @@
-//! Quorate's own HTTP API under `/quorate/v1/`: receipts, policies and change requests. `docs/records.md` lists it.
+//! Quorate's own HTTP API under `/quorate/v1/`: receipts, policies and change requests.
+//! `docs/records.md` lists it.
 
 use super::api::etcdserverpb as pb;
 use super::json::{self, Base64};
@@ -93,7 +94,8 @@ pub(super) fn unknown_path() -> Status {
     Status::not_found("no such method: docs/records.md lists them")
 }
 
-/// Takes the request of `/v3/kv/METHOD`, and adds a receipt to its response. Reads are ordered like writes.
+/// Takes the request of `/v3/kv/METHOD`, and adds a receipt to its response. Reads are ordered like
+/// writes.
 async fn execute(gateway: &Gateway, method: &str, body: &[u8]) -> Result<Reply, Status> {
     let action = match method {
         "put" => Action::Put(convert::put(&json::message("PutRequest", body)?)?),
@@ -183,7 +185,8 @@ fn reply(
     }
 }
 
-/// The object of `quorate receipt verify -o json`, with the current epoch. Fails whenever that command does.
+/// The object of `quorate receipt verify -o json`, with the current epoch. Fails whenever that
+/// command does.
 async fn verify(gateway: &Gateway, request: ToVerify) -> Result<Value, Status> {
     let client = gateway.0.client.client();
     let options = ExpectationOptions {
@@ -198,8 +201,8 @@ async fn verify(gateway: &Gateway, request: ToVerify) -> Result<Value, Status> {
     if let Some(id) = &request.cluster_id {
         require_cluster(client, id)?;
     }
-    // The end of an epoch refutes forgeries for later numbers. Those for its own numbers cannot be told from
-    // genuine files, so the verdict only says that the epoch has ended.
+    // The end of an epoch refutes forgeries for later numbers. Those for its own numbers cannot be
+    // told from genuine files, so the verdict only says that the epoch has ended.
     learn_current_epoch(client).await.map_err(|error| errors::of(&error))?;
     let permit = VERIFICATIONS.acquire().await;
     let epochs = KnownEpochs::of(client).await.map_err(|error| errors::of(&error))?;

@@ -31,7 +31,8 @@ const MAX_WAITING: usize = 4_096;
 /// Maximum checks in flight.
 const MAX_CHECKS: u32 = 32;
 
-/// Minimum time between the starts of overlapping checks. The reads that arrive meanwhile share one.
+/// Minimum time between the starts of overlapping checks. The reads that arrive meanwhile share
+/// one.
 const MIN_SPACING: Duration = Duration::from_millis(1);
 
 /// A successful check.
@@ -101,8 +102,8 @@ impl Revisions {
         Ok(check)
     }
 
-    /// An earlier check for a `serializable` read, which must include the revision `answered` (RD-11). Renews the
-    /// check in the background before it is too old.
+    /// An earlier check for a `serializable` read, which must include the revision `answered`
+    /// (RD-11). Renews the check in the background before it is too old.
     pub(super) fn recent_check(&self, answered: u64) -> Option<Check> {
         let (recent, round_trip) = &mut *self.recent.as_ref()?.lock();
         let confirmed = recent.for_read(self.now(), answered)?;
@@ -113,7 +114,8 @@ impl Revisions {
         Some(Check { confirmed, round_trip: *round_trip })
     }
 
-    /// The latest revision: all writes that were answered before this call have a revision up to it.
+    /// The latest revision: all writes that were answered before this call have a revision up to
+    /// it.
     pub(super) async fn latest(&self) -> Result<u64, Error> {
         self.check().await.map(|check| check.confirmed.latest)
     }
@@ -150,7 +152,8 @@ async fn send_checks(
         checks.spawn(async move {
             let check = query_check(&client, feed.as_ref()).await;
             for read in waiting {
-                // An error means that the caller does not wait any more, or that the gateway has stopped.
+                // An error means that the caller does not wait any more, or that the gateway has
+                // stopped.
                 match &check {
                     Some(check) => drop(read.send(Ok(check.clone()))),
                     None => drop(to_order.send(read).await),
@@ -181,8 +184,8 @@ fn all_waiting(first: Waiting, reads: &mut mpsc::Receiver<Waiting>) -> Vec<Waiti
     [first].into_iter().chain(others).take(MAX_WAITING).collect()
 }
 
-/// Asks all replicas for the latest revision, and whether the gateway may still read the keys of the mirror's feed.
-/// None if their responses do not tell.
+/// Asks all replicas for the latest revision, and whether the gateway may still read the keys of
+/// the mirror's feed. None if their responses do not tell.
 async fn query_check(client: &KeyValueClient, feed: Option<&Arc<Feed>>) -> Option<Check> {
     let keys = feed.filter(|feed| !feed.is_forbidden()).map(|feed| feed.keys().clone());
     let query = RevisionCheck::query(keys.as_ref());

@@ -5,7 +5,8 @@ use quorate_kv::{Content, Field, Filter, Range, Sort};
 use std::borrow::Borrow;
 use std::cmp::Ordering;
 
-/// The items that a range returns, and whether its limit leaves out others. `items` are in the order of their keys.
+/// The items that a range returns, and whether its limit leaves out others. `items` are in the
+/// order of their keys.
 pub(super) fn select<T: Borrow<KeyValue>>(
     items: impl Iterator<Item = T>,
     range: &Range,

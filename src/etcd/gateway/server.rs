@@ -45,7 +45,8 @@ const MAX_CONNECTIONS: u64 = 1 << 14;
 /// File descriptors that are left for everything else, such as the connections to the replicas.
 const OTHER_FILES: u64 = 128;
 
-/// Maximum time until the head of the next HTTP/1 request is complete. Patroni sends one every 10 seconds.
+/// Maximum time until the head of the next HTTP/1 request is complete. Patroni sends one every 10
+/// seconds.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Time between two checks whether a client still exists.
@@ -88,8 +89,8 @@ pub enum ServeError {
 pub(super) struct Authority(pub(super) String);
 
 impl Security {
-    /// Reads the gateway's certificate and key, and the authority that signs the certificates of clients. All
-    /// files are in PEM format.
+    /// Reads the gateway's certificate and key, and the authority that signs the certificates of
+    /// clients. All files are in PEM format.
     pub fn load(certificate: &Path, key: &Path, client_ca: &Path) -> Result<Security, ServeError> {
         let invalid = |file: &Path, reason: &dyn std::fmt::Display| {
             let file = file.display().to_string();
@@ -191,8 +192,8 @@ impl Gateway {
         Ok(())
     }
 
-    /// This is not `async` and never inlined, so HTTP/2 is compiled in this crate, and not in the unoptimised crate
-    /// that polls [`Gateway::serve`].
+    /// This is not `async` and never inlined, so HTTP/2 is compiled in this crate, and not in the
+    /// unoptimised crate that polls [`Gateway::serve`].
     #[inline(never)]
     fn box_connection(
         &self,
@@ -287,9 +288,9 @@ impl Gateway {
         }
     }
 
-    /// Whether a browser names the page that sends a request, or a page may have pointed its own host name to
-    /// this address (DNS rebinding). That needs plain HTTP/1: browsers use HTTP/2 only with TLS, where the
-    /// certificate must match the name.
+    /// Whether a browser names the page that sends a request, or a page may have pointed its own
+    /// host name to this address (DNS rebinding). That needs plain HTTP/1: browsers use HTTP/2 only
+    /// with TLS, where the certificate must match the name.
     fn may_be_from_web_page(&self, scheme: &str, request: &Request<Incoming>) -> bool {
         let has_known_host = || {
             let urls = self.0.options.advertise.iter().filter_map(|url| url.parse::<Uri>().ok());
@@ -300,7 +301,8 @@ impl Gateway {
         request.headers().contains_key(header::ORIGIN) || (can_be_rebound && !has_known_host())
     }
 
-    /// Why a health check fails; empty if it succeeds. As in etcd, only `/health` reports a full store.
+    /// Why a health check fails; empty if it succeeds. As in etcd, only `/health` reports a full
+    /// store.
     async fn health_problem(&self, uri: &Uri) -> &'static str {
         // Restarting the gateway does not repair the cluster.
         if uri.path() == "/livez" {
@@ -418,8 +420,8 @@ impl Service<Request<Body>> for Gateway {
     }
 }
 
-/// gRPC reports its errors with the HTTP status 200, which any other client would take for a success. So only
-/// clients of gRPC may get its responses.
+/// gRPC reports its errors with the HTTP status 200, which any other client would take for a
+/// success. So only clients of gRPC may get its responses.
 fn refusal_unless_grpc(request: &Request<Body>) -> Option<Response<Body>> {
     let content_type = request
         .headers()

@@ -1,8 +1,8 @@
 //! Notices that the gateway's watches have stalled, so that its health checks fail.
 //!
-//! It looks only at the symptom: the cluster has a later revision, and a watch of the gateway in the cluster gets no
-//! closer to it. An idle cluster has no later revision. Slow applications play no role, because the gateway's own
-//! watches do not wait for them.
+//! It looks only at the symptom: the cluster has a later revision, and a watch of the gateway in
+//! the cluster gets no closer to it. An idle cluster has no later revision. Slow applications play
+//! no role, because the gateway's own watches do not wait for them.
 //!
 //! Time is counted in ticks of this task. If the gateway's own process is paused, that is no stall.
 
@@ -23,8 +23,8 @@ pub(super) const ADVICE: &str = "the watches of this gateway have stalled, altho
 /// Time between two looks at the watches.
 const TICK: Duration = Duration::from_secs(1);
 
-/// Ticks for which a watch may be behind without progress, while no large frames arrive. A lost page is sent again
-/// after three seconds (RD-12).
+/// Ticks for which a watch may be behind without progress, while no large frames arrive. A lost
+/// page is sent again after three seconds (RD-12).
 const MAX_QUIET_TICKS: u64 = 10;
 
 /// How far one watch in the cluster has come.
@@ -61,10 +61,11 @@ impl Progress {
 struct Observation {
     /// A revision that a correct replica has reached.
     latest: u64,
-    /// Whether a part of a large frame has arrived since the previous tick. It may belong to the next page.
+    /// Whether a part of a large frame has arrived since the previous tick. It may belong to the
+    /// next page.
     is_receiving: bool,
-    /// Ticks in which the slowest supported link carries the largest page. A faulty replica can send parts all the
-    /// time, so they explain no longer wait.
+    /// Ticks in which the slowest supported link carries the largest page. A faulty replica can
+    /// send parts all the time, so they explain no longer wait.
     max_ticks: u64,
 }
 
@@ -151,8 +152,9 @@ async fn count_ticks(stalls: Weak<Stalls>, client: Client) {
     }
 }
 
-/// Asks for the latest revision while there are watches. A stalled watch would not tell it, and the applications may
-/// send nothing. Unlike a revision check, this query is never ordered, so it does not count against the client's rate.
+/// Asks for the latest revision while there are watches. A stalled watch would not tell it, and the
+/// applications may send nothing. Unlike a revision check, this query is never ordered, so it does
+/// not count against the client's rate.
 async fn learn_latest(stalls: Weak<Stalls>, client: Client) {
     loop {
         sleep(TICK).await;

@@ -69,7 +69,8 @@ impl Subscriber {
 #[derive(Default)]
 pub(super) struct Subscribers {
     all: HashMap<u64, Subscriber>,
-    /// Each subscriber under the longest prefix of all its keys, grouped by the lengths of these prefixes.
+    /// Each subscriber under the longest prefix of all its keys, grouped by the lengths of these
+    /// prefixes.
     by_prefix: BTreeMap<usize, HashMap<Blob, BTreeSet<u64>>>,
     last_id: u64,
 }

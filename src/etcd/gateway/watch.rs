@@ -49,7 +49,8 @@ struct Watcher {
     subscription: Subscription,
     /// None if the client does not want previous values.
     previous: Option<Arc<Interest>>,
-    /// As in etcd, changes up to the revision that was compacted when the watch was created have no previous values.
+    /// As in etcd, changes up to the revision that was compacted when the watch was created have no
+    /// previous values.
     compacted: u64,
     has_puts: bool,
     has_deletions: bool,
@@ -88,7 +89,8 @@ impl Watcher {
             .with_previous_of(previous)
     }
 
-    /// The revision up to which this watch has all changes. None if it reads the history, or begins later.
+    /// The revision up to which this watch has all changes. None if it reads the history, or begins
+    /// later.
     fn synced(&mut self) -> Option<u64> {
         let through = self.subscription.next() - 1;
         (self.source == Source::Feed && through <= self.subscription.feed.through())
@@ -121,8 +123,8 @@ struct Watches {
     tasks: u64,
     /// The revision for which the client wants a report of progress, and until when.
     wanted: Option<(u64, Instant)>,
-    /// The highest revision of a sent change. Clients may take a report of progress as a place to continue,
-    /// so it must not be lower.
+    /// The highest revision of a sent change. Clients may take a report of progress as a place to
+    /// continue, so it must not be lower.
     sent: u64,
 }
 
@@ -186,7 +188,8 @@ impl Watches {
         self.answers.send(Ok(answer)).await.map_err(gone)
     }
 
-    /// Handles requests that have all arrived, so that one revision check serves them. Returns whether more may follow.
+    /// Handles requests that have all arrived, so that one revision check serves them. Returns
+    /// whether more may follow.
     async fn on_requests(
         &mut self,
         requests: Vec<Option<pb::WatchRequest>>,
@@ -234,7 +237,8 @@ impl Watches {
                     let report = pb::WatchResponse { watch_id: NO_WATCH, ..Default::default() };
                     return self.send(latest, report).await;
                 }
-                // An open request stays as it is. Otherwise, steady writes could put off the report for ever.
+                // An open request stays as it is. Otherwise, steady writes could put off the report
+                // for ever.
                 let open = self.wanted.map(|(revision, _)| revision);
                 let revision = open.unwrap_or_else(|| self.gateway.highest_revision());
                 self.wanted = Some((revision, Instant::now() + MAX_PROGRESS_DELAY));
@@ -351,7 +355,8 @@ impl Watches {
         }
     }
 
-    /// Moves a watch to another feed, because the gateway may not read all keys of this one any more.
+    /// Moves a watch to another feed, because the gateway may not read all keys of this one any
+    /// more.
     async fn change_feed(&mut self, id: i64) -> End {
         let Some(watcher) = self.watchers.get_mut(&id) else { return Ok(()) };
         let feeds = &self.gateway.0.feeds;
@@ -430,7 +435,8 @@ impl Watches {
                     (unstarted, Arc::clone(&permits).acquire_owned().await.expect("it is open"))
                 }
             };
-            // Only the wait for the cluster is tracked. Between two parts, the watch waits for its client.
+            // Only the wait for the cluster is tracked. Between two parts, the watch waits for its
+            // client.
             let progress = stalls.track(history.revision());
             let found = loop {
                 match history.next_revisions_in_steps(|| progress.note_step()).await {
@@ -488,14 +494,14 @@ impl Watches {
         self.send(watcher.subscription.feed.through(), answer).await
     }
 
-    /// The revision up to which all watches have all changes. None if one of them is still behind, or begins
-    /// later.
+    /// The revision up to which all watches have all changes. None if one of them is still behind,
+    /// or begins later.
     fn synced(&mut self) -> Option<u64> {
         self.watchers.values_mut().map(Watcher::synced).min().flatten()
     }
 
-    /// Sends the report of progress that the client has requested, as soon as it covers all that this gateway
-    /// has told so far. Otherwise the client asks again.
+    /// Sends the report of progress that the client has requested, as soon as it covers all that
+    /// this gateway has told so far. Otherwise the client asks again.
     async fn send_wanted_progress(&mut self) -> End {
         let Some((wanted, until)) = self.wanted else { return Ok(()) };
         if let Some(revision) = self.synced().filter(|synced| *synced >= wanted.max(self.sent)) {

@@ -10,7 +10,8 @@ use quorate_gateway::api::mvccpb::event::EventType;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-/// Maximum responses that wait to be written, each of about etcd's maximum request size. etcd keeps the later ones.
+/// Maximum responses that wait to be written, each of about etcd's maximum request size. etcd keeps
+/// the later ones.
 const MAX_RESPONSES: usize = 64;
 
 type Events = Result<Vec<Event>, ImportError>;
@@ -81,7 +82,8 @@ async fn forward(
                 let is_put = event.r#type() == EventType::Put;
                 etcd.identity.record(kv.mod_revision, is_put.then_some(kv));
             }
-            // A fragment may end within a revision. Repeating its events after a failure is harmless.
+            // A fragment may end within a revision. Repeating its events after a failure is
+            // harmless.
             let last = response.events.last().and_then(|event| event.kv.as_ref());
             if !response.fragment
                 && let Some(last) = last

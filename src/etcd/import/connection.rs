@@ -27,7 +27,8 @@ use tonic::{Code, Status};
 /// etcd's client port.
 const DEFAULT_PORT: u16 = 2379;
 
-/// Time between two checks whether etcd still exists. It closes connections that ping more often than every 5 s.
+/// Time between two checks whether etcd still exists. It closes connections that ping more often
+/// than every 5 s.
 const PING_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Where etcd is, and how to authenticate.

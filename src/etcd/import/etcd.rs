@@ -39,7 +39,8 @@ pub(crate) const PAUSE: Duration = Duration::from_millis(200);
 /// Maximum bytes of a response.
 const MAX_RESPONSE_BYTES: usize = 128 << 20;
 
-/// The bytes at which a page aims. etcd passes all remaining keys for each page, so small pages are slow.
+/// The bytes at which a page aims. etcd passes all remaining keys for each page, so small pages are
+/// slow.
 const PAGE_BYTES: usize = 16 << 20;
 
 /// Keys of the first page, whose sizes are unknown.
@@ -86,7 +87,8 @@ fn timed_out<T>(_: T) -> Status {
 }
 
 impl Etcd {
-    /// Connects, and requires that the keys can be read. A mistake in the options is reported without retries.
+    /// Connects, and requires that the keys can be read. A mistake in the options is reported
+    /// without retries.
     pub(crate) async fn connect(
         source: EtcdSource,
         keys: &KeyRange,
@@ -105,7 +107,8 @@ impl Etcd {
         Ok(etcd)
     }
 
-    /// The latest revision. Verifies the identity again, because a proxy keeps the connection when etcd is replaced.
+    /// The latest revision. Verifies the identity again, because a proxy keeps the connection when
+    /// etcd is replaced.
     pub(crate) async fn revision(&self) -> Result<u64, ImportError> {
         let latest = self.call(|channel| self.identity.verify(channel)).await;
         latest.map_err(|status| self.error_of(&status))
@@ -123,7 +126,8 @@ impl Etcd {
         Cursor { revision, from: Some(self.key.clone()), limit: FIRST_PAGE_KEYS }
     }
 
-    /// The next keys in order; no keys after the last page. etcd limits only their number, so that follows their size.
+    /// The next keys in order; no keys after the last page. etcd limits only their number, so that
+    /// follows their size.
     pub(crate) async fn page(&self, cursor: &mut Cursor) -> Result<Vec<KeyValue>, ImportError> {
         let Some(key) = cursor.from.take() else { return Ok(Vec::new()) };
         let page = loop {

@@ -30,7 +30,8 @@ impl Plan {
 impl Import<'_> {
     /// Copies, follows, and compares both stores.
     ///
-    /// `stop` waits for the next request to stop, which ends following, and interrupts any other stage.
+    /// `stop` waits for the next request to stop, which ends following, and interrupts any other
+    /// stage.
     pub async fn execute(
         mut self,
         plan: &Plan,

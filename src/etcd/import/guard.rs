@@ -1,7 +1,7 @@
 //! Finds the changes in the store that the import did not make.
 //!
-//! The applications may use the import's client, so the writer of a key tells nothing. Instead, the import knows the
-//! revisions of its own writes, and reads the history of all others.
+//! The applications may use the import's client, so the writer of a key tells nothing. Instead, the
+//! import knows the revisions of its own writes, and reads the history of all others.
 
 use crate::ImportError;
 use crate::writer::{execute, patiently};
@@ -31,7 +31,8 @@ impl Guard {
         Ok(())
     }
 
-    /// Fails if another client has changed a key since the previous check. Returns whether a key has expired.
+    /// Fails if another client has changed a key since the previous check. Returns whether a key
+    /// has expired.
     ///
     /// No write of the import may be in progress.
     pub(crate) async fn check(&mut self) -> Result<bool, ImportError> {

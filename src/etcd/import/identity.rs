@@ -1,7 +1,8 @@
 //! Checks that etcd is still the cluster, with the history, that the import has read so far.
 //!
-//! The cluster ID is not enough, because etcd derives it from its configuration. So an etcd that has lost its data,
-//! or was restored from a backup, is recognized by a lower revision, or by another past.
+//! The cluster ID is not enough, because etcd derives it from its configuration. So an etcd that
+//! has lost its data, or was restored from a backup, is recognized by a lower revision, or by
+//! another past.
 
 use crate::SourceError;
 use crate::connection::Channel;
@@ -44,7 +45,8 @@ impl Identity {
         }
     }
 
-    /// Returns the latest revision. If this is another etcd, the source of the status is a [`SourceError`].
+    /// Returns the latest revision. If this is another etcd, the source of the status is a
+    /// [`SourceError`].
     pub(crate) async fn verify(&self, channel: Channel) -> Result<Response<u64>, Status> {
         // A linearizable read includes only what was seen before it started.
         let seen = self.seen.lock().clone();

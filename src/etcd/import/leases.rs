@@ -1,6 +1,8 @@
-//! The imported leases. Their holders still renew them in etcd, so the import renews them in the store while it runs.
+//! The imported leases. Their holders still renew them in etcd, so the import renews them in the
+//! store while it runs.
 //!
-//! Applications may choose lease IDs. So an ID may also be in use in the store, and etcd may grant it again.
+//! Applications may choose lease IDs. So an ID may also be in use in the store, and etcd may grant
+//! it again.
 
 use crate::etcd::Etcd;
 use crate::writer::{Writer, execute};
@@ -16,7 +18,8 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-/// The TTL of a lease that has ended in etcd since the revision of its keys. They expire soon after the import.
+/// The TTL of a lease that has ended in etcd since the revision of its keys. They expire soon after
+/// the import.
 const ENDED_TTL: Span = Span::seconds(10);
 
 /// Time between two searches for leases that need a renewal.
@@ -79,7 +82,8 @@ impl Leases {
         Leases { etcd, keys, client, held, _task: task }
     }
 
-    /// The TTL that a lease of etcd gets in the store, and whether a lease in the store is in its way.
+    /// The TTL that a lease of etcd gets in the store, and whether a lease in the store is in its
+    /// way.
     pub(crate) async fn inspect(
         &self,
         lease: LeaseId,
@@ -134,10 +138,11 @@ impl Leases {
         Ok(ttls)
     }
 
-    /// Stops renewing a lease, and deletes its keys with the prefix. Revokes it unless it has other keys.
+    /// Stops renewing a lease, and deletes its keys with the prefix. Revokes it unless it has other
+    /// keys.
     ///
-    /// That may delete a key that etcd has moved to another lease. That change is still to be copied.
-    /// Returns the revisions in which it deleted keys.
+    /// That may delete a key that etcd has moved to another lease. That change is still to be
+    /// copied. Returns the revisions in which it deleted keys.
     pub(crate) async fn remove(
         &self,
         lease: LeaseId,
@@ -164,7 +169,8 @@ impl Leases {
         }
     }
 
-    /// Renews all leases for the last time, so that none expires earlier than in etcd. Returns their number.
+    /// Renews all leases for the last time, so that none expires earlier than in etcd. Returns
+    /// their number.
     pub(crate) async fn release(&self) -> Result<u64, ImportError> {
         let all = self.held();
         renew_all(&self.client, &self.held, &all).await?;
@@ -200,7 +206,8 @@ async fn keep_alive(client: KeyValueClient, held: Arc<Held>) {
             *at = next_renewal(*ttl);
             due.push(*lease);
         }
-        // The next renewal may succeed. If a lease expires, the final comparison or the guard notices it.
+        // The next renewal may succeed. If a lease expires, the final comparison or the guard
+        // notices it.
         let _ = renew_all(&client, &held, &due).await;
     }
 }

@@ -1,8 +1,9 @@
 //! `quorate import`: copies the keys and leases of an etcd cluster into the store.
 //!
-//! Planning, copying and comparing are the same pass: it walks through both stores in the order of their keys, with
-//! etcd at one revision, and finds the differences. So an import keeps no state, and a repeated one writes only what
-//! is still missing. `docs/etcd.md` has the procedure. `tests/external/etcd/import.sh` tests it with a real etcd.
+//! Planning, copying and comparing are the same pass: it walks through both stores in the order of
+//! their keys, with etcd at one revision, and finds the differences. So an import keeps no state,
+//! and a repeated one writes only what is still missing. `docs/etcd.md` has the procedure.
+//! `tests/external/etcd/import.sh` tests it with a real etcd.
 //!
 //! | file | contains |
 //! | --- | --- |
@@ -65,7 +66,8 @@ pub enum ImportStage {
 
 /// Shows the progress of an import.
 pub trait ImportProgress {
-    /// A stage begins that passes this many of etcd's keys. Following has no end, and counts changes.
+    /// A stage begins that passes this many of etcd's keys. Following has no end, and counts
+    /// changes.
     fn begin(&self, stage: ImportStage, keys: Option<u64>);
     /// So many more keys or changes are done.
     fn advance(&self, count: u64);
@@ -127,7 +129,8 @@ impl<'a> Import<'a> {
         survey.finish(listed.unwrap_or_default(), &self.leases).await
     }
 
-    /// Raises the revision above etcd's by a margin, and makes the store equal to etcd at the plan's revision.
+    /// Raises the revision above etcd's by a margin, and makes the store equal to etcd at the
+    /// plan's revision.
     async fn copy(&mut self, plan: &Plan, margin: u64) -> Result<(), ImportError> {
         self.remove_leases(&plan.changed_leases).await?;
         self.raise_above(plan.comparison.revision, margin).await?;
@@ -169,7 +172,8 @@ impl<'a> Import<'a> {
         }
     }
 
-    /// Copies what following has not reached yet, and compares both stores at etcd's latest revision.
+    /// Copies what following has not reached yet, and compares both stores at etcd's latest
+    /// revision.
     async fn catch_up(&mut self) -> Result<StoreComparison, ImportError> {
         self.settle_leases().await?;
         let latest = self.etcd.revision().await?;
@@ -202,17 +206,20 @@ impl<'a> Import<'a> {
         Ok(comparison)
     }
 
-    /// Requires that neither store has changed since the last comparison began, and returns the final comparison.
+    /// Requires that neither store has changed since the last comparison began, and returns the
+    /// final comparison.
     ///
-    /// Renews all leases for the last time, and raises the revision again if etcd has used up the margin.
+    /// Renews all leases for the last time, and raises the revision again if etcd has used up the
+    /// margin.
     async fn finish(
         mut self,
         mut comparison: StoreComparison,
         margin: u64,
     ) -> Result<(StoreComparison, ImportSummary), ImportError> {
         if comparison.is_equal() {
-            // Leases expire in etcd even after its clients have stopped. No other change is copied any more.
-            // The revision is read first, so that no lease stays that has ended before it.
+            // Leases expire in etcd even after its clients have stopped. No other change is copied
+            // any more. The revision is read first, so that no lease stays that has ended before
+            // it.
             let latest = self.etcd.revision().await?;
             let ended = self.settle_leases().await?;
             if latest > comparison.revision {
@@ -229,7 +236,8 @@ impl<'a> Import<'a> {
         Ok((comparison, ImportSummary { written, deleted, leases, revision, etcd_revision }))
     }
 
-    /// Removes the leases that etcd does not list, and holds new ones. TTLs do not matter while the import renews them.
+    /// Removes the leases that etcd does not list, and holds new ones. TTLs do not matter while the
+    /// import renews them.
     async fn follow_leases(&mut self) -> Result<(), ImportError> {
         self.guard.check().await?;
         let Some(listed) = self.etcd.leases().await? else { return Ok(()) };
@@ -239,7 +247,8 @@ impl<'a> Import<'a> {
         self.adopt_leases(listed).await
     }
 
-    /// Like `follow_leases`, but also compares each TTL. Returns the removed leases that etcd has not granted again.
+    /// Like `follow_leases`, but also compares each TTL. Returns the removed leases that etcd has
+    /// not granted again.
     async fn settle_leases(&mut self) -> Result<BTreeSet<LeaseId>, ImportError> {
         let ended = self.leases.find_ended().await?;
         self.remove_leases(&Vec::from_iter(ended.keys().copied())).await?;

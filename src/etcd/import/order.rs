@@ -30,7 +30,8 @@ impl Order {
         });
     }
 
-    /// The keys in etcd's order, each with whether the store created it after all keys that etcd created earlier.
+    /// The keys in etcd's order, each with whether the store created it after all keys that etcd
+    /// created earlier.
     fn places(&mut self) -> impl Iterator<Item = (&Creation, bool)> {
         self.0.sort_by_key(|creation| creation.in_etcd);
         let mut latest = 0;
@@ -53,7 +54,8 @@ impl Order {
         }
     }
 
-    /// The keys that must be created, or created again: those that are missing or out of place, and all later ones.
+    /// The keys that must be created, or created again: those that are missing or out of place, and
+    /// all later ones.
     pub(crate) fn keys_to_create(&mut self) -> impl Iterator<Item = &Creation> {
         let mut first = u64::MAX;
         let wrong = self.places().filter(move |(creation, is_in_place)| {
@@ -70,7 +72,8 @@ mod tests {
     use crate::pairs::Entry;
     use quorate_kv::LeaseId;
 
-    /// Returns how many keys count as changed, and the keys to create. Revision 0 stands for a missing key.
+    /// Returns how many keys count as changed, and the keys to create. Revision 0 stands for a
+    /// missing key.
     fn judge(creations: &[(u64, u64)]) -> (u64, String) {
         let mut order = Order::default();
         let mut comparison = StoreComparison::default();

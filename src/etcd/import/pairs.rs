@@ -111,7 +111,8 @@ impl StoreComparison {
     }
 }
 
-/// The keys of etcd at a revision, and those of the store. The caller may write the keys that it has passed.
+/// The keys of etcd at a revision, and those of the store. The caller may write the keys that it
+/// has passed.
 pub(crate) struct Pairs {
     /// etcd's pages are read ahead. An empty one is the end.
     pages: mpsc::Receiver<Result<Vec<KeyValue>, ImportError>>,
@@ -173,7 +174,8 @@ impl Pairs {
         Ok(Some(Pair { key, etcd: etcd.as_ref().map(Entry::of), stored }))
     }
 
-    /// Reads each page at the latest revision, because the import's own writes push earlier ones out of the history.
+    /// Reads each page at the latest revision, because the import's own writes push earlier ones
+    /// out of the history.
     async fn read_stored(&mut self, keys: KeyRange) -> Result<(), ImportError> {
         let client = &self.client;
         let read = || async {

@@ -19,7 +19,8 @@ const MAX_IN_PROGRESS: usize = 8;
 
 /// Repeats a request while the cluster refuses it because of the client's rate (WK-2).
 ///
-/// A write whose outcome is unknown is not repeated: it could still be executed after a later write of its key.
+/// A write whose outcome is unknown is not repeated: it could still be executed after a later write
+/// of its key.
 pub(crate) async fn patiently<T, Attempt: Future<Output = Result<T, Error>>>(
     request: impl Fn() -> Attempt,
 ) -> Result<T, Error> {
@@ -45,7 +46,8 @@ pub(crate) async fn execute(
 pub(crate) struct Updates {
     /// The new entry of each key; none if it is deleted.
     pub(crate) entries: BTreeMap<Blob, Option<Entry>>,
-    /// Those of the keys that must get a new creation revision, each with whether the store may have it.
+    /// Those of the keys that must get a new creation revision, each with whether the store may
+    /// have it.
     pub(crate) created: BTreeMap<Blob, bool>,
 }
 
@@ -111,8 +113,8 @@ impl Writer {
 
     /// Creates keys that the store lacks, in etcd's order. Returns the revisions that it made.
     ///
-    /// Keys that etcd created together share a transaction if they fit. Only the operations of one request have an
-    /// order (CL-7), so one request follows the other.
+    /// Keys that etcd created together share a transaction if they fit. Only the operations of one
+    /// request have an order (CL-7), so one request follows the other.
     pub(crate) async fn create_in_order(
         &self,
         mut entries: Vec<(Blob, Entry)>,
@@ -182,7 +184,8 @@ fn transaction(actions: &[(Compare, Action)]) -> KvOperation {
     )
 }
 
-/// Executes transactions in one request. A debt (WK-2) only grows within it, so the refused ones are the last.
+/// Executes transactions in one request. A debt (WK-2) only grows within it, so the refused ones
+/// are the last.
 async fn commit_in_order(
     client: &KeyValueClient,
     mut operations: Vec<Blob>,
@@ -212,7 +215,8 @@ async fn commit_in_order(
     Ok(revisions)
 }
 
-/// Executes actions. Splits them if they are too much work together, because they replace large values (WK-1).
+/// Executes actions. Splits them if they are too much work together, because they replace large
+/// values (WK-1).
 async fn commit(
     client: &KeyValueClient,
     actions: &[(Compare, Action)],
@@ -235,7 +239,8 @@ async fn commit(
     Ok(revisions)
 }
 
-/// The revision that a transaction made. If it changed nothing, the latest revision may be another client's.
+/// The revision that a transaction made. If it changed nothing, the latest revision may be another
+/// client's.
 fn revision_of(revision: u64, outcome: KvOutcome) -> Result<Option<u64>, ImportError> {
     let KvOutcome::Txn(blocks) = outcome else { return Err(Error::Unreadable.into()) };
     let block = blocks.first().ok_or(Error::Unreadable)?;

@@ -10,7 +10,8 @@ const MAX_REVOCATION: Duration = Duration::from_secs(3);
 
 /// Whether a renewal failed because of an outage or the client's maximum rate (WK-2).
 ///
-/// The caller ignores the pause that a refusal names: a renewal is accepted a minute earlier (WK-2).
+/// The caller ignores the pause that a refusal names: a renewal is accepted a minute earlier
+/// (WK-2).
 pub fn should_retry_renewal(error: &Error) -> bool {
     error.is_outage()
         || matches!(error, Error::Service(KvRefusal::Denied(Denial::RateLimited { .. })))

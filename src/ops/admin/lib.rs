@@ -1,7 +1,8 @@
-//! What operators do with a cluster: judge its health, collect evidence, and propose and approve changes.
+//! What operators do with a cluster: judge its health, collect evidence, and propose and approve
+//! changes.
 //!
-//! The command line and the console both use this crate, so they give the same verdicts. It returns data
-//! and typed errors, and prints nothing.
+//! The command line and the console both use this crate, so they give the same verdicts. It returns
+//! data and typed errors, and prints nothing.
 
 pub mod audit;
 pub mod evidence;

@@ -1,4 +1,5 @@
-//! Whether a page is open. A console that nobody looks at sends the cluster no probes and no queries.
+//! Whether a page is open. A console that nobody looks at sends the cluster no probes and no
+//! queries.
 
 use std::time::Duration;
 use tokio::sync::watch;

@@ -10,7 +10,8 @@ pub(super) fn wall_clock() -> Timestamp {
 /// Two clocks drift apart by at most one part in this many.
 const DRIFT_DIVISOR: u64 = 10_000;
 
-/// The best reading of a replica's clock. It is valid for one connection: a restart resets that clock.
+/// The best reading of a replica's clock. It is valid for one connection: a restart resets that
+/// clock.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RemoteClock {
     /// The console's time at which the replica's clock showed `remote_us`.

@@ -1,4 +1,5 @@
-//! The response to `/api/cluster`. What the console has verified and what replicas report are separate objects.
+//! The response to `/api/cluster`. What the console has verified and what replicas report are
+//! separate objects.
 
 use super::Context;
 use super::clock::wall_clock;

@@ -8,7 +8,8 @@ use quorate_client::{Denial, Error, KvRefusal, ReadFailure};
 use serde::Serialize;
 use std::fmt::Display;
 
-/// A response `{"error": NAME, "message": TEXT}`. An error that commands also have keeps their name.
+/// A response `{"error": NAME, "message": TEXT}`. An error that commands also have keeps their
+/// name.
 #[derive(Debug, Serialize)]
 pub struct ApiError {
     #[serde(skip)]

@@ -1,7 +1,7 @@
 //! The checks that every request passes, and the headers of every response.
 //!
-//! The token keeps out other users of the host. `Host` and `Origin` keep out other web sites, even if their
-//! name resolves to this host.
+//! The token keeps out other users of the host. `Host` and `Origin` keep out other web sites, even
+//! if their name resolves to this host.
 
 use super::ApiError;
 use axum::Router;

@@ -133,7 +133,8 @@ pub struct Console {
     _tasks: JoinSet<()>,
 }
 
-/// Starts a console with a client's configuration. The `extra` routes pass the same checks as its own.
+/// Starts a console with a client's configuration. The `extra` routes pass the same checks as its
+/// own.
 pub async fn start(
     config: ClientConfig,
     options: ConsoleOptions,
@@ -229,7 +230,8 @@ impl FaultReporter {
         self.0.tracer.mark(replica, kind, self.0.observer.survey.epoch().number(), text);
     }
 
-    /// The wrong answers of each member, and the members against which the replicas hold valid evidence.
+    /// The wrong answers of each member, and the members against which the replicas hold valid
+    /// evidence.
     pub async fn find_liars(&self) -> (WrongAnswers, BTreeSet<ReplicaId>) {
         let Context { observer, wrong_answers, .. } = &*self.0;
         let evidence = observer.fetch_evidence().await;

@@ -1,7 +1,7 @@
 //! Observes the cluster while a page is open.
 //!
-//! Probes, statuses and evidence have loops of their own, so that a replica that delays one of them does not
-//! delay the others.
+//! Probes, statuses and evidence have loops of their own, so that a replica that delays one of them
+//! does not delay the others.
 
 use super::attention::Attention;
 use super::clock::wall_clock;
@@ -26,7 +26,8 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 /// Time between two probes, and between two surveys.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Probes for each query whose results are compared. Only that query counts against the client's rate (WK-2).
+/// Probes for each query whose results are compared. Only that query counts against the client's
+/// rate (WK-2).
 const PROBES_PER_QUERY: u64 = 5;
 
 /// Time between two fetches of evidence, while a replica claims to hold some.

@@ -1,4 +1,5 @@
-//! Downloads proofs, and verifies files as `quorate receipt verify` and `quorate evidence verify` do.
+//! Downloads proofs, and verifies files as `quorate receipt verify` and `quorate evidence verify`
+//! do.
 
 use super::data::parse_key;
 use super::history::OneKey;

@@ -1,6 +1,7 @@
 //! The policies, the powers of the parties, and the proposals that the cluster keeps.
 //!
-//! As for change requests, the list has only headers, and the page fetches the details of one proposal.
+//! As for change requests, the list has only headers, and the page fetches the details of one
+//! proposal.
 
 use super::diffs::{Diff, describe_change};
 use super::{ApiError, Context};
@@ -21,7 +22,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::Mutex;
 
-/// How long a response is reused, for each ordered query that it took. These count against the client's rate.
+/// How long a response is reused, for each ordered query that it took. These count against the
+/// client's rate.
 const REUSE_PER_QUERY: Duration = Duration::from_secs(1);
 
 #[derive(Default)]

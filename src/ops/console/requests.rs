@@ -1,7 +1,8 @@
 //! The change requests that the store keeps.
 //!
-//! The list has only their headers, and the page fetches one diff when the user asks for it. Any party may
-//! propose large values, so a list with diffs would let one party make the view unusable for all.
+//! The list has only their headers, and the page fetches one diff when the user asks for it. Any
+//! party may propose large values, so a list with diffs would let one party make the view unusable
+//! for all.
 
 use super::diffs::{Diff, describe_edit};
 use super::{ApiError, Context};

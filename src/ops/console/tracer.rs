@@ -31,7 +31,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) struct Tracer {
     pub(super) attention: Attention,
     started: Instant,
-    /// The wall clock at the start. With it, a page that stays open across a restart sees time move forward.
+    /// The wall clock at the start. With it, a page that stays open across a restart sees time move
+    /// forward.
     started_us: u64,
     timeline: Mutex<Timeline>,
 }
@@ -47,7 +48,8 @@ impl Tracer {
         self.started_us + Span::from(self.started.elapsed()).0
     }
 
-    /// Locks the timeline before it reads the clock, so that no change is older than a page's cursor.
+    /// Locks the timeline before it reads the clock, so that no change is older than a page's
+    /// cursor.
     fn with_timeline<T>(&self, work: impl FnOnce(&mut Timeline, u64) -> T) -> T {
         let mut timeline = self.timeline.lock();
         work(&mut timeline, self.now_us())
@@ -115,7 +117,8 @@ async fn follow_replica(context: Arc<Context>, replica: ReplicaId) {
     }
 }
 
-/// Reads until the connection fails, or the replica is no longer a member. The cluster view shows why.
+/// Reads until the connection fails, or the replica is no longer a member. The cluster view shows
+/// why.
 async fn read_reports(context: &Context, replica: ReplicaId, mut reader: TraceReader) {
     let tracer = &context.tracer;
     let survey = &context.observer.survey;

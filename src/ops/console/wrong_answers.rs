@@ -44,7 +44,8 @@ impl WrongAnswerCounts {
         self.0.lock().forget(replica);
     }
 
-    /// The wrong answers of the members. A new member does not inherit those of an earlier one with its number.
+    /// The wrong answers of the members. A new member does not inherit those of an earlier one with
+    /// its number.
     pub(super) fn of_members(&self, epoch: &ActiveEpoch) -> WrongAnswers {
         let mut counts = self.0.lock();
         for member in &epoch.members {

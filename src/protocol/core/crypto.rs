@@ -123,7 +123,8 @@ impl fmt::Debug for Signature {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Encode, Decode)]
 pub struct ClusterId(pub Digest);
 
-/// What a signature is valid for (ID-2): one epoch for replicas, the whole cluster for clients and admins.
+/// What a signature is valid for (ID-2): one epoch for replicas, the whole cluster for clients and
+/// admins.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Encode, Decode)]
 pub struct SigningDomain(pub Digest);
 

@@ -1,10 +1,11 @@
 //! Tells the protocol version of a file before anything else in it is decoded (EP-15).
 //!
-//! A file of another version does not decode, or its signatures do not match. Without this check, a genuine file
-//! would be reported as damaged or forged.
+//! A file of another version does not decode, or its signatures do not match. Without this check, a
+//! genuine file would be reported as damaged or forged.
 //!
-//! Most files begin with a header line that names their kind and their version, such as `quorate receipt 2`.
-//! TOML files, ledgers and data directories have the version in a field, and report it with the same error.
+//! Most files begin with a header line that names their kind and their version, such as
+//! `quorate receipt 2`. TOML files, ledgers and data directories have the version in a field, and
+//! report it with the same error.
 
 use crate::wire::{self, Malformed, Wire};
 use std::fmt;
@@ -74,14 +75,16 @@ impl Format {
         format!("quorate {} {VERSION}\n", self.name())
     }
 
-    /// Returns the bytes after the header line, or `None` if the file does not begin with a header of this kind.
+    /// Returns the bytes after the header line, or `None` if the file does not begin with a header
+    /// of this kind.
     pub fn strip_header(self, file: &[u8]) -> Result<Option<&[u8]>, VersionError> {
         let Some((version, content)) = self.split_header(file) else { return Ok(None) };
         self.require_version(version)?;
         Ok(Some(content))
     }
 
-    /// Decodes the one value after the header line. `None` if the file does not begin with a header of this kind.
+    /// Decodes the one value after the header line. `None` if the file does not begin with a header
+    /// of this kind.
     pub fn decode<T: Wire>(self, file: &[u8]) -> Option<Result<T, DecodeError>> {
         Some(match self.strip_header(file).transpose()? {
             Ok(content) => wire::decode(content, wire::MAX_BYTES).map_err(DecodeError::Malformed),
@@ -111,7 +114,8 @@ impl Format {
         Some((version, &rest[end + 1..]))
     }
 
-    /// Whether this byte follows the name in a header of version 1. Most of these headers do not name that version.
+    /// Whether this byte follows the name in a header of version 1. Most of these headers do not
+    /// name that version.
     fn is_retired_header(self, next: u8) -> bool {
         match self {
             Format::Receipt => next == b'5',

@@ -11,8 +11,8 @@ use std::str::FromStr;
 /// Maximum bytes of a name.
 const MAX_BYTES: usize = 32;
 
-/// A name that another organisation chose. Parsing and decoding validate it, so it is always safe in a
-/// terminal, a log line, a file name and a key prefix.
+/// A name that another organisation chose. Parsing and decoding validate it, so it is always safe
+/// in a terminal, a log line, a file name and a key prefix.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Name(Box<str>);
 
@@ -44,7 +44,8 @@ impl Name {
         self.as_str().into()
     }
 
-    /// How messages refer to the replica with this name: `replica 2 (cora)`. A default name is omitted.
+    /// How messages refer to the replica with this name: `replica 2 (cora)`. A default name is
+    /// omitted.
     pub fn label(&self, replica: ReplicaId) -> String {
         if *self == Name::numbered("replica", replica.0) {
             format!("replica {replica}")

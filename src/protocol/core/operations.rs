@@ -1,7 +1,8 @@
 //! The operations of a request, and their short form in signatures and digests (ID-8).
 //!
-//! A request is signed, belongs to a batch with a digest, and each of its operations has a digest that replies
-//! name. All three cover a large operation by its hash, so its bytes are hashed only once.
+//! A request is signed, belongs to a batch with a digest, and each of its operations has a digest
+//! that replies name. All three cover a large operation by its hash, so its bytes are hashed only
+//! once.
 
 use crate::types::Digest;
 use crate::wire::{Blob, List};
@@ -14,8 +15,8 @@ use std::fmt;
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 
-/// Maximum bytes of an operation that is not replaced by its hash. Hashing many tiny operations one by one would
-/// cost far more than their sender pays for their bytes (LI-2).
+/// Maximum bytes of an operation that is not replaced by its hash. Hashing many tiny operations one
+/// by one would cost far more than their sender pays for their bytes (LI-2).
 pub const MAX_UNABRIDGED_BYTES: usize = 256;
 
 /// An operation as signatures and digests cover it: its length, then its bytes or their hash.
@@ -54,7 +55,8 @@ fn is_large(operation: &[u8]) -> bool {
     operation.len() > MAX_UNABRIDGED_BYTES
 }
 
-/// An immutable list of operations. Clones share the list and its hashes. It is encoded like a [`List`].
+/// An immutable list of operations. Clones share the list and its hashes. It is encoded like a
+/// [`List`].
 #[derive(Clone, Default)]
 pub struct Operations(Arc<Inner>);
 

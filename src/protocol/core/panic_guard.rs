@@ -1,7 +1,7 @@
 //! Turns panics over a file into errors, without printing a trace.
 //!
-//! The database may panic over a damaged file, and a service over a state that it did not write. The
-//! operator then reads an error about the file. Other panics are printed as usual.
+//! The database may panic over a damaged file, and a service over a state that it did not write.
+//! The operator then reads an error about the file. Other panics are printed as usual.
 
 use std::cell::Cell;
 use std::fmt;
@@ -13,7 +13,8 @@ thread_local! {
     static MESSAGE: Cell<String> = const { Cell::new(String::new()) };
 }
 
-/// The call panicked. It is displayed with its place and message, escaped, since a file may have chosen that.
+/// The call panicked. It is displayed with its place and message, escaped, since a file may have
+/// chosen that.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Panicked(String);
 

@@ -84,7 +84,8 @@ impl Span {
     }
 }
 
-/// The exact value with a single unit, so it needs no quotes in a shell: `500ms`, `1.5s`, `90s`, `7d`.
+/// The exact value with a single unit, so it needs no quotes in a shell: `500ms`, `1.5s`, `90s`,
+/// `7d`.
 impl fmt::Display for Span {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.pad(&match self.0 {

@@ -268,7 +268,8 @@ impl SessionId {
         SessionId { process, born: Seq(1) }
     }
 
-    /// The digest of an operation that this key signed in this session. Replies and receipts name it (CL-2).
+    /// The digest of an operation that this key signed in this session. Replies and receipts name
+    /// it (CL-2).
     pub fn digest_of(self, key: &PublicKey, operation: &[u8]) -> Digest {
         self.digest_of_abridged(key, Abridged::of(operation))
     }

@@ -20,7 +20,8 @@ use std::sync::Arc;
 /// Maximum bytes of an encoded value. Connections apply lower limits to each kind of message.
 pub const MAX_BYTES: usize = 64 << 20;
 
-/// What [`decode_untrusted`] may allocate for each byte of its input. A list of empty blobs needs five.
+/// What [`decode_untrusted`] may allocate for each byte of its input. A list of empty blobs needs
+/// five.
 const MEMORY_PER_BYTE: usize = 8;
 
 /// What it may allocate besides, so that a short encoding of a large type is no problem.
@@ -104,10 +105,11 @@ pub fn decode<T: Decode<()>>(bytes: &[u8], limit: usize) -> Result<T, Malformed>
     }
 }
 
-/// Like [`decode`], but stops before the value takes more than eight times the memory of its encoding.
+/// Like [`decode`], but stops before the value takes more than eight times the memory of its
+/// encoding.
 ///
-/// A list of five-byte values that each take 150 bytes in memory would turn a frame into gigabytes. Correct replicas send
-/// clients nothing like that.
+/// A list of five-byte values that each take 150 bytes in memory would turn a frame into gigabytes.
+/// Correct replicas send clients nothing like that.
 pub fn decode_untrusted<T: Decode<()>>(bytes: &[u8]) -> Result<T, Malformed> {
     if bytes.len() > MAX_BYTES {
         return Err(Malformed::TooLarge { bytes: bytes.len(), limit: MAX_BYTES });

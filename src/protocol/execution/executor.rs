@@ -1,8 +1,9 @@
 //! Executes decided batches on the replicated state (NC-9, CM-2).
 //!
 //! The protocol keeps data of its own in the state: the agreed time, the hash chain of executed
-//! batches, the configuration of the epoch, and the plan for the next one. Each checkpoint writes them
-//! into the state's tree. So its digest covers everything that later execution depends on (CP-3).
+//! batches, the configuration of the epoch, and the plan for the next one. Each checkpoint writes
+//! them into the state's tree. So its digest covers everything that later execution depends on
+//! (CP-3).
 
 use super::time_correction::TimeCorrection;
 use crate::governance::{Governance, entries, history};
@@ -135,7 +136,8 @@ pub struct Executor {
 }
 
 impl Executor {
-    /// Creates the state of a new cluster. For a restored one, it is only a placeholder: see [`Executor::lacks_base`].
+    /// Creates the state of a new cluster. For a restored one, it is only a placeholder: see
+    /// [`Executor::lacks_base`].
     pub fn genesis(genesis: &VerifiedGenesis, service: Arc<dyn RawService>) -> Executor {
         let state = State::genesis(Arc::clone(&service), limits(&genesis.parameters), []);
         let lacks_base = genesis.origin.is_some();
@@ -145,7 +147,8 @@ impl Executor {
         Executor { lacks_base, ..Executor::first(genesis, service, state, clients) }
     }
 
-    /// Creates the first state of a restored cluster (RS-5). The base has the digest that the genesis names.
+    /// Creates the first state of a restored cluster (RS-5). The base has the digest that the
+    /// genesis names.
     pub fn on_base(
         genesis: &VerifiedGenesis,
         service: Arc<dyn RawService>,
@@ -158,7 +161,8 @@ impl Executor {
         Ok(Executor::first(genesis, service, state, clients))
     }
 
-    /// Whether the cluster was restored, and this is not its state. Then nothing may be executed on it (RS-6).
+    /// Whether the cluster was restored, and this is not its state. Then nothing may be executed on
+    /// it (RS-6).
     pub fn lacks_base(&self) -> bool {
         self.lacks_base
     }
@@ -306,8 +310,8 @@ impl Executor {
     /// Executes an announcement that has an effect. With its first one, an admitted replica joins.
     fn announce(&mut self, next: &NextKey) {
         let Agreed { seq, time, chain, .. } = self.agreed;
-        // An approval to cancel the admission must not remove a member. Nor may an approval to remove a
-        // party leave it this replica (GV-8).
+        // An approval to cancel the admission must not remove a member. Nor may an approval to
+        // remove a party leave it this replica (GV-8).
         if self.agreed.next_epoch.learner(next.replica).is_some() {
             self.state.with_registry(Moment { seq, time }, |registry| {
                 history::record(registry, chain, vec![Subject::Members].into());
@@ -330,7 +334,8 @@ impl Executor {
 
     /// Returns what a replica with this clock must report, if anything (TM-6).
     ///
-    /// A correct backup accepts times up to the tolerance ahead, and correct clocks differ by as much again.
+    /// A correct backup accepts times up to the tolerance ahead, and correct clocks differ by as
+    /// much again.
     pub fn future_time(&self, by: ReplicaId, clock: Timestamp) -> Option<FutureTime> {
         let Agreed { time, time_correction, .. } = &self.agreed;
         let is_future = time.minus(self.configuration.parameters.time_tolerance.times(2)) > clock;
@@ -342,7 +347,8 @@ impl Executor {
         reported.filter(|time| self.agreed.time_correction.accepts(by, *time, self.agreed.time))
     }
 
-    /// Executes a report of timers until the batch has reached this work. Its replica repeats the rest.
+    /// Executes a report of timers until the batch has reached this work. Its replica repeats the
+    /// rest.
     fn execute_report(
         &mut self,
         report: &TimerReport,
@@ -378,8 +384,8 @@ impl Executor {
         }
     }
 
-    /// Sets the agreed time back, and with it each time that the protocol has stored. So every wait keeps
-    /// the rest that it had, and nothing that has expired returns. Returns the step.
+    /// Sets the agreed time back, and with it each time that the protocol has stored. So every wait
+    /// keeps the rest that it had, and nothing that has expired returns. Returns the step.
     fn set_time_back(&mut self, time: Timestamp) -> Span {
         let step = std::mem::replace(&mut self.agreed.time, time).distance(time);
         self.agreed.next_epoch.set_time_back(step);
@@ -387,7 +393,8 @@ impl Executor {
         self.state.set_time_back(moment, step);
         self.state.with_registry(moment, |registry| {
             entries::set_time_back(registry, step);
-            // The expiry of a proposal is signed, and cannot move. So all proposals so far become stale.
+            // The expiry of a proposal is signed, and cannot move. So all proposals so far become
+            // stale.
             history::record(registry, self.agreed.chain, vec![Subject::Time].into());
         });
         step
@@ -425,8 +432,8 @@ impl Executor {
         }
     }
 
-    /// Executes a whole request, unless the batch has reached its cap. The work of one request is bounded
-    /// by its client's debt (WK-2), and its results by the room in its session (CL-8).
+    /// Executes a whole request, unless the batch has reached its cap. The work of one request is
+    /// bounded by its client's debt (WK-2), and its results by the room in its session (CL-8).
     fn execute_request(&mut self, request: &Request, executed: &mut BatchOutcome) -> ItemOutcome {
         match self.require_open(request) {
             Err(Reject::UnknownClient) => ItemOutcome::Unsigned,
@@ -479,8 +486,8 @@ impl Executor {
         self.take_operations(executed, Some(earlier_changes));
     }
 
-    /// Takes the traced steps of one item. A request has at most one command (GV-1); `change` is the index of
-    /// the change that it may have made.
+    /// Takes the traced steps of one item. A request has at most one command (GV-1); `change` is
+    /// the index of the change that it may have made.
     fn take_operations(&mut self, executed: &mut BatchOutcome, change: Option<usize>) {
         let Agreed { seq, time, .. } = self.agreed;
         for ExecutionStep { cause, writes } in self.state.take_steps() {

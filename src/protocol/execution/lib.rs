@@ -1,5 +1,5 @@
-//! What a decided batch does to the replicated state. **A mistake here makes replicas diverge, or lets
-//! someone change the cluster without approval.**
+//! What a decided batch does to the replicated state. **A mistake here makes replicas diverge, or
+//! lets someone change the cluster without approval.**
 //!
 //! Replicas and the offline verifier of ledgers both run the [`Executor`]. So a protocol version
 //! freezes every result of this crate.

@@ -2,9 +2,9 @@
 //! It is part of the replicated state.
 //!
 //! Each member announces its next voting key in advance. An epoch ends when a replica has lost its
-//! disk, when a new one joins, or when administrators change members or parameters. The end is the first
-//! checkpoint that is at least a window above the batch after which all members have announced their
-//! keys.
+//! disk, when a new one joins, or when administrators change members or parameters. The end is the
+//! first checkpoint that is at least a window above the batch after which all members have
+//! announced their keys.
 
 use bincode::{Decode, Encode};
 use quorate_core::crypto::PublicKey;
@@ -43,8 +43,8 @@ struct Loss {
 /// Maximum pause between two lost disks of a replica.
 const MAX_PAUSE: Span = Span::seconds(7 * 24 * 3600);
 
-/// For so long, an epoch waits for the keys of all members before it ends with those of a quorum. A faulty
-/// primary may withhold keys until the others suspect it.
+/// For so long, an epoch waits for the keys of all members before it ends with those of a quorum. A
+/// faulty primary may withhold keys until the others suspect it.
 const KEY_WAIT: Span = Span::seconds(120);
 
 /// After this time without a lost disk, the shortest pause applies again.
@@ -76,8 +76,8 @@ impl Planned {
         self.last_loss.is_none_or(|loss| time.0 >= loss.at.0.saturating_add(loss.pause.0))
     }
 
-    /// The pause after a lost disk at this time. It doubles with each loss, because a faulty replica
-    /// may claim lost disks to end epochs.
+    /// The pause after a lost disk at this time. It doubles with each loss, because a faulty
+    /// replica may claim lost disks to end epochs.
     fn next_pause(&self, time: Timestamp, parameters: &Parameters) -> Span {
         let shortest = parameters.recovery_spacing;
         let recent = self.last_loss.filter(|loss| time.distance(loss.at) < FORGIVEN_AFTER);
@@ -291,7 +291,8 @@ impl NextEpoch {
         current: &Configuration,
     ) -> Result<(), CommandRefusal> {
         self.find(replica)?;
-        // Its admission may have replaced another member. The cluster would become smaller unnoticed.
+        // Its admission may have replaced another member. The cluster would become smaller
+        // unnoticed.
         if self.planned(replica).is_some() && current.member(replica).is_none() {
             return Err(CommandRefusal::Joining(replica));
         }
@@ -400,9 +401,9 @@ impl NextEpoch {
 
     /// Checks whether the next epoch may follow the current one.
     ///
-    /// A quorum of the current members certifies the last state. At most `f` of them may leave: so one
-    /// that is correct stays and has the state. And the next epoch still has a quorum without the
-    /// members that are new, lost their disk or moved to another address.
+    /// A quorum of the current members certifies the last state. At most `f` of them may leave: so
+    /// one that is correct stays and has the state. And the next epoch still has a quorum without
+    /// the members that are new, lost their disk or moved to another address.
     fn check(&self, current: &Configuration) -> Result<(), CommandRefusal> {
         let committee = self.committee().ok_or(CommandRefusal::Size)?;
         let left = current.members.iter().filter(|member| self.planned(member.id).is_none());
@@ -424,9 +425,9 @@ impl NextEpoch {
 
     /// Sets the end of the epoch after the batch `at`, if a change ends it (EP-16).
     ///
-    /// It waits a while for the keys of all members. A member without a new key keeps its current one
-    /// in the next epoch, so it could still sign in this one. Without a quorum of new keys, too few members
-    /// may be running to begin the next epoch.
+    /// It waits a while for the keys of all members. A member without a new key keeps its current
+    /// one in the next epoch, so it could still sign in this one. Without a quorum of new keys, too
+    /// few members may be running to begin the next epoch.
     pub(crate) fn update_end(&mut self, at: Seq, time: Timestamp, current: &Configuration) {
         // Replicas limit their votes by the end, so it never moves once it is fixed.
         if self.end.is_some() {

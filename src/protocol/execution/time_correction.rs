@@ -1,7 +1,7 @@
 //! Decides when the agreed time is set back, because wrong clocks have moved it ahead (TM-6).
 //!
-//! The times of batches cannot tell: a faulty primary can make them alternate. So the members report
-//! what their own clocks say, and with correct clocks the agreed time never goes back.
+//! The times of batches cannot tell: a faulty primary can make them alternate. So the members
+//! report what their own clocks say, and with correct clocks the agreed time never goes back.
 
 use bincode::{Decode, Encode};
 use quorate_core::types::{ReplicaId, Span, Timestamp};

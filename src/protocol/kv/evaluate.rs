@@ -162,8 +162,8 @@ impl<'a> Evaluation<'a> {
         Ok(KvOutcome::Range { items: page.items.into(), count, next: page.next })
     }
 
-    /// Counts the keys of a range, and visits only those that have changed since its revision. If these are very
-    /// many, it may end earlier, and return the key at which the rest begins.
+    /// Counts the keys of a range, and visits only those that have changed since its revision. If
+    /// these are very many, it may end earlier, and return the key at which the rest begins.
     fn count(&self, range: &Range) -> (u64, Option<Blob>) {
         let mut removed_since = 0;
         let mut next = None;
@@ -231,7 +231,8 @@ impl<'a> Evaluation<'a> {
         self.select(range, records.map(|(key, record)| (key.into(), Some(record))))
     }
 
-    /// Filters and sorts keys, and fills a page. Keys without a record did not exist at the range's revision.
+    /// Filters and sorts keys, and fills a page. Keys without a record did not exist at the range's
+    /// revision.
     fn select<'r>(
         &self,
         range: &Range,
@@ -387,7 +388,8 @@ impl<'a> Evaluation<'a> {
         records.push((key.clone(), record.to_bytes()));
     }
 
-    /// The changes, if the policies allow them and there is room for them. A client that only deletes needs none.
+    /// The changes, if the policies allow them and there is room for them. A client that only
+    /// deletes needs none.
     pub(super) fn finish(
         self,
         summary: &StoreSummary,

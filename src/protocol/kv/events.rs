@@ -9,7 +9,8 @@ use quorate_state::stream::{Position, Topic, TopicChanges};
 use quorate_state::tree::KeyRange;
 use quorate_state::work::{self, ITEM};
 
-/// Maximum changes that an answer to a watch covers from its first event on, except for those of a single revision.
+/// Maximum changes that an answer to a watch covers from its first event on, except for those of a
+/// single revision.
 const MAX_EVENTS: usize = 1_000;
 
 /// The bytes of an event without its keys and values.
@@ -45,7 +46,8 @@ pub(super) fn stream(
     Ok(TopicChanges { events, through, awaited })
 }
 
-/// The next events of a watch, and the revision up to which they are complete. At least one event fits.
+/// The next events of a watch, and the revision up to which they are complete. At least one event
+/// fits.
 fn page(
     snapshot: &RawSnapshot<'_>,
     watch: &WatchQuery,
@@ -87,10 +89,12 @@ fn page(
     Ok((events, end))
 }
 
-/// The first revision after the known one that changes a watched key. If that is beyond the end, may be none.
+/// The first revision after the known one that changes a watched key. If that is beyond the end,
+/// may be none.
 ///
-/// Two searches take turns, and either gives the result. One scans the history up to the first match, which is
-/// short for a busy watch. The other visits all later changes of the watched keys: none for an idle watch.
+/// Two searches take turns, and either gives the result. One scans the history up to the first
+/// match, which is short for a busy watch. The other visits all later changes of the watched keys:
+/// none for an idle watch.
 fn first_match(snapshot: &RawSnapshot<'_>, watch: &WatchQuery, end: u64) -> Option<u64> {
     let WatchQuery { keys, after, .. } = watch;
     let since = history::first_batch_after(snapshot, *after)?;

@@ -11,9 +11,9 @@
 //! | `07` | the [`Marks`] of the history |
 //! | `09`, `0a`, `0b` | change requests: see `consent` |
 //!
-//! Numbers in keys are big-endian. Among the replaced records, each zero byte of a key is followed by `ff`. So they are
-//! in the order of their keys, and then of their revisions: a key at a revision is the first record that was replaced
-//! later, or else the current one.
+//! Numbers in keys are big-endian. Among the replaced records, each zero byte of a key is followed
+//! by `ff`. So they are in the order of their keys, and then of their revisions: a key at a
+//! revision is the first record that was replaced later, or else the current one.
 
 use super::evaluate::Changes;
 use super::operation::Event;
@@ -43,8 +43,8 @@ const MIN_REMOVED: usize = 16;
 /// How far a revision may be in the future for a read to wait for it.
 const MAX_AWAITED_REVISIONS: u64 = 1_000;
 
-/// Revisions that divide the history. A mark follows whenever a quarter of its maximum size was added. It wakes
-/// idle watches, which then advance before the history that they need is deleted.
+/// Revisions that divide the history. A mark follows whenever a quarter of its maximum size was
+/// added. It wakes idle watches, which then advance before the history that they need is deleted.
 #[derive(Clone, Copy, Debug, Default, Encode, Decode)]
 struct Marks {
     earlier: u64,
@@ -70,7 +70,8 @@ pub fn key_of(write: &KeyWrite) -> Option<&[u8]> {
     write.key.strip_prefix(&[PRESENT])
 }
 
-/// The changes of the store's keys among the writes of one executed operation, in the order of their keys.
+/// The changes of the store's keys among the writes of one executed operation, in the order of
+/// their keys.
 pub fn events_of(cause: &StepCause, writes: &[KeyWrite]) -> Vec<Event> {
     let writer = match cause {
         StepCause::Request { client, .. } => Some(*client),
@@ -179,13 +180,15 @@ pub(super) fn at<'a>(
     })
 }
 
-/// The first batch with a change after a revision. The stamps in the tree lead to all entries written since.
+/// The first batch with a change after a revision. The stamps in the tree lead to all entries
+/// written since.
 pub(super) fn first_batch_after(snapshot: &RawSnapshot<'_>, revision: u64) -> Option<Seq> {
     let (entry, _) = snapshot.range(&changes_range(revision, u64::MAX)).next()?;
     snapshot.written_at(entry)
 }
 
-/// The revisions of all changes of these keys that were made in this batch or later, among some others, in no order.
+/// The revisions of all changes of these keys that were made in this batch or later, among some
+/// others, in no order.
 pub(super) fn revisions_since<'v, 'a>(
     snapshot: &'v RawSnapshot<'a>,
     keys: &KeyRange,
@@ -198,7 +201,8 @@ pub(super) fn revisions_since<'v, 'a>(
     )
 }
 
-/// For each key of a range, the first record that was replaced after a revision. `since` is the [`first_batch_after`] it.
+/// For each key of a range, the first record that was replaced after a revision. `since` is the
+/// [`first_batch_after`] it.
 fn replaced_after<'v, 'a>(
     snapshot: &'v RawSnapshot<'a>,
     keys: &KeyRange,
@@ -269,13 +273,14 @@ pub(super) fn changed_in<'v, 'a>(
     merge(present, replaced_after(snapshot, keys, revision, since), revision)
 }
 
-/// The keys of the service's data of which one is written when the store reaches a revision, or is raised past it.
+/// The keys of the service's data of which one is written when the store reaches a revision, or is
+/// raised past it.
 fn changes_of(revision: u64) -> Vec<KeyRange> {
     vec![KeyRange::prefix(&key_in(CHANGES, &[&revision.to_be_bytes()])), KeyRange::single(&[MARKS])]
 }
 
-/// The keys of the service's data that are written with a revision, if a read must wait for it. Replicas
-/// that lag a little answer a read at the latest revision like the others.
+/// The keys of the service's data that are written with a revision, if a read must wait for it.
+/// Replicas that lag a little answer a read at the latest revision like the others.
 pub(super) fn awaited_revision(snapshot: &RawSnapshot<'_>, revision: u64) -> Option<Vec<KeyRange>> {
     if revision == 0 {
         return None;
@@ -420,7 +425,8 @@ fn add_data_bytes(
     }
 }
 
-/// Raises the latest revision, and gives up the history before it. The new marks wake all waiting watches.
+/// Raises the latest revision, and gives up the history before it. The new marks wake all waiting
+/// watches.
 pub(super) fn raise(data: &mut RawData<'_>, summary: &mut StoreSummary, revision: u64) {
     if revision > summary.revision {
         summary.revision = revision;
@@ -437,10 +443,11 @@ pub(super) fn save(data: &mut RawData<'_>, before: &StoreSummary, summary: &Stor
     }
 }
 
-/// Removes the oldest changes that are not needed any more: more bytes than the operation has added. While
-/// the history is too large, it gives up the oldest revisions.
+/// Removes the oldest changes that are not needed any more: more bytes than the operation has
+/// added. While the history is too large, it gives up the oldest revisions.
 ///
-/// It pauses at half the cap, unless the operation would then leave the history larger, and a quarter above its limit.
+/// It pauses at half the cap, unless the operation would then leave the history larger, and a
+/// quarter above its limit.
 pub(super) fn remove_old_changes(
     data: &mut RawData<'_>,
     before: &StoreSummary,

@@ -27,20 +27,24 @@ const KEYS: u8 = 0x05;
 /// The shortest time to live.
 pub const MIN_TTL: Span = Span::seconds(2);
 
-/// The lowest cap on the work of a lease's expiry. It allows 1,000 keys of 100 bytes on the deepest possible paths.
+/// The lowest cap on the work of a lease's expiry. It allows 1,000 keys of 100 bytes on the deepest
+/// possible paths.
 const LIMITED_WEIGHT: Work = CAP.times(5);
 
-/// The highest cap. The keys of such a lease fit into a result of the default size, which its revocation returns.
+/// The highest cap. The keys of such a lease fit into a result of the default size, which its
+/// revocation returns.
 const MAX_WEIGHT: Work = CAP.times(60);
 
-/// The weight of a lease without keys. It covers the entries and branches that an expiry changes only once.
+/// The weight of a lease without keys. It covers the entries and branches that an expiry changes
+/// only once.
 pub(super) const EMPTY_WEIGHT: Work = Work(200_000);
 
-/// The weight of a key besides its bytes: four writes, the branches above the key and within the revision after it,
-/// and its owner's usage.
+/// The weight of a key besides its bytes: four writes, the branches above the key and within the
+/// revision after it, and its owner's usage.
 const KEY_WEIGHT: Work = Work(42_000);
 
-/// The weight of a value's byte. It counts only twice, but values alone must not take more than one [`CAP`].
+/// The weight of a value's byte. It counts only twice, but values alone must not take more than one
+/// [`CAP`].
 const VALUE_BYTE_WEIGHT: Work = Work(10);
 
 /// A lease, as encoded in the state.
@@ -60,9 +64,10 @@ struct Lease {
 
 /// An upper bound on the work of deleting a key when its lease expires (WK-1).
 ///
-/// Keys can become deeper after they were attached, but each nibble has at most one branch. The expiry walks to
-/// the key among the current and the replaced records, where each branch may be stale. There, a zero byte has
-/// a third branch. The expiry also walks to the key among those of the lease, which have fewer branches than keys.
+/// Keys can become deeper after they were attached, but each nibble has at most one branch. The
+/// expiry walks to the key among the current and the replaced records, where each branch may be
+/// stale. There, a zero byte has a third branch. The expiry also walks to the key among those of
+/// the lease, which have fewer branches than keys.
 pub(super) fn weight_of(key: &[u8], value_bytes: usize) -> Work {
     let of_nibble = BRANCH.times(3).plus(STALE_BRANCH.times(2));
     let of_key = of_nibble.times(2).plus(KEY_BYTE.times(8)).times(key.len() as u64);
@@ -110,8 +115,8 @@ fn require_visible(
 
 /// Requires a lease that the client may renew, and to which it may add keys.
 ///
-/// A client with few rights can take the number of a lease that has ended. Clients with all rights must
-/// not take that lease for their own: it could end at any time, with their keys.
+/// A client with few rights can take the number of a lease that has ended. Clients with all rights
+/// must not take that lease for their own: it could end at any time, with their keys.
 fn require_usable(
     snapshot: &RawSnapshot<'_>,
     lease: LeaseId,
@@ -275,7 +280,8 @@ pub(super) fn execute(
     Ok(KvOutcome::Lease { ttl: lease.ttl, remaining: lease.ttl, keys: Default::default() })
 }
 
-/// Compares the keys and the weight of each lease with the keys that name it. Returns how many leases each client has.
+/// Compares the keys and the weight of each lease with the keys that name it. Returns how many
+/// leases each client has.
 #[cfg(feature = "testing")]
 pub(super) fn audit(
     snapshot: &RawSnapshot<'_>,

@@ -1,23 +1,25 @@
 //! The key-value store: transactions over several keys, and their history.
 //!
-//! Each operation that changes keys raises the **revision** of the store by one. A client can read the
-//! keys as they were at an earlier revision, until the history before it is deleted.
+//! Each operation that changes keys raises the **revision** of the store by one. A client can read
+//! the keys as they were at an earlier revision, until the history before it is deleted.
 //!
 //! # Rules
 //!
-//! - A transaction takes effect as a whole, or has no effect. Its comparisons see the state before it, and
-//!   decide which actions are executed. Later actions see the changes of earlier ones.
+//! - A transaction takes effect as a whole, or has no effect. Its comparisons see the state before
+//!   it, and decide which actions are executed. Later actions see the changes of earlier ones.
 //! - A transaction changes a key at most once. Deletions may overlap: the second one finds nothing.
-//! - A range returns as many items as fit into 1 MiB, and then names the key at which the next one begins.
+//! - A range returns as many items as fit into 1 MiB, and then names the key at which the next one
+//!   begins.
 //! - A policy on a prefix binds every client, whatever its rights.
 //! - Refused operations have no effect.
 //!
 //! # Encoding
 //!
-//! Operations and results are the types of this module, in the encoding of [`quorate_core::wire`]. Integers are
-//! little-endian. A [`Blob`](quorate_core::wire::Blob) or list is its length in 8 bytes, followed by its bytes or elements. An
-//! optional field is the byte 0, or the byte 1 followed by the field. An enum is the number of its variant
-//! in 4 bytes, from 0, followed by the fields. A `bool` is one byte. Trailing bytes are an error.
+//! Operations and results are the types of this module, in the encoding of [`quorate_core::wire`].
+//! Integers are little-endian. A [`Blob`](quorate_core::wire::Blob) or list is its length in 8
+//! bytes, followed by its bytes or elements. An optional field is the byte 0, or the byte 1
+//! followed by the field. An enum is the number of its variant in 4 bytes, from 0, followed by the
+//! fields. A `bool` is one byte. Trailing bytes are an error.
 
 #[cfg(feature = "testing")]
 pub mod audit;
@@ -67,7 +69,8 @@ use quorate_state::{Denial, MAX_RESTORED_REVISION, RawContext, RawData, RawServi
 /// Bytes of the operation that renews a lease.
 const RENEWAL_BYTES: usize = 16;
 
-/// A malformed operation counts as one action for this many bytes, because it may fail to decode at its very end.
+/// A malformed operation counts as one action for this many bytes, because it may fail to decode at
+/// its very end.
 const BYTES_PER_MALFORMED_PART: usize = 32;
 
 /// The key-value store.
@@ -169,7 +172,8 @@ impl RawService for KeyValue {
     }
 }
 
-/// Raises the latest revision and compacts the history there, as [`KvOperation::RaiseRevision`] does, for a restore.
+/// Raises the latest revision and compacts the history there, as [`KvOperation::RaiseRevision`]
+/// does, for a restore.
 ///
 /// Keys and leases stay as they are. Has no effect if the store has reached that revision.
 pub fn raise_revision(data: &mut RawData<'_>, revision: u64) -> Result<(), KvRefusal> {
@@ -186,7 +190,8 @@ pub fn raise_revision(data: &mut RawData<'_>, revision: u64) -> Result<(), KvRef
 /// The keys for which the proof of a query is complete. None if the query cannot be proved.
 fn proved_keys(operation: &[u8], data: &RawSnapshot<'_>) -> Option<KeyRange> {
     let Ok(KvOperation::Do(Action::Range(range))) = checked(operation) else { return None };
-    // The data may be a replica's unverified claim, and there is no meter. So no history may be read.
+    // The data may be a replica's unverified claim, and there is no meter. So no history may be
+    // read.
     if !range.is_provable() {
         return None;
     }
@@ -194,8 +199,8 @@ fn proved_keys(operation: &[u8], data: &RawSnapshot<'_>) -> Option<KeyRange> {
     Some(evaluate::proved_keys(&range, outcome.ok()?))
 }
 
-/// The keys for which the proof of a query is complete, and all their items, whatever the query returns
-/// of them.
+/// The keys for which the proof of a query is complete, and all their items, whatever the query
+/// returns of them.
 pub fn proved_items(operation: &[u8], data: &RawSnapshot<'_>) -> Option<(KeyRange, Vec<Item>)> {
     let keys = proved_keys(operation, data)?;
     let items =
@@ -282,7 +287,8 @@ fn apply(operation: &KvOperation, context: &RawContext, data: &mut RawData<'_>) 
             })
         }
     };
-    // A rollback would restore old changes as written by this batch, and watches rely on their original batch.
+    // A rollback would restore old changes as written by this batch, and watches rely on their
+    // original batch.
     data.lift_cap();
     // Others may have made these changes. So this client does not pay for their removal.
     data.upkeep(|data| history::remove_old_changes(data, &before, &mut summary, context));

@@ -1,4 +1,5 @@
-//! The limits of the store. A client with all rights has higher ones, most of which are parameters of the cluster.
+//! The limits of the store. A client with all rights has higher ones, most of which are parameters
+//! of the cluster.
 
 use crate::LeaseId;
 use bincode::{Decode, Encode};
@@ -7,7 +8,8 @@ use quorate_core::types::Span;
 /// Maximum bytes of a key.
 pub const MAX_KEY_BYTES: usize = 4 << 10;
 
-/// Maximum bytes of a key that a client without all rights writes. Long keys can make the tree deep for everyone.
+/// Maximum bytes of a key that a client without all rights writes. Long keys can make the tree deep
+/// for everyone.
 pub const LIMITED_KEY_BYTES: usize = 1_000;
 
 /// Maximum bytes of a value that a client without all rights writes.
@@ -16,7 +18,8 @@ pub const LIMITED_VALUE_BYTES: usize = 1 << 20;
 /// Maximum leases of a client without all rights.
 pub const LIMITED_LEASES: u64 = 10_000;
 
-/// The longest time to live for a client without all rights. Its leases outlast its revocation by that much.
+/// The longest time to live for a client without all rights. Its leases outlast its revocation by
+/// that much.
 pub const LIMITED_TTL: Span = Span::seconds(24 * 3_600);
 
 /// The longest time to live, as in etcd.

@@ -30,7 +30,8 @@ pub struct Store {
     /// The revisions from 1 on, without those that were skipped by raising the revision.
     revisions: BTreeMap<u64, Revision>,
     retention: Retention,
-    /// The lowest revision that can be read and the size of the history, after each sequence number.
+    /// The lowest revision that can be read and the size of the history, after each sequence
+    /// number.
     retained: BTreeMap<u64, (u64, u64)>,
     /// Sequence numbers that added revisions, with the latest one afterwards and the changed keys.
     changes: BTreeMap<u64, (u64, BTreeSet<Blob>)>,
@@ -397,7 +398,8 @@ impl Store {
         Ok(KvOutcome::Events { events: events.split_off(known).into(), through: end })
     }
 
-    /// All changes of these keys after a revision and up to another one, even if they were compacted.
+    /// All changes of these keys after a revision and up to another one, even if they were
+    /// compacted.
     pub fn events(&self, keys: &KeyRange, after: u64, end: u64) -> Vec<Event> {
         let mut events = Vec::new();
         let later = self.revisions.range(after.saturating_add(1).max(2)..);

@@ -22,7 +22,8 @@ pub const MAX_ACTIONS: usize = 512;
 /// Maximum nested transactions.
 pub const MAX_BLOCKS: usize = 64;
 
-/// The highest revision that [`KvOperation::RaiseRevision`] accepts. It leaves room for later restores.
+/// The highest revision that [`KvOperation::RaiseRevision`] accepts. It leaves room for later
+/// restores.
 pub const MAX_RAISED_REVISION: u64 = 1 << 50;
 
 /// An operation of the key-value store.
@@ -30,8 +31,8 @@ pub const MAX_RAISED_REVISION: u64 = 1 << 50;
 pub enum KvOperation {
     /// Reads or changes keys.
     Do(Action),
-    /// A transaction: several actions that take effect together, or not at all. The first block is the
-    /// transaction itself. Each of the others is nested in an earlier one.
+    /// A transaction: several actions that take effect together, or not at all. The first block is
+    /// the transaction itself. Each of the others is nested in an earlier one.
     Txn(List<Block>),
     /// Deletes the history before a revision.
     Compact(u64),
@@ -43,10 +44,11 @@ pub enum KvOperation {
     Watch(WatchQuery),
     /// Asks for the size of the store.
     Size,
-    /// Raises the latest revision to this one, and deletes the history before it. Keys and leases stay as they
-    /// are. Has no effect if the store has reached that revision. Needs all rights.
+    /// Raises the latest revision to this one, and deletes the history before it. Keys and leases
+    /// stay as they are. Has no effect if the store has reached that revision. Needs all rights.
     RaiseRevision(u64),
-    /// Like [`KvOperation::Size`], but needs the right to read these keys. It reads none of them (RD-11).
+    /// Like [`KvOperation::Size`], but needs the right to read these keys. It reads none of them
+    /// (RD-11).
     CheckRead(KeyRange),
     /// Proposes, approves or reads a change of keys under a consent policy.
     Consent(ConsentOperation),
@@ -76,8 +78,8 @@ pub struct Event {
     pub key: Blob,
     /// The key after the change; none if it was deleted.
     pub item: Option<Item>,
-    /// The key before the change; none if it did not exist, or the watch did not ask for it. If both values are
-    /// large, this one is left out, and the version is 0.
+    /// The key before the change; none if it did not exist, or the watch did not ask for it. If
+    /// both values are large, this one is left out, and the version is 0.
     pub previous: Option<Item>,
     /// The client that wrote or deleted the key; none if the key's lease expired.
     pub writer: Option<ClientId>,
@@ -86,7 +88,8 @@ pub struct Event {
 /// An operation on leases. A key that is attached to a lease is deleted when the lease ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum LeaseOperation {
-    /// Creates a lease with this ID, which must not be 0. It ends if it is not renewed for this time.
+    /// Creates a lease with this ID, which must not be 0. It ends if it is not renewed for this
+    /// time.
     Grant(LeaseId, Span),
     /// Renews a lease.
     KeepAlive(LeaseId),
@@ -124,8 +127,8 @@ pub struct Range {
     pub content: Content,
     /// Whether to count all keys of the range, also those that the limit and the filter leave out.
     pub counts_all: bool,
-    /// Only keys that were last changed, or created, within these revisions. A page may then be empty although
-    /// it names a next key.
+    /// Only keys that were last changed, or created, within these revisions. A page may then be
+    /// empty although it names a next key.
     pub filter: Option<Filter>,
     /// Another order than that of the keys. It applies before the limit.
     pub sort: Option<Sort>,
@@ -271,7 +274,8 @@ pub struct Item {
 pub enum KvResult {
     /// The operation was executed.
     Done {
-        /// The latest revision after the operation. It is 0 in answers to queries that do not ask for it.
+        /// The latest revision after the operation. It is 0 in answers to queries that do not ask
+        /// for it.
         revision: u64,
         /// The outcome.
         outcome: KvOutcome,
@@ -289,8 +293,8 @@ pub enum KvOutcome {
         items: List<Item>,
         /// The number of keys that were found. It may be too low if there are more.
         count: u64,
-        /// The key at which the next part of the range begins; none if this is all of it. If the range is
-        /// sorted, it is the first key that the limit left out.
+        /// The key at which the next part of the range begins; none if this is all of it. If the
+        /// range is sorted, it is the first key that the limit left out.
         next: Option<Blob>,
     },
     /// The key was written.
@@ -326,8 +330,8 @@ pub enum KvOutcome {
     Events {
         /// The changes in order.
         events: List<Event>,
-        /// There are no other changes up to this revision. Later events belong to the next one, which may
-        /// have more of them.
+        /// There are no other changes up to this revision. Later events belong to the next one,
+        /// which may have more of them.
         through: u64,
     },
     /// The size of the store.
@@ -549,8 +553,8 @@ impl KvOperation {
         KvOperation::Do(Action::delete(key))
     }
 
-    /// Writes a key if it has the expected value, or else reads it. None expects that the key does not
-    /// exist.
+    /// Writes a key if it has the expected value, or else reads it. None expects that the key does
+    /// not exist.
     pub fn compare_and_set(key: &[u8], expected: Option<&[u8]>, value: &[u8]) -> KvOperation {
         let compare =
             expected.map_or_else(|| Compare::absent(key), |value| Compare::value(key, value));
@@ -623,8 +627,8 @@ impl KvOperation {
         blocks + self.compares().count() + self.actions().count()
     }
 
-    /// The keys that the operation may read and write. Those of a change request depend on the state, so
-    /// `consent` checks the rights to them.
+    /// The keys that the operation may read and write. Those of a change request depend on the
+    /// state, so `consent` checks the rights to them.
     pub(super) fn touches(&self) -> Vec<Touched> {
         if let KvOperation::Usage = self {
             return vec![Touched::read(KeyRange::all())];
@@ -649,8 +653,8 @@ impl KvOperation {
                         put.returns_previous || put.value.is_none() || put.lease.is_none();
                     (KeyRange::single(&put.key), true, is_read)
                 }
-                // A range or a transaction can exceed a limit. That refusal has no effect, but shows
-                // whether the keys exist (CM-4).
+                // A range or a transaction can exceed a limit. That refusal has no effect, but
+                // shows whether the keys exist (CM-4).
                 Action::Delete(delete) => {
                     let is_plain = delete.keys.is_single() && matches!(self, KvOperation::Do(_));
                     (delete.keys.clone(), true, delete.returns_previous || !is_plain)
@@ -730,7 +734,8 @@ fn require_key(key: &[u8]) -> Result<(), KvRefusal> {
     Ok(LimitError::require_key(key, MAX_KEY_BYTES)?)
 }
 
-/// Unlike keys, the bounds of a range may be empty. A range that begins or ends after a key has a bound that is one byte longer.
+/// Unlike keys, the bounds of a range may be empty. A range that begins or ends after a key has a
+/// bound that is one byte longer.
 pub(super) fn require_range(keys: &KeyRange) -> Result<(), KvRefusal> {
     if keys.is_single() {
         return require_key(&keys.from);
@@ -751,8 +756,8 @@ struct Change {
     is_written: bool,
 }
 
-/// Which lists of actions can be executed in the same transaction. Each block has two lists, of which only
-/// one is.
+/// Which lists of actions can be executed in the same transaction. Each block has two lists, of
+/// which only one is.
 ///
 /// For each list, one bit for each other one.
 struct Lists(Vec<u128>);
@@ -822,8 +827,8 @@ fn check_blocks(blocks: &[Block]) -> Result<(), KvRefusal> {
 
 /// Requires that no transaction writes a key that it also writes or deletes elsewhere.
 ///
-/// Visits the borders of all changes in the order of keys, because a transaction can have very many pairs of
-/// changes.
+/// Visits the borders of all changes in the order of keys, because a transaction can have very many
+/// pairs of changes.
 fn require_single_changes(lists: &Lists, changes: &[Change]) -> Result<(), KvRefusal> {
     #[derive(PartialEq, Eq, PartialOrd, Ord)]
     enum Border {

@@ -1,6 +1,7 @@
 //! Enforces the policies on the changes of an operation (PO-2).
 //!
-//! Every write passes through [`require_allowed`], except the expiry of a lease. No protected key has one.
+//! Every write passes through [`require_allowed`], except the expiry of a lease. No protected key
+//! has one.
 
 use super::consent::{MAX_EDITS, MAX_REQUEST_BYTES, MAX_REQUESTS, REQUESTS_PREFIX, RequestStatus};
 use super::history;

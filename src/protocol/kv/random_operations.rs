@@ -1,4 +1,5 @@
-//! Draws random operations of the key-value store, for simulated clients and for tests of the store.
+//! Draws random operations of the key-value store, for simulated clients and for tests of the
+//! store.
 
 use crate::limits::LIMITED_TTL;
 use crate::{
@@ -56,7 +57,8 @@ pub fn draw_range(random: &mut Random, prefix: &str, latest: u64) -> Range {
     Draw { random, prefix, latest, leases: &[] }.range()
 }
 
-/// Draws an operation for keys that may have a policy. `number` is about that of the latest change request.
+/// Draws an operation for keys that may have a policy. `number` is about that of the latest change
+/// request.
 pub fn draw_shared(random: &mut Random, prefix: &str, latest: u64, number: u64) -> KvOperation {
     let number = number.saturating_sub(random.below(3));
     let edit = |random: &mut Random| {
@@ -164,7 +166,8 @@ pub fn move_between_leases(prefix: &str) -> Vec<KvOperation> {
     ]
 }
 
-/// Writes and deletes many keys at once, twice. A small history must then remove more than one group of changes.
+/// Writes and deletes many keys at once, twice. A small history must then remove more than one
+/// group of changes.
 pub fn churn(prefix: &str) -> Vec<KvOperation> {
     let put = |number| Action::put(format!("{prefix}m{number}").as_bytes(), b"");
     let then = (0..CHURNED_KEYS).map(put).collect();

@@ -101,8 +101,8 @@ impl<'a> KeyRecord<'a> {
         KeyRecord::of(StoredValue::uncounted(bytes))
     }
 
-    /// Decodes a record of the state. A damaged one is read as some other record: the replica must notice
-    /// the damage at the next checkpoint, and not stop before.
+    /// Decodes a record of the state. A damaged one is read as some other record: the replica must
+    /// notice the damage at the next checkpoint, and not stop before.
     pub(super) fn of(stored: StoredValue<'a>) -> KeyRecord<'a> {
         let has_head = stored.len() >= RECORD_BYTES;
         let (head, value) = stored.read_head(if has_head { RECORD_BYTES } else { 0 });

@@ -27,7 +27,8 @@ pub(super) struct Usage {
     /// The bytes of the keys that it wrote last.
     pub(super) bytes: u64,
     pub(super) leases: u64,
-    /// Whose quota these bytes count against. It follows a change of the client's rights with its next write.
+    /// Whose quota these bytes count against. It follows a change of the client's rights with its
+    /// next write.
     party: Option<Owner>,
 }
 
@@ -65,8 +66,9 @@ fn party_bytes(snapshot: &RawSnapshot<'_>, owner: &Owner) -> u64 {
         .unwrap_or(0)
 }
 
-/// Requires that the client of an operation stays within its own quota, and within that of its party. `added` has
-/// the bytes that the data of each client gains or loses. An operation that does not add to a quota needs no room in it.
+/// Requires that the client of an operation stays within its own quota, and within that of its
+/// party. `added` has the bytes that the data of each client gains or loses. An operation that does
+/// not add to a quota needs no room in it.
 pub(super) fn require_room(
     snapshot: &RawSnapshot<'_>,
     context: &RawContext,

@@ -37,7 +37,8 @@ impl Admins {
         self.names.iter().position(|listed| listed == name)
     }
 
-    /// The owner of a first replica or client: the administrator with its name, or else the only one (CM-6).
+    /// The owner of a first replica or client: the administrator with its name, or else the only
+    /// one (CM-6).
     pub fn owner_of(&self, name: &Name) -> Owner {
         match &self.names[..] {
             [only] => Owner::Party(only.clone()),

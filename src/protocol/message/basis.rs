@@ -1,4 +1,5 @@
-//! The state for which a proposal was written, and the parts of that state on which it depends (GV-8).
+//! The state for which a proposal was written, and the parts of that state on which it depends
+//! (GV-8).
 
 use super::describe::quote;
 use super::proposal::{Change, ChangeProposal, ClientChange};
@@ -18,8 +19,8 @@ pub const MAX_LATER_CHANGES: u64 = 256;
 pub struct Basis {
     /// Counts the changes that can make a proposal stale.
     pub position: u64,
-    /// The hash chain of all batches up to the last of these changes. A position alone could be named
-    /// in advance, to collect approvals for a state that nobody has seen yet.
+    /// The hash chain of all batches up to the last of these changes. A position alone could be
+    /// named in advance, to collect approvals for a state that nobody has seen yet.
     pub chain: Digest,
 }
 
@@ -38,7 +39,8 @@ pub enum Subject {
     /// The agreed time, by which proposals expire. Only a correction changes it (TM-6).
     Time,
     Parameters,
-    /// Which replicas are members or admitted. That decides the quorum, and the share of each party.
+    /// Which replicas are members or admitted. That decides the quorum, and the share of each
+    /// party.
     Members,
     /// The replica with this number, and its address.
     Replica(ReplicaId),
@@ -46,7 +48,8 @@ pub enum Subject {
     Client(Name),
     /// The policies of all keys with this prefix, or their absence.
     Policy(Blob),
-    /// The protection that the policy of this prefix gave. It ends when the policy is lifted or replaced.
+    /// The protection that the policy of this prefix gave. It ends when the policy is lifted or
+    /// replaced.
     Protection(Blob),
     /// The need for this party's consent. It begins with each policy that names the party.
     Consent(Name),
@@ -105,15 +108,16 @@ impl Change {
             Subject::Protection(prefix) => {
                 self.granted_rights().is_some_and(|rights| may_write_under(rights, prefix))
             }
-            // The approvers have judged the policy for fewer writers. Its end would expose the keys to a new one.
-            // A consent policy would shut that writer out, and only the named parties could lift it.
+            // The approvers have judged the policy for fewer writers. Its end would expose the keys
+            // to a new one. A consent policy would shut that writer out, and only the named parties
+            // could lift it.
             Subject::Writers(rights) => {
                 let Change::SetPolicy { prefix, from, to } = self else { return false };
                 let concerns_writers = from.is_some() || matches!(to, Some(Policy::Consent { .. }));
                 concerns_writers && may_write_under(rights, prefix)
             }
-            // The policy could be left with too few parties. No other policy counts: the party could
-            // have it executed to escape its removal.
+            // The policy could be left with too few parties. No other policy counts: the party
+            // could have it executed to escape its removal.
             Subject::Consent(party) => matches!(self, Change::RemoveAdmin(name) if name == party),
             _ => self.named_subjects().contains(subject),
         }

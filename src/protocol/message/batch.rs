@@ -49,8 +49,8 @@ pub struct RequestKey {
     pub lane: Lane,
 }
 
-/// A client's requests wait in two queues, so that its bulk data cannot cost it a lease, or delay its
-/// revocation (LI-6).
+/// A client's requests wait in two queues, so that its bulk data cannot cost it a lease, or delay
+/// its revocation (LI-6).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]
 pub enum Lane {
     /// Only commands (GV-1), and operations as small as those on leases.

@@ -130,16 +130,16 @@ pub struct NextKey {
     pub replaces: PublicKey,
     /// The new key.
     pub key: PublicKey,
-    /// Whether the replica lost its disk, and with it the current key, or is new. That ends the epoch
-    /// (EP-5).
+    /// Whether the replica lost its disk, and with it the current key, or is new. That ends the
+    /// epoch (EP-5).
     pub disk_was_lost: bool,
 }
 
 /// Maximum timers in a report.
 pub const MAX_REPORTED_TIMERS: usize = 256;
 
-/// A replica reports what its own clocks say: that agreed timers have ended (TM-2), or that the agreed
-/// time is in the future (TM-6).
+/// A replica reports what its own clocks say: that agreed timers have ended (TM-2), or that the
+/// agreed time is in the future (TM-6).
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]
 pub struct TimerReport {
     pub replica: ReplicaId,
@@ -154,7 +154,8 @@ pub struct TimerReport {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]
 pub struct FutureTime {
     pub time: Timestamp,
-    /// How often the agreed time was set back before. So the report cannot count again when that time has come.
+    /// How often the agreed time was set back before. So the report cannot count again when that
+    /// time has come.
     pub corrections: u64,
 }
 
@@ -259,7 +260,8 @@ pub struct ReceiptBody {
     pub by: ReplicaId,
 }
 
-/// The names of a client and of its party, each padded with zero bytes. A client without a party has only zeros there.
+/// The names of a client and of its party, each padded with zero bytes. A client without a party
+/// has only zeros there.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]
 pub struct ClientNames {
     client: [u8; 32],

@@ -58,7 +58,8 @@ pub type CheckpointCertificate = Certificate<CheckpointClaim>;
 /// Matching receipts of `Q` replicas, which prove the result of an operation.
 pub type ReceiptCertificate = Certificate<ReceiptClaim>;
 
-/// Declares a claim as the fields of a body other than `by`, with a getter for each on its certificate.
+/// Declares a claim as the fields of a body other than `by`, with a getter for each on its
+/// certificate.
 macro_rules! claims {
     ($($claim:ident for $body:ident { $($field:ident: $type:ident),* })*) => {$(
         #[doc = concat!("A [`", stringify!($body), "`] without its author.")]

@@ -1,4 +1,5 @@
-//! Commands: they change the replicas, clients, policies, parameters and administrators of a running cluster (GV-1).
+//! Commands: they change the replicas, clients, policies, parameters and administrators of a
+//! running cluster (GV-1).
 //!
 //! A command is an operation in the request of any listed client. The service never sees it.
 

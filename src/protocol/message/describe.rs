@@ -1,7 +1,7 @@
 //! Changes in plain words, for administrators, logs and receipts.
 //!
-//! A description depends only on the change, destructures all of it, and is one line of printable ASCII.
-//! Bytes that others chose are quoted, and contain no space: so they cannot pose as words.
+//! A description depends only on the change, destructures all of it, and is one line of printable
+//! ASCII. Bytes that others chose are quoted, and contain no space: so they cannot pose as words.
 
 use super::parameters::Parameters;
 use super::proposal::{Approvers, Change, ChangeRecord, ClientChange, ReplicaRef};
@@ -45,7 +45,8 @@ pub fn rights(granted: &Rights) -> String {
     each_right(granted).join(", ")
 }
 
-/// Each right and limit of a client. Rights to write come last, where a long list cannot push them out of sight.
+/// Each right and limit of a client. Rights to write come last, where a long list cannot push them
+/// out of sight.
 pub fn each_right(granted: &Rights) -> Vec<String> {
     let Rights { keys, max_rate, max_bytes } = granted;
     let (writes, reads): (Vec<&Right>, Vec<&Right>) = keys.iter().partition(|keys| keys.write);

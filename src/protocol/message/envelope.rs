@@ -260,7 +260,8 @@ pub enum VerifiedClientMessage {
     CancelWatch(RequestNumber),
 }
 
-/// A message from a replica to a client. [`ResponseHead`](crate::ResponseHead) repeats the beginning of each variant.
+/// A message from a replica to a client. [`ResponseHead`](crate::ResponseHead) repeats the
+/// beginning of each variant.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 pub enum ToClient {
     /// The result of an ordered operation.
@@ -292,8 +293,8 @@ pub enum ToClient {
     },
     /// The replica cannot answer a read or sign a receipt now.
     NotReady(RequestNumber),
-    /// The replica does not accept the request, in this epoch (CL-12). An expiry also covers all lower
-    /// numbers of the session.
+    /// The replica does not accept the request, in this epoch (CL-12). An expiry also covers all
+    /// lower numbers of the session.
     Refused(Epoch, RequestNumber, Refusal),
     /// The numbers from which a process chooses `born` (CL-16).
     Session {
@@ -314,8 +315,8 @@ pub enum ToClient {
     EpochProofs(List<EpochProof>),
     /// The replica is a member of this epoch.
     Confirmed(Epoch, Signed<Confirmation>),
-    /// Answers the marker with this time (TR-2). Lists the first number of each request of its session that waits
-    /// at the replica.
+    /// Answers the marker with this time (TR-2). Lists the first number of each request of its
+    /// session that waits at the replica.
     Marker(Instant, List<RequestNumber>),
     /// The response to the ledger query with this nonce.
     Ledger(Nonce, LedgerResponse),

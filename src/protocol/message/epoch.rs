@@ -1,8 +1,9 @@
 //! Epochs: each is one PBFT instance with voting keys of its own (EP).
 //!
 //! An epoch ends at a checkpoint. The state at that checkpoint holds the [`Configuration`] of the
-//! next epoch. So the checkpoint's certificate, together with a proof of that entry, is a [`EpochProof`]
-//! from one epoch to the next. All epoch proofs since the genesis form the **chain**.
+//! next epoch. So the checkpoint's certificate, together with a proof of that entry, is a
+//! [`EpochProof`] from one epoch to the next. All epoch proofs since the genesis form the
+//! **chain**.
 
 use super::certificate::CheckpointCertificate;
 use super::genesis::VerifiedGenesis;
@@ -25,7 +26,8 @@ pub const CONFIGURATION: &[u8] = b"configuration";
 /// The key of the protocol's own data in the state.
 pub const PROTOCOL: &[u8] = b"protocol";
 
-/// Reads the agreed time from the entry [`PROTOCOL`], which begins with a sequence number and that time.
+/// Reads the agreed time from the entry [`PROTOCOL`], which begins with a sequence number and that
+/// time.
 pub fn agreed_time(entry: &[u8]) -> Option<Timestamp> {
     let (_, time): (Seq, Timestamp) = wire::decode(entry.get(..16)?, 16).ok()?;
     Some(time)
@@ -261,7 +263,8 @@ impl EpochProof {
         self.certificate.seq() == other.seq() && self.certificate.digest() == other.digest()
     }
 
-    /// The configuration in the state that the certificate names. The caller verifies the certificate.
+    /// The configuration in the state that the certificate names. The caller verifies the
+    /// certificate.
     pub fn proved_configuration(&self) -> Option<Configuration> {
         let range = KeyRange::single(&system_key(CONFIGURATION));
         let entries = self.configuration.verify(self.certificate.digest(), &range).ok()?;

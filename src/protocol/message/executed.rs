@@ -4,10 +4,11 @@ use super::proposal::ChangeRecord;
 use quorate_core::types::{Seq, Timestamp};
 use quorate_state::{KeyWrite, StepCause};
 
-/// An operation or a timer expiry that was executed, exactly once and at this place of the total order.
+/// An operation or a timer expiry that was executed, exactly once and at this place of the total
+/// order.
 ///
-/// A batch may also contain repeated requests, requests of expired sessions, and requests that anyone
-/// signed in a client's name. They have no effect, and never become an `ExecutedOperation`.
+/// A batch may also contain repeated requests, requests of expired sessions, and requests that
+/// anyone signed in a client's name. They have no effect, and never become an `ExecutedOperation`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ExecutedOperation {
     /// The batch.
@@ -18,7 +19,8 @@ pub struct ExecutedOperation {
     pub time: Timestamp,
     /// Who caused it; for a request, also the operation and its result.
     pub cause: StepCause,
-    /// The changed keys of the service's data. For the key-value store, `quorate_kv::events_of` decodes them.
+    /// The changed keys of the service's data. For the key-value store, `quorate_kv::events_of`
+    /// decodes them.
     pub writes: Vec<KeyWrite>,
     /// The change of replicas, clients or administrators that it made, with the approvers.
     pub change: Option<ChangeRecord>,

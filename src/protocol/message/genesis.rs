@@ -71,8 +71,8 @@ pub struct ClientProfile {
 }
 
 impl ClientProfile {
-    /// Clients with the names `client-0`, `client-1` and so on, which may read and write everything.
-    /// They belong to `admin-0`.
+    /// Clients with the names `client-0`, `client-1` and so on, which may read and write
+    /// everything. They belong to `admin-0`.
     pub fn sequence(count: usize) -> List<ClientProfile> {
         let names = Name::sequence("client", count).into_iter();
         let owner = Some(Name::numbered("admin", 0_u64));
@@ -110,8 +110,8 @@ pub struct Genesis {
 impl Genesis {
     /// The id of the cluster (ID-2).
     ///
-    /// It has two levels, so that a verifier of receipts can derive it from the voting keys and names
-    /// that it uses, without understanding the rest of the genesis.
+    /// It has two levels, so that a verifier of receipts can derive it from the voting keys and
+    /// names that it uses, without understanding the rest of the genesis.
     pub fn cluster(&self) -> ClusterId {
         let keys = wire::encode(&self.replicas);
         let names = wire::encode(&self.replica_names);
@@ -206,10 +206,11 @@ impl Genesis {
     }
 }
 
-/// The root of a process's trust: a valid genesis, and the later epochs that its cluster file proves (EP-9).
+/// The root of a process's trust: a valid genesis, and the later epochs that its cluster file
+/// proves (EP-9).
 ///
-/// Replicas and sessions start in the latest of these epochs, and every verifier refuses what contradicts them.
-/// Created by [`Genesis::checked`].
+/// Replicas and sessions start in the latest of these epochs, and every verifier refuses what
+/// contradicts them. Created by [`Genesis::checked`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct VerifiedGenesis {
     genesis: Genesis,

@@ -13,14 +13,15 @@ use quorate_state::tree::{Part, Path, Tree, TreeDownload};
 pub enum LedgerRecord {
     /// The next epoch begins. Later certificates are signed for it.
     Epoch(EpochProof),
-    /// The state of this checkpoint follows in parts. None for the state with which the epoch began,
-    /// which in epoch 0 is the base of a restored cluster (RS-6).
+    /// The state of this checkpoint follows in parts. None for the state with which the epoch
+    /// began, which in epoch 0 is the base of a restored cluster (RS-6).
     State(Option<CheckpointCertificate>),
     /// A part of that state. Its parent comes before it.
     Part(Path, Part),
     /// The next batch.
     Decided(CommitCertificate, Option<Batch>),
-    /// A quorum signed the state after an earlier batch. The certificates are in the order of their numbers.
+    /// A quorum signed the state after an earlier batch. The certificates are in the order of their
+    /// numbers.
     Checkpoint(CheckpointCertificate),
     /// A batch from a replica's disk, which may or may not be decided.
     Prepared(PreparedCertificate, Option<Batch>),

@@ -42,7 +42,8 @@ pub enum ClientConflict {
     Key(Name),
 }
 
-/// Numbers first clients with these names. Each gets the number of the restored client with its name, or a new one.
+/// Numbers first clients with these names. Each gets the number of the restored client with its
+/// name, or a new one.
 pub fn number_clients<'a>(
     names: impl IntoIterator<Item = &'a Name>,
     restored: &[ClientRecord],
@@ -64,7 +65,8 @@ impl Genesis {
         }
     }
 
-    /// All clients of the first state, by number. `restored` are those of the base, if there is one.
+    /// All clients of the first state, by number. `restored` are those of the base, if there is
+    /// one.
     ///
     /// Policies rely on the owners of clients, so a base with policies keeps them all (RS-5).
     pub fn clients_at_start(
@@ -92,7 +94,8 @@ impl Genesis {
             }
             match clients.get_mut(id.0 as usize) {
                 None => clients.push(first),
-                // The number carries the client's leases and authorship, so no other party may get it.
+                // The number carries the client's leases and authorship, so no other party may get
+                // it.
                 Some(known)
                     if known.is_revoked && (known.owner == first.owner || heir.is_some()) =>
                 {
@@ -124,8 +127,8 @@ impl Genesis {
         })
     }
 
-    /// Gives the restored clients to the new administrators, and revokes those whose owner is gone (CM-11).
-    /// `heir` gets all of them.
+    /// Gives the restored clients to the new administrators, and revokes those whose owner is gone
+    /// (CM-11). `heir` gets all of them.
     fn with_owners(&self, restored: &[ClientRecord], heir: Option<&Name>) -> Vec<ClientRecord> {
         let adopt = |record: &ClientRecord| {
             let owner = match (&record.owner, heir) {

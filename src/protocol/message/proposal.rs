@@ -1,8 +1,8 @@
 //! Proposals, and the votes of administrators (GV-2).
 //!
-//! A proposal contains everything that it depends on: the administrators, names and replaced values. So it
-//! is shown from its bytes alone, and one that misstates any of them is never opened. It also names its
-//! [`Basis`], so that its approvals count only until one of them changes.
+//! A proposal contains everything that it depends on: the administrators, names and replaced
+//! values. So it is shown from its bytes alone, and one that misstates any of them is never opened.
+//! It also names its [`Basis`], so that its approvals count only until one of them changes.
 
 use super::admins::{Admins, MAX_ADMINS};
 use super::basis::{Basis, Staleness};
@@ -18,10 +18,12 @@ use quorate_core::wire::{self, Blob, List};
 use quorate_state::{Owner, Policy, Rights};
 use std::fmt;
 
-/// Maximum changes in a proposal, besides changes of rights. Each may bring signatures that all replicas verify.
+/// Maximum changes in a proposal, besides changes of rights. Each may bring signatures that all
+/// replicas verify.
 pub const MAX_CHANGES: usize = 4;
 
-/// Maximum changes of rights in a proposal. A policy can come with the rights for all parties that it names.
+/// Maximum changes of rights in a proposal. A policy can come with the rights for all parties that
+/// it names.
 pub const MAX_RIGHTS_CHANGES: usize = MAX_ADMINS;
 
 /// The proposals that the state keeps for each proposer (GV-3).
@@ -56,7 +58,8 @@ pub struct ReplicaRef {
 /// A change that administrators approve.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 pub enum Change {
-    /// A new replica of the proposer may copy the state. It becomes a member when it has done so (EP-11).
+    /// A new replica of the proposer may copy the state. It becomes a member when it has done so
+    /// (EP-11).
     Admit {
         replica: ReplicaRef,
         address: Blob,
@@ -163,7 +166,8 @@ impl ChangeProposal {
         Digest::of_parts(&[b"quorate1 propose", &wire::encode(self)])
     }
 
-    /// Whether it only rotates and revokes clients of its proposer, who needs nobody for that (CM-6).
+    /// Whether it only rotates and revokes clients of its proposer, who needs nobody for that
+    /// (CM-6).
     pub fn is_owners_decision(&self) -> bool {
         let own = Owner::Party(self.id.proposer.clone());
         self.changes.iter().all(|change| match change {
@@ -178,7 +182,8 @@ impl ChangeProposal {
         if self.is_owners_decision() { 1 } else { self.admins.needed }
     }
 
-    /// Whether these approvals are enough. A consent policy changes only with its own consent (PO-1).
+    /// Whether these approvals are enough. A consent policy changes only with its own consent
+    /// (PO-1).
     pub fn has_enough(&self, approvers: &[Name]) -> bool {
         let has_consent = |change: &Change| match change {
             Change::SetPolicy { from: Some(policy), .. } => policy.is_met_by(approvers),

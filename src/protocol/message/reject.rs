@@ -1,4 +1,5 @@
-//! Reasons for rejecting a message. The metric `quorate_rejected_messages_total` counts them by cause.
+//! Reasons for rejecting a message. The metric `quorate_rejected_messages_total` counts them by
+//! cause.
 
 /// Why a message was rejected. A rejected message has no other effect than this count.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]

@@ -1,5 +1,5 @@
-//! Public keys that ask for a name. Each key signs the whole request, so nobody can register another's keys,
-//! or take over a published request (GV-5).
+//! Public keys that ask for a name. Each key signs the whole request, so nobody can register
+//! another's keys, or take over a published request (GV-5).
 //!
 //! That proves possession, not origin. People authenticate a request by comparing its fingerprint.
 
@@ -62,8 +62,8 @@ impl ClientRequest {
     }
 }
 
-/// A replica that asks to be admitted. Only its proposer checks the signature: the replica proves to the
-/// cluster that it has the key when it connects.
+/// A replica that asks to be admitted. Only its proposer checks the signature: the replica proves
+/// to the cluster that it has the key when it connects.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 pub struct ReplicaRequest {
     pub id: ReplicaId,

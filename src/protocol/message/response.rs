@@ -10,16 +10,19 @@ use quorate_core::wire::{self, Malformed};
 /// A response to a ledger query gets no further batch once it has this many bytes.
 pub const LEDGER_BATCHES_BYTES: usize = 1 << 20;
 
-/// Bytes reserved for the small fields of a response, such as certificates and the proof of the agreed time.
+/// Bytes reserved for the small fields of a response, such as certificates and the proof of the
+/// agreed time.
 const SLACK_BYTES: u64 = 128 << 10;
 
-/// An upper bound for what each member adds to an epoch proof: its name, keys, address and signature.
+/// An upper bound for what each member adds to an epoch proof: its name, keys, address and
+/// signature.
 const EPOCH_PROOF_BYTES_PER_MEMBER: u64 = 1 << 10;
 
 /// The kind of a [`ToClient`](crate::ToClient), and the fields that say what it responds to.
 ///
-/// The variants have the same order, and begin with the same fields. So this decodes from the first bytes of that
-/// message, and a client can drop a large response that it has not asked for at almost no cost.
+/// The variants have the same order, and begin with the same fields. So this decodes from the first
+/// bytes of that message, and a client can drop a large response that it has not asked for at
+/// almost no cost.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Decode)]
 pub enum ResponseHead {
     Reply(ClientId, RequestNumber),
@@ -44,8 +47,9 @@ impl ResponseHead {
 }
 
 impl Reject {
-    /// Whether a client that rejects a response for this reason has found a signature, certificate or proof to be
-    /// false. A correct replica may be late, behind or in another epoch, but it never sends one of these.
+    /// Whether a client that rejects a response for this reason has found a signature, certificate
+    /// or proof to be false. A correct replica may be late, behind or in another epoch, but it
+    /// never sends one of these.
     pub fn is_forgery(self) -> bool {
         matches!(
             self,
@@ -62,7 +66,8 @@ impl Parameters {
     pub fn max_response_bytes(&self, committee: Committee) -> usize {
         // A proof may be twice as large as a result, and so may an event with its previous value.
         let data = self.result_bytes.saturating_mul(2);
-        // Pages and ledger responses are filled up to a size, and their last entry may be of any size.
+        // Pages and ledger responses are filled up to a size, and their last entry may be of any
+        // size.
         let filled = MAX_CREDIT.max(LEDGER_BATCHES_BYTES as u64);
         let largest = data.max(self.batch_bytes).saturating_add(filled);
         let epoch_proofs = (MAX_EPOCH_PROOFS * max_epoch_proof_bytes(committee)) as u64;

@@ -84,7 +84,8 @@ impl StreamedEvent {
         StreamedEvent::Digest(Digest::of(event), u32::try_from(event.len()).unwrap_or(u32::MAX))
     }
 
-    /// The credit that the event uses. It is the same in both forms, so that no stream runs far ahead of the carriers.
+    /// The credit that the event uses. It is the same in both forms, so that no stream runs far
+    /// ahead of the carriers.
     pub fn cost(&self) -> u64 {
         match self {
             StreamedEvent::Full(event) => StreamedEvent::cost_of(event),

@@ -24,7 +24,8 @@ pub fn transfer_time(bytes: u64) -> Span {
 }
 
 impl Parameters {
-    /// `E`: the time in which the slowest supported link carries the largest request to all backups (TR-3).
+    /// `E`: the time in which the slowest supported link carries the largest request to all backups
+    /// (TR-3).
     pub fn max_extension(&self, members: Committee) -> Span {
         transfer_time(self.bundle_bytes).times(members.size() as u64 - 1).min(MAX_EXTENSION)
     }
@@ -42,7 +43,8 @@ impl ActiveEpoch {
 pub struct Marker {
     /// By the sender's monotonic clock.
     pub sent: Instant,
-    /// The time in the status that this marker answers. The recipient's earlier fetches are answered, or lost.
+    /// The time in the status that this marker answers. The recipient's earlier fetches are
+    /// answered, or lost.
     pub status: Instant,
     /// The sender's own proposals up to this number were sent before the marker, or never will be.
     pub proposed: Seq,
@@ -100,7 +102,8 @@ impl ClientMessage {
 }
 
 impl ToClient {
-    /// The priority of this message, whose encoding has this many bytes (TR-1). The pages of a stream stay in order.
+    /// The priority of this message, whose encoding has this many bytes (TR-1). The pages of a
+    /// stream stay in order.
     pub fn priority(&self, bytes: usize) -> Priority {
         let is_bulk =
             bytes > SMALL_BYTES || matches!(self, ToClient::Marker(..) | ToClient::Page(_));

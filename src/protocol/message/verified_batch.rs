@@ -1,7 +1,7 @@
 //! Types that tell whether the clients' signatures in a batch are valid (NC-5, OP-1).
 //!
-//! A batch arrives as [`UnverifiedBatch`]. A backup accepts a proposal only with a [`VerifiedBatch`] batch.
-//! There are two ways to one:
+//! A batch arrives as [`UnverifiedBatch`]. A backup accepts a proposal only with a
+//! [`VerifiedBatch`] batch. There are two ways to one:
 //!
 //! - [`super::Verifier::check`] verifies every signature.
 //! - Enough other replicas accepted the batch ([`VerifiedBatch::checked_by_others`]).

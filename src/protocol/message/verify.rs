@@ -1,8 +1,8 @@
 //! The verifier: turns received messages into verified ones.
 //!
-//! It needs only the genesis and the voting keys of one epoch, so it can run on any thread. Rules that
-//! need state are checked by the replica. The verifier collects all signatures of a message, including those in
-//! certificates, removes duplicates, and verifies them together.
+//! It needs only the genesis and the voting keys of one epoch, so it can run on any thread. Rules
+//! that need state are checked by the replica. The verifier collects all signatures of a message,
+//! including those in certificates, removes duplicates, and verifies them together.
 
 use super::batch::{Batch, BatchItem, NULL};
 use super::bodies::{

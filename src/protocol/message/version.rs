@@ -1,4 +1,5 @@
-//! The protocol versions that this binary supports (EP-15). `docs/compatibility.md` says what a version covers.
+//! The protocol versions that this binary supports (EP-15). `docs/compatibility.md` says what a
+//! version covers.
 
 use quorate_core::format;
 use quorate_core::types::Digest;
@@ -38,20 +39,22 @@ pub fn extend_chain(version: u16, chain: Digest, batch: Digest) -> Digest {
 
 /// A version that no release has, so that tests can upgrade a cluster.
 ///
-/// It has another hash chain. So all its state digests differ, and a replica or verifier that applies the rule of
-/// the wrong epoch diverges.
+/// It has another hash chain. So all its state digests differ, and a replica or verifier that
+/// applies the rule of the wrong epoch diverges.
 #[cfg(feature = "testing")]
 pub mod testing {
     use std::sync::atomic::{AtomicBool, Ordering};
 
     pub const VERSION: u16 = super::DEFAULT + 1;
 
-    /// If this environment variable is `1`, a binary with the feature `testing` supports [`VERSION`].
+    /// If this environment variable is `1`, a binary with the feature `testing` supports
+    /// [`VERSION`].
     pub const VARIABLE: &str = "QUORATE_TEST_NEXT_PROTOCOL";
 
     static IS_ENABLED: AtomicBool = AtomicBool::new(false);
 
-    /// Makes this process act like the next release. Existing endpoints keep offering their versions.
+    /// Makes this process act like the next release. Existing endpoints keep offering their
+    /// versions.
     pub fn enable() {
         IS_ENABLED.store(true, Ordering::Relaxed);
     }

@@ -93,7 +93,8 @@ macro_rules! vote_kinds {
                 match self { $(Evidence::$kind(a, b) => a.body.conflicts_with(&b.body),)* }
             }
 
-            /// Collects the two signatures. Only they count: a faulty replica's vote may break any rule.
+            /// Collects the two signatures. Only they count: a faulty replica's vote may break any
+            /// rule.
             pub(super) fn collect(&self, checks: &mut SignatureChecks<'_>) -> Result<(), Reject> {
                 match self { $(Evidence::$kind(a, b) => checks.both_signatures::<$kind>(a, b),)* }
             }

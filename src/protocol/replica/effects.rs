@@ -1,11 +1,13 @@
 //! Inputs and outputs of the replica.
 //!
-//! The replica does no I/O. [`super::Replica::handle`] turns each [`Input`] into [`Effects`]: records
-//! for the log, and [`Outputs`]. Effects of several inputs can be merged, so that they share one sync.
+//! The replica does no I/O. [`super::Replica::handle`] turns each [`Input`] into [`Effects`]:
+//! records for the log, and [`Outputs`]. Effects of several inputs can be merged, so that they
+//! share one sync.
 //!
-//! A replica counts its own vote as soon as it has signed it. So any output may contain that vote, or
-//! follow from it, and must wait until the records are on disk (ST-1). All outputs are therefore inside
-//! [`Unsynced`]. The only exceptions are listed in `Effects::send` and `Effects::send_reserved`.
+//! A replica counts its own vote as soon as it has signed it. So any output may contain that vote,
+//! or follow from it, and must wait until the records are on disk (ST-1). All outputs are therefore
+//! inside [`Unsynced`]. The only exceptions are listed in `Effects::send` and
+//! `Effects::send_reserved`.
 
 pub use super::outgoing::{Outgoing, To};
 
@@ -61,7 +63,8 @@ pub enum Input {
     Disconnected(ReplicaId),
     /// A part of a large message has arrived from a peer (TR-3).
     Sending(ReplicaId),
-    /// The process will stop soon. From now on, the replica resigns whenever it is the primary (VC-21).
+    /// The process will stop soon. From now on, the replica resigns whenever it is the primary
+    /// (VC-21).
     HandOver,
     /// The process shuts down. This is the last input.
     Stops,
@@ -78,8 +81,8 @@ pub enum Record {
     PrePrepare(Signed<PrePrepare>, Option<Batch>),
     /// This replica sent a prepare.
     Prepare(Signed<Prepare>),
-    /// The prepared certificate behind a commit of this replica. The batch is absent if it is the null batch,
-    /// or is in an earlier record for this number.
+    /// The prepared certificate behind a commit of this replica. The batch is absent if it is the
+    /// null batch, or is in an earlier record for this number.
     Prepared(PreparedCertificate, Option<Batch>),
     /// This replica sent a checkpoint.
     Checkpoint(Signed<Checkpoint>),
@@ -100,8 +103,8 @@ pub enum Record {
     Reserved(View, Seq),
     /// This replica complained for this view. Peers may have left their views because of it (ST-3).
     Complaint(View),
-    /// A stable certificate or prepared batch of an earlier epoch, which only a restore uses. It stays
-    /// until the next stable checkpoint (EP-8).
+    /// A stable certificate or prepared batch of an earlier epoch, which only a restore uses. It
+    /// stays until the next stable checkpoint (EP-8).
     Retained(LedgerRecord),
 }
 
@@ -154,8 +157,9 @@ pub struct Save {
     pub digest: Digest,
     /// The state. It shares its nodes with the replica's own copy.
     pub tree: Tree,
-    /// Whether a state transfer has brought it. A quorum has certified such a state, and the replica has dropped its
-    /// other unsaved states. So the states that still wait for the disk need not be written (SY-4).
+    /// Whether a state transfer has brought it. A quorum has certified such a state, and the
+    /// replica has dropped its other unsaved states. So the states that still wait for the disk
+    /// need not be written (SY-4).
     pub is_fetched: bool,
 }
 
@@ -168,8 +172,8 @@ pub struct Save {
 pub struct Compaction {
     /// The stable checkpoint; or the latest certified state on disk, if that is older.
     pub below: Seq,
-    /// Whether the records begin an epoch. Then all older records must go, whatever their number, and
-    /// the files that held them, because they hold an old voting secret (EP-2).
+    /// Whether the records begin an epoch. Then all older records must go, whatever their number,
+    /// and the files that held them, because they hold an old voting secret (EP-2).
     pub begins_epoch: bool,
     /// The first records of the new log: all that are still needed and have no number.
     pub head: Vec<Record>,
@@ -338,8 +342,8 @@ impl Unsynced {
         self.outputs
     }
 
-    /// Releases the outputs of effects that need no sync: they have only notices and reserved votes.
-    /// The outputs of all earlier effects must have been released.
+    /// Releases the outputs of effects that need no sync: they have only notices and reserved
+    /// votes. The outputs of all earlier effects must have been released.
     pub fn try_release(&mut self) -> Option<Outputs> {
         (!self.needs_sync).then(|| std::mem::take(&mut self.outputs))
     }
@@ -411,7 +415,8 @@ impl Effects {
         self.answer_bytes
     }
 
-    /// Computes the deferred answers, so that [`Effects::messages`] shows them. They still leave as answers.
+    /// Computes the deferred answers, so that [`Effects::messages`] shows them. They still leave as
+    /// answers.
     #[cfg(feature = "testing")]
     pub fn preview_answers(&mut self) {
         let answers = &mut self.outputs().answers;
@@ -440,7 +445,8 @@ impl Effects {
         &self.parts.after_sync.outputs.notices
     }
 
-    /// Counts the messages to peers, archive records and reads, states and notices, none of which may get lost.
+    /// Counts the messages to peers, archive records and reads, states and notices, none of which
+    /// may get lost.
     #[cfg(feature = "testing")]
     pub fn count_outputs(&self) -> usize {
         let Outputs { messages, archive, archive_reads, saves, notices, .. } =
@@ -477,8 +483,8 @@ impl Effects {
         self.parts.records.push(record);
     }
 
-    /// Sends a message after the sync of all records so far. Queries and the requests of clients do not
-    /// wait: in them, this replica signs and claims nothing.
+    /// Sends a message after the sync of all records so far. Queries and the requests of clients do
+    /// not wait: in them, this replica signs and claims nothing.
     pub(super) fn send(&mut self, to: To, message: PeerMessage) {
         let epoch = self.epoch;
         let queue = match message {

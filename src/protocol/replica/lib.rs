@@ -29,15 +29,16 @@
 //! | `watchdog/` | when to leave a view | a slow cluster |
 //! | `mempool/` | waiting requests, batching, forwarding | a slow client |
 //!
-//! - **To follow a write**, read `on_request` in `serve/clients.rs`, then `agreement/normal_case.rs`
-//!   from top to bottom.
-//! - **To audit safety**, read `agreement/`, `epoch/` and `serve/`, and `effects.rs` for the order of
-//!   writes and sends. The rules that need no state are in [`quorate_message`]: a replica receives only
-//!   [`Verified`] votes and certificates. [`quorate_execution`] counts approvals and admits members.
-//!   `docs/architecture.md` has the complete list, including the code outside the protocol.
-//! - **A safety audit can skip** `watchdog/` and `mempool/`. They never get the [`Replica`], only events
-//!   and the read-only view in `observation.rs`, and they return decisions. `liveness.rs` shows what
-//!   these can cause. Safety only needs the mempool to return items unchanged.
+//! - **To follow a write**, read `on_request` in `serve/clients.rs`, then
+//!   `agreement/normal_case.rs` from top to bottom.
+//! - **To audit safety**, read `agreement/`, `epoch/` and `serve/`, and `effects.rs` for the order
+//!   of writes and sends. The rules that need no state are in [`quorate_message`]: a replica
+//!   receives only [`Verified`] votes and certificates. [`quorate_execution`] counts approvals and
+//!   admits members. `docs/architecture.md` has the complete list, including the code outside the
+//!   protocol.
+//! - **A safety audit can skip** `watchdog/` and `mempool/`. They never get the [`Replica`], only
+//!   events and the read-only view in `observation.rs`, and they return decisions. `liveness.rs`
+//!   shows what these can cause. Safety only needs the mempool to return items unchanged.
 //! - **To host a replica**, start with [`Input`] and [`Effects`].
 //! - **To find a deadline**, see `timers.rs`, which lists them all.
 
@@ -472,7 +473,8 @@ pub struct MemoryUsage {
     pub wanted: usize,
     /// States at checkpoints, checkpoint certificates, and votes on checkpoints.
     pub checkpoints: usize,
-    /// States that wait for the disk; at most one for each checkpoint of the window, and a fetched one.
+    /// States that wait for the disk; at most one for each checkpoint of the window, and a fetched
+    /// one.
     pub unsaved_states: usize,
     /// Evidence against faulty replicas.
     pub evidence: usize,

@@ -167,7 +167,8 @@ impl Replica {
         }
     }
 
-    /// Whether this cluster was restored, and needs batches after this number to certify a state (RS-6).
+    /// Whether this cluster was restored, and needs batches after this number to certify a state
+    /// (RS-6).
     fn lacks_first_checkpoint(&self, seq: Seq) -> bool {
         self.epoch.genesis().origin.is_some()
             && self.checkpoints.highest_certified() == Seq::GENESIS

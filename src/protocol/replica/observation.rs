@@ -38,8 +38,8 @@ impl Observation<'_> {
     }
 }
 
-/// Borrows an [`Observation`] from a replica. A method would borrow the whole replica, including the
-/// component that receives the observation.
+/// Borrows an [`Observation`] from a replica. A method would borrow the whole replica, including
+/// the component that receives the observation.
 macro_rules! observe {
     ($replica:expr) => {
         &$crate::observation::Observation {

@@ -20,12 +20,13 @@ pub struct ReplicaSettings {
     pub decline_turn: bool,
     /// Interval between two status messages to all peers.
     pub status_interval: Span,
-    /// Time without any data from the source of a fetch, after which another replica is asked (TR-3).
+    /// Time without any data from the source of a fetch, after which another replica is asked
+    /// (TR-3).
     pub fetch_timeout: Span,
     /// Maximum batches that the primary has in progress.
     pub pipeline: u64,
-    /// The primary proposes small batches only while fewer than this number are in progress. A distant cluster
-    /// allows more.
+    /// The primary proposes small batches only while fewer than this number are in progress. A
+    /// distant cluster allows more.
     pub eager_batches: u64,
     /// Maximum time for which the primary holds a small batch back for more requests.
     ///

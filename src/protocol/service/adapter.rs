@@ -1,7 +1,8 @@
 //! Runs a typed service on bytes, and encodes the client's side of the same format.
 //!
-//! A request is a tag and an operation or a query. A result is a tag and either the service's result or a
-//! [`ServiceError`]. No tag is a letter, so no request can be mistaken for an admin command.
+//! A request is a tag and an operation or a query. A result is a tag and either the service's
+//! result or a [`ServiceError`]. No tag is a letter, so no request can be mistaken for an admin
+//! command.
 
 use crate::{Context, Data, Denial, KeyRange, MAX_KEY_BYTES, Service, ServiceError, Snapshot};
 use crate::{Touched, codec};

@@ -1,8 +1,9 @@
 //! Serde values in bincode's format, with limits for hostile input.
 //!
-//! On its own, bincode allocates strings by their claimed length, recurses as deep as the input says, and
-//! loops over any number of empty elements. [`Bounded`] prevents all three. Its limits depend only on the
-//! input, not on the compiler or the platform, because all replicas must reach the same verdict.
+//! On its own, bincode allocates strings by their claimed length, recurses as deep as the input
+//! says, and loops over any number of empty elements. [`Bounded`] prevents all three. Its limits
+//! depend only on the input, not on the compiler or the platform, because all replicas must reach
+//! the same verdict.
 
 use crate::ServiceError;
 use bincode::config::legacy;

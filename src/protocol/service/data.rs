@@ -9,8 +9,8 @@ use std::time::Duration;
 
 /// Read-only access to a service's data: an ordered map from byte strings to serde values.
 ///
-/// If a stored value does not have the requested type, it appears to be missing, and the request fails
-/// with [`ServiceError::UnreadableValue`], whatever the service returns.
+/// If a stored value does not have the requested type, it appears to be missing, and the request
+/// fails with [`ServiceError::UnreadableValue`], whatever the service returns.
 pub struct Snapshot<'a> {
     source: Source<'a>,
     guard: &'a Guard,
@@ -154,8 +154,9 @@ impl<'a> Data<'a> {
 
     /// Starts or restarts the timer with this number.
     ///
-    /// [`Service::timer_expired`](crate::Service::timer_expired) is never called before the duration has
-    /// passed, but may be called seconds later. The client that first started the timer pays for that call.
+    /// [`Service::timer_expired`](crate::Service::timer_expired) is never called before the
+    /// duration has passed, but may be called seconds later. The client that first started the
+    /// timer pays for that call.
     pub fn start_timer(&mut self, timer: u64, duration: Duration) {
         self.raw.start_timer(timer, duration.into());
     }
@@ -165,7 +166,8 @@ impl<'a> Data<'a> {
         self.raw.stop_timer(timer);
     }
 
-    /// Keeps the changes if the service wants that and no access has failed. Otherwise, rolls them back.
+    /// Keeps the changes if the service wants that and no access has failed. Otherwise, rolls them
+    /// back.
     pub(crate) fn finish(self, should_commit: bool) -> Result<(), ServiceError> {
         let Data { mut raw, guard: Guard { failure, .. } } = self;
         if !should_commit || failure.get().is_some() {

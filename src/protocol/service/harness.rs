@@ -13,8 +13,8 @@ use std::time::Duration;
 
 /// Runs a service on the state of a single replica, for unit tests.
 ///
-/// Requests and results are encoded as in a cluster. Every client number is valid and has full access.
-/// The agreed time starts at zero, and only [`Harness::advance`] changes it.
+/// Requests and results are encoded as in a cluster. Every client number is valid and has full
+/// access. The agreed time starts at zero, and only [`Harness::advance`] changes it.
 ///
 /// # Panics
 /// If a request exceeds a cluster's default size limit, or if a client could not decode its result.

@@ -11,40 +11,40 @@ use std::time::Duration;
 pub struct Context {
     /// The number of the client that signed the operation.
     pub client: u32,
-    /// The agreed time since the Unix epoch. It decreases only if wrong clocks had moved it into the
-    /// future, and were corrected. Timers do not depend on it.
+    /// The agreed time since the Unix epoch. It decreases only if wrong clocks had moved it into
+    /// the future, and were corrected. Timers do not depend on it.
     pub time: Duration,
 }
 
 /// A replicated service: a deterministic state machine over its own keys and values.
 ///
-/// The replicas agree on one order of all operations, and each replica calls [`Service::apply`] for them
-/// in that order.
+/// The replicas agree on one order of all operations, and each replica calls [`Service::apply`] for
+/// them in that order.
 ///
 /// # Rules
 ///
-/// - **Be deterministic.** The same operation on the same data must have the same result and the same
-///   effect on every replica. Use no clock, no random numbers and no `HashMap` or `HashSet`, and keep no
-///   state outside [`Data`].
-/// - **Never panic.** Clients may send any value of your types, and a panic stops every replica. Use
-///   checked arithmetic.
-/// - **Let accesses unwind.** A request that reads or writes too much is stopped by unwinding, and fails with
-///   [`Denial::TooMuchWork`](crate::Denial::TooMuchWork). Do not catch panics, and do not access the data in a
-///   destructor.
-/// - **Keep results stable.** Results and errors are part of the replicated state, and old and new code
-///   run side by side during an upgrade. Return enums, not messages. To change the behaviour, store a
-///   version in the data, and let an operation raise it after all replicas are upgraded. The same holds for the
-///   keys that you access, because replicas must count the same work.
+/// - **Be deterministic.** The same operation on the same data must have the same result and the
+///   same effect on every replica. Use no clock, no random numbers and no `HashMap` or `HashSet`,
+///   and keep no state outside [`Data`].
+/// - **Never panic.** Clients may send any value of your types, and a panic stops every replica.
+///   Use checked arithmetic.
+/// - **Let accesses unwind.** A request that reads or writes too much is stopped by unwinding, and
+///   fails with [`Denial::TooMuchWork`](crate::Denial::TooMuchWork). Do not catch panics, and do
+///   not access the data in a destructor.
+/// - **Keep results stable.** Results and errors are part of the replicated state, and old and new
+///   code run side by side during an upgrade. Return enums, not messages. To change the behaviour,
+///   store a version in the data, and let an operation raise it after all replicas are upgraded.
+///   The same holds for the keys that you access, because replicas must count the same work.
 /// - **Bound your data.** It is held in memory, and only your service can refuse to add more.
-/// - **Box large variants** in the lists of operations and queries. One byte of a request can become one
-///   list element in memory.
+/// - **Box large variants** in the lists of operations and queries. One byte of a request can
+///   become one list element in memory.
 ///
 /// # Encoding
 ///
-/// All types are encoded with bincode, by position and without names: add enum variants at the end, and
-/// do not add or reorder fields. Serde's `flatten`, `untagged`, `tag` and `skip_serializing_if` do not
-/// work. Malformed input never reaches the service. That includes trailing bytes, and values that are
-/// nested more than 64 levels deep.
+/// All types are encoded with bincode, by position and without names: add enum variants at the end,
+/// and do not add or reorder fields. Serde's `flatten`, `untagged`, `tag` and `skip_serializing_if`
+/// do not work. Malformed input never reaches the service. That includes trailing bytes, and values
+/// that are nested more than 64 levels deep.
 pub trait Service: Send + Sync + 'static {
     /// A request that may change the data.
     type Operation: Serialize + DeserializeOwned;
@@ -78,13 +78,14 @@ pub trait Service: Send + Sync + 'static {
 
     /// A range with all keys that a query may read. The client needs read access to it.
     ///
-    /// With a range, one replica can prove its response (RD-6). By default, a query may read any key,
-    /// and has no proof.
+    /// With a range, one replica can prove its response (RD-6). By default, a query may read any
+    /// key, and has no proof.
     fn query_keys(&self, _query: &Self::Query) -> Option<KeyRange> {
         None
     }
 
-    /// Called when a timer of [`Data::start_timer`] expires, with the agreed time since the Unix epoch.
+    /// Called when a timer of [`Data::start_timer`] expires, with the agreed time since the Unix
+    /// epoch.
     ///
     /// If it reads or writes too much, its changes are rolled back, and it is not called again.
     fn timer_expired(&self, _timer: u64, _time: Duration, _data: &mut Data<'_>) {}

@@ -10,8 +10,9 @@ pub(super) const MAX_KEPT_BYTES: usize = 16 << 20;
 
 /// A replica's result, for comparing it with later ones.
 ///
-/// Comparing is much faster than hashing, so results are usually kept in full. But a faulty replica could answer each
-/// of a thousand open reads with a megabyte. A digest is enough then: the answer that completes the quorum has the result.
+/// Comparing is much faster than hashing, so results are usually kept in full. But a faulty replica
+/// could answer each of a thousand open reads with a megabyte. A digest is enough then: the answer
+/// that completes the quorum has the result.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum KeptResult {
     Full(Blob),
@@ -19,7 +20,8 @@ pub(super) enum KeptResult {
 }
 
 impl KeptResult {
-    /// The form in which a read keeps a result. It equals a known one if the results are equal, and then shares its memory.
+    /// The form in which a read keeps a result. It equals a known one if the results are equal, and
+    /// then shares its memory.
     ///
     /// `room` returns how many more bytes may be kept in full.
     pub(super) fn new<'a>(

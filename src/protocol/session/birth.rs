@@ -1,8 +1,8 @@
 //! Chooses `born` for a process's next session (CL-16).
 //!
-//! A `born` that is too low has expired, and one that is too high is in the future. A faulty replica may
-//! report any numbers, and a lagging one reports low ones. The responses of all correct replicas are enough
-//! once they have executed about the same.
+//! A `born` that is too low has expired, and one that is too high is in the future. A faulty
+//! replica may report any numbers, and a lagging one reports low ones. The responses of all correct
+//! replicas are enough once they have executed about the same.
 
 use super::outcome::Recipient;
 use super::output::Output;

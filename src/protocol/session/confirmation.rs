@@ -1,7 +1,8 @@
 //! The confirmation of the current members (EP-14, EP-19).
 //!
-//! Replicas that left the cluster may have become faulty since then. So a session counts answers only
-//! if a quorum of the latest members that it knows has confirmed its epoch within the last minute.
+//! Replicas that left the cluster may have become faulty since then. So a session counts answers
+//! only if a quorum of the latest members that it knows has confirmed its epoch within the last
+//! minute.
 
 use super::outcome::Recipient;
 use super::output::Output;

@@ -1,7 +1,7 @@
 //! Which replica gets a request, and when (NC-1).
 //!
-//! A late request goes to the replicas that have no copy. The others get a marker, and another copy only if their
-//! answer shows that the first one is lost (TR-2).
+//! A late request goes to the replicas that have no copy. The others get a marker, and another copy
+//! only if their answer shows that the first one is lost (TR-2).
 
 use super::outcome::Recipient;
 use super::output::Output;
@@ -170,8 +170,8 @@ impl Delivery {
 
     /// Records the time from the last retry of a request to its outcome.
     ///
-    /// Time before that does not count, or a primary that answers only after a retry would get more time for the
-    /// next request.
+    /// Time before that does not count, or a primary that answers only after a retry would get more
+    /// time for the next request.
     pub(super) fn on_outcome(&mut self, now: Instant, sent: &Sent) {
         if sent.is_large() {
             self.large_done = now;
@@ -182,7 +182,8 @@ impl Delivery {
         }
     }
 
-    /// Retries the requests that are due. They come in order, each with whether its caller still waits.
+    /// Retries the requests that are due. They come in order, each with whether its caller still
+    /// waits.
     pub(super) fn retry<'a>(
         &mut self,
         now: Instant,
@@ -221,8 +222,8 @@ impl Delivery {
         }
     }
 
-    /// Sends a replica another copy of a request that it lacks after the marker with this time, if the last copy was
-    /// sent before.
+    /// Sends a replica another copy of a request that it lacks after the marker with this time, if
+    /// the last copy was sent before.
     pub(super) fn repeat(
         &self,
         now: Instant,
@@ -236,7 +237,8 @@ impl Delivery {
         }
     }
 
-    /// Returns until when a large request that only the primary has may be on its way, to it or to the backups.
+    /// Returns until when a large request that only the primary has may be on its way, to it or to
+    /// the backups.
     fn transfer_deadline(&self, sent: &Sent) -> Option<Instant> {
         if !sent.is_large() || self.is_primary_down || !sent.copies.keys().eq([&self.primary]) {
             return None;
@@ -260,8 +262,8 @@ impl Delivery {
 
     /// How long the primary has before all replicas are asked.
     ///
-    /// The delay grows with the latency, because retries would slow a busy cluster down. It is limited, so a primary
-    /// that always answers just in time gains little.
+    /// The delay grows with the latency, because retries would slow a busy cluster down. It is
+    /// limited, so a primary that always answers just in time gains little.
     fn retry_delay(&self) -> Span {
         let ClientSettings { retry_interval, max_retry_interval, .. } = self.settings;
         let limit = retry_interval.times(MAX_RETRY_FACTOR).min(max_retry_interval);

@@ -1,8 +1,8 @@
 //! The epochs that a session knows (EP-9).
 //!
-//! Replicas sign receipts and checkpoints with the keys of their epoch. A session starts with the epochs
-//! that its cluster file proves. If a message names an unknown epoch, the session asks the sender for the epoch
-//! proofs to it.
+//! Replicas sign receipts and checkpoints with the keys of their epoch. A session starts with the
+//! epochs that its cluster file proves. If a message names an unknown epoch, the session asks the
+//! sender for the epoch proofs to it.
 
 use super::outcome::Recipient;
 use super::output::Output;
@@ -62,8 +62,8 @@ impl<S: Scheme> Epochs<S> {
         self.later.iter().take(count).map(|later| EpochProof::clone(&later.epoch_proof)).collect()
     }
 
-    /// The verifier of an epoch that a replica named. If the epoch is unknown, asks that replica for
-    /// epoch proofs.
+    /// The verifier of an epoch that a replica named. If the epoch is unknown, asks that replica
+    /// for epoch proofs.
     pub(super) fn verifier(
         &mut self,
         now: Instant,

@@ -1,4 +1,5 @@
-//! The client's rules for leases and locks, without clocks or tasks: for the driver and the simulator.
+//! The client's rules for leases and locks, without clocks or tasks: for the driver and the
+//! simulator.
 
 use quorate_core::types::{Instant, Span};
 use quorate_core::wire::Blob;
@@ -54,8 +55,8 @@ impl LeaseTime {
         self.next_renewal
     }
 
-    /// Records that a renewal is sent now. Returns false if the client must not renew: the lease may have
-    /// ended, and another client may have taken the lease's number.
+    /// Records that a renewal is sent now. Returns false if the client must not renew: the lease
+    /// may have ended, and another client may have taken the lease's number.
     pub fn begin_renewal(&mut self, now: Instant) -> bool {
         self.sent = now;
         self.is_held(now)
@@ -156,7 +157,8 @@ impl Place {
         Place::Nowhere
     }
 
-    /// Finds a key among the items that [`newest_in_queue`] returned. None if only the whole queue can tell.
+    /// Finds a key among the items that [`newest_in_queue`] returned. None if only the whole queue
+    /// can tell.
     pub fn among_newest(
         name: &[u8],
         key: &[u8],

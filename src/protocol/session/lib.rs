@@ -16,7 +16,8 @@
 //!   number. One of them is correct. The reported view may differ.
 //! - *Quorum reads* (RD-2): `Q` replicas report the same result, last changed at the same
 //!   sequence number.
-//! - *Watches* (RD-8): the streams of `W` replicas have the same next event, or none up to a revision.
+//! - *Watches* (RD-8): the streams of `W` replicas have the same next event, or none up to a
+//!   revision.
 //! - *Proved reads* (RD-6): the proof alone counts (see [`proved`]).
 //!
 //! Each replica counts once. For an operation its latest reply counts, by sequence number: a
@@ -25,10 +26,10 @@
 //!
 //! # Retries and unknown outcomes
 //!
-//! A request goes to the primary first (NC-1), then to all replicas. It is repeated only where it was lost. At
-//! the caller's deadline its outcome becomes [`TicketOutcome::Unknown`], never a failure: it may
-//! still be executed. The session keeps asking at its slowest interval. It reports a later
-//! outcome under the same ticket, until the caller [abandons](Session::abandon) the ticket.
+//! A request goes to the primary first (NC-1), then to all replicas. It is repeated only where it
+//! was lost. At the caller's deadline its outcome becomes [`TicketOutcome::Unknown`], never a
+//! failure: it may still be executed. The session keeps asking at its slowest interval. It reports
+//! a later outcome under the same ticket, until the caller [abandons](Session::abandon) the ticket.
 //!
 //! An open number blocks the acknowledgement of all higher ones, so the window fills up in the
 //! end. Abandoning the ticket lets the session acknowledge past it. Once
@@ -42,8 +43,8 @@
 //!   again under the same number, with a newer acknowledgement. A new number could execute it
 //!   twice, because the old signed request still exists. A bundle refused half-way is executed
 //!   in several pieces, in order, perhaps with other operations in between.
-//! - *Session expired* (CL-13): all sent operations have an unknown outcome, and are never signed again.
-//!   The others continue in a new session.
+//! - *Session expired* (CL-13): all sent operations have an unknown outcome, and are never signed
+//!   again. The others continue in a new session.
 //! - *Client not listed*: the outcome is unknown, because the operation may have been executed
 //!   before the client was removed. The wait ends at once. So it does when `Q` replicas send
 //!   the same [refusal](quorate_message::ToClient::Refused); fewer may be behind or faulty.

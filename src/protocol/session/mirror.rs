@@ -74,7 +74,8 @@ impl RevisionCheck {
             // for a read of the latest data, once all its parts have reached that revision.
             self.latest.max(copy.since)
         } else {
-            // The copy has no history. And the cluster refuses a compacted revision, so we must too.
+            // The copy has no history. And the cluster refuses a compacted revision, so we must
+            // too.
             let is_unchanged_since = copy.since <= read.revision;
             let is_not_compacted = self.first.is_some_and(|first| first <= read.revision);
             if !is_unchanged_since || !is_not_compacted {
@@ -86,7 +87,8 @@ impl RevisionCheck {
     }
 }
 
-/// Whether a mirror may answer a read at all. The cluster answers the others, so that the errors are the same.
+/// Whether a mirror may answer a read at all. The cluster answers the others, so that the errors
+/// are the same.
 pub fn is_usual(read: &Range) -> bool {
     !read.keys.is_empty() && KvOperation::Do(Action::Range(read.clone())).check().is_ok()
 }
@@ -96,7 +98,8 @@ pub fn has_complete_pages(read: &Range) -> bool {
     read.content == Content::Items && read.filter.is_none() && read.sort.is_none()
 }
 
-/// The keys that a page of a read covers, if a mirror may keep it. `next` is where the next page begins.
+/// The keys that a page of a read covers, if a mirror may keep it. `next` is where the next page
+/// begins.
 pub fn keys_of_page(read: &Range, next: Option<&Blob>) -> Option<KeyRange> {
     let until = next.or(read.keys.until.as_ref()).cloned();
     has_complete_pages(read).then(|| KeyRange { from: read.keys.from.clone(), until })
@@ -134,8 +137,8 @@ impl RecentCheck {
         }
     }
 
-    /// The check for a read that arrives now. `answered` is the highest revision that the caller has named in a
-    /// response. None if the read needs a new check.
+    /// The check for a read that arrives now. `answered` is the highest revision that the caller
+    /// has named in a response. None if the read needs a new check.
     pub fn for_read(&self, now: Instant, answered: u64) -> Option<RevisionCheck> {
         let (_, check) = self.last.as_ref().filter(|(sent, _)| now.since(*sent) < self.max_age)?;
 

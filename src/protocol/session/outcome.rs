@@ -48,8 +48,8 @@ pub enum TicketOutcome {
         /// Why the replicas last refused the request; `None` if only the deadline passed.
         declined: Option<Refusal>,
     },
-    /// The window was full until the deadline, or too few replicas responded to start a session. Nothing
-    /// was signed, so the operations will never be executed.
+    /// The window was full until the deadline, or too few replicas responded to start a session.
+    /// Nothing was signed, so the operations will never be executed.
     NotSent,
     /// The answer to a read.
     Read(ReadResponse),
@@ -131,8 +131,8 @@ pub struct ReadResponse {
 pub struct ReplicaResponses {
     /// The results, in the service's encoding.
     pub results: Vec<Blob>,
-    /// Minimum number of these replicas that are correct and had executed every write that was acknowledged
-    /// before the read began.
+    /// Minimum number of these replicas that are correct and had executed every write that was
+    /// acknowledged before the read began.
     pub(super) knowing: usize,
     /// Number of replicas of which at least one is correct.
     pub(super) weak_quorum: usize,
@@ -141,9 +141,9 @@ pub struct ReplicaResponses {
 }
 
 impl ReplicaResponses {
-    /// The latest value of a number that only grows, from the number in each answer. At least one correct
-    /// replica has reached it, and it includes every write that was acknowledged before the read began.
-    /// None if the answers do not tell.
+    /// The latest value of a number that only grows, from the number in each answer. At least one
+    /// correct replica has reached it, and it includes every write that was acknowledged before the
+    /// read began. None if the answers do not tell.
     pub fn latest(&self, numbers: Vec<u64>) -> Option<u64> {
         self.latest_if_reached(numbers, None)
     }

@@ -87,9 +87,9 @@ impl SavedProof {
 
     /// Verifies the proof, and computes the answer.
     ///
-    /// The verifier knows only the genesis; no replica is asked. Nobody signed `client` and `operation`:
-    /// the result is correct only as the answer to exactly these. To show a proof to people, use
-    /// [`statement::verify`](super::statement::verify).
+    /// The verifier knows only the genesis; no replica is asked. Nobody signed `client` and
+    /// `operation`: the result is correct only as the answer to exactly these. To show a proof to
+    /// people, use [`statement::verify`](super::statement::verify).
     #[doc(hidden)]
     pub fn verify<S: Scheme>(
         self,

@@ -29,18 +29,19 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Maximum reads in progress: quorum reads, proved reads, and those that are being ordered.
 pub const MAX_READS: usize = 1_024;
 
-/// If the first replicas that are asked for earlier data do not answer in this part of `read_timeout`, the
-/// others are asked, too. They have at least two round trips.
+/// If the first replicas that are asked for earlier data do not answer in this part of
+/// `read_timeout`, the others are asked, too. They have at least two round trips.
 const ASK_OTHERS_DIVISOR: u64 = 3;
 
 /// Time for which a replica that did not answer in time is asked last.
 const SLOW_FOR: Span = Span::seconds(60);
 
-/// Minimum time that a read of all replicas waits for further answers after a quorum of different ones. It is
-/// longer if the quorum took longer.
+/// Minimum time that a read of all replicas waits for further answers after a quorum of different
+/// ones. It is longer if the quorum took longer.
 const MIN_SPREAD: Span = Span::milliseconds(2);
 
-/// The same for reads that need equal answers. More queries, or an agreement, cost more than this time.
+/// The same for reads that need equal answers. More queries, or an agreement, cost more than this
+/// time.
 const MIN_SPREAD_OF_EQUAL: Span = Span::milliseconds(20);
 
 /// Maximum bytes of an answer to a read of all replicas. They are kept until the read ends.
@@ -56,7 +57,8 @@ pub enum Query {
     Past,
     /// The state of each replica: the different answers of a quorum.
     Each,
-    /// Like [`Query::Each`], but ends as soon as the answers tell the latest revision of the store (RD-10).
+    /// Like [`Query::Each`], but ends as soon as the answers tell the latest revision of the store
+    /// (RD-10).
     Revision,
 }
 
@@ -147,8 +149,8 @@ impl QuorumRead {
 
     /// Brings the end of the wait forward, once `W` replicas have answered.
     ///
-    /// Fewer answers may all be from faulty replicas, which need no time to make them up. The correct ones may be far
-    /// away, or their connections may still be opening.
+    /// Fewer answers may all be from faulty replicas, which need no time to make them up. The
+    /// correct ones may be far away, or their connections may still be opening.
     fn end_by(&mut self, end: Instant, committee: Committee) {
         if self.answers.count() >= committee.weak_quorum() {
             self.until = self.until.min(end);
@@ -223,10 +225,12 @@ struct ProofRead {
 }
 
 impl ProofRead {
-    /// Whether the read should wait for a proof that is arriving, although its timeout has expired (TR-3).
+    /// Whether the read should wait for a proof that is arriving, although its timeout has expired
+    /// (TR-3).
     ///
-    /// A faulty replica can trickle a proof for ever. So the next replica is asked, too, unless a correct one is among the
-    /// senders or there is none left to ask. The earlier ones may still finish first.
+    /// A faulty replica can trickle a proof for ever. So the next replica is asked, too, unless a
+    /// correct one is among the senders or there is none left to ask. The earlier ones may still
+    /// finish first.
     fn awaits_transfer(&self, arrivals: &Arrivals, committee: Committee, now: Instant) -> bool {
         let awaited = self.asked.iter().filter(|replica| !self.answered.contains(replica));
         let senders = awaited.filter(|replica| arrivals.is_sending(**replica, now)).count();
@@ -446,7 +450,8 @@ impl Reads {
         read.is_some_and(|read| read.asked.contains(&from) && !read.answered.contains(&from))
     }
 
-    /// The bytes of the results that the open reads keep in full. Shared memory counts for each replica.
+    /// The bytes of the results that the open reads keep in full. Shared memory counts for each
+    /// replica.
     pub(super) fn kept_bytes(&self) -> usize {
         self.by_quorum
             .values()

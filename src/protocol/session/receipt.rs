@@ -4,9 +4,10 @@
 //! genesis is enough to verify it, offline and years later: at most `f` of the `Q` are faulty.
 //! The replicas signed in one epoch. The epoch proofs from epoch 0 prove their keys (EP-9).
 //!
-//! It proves that the operation was executed as this client, under its session and number, at this place in the
-//! order and this agreed time, with this result. It does not prove that nothing changed later. The result
-//! may say that the service refused the operation. `docs/receipts.md` specifies the format.
+//! It proves that the operation was executed as this client, under its session and number, at this
+//! place in the order and this agreed time, with this result. It does not prove that nothing
+//! changed later. The result may say that the service refused the operation. `docs/receipts.md`
+//! specifies the format.
 
 use super::epoch_proofs::{explain, verifier_after};
 use bincode::{Decode, Encode};
@@ -39,8 +40,8 @@ use quorate_message::{Body, EpochProof, ReceiptCertificate, Reject, Request, Sig
 pub struct Receipt {
     /// The cluster for which all have signed.
     pub cluster: ClusterId,
-    /// The digest of the genesis without the replicas' voting keys and names. With it, a verifier derives
-    /// the cluster id from the keys that it uses (ID-2).
+    /// The digest of the genesis without the replicas' voting keys and names. With it, a verifier
+    /// derives the cluster id from the keys that it uses (ID-2).
     pub genesis_details: Digest,
     /// The client's request, with the operation among others.
     pub request: Signed<Request>,
@@ -221,8 +222,8 @@ pub fn verify<S: Scheme>(
 
 /// Returns the key that signed the request.
 ///
-/// The limits of requests are not checked. They protect the replicas, whose certificate already proves that
-/// they executed the operation.
+/// The limits of requests are not checked. They protect the replicas, whose certificate already
+/// proves that they executed the operation.
 fn require_signature<S: Scheme>(
     verifier: &Verifier<S>,
     request: &Signed<Request>,

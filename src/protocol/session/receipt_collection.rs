@@ -40,7 +40,8 @@ struct Expected {
 }
 
 impl Expected {
-    /// The most receipts with the same content. Replies have neither time nor names, so any receipt may state wrong ones.
+    /// The most receipts with the same content. Replies have neither time nor names, so any receipt
+    /// may state wrong ones.
     fn matching(&self) -> Vec<&Verified<Signed<ReceiptBody>>> {
         let like = |one| {
             self.signed.values().filter(|receipt| receipt.body.has_equal_content(one)).collect()
@@ -195,7 +196,8 @@ impl ReceiptCollector {
         }
     }
 
-    /// Adds a verified receipt of the latest epoch, and reports the outcome if it was the last one needed.
+    /// Adds a verified receipt of the latest epoch, and reports the outcome if it was the last one
+    /// needed.
     pub(super) fn add<S: Scheme>(
         &mut self,
         receipt: Verified<Signed<ReceiptBody>>,
@@ -246,8 +248,8 @@ impl ReceiptCollector {
 
     /// Gives up receipts at the caller's deadline, and repeats due queries.
     ///
-    /// If the session may have expired, asks the replicas that have signed, too: the others may be too few to
-    /// confirm the expiry.
+    /// If the session may have expired, asks the replicas that have signed, too: the others may be
+    /// too few to confirm the expiry.
     pub(super) fn on_tick(&mut self, now: Instant, may_be_expired: bool, out: &mut Output) {
         let late: Vec<RequestNumber> = self
             .pending

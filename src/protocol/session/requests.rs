@@ -142,7 +142,8 @@ pub(super) struct Requests {
     waiting_operations: u64,
     waiting_bytes: u64,
     pub(super) delivery: Delivery,
-    /// When the session began or last had a result. None if it must not be used again once it is idle.
+    /// When the session began or last had a result. None if it must not be used again once it is
+    /// idle.
     active_at: Option<Instant>,
     /// The lowest `born` that the next session may have.
     min_born: Seq,
@@ -179,7 +180,8 @@ impl Requests {
             && self.lowest_needed().is_some_and(|lowest| lowest > self.sent_through)
     }
 
-    /// When a process that has had a session asks for the next `born` in advance. None while operations are open.
+    /// When a process that has had a session asks for the next `born` in advance. None while
+    /// operations are open.
     pub(super) fn renewal_due(&self) -> Option<Instant> {
         let due = self.active_at.map_or(Instant(0), |active_at| active_at.plus(MAX_IDLE.halved()));
         (self.min_born > Seq::GENESIS && self.lowest_needed().is_none()).then_some(due)
@@ -672,7 +674,8 @@ impl Requests {
         Some(bundle)
     }
 
-    /// Repeats the requests that a replica neither holds nor has answered when it answers a marker (TR-2).
+    /// Repeats the requests that a replica neither holds nor has answered when it answers a marker
+    /// (TR-2).
     pub(super) fn on_marker(
         &mut self,
         now: Instant,

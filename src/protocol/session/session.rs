@@ -124,7 +124,8 @@ pub struct Session<S> {
 }
 
 impl<S: Scheme> Session<S> {
-    /// Creates the state of a process. Its id must be random, and its connections must name it (CL-2).
+    /// Creates the state of a process. Its id must be random, and its connections must name it
+    /// (CL-2).
     pub fn new(setup: Setup<S>, settings: ClientSettings, process: ProcessId) -> Session<S> {
         let Setup { client, signer, genesis, service, scheme } = setup;
         let committee = genesis.committee();
@@ -157,8 +158,8 @@ impl<S: Scheme> Session<S> {
         session
     }
 
-    /// Keeps a recent `born` between operations, so that one after a pause need not wait for it (CL-16). After the
-    /// first operation, a timer then always runs.
+    /// Keeps a recent `born` between operations, so that one after a pause need not wait for it
+    /// (CL-16). After the first operation, a timer then always runs.
     pub fn stay_ready(&mut self) {
         self.stays_ready = true;
     }
@@ -260,7 +261,8 @@ impl<S: Scheme> Session<S> {
         Ok(id)
     }
 
-    /// Takes what a watch has learned since the last call. Its streams pause while the caller takes nothing.
+    /// Takes what a watch has learned since the last call. Its streams pause while the caller takes
+    /// nothing.
     pub fn take_progress(&mut self, now: Instant, id: WatchId) -> Option<WatchProgress> {
         let progress = self.watches.take_progress(id)?;
         self.believe(now, [id]);
@@ -296,8 +298,8 @@ impl<S: Scheme> Session<S> {
         Ok(self.reads.read_proved(now, operation, freshness, &mut self.out))
     }
 
-    /// Gives up a read or a bundle: its outcome is not reported, and its numbers can be acknowledged.
-    /// Returns false if the bundle is not open.
+    /// Gives up a read or a bundle: its outcome is not reported, and its numbers can be
+    /// acknowledged. Returns false if the bundle is not open.
     ///
     /// Once [`Session::acknowledged`] has passed its numbers and a later request was executed,
     /// the bundle was executed before that request or never will be.
@@ -311,13 +313,15 @@ impl<S: Scheme> Session<S> {
         was_open
     }
 
-    /// Maximum bytes of a message from a correct replica. The ledger has batches of all epochs, so each one counts.
+    /// Maximum bytes of a message from a correct replica. The ledger has batches of all epochs, so
+    /// each one counts.
     pub fn max_response_bytes(&self) -> usize {
         let limit = |epoch: &ActiveEpoch| epoch.parameters.max_response_bytes(epoch.committee());
         self.epochs.all().map(limit).max().expect("there is a first epoch")
     }
 
-    /// Whether a message with this beginning can be of any use. If not, the caller need not decode it (LI-7).
+    /// Whether a message with this beginning can be of any use. If not, the caller need not decode
+    /// it (LI-7).
     pub fn expects(&self, from: ReplicaId, head: ResponseHead) -> bool {
         match head {
             ResponseHead::Reply(client, number) => {
@@ -329,7 +333,8 @@ impl<S: Scheme> Session<S> {
             ResponseHead::Page(stream) => self.watches.expects_page(from, stream),
             ResponseHead::Marker => self.requests.has_open(),
             ResponseHead::Ledger(_) => false,
-            // These have a few fields of fixed size, so they are no more expensive than their beginning.
+            // These have a few fields of fixed size, so they are no more expensive than their
+            // beginning.
             ResponseHead::NotReady
             | ResponseHead::Refused
             | ResponseHead::Session
@@ -487,7 +492,8 @@ impl<S: Scheme> Session<S> {
         Ok(())
     }
 
-    /// Notes whether the primary's connection is closed. Meanwhile requests go to all replicas (NC-1).
+    /// Notes whether the primary's connection is closed. Meanwhile requests go to all replicas
+    /// (NC-1).
     pub fn set_primary_down(&mut self, now: Instant, is_down: bool) {
         if self.requests.delivery.set_primary_down(is_down) {
             self.requests.retry_now(now);
@@ -501,7 +507,8 @@ impl<S: Scheme> Session<S> {
         }
     }
 
-    /// Notes that the clock stood still. The members may have changed, and the session may have been evicted.
+    /// Notes that the clock stood still. The members may have changed, and the session may have
+    /// been evicted.
     pub fn on_clock_stopped(&mut self) {
         self.confirmation.begin_epoch();
         self.requests.mark_idle();

@@ -12,15 +12,16 @@ pub struct ClientSettings {
     pub max_retry_interval: Span,
     /// How long the caller waits for an outcome.
     pub timeout: Span,
-    /// How long a quorum read waits after the answers of `f + 1` replicas, before it is ordered (RD-2).
+    /// How long a quorum read waits after the answers of `f + 1` replicas, before it is ordered
+    /// (RD-2).
     pub read_timeout: Span,
     /// How long one replica has to send a proof, before the next one is asked.
     pub proof_timeout: Span,
 }
 
 impl ClientSettings {
-    /// How long a quorum read waits for the first `f + 1` answers, before it is ordered. Longer than for
-    /// further answers, because connections may still be opening.
+    /// How long a quorum read waits for the first `f + 1` answers, before it is ordered. Longer
+    /// than for further answers, because connections may still be opening.
     pub(super) fn first_answer_timeout(&self) -> Span {
         self.read_timeout.times(10).min(Span(self.timeout.0 / 2))
     }

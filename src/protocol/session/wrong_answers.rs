@@ -1,7 +1,8 @@
 //! Finds answers that contradict the agreed history.
 //!
-//! The reference is an answer that the session has accepted, so a correct replica gave it. Only answers that
-//! do not depend on how far a replica has executed are compared. Refusals do depend on that.
+//! The reference is an answer that the session has accepted, so a correct replica gave it. Only
+//! answers that do not depend on how far a replica has executed are compared. Refusals do depend on
+//! that.
 
 use quorate_core::types::{Digest, ReplicaId, RequestNumber, Seq};
 use quorate_core::wire::{self, Blob, Malformed};
@@ -12,8 +13,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 /// Maximum executed operations that are remembered for late replies.
 const MAX_ACCEPTED: usize = 1_024;
 
-/// The number of wrong answers of each replica that gave any. Answers are not signed, so this is the client's
-/// observation, not evidence.
+/// The number of wrong answers of each replica that gave any. Answers are not signed, so this is
+/// the client's observation, not evidence.
 pub type WrongAnswers = BTreeMap<ReplicaId, u64>;
 
 /// The accepted result of an operation.
@@ -30,7 +31,8 @@ struct Accepted {
 pub(super) struct AcceptedResults(BTreeMap<RequestNumber, Accepted>);
 
 impl AcceptedResults {
-    /// Remembers an accepted reply, the digest of its result, and the replicas that have contradicted it.
+    /// Remembers an accepted reply, the digest of its result, and the replicas that have
+    /// contradicted it.
     pub(super) fn add(&mut self, reply: &Reply, result: Digest, counted: BTreeSet<ReplicaId>) {
         if self.0.len() >= MAX_ACCEPTED {
             self.0.pop_first();
@@ -43,7 +45,8 @@ impl AcceptedResults {
         self.0.contains_key(&number)
     }
 
-    /// Returns whether a late reply is this replica's first one that contradicts an accepted result.
+    /// Returns whether a late reply is this replica's first one that contradicts an accepted
+    /// result.
     pub(super) fn note_late_reply(&mut self, from: ReplicaId, reply: &Reply) -> bool {
         let ReplyOutcome::Executed(result) = &reply.outcome else { return false };
         self.0.get_mut(&reply.number).is_some_and(|accepted| {
@@ -93,7 +96,8 @@ impl AcceptedReads {
         self.0.iter().any(|read| read.number == number && !read.answered.contains(&replica))
     }
 
-    /// Returns whether a late answer is this replica's first one, and contradicts the accepted result.
+    /// Returns whether a late answer is this replica's first one, and contradicts the accepted
+    /// result.
     pub(super) fn note_late_answer(
         &mut self,
         from: ReplicaId,
@@ -106,8 +110,8 @@ impl AcceptedReads {
     }
 }
 
-/// Whether an answer to a quorum read of keys is wrong however far its replica has executed: it is no result, or
-/// has another value for the same revision of a key.
+/// Whether an answer to a quorum read of keys is wrong however far its replica has executed: it is
+/// no result, or has another value for the same revision of a key.
 pub(super) fn contradicts_latest(operation: &Blob, accepted: &Blob, other: &Blob) -> bool {
     let is_range = || {
         matches!(wire::decode(operation, wire::MAX_BYTES), Ok(KvOperation::Do(Action::Range(_))))

@@ -16,16 +16,19 @@ use std::collections::BTreeMap;
 /// The debt above which operations are refused, and timers are postponed.
 const MAX_DEBT: Span = Span::seconds(1);
 
-/// The further debt up to which leases can be renewed, because a faulty primary can hold up the agreed time.
+/// The further debt up to which leases can be renewed, because a faulty primary can hold up the
+/// agreed time.
 const RENEWAL_GRACE: Span = Span::seconds(120);
 
 /// The time in which a client with a quota may fill the whole history.
 const HISTORY_TIME: Span = Span::seconds(180);
 
-/// The lowest ledger rate in bytes per second. Each operation per second of a maximum rate allows as much.
+/// The lowest ledger rate in bytes per second. Each operation per second of a maximum rate allows
+/// as much.
 const MIN_LEDGER_RATE: u64 = 64 << 10;
 
-/// Returns the bytes per second that a client with a maximum rate or a quota may add to the ledger (LI-6).
+/// Returns the bytes per second that a client with a maximum rate or a quota may add to the ledger
+/// (LI-6).
 pub(super) fn ledger_rate(rights: &Rights, history_bytes: u64) -> Option<u64> {
     let of_rate = rights.max_rate.map(|rate| MIN_LEDGER_RATE * u64::from(rate));
     let of_history = history_bytes / (HISTORY_TIME.0 / Span::seconds(1).0);

@@ -1,8 +1,9 @@
 //! The **base**: what a restored cluster keeps of an earlier cluster's state (RS-3).
 //!
-//! It has the service's data, the clients' records, the policies and the timers, all stamped 0. Its file is a header
-//! line, and then the entries in the order of their keys. Each key and value follows its length, which has four
-//! little-endian bytes. The genesis names the digest of the tree, so the file needs no checksum.
+//! It has the service's data, the clients' records, the policies and the timers, all stamped 0. Its
+//! file is a header line, and then the entries in the order of their keys. Each key and value
+//! follows its length, which has four little-endian bytes. The genesis names the digest of the
+//! tree, so the file needs no checksum.
 
 use super::clients::{self, ClientRecord};
 use super::data::RawData;
@@ -48,7 +49,8 @@ impl From<io::Error> for BaseError {
 }
 
 impl Base {
-    /// Takes the data, policies and timers of a state, and these clients, by number. The service continues at `revision`.
+    /// Takes the data, policies and timers of a state, and these clients, by number. The service
+    /// continues at `revision`.
     pub fn new(
         service: &dyn RawService,
         mut state: Tree,
@@ -177,7 +179,8 @@ fn read_field(input: &mut impl Read) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// The clients of a tree that has only the entries of a base. Another party may have made it by hand.
+/// The clients of a tree that has only the entries of a base. Another party may have made it by
+/// hand.
 fn valid_clients(tree: &Tree) -> Option<Vec<ClientRecord>> {
     let mut records = Vec::new();
     let mut policies = Vec::new();

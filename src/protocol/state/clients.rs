@@ -1,5 +1,5 @@
-//! The clients of the cluster. They are part of the replicated state, so that all replicas agree on who
-//! may send requests (CM-1).
+//! The clients of the cluster. They are part of the replicated state, so that all replicas agree on
+//! who may send requests (CM-1).
 
 use super::denial::Denial;
 use super::namespace::{SYSTEM, key_in};
@@ -125,7 +125,8 @@ impl ClientRecord {
         ClientRecord { keys: List::default(), rights, is_revoked: true, ..self }
     }
 
-    /// Whether this is the client that has its party's name. It is revoked only with the party (CM-11).
+    /// Whether this is the client that has its party's name. It is revoked only with the party
+    /// (CM-11).
     pub fn is_party_client(&self) -> bool {
         matches!(&self.owner, Owner::Party(party) if party.as_str().as_bytes() == &*self.name)
     }
@@ -171,7 +172,8 @@ pub(super) fn last_change(tree: &Tree) -> Seq {
 /// A read-only operation that begins with these bytes asks for clients.
 const QUERY: &[u8; 16] = b"quorate1 clients";
 
-/// Bytes after which an answer lists no more clients. So an answer takes no longer than a plain put (WK-2).
+/// Bytes after which an answer lists no more clients. So an answer takes no longer than a plain put
+/// (WK-2).
 const ENOUGH_BYTES: usize = 8 << 10;
 
 /// Encodes the query for the clients from a number on. Any client may ask.
@@ -184,7 +186,8 @@ pub fn decode_query(operation: &[u8]) -> Option<ClientId> {
     Some(ClientId(u32::from_be_bytes(operation.strip_prefix(QUERY)?.try_into().ok()?)))
 }
 
-/// Decodes the answer to [`query`]. It may list only the next clients. After the last one, it is empty.
+/// Decodes the answer to [`query`]. It may list only the next clients. After the last one, it is
+/// empty.
 pub fn decode_answer(answer: &[u8]) -> Option<List<(ClientId, ClientRecord)>> {
     wire::decode(answer, MAX_BYTES).ok()
 }

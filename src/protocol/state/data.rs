@@ -1,8 +1,9 @@
 //! The service's access to its own part of the state.
 //!
 //! The first byte of a key in the tree tells whether it belongs to the system, the sessions or the
-//! service. Services see only their own keys, without that byte: through [`RawData`] when they apply
-//! an operation, and through [`RawSnapshot`] when they answer a query. Both count their work (WK-1).
+//! service. Services see only their own keys, without that byte: through [`RawData`] when they
+//! apply an operation, and through [`RawSnapshot`] when they answer a query. Both count their work
+//! (WK-1).
 
 use super::clients::{self, ClientRecord};
 use super::limits::DEFAULT_RESULT_BYTES;
@@ -77,7 +78,8 @@ impl<'a> StoredValue<'a> {
     }
 }
 
-/// Read-only access to the service's data. For a query, it records when the data that was read last changed.
+/// Read-only access to the service's data. For a query, it records when the data that was read last
+/// changed.
 pub struct RawSnapshot<'a> {
     tree: &'a Tree,
     meter: Option<&'a Meter>,
@@ -88,8 +90,8 @@ pub struct RawSnapshot<'a> {
 impl<'a> RawSnapshot<'a> {
     /// A snapshot of the service's data in this tree, without a meter.
     ///
-    /// Clients verify proofs on such a snapshot of a smaller tree. So a provable answer must not depend on the
-    /// counted work.
+    /// Clients verify proofs on such a snapshot of a smaller tree. So a provable answer must not
+    /// depend on the counted work.
     pub fn new(tree: &'a Tree) -> RawSnapshot<'a> {
         RawSnapshot { tree, meter: None, is_query: true, changed: Cell::new(Seq::GENESIS) }
     }
@@ -149,8 +151,8 @@ impl<'a> RawSnapshot<'a> {
         self.range_since(range, Seq::GENESIS)
     }
 
-    /// Like [`RawSnapshot::range`], but only the keys that were written in this batch or later. It skips unchanged
-    /// subtrees without visiting their keys.
+    /// Like [`RawSnapshot::range`], but only the keys that were written in this batch or later. It
+    /// skips unchanged subtrees without visiting their keys.
     pub fn range_since<'v>(
         &'v self,
         range: &KeyRange,
@@ -208,7 +210,8 @@ impl<'a> RawSnapshot<'a> {
 
     /// Whether work that can continue later should stop, to stay clear of the cap.
     ///
-    /// A query may first run under a lower cap. That must not change its answer, so it is not used here.
+    /// A query may first run under a lower cap. That must not change its answer, so it is not used
+    /// here.
     pub fn is_half_spent(&self) -> bool {
         self.meter.is_some_and(|meter| meter.spent().times(2) > CAP)
     }
@@ -286,7 +289,8 @@ pub struct RawData<'a> {
 }
 
 impl<'a> RawData<'a> {
-    /// Access to the service's data in this tree. Writes are marked with `seq`, and appended to `changes`.
+    /// Access to the service's data in this tree. Writes are marked with `seq`, and appended to
+    /// `changes`.
     pub fn new(
         tree: &'a mut Tree,
         changes: &'a mut Vec<TreeChange>,
@@ -325,7 +329,8 @@ impl<'a> RawData<'a> {
         self.replace(data_key(key), None).map(|previous| previous.value)
     }
 
-    /// Sets or deletes a key. Moves its previous value to another key, where it need not be hashed again, and returns it.
+    /// Sets or deletes a key. Moves its previous value to another key, where it need not be hashed
+    /// again, and returns it.
     ///
     /// # Panics
     /// Like [`RawData::put`].
@@ -367,18 +372,20 @@ impl<'a> RawData<'a> {
         self.changes.truncate(self.earlier_changes);
     }
 
-    /// Lets the rest of the operation exceed the cap. The service must have limited that work itself.
+    /// Lets the rest of the operation exceed the cap. The service must have limited that work
+    /// itself.
     pub fn lift_cap(&self) {
         self.meter.lift_cap();
     }
 
-    /// Counts bytes that the operation adds to the service's history, now or when others delete its data. Clients
-    /// with a quota pay for them (WK-2).
+    /// Counts bytes that the operation adds to the service's history, now or when others delete its
+    /// data. Clients with a quota pay for them (WK-2).
     pub fn count_history(&self, bytes: u64) {
         self.meter.count_history(bytes);
     }
 
-    /// Does work that no client pays for. It has no cap, so the service must limit it: see [`RawSnapshot::is_half_spent`].
+    /// Does work that no client pays for. It has no cap, so the service must limit it: see
+    /// [`RawSnapshot::is_half_spent`].
     pub fn upkeep(&mut self, work: impl FnOnce(&mut RawData<'_>)) {
         let meter = Meter::without_cap();
         work(&mut RawData { meter: &meter, ..self.reborrow() });

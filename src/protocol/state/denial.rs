@@ -6,8 +6,8 @@ use quorate_core::types::Span;
 
 /// Why an operation has no result from the service.
 ///
-/// A denial is stored as the operation's result, so its encoding is part of the checkpoint digest. Its
-/// message is not, and may differ between releases.
+/// A denial is stored as the operation's result, so its encoding is part of the checkpoint digest.
+/// Its message is not, and may differ between releases.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode, thiserror::Error)]
 pub enum Denial {
     /// The client does not exist, or was revoked.

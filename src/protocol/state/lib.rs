@@ -5,8 +5,8 @@
 //! - [`work`] counts what the service does, so that clients pay for it.
 //! - [`tree`] is the authenticated map that stores the state, with snapshots and proofs.
 //!
-//! Everything here is deterministic: replicas that execute the same requests have the same state, byte
-//! for byte.
+//! Everything here is deterministic: replicas that execute the same requests have the same state,
+//! byte for byte.
 
 mod accounts;
 mod base;
@@ -45,8 +45,8 @@ pub use state::{
 pub use tree::{Entry, KeyRange, Tree};
 pub use work::Work;
 
-/// The highest revision with which a restored cluster may start. No store can write often enough to get from here to
-/// 2^53, above which jq and JavaScript round the revisions in JSON.
+/// The highest revision with which a restored cluster may start. No store can write often enough to
+/// get from here to 2^53, above which jq and JavaScript round the revisions in JSON.
 pub const MAX_RESTORED_REVISION: u64 = 1 << 52;
 
 use quorate_core::types::{ClientId, Seq, Timestamp};
@@ -83,8 +83,8 @@ pub struct Space {
     pub history: u64,
     /// Maximum bytes of data that the client of the operation wrote; none if there is no limit.
     pub client: Option<u64>,
-    /// Maximum bytes of data that the client and the other such clients of its owner wrote. None if it has all
-    /// rights, or a limit of its own (CM-12).
+    /// Maximum bytes of data that the client and the other such clients of its owner wrote. None if
+    /// it has all rights, or a limit of its own (CM-12).
     pub party: Option<u64>,
     /// Maximum leases of all clients.
     pub leases: u64,
@@ -104,10 +104,12 @@ pub struct QueryOutput {
 
 /// A replicated service whose operations and results are bytes.
 ///
-/// The key-value store implements this trait directly. Applications implement `quorate_service::Service`,
-/// whose documentation states the rules for both: be deterministic, and never panic. In addition:
+/// The key-value store implements this trait directly. Applications implement
+/// `quorate_service::Service`, whose documentation states the rules for both: be deterministic, and
+/// never panic. In addition:
 ///
-/// - [`RawService::apply`] must answer queries, too: a client orders a query if the replicas' answers differ.
+/// - [`RawService::apply`] must answer queries, too: a client orders a query if the replicas'
+///   answers differ.
 /// - [`RawService::touches`] must name every key that the operation reads or writes.
 /// - Keys have at most [`data::MAX_KEY_BYTES`], results at most [`RequestLimits::result_bytes`].
 pub trait RawService: Send + Sync {
@@ -125,8 +127,8 @@ pub trait RawService: Send + Sync {
 
     /// The keys that [`RawService::query`] may read for this operation.
     ///
-    /// With this range, a client can verify the answer of a single replica (RD-6). Return `None` for
-    /// operations that write, for malformed ones, and for queries without such proved reads.
+    /// With this range, a client can verify the answer of a single replica (RD-6). Return `None`
+    /// for operations that write, for malformed ones, and for queries without such proved reads.
     fn proof_range(&self, operation: &[u8]) -> Option<KeyRange>;
 
     /// The part of [`RawService::proof_range`] that the query reads on this data.
@@ -137,30 +139,34 @@ pub trait RawService: Send + Sync {
         self.proof_range(operation)
     }
 
-    /// The keys that an operation reads and writes. A client must have the rights to all of them (CM-4).
+    /// The keys that an operation reads and writes. A client must have the rights to all of them
+    /// (CM-4).
     ///
-    /// By default, these are all keys. So only clients with all rights can use a service that does not
-    /// implement this. Return nothing for malformed operations, which the service refuses itself.
+    /// By default, these are all keys. So only clients with all rights can use a service that does
+    /// not implement this. Return nothing for malformed operations, which the service refuses
+    /// itself.
     fn touches(&self, _client: ClientId, _operation: &[u8]) -> Vec<Touched> {
         vec![Touched::read(KeyRange::all()), Touched::written(KeyRange::all())]
     }
 
-    /// Whether an operation renews something that ends otherwise, such as a lease. It is then accepted
-    /// despite the client's debt for a while (WK-2). This is not metered, so it must take constant time.
+    /// Whether an operation renews something that ends otherwise, such as a lease. It is then
+    /// accepted despite the client's debt for a while (WK-2). This is not metered, so it must take
+    /// constant time.
     fn is_renewal(&self, _operation: &[u8]) -> bool {
         false
     }
 
-    /// The keys whose changes a query waits for, if its answer is not known yet. None for most queries.
+    /// The keys whose changes a query waits for, if its answer is not known yet. None for most
+    /// queries.
     ///
-    /// The replica asks again when one of the keys has changed. The answer must not depend on the time at
-    /// which it is given: so it matches those of other replicas, which may be ahead.
+    /// The replica asks again when one of the keys has changed. The answer must not depend on the
+    /// time at which it is given: so it matches those of other replicas, which may be ahead.
     fn awaits(&self, _operation: &[u8], _data: &RawSnapshot<'_>) -> Option<Vec<KeyRange>> {
         None
     }
 
-    /// The events of a topic after a position: about `max_bytes`, and at least one if there is any (RD-8). None if
-    /// the service refuses, or has no watches.
+    /// The events of a topic after a position: about `max_bytes`, and at least one if there is any
+    /// (RD-8). None if the service refuses, or has no watches.
     ///
     /// The events must depend only on the topic and the agreed history.
     fn changes(
@@ -175,8 +181,8 @@ pub trait RawService: Send + Sync {
 
     /// Acts on the end of a timer that [`RawData::start_timer`] has started.
     ///
-    /// A timer never ends before its time has passed since the operation that started it. It may end
-    /// seconds later. No client has caused this: [`RawContext::client`] is [`ClientId::NONE`].
+    /// A timer never ends before its time has passed since the operation that started it. It may
+    /// end seconds later. No client has caused this: [`RawContext::client`] is [`ClientId::NONE`].
     fn timer_ended(&self, _context: &RawContext, _timer: u64, _data: &mut RawData<'_>) {}
 
     /// The latest revision, if the service gives its clients numbers that must never go back.
@@ -198,8 +204,8 @@ pub trait RawService: Send + Sync {
         Vec::new()
     }
 
-    /// Encodes a denial as a result of this service. Do not include its message: results are part of
-    /// the checkpoint digest, so they must not change between releases.
+    /// Encodes a denial as a result of this service. Do not include its message: results are part
+    /// of the checkpoint digest, so they must not change between releases.
     fn refusal(&self, denial: Denial) -> Vec<u8> {
         wire::encode(&denial)
     }

@@ -84,7 +84,8 @@ pub enum Refusal {
         /// The maximum.
         limit: u64,
     },
-    /// The session or the number has expired (CL-14, CL-15). The operation may have been executed before.
+    /// The session or the number has expired (CL-14, CL-15). The operation may have been executed
+    /// before.
     #[error(
         "the session expired, because other processes of this client needed its place: use fewer \
          processes per client, or raise client_sessions or client_kept_bytes"

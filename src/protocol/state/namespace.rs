@@ -1,4 +1,5 @@
-//! The first byte of a key in the tree names its owner: the system, the sessions, the service or the accounts.
+//! The first byte of a key in the tree names its owner: the system, the sessions, the service or
+//! the accounts.
 
 /// The first byte of system keys.
 pub const SYSTEM: u8 = 0x00;

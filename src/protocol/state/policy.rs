@@ -1,7 +1,8 @@
-//! Policies on prefixes of the service's keys (PO-1). Proposals set them, and the service enforces them.
+//! Policies on prefixes of the service's keys (PO-1). Proposals set them, and the service enforces
+//! them.
 //!
-//! Policies do not overlap, and each is stored under the end of its range. So the first entry after a key is
-//! the only policy that can cover it.
+//! Policies do not overlap, and each is stored under the end of its range. So the first entry after
+//! a key is the only policy that can cover it.
 
 use super::namespace::{SYSTEM, key_in};
 use super::tree::{KeyRange, Tree};
@@ -50,8 +51,8 @@ impl Policy {
         parties.iter().filter(|party| approvers.contains(party)).count() >= usize::from(*needed)
     }
 
-    /// Whether this policy may replace another on a prefix that has keys. Readers rely on each key having been
-    /// written under its kind of policy.
+    /// Whether this policy may replace another on a prefix that has keys. Readers rely on each key
+    /// having been written under its kind of policy.
     pub fn may_take_over_from(&self, old: &Policy) -> bool {
         matches!((self, old), (Policy::Consent { .. }, Policy::Consent { .. }))
     }
@@ -104,7 +105,8 @@ pub enum PolicyRefusal {
     Full,
 }
 
-/// Requires a well-formed policy that fits beside the current ones. It may replace that of the same prefix.
+/// Requires a well-formed policy that fits beside the current ones. It may replace that of the same
+/// prefix.
 pub fn require_settable(
     prefix: &[u8],
     policy: &Policy,

@@ -63,8 +63,8 @@ impl Reader {
         if let Some(result) = clients::answer(&self.tree, operation) {
             return (result, clients::last_change(&self.tree));
         }
-        // The answer depends on the client's rights, too. So answers before and after a change of them
-        // never match.
+        // The answer depends on the client's rights, too. So answers before and after a change of
+        // them never match.
         let record_changed = clients::change_of(&self.tree, client);
         if let Err(denial) = self.admit(meter, client, operation) {
             return (self.service.refusal(denial), record_changed);
@@ -91,8 +91,9 @@ impl Reader {
         (ranges.flatten().map(|ranges| ranges.iter().map(data_range).collect()), meter.spent())
     }
 
-    /// The next events of a watch, with the awaited keys as ranges of the tree, and their work (RD-8). There are
-    /// no changes if the client may not read the keys, or the service refuses. None if the work exceeds the cap.
+    /// The next events of a watch, with the awaited keys as ranges of the tree, and their work
+    /// (RD-8). There are no changes if the client may not read the keys, or the service refuses.
+    /// None if the work exceeds the cap.
     pub fn changes(
         &self,
         cap: Work,

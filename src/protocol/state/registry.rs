@@ -74,7 +74,8 @@ impl<'a> Registry<'a> {
         Some((tree, self.changed))
     }
 
-    /// Makes the sender pay for the command as for an operation (WK-2). If it is in debt, returns how long it must wait.
+    /// Makes the sender pay for the command as for an operation (WK-2). If it is in debt, returns
+    /// how long it must wait.
     pub fn charge_sender(&mut self) -> Result<(), Span> {
         self.is_charged = self.retry_after == Span::ZERO;
         if self.is_charged { Ok(()) } else { Err(self.retry_after) }
@@ -141,7 +142,8 @@ impl<'a> Registry<'a> {
         self.tree.range(&KeyRange::prefix(&clients::by_key(b""))).next().is_some()
     }
 
-    /// Adds a client with a signing key and a TLS key. Its number is the lowest that no client ever had.
+    /// Adds a client with a signing key and a TLS key. Its number is the lowest that no client ever
+    /// had.
     pub fn add(
         &mut self,
         name: Blob,

@@ -67,8 +67,8 @@ impl Rights {
         self.keys.iter().any(all)
     }
 
-    /// Whether a client's data counts against the quota of its party (CM-12). A quota of its own does not
-    /// exempt it: a party could otherwise ask for a large one, and fill the store.
+    /// Whether a client's data counts against the quota of its party (CM-12). A quota of its own
+    /// does not exempt it: a party could otherwise ask for a large one, and fill the store.
     pub fn use_party_quota(&self) -> bool {
         self.max_bytes.is_some() || !self.are_unlimited()
     }

@@ -21,8 +21,8 @@ use quorate_core::types::{ClientId, Digest, ProcessId, RequestNumber, Seq, Sessi
 use quorate_core::wire::{self, Blob, MAX_BYTES, Wire};
 use std::collections::BTreeMap;
 
-/// Bytes that each stored reply counts besides its result (CL-8). This limits the number of entries that
-/// one client can add to a checkpoint.
+/// Bytes that each stored reply counts besides its result (CL-8). This limits the number of entries
+/// that one client can add to a checkpoint.
 pub const REPLY_OVERHEAD: u64 = 1 << 10;
 
 /// Maximum request numbers that are removed one by one, without a range query.

@@ -95,8 +95,8 @@ impl Sessions {
         }
     }
 
-    /// Takes out a session for a request in the batch `seq`, or returns a new one. None if the request must
-    /// have no effect (CL-14). [`Sessions::put_back`] must follow.
+    /// Takes out a session for a request in the batch `seq`, or returns a new one. None if the
+    /// request must have no effect (CL-14). [`Sessions::put_back`] must follow.
     pub(super) fn take(&mut self, client: ClientId, id: SessionId, seq: Seq) -> Option<Session> {
         let current = self.get(id.process).map(|session| session.id().born);
 
@@ -113,7 +113,8 @@ impl Sessions {
         Some(session)
     }
 
-    /// Returns a session after a request. `is_used` tells whether the request executed an operation.
+    /// Returns a session after a request. `is_used` tells whether the request executed an
+    /// operation.
     ///
     /// Returns whether numbers of other sessions have expired (CL-15).
     pub(super) fn put_back(
@@ -174,8 +175,8 @@ impl Sessions {
         true
     }
 
-    /// Deletes the replies of the least recently used sessions until the rest fits. Returns whether it
-    /// deleted any.
+    /// Deletes the replies of the least recently used sessions until the rest fits. Returns whether
+    /// it deleted any.
     fn drop_replies(&mut self, tree: &mut Tree, max_bytes: u64, seq: Seq) -> bool {
         let is_full = self.kept_bytes > max_bytes;
         while self.kept_bytes > max_bytes

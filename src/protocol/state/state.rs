@@ -17,14 +17,15 @@
 //!
 //! The caller has verified the request's signature, size and numbers (CL-4).
 //!
-//! 1. A request has no effect if its client is not listed, or if its session is expired or born in the
-//!    future (CL-14).
+//! 1. A request has no effect if its client is not listed, or if its session is expired or born in
+//!    the future (CL-14).
 //! 2. The session's acknowledged number rises to that of the request, and replies up to it are
 //!    deleted (CL-5).
-//! 3. The operations are executed in order. An operation whose number was executed before is skipped.
-//!    One without room for its result is refused, and so are all later ones in the request (CL-7,
-//!    CL-8). A refusal is not stored.
-//! 4. If an operation was executed, the session is created or refreshed. That may evict another one (CL-15).
+//! 3. The operations are executed in order. An operation whose number was executed before is
+//!    skipped. One without room for its result is refused, and so are all later ones in the request
+//!    (CL-7, CL-8). A refusal is not stored.
+//! 4. If an operation was executed, the session is created or refreshed. That may evict another one
+//!    (CL-15).
 
 mod metered;
 #[cfg(test)]
@@ -179,7 +180,8 @@ impl State {
         state
     }
 
-    /// The state of a restored cluster. The caller sets all clients, which also creates their indexes.
+    /// The state of a restored cluster. The caller sets all clients, which also creates their
+    /// indexes.
     pub fn on_base(service: Arc<dyn RawService>, limits: RequestLimits, base: Base) -> State {
         let mut state = State::with_tree(service, limits, base.into_tree());
         state.set_limits(limits, Seq::GENESIS);
@@ -243,8 +245,8 @@ impl State {
         self.tree.put(&system_key(LIMITS), wire::encode(&limits).into(), seq);
     }
 
-    /// Adds or changes a client. Its next request is judged by this record. The sessions of a revoked
-    /// client are deleted.
+    /// Adds or changes a client. Its next request is judged by this record. The sessions of a
+    /// revoked client are deleted.
     pub fn set_client(&mut self, client: ClientId, record: ClientRecord, seq: Seq) {
         put_client(&mut self.tree, client, &record, seq);
         self.follow_client(client, seq);
@@ -298,7 +300,8 @@ impl State {
         timers::last_change(&self.tree)
     }
 
-    /// Whether a timer still runs since this start, and a replica has not reported its end in this epoch.
+    /// Whether a timer still runs since this start, and a replica has not reported its end in this
+    /// epoch.
     pub fn lacks_report(&self, timer: u64, replica: ReplicaId, epoch: Epoch, started: Seq) -> bool {
         let timer = timers::get(&self.tree, timer);
         timer.is_some_and(|timer| timer.lacks_report(replica, epoch, started))
@@ -348,8 +351,8 @@ impl State {
 
     /// Executes a request, and returns the outcome of each operation in order.
     ///
-    /// Returns none if the request has no effect. `protocol` executes operations that are not for the
-    /// service.
+    /// Returns none if the request has no effect. `protocol` executes operations that are not for
+    /// the service.
     pub fn execute_with(
         &mut self,
         at: &Moment,
@@ -454,7 +457,8 @@ impl State {
         }
     }
 
-    /// The number up to which a session's numbers are acknowledged or expired. In an expired session, all are.
+    /// The number up to which a session's numbers are acknowledged or expired. In an expired
+    /// session, all are.
     pub fn acknowledged(&self, client: ClientId, session: SessionId) -> RequestNumber {
         match self.session(client, session) {
             Ok(session) => session.acknowledged(),
@@ -578,8 +582,8 @@ impl State {
     /// The outcome of an operation that must not be executed now.
     ///
     /// The last place in bytes is reserved for the lowest open number (CL-8). The process
-    /// acknowledges nothing above that number, so otherwise it might never be executed. An operation
-    /// without room leaves none for the rest of its request, which keeps the order.
+    /// acknowledges nothing above that number, so otherwise it might never be executed. An
+    /// operation without room leaves none for the rest of its request, which keeps the order.
     fn outcome_without_execution(
         &self,
         session: &Session,

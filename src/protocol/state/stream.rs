@@ -32,7 +32,8 @@ impl Position {
         Position { through: revision, events: 0 }
     }
 
-    /// The position after the next event, if that has this revision. None if the revision is before the position.
+    /// The position after the next event, if that has this revision. None if the revision is before
+    /// the position.
     pub fn after_event(self, revision: u64) -> Option<Position> {
         let before = self.max(Position::after(revision.checked_sub(1)?));
         if before.through >= revision {
@@ -41,7 +42,8 @@ impl Position {
         Some(Position { events: before.events.checked_add(1)?, ..before })
     }
 
-    /// The position after the next events, which have these revisions and are complete up to `through`.
+    /// The position after the next events, which have these revisions and are complete up to
+    /// `through`.
     pub fn after_page(self, revisions: impl Iterator<Item = u64>, through: u64) -> Position {
         let last = revisions.fold(self, |at, revision| at.after_event(revision).unwrap_or(at));
         last.max(Position::after(through))
@@ -53,7 +55,8 @@ impl Position {
 pub struct TopicChanges {
     /// Each event in the service's encoding, with its revision.
     pub events: Vec<(u64, Blob)>,
-    /// There are no other events up to this revision. Later ones belong to the next revision, which has more.
+    /// There are no other events up to this revision. Later ones belong to the next revision, which
+    /// has more.
     pub through: u64,
     /// One of these keys is written before there is more to send. None if there is more already.
     pub awaited: Option<Vec<KeyRange>>,

@@ -1,7 +1,7 @@
 //! Agreed timers (TM). A service starts them; the replicas measure them and report their ends.
 //!
-//! The state has an entry for each running timer. When enough replicas have reported its end, the timer
-//! is removed, and the service acts on it.
+//! The state has an entry for each running timer. When enough replicas have reported its end, the
+//! timer is removed, and the service acts on it.
 
 use super::namespace::{SYSTEM, key_in};
 use super::tree::{KeyRange, Tree};

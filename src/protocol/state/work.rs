@@ -1,8 +1,9 @@
 //! The meter that counts the work of every service, and its prices (WK-1).
 //!
 //! Work is logical: a function of the operation and the agreed state. It never depends on caches,
-//! digests or snapshots, because replicas would then refuse different operations. The prices are part of
-//! the protocol version. `cargo bench -p quorate-benches --bench work` compares them with CPU time.
+//! digests or snapshots, because replicas would then refuse different operations. The prices are
+//! part of the protocol version. `cargo bench -p quorate-benches --bench work` compares them with
+//! CPU time.
 
 use super::limits::{DEFAULT_RESULT_BYTES, RequestLimits};
 use super::tree::Walk;
@@ -14,7 +15,8 @@ use std::panic::{self, AssertUnwindSafe};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Work(pub u64);
 
-/// The work at which a query is stopped, and an operation or timer expiry of a client without all rights.
+/// The work at which a query is stopped, and an operation or timer expiry of a client without all
+/// rights.
 pub const CAP: Work = Work(100_000_000);
 
 /// The work after which a batch skips its remaining requests. Its timer reports get as much again.
@@ -29,8 +31,8 @@ pub(super) const COMMAND: Work = Work(1_000_000);
 /// The work of an operation that causes no debt (WK-2). It covers a plain put.
 pub const ALLOWANCE: Work = Work(30_000);
 
-/// How often a plain put counts a byte of its value: as operation, as new value, as replaced value, and in the
-/// history. So many bytes cause no debt.
+/// How often a plain put counts a byte of its value: as operation, as new value, as replaced value,
+/// and in the history. So many bytes cause no debt.
 const ALLOWED_BYTES_EACH: u64 = 4;
 
 /// A client may use one eighth of a replica's time.
@@ -162,7 +164,8 @@ impl Meter {
         self.upkeep.set(self.upkeep.get().plus(work));
     }
 
-    /// Runs code that counts on this meter. None if it was stopped at the cap. Later work is not stopped.
+    /// Runs code that counts on this meter. None if it was stopped at the cap. Later work is not
+    /// stopped.
     pub(super) fn run<T>(&self, work: impl FnOnce() -> T) -> Option<T> {
         let outcome = panic::catch_unwind(AssertUnwindSafe(work));
         self.lift_cap();

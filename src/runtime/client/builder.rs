@@ -92,7 +92,8 @@ impl ClientBuilder {
         self
     }
 
-    /// Sets the cluster's service, which computes the responses to proved reads. Default: the key-value store.
+    /// Sets the cluster's service, which computes the responses to proved reads. Default: the
+    /// key-value store.
     pub fn service(self, service: impl Service) -> ClientBuilder {
         self.raw_service(into_raw(service))
     }
@@ -103,8 +104,9 @@ impl ClientBuilder {
         ClientBuilder { service, ..self }
     }
 
-    /// Calls a function with each expected message of a replica before the session checks it, for example to
-    /// show which replica is faulty. Do not rely on the content: a single replica may misbehave.
+    /// Calls a function with each expected message of a replica before the session checks it, for
+    /// example to show which replica is faulty. Do not rely on the content: a single replica may
+    /// misbehave.
     #[doc(hidden)]
     pub fn observer(
         self,
@@ -121,8 +123,8 @@ impl ClientBuilder {
 
     /// Starts a client on the current Tokio runtime, and connects it to all replicas.
     ///
-    /// Does not wait for the connections: requests wait for them, until their timeout. Fails if
-    /// the TLS key is invalid. Any number of clients may use the same keys, each with its own session.
+    /// Does not wait for the connections: requests wait for them, until their timeout. Fails if the
+    /// TLS key is invalid. Any number of clients may use the same keys, each with its own session.
     pub async fn connect(self) -> Result<Client, ConnectError> {
         let genesis = Arc::clone(self.directory.genesis());
         let endpoint = Endpoint::new(

@@ -1,7 +1,7 @@
 //! Combines the operations of several callers into one bundle.
 //!
-//! Each bundle costs every replica one signature check and its messages, whatever its size. So operations wait for
-//! others until they fill a bundle, or as long as [`super::pacing`] says.
+//! Each bundle costs every replica one signature check and its messages, whatever its size. So
+//! operations wait for others until they fill a bundle, or as long as [`super::pacing`] says.
 
 use super::callers::{Caller, Callers, ReplyTo};
 use super::pacing::{MAX_BUNDLES, Pacing};
@@ -41,8 +41,8 @@ pub(super) struct Bundler {
 }
 
 impl Write {
-    /// Whether the caller has gone, and the write has waited for long, as in an outage. Then it would surprise
-    /// everyone. A write that was submitted just before its process ended is sent.
+    /// Whether the caller has gone, and the write has waited for long, as in an outage. Then it
+    /// would surprise everyone. A write that was submitted just before its process ended is sent.
     fn is_abandoned(&self, now: Instant) -> bool {
         self.reply.is_closed() && self.submitted.plus(MAX_ABANDONED) <= now
     }

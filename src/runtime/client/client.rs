@@ -24,8 +24,8 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 /// A session with a cluster: the connections to all replicas, and the requests in progress.
 ///
-/// Wrap it in a [`KeyValueClient`](crate::KeyValueClient), or in a [`TypedClient`](crate::TypedClient)
-/// for a service of your own.
+/// Wrap it in a [`KeyValueClient`](crate::KeyValueClient), or in a
+/// [`TypedClient`](crate::TypedClient) for a service of your own.
 #[derive(Clone)]
 pub struct Client {
     pub(super) id: ClientId,
@@ -53,7 +53,8 @@ impl Client {
         }
     }
 
-    /// Waits until a watch has made progress, however long that takes. Dropping this future loses the progress.
+    /// Waits until a watch has made progress, however long that takes. Dropping this future loses
+    /// the progress.
     pub(super) async fn progress(&self, of: Arc<Subscription>) -> Result<WatchProgress, Error> {
         self.send(&self.commands, |_, reply| Command::Watch(of, reply)).await
     }
@@ -118,8 +119,8 @@ impl Client {
 
     /// Reads the latest data by ordering the read like a write (RD-1).
     ///
-    /// The operation must not write: a timeout is reported as [`Error::NoQuorum`], not as an unknown
-    /// outcome. For writes, use [`Client::submit_one`].
+    /// The operation must not write: a timeout is reported as [`Error::NoQuorum`], not as an
+    /// unknown outcome. For writes, use [`Client::submit_one`].
     pub async fn read_ordered(&self, operation: Blob) -> Result<ReadResponse, Error> {
         let Done { seq, result } = self.submit_one(operation).await.map_err(Error::of_read)?;
         Ok(ReadResponse { result, how: ReadSource::Ordered { seq } })
@@ -145,14 +146,17 @@ impl Client {
         self.call(|reply| Call::ReadEach(Query::Each, operation, reply)).await
     }
 
-    /// Like [`Client::read_each`], but returns as soon as the responses tell the latest revision (RD-10).
+    /// Like [`Client::read_each`], but returns as soon as the responses tell the latest revision
+    /// (RD-10).
     pub async fn check_revision(&self, operation: Blob) -> Result<ReplicaResponses, Error> {
         self.call(|reply| Call::ReadEach(Query::Revision, operation, reply)).await
     }
 
-    /// Executes a command (GV-1). A request holds only one, so wait for each before sending the next.
+    /// Executes a command (GV-1). A request holds only one, so wait for each before sending the
+    /// next.
     pub async fn command(&self, command: &ClusterCommand) -> Result<CommandResult, Error> {
-        /// How long a query for a proposal or the policies waits in all for the client's debt (WK-2).
+        /// How long a query for a proposal or the policies waits in all for the client's debt
+        /// (WK-2).
         const MAX_WAIT: Duration = Duration::from_secs(10);
         let deadline = tokio::time::Instant::now() + MAX_WAIT;
         loop {

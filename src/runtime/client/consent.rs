@@ -42,7 +42,8 @@ impl Requested {
     }
 }
 
-/// Change requests. The client acts for its party, and needs the rights to the policy's whole prefix.
+/// Change requests. The client acts for its party, and needs the rights to the policy's whole
+/// prefix.
 ///
 /// ```no_run
 /// use quorate_client::{Error, KeyValueClient};
@@ -80,7 +81,8 @@ impl KeyValueClient {
         Requested::from_outcome(self.read(show, ReadMode::Quorum).await?.1)
     }
 
-    /// Reads all requests that the store keeps and the client may see, open or closed, the oldest first.
+    /// Reads all requests that the store keeps and the client may see, open or closed, the oldest
+    /// first.
     pub async fn requests(&self) -> Result<Vec<ChangeRequest>, Error> {
         let mut all: Vec<ChangeRequest> = Vec::new();
         loop {
@@ -89,8 +91,8 @@ impl KeyValueClient {
             let KvOutcome::Requests(page) = outcome else { return Err(Error::Unreadable) };
             let is_last = page.len() < MAX_LISTED_REQUESTS;
             all.extend(page);
-            // Parties that keep proposing can prevent an empty page for ever. Any request beyond the
-            // store's limit was proposed after this call began.
+            // Parties that keep proposing can prevent an empty page for ever. Any request beyond
+            // the store's limit was proposed after this call began.
             if is_last || all.len() >= MAX_KEPT_REQUESTS {
                 return Ok(all);
             }

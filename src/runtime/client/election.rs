@@ -32,7 +32,8 @@ impl KeyValueClient {
 impl Election {
     /// Waits until this client leads. Other clients then see `value`. To resign, release the lock.
     ///
-    /// Fails with [`KvRefusal::NoLease`] if the candidate loses its lease or its key while it waits.
+    /// Fails with [`KvRefusal::NoLease`] if the candidate loses its lease or its key while it
+    /// waits.
     pub async fn campaign(&self, value: &[u8], ttl: Duration) -> Result<Lock, Error> {
         self.client.lock(&self.name, value, ttl).await
     }

@@ -110,7 +110,8 @@ pub enum Error {
 }
 
 impl Error {
-    /// Whether too few replicas have served the request in time, or its session expired. Repeat it if that is harmless.
+    /// Whether too few replicas have served the request in time, or its session expired. Repeat it
+    /// if that is harmless.
     pub fn is_outage(&self) -> bool {
         match self {
             Error::Unknown { declined, .. } => *declined != Some(Refusal::Unlisted),

@@ -1,12 +1,12 @@
 //! Decides when a client disconnects a replica that abuses its connection (LI-7).
 //!
-//! Quorums keep a faulty replica from deceiving a client, but not from wasting its CPU time. So a replica is
-//! disconnected for a while if it sends what no correct one does: see [`Offence`].
+//! Quorums keep a faulty replica from deceiving a client, but not from wasting its CPU time. So a
+//! replica is disconnected for a while if it sends what no correct one does: see [`Offence`].
 //!
-//! A flood is the hard case, because a busy client gets any number of responses from correct replicas, too. But
-//! whatever a client accepts must come from `f + 1` replicas, so correct ones send about equally much. Each replica
-//! therefore has a budget that grows with the traffic of the `(f + 1)`-th busiest one. Faulty replicas cannot raise that
-//! above the traffic of a correct one.
+//! A flood is the hard case, because a busy client gets any number of responses from correct
+//! replicas, too. But whatever a client accepts must come from `f + 1` replicas, so correct ones
+//! send about equally much. Each replica therefore has a budget that grows with the traffic of the
+//! `(f + 1)`-th busiest one. Faulty replicas cannot raise that above the traffic of a correct one.
 
 use quorate_core::crypto::PublicKey;
 use quorate_core::types::{Committee, Instant, ReplicaId, Span};
@@ -22,7 +22,8 @@ const MAX_FACTOR: u64 = 2;
 /// Beyond that, it may use one sixteenth of a core: about 6,000 messages or 30 MB per second.
 const OWN_SHARE: u64 = 16;
 
-/// The most CPU time that a replica can save up. It covers the backlog of a correct one that was paused.
+/// The most CPU time that a replica can save up. It covers the backlog of a correct one that was
+/// paused.
 const RESERVE: Span = Span::milliseconds(500);
 
 /// Estimated CPU time for a message, without its bytes.
@@ -31,8 +32,8 @@ const MESSAGE_COST: Span = Span::microseconds(10);
 /// Bytes that are received and examined in a microsecond.
 const BYTES_PER_MICROSECOND: u64 = 500;
 
-/// The first suspension is short, in case a correct replica was mistaken for a faulty one. Each further one takes twice
-/// as long.
+/// The first suspension is short, in case a correct replica was mistaken for a faulty one. Each
+/// further one takes twice as long.
 const MIN_SUSPENSION: Span = Span::seconds(1);
 const MAX_SUSPENSION: Span = Span::seconds(64);
 
@@ -82,7 +83,8 @@ impl fmt::Display for Offence {
 /// How often a client has disconnected each replica, by cause.
 pub type Offences = BTreeMap<(ReplicaId, Offence), u64>;
 
-/// The estimated CPU time for a message that has this many bytes, and took this many reads from its socket.
+/// The estimated CPU time for a message that has this many bytes, and took this many reads from its
+/// socket.
 pub(super) fn cost_of(bytes: u64, reads: usize) -> Span {
     MESSAGE_COST.plus(Span(bytes / BYTES_PER_MICROSECOND)).plus(Span(reads as u64))
 }
@@ -111,7 +113,8 @@ struct Suspension {
 pub(super) struct Guard {
     accounts: BTreeMap<ReplicaId, Account>,
     compared_at: Instant,
-    /// The latest suspension of each replica. It is found by the key, because a successor may get the same number.
+    /// The latest suspension of each replica. It is found by the key, because a successor may get
+    /// the same number.
     suspensions: BTreeMap<PublicKey, Suspension>,
 }
 
@@ -146,7 +149,8 @@ impl Guard {
         flooding
     }
 
-    /// Suspends the replica with this TLS key, and returns for how long. None if it is suspended already.
+    /// Suspends the replica with this TLS key, and returns for how long. None if it is suspended
+    /// already.
     pub(super) fn suspend(&mut self, now: Instant, replica: PublicKey) -> Option<Span> {
         if self.is_suspended(now, replica) {
             return None;
@@ -171,7 +175,8 @@ mod tests {
 
     const MEGABYTE: u64 = 1_000_000;
 
-    /// Each replica sends so many megabytes per second, for so many seconds. Returns the first one that is found to flood.
+    /// Each replica sends so many megabytes per second, for so many seconds. Returns the first one
+    /// that is found to flood.
     fn first_flood(phases: &[(u64, &[u64])]) -> Option<u16> {
         let mut guard = Guard::default();
         let mut now = Instant(0);

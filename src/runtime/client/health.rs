@@ -14,7 +14,8 @@ use tokio::sync::{oneshot, watch};
 
 /// Whether the cluster executes a request within this time.
 ///
-/// The request takes the path of a write, but changes no data. It needs no rights, and works with any service.
+/// The request takes the path of a write, but changes no data. It needs no rights, and works with
+/// any service.
 pub async fn probe(client: &Client, timeout: Duration) -> bool {
     let empty_page = clients::query(ClientId(u32::MAX));
     matches!(tokio::time::timeout(timeout, client.read_ordered(empty_page)).await, Ok(Ok(_)))
@@ -25,7 +26,8 @@ pub fn wrong_answers(client: &Client) -> WrongAnswers {
     client.wrong_answers.lock().clone()
 }
 
-/// How often the client has disconnected each replica for what it sent. The receiver tells of each change.
+/// How often the client has disconnected each replica for what it sent. The receiver tells of each
+/// change.
 pub fn offences(client: &Client) -> watch::Receiver<Offences> {
     client.offences.clone()
 }
@@ -40,7 +42,8 @@ pub async fn await_late_answers(client: &Client) {
     }
 }
 
-/// The connections to the members of the [current epoch](current_epoch). None if the client is closed.
+/// The connections to the members of the [current epoch](current_epoch). None if the client is
+/// closed.
 pub fn member_connections(client: &Client) -> Option<Vec<Arc<PeerConnection>>> {
     let peers = client.peers.upgrade()?;
     Some(

@@ -14,7 +14,8 @@ use std::task::{Context, Poll, ready};
 /// A part, with its revision.
 type Part = Result<(u64, ListResult), Error>;
 
-/// The keys of a range with their values, in order and at one revision. See [`KeyValueClient::items`].
+/// The keys of a range with their values, in order and at one revision. See
+/// [`KeyValueClient::items`].
 ///
 /// It ends with its first error. [`KvRefusal::Compacted`](crate::KvRefusal::Compacted) means that
 /// the revision was deleted meanwhile.
@@ -52,7 +53,8 @@ impl Items {
     }
 
     /// The revision at which the keys are read. To follow their changes,
-    /// [watch](KeyValueClient::watch_after) them after it. 0 until the first item is returned, or the end.
+    /// [watch](KeyValueClient::watch_after) them after it. 0 until the first item is returned, or
+    /// the end.
     pub fn revision(&self) -> u64 {
         self.revision
     }

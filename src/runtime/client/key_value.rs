@@ -289,14 +289,15 @@ impl KeyValueClient {
         Watch::new(self.clone(), keys, after)
     }
 
-    /// Creates a lease, and renews it in the background. It ends this time after the last renewal, or up to
-    /// some seconds later. The time is at least 2 seconds; 10 or more survive the failure of a replica.
+    /// Creates a lease, and renews it in the background. It ends this time after the last renewal,
+    /// or up to some seconds later. The time is at least 2 seconds; 10 or more survive the failure
+    /// of a replica.
     pub async fn grant(&self, ttl: Duration) -> Result<Lease, Error> {
         Lease::grant(self, ttl).await
     }
 
-    /// Waits for a lock, and holds it as long as its lease lives. Clients that use the same name exclude
-    /// each other. `value` tells others who holds it.
+    /// Waits for a lock, and holds it as long as its lease lives. Clients that use the same name
+    /// exclude each other. `value` tells others who holds it.
     ///
     /// ```no_run
     /// use quorate_client::{Error, KeyValueClient};
@@ -349,8 +350,8 @@ impl KeyValueClient {
         self.revision_by(ReplicaResponses::latest_revision).await
     }
 
-    /// A revision that a correct replica has reached. Unlike the latest one, it needs no ordered operation while
-    /// others write, so it does not count against the client's rate.
+    /// A revision that a correct replica has reached. Unlike the latest one, it needs no ordered
+    /// operation while others write, so it does not count against the client's rate.
     #[doc(hidden)]
     pub async fn recent_revision(&self) -> Result<u64, Error> {
         self.revision_by(|responses| responses.reached(responses.revisions())).await
@@ -390,7 +391,8 @@ impl KeyValueClient {
         Ok(ReadResult { found: read.found.items.into_iter().next(), how: read.how })
     }
 
-    /// Lists keys with a prefix and their values, in order; `limit` 0 for as many as fit into an answer.
+    /// Lists keys with a prefix and their values, in order; `limit` 0 for as many as fit into an
+    /// answer.
     ///
     /// To read a long list, call this again with `from` set to [`ListResult::next`].
     pub async fn list(
@@ -410,7 +412,8 @@ impl KeyValueClient {
         Items::new(self.clone(), keys)
     }
 
-    /// Reads a range of keys. At an earlier revision, fewer replicas must agree than for the latest data.
+    /// Reads a range of keys. At an earlier revision, fewer replicas must agree than for the latest
+    /// data.
     pub async fn range(
         &self,
         range: Range,
@@ -470,7 +473,8 @@ impl KeyValueClient {
         self.execute(operation).await.and_then(TxnResult::from_outcome)
     }
 
-    /// Reads at a revision. A replica that lags may refuse what others have, and a faulty one may repeat that.
+    /// Reads at a revision. A replica that lags may refuse what others have, and a faulty one may
+    /// repeat that.
     async fn read_past(&self, operation: Blob) -> Result<ReadResponse, Error> {
         let answer = self.client.read_past(operation.clone()).await?;
         match KvResult::from_bytes(&answer.result) {

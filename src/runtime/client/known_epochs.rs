@@ -1,7 +1,8 @@
 //! The epochs with which a long-running process verifies the files of others (EP-9).
 //!
-//! Replicas that have left may have kept their voting keys. A verifier refuses their forgeries only if it knows
-//! where their epoch ended, so the cluster file that the process read at its start is not enough.
+//! Replicas that have left may have kept their voting keys. A verifier refuses their forgeries only
+//! if it knows where their epoch ended, so the cluster file that the process read at its start is
+//! not enough.
 
 use crate::health::current_epoch;
 use crate::task::Command;
@@ -20,13 +21,13 @@ const FOLLOW_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Makes the client learn each epoch soon after it begins. Never returns.
 ///
-/// An idle client hears of no change. If it asked only when it needs to know, the quorum of an ended epoch
-/// could by then have taken the place of the cluster.
+/// An idle client hears of no change. If it asked only when it needs to know, the quorum of an
+/// ended epoch could by then have taken the place of the cluster.
 pub async fn follow_epochs(client: Client) {
     loop {
         tokio::time::sleep(FOLLOW_INTERVAL).await;
-        // The responses name the current epoch. This kind of read is never ordered, and the next round repeats
-        // one that has failed.
+        // The responses name the current epoch. This kind of read is never ordered, and the next
+        // round repeats one that has failed.
         let _ = client.read_each(empty_page()).await;
     }
 }
@@ -58,7 +59,8 @@ impl KnownEpochs {
         Ok(KnownEpochs { genesis, proofs })
     }
 
-    /// What a current cluster file would prove. It checks signatures, so call it where a thread may block.
+    /// What a current cluster file would prove. It checks signatures, so call it where a thread may
+    /// block.
     pub fn into_genesis(self) -> Arc<VerifiedGenesis> {
         self.genesis
             .with_epoch_proofs(self.proofs, Ed25519)

@@ -23,8 +23,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// A lease. It is renewed until it is dropped or revoked. See [`KeyValueClient::grant`].
 ///
-/// Keys that are [attached](Lease::put) to the lease are deleted when it ends. When it is dropped, it is revoked
-/// in the background; if that fails, it ends by itself.
+/// Keys that are [attached](Lease::put) to the lease are deleted when it ends. When it is dropped,
+/// it is revoked in the background; if that fails, it ends by itself.
 ///
 /// ```no_run
 /// # async fn example(client: quorate_client::KeyValueClient) -> Result<(), quorate_client::Error> {
@@ -42,7 +42,8 @@ pub struct Lease {
     is_revoked: bool,
 }
 
-/// Maximum time until this process notices that the machine has slept. Timers stand still meanwhile.
+/// Maximum time until this process notices that the machine has slept. Timers stand still
+/// meanwhile.
 const MAX_SLEEP: Duration = Duration::from_secs(1);
 
 /// The time since the machine was started. It also runs while the machine sleeps.
@@ -74,10 +75,11 @@ impl Lease {
         self.id
     }
 
-    /// Whether the cluster cannot have ended the lease yet. A late answer to a renewal may make this true again.
+    /// Whether the cluster cannot have ended the lease yet. A late answer to a renewal may make
+    /// this true again.
     ///
-    /// Check this before you act on what the lease protects. A process that is stopped right after the
-    /// check does not notice it: only a [fencing token](Lock::token) protects against that.
+    /// Check this before you act on what the lease protects. A process that is stopped right after
+    /// the check does not notice it: only a [fencing token](Lock::token) protects against that.
     pub fn is_held(&self) -> bool {
         self.time.borrow().is_held(uptime())
     }
@@ -238,8 +240,8 @@ impl KeyValueClient {
         }
     }
 
-    /// Creates a key for a lease under a name, and waits until it leads. Returns the key, and the revision at
-    /// which it was created.
+    /// Creates a key for a lease under a name, and waits until it leads. Returns the key, and the
+    /// revision at which it was created.
     async fn lead(
         &self,
         name: &[u8],
@@ -285,13 +287,14 @@ impl Lock {
 
     /// The fencing token: it is higher than that of every earlier holder.
     ///
-    /// Send it with each request to the resource that the lock protects. The resource must refuse a token
-    /// that is lower than the highest it has seen.
+    /// Send it with each request to the resource that the lock protects. The resource must refuse a
+    /// token that is lower than the highest it has seen.
     pub fn token(&self) -> u64 {
         self.token
     }
 
-    /// Waits until another client may hold the lock: its lease is lost, or a client has removed its key.
+    /// Waits until another client may hold the lock: its lease is lost, or a client has removed its
+    /// key.
     pub async fn lost(&self) {
         let removed = async {
             // Without an answer, the lease alone decides.
@@ -321,8 +324,8 @@ impl Lock {
         &self.lease
     }
 
-    /// The key that represents this holder. Write it only with [`Lease::put`]: it counts as long as it belongs to
-    /// the lease.
+    /// The key that represents this holder. Write it only with [`Lease::put`]: it counts as long as
+    /// it belongs to the lease.
     pub fn key(&self) -> &[u8] {
         &self.key
     }

@@ -42,20 +42,21 @@
 //! A client is cheap to clone, and any number of requests may be in progress on it. Dropping
 //! a future ends the wait, not the request: the operation may still be executed.
 //!
-//! Any number of processes may use one configuration at the same time. A client writes only `cluster.toml`, when
-//! the replicas change, and also works if that file is read-only.
+//! Any number of processes may use one configuration at the same time. A client writes only
+//! `cluster.toml`, when the replicas change, and also works if that file is read-only.
 //!
 //! # Unknown outcomes
 //!
 //! [`Error::Unknown`] means that an operation may have been executed, or may still be. No later
 //! answer comes. To find out, send an *ordered* read on the same client ([`ReadMode::Ordered`],
-//! [`TypedClient::query_ordered`]): if the operation was not executed before that read, it never will be.
-//! No earlier request of this client may still be in progress, because a client never acknowledges past one.
-//! A quorum read does not settle it: the operation may be executed afterwards.
+//! [`TypedClient::query_ordered`]): if the operation was not executed before that read, it never
+//! will be. No earlier request of this client may still be in progress, because a client never
+//! acknowledges past one. A quorum read does not settle it: the operation may be executed
+//! afterwards.
 //!
-//! Nothing that another process sends settles it either. If a process exits with an operation in progress, a
-//! faulty replica can have that operation executed much later. Where that matters, write with a [`Txn`] that
-//! compares the key's revision, or replace the client's keys.
+//! Nothing that another process sends settles it either. If a process exits with an operation in
+//! progress, a faulty replica can have that operation executed much later. Where that matters,
+//! write with a [`Txn`] that compares the key's revision, or replace the client's keys.
 
 #![warn(missing_docs, unreachable_pub)]
 
@@ -111,7 +112,8 @@ pub use quorate_state::{Denial, KeyRange, KeyWrite, Policy, Protection, Refusal,
 pub use typed::{CallError, TypedClient};
 pub use watch::Watch;
 
-/// For Quorate's own command line, gateway and tests. Like all hidden items, it may change in any release.
+/// For Quorate's own command line, gateway and tests. Like all hidden items, it may change in any
+/// release.
 #[doc(hidden)]
 pub mod internal {
     pub use crate::config::ClientConfig;

@@ -1,12 +1,13 @@
 //! When the next bundle is sent.
 //!
-//! A round of votes costs the cluster as much CPU time as some dozen operations. So operations wait for two things:
+//! A round of votes costs the cluster as much CPU time as some dozen operations. So operations wait
+//! for two things:
 //!
-//! - *The bundles in progress.* While these wait for the network, a further one delays nobody, so bundles follow each
-//!   other closely. While they wait for CPU time, fewer and larger ones are faster. As in TCP Vegas, the latency above
-//!   its minimum tells the difference.
-//! - *The callers of the bundle that has just ended.* Under load they return one after another, and the first would
-//!   otherwise get a round of its own.
+//! - *The bundles in progress.* While these wait for the network, a further one delays nobody, so
+//!   bundles follow each other closely. While they wait for CPU time, fewer and larger ones are
+//!   faster. As in TCP Vegas, the latency above its minimum tells the difference.
+//! - *The callers of the bundle that has just ended.* Under load they return one after another, and
+//!   the first would otherwise get a round of its own.
 //!
 //! A caller alone never waits.
 
@@ -30,7 +31,8 @@ const MAX_SILENCE: Span = Span::milliseconds(1);
 /// The recent history of a client's bundles.
 #[derive(Default)]
 pub(super) struct Pacing {
-    /// The shortest time that a bundle has taken. Unlike an average, it does not grow with the load.
+    /// The shortest time that a bundle has taken. Unlike an average, it does not grow with the
+    /// load.
     min_latency: Option<Span>,
     /// How much longer than that the last bundle took.
     queueing: Span,

@@ -9,8 +9,8 @@ use quorate_session::{Session, WatchId, WatchProgress};
 use quorate_state::stream::{Position, Topic};
 use std::sync::{Arc, Weak};
 
-/// A caller's handle of a watch. The watch starts with the first request for its progress, and ends after the
-/// handle is dropped.
+/// A caller's handle of a watch. The watch starts with the first request for its progress, and ends
+/// after the handle is dropped.
 pub(super) struct Subscription {
     pub(super) topic: Topic,
     pub(super) from: Position,

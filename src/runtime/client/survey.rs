@@ -126,7 +126,8 @@ impl Survey {
     /// Creates a survey with a timeout for each response. Fails if the TLS key is invalid.
     pub fn new(builder: ClientBuilder, timeout: Duration) -> Result<Survey, BadEndpoint> {
         let epoch = Mutex::new(builder.directory.genesis().latest_epoch());
-        // A connection that no host accepts must fail before the timeout, or it would look like a hung replica.
+        // A connection that no host accepts must fail before the timeout, or it would look like a
+        // hung replica.
         let mut limits = ConnectionLimits::default();
         limits.handshake_timeout = limits.handshake_timeout.min(timeout / 4 * 3);
         let endpoint = Endpoint::new(builder.directory, builder.keys.identity, limits)?;
@@ -184,8 +185,8 @@ impl Survey {
         without_times(self.ask(ClientQuery::Evidence, self.timeout).await)
     }
 
-    /// Like [`Survey::evidence`], but waits only briefly for the others once a quorum has responded. So a replica that
-    /// claims evidence and then hangs does not cost another timeout.
+    /// Like [`Survey::evidence`], but waits only briefly for the others once a quorum has
+    /// responded. So a replica that claims evidence and then hangs does not cost another timeout.
     pub async fn evidence_of_quorum(&self) -> Responses<Vec<EvidenceRecord>> {
         without_times(self.ask(ClientQuery::Evidence, WAIT_AFTER_QUORUM).await)
     }

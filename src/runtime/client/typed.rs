@@ -29,10 +29,12 @@ pub struct TypedClient<S> {
 /// Why a [`TypedClient`] has no result from the service.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum CallError {
-    /// The request was denied or malformed, or exceeded a limit of the service's data. It had no effect.
+    /// The request was denied or malformed, or exceeded a limit of the service's data. It had no
+    /// effect.
     #[error(transparent)]
     Service(#[from] ServiceError),
-    /// The result exceeds `result_bytes`. An operation may have taken effect, so do not just retry it.
+    /// The result exceeds `result_bytes`. An operation may have taken effect, so do not just retry
+    /// it.
     #[error(
         "the result has {bytes} bytes, but the limit is {limit}; an operation may have taken effect: \
          return less, or raise 'result_bytes'"
@@ -43,7 +45,8 @@ pub enum CallError {
         /// The maximum.
         limit: u64,
     },
-    /// The cluster gave no usable result. The error says whether the operation may have been executed.
+    /// The cluster gave no usable result. The error says whether the operation may have been
+    /// executed.
     #[error(transparent)]
     Client(#[from] Error),
 }
@@ -74,8 +77,9 @@ impl<S: Service> TypedClient<S> {
 
     /// Queries the data of a recent checkpoint, with a proof from one replica (RD-6).
     ///
-    /// The service must name the query's keys in [`Service::query_keys`]. The client computes the response
-    /// from the proof, so it must have been connected with [`ClientBuilder::service`](crate::ClientBuilder::service).
+    /// The service must name the query's keys in [`Service::query_keys`]. The client computes the
+    /// response from the proof, so it must have been connected with
+    /// [`ClientBuilder::service`](crate::ClientBuilder::service).
     pub async fn query_proved(
         &self,
         query: &S::Query,

@@ -15,9 +15,9 @@
 //! # Ok(()) }
 //! ```
 //!
-//! A genuine file may prove something else than its sender claims: even a refused write has a receipt. So state
-//! an [`Expectation`]. If the [`Statement`] has an `epoch_end`, replicas that kept their old voting keys could
-//! have made the file later.
+//! A genuine file may prove something else than its sender claims: even a refused write has a
+//! receipt. So state an [`Expectation`]. If the [`Statement`] has an `epoch_end`, replicas that
+//! kept their old voting keys could have made the file later.
 
 use quorate_config::{ClusterFile, ConfigError};
 use quorate_core::crypto::Ed25519;
@@ -39,7 +39,8 @@ pub struct ReceiptVerifier(Verifier<Ed25519>);
 impl ReceiptVerifier {
     /// Loads a `cluster.toml`, and requires that it describes this cluster.
     ///
-    /// The id decides whose signatures count, so get it from the parties, and not from a receipt's sender.
+    /// The id decides whose signatures count, so get it from the parties, and not from a receipt's
+    /// sender.
     pub fn from_file(
         path: impl AsRef<Path>,
         cluster: ClusterId,
@@ -56,8 +57,8 @@ impl ReceiptVerifier {
         ReceiptVerifier(Verifier::new(genesis, Ed25519))
     }
 
-    /// Verifies the bytes of a [`Receipt`](crate::Receipt) or a [`Proof`](crate::Proof), and returns what they prove.
-    /// Fails unless that is what was expected.
+    /// Verifies the bytes of a [`Receipt`](crate::Receipt) or a [`Proof`](crate::Proof), and
+    /// returns what they prove. Fails unless that is what was expected.
     pub fn verify(&self, file: &[u8], expected: &Expectation) -> Result<Statement, VerifyError> {
         let statement = quorate_session::statement::verify(&self.0, file)?;
         statement.require(expected)?;

@@ -73,8 +73,9 @@ impl Watch {
         }
     }
 
-    /// Makes the watch learn of each revision immediately, even if other keys have changed. It then survives a
-    /// compaction at the latest revision, but costs as many messages as a watch of all keys.
+    /// Makes the watch learn of each revision immediately, even if other keys have changed. It then
+    /// survives a compaction at the latest revision, but costs as many messages as a watch of all
+    /// keys.
     pub fn following_revisions(self) -> Watch {
         let topic = Topic { reports_revisions: true, ..self.topic };
         Watch { topic, subscription: None, open: None, ..self }
@@ -101,14 +102,15 @@ impl Watch {
         }
     }
 
-    /// Waits for the next changes. Returns all changes of one or more revisions, in order, and the last
-    /// revision that they cover. There may be none: then the watch has only learned that.
+    /// Waits for the next changes. Returns all changes of one or more revisions, in order, and the
+    /// last revision that they cover. There may be none: then the watch has only learned that.
     #[doc(hidden)]
     pub async fn next_revisions(&mut self) -> Result<(Vec<Event>, u64), Error> {
         self.next_revisions_in_steps(|| {}).await
     }
 
-    /// Like [`Watch::next_revisions`], and calls `on_step` whenever the watch advances, also within a revision.
+    /// Like [`Watch::next_revisions`], and calls `on_step` whenever the watch advances, also within
+    /// a revision.
     #[doc(hidden)]
     pub async fn next_revisions_in_steps(
         &mut self,
@@ -190,7 +192,8 @@ async fn fetch(
     }
 }
 
-/// Orders the query for the next page. Unlike the refusals of single replicas, its refusal is final (RD-8).
+/// Orders the query for the next page. Unlike the refusals of single replicas, its refusal is final
+/// (RD-8).
 async fn order_page(
     client: &KeyValueClient,
     topic: &Topic,

@@ -14,8 +14,8 @@ pub fn path(cluster: &Path) -> PathBuf {
     beside(cluster, Path::new("base.state"))
 }
 
-/// Loads the base beside a cluster file, and checks it against the origin in that file. None if it is missing.
-/// `progress` gets the bytes so far, and the size of the file.
+/// Loads the base beside a cluster file, and checks it against the origin in that file. None if it
+/// is missing. `progress` gets the bytes so far, and the size of the file.
 pub fn load(
     cluster: &Path,
     origin: &Origin,

@@ -150,8 +150,9 @@ impl ClusterFile {
         ClusterFile::parse(path, &read(path)?)
     }
 
-    /// Loads the file that a configuration names, and requires the cluster id that the configuration pins.
-    /// Processes rewrite the cluster file, so that file alone must not decide whom they trust.
+    /// Loads the file that a configuration names, and requires the cluster id that the
+    /// configuration pins. Processes rewrite the cluster file, so that file alone must not decide
+    /// whom they trust.
     pub fn load_pinned(path: &Path, config: &Path, id: &str) -> Result<ClusterFile, ConfigError> {
         let file = ClusterFile::load(path)?;
         let found = file.id().0.to_string();
@@ -186,8 +187,8 @@ impl ClusterFile {
         Ok(file)
     }
 
-    /// The genesis of the cluster. Its digest is the cluster's id. It covers all names, keys, rights and
-    /// parameters, but no address.
+    /// The genesis of the cluster. Its digest is the cluster's id. It covers all names, keys,
+    /// rights and parameters, but no address.
     pub fn genesis(&self) -> Genesis {
         let profile = |client: &ClientEntry| ClientProfile {
             name: client.name.clone(),
@@ -218,7 +219,8 @@ impl ClusterFile {
         self.genesis().cluster()
     }
 
-    /// The genesis with the epochs that this file proves: all that a process may trust at its start.
+    /// The genesis with the epochs that this file proves: all that a process may trust at its
+    /// start.
     pub fn verified(&self) -> Result<Arc<VerifiedGenesis>, BadDirectory> {
         let genesis = self.genesis().checked()?;
         genesis
@@ -226,8 +228,8 @@ impl ClusterFile {
             .map_err(BadDirectory::EpochProofs)
     }
 
-    /// The number and id of the latest epoch of a loaded file. The id covers all epochs before it, so it tells
-    /// apart two histories of one cluster, which the number does not.
+    /// The number and id of the latest epoch of a loaded file. The id covers all epochs before it,
+    /// so it tells apart two histories of one cluster, which the number does not.
     pub fn describe_epoch(&self) -> String {
         let epoch = self.verified().expect("a loaded cluster file is valid").latest_epoch();
         format!("epoch {} with the id {}", epoch.number(), epoch.id().0)
@@ -245,12 +247,12 @@ impl ClusterFile {
     }
 }
 
-/// Refuses the file of a cluster that this binary cannot serve, before its other settings are read: they may
-/// differ between versions.
+/// Refuses the file of a cluster that this binary cannot serve, before its other settings are read:
+/// they may differ between versions.
 ///
-/// The file names the version with which the cluster was founded. The cluster may have switched to a later one since
-/// (EP-15), so this binary need not support that version. But no cluster can switch from the retired version, and
-/// none can switch to a lower one.
+/// The file names the version with which the cluster was founded. The cluster may have switched to
+/// a later one since (EP-15), so this binary need not support that version. But no cluster can
+/// switch from the retired version, and none can switch to a lower one.
 fn require_version(path: &Path, text: &str) -> Result<(), ConfigError> {
     let Some(found) = declared_version(text) else { return Ok(()) };
     if found == RETIRED_VERSION || found > version::highest() {
@@ -260,7 +262,8 @@ fn require_version(path: &Path, text: &str) -> Result<(), ConfigError> {
     Ok(())
 }
 
-/// `None` if the text is no cluster file, or its version is no number. The parser then explains the mistake.
+/// `None` if the text is no cluster file, or its version is no number. The parser then explains the
+/// mistake.
 fn declared_version(text: &str) -> Option<u16> {
     let table: toml::Table = toml::from_str(text).ok()?;
     if ConfigKind::in_table(&table) != Some(ConfigKind::Cluster) {

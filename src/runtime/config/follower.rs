@@ -1,4 +1,5 @@
-//! Saves verified epoch proofs in `cluster.toml`, so that the next process starts in the latest epoch (EP-9).
+//! Saves verified epoch proofs in `cluster.toml`, so that the next process starts in the latest
+//! epoch (EP-9).
 
 use super::ClusterFile;
 use quorate_core::crypto::ClusterId;
@@ -54,7 +55,8 @@ impl FileFollower {
 
     /// Saves the proofs from epoch 1 to a verified epoch, if it is a later one.
     ///
-    /// A file may be read-only on purpose, so a failure counts only if the members or their addresses have changed.
+    /// A file may be read-only on purpose, so a failure counts only if the members or their
+    /// addresses have changed.
     pub fn follow(
         &mut self,
         epoch: &Arc<ActiveEpoch>,
@@ -76,8 +78,8 @@ impl FileFollower {
     }
 }
 
-/// Adds verified epoch proofs, from epoch 1 on, to an existing cluster file. The file never loses or changes an
-/// epoch, and keeps its addresses.
+/// Adds verified epoch proofs, from epoch 1 on, to an existing cluster file. The file never loses
+/// or changes an epoch, and keeps its addresses.
 pub fn install_epochs(
     path: &Path,
     cluster: ClusterId,
@@ -113,13 +115,15 @@ impl ClusterFile {
     }
 }
 
-/// Excludes other writers, by a private file beside the cluster file. Any user could lock a public one for good.
+/// Excludes other writers, by a private file beside the cluster file. Any user could lock a public
+/// one for good.
 fn lock(path: &Path, owner: u32) -> io::Result<File> {
     let path = path.with_extension("lock");
     let mut options = OpenOptions::new();
     options.append(true).mode(0o600).custom_flags(OFlags::NOFOLLOW.bits().cast_signed());
     let lock = match options.clone().create_new(true).open(&path) {
-        // Root may update the file of another user. It gives away only a lock that it has just created.
+        // Root may update the file of another user. It gives away only a lock that it has just
+        // created.
         Ok(new) => fchown(&new, Some(owner), None).map(|()| new).inspect_err(|_| {
             // The owner could not open it.
             let _ = std::fs::remove_file(&path);

@@ -1,7 +1,7 @@
 //! Founds a cluster of several parties, without a trusted machine (ID-7).
 //!
-//! Each party creates its keys with [`new_party`]. Anyone builds the cluster file from the party files with
-//! [`assemble`]. Each party checks that file and writes its configuration with [`join`].
+//! Each party creates its keys with [`new_party`]. Anyone builds the cluster file from the party
+//! files with [`assemble`]. Each party checks that file and writes its configuration with [`join`].
 //!
 //! No step overwrites a file, and each can be repeated.
 
@@ -221,7 +221,8 @@ pub fn publish(directory: &Path, file: &ClusterFile) -> Result<PathBuf, Founding
     Ok(path)
 }
 
-/// The rules that both [`assemble`] and [`join`] check: a party does not trust the one that ran [`assemble`].
+/// The rules that both [`assemble`] and [`join`] check: a party does not trust the one that ran
+/// [`assemble`].
 fn check_founders(cluster: &str, founders: &[Founder]) -> Result<Committee, FoundingError> {
     cluster.parse::<Name>()?;
     let names = Vec::from_iter(founders.iter().map(|founder| founder.name().clone()));
@@ -285,10 +286,11 @@ pub struct Joined {
 }
 
 /// Checks that a cluster file lists the party of a directory exactly as it wrote, and writes the
-/// configuration of its replica and client. `data` is the replica's data directory, as an absolute path.
+/// configuration of its replica and client. `data` is the replica's data directory, as an absolute
+/// path.
 ///
-/// A party that a proposal added to a running cluster is not listed. It passes the numbers of its replica and
-/// its client as `admitted`.
+/// A party that a proposal added to a running cluster is not listed. It passes the numbers of its
+/// replica and its client as `admitted`.
 pub fn join(
     directory: &Path,
     file: &ClusterFile,

@@ -8,8 +8,8 @@ use std::str::FromStr;
 
 /// Access to the keys with a prefix: `r:PREFIX`, `w:PREFIX` or `rw:PREFIX`; or `none`.
 ///
-/// In a prefix, `\xNN` is any byte. Another party may have chosen the prefix, so it is printed as one word of
-/// ASCII, which parses to the same grant.
+/// In a prefix, `\xNN` is any byte. Another party may have chosen the prefix, so it is printed as
+/// one word of ASCII, which parses to the same grant.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AccessGrant(Option<Right>);
 
@@ -50,7 +50,8 @@ impl AccessGrant {
         Rights { keys, ..Rights::default() }
     }
 
-    /// Prints a right as a grant. A hand-made proposal can contain any range, which must not pass for a prefix.
+    /// Prints a right as a grant. A hand-made proposal can contain any range, which must not pass
+    /// for a prefix.
     pub fn describe(right: &Right) -> String {
         if right.keys == KeyRange::prefix(&right.keys.from) && (right.read || right.write) {
             AccessGrant(Some(right.clone())).to_string()

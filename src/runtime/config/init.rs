@@ -258,8 +258,8 @@ pub fn init(options: &InitOptions) -> Result<Layout, InitError> {
     Ok(layout)
 }
 
-/// Writes the files of a replica that joins a running cluster. Returns the path of its configuration,
-/// and its public request.
+/// Writes the files of a replica that joins a running cluster. Returns the path of its
+/// configuration, and its public request.
 pub fn init_replica(
     directory: &Path,
     cluster: &Path,
@@ -320,8 +320,9 @@ pub(super) fn require_free_number(
 }
 
 impl InitOptions {
-    /// Founds the cluster from parties, as `quorate party assemble` does. Each has one replica, an admin key, and a
-    /// client that writes under the party's name. A quorum of them must approve a change.
+    /// Founds the cluster from parties, as `quorate party assemble` does. Each has one replica, an
+    /// admin key, and a client that writes under the party's name. A quorum of them must approve a
+    /// change.
     pub fn with_parties(self, names: &[Name]) -> Result<InitOptions, FoundingError> {
         check_names(names)?;
         let count = u16::try_from(names.len()).expect("the number was checked");

@@ -8,8 +8,8 @@
 //! - Private keys have files of their own ([`keys`]).
 //!
 //! Paths in a file are relative to the file. Unknown keys are refused, because most of them are
-//! spelling mistakes. [`init()`] writes all files of a trial cluster; [`founding`] creates a cluster of
-//! several parties.
+//! spelling mistakes. [`init()`] writes all files of a trial cluster; [`founding`] creates a
+//! cluster of several parties.
 
 pub mod base_file;
 pub mod cluster;

@@ -32,8 +32,8 @@ pub fn create(
     Ok(ClientRequest::new(name.clone(), owner, &cluster.id(), [&key, &tls_key]))
 }
 
-/// Writes the configuration of the client in a directory, once the cluster has given it a number. Returns its
-/// path. An existing configuration with this number is kept.
+/// Writes the configuration of the client in a directory, once the cluster has given it a number.
+/// Returns its path. An existing configuration with this number is kept.
 pub fn write_config(directory: &Path, name: &Name, id: ClientId) -> Result<PathBuf, InitError> {
     let stem = name.to_string();
     let [path, key, _] = paths(directory, &stem);

@@ -32,8 +32,8 @@ impl ConfigKind {
         }
     }
 
-    /// A file of this kind with all its settings. `templates` links to `config/`, because a package has only the files
-    /// of its own directory.
+    /// A file of this kind with all its settings. `templates` links to `config/`, because a package
+    /// has only the files of its own directory.
     fn example(self) -> &'static str {
         match self {
             ConfigKind::Cluster => include_str!("templates/cluster.toml"),

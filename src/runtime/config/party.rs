@@ -14,7 +14,8 @@ use serde::de::IgnoredAny;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// An organisation that founds a cluster. Its replica, administrator and first client have its name.
+/// An organisation that founds a cluster. Its replica, administrator and first client have its
+/// name.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Founder {
     pub replica: ReplicaEntry,
@@ -234,8 +235,8 @@ impl RawParty {
     }
 }
 
-/// The default rights of a party's first client. It may read everything, because the party's replica has
-/// all data anyway.
+/// The default rights of a party's first client. It may read everything, because the party's
+/// replica has all data anyway.
 pub fn default_grants(party: &Name) -> Vec<AccessGrant> {
     let grants = [format!("rw:{party}/"), "r:".to_string()];
     grants.iter().map(|text| text.parse().expect("a name is a valid prefix")).collect()

@@ -29,8 +29,9 @@ pub fn free(pairs: usize) -> Vec<(u16, u16)> {
     ports.chunks_exact(2).map(|pair| (pair[0], pair[1])).collect()
 }
 
-/// Tries a port without listening on it. A child that another thread is starting holds copies of all sockets until its
-/// `exec`, and the copy of a listener would keep the caller from using the port.
+/// Tries a port without listening on it. A child that another thread is starting holds copies of
+/// all sockets until its `exec`, and the copy of a listener would keep the caller from using the
+/// port.
 fn bind(port: u16) -> std::io::Result<Socket> {
     let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
     socket.set_reuse_address(true)?;

@@ -1,22 +1,25 @@
-//! The directories of a service whose configuration is read-only, so that it cannot change what other processes trust.
+//! The directories of a service whose configuration is read-only, so that it cannot change what
+//! other processes trust.
 
 use crate::follower::InstallError;
 use crate::{ClusterFile, ConfigError, KeyFiles};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
-/// By default, a process saves epoch proofs in its cluster file, and reads its keys where its configuration says.
+/// By default, a process saves epoch proofs in its cluster file, and reads its keys where its
+/// configuration says.
 #[derive(Clone, Default, Debug)]
 pub struct ServiceDirectories {
-    /// Has the service's own copy of the cluster file, and a replica's first voting key if `keys` is set.
+    /// Has the service's own copy of the cluster file, and a replica's first voting key if `keys`
+    /// is set.
     pub state: Option<PathBuf>,
     /// Has copies of the private keys, which a service manager keeps from other users.
     pub keys: Option<PathBuf>,
 }
 
 impl ServiceDirectories {
-    /// Adds the epochs that the service has saved to the configured cluster file. Returns the result, and the path at
-    /// which to save later epochs.
+    /// Adds the epochs that the service has saved to the configured cluster file. Returns the
+    /// result, and the path at which to save later epochs.
     pub fn follow(
         &self,
         configured: ClusterFile,
@@ -50,9 +53,9 @@ fn move_to(directory: &Path, file: &Path) -> PathBuf {
 
 /// Replaces a service's copy of a cluster file by the configured one, and returns the result.
 ///
-/// Only the copy's later epochs stay: they are verified, while its addresses are not. A copy that is damaged, or
-/// belongs to another cluster, has none. A copy of another protocol version is refused: it may hold the latest
-/// epochs of a cluster that another release still serves.
+/// Only the copy's later epochs stay: they are verified, while its addresses are not. A copy that
+/// is damaged, or belongs to another cluster, has none. A copy of another protocol version is
+/// refused: it may hold the latest epochs of a cluster that another release still serves.
 pub(crate) fn refresh_copy(
     mut configured: ClusterFile,
     path: &Path,

@@ -1,5 +1,6 @@
 //! The text of new configuration files, with comments. Replicas and clients get copies of the
-//! examples in `config/examples`, with their own numbers. A test compares `cluster.toml` with its example.
+//! examples in `config/examples`, with their own numbers. A test compares `cluster.toml` with its
+//! example.
 //!
 //! `cluster.toml` contains every parameter, so that another release with other defaults does not
 //! change the cluster. The other files show each setting in a comment, so that the defaults of the

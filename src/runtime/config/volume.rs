@@ -1,7 +1,8 @@
 //! The volume of a replica in a container.
 //!
-//! A first voting key beside an empty data directory means a first start (EP-2). A mounted secret would bring that
-//! key back after a lost disk, and the replica could vote twice. So the key arrives once, as a stream.
+//! A first voting key beside an empty data directory means a first start (EP-2). A mounted secret
+//! would bring that key back after a lost disk, and the replica could vote twice. So the key
+//! arrives once, as a stream.
 
 use crate::paths::{CONFIG, KEYS};
 use crate::service::refresh_copy;
@@ -68,10 +69,12 @@ impl Volume<'_> {
         }
     }
 
-    /// Creates the directories, and copies the cluster file. Returns the copy, which keeps its later epochs.
+    /// Creates the directories, and copies the cluster file. Returns the copy, which keeps its
+    /// later epochs.
     pub fn prepare(&self, source: &Path) -> Result<ClusterFile, VolumeError> {
         for directory in [self.0.join(CONFIG), self.0.join(KEYS), self.data()] {
-            // Kubernetes opens a volume to the pod's group when it mounts it, which the replica refuses.
+            // Kubernetes opens a volume to the pod's group when it mounts it, which the replica
+            // refuses.
             keys::create_directory(&directory)
                 .and_then(|()| fs::set_permissions(&directory, Permissions::from_mode(0o700)))
                 .map_err(unusable(&directory))?;
@@ -88,9 +91,11 @@ impl Volume<'_> {
         Ok(refresh_copy(given, &path)?)
     }
 
-    /// Stores the first voting key of this founder, or else of a replica that joins, and returns its path.
+    /// Stores the first voting key of this founder, or else of a replica that joins, and returns
+    /// its path.
     ///
-    /// The sender deletes the key once it is accepted, so it is refused now unless the first start can succeed.
+    /// The sender deletes the key once it is accepted, so it is refused now unless the first start
+    /// can succeed.
     pub fn receive_first_key(
         &self,
         input: impl Read,
@@ -117,7 +122,8 @@ impl Volume<'_> {
         write_private(self.first_key(), text.as_bytes())
     }
 
-    /// Stores the base state, and returns its path. The first key is refused until this is the state that the cluster file names.
+    /// Stores the base state, and returns its path. The first key is refused until this is the
+    /// state that the cluster file names.
     pub fn receive_base_state(&self, input: impl Read) -> Result<PathBuf, VolumeError> {
         self.require_no_data()?;
         write_private(base_file::path(&self.cluster()), input)

@@ -1,12 +1,13 @@
 //! The worker for expensive answers, which would block the event loop.
 //!
-//! Each recipient, a replica or one process of a client, has a bounded queue. Every second answer goes to a replica, so that many clients
-//! cannot delay a replica that catches up. Within both groups, recipients take turns. The worker
-//! makes one answer at a time and charges its cost to the recipient's budget. A recipient that is
-//! over its budget, or reads too slowly, waits while the others are served.
+//! Each recipient, a replica or one process of a client, has a bounded queue. Every second answer
+//! goes to a replica, so that many clients cannot delay a replica that catches up. Within both
+//! groups, recipients take turns. The worker makes one answer at a time and charges its cost to the
+//! recipient's budget. A recipient that is over its budget, or reads too slowly, waits while the
+//! others are served.
 //!
-//! The pages of a process's watches count as another recipient. So its other answers, such as the confirmations without
-//! which it accepts no lease renewal, never wait behind them.
+//! The pages of a process's watches count as another recipient. So its other answers, such as the
+//! confirmations without which it accepts no lease renewal, never wait behind them.
 
 use crate::budget::cost_of_message;
 use crate::event::principal_of;
@@ -17,7 +18,8 @@ use quorate_replica::{DeferredAnswer, Outgoing, Remote};
 use std::collections::{BTreeMap, VecDeque};
 use tokio::sync::Notify;
 
-/// Answers that may wait for each process, even if its siblings have used up the limit of their client.
+/// Answers that may wait for each process, even if its siblings have used up the limit of their
+/// client.
 const RESERVED: usize = 4;
 
 /// Age at which a waiting answer is dropped. Each one keeps an old state in memory, so this limits

@@ -13,7 +13,8 @@
 //! ([`IDLE_GRANT`]).
 //!
 //! Requests that a replica relays have a budget of their own. So clients cannot use up the budget
-//! for the replica's votes. So do the pages of a client's watches, which must not use up the budget for its lease renewals.
+//! for the replica's votes. So do the pages of a client's watches, which must not use up the budget
+//! for its lease renewals.
 //!
 //! Correct senders never send a bad signature. It ends the connections of its sender and costs
 //! [`PENALTY`], which delays the sender's next connection.

@@ -9,7 +9,8 @@ use quorate_replica::Input;
 use std::collections::VecDeque;
 use tokio::sync::Notify;
 
-/// The queue is bounded, because the replica submits at most one batch for each number in its window.
+/// The queue is bounded, because the replica submits at most one batch for each number in its
+/// window.
 #[derive(Default)]
 pub(crate) struct Checks {
     queue: Mutex<VecDeque<Vec<UnverifiedBatch>>>,

@@ -1,7 +1,8 @@
 //! Passes waiting events to the replica, and carries out their effects as one [`Step`].
 //!
-//! So one sync serves all events that arrived during the previous one. The event loop makes no decision
-//! of the protocol, and never waits: [`EventLoop::advance`] tells its caller what to wait for.
+//! So one sync serves all events that arrived during the previous one. The event loop makes no
+//! decision of the protocol, and never waits: [`EventLoop::advance`] tells its caller what to wait
+//! for.
 
 use crate::budget::cost_of_bytes;
 use crate::event::{Event, input_of, principal_of};
@@ -19,7 +20,8 @@ use std::sync::Arc;
 /// Time between two attempts to write to a full disk.
 const DISK_FULL_RETRY: Span = Span::seconds(1);
 
-/// Provides the disk, and observes the event loop: for operators, or for the checks of the simulator.
+/// Provides the disk, and observes the event loop: for operators, or for the checks of the
+/// simulator.
 pub trait Host {
     fn disk(&mut self) -> &mut dyn Disk;
 

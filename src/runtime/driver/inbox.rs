@@ -31,7 +31,8 @@ pub enum Source {
     Relayed(ReplicaId),
     /// A client's messages.
     Client(ClientId),
-    /// The streams of a client's watches. They send nothing, but have a budget of their own for their pages.
+    /// The streams of a client's watches. They send nothing, but have a budget of their own for
+    /// their pages.
     Streams(ClientId),
 }
 
@@ -318,8 +319,8 @@ impl<T> Queues<T> {
         if source.is_client() { &mut self.clients } else { &mut self.peers }
     }
 
-    /// Takes the oldest message of a source. If more wait, the source gets another turn: in the next
-    /// step if it has used up its share of this one, else in this step.
+    /// Takes the oldest message of a source. If more wait, the source gets another turn: in the
+    /// next step if it has used up its share of this one, else in this step.
     fn take_turn(&mut self, source: Source, step: &mut Taken) -> T {
         let (item, weight) = self.take_oldest(source).expect("a source with a turn has a message");
         let is_exhausted = step.add(source, weight.work);
@@ -419,7 +420,8 @@ mod audit {
             audit.recounted("the depth of the inbox", *depth, actual);
             audit.recounted("the clients' bytes in the inbox", *clients_bytes, of_clients);
             audit.at_most("turns in the inbox", peers.len() + clients.len(), by_source.len());
-            // Only this node causes them: one for each checked batch, saved state and closed connection.
+            // Only this node causes them: one for each checked batch, saved state and closed
+            // connection.
             audit.at_most(
                 "urgent events",
                 urgent.len(),

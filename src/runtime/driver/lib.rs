@@ -1,8 +1,9 @@
 //! The server around a replica, without sockets, files, clocks or threads of its own.
 //!
 //! A replica only computes: it takes an input, and returns records to write and messages to send.
-//! This crate feeds it and carries those out. The node runs this code on real sockets and files. The
-//! simulator runs the same code on simulated ones, and decides from its seed which part runs next.
+//! This crate feeds it and carries those out. The node runs this code on real sockets and files.
+//! The simulator runs the same code on simulated ones, and decides from its seed which part runs
+//! next.
 //!
 //! ```text
 //! frames ─▶ Server::receive ─▶ inbox ─▶ EventLoop ─▶ Replica
@@ -18,7 +19,8 @@
 //! A replica that sends a vote and then forgets it in a crash may contradict itself. So the event
 //! loop works in **steps**, one at a time ([`Step`]):
 //!
-//! 1. It passes all waiting events to the replica, and merges their effects ([`EventLoop::advance`]).
+//! 1. It passes all waiting events to the replica, and merges their effects
+//!    ([`EventLoop::advance`]).
 //! 2. It appends their records to the log, and sends the few messages that depend on none.
 //! 3. It syncs the log. Only that yields a [`Durable`](quorate_replica::Durable), without which the
 //!    other outputs cannot be taken out of the effects.
@@ -46,8 +48,8 @@
 //! | `limits` | the bounds of all queues |
 //! | `disk`, `platform` | what the caller provides |
 //!
-//! The event loop is a state machine, so its caller can look at the replica, or crash it, between any two
-//! stages. Connections and workers are futures that need no particular runtime.
+//! The event loop is a state machine, so its caller can look at the replica, or crash it, between
+//! any two stages. Connections and workers are futures that need no particular runtime.
 
 mod answers;
 mod budget;

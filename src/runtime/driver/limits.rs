@@ -7,8 +7,8 @@ use quorate_link::Room;
 pub struct QueueLimits {
     /// Events after which a step takes no further round from the inbox.
     pub step_events: usize,
-    /// Bytes of results after which a step takes no further input. The outboxes are bounded; the effects
-    /// that a step collects are not.
+    /// Bytes of results after which a step takes no further input. The outboxes are bounded; the
+    /// effects that a step collects are not.
     pub step_result_bytes: usize,
     /// Waiting messages of one source.
     pub inbox: Room,
@@ -18,14 +18,15 @@ pub struct QueueLimits {
     pub process_outbox: Room,
     /// Bytes in all outboxes of a client. Above it, the connection with the fullest one is closed.
     pub client_outbox_bytes: usize,
-    /// Waiting answers for one replica, or for all processes of one client. Further ones are dropped;
-    /// the recipient asks again, or asks another replica.
+    /// Waiting answers for one replica, or for all processes of one client. Further ones are
+    /// dropped; the recipient asks again, or asks another replica.
     pub waiting_answers: usize,
     /// Bytes of a message that its connection decodes. Other threads decode larger ones.
     pub inline_bytes: usize,
     /// Signatures of a message that the event loop checks. More would make its steps too long.
     pub inline_signatures: usize,
-    /// Signatures in batches that the event loop checks. For so few, waking the worker would take as long.
+    /// Signatures in batches that the event loop checks. For so few, waking the worker would take
+    /// as long.
     pub inline_batch_signatures: usize,
 }
 

@@ -12,7 +12,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::oneshot;
 
-/// An outbox may hold this fraction of its client's limit without a check, which visits all of them.
+/// An outbox may hold this fraction of its client's limit without a check, which visits all of
+/// them.
 const UNCHECKED_DIVISOR: usize = 256;
 
 /// The outboxes of one server.
@@ -30,8 +31,8 @@ pub struct Outboxes {
 /// The outbox of one client's connection.
 struct ClientOutbox {
     outbox: Arc<Outbox>,
-    /// Ends the connection when dropped: a newer one replaces it, it reads too slowly, or the client was
-    /// revoked.
+    /// Ends the connection when dropped: a newer one replaces it, it reads too slowly, or the
+    /// client was revoked.
     _connection: oneshot::Sender<()>,
 }
 

@@ -10,7 +10,8 @@ pub type Sleep = Pin<Box<dyn Future<Output = ()> + Send>>;
 pub trait Platform: Send + Sync {
     fn now(&self) -> Now;
 
-    /// CPU time used by the calling thread. It includes neither pauses nor the time of other processes.
+    /// CPU time used by the calling thread. It includes neither pauses nor the time of other
+    /// processes.
     fn cpu_time(&self) -> Span;
 
     fn sleep(&self, span: Span) -> Sleep;

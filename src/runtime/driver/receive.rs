@@ -1,4 +1,5 @@
-//! Takes the frames of a connection, checks everything but their signatures, and puts them into the inbox.
+//! Takes the frames of a connection, checks everything but their signatures, and puts them into the
+//! inbox.
 //!
 //! The event loop checks the signatures of all waiting messages together. Large messages, and those
 //! with many signatures, are checked here, on other threads. Each message is charged to its
@@ -41,7 +42,8 @@ impl From<Closed> for ReceiveError {
 }
 
 impl Server {
-    /// Runs a connection until it fails, or its principal sends a bad signature on any connection (LI-4).
+    /// Runs a connection until it fails, or its principal sends a bad signature on any connection
+    /// (LI-4).
     ///
     /// For each frame, `connection` calls [`Server::admit`] and then [`Server::receive`].
     pub async fn supervise<E: From<ReceiveError>>(
@@ -63,7 +65,8 @@ impl Server {
         reason
     }
 
-    /// Charges for the system calls that read a frame, and waits until the sender is within its budget.
+    /// Charges for the system calls that read a frame, and waits until the sender is within its
+    /// budget.
     pub async fn admit(&self, from: Principal, reads: usize) {
         self.budgets.charge(from.into(), Span(reads as u64));
         self.budgets.wait_within_budget(from.into()).await;
@@ -74,7 +77,8 @@ impl Server {
         self.budgets.charge(Source::Client(from), cost_of_message(bytes));
     }
 
-    /// Tells the replica that a part of a large frame has arrived (TR-3), unless the peer's queue is full.
+    /// Tells the replica that a part of a large frame has arrived (TR-3), unless the peer's queue
+    /// is full.
     pub fn note_sending(&self, from: ReplicaId) {
         let event = Event::Input(Input::Sending(from));
         // This fails only if the server stops.
@@ -106,7 +110,8 @@ impl Server {
         (response, rest)
     }
 
-    /// Drops the request if the peer has relayed too many. While a request waits, its backups offer it again.
+    /// Drops the request if the peer has relayed too many. While a request waits, its backups offer
+    /// it again.
     async fn receive_relayed(&self, from: ReplicaId, frame: Bytes) -> Result<(), ReceiveError> {
         self.budgets.charge(Source::Peer(from), cost_of_reading(frame.len()));
         let source = Source::Relayed(from);

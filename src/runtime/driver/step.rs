@@ -21,7 +21,8 @@ pub trait Outlet {
 pub enum Stage {
     /// The replica has handled the inputs. Nothing is written or sent.
     Handled,
-    /// The epoch proofs are on disk, and the records wait for a sync. The messages that need none are sent.
+    /// The epoch proofs are on disk, and the records wait for a sync. The messages that need none
+    /// are sent.
     Appended { has_sent: bool, will_sync: bool },
     /// The outputs may leave.
     Synced,
@@ -50,7 +51,8 @@ impl Step {
         Step { stage: Stage::Handled, parts: effects.into_parts(), outputs: None }
     }
 
-    /// Reaches the next stage. If the disk is full, the call can be repeated; other errors are final.
+    /// Reaches the next stage. If the disk is full, the call can be repeated; other errors are
+    /// final.
     pub fn advance(&mut self, outlet: &mut dyn Outlet) -> Result<Stage, StorageError> {
         self.stage = match self.stage {
             Stage::Handled => self.append(outlet)?,

@@ -1,8 +1,8 @@
 //! Writes files atomically and durably.
 //!
-//! A file gets its name only when it is complete and on disk, and that name is on disk when the call
-//! returns. An error removes the temporary file; a killed process leaves it as `NAME.*.partial`.
-//! Nothing is written through a symbolic link at the file's name.
+//! A file gets its name only when it is complete and on disk, and that name is on disk when the
+//! call returns. An error removes the temporary file; a killed process leaves it as
+//! `NAME.*.partial`. Nothing is written through a symbolic link at the file's name.
 //!
 //! A replica's log and states are in `quorate-storage`, which also runs on a simulated file system.
 
@@ -43,7 +43,8 @@ pub enum OtherOwner {
     Refused,
 }
 
-/// Writes a new file, or fails with [`ErrorKind::AlreadyExists`]. No buffer keeps a copy of a secret.
+/// Writes a new file, or fails with [`ErrorKind::AlreadyExists`]. No buffer keeps a copy of a
+/// secret.
 pub fn create(path: &Path, access: Access, bytes: &[u8]) -> io::Result<()> {
     let mut partial = PartialFile::creating(path, access)?;
     partial.write_all(bytes)?;

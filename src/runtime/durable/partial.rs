@@ -8,13 +8,15 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use tempfile::NamedTempFile;
 
-/// Bytes after which a file is synced. One long sync at the end could stall replicas on the same disk.
+/// Bytes after which a file is synced. One long sync at the end could stall replicas on the same
+/// disk.
 const SYNC_BYTES: usize = 32 << 20;
 
 const RANDOM_CHARACTERS: usize = 6;
 const EXTENSION: &str = ".partial";
 
-/// An unbuffered temporary file beside its destination. Dropping it before [`PartialFile::commit`] deletes it.
+/// An unbuffered temporary file beside its destination. Dropping it before [`PartialFile::commit`]
+/// deletes it.
 #[derive(Debug)]
 pub struct PartialFile {
     temporary: NamedTempFile,

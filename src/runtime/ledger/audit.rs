@@ -14,7 +14,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::Receiver;
 
-/// A [`Replay`] of a snapshot or ledger on disk. A second thread reads ahead and verifies signatures.
+/// A [`Replay`] of a snapshot or ledger on disk. A second thread reads ahead and verifies
+/// signatures.
 ///
 /// After an error, it must not be used further.
 pub struct LedgerAudit {

@@ -147,7 +147,8 @@ struct Comparer<'a> {
     result: LedgerComparison,
 }
 
-/// Reads two ledgers side by side, up to their current ends. `progress` gets the bytes read of both.
+/// Reads two ledgers side by side, up to their current ends. `progress` gets the bytes read of
+/// both.
 pub fn compare(ledgers: [&mut LedgerAudit; 2], mut progress: impl FnMut(u64)) -> LedgerComparison {
     let mut comparer = Comparer {
         sides: ledgers.map(Side::new),
@@ -277,7 +278,8 @@ impl LedgerComparison {
         self.fork = self.fork.into_iter().chain([fork]).min_by_key(|fork| fork.seq());
     }
 
-    /// Keeps evidence against the replicas that signed both certificates, if their votes conflict (EV-1).
+    /// Keeps evidence against the replicas that signed both certificates, if their votes conflict
+    /// (EV-1).
     fn accuse<C: Claim>(
         &mut self,
         [(epoch, one), (other_epoch, other)]: [&InEpoch<Certificate<C>>; 2],

@@ -6,9 +6,9 @@
 //! frame   length(4) check(4) record(length) checksum(32)
 //! ```
 //!
-//! The length is little-endian, and the check is its complement. A checksum is the SHA-256 digest of the
-//! previous checksum and the record; the digest of the header comes first. Checksums find damage.
-//! Only [`Replay`](crate::Replay) finds forgeries.
+//! The length is little-endian, and the check is its complement. A checksum is the SHA-256 digest
+//! of the previous checksum and the record; the digest of the header comes first. Checksums find
+//! damage. Only [`Replay`](crate::Replay) finds forgeries.
 
 use quorate_core::crypto::ClusterId;
 use quorate_core::format::{self, Format, VersionError};
@@ -238,7 +238,8 @@ impl<R: Read> RecordReader<R> {
         self.offset
     }
 
-    /// Reads the next record; none at the end. After [`FormatError::Truncated`], it may be called again.
+    /// Reads the next record; none at the end. After [`FormatError::Truncated`], it may be called
+    /// again.
     pub fn read(&mut self) -> Result<Option<LedgerRecord>, FormatError> {
         if self.has_ended {
             return Ok(None);

@@ -1,5 +1,6 @@
 //! Snapshots and ledgers. Both are a certified state and the batches after it, so they share one
-//! [`format`](mod@format) and one verifier, [`Replay`]. The verifier needs only the genesis and the service.
+//! [`format`](mod@format) and one verifier, [`Replay`]. The verifier needs only the genesis and the
+//! service.
 //!
 //! [`directory`] stores a ledger. [`LedgerAudit`] verifies files, and [`compare()`] finds forks.
 

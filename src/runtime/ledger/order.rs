@@ -1,4 +1,5 @@
-//! Which records each kind of file may have, and in which order. Audits and restores share these rules.
+//! Which records each kind of file may have, and in which order. Audits and restores share these
+//! rules.
 
 use crate::format::LedgerFileKind;
 use crate::{FileProblem, LedgerRecord};

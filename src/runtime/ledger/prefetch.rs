@@ -1,7 +1,7 @@
 //! Reads records ahead on another thread, and verifies their signatures in large batches.
 //!
-//! This only saves time. [`Replay`](crate::Replay) still asks for every signature, and [`Cached`] verifies
-//! those that it does not know. So a mistake here cannot make a forged record valid.
+//! This only saves time. [`Replay`](crate::Replay) still asks for every signature, and [`Cached`]
+//! verifies those that it does not know. So a mistake here cannot make a forged record valid.
 
 use crate::LedgerRecord;
 use crate::directory::DirectoryReader;
@@ -138,7 +138,8 @@ fn read_group(input: &mut Input, epoch: &mut Arc<ActiveEpoch>) -> Group {
     Group { fetched, valid: valid.unwrap_or_default() }
 }
 
-/// Collects the signatures of a record. Invalid records are left to the replay, which explains them.
+/// Collects the signatures of a record. Invalid records are left to the replay, which explains
+/// them.
 fn collect(record: &LedgerRecord, epoch: &mut Arc<ActiveEpoch>, collector: &Collector) {
     let verifier = Verifier::for_epoch(Arc::clone(epoch), collector);
     match record {

@@ -23,11 +23,13 @@ pub enum ReplayEvent {
     Epoch(Arc<ActiveEpoch>),
     /// A state has begun or continued, and needs more parts.
     Part,
-    /// The state of a checkpoint is complete. The batches above `after`, up to `seq`, are not in the input.
+    /// The state of a checkpoint is complete. The batches above `after`, up to `seq`, are not in
+    /// the input.
     State { after: Seq, seq: Seq },
     /// A batch was decided, and has been executed again.
     Batch(Box<ExecutedBatch>),
-    /// A quorum signed the same state as the execution had at this checkpoint. Later batches may precede it.
+    /// A quorum signed the same state as the execution had at this checkpoint. Later batches may
+    /// precede it.
     Checkpoint(Verified<CheckpointCertificate>),
     /// A batch of a disk has a valid certificate, but has not been executed.
     Pending(PendingBatch),
@@ -270,7 +272,8 @@ impl<S: Scheme + Clone> Replay<S> {
         self.reached
     }
 
-    /// The last checkpoint at which a quorum signed this state. Later batches have only commit certificates.
+    /// The last checkpoint at which a quorum signed this state. Later batches have only commit
+    /// certificates.
     pub fn certified(&self) -> Seq {
         self.certified
     }

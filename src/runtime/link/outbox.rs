@@ -1,7 +1,7 @@
 //! The bounded queues of frames for one connection (TR-1). Adding a frame never blocks.
 //!
-//! Bulk frames leave in pieces, and urgent frames leave before the next piece. A full queue drops frames; the
-//! protocol repeats lost messages.
+//! Bulk frames leave in pieces, and urgent frames leave before the next piece. A full queue drops
+//! frames; the protocol repeats lost messages.
 
 use bytes::Bytes;
 use quorate_core::sync::Mutex;
@@ -16,8 +16,8 @@ const MAX_WRITE_FRAMES: usize = 512;
 /// Maximum bytes of urgent frames per write; one larger frame is allowed.
 const MAX_URGENT_BYTES: usize = 1 << 20;
 
-/// Maximum bytes of bulk frames per write. An urgent frame may wait for them. With its length, a piece fills two TLS
-/// records.
+/// Maximum bytes of bulk frames per write. An urgent frame may wait for them. With its length, a
+/// piece fills two TLS records.
 pub const PIECE_BYTES: usize = (32 << 10) - 4;
 
 /// Capacity of a queue.
@@ -32,8 +32,8 @@ pub struct Room {
 impl Room {
     /// For a connected replica.
     pub const PEER: Room = Room { frames: 16_384, bytes: 64 << 20 };
-    /// For a disconnected replica. When it is back, it fetches the batches that it has missed, so old proposals
-    /// would arrive twice.
+    /// For a disconnected replica. When it is back, it fetches the batches that it has missed, so
+    /// old proposals would arrive twice.
     pub const DISCONNECTED: Room = Room { frames: 1_024, bytes: 256 << 10 };
     /// For a client's requests to a disconnected replica.
     pub const UNSENT_REQUESTS: Room = Room { frames: 1_024, bytes: 4 << 20 };
@@ -123,7 +123,8 @@ impl Outbox {
         self.filled.notify_one();
     }
 
-    /// Prepares for another connection, with this capacity. A frame that has left in part starts again.
+    /// Prepares for another connection, with this capacity. A frame that has left in part starts
+    /// again.
     pub fn reconnect(&self, room: Room) {
         let mut queues = self.queues.lock();
         queues.room = room;
@@ -190,7 +191,8 @@ impl Outbox {
 }
 
 impl Queues {
-    /// Later votes and statuses replace earlier ones, but a batch is useless without those before it.
+    /// Later votes and statuses replace earlier ones, but a batch is useless without those before
+    /// it.
     fn drop_excess(&mut self) {
         while self.urgent.exceeds(self.room) {
             self.urgent.remove(VecDeque::pop_front);

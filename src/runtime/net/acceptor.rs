@@ -196,8 +196,8 @@ impl Handshakes {
 
     /// The address with the most handshakes. Among equals, the one with the oldest handshake.
     ///
-    /// Attackers may have any number of addresses, so a few handshakes from replica addresses are protected.
-    /// A flood causes one call for each connection. So this function must stay cheap.
+    /// Attackers may have any number of addresses, so a few handshakes from replica addresses are
+    /// protected. A flood causes one call for each connection. So this function must stay cheap.
     fn address_to_evict(&self) -> Option<IpAddr> {
         let mut by_address = BTreeMap::new();
         for (index, (from, _)) in self.running.iter().enumerate() {

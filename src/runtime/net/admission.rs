@@ -34,8 +34,8 @@ struct State {
 }
 
 impl State {
-    /// Ends the oldest connection of the client with the most, if it has more than `least`. So a few clients
-    /// cannot keep out all others.
+    /// Ends the oldest connection of the client with the most, if it has more than `least`. So a
+    /// few clients cannot keep out all others.
     fn end_one_of_most(&mut self, least: usize) -> bool {
         let clients = self
             .members

@@ -1,4 +1,5 @@
-//! Queries of clients about a node itself: its status, its evidence against replicas, and its trace.
+//! Queries of clients about a node itself: its status, its evidence against replicas, and its
+//! trace.
 //!
 //! The response is the claim of one node. Clients verify the signed parts of it. They also remove
 //! control characters from its texts, because a byzantine replica may have written them.
@@ -22,11 +23,12 @@ pub(crate) const PREFIX: &[u8; 16] = b"quorate inquiry1";
 /// Maximum bytes of evidence records in one response.
 const MAX_RECORDS_BYTES: usize = 16 << 20;
 
-/// Maximum bytes of a status, besides the proofs of the epochs that the client knows. That leaves room for a thousand
-/// further epochs of a small cluster.
+/// Maximum bytes of a status, besides the proofs of the epochs that the client knows. That leaves
+/// room for a thousand further epochs of a small cluster.
 const MAX_STATUS_BYTES: usize = 4 << 20;
 
-/// Maximum values in a response. Each one takes far more memory than its text, which may be a single digit.
+/// Maximum values in a response. Each one takes far more memory than its text, which may be a
+/// single digit.
 const MAX_VALUES: usize = 20_000;
 
 /// A query of a client.
@@ -36,7 +38,8 @@ pub enum ClientQuery {
     Status,
     /// Asks for the node's evidence, as a list of [`EvidenceRecord`].
     Evidence,
-    /// Asks for a [`TraceReport`](crate::trace::TraceReport). The first one on a connection is empty.
+    /// Asks for a [`TraceReport`](crate::trace::TraceReport). The first one on a connection is
+    /// empty.
     Trace,
 }
 
@@ -96,7 +99,8 @@ pub fn records_that_fit(records: &[EvidenceRecord]) -> Vec<&EvidenceRecord> {
 /// Decodes a response. Its texts are safe to print on a terminal.
 pub fn decode_response<T: serde::de::DeserializeOwned>(frame: &[u8]) -> Result<T, BadResponse> {
     let text = frame.strip_prefix(PREFIX).ok_or(BadResponse::NotAResponse)?;
-    // Each value but the first follows one of these characters. Those within texts count, too, but texts are short.
+    // Each value but the first follows one of these characters. Those within texts count, too, but
+    // texts are short.
     if text.iter().filter(|byte| b",[{".contains(byte)).count() > MAX_VALUES {
         return Err(BadResponse::Invalid("too many values".to_owned()));
     }

@@ -1,6 +1,7 @@
 //! The members of a cluster: their TLS keys, and the addresses of replicas.
 //!
-//! Every key comes from the genesis, a verified epoch proof or the agreed state (EP-9). A cluster file adds only addresses.
+//! Every key comes from the genesis, a verified epoch proof or the agreed state (EP-9). A cluster
+//! file adds only addresses.
 
 use quorate_core::crypto::{BadKey, ClusterId, PublicKey};
 use quorate_core::name::Name;
@@ -48,7 +49,8 @@ pub enum BadDirectory {
     EpochProofs(Reject),
 }
 
-/// The replicas and clients of a cluster, by TLS key and by ID. Both may change while the cluster runs.
+/// The replicas and clients of a cluster, by TLS key and by ID. Both may change while the cluster
+/// runs.
 #[derive(Debug)]
 pub struct Directory {
     genesis: Arc<VerifiedGenesis>,
@@ -91,7 +93,8 @@ struct Replicas {
 }
 
 impl Directory {
-    /// Creates the directory of the latest proven epoch. The addresses are those of the first replicas.
+    /// Creates the directory of the latest proven epoch. The addresses are those of the first
+    /// replicas.
     pub fn new(
         genesis: Arc<VerifiedGenesis>,
         first_addresses: Vec<String>,
@@ -145,7 +148,8 @@ impl Directory {
         self.is_outdated.load(Ordering::SeqCst)
     }
 
-    /// Replaces the replicas that may connect. An empty address stands for that in the cluster file.
+    /// Replaces the replicas that may connect. An empty address stands for that in the cluster
+    /// file.
     pub fn set_replicas<'a>(
         &self,
         replicas: impl IntoIterator<Item = Contact<'a>>,
@@ -167,7 +171,8 @@ impl Directory {
             members.map(|member| (member.id, member.name.clone())).collect();
     }
 
-    /// How messages refer to a replica or client: `replica 2 (cora)`. An unknown or default name is omitted.
+    /// How messages refer to a replica or client: `replica 2 (cora)`. An unknown or default name is
+    /// omitted.
     pub fn label(&self, principal: Principal) -> String {
         let label = match principal {
             Principal::Replica(id) => self.replica_names.read().get(&id).map(|name| name.label(id)),
@@ -185,8 +190,8 @@ impl Directory {
         self.replicas.read().listed.clone()
     }
 
-    /// Replaces the TLS keys of some clients. If these are all clients, there are no others any more.
-    /// Returns the clients that have lost a key.
+    /// Replaces the TLS keys of some clients. If these are all clients, there are no others any
+    /// more. Returns the clients that have lost a key.
     pub fn set_clients(
         &self,
         changed: impl IntoIterator<Item = (ClientId, ClientRecord)>,

@@ -208,7 +208,8 @@ impl Endpoint {
             .map_err(|refusal| refused(self.label(to), address, refusal))
     }
 
-    /// Connects to the first address of a host that accepts. A firewall may drop the packets to others.
+    /// Connects to the first address of a host that accepts. A firewall may drop the packets to
+    /// others.
     async fn connect(&self, address: &str) -> io::Result<TcpStream> {
         let all: Vec<SocketAddr> = tokio::net::lookup_host(address).await?.collect();
         // The last attempt and the handshake get the rest of the time.
@@ -263,7 +264,8 @@ impl Endpoint {
                 self.shared.hello.check(&hello, principal, version)?;
                 hello.process
             }
-            // The reason of an outdated replica asks us to upgrade, although it is the one that must.
+            // The reason of an outdated replica asks us to upgrade, although it is the one that
+            // must.
             HelloResponse::Refused(hello, _) if hello.is_older_than(version) => {
                 let supported = hello.versions.0;
                 let mismatch = ConnectionRefusal::VersionMismatch { principal, supported, version };
@@ -284,8 +286,8 @@ fn refused(replica: String, address: &str, refusal: ConnectionRefusal) -> DialEr
     DialError::Refused { replica, address: address.to_string(), refusal }
 }
 
-/// Time after which an outgoing connection ends if nothing sent arrives. A new one may work at once, for example
-/// after a firewall has lost the old one.
+/// Time after which an outgoing connection ends if nothing sent arrives. A new one may work at
+/// once, for example after a firewall has lost the old one.
 const MAX_SILENCE: Duration = Duration::from_secs(10);
 
 /// Maximum unsent bytes in the kernel, which an urgent frame cannot overtake (TR-1).

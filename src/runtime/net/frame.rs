@@ -1,7 +1,7 @@
 //! Reads and writes frames: a length of four bytes, little-endian, and the payload.
 //!
-//! A large bulk frame is sent in pieces, with whole frames between them (TR-1). The two highest bits of the length mark
-//! a piece, and the last piece.
+//! A large bulk frame is sent in pieces, with whole frames between them (TR-1). The two highest
+//! bits of the length mark a piece, and the last piece.
 //!
 //! The length is checked against the limit but not allocated: the buffer grows with the received
 //! data (fault D1).
@@ -32,7 +32,8 @@ const IS_LAST_PIECE: u32 = 1 << 30;
 /// Maximum bytes per read: the size of a TLS record.
 const READ_BYTES: usize = 16 << 10;
 
-/// Minimum average of the bytes that each read of a long frame returns. Other nodes send several kilobytes.
+/// Minimum average of the bytes that each read of a long frame returns. Other nodes send several
+/// kilobytes.
 const MIN_READ_BYTES: usize = 256;
 
 /// Reads of a frame that may be smaller.
@@ -141,7 +142,8 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         self.alarm = Alarm::default();
     }
 
-    /// Changes the maximum bytes of a frame. After [`FrameError::TooLarge`], a higher limit lets that frame pass.
+    /// Changes the maximum bytes of a frame. After [`FrameError::TooLarge`], a higher limit lets
+    /// that frame pass.
     pub fn set_limit(&mut self, limit: usize) {
         self.limit = limit;
     }

@@ -1,7 +1,8 @@
 //! Heartbeats, from which a client learns of an outage without sending requests (TR-4).
 //!
-//! A client asks for them on its connection to a replica, which then sends its [`ReplicaStanding`] twice a second. They are
-//! no responses, so they also arrive while the client's own messages wait on a slow link, or for its budget.
+//! A client asks for them on its connection to a replica, which then sends its [`ReplicaStanding`]
+//! twice a second. They are no responses, so they also arrive while the client's own messages wait
+//! on a slow link, or for its budget.
 
 use bytes::Bytes;
 use quorate_core::sync::Mutex;
@@ -10,14 +11,15 @@ use std::time::{Duration, Instant};
 /// Time between two heartbeats.
 pub const INTERVAL: Duration = Duration::from_millis(500);
 
-/// The frame that asks for heartbeats until the connection ends. No protocol message begins like this one, or like a
-/// heartbeat: its first four bytes are the number of its kind.
+/// The frame that asks for heartbeats until the connection ends. No protocol message begins like
+/// this one, or like a heartbeat: its first four bytes are the number of its kind.
 pub const REQUEST: &[u8] = b"quorate heartbeats";
 
 /// What a replica claims about itself.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ReplicaStanding {
-    /// It votes, and knows of nothing that keeps the cluster from executing requests. It may be in a view change.
+    /// It votes, and knows of nothing that keeps the cluster from executing requests. It may be in
+    /// a view change.
     Serving,
     /// It votes, but hears no quorum, or has waited for longer than view changes can explain.
     Stuck,

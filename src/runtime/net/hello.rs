@@ -133,8 +133,8 @@ impl Hello {
         version: u16,
     ) -> Result<(), ConnectionRefusal> {
         let is_usable = |offered: &u16| match shown {
-            // The cluster may have switched since that epoch. A replica stops by itself in an epoch that it does
-            // not support (EP-15).
+            // The cluster may have switched since that epoch. A replica stops by itself in an epoch
+            // that it does not support (EP-15).
             Principal::Replica(_) => *offered >= version && self.versions.contains(offered),
             Principal::Client(_) => *offered == version,
         };

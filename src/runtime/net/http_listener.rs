@@ -1,11 +1,12 @@
-//! Accepts the connections of every HTTP server: a node's admin address, the gateway and the console.
+//! Accepts the connections of every HTTP server: a node's admin address, the gateway and the
+//! console.
 //!
 //! A connection is anonymous until its server [trusts](Trust) it.
 //!
 //! - An anonymous connection is closed at a deadline, however slowly it sends or reads (X1, X6).
 //! - At the limit, a new connection closes the oldest anonymous one, so idle ones keep nobody out.
-//! - A trusted connection is never closed here, because it may carry a watch. If all connections are
-//!   trusted, new ones wait.
+//! - A trusted connection is never closed here, because it may carry a watch. If all connections
+//!   are trusted, new ones wait.
 //!
 //! The servers speak HTTP themselves, so that a client does not compile an HTTP server.
 

@@ -1,8 +1,8 @@
 //! Connections between listed members, by mutual TLS, and message frames over them.
 //!
-//! Peers must show a TLS key that the [`Directory`] lists. A refusal has a reason, which goes to the
-//! log, to a counter and, if possible, to the peer. A [`Connection`] exists only after both sides
-//! have verified the other's key and compared their cluster files.
+//! Peers must show a TLS key that the [`Directory`] lists. A refusal has a reason, which goes to
+//! the log, to a counter and, if possible, to the peer. A [`Connection`] exists only after both
+//! sides have verified the other's key and compared their cluster files.
 //!
 //! | module | task |
 //! | --- | --- |

@@ -26,8 +26,8 @@ struct Running {
 
 impl PeerConnections {
     /// Connects to the new replicas of the endpoint's directory, and disconnects from those that it
-    /// does not list any more. See [`PeerConnection::run`]. A replica with another address stays connected: that
-    /// address may be an older one.
+    /// does not list any more. See [`PeerConnection::run`]. A replica with another address stays
+    /// connected: that address may be an older one.
     pub fn update_from_directory(&self, endpoint: &Endpoint, recipient: Option<&FrameSink>) {
         let mut listed = endpoint.directory().replicas();
         if let Principal::Replica(own) = endpoint.principal() {

@@ -19,7 +19,8 @@ pub enum ConnectionRefusal {
          hosts; 'quorate config check' shows the cluster of a file"
     )]
     NotListed(PublicKey),
-    /// The dialed replica does not know the dialer's key, but may learn it from its log or its peers.
+    /// The dialed replica does not know the dialer's key, but may learn it from its log or its
+    /// peers.
     #[error(
         "the dialed replica does not list the TLS key, but has not caught up since its start: make \
          sure that a quorum of the replicas runs"
@@ -60,7 +61,8 @@ pub enum ConnectionRefusal {
     /// The peer refused the connection, for this reason.
     #[error("refused by the peer: {0}")]
     RefusedByPeer(String),
-    /// The peer does not list our TLS key. Dialing fails with this only after the peer has proved its own key.
+    /// The peer does not list our TLS key. Dialing fails with this only after the peer has proved
+    /// its own key.
     #[error("refused by the peer: {0}")]
     KeyRefused(String),
     /// The handshake exceeded its time limit (X1).

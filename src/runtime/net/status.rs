@@ -10,8 +10,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-/// The time within which a healthy cluster executes a request. It allows for a view change. All health checks
-/// use it.
+/// The time within which a healthy cluster executes a request. It allows for a view change. All
+/// health checks use it.
 pub const MAX_REQUEST_WAIT: Duration = Duration::from_secs(5);
 
 /// The status of a node at a recent moment. All times are in milliseconds.
@@ -32,7 +32,8 @@ pub struct NodeStatus {
     /// A voting key that someone else has announced in this replica's name since its start.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub foreign_key: Option<String>,
-    /// How long a replica without a voting key must still wait, because it also lost its disk recently.
+    /// How long a replica without a voting key must still wait, because it also lost its disk
+    /// recently.
     #[serde(default)]
     pub recovery_wait_ms: u64,
     /// The highest protocol version that the program supports.
@@ -77,7 +78,8 @@ pub struct NodeStatus {
     pub in_state_transfer: bool,
     /// Whether the replica's state differed from a certified one and is not replaced yet.
     pub diverged: bool,
-    /// The first checkpoint at which the replica's state differed, until an operator dismisses that.
+    /// The first checkpoint at which the replica's state differed, until an operator dismisses
+    /// that.
     pub diverged_at: Option<u64>,
     /// Current view-change timeout.
     pub view_change_timeout_ms: u64,
@@ -254,7 +256,8 @@ pub struct PeerStatus {
     pub last_seen_ago_ms: Option<u64>,
     /// How long this replica had been ahead of its last status when that arrived, in milliseconds.
     pub behind_ms: Option<u64>,
-    /// The rate at which it takes data, in kbit/s. Null unless this replica has mostly waited for that lately.
+    /// The rate at which it takes data, in kbit/s. Null unless this replica has mostly waited for
+    /// that lately.
     pub saturated_kbit_s: Option<u64>,
     /// Its view, as it reported.
     pub view: Option<u64>,
@@ -388,8 +391,8 @@ pub enum NotReady {
 /// Free space in which any single write fits, with the overhead of its keys.
 const LARGEST_WRITE_BYTES: u64 = 4 << 20;
 
-/// Whether the data is so close to its limit that large writes are refused. All health checks use this. With
-/// a small limit, the largest writes never fit, so the last 5% count.
+/// Whether the data is so close to its limit that large writes are refused. All health checks use
+/// this. With a small limit, the largest writes never fit, so the last 5% count.
 pub fn is_data_full(bytes: u64, limit: u64) -> bool {
     limit.saturating_sub(bytes) <= LARGEST_WRITE_BYTES.min(limit / 20)
 }

@@ -1,6 +1,7 @@
 //! A node's recent protocol steps, which the console draws.
 //!
-//! A report has no keys, values or client identities. It is the claim of one node, and nothing in it is signed.
+//! A report has no keys, values or client identities. It is the claim of one node, and nothing in
+//! it is signed.
 
 use crate::client_query::{BadResponse, PREFIX};
 use crate::hello;

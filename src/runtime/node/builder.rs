@@ -39,7 +39,8 @@ pub enum ConnectionRuntime {
 }
 
 impl NodeBuilder {
-    /// Loads a replica's configuration file and its keys. Blocks while it resolves the listen address.
+    /// Loads a replica's configuration file and its keys. Blocks while it resolves the listen
+    /// address.
     pub fn load(path: impl AsRef<Path>) -> Result<NodeBuilder, ConfigError> {
         NodeBuilder::from_config(ReplicaConfig::load(path.as_ref())?)
     }
@@ -49,8 +50,9 @@ impl NodeBuilder {
         self.raw_service(quorate_service::internal::into_raw(service))
     }
 
-    /// Sets whether a replica that ran before may start with an empty data directory. It then fetches the
-    /// state, and gets a new voting key. Existing data is never discarded, so this may always be set.
+    /// Sets whether a replica that ran before may start with an empty data directory. It then
+    /// fetches the state, and gets a new voting key. Existing data is never discarded, so this may
+    /// always be set.
     pub fn recover(self, recover: bool) -> NodeBuilder {
         NodeBuilder { recover, ..self }
     }

@@ -259,8 +259,8 @@ impl ReplicaConfig {
     }
 
     /// Refuses a data directory inside the directory of the keys or of the configuration. These
-    /// directories are copied to other hosts and restored from backups, which must never happen to the
-    /// data.
+    /// directories are copied to other hosts and restored from backups, which must never happen to
+    /// the data.
     fn require_separate_data(&self) -> Result<(), String> {
         let KeyFiles { key, tls_key, .. } = &self.key_files;
         let data = resolve(&self.data);

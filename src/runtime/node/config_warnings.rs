@@ -23,7 +23,8 @@ impl ReplicaConfig {
     }
 }
 
-/// Whether the directory, or else its closest ancestor, is writable and on a file system with space for files.
+/// Whether the directory, or else its closest ancestor, is writable and on a file system with space
+/// for files.
 fn can_hold_data(directory: &Path) -> bool {
     let directory = Path::new(".").join(directory);
     directory.ancestors().find(|path| path.exists()).is_some_and(|path| {

@@ -1,4 +1,5 @@
-//! Fits the limits of connections into the limit of open files. A node that cannot open its next log file stops (K6).
+//! Fits the limits of connections into the limit of open files. A node that cannot open its next
+//! log file stops (K6).
 
 use crate::NodeError;
 use quorate_net::ConnectionLimits;
@@ -21,7 +22,8 @@ pub(crate) fn fit_connections(
     let mut admin = HttpLimits::DEFAULT;
     let wanted = [limits.max_client_connections, limits.max_handshakes, admin.connections];
     let wanted = wanted.into_iter().fold(0, usize::saturating_add);
-    // A quarter of the rest stays free, for evicted connections that are closing, and for replicas that join.
+    // A quarter of the rest stays free, for evicted connections that are closing, and for replicas
+    // that join.
     let reserved = OWN_FILES + 2 * replicas;
     let room = allowed.saturating_sub(reserved) / 4 * 3;
     if wanted <= room {

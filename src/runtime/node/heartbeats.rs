@@ -1,6 +1,7 @@
 //! Tells the clients that ask for it whether this replica can serve, in heartbeats (TR-4).
 //!
-//! The event loop assesses the replica whenever it publishes its status. The connections send the latest result.
+//! The event loop assesses the replica whenever it publishes its status. The connections send the
+//! latest result.
 
 use quorate_core::sync::Mutex;
 use quorate_core::types::{Committee, ReplicaId};
@@ -14,7 +15,8 @@ use std::time::{Duration, Instant};
 /// Minimum time without a sign of life after which a peer, or the event loop, counts as gone.
 const MIN_SILENCE: Duration = Duration::from_secs(3);
 
-/// The same in status intervals. An idle replica sends its status in every fifth one, so it may miss two.
+/// The same in status intervals. An idle replica sends its status in every fifth one, so it may
+/// miss two.
 const SILENT_INTERVALS: u64 = 15;
 
 /// The standing of this replica.
@@ -68,12 +70,14 @@ impl Heartbeats {
         1 + status.peers.iter().filter(is_heard).count() >= members.quorum()
     }
 
-    /// A faulty peer can be heard and never vote, and so hide that too few replicas are left. Only time tells that
-    /// from view changes: one of `f + 1` primaries is correct, and each gets a timeout and its extension (TR-3).
+    /// A faulty peer can be heard and never vote, and so hide that too few replicas are left. Only
+    /// time tells that from view changes: one of `f + 1` primaries is correct, and each gets a
+    /// timeout and its extension (TR-3).
     fn has_waited_too_long(&self, status: &NodeStatus, members: Committee) -> bool {
         let primaries = members.weak_quorum() as u64;
         let explained = self.settings.max_view_change_timeout.times(2 * primaries);
-        // A primary may also hold back a waiting request for a moment (LI-6), however short the timeouts are.
+        // A primary may also hold back a waiting request for a moment (LI-6), however short the
+        // timeouts are.
         let explained = self.max_silence().max(explained.into());
         Duration::from_millis(status.no_progress_ms) > explained
     }

@@ -1,4 +1,5 @@
-//! Runs the event loop on tokio. Makes connections, files and reports for operators follow the replica.
+//! Runs the event loop on tokio. Makes connections, files and reports for operators follow the
+//! replica.
 
 use super::clock::Clock;
 use super::first_key::FirstKey;
@@ -170,7 +171,8 @@ impl NodeHost {
                 }
                 LoopProgress::Reached(Stage::Released) => {
                     self.send_delayed();
-                    // Lets the connections write this step's messages and read input for the next step.
+                    // Lets the connections write this step's messages and read input for the next
+                    // step.
                     yield_now().await;
                     self.publish_if_due(replica);
                 }
@@ -231,8 +233,8 @@ impl NodeHost {
         }
     }
 
-    /// Accepts the keys of new clients, and disconnects the clients that have lost a key. These connect
-    /// again if they may.
+    /// Accepts the keys of new clients, and disconnects the clients that have lost a key. These
+    /// connect again if they may.
     pub(super) fn follow_clients(&mut self, replica: &Replica) {
         let state = replica.state();
         let latest = state.last_client_change();

@@ -1,8 +1,9 @@
-//! What stays visible until an operator dismisses it: the first evidence against each replica (EV-1), and this
-//! replica's first divergence (CP-5).
+//! What stays visible until an operator dismisses it: the first evidence against each replica
+//! (EV-1), and this replica's first divergence (CP-5).
 //!
-//! Each incident is a file in the data directory. The protocol never reads or deletes these files, so no peer can
-//! erase one. An operator dismisses an incident on the replica's host, and the node notices that the file is gone.
+//! Each incident is a file in the data directory. The protocol never reads or deletes these files,
+//! so no peer can erase one. An operator dismisses an incident on the replica's host, and the node
+//! notices that the file is gone.
 
 use super::report::{epoch_of, evidence_record, saved_evidence};
 use quorate_core::hex::hex;

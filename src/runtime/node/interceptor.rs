@@ -19,8 +19,8 @@ pub trait Interceptor: Send + Sync {
     /// Sends delayed messages that are due. The event loop calls this in every step.
     fn on_tick(&self, _now: Instant, _send: &mut dyn FnMut(Outgoing)) {}
 
-    /// Learns the epoch and the signer of votes: at the start, and when another epoch begins. There is
-    /// no signer while the replica waits for an epoch that lists its key.
+    /// Learns the epoch and the signer of votes: at the start, and when another epoch begins. There
+    /// is no signer while the replica waits for an epoch that lists its key.
     fn on_epoch(&self, _epoch: &Arc<ActiveEpoch>, _signer: Option<Arc<dyn Signer>>) {}
 
     /// The time of the next delayed message.

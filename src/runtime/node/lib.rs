@@ -1,5 +1,5 @@
-//! A Quorate replica as a server inside your own process: its storage, its connections and its admin
-//! address.
+//! A Quorate replica as a server inside your own process: its storage, its connections and its
+//! admin address.
 //!
 //! For a complete binary with logging, signals and admin commands, use `quorate::run` instead.
 //!

@@ -81,8 +81,8 @@ impl Monitor {
         self.progress.record(now, Position { view, executed: status.executed });
     }
 
-    /// Returns how long requests or a view change have waited while nothing was executed. Unlike the timers of
-    /// the protocol, this does not restart with each view.
+    /// Returns how long requests or a view change have waited while nothing was executed. Unlike
+    /// the timers of the protocol, this does not restart with each view.
     pub(super) fn measure_wait(&mut self, now: Instant, status: &NodeStatus) -> Span {
         let is_waiting = status.memory.waiting_requests > 0 || !status.active;
         let earlier = self.waiting.filter(|(executed, _)| *executed == status.executed);

@@ -53,8 +53,8 @@ fn cpu_time() -> Span {
     Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default().into()
 }
 
-/// Runs a worker on a thread of its own. The returned future ends if the worker panics, and stops the
-/// worker when it is dropped.
+/// Runs a worker on a thread of its own. The returned future ends if the worker panics, and stops
+/// the worker when it is dropped.
 pub(super) fn start_worker(
     name: String,
     work: impl Future<Output = ()> + Send + 'static,

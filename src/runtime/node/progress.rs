@@ -1,17 +1,21 @@
-//! Measures how far a peer is behind, in time. A number of batches would mean nothing without the load.
+//! Measures how far a peer is behind, in time. A number of batches would mean nothing without the
+//! load.
 //!
-//! The peer cannot measure this itself: behind a full link, the statuses of the others arrive late, too.
+//! The peer cannot measure this itself: behind a full link, the statuses of the others arrive late,
+//! too.
 
 use quorate_core::types::{Instant, Span};
 use std::collections::VecDeque;
 
-/// Maximum positions that are kept. They cover minutes, and a longer delay is reported as that long.
+/// Maximum positions that are kept. They cover minutes, and a longer delay is reported as that
+/// long.
 const MAX_POSITIONS: usize = 4_096;
 
 /// How far a replica has come.
 #[derive(Clone, Copy)]
 pub(super) struct Position {
-    /// Epoch, view, and whether the view is entered. A replica outside the view executes, but does not vote.
+    /// Epoch, view, and whether the view is entered. A replica outside the view executes, but does
+    /// not vote.
     pub(super) view: (u64, u64, bool),
     pub(super) executed: u64,
 }

@@ -76,8 +76,9 @@ impl Node {
         error
     }
 
-    /// Lets another replica take over if this one is the primary, so that [`Node::stop`] does not pause
-    /// writes. Waits for at most one view-change timeout. From now on, this replica declines its turns.
+    /// Lets another replica take over if this one is the primary, so that [`Node::stop`] does not
+    /// pause writes. Waits for at most one view-change timeout. From now on, this replica declines
+    /// its turns.
     pub async fn hand_over(&self) {
         self.server.put_input(Input::HandOver);
         let timeout = Duration::from_millis(self.status().view_change_timeout_ms);

@@ -57,8 +57,8 @@ pub enum SalvageError {
     EpochProofs(#[from] FileError),
 }
 
-/// Saves the directory `data` to a new file, without changing the directory. `proofs_from` is another disk's
-/// snapshot, with epoch proofs that this disk lacks.
+/// Saves the directory `data` to a new file, without changing the directory. `proofs_from` is
+/// another disk's snapshot, with epoch proofs that this disk lacks.
 pub fn save_disk(
     data: &Path,
     path: &Path,
@@ -102,7 +102,8 @@ pub fn save_disk(
     })
 }
 
-/// A disk may be stale or empty, so it must not replace a backup. And it may be the last one, so it must not change.
+/// A disk may be stale or empty, so it must not replace a backup. And it may be the last one, so it
+/// must not change.
 fn require_new_file(data: &Path, path: &Path) -> Result<(), SalvageError> {
     let directory = path.parent().map(|parent| Path::new(".").join(parent));
     let directory = directory.and_then(|directory| directory.canonicalize().ok());

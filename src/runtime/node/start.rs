@@ -119,8 +119,8 @@ async fn assemble(
     let (storage, found) = open_storage(directory, server.on_saved())?;
     let first_key = FirstKey(config.key_files.key);
     first_key.check(&found.records, keys.first.is_some(), options.recover)?;
-    // A replica that joins draws another key, so that an old copy of this file cannot vote. To it, the file
-    // only says that this is the first start.
+    // A replica that joins draws another key, so that an old copy of this file cannot vote. To it,
+    // the file only says that this is the first start.
     let is_listed = genesis.identities.get(usize::from(id.0)) == Some(&keys.permanent.public());
     let first_secret = keys.first.filter(|_| is_listed).map(|key| VotingSecret::new(*key.seed()));
     let mut disk =
@@ -229,7 +229,8 @@ async fn assemble(
     Ok(AssembledNode { handle, host, replica, first_effects, result })
 }
 
-/// Fails if the replica was removed before the latest epoch. No peer would tell it any more (EP-13).
+/// Fails if the replica was removed before the latest epoch. No peer would tell it any more
+/// (EP-13).
 fn require_not_removed(latest: &ActiveEpoch, identity: PublicKey) -> Result<(), NodeError> {
     let mut epochs = latest.genesis().proven_epochs().into_iter().map(|proven| proven.epoch);
     match epochs

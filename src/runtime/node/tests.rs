@@ -40,8 +40,8 @@ async fn node_fails_when_one_of_its_tasks_ends() {
     assert!(node.stop().await.is_ok(), "the other tasks stop");
 }
 
-/// ST-1: a commit in the archive can decide a batch at other replicas. If the log lacks its prepared
-/// certificate, the next view may decide another batch.
+/// ST-1: a commit in the archive can decide a batch at other replicas. If the log lacks its
+/// prepared certificate, the next view may decide another batch.
 #[tokio::test]
 async fn archive_has_no_commit_that_the_log_lacks() {
     assert_eq!(decide_in_one_step(|_| ()).await.len(), 1);

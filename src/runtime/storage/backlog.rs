@@ -21,8 +21,9 @@ impl Backlog {
     /// Adds a job. It may replace an older one, or be dropped.
     pub(super) fn add(&mut self, job: Job) {
         match &job {
-            // The replica has dropped the queued states, and has voted for none of them (SY-4). Writing them first
-            // would need room for all of them, which a disk that was just full may never get.
+            // The replica has dropped the queued states, and has voted for none of them (SY-4).
+            // Writing them first would need room for all of them, which a disk that was just full
+            // may never get.
             Job::Save(save) if save.is_fetched => {
                 self.jobs.retain(|job| !matches!(job, Job::Save(_)));
                 self.states = 0;

@@ -17,7 +17,8 @@ fn file_name(epoch: Epoch) -> String {
     format!("epoch-{epoch}")
 }
 
-/// Whether the replica of a data directory has begun a later epoch than this one. The replica may be running.
+/// Whether the replica of a data directory has begun a later epoch than this one. The replica may
+/// be running.
 pub fn has_epoch_ended(data: &Path, epoch: Epoch) -> bool {
     data.join(EPOCH_PROOFS).join(file_name(epoch.next())).exists()
 }

@@ -207,7 +207,8 @@ impl StorageError {
         matches!(self, StorageError::Full { .. })
     }
 
-    /// Whether a sync failed for lack of space. The replica must end, and can start when there is room.
+    /// Whether a sync failed for lack of space. The replica must end, and can start when there is
+    /// room.
     pub fn ended_for_lack_of_space(&self) -> bool {
         matches!(self, StorageError::Failed { error, .. } if is_out_of_space(error))
     }
@@ -259,7 +260,8 @@ impl<T> IoResult<T> for io::Result<T> {
     }
 }
 
-/// The files of a data directory number their own formats. All lower numbers belong to the retired protocol version.
+/// The files of a data directory number their own formats. All lower numbers belong to the retired
+/// protocol version.
 fn describe_other_version(found: u32, expected: u32) -> String {
     if found < expected {
         return VersionError { format: Format::DataDirectory, found: RETIRED_VERSION }.to_string();

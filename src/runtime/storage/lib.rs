@@ -318,7 +318,8 @@ impl Storage {
 pub fn require_version(directory: &Path) -> Result<(), StorageError> {
     match manifest::Manifest::read(&OsFileSystem, &directory.join("log")) {
         Err(error @ StorageError::OtherVersion { .. }) => Err(error),
-        // Opening the directory reports all other problems, in the order that helps an operator most.
+        // Opening the directory reports all other problems, in the order that helps an operator
+        // most.
         _ => Ok(()),
     }
 }

@@ -50,7 +50,8 @@ impl Lock {
         Ok(Lock { _file: file })
     }
 
-    /// Keeps replicas out of the directory, without writing to it. None if no replica has ever used it.
+    /// Keeps replicas out of the directory, without writing to it. None if no replica has ever used
+    /// it.
     pub(super) fn share(directory: &Path) -> Result<Option<Lock>, StorageError> {
         let path = directory.join("lock");
         let file = match File::open(&path) {

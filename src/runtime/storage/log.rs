@@ -474,8 +474,8 @@ impl Log {
 
     /// Updates the manifest, and removes the segments before `first`.
     ///
-    /// If the disk is full, it is tried again with the next segment; or at once, if the segments hold
-    /// an old secret.
+    /// If the disk is full, it is tried again with the next segment; or at once, if the segments
+    /// hold an old secret.
     fn remove_before(&mut self, first: u64) -> Result<(), StorageError> {
         let manifest = Manifest { name: self.manifest.name, first, last: self.active.number };
         match manifest.write(&*self.files, &self.directory) {
@@ -558,8 +558,8 @@ fn create_segment(
     Ok(Active { number: header.number, path, file, bytes, end })
 }
 
-/// Removes a segment. A failure stops the replica, because the segment may hold a voting secret that
-/// must not outlive its epoch (EP-2). The next start tries again.
+/// Removes a segment. A failure stops the replica, because the segment may hold a voting secret
+/// that must not outlive its epoch (EP-2). The next start tries again.
 fn remove(files: &dyn FileSystem, path: &Path) -> Result<(), StorageError> {
     match files.remove(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {

@@ -1,7 +1,7 @@
 //! The list of the log's segments, so that a missing one is noticed.
 //!
-//! The manifest also tells the version of the data directory. So in every version, it begins with the magic bytes and
-//! the version, and ends with a checksum of all bytes before it.
+//! The manifest also tells the version of the data directory. So in every version, it begins with
+//! the magic bytes and the version, and ends with a checksum of all bytes before it.
 
 use super::error::StorageError;
 use super::file_system::FileSystem;

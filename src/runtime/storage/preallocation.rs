@@ -12,12 +12,12 @@ use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// Bytes written at once. Linux caches the file in folios of this size, and each later write and sync visits all
-/// blocks of its folio.
+/// Bytes written at once. Linux caches the file in folios of this size, and each later write and
+/// sync visits all blocks of its folio.
 const CHUNK_BYTES: usize = 32 << 10;
 
-/// Delay of the thread. Syncs of the log are slow while the disk writes the zeros, and a replica that
-/// has just begun a segment may be busy, e.g. with the first votes of an epoch.
+/// Delay of the thread. Syncs of the log are slow while the disk writes the zeros, and a replica
+/// that has just begun a segment may be busy, e.g. with the first votes of an epoch.
 const DELAY: Duration = Duration::from_millis(500);
 
 /// Keeps one preallocated segment ready.

@@ -191,7 +191,8 @@ pub(super) fn require_identity(
     }
 }
 
-/// The length without the zeros at the end. These are most of a new segment, so it compares whole blocks first.
+/// The length without the zeros at the end. These are most of a new segment, so it compares whole
+/// blocks first.
 fn length_without_zeros(mut bytes: &[u8]) -> usize {
     while let Some(rest) = bytes.strip_suffix(&[0; 4096]) {
         bytes = rest;

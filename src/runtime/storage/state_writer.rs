@@ -16,7 +16,8 @@ use std::time::{Duration, Instant};
 /// Minimum interval between attempts while the disk is full.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Between two attempts, the thread waits this many times as long as it took to reopen, which reads all states.
+/// Between two attempts, the thread waits this many times as long as it took to reopen, which reads
+/// all states.
 const RETRY_FACTOR: u32 = 10;
 
 /// The thread pauses after this much work.

@@ -1,4 +1,5 @@
-//! The routes that are added to the console: faults, liars and the load. `docs/dev.md` describes them.
+//! The routes that are added to the console: faults, liars and the load. `docs/dev.md` describes
+//! them.
 
 use crate::DemoError;
 use crate::cluster::{Action, Cluster, ReplicaReport};
@@ -112,7 +113,8 @@ impl Controls {
         };
         let mark =
             || self.marker.get().map(|marker| marker.mark(kind, ReplicaId(id), text.clone()));
-        // A fault must be drawn before its effects. A liar's answers count until its process has ended.
+        // A fault must be drawn before its effects. A liar's answers count until its process has
+        // ended.
         if action != Action::Heal {
             mark();
         }

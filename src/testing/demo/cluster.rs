@@ -215,7 +215,8 @@ impl Cluster {
         ((0..).zip(&state.replicas).map(report).collect(), state.guarantees(self.committee))
     }
 
-    /// Waits until each replica that was started answers, and one that misbehaves only as primary has become that.
+    /// Waits until each replica that was started answers, and one that misbehaves only as primary
+    /// has become that.
     pub(crate) async fn await_starts(&self) -> Result<(), DemoError> {
         let starts = async {
             while self.state.lock().await.is_starting()? {
@@ -288,7 +289,8 @@ impl Cluster {
                 (state.actions, state.replicas[index])
             };
             if replica.latest == Action::Wipe {
-                // The demo is the operator of all replicas. Each one refuses until its epoch has ended.
+                // The demo is the operator of all replicas. Each one refuses until its epoch has
+                // ended.
                 for member in &self.members {
                     let _ = dismiss(&member.data, Dismissal::Evidence(ReplicaId(id)));
                 }
@@ -327,7 +329,8 @@ impl Cluster {
                     block_in_place(|| state.processes.terminate(primary));
                     block_in_place(|| state.start(primary)).ok()?;
                 }
-                // The replicas may never settle in that view: some behaviours withhold the new-view.
+                // The replicas may never settle in that view: some behaviours withhold the
+                // new-view.
                 if (epoch, view + 1) >= goal {
                     return Some(());
                 }
@@ -393,7 +396,8 @@ impl State {
         Ok(())
     }
 
-    /// Whether a replica has not answered yet, or waits for its turn. Fails if one has ended instead.
+    /// Whether a replica has not answered yet, or waits for its turn. Fails if one has ended
+    /// instead.
     fn is_starting(&mut self) -> Result<bool, DemoError> {
         let starting: Vec<u16> = (0..)
             .zip(&self.replicas)

@@ -1,7 +1,7 @@
 //! The directory of a demo, with a new cluster in it.
 //!
-//! An earlier demo may have left its cluster beyond repair, so no cluster is used twice. A lock file
-//! marks the directory as a demo's, whose cluster may be deleted, and keeps a second demo out.
+//! An earlier demo may have left its cluster beyond repair, so no cluster is used twice. A lock
+//! file marks the directory as a demo's, whose cluster may be deleted, and keeps a second demo out.
 
 use crate::{DemoError, Purpose};
 use quorate_config::paths::{CONFIG, KEYS};
@@ -18,7 +18,8 @@ const DEFAULT: &str = "quorate-demo";
 
 const TEMPORARY_PREFIX: &str = "quorate-dev-";
 
-/// Marks a temporary directory, once it is locked. It holds the directory's name, so that a copy is not marked.
+/// Marks a temporary directory, once it is locked. It holds the directory's name, so that a copy is
+/// not marked.
 const TEMPORARY_MARK: &str = "temporary";
 
 /// Highest suffix of a default directory.
@@ -98,7 +99,8 @@ impl DemoDirectory {
                 options.parties[0].1 = vec![AccessGrant::everything()];
                 options.parameters.history_bytes = 16 << 20;
             }
-            // Tests may check what a party must not do, so the client with all rights belongs to none of them.
+            // Tests may check what a party must not do, so the client with all rights belongs to
+            // none of them.
             Purpose::Tests => options.clients = 1,
         }
         let layout = quorate_config::init(&options)?;
@@ -134,7 +136,8 @@ impl DemoDirectory {
 
 fn parameters() -> Parameters {
     Parameters {
-        // Checkpoints and proofs appear within seconds, and an epoch ends soon after a wipe (EP-16).
+        // Checkpoints and proofs appear within seconds, and an epoch ends soon after a wipe
+        // (EP-16).
         checkpoint_interval: 16,
         window: 32,
         // The same disk can be wiped again immediately, although this doubles each time (EP-6).

@@ -1,4 +1,5 @@
-//! A local cluster with gateway and console, whose replicas can be made to fail, for `quorate demo` and `quorate dev`.
+//! A local cluster with gateway and console, whose replicas can be made to fail, for `quorate demo`
+//! and `quorate dev`.
 
 mod api;
 mod cluster;
@@ -123,8 +124,8 @@ impl Demo {
         Ok(servers)
     }
 
-    /// Starts the replicas, these with a byzantine behaviour, and then the gateway and the console. It sends no request,
-    /// so a faulty primary is still in office for the first one.
+    /// Starts the replicas, these with a byzantine behaviour, and then the gateway and the console.
+    /// It sends no request, so a faulty primary is still in office for the first one.
     pub async fn start_empty(
         &self,
         byzantine: &[(u16, String)],
@@ -190,7 +191,8 @@ impl Demo {
         let cannot_listen = |error| DemoError::Gateway(wanted, error);
         let mut listener = TcpListener::bind(wanted).await.map_err(cannot_listen)?;
         let mut address = listener.local_addr().map_err(cannot_listen)?;
-        // A gateway without TLS refuses to listen elsewhere, and a production build has no way around that.
+        // A gateway without TLS refuses to listen elsewhere, and a production build has no way
+        // around that.
         if !address.ip().is_loopback() {
             let inner = TcpListener::bind("127.0.0.1:0").await.map_err(DemoError::Listen)?;
             let target = inner.local_addr().map_err(DemoError::Listen)?;

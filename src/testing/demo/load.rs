@@ -1,8 +1,8 @@
 //! A few writes per second, and a checker that reads each acknowledged one back.
 //!
 //! A write is read at its own revision with a linearizable read, so later writes of the same key
-//! hide nothing. The latest writes are read again and again: a cluster that falls back to an earlier
-//! state loses those first.
+//! hide nothing. The latest writes are read again and again: a cluster that falls back to an
+//! earlier state loses those first.
 
 use quorate_client::{Error, KeyValueClient, KvRefusal};
 use quorate_core::sync::Mutex;

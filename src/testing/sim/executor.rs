@@ -1,6 +1,7 @@
 //! Runs the futures of one simulated process: its connections and workers.
 //!
-//! Nothing happens by itself. The world takes the woken tasks and the requested jobs, and decides when each runs.
+//! Nothing happens by itself. The world takes the woken tasks and the requested jobs, and decides
+//! when each runs.
 
 use quorate_core::sync::Mutex;
 use quorate_core::types::{Principal, Span};

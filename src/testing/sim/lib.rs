@@ -42,7 +42,8 @@ pub struct Options {
     pub record: Option<recording::Keep>,
     /// Breaks an assumption on purpose, to test the checker.
     pub control: Option<Control>,
-    /// Replaces all faults by one large put on links of this many Mbit/s, with the default settings.
+    /// Replaces all faults by one large put on links of this many Mbit/s, with the default
+    /// settings.
     pub link_mbits: Option<u64>,
     /// Whether to run a directed schedule.
     pub directed: bool,

@@ -1,8 +1,8 @@
 //! Searches for schedules that reach new cluster states, as coverage-guided fuzzers do.
 //!
 //! A search draws directed schedules, keeps those that reach a new state, and changes them again.
-//! It prefers schedules that reached a rare situation on the way to a fork. A search depends only on
-//! its seed. The seed of a schedule and the seeds of its changes name the schedule: `42.7.1093`.
+//! It prefers schedules that reached a rare situation on the way to a fork. A search depends only
+//! on its seed. The seed of a schedule and the seeds of its changes name the schedule: `42.7.1093`.
 
 use super::world::Situation;
 use super::{Options, Report};

@@ -35,8 +35,8 @@ struct Sender {
 }
 
 impl ByzantineInterceptor {
-    /// Creates the interceptor of a replica with this behaviour and permanent key. Replicas with the
-    /// same collusion cooperate.
+    /// Creates the interceptor of a replica with this behaviour and permanent key. Replicas with
+    /// the same collusion cooperate.
     pub fn new(
         role: &BehaviourKind,
         id: ReplicaId,

@@ -1,5 +1,5 @@
-//! A minimal HTTP client for servers on this machine. It sends exactly the given headers, so that tests can
-//! forge `Host` and `Origin`. It does not decode chunked responses.
+//! A minimal HTTP client for servers on this machine. It sends exactly the given headers, so that
+//! tests can forge `Host` and `Origin`. It does not decode chunked responses.
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};

@@ -18,9 +18,9 @@
 //! # }
 //! ```
 //!
-//! [`ClusterBuilder::byzantine`] makes a replica misbehave in a predefined way. For another way, implement
-//! [`Behaviour`]; `examples/custom_behaviour.rs` shows how. The protocol's messages are re-exported for
-//! that purpose, and change with the protocol.
+//! [`ClusterBuilder::byzantine`] makes a replica misbehave in a predefined way. For another way,
+//! implement [`Behaviour`]; `examples/custom_behaviour.rs` shows how. The protocol's messages are
+//! re-exported for that purpose, and change with the protocol.
 
 #![warn(missing_docs, unreachable_pub)]
 

@@ -1,5 +1,5 @@
-//! A cluster in this process. Its nodes use real files, sockets and threads, in a temporary directory
-//! and on local ports.
+//! A cluster in this process. Its nodes use real files, sockets and threads, in a temporary
+//! directory and on local ports.
 
 use super::byzantine::ByzantineInterceptor;
 use super::temporary::temporary_directory;

@@ -175,8 +175,8 @@ impl Processes {
         command.arg("--config").arg(&self.layout.replicas[usize::from(id)]);
         command.arg("--until-stdin-closes").args(arguments).envs(&self.variables);
         command.env_remove("QUORATE_CONFIG").stdin(Stdio::piped()).stdout(Stdio::null());
-        // Ctrl-C then reaches only the parent. And if the parent is killed, the system sends a paused
-        // replica SIGHUP, because its group is orphaned.
+        // Ctrl-C then reaches only the parent. And if the parent is killed, the system sends a
+        // paused replica SIGHUP, because its group is orphaned.
         command.process_group(0);
         let opened = OpenOptions::new().create(true).append(true).open(&log).map_err(|error| {
             ProcessError::System { what: format!("cannot write {}", log.display()), error }

@@ -41,7 +41,8 @@ const VICTIM: u16 = 0;
 /// Writes in one measurement, one after the other.
 const WRITES: u8 = 50;
 
-/// Pairs of measurements, without and with the attack. The median counts, unless the first one is clear.
+/// Pairs of measurements, without and with the attack. The median counts, unless the first one is
+/// clear.
 const ROUNDS: usize = 3;
 
 /// Maximum pairs of measurements that are repeated because the machine was overloaded.
@@ -53,8 +54,9 @@ const MAX_SLOWDOWN: f64 = 3.0;
 /// Maximum duration of writes without an attack on a machine that is not overloaded.
 const MAX_CALM: Duration = Duration::from_secs(2);
 
-/// Maximum share of a processor that an attacker may take from the victim: its budget (LI-2) and a margin. On an
-/// overloaded machine, even this share slows the writes. So there, a slowdown with a smaller share is measured again.
+/// Maximum share of a processor that an attacker may take from the victim: its budget (LI-2) and a
+/// margin. On an overloaded machine, even this share slows the writes. So there, a slowdown with a
+/// smaller share is measured again.
 const MAX_SHARE: f64 = 0.3;
 
 /// Frames that must be sent before the measurement begins.
@@ -63,7 +65,8 @@ const FIRST_FRAMES: u32 = 6;
 /// Duration of a flood whose effect is checked afterwards.
 const FLOOD_TIME: Duration = Duration::from_secs(4);
 
-/// Held by the test that runs. Several attacks at once would starve each other's replicas on a small machine.
+/// Held by the test that runs. Several attacks at once would starve each other's replicas on a
+/// small machine.
 static ONE_ATTACK: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 /// T6, X6
@@ -231,7 +234,8 @@ async fn writes_stay_fast_under_refused_bundles() {
     attack.run(&cluster.client(0).await, &mut processes).await;
 }
 
-/// NC-2, X6: the primary learns these requests only from the backups, which suspect it if it drops them.
+/// NC-2, X6: the primary learns these requests only from the backups, which suspect it if it drops
+/// them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn primary_drops_nothing_of_a_flood_at_the_backups() {
     flood_backups_until(|dropped, _| dropped == 0).await;

@@ -1,6 +1,8 @@
-//! Floods in the other direction: a byzantine replica attacks a real gateway, and other clients (K12, LI-7, RD-13).
+//! Floods in the other direction: a byzantine replica attacks a real gateway, and other clients
+//! (K12, LI-7, RD-13).
 //!
-//! Replicas 0 to 2 and the victim are processes of the real binary. The attacker has only the keys of replica 3.
+//! Replicas 0 to 2 and the victim are processes of the real binary. The attacker has only the keys
+//! of replica 3.
 
 use crate::support::{
     Cluster, ReplicaProcesses, TEST_TIMEOUT, connect, peak_memory, send_http, start_processes,
@@ -64,7 +66,8 @@ trait Attack: Send + Sync + 'static {
         Vec::new()
     }
 
-    /// The frames that it sends unasked. They are sent again and again, as fast as the client reads.
+    /// The frames that it sends unasked. They are sent again and again, as fast as the client
+    /// reads.
     fn flood(&self) -> Vec<Bytes> {
         Vec::new()
     }
@@ -83,7 +86,8 @@ fn frame(message: &ToClient) -> Bytes {
     wire::encode(message).into()
 }
 
-/// A response to a ledger query, full of records that take five bytes on the wire and 150 in memory.
+/// A response to a ledger query, full of records that take five bytes on the wire and 150 in
+/// memory.
 fn inflating_response(nonce: Nonce, bytes: usize) -> Bytes {
     let record = wire::encode(&LedgerRecord::State(None));
     let count = (bytes - 64) / record.len();
@@ -145,7 +149,8 @@ async fn gateway_withstands_bad_signatures() {
     attack_gateway(attack, "bad_signature").await;
 }
 
-/// Claims the next event before any correct replica can, adds one of 4 GiB, and never delivers either.
+/// Claims the next event before any correct replica can, adds one of 4 GiB, and never delivers
+/// either.
 #[derive(Default)]
 struct FalseLength {
     stream: Mutex<Option<StreamId>>,
@@ -213,7 +218,8 @@ async fn false_length_does_not_stop_the_watches_of_a_gateway() {
     assert!((0..MAX_ROUNDS).any(is_prompt), "the watch has stalled");
 }
 
-/// Sends large events of the far future. The client cannot refute them, so it could keep them for ever.
+/// Sends large events of the far future. The client cannot refute them, so it could keep them for
+/// ever.
 #[derive(Default)]
 struct FutureEvents {
     last_grant: Mutex<Option<Grant>>,
@@ -344,7 +350,8 @@ async fn client_suspends_a_replica_that_sends_a_false_proof() {
     assert_eq!(blamed, [(ReplicaId(3), Offence::BadSignature)]);
 }
 
-/// The defences must not hit correct replicas, whose response is only too large for what the client knows.
+/// The defences must not hit correct replicas, whose response is only too large for what the client
+/// knows.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: CI runs it in a release build"]
 async fn client_with_an_old_cluster_file_blames_nobody_for_a_value_above_its_limit() {
@@ -367,7 +374,8 @@ async fn client_with_an_old_cluster_file_blames_nobody_for_a_value_above_its_lim
     assert_eq!(*offences(reader.client()).borrow(), Offences::new());
 }
 
-/// Requires that an attack stays within the bounds above, and that the gateway names its sender for this cause.
+/// Requires that an attack stays within the bounds above, and that the gateway names its sender for
+/// this cause.
 async fn attack_gateway<A: Attack>(attack: impl FnOnce(&Cluster) -> A, cause: &str) {
     let battle = Battle::start(attack).await;
     let gateway = GatewayProcess::start(&battle).await;
@@ -504,7 +512,8 @@ impl Victim {
         assert!(growth <= MAX_MEMORY_GROWTH, "the victim needs {} MiB more", growth >> 20);
     }
 
-    /// Waits until the log and the metrics name replica 3, and requires that they blame no other one.
+    /// Waits until the log and the metrics name replica 3, and requires that they blame no other
+    /// one.
     async fn wait_until_named(&self, prefix: &str, cause: &str) {
         let offences = || {
             let metrics = self.metrics();
@@ -594,7 +603,8 @@ impl GatewayProcess {
         stream
     }
 
-    /// Writes a watched key, and returns how much later its event arrives. Gives up soon after [`MAX_WATCH_LAG`].
+    /// Writes a watched key, and returns how much later its event arrives. Gives up soon after
+    /// [`MAX_WATCH_LAG`].
     fn watch_lag(&self, watch: &mut TcpStream, round: usize) -> Duration {
         let key = format!("watched/{round}");
         self.put(&key, &[b'x'; VALUE_BYTES]);

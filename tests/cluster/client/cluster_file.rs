@@ -18,7 +18,8 @@ use quorate_state::{KeyRange, Tree};
 use std::fs;
 use std::sync::Arc;
 
-/// Epochs that a test signs itself. All have the first voting keys, and end at their first checkpoint.
+/// Epochs that a test signs itself. All have the first voting keys, and end at their first
+/// checkpoint.
 #[derive(Clone)]
 struct Chain {
     latest: Arc<ActiveEpoch>,

@@ -114,7 +114,8 @@ async fn keys_of_lease_live_as_long_as_their_client() {
     .await;
 }
 
-/// The client cannot know when the cluster has granted the lease, only that it was after the request.
+/// The client cannot know when the cluster has granted the lease, only that it was after the
+/// request.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lease_time_counts_from_the_request() {
     let mut cluster = Cluster::create_files(frequent_checkpoints());
@@ -192,8 +193,9 @@ async fn lock_has_one_holder_at_a_time() {
 /// The replica that forges events and other results.
 const DECEIVER: u16 = 2;
 
-/// `QUORATE_SOAK=SECONDS` runs a soak test: 1,000 watches, 100 locks with two contenders each, and the primary
-/// is killed every ten seconds. The memory of the replicas must not grow after the first quarter.
+/// `QUORATE_SOAK=SECONDS` runs a soak test: 1,000 watches, 100 locks with two contenders each, and
+/// the primary is killed every ten seconds. The memory of the replicas must not grow after the
+/// first quarter.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: CI runs it in a release build"]
 async fn lying_replica_forges_no_change_and_no_lock() {
@@ -245,7 +247,8 @@ async fn next_of_stream<S: Stream + Unpin>(stream: &mut S) -> Option<S::Item> {
     poll_fn(|context| Pin::new(&mut *stream).poll_next(context)).await
 }
 
-/// Writes rising numbers to ten keys in turn, and finally deletes the keys. Returns the number of writes.
+/// Writes rising numbers to ten keys in turn, and finally deletes the keys. Returns the number of
+/// writes.
 async fn write_numbers(client: KeyValueClient, is_over: Arc<AtomicBool>) -> u64 {
     let mut written = 0u64;
     while written < 50 || !is_over.load(Ordering::SeqCst) {

@@ -1,4 +1,5 @@
-//! A third party verifies receipts and proofs with the stable API of the client, and no running replica.
+//! A third party verifies receipts and proofs with the stable API of the client, and no running
+//! replica.
 
 use crate::support::{
     Cluster, ReplicaProcesses, expect_exit, frequent_checkpoints, start_processes, until_found,

@@ -100,7 +100,8 @@ async fn evicted_client_continues() {
     assert!(write(&client).await, "the next write uses a new session");
 }
 
-/// CL-15: the busy client writes between any two commands. A killed command's request may come late.
+/// CL-15: the busy client writes between any two commands. A killed command's request may come
+/// late.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: CI runs it in a release build"]
 async fn commands_that_exit_or_are_killed_do_not_disturb_a_busy_client() {
@@ -135,7 +136,8 @@ async fn commands_that_exit_or_are_killed_do_not_disturb_a_busy_client() {
     assert_eq!(found.version, writes);
 }
 
-/// LI-6: the primary takes one of these puts in eight seconds, and they fill all queues of the process.
+/// LI-6: the primary takes one of these puts in eight seconds, and they fill all queues of the
+/// process.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lease_renewal_overtakes_data_that_is_held_back() {
     let cluster = Cluster::create_files(Parameters::default());

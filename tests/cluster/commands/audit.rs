@@ -1,4 +1,5 @@
-//! The offline commands, on the ledgers of real replicas in memory. There, a test chooses every batch.
+//! The offline commands, on the ledgers of real replicas in memory. There, a test chooses every
+//! batch.
 
 use crate::support::{Cluster, quorate};
 use quorate_config::ClusterFile;
@@ -151,7 +152,8 @@ fn show_finds_every_change_of_a_key_and_nothing_else() {
     };
     let first = cluster.request(1, 1, 0, &[&put("k", "\x1b[2J\nkind: gap"), &put("k2", "")]);
     recorder.decide(vec![BatchItem::Request(first.clone())]);
-    // A repeated request, one that reuses its numbers, and one that a stranger signed in a client's name.
+    // A repeated request, one that reuses its numbers, and one that a stranger signed in a client's
+    // name.
     let stranger = SecretKey::from_seed(&[60; 32]);
     let mut forged = cluster.request(2, 1, 0, &[&put("k", "forged")]).body;
     forged.key = stranger.public();
@@ -586,7 +588,8 @@ fn signed_state_that_breaks_the_service_is_an_error() {
     let mut recorder = Recorder::default();
     recorder.fill(9);
     let auditor = Auditor::of(&recorder.solo);
-    // The store's summary says that it has compacted, and the key of its oldest change lacks a revision.
+    // The store's summary says that it has compacted, and the key of its oldest change lacks a
+    // revision.
     let data = 0x02;
     let mut tree = recorder.solo.disk.states[&Seq(8)].clone();
     let mut summary = tree.get(&[data, 0x00]).expect("a summary").value.to_vec();

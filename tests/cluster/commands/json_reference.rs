@@ -1,6 +1,7 @@
 //! Generates `docs/json.md` from the output of real commands, and requires that it is current.
 //!
-//! To rewrite the page: `SNAPSHOTS=overwrite cargo test --lib --test cluster reference -- --include-ignored`.
+//! To rewrite the page: `SNAPSHOTS=overwrite cargo test --lib --test cluster reference --
+//! --include-ignored`.
 
 mod script;
 mod shape;

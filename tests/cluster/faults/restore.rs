@@ -137,7 +137,8 @@ async fn two_disks_restore_keys_clients_and_leases_after_an_epoch_change() {
     for (lease, ttl) in [(LONG_LEASE, 3_600), (SHORT_LEASE, 3)] {
         writer.lease(LeaseOperation::Grant(lease, Span::seconds(ttl))).await.expect("a quorum");
     }
-    // On a slow machine, the short lease may expire early. Otherwise, only the new cluster can delete this key.
+    // On a slow machine, the short lease may expire early. Otherwise, only the new cluster can
+    // delete this key.
     let _ = writer.put_with_lease(b"short", b"", SHORT_LEASE).await;
     let revision =
         writer.put_with_lease(b"long", b"", LONG_LEASE).await.expect("a quorum").revision;

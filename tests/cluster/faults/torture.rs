@@ -127,7 +127,8 @@ impl Load {
         reached.expect("the sender exists");
     }
 
-    /// Ends the clients, reads all keys, and requires linearizable histories. Returns the number of keys.
+    /// Ends the clients, reads all keys, and requires linearizable histories. Returns the number of
+    /// keys.
     pub async fn finish(&self, tasks: JoinSet<()>, reader: &KeyValueClient) -> usize {
         self.is_over.store(true, Ordering::Relaxed);
         within("the last answers", tasks.join_all()).await;

@@ -217,7 +217,8 @@ async fn closed_watch_ends_at_the_replicas() {
     cluster.shutdown().await.expect("a regular end");
 }
 
-/// Starts a cluster with a gateway that has all rights, and one that may use only keys that start with `a`.
+/// Starts a cluster with a gateway that has all rights, and one that may use only keys that start
+/// with `a`.
 async fn start_limited(max_rate: Option<u32>) -> (Cluster, Gateway, Gateway) {
     let (cluster, gateway) = start("client-denier").await;
     let layout = cluster.layout();
@@ -262,8 +263,8 @@ async fn limited_gateway_is_told_the_limits_that_all_rights_would_raise() {
     cluster.shutdown().await.expect("a regular end");
 }
 
-/// Executes a transaction whose reads see some of its own changes, on five keys with values of this size. Returns
-/// the response without the padding of the values.
+/// Executes a transaction whose reads see some of its own changes, on five keys with values of this
+/// size. Returns the response without the padding of the values.
 async fn mixed_transaction(padding: usize) -> String {
     let (cluster, gateway) = start("client-deceiver").await;
     let mut kv = KvClient::new(gateway).max_decoding_message_size(usize::MAX);
@@ -493,8 +494,8 @@ async fn leases_and_watches_survive_the_loss_of_a_gateway() {
     cluster.shutdown().await.expect("a regular end");
 }
 
-/// The second client gives up, twice. Its place in the queue must not stay. The first one asks again for the
-/// lock that it holds, and gives up: it still holds it.
+/// The second client gives up, twice. Its place in the queue must not stay. The first one asks
+/// again for the lock that it holds, and gives up: it still holds it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn abandoned_lock_request_keeps_no_other_client_waiting() {
     let (cluster, gateway) = start("client-deceiver").await;

@@ -1,8 +1,8 @@
 //! Random reads and watches of a gateway, compared with a model of the store.
 //!
 //! The comparison with etcd has few keys, small values and clients that read at once. So it never
-//! leaves the gateway's fastest paths. Here, answers have several parts, mirrors and feeds have only
-//! some of the data, and watches fall behind.
+//! leaves the gateway's fastest paths. Here, answers have several parts, mirrors and feeds have
+//! only some of the data, and watches fall behind.
 
 use crate::support::{POLL_INTERVAL, expect_exit, within};
 use bytes::Bytes;

@@ -176,7 +176,8 @@ fn set_for_all_replicas(cluster: &Cluster, setting: &str) {
     }
 }
 
-/// TR-4. The replicas keep their connections open, and no application sends anything when the outage begins.
+/// TR-4. The replicas keep their connections open, and no application sends anything when the
+/// outage begins.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: CI runs it in a release build"]
 async fn calls_that_require_a_leader_are_refused_while_two_replicas_hang() {
@@ -346,7 +347,8 @@ async fn long_view_change_is_no_outage() {
     assert_eq!(next_value(&mut watch).await, b"written");
 }
 
-/// TR-4. At 64 KiB/s, the write takes 16 seconds to reach the replicas, and so does its event on the way back.
+/// TR-4. At 64 KiB/s, the write takes 16 seconds to reach the replicas, and so does its event on
+/// the way back.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: CI runs it in a release build"]
 async fn slow_link_is_neither_an_outage_nor_a_stall() {

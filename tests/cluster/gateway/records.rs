@@ -23,7 +23,8 @@ use tokio::task::JoinSet;
 const KEY: &str = "--admin-key keys/admin-0.key";
 const BOTH_KEYS: &str = "--admin-key keys/admin-0.key --admin-key bolt/keys/admin.key";
 
-/// `admin-0` has a client with all rights, and `bolt` a limited one. `deal/` needs the consent of both.
+/// `admin-0` has a client with all rights, and `bolt` a limited one. `deal/` needs the consent of
+/// both.
 fn start() -> (Cluster, ReplicaProcesses) {
     let cluster = Cluster::create_files(frequent_checkpoints());
     let processes = start_processes(&cluster, &[0, 1, 2, 3]);

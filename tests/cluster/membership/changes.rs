@@ -1,6 +1,8 @@
-//! An operator changes a cluster of processes. These tests run only on request: see `docs/testing.md`.
+//! An operator changes a cluster of processes. These tests run only on request: see
+//! `docs/testing.md`.
 //!
-//! `QUORATE_KEYS` is the number of values of 1,000 bytes that are written before the load (default 1,000).
+//! `QUORATE_KEYS` is the number of values of 1,000 bytes that are written before the load (default
+//! 1,000).
 
 use crate::faults::torture::Load;
 use crate::support::{Cluster, ReplicaProcesses, expect_exit, start_processes, until_found};

@@ -1,4 +1,5 @@
-//! Four parties found a cluster. Each has a directory of its own, and only public files move between them.
+//! Four parties found a cluster. Each has a directory of its own, and only public files move
+//! between them.
 
 use crate::support::{ReplicaProcesses, TEST_TIMEOUT, quorate, until_found};
 use quorate_config::{ClusterFile, Layout, keys, ports};
@@ -12,7 +13,8 @@ use tempfile::TempDir;
 const PARTIES: [&str; 4] = ["acme", "bolt", "cora", "dune"];
 const ASSEMBLE: &str = "party assemble --name trade acme.party bolt.party cora.party dune.party";
 
-/// One directory for each host. `mail` is public, and `vault` is the machine with the admin key of dune.
+/// One directory for each host. `mail` is public, and `vault` is the machine with the admin key of
+/// dune.
 struct Hosts {
     root: TempDir,
     ports: Vec<(u16, u16)>,
@@ -140,7 +142,8 @@ fn add_client(hosts: &Hosts) {
     hosts.run("app", 0, "put acme/billing/7 paid --config one/config/billing.toml --timeout 300s");
 }
 
-/// The owner rotates the client's keys alone. Then the other parties revoke it, which takes three approvals.
+/// The owner rotates the client's keys alone. Then the other parties revoke it, which takes three
+/// approvals.
 fn rotate_and_revoke_client(hosts: &Hosts) {
     let new = hosts.run(
         "app",
@@ -206,7 +209,8 @@ fn replace_party(hosts: &Hosts) {
     hosts.run("echo", 0, &format!("{join} --admin-port {admin_port}"));
 }
 
-/// A fifth party is added, and removed before its replica joins. To save time, cora reads the others' keys.
+/// A fifth party is added, and removed before its replica joins. To save time, cora reads the
+/// others' keys.
 fn add_and_remove_party(hosts: &Hosts) {
     let new = hosts.run("fern", 0, "party new fern --address 127.0.0.1:1 --dir etc");
     let keys = ["cora", "acme", "bolt", "echo"]

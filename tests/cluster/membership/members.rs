@@ -190,7 +190,8 @@ async fn all_replicas_are_replaced_while_clients_write() {
     is_over.store(true, Ordering::Relaxed);
     within("the last write", load).await.expect("all writes succeed");
 
-    // Each process has kept its own file current, so all replicas can restart, and a new client finds them.
+    // Each process has kept its own file current, so all replicas can restart, and a new client
+    // finds them.
     for id in 4..8 {
         until("a current file", async || lists_members(&node_file(&cluster, id), &[4, 5, 6, 7]))
             .await;
@@ -283,7 +284,8 @@ async fn open_watch_ends_when_its_client_is_revoked() {
     .await;
 }
 
-/// An outsider takes the addresses of stopped replicas, and claims that it does not know the client's key.
+/// An outsider takes the addresses of stopped replicas, and claims that it does not know the
+/// client's key.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn outsider_cannot_fake_a_revocation() {
     const CERTIFICATE_UNKNOWN: [u8; 7] = [21, 3, 3, 0, 2, 2, 46];

@@ -1,4 +1,5 @@
-//! "Upgrade, or change settings" in docs/operations.md, with the protocol version for tests (EP-15).
+//! "Upgrade, or change settings" in docs/operations.md, with the protocol version for tests
+//! (EP-15).
 
 use crate::support::{
     Cluster, ReplicaProcesses, TEST_TIMEOUT, frequent_checkpoints, quorate, start_processes,
@@ -104,7 +105,8 @@ impl Load {
     }
 }
 
-/// Waits until `status` says that the next replica may stop. Returns the highest version of each replica.
+/// Waits until `status` says that the next replica may stop. Returns the highest version of each
+/// replica.
 fn wait_until_healthy(processes: &ReplicaProcesses, release: Release) -> Value {
     until_found("a healthy cluster", || {
         let (_, text) = release.run(processes, "status -o json");
@@ -117,8 +119,8 @@ fn wait_until_healthy(processes: &ReplicaProcesses, release: Release) -> Value {
     })
 }
 
-/// Requires that each batch extends the hash chain by the rule of its own epoch, and that a quorum has signed
-/// a state after the switch.
+/// Requires that each batch extends the hash chain by the rule of its own epoch, and that a quorum
+/// has signed a state after the switch.
 fn check_hash_chain(cluster: &Cluster) {
     let genesis = Arc::clone(cluster.client_config(0).directory.genesis());
     let mut chain = genesis.cluster().0;

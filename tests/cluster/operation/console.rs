@@ -50,7 +50,8 @@ impl Console {
         self.send(line, &headers, body)
     }
 
-    /// Repeats a request until the response has this code. On a slow machine, the cluster may time out.
+    /// Repeats a request until the response has this code. On a slow machine, the cluster may time
+    /// out.
     pub fn expect(&self, code: u16, path: &str) -> Response {
         until_found(path, || {
             let response = self.call(&format!("GET {path}"), b"");

@@ -1,4 +1,5 @@
-//! This binary must read the files that a cluster of each protocol version has written. They are in `tests/fixtures`.
+//! This binary must read the files that a cluster of each protocol version has written. They are in
+//! `tests/fixtures`.
 
 mod create;
 mod refused;
@@ -67,7 +68,8 @@ fn tar(directory: &Path, arguments: &[&str]) {
     assert!(status.expect("tar is installed").success());
 }
 
-/// Executes a snapshot or ledger. The state at its end, and each result on the way, determine the value.
+/// Executes a snapshot or ledger. The state at its end, and each result on the way, determine the
+/// value.
 fn replay(directory: &Path, name: &str) -> Value {
     let file = ClusterFile::load(&directory.join("cluster.toml")).expect("a valid cluster file");
     let genesis = file.genesis().checked().expect("a genesis");
@@ -115,7 +117,8 @@ fn stored_states(directory: &Path) -> Value {
     (0..4).map::<Value, _>(states).collect()
 }
 
-/// The id of the cluster if its file lists no parameters but its version. So their defaults are part of the format.
+/// The id of the cluster if its file lists no parameters but its version. So their defaults are
+/// part of the format.
 fn id_with_default_parameters(directory: &Path) -> Value {
     let path = directory.join("cluster.toml");
     let mut table: toml::Table = fs::read_to_string(&path).expect("text").parse().expect("TOML");

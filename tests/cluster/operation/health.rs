@@ -98,7 +98,8 @@ async fn all_health_checks_fail_if_clocks_stop_the_writes() {
     }
 }
 
-/// With few cores, the thread that a hung disk blocks also accepts the connections. Only the kernel responds.
+/// With few cores, the thread that a hung disk blocks also accepts the connections. Only the kernel
+/// responds.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn hung_replica_is_told_from_a_stopped_one() {
     let cluster = Cluster::create_files(frequent_checkpoints());
@@ -170,7 +171,8 @@ async fn health_checks_agree_at_the_data_limit_and_deletes_still_work() {
     wait_for_page(admin, "/metrics", 200, "quorate_is_data_full 0").await;
 }
 
-/// Restarts replicas with `--recover` and other data directories, as if their volumes were not mounted.
+/// Restarts replicas with `--recover` and other data directories, as if their volumes were not
+/// mounted.
 pub async fn start_without_data(cluster: &mut Cluster, ids: &[usize], directory: &str) {
     for id in ids {
         cluster.stop_replica(*id).await;

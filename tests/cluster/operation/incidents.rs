@@ -27,7 +27,8 @@ async fn write_until_checkpoint(cluster: &Cluster, id: usize) {
     .await;
 }
 
-/// Starts a cluster whose other replicas hold evidence against replica 3. A compacted log omits so large a record.
+/// Starts a cluster whose other replicas hold evidence against replica 3. A compacted log omits so
+/// large a record.
 async fn start_with_evidence() -> Cluster {
     let mut cluster = Cluster::create_files(Parameters { window: 512, ..frequent_checkpoints() });
     let [first, second] = [400, 1].map(|count| Box::new(view_change(&cluster, count, [0, 1, 2])));

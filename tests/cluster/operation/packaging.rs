@@ -1,4 +1,5 @@
-//! The commands and files on which the packages rely. `tests/external/packages/run.sh` runs the packages themselves.
+//! The commands and files on which the packages rely. `tests/external/packages/run.sh` runs the
+//! packages themselves.
 
 use crate::support::{Cluster, expect_exit, quorate, replace_in_file, start_processes};
 use quorate_message::Parameters;
@@ -51,7 +52,8 @@ mod metrics {
         println!("not exported yet: {missing:?}");
     }
 
-    /// Some metrics appear with their first event, so this causes a view change and a rejected message.
+    /// Some metrics appear with their first event, so this causes a view change and a rejected
+    /// message.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn replica_exports_what_the_alerts_and_the_dashboard_name() {
         let mut cluster = Cluster::start(Parameters::default()).await;

@@ -1,4 +1,5 @@
-//! The services of the packages: read-only configurations, the ledger's follower and scheduled snapshots.
+//! The services of the packages: read-only configurations, the ledger's follower and scheduled
+//! snapshots.
 
 use crate::support::{
     Cluster, expect_exit, frequent_checkpoints, quorate, replace_in_file, start_processes,
@@ -78,7 +79,8 @@ fn services_save_epochs_in_their_own_directories() {
     let configured = load("etc").expect("a valid file");
     assert!(configured.epoch_proofs.is_empty());
 
-    // A compromised service has changed an address in its copy. Its next start takes only the epochs from there.
+    // A compromised service has changed an address in its copy. Its next start takes only the
+    // epochs from there.
     replace_in_file(&root.join("follower/cluster.toml"), &configured.replicas[0].address, "evil:1");
     expect_exit(&cluster.layout, 0, &format!("{follow} --once --timeout 2m"));
     let copy = load("follower").expect("a valid file");

@@ -1,4 +1,5 @@
-//! Compares the encoding of each message with its fixture in `tests/fixtures`, so that it cannot change.
+//! Compares the encoding of each message with its fixture in `tests/fixtures`, so that it cannot
+//! change.
 //!
 //! Each file has one value, in lines of 32 bytes.
 

@@ -58,7 +58,8 @@ fn update(revision: u64) -> Request {
 }
 
 impl Load {
-    /// Runs one checkpoint interval of requests on a new cluster. Returns each counter per operation.
+    /// Runs one checkpoint interval of requests on a new cluster. Returns each counter per
+    /// operation.
     pub fn measure(&self) -> [f64; COUNTERS.len()] {
         let requests = world::parameters().checkpoint_interval;
         let mut cluster = Cluster::start();
@@ -83,8 +84,8 @@ impl Load {
     }
 }
 
-/// Gets past the work that is done once, such as opening the session and announcing the next voting keys.
-/// Returns the revision of [`OBJECT_KEY`], which is the latest.
+/// Gets past the work that is done once, such as opening the session and announcing the next voting
+/// keys. Returns the revision of [`OBJECT_KEY`], which is the latest.
 fn warm_up(cluster: &mut Cluster, checkpoint_interval: u64) -> u64 {
     let mut write = |operation| Request::Bundle(vec![operation]).run(cluster);
     write(KvOperation::Lease(LeaseOperation::Grant(LEASE, Span::seconds(60))));

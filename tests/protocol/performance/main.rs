@@ -1,5 +1,5 @@
-//! A guard against performance regressions. It counts the work of typical operations, and compares it with
-//! `counts.txt`. It measures no time, so the speed of the machine does not matter.
+//! A guard against performance regressions. It counts the work of typical operations, and compares
+//! it with `counts.txt`. It measures no time, so the speed of the machine does not matter.
 //!
 //! This is a binary of its own, because counting allocations replaces the global allocator.
 

@@ -80,7 +80,8 @@ fn clocks_of_less_than_a_quorum_do_not_set_the_time_back() {
     assert!(world.executed()[2] <= 4, "each replica reports once");
 }
 
-/// A faulty primary can have high numbers accepted long before lower ones, so their times can be any amount older.
+/// A faulty primary can have high numbers accepted long before lower ones, so their times can be
+/// any amount older.
 #[test]
 fn alternating_times_gain_nothing() {
     let mut solo = Solo::new(1);

@@ -178,7 +178,8 @@ fn rights_are_judged_at_the_place_of_each_operation() {
     let forbidden = ClientMessage::Request(solo.request(3, 7, 6, &[&put("a/1", "y")]));
     assert_eq!(solo.client(3, forbidden).reject(), None, "rights may change before its execution");
 
-    // Quorum reads obey the same rights. Replicas before and after the change give different answers.
+    // Quorum reads obey the same rights. Replicas before and after the change give different
+    // answers.
     let query = |solo: &Solo, key: &str| solo.replica().state().query(ClientId(3), &get(key));
     let allowed = query(&solo, "a/1");
     assert!(is_refusal(&KvResult::from_bytes(&query(&solo, "c").result).expect("a result")));
@@ -222,7 +223,8 @@ fn revoked_client_gets_no_stored_reply() {
 /// Client 3 has got new keys. The previous ones expire while the cluster is idle.
 fn world_after_expiry() -> World {
     let mut world = World::new(4);
-    // After the first checkpoint, the replicas announce their next keys. That cleans the pools once.
+    // After the first checkpoint, the replicas announce their next keys. That cleans the pools
+    // once.
     world.order(1..=20);
     world.pass(Span::seconds(5));
     let before = world.executed()[0];
@@ -285,7 +287,8 @@ fn expired_request_in_the_pools_of_backups_costs_no_view() {
     require_same_view_under_load(&mut world);
 }
 
-/// A proof shows the neighbours of a missing key, and digests from which short values can be guessed.
+/// A proof shows the neighbours of a missing key, and digests from which short values can be
+/// guessed.
 #[test]
 fn only_clients_that_may_read_everything_get_proofs() {
     let mut solo = Solo::new(1);

@@ -15,7 +15,8 @@ use quorate_replica::{
 use world::solo::{Behind, Out, Solo, get, parts_asked, put};
 use world::{Disk, R0, R1, R2, R3, RANDOM, World, parameters, voting_secret};
 
-/// How long an epoch waits for the keys of all members, with the default tolerance of the time (EP-16).
+/// How long an epoch waits for the keys of all members, with the default tolerance of the time
+/// (EP-16).
 const KEY_WAIT: Span = Span::seconds(140);
 
 /// EP-1.
@@ -668,8 +669,8 @@ fn replicas_that_left_epoch_cannot_rewrite_it() {
 
 // Helpers.
 
-/// EP-16: the primary moves the agreed time by twice the tolerance in two batches, so the epoch does not
-/// wait for the keys of the others.
+/// EP-16: the primary moves the agreed time by twice the tolerance in two batches, so the epoch
+/// does not wait for the keys of the others.
 #[test]
 fn primary_cannot_skip_the_wait_for_keys() {
     let mut solo = Solo::new(1);
@@ -691,8 +692,8 @@ fn primary_cannot_skip_the_wait_for_keys() {
     assert_eq!(solo.replica().agreed().next_epoch.end(), None, "no time has passed");
 }
 
-/// CP-5, RD-5: the replica has diverged at the last checkpoint, and restarts in the next epoch before it
-/// has the right state.
+/// CP-5, RD-5: the replica has diverged at the last checkpoint, and restarts in the next epoch
+/// before it has the right state.
 #[test]
 fn diverged_replica_is_still_diverged_after_restart_in_next_epoch() {
     let mut donor = Solo::new(1);
@@ -725,8 +726,8 @@ fn diverged_replica_is_still_diverged_after_restart_in_next_epoch() {
     assert_eq!(out.checkpoints().len(), 0, "it signs the wrong state");
 }
 
-/// The same without a known divergence: the state file is damaged while the replica is down. In epoch 0 a
-/// restart compares the state with the certificate.
+/// The same without a known divergence: the state file is damaged while the replica is down. In
+/// epoch 0 a restart compares the state with the certificate.
 #[test]
 fn damaged_first_state_of_epoch_is_noticed_at_restart() {
     let mut solo = Solo::new(2);
@@ -763,8 +764,9 @@ fn repeated_vote_of_other_replica_causes_no_answers_to_it() {
     assert!(answers <= 1, "{answers} answers to replica 2, which asked for nothing");
 }
 
-/// SY-3, EP-8: the second disk that is ever lost. Since the epoch began, two checkpoints became stable. So no
-/// replica has the state at its start any more, and the recovering replica asks for it without a pause.
+/// SY-3, EP-8: the second disk that is ever lost. Since the epoch began, two checkpoints became
+/// stable. So no replica has the state at its start any more, and the recovering replica asks for
+/// it without a pause.
 #[test]
 fn replica_without_disk_in_later_epoch_does_not_flood_its_peers() {
     let mut world = World::new(4);
@@ -777,8 +779,9 @@ fn replica_without_disk_in_later_epoch_does_not_flood_its_peers() {
     assert!(world.is_voting(R2));
 }
 
-/// EP-4, EP-16: the same as `primary_cannot_skip_the_wait_for_keys`, with a whole cluster. All correct replicas run
-/// and hear each other, but none gets a new key in epoch 1. So none has left epoch 0.
+/// EP-4, EP-16: the same as `primary_cannot_skip_the_wait_for_keys`, with a whole cluster. All
+/// correct replicas run and hear each other, but none gets a new key in epoch 1. So none has left
+/// epoch 0.
 #[test]
 fn faulty_primary_cannot_keep_running_replicas_in_old_epoch() {
     let mut world = World::new(4);
@@ -808,8 +811,8 @@ fn waiting_for_keys_takes_few_numbers() {
     assert!(executed <= 50, "{executed} batches in 9 s, with a pause of 250 ms");
 }
 
-/// Whether these are the first records of epoch 1, and no others: the secrets of the current key and of
-/// the next one.
+/// Whether these are the first records of epoch 1, and no others: the secrets of the current key
+/// and of the next one.
 fn begins_next_epoch(log: &[Record]) -> bool {
     use Record::{Epoch as Of, VotingSecret};
     matches!(log, [Of(Epoch(1)), VotingSecret(_), VotingSecret(_)])
@@ -894,8 +897,8 @@ fn handle_input(solo: &mut Solo, input: Input) -> Effects {
     replica.handle_synchronously(now, input, &verifier)
 }
 
-/// The runbook for too many `--recover`. The first announcement is ordered only after its replica has its disk
-/// back, and costs that replica its key.
+/// The runbook for too many `--recover`. The first announcement is ordered only after its replica
+/// has its disk back, and costs that replica its key.
 #[test]
 fn restoring_all_disks_after_mistaken_recoveries_repairs_the_cluster() {
     let mut world = World::new(4);

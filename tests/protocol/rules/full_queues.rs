@@ -1,4 +1,5 @@
-//! A faulty party fills its queues at the primary, so that an item may starve at a correct backup (NC-2, VC-2).
+//! A faulty party fills its queues at the primary, so that an item may starve at a correct backup
+//! (NC-2, VC-2).
 
 use quorate_core::types::{ProcessId, Seq, SessionId, Span, View};
 use quorate_kv::{KvOperation, LeaseId, LeaseOperation};
@@ -16,7 +17,8 @@ fn complain_as_replica_3(world: &mut World) {
     }
 }
 
-/// Just before each offer, the client fills its data lane with requests whose only open number its control lane uses up.
+/// Just before each offer, the client fills its data lane with requests whose only open number its
+/// control lane uses up.
 #[test]
 fn requests_that_are_never_ordered_do_not_keep_out_an_offered_one() {
     let parameters =
@@ -52,7 +54,8 @@ fn requests_that_are_never_ordered_do_not_keep_out_an_offered_one() {
     }
 }
 
-/// Each message takes 10 ms. Replica 3 sends the primary timer reports that a renewal is about to invalidate.
+/// Each message takes 10 ms. Replica 3 sends the primary timer reports that a renewal is about to
+/// invalidate.
 #[test]
 fn invalid_timer_reports_do_not_keep_out_an_offered_one() {
     let mut world = World::with(4, Parameters::default(), ReplicaSettings::default());

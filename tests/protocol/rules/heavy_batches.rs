@@ -24,7 +24,8 @@ fn large_put(key: u64) -> Vec<u8> {
     put(&key.to_string(), &"x".repeat(1_000_000))
 }
 
-/// The backups execute the batch immediately. The primary is not heard for 3 s, as if it were a slower machine.
+/// The backups execute the batch immediately. The primary is not heard for 3 s, as if it were a
+/// slower machine.
 #[test]
 fn slow_primary_keeps_its_view_and_waiting_renewal_keeps_its_lease() {
     let mut world = World::with(4, Parameters::default(), ReplicaSettings::default());
@@ -50,7 +51,8 @@ fn slow_primary_keeps_its_view_and_waiting_renewal_keeps_its_lease() {
     assert_eq!(world.replica(1).state().timers_since(None).count(), 1);
 }
 
-/// Returns after how many tenths of a second a backup complains about a request that follows a heavy batch.
+/// Returns after how many tenths of a second a backup complains about a request that follows a
+/// heavy batch.
 fn patience(primary_has_executed: bool) -> Option<u64> {
     let mut solo = Solo::with(4, 1, Parameters::default(), ReplicaSettings::default());
     for (seq, operation) in (1..).zip([large_put(1), large_put(2), scans()]) {

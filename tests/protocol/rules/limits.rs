@@ -153,7 +153,8 @@ fn relayed_requests_are_limited_to_four_client_windows() {
     assert_eq!(solo.replica().memory_usage().waiting, 80);
 }
 
-/// CL-1: a faulty client could otherwise have its largest results sent once for each overlapping request.
+/// CL-1: a faulty client could otherwise have its largest results sent once for each overlapping
+/// request.
 #[test]
 fn request_that_overlaps_executed_numbers_gets_their_results_from_its_recipient_only() {
     let mut world = World::new(4);

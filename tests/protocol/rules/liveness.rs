@@ -228,7 +228,8 @@ fn lost_offer_or_request_is_repeated_with_the_next_status() {
     }
 }
 
-/// NC-2: the client does not repeat its requests. They are beyond its window, so no operation is executed.
+/// NC-2: the client does not repeat its requests. They are beyond its window, so no operation is
+/// executed.
 #[test]
 fn many_lost_forwarded_requests_are_ordered_within_the_timeout() {
     let mut world = World::new(4);
@@ -244,7 +245,8 @@ fn many_lost_forwarded_requests_are_ordered_within_the_timeout() {
     assert!(world.running().all(|replica| replica.memory_usage().waiting == 0));
 }
 
-/// NC-2: replica 3 is faulty, and has the key of a client. The primary receives none of these requests.
+/// NC-2: replica 3 is faulty, and has the key of a client. The primary receives none of these
+/// requests.
 #[test]
 fn requests_that_a_replica_relays_to_backups_start_no_timer() {
     let mut world = World::new(4);
@@ -347,8 +349,8 @@ fn restarted_replica_does_not_wait_for_a_batch_that_a_view_left_out() {
     assert!(world.to_clients.iter().any(is_answered), "the replica waits until 32 is executed");
 }
 
-/// VC-2: the primary is faulty. It alone has the prepares of replicas 1 and 2, which lose them in a crash (OP-3).
-/// It shows them the certificate when they restart, and falls silent.
+/// VC-2: the primary is faulty. It alone has the prepares of replicas 1 and 2, which lose them in a
+/// crash (OP-3). It shows them the certificate when they restart, and falls silent.
 #[test]
 fn primary_is_replaced_if_queries_wait_for_a_batch_that_no_backup_has() {
     let mut world = World::new(4);
@@ -366,7 +368,8 @@ fn primary_is_replaced_if_queries_wait_for_a_batch_that_no_backup_has() {
     assert_eq!(answered_reads(&world), 3, "the client needs a quorum");
 }
 
-/// VC-2: the backups commit the last number of the window. The primary fills the gap just fast enough for VC-1.
+/// VC-2: the backups commit the last number of the window. The primary fills the gap just fast
+/// enough for VC-1.
 #[test]
 fn primary_is_replaced_if_queries_wait_while_it_fills_a_gap_slowly() {
     let mut world = World::new(4);
@@ -382,7 +385,8 @@ fn primary_is_replaced_if_queries_wait_while_it_fills_a_gap_slowly() {
     assert_eq!(answered_reads(&world), 3);
 }
 
-/// VC-3: the status of an idle replica is otherwise due once a second, as late as the peer's timeout.
+/// VC-3: the status of an idle replica is otherwise due once a second, as late as the peer's
+/// timeout.
 #[test]
 fn idle_replica_sends_its_status_often_while_a_peer_is_behind() {
     let mut world = World::new(4);
@@ -550,7 +554,8 @@ fn cluster_serves_with_a_delay_above_the_time_tolerance() {
 }
 
 /// VC-6, ST-3: replicas 1 and 2 leave many views with the complaints of replica 3 and of the faulty
-/// replicas 5 and 6. They are fewer than `W`, so the others follow only if replica 3 still complains.
+/// replicas 5 and 6. They are fewer than `W`, so the others follow only if replica 3 still
+/// complains.
 #[test]
 fn complaints_that_ended_a_view_survive_a_restart() {
     let mut world = World::new(7);

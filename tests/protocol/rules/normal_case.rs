@@ -713,8 +713,9 @@ fn replica_shows_proposal_to_peer_that_prepared_another() {
     assert_eq!(shown.len(), 1);
 }
 
-/// The replica has the commit certificate and the batch, but not the pre-prepare. It fetches
-/// that, so that it can vote. It asks each voter once while no response is lost, and fetches no large proposal.
+/// The replica has the commit certificate and the batch, but not the pre-prepare. It fetches that,
+/// so that it can vote. It asks each voter once while no response is lost, and fetches no large
+/// proposal.
 #[test]
 fn decided_proposal_is_fetched_only_if_it_is_small() {
     for (is_large, fetches) in [(false, 2), (true, 0)] {

@@ -69,7 +69,8 @@ fn request(world: &World, process: u128, born: u64) -> Signed<Request> {
     world.sign(Request { session, ..world.write(0, 1).body })
 }
 
-/// CL-14: the primary drops the request, or orders it without effect. The backups must not wait for it.
+/// CL-14: the primary drops the request, or orders it without effect. The backups must not wait for
+/// it.
 #[test]
 fn expired_and_future_requests_leave_the_pool() {
     let mut world = world_with_one_session();

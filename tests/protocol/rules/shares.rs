@@ -169,7 +169,8 @@ fn replays_do_not_excuse_a_primary_that_ignores_a_limited_client() {
     assert_eq!(Vec::from_iter(complaints), [(1, ViewChangeReason::Starvation)]);
 }
 
-/// A repeated request causes no pause. So the guest sends a small request with the same number just before each large one.
+/// A repeated request causes no pause. So the guest sends a small request with the same number just
+/// before each large one.
 #[test]
 fn client_cannot_pass_its_ledger_rate_by_requests_that_look_like_replays() {
     let mut world = world_with_guest(Rights { max_bytes: Some(1), ..Rights::default() });
@@ -182,7 +183,8 @@ fn client_cannot_pass_its_ledger_rate_by_requests_that_look_like_replays() {
     assert!(ledger_bytes(&world) < 3 << 19, "{}", ledger_bytes(&world));
 }
 
-/// CL-14: the small request creates a later session of the same process, so the large ones expire while they wait.
+/// CL-14: the small request creates a later session of the same process, so the large ones expire
+/// while they wait.
 #[test]
 fn requests_that_expire_while_they_are_held_back_are_dropped() {
     let mut world = world_with_guest(Rights { max_rate: Some(1), ..Rights::default() });

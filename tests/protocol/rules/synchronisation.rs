@@ -205,8 +205,8 @@ fn only_differing_state_parts_are_fetched() {
     assert!(parts_asked(&some).len() < parts_asked(&all).len());
 }
 
-/// Lets the other replicas go on to a later checkpoint, and tells the replica that is behind. Returns whether it
-/// begins to fetch that state.
+/// Lets the other replicas go on to a later checkpoint, and tells the replica that is behind.
+/// Returns whether it begins to fetch that state.
 fn others_advance(behind: &mut Behind, seq: u64) -> bool {
     behind.donor.advance_to(seq);
     behind.target = seq;

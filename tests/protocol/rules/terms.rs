@@ -42,7 +42,8 @@ fn term_of_a_slow_primary_ends_without_a_checkpoint() {
     assert_eq!(solo.tick().complaints(), [(1, ViewChangeReason::EndOfTerm)]);
 }
 
-/// VC-20: the primary answers just before a timeout, which starts only when the clients ask the backups.
+/// VC-20: the primary answers just before a timeout, which starts only when the clients ask the
+/// backups.
 #[test]
 fn time_before_the_backups_hear_of_a_request_counts() {
     let mut solo = Solo::with(4, 1, parameters(), settings());
@@ -110,7 +111,8 @@ fn faulty_primary_cannot_choose_its_successor() {
     assert_eq!(entered(&world, R3), [1]);
 }
 
-/// NC-13, P16: the primary leaves number 1 out, so nothing is executed and its successor is up to date.
+/// NC-13, P16: the primary leaves number 1 out, so nothing is executed and its successor is up to
+/// date.
 #[test]
 fn successor_fetches_few_of_the_batches_that_were_hidden_from_it() {
     for numbers in [(2..=30).collect::<Vec<u64>>(), (2..=30).rev().collect()] {

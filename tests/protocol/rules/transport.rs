@@ -214,8 +214,8 @@ fn complaint_passes_over_at_most_f_members_that_decline() {
     }
 }
 
-/// Returns how many of 400 batches a replica executes in 20 seconds. The correct peers answer their first fetch after
-/// this delay, and replica 0 answers each one just in time.
+/// Returns how many of 400 batches a replica executes in 20 seconds. The correct peers answer their
+/// first fetch after this delay, and replica 0 answers each one just in time.
 fn catch_up(first_delay: Span, is_attacked: bool) -> u64 {
     let mut solo = Solo::with(4, 1, Parameters::default(), ReplicaSettings::default());
     let just_in_time = solo.settings.fetch_timeout.minus(Span::milliseconds(100));

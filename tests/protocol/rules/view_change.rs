@@ -181,8 +181,8 @@ fn replica_outside_view_does_not_excuse_primary() {
     assert_eq!(reasons.first(), Some(&(1, ViewChangeReason::NothingExecuted)));
 }
 
-/// VC-2, VC-3: a faulty primary lets this replica fall behind again and again, and never executes the waiting
-/// request.
+/// VC-2, VC-3: a faulty primary lets this replica fall behind again and again, and never executes
+/// the waiting request.
 #[test]
 fn repeated_gaps_do_not_excuse_primary() {
     let mut solo = with_waiting_request(1);
@@ -639,7 +639,8 @@ fn new_view_is_recorded_before_votes_in_it() {
     assert!(!out.sends_votes_before_sync());
 }
 
-/// VC-11: this replica is behind the new-view's checkpoint, so it has no slots for the numbers up to it.
+/// VC-11: this replica is behind the new-view's checkpoint, so it has no slots for the numbers up
+/// to it.
 #[test]
 fn primary_may_propose_only_above_the_checkpoint_of_its_new_view() {
     for seq in [1, 8, 9] {

@@ -173,7 +173,8 @@ fn stream_ends_when_it_is_cancelled_or_gets_no_grants() {
     assert_eq!(solo.replica().streams(), 0);
 }
 
-/// LI-2: each byte of the watched key has a neighbour. So each examination of its streams is expensive.
+/// LI-2: each byte of the watched key has a neighbour. So each examination of its streams is
+/// expensive.
 #[test]
 fn streams_are_examined_only_when_their_keys_change() {
     let mut solo = Solo::new(1);
@@ -199,8 +200,8 @@ fn streams_are_examined_only_when_their_keys_change() {
     assert!(sent == 200 && in_first_step < 50, "{sent} {in_first_step}");
 }
 
-/// LI-2: 500 watches catch up on 128 changes each. If the budget for the client's requests paid for that, its lease
-/// renewals would wait.
+/// LI-2: 500 watches catch up on 128 changes each. If the budget for the client's requests paid for
+/// that, its lease renewals would wait.
 #[test]
 fn watches_that_catch_up_leave_the_budget_for_requests_alone() {
     let mut solo = Solo::new(1);

@@ -196,7 +196,8 @@ fn proof_proves_only_the_keys_in_its_range() {
     assert_eq!(proof.require(&Expectation::Refusal), Err(UnexpectedError::NotRefused));
 }
 
-/// The statement about a change request that writes "b". Of three parties, 0 and 1 have approved it.
+/// The statement about a change request that writes "b". Of three parties, 0 and 1 have approved
+/// it.
 fn change_request(status: RequestStatus) -> Statement {
     let parties = Name::sequence("party", 3);
     let consent = |party: &Name| Consent { party: party.clone(), client: ClientId(0), seq: Seq(1) };

@@ -71,7 +71,8 @@ pub fn proof_file(cluster: &Cluster, query: &KvOperation) -> Vec<u8> {
     proof.to_bytes()
 }
 
-/// Reads the range that a report names, and requires both outputs to say exactly what the store held.
+/// Reads the range that a report names, and requires both outputs to say exactly what the store
+/// held.
 fn judge(cluster: &Cluster, report: &Report) {
     let proven = &json!(report)["proven"];
     let bound = |name: &str| {

@@ -98,8 +98,8 @@ impl Cluster {
 /// Verifies the file and its copies with one changed byte, and lets `judge` see every accepted one.
 /// Returns the number of accepted copies.
 ///
-/// Each byte gets two flipped bits and the extremes. A byte that could be a tag, a flag or a length gets
-/// every tag and both neighbours as well.
+/// Each byte gets two flipped bits and the extremes. A byte that could be a tag, a flag or a length
+/// gets every tag and both neighbours as well.
 pub fn judge_all_changes(
     file: &[u8],
     verify: impl Fn(&[u8]) -> Option<Report>,

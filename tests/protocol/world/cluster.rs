@@ -289,8 +289,8 @@ impl Cluster {
         voting.unwrap_or_else(|| self.signatures.signer(member))
     }
 
-    /// The secret of a replica's key in this epoch, and the number of disks that the replica had lost
-    /// before. None if the replica is not listed.
+    /// The secret of a replica's key in this epoch, and the number of disks that the replica had
+    /// lost before. None if the replica is not listed.
     fn listed_secret(&self, id: ReplicaId) -> Option<(u8, VotingSecret)> {
         let listed = self.epoch.voting_key(id)?;
         let secrets = (0..MAX_LOST_DISKS).flat_map(|lost_disks| {

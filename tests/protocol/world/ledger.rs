@@ -158,8 +158,8 @@ impl Original {
         batches.collect()
     }
 
-    /// Removes, copies, swaps and changes records; five bytes describe each edit. Whatever is accepted must be
-    /// true. Returns the number of accepted batches.
+    /// Removes, copies, swaps and changes records; five bytes describe each edit. Whatever is
+    /// accepted must be true. Returns the number of accepted batches.
     pub fn forge(&self, edits: &[u8]) -> usize {
         let mut records: Vec<Vec<u8>> = self.records.iter().map(wire::encode).collect();
         for [kind, which, low, high, value] in edits.as_chunks().0.iter().take(64) {

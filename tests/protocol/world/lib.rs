@@ -410,8 +410,8 @@ impl World {
 
     /// Whether all running replicas have executed the same batches, at least up to this number.
     ///
-    /// Tests with more than a checkpoint interval cannot know the last number: the replicas also order
-    /// their next keys.
+    /// Tests with more than a checkpoint interval cannot know the last number: the replicas also
+    /// order their next keys.
     pub fn have_all_executed(&self, seq: u64) -> bool {
         let executed: BTreeSet<u64> = self.running().map(|replica| replica.executed().0).collect();
         executed.len() == 1 && executed.iter().all(|last| *last >= seq)

@@ -307,8 +307,8 @@ impl Solo {
         self.peer(self.primary(view), PeerMessage::NewView(new_view))
     }
 
-    /// Decides the announcement of a voting key at this number. After a lost disk, the batch also has
-    /// the keys of the others, so that the epoch does not wait for them.
+    /// Decides the announcement of a voting key at this number. After a lost disk, the batch also
+    /// has the keys of the others, so that the epoch does not wait for them.
     pub fn order_next_key(&mut self, seq: u64, next: &Signed<NextKey>) -> Out {
         let mut all = vec![next.clone()];
         if next.body.disk_was_lost {
@@ -355,7 +355,8 @@ impl Solo {
 
     /// The replica receives a status, after a pause long enough that it answers again.
     ///
-    /// Unless the status names markers, the replica first sends its next one, and the sender has taken it (TR-2).
+    /// Unless the status names markers, the replica first sends its next one, and the sender has
+    /// taken it (TR-2).
     pub fn hear_status(&mut self, by: u16, mut status: StatusMessage) -> Out {
         if status.markers.is_empty() {
             status.markers = List(vec![(self.id, self.next_marker())]);

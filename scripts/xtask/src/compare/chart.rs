@@ -1,4 +1,5 @@
-//! The ratios to etcd as a bar chart in SVG. It has its own background, so it is legible on any page.
+//! The ratios to etcd as a bar chart in SVG. It has its own background, so it is legible on any
+//! page.
 
 use super::results::Results;
 use super::rows::{Row, Section, System};

@@ -1,6 +1,6 @@
-//! Compares Quorate with three nodes of etcd and of ZooKeeper: on one machine, with syncs, under the
-//! same closed-loop load. `tests/go/load` generates the load, and `tests/go/delay`
-//! simulates distances. [`scenarios`] has the cases that need separate hosts.
+//! Compares Quorate with three nodes of etcd and of ZooKeeper: on one machine, with syncs, under
+//! the same closed-loop load. `tests/go/load` generates the load, and `tests/go/delay` simulates
+//! distances. [`scenarios`] has the cases that need separate hosts.
 
 mod chart;
 mod deployment;
@@ -47,7 +47,8 @@ pub struct Options {
     /// Duration of a measurement
     #[arg(long, default_value = "3")]
     seconds: f64,
-    /// Duration of a measurement that writes, on a full history; 0 measures it like the others, on an empty store
+    /// Duration of a measurement that writes, on a full history; 0 measures it like the others, on
+    /// an empty store
     #[arg(long, default_value = "10")]
     write_seconds: f64,
     /// Seconds of load before a measurement

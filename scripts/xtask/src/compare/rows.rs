@@ -195,7 +195,8 @@ impl Case {
         matches!(self.operation.kind, "put" | "update" | "contended-update" | "mixed")
     }
 
-    /// The cluster's `history_bytes`. Small values would take millions of writes to fill the default.
+    /// The cluster's `history_bytes`. Small values would take millions of writes to fill the
+    /// default.
     pub fn history_bytes(self) -> u64 {
         if self.operation.value_bytes > PUT.value_bytes { 512 << 20 } else { 32 << 20 }
     }

@@ -1,4 +1,5 @@
-//! The code that is linked into a binary: its list, and its licences. Most require that copies include their text.
+//! The code that is linked into a binary: its list, and its licences. Most require that copies
+//! include their text.
 
 use super::{Edition, VERSION};
 use crate::Result;

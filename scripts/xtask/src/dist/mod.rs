@@ -1,4 +1,5 @@
-//! Builds the files of a release. `tests/external/packages/run.sh` tests them, and docs/install.md describes them.
+//! Builds the files of a release. `tests/external/packages/run.sh` tests them, and docs/install.md
+//! describes them.
 
 mod binary;
 mod debian;
@@ -81,7 +82,8 @@ struct Release {
     tree: PathBuf,
     scratch: PathBuf,
     output: PathBuf,
-    /// The time of all files, in seconds since 1970, so that the same input gives the same packages.
+    /// The time of all files, in seconds since 1970, so that the same input gives the same
+    /// packages.
     time: String,
     /// The architecture, as Debian and container images name it.
     architecture: String,

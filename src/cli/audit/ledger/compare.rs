@@ -15,9 +15,9 @@ use std::sync::Arc;
 
 /// Check that two ledgers have the same history
 ///
-/// Ledgers of one cluster can differ only if more than f replicas are faulty. Then this command reports the
-/// first differing batch, and names the replicas that signed both histories. It names nobody without
-/// evidence that 'quorate evidence verify' accepts.
+/// Ledgers of one cluster can differ only if more than f replicas are faulty. Then this command
+/// reports the first differing batch, and names the replicas that signed both histories. It names
+/// nobody without evidence that 'quorate evidence verify' accepts.
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate ledger compare ours theirs --cluster cluster.toml --cluster-id $ID

@@ -20,7 +20,8 @@ pub struct FilterArgs {
     /// Only what changed a key with this prefix
     #[arg(long, group = "keys")]
     prefix: Option<OsString>,
-    /// Only the requests of this client, the expiries of its leases, and changes of its keys and rights
+    /// Only the requests of this client, the expiries of its leases, and changes of its keys and
+    /// rights
     #[arg(long, value_name = "NAME")]
     client: Option<String>,
     /// Only executed changes of replicas, clients, parameters and administrators, and new epochs

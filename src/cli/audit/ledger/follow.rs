@@ -20,7 +20,8 @@ use std::time::Duration;
 /// Pause between two attempts during an outage.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// Time between two requests without an effect, with which an idle cluster shows that the ledger is current.
+/// Time between two requests without an effect, with which an idle cluster shows that the ledger is
+/// current.
 const HEARTBEAT: Duration = Duration::from_secs(60);
 
 /// Save the total order of a running cluster, until interrupted

@@ -16,7 +16,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The size of the text above which it is printed. Escaped bytes take far more memory than held ones.
+/// The size of the text above which it is printed. Escaped bytes take far more memory than held
+/// ones.
 const MAX_TEXT_BYTES: usize = 64 << 10;
 
 /// How often `--follow` looks for new records.
@@ -24,9 +25,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Show who did what, and when
 ///
-/// Verifies the ledger, and prints each executed operation with its time, client, signing key, result and
-/// changed keys. Requests that had no effect, such as repeated ones, do not appear. Gaps are always
-/// shown, and the last entry says how far the ledger reaches.
+/// Verifies the ledger, and prints each executed operation with its time, client, signing key,
+/// result and changed keys. Requests that had no effect, such as repeated ones, do not appear. Gaps
+/// are always shown, and the last entry says how far the ledger reaches.
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate ledger show audit --key contract/1 --cluster cluster.toml --cluster-id $ID

@@ -12,9 +12,9 @@ use std::sync::Arc;
 
 /// Verify a ledger offline
 ///
-/// Checks the signatures of replicas and clients, the order and the epochs, executes all batches again, and
-/// compares the state with each certified checkpoint. Reports the gaps, and how far the ledger reaches.
-/// Needs only the cluster file and the cluster id, and contacts no replica.
+/// Checks the signatures of replicas and clients, the order and the epochs, executes all batches
+/// again, and compares the state with each certified checkpoint. Reports the gaps, and how far the
+/// ledger reaches. Needs only the cluster file and the cluster id, and contacts no replica.
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate ledger verify audit --cluster cluster.toml --cluster-id $ID

@@ -22,11 +22,12 @@ use std::sync::Arc;
 
 /// Create a new cluster from snapshots and ledgers of an old one
 ///
-/// The new cluster starts with the keys, clients, leases and parameters of the old one. The command verifies all
-/// inputs, and writes base.state, which has all data. Stop the old cluster and its lock holders first: see
-/// "Backup and restore" in docs/backup.md.
+/// The new cluster starts with the keys, clients, leases and parameters of the old one. The command
+/// verifies all inputs, and writes base.state, which has all data. Stop the old cluster and its
+/// lock holders first: see "Backup and restore" in docs/backup.md.
 ///
-/// With --party, it writes the cluster file for these parties. Otherwise, it creates a trial cluster.
+/// With --party, it writes the cluster file for these parties. Otherwise, it creates a trial
+/// cluster.
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate snapshot restore monday.snapshot --cluster old/cluster.toml --dir trial
@@ -50,7 +51,8 @@ pub struct Command {
     #[arg(long, value_name = "N", default_value_t = REVISION_MARGIN,
           value_parser = clap::value_parser!(u64).range(1..))]
     revision_margin: u64,
-    /// Accept an empty snapshot or ledger, or inputs that are all empty, although anyone can write them
+    /// Accept an empty snapshot or ledger, or inputs that are all empty, although anyone can write
+    /// them
     #[arg(long)]
     allow_empty: bool,
     #[command(flatten)]
@@ -174,7 +176,8 @@ impl From<RestoreError> for Failure {
     }
 }
 
-/// A progress bar for the file of a base, if standard error is a terminal. It disappears when it is dropped.
+/// A progress bar for the file of a base, if standard error is a terminal. It disappears when it is
+/// dropped.
 pub fn show_progress(verb: &'static str) -> impl FnMut(u64, u64) {
     let template = "{msg} base.state {wide_bar} {bytes}/{total_bytes}, {eta} left";
     let style = ProgressStyle::with_template(template).expect("a valid template");

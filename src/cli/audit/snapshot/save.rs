@@ -1,4 +1,5 @@
-//! `quorate snapshot save`: saves a verified snapshot of a running cluster, or the disk of a stopped replica.
+//! `quorate snapshot save`: saves a verified snapshot of a running cluster, or the disk of a
+//! stopped replica.
 
 use super::from_data;
 use crate::Failure;
@@ -15,7 +16,8 @@ use std::sync::Arc;
 ///
 /// The snapshot contains every write that was acknowledged before the command began. It is verified
 /// while it arrives, so a lying replica cannot change it. The client needs the right to read all
-/// keys. An earlier snapshot in FILE is replaced only by a complete one, and never with --from-data.
+/// keys. An earlier snapshot in FILE is replaced only by a complete one, and never with
+/// --from-data.
 ///
 /// After the loss of a quorum, --from-data saves what one surviving disk has: see "Lost quorum" in
 /// docs/backup.md.

@@ -27,13 +27,15 @@ use std::sync::Arc;
 /// Names have whole seconds.
 const MIN_INTERVAL: Span = Span::seconds(1);
 
-/// Pause after a failure. It doubles up to the interval, because each attempt may download the whole state.
+/// Pause after a failure. It doubles up to the interval, because each attempt may download the
+/// whole state.
 const FIRST_RETRY: Span = Span::seconds(10);
 
 /// Save a verified snapshot at an interval, until interrupted
 ///
-/// Each file is named after its time and its cluster. The oldest ones are deleted only after a new one was saved, so
-/// the directory needs room for one more than --keep. Other files stay. Failures are retried.
+/// Each file is named after its time and its cluster. The oldest ones are deleted only after a new
+/// one was saved, so the directory needs room for one more than --keep. Other files stay. Failures
+/// are retried.
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate snapshot schedule backups
@@ -179,8 +181,8 @@ impl Snapshots<'_> {
         self.directory.join(self.name_of(time))
     }
 
-    /// The times of the snapshots, in order. Those that a wrong clock has dated in the future do not count: they
-    /// would postpone new snapshots, and displace them.
+    /// The times of the snapshots, in order. Those that a wrong clock has dated in the future do
+    /// not count: they would postpone new snapshots, and displace them.
     fn list(&self) -> io::Result<Vec<Timestamp>> {
         let names = self.names()?;
         let now = now();
@@ -203,7 +205,8 @@ impl Snapshots<'_> {
         format!("{time}.{}.snapshot", self.cluster.0.short())
     }
 
-    /// The time in a name that begins as [`Snapshots::name_of`] writes it, and the rest of the name.
+    /// The time in a name that begins as [`Snapshots::name_of`] writes it, and the rest of the
+    /// name.
     fn parse_name<'n>(&self, name: &'n str) -> Option<(Timestamp, &'n str)> {
         let (date, time) = name.split_once('.')?.0.split_once('T')?;
         let time = format!("{date}T{}", time.replace('-', ":")).parse().ok()?;

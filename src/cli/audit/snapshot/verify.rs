@@ -13,8 +13,8 @@ use std::sync::Arc;
 
 /// Verify a snapshot offline
 ///
-/// Checks every byte and signature, and executes the batches after the certified state. Needs only the
-/// cluster file and the cluster id, and contacts no replica.
+/// Checks every byte and signature, and executes the batches after the certified state. Needs only
+/// the cluster file and the cluster id, and contacts no replica.
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate snapshot verify monday.snapshot --cluster cluster.toml --cluster-id $ID
@@ -24,7 +24,8 @@ Exits with 4 if verification fails, or if the snapshot is empty or ends too earl
 pub struct Verify {
     /// The snapshot file
     file: PathBuf,
-    /// Fail if the snapshot ends before this sequence number, e.g. the one that 'snapshot save' printed
+    /// Fail if the snapshot ends before this sequence number, e.g. the one that 'snapshot save'
+    /// printed
     #[arg(long, value_name = "SEQ")]
     require_through: Option<u64>,
     /// Accept a snapshot without a state or batch, although anyone can write one

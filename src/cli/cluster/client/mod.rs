@@ -30,7 +30,8 @@ pub enum Command {
     List,
     /// Create a client's private keys on its own host, and a public request for its owner
     ///
-    /// Writes NAME.request to the current directory. To rotate the keys of a client, use its name and a new --dir.
+    /// Writes NAME.request to the current directory. To rotate the keys of a client, use its name
+    /// and a new --dir.
     #[command(after_help = "Examples:
   quorate client new billing --owner acme --cluster cluster.toml --dir billing")]
     New(keys::New),
@@ -62,8 +63,8 @@ pub enum Command {
     },
     /// Revoke a client permanently
     ///
-    /// Its connections are closed, and its name cannot be used again. Its owner needs no other approval. A
-    /// client that revokes itself needs no admin key.
+    /// Its connections are closed, and its name cannot be used again. Its owner needs no other
+    /// approval. A client that revokes itself needs no admin key.
     #[command(after_help = "Examples:
   quorate client revoke billing --admin-key keys/admin.key")]
     Revoke {
@@ -74,8 +75,9 @@ pub enum Command {
     },
     /// Propose to change the rights or limits of a client
     ///
-    /// --add, --remove, --max-rate and --max-bytes change only what they name. --allow replaces all rights, and
-    /// removes the limits that you do not repeat. The new rights take effect with the client's next operation.
+    /// --add, --remove, --max-rate and --max-bytes change only what they name. --allow replaces all
+    /// rights, and removes the limits that you do not repeat. The new rights take effect with the
+    /// client's next operation.
     #[command(after_help = "Examples:
   quorate client rights billing --add rw:invoices/ --admin-key keys/admin.key
   quorate client rights billing --allow r: --max-rate 100 --admin-key keys/admin.key")]

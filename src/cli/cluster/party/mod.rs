@@ -12,8 +12,8 @@ use quorate_state::RawService;
 
 /// Found a cluster with other organisations, or change its parties
 ///
-/// To found a cluster, each party runs 'new', anyone runs 'assemble', and each party runs 'join'. No private
-/// key leaves its host.
+/// To found a cluster, each party runs 'new', anyone runs 'assemble', and each party runs 'join'.
+/// No private key leaves its host.
 #[derive(Subcommand)]
 pub enum Command {
     New(new::New),

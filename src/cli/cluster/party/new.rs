@@ -16,10 +16,11 @@ use std::path::PathBuf;
 
 /// Create a party's private keys, and its public party file
 ///
-/// Run this on the host of the party's replica. It writes NAME.party to the current directory. It never
-/// overwrites a key, and is safe to repeat.
+/// Run this on the host of the party's replica. It writes NAME.party to the current directory. It
+/// never overwrites a key, and is safe to repeat.
 ///
-/// The rights and limits are those of the party's first client. Without --allow, it gets rw:NAME/ and r:.
+/// The rights and limits are those of the party's first client. Without --allow, it gets rw:NAME/
+/// and r:.
 #[derive(Args)]
 #[command(mut_arg("allow", |allow| allow.required(false)))]
 #[command(after_help = "Examples:
@@ -35,7 +36,8 @@ pub struct New {
     dir: PathBuf,
     #[command(flatten)]
     rights: RightsArgs,
-    /// Use an admin key of another machine or in ssh-agent: the fingerprint that 'quorate admin new' printed
+    /// Use an admin key of another machine or in ssh-agent: the fingerprint that 'quorate admin
+    /// new' printed
     #[arg(long, value_name = "KEY")]
     admin_public_key: Option<PublicKey>,
 }

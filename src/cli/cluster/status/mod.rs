@@ -20,9 +20,9 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Show the health of the cluster and of each replica
 ///
-/// Sends a test request that is ordered like a write but changes no data, and then queries every replica.
-/// The cluster is available if it executes the request within 5 seconds. The output separates verified
-/// data from data that the replicas merely report.
+/// Sends a test request that is ordered like a write but changes no data, and then queries every
+/// replica. The cluster is available if it executes the request within 5 seconds. The output
+/// separates verified data from data that the replicas merely report.
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate status
@@ -52,7 +52,8 @@ fn parse_interval(text: &str) -> Result<Duration, String> {
 }
 
 impl ShowStatus {
-    /// Runs the command. `query` is a read-only operation of the service, whose results are compared.
+    /// Runs the command. `query` is a read-only operation of the service, whose results are
+    /// compared.
     pub fn run(&self, globals: &Globals, query: Option<Blob>) -> Result<(), Failure> {
         let timeout = globals.timeout().unwrap_or(DEFAULT_TIMEOUT);
         let observer = Observer::new(globals.client_builder()?, timeout)?;

@@ -21,11 +21,12 @@ use std::path::PathBuf;
 
 /// Copy the keys and leases of an etcd cluster
 ///
-/// Checks all of etcd's data against the limits before it writes anything. Then raises the revision above
-/// etcd's, copies the keys and leases, and compares both stores. It never writes to etcd. An interrupted
-/// import continues when it is repeated. The client needs all rights.
+/// Checks all of etcd's data against the limits before it writes anything. Then raises the revision
+/// above etcd's, copies the keys and leases, and compares both stores. It never writes to etcd. An
+/// interrupted import continues when it is repeated. The client needs all rights.
 ///
-/// Leases keep their IDs and TTLs. The revisions and versions of keys change, so stop the holders of locks first.
+/// Leases keep their IDs and TTLs. The revisions and versions of keys change, so stop the holders
+/// of locks first.
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate import --from-etcd http://127.0.0.1:2379 --dry-run
@@ -48,7 +49,8 @@ pub struct Command {
     /// Keep copying etcd's changes until SIGINT (Ctrl-C) or SIGTERM; then catch up and compare
     #[arg(long)]
     follow: bool,
-    /// Replace keys and leases that differ from etcd's, and delete keys with the prefix that etcd does not have
+    /// Replace keys and leases that differ from etcd's, and delete keys with the prefix that etcd
+    /// does not have
     #[arg(long)]
     overwrite: bool,
     /// How far above etcd's revision the store continues
@@ -78,7 +80,8 @@ struct Credentials {
         hide_env_values = true
     )]
     user: Option<String>,
-    /// Password of the etcd user; other users of this host can see arguments, so prefer the variable
+    /// Password of the etcd user; other users of this host can see arguments, so prefer the
+    /// variable
     #[arg(
         long = "etcd-password",
         env = "ETCDCTL_PASSWORD",

@@ -21,8 +21,8 @@ const MAX_CLIENTS: i64 = 10_000;
 
 /// Measure the throughput and latency of a cluster
 ///
-/// Starts a temporary cluster, unless --dir names a running one. All clients run in this process, each with
-/// its own identity and connections, so --config is not used.
+/// Starts a temporary cluster, unless --dir names a running one. All clients run in this process,
+/// each with its own identity and connections, so --config is not used.
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate bench --clients 1,16,64,256

@@ -27,7 +27,8 @@ use std::sync::Arc;
 
 For the list of behaviours: quorate byzantine-node --list")]
 pub struct Demo {
-    /// Directory for keys, data and logs [default: quorate-demo, or quorate-demo-2 if that is in use]
+    /// Directory for keys, data and logs [default: quorate-demo, or quorate-demo-2 if that is in
+    /// use]
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
     /// Stop after the demonstration; the exit code tells whether all of it worked

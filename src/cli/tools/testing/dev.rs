@@ -18,10 +18,10 @@ use std::sync::Arc;
 
 /// Start an empty cluster for your tests, and print its addresses as JSON
 ///
-/// The cluster belongs to the parties acme, bolt, cora and dune, each with a replica, a client and an
-/// admin key. Starts the replicas, an etcd gateway and the console, on free ports. Prints one line when all
-/// have started, and runs until it is stopped. An HTTP API injects and heals faults, and tells which
-/// replica was caught lying: see docs/dev.md.
+/// The cluster belongs to the parties acme, bolt, cora and dune, each with a replica, a client and
+/// an admin key. Starts the replicas, an etcd gateway and the console, on free ports. Prints one
+/// line when all have started, and runs until it is stopped. An HTTP API injects and heals faults,
+/// and tells which replica was caught lying: see docs/dev.md.
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate dev
@@ -44,7 +44,8 @@ pub struct Dev {
     /// Address of the gateway; anyone who reaches it can read and write all keys
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:0", value_parser = resolve)]
     gateway: SocketAddr,
-    /// Also start a gateway with only this party's rights, optionally at an address; may be repeated
+    /// Also start a gateway with only this party's rights, optionally at an address; may be
+    /// repeated
     #[arg(long, value_name = "PARTY[=HOST:PORT]", value_parser = parse_party_gateway)]
     party_gateway: Vec<(String, SocketAddr)>,
     /// Address of the console and of the fault API

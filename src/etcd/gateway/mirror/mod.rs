@@ -74,14 +74,16 @@ const MAX_MISSES: usize = 64;
 /// About the time that the replicas' budgets for a client allow for sending a byte.
 const TIME_PER_BYTE: Duration = Duration::from_nanos(16);
 
-/// A read waits this much longer than two round trips for changes, because the replicas or the gateway may be busy.
+/// A read waits this much longer than two round trips for changes, because the replicas or the
+/// gateway may be busy.
 const WAIT_MARGIN: Duration = Duration::from_millis(10);
 
 /// What the mirror has for a read.
 enum Lookup {
     /// The answer.
     Hit(Excerpt),
-    /// The keys, but their latest changes may be missing. Waiting this long is cheaper than asking the cluster.
+    /// The keys, but their latest changes may be missing. Waiting this long is cheaper than asking
+    /// the cluster.
     Behind(Duration),
     /// The read must go to the cluster.
     Miss,
@@ -140,8 +142,8 @@ impl Mirror {
         self.shared.active.lock().as_ref().map_or(0, |active| active.segments.bytes())
     }
 
-    /// Looks up a range, at its revision or else at the latest one. If the mirror is behind the check, waits
-    /// for its feed.
+    /// Looks up a range, at its revision or else at the latest one. If the mirror is behind the
+    /// check, waits for its feed.
     pub(super) async fn look_up(&self, range: &Range, check: &Check) -> Option<Excerpt> {
         match self.look_up_now(range, check) {
             Lookup::Hit(excerpt) => Some(excerpt),
@@ -187,8 +189,8 @@ impl Mirror {
         self.shared.insert(page);
     }
 
-    /// Loads the keys of a range that the mirror lacks, as far as it has room. Each page is read at the revision that the
-    /// mirror has reached by then, so this needs no history.
+    /// Loads the keys of a range that the mirror lacks, as far as it has room. Each page is read at
+    /// the revision that the mirror has reached by then, so this needs no history.
     pub(super) async fn fill(&self, client: &KeyValueClient, keys: &KeyRange) {
         let mut rest = Some(keys.clone());
         while let Some(range) = rest.as_ref().and_then(|rest| self.shared.first_gap(rest)) {
@@ -222,7 +224,8 @@ impl Mirror {
     }
 }
 
-/// Whether the pages of a read that misses enter the mirror. Single keys would split the gaps that read-ahead fills.
+/// Whether the pages of a read that misses enter the mirror. Single keys would split the gaps that
+/// read-ahead fills.
 pub(super) fn takes_pages_of(range: &Range) -> bool {
     // The gateway sorts after it has read all pages.
     has_complete_pages(&Range { sort: None, ..range.clone() }) && !range.keys.is_single()
@@ -246,7 +249,8 @@ fn time_to_send(bytes: usize) -> Duration {
 }
 
 impl Shared {
-    /// The first keys of a range that the mirror lacks, at its revision. None if it has no room for them.
+    /// The first keys of a range that the mirror lacks, at its revision. None if it has no room for
+    /// them.
     fn first_gap(&self, keys: &KeyRange) -> Option<Range> {
         let mut active = self.active.lock();
         let Active { feed, segments, .. } = active.as_mut()?;

@@ -1,8 +1,9 @@
 //! The data of the mirror: ranges of keys, each with all its items.
 //!
-//! All segments have received the changes up to one revision, `through`. A segment equals the store at every
-//! revision from its `changed` up to `through`. A page may be from a later revision than `through`: its segment
-//! then receives changes that it has already. It is unusable meanwhile, and right again after the last of them.
+//! All segments have received the changes up to one revision, `through`. A segment equals the store
+//! at every revision from its `changed` up to `through`. A page may be from a later revision than
+//! `through`: its segment then receives changes that it has already. It is unusable meanwhile, and
+//! right again after the last of them.
 
 use crate::api::mvccpb::{KeyValue, event::EventType};
 use crate::feed::Change;
@@ -83,7 +84,8 @@ fn within<'a>(items: &'a [KeyValue], keys: &KeyRange) -> &'a [KeyValue] {
     &items[..items.partition_point(|item| keys.is_before_end(&item.key))]
 }
 
-/// All items of a range, as they were at each revision from `changed` up to `through`. There may be no such revision.
+/// All items of a range, as they were at each revision from `changed` up to `through`. There may be
+/// no such revision.
 pub(crate) struct Excerpt {
     keys: KeyRange,
     parts: Vec<Arc<Vec<KeyValue>>>,
@@ -113,8 +115,8 @@ impl Excerpt {
 
 /// Disjoint segments, whose memory stays within a limit.
 ///
-/// Read-ahead stops at 3/4 of the limit and pages at 7/8, and only changes evict segments, down to 7/8. So data
-/// that does not fit is not loaded and evicted again and again.
+/// Read-ahead stops at 3/4 of the limit and pages at 7/8, and only changes evict segments, down to
+/// 7/8. So data that does not fit is not loaded and evicted again and again.
 pub(super) struct Segments {
     /// By their first keys.
     segments: BTreeMap<Blob, Segment>,
@@ -188,7 +190,8 @@ impl Segments {
         Some(KeyRange { from: keys.from.clone(), until: Some(until) })
     }
 
-    /// The keys from the first one of a range that no segment covers, up to the next segment or the end of `bounds`.
+    /// The keys from the first one of a range that no segment covers, up to the next segment or the
+    /// end of `bounds`.
     pub(super) fn gap(&mut self, keys: &KeyRange, bounds: &KeyRange) -> Option<KeyRange> {
         let mut from = keys.from.clone();
         while let Some(segment) = self.containing(&from) {
@@ -205,8 +208,8 @@ impl Segments {
         self.room_for_pages() > SEGMENT_OVERHEAD && self.gap(keys, keys).is_some()
     }
 
-    /// Adds as much of a page as is missing and fits. `later` are all changes of its keys after its revision, at
-    /// least up to `through`.
+    /// Adds as much of a page as is missing and fits. `later` are all changes of its keys after its
+    /// revision, at least up to `through`.
     pub(super) fn insert(&mut self, page: &Page<'_>, later: &[Change], now: Instant) {
         while let Some(mut gap) = self.gap(&page.keys, &page.keys) {
             let Some(mut room) = self.room_for_pages().checked_sub(SEGMENT_OVERHEAD) else { break };

@@ -13,8 +13,8 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 /// Time without a read after which the mirror stops.
 const MAX_IDLE: Duration = Duration::from_secs(60);
 
-/// The mirror also stops if the changes since the last read exceed its size by this much: loading it again is
-/// cheaper than following more writes.
+/// The mirror also stops if the changes since the last read exceed its size by this much: loading
+/// it again is cheaper than following more writes.
 const MAX_UNREAD_BYTES: usize = 1 << 20;
 
 /// Time without a read after which a segment of a full mirror makes room for others.

@@ -99,7 +99,8 @@ fn judge(excerpt: Excerpt, range: &Range, check: &RevisionCheck) -> Lookup {
     super::judge(excerpt, range, &Check { confirmed: check.clone(), round_trip: Duration::ZERO })
 }
 
-/// Pages are from before and after the mirror's revision, the feed lags, and some limits are too small.
+/// Pages are from before and after the mirror's revision, the feed lags, and some limits are too
+/// small.
 #[test]
 fn hits_equal_the_store_at_a_revision_that_is_not_before_the_check() {
     let mut hits = 0;

@@ -22,8 +22,8 @@ pub enum ComparisonVerdict {
     Forked(Vec<ProvedConflict>),
 }
 
-/// Judges the comparison of two ledgers. A fork counts even if a ledger is invalid; the errors then stay in
-/// `comparison`.
+/// Judges the comparison of two ledgers. A fork counts even if a ledger is invalid; the errors then
+/// stay in `comparison`.
 pub fn judge(
     comparison: &mut LedgerComparison,
     [first, second]: [&LedgerAudit; 2],

@@ -21,7 +21,8 @@ pub struct OperationFilter {
 }
 
 impl OperationFilter {
-    /// Whether an operation matches the conditions other than the keys. It has changed the clients `subjects`.
+    /// Whether an operation matches the conditions other than the keys. It has changed the clients
+    /// `subjects`.
     pub(super) fn matches(&self, operation: &ExecutedOperation, subjects: &[Blob]) -> bool {
         let (StepCause::Request { name, .. } | StepCause::Expiry { owner_name: name, .. }) =
             &operation.cause;

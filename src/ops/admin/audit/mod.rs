@@ -1,5 +1,5 @@
-//! Judges snapshots and ledgers that [`quorate_ledger::LedgerAudit`] verifies: what they prove, whether they are
-//! complete, who did what, and whether two of them have the same history.
+//! Judges snapshots and ledgers that [`quorate_ledger::LedgerAudit`] verifies: what they prove,
+//! whether they are complete, who did what, and whether two of them have the same history.
 
 mod comparison;
 mod error;

@@ -1,7 +1,8 @@
 //! Finds the operations that a ledger proves were executed.
 //!
-//! An operation is held back until the next checkpoint confirms its result. So a binary with another
-//! service fails before it shows wrong results, and each entry says whether it is confirmed.
+//! An operation is held back until the next checkpoint confirms its result. So a binary with
+//! another service fails before it shows wrong results, and each entry says whether it is
+//! confirmed.
 
 use super::OperationFilter;
 use super::subjects::ChangedClients;
@@ -29,7 +30,8 @@ pub struct Search<'a> {
     /// The matching operations that wait for their checkpoint, with the clients that they revoked.
     held: VecDeque<(ExecutedOperation, Vec<Blob>)>,
     held_bytes: usize,
-    /// The first and last batch since the last gap that were released without a checkpoint, and still have none.
+    /// The first and last batch since the last gap that were released without a checkpoint, and
+    /// still have none.
     unconfirmed: Option<(Seq, Seq)>,
     released: Vec<Entry>,
 }
@@ -132,7 +134,8 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// An approved change of the replicas or parameters is only a plan until an epoch begins with it.
+    /// An approved change of the replicas or parameters is only a plan until an epoch begins with
+    /// it.
     fn add_epoch(&mut self, configuration: &Configuration, audit: &LedgerAudit) {
         self.confirm(audit);
         self.release(configuration.start, None);

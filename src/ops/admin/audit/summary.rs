@@ -88,7 +88,8 @@ impl Totals {
                 let data = RawSnapshot::new(executor.state().tree());
                 let statistics = catch_panic(|| service.statistics(&data))
                     .map_err(AuditError::UnreadableState)?;
-                // The genesis does not name the service, and a state does not show that it is another one's.
+                // The genesis does not name the service, and a state does not show that it is
+                // another one's.
                 let not_proven =
                     fields! { contents_as_this_binary_reads_them: Fields::of(statistics) }
                         .and(not_proven);

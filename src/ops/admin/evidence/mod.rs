@@ -138,7 +138,8 @@ impl Serialize for Collection {
 #[derive(Default)]
 pub struct Accused {
     pub proven_faulty: BTreeSet<ReplicaId>,
-    /// Replicas that have left or may be repaired, each with the replicas that still keep the evidence.
+    /// Replicas that have left or may be repaired, each with the replicas that still keep the
+    /// evidence.
     pub past: BTreeMap<ReplicaId, BTreeSet<ReplicaId>>,
 }
 

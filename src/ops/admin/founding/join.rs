@@ -20,7 +20,8 @@ pub struct JoinOptions<'a> {
     pub admitted: Option<(u16, u32)>,
 }
 
-/// Writes the party's configuration. `progress` gets the verb of each step that processes `base.state`.
+/// Writes the party's configuration. `progress` gets the verb of each step that processes
+/// `base.state`.
 pub fn join<P: FnMut(u64, u64)>(
     options: &JoinOptions<'_>,
     service: &dyn RawService,

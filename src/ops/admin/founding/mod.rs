@@ -1,6 +1,7 @@
 //! New clusters: what their parties agree to, and the restored state with which they may start.
 //!
-//! [`quorate_config::founding`] writes and checks the files, and [`quorate_ledger::restore`] verifies backups.
+//! [`quorate_config::founding`] writes and checks the files, and [`quorate_ledger::restore`]
+//! verifies backups.
 
 mod join;
 mod report;

@@ -171,7 +171,8 @@ impl Restore {
         lines
     }
 
-    /// Anyone can write a label, so the disks are not counted: only the operator knows who supplied them.
+    /// Anyone can write a label, so the disks are not counted: only the operator knows who supplied
+    /// them.
     fn describe_disks(&self) -> Vec<String> {
         // So many disks share one with every quorum.
         let size = self.restored.committee.size();

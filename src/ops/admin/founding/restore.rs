@@ -1,4 +1,5 @@
-//! Founds a cluster on a restored state. It keeps the old parameters: its data and clients may need the limits.
+//! Founds a cluster on a restored state. It keeps the old parameters: its data and clients may need
+//! the limits.
 
 use super::report::clients_at_start;
 use super::terms::RestoredTerms;
@@ -65,7 +66,8 @@ impl Restore {
     ) -> Result<(Terms, RestoreReport), SetupError> {
         let Restored { parameters, old_replicas, .. } = &self.restored;
         let mut file = founding::assemble(name, parties, approvals, parameters.with(assignments))?;
-        // The voting key of an old party file is gone, and its client keys may have been replaced since (RS-5).
+        // The voting key of an old party file is gone, and its client keys may have been replaced
+        // since (RS-5).
         if let Some(old) =
             file.replicas.iter().find(|listed| old_replicas.contains(&listed.tls_key))
         {

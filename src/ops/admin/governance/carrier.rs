@@ -83,8 +83,8 @@ impl Carrier<'_> {
         Ok(Survey::new(builder, timeout).map_err(ConnectError::from)?)
     }
 
-    /// Sends a command that may revoke this client or its keys. None if they have become invalid: replicas then
-    /// close the connections without a reply, and only a new connection shows why.
+    /// Sends a command that may revoke this client or its keys. None if they have become invalid:
+    /// replicas then close the connections without a reply, and only a new connection shows why.
     async fn carry(&self, command: Command) -> Result<Option<CommandResult>, Error> {
         tokio::select! {
             result = self.client.command(&command) => result.map(Some),

@@ -1,5 +1,5 @@
-//! Changes that the cluster would execute, but that could stop it. Each approver repeats these checks, because
-//! a faulty proposer skips them.
+//! Changes that the cluster would execute, but that could stop it. Each approver repeats these
+//! checks, because a faulty proposer skips them.
 
 use super::members::address_of;
 use super::{ArgumentError, Carrier, GovernanceError, RefusedError};
@@ -14,7 +14,8 @@ use quorate_net::status::NodeStatus;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
-/// Maximum time for which a command waits until enough members take part: after a change, they need a moment.
+/// Maximum time for which a command waits until enough members take part: after a change, they need
+/// a moment.
 const MAX_WAIT: Duration = Duration::from_secs(10);
 
 /// The number of approvals that faulty administrators can neither give nor withhold.
@@ -178,8 +179,8 @@ fn require_free_address(
     }
 }
 
-/// Refuses a protocol version that this binary or a member's does not support. With `force`, a quorum of members
-/// is enough, so that a faulty member cannot prevent an upgrade.
+/// Refuses a protocol version that this binary or a member's does not support. With `force`, a
+/// quorum of members is enough, so that a faulty member cannot prevent an upgrade.
 async fn require_support(
     survey: &Survey,
     version: u16,

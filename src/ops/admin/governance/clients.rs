@@ -118,7 +118,8 @@ pub fn revocation(name: &Name, record: ClientRecord) -> Result<ClientChange, Gov
     Ok(ClientChange::Revoke { name: name.clone(), owner: record.owner })
 }
 
-/// Creates a client's keys in a new directory. The default owner is the only founding administrator.
+/// Creates a client's keys in a new directory. The default owner is the only founding
+/// administrator.
 pub fn create(
     directory: &Path,
     name: &Name,
@@ -152,7 +153,8 @@ impl LocalKeys<'_> {
         Ok(request)
     }
 
-    /// Deletes the keys, unless the cluster may have them or a blocked proposal can still install them.
+    /// Deletes the keys, unless the cluster may have them or a blocked proposal can still install
+    /// them.
     pub fn clean_up_after(&self, error: &GovernanceError) {
         if self.is_created && error.is_final() {
             let _ = std::fs::remove_dir_all(self.directory);

@@ -1,4 +1,5 @@
-//! Says who has which power in a cluster: for its founders, for the approvers of a proposal, and in the console.
+//! Says who has which power in a cluster: for its founders, for the approvers of a proposal, and in
+//! the console.
 
 use super::{QueryError, queries, warnings};
 use comfy_table::{Table, presets::NOTHING};
@@ -14,7 +15,8 @@ use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-/// Maximum clients that the text names in one line. A proposal's own clients also have a warning each.
+/// Maximum clients that the text names in one line. A proposal's own clients also have a warning
+/// each.
 const MAX_NAMED: usize = 12;
 
 /// What gives parties power.
@@ -304,7 +306,8 @@ impl Consequences {
     /// The columns of [`Consequences::rows`].
     pub const COLUMNS: [&str; 3] = ["Party", "Replicas", "Clients that write outside its prefix"];
 
-    /// One row for each owner of a replica, or of a client that may write outside its party's prefix.
+    /// One row for each owner of a replica, or of a client that may write outside its party's
+    /// prefix.
     pub fn rows(&self) -> Vec<[String; 3]> {
         let mut counts =
             BTreeMap::from_iter(self.outside_writers.iter().map(|writer| (&writer.owner, 0)));

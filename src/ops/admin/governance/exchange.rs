@@ -25,7 +25,8 @@ pub enum PublicFileError {
     Forged(PathBuf),
 }
 
-/// A value that is sent as a text file: a line that names its kind and version, and its encoding in hexadecimal.
+/// A value that is sent as a text file: a line that names its kind and version, and its encoding in
+/// hexadecimal.
 pub trait PublicFile: Wire {
     const FORMAT: Format;
     /// The command that writes such a file.

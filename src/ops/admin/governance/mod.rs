@@ -1,8 +1,8 @@
 //! Changes of a running cluster: proposals, and the votes of administrators.
 //!
-//! A [`Proposer`] drafts a proposal, whose changes a [`Planner`] derives from the current members and
-//! administrators. Each other administrator reads it in a [`Review`], and votes. A [`Carrier`] sends the votes
-//! to the cluster; administrators without a connection exchange a [`PublicFile`].
+//! A [`Proposer`] drafts a proposal, whose changes a [`Planner`] derives from the current members
+//! and administrators. Each other administrator reads it in a [`Review`], and votes. A [`Carrier`]
+//! sends the votes to the cluster; administrators without a connection exchange a [`PublicFile`].
 
 mod admin_key;
 mod carrier;

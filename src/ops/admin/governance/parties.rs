@@ -1,4 +1,5 @@
-//! Plans the changes with which a party joins or leaves: its administrator, its replicas and its clients.
+//! Plans the changes with which a party joins or leaves: its administrator, its replicas and its
+//! clients.
 
 use super::planner::Planned;
 use super::{GovernanceError, Planner};

@@ -1,4 +1,5 @@
-//! Turns what an operator asks for into changes, which name the current values that they depend on (GV-2).
+//! Turns what an operator asks for into changes, which name the current values that they depend on
+//! (GV-2).
 
 use super::checks::{admin_quorum, admins_after};
 use super::{ArgumentError, GovernanceError, RefusedError};
@@ -111,7 +112,8 @@ impl Planner<'_> {
         if owner == self.proposer { Ok(()) } else { Err(RefusedError::OtherOwner(owner.clone())) }
     }
 
-    /// Also sets the number of approvals: by default to a quorum, if the number of administrators changes.
+    /// Also sets the number of approvals: by default to a quorum, if the number of administrators
+    /// changes.
     pub(super) fn with_approvals(
         &self,
         mut changes: Vec<Change>,

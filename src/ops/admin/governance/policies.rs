@@ -58,8 +58,9 @@ pub fn own_client<'a>(party: &Name, clients: &'a [ClientRecord]) -> Option<&'a C
 impl Planner<'_> {
     /// Sets a policy, and lets the own client of each of these parties read and write its keys.
     ///
-    /// Both take effect together. With the rights first, a party could put a key alone before the policy protects it.
-    /// Other clients of a party get nothing, because with these rights they could consent in its name.
+    /// Both take effect together. With the rights first, a party could put a key alone before the
+    /// policy protects it. Other clients of a party get nothing, because with these rights they
+    /// could consent in its name.
     pub fn set_policy_for(
         &self,
         current: &[Protection],
@@ -93,7 +94,8 @@ impl Planner<'_> {
         Ok([self.change_policy(current, prefix, Some(policy))?, grants].concat())
     }
 
-    /// Sets or lifts the policy of a prefix. Refuses what the cluster would, before it gathers approvals in vain.
+    /// Sets or lifts the policy of a prefix. Refuses what the cluster would, before it gathers
+    /// approvals in vain.
     pub fn change_policy(
         &self,
         current: &[Protection],

@@ -28,7 +28,8 @@ pub struct Proposer {
 }
 
 impl Proposer {
-    /// Builds a proposal with the planned changes, checks it, and signs it with all keys. Sends no vote.
+    /// Builds a proposal with the planned changes, checks it, and signs it with all keys. Sends no
+    /// vote.
     pub async fn draft(
         &self,
         carrier: &Carrier<'_>,
@@ -72,7 +73,8 @@ impl Proposer {
         if self.force || old.serial == 0 {
             return Ok(());
         }
-        // The number may have been skipped, and the client's debt must not block a revocation (GV-6).
+        // The number may have been skipped, and the client's debt must not block a revocation
+        // (GV-6).
         let shown = client.command(&Command::Show(old.clone())).await?;
         if matches!(shown, Ok(Response::Proposal(_, status)) if status.is_open()) {
             return Err(RefusedError::DropsOpenProposal(old).into());

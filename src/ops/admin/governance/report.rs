@@ -51,7 +51,8 @@ impl ProposalReport {
         ProposalReport { approvers: approvers.0, ..report }
     }
 
-    /// Adds what executing the proposal would change about these powers, if it can still be executed.
+    /// Adds what executing the proposal would change about these powers, if it can still be
+    /// executed.
     pub fn with_consequences(self, powers: Option<&Powers>) -> ProposalReport {
         let Some(powers) = powers.filter(|_| self.status.is_none() || self.is_open()) else {
             return self;
@@ -159,8 +160,8 @@ impl ProposalReport {
         let votes =
             format!("\ndigest {}\napproved by {}\n", self.proposal.digest(), self.approvals());
 
-        // The approver is asked below this text, and the proposer decides how long it is. So the last screen has
-        // all changes and warnings, or else says that it does not.
+        // The approver is asked below this text, and the proposer decides how long it is. So the
+        // last screen has all changes and warnings, or else says that it does not.
         let mut last_screen = warnings + &votes;
         if count_rows(&text[header_bytes..]) + count_rows(&last_screen) > SCREEN_ROWS {
             let mut summary = String::from("\nThe same changes in short:\n");

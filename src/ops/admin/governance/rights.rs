@@ -1,6 +1,8 @@
-//! Changes of a client's rights: what an approver needs to see of one, and how to add or remove a single right.
+//! Changes of a client's rights: what an approver needs to see of one, and how to add or remove a
+//! single right.
 //!
-//! A proposal names all rights from before and after the change (GV-2). People think of the difference.
+//! A proposal names all rights from before and after the change (GV-2). People think of the
+//! difference.
 
 use quorate_core::name::Name;
 use quorate_message::{Change, ClientChange, describe};
@@ -58,8 +60,8 @@ fn only_in(rights: &Rights, other: &Rights) -> Vec<String> {
     all
 }
 
-/// One row for each right or limit that ends or begins. What a client gets comes after what it loses, so that a
-/// long list cannot push it out of sight.
+/// One row for each right or limit that ends or begins. What a client gets comes after what it
+/// loses, so that a long list cannot push it out of sight.
 ///
 /// The last column is not padded, because a proposer can make one of its cells very long.
 pub(super) fn table(changes: &[RightsChange<'_>]) -> Vec<String> {

@@ -1,8 +1,9 @@
-//! The part of SSH that an admin key needs: OpenSSH's public key files, and two messages to `ssh-agent`.
+//! The part of SSH that an admin key needs: OpenSSH's public key files, and two messages to
+//! `ssh-agent`.
 //!
-//! The libraries for this also link RSA and the NIST curves, which Quorate never uses. The formats are those of
-//! RFC 8709 and of the SSH agent protocol (draft-ietf-sshm-ssh-agent). Both are made of *strings*: a length of four
-//! bytes in big-endian order, and then that many bytes.
+//! The libraries for this also link RSA and the NIST curves, which Quorate never uses. The formats
+//! are those of RFC 8709 and of the SSH agent protocol (draft-ietf-sshm-ssh-agent). Both are made
+//! of *strings*: a length of four bytes in big-endian order, and then that many bytes.
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -121,7 +122,8 @@ fn take_string<'a>(input: &mut &'a [u8]) -> Option<&'a [u8]> {
     input.split_off(..length)
 }
 
-/// `tests/cluster/membership/ssh_agent.rs` uses OpenSSH's agent. These tests cover what that one never sends.
+/// `tests/cluster/membership/ssh_agent.rs` uses OpenSSH's agent. These tests cover what that one
+/// never sends.
 #[cfg(test)]
 mod tests {
     use super::*;

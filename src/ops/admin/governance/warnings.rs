@@ -1,5 +1,5 @@
-//! Points out what an approver could easily overlook. The warnings depend only on the bytes that votes sign,
-//! so an administrator without a connection gets them, too.
+//! Points out what an approver could easily overlook. The warnings depend only on the bytes that
+//! votes sign, so an administrator without a connection gets them, too.
 
 use super::consequences::writes_outside;
 use quorate_core::name::Name;
@@ -49,11 +49,13 @@ pub(super) fn of(
     proposal.changes.iter().flat_map(of_change).collect()
 }
 
-/// The part of new rights that gives a client power. A warning with every ordinary change would teach approvers to
-/// ignore warnings. So this leaves out the rights that it had before, and those that a party's own client gets
-/// together with a consent policy that names it. That policy has warnings of its own.
+/// The part of new rights that gives a client power. A warning with every ordinary change would
+/// teach approvers to ignore warnings. So this leaves out the rights that it had before, and those
+/// that a party's own client gets together with a consent policy that names it. That policy has
+/// warnings of its own.
 fn new_power(client: &Name, from: &Rights, to: &Rights, proposal: &ChangeProposal) -> Rights {
-    // Whether such a client can fill the store also depends on its quota, which may be all that changes.
+    // Whether such a client can fill the store also depends on its quota, which may be all that
+    // changes.
     if to.are_unlimited() {
         return to.clone();
     }
@@ -91,7 +93,8 @@ pub(crate) fn rights_warnings(name: &Name, owner: Option<&Owner>, rights: &Right
 }
 
 /// Points out what a single party can do under a consent policy: block every change, or make any.
-/// `current` are the parties of the cluster. A removed party cannot consent, so the others become indispensable.
+/// `current` are the parties of the cluster. A removed party cannot consent, so the others become
+/// indispensable.
 pub(super) fn of_single_party(prefix: &Blob, policy: &Policy, current: &[Name]) -> Vec<String> {
     let Policy::Consent { needed, parties } = policy else { return Vec::new() };
     let able = Vec::from_iter(parties.iter().filter(|party| current.contains(party)).cloned());
@@ -140,7 +143,8 @@ fn requirement(policy: &Policy) -> String {
     }
 }
 
-/// Whether some parties can make a change under the new policy that they cannot make under the old one.
+/// Whether some parties can make a change under the new policy that they cannot make under the old
+/// one.
 fn is_weaker(new: &Policy, old: &Policy) -> bool {
     let (
         Policy::Consent { needed, parties },

@@ -25,7 +25,8 @@ pub enum HealthCause {
     Partition(Vec<BTreeSet<ReplicaId>>),
     /// Pairs of running replicas of which at least one does not confirm their link.
     CutLinks(Vec<(ReplicaId, ReplicaId)>),
-    /// A replica reports that it mostly waits for its links to these peers, each with its rate in kbit/s.
+    /// A replica reports that it mostly waits for its links to these peers, each with its rate in
+    /// kbit/s.
     SaturatedLinks { replica: ReplicaId, to: Vec<(ReplicaId, u64)> },
     /// A replica reports that the syncs of its log take this long.
     SlowSyncs { replica: ReplicaId, ms: u64 },
@@ -222,7 +223,8 @@ pub fn find_causes(
     causes
 }
 
-/// The cut links within one side. A replica that hangs or does not vote is silent for another reason.
+/// The cut links within one side. A replica that hangs or does not vote is silent for another
+/// reason.
 fn find_cut_links(rows: &[Row], side: &BTreeSet<ReplicaId>) -> Vec<(ReplicaId, ReplicaId)> {
     let is_running = |row: &&Row| match row.problem {
         Some(ReplicaProblem::NotReady(reason)) => {
@@ -236,8 +238,9 @@ fn find_cut_links(rows: &[Row], side: &BTreeSet<ReplicaId>) -> Vec<(ReplicaId, R
     cut.map(|(first, second)| (first.id, second.id)).collect()
 }
 
-/// Groups the replicas that respond by their connections. A connection counts unless one of its ends denies
-/// it, so a faulty replica can neither hide a partition nor separate two correct replicas.
+/// Groups the replicas that respond by their connections. A connection counts unless one of its
+/// ends denies it, so a faulty replica can neither hide a partition nor separate two correct
+/// replicas.
 fn find_sides(rows: &[Row]) -> Vec<BTreeSet<ReplicaId>> {
     let mut sides: Vec<Vec<&Row>> = Vec::new();
     // A replica that is starting has had no time to connect.
@@ -258,8 +261,9 @@ fn find_sides(rows: &[Row]) -> Vec<BTreeSet<ReplicaId>> {
     sides
 }
 
-/// Returns each clock's offset from the median. The local clock only chooses between two middle ones. Among
-/// `2f + 1` clocks, the median lies between two correct ones. With fewer, the result is empty.
+/// Returns each clock's offset from the median. The local clock only chooses between two middle
+/// ones. Among `2f + 1` clocks, the median lies between two correct ones. With fewer, the result is
+/// empty.
 pub fn offsets_from_median(
     clocks: &BTreeMap<ReplicaId, ClockOffset>,
     committee: Committee,

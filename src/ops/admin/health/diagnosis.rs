@@ -1,5 +1,6 @@
 //! Explains why a cluster is unavailable: missing replicas, running timeouts and lost connections.
-//! It relies on what the replicas report. Their texts are quoted, so that they cannot pass for findings.
+//! It relies on what the replicas report. Their texts are quoted, so that they cannot pass for
+//! findings.
 
 use super::{Replicas, Row, rounded_span};
 use quorate_core::types::{Committee, ReplicaId};

@@ -1,7 +1,7 @@
 //! Derives the health of the cluster from a probe and from the status reports of its replicas.
 //!
-//! Only the probe decides whether the cluster is available. The reports, of which `f` may be false, explain why
-//! not, and how close the cluster is to failing. Only the [`Observer`] does I/O.
+//! Only the probe decides whether the cluster is available. The reports, of which `f` may be false,
+//! explain why not, and how close the cluster is to failing. Only the [`Observer`] does I/O.
 
 mod advice;
 mod causes;

@@ -41,7 +41,8 @@ impl Observer {
         Ok(Observer { survey, verifier, directory })
     }
 
-    /// Probes the cluster, and then queries every replica. The arguments are those of [`compare_answers`].
+    /// Probes the cluster, and then queries every replica. The arguments are those of
+    /// [`compare_answers`].
     pub async fn check(&self, client: &Client, query: Option<Blob>, timeout: Duration) -> Checkup {
         let start = Instant::now();
         let is_probe_executed = probe(client, timeout).await;
@@ -70,7 +71,8 @@ impl Observer {
         let answers = self.survey.evidence_of_quorum().await;
         let verifier = self.verifier.clone();
         let epoch = self.survey.epoch();
-        // A faulty replica can send records that take seconds to verify, which must not delay the probes.
+        // A faulty replica can send records that take seconds to verify, which must not delay the
+        // probes.
         let verify =
             move || Collection::new(answers, &verifier, epoch).records.into_values().collect();
         tokio::task::spawn_blocking(verify).await.unwrap_or_default()
@@ -93,7 +95,8 @@ pub fn reports_evidence(answers: &Responses<NodeStatus>) -> bool {
     answers.values().flatten().any(|status| !status.evidence.is_empty())
 }
 
-/// Orders a read-only query of the service, or else a probe, so that the client notices wrong answers.
+/// Orders a read-only query of the service, or else a probe, so that the client notices wrong
+/// answers.
 pub async fn compare_answers(client: &Client, query: Option<Blob>, timeout: Duration) {
     match query {
         Some(query) => drop(client.read_ordered(query).await),

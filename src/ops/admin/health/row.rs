@@ -57,7 +57,8 @@ impl Row {
         self.confirms_link(other.id) && other.confirms_link(self.id)
     }
 
-    /// A connection stays open for a while after a firewall drops its packets, so messages must arrive, too.
+    /// A connection stays open for a while after a firewall drops its packets, so messages must
+    /// arrive, too.
     fn confirms_link(&self, other: ReplicaId) -> bool {
         let seen =
             self.peer(other).filter(|peer| peer.connected).and_then(|peer| peer.last_seen_ago_ms);
@@ -116,7 +117,8 @@ pub(super) fn assess_replicas(
     rows
 }
 
-/// Returns a replica's problem in the light of the other reports. It is not blamed for an outage of the others.
+/// Returns a replica's problem in the light of the other reports. It is not blamed for an outage of
+/// the others.
 fn cross_check(
     row: &Row,
     rows: &[Row],

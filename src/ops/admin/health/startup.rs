@@ -1,17 +1,18 @@
 //! Tells replicas that are starting from those that are cut off.
 //!
-//! A new process needs a moment to connect to the others. Until then, the reports look exactly like those of a network
-//! partition, and only the replica's age tells the difference.
+//! A new process needs a moment to connect to the others. Until then, the reports look exactly like
+//! those of a network partition, and only the replica's age tells the difference.
 
 use super::{ReplicaProblem, Row};
 use quorate_core::types::Committee;
 use quorate_net::status::{NotReady, ReportedParticipation};
 
-/// For how long after its start a replica may still be connecting. After that, the usual diagnosis applies.
+/// For how long after its start a replica may still be connecting. After that, the usual diagnosis
+/// applies.
 const STARTUP_MS: u64 = 10_000;
 
-/// Marks the new replicas that are still connecting. One that lies about its age gains nothing, because it then
-/// does not count as participating.
+/// Marks the new replicas that are still connecting. One that lies about its age gains nothing,
+/// because it then does not count as participating.
 pub(super) fn mark_starting(rows: &mut [Row]) {
     for index in 0..rows.len() {
         let row = &rows[index];
@@ -28,8 +29,8 @@ pub(super) fn mark_starting(rows: &mut [Row]) {
 
 /// Whether the cluster as a whole is starting.
 pub(super) fn is_cluster_starting(rows: &[Row], committee: Committee) -> bool {
-    // With fewer new replicas, the others are down or have run for a while. Their outage must not pass for a
-    // start, even if some replicas restart again and again, or lie about their age.
+    // With fewer new replicas, the others are down or have run for a while. Their outage must not
+    // pass for a start, even if some replicas restart again and again, or lie about their age.
     let new = rows.iter().filter(|row| is_new(row)).count();
     new >= committee.quorum()
         && rows.iter().any(|row| row.problem == Some(ReplicaProblem::Starting))

@@ -5,7 +5,8 @@ use quorate_message::{Genesis, Parameters};
 use quorate_net::status::status_with;
 use serde_json::{Value, json};
 
-/// Health of four replicas that execute requests, and whose statuses differ from the default in these fields.
+/// Health of four replicas that execute requests, and whose statuses differ from the default in
+/// these fields.
 fn health(changes: [Value; 4]) -> Health {
     judge(observe(true, changes))
 }

@@ -1,7 +1,7 @@
 //! How many replicas can be stopped now, whichever they are.
 //!
-//! A spare replica hides a cut link or a slow replica. Without it, a quorum needs every vote of its members. So only a
-//! group counts in which each replica is current, and works with each other one.
+//! A spare replica hides a cut link or a slow replica. Without it, a quorum needs every vote of its
+//! members. So only a group counts in which each replica is current, and works with each other one.
 
 use super::row::Row;
 use quorate_core::types::{Committee, Span};
@@ -23,7 +23,8 @@ pub(super) fn count_spare_replicas(
                 && clock_gap_ms(first, second) <= time_tolerance.0 / 1_000)
     };
     let mut group: Vec<&Row> = rows.iter().filter(is_fit).collect();
-    // Finding the largest group takes exponential time. A smaller one only understates the tolerance.
+    // Finding the largest group takes exponential time. A smaller one only understates the
+    // tolerance.
     loop {
         let conflicts = |row| group.iter().filter(|other| !work_together(row, other)).count();
         match group.iter().map(|row| (conflicts(row), row.id)).max() {

@@ -1,5 +1,5 @@
-//! Change requests with their diffs. A party approves what it reads here, so nothing is truncated, and no
-//! byte of a key or value can pose as output.
+//! Change requests with their diffs. A party approves what it reads here, so nothing is truncated,
+//! and no byte of a key or value can pose as output.
 
 use super::{KeyJson, ValueJson, quote_truncated};
 use crate::governance::policies::ListedPolicy;
@@ -18,7 +18,8 @@ use std::time::{Duration, Instant};
 /// Unchanged lines around a changed one.
 const CONTEXT_LINES: usize = 3;
 
-/// Maximum characters of a value on one line. A line that the terminal wraps could begin with any sign.
+/// Maximum characters of a value on one line. A line that the terminal wraps could begin with any
+/// sign.
 const LINE_WIDTH: usize = 72;
 
 /// Diffs with more rows may not fit on a screen, so a summary follows them.

@@ -2,8 +2,9 @@
 //!
 //! # Invariants
 //!
-//! - A report sets only its own replica's end of an arrow, and marks only its own lane. The one exception: a
-//!   sender's end moves by at most [`MAX_CLOCK_ERROR_US`], so that no arrow points back in time.
+//! - A report sets only its own replica's end of an arrow, and marks only its own lane. The one
+//!   exception: a sender's end moves by at most [`MAX_CLOCK_ERROR_US`], so that no arrow points
+//!   back in time.
 //! - Each replica has its own share of the memory, so a flood displaces only its author's events.
 //! - All times lie in the recent past.
 

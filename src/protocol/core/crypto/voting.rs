@@ -28,7 +28,8 @@ impl VotingSecret {
 
     /// The secret of the key that follows this one.
     ///
-    /// `random` is new in each process. So a previous copy of this secret does not give the next one.
+    /// `random` is new in each process. So a previous copy of this secret does not give the next
+    /// one.
     pub fn next(&self, random: &[u8; 32]) -> VotingSecret {
         VotingSecret(Digest::of_parts(&[b"quorate1 nextkey", random, &self.0]).0)
     }

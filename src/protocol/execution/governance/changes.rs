@@ -60,7 +60,8 @@ impl<'a, 'tree> Draft<'a, 'tree> {
         self.proposal.is_some_and(|proposal| proposal.id.proposer == *name)
     }
 
-    /// Requires that the name is no party's, or the proposer's own (GV-5). That includes removed parties.
+    /// Requires that the name is no party's, or the proposer's own (GV-5). That includes removed
+    /// parties.
     fn require_own_name(&self, name: &Name, refusal: impl Into<CommandRefusal>) -> Outcome {
         ensure(self.is_proposer(name) || !entries::was_admin(&self.registry, name), refusal)
     }
@@ -126,8 +127,8 @@ impl<'a, 'tree> Draft<'a, 'tree> {
         Ok(self.registry.set_policy(&protection)?)
     }
 
-    /// Whether a new party with this name would get the keys, the say or the output of another. A restored cluster
-    /// knows the parties before it only as owners and from policies.
+    /// Whether a new party with this name would get the keys, the say or the output of another. A
+    /// restored cluster knows the parties before it only as owners and from policies.
     fn is_name_used(&self, name: &Name) -> bool {
         entries::was_admin(&self.registry, name)
             || name.as_str() == Owner::Nobody.to_string()
@@ -228,7 +229,8 @@ impl<'a, 'tree> Draft<'a, 'tree> {
         }
         let at = self.registry.moment();
         plan.adopt(self.plan.clone(), self.current, at.time)?;
-        // This comes last: it covers clients that the same changes added, and it is the expensive part.
+        // This comes last: it covers clients that the same changes added, and it is the expensive
+        // part.
         let also_revoked = self.revoke_orphans();
         ensure(self.registry.has_clients(), CommandRefusal::LastClient)?;
         let applied =

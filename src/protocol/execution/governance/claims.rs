@@ -1,8 +1,9 @@
 //! Refuses a proposal that misstates the state (GV-2).
 //!
-//! A proposal repeats the values that it replaces, so that an administrator without a connection can read it.
-//! Some of them also decide who must approve. A faulty proposer may state anything, so they are checked when the
-//! proposal is opened. Once is enough: if one of them changes later, the proposal is stale (GV-8).
+//! A proposal repeats the values that it replaces, so that an administrator without a connection
+//! can read it. Some of them also decide who must approve. A faulty proposer may state anything, so
+//! they are checked when the proposal is opened. Once is enough: if one of them changes later, the
+//! proposal is stale (GV-8).
 
 use crate::next_epoch::NextEpoch;
 use quorate_core::name::Name;

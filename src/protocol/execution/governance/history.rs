@@ -1,9 +1,10 @@
 //! Makes an approval valid only for the state that its approver saw (GV-8).
 //!
-//! A comparison of values cannot do that: a policy that was lifted and set again looks as it did. So the state
-//! keeps a short history of *what* was changed. A proposal names the latest entry at the time at which it was
-//! written, its basis. It is stale as soon as a later entry has one of the subjects on which it depends. Nothing
-//! removes an entry that follows a known basis, so a stale proposal never becomes valid again.
+//! A comparison of values cannot do that: a policy that was lifted and set again looks as it did.
+//! So the state keeps a short history of *what* was changed. A proposal names the latest entry at
+//! the time at which it was written, its basis. It is stale as soon as a later entry has one of the
+//! subjects on which it depends. Nothing removes an entry that follows a known basis, so a stale
+//! proposal never becomes valid again.
 //!
 //! | name | value |
 //! | --- | --- |
@@ -51,8 +52,8 @@ pub fn basis_of(state: &State) -> Basis {
     decode(state.system(LATEST.as_bytes()).expect("the first state has a basis"))
 }
 
-/// Makes all proposals so far stale that depend on one of these subjects, also those that were never opened.
-/// `chain` is the hash chain up to the current batch.
+/// Makes all proposals so far stale that depend on one of these subjects, also those that were
+/// never opened. `chain` is the hash chain up to the current batch.
 pub(crate) fn record(registry: &mut Registry<'_>, chain: Digest, changed: List<Subject>) {
     let position = latest(registry).position + 1;
     append(registry, &Entry { basis: Basis { position, chain }, changed });

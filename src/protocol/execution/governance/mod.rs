@@ -1,4 +1,5 @@
-//! Executes commands: who may change replicas, clients, policies, parameters and administrators (GV, CM-6).
+//! Executes commands: who may change replicas, clients, policies, parameters and administrators
+//! (GV, CM-6).
 //!
 //! # Invariants
 //!
@@ -85,8 +86,8 @@ impl Governance<'_, '_> {
         let stored = self.find(id).ok_or(CommandRefusal::NoProposal)?;
         let is_open = stored.status.is_open();
         let result = Ok(Response::Proposal(stored.signed, stored.status));
-        // The proposer chooses the size. A larger result would be replaced by a refusal of the service,
-        // which the client cannot tell from a broken cluster.
+        // The proposer chooses the size. A larger result would be replaced by a refusal of the
+        // service, which the client cannot tell from a broken cluster.
         let bytes = wire::encode(&result).len() as u64;
         let limit = self.current.parameters.result_bytes;
         if bytes > limit {
@@ -186,7 +187,8 @@ impl Governance<'_, '_> {
             let recorded: Vec<_> =
                 signed.votes.into_iter().filter(|vote| stored.signed.record(*vote)).collect();
             let approvers = stored.signed.voters(AdminVerdict::Approve);
-            // Votes are public. Others must not choose the moment at which a blocked proposal is executed.
+            // Votes are public. Others must not choose the moment at which a blocked proposal is
+            // executed.
             let is_retry = repeats_enough
                 && carrier.is_party_client()
                 && carrier.is_current_key(&key)
@@ -217,8 +219,9 @@ impl Governance<'_, '_> {
         let by = Approvers::Admins(proposal.id.clone(), approvers);
         match self.apply(proposal.changes.clone(), Some(proposal), by) {
             Ok(record) => {
-                // What a party decides alone must not push other changes out of the state (GV-7). Nor may
-                // it make proposals stale: it could escape each revocation by rotating a key (GV-8).
+                // What a party decides alone must not push other changes out of the state (GV-7).
+                // Nor may it make proposals stale: it could escape each revocation by rotating a
+                // key (GV-8).
                 if !proposal.is_owners_decision() {
                     entries::keep_change(self.registry, &record);
                     let changed = proposal.changes.iter().flat_map(Change::subjects);

@@ -89,8 +89,8 @@ pub(super) fn remove(data: &mut RawData<'_>, number: u64) {
     data.remove(&key_of(EDITS, number));
 }
 
-/// Drops all requests, for a restore. Numbers continue above the new revision, so that none of those that
-/// the old cluster gave out later means another request (RS-3).
+/// Drops all requests, for a restore. Numbers continue above the new revision, so that none of
+/// those that the old cluster gave out later means another request (RS-3).
 pub(crate) fn clear(data: &mut RawData<'_>, revision: u64) {
     let snapshot = data.snapshot();
     let numbers = Vec::from_iter(headers_after(&snapshot, 0).map(|header| header.request.number));

@@ -194,8 +194,8 @@ impl<'a> Requests<'a> {
         Ok(Edit { replaces: Some(modified), ..edit.clone() })
     }
 
-    /// The request to drop for a new one (PO-5). A party displaces only its own, unless those of removed
-    /// parties fill the store.
+    /// The request to drop for a new one (PO-5). A party displaces only its own, unless those of
+    /// removed parties fill the store.
     fn make_room(&mut self, party: &Name) -> Result<Option<u64>, PolicyError> {
         let mut kept = Vec::from_iter(entries::headers_after(self.snapshot, 0));
         let is_own = |header: &Header| header.request.proposer == *party;
@@ -255,8 +255,8 @@ impl<'a> Requests<'a> {
         Ok(effects)
     }
 
-    /// Closes the other requests for the keys of an executed one. Comparing revisions later would miss a key
-    /// that was created and deleted meanwhile.
+    /// Closes the other requests for the keys of an executed one. Comparing revisions later would
+    /// miss a key that was created and deleted meanwhile.
     fn made_stale_by(&self, executed: &Header) -> Vec<Header> {
         let others = entries::headers_after(self.snapshot, 0).filter(|other| {
             other.request.status == RequestStatus::Open

@@ -1,7 +1,7 @@
 //! Change requests: the only way to change keys under a consent policy (PO-3 to PO-5).
 //!
-//! A party proposes exact edits, and others approve them by the request's number, which is never reused.
-//! The approval that completes the consents executes the edits, in one revision.
+//! A party proposes exact edits, and others approve them by the request's number, which is never
+//! reused. The approval that completes the consents executes the edits, in one revision.
 //!
 //! | file | contents |
 //! | --- | --- |
@@ -24,7 +24,8 @@ use quorate_state::Protection;
 use quorate_state::policy::MAX_PARTIES;
 use std::collections::BTreeSet;
 
-/// A gateway shows requests as keys with this prefix. The store has none there, so that nobody can fake them (PO-2).
+/// A gateway shows requests as keys with this prefix. The store has none there, so that nobody can
+/// fake them (PO-2).
 pub const REQUESTS_PREFIX: &str = "/quorate/consent/";
 
 /// Maximum keys of a request.
@@ -33,7 +34,8 @@ pub const MAX_EDITS: usize = 32;
 /// Maximum bytes of the keys and values of a request.
 pub const MAX_REQUEST_BYTES: usize = 256 << 10;
 
-/// Requests that the store keeps for each proposing party. It drops the oldest closed one to make room.
+/// Requests that the store keeps for each proposing party. It drops the oldest closed one to make
+/// room.
 pub const MAX_REQUESTS: usize = 64;
 
 /// Requests that the store keeps in all.
@@ -42,8 +44,8 @@ pub const MAX_KEPT_REQUESTS: usize = MAX_REQUESTS * MAX_PARTIES;
 /// Maximum requests in one response to [`ConsentOperation::List`].
 pub const MAX_LISTED_REQUESTS: usize = 128;
 
-/// An operation on change requests. Reads need the right to read the policy's whole prefix. The others also
-/// need the right to write it, and a client of a party that the policy names.
+/// An operation on change requests. Reads need the right to read the policy's whole prefix. The
+/// others also need the right to write it, and a client of a party that the policy names.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum ConsentOperation {
     /// Opens a request, with the consent of the client's party.
@@ -54,7 +56,8 @@ pub enum ConsentOperation {
     Withdraw(u64),
     /// Asks for a request with its edits.
     Show(u64),
-    /// Asks for the next requests after this number. Only the last response has fewer than [`MAX_LISTED_REQUESTS`].
+    /// Asks for the next requests after this number. Only the last response has fewer than
+    /// [`MAX_LISTED_REQUESTS`].
     List(u64),
 }
 
@@ -65,7 +68,8 @@ pub struct Edit {
     pub key: Blob,
     /// The new value; none to delete the key.
     pub value: Option<Blob>,
-    /// The mod revision that the key must have; 0 if it must not exist. The store fills in a missing one.
+    /// The mod revision that the key must have; 0 if it must not exist. The store fills in a
+    /// missing one.
     pub replaces: Option<u64>,
 }
 
@@ -187,7 +191,8 @@ impl ConsentOperation {
         if let ConsentOperation::Propose(edits) = self { edits } else { &[] }
     }
 
-    /// Checks the rules that do not depend on the state. Every client can write edits that pass them.
+    /// Checks the rules that do not depend on the state. Every client can write edits that pass
+    /// them.
     pub(super) fn check(&self) -> Result<(), KvRefusal> {
         let ConsentOperation::Propose(edits) = self else { return Ok(()) };
         let bytes =

@@ -1,4 +1,5 @@
-//! Model of the rules that need no state: the sizes of an operation, and the shape of a transaction.
+//! Model of the rules that need no state: the sizes of an operation, and the shape of a
+//! transaction.
 //!
 //! The limits are written as numbers, as the documentation gives them.
 
@@ -68,7 +69,8 @@ fn check_edits(edits: &[Edit]) -> Outcome {
     Ok(())
 }
 
-/// The branches that must be taken for an action to be executed: each a block, and whether it matches.
+/// The branches that must be taken for an action to be executed: each a block, and whether it
+/// matches.
 type Conditions = Vec<(usize, bool)>;
 
 fn check_transaction(blocks: &[Block]) -> Outcome {

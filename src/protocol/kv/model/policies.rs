@@ -1,6 +1,7 @@
 //! Model of the policies and of change requests (PO).
 //!
-//! The store closes a request when another one changes its keys. The model looks at the history instead.
+//! The store closes a request when another one changes its keys. The model looks at the history
+//! instead.
 
 use super::{Draft, Keys, Store};
 use crate::{
@@ -32,7 +33,8 @@ struct Request {
 }
 
 impl Store {
-    /// Learns the policies and the clients, after anything in this batch that may have changed them.
+    /// Learns the policies and the clients, after anything in this batch that may have changed
+    /// them.
     pub fn follow(&mut self, policies: &[Protection], clients: &[ClientRecord], seq: u64) {
         let known = std::mem::take(&mut self.shared.clients);
         let stamp = |(index, client): (usize, &ClientRecord)| {

@@ -48,7 +48,8 @@ impl Retention {
         bytes
     }
 
-    /// Removes old changes after an operation that added this much. Gives up revisions while the history is too large.
+    /// Removes old changes after an operation that added this much. Gives up revisions while the
+    /// history is too large.
     pub(super) fn remove_old(&mut self, latest: u64, added_bytes: u64) {
         let before = self.bytes();
         let mut removed = 0;

@@ -37,7 +37,8 @@ impl Shared {
         (KvResult::from_bytes(&result).expect("a valid result"), work)
     }
 
-    /// Executes an operation of the tenant, and waits until its debt is repaid. Returns whether it succeeded.
+    /// Executes an operation of the tenant, and waits until its debt is repaid. Returns whether it
+    /// succeeded.
     fn prepare(&mut self, operation: &KvOperation) -> bool {
         let (result, _) = self.run(TENANT, operation);
         self.pass(MINUTE.times(9));
@@ -108,7 +109,8 @@ fn is_rate_limited(result: &KvResult) -> bool {
     matches!(result, KvResult::Refused(KvRefusal::Denied(Denial::RateLimited { .. })))
 }
 
-/// Replicas that count differently diverge. So a change of these numbers needs a new protocol version.
+/// Replicas that count differently diverge. So a change of these numbers needs a new protocol
+/// version.
 #[test]
 fn counts_are_stable() {
     let mut store = Shared::new(None, 20_000);
@@ -404,7 +406,8 @@ fn idle_watch_catches_up_without_scanning_the_changes_of_other_keys() {
     assert_eq!(events.iter().map(|event| event.revision).collect::<Vec<_>>(), [through + 1]);
 }
 
-/// The tenant first fills its quota slowly. Then a consumer without a quota deletes all that it writes.
+/// The tenant first fills its quota slowly. Then a consumer without a quota deletes all that it
+/// writes.
 #[test]
 fn client_with_quota_cannot_erase_the_history_through_a_consumer() {
     let mut store = Shared::new(Some(16 << 20), 32 << 20);

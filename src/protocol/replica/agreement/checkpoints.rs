@@ -96,8 +96,8 @@ pub(crate) struct Checkpoints {
 }
 
 impl Checkpoints {
-    /// Begins an epoch at its first checkpoint. Keeps this replica's own states and those that peers
-    /// fetch, unless they may be wrong.
+    /// Begins an epoch at its first checkpoint. Keeps this replica's own states and those that
+    /// peers fetch, unless they may be wrong.
     pub(crate) fn begin_epoch(&mut self, start: Seq) {
         if self.diverged {
             self.own.clear();
@@ -148,7 +148,8 @@ impl Checkpoints {
         !self.diverged && self.own.range(self.stable..).any(|(_, own)| own.saved)
     }
 
-    /// Whether this replica can restore a state from its own disk. True if there was no checkpoint yet.
+    /// Whether this replica can restore a state from its own disk. True if there was no checkpoint
+    /// yet.
     pub(crate) fn has_any_state_saved(&self) -> bool {
         self.highest_certified() == Seq::GENESIS || self.last_saved() > Seq::GENESIS
     }
@@ -312,8 +313,8 @@ impl Checkpoints {
         true
     }
 
-    /// Returns the highest certificate that this replica can act on, and the digest of its own state
-    /// at that number.
+    /// Returns the highest certificate that this replica can act on, and the digest of its own
+    /// state at that number.
     ///
     /// A different state shows a divergence immediately. An equal one counts only when it is on
     /// disk, because the log up to it is then deleted.
@@ -347,8 +348,8 @@ impl Checkpoints {
         }
     }
 
-    /// Keeps a fetched state, which ends a divergence. Drops the own states that may be wrong, and those that are
-    /// not on disk yet (SY-4).
+    /// Keeps a fetched state, which ends a divergence. Drops the own states that may be wrong, and
+    /// those that are not on disk yet (SY-4).
     pub(crate) fn add_fetched_state(
         &mut self,
         certificate: Verified<CheckpointCertificate>,
@@ -361,14 +362,15 @@ impl Checkpoints {
             // We do not know where the error began. Only certified states are known to be right.
             self.own.retain(|number, _| *number <= self.stable);
         }
-        // Dropping an unsaved state is safe, as is a crash before its write. This replica has not voted for it
-        // (CP-1), and has deleted no log record because of it (CP-2). Nobody needs that vote any more, because a
-        // quorum has certified the fetched state.
+        // Dropping an unsaved state is safe, as is a crash before its write. This replica has not
+        // voted for it (CP-1), and has deleted no log record because of it (CP-2). Nobody needs
+        // that vote any more, because a quorum has certified the fetched state.
         self.own.retain(|_, own| own.saved);
         self.add_state(seq, tree, false);
         self.last_fetched = seq;
-        // A higher certificate may come before the state is on disk, so this one must stay. Otherwise, a replica
-        // that fetches or saves states more slowly than its peers make them would never have a stable checkpoint.
+        // A higher certificate may come before the state is on disk, so this one must stay.
+        // Otherwise, a replica that fetches or saves states more slowly than its peers make them
+        // would never have a stable checkpoint.
         self.superseded.insert(seq, certificate);
     }
 }
@@ -394,8 +396,8 @@ impl Replica {
         self.try_begin_voting();
     }
 
-    /// Frees the states that peers no longer fetch. Each may hold millions of overwritten entries, so another
-    /// thread does it, as an answer to this replica itself without a message.
+    /// Frees the states that peers no longer fetch. Each may hold millions of overwritten entries,
+    /// so another thread does it, as an answer to this replica itself without a message.
     pub(crate) fn free_unused_states(&mut self) {
         let states = self.checkpoints.take_unused_states(self.now.instant);
         if !states.is_empty() {

@@ -123,7 +123,8 @@ impl Entries {
         self.decided(seq).filter(|certificate| self.has_batch(certificate.digest()))
     }
 
-    /// Returns up to `max` commit certificates from `start` on, for a peer. Small batches come with them.
+    /// Returns up to `max` commit certificates from `start` on, for a peer. Small batches come with
+    /// them.
     pub(crate) fn decided_from(&self, start: Seq, max: u64) -> Vec<PeerMessage> {
         let certificates = (start.0..start.plus(max).0).map_while(|seq| self.executable(Seq(seq)));
         let message = |certificate: &Verified<CommitCertificate>| {

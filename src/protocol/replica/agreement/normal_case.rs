@@ -369,7 +369,8 @@ impl Replica {
             return;
         }
 
-        // The slot knows only the votes since our last start. The guard also knows the earlier ones.
+        // The slot knows only the votes since our last start. The guard also knows the earlier
+        // ones.
         let body = Prepare { view: self.view(), seq, digest, by: self.id };
         if !self.vote_guard.allows(&body) {
             return;
@@ -483,7 +484,8 @@ impl Replica {
 
     /// Executes decided batches in order, up to the first gap (NC-9).
     ///
-    /// After much work, it pauses until the next tick, so that the replies leave and other inputs get their turn.
+    /// After much work, it pauses until the next tick, so that the replies leave and other inputs
+    /// get their turn.
     pub(crate) fn execute_decided(&mut self) {
         let before = self.executed();
         while self.execution_deadline().is_none() && self.execute_next() {}

@@ -5,8 +5,8 @@
 //! batch when all of these voted for it. A backup that waits too long checks the batch itself, and
 //! does not wait for the silent replicas for some time. So progress never depends on others.
 //!
-//! Safety does not depend on this file: [`quorate_message::verified_batch`] explains why `W` votes suffice,
-//! and its types forbid a vote for an unchecked batch.
+//! Safety does not depend on this file: [`quorate_message::verified_batch`] explains why `W` votes
+//! suffice, and its types forbid a vote for an unchecked batch.
 //!
 //! A proposed time is accepted in the same way: by the own clock, or with `W` votes (NC-6).
 
@@ -39,8 +39,8 @@ const FAST: Span = Span::milliseconds(10);
 pub(crate) struct CheckerTrust {
     /// Those that were silent or slow. This replica does not rely on them until the given time.
     distrusted: BTreeMap<ReplicaId, Instant>,
-    /// The average time of each from the arrival of a batch to its vote. A faulty one could always vote just
-    /// before the timeout.
+    /// The average time of each from the arrival of a batch to its vote. A faulty one could always
+    /// vote just before the timeout.
     usual: BTreeMap<ReplicaId, Latency>,
 }
 
@@ -153,8 +153,8 @@ impl Replica {
 
     /// Whether a proposed time is close to this replica's clock (NC-6).
     ///
-    /// The proposal has aged on its way. The extended timeout is the estimate of that delay, and grows if it is
-    /// too low.
+    /// The proposal has aged on its way. The extended timeout is the estimate of that delay, and
+    /// grows if it is too low.
     fn is_time_near(&self, time: Timestamp) -> bool {
         let age =
             self.watchdog.timeouts.view_change().plus(self.settings.max_extension(&self.epoch));
@@ -271,7 +271,8 @@ impl Replica {
         }
     }
 
-    /// Measures a checker whose vote for an unchecked batch has arrived, and distrusts it if it is slow.
+    /// Measures a checker whose vote for an unchecked batch has arrived, and distrusts it if it is
+    /// slow.
     pub(crate) fn measure_checker(&mut self, by: ReplicaId, seq: Seq) {
         let awaited = self
             .views

@@ -183,8 +183,8 @@ impl Replica {
         None
     }
 
-    /// Whether this new primary still has time to wait for missing batches. The first call in a view
-    /// starts that time.
+    /// Whether this new primary still has time to wait for missing batches. The first call in a
+    /// view starts that time.
     ///
     /// It waits for half of the backups' timeout. The other half remains for the new-view to reach
     /// them.

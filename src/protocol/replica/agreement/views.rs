@@ -41,8 +41,8 @@ impl Active {
 /// The state of a view change.
 #[derive(Default)]
 struct Changing {
-    /// Votes of the awaited view that have overtaken its new-view; at most one prepare and one commit of
-    /// each member for each number of the window.
+    /// Votes of the awaited view that have overtaken its new-view; at most one prepare and one
+    /// commit of each member for each number of the window.
     early_votes: BTreeMap<(VoteId, ReplicaId), EarlyVote>,
     /// Since when this replica, as the new primary, has lacked a chosen batch.
     missing_batches_since: Option<Instant>,
@@ -382,8 +382,8 @@ impl Views {
         view == self.current && !self.is_active()
     }
 
-    /// Keeps a vote until the new-view arrives. Otherwise it would be missed until it is repeated, and
-    /// writes would pause for that long.
+    /// Keeps a vote until the new-view arrives. Otherwise it would be missed until it is repeated,
+    /// and writes would pause for that long.
     pub(crate) fn keep_early_vote(&mut self, vote: EarlyVote) {
         let key = match &vote {
             EarlyVote::Prepare(vote) => (vote.body.id(), vote.body.by),

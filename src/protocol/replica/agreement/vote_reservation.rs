@@ -22,8 +22,8 @@ use crate::{Outgoing, Replica};
 use quorate_core::types::{Seq, View};
 use quorate_message::{Batch, PeerMessage, PrePrepare, Prepare, Signed};
 
-/// The votes that a reservation can cover. A commit is not one: after a crash, the replica must still show
-/// its prepared certificate in view changes.
+/// The votes that a reservation can cover. A commit is not one: after a crash, the replica must
+/// still show its prepared certificate in view changes.
 #[derive(Clone)]
 pub(crate) enum ReservableVote {
     PrePrepare(Signed<PrePrepare>, Batch),

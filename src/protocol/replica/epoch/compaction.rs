@@ -1,8 +1,8 @@
 //! What the log keeps when its older records are deleted (CP-2).
 //!
-//! Records about one number, such as votes, are obsolete once a stable checkpoint covers that number.
-//! The others say which key this replica has and which view it is in. A restart needs them however
-//! old they are, so each compacted log begins with a copy of them, its **head**.
+//! Records about one number, such as votes, are obsolete once a stable checkpoint covers that
+//! number. The others say which key this replica has and which view it is in. A restart needs them
+//! however old they are, so each compacted log begins with a copy of them, its **head**.
 
 use crate::{Compaction, Record, Replica};
 use quorate_message::{CheckpointCertificate, Signed};

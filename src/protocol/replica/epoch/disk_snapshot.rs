@@ -9,7 +9,8 @@ use quorate_message::{
 use quorate_state::Tree;
 use std::collections::BTreeMap;
 
-/// The part of a disk that a restore needs. It has no secret, and its signatures are not verified yet.
+/// The part of a disk that a restore needs. It has no secret, and its signatures are not verified
+/// yet.
 pub struct DiskSnapshot {
     epoch_proofs: Vec<EpochProof>,
     /// The latest saved state that has a certificate.
@@ -30,8 +31,9 @@ pub enum DiskError {
 }
 
 impl DiskSnapshot {
-    /// Takes the latest state that the log, the archive or an epoch proof certifies, all decided batches, and for
-    /// each other number above that state the prepared batch of the highest view (VC-5).
+    /// Takes the latest state that the log, the archive or an epoch proof certifies, all decided
+    /// batches, and for each other number above that state the prepared batch of the highest view
+    /// (VC-5).
     ///
     /// `foreign_proofs` are the epoch proofs of another disk. They may certify a later state.
     pub fn new(

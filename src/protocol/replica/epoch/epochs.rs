@@ -2,8 +2,8 @@
 //! an earlier one (EP).
 //!
 //! A new epoch is like a restart with an empty log, from the state at the last checkpoint. This
-//! replica keeps its state, the waiting requests and its view-change timeout. Everything else belongs
-//! to the epoch that ended.
+//! replica keeps its state, the waiting requests and its view-change timeout. Everything else
+//! belongs to the epoch that ended.
 
 use crate::agreement::entries::Entries;
 use crate::agreement::views::Views;
@@ -326,7 +326,8 @@ impl Replica {
             .filter(|replica| !self.may_have_data(*replica))
     }
 
-    /// The replicas that may connect: those that have just left, the members, and those that may join.
+    /// The replicas that may connect: those that have just left, the members, and those that may
+    /// join.
     pub fn contacts(&self) -> impl Iterator<Item = Contact<'_>> {
         let former = self.epoch.former_members();
         let members = &*self.epoch.members;
@@ -376,8 +377,8 @@ impl Replica {
         Ok(())
     }
 
-    /// Whether this replica has executed the last number of the epoch. Then it must not answer for the
-    /// epoch any more: the next one may have begun.
+    /// Whether this replica has executed the last number of the epoch. Then it must not answer for
+    /// the epoch any more: the next one may have begun.
     pub(crate) fn has_executed_epoch(&self) -> bool {
         self.executor.configuration().epoch > self.epoch.number()
     }

@@ -14,10 +14,12 @@ use quorate_message::{CheckpointCertificate, LedgerRecord, PreparedCertificate};
 const MAX_RETAINED_BYTES: usize = 512 << 20;
 
 impl Replica {
-    /// Retains the certificate of the latest saved state that has one, and the prepared batches above it. Returns
-    /// the number of that state. Usually it is the first state of the new epoch, so nothing is retained.
+    /// Retains the certificate of the latest saved state that has one, and the prepared batches
+    /// above it. Returns the number of that state. Usually it is the first state of the new epoch,
+    /// so nothing is retained.
     ///
-    /// Call this when the new epoch proofs are added, but the log is still that of the previous epoch.
+    /// Call this when the new epoch proofs are added, but the log is still that of the previous
+    /// epoch.
     pub(super) fn retain_for_restore(&mut self) -> Seq {
         let stable = self.checkpoints.certificate.as_deref().cloned();
         self.retained.extend(stable.map(LedgerRecord::Checkpoint));

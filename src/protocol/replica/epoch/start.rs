@@ -362,8 +362,8 @@ impl Replica {
         }
     }
 
-    /// The certificate of the stable checkpoint. Until the members have signed the start of an epoch again, the
-    /// proof of the epoch has it.
+    /// The certificate of the stable checkpoint. Until the members have signed the start of an
+    /// epoch again, the proof of the epoch has it.
     fn restored_certificate(&self) -> Option<Verified<CheckpointCertificate>> {
         if let Some(certificate) = &self.checkpoints.certificate {
             return Some(certificate.clone());

@@ -1,6 +1,7 @@
 //! How many bytes the primary has in progress (NC-3).
 //!
-//! More than the network carries in a second would only queue up there, ahead of all later requests.
+//! More than the network carries in a second would only queue up there, ahead of all later
+//! requests.
 
 use quorate_core::types::{Instant, Seq, Span};
 use quorate_message::Parameters;
@@ -18,7 +19,8 @@ const MAX_BATCHES: u64 = 2;
 #[derive(Default)]
 pub(super) struct Allowance {
     measured: u64,
-    /// For each unexecuted batch of this primary: when it was proposed, and the bytes in progress with it.
+    /// For each unexecuted batch of this primary: when it was proposed, and the bytes in progress
+    /// with it.
     proposed: VecDeque<(Seq, Instant, u64)>,
 }
 
@@ -34,7 +36,8 @@ impl Allowance {
     pub(super) fn on_executed(&mut self, executed: Seq, now: Instant) {
         while let Some((_, at, bytes)) = self.proposed.front().filter(|(seq, ..)| *seq <= executed)
         {
-            // A link may pass a short burst much faster than more data, so the allowance at most doubles.
+            // A link may pass a short burst much faster than more data, so the allowance at most
+            // doubles.
             let taken = now.since(*at).max(TARGET.halved());
             let fitting = bytes.saturating_mul(TARGET.0) / taken.0;
             self.measured = if taken > TARGET { fitting } else { fitting.max(self.measured) };

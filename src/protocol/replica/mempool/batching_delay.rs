@@ -19,7 +19,8 @@ const ENOUGH_ITEMS: RangeInclusive<usize> = 64..=256;
 /// Bytes that are enough for a batch.
 const ENOUGH_BYTES: usize = 64 << 10;
 
-/// In a distant cluster, one small batch may be in progress for each such part of the time that agreement takes.
+/// In a distant cluster, one small batch may be in progress for each such part of the time that
+/// agreement takes.
 const SMALL_BATCH_INTERVAL: Span = Span::milliseconds(5);
 
 /// Maximum items in a batch, and maximum bytes of all items together.
@@ -38,7 +39,8 @@ pub(super) struct BatchingDelay {
     expected_clients: usize,
     /// When the current delay began.
     since: Option<Instant>,
-    /// The shortest time from an own proposal to its execution. Unlike an average, it does not grow with the load.
+    /// The shortest time from an own proposal to its execution. Unlike an average, it does not grow
+    /// with the load.
     min_agreement: Option<Span>,
 }
 
@@ -106,7 +108,8 @@ impl BatchingDelay {
 
     /// Whether few enough batches are in progress that this one may be small.
     ///
-    /// Batches that wait for the network cost no CPU time, so a distant cluster allows more of them.
+    /// Batches that wait for the network cost no CPU time, so a distant cluster allows more of
+    /// them.
     fn allows_small_batch(&self, seq: Seq, replica: &Observation<'_>) -> bool {
         let for_distance = self.min_agreement.map_or(0, |time| time.0 / SMALL_BATCH_INTERVAL.0);
         seq.previous().since(replica.executed) < replica.settings.eager_batches.max(for_distance)

@@ -1,12 +1,12 @@
-//! The requests that wait to be ordered. **A mistake here makes a client wait**: its request is late,
-//! or it must send the request again.
+//! The requests that wait to be ordered. **A mistake here makes a client wait**: its request is
+//! late, or it must send the request again.
 //!
 //! # Invariants
 //!
 //! - The [`Mempool`] gets events and a read-only [`Observation`]. It returns items to propose or to
 //!   forward. It cannot sign, send or write anything.
-//! - It returns only items that it was given, unchanged. This is the one property that safety needs:
-//!   a primary verifies signatures when items arrive, not when it proposes them (OP-1).
+//! - It returns only items that it was given, unchanged. This is the one property that safety
+//!   needs: a primary verifies signatures when items arrive, not when it proposes them (OP-1).
 //! - Losing or repeating an item is harmless. Clients retry, and execution skips used numbers.
 //! - Its memory is bounded for each client (LI-1), and requesters are served in turn (NC-3).
 //!
@@ -140,8 +140,8 @@ impl Mempool {
         }
     }
 
-    /// Removes the requests of a session that have no open number left. No number above `through` was newly
-    /// executed.
+    /// Removes the requests of a session that have no open number left. No number above `through`
+    /// was newly executed.
     fn remove_settled(
         &mut self,
         (client, session): (ClientId, SessionId),
@@ -155,8 +155,8 @@ impl Mempool {
 
     /// Removes the items that a fetched state has settled.
     ///
-    /// The skipped batches may have refused requests, which need another place in the order. So only the
-    /// items of later batches still count as proposed.
+    /// The skipped batches may have refused requests, which need another place in the order. So
+    /// only the items of later batches still count as proposed.
     pub(crate) fn on_state_fetched(&mut self, replica: &Observation<'_>) {
         for client in self.pool.clients() {
             for session in self.pool.sessions_of(client) {

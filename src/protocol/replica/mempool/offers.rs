@@ -1,7 +1,7 @@
 //! How items get from a backup to the primary (NC-2).
 //!
-//! The primary has most of them from their clients. So a backup only *offers* their keys, and the primary fetches what
-//! it lacks and has room for.
+//! The primary has most of them from their clients. So a backup only *offers* their keys, and the
+//! primary fetches what it lacks and has room for.
 
 use super::{Mempool, Room, max_requests};
 use crate::observation::Observation;
@@ -67,7 +67,8 @@ impl Mempool {
         Some(Offer { sent: now, items })
     }
 
-    /// Returns the items that the primary fetches from the offer with this time, unless they were sent since.
+    /// Returns the items that the primary fetches from the offer with this time, unless they were
+    /// sent since.
     pub(crate) fn take_offered(
         &mut self,
         offered: Instant,
@@ -79,8 +80,8 @@ impl Mempool {
 
     // As the primary.
 
-    /// Returns the offered items to fetch. Every backup that offers one is asked: waiting for one would let it withhold
-    /// the item.
+    /// Returns the offered items to fetch. Every backup that offers one is asked: waiting for one
+    /// would let it withhold the item.
     pub(crate) fn choose_offered(
         &self,
         from: ReplicaId,
@@ -88,7 +89,8 @@ impl Mempool {
         replica: &Observation<'_>,
     ) -> Vec<ItemKey> {
         let is_wanted = |(key, is_open): &&(ItemKey, bool)| {
-            // If the backup has not executed the request yet, it soon will. It then offers what may remain of it.
+            // If the backup has not executed the request yet, it soon will. It then offers what may
+            // remain of it.
             self.pool.has_room(*key, Room::Of(from), max_requests(&replica.epoch.parameters))
                 && (!is_open || is_first_open(*key, replica))
         };

@@ -1,11 +1,12 @@
 //! The requests that this replica knows and has not executed.
 //!
-//! The primary picks batches from the pool, one requester after another (NC-3). A backup
-//! watches the pool to see that the primary orders them (VC-2). Each signed request has its own entry.
+//! The primary picks batches from the pool, one requester after another (NC-3). A backup watches
+//! the pool to see that the primary orders them (VC-2). Each signed request has its own entry.
 //!
-//! The requests of all sessions of a client share one queue for each lane, limited in count and in bytes (LI-6).
-//! Requests that find no room are dropped, and the client repeats them. At the primary, each backup has its own room in
-//! each queue, as large as the queue at that backup. So no requester can keep out an item that a backup waits for (NC-2).
+//! The requests of all sessions of a client share one queue for each lane, limited in count and in
+//! bytes (LI-6). Requests that find no room are dropped, and the client repeats them. At the
+//! primary, each backup has its own room in each queue, as large as the queue at that backup. So no
+//! requester can keep out an item that a backup waits for (NC-2).
 
 use super::shares::Hold;
 use quorate_core::crypto::PublicKey;
@@ -27,7 +28,8 @@ const MAX_BYTES: usize = 1 << 30;
 /// Operations after which a batch is full. This many plain puts stay below its cap of work (NC-9).
 const ENOUGH_OPERATIONS: u64 = 4_096;
 
-/// Only the oldest unproposed items of a queue are offered, up to this many bytes; one larger item is allowed.
+/// Only the oldest unproposed items of a queue are offered, up to this many bytes; one larger item
+/// is allowed.
 const MAX_OFFERED_BYTES: usize = 1 << 20;
 
 /// Bytes of ordered requests that count as another operation of a share (LI-6).
@@ -36,8 +38,8 @@ const BYTES_PER_OPERATION: usize = 1 << 10;
 /// The replica or client that sent an item. The primary serves requesters in turn.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Requester {
-    /// A replica that announces a voting key. Queued apart from timer reports, so that ordering those
-    /// cannot mask a censored key.
+    /// A replica that announces a voting key. Queued apart from timer reports, so that ordering
+    /// those cannot mask a censored key.
     NextKey(ReplicaId),
     /// A replica that reports timers.
     TimerReport(ReplicaId),
@@ -155,7 +157,8 @@ impl Pool {
         }
     }
 
-    /// Adds an item, unless it waits already or its requester has no room. Returns whether it was added.
+    /// Adds an item, unless it waits already or its requester has no room. Returns whether it was
+    /// added.
     pub(super) fn insert(
         &mut self,
         item: BatchItem,
@@ -244,12 +247,14 @@ impl Pool {
         })
     }
 
-    /// Picks the items of a batch: one of each requester in turn, until the batch is full. Drops stale items.
+    /// Picks the items of a batch: one of each requester in turn, until the batch is full. Drops
+    /// stale items.
     ///
-    /// The first item that does not fit begins the next batch, and those of other requesters fill this one. So large items
-    /// get their turn, and do not cost small ones theirs.
+    /// The first item that does not fit begins the next batch, and those of other requesters fill
+    /// this one. So large items get their turn, and do not cost small ones theirs.
     ///
-    /// `admit` gets the requester and the bytes of its next item. A hold stays until [`Pool::review_holds`].
+    /// `admit` gets the requester and the bytes of its next item. A hold stays until
+    /// [`Pool::review_holds`].
     pub(super) fn pick(
         &mut self,
         (max_items, max_bytes): (usize, usize),
@@ -330,7 +335,8 @@ impl Pool {
 
     /// Counts an ordered request, and restarts the timers of its queue after each full share.
     ///
-    /// Repeated requests take up the share, too. But with these alone, a faulty primary cannot stop the timers.
+    /// Repeated requests take up the share, too. But with these alone, a faulty primary cannot stop
+    /// the timers.
     pub(super) fn count_ordered(&mut self, item: &ExecutedItem, share: u64, now: Instant) {
         let Some(queue) = self.queues.get_mut(&requester_of(item.key)) else { return };
         queue.ordered_operations += item.operations + (item.bytes / BYTES_PER_OPERATION) as u64;
@@ -397,7 +403,8 @@ impl Pool {
         }
     }
 
-    /// Marks a request that its batch has skipped as unproposed, and gives its client the next turn.
+    /// Marks a request that its batch has skipped as unproposed, and gives its client the next
+    /// turn.
     pub(super) fn propose_again(&mut self, key: ItemKey) {
         let requester = requester_of(key);
         let Some(queue) = self.queues.get_mut(&requester) else { return };
@@ -469,8 +476,8 @@ impl Pool {
         }
     }
 
-    /// Removes the requests of a session that have no open number left. Checks only those that begin at or
-    /// below `acknowledged` or `through`.
+    /// Removes the requests of a session that have no open number left. Checks only those that
+    /// begin at or below `acknowledged` or `through`.
     pub(super) fn remove_settled(
         &mut self,
         (client, session): (ClientId, SessionId),
@@ -480,7 +487,8 @@ impl Pool {
     ) {
         let mut settled = Vec::new();
         for queue in self.queues_of(client) {
-            // Requests may overlap. Each search for an open number continues where the last one ended.
+            // Requests may overlap. Each search for an open number continues where the last one
+            // ended.
             let mut searched_to = acknowledged.0;
             for (key, pending) in queue.items.range(lowest_key(client, session)..) {
                 let ItemKey::Request(request) = key else { break };
@@ -525,8 +533,8 @@ impl Pool {
         self.queues.values().filter_map(start).min()
     }
 
-    /// Returns the keys for an offer: the oldest unproposed items of each queue in turn, as far as they were
-    /// not offered since `repeats_before`.
+    /// Returns the keys for an offer: the oldest unproposed items of each queue in turn, as far as
+    /// they were not offered since `repeats_before`.
     pub(super) fn offer(&mut self, repeats_before: Instant, now: Instant) -> Vec<ItemKey> {
         let mut due = Vec::new();
         for queue in self
@@ -806,7 +814,8 @@ mod tests {
         assert_eq!(pool.oldest(), None);
     }
 
-    /// A renewal may be executed where the first version is refused. Any key can sign in the name of a client.
+    /// A renewal may be executed where the first version is refused. Any key can sign in the name
+    /// of a client.
     #[test]
     fn each_signed_request_has_its_own_entry() {
         let changes: [fn(&mut Request); 4] = [

@@ -1,15 +1,16 @@
 //! How much the primary proposes for one client, however its requests arrive (LI-6).
 //!
-//! The primary holds a queue back while it has its share of operations in progress, or while its client
-//! adds too much to the ledger. Backups must not blame it for either. So it holds a queue back only for
-//! reasons that they see in the executed batches, too.
+//! The primary holds a queue back while it has its share of operations in progress, or while its
+//! client adds too much to the ledger. Backups must not blame it for either. So it holds a queue
+//! back only for reasons that they see in the executed batches, too.
 
 use super::pool::{Pool, Requester};
 use crate::observation::Observation;
 use quorate_core::types::{Instant, RateLimit, Span};
 use std::collections::BTreeMap;
 
-/// Operations that one queue may have in progress, in client windows. One process never reaches this.
+/// Operations that one queue may have in progress, in client windows. One process never reaches
+/// this.
 const WINDOWS_IN_PROGRESS: u64 = 2;
 
 /// For how long in advance a client may use its ledger rate.
@@ -52,9 +53,9 @@ pub(super) enum Hold {
 impl Shares {
     /// Returns why the primary holds a queue back now, if it does.
     ///
-    /// After its burst, a queue gets one request at a time, and a pause after each. That request goes
-    /// ahead of all others of its client. Else one of these could use up its numbers, and it would pass
-    /// as a replay, without a pause.
+    /// After its burst, a queue gets one request at a time, and a pause after each. That request
+    /// goes ahead of all others of its client. Else one of these could use up its numbers, and it
+    /// would pass as a replay, without a pause.
     pub(super) fn hold(
         &self,
         requester: Requester,
@@ -98,7 +99,8 @@ impl Shares {
         }
     }
 
-    /// Starts the pause after a new request. With pauses for replays, a faulty primary could stop the timers.
+    /// Starts the pause after a new request. With pauses for replays, a faulty primary could stop
+    /// the timers.
     pub(super) fn on_executed(
         &mut self,
         requester: Requester,

@@ -96,7 +96,8 @@ impl AgreedTimers {
 
     /// Learns the timers of a fetched state. Measurements in progress continue.
     pub(crate) fn resume(&mut self, state: &State, now: Instant) {
-        // This includes timers that ended earlier: their reports may have been dropped during the transfer.
+        // This includes timers that ended earlier: their reports may have been dropped during the
+        // transfer.
         self.followed = None;
         self.track_started(state, now);
     }
@@ -130,7 +131,8 @@ impl AgreedTimers {
         self.updated = now;
     }
 
-    /// Returns timers that have ended by this replica's clock, and forgets those that `is_open` denies.
+    /// Returns timers that have ended by this replica's clock, and forgets those that `is_open`
+    /// denies.
     fn take_ended(&mut self, is_open: impl Fn(u64, Seq) -> bool) -> Vec<(u64, Seq)> {
         let mut ended = Vec::new();
         while let Some((end, id)) =

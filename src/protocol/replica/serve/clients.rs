@@ -128,7 +128,8 @@ impl Replica {
         Ok(())
     }
 
-    /// Tells a process which of its requests wait here, after all answers to its earlier messages (TR-2).
+    /// Tells a process which of its requests wait here, after all answers to its earlier messages
+    /// (TR-2).
     fn on_client_marker(&mut self, from: ClientProcess, sent: Instant, session: SessionId) {
         let waiting =
             self.mempool.pool().waiting_of((from.client, session)).take(MAX_OFFERED).collect();
@@ -153,8 +154,8 @@ impl Replica {
         self.out.reply(from, ToClient::Session { nonce, epoch, executed, bound, view });
     }
 
-    /// Tells a process the highest of these numbers that is acknowledged or expired (CL-12). If the process
-    /// still needs such a number, it has not acknowledged it.
+    /// Tells a process the highest of these numbers that is acknowledged or expired (CL-12). If the
+    /// process still needs such a number, it has not acknowledged it.
     fn report_expiry(
         &mut self,
         to: ClientProcess,
@@ -222,7 +223,8 @@ impl Replica {
     ) -> Result<(), Reject> {
         let state = self.executor.state();
         let (certificate, epoch) = self.stable_proof();
-        // A proof shows parts of other keys, too. The current rights count, not those at the checkpoint.
+        // A proof shows parts of other keys, too. The current rights count, not those at the
+        // checkpoint.
         let may_prove = self.may_read_all(from.client) && state.proof_range(&operation).is_some();
         let tree =
             certificate.as_ref().and_then(|stable| self.checkpoints.state(stable.seq())).cloned();

@@ -77,7 +77,8 @@ impl DeferredAnswer {
         self.to
     }
 
-    /// Whether it belongs to a watch. Pages must stay in order, but other answers may overtake them.
+    /// Whether it belongs to a watch. Pages must stay in order, but other answers may overtake
+    /// them.
     pub fn is_page(&self) -> bool {
         self.is_page
     }

@@ -40,19 +40,20 @@ const MAX_QUERY_BYTES: usize = 16 << 20;
 /// Time after which a waiting query is dropped. Its client has sent an ordered read by then.
 const QUERY_TIMEOUT: Span = Span::seconds(10);
 
-/// The work after which a step answers no more waiting queries, so that they do not delay other inputs. Queries
-/// that wait for a change have as much again, and so do streams.
+/// The work after which a step answers no more waiting queries, so that they do not delay other
+/// inputs. Queries that wait for a change have as much again, and so do streams.
 pub(super) const WORK_PER_STEP: Work = PLAIN_READ.times(64);
 
-/// The work of a plain read. The price of its message covers it (LI-2), and any query counts at least as much
-/// in a step.
+/// The work of a plain read. The price of its message covers it (LI-2), and any query counts at
+/// least as much in a step.
 pub(super) const PLAIN_READ: Work = Work(16_000);
 
 /// A client's query about the latest state.
 pub(crate) enum Query {
     /// A quorum read.
     Read(RequestNumber, Blob),
-    /// The unlisted key and the first number of a request. Its process is told if the key is still unlisted (CL-12).
+    /// The unlisted key and the first number of a request. Its process is told if the key is still
+    /// unlisted (CL-12).
     Refusal(PublicKey, RequestNumber),
 }
 
@@ -253,7 +254,8 @@ impl Replica {
         self.reads.streams.len()
     }
 
-    /// Returns the number that must be executed before a read is answered; none if reads are refused.
+    /// Returns the number that must be executed before a read is answered; none if reads are
+    /// refused.
     pub fn read_barrier(&self) -> Option<Seq> {
         self.may_answer_reads().then(|| self.reads.barrier())
     }
@@ -282,7 +284,8 @@ impl Replica {
         })
     }
 
-    /// Answers the woken watches and the queries whose barrier was executed, up to a limit for one step.
+    /// Answers the woken watches and the queries whose barrier was executed, up to a limit for one
+    /// step.
     pub(crate) fn answer_pending_reads(&mut self) {
         let now = self.now.instant;
         let may_answer = self.may_answer_reads();
@@ -328,8 +331,8 @@ impl Replica {
         }
     }
 
-    /// Answers a query that has arrived at this time, or keeps it until the data changes. Returns the work
-    /// that this took.
+    /// Answers a query that has arrived at this time, or keeps it until the data changes. Returns
+    /// the work that this took.
     fn answer_query(&mut self, from: ClientProcess, query: Query, since: Instant) -> Work {
         let epoch = self.epoch.number();
         match query {
@@ -349,7 +352,8 @@ impl Replica {
         Work(0)
     }
 
-    /// Answers a cheap read immediately, defers an expensive one, and keeps one that waits for a change.
+    /// Answers a cheap read immediately, defers an expensive one, and keeps one that waits for a
+    /// change.
     fn answer_read(
         &mut self,
         from: ClientProcess,

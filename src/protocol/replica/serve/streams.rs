@@ -5,12 +5,14 @@
 //! far it has got and how many more bytes it will take. Both sides count the bytes since the stream
 //! began, as TCP does, so a repeated grant gives no extra credit.
 //!
-//! The event loop makes cheap pages itself. The worker makes the others, and the replica does not learn where
-//! they end. So a deferred page uses up all credit, and the client's next grant tells the position.
+//! The event loop makes cheap pages itself. The worker makes the others, and the replica does not
+//! learn where they end. So a deferred page uses up all credit, and the client's next grant tells
+//! the position.
 //!
-//! Pages are not paid from the budget for the client's requests. Otherwise watches that catch up would use it up, and
-//! the client's lease renewals would wait until it has lost its locks. Instead, the event loop gives the pages of each
-//! client a small share of its time, and the worker has a budget for the rest.
+//! Pages are not paid from the budget for the client's requests. Otherwise watches that catch up
+//! would use it up, and the client's lease renewals would wait until it has lost its locks.
+//! Instead, the event loop gives the pages of each client a small share of its time, and the worker
+//! has a budget for the rest.
 
 use super::deferred::DeferredAnswer;
 use super::reads::{PLAIN_READ, WORK_PER_STEP};
@@ -34,16 +36,19 @@ const LIMIT: Usage = Usage { streams: 1 << 14, bytes: 32 << 20 };
 /// The work above which a page is deferred.
 const MAX_INLINE_WORK: Work = Work(WORK_PER_STEP.0 / 2);
 
-/// The event loop spends at most one sixteenth of its time on the pages of a client. The worker makes the others.
+/// The event loop spends at most one sixteenth of its time on the pages of a client. The worker
+/// makes the others.
 const INLINE_SHARE: u64 = 16;
 
 /// How far a client's pages may run ahead of that share.
 const INLINE_RESERVE: Span = Span::milliseconds(250);
 
-/// The work that uses one byte of credit. It bounds what a stream costs before the client must ask for more.
+/// The work that uses one byte of credit. It bounds what a stream costs before the client must ask
+/// for more.
 const WORK_PER_CREDIT: u64 = 8;
 
-/// Average time between two pages of one client that no grant has asked for. Later pages have more events each.
+/// Average time between two pages of one client that no grant has asked for. Later pages have more
+/// events each.
 const PAGE_INTERVAL: Span = Span::microseconds(250);
 
 /// Delayed pages leave together, at multiples of this time.
@@ -129,7 +134,8 @@ impl Streams {
 
     /// Whether a woken stream may send a page now. If not, it is woken again when it may.
     ///
-    /// A grant pays only for the page that answers it (LI-2), and one write can wake all streams of a client.
+    /// A grant pays only for the page that answers it (LI-2), and one write can wake all streams of
+    /// a client.
     fn take_turn(&mut self, key: StreamKey, stream: &mut Stream, now: Instant) -> bool {
         if stream.turn.is_none() && !stream.owes_page {
             let rate = &mut self.rates.entry(key.0.client).or_default().pages;
@@ -233,7 +239,8 @@ impl Streams {
         }
     }
 
-    /// Takes out the next stream to examine, with the time of its last grant. Forgets those that have ended.
+    /// Takes out the next stream to examine, with the time of its last grant. Forgets those that
+    /// have ended.
     fn take_woken(&mut self, now: Instant) -> Option<(StreamKey, Stream, Instant)> {
         loop {
             let key = self.index.take_woken()?;
@@ -250,7 +257,8 @@ impl Streams {
         }
     }
 
-    /// Puts an examined stream back, until one of these keys changes. Without keys, it is examined again.
+    /// Puts an examined stream back, until one of these keys changes. Without keys, it is examined
+    /// again.
     fn put_back(&mut self, key: StreamKey, stream: Stream, granted: Instant, awaited: Awaited) {
         let has_more = awaited.is_none();
         let entry = self.index.add(key, granted, awaited.unwrap_or_default());
@@ -289,7 +297,8 @@ impl Replica {
         self.reads.streams.cancel((from, watch));
     }
 
-    /// Sends the pages of the woken streams, up to a limit for one step. The replica must be able to answer reads.
+    /// Sends the pages of the woken streams, up to a limit for one step. The replica must be able
+    /// to answer reads.
     pub(super) fn send_pages(&mut self) {
         let now = self.now.instant;
         let mut spent = Work(0);

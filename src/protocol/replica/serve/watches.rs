@@ -52,7 +52,8 @@ impl<T> Watches<T> {
         }
     }
 
-    /// Wakes the watches whose time of arrival meets a condition, which must hold for all earlier times, too.
+    /// Wakes the watches whose time of arrival meets a condition, which must hold for all earlier
+    /// times, too.
     pub(super) fn wake_oldest(&mut self, is_due: impl Fn(Instant) -> bool) {
         while let Some(id) = self.idle.keys().next().filter(|(since, _)| is_due(*since)) {
             self.wake_watch(*id);
@@ -173,7 +174,8 @@ fn find(mut tree: &Subtree, key: &[u8]) -> Option<WatchId> {
         if node.range.contains(key) {
             return Some(node.watch);
         }
-        // If a range on the left ends after the key but does not contain it, all on the right begin after it.
+        // If a range on the left ends after the key but does not contain it, all on the right begin
+        // after it.
         let [left, right] = &node.children;
         let ends_later = left.as_ref().is_some_and(|left| left.last_ending.is_before_end(key));
         tree = if ends_later { left } else { right };

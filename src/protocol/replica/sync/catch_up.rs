@@ -1,7 +1,7 @@
 //! Statuses, markers, responses to fetches, and fetches of commit certificates (TR-2, SY-1).
 //!
-//! Each replica reports its status to the others now and then. So replicas catch up after lost messages or a
-//! partition, even if no client sends a request.
+//! Each replica reports its status to the others now and then. So replicas catch up after lost
+//! messages or a partition, even if no client sends a request.
 
 use super::fetches::Missing;
 use super::sources::Download;
@@ -147,7 +147,8 @@ impl Replica {
         }
     }
 
-    /// Whether this replica is the primary, and only needs time for large messages to arrive (TR-3).
+    /// Whether this replica is the primary, and only needs time for large messages to arrive
+    /// (TR-3).
     fn awaits_transfer(&self) -> bool {
         let now = self.now.instant;
         let timeout = self.watchdog.timeouts.view_change();
@@ -260,7 +261,8 @@ impl Replica {
         }
         let is_prompt = |peer: ReplicaId| !self.sources.is_avoided(peer, now);
         let has_prompt = ahead.iter().any(|(peer, _)| is_prompt(*peer));
-        // Any peer can claim to be ahead, so a slow one must not keep this replica from asking a prompt one.
+        // Any peer can claim to be ahead, so a slow one must not keep this replica from asking a
+        // prompt one.
         let is_decided = |download: &Download| matches!(download, Download::Decided(_));
         let is_coming = if has_prompt {
             self.others().any(|peer| is_prompt(peer) && self.sources.has_open(peer, is_decided))
@@ -332,9 +334,10 @@ impl Replica {
 
     /// Begins a state transfer, unless it would not help. Returns whether it did.
     fn skip_to_best_checkpoint(&mut self) -> bool {
-        // The window moves only when the fetched state is on disk, so another state would not help before (SY-4).
-        // Keeping both would cost memory without a bound while the disk is full. Replacing the first would let a
-        // slow disk finish only states that are already dropped, so no checkpoint would ever become stable.
+        // The window moves only when the fetched state is on disk, so another state would not help
+        // before (SY-4). Keeping both would cost memory without a bound while the disk is full.
+        // Replacing the first would let a slow disk finish only states that are already dropped, so
+        // no checkpoint would ever become stable.
         if !self.checkpoints.is_fetched_state_saved() {
             return false;
         }

@@ -5,8 +5,9 @@ use quorate_core::wire::List;
 use quorate_message::{Marker, Parameters, StatusMessage};
 use std::collections::{BTreeMap, VecDeque};
 
-/// A backup gets no proposal while this many times `batch_bytes` are on their way to it. That is more than the
-/// primary has in progress, so only a backup that the others have left behind is skipped.
+/// A backup gets no proposal while this many times `batch_bytes` are on their way to it. That is
+/// more than the primary has in progress, so only a backup that the others have left behind is
+/// skipped.
 const MAX_UNTAKEN_BATCHES: u64 = 3;
 
 /// A proposal that its recipient may not have yet.
@@ -146,7 +147,8 @@ impl Deliveries {
         now: Instant,
     ) {
         let recipient = self.recipients.entry(to).or_default();
-        // A replica that does not vote confirms proposals only with its statuses. Their list must stay short.
+        // A replica that does not vote confirms proposals only with its statuses. Their list must
+        // stay short.
         let is_full = recipient.untaken.len() as u64 >= parameters.window;
         let merged =
             is_full.then(|| recipient.untaken.pop_back()).flatten().map_or(0, |last| last.bytes);

@@ -6,8 +6,8 @@
 //! primary may leave backups out. A signed proposal is equally good from any backup that has it.
 //! False votes cause little traffic, because only their voters are asked.
 //!
-//! Votes overtake proposals (TR-1), so on a slow link the primary's copy is usually on its way. Nothing is fetched
-//! while that copy is expected.
+//! Votes overtake proposals (TR-1), so on a slow link the primary's copy is usually on its way.
+//! Nothing is fetched while that copy is expected.
 
 use super::sources::{Attempts, Download};
 use crate::{Replica, To};
@@ -152,7 +152,8 @@ impl Replica {
             self.sources.on_proposal(from, seq, bytes, self.now.instant);
             self.fetches.examine_at(self.now.instant);
         }
-        // Such a batch has a certificate, so it is useful even if this replica has left the proposal's view.
+        // Such a batch has a certificate, so it is useful even if this replica has left the
+        // proposal's view.
         let wanted = self.fetches.contains(Missing::Batch(digest)).then(|| batch.clone());
         let mut result = self.on_pre_prepare(proposal, batch);
         if let Some(batch) = wanted.and_then(Proposed::exempt)

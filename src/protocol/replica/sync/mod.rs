@@ -1,5 +1,5 @@
-//! Catching up with other replicas. **A mistake here leaves a replica behind**, as long as the first
-//! two invariants hold.
+//! Catching up with other replicas. **A mistake here leaves a replica behind**, as long as the
+//! first two invariants hold.
 //!
 //! # Invariants
 //!

@@ -23,7 +23,8 @@ struct Peer {
     status: Option<StatusMessage>,
     /// When its last message arrived.
     heard: Option<Instant>,
-    /// When it was last heard while its status said that it awaits a transfer, and the view of that status.
+    /// When it was last heard while its status said that it awaits a transfer, and the view of that
+    /// status.
     awaited_transfer: Option<(View, Instant)>,
     /// Whether its connection has closed since.
     is_disconnected: bool,
@@ -104,8 +105,8 @@ impl Peers {
         }
     }
 
-    /// The latest time whose batches the peer is known to have executed. It stands still while the peer is
-    /// down, may not vote, or is stuck (VC-21).
+    /// The latest time whose batches the peer is known to have executed. It stands still while the
+    /// peer is down, may not vote, or is stuck (VC-21).
     pub(crate) fn caught_up_at(&self, peer: ReplicaId) -> Instant {
         self.peers.get(&peer).map_or(self.created, |peer| peer.caught_up_at.max(self.created))
     }

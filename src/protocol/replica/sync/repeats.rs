@@ -1,6 +1,7 @@
 //! Sends each peer only what it can take (NC-3), and repeats only what it has lost (VC-15).
 //!
-//! A status shows what its sender lacks, and which marker it has got. What was sent before that marker is lost.
+//! A status shows what its sender lacks, and which marker it has got. What was sent before that
+//! marker is lost.
 
 use crate::agreement::slot::Slot;
 use crate::serve::deferred::DeferredAnswer;
@@ -15,7 +16,8 @@ impl Replica {
         self.others().chain(self.deliveries.peers().filter(is_learner)).collect()
     }
 
-    /// Returns who gets a new proposal: all but those that have not taken the previous ones, if a quorum remains (NC-3).
+    /// Returns who gets a new proposal: all but those that have not taken the previous ones, if a
+    /// quorum remains (NC-3).
     pub(crate) fn proposal_recipients(&mut self, seq: Seq, bytes: u64) -> Vec<To> {
         let parameters = &self.epoch.parameters;
         let now = self.now.instant;

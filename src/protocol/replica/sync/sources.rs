@@ -1,7 +1,8 @@
 //! What this replica expects from each peer, and whom it asks next (TR-3, SY-1).
 //!
-//! A download that is *late* is requested from another peer, too. It still occupies its first source until the
-//! response arrives or a marker shows that it is *lost*. So a full link gets no further requests.
+//! A download that is *late* is requested from another peer, too. It still occupies its first
+//! source until the response arrives or a marker shows that it is *lost*. So a full link gets no
+//! further requests.
 
 use crate::ReplicaSettings;
 use quorate_core::types::{Digest, Instant, ReplicaId, Seq, Span};
@@ -23,7 +24,8 @@ const FIRST_BYTES: usize = 512 << 10;
 /// A source that took too long is avoided for this many times as long.
 const AVOIDANCE_FACTOR: u64 = 10;
 
-/// On a slow link, all sources take too long. They are used together if they differ by less than this factor.
+/// On a slow link, all sources take too long. They are used together if they differ by less than
+/// this factor.
 const TOLERANCE_FACTOR: u64 = 4;
 
 /// Something that one peer is asked for.
@@ -56,7 +58,8 @@ impl Attempts {
 
 #[derive(Default)]
 struct Source {
-    /// The downloads that are neither answered nor lost, each with the time of its request. The oldest is first.
+    /// The downloads that are neither answered nor lost, each with the time of its request. The
+    /// oldest is first.
     open: Vec<(Download, Instant)>,
     last_bytes: Option<usize>,
     /// When a response, a proposal or a piece of a large message last arrived.
@@ -77,7 +80,8 @@ impl Source {
         self.avoided_until.since(now).max(patience.avoidance(waited))
     }
 
-    /// Each kind has its own room. Otherwise, batches that no peer has any more could keep out the state that replaces them.
+    /// Each kind has its own room. Otherwise, batches that no peer has any more could keep out the
+    /// state that replaces them.
     fn has_room(&self, download: &Download) -> bool {
         let is_alike = |open: &Download| discriminant(open) == discriminant(download);
         let open = self.open.iter().filter(|(open, _)| is_alike(open)).count();
@@ -220,7 +224,8 @@ impl Sources {
         self.late_times(self.patience, is_meant).any(|late_at| late_at > now)
     }
 
-    /// Returns until when a primary's own copy of a proposal is expected, because earlier data still arrives.
+    /// Returns until when a primary's own copy of a proposal is expected, because earlier data
+    /// still arrives.
     pub(super) fn expects_proposal_until(&self, primary: ReplicaId, seq: Seq) -> Option<Instant> {
         let source = self.sources.get(&primary).filter(|source| source.proposed < seq)?;
         let timeout = self.patience.timeout;
@@ -251,8 +256,8 @@ impl Sources {
 
     /// Returns the peer to ask for a download now, if any, and notes the request.
     ///
-    /// Each candidate comes with a rank. Only the lowest rank is asked, so a caller that counts its attempts there
-    /// reaches all peers in the end.
+    /// Each candidate comes with a rank. Only the lowest rank is asked, so a caller that counts its
+    /// attempts there reaches all peers in the end.
     pub(super) fn ask(
         &mut self,
         download: &Download,

@@ -20,7 +20,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The time for which a peer that sent a brief part is asked last.
 const BRIEF_FOR: Span = Span::seconds(3);
 
-/// A part is brief if it has less than the requested size divided by this, and more of the subtree is needed.
+/// A part is brief if it has less than the requested size divided by this, and more of the subtree
+/// is needed.
 const BRIEF_DIVISOR: usize = 4;
 
 /// Approximate maximum bytes of one part.
@@ -30,13 +31,13 @@ const PART_BYTES: usize = parameters::PART_BYTES as usize;
 pub(crate) struct Transfer {
     target: Verified<CheckpointCertificate>,
     assembly: TreeDownload,
-    /// Only those that were asked may send a part: a faulty peer could hurry to answer all requests with as little
-    /// as possible.
+    /// Only those that were asked may send a part: a faulty peer could hurry to answer all requests
+    /// with as little as possible.
     requested: BTreeMap<Path, Request>,
     /// Peers that sent a wrong part, or do not have the state.
     excluded: BTreeSet<ReplicaId>,
-    /// When peers last sent a brief part. Correct ones do that if values are large. So these peers only come
-    /// after those that did not.
+    /// When peers last sent a brief part. Correct ones do that if values are large. So these peers
+    /// only come after those that did not.
     brief: BTreeMap<ReplicaId, Instant>,
 }
 
@@ -280,7 +281,8 @@ impl Replica {
         self.propose();
     }
 
-    /// Reports the changes after the one with this number, which a state transfer has skipped (GV-7).
+    /// Reports the changes after the one with this number, which a state transfer has skipped
+    /// (GV-7).
     fn report_skipped_changes(&mut self, last: u64) {
         let kept = quorate_execution::changes_after(self.executor.state(), last);
         let missed = self.executor.agreed().changes.saturating_sub(last + kept.len() as u64);

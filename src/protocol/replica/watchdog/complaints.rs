@@ -1,7 +1,8 @@
 //! Complaints, and when they end a view (VC-4, VC-6).
 //!
-//! A complaint says "I want this view or a later one". `W` complaints make every replica complain, and `Q`
-//! make it leave. So the faulty replicas cannot end a view, and no correct replica leaves one alone.
+//! A complaint says "I want this view or a later one". `W` complaints make every replica complain,
+//! and `Q` make it leave. So the faulty replicas cannot end a view, and no correct replica leaves
+//! one alone.
 
 use crate::ViewChangeReason;
 use quorate_core::types::{Committee, ReplicaId, View};

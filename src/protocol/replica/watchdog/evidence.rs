@@ -16,7 +16,8 @@ pub const MAX_EVIDENCE: usize = 64;
 const MAX_EVIDENCE_BYTES: u64 = 4 << 20;
 
 /// Maximum size of a record that a compacted log repeats, in bytes. A restart may forget larger
-/// ones, which only lets the accused be primary again: the node keeps the operators' copy in a file.
+/// ones, which only lets the accused be primary again: the node keeps the operators' copy in a
+/// file.
 pub const MAX_REPEATED_EVIDENCE_BYTES: usize = 64 << 10;
 
 /// Whether two records accuse the same replica of the same kind of conflict.
@@ -93,7 +94,8 @@ impl Accusations {
 
     /// Whether this replica skips a view, because its primary is proven faulty (VC-21).
     ///
-    /// With evidence against more than `f` replicas, it skips none: views might never stop changing.
+    /// With evidence against more than `f` replicas, it skips none: views might never stop
+    /// changing.
     pub(crate) fn skips(&self, view: View) -> bool {
         let committee = self.epoch.committee();
         let primary = committee.primary(view);

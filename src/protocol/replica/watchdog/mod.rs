@@ -1,8 +1,8 @@
 //! Decides when to leave a view. **A mistake here makes the cluster slow**, or stalls it: a faulty
 //! primary stays, or a correct one is replaced.
 //!
-//! A replica that is unhappy with the primary *complains*, and keeps voting. The view ends when enough
-//! replicas complain. There are four reasons, all in [`Watchdog::complaint_due`]:
+//! A replica that is unhappy with the primary *complains*, and keeps voting. The view ends when
+//! enough replicas complain. There are four reasons, all in [`Watchdog::complaint_due`]:
 //!
 //! | rule | the replica complains if |
 //! | --- | --- |
@@ -16,8 +16,8 @@
 //!
 //! # Invariants
 //!
-//! - The [`Watchdog`] gets events and a read-only [`Observation`]. It returns deadlines and reasons to
-//!   complain. It cannot sign, send or write anything, and leaving a view is safe at any time.
+//! - The [`Watchdog`] gets events and a read-only [`Observation`]. It returns deadlines and reasons
+//!   to complain. It cannot sign, send or write anything, and leaving a view is safe at any time.
 //! - The view-change timeout never grows beyond its configured maximum (VC-8). It also extends the
 //!   tolerance for the age of a proposal (NC-6).
 //!
@@ -119,7 +119,8 @@ impl Watchdog {
 
     /// Returns when and why this replica complains about its view, unless something happens before.
     ///
-    /// A primary that waits for a transfer gets more time while it is heard, and so does one that executes a heavy batch (TR-3).
+    /// A primary that waits for a transfer gets more time while it is heard, and so does one that
+    /// executes a heavy batch (TR-3).
     pub(crate) fn complaint_due(
         &self,
         pool: &Pool,
@@ -138,7 +139,8 @@ impl Watchdog {
         Some((extended.unwrap_or(due), why))
     }
 
-    /// Whether clients may have been unable to renew their leases at some point after this time (TM-4).
+    /// Whether clients may have been unable to renew their leases at some point after this time
+    /// (TM-4).
     pub(crate) fn is_stalled(&self, id: ReplicaId, view: View, since: Instant) -> bool {
         let was_executing = self.heavy_batch.is_some() || self.heavy_batch_at > Some(since);
         was_executing || self.is_overdue || self.complaints.has_complained(id, view)
@@ -210,7 +212,8 @@ impl Watchdog {
         self.restart_timers(now);
     }
 
-    /// Starts the timers and the term of a view. An extended wait for its new-view counts towards the term.
+    /// Starts the timers and the term of a view. An extended wait for its new-view counts towards
+    /// the term.
     pub(crate) fn on_enter_view(&mut self, settings: &ReplicaSettings, now: Instant) {
         let waited = self.waited_for_view;
         self.on_new_view(settings, now);
@@ -234,8 +237,8 @@ impl Watchdog {
         }
     }
 
-    /// Counts the time since the last charge towards the term, up to the limit of VC-2. A backup cannot tell an idle
-    /// cluster from one whose clients have not given up on the primary yet.
+    /// Counts the time since the last charge towards the term, up to the limit of VC-2. A backup
+    /// cannot tell an idle cluster from one whose clients have not given up on the primary yet.
     fn charge_term(&mut self, now: Instant) {
         let longest = self.timeouts.view_change().times(STARVATION_TIMEOUTS);
         let busy = now.since(self.charged_until).min(longest);
@@ -268,7 +271,8 @@ impl Watchdog {
         }
     }
 
-    /// Ends a term that is over: just after a stable checkpoint, view-changes have few certificates.
+    /// Ends a term that is over: just after a stable checkpoint, view-changes have few
+    /// certificates.
     pub(crate) fn on_stable_checkpoint(&mut self) {
         if self.term_left == Span::ZERO {
             self.grace_left = Span::ZERO;
@@ -319,7 +323,8 @@ pub(crate) fn next_view(replica: &Observation<'_>) -> View {
     view
 }
 
-/// Whether the primary and a quorum are known to have executed a number that this replica has executed.
+/// Whether the primary and a quorum are known to have executed a number that this replica has
+/// executed.
 fn have_others_executed(seq: Seq, replica: &Observation<'_>) -> bool {
     let done: Vec<_> =
         replica.peers.with_executed(seq).map(|(peer, _)| peer).chain([replica.id]).collect();
@@ -328,8 +333,8 @@ fn have_others_executed(seq: Seq, replica: &Observation<'_>) -> bool {
 
 /// Returns when the oldest undecided proposal arrived.
 ///
-/// After a restart, executed batches must be decided again: a peer that lacks them may find the commit
-/// certificates nowhere else.
+/// After a restart, executed batches must be decided again: a peer that lacks them may find the
+/// commit certificates nowhere else.
 fn oldest_undecided(replica: &Observation<'_>) -> Option<Instant> {
     let slots = replica
         .views
@@ -340,8 +345,8 @@ fn oldest_undecided(replica: &Observation<'_>) -> Option<Instant> {
 
 /// Whether this replica waits for its peers or for a checkpoint, not for the primary (VC-3).
 ///
-/// Replicas that have left the view do not count as ahead: the primary could send certificates only to
-/// one of them, and keep all others behind.
+/// Replicas that have left the view do not count as ahead: the primary could send certificates only
+/// to one of them, and keep all others behind.
 pub(crate) fn is_behind(replica: &Observation<'_>) -> bool {
     let executed = replica.executed;
     let certified = replica.checkpoints.highest_certified();

@@ -67,8 +67,8 @@ impl Timeouts {
 
     /// Halves the view-change timeout after an execution, at most once per timeout.
     ///
-    /// It stays while a request has waited for long. Otherwise a faulty primary could shrink it with
-    /// useless batches, until the view changes of correct primaries no longer fit.
+    /// It stays while a request has waited for long. Otherwise a faulty primary could shrink it
+    /// with useless batches, until the view changes of correct primaries no longer fit.
     pub(super) fn shrink(&mut self, oldest_request: Option<Instant>, now: Instant) {
         let half = self.view_change.halved();
         if now.since(self.shrunk) >= self.view_change

@@ -47,7 +47,8 @@ fn describe_command(command: &Command) -> Fields {
     }
 }
 
-/// The votes were verified with a request. Only the result shows whether the administrators are genuine.
+/// The votes were verified with a request. Only the result shows whether the administrators are
+/// genuine.
 fn describe_proposal(signed: &SignedProposal) -> Fields {
     let ChangeProposal { id, expires, admins, basis, changes } = &signed.proposal;
     fields! {

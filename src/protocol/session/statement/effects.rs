@@ -22,7 +22,8 @@ const SERVICE_DENIED: u32 = 0;
 /// The first byte of an operation of another service. A query has another one.
 const SERVICE_OPERATION: u8 = 0;
 
-/// How the result of such an operation begins if the service returned `Err`. No result of the store does.
+/// How the result of such an operation begins if the service returned `Err`. No result of the store
+/// does.
 const SERVICE_ERROR: [u8; 5] = [DONE, 1, 0, 0, 0];
 
 /// No refusal of the store is larger: it names at most two keys.

@@ -1,7 +1,8 @@
 //! Compares a statement with what the user wanted to know.
 //!
-//! Genuine signatures are not enough. A refused put, a transaction that took its other branch and a change
-//! request that nobody approved all have genuine receipts, which contain the key and the value.
+//! Genuine signatures are not enough. A refused put, a transaction that took its other branch and a
+//! change request that nobody approved all have genuine receipts, which contain the key and the
+//! value.
 
 use super::effects::{Ending, KeyChange};
 use super::operations::refusal_reason;
@@ -24,7 +25,8 @@ pub enum Expectation {
         key: Blob,
         /// The value that it wrote. `None` if it deleted the key, which need not have existed.
         value: Option<Blob>,
-        /// Parties that approved it in a change request. If there are none, one client may have acted alone.
+        /// Parties that approved it in a change request. If there are none, one client may have
+        /// acted alone.
         consent: Vec<Name>,
     },
     /// The proof of a read: the key had this value, or none, at some checkpoint.

@@ -73,7 +73,8 @@ fn report_receipt(receipt: &ProvedOperation) -> Report {
     }
 }
 
-/// Many readers stop at the first line, so it names each case in which the requested write did not happen.
+/// Many readers stop at the first line, so it names each case in which the requested write did not
+/// happen.
 fn warning_about(receipt: &ProvedOperation) -> Option<&'static str> {
     Some(match receipt.ending() {
         Ending::Refused => "The receipt proves that the operation was REFUSED.",
@@ -117,7 +118,8 @@ fn report_proof(proof: &ProvedKeys) -> Report {
     report_signed("proof", *epoch_end, proven, not_proven)
 }
 
-/// The report of a statement that a quorum has signed. It says if that quorum's epoch has ended (EP-9).
+/// The report of a statement that a quorum has signed. It says if that quorum's epoch has ended
+/// (EP-9).
 pub fn report_signed(
     kind: &'static str,
     epoch_end: Option<Seq>,
@@ -125,7 +127,8 @@ pub fn report_signed(
     not_proven: Fields,
 ) -> Report {
     let Some(end) = epoch_end else {
-        // The cluster id does not cover the epoch proofs, so anyone can remove them from a cluster file.
+        // The cluster id does not cover the epoch proofs, so anyone can remove them from a cluster
+        // file.
         let later_epochs = "This epoch may have ended without the verifier knowing. A quorum that\n\
             kept its voting keys could then have made this file.";
         return Report::new(kind, proven, not_proven.and(fields! { later_epochs }));

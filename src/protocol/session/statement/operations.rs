@@ -1,8 +1,8 @@
 //! Describes operations of the key-value store and their results.
 //!
 //! A result has a meaning only together with its operation: a count returns no items although keys
-//! exist, and a keys-only read returns empty values. A field that the operation did not ask for is left
-//! out. A result that does not fit its operation is shown as bytes.
+//! exist, and a keys-only read returns empty values. A field that the operation did not ask for is
+//! left out. A result that does not fit its operation is shown as bytes.
 
 use super::policies::{self, describe_request};
 use super::report::{Describe, FieldValue, Fields, fields, or_else};
@@ -40,7 +40,8 @@ fn describe_operation(operation: &KvOperation) -> Fields {
     match operation {
         KvOperation::Do(action) => describe_action(action),
         KvOperation::Txn(blocks) => {
-            // Blocks refer to each other by number: those of a refused transaction may form a cycle.
+            // Blocks refer to each other by number: those of a refused transaction may form a
+            // cycle.
             let blocks =
                 (0_u64..).zip(blocks).map(|(block, Block { compares, then, otherwise })| {
                     fields! { block, if: compares, then, else: otherwise }
@@ -233,8 +234,8 @@ fn describe_outcome(
             let (KvOperation::Txn(blocks), None) = (operation, action) else { return None };
             fields! { type: "txn", executed_blocks: describe_blocks(operation, blocks, outcomes)? }
         }
-        // The place of the outcome is an internal detail. The executed block has the same number as in
-        // the operation.
+        // The place of the outcome is an internal detail. The executed block has the same number as
+        // in the operation.
         KvOutcome::Nested(_place) => {
             let Action::Nested(block) = action? else { return None };
             fields! { type: "nested txn", block }

@@ -1,7 +1,8 @@
 //! A tree of named values, and its two renderings.
 //!
-//! Words come only from `&'static str`, and a verdict may add validated names. Bytes from a file can only be a [`FieldValue::Bytes`], which is
-//! always quoted and escaped. So a key, a value or a name cannot pose as output.
+//! Words come only from `&'static str`, and a verdict may add validated names. Bytes from a file
+//! can only be a [`FieldValue::Bytes`], which is always quoted and escaped. So a key, a value or a
+//! name cannot pose as output.
 
 use quorate_core::crypto::{ClusterId, PublicKey, Signature, SigningDomain};
 use quorate_core::hex::hex;
@@ -15,8 +16,8 @@ use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 use std::fmt;
 
-/// Maximum characters between the quotes on one line. A line that the terminal wraps could begin with
-/// text of the attacker's choice.
+/// Maximum characters between the quotes on one line. A line that the terminal wraps could begin
+/// with text of the attacker's choice.
 const QUOTED_WIDTH: usize = 48;
 
 /// A statement as it is shown: the proven facts, and what a reader must not conclude from them.
@@ -239,7 +240,8 @@ fn json_name(name: &str) -> &str {
     }
 }
 
-/// Bytes appear as `NAME`, which is null unless they are UTF-8, and as `NAME_hex`. Durations appear as `NAME_ms`.
+/// Bytes appear as `NAME`, which is null unless they are UTF-8, and as `NAME_hex`. Durations appear
+/// as `NAME_ms`.
 impl Serialize for Fields {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut object = serializer.serialize_map(None)?;
@@ -347,7 +349,8 @@ fn indented(lines: Vec<String>) -> impl Iterator<Item = String> {
     lines.into_iter().map(|line| format!("  {line}"))
 }
 
-/// Quotes bytes in ASCII, so that different bytes never look the same. Long ones continue on more lines.
+/// Quotes bytes in ASCII, so that different bytes never look the same. Long ones continue on more
+/// lines.
 fn quote(bytes: &[u8]) -> Text {
     let mut lines = Vec::new();
     let mut line = String::new();

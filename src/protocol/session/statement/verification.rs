@@ -25,8 +25,8 @@ pub enum Statement {
 
 /// The complete contents of a key range at a checkpoint.
 ///
-/// Nobody signs the client and the query in a proof file, so they are not part of the statement. The
-/// query only names a range, and the proof must be complete for that range.
+/// Nobody signs the client and the query in a proof file, so they are not part of the statement.
+/// The query only names a range, and the proof must be complete for that range.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct ProvedKeys {

@@ -78,8 +78,8 @@ fn large_request_waits_for_a_limited_time_while_the_primary_answers() {
     }
 }
 
-/// Retries would slow a busy cluster down further. But a primary that answers only after the retry, or just before
-/// it, gains little.
+/// Retries would slow a busy cluster down further. But a primary that answers only after the retry,
+/// or just before it, gains little.
 #[test]
 fn retry_follows_the_latency_up_to_a_limit() {
     let retry_after = |latency: fn(Span) -> Span| {

@@ -179,7 +179,8 @@ impl TestClient {
         nonce
     }
 
-    /// Delivers the executed number and the bound of replica 0, 1 and so on. Returns the requests that follow.
+    /// Delivers the executed number and the bound of replica 0, 1 and so on. Returns the requests
+    /// that follow.
     fn report(&mut self, nonce: Nonce, reports: &[(u64, u64)]) -> Vec<(Recipient, Request)> {
         for (replica, (executed, bound)) in (0..).zip(reports) {
             let epoch = Epoch::FIRST;

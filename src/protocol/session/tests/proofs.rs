@@ -244,7 +244,8 @@ fn proof_can_be_verified_without_session() {
     assert!(matches!(checked, Err(InvalidProof::Content(_))), "{checked:?}");
 }
 
-/// The service needs a tree of the keys in the proof, which takes seconds to build if a liar invents many (LI-7).
+/// The service needs a tree of the keys in the proof, which takes seconds to build if a liar
+/// invents many (LI-7).
 #[test]
 fn false_proof_is_refused_before_the_service_sees_its_keys() {
     let (certificate, _, protocol) = proof_of(&state("value"), "key");

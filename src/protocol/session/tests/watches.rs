@@ -157,7 +157,8 @@ fn digest_page() -> Page {
 }
 
 impl TestClient {
-    /// Waits until a replica that was no carrier at first becomes one. Returns its grant, and how long that took.
+    /// Waits until a replica that was no carrier at first becomes one. Returns its grant, and how
+    /// long that took.
     fn wait_for_new_carrier(&mut self, sending: &[u16]) -> (Span, u16, Grant) {
         let began = self.now;
         for _ in 0..1_000 {
@@ -200,7 +201,8 @@ fn faulty_carrier_does_not_delay_an_event() {
     }
 }
 
-/// RD-13: one carrier has only claimed a huge event, or is silent. The other one is correct, but far behind.
+/// RD-13: one carrier has only claimed a huge event, or is silent. The other one is correct, but
+/// far behind.
 #[test]
 fn silent_and_lagging_carriers_together_delay_an_event_by_a_second() {
     let mut false_length = digest_page();
@@ -255,8 +257,8 @@ fn short_delays_of_the_carriers_add_up() {
     assert_eq!((2..100).find(|revision| is_replaced_after(*revision)), Some(21));
 }
 
-/// Starts watches, in each of which these replicas claim an event of 1 MiB that is not the next one. Returns how many
-/// of those events the session keeps for the first of the replicas.
+/// Starts watches, in each of which these replicas claim an event of 1 MiB that is not the next
+/// one. Returns how many of those events the session keeps for the first of the replicas.
 fn count_kept_events(client: &mut TestClient, replicas: &[u16]) -> usize {
     let event = StreamedEvent::Digest(Digest::default(), 1 << 20);
     let mut kept = 0;

@@ -1,12 +1,13 @@
 //! Which replicas send large events in full (RD-13).
 //!
-//! Receiving each large event from all replicas would waste the client's link. So only `W` replicas, the *carriers*,
-//! send it in full, and the others send its digest. One of `W` replicas is correct, so the faulty ones cannot withhold
-//! an event.
+//! Receiving each large event from all replicas would waste the client's link. So only `W`
+//! replicas, the *carriers*, send it in full, and the others send its digest. One of `W` replicas
+//! is correct, so the faulty ones cannot withhold an event.
 //!
-//! The correct carrier may be slow or far behind, though, while another one is silent. The client notices that when the
-//! other replicas agree on the digest of an event that no carrier has delivered. Once it has waited like this for a
-//! second in all, the next replica takes the place of the oldest carrier. Nothing that a replica claims changes that time.
+//! The correct carrier may be slow or far behind, though, while another one is silent. The client
+//! notices that when the other replicas agree on the digest of an event that no carrier has
+//! delivered. Once it has waited like this for a second in all, the next replica takes the place of
+//! the oldest carrier. Nothing that a replica claims changes that time.
 
 use crate::arrivals::Arrivals;
 use quorate_core::types::{Committee, Instant, ReplicaId, Span};
@@ -15,8 +16,8 @@ use std::collections::VecDeque;
 /// How far the carriers may fall behind the agreed digests, in all, before one of them is replaced.
 const MAX_LAG: Span = Span::seconds(1);
 
-/// Time counts this much less while all carriers are sending. Then the client's own link is probably full, and a further
-/// copy of the event would only delay it.
+/// Time counts this much less while all carriers are sending. Then the client's own link is
+/// probably full, and a further copy of the event would only delay it.
 const SENDING_DISCOUNT: u64 = 10;
 
 /// While the carriers are behind, their lag is updated this often.
@@ -34,7 +35,8 @@ pub(super) struct Carriers {
 }
 
 impl Carriers {
-    /// Different values of `spread` begin with different carriers, so that the processes of clients share the load.
+    /// Different values of `spread` begin with different carriers, so that the processes of clients
+    /// share the load.
     pub(super) fn new(committee: Committee, spread: u64) -> Carriers {
         let mut in_turn: VecDeque<ReplicaId> = committee.replicas().collect();
         in_turn.rotate_left((spread % committee.size() as u64) as usize);
@@ -49,8 +51,8 @@ impl Carriers {
         self.all().any(|carrier| carrier == replica)
     }
 
-    /// Notes whether some watch now lacks an event on which the streams agree. Returns the replica that is no longer a
-    /// carrier, if that replaces one.
+    /// Notes whether some watch now lacks an event on which the streams agree. Returns the replica
+    /// that is no longer a carrier, if that replaces one.
     pub(super) fn set_behind(
         &mut self,
         now: Instant,

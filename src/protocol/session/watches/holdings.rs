@@ -1,8 +1,9 @@
 //! Bounds the memory that one replica can occupy with events that nobody confirms (RD-12).
 //!
-//! Credit bounds each stream, but a session may have hundreds of watches. A fixed bound for all of them would also stop
-//! correct replicas, whose events wait while the callers are slow. But those events wait in the streams of all correct
-//! replicas. So a replica may hold a fixed amount more than the `W`-th fullest one, and that is no fuller than a correct one.
+//! Credit bounds each stream, but a session may have hundreds of watches. A fixed bound for all of
+//! them would also stop correct replicas, whose events wait while the callers are slow. But those
+//! events wait in the streams of all correct replicas. So a replica may hold a fixed amount more
+//! than the `W`-th fullest one, and that is no fuller than a correct one.
 
 use crate::tally::Tally;
 use quorate_core::types::{Committee, ReplicaId};

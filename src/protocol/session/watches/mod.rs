@@ -49,10 +49,11 @@ pub struct WatchId(pub RequestNumber);
 /// What a watch has learned since its caller last asked.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum WatchProgress {
-    /// The next events in the service's encoding, and the position after them. There may be no events.
+    /// The next events in the service's encoding, and the position after them. There may be no
+    /// events.
     Events(Vec<Blob>, Position),
-    /// `W` replicas cannot continue. One of them may be faulty and one behind, so the caller must order the
-    /// query for the next page to learn whether, and why, the watch has ended.
+    /// `W` replicas cannot continue. One of them may be faulty and one behind, so the caller must
+    /// order the query for the next page to learn whether, and why, the watch has ended.
     Refused,
 }
 
@@ -174,7 +175,8 @@ impl Watches {
         }
     }
 
-    /// Changes the streams of a watch, and updates the totals of all watches. None if the watch is not open.
+    /// Changes the streams of a watch, and updates the totals of all watches. None if the watch is
+    /// not open.
     fn change<T>(
         &mut self,
         id: WatchId,

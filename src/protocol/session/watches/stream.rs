@@ -88,8 +88,8 @@ impl Stream {
             }
         }
         if let Some((_, before_last)) = new.split_last() {
-            // The last event may exceed the credit, or a large one would never be sent (RD-12). A replica only
-            // estimates the cost of the others, so they get a margin.
+            // The last event may exceed the credit, or a large one would never be sent (RD-12). A
+            // replica only estimates the cost of the others, so they get a margin.
             let cost: u64 = before_last.iter().map(|(_, event)| event.cost()).sum();
             if self.room(credit) == 0 || cost > 2 * credit {
                 return Err(Reject::TooLarge);
@@ -111,8 +111,8 @@ impl Stream {
         for claim in self.claims.drain(..passed) {
             self.held -= claim.abridged.cost();
         }
-        // The credit is free again, so the memory must be, too. Otherwise a faulty replica could inflate the
-        // queues of all watches, one after another.
+        // The credit is free again, so the memory must be, too. Otherwise a faulty replica could
+        // inflate the queues of all watches, one after another.
         if self.claims.capacity() > MAX_SPARE_CLAIMS + 4 * self.claims.len() {
             self.claims.shrink_to(2 * self.claims.len());
         }

@@ -98,15 +98,16 @@ impl Watch {
         if page.from <= stream.end {
             return stream.add(page, senders.credit_of(from, self.credit));
         }
-        // An earlier page was lost. Counting this one would confirm a liar who omits the lost events.
+        // An earlier page was lost. Counting this one would confirm a liar who omits the lost
+        // events.
         self.restarts += 1;
         stream.restarts = self.restarts;
         self.grant(from, senders, out);
         Ok(())
     }
 
-    /// Believes all that `W` streams agree on, and returns their credit. Returns the highest revision that they
-    /// have shown to exist in this call, or else 0.
+    /// Believes all that `W` streams agree on, and returns their credit. Returns the highest
+    /// revision that they have shown to exist in this call, or else 0.
     pub(super) fn believe(&mut self, senders: &Senders, out: &mut Output) -> u64 {
         let weak_quorum = senders.committee.weak_quorum();
         let mut reached = 0;
@@ -175,7 +176,8 @@ impl Watch {
         NextEvent::Unknown
     }
 
-    /// Tells the replicas their new roles. The events that the replaced carrier has sent still count when they arrive.
+    /// Tells the replicas their new roles. The events that the replaced carrier has sent still
+    /// count when they arrive.
     pub(super) fn on_carrier_replaced(
         &mut self,
         replaced: ReplicaId,

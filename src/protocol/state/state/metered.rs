@@ -20,7 +20,8 @@ impl State {
         std::mem::take(&mut self.work)
     }
 
-    /// The bytes per second that a correct primary orders for a client, if its rights limit them (LI-6).
+    /// The bytes per second that a correct primary orders for a client, if its rights limit them
+    /// (LI-6).
     pub fn ledger_rate(&self, client: ClientId) -> Option<u64> {
         accounts::ledger_rate(&self.client(client)?.rights, self.limits.history_bytes)
     }
@@ -36,7 +37,8 @@ impl State {
         self.apply_metered(&self.context(at, client), &record, operation)
     }
 
-    /// Applies an operation of the service, unless the client's debt or rights forbid it. Returns its result and its work.
+    /// Applies an operation of the service, unless the client's debt or rights forbid it. Returns
+    /// its result and its work.
     pub(super) fn apply_metered(
         &mut self,
         context: &RawContext,
@@ -82,7 +84,8 @@ impl State {
         self.accounts.pay(&mut self.tree, context, Purchase::Operation { bytes, max_rate }, &meter);
     }
 
-    /// Ends a timer that enough replicas have reported, or postpones it for its owner's debt (WK-3).
+    /// Ends a timer that enough replicas have reported, or postpones it for its owner's debt
+    /// (WK-3).
     pub(super) fn expire_timer(&mut self, at: &Moment, id: u64, Timer { owner, .. }: Timer) {
         let mut context = self.context(at, owner);
         if let Some(delay) = self.accounts.timer_delay(&context) {

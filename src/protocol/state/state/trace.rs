@@ -1,7 +1,7 @@
 //! Records what the state executes, for auditors. Replicas do not use it.
 //!
-//! A step is recorded where the operation is applied, and its writes are those that the tree saw. So no
-//! rule of sessions, rights or a service is repeated here.
+//! A step is recorded where the operation is applied, and its writes are those that the tree saw.
+//! So no rule of sessions, rights or a service is repeated here.
 
 use super::State;
 use crate::clients::client_in;
@@ -58,7 +58,8 @@ impl State {
         self.trace.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
-    /// Records a step that made the changes from index `first` on. `cause` gets the name of `client`.
+    /// Records a step that made the changes from index `first` on. `cause` gets the name of
+    /// `client`.
     pub(super) fn record_step(
         &mut self,
         first: usize,

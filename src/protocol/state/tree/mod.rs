@@ -24,10 +24,10 @@
 //!
 //! # Structure
 //!
-//! The tree is a radix trie over the nibbles (half bytes) of the keys, with path compression. A branch stores
-//! the nibbles that it skips (its *prefix*) and a *slot* for each nibble that follows in some key.
-//! An extra first slot holds the key that ends at the branch. A slot contains a leaf (one complete
-//! key) or another branch. Every branch but the root has at least two slots.
+//! The tree is a radix trie over the nibbles (half bytes) of the keys, with path compression. A
+//! branch stores the nibbles that it skips (its *prefix*) and a *slot* for each nibble that follows
+//! in some key. An extra first slot holds the key that ends at the branch. A slot contains a leaf
+//! (one complete key) or another branch. Every branch but the root has at least two slots.
 //!
 //! The shape depends only on the set of keys, not on the order of insertion, so replicas with the
 //! same content have the same tree. The depth is bounded by [`MAX_KEY_BYTES`], whatever keys

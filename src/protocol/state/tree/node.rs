@@ -11,7 +11,8 @@ use std::hint::black_box;
 use std::mem;
 use std::sync::{Arc, OnceLock};
 
-/// From this size on, a value is hashed once, and stored once on disk, however many entries have it.
+/// From this size on, a value is hashed once, and stored once on disk, however many entries have
+/// it.
 const LARGE_VALUE_BYTES: usize = 1 << 10;
 
 /// A value and its stamp.
@@ -91,7 +92,8 @@ pub(crate) struct Walk {
 }
 
 impl Walk {
-    /// Counts a branch whose slots differ in the nibble at `depth`, unless that is in the first byte.
+    /// Counts a branch whose slots differ in the nibble at `depth`, unless that is in the first
+    /// byte.
     pub(super) fn pass(&mut self, branch: &Branch, depth: usize) {
         if depth >= 2 {
             self.branches += 1;

@@ -109,8 +109,8 @@ impl KeyRange {
 
 /// An iterator over the entries of a range in the order of their keys.
 ///
-/// It enters only branches within the range, or on the path to one of its bounds. So deep keys next to the
-/// range cost nothing.
+/// It enters only branches within the range, or on the path to one of its bounds. So deep keys next
+/// to the range cost nothing.
 #[derive(Clone, Debug)]
 pub struct Entries<'a> {
     /// The remaining slots of the open branches, the innermost last.
@@ -148,8 +148,8 @@ impl<'a> Entries<'a> {
         std::mem::take(&mut self.walk)
     }
 
-    /// Opens the slots of a branch that may overlap the range. If the branch is on the path to a bound,
-    /// the argument for that bound is its depth.
+    /// Opens the slots of a branch that may overlap the range. If the branch is on the path to a
+    /// bound, the argument for that bound is its depth.
     fn enter(&mut self, branch: &'a Branch, to_first: Option<usize>, to_last: Option<usize>) {
         self.walk.pass(branch, to_first.or(to_last).unwrap_or(usize::MAX));
         let mut slots = 0..branch.slots.len();
@@ -166,7 +166,8 @@ impl<'a> Entries<'a> {
         self.open.push(branch.slots.get(slots).unwrap_or_default().iter());
     }
 
-    /// Enters a branch, unless its prefix leads out of the range. The depths are those before the prefix.
+    /// Enters a branch, unless its prefix leads out of the range. The depths are those before the
+    /// prefix.
     fn descend(&mut self, branch: &'a Branch, to_first: Option<usize>, to_last: Option<usize>) {
         let place = |depth, bound| (branch.prefix.order(bound, depth), depth + branch.prefix.len());
         let first = to_first.map(|depth| place(depth, &self.range.from));

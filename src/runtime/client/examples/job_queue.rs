@@ -66,7 +66,8 @@ async fn run_command(arguments: &[&str]) -> Result<(), Box<dyn std::error::Error
 pub async fn run_job(client: &KeyValueClient, id: &[u8], input: &[u8]) -> Result<Blob, Error> {
     let open = [OPEN, id].concat();
     let result = [RESULT, id].concat();
-    // The conditions make the transaction idempotent, so it is safe to retry after an unknown outcome.
+    // The conditions make the transaction idempotent, so it is safe to retry after an unknown
+    // outcome.
     let submitted = loop {
         let is_new = client.txn().when(Compare::absent(&open)).when(Compare::absent(&result));
         match is_new.then(Action::put(&open, input)).commit().await {

@@ -16,7 +16,8 @@ const PATIENCE: Duration = Duration::from_millis(500);
 /// A turn costs its replica no more than this. A caller may have paused for any time.
 const MAX_CHARGE: Duration = Duration::from_secs(15);
 
-/// Pause after a small response. So one query fetches many new batches, and costs the replicas little.
+/// Pause after a small response. So one query fetches many new batches, and costs the replicas
+/// little.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Bytes of a response after which more is probably waiting.
@@ -99,8 +100,8 @@ impl Batches {
         }
     }
 
-    /// Takes the next answer of any replica. Asks another one first, unless a current query is pending: if each stale
-    /// answer caused a new query, the duplicates would never end.
+    /// Takes the next answer of any replica. Asks another one first, unless a current query is
+    /// pending: if each stale answer caused a new query, the duplicates would never end.
     async fn fetch(&mut self, sources: &mut Sources, replay: &Replay) -> Result<(), LedgerError> {
         let epoch = replay.verifier().epoch().number();
         let asked =

@@ -14,14 +14,15 @@ use std::path::Path;
 
 /// The total order of a cluster as a stream: every executed operation, once and in order.
 ///
-/// The client needs the right to read all keys. It verifies each batch and executes it again, so it holds the
-/// whole state in memory, and no replica can forge, omit or reorder an operation.
+/// The client needs the right to read all keys. It verifies each batch and executes it again, so it
+/// holds the whole state in memory, and no replica can forge, omit or reorder an operation.
 ///
-/// The stream saves the batches in a directory, which `quorate ledger verify` and `show` can read. After a restart
-/// it reads that directory first. Store the number of the last batch that you have processed, and pass it
-/// to [`Ledger::after`].
+/// The stream saves the batches in a directory, which `quorate ledger verify` and `show` can read.
+/// After a restart it reads that directory first. Store the number of the last batch that you have
+/// processed, and pass it to [`Ledger::after`].
 ///
-/// The ledger of a restored cluster begins with a gap, unless `base.state` lies beside the client's cluster file.
+/// The ledger of a restored cluster begins with a gap, unless `base.state` lies beside the client's
+/// cluster file.
 ///
 /// ```no_run
 /// use quorate_client::{Client, Ledger, LedgerError, LedgerEvent, Seq};
@@ -38,7 +39,8 @@ use std::path::Path;
 /// }
 /// ```
 ///
-/// Verification and file access block the calling thread, so give a busy stream a thread of its own.
+/// Verification and file access block the calling thread, so give a busy stream a thread of its
+/// own.
 pub struct Ledger {
     sources: Sources,
     replay: Replay,
@@ -67,8 +69,9 @@ pub enum LedgerEvent {
         /// The operations that it executed; possibly none.
         operations: Vec<ExecutedOperation>,
     },
-    /// The replicas no longer had some batches, so the ledger continues with a certified state. A new
-    /// ledger may begin like this. New gaps, and all gaps after [`Ledger::after`], need [`Ledger::allow_gaps`].
+    /// The replicas no longer had some batches, so the ledger continues with a certified state. A
+    /// new ledger may begin like this. New gaps, and all gaps after [`Ledger::after`], need
+    /// [`Ledger::allow_gaps`].
     Gap {
         /// The last batch before the gap; 0 if the stream begins with it.
         after: Seq,
@@ -114,7 +117,8 @@ impl Ledger {
         Ledger { pace, ..self }
     }
 
-    /// Ends the stream once it has all writes that were acknowledged before this call. Returns that number.
+    /// Ends the stream once it has all writes that were acknowledged before this call. Returns that
+    /// number.
     pub async fn stop_at_present(&mut self) -> Result<Seq, LedgerError> {
         let present = self.sources.present().await?;
         Ok(*self.end.insert(present))
@@ -137,8 +141,8 @@ impl Ledger {
 
     /// Waits for the next event. None after [`Ledger::stop_at_present`].
     ///
-    /// It is cancel-safe, and may be called again after an [outage](LedgerError::is_outage). After any other
-    /// error, open the ledger again.
+    /// It is cancel-safe, and may be called again after an [outage](LedgerError::is_outage). After
+    /// any other error, open the ledger again.
     pub async fn next(&mut self) -> Result<Option<LedgerEvent>, LedgerError> {
         loop {
             tokio::task::consume_budget().await;

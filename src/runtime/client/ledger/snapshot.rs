@@ -28,8 +28,8 @@ pub struct SavedSnapshot {
     pub bytes: u64,
 }
 
-/// Saves a verified snapshot with all writes that were acknowledged before the call. After an error, or
-/// if the future is dropped, an existing file is unchanged.
+/// Saves a verified snapshot with all writes that were acknowledged before the call. After an
+/// error, or if the future is dropped, an existing file is unchanged.
 pub async fn save_snapshot(
     client: &Client,
     path: &Path,
@@ -53,8 +53,8 @@ pub async fn save_snapshot(
     Err(LedgerError::StateDeleted)
 }
 
-/// Writes the latest state and the batches up to `present`. Returns the state's checkpoint; none if the
-/// replicas have deleted something meanwhile.
+/// Writes the latest state and the batches up to `present`. Returns the state's checkpoint; none if
+/// the replicas have deleted something meanwhile.
 async fn fetch(
     sources: &mut Sources,
     replay: &mut Replay,

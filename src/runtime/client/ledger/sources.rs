@@ -13,7 +13,8 @@ use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-/// Time after which a query no longer occupies its replica, which drops queries that it cannot answer soon.
+/// Time after which a query no longer occupies its replica, which drops queries that it cannot
+/// answer soon.
 const OVERDUE: Duration = Duration::from_secs(3);
 
 /// Time for which an overdue response is still welcome.
@@ -22,7 +23,8 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time for which a replica is not asked after it had nothing to give.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// Time for which a replica is not asked after a forged record. Later, another one may have its number.
+/// Time for which a replica is not asked after a forged record. Later, another one may have its
+/// number.
 const FORGERY_PAUSE: Duration = Duration::from_secs(60);
 
 /// For how long a replica counts as sending after a part of a large message has arrived.
@@ -65,7 +67,8 @@ impl Sources {
         current_epoch(&self.client).committee()
     }
 
-    /// The members that may be asked and have fewer open queries than this; in the order of their turns.
+    /// The members that may be asked and have fewer open queries than this; in the order of their
+    /// turns.
     pub(super) fn available(&self, max_open: usize) -> Vec<ReplicaId> {
         let now = Some(Instant::now());
         let is_ready =
@@ -88,8 +91,8 @@ impl Sources {
         open.filter(|sent| !self.time_left(replica, **sent, OVERDUE).is_zero()).count()
     }
 
-    /// Returns how much longer a query may take at least. An expired timeout starts again while large responses of its
-    /// replica arrive, for a limited time (TR-3).
+    /// Returns how much longer a query may take at least. An expired timeout starts again while
+    /// large responses of its replica arrive, for a limited time (TR-3).
     pub(super) fn time_left(&self, of: ReplicaId, asked: Instant, timeout: Duration) -> Duration {
         let start = match self.sent_at(of) {
             Some(sent) if asked.elapsed() >= timeout => {
@@ -135,7 +138,8 @@ impl Sources {
         });
     }
 
-    /// Waits for the next answer, at most for this time. Fails once a quorum denies the right to read.
+    /// Waits for the next answer, at most for this time. Fails once a quorum denies the right to
+    /// read.
     pub(super) async fn next_answer(
         &mut self,
         wait: Duration,
@@ -164,8 +168,8 @@ impl Sources {
         Ok(Some(Answer { from, query, response }))
     }
 
-    /// Postpones a replica's turn for the time that its last query has cost. So each of the `n` members gets at most
-    /// about `1/n` of the client's time, however slowly it answers.
+    /// Postpones a replica's turn for the time that its last query has cost. So each of the `n`
+    /// members gets at most about `1/n` of the client's time, however slowly it answers.
     pub(super) fn charge(&mut self, replica: ReplicaId, cost: Duration) {
         let members = u32::try_from(self.committee().size()).unwrap_or(u32::MAX);
         let source = self.replicas.entry(replica).or_default();
@@ -217,8 +221,8 @@ impl Sources {
 
 /// For how long an arriving response may put off its timeout.
 ///
-/// A faulty replica can trickle a response for ever, so only `W` replicas together can show that the link is slow: they
-/// are all sending now, or their last responses took long.
+/// A faulty replica can trickle a response for ever, so only `W` replicas together can show that
+/// the link is slow: they are all sending now, or their last responses took long.
 fn justified_extension(
     committee: Committee,
     senders: usize,

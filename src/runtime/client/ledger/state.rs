@@ -105,7 +105,8 @@ async fn ask_for_checkpoints(
     Ok(found)
 }
 
-/// Verifies the state of a checkpoint, and saves its records. Returns false if the replicas have deleted it.
+/// Verifies the state of a checkpoint, and saves its records. Returns false if the replicas have
+/// deleted it.
 pub(super) async fn download(
     sources: &mut Sources,
     replay: &mut Replay,
@@ -234,8 +235,8 @@ impl Download<'_> {
         Ok(())
     }
 
-    /// Brief parts would make a download very long. Correct replicas send them if values are large, so at
-    /// most `f` replicas pause.
+    /// Brief parts would make a download very long. Correct replicas send them if values are large,
+    /// so at most `f` replicas pause.
     fn on_brief_part(&mut self, from: ReplicaId) {
         self.brief.retain(|_, at| at.elapsed() < PATIENCE);
         if self.brief.len() < self.sources.committee().faults() {

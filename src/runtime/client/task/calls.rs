@@ -19,7 +19,8 @@ pub(super) struct Waiting {
 /// The calls that have no outcome yet.
 pub(super) struct Calls {
     pub(super) waiting: VecDeque<Waiting>,
-    /// One for each lane: a lease renewal must not share a request with data that is held back (LI-6).
+    /// One for each lane: a lease renewal must not share a request with data that is held back
+    /// (LI-6).
     pub(super) bundlers: [Bundler; Lane::ALL.len()],
     /// The callers of each request that the session has accepted.
     pub(super) in_progress: BTreeMap<Ticket, Pending>,

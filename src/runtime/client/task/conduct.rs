@@ -55,8 +55,8 @@ impl ClientTask {
         })
     }
 
-    /// Adds new wrong answers to the totals. Logs a total each time it doubles, so that a faulty replica cannot
-    /// flood the log.
+    /// Adds new wrong answers to the totals. Logs a total each time it doubles, so that a faulty
+    /// replica cannot flood the log.
     pub(super) fn report_wrong_answers(&mut self) {
         for (replica, count) in self.session.take_wrong_answers() {
             let mut totals = self.conduct.wrong_answers.lock();

@@ -59,7 +59,8 @@ impl Connections {
             .collect()
     }
 
-    /// The error if a quorum refuses this client's key. Other refusals may pass, or come from outsiders.
+    /// The error if a quorum refuses this client's key. Other refusals may pass, or come from
+    /// outsiders.
     pub(super) fn revocation(&self, committee: Committee) -> Option<Error> {
         // Before the first connection, the known members may have been replaced.
         if !self.was_connected() && self.is_quorum_left(committee) {

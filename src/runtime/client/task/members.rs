@@ -36,7 +36,8 @@ impl Membership {
 }
 
 impl ClientTask {
-    /// Connects to the members of a new epoch, and saves its proof once they have confirmed it (EP-14).
+    /// Connects to the members of a new epoch, and saves its proof once they have confirmed it
+    /// (EP-14).
     pub(super) fn follow_members(&mut self) {
         let epoch = self.session.epoch();
         let is_new = epoch.number() != self.members.followed;
@@ -64,8 +65,8 @@ impl ClientTask {
         }
     }
 
-    /// Sends a read whose answers name the current epoch, if a member may have left or moved. Otherwise an idle
-    /// client would lose the cluster when all replicas are replaced.
+    /// Sends a read whose answers name the current epoch, if a member may have left or moved.
+    /// Otherwise an idle client would lose the cluster when all replicas are replaced.
     pub(super) fn check_members(&mut self) {
         let now = self.clock.now();
         if let Some(previous) = self.members.check.take() {

@@ -65,7 +65,8 @@ pub(super) struct Submission {
     pub(super) reply: ReplyTo<Vec<Done>>,
 }
 
-/// What the task receives. Data has its own channel, so that a backlog of it blocks nothing else (LI-6).
+/// What the task receives. Data has its own channel, so that a backlog of it blocks nothing else
+/// (LI-6).
 pub(super) struct Channels {
     pub(super) commands: mpsc::Receiver<Command>,
     pub(super) data: mpsc::Receiver<Submission>,
@@ -124,8 +125,8 @@ impl ClientTask {
         }
     }
 
-    /// Starts the task. This is not `async` and never inlined, so the task is compiled with this crate's
-    /// optimisation, and not with that of the caller.
+    /// Starts the task. This is not `async` and never inlined, so the task is compiled with this
+    /// crate's optimisation, and not with that of the caller.
     #[inline(never)]
     pub(super) fn spawn(self, channels: Channels) {
         tokio::spawn(self.run(channels));

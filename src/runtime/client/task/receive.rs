@@ -5,9 +5,11 @@
 //! 1. The connection reads no frame above the limit of the cluster's parameters.
 //! 2. A response that nobody waits for is dropped after its first bytes.
 //! 3. Decoding takes memory in proportion to the frame.
-//! 4. The session checks the content. A bad signature or proof ends the connection, so it is paid for only once.
+//! 4. The session checks the content. A bad signature or proof ends the connection, so it is paid
+//!    for only once.
 //!
-//! The sender is charged for each frame, and the [guard](crate::guard) decides when that becomes a flood.
+//! The sender is charged for each frame, and the [guard](crate::guard) decides when that becomes a
+//! flood.
 
 use super::ClientTask;
 use crate::guard::{Offence, cost_of};
@@ -78,8 +80,9 @@ impl ClientTask {
             observer(from, &message);
         }
 
-        // The guard compares the traffic of the replicas. So it must not count what this client has asked of only
-        // some of them: the records of the ledger, a proof, and events in full instead of their digests.
+        // The guard compares the traffic of the replicas. So it must not count what this client has
+        // asked of only some of them: the records of the ledger, a proof, and events in full
+        // instead of their digests.
         let charged = match message {
             ToClient::Ledger(nonce, response) => {
                 self.ledger_queries.on_response(from, nonce, response);
@@ -99,8 +102,9 @@ impl ClientTask {
         }
     }
 
-    /// Asks for the current epoch before it blames the sender of an oversized frame: the administrators may have raised
-    /// the limit. The frame has ended its connection, which waits longer before each new attempt.
+    /// Asks for the current epoch before it blames the sender of an oversized frame: the
+    /// administrators may have raised the limit. The frame has ended its connection, which waits
+    /// longer before each new attempt.
     fn check_limit(&mut self, now: Instant, from: ReplicaId, bytes: usize) {
         if self.conduct.oversized.is_none() {
             self.conduct.oversized =
@@ -108,7 +112,8 @@ impl ClientTask {
         }
     }
 
-    /// Judges the sender of an oversized frame, if this is the outcome of [`ClientTask::check_limit`].
+    /// Judges the sender of an oversized frame, if this is the outcome of
+    /// [`ClientTask::check_limit`].
     pub(super) fn on_limit_checked(&mut self, ticket: Ticket, outcome: &TicketOutcome) {
         let Some(frame) = self.conduct.oversized.take_if(|frame| frame.check == ticket) else {
             return;

@@ -95,10 +95,11 @@ impl Appender {
         self.with_writer(|writer| writer.write(record))
     }
 
-    /// Hides the following records until [`Appender::sync`]. If the process ends before, they are all dropped.
+    /// Hides the following records until [`Appender::sync`]. If the process ends before, they are
+    /// all dropped.
     ///
-    /// Call it before a state and the epoch proofs that lead to it: a part of them is not a valid ledger.
-    /// A second call drops the hidden records.
+    /// Call it before a state and the epoch proofs that lead to it: a part of them is not a valid
+    /// ledger. A second call drops the hidden records.
     pub fn begin_state(&mut self) -> Result<(), FileError> {
         if self.is_hidden {
             self.writer = None;
@@ -113,7 +114,8 @@ impl Appender {
         })
     }
 
-    /// Lets readers see the records so far, unless they are hidden. A power loss may still lose them.
+    /// Lets readers see the records so far, unless they are hidden. A power loss may still lose
+    /// them.
     pub fn flush(&mut self) -> Result<(), FileError> {
         self.with_writer(|writer| writer.output().flush())
     }

@@ -1,13 +1,16 @@
-//! A ledger: a directory of segments, `00000000.ledger` and upwards. Their records form one sequence.
+//! A ledger: a directory of segments, `00000000.ledger` and upwards. Their records form one
+//! sequence.
 //!
 //! # Invariants
 //!
-//! - A segment appears atomically, with at least its header, and after the previous one was ended and synced.
+//! - A segment appears atomically, with at least its header, and after the previous one was ended
+//!   and synced.
 //! - Only the last segment may lack its end. Its last frame may be torn, or still be growing.
 //! - A state appears as a whole ([`Appender::begin_state`]), so a crash leaves a valid ledger.
 //! - At most one process appends. Any number of others may read at the same time.
 //!
-//! Nothing here verifies records: pass them to [`Replay`](crate::Replay), or use [`Audit`](crate::Audit).
+//! Nothing here verifies records: pass them to [`Replay`](crate::Replay), or use
+//! [`Audit`](crate::Audit).
 
 mod appender;
 #[cfg(test)]
@@ -83,7 +86,8 @@ impl DirectoryReader {
         })
     }
 
-    /// Reads the next record. None at the current end; a later call returns what was appended since.
+    /// Reads the next record. None at the current end; a later call returns what was appended
+    /// since.
     pub fn read(&mut self) -> Result<Option<LedgerRecord>, FileError> {
         loop {
             if let Some(record) = self.read_segment(false)? {

@@ -1,4 +1,5 @@
-//! A restore of an earlier state must not bring back keys or rights that were taken away later (RS-4).
+//! A restore of an earlier state must not bring back keys or rights that were taken away later
+//! (RS-4).
 
 use quorate_core::types::ClientId;
 use quorate_core::wire::List;
@@ -12,7 +13,8 @@ pub enum LaterChange {
     RightsLowered,
 }
 
-/// Applies the revocations, keys and lower rights of the later records to the clients with the same numbers.
+/// Applies the revocations, keys and lower rights of the later records to the clients with the same
+/// numbers.
 pub(super) fn reapply(
     clients: &mut [ClientRecord],
     later: &[ClientRecord],

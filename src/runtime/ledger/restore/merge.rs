@@ -28,7 +28,8 @@ pub(super) struct History {
 pub(super) struct Merge {
     /// The latest state that an input has reached alone.
     latest: Option<Executor>,
-    /// The latest other one that is not beyond the stop. Further ones would each need the memory of a state.
+    /// The latest other one that is not beyond the stop. Further ones would each need the memory of
+    /// a state.
     earlier: Option<Executor>,
     stop: Stop,
     /// The history digests.

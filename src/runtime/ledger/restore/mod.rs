@@ -1,7 +1,7 @@
 //! Combines snapshots, disks and ledgers of one cluster into the base of a new one (RS-2 to RS-4).
 //!
-//! Each input gets its own [`Replay`], so an error names the input that has it. The latest state that any of
-//! them reaches is continued with the pending batches of all disks.
+//! Each input gets its own [`Replay`], so an error names the input that has it. The latest state
+//! that any of them reaches is continued with the pending batches of all disks.
 
 mod clients;
 mod files;
@@ -168,18 +168,21 @@ pub struct Restored {
     pub parameters: Parameters,
     /// The inputs prove that all batches up to here are decided.
     pub decided: Seq,
-    /// The last batch that could be executed. Those above `decided` were chosen like those of a new view.
+    /// The last batch that could be executed. Those above `decided` were chosen like those of a new
+    /// view.
     pub end: Seq,
     /// The number of a [`RestoreError::ViewChange`] that [`Until::Seq`] has overridden.
     pub view_change_after: Option<Seq>,
     /// The batches above `end`.
     pub left_out: Option<LeftOut>,
     pub unreached_epoch: Option<UnreachedEpoch>,
-    /// Whether an epoch began after `seq`, so that replicas that have left may have signed the inputs (EP-9).
+    /// Whether an epoch began after `seq`, so that replicas that have left may have signed the
+    /// inputs (EP-9).
     pub has_epoch_ended: bool,
     /// The members of the last epoch.
     pub committee: Committee,
-    /// The highest revision in any input, and that of the base. None for a service without revisions.
+    /// The highest revision in any input, and that of the base. None for a service without
+    /// revisions.
     pub revisions: Option<(u64, u64)>,
     /// The changes of clients after `seq` that were applied again.
     pub later_changes: Vec<(ClientId, LaterChange)>,
@@ -214,7 +217,8 @@ impl Point {
 
 /// Verifies and combines the inputs. The result depends neither on their order nor on the machine.
 ///
-/// `load_base` is called if the old cluster was restored, too, and its base may be needed. It checks the digest.
+/// `load_base` is called if the old cluster was restored, too, and its base may be needed. It
+/// checks the digest.
 pub fn restore<S: Scheme + Clone, E: From<RestoreError>>(
     genesis: Arc<VerifiedGenesis>,
     service: &Arc<dyn RawService>,

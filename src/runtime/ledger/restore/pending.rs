@@ -39,7 +39,8 @@ impl Pending {
         }
     }
 
-    /// Executes decided batches up to the number of a later state, as far as they continue this one.
+    /// Executes decided batches up to the number of a later state, as far as they continue this
+    /// one.
     pub(super) fn execute_decided(
         &self,
         mut executor: Executor,

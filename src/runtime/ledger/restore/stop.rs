@@ -51,8 +51,8 @@ impl Stop {
         }
     }
 
-    /// Fails if a later state shows that the first time after the limit was wrong (TM-6). That state may be after
-    /// the limit, too, if the inputs have a gap.
+    /// Fails if a later state shows that the first time after the limit was wrong (TM-6). That
+    /// state may be after the limit, too, if the inputs have a gap.
     fn require_unambiguous_time(&self) -> Result<(), RestoreError> {
         let Until::Time(limit) = self.until else { return Ok(()) };
         let mut states = self.times.iter().skip_while(|(_, time)| **time <= limit);

@@ -1,4 +1,5 @@
-//! Compares the handshake with its fixture. It is the same in all protocol versions, because it negotiates them.
+//! Compares the handshake with its fixture. It is the same in all protocol versions, because it
+//! negotiates them.
 
 use super::support::{client, replica};
 use crate::frame::FrameWriter;
@@ -16,7 +17,8 @@ fn digest(text: &str) -> Digest {
     Digest(unhex(text).expect("hexadecimal").try_into().expect("32 bytes"))
 }
 
-/// Its digests are constants, because the way in which they are computed depends on the protocol version.
+/// Its digests are constants, because the way in which they are computed depends on the protocol
+/// version.
 fn hello(principal: Principal) -> Hello {
     let cluster = digest("9fc297847eacb106933707c7dbabe562778a9cb73795500dbfb6a31bceadcece");
     let fingerprints = Fingerprints {

@@ -310,7 +310,8 @@ async fn dialed_replica_that_answers_with_garbage_is_refused() {
     }
 }
 
-/// S17: a replica of version 1 says that the dialer must upgrade. The dialer does not repeat that advice.
+/// S17: a replica of version 1 says that the dialer must upgrade. The dialer does not repeat that
+/// advice.
 #[tokio::test]
 async fn dialed_replica_of_version_1_is_named_as_the_outdated_side() {
     let hello = Hello { versions: vec![1].into(), ..hello_of(&TestCluster::default(), replica(0)) };

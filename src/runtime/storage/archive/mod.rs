@@ -1,4 +1,5 @@
-//! The archive: executed batches and checkpoint certificates, kept for followers of the ledger (LG-2).
+//! The archive: executed batches and checkpoint certificates, kept for followers of the ledger
+//! (LG-2).
 //!
 //! The replica never waits for the archive, and never reads it for itself. So any failure here only
 //! leaves a gap, for which followers ask other replicas. They verify all records.
@@ -116,8 +117,9 @@ impl Archive {
             .collect()
     }
 
-    /// Queues records. After a checkpoint, they are written and synced immediately: the log will soon
-    /// be deleted. So is its certificate: without it, a damaged log would make the state useless (RS-1).
+    /// Queues records. After a checkpoint, they are written and synced immediately: the log will
+    /// soon be deleted. So is its certificate: without it, a damaged log would make the state
+    /// useless (RS-1).
     pub fn append(&self, records: Vec<LedgerRecord>, is_checkpoint: bool) {
         if self.worker.is_none() || (records.is_empty() && !is_checkpoint) {
             return;
@@ -218,7 +220,8 @@ mod audit {
     impl Audited for Archive {
         fn audit(&self, audit: &mut Audit) {
             let state = self.shared.state.lock();
-            // There is one entry in `segments` for each file, so the size of the archive limits them.
+            // There is one entry in `segments` for each file, so the size of the archive limits
+            // them.
             fields!(audit, &*state => State {
                 counted: queue, queued_bytes;
                 single: segments;

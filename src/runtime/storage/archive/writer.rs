@@ -48,7 +48,8 @@ impl Write for Appender {
 }
 
 impl Writer {
-    /// Lists the segments, and deletes those above the limit. They are never continued: their end may be torn.
+    /// Lists the segments, and deletes those above the limit. They are never continued: their end
+    /// may be torn.
     pub(super) fn open(shared: Arc<Shared>, max_bytes: u64) -> Writer {
         let mut state = shared.state.lock();
         state.segments = segment::list(&*shared.files, &shared.directory);

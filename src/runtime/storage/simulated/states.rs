@@ -1,7 +1,7 @@
 //! A fast substitute for the state database, which would take most of the time of a simulation.
 //!
-//! All versions of its content stay in memory. A simulated file has the number of the current one, so
-//! crashes, full disks and failed syncs still decide which version a start finds.
+//! All versions of its content stay in memory. A simulated file has the number of the current one,
+//! so crashes, full disks and failed syncs still decide which version a start finds.
 
 use super::SimulatedFiles;
 use crate::error::IoResult;

@@ -97,7 +97,8 @@ struct Delta {
     bytes: u64,
     /// The large values of its entries. They are released if the delta is dropped.
     added: Vec<Digest>,
-    /// The large values of the entries that it replaces or removes. They are released when the snapshot passes the delta.
+    /// The large values of the entries that it replaces or removes. They are released when the
+    /// snapshot passes the delta.
     replaced: Vec<Digest>,
 }
 

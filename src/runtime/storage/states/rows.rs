@@ -1,7 +1,8 @@
 //! Packs many entries into one row of a table, because each row takes at least a page.
 //!
-//! Each key is stored as its length (4), the length of the rest (4), the key, and the rest. That is empty for a removed
-//! key. Otherwise it is the stamp (8), and then the byte 0 and a small value, or the byte 1 and the digest of a large one.
+//! Each key is stored as its length (4), the length of the rest (4), the key, and the rest. That is
+//! empty for a removed key. Otherwise it is the stamp (8), and then the byte 0 and a small value,
+//! or the byte 1 and the digest of a large one.
 
 use super::values;
 use quorate_core::types::{Digest, Seq};
@@ -89,8 +90,8 @@ fn split_first<'a>(bytes: &mut &'a [u8]) -> Option<(&'a [u8], &'a [u8])> {
 
 /// The entries of a row; None for an invalid one.
 ///
-/// A key whose large value was deleted counts as removed. A later delta then replaces its entry, or else the state has a
-/// wrong digest.
+/// A key whose large value was deleted counts as removed. A later delta then replaces its entry, or
+/// else the state has a wrong digest.
 pub(super) fn entries<'a>(
     row: &'a [u8],
     values: &'a values::Loaded,

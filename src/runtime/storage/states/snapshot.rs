@@ -8,7 +8,8 @@
 //! of keys and from the beginning again. They have twice the bytes of the new deltas, but at least
 //! one piece is rewritten, and none twice. So
 //!
-//! - a changed entry is written three times, however few of its neighbours change, but a large value only once;
+//! - a changed entry is written three times, however few of its neighbours change, but a large
+//!   value only once;
 //! - a start reads the state and about half its size of deltas, or its whole size if the state
 //!   grows;
 //! - a large state is written at once only if about as much changed at once, as after a state

@@ -1,10 +1,12 @@
 //! Large values, each stored once. Rows of entries name them by their digests.
 //!
-//! New values are appended in *packs*. A value is **live** while the snapshot or a later state has it, and a pack is
-//! deleted when none of its values is. If too many bytes are dead, the live values of the emptiest packs are appended
-//! again. Rows never name a pack, so they stay as they are.
+//! New values are appended in *packs*. A value is **live** while the snapshot or a later state has
+//! it, and a pack is deleted when none of its values is. If too many bytes are dead, the live
+//! values of the emptiest packs are appended again. Rows never name a pack, so they stay as they
+//! are.
 //!
-//! Values and rows change in one transaction. So a state is never on disk without its values (CP-1).
+//! Values and rows change in one transaction. So a state is never on disk without its values
+//! (CP-1).
 
 use super::{PACKS, StoreError, chunks};
 use quorate_core::types::{Digest, Seq};
@@ -19,7 +21,8 @@ const PACK_BYTES: usize = 256 << 10;
 /// Bytes before each value: its digest and its length.
 const HEAD_BYTES: usize = 36;
 
-/// Live bytes for each dead one that may stay. A value is then appended again only from a pack that is a third dead.
+/// Live bytes for each dead one that may stay. A value is then appended again only from a pack that
+/// is a third dead.
 const LIVE_PER_DEAD: u64 = 2;
 
 /// The values of all packs, while the states are read.
@@ -43,7 +46,8 @@ struct Pack {
 pub(super) struct Values {
     places: HashMap<Digest, Place>,
     packs: BTreeMap<u64, Pack>,
-    /// The pack that is being filled: its number, and its content. That is empty between transactions.
+    /// The pack that is being filled: its number, and its content. That is empty between
+    /// transactions.
     open: u64,
     content: Vec<u8>,
 }
@@ -174,7 +178,8 @@ impl Values {
         self.close_pack(transaction)
     }
 
-    /// The packs without live values, and as many of the emptiest others as it takes to limit the dead bytes.
+    /// The packs without live values, and as many of the emptiest others as it takes to limit the
+    /// dead bytes.
     fn packs_to_free(&self) -> Vec<u64> {
         let dead_bytes = |pack: &Pack| pack.bytes - pack.live_bytes;
         let live: u64 = self.packs.values().map(|pack| pack.live_bytes).sum();
@@ -205,7 +210,8 @@ impl Values {
             let Some(place) = self.places.get(&digest).filter(|place| place.pack == pack) else {
                 continue;
             };
-            // The database verifies its checksums only at a start. A copy of a damaged value would get a valid one.
+            // The database verifies its checksums only at a start. A copy of a damaged value would
+            // get a valid one.
             if Entry::new(value.into(), Seq::GENESIS).large_value_digest() != Some(digest) {
                 return Err(INVALID_PACK);
             }

@@ -69,7 +69,8 @@ fn start(files: &SimulatedFiles) -> Result<Process, StorageError> {
     Ok(Process { storage, saved, found: Kept::found(&found) })
 }
 
-/// Starts, fills more than one segment, and takes a checkpoint. Notes what the storage has confirmed.
+/// Starts, fills more than one segment, and takes a checkpoint. Notes what the storage has
+/// confirmed.
 fn live(files: &SimulatedFiles, confirmed: &mut Kept) -> Result<Process, StorageError> {
     let mut process = start(files)?;
     let storage = &mut process.storage;

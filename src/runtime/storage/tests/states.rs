@@ -30,7 +30,8 @@ fn put(tree: &mut Tree, key: u64, value: u64, seq: u64) {
     put_bytes(tree, key, value.to_le_bytes().to_vec(), seq);
 }
 
-/// Puts a value of up to 24 KB, or sometimes 80 KB. Several keys may have the same one, also after it was deleted.
+/// Puts a value of up to 24 KB, or sometimes 80 KB. Several keys may have the same one, also after
+/// it was deleted.
 fn put_large(tree: &mut Tree, key: u64, value: u64, seq: u64) {
     let value = value % 30;
     let times = if value.is_multiple_of(16) { 10_000 } else { 1 + (value * value * 4) as usize };

@@ -387,7 +387,8 @@ fn beginning_of_epoch_fails_if_old_secret_cannot_be_erased() {
     }
 }
 
-/// EP-2: a crash comes after the creation of the new segment, and the epoch begins after the restart.
+/// EP-2: a crash comes after the creation of the new segment, and the epoch begins after the
+/// restart.
 #[test]
 fn beginning_of_epoch_after_crash_erases_old_secret_from_disk() {
     let secret = [0x5c; 32];

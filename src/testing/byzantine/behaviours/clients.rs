@@ -79,7 +79,8 @@ impl Behaviour for WrongResults {
     }
 }
 
-/// Mostly changes a bit of the first record. Else denies the records, or omits, repeats or reorders them.
+/// Mostly changes a bit of the first record. Else denies the records, or omits, repeats or reorders
+/// them.
 fn false_records(sender: &mut ByzantineReplica, mut records: Vec<LedgerRecord>) -> LedgerResponse {
     match (sender.random.below(10), records.first_mut()) {
         (0, _) | (_, None) => return LedgerResponse::Gone,
@@ -118,7 +119,8 @@ impl Behaviour for FalseResults {
     }
 }
 
-/// Omits, repeats or withholds events, invents a huge one, or claims revisions that the page does not cover.
+/// Omits, repeats or withholds events, invents a huge one, or claims revisions that the page does
+/// not cover.
 fn falsify_page(sender: &mut ByzantineReplica, page: &mut Page) {
     let events = &mut page.events.0;
     match sender.random.below(9) {

@@ -62,8 +62,8 @@ fn lost_disk(sender: &mut ByzantineReplica, replica: ReplicaId) -> Option<Signed
     Some(sender.sign(NextKey { replica, identity, replaces, key, disk_was_lost: true }))
 }
 
-/// Sends with each status a report that all recently started timers have ended, and that the agreed time
-/// is in the future.
+/// Sends with each status a report that all recently started timers have ended, and that the agreed
+/// time is in the future.
 pub(super) fn end_leases(Outbound { sender, message, .. }: Outbound) -> Vec<PeerMessage> {
     let (PeerMessage::Status(_), Some(own)) = (&message, sender.epoch.member(sender.id)) else {
         return vec![message];

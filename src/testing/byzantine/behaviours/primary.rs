@@ -289,7 +289,8 @@ impl Behaviour for StaleProposer {
     }
 }
 
-/// Replays the requests of earlier batches: forwards them as a backup, and proposes them as the primary.
+/// Replays the requests of earlier batches: forwards them as a backup, and proposes them as the
+/// primary.
 #[derive(Default)]
 pub(super) struct RequestReplayer {
     seen: BTreeMap<Digest, Signed<Request>>,

@@ -1,8 +1,8 @@
 //! Recomputes the rules by which a client accepts answers, from the messages that reached it.
 //!
-//! A client with a wrong threshold mostly accepts correct results, so its outcomes alone rarely show
-//! the bug. Only messages of members count here, and only for the epoch that the client knew when
-//! they arrived (EP-19).
+//! A client with a wrong threshold mostly accepts correct results, so its outcomes alone rarely
+//! show the bug. Only messages of members count here, and only for the epoch that the client knew
+//! when they arrived (EP-19).
 
 use super::Checker;
 use super::members::max_faulty;
@@ -92,7 +92,8 @@ impl Checker {
                 let born = request.body.session.born;
                 inbox.acknowledged = inbox.acknowledged.max(request.body.acknowledged);
                 if std::mem::replace(&mut inbox.born, born) != born {
-                    // A liar's report may have waited for a confirmation, and count for the new session.
+                    // A liar's report may have waited for a confirmation, and count for the new
+                    // session.
                     if let Some(senders) = inbox.senders.get_mut(&(Content::Expired, inbox.epoch)) {
                         senders.retain(|sender| self.roster.faulty.contains(sender));
                     }
@@ -220,8 +221,8 @@ impl Checker {
         }
     }
 
-    /// Checks that `W` members have ordered and refused an operation of this ticket or reported the expiry
-    /// of its session, or that `Q` dropped its request (CL-13).
+    /// Checks that `W` members have ordered and refused an operation of this ticket or reported the
+    /// expiry of its session, or that `Q` dropped its request (CL-13).
     pub(super) fn check_refusals(
         &mut self,
         client: ClientProcess,
@@ -297,8 +298,8 @@ impl Checker {
         }
     }
 
-    /// Checks that the `born` of a new session follows from the responses to a recent query, in an epoch that
-    /// was confirmed then (CL-16).
+    /// Checks that the `born` of a new session follows from the responses to a recent query, in an
+    /// epoch that was confirmed then (CL-16).
     fn check_born(&mut self, client: ClientProcess, born: Seq) {
         let Inbox { now, reports, earlier_reports, .. } = &self.traffic.inboxes[&client];
         let follows_from = |reports: &Reports, epoch: Epoch| {

@@ -44,10 +44,11 @@ impl Checker {
         self.decisions.digests.get(&Seq(*seq)).is_some_and(|decided| decided != digest)
     }
 
-    /// Checks that a replica which still votes in a view cannot complete a quorum against a decision.
+    /// Checks that a replica which still votes in a view cannot complete a quorum against a
+    /// decision.
     ///
-    /// Any `f` replicas may turn faulty later and add their commits. So this check finds a possible fork,
-    /// also if the schedule lacks the last steps.
+    /// Any `f` replicas may turn faulty later and add their commits. So this check finds a possible
+    /// fork, also if the schedule lacks the last steps.
     pub(super) fn check_second_quorum(&mut self, id: ReplicaId, view: u64, executed: u64) {
         let is_correct = |id: &ReplicaId| {
             !self.roster.faulty.contains(id) && !self.roster.exempted.contains_key(id)

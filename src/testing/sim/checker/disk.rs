@@ -25,8 +25,8 @@ impl OnDisk<'_> {
 
     /// Checks that the disk holds the data that a vote depends on.
     ///
-    /// A stable checkpoint at or above the vote's number also suffices, and so does a later epoch. A repeated checkpoint vote
-    /// needs no state: the state may be damaged since.
+    /// A stable checkpoint at or above the vote's number also suffices, and so does a later epoch.
+    /// A repeated checkpoint vote needs no state: the state may be damaged since.
     pub(super) fn check_durable(&self, vote: &Vote, is_new: bool) -> Result<(), String> {
         let holds = match vote.kind {
             VoteKind::Propose => self.has_proposal(vote) || self.is_reserved(vote),
@@ -153,7 +153,8 @@ impl OnDisk<'_> {
         self.is_reserved(vote) || self.has_left_view(vote.view)
     }
 
-    /// Whether a restart would leave the replica wanting this view, or a later view or epoch (ST-3).
+    /// Whether a restart would leave the replica wanting this view, or a later view or epoch
+    /// (ST-3).
     pub(super) fn keeps_complaint(&self, epoch: Epoch, view: u64) -> bool {
         let keeps = |record: &&Record| match record {
             Record::Complaint(wanted) => wanted.0 >= view,

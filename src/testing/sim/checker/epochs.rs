@@ -161,7 +161,8 @@ impl Checker {
         }
     }
 
-    /// Checks that a vote belongs to the current epoch of its replica, and to a number of that epoch.
+    /// Checks that a vote belongs to the current epoch of its replica, and to a number of that
+    /// epoch.
     pub(super) fn check_epoch_of_vote(&mut self, vote: &Vote, present: Epoch) {
         let start = self.start_of(vote.epoch);
         // The members sign the first checkpoint again (EP-7).

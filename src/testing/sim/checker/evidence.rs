@@ -63,7 +63,8 @@ impl Checker {
         }
     }
 
-    /// Checks that a start keeps the evidence that the replica sent earlier, unless a compaction may omit it.
+    /// Checks that a start keeps the evidence that the replica sent earlier, unless a compaction
+    /// may omit it.
     pub(super) fn check_restored_evidence(&mut self, id: ReplicaId, held: &[Verified<Evidence>]) {
         let shown = self.durability.shown_evidence.get(&id).into_iter().flatten();
         let mut small = shown.filter(|evidence| {

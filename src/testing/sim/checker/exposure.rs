@@ -1,7 +1,8 @@
 //! Checks everything that leaves a replica, on any channel (ST-1).
 //!
-//! A vote is *exposed* once its signature is in an output. The checker searches the bytes of each output for the
-//! signatures that are not exposed yet. So it needs no list of the places in which a vote can hide.
+//! A vote is *exposed* once its signature is in an output. The checker searches the bytes of each
+//! output for the signatures that are not exposed yet. So it needs no list of the places in which a
+//! vote can hide.
 
 use super::ledger::{self, Vote, VoteKind, votes_in};
 use super::members::max_faulty;
@@ -135,7 +136,8 @@ impl Checker {
         self.durability.certifiable.entry((epoch, seq)).or_default().push(*commit);
     }
 
-    /// Checks that a follower gets the agreed batches after a number, with valid certificates (LG-1).
+    /// Checks that a follower gets the agreed batches after a number, with valid certificates
+    /// (LG-1).
     fn check_ledger(&mut self, id: ReplicaId, mut reached: Seq, records: &[LedgerRecord]) {
         for record in
             records.iter().filter(|_| self.roster.honest.contains(&id)).collect::<Vec<_>>()

@@ -88,7 +88,8 @@ impl Checker {
         }
     }
 
-    /// Compares a replica's plan for the next epoch with the model. Most of it has an effect only much later.
+    /// Compares a replica's plan for the next epoch with the model. Most of it has an effect only
+    /// much later.
     pub(super) fn check_plan(&mut self, id: ReplicaId, replica: &Replica) {
         if replica.executed().0 != self.replay.executed() {
             return;
@@ -105,7 +106,8 @@ impl Checker {
         }
     }
 
-    /// Checks that a replica tells its operator of each change and correction in the batches that it executes.
+    /// Checks that a replica tells its operator of each change and correction in the batches that
+    /// it executes.
     pub(super) fn check_reported_changes(&mut self, id: ReplicaId, notices: &[Notice]) {
         for notice in notices {
             let Notice::Executed(seq, _) = notice else { continue };
@@ -305,7 +307,8 @@ impl Checker {
         self.traffic.read_positions.entry((id, query)).or_default().push(required);
     }
 
-    /// Checks what a replica would do with a read now. A real one rarely arrives at the critical moment.
+    /// Checks what a replica would do with a read now. A real one rarely arrives at the critical
+    /// moment.
     pub(super) fn check_read_barrier(&mut self, id: ReplicaId, replica: &Replica) {
         let Some(barrier) = replica.read_barrier() else { return };
         let executed = self.decisions.executed.get(&id).copied().unwrap_or_default();
@@ -391,8 +394,8 @@ impl Checker {
         }
     }
 
-    /// Checks the latest revision as a client derives it from the answers of several replicas (RD-10). It must
-    /// include everything that was known before, and exist.
+    /// Checks the latest revision as a client derives it from the answers of several replicas
+    /// (RD-10). It must include everything that was known before, and exist.
     fn check_revision(
         &mut self,
         client: ClientProcess,
@@ -442,7 +445,8 @@ impl Checker {
                 !self.check_result(client, operation, known, &done).is_empty()
             }
             ReadSource::Quorum { .. } => {
-                // The past does not change. A slow replica may know revisions that others have deleted.
+                // The past does not change. A slow replica may know revisions that others have
+                // deleted.
                 let from = if is_about_latest(operation) { known } else { 0 };
                 (from..=self.replay.executed())
                     .any(|seq| self.replay.read(client.client, operation, seq).0 == answer.result)

@@ -8,7 +8,8 @@ use quorate_message::Parameters;
 use quorate_replica::{Now, Participation, Replica};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// An audit recounts everything, so it follows only one in this many inputs. Most leaks and wrong counts last.
+/// An audit recounts everything, so it follows only one in this many inputs. Most leaks and wrong
+/// counts last.
 const AUDIT_EVERY: u64 = 13;
 
 /// State of a replica as seen from outside.

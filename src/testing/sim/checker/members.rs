@@ -22,7 +22,8 @@ use quorate_message::{
 use quorate_state::{Denial, Owner};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// For so long, an epoch waits for the keys of all members, in microseconds. A quorum is enough then.
+/// For so long, an epoch waits for the keys of all members, in microseconds. A quorum is enough
+/// then.
 const KEY_WAIT: u64 = 120_000_000;
 
 /// The only invalid key in simulations. It has a small order, so anybody can sign with it.
@@ -350,7 +351,8 @@ impl Members {
         self.history.chain = chain;
     }
 
-    /// For each member of the next epoch: its key, whether it has announced that, and when it may lose a disk again.
+    /// For each member of the next epoch: its key, whether it has announced that, and when it may
+    /// lose a disk again.
     pub fn planned(&self) -> Vec<(ReplicaId, Planned)> {
         let plan = |(id, next): (&ReplicaId, &NextMember)| {
             let loss = next.last_loss.filter(|_| !next.has_new_disk);
@@ -409,7 +411,8 @@ impl Members {
         self.end
     }
 
-    /// Returns the current epoch and the members without a key for the next, if its end waits for them.
+    /// Returns the current epoch and the members without a key for the next, if its end waits for
+    /// them.
     pub fn missing_keys(&self) -> Option<(Epoch, Vec<ReplicaId>)> {
         self.changed_at.filter(|_| self.end.is_none())?;
         let missing = self.draft.members.iter().filter(|(_, member)| !member.has_announced);

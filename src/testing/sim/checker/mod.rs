@@ -108,7 +108,8 @@ pub enum Invariant {
     Time,
     /// Clients accept only results of the agreed history.
     Clients,
-    /// Memory, log and votes stay within their limits, and what is counted incrementally equals a recount.
+    /// Memory, log and votes stay within their limits, and what is counted incrementally equals a
+    /// recount.
     Bounds,
     /// Clients are answered in time, and working primaries are kept.
     Progress,

@@ -56,8 +56,8 @@ impl PrimaryChecks {
 }
 
 impl Checker {
-    /// Checks that a backup complains about a view in which nothing is executed for its timeout (VC-1),
-    /// with the longest extension (TR-3).
+    /// Checks that a backup complains about a view in which nothing is executed for its timeout
+    /// (VC-1), with the longest extension (TR-3).
     ///
     /// This applies only if the backup holds a request and no replica has executed more.
     pub(super) fn check_wait(&mut self, id: ReplicaId, seen: &Observation) {
@@ -142,7 +142,8 @@ impl Checker {
             .collect()
     }
 
-    /// Whether a view is the next one, except for at most `f` whose primaries may have declined (VC-22).
+    /// Whether a view is the next one, except for at most `f` whose primaries may have declined
+    /// (VC-22).
     fn may_follow(&self, epoch: Epoch, left: u64, wanted: u64) -> bool {
         let may_decline =
             |id| self.primaries.decliners.contains(&id) || !self.roster.is_accountable(id, epoch);
@@ -194,8 +195,8 @@ impl Checker {
         }
     }
 
-    /// Checks that no timer expires under a working primary, in a view that all reliable replicas have
-    /// entered after the network has healed.
+    /// Checks that no timer expires under a working primary, in a view that all reliable replicas
+    /// have entered after the network has healed.
     fn check_working_primary(&mut self, id: ReplicaId, left: u64, why: ViewChangeReason) {
         let Some(reliable) = &self.primaries.reliable else { return };
         let epoch = self.epoch_of(id);

@@ -1,7 +1,8 @@
 //! Checks the writes that take something back from a log: compactions, and lower reservations.
 //!
-//! A sent vote binds its replica until a stable checkpoint, a later view or a later epoch settles it.
-//! Without these checks, a log that forgets one is noticed only if a crash and an attack follow.
+//! A sent vote binds its replica until a stable checkpoint, a later view or a later epoch settles
+//! it. Without these checks, a log that forgets one is noticed only if a crash and an attack
+//! follow.
 
 use super::{Checker, Invariant, OnDisk, Vote};
 use quorate_core::types::ReplicaId;
@@ -15,7 +16,8 @@ pub(super) struct Promises {
     pub(super) inherited: Option<(u64, u64)>,
     /// Whether the next sync may take something back.
     is_weakened: bool,
-    /// The most records that shared a step with a compaction. They stay until the next one, even if they are old.
+    /// The most records that shared a step with a compaction. They stay until the next one, even if
+    /// they are old.
     pub(super) spared_records: u64,
 }
 
@@ -40,7 +42,8 @@ impl Checker {
         }
     }
 
-    /// Checks after a sync that the log still accounts for all votes that the replica has sent (ST-3).
+    /// Checks after a sync that the log still accounts for all votes that the replica has sent
+    /// (ST-3).
     pub fn check_promises<'a>(&mut self, id: ReplicaId, on_disk: impl Fn() -> OnDisk<'a>) {
         self.export_sync(id, &on_disk);
         let Some(promises) =

@@ -1,7 +1,7 @@
 //! Exports a run as JSON lines, on which `tests/search/proof` evaluates the guards of the proof.
 //!
-//! This file only reports, and judges nothing. What it says about a log comes from the disk, never from a
-//! message.
+//! This file only reports, and judges nothing. What it says about a log comes from the disk, never
+//! from a message.
 
 use super::ledger::{self, Vote, VoteKind};
 use super::{Checker, OnDisk};
@@ -49,7 +49,8 @@ impl Checker {
         self.export(vote.by, vote.epoch, json!({"event": "send", "message": message}));
     }
 
-    /// Exports the order of records, which a compaction hides. This does not say that the record is on disk.
+    /// Exports the order of records, which a compaction hides. This does not say that the record is
+    /// on disk.
     pub(super) fn export_append(&mut self, id: ReplicaId, record: &Record) {
         if self.proof_trace.is_some() {
             let event = json!({"event": "append", "message": describe_record(record)});
@@ -88,7 +89,8 @@ impl Checker {
         self.export(id, self.epoch_of(id), event);
     }
 
-    /// Exports a log as an edit of the previous one: the positions of deleted records, and the appended ones.
+    /// Exports a log as an edit of the previous one: the positions of deleted records, and the
+    /// appended ones.
     fn export_log(&mut self, id: ReplicaId, records: &[&Record]) {
         let Some(trace) = &mut self.proof_trace else { return };
         let log = trace.logs.entry(id).or_default();

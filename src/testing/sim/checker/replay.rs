@@ -55,7 +55,8 @@ pub struct Replay {
     /// The results by client, digest of the operation and number.
     answers: BTreeMap<(ClientId, Digest, u64), Answer>,
     refused: BTreeSet<(ClientId, u64, u64)>,
-    /// The executed numbers of each process in order, each with the number that its request acknowledged.
+    /// The executed numbers of each process in order, each with the number that its request
+    /// acknowledged.
     pub(super) executions: BTreeMap<ClientProcess, Vec<(u64, u64)>>,
     pub(super) events: Coverage,
     /// The agreed time that each replica has last reported as being in the future, by epoch (TM-6).
@@ -64,7 +65,8 @@ pub struct Replay {
     pub(super) corrections: Vec<u64>,
     /// The number of executed changes after each batch.
     changes: Vec<u64>,
-    /// The answers of correct replicas to each read of a client, by the number that they had executed.
+    /// The answers of correct replicas to each read of a client, by the number that they had
+    /// executed.
     reads: BTreeMap<(ClientId, Blob), BTreeMap<u64, ReadAnswer>>,
     /// The first skipped request of each batch that has reached its cap of work.
     skipped: BTreeMap<Seq, ItemKey>,
@@ -203,7 +205,8 @@ impl Replay {
         counts.map_or(0..0, |counts| counts[0] + 1..counts[1] + 1)
     }
 
-    /// Counts a member's report of a future time. Returns whether a quorum has made one within a minute (TM-6).
+    /// Counts a member's report of a future time. Returns whether a quorum has made one within a
+    /// minute (TM-6).
     fn completes_correction(&mut self, report: &TimerReport, time: u64) -> bool {
         let current = self.members.present();
         let last_minute = time.saturating_sub(60_000_000)..=time;
@@ -223,7 +226,8 @@ impl Replay {
         self.members.epoch(epoch)
     }
 
-    /// Returns the lowest revision that could be read after a sequence number, and the size of the history.
+    /// Returns the lowest revision that could be read after a sequence number, and the size of the
+    /// history.
     pub fn retained(&self, seq: u64) -> (u64, u64) {
         self.store.retained_at(seq)
     }
@@ -232,7 +236,8 @@ impl Replay {
         self.clients.range(..=seq).next_back().expect("the genesis has clients").1
     }
 
-    /// Whether a correct replica may give this answer to a read, after executing the number `at` (RD-2).
+    /// Whether a correct replica may give this answer to a read, after executing the number `at`
+    /// (RD-2).
     pub fn accepts_read(
         &mut self,
         client: ClientId,
@@ -241,7 +246,8 @@ impl Replay {
         result: &Blob,
         changed: u64,
     ) -> bool {
-        // The model knows the change requests only as they are now. It judges them when they are read in order.
+        // The model knows the change requests only as they are now. It judges them when they are
+        // read in order.
         let decoded = KvOperation::from_bytes(operation);
         if !matches!(decoded, Ok(KvOperation::Consent(_))) {
             let (expected, since) = self.read(client, operation, at);
@@ -257,7 +263,8 @@ impl Replay {
         if !names_last_change {
             return true;
         }
-        // Clients rely on the claim that a result has not changed, so no other answer may contradict it.
+        // Clients rely on the claim that a result has not changed, so no other answer may
+        // contradict it.
         let answers = self.reads.entry((client, operation.clone())).or_default();
         let contradicts = |(other_at, other): (&u64, &ReadAnswer)| {
             let overlaps = changed <= *other_at && other.changed <= at;
@@ -268,7 +275,8 @@ impl Replay {
         is_consistent
     }
 
-    /// Returns the answer to a client's read after a number, and the lowest last change that it may name (CM-5).
+    /// Returns the answer to a client's read after a number, and the lowest last change that it may
+    /// name (CM-5).
     pub fn read(&self, client: ClientId, operation: &[u8], at: u64) -> (Blob, u64) {
         let index = client.0 as usize;
         let clients = self.clients_at(at);

@@ -1,4 +1,5 @@
-//! Recognises situations that are allowed, but are steps towards a fork. A search prefers the rare ones.
+//! Recognises situations that are allowed, but are steps towards a fork. A search prefers the rare
+//! ones.
 
 use super::Checker;
 use super::ledger::VoteContent;

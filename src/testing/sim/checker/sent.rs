@@ -90,7 +90,8 @@ impl Checker {
         let Parameters { checkpoint_interval, window, .. } = self.configuration(epoch).parameters;
         let spared =
             self.durability.promises.get(&from).map_or(0, |promises| promises.spared_records);
-        // A replica that begins to vote may settle a window in the step in which it records its votes.
+        // A replica that begins to vote may settle a window in the step in which it records its
+        // votes.
         let log = on_disk.check_truncated(checkpoint_interval, spared.max(2 * window));
         self.require(Invariant::Bounds, log.map_err(|why| format!("{from:?}: {why}")));
         if matches!(vote.kind, VoteKind::Propose | VoteKind::Prepare) {

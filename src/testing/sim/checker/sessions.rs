@@ -1,4 +1,5 @@
-//! Models the sessions of a client (CL-8, CL-14, CL-15), and checks that each operation is executed once.
+//! Models the sessions of a client (CL-8, CL-14, CL-15), and checks that each operation is executed
+//! once.
 
 use super::{Checker, Invariant, replay};
 use crate::Coverage;
@@ -61,7 +62,8 @@ impl ClientSessions {
         self.evicted.iter().map(|id| id.born).max().unwrap_or_default()
     }
 
-    /// Returns a copy of the session for a request in the batch `seq`, or why the request has no effect.
+    /// Returns a copy of the session for a request in the batch `seq`, or why the request has no
+    /// effect.
     pub(super) fn open(&self, id: SessionId, seq: u64) -> Result<Session, &'static str> {
         match self.live.iter().find(|session| session.id.process == id.process) {
             Some(session) if session.id == id => Ok(session.clone()),
@@ -152,7 +154,8 @@ impl Process {
         }
     }
 
-    /// Records a signature. Returns false unless each submitted operation has one number and one session.
+    /// Records a signature. Returns false unless each submitted operation has one number and one
+    /// session.
     fn sign(&mut self, request: &Request, number: u64, operation: &Blob) -> bool {
         self.key = Some(request.key);
         self.names.insert(operation.clone(), replay::name(request, operation));
@@ -179,7 +182,8 @@ impl Checker {
         }
     }
 
-    /// Checks that no number of a correct process was executed twice, or after a request that gave it up.
+    /// Checks that no number of a correct process was executed twice, or after a request that gave
+    /// it up.
     pub fn check_executed_once(&mut self) {
         let is_wrong = |process: &&ClientProcess| {
             let mut executed = BTreeSet::new();

@@ -53,7 +53,8 @@ impl Visitor for Audit<'_> {
 }
 
 impl Checker {
-    /// Verifies all signatures in a message. Passes those of epochs that only faulty replicas have begun.
+    /// Verifies all signatures in a message. Passes those of epochs that only faulty replicas have
+    /// begun.
     pub(super) fn audit(&self, epoch: Epoch, message: &(impl Visit + Clone)) -> Result<(), String> {
         let mut audit = Audit { checker: self, epoch, verdict: Ok(()) };
         if self.epochs.known.contains_key(&epoch) {

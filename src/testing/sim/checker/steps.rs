@@ -46,7 +46,8 @@ impl Checker {
                     }
                 }
             }
-            // Notices before a new epoch are about the previous one. The records are about the new one.
+            // Notices before a new epoch are about the previous one. The records are about the new
+            // one.
             for notice in effects.notices() {
                 match notice {
                     Notice::BeganEpoch(..) => self.record_epoch(id, replica),

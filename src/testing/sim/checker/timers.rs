@@ -1,4 +1,5 @@
-//! Checks the agreed timers: a correct replica measures the whole time before it reports an end (TM-2, TM-4).
+//! Checks the agreed timers: a correct replica measures the whole time before it reports an end
+//! (TM-2, TM-4).
 
 use super::{Checker, Invariant};
 use quorate_core::types::{Instant, ReplicaId, Span};
@@ -6,7 +7,8 @@ use quorate_kv::LeaseId;
 use quorate_message::TimerReport;
 use std::collections::BTreeMap;
 
-/// Executed batches by replica, with the time that it could have measured until then, and new reports.
+/// Executed batches by replica, with the time that it could have measured until then, and new
+/// reports.
 #[derive(Default)]
 pub(super) struct Measurements {
     executed: BTreeMap<ReplicaId, BTreeMap<u64, Instant>>,
@@ -43,7 +45,8 @@ impl Measurements {
 }
 
 impl Checker {
-    /// Allows replicas to measure this much of each outage: the longest time between two of their ticks.
+    /// Allows replicas to measure this much of each outage: the longest time between two of their
+    /// ticks.
     pub fn tolerate_outage(&mut self, span: Span) {
         self.measurements.tolerance = span;
     }

@@ -31,8 +31,8 @@ impl Checker {
 
     /// Records a message that a byzantine replica invented.
     ///
-    /// Its batch may be executed. Peers may return its timer report after a repair: the replica then
-    /// only forwards the report.
+    /// Its batch may be executed. Peers may return its timer report after a repair: the replica
+    /// then only forwards the report.
     pub fn record_invented(&mut self, message: &PeerMessage) {
         self.record_batch(message);
         if let PeerMessage::TimerReport(report) = message

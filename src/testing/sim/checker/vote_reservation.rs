@@ -9,8 +9,8 @@ use quorate_replica::{Notice, Outgoing, Replica, ViewChangeReason};
 use std::collections::BTreeMap;
 
 impl Checker {
-    /// Checks that each new pre-prepare and prepare is written in the step that signs it, except for
-    /// those of an epoch that ends in this step.
+    /// Checks that each new pre-prepare and prepare is written in the step that signs it, except
+    /// for those of an epoch that ends in this step.
     pub(super) fn check_votes_written<'a>(
         &mut self,
         id: ReplicaId,

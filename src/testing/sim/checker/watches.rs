@@ -1,4 +1,5 @@
-//! Checks that the pages of correct replicas, and all that clients believe, match the agreed history (RD-8).
+//! Checks that the pages of correct replicas, and all that clients believe, match the agreed
+//! history (RD-8).
 
 use super::{Checker, Invariant};
 use quorate_core::types::{ClientProcess, ReplicaId};
@@ -64,7 +65,8 @@ impl Checker {
         }
     }
 
-    /// The encoded events between two positions. None if the second one does not exist after this number.
+    /// The encoded events between two positions. None if the second one does not exist after this
+    /// number.
     fn events_between(
         &self,
         topic: &Topic,

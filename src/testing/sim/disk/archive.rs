@@ -1,7 +1,7 @@
 //! Models which batches an archive must have (LG-2).
 //!
-//! On a healthy disk, a batch is durable once the writer has run after a checkpoint. It stays until later
-//! records take about half of `ledger_bytes`.
+//! On a healthy disk, a batch is durable once the writer has run after a checkpoint. It stays until
+//! later records take about half of `ledger_bytes`.
 
 use super::DIRECTORY;
 use quorate_core::types::Seq;

@@ -405,7 +405,8 @@ impl Disk {
         result
     }
 
-    /// The log of a new epoch needs that epoch's proof, and no file may keep the previous secret (EP-2).
+    /// The log of a new epoch needs that epoch's proof, and no file may keep the previous secret
+    /// (EP-2).
     fn check_new_epoch(&mut self, mut previous: Vec<Record>) {
         if Record::epoch_of(&self.durable.records) > self.proven {
             self.process().neglect = Some("has the log of an epoch without its proof");
@@ -486,8 +487,8 @@ impl Disk {
         self.record_writes(true);
     }
 
-    /// Ends the process, with each of its threads at any file operation. The power may fail too, and
-    /// the next starts may crash.
+    /// Ends the process, with each of its threads at any file operation. The power may fail too,
+    /// and the next starts may crash.
     ///
     /// Returns whether the process ended between the syncs of one written state.
     pub fn crash(&mut self, random: &mut Random) -> bool {

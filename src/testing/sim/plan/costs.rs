@@ -1,4 +1,5 @@
-//! Draws the costs and limits of a run: the speed of links, the size of queues, and loads that fill them.
+//! Draws the costs and limits of a run: the speed of links, the size of queues, and loads that fill
+//! them.
 
 use super::draw::one_of;
 use super::{ClientAttack, CrashPoint, Fault, GOOD_NETWORK, Plan};
@@ -19,7 +20,8 @@ const WITH_SMALL_QUEUES: u64 = 300;
 /// Random runs in which replicas decline their turn, per thousand.
 const WITH_DECLINERS: u64 = 200;
 
-/// Runs with [`ClientAttack::AmplifiesReads`] at the real size of requests, per thousand. They are slow.
+/// Runs with [`ClientAttack::AmplifiesReads`] at the real size of requests, per thousand. They are
+/// slow.
 const FULL_SIZE: u64 = 10;
 
 /// The access of a host to the network.

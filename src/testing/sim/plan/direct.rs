@@ -83,7 +83,8 @@ pub(super) fn direct(random: &mut Random, plan: &mut Plan) {
     }
 }
 
-/// Adds phases around a recovery. One replica is set apart before the recovery, and one near its end.
+/// Adds phases around a recovery. One replica is set apart before the recovery, and one near its
+/// end.
 fn prepend_recovery(random: &mut Random, plan: &mut Plan) {
     let recovering = focused_replica(random, plan);
     let other = any_replica(random, plan);

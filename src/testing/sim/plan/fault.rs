@@ -22,14 +22,16 @@ pub enum Fault {
     Pause(ReplicaId, Span),
     /// Pauses the primary for a time.
     PausePrimary(Span),
-    /// Injects these faults, each after its delay, when a replica next reaches a stage of a recovery.
+    /// Injects these faults, each after its delay, when a replica next reaches a stage of a
+    /// recovery.
     When(ReplicaId, Stage, Vec<(Span, Fault)>),
 
     /// Makes a replica byzantine, with these behaviours.
     TurnByzantine(ReplicaId, Vec<&'static str>),
     /// Replaces a byzantine replica by a correct one with an empty disk and a new voting key.
     Repair(ReplicaId),
-    /// Repairs another faulty replica. Makes this one byzantine as soon as the other counts as correct.
+    /// Repairs another faulty replica. Makes this one byzantine as soon as the other counts as
+    /// correct.
     MoveTo(ReplicaId, Vec<&'static str>),
     /// Sets the data of a correct replica aside, and restarts it with a new voting key.
     Recover(ReplicaId),

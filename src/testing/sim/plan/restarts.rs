@@ -1,4 +1,5 @@
-//! A schedule that restarts replicas while their votes are open (OP-3, OP-4). Random faults rarely do.
+//! A schedule that restarts replicas while their votes are open (OP-3, OP-4). Random faults rarely
+//! do.
 
 use super::{Event, Fate, Fault, MessageKinds, Numbers, Phase, Plan, ReplicaSet, Rule};
 use super::{Trigger, Views};

@@ -122,10 +122,12 @@ fn plan_without_faults_can_be_run() {
     }
 }
 
-/// Runs correct replicas with the default settings and these faults, on the slowest supported links and on fast ones.
+/// Runs correct replicas with the default settings and these faults, on the slowest supported links
+/// and on fast ones.
 ///
-/// The run must end within `limit` seconds after these megabytes could have crossed one link. Replicas may send a
-/// `tolerance` more than was needed. Returns the most views that were entered in a run.
+/// The run must end within `limit` seconds after these megabytes could have crossed one link.
+/// Replicas may send a `tolerance` more than was needed. Returns the most views that were entered
+/// in a run.
 fn run_on_slow_links(faults: &[(u64, Fault)], megabytes: u64, limit: u64, tolerance: f64) -> u64 {
     let run = |(mbits, round_trip): (u64, u64)| {
         let options =
@@ -171,7 +173,8 @@ fn overload_only_makes_requests_wait() {
     assert_eq!(run_on_slow_links(&vec![(5_000, Fault::LargePut(100_000)); 40], 12, 10, 0.02), 0);
 }
 
-/// SY-1, SY-2: after three puts, the replica fetches batches; after five, on the slowest link, a state.
+/// SY-1, SY-2: after three puts, the replica fetches batches; after five, on the slowest link, a
+/// state.
 #[test]
 fn replica_catches_up_at_the_rate_of_its_link() {
     for puts in [3, 5] {

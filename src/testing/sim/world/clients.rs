@@ -170,8 +170,8 @@ impl World {
         current.and_then(|keys| self.actors.keyring.get(&keys.signing)).unwrap_or_else(first)
     }
 
-    /// Restarts the processes whose keys were replaced, and ends those of revoked clients. As with a
-    /// real operator, that takes a while, in which they go on with their old keys.
+    /// Restarts the processes whose keys were replaced, and ends those of revoked clients. As with
+    /// a real operator, that takes a while, in which they go on with their old keys.
     pub(super) fn follow_changed_clients(&mut self) {
         for index in 0..self.clients.len() {
             let client = &mut self.clients[index];
@@ -224,8 +224,8 @@ impl World {
         self.process_client_output(index);
     }
 
-    /// Delivers a message to its process. Replies also reach the other processes of the client, which must not
-    /// accept them (CL-2).
+    /// Delivers a message to its process. Replies also reach the other processes of the client,
+    /// which must not accept them (CL-2).
     pub(super) fn deliver_to_client(
         &mut self,
         from: ReplicaId,
@@ -245,7 +245,8 @@ impl World {
             }
             let known = session.epoch().number();
             self.checker.record_delivery(id, from, &message);
-            // Like a real client, the process drops what it does not expect. Rejected messages have no effect, either.
+            // Like a real client, the process drops what it does not expect. Rejected messages have
+            // no effect, either.
             if !session.expects(from, head) {
                 continue;
             }
@@ -342,7 +343,8 @@ impl World {
                 let drawn = if client.left == 3 && has_room {
                     operations::move_between_leases("t/")
                 } else if client.left == 4 && has_room && !plan.large_values {
-                    // With large values, the limit of a result is too low for a watch of these changes.
+                    // With large values, the limit of a result is too low for a watch of these
+                    // changes.
                     operations::churn("t/")
                 } else {
                     let count = client.random.between(1, plan.parameters.bundle_operations.min(8));

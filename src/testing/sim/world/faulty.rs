@@ -2,8 +2,8 @@
 //!
 //! A replica is faulty from the moment in which it becomes byzantine or its disk loses data. It
 //! counts until all correct replicas have begun an epoch that lists its new voting key (EP-4). A
-//! further fault is postponed until then. A faulty replica also counts after it has left the cluster:
-//! clients may still trust it for a while (EP-14).
+//! further fault is postponed until then. A faulty replica also counts after it has left the
+//! cluster: clients may still trust it for a while (EP-14).
 
 #![expect(clippy::disallowed_methods, reason = "byzantine replicas sign without the vote guard")]
 
@@ -85,7 +85,8 @@ impl World {
         self.start(host, true);
     }
 
-    /// Begins to move a fault to this host. Without a faulty replica, another one loses its data first.
+    /// Begins to move a fault to this host. Without a faulty replica, another one loses its data
+    /// first.
     pub(super) fn move_fault(&mut self, to: Host, behaviours: &[&'static str]) {
         let is_candidate = |host: &Host| {
             let node = &self.nodes[*host];
@@ -124,7 +125,8 @@ impl World {
         }
     }
 
-    /// Records that a replica has become faulty, and whether another one was faulty and is correct again.
+    /// Records that a replica has become faulty, and whether another one was faulty and is correct
+    /// again.
     fn record_faulty(&mut self, id: ReplicaId) {
         if self.nodes.iter().any(|node| node.renewed_in.is_some() && !self.is_faulty(node)) {
             self.coverage.count_once("run a fault that moved");
@@ -132,7 +134,8 @@ impl World {
         self.trigger(Event::TurnsFaulty, id);
     }
 
-    /// Marks a replica's disk as damaged. Its votes are not checked until it votes in a later epoch.
+    /// Marks a replica's disk as damaged. Its votes are not checked until it votes in a later
+    /// epoch.
     pub(super) fn mark_data_lost(&mut self, host: Host) {
         let node = &mut self.nodes[host];
         node.disk_status = DiskStatus::LostData(node.latest_epoch);
@@ -143,8 +146,8 @@ impl World {
         self.record_faulty(id);
     }
 
-    /// Records the epoch of a replica. In a new epoch, a correct replica is reliable again if it may
-    /// vote: it needs no data of previous epochs.
+    /// Records the epoch of a replica. In a new epoch, a correct replica is reliable again if it
+    /// may vote: it needs no data of previous epochs.
     pub(super) fn follow_epoch(&mut self, host: Host) {
         self.follow_members(host);
         let node = &mut self.nodes[host];

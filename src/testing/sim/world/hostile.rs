@@ -89,7 +89,8 @@ impl World {
         let hostile = &mut self.hostile[nth];
         let id = match edit {
             ClientEdit::ReplaceKeys => hostile.id,
-            // This is the number of the first added client. Keys of later ones have no effect for it.
+            // This is the number of the first added client. Keys of later ones have no effect for
+            // it.
             ClientEdit::Add => ClientId(u32::try_from(self.genesis.clients.len()).unwrap_or(0)),
             ClientEdit::Revoke | ClientEdit::Restrict | ClientEdit::Slow => return,
         };
@@ -206,7 +207,8 @@ impl World {
         self.schedule_after(pause, Task::RunHostileClient { hostile: nth });
     }
 
-    /// One replica gets queries with small responses from many processes, and another one expensive queries.
+    /// One replica gets queries with small responses from many processes, and another one expensive
+    /// queries.
     fn send_unread_queries(&mut self, nth: usize) {
         let client = self.hostile[nth].id;
         let operation = Blob::from(KvOperation::get(b"none").to_bytes());
@@ -226,7 +228,8 @@ impl World {
         }
     }
 
-    /// Sends a quorum read or a proved read of keys with this prefix, within or beyond the client's rights.
+    /// Sends a quorum read or a proved read of keys with this prefix, within or beyond the client's
+    /// rights.
     pub(super) fn probe_with_read(
         &mut self,
         from: ClientProcess,

@@ -246,7 +246,8 @@ impl World {
         }
     }
 
-    /// Moves all wall clocks ahead, once in an epoch that waits only for keys of faulty replicas (EP-16).
+    /// Moves all wall clocks ahead, once in an epoch that waits only for keys of faulty replicas
+    /// (EP-16).
     ///
     /// Two minutes of empty batches take longer to simulate than twenty other runs.
     pub(super) fn skip_key_wait(&mut self, mut skipped: Option<Epoch>) {

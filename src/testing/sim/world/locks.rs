@@ -1,8 +1,8 @@
 //! Lets the correct clients compete for a lock, and checks that it has one holder at a time.
 //!
 //! A contender puts a key with a new lease into the lock's queue. It renews the lease and reads the
-//! queue until its key is the oldest. Then it releases the lock, or lets the lease expire. The rules
-//! for the lease's time and the queue are those of the client library.
+//! queue until its key is the oldest. Then it releases the lock, or lets the lease expire. The
+//! rules for the lease's time and the queue are those of the client library.
 
 use super::{Purpose, Task, World};
 use crate::plan::Fault;
@@ -131,7 +131,8 @@ impl World {
         }
     }
 
-    /// Checks that a contender's lease exists in the last moment in which the contender relies on it.
+    /// Checks that a contender's lease exists in the last moment in which the contender relies on
+    /// it.
     pub(super) fn check_lease(&mut self, client: usize) {
         if !self.released.contains(&client) && !self.has_fast_clock() {
             self.checker.require_lease(lease_of(client), self.now);

@@ -1,7 +1,7 @@
 //! Changes the members and parameters of the running cluster (EP-10).
 //!
-//! A correct client carries the votes: first that of the proposer, then all others. An admitted replica starts with an
-//! empty disk. A removed one stops when the others do not need it any more.
+//! A correct client carries the votes: first that of the proposer, then all others. An admitted
+//! replica starts with an empty disk. A removed one stops when the others do not need it any more.
 
 use super::replicas::{Membership, Node};
 use super::{Host, Purpose, Task, World};
@@ -20,7 +20,8 @@ use quorate_state::{KeyRange, Owner, Right, Rights};
 use std::collections::BTreeSet;
 
 /// Indexes of the keys of possible administrators. Three are listed, and at least two must approve.
-/// The first one owns most clients and all new replicas, and stays. Hostile clients have the key of the second one.
+/// The first one owns most clients and all new replicas, and stays. Hostile clients have the key of
+/// the second one.
 const ADMIN_KEYS: [usize; 4] = [60, 61, 62, 63];
 
 /// Votes for earlier proposals that are sent after each executed one. They must have no effect.
@@ -58,8 +59,8 @@ pub(super) struct PlannedChange {
     progress: Progress,
     /// The proposal, once the client knows the administrators.
     proposal: Option<ChangeProposal>,
-    /// A copy of the proposal with the next serial number. It gets its other approvals only when the proposal was
-    /// executed, and must be stale then, whatever the state looks like (GV-8).
+    /// A copy of the proposal with the next serial number. It gets its other approvals only when
+    /// the proposal was executed, and must be stale then, whatever the state looks like (GV-8).
     leftover: Option<ChangeProposal>,
     /// Whether the proposer's vote has opened it.
     is_opened: bool,
@@ -156,8 +157,8 @@ impl World {
         ))
     }
 
-    /// Draws votes that were public before: the approvals of an executed proposal or of its leftover copy, or that
-    /// of a proposer.
+    /// Draws votes that were public before: the approvals of an executed proposal or of its
+    /// leftover copy, or that of a proposer.
     fn draw_replay(&mut self) -> Option<SignedProposal> {
         let known: Vec<&PlannedChange> =
             self.changes.iter().filter(|change| change.proposal.is_some()).collect();
@@ -169,7 +170,8 @@ impl World {
         Some(self.sign_votes(proposal, AdminVerdict::Approve, &keys))
     }
 
-    /// Draws a command with which a client tries to get more rights: an old vote, or that of one faulty administrator.
+    /// Draws a command with which a client tries to get more rights: an old vote, or that of one
+    /// faulty administrator.
     pub(super) fn draw_probe(&mut self, client: ClientId) -> Command {
         if self.links.random.in_thousand(250)
             && let Some(replay) = self.draw_replay()
@@ -185,8 +187,8 @@ impl World {
         self.draw_faulty_vote(ClientChange::SetRights { name, from, to: Rights::default() })
     }
 
-    /// Draws a command that attacks another client: directly, or as a proposal of one faulty administrator,
-    /// which may claim to be the owner.
+    /// Draws a command that attacks another client: directly, or as a proposal of one faulty
+    /// administrator, which may claim to be the owner.
     pub(super) fn draw_attack_on(&mut self, victim: ClientId) -> Command {
         let name = first_client(victim);
         let faulty = Owner::Party(first_admins().names[1].clone());
@@ -291,7 +293,8 @@ impl World {
             }
             MemberChange::Remove(id) => vec![Change::Remove(self.replica_ref(id))],
             MemberChange::Client(edit, hostile) => {
-                // Others may revoke a client or change its rights, but only the owner installs keys.
+                // Others may revoke a client or change its rights, but only the owner installs
+                // keys.
                 proposer *= usize::from(!matches!(edit, ClientEdit::Add | ClientEdit::ReplaceKeys));
                 vec![Change::Client(self.describe_edit(index, edit, hostile))]
             }
@@ -433,10 +436,12 @@ impl World {
         }
     }
 
-    /// Writes a copy of a proposal that has just been opened. Some copies are opened, too; the others stay files.
+    /// Writes a copy of a proposal that has just been opened. Some copies are opened, too; the
+    /// others stay files.
     fn leave_copy(&mut self, index: usize) {
         let planned = &mut self.changes[index];
-        // With one copy for each change, copies cannot keep taking the serial numbers of other proposals.
+        // With one copy for each change, copies cannot keep taking the serial numbers of other
+        // proposals.
         let is_first = planned.leftover.is_none();
         let Some(mut copy) = planned.proposal.clone().filter(|_| is_first) else { return };
         copy.id.serial += 1;

@@ -72,7 +72,8 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::rc::Rc;
 use std::sync::Arc;
 
-/// Maximum events of a run. Two changes of the members take three million if a replica of eleven is silent.
+/// Maximum events of a run. Two changes of the members take three million if a replica of eleven is
+/// silent.
 const MAX_STEPS: u64 = 10_000_000;
 
 /// Time limit for progress after everything has healed, in maximum view-change timeouts.
@@ -84,7 +85,8 @@ const GRACE_DELAYS: u64 = 1_000;
 /// Further time for each change of the members: a faulty one may withhold its next key (EP-16).
 const EPOCH_CHANGE: Span = Span::seconds(130);
 
-/// Maximum time between two ticks that a replica measures for its agreed timers, in status intervals.
+/// Maximum time between two ticks that a replica measures for its agreed timers, in status
+/// intervals.
 const MAX_TICK_PAUSE: u64 = 10;
 
 /// Separates the random stream of a run from that of its plan.

@@ -395,8 +395,8 @@ impl World {
         }
     }
 
-    /// A bad signature silences its sender for seconds (LI-4). So in most runs, the attacker first tries
-    /// each message on its own copy of the verifier.
+    /// A bad signature silences its sender for seconds (LI-4). So in most runs, the attacker first
+    /// tries each message on its own copy of the verifier.
     fn is_worth_sending(&mut self, to: Host, packet: &Packet) -> bool {
         let verifier =
             self.verifier_of(to).filter(|verifier| verifier.epoch().number() == packet.epoch);

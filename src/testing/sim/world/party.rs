@@ -1,8 +1,9 @@
-//! The adversary as a party: its client follows the ledger, and its replicas use what they and the client learn.
+//! The adversary as a party: its client follows the ledger, and its replicas use what they and the
+//! client learn.
 //!
-//! The party asks for every kind of data that has signatures, and forgets nothing, not even when its
-//! replica is repaired. Later, it shows replicas the certificates that it can assemble from all of that.
-//! Without a byzantine replica, the client is a correct follower.
+//! The party asks for every kind of data that has signatures, and forgets nothing, not even when
+//! its replica is repaired. Later, it shows replicas the certificates that it can assemble from all
+//! of that. Without a byzantine replica, the client is a correct follower.
 
 use super::{Host, Task, World};
 use quorate_byzantine::ByzantineReplica;
@@ -84,7 +85,8 @@ impl Party {
         message.clone().visit(self.known.entry(epoch).or_default());
     }
 
-    /// Some known votes for the numbers after this one, and the certificates that the party's keys complete.
+    /// Some known votes for the numbers after this one, and the certificates that the party's keys
+    /// complete.
     fn recall(&mut self, sender: &ByzantineReplica, after: Seq) -> Vec<PeerMessage> {
         let known = self.known.entry(sender.epoch.number()).or_default();
         let earlier = known.earlier_votes.range((after.next(), View::FIRST, ReplicaId(0))..);

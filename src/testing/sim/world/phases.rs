@@ -42,7 +42,8 @@ impl Phases {
 impl World {
     /// Whether a replica misses all ordering messages, because its disk lost data.
     ///
-    /// The replica then votes again without knowing which views the others have left. Rules rarely last that long.
+    /// The replica then votes again without knowing which views the others have left. Rules rarely
+    /// last that long.
     pub(super) fn is_isolated(&self, id: ReplicaId) -> bool {
         self.plan.isolates_recovering
             && self.healed.is_none()

@@ -1,4 +1,5 @@
-//! Runs a replica's process: the real event loop, connections and workers, in an order that the seed decides.
+//! Runs a replica's process: the real event loop, connections and workers, in an order that the
+//! seed decides.
 
 use super::disks::{OFTEN, RARELY};
 use super::observer::{Observed, Observer};
@@ -164,7 +165,8 @@ impl World {
         }
     }
 
-    /// The time until another thread gets a core: mostly short, and before healing sometimes very long.
+    /// The time until another thread gets a core: mostly short, and before healing sometimes very
+    /// long.
     fn thread_delay(&mut self, host: Host) -> Span {
         let node = &mut self.nodes[host];
         let is_starved = self.plan.starves_threads && self.healed.is_none();

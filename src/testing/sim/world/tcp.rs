@@ -1,4 +1,5 @@
-//! Simulates connections: ordered bytes, latency, a byte rate for each host, finite buffers and resets.
+//! Simulates connections: ordered bytes, latency, a byte rate for each host, finite buffers and
+//! resets.
 //!
 //! A partition or a host without power loses nothing. Its connections stall, until they time out.
 

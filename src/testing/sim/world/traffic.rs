@@ -1,7 +1,8 @@
-//! Counts the bytes that correct replicas send each other on connections, and those that were needed.
+//! Counts the bytes that correct replicas send each other on connections, and those that were
+//! needed.
 //!
-//! A process needs each batch, part of a state and relayed request once, from anyone. It needs any other
-//! message once from each sender, and every status and marker.
+//! A process needs each batch, part of a state and relayed request once, from anyone. It needs any
+//! other message once from each sender, and every status and marker.
 
 use super::network::Packet;
 use super::{Host, World};

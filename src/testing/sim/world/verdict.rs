@@ -128,7 +128,8 @@ impl World {
     }
 }
 
-/// Whether the replica has noticed its data loss or cannot start. Then it will get a new voting key.
+/// Whether the replica has noticed its data loss or cannot start. Then it will get a new voting
+/// key.
 fn has_noticed_data_loss(node: &Node) -> bool {
     node.replica.as_ref().is_none_or(|replica| {
         matches!(replica.participation(), Participation::Halted | Participation::AwaitingNextEpoch)

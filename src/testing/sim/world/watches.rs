@@ -1,4 +1,5 @@
-//! Lets correct clients watch keys, and read from the mirror that results, as a gateway does (RD-8, RD-11).
+//! Lets correct clients watch keys, and read from the mirror that results, as a gateway does (RD-8,
+//! RD-11).
 
 use super::World;
 use crate::history::{self, Action};
@@ -106,7 +107,8 @@ impl World {
         self.answer_from_mirror(index);
     }
 
-    /// Continues a read after its revision check. Returns false if the mirror does not have the key.
+    /// Continues a read after its revision check. Returns false if the mirror does not have the
+    /// key.
     pub(super) fn read_mirror(
         &mut self,
         index: usize,

@@ -1,4 +1,5 @@
-//! A byzantine behaviour of your own: a replica that signs commits for batches that nobody proposed.
+//! A byzantine behaviour of your own: a replica that signs commits for batches that nobody
+//! proposed.
 //!
 //! ```sh
 //! cargo run --example custom_behaviour

@@ -175,7 +175,8 @@ fn approvals_of_write_rights_end_with_the_policy_of_those_keys() {
     }
 }
 
-/// The new writer would otherwise complete the lift, and rewrite what only the policy has protected from it.
+/// The new writer would otherwise complete the lift, and rewrite what only the policy has protected
+/// from it.
 #[test]
 fn approvals_to_lift_a_policy_end_when_another_client_may_write_its_keys() {
     let mut solo = consortium();

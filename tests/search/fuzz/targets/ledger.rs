@@ -1,7 +1,8 @@
-//! Snapshots and ledgers. No file makes the reader panic, and no forged record makes the verifier accept
-//! an operation that was not executed.
+//! Snapshots and ledgers. No file makes the reader panic, and no forged record makes the verifier
+//! accept an operation that was not executed.
 //!
-//! The bytes are read as a file, and as edits to the records of a valid ledger, which no checksum protects.
+//! The bytes are read as a file, and as edits to the records of a valid ledger, which no checksum
+//! protects.
 
 #![no_main]
 

@@ -1,7 +1,7 @@
 //! Model of proposals and of the commands of clients (GV). It predicts the result of each command.
 //!
-//! It keeps every proposal that was ever opened, so a replica that executes one twice, or counts a vote that
-//! it should not, gives another result.
+//! It keeps every proposal that was ever opened, so a replica that executes one twice, or counts a
+//! vote that it should not, gives another result.
 
 use super::Members;
 use super::history::Event;

@@ -101,7 +101,8 @@ impl Actors {
 
     /// Adds the parties and their actors to a genesis, and gives all clients random owners.
     ///
-    /// Most parties have a client and a replica with their own name, as `init --parties` makes them.
+    /// Most parties have a client and a replica with their own name, as `init --parties` makes
+    /// them.
     pub(super) fn found(&mut self, authority: Authority, genesis: &mut Genesis) {
         let keys = (0..authority.parties).map(|_| self.keyring.create().key()).collect();
         genesis.admins = Admins::numbered(keys, authority.needed);
