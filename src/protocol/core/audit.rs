@@ -71,7 +71,7 @@ impl Audit {
 
 impl<T: Audited> Audited for Option<T> {
     fn audit(&self, audit: &mut Audit) {
-        for component in self {
+        if let Some(component) = self {
             component.audit(audit);
         }
     }
