@@ -57,7 +57,7 @@ impl Preallocator {
         if self.ready.is_none() && self.requested.is_none() {
             self.requested = Some(bytes);
             // Without its thread, the segment is created when it is needed.
-            for allocator in &self.allocator {
+            if let Some(allocator) = &self.allocator {
                 _ = allocator.requests.send(bytes);
             }
         }

@@ -44,8 +44,7 @@ parameters! {
     protocol_version: Version(u16) = version::DEFAULT,
     /// Number of batches between two checkpoints (`K`).
     checkpoint_interval: Count(u64) = 128,
-    /// Maximum batches in progress above the stable checkpoint (`L`); two checkpoint intervals to
-    /// 4096.
+    /// Maximum batches in progress above the stable checkpoint (`L`); two checkpoint intervals to 4096.
     window: Count(u64) = 512,
     /// Maximum items in a batch.
     batch_items: Count(u64) = 512,
@@ -59,15 +58,13 @@ parameters! {
     client_window: Count(u64) = 512,
     /// Maximum bytes of results stored for a session until it acknowledges them (CL-8).
     client_kept_bytes: Size(u64) = 5 << 20,
-    /// Maximum sessions of a client, one per process. The least recently used one is evicted
-    /// (CL-15).
+    /// Maximum sessions of a client, one per process. The least recently used one is evicted (CL-15).
     client_sessions: Count(u64) = 1_024,
     /// Maximum bytes of one result. A client with all rights may write values of 64 KiB less.
     result_bytes: Size(u64) = (1_536 + 64) << 10,
     /// Maximum bytes of all keys and values.
     data_bytes: Size(u64) = 2 << 30,
-    /// Percentage of `data_bytes` for all clients of a party together; one with all rights and no
-    /// quota is exempt (CM-12).
+    /// Percentage of `data_bytes` for all clients of a party together; one with all rights and no quota is exempt (CM-12).
     party_percent: Count(u64) = 25,
     /// Bytes of earlier values, above which the oldest are deleted.
     history_bytes: Size(u64) = 512 << 20,

@@ -383,7 +383,7 @@ impl Disk {
     pub fn work(&mut self, worker: Worker) {
         if self.has_work(worker) {
             self.with_shortage(400, |disk| {
-                for storage in &mut disk.process().storage {
+                if let Some(storage) = &mut disk.process().storage {
                     storage.work(worker);
                 }
                 disk.record_writes(worker == Worker::Archive);
@@ -554,7 +554,7 @@ impl Disk {
 
     /// Ends the process within one of its next operations.
     pub fn plan_crash(&mut self, random: &mut Random) {
-        for open in &mut self.open {
+        if let Some(open) = &mut self.open {
             open.will_crash = true;
         }
         self.files.end_after(draw_operations(random));

@@ -77,7 +77,7 @@ impl Host for Observer<'_> {
     fn on_input(&mut self, replica: &Replica, _: Now, input: &mut Input) {
         match input {
             Input::Peer { from, epoch, message } => {
-                for byzantine in &mut self.byzantine {
+                if let Some(byzantine) = &mut self.byzantine {
                     byzantine.hear(message);
                 }
                 if let VerifiedPeerMessage::StartAnswer(answer) = &**message

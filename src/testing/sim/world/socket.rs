@@ -175,7 +175,7 @@ impl World {
             take(Remote::Replica(*to), outbox);
         }
         for (to, socket) in process.sockets.iter().filter(|(to, _)| !is_deaf(**to)) {
-            for outbox in &socket.borrow().outbox {
+            if let Some(outbox) = &socket.borrow().outbox {
                 take(*to, outbox);
             }
         }

@@ -279,7 +279,7 @@ impl World {
     fn report_sending(&mut self, path: Path) {
         match path {
             (Remote::Replica(from), Remote::Replica(to)) => {
-                for process in &self.nodes[host_of(to)].running {
+                if let Some(process) = &self.nodes[host_of(to)].running {
                     process.server.note_sending(from);
                 }
                 self.wake_at(host_of(to), self.now);
