@@ -33,8 +33,8 @@ const MAX_PARTS: usize = 2;
 /// How often a read of the latest revision starts again because that revision was compacted.
 const MAX_RESTARTS: usize = 8;
 
-/// Limits the ranges that are read at the same time. More would hold up writes and renewals of
-/// leases, because the client library has a limit for all requests.
+/// Limits the ranges that clients read from the cluster at the same time. More would hold up writes
+/// and renewals of leases, because the client library has a limit for all requests.
 static READS: Semaphore = Semaphore::const_new(256);
 
 /// A range at one revision, which is read in parts.
@@ -79,6 +79,9 @@ impl<'a> Parts<'a> {
 
     async fn read(&self, range: Range) -> Result<ListResult, Status> {
         let client = self.gateway.0.client.clone();
+
+        // The range names its revision, so `f + 1` equal answers are enough. That revision is
+        // recent because of the check, not because of this read.
         let read = async move {
             errors::patiently(|| client.range(range.clone(), ReadMode::Quorum)).await
         };
@@ -137,8 +140,10 @@ impl Gateway {
         Ok((Range { revision, ..range }, check))
     }
 
-    /// Reads keys. If a compaction overtakes a long list, the list is assembled in the mirror,
-    /// which needs no history.
+    /// Reads keys.
+    ///
+    /// A compaction may overtake a long list. Before the next attempt, we then try to load the keys
+    /// into the mirror, which needs no history.
     pub(super) async fn read(
         &self,
         request: &pb::RangeRequest,
@@ -182,22 +187,35 @@ impl Gateway {
         }
     }
 
-    /// A page of a long list needs only its own keys in the mirror. The replicas count the others.
+    /// Reads a range that the mirror does not have in full.
     async fn read_after_miss(
         &self,
         range: &Range,
         check: &Check,
     ) -> Result<pb::RangeResponse, Status> {
-        let latest = check.confirmed.latest;
-        let Some(excerpt) = self.0.mirror.look_up_page(range, check).await else {
-            self.0.metrics.mirror_misses.inc();
-            return self.read_cluster(range, latest).await;
-        };
-        let response = self.read_excerpt(&excerpt, range, check);
-        let latest = latest.max(excerpt.changed);
-        drop(excerpt);
-        let count = signed(Parts::new(self, pinned(range, latest)).count().await?);
-        Ok(pb::RangeResponse { header: self.header(latest), count, ..response })
+        if let Some(first_keys) = self.0.mirror.look_up_page(range, check).await {
+            return self.read_page_from_mirror(first_keys, range, check).await;
+        }
+        self.0.metrics.mirror_misses.inc();
+        self.read_cluster(range, check.confirmed.latest).await
+    }
+
+    /// Answers a limited list whose items are in the mirror, although later keys of its range are not.
+    async fn read_page_from_mirror(
+        &self,
+        first_keys: Excerpt,
+        range: &Range,
+        check: &Check,
+    ) -> Result<pb::RangeResponse, Status> {
+        let page = self.read_excerpt(&first_keys, range, check);
+
+        // The response also has the count of the whole range, which we must ask the replicas for.
+        // Items and count must be of one revision. We take the earliest one that is recent enough,
+        // and at which the mirror's items are right.
+        let revision = check.confirmed.latest.max(first_keys.changed);
+        drop(first_keys);
+        let count = signed(Parts::new(self, pinned(range, revision)).count().await?);
+        Ok(pb::RangeResponse { header: self.header(revision), count, ..page })
     }
 
     fn read_excerpt(&self, excerpt: &Excerpt, range: &Range, check: &Check) -> pb::RangeResponse {

@@ -1,8 +1,9 @@
 //! The gateway: an etcd v3 server that keeps its data in a Quorate cluster.
 //!
-//! It runs beside an application, with a client key of its own. It accepts only matching answers of
-//! enough replicas, so the application need not trust any server of the cluster. `docs/etcd.md`
-//! lists its calls, and the differences from etcd.
+//! It runs beside an application, with a client key of its own. It believes only what enough
+//! replicas confirm, so the application need not trust any server of the cluster. The page at the
+//! top of `mirror` explains how it reads. `docs/etcd.md` lists its calls, and the differences from
+//! etcd.
 //!
 //! | file | contains |
 //! | --- | --- |

@@ -5,7 +5,8 @@
 //!
 //! One check serves all reads that waited when it was sent, and no others. A read must never join a
 //! check that is in flight: the replicas may have answered that one before a write which the read's
-//! caller has already seen.
+//! caller has already seen. Only a `serializable` read, which may be stale, can use an earlier
+//! check.
 //!
 //! If the responses do not tell the revision, the reads wait for an ordered check. Ordered checks
 //! count against the gateway's rate, so only one is in flight.

@@ -52,7 +52,7 @@ pub struct Certificate<C> {
 /// Matching commits of `Q` replicas, which decide a batch.
 pub type CommitCertificate = Certificate<CommitClaim>;
 
-/// Matching checkpoints of `Q` replicas, which make the checkpoint stable.
+/// Matching checkpoints of `Q` replicas, which prove the digest of the state.
 pub type CheckpointCertificate = Certificate<CheckpointClaim>;
 
 /// Matching receipts of `Q` replicas, which prove the result of an operation.

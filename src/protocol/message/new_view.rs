@@ -33,7 +33,7 @@ pub struct NewViewPlan {
 ///
 /// Certificates of the same view and number have the same digest, because quorums intersect. If
 /// more than `f` replicas are faulty, the order of digests still makes the choice deterministic.
-pub fn decide<'a>(
+pub fn choose<'a>(
     start: Seq,
     view_changes: impl IntoIterator<Item = &'a ViewChange> + Clone,
 ) -> NewViewPlan {

@@ -698,7 +698,7 @@ impl NewView {
     /// choose its quorum, but nothing else.
     fn check_pre_prepares(&self, checks: &mut SignatureChecks<'_>) -> Verdict {
         let view_changes = self.view_changes.iter().map(|change| &change.body);
-        let expected = new_view::decide(checks.context.epoch.start(), view_changes)
+        let expected = new_view::choose(checks.context.epoch.start(), view_changes)
             .chosen
             .into_iter()
             .map(|(seq, digest)| PrePrepare { view: self.view, seq, digest, by: self.by });

@@ -96,8 +96,8 @@ pub enum Record {
     Evidence(Evidence),
     /// The epoch to which the log belongs. All records but the retained ones are of this epoch.
     Epoch(Epoch),
-    /// The secret of this replica's voting keys. Each epoch replaces it, and so erases the earlier
-    /// one (EP-2).
+    /// The secret of this replica's voting keys. The log of each epoch has those of the listed key
+    /// and of the next one, and no earlier ones (EP-2).
     VotingSecret(VotingSecret),
     /// Reserves the numbers up to this one for votes in this view (OP-3).
     Reserved(View, Seq),
@@ -242,8 +242,8 @@ pub enum Notice {
     RolledBack,
     /// This replica began an epoch, which follows this checkpoint.
     BeganEpoch(Epoch, Seq),
-    /// This replica's voting key is not listed, because it lost its disk. It waits for the next
-    /// epoch (EP-5).
+    /// This replica lacks the listed voting key, usually because it lost its disk. It waits for the
+    /// next epoch (EP-5).
     AwaitsNextEpoch,
     /// A start answer arrived. Holds the numbers of answers received and needed (ST-4).
     StartAnswers(usize, usize),
@@ -372,8 +372,9 @@ impl Effects {
         Effects { epoch, ..Effects::default() }
     }
 
-    /// Begins an epoch with an empty log. The records so far belong to the epoch before. Its voting
-    /// key is erased with them, so they are not needed even if their votes were sent.
+    /// Begins an epoch with an empty log. The records so far belong to the epoch before. This
+    /// replica never signs for that epoch again, so they are not needed even if their votes were
+    /// sent.
     pub(super) fn begin_epoch(&mut self, epoch: Epoch, compaction: Compaction) {
         self.parts.records.clear();
         self.parts.compaction = Some(compaction);
@@ -386,10 +387,15 @@ impl Effects {
     }
 
     /// Adds the effects of a later input.
+    ///
+    /// A start reads the log in this order: the head of the latest compaction, the older records
+    /// with numbers above its checkpoint, and then all records of its step. Of the older records
+    /// without a number, only those in the head survive.
     pub fn merge(&mut self, later: Effects) {
         self.epoch = later.epoch;
         self.parts.epoch_proofs.extend(later.parts.epoch_proofs);
         match later.parts.compaction {
+            // The later head was made after all earlier records, and so covers them.
             Some(compaction) => {
                 // These records would end up in the log of an epoch to which they do not belong.
                 if compaction.begins_epoch {
@@ -398,6 +404,7 @@ impl Effects {
                 self.parts.records.extend(later.parts.records);
                 self.compact(compaction);
             }
+            // Our head, if there is one, was made before these records. `record` adds them to it.
             None => later.parts.records.into_iter().for_each(|record| self.record(record)),
         }
         self.parts.immediate.extend(later.parts.immediate);

@@ -5,8 +5,9 @@
 //! at which the replica must be called even if no input arrives. This crate uses no sockets,
 //! files, clocks, threads or random numbers, and no iteration order that may vary.
 //!
-//! **Begin with the page at the top of `agreement/mod.rs`**, which explains PBFT. Comments cite
-//! the rules of `docs/protocol.md` by numbers such as `VC-8`, and use these letters:
+//! **Begin with the page at the top of `agreement/mod.rs`**, which explains PBFT. Comments cite the
+//! rules of `docs/protocol.md` by numbers such as `VC-8`, and use the letters below. If `n` is not
+//! exactly `3f + 1`, a quorum is the smallest size above `(n + f) / 2`, e.g. four of five.
 //!
 //! | letter | meaning | with four replicas |
 //! | --- | --- | --- |
@@ -25,17 +26,17 @@
 //! | `agreement/` | ordering batches, view changes, checkpoints | a fork |
 //! | `epoch/` | restarts, voting keys, membership changes | a fork |
 //! | `serve/` | requests, reads, receipts | a wrong answer |
-//! | `sync/` | retransmission, fetches, state transfer | a slow replica |
+//! | `sync/` | retransmission, fetches, state transfer | a slow or diverged replica |
 //! | `watchdog/` | when to leave a view | a slow cluster |
 //! | `mempool/` | waiting requests, batching, forwarding | a slow client |
 //!
 //! - **To follow a write**, read `on_request` in `serve/clients.rs`, then
 //!   `agreement/normal_case.rs` from top to bottom.
 //! - **To audit safety**, read `agreement/`, `epoch/` and `serve/`, and `effects.rs` for the order
-//!   of writes and sends. The rules that need no state are in [`quorate_message`]: a replica
-//!   receives only [`Verified`] votes and certificates. [`quorate_execution`] counts approvals and
-//!   admits members. `docs/architecture.md` has the complete list, including the code outside the
-//!   protocol.
+//!   of writes and sends. In `sync/`, read how `transfer.rs` installs a state. The rules that need
+//!   no state are in [`quorate_message`]: a replica receives only [`Verified`] votes and
+//!   certificates. [`quorate_execution`] counts approvals and admits members.
+//!   `docs/architecture.md` has the complete list, including the code outside the protocol.
 //! - **A safety audit can skip** `watchdog/` and `mempool/`. They never get the [`Replica`], only
 //!   events and the read-only view in `observation.rs`, and they return decisions. `liveness.rs`
 //!   shows what these can cause. Safety only needs the mempool to return items unchanged.
@@ -112,7 +113,8 @@ pub enum Participation {
         /// The peers that this replica queried again because their own query came later.
         asked_again: BTreeSet<ReplicaId>,
     },
-    /// The replica lost its disk, and with it its voting key. It waits for the next epoch (EP-5).
+    /// The replica lacks the voting key that the epoch lists: it lost its disk, or is about to
+    /// join. It waits for the next epoch (EP-5).
     AwaitingNextEpoch,
     /// The replica votes.
     Voting,

@@ -75,6 +75,9 @@ impl Replica {
     pub(crate) fn process_complaints(&mut self) {
         let complaints = &self.watchdog.complaints;
         let current = self.view();
+
+        // This is the only way to a view-change. A replica that is still starting must not sign
+        // one, because its log may lack certificates that it has promised to show.
         if !self.may_vote() {
             return;
         }

@@ -26,7 +26,8 @@ const TIMERS: [Timer; 13] = [
     Timer { deadline: |replica| replica.sources.deadline(), run: Replica::tick_transfer },
     Timer { deadline: |replica| replica.mempool.offer_deadline(), run: Replica::tick_offers },
     Timer { deadline: Replica::shared_check_deadline, run: Replica::tick_shared_checks },
-    // A new primary stops waiting for missing batches after some time (VC-10).
+    // A new primary stops waiting for missing batches after some time (VC-10). That needs no
+    // deadline of its own, because its statuses cause frequent ticks.
     Timer { deadline: |_| None, run: Replica::try_send_new_view },
     Timer { deadline: Replica::complaint_due, run: Replica::tick_watchdog },
     Timer { deadline: Replica::proposal_deadline, run: Replica::propose },

@@ -10,12 +10,16 @@
 //! Up to `f` of the `3f + 1` replicas may lie, so one answer means nothing. A **weak quorum**, `W`,
 //! is `f + 1` replicas: two of four, of which one is correct. A **quorum**, `Q`, is `2f + 1`: three
 //! of four, which share a correct replica with every other quorum. So `W` answers prove that
-//! something is true, and `Q` answers that it is also the latest.
+//! something is true. To learn that it is also the latest takes `Q` answers, and replicas that
+//! answer only after executing all that they have voted to commit.
 //!
 //! - *Operations* (RP-1): `W` replicas report the same operation digest, result and sequence
 //!   number. One of them is correct. The reported view may differ.
 //! - *Quorum reads* (RD-2): `Q` replicas report the same result, last changed at the same
 //!   sequence number.
+//! - *Reads at a revision* (RD-9): `W` replicas report the same result, which never changes.
+//! - *The latest revision* (RD-10): `Q` replicas answer, perhaps differently. See
+//!   [`ReplicaResponses`](outcome::ReplicaResponses).
 //! - *Watches* (RD-8): the streams of `W` replicas have the same next event, or none up to a
 //!   revision.
 //! - *Proved reads* (RD-6): the proof alone counts (see [`proved`]).

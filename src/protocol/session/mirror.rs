@@ -20,7 +20,9 @@ pub struct RevisionCheck {
     pub readable: Option<KeyRange>,
 }
 
-/// The revisions at which a mirror's copy of a range is valid.
+/// The revisions at which a mirror's copy of a range is valid: `since..=through`.
+///
+/// That is empty while the copy has a page from a later revision than its changes have reached.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Validity {
     /// The copy was loaded, or last changed, at this revision.
@@ -52,6 +54,9 @@ impl RevisionCheck {
             _ => None,
         };
         let firsts = responses.results.iter().filter_map(|result| first(result)).collect();
+
+        // A replica refuses the query if the client may not read the keys, and with too many
+        // refusals there is no latest revision. So a result also proves that the keys are readable.
         let latest = responses.latest_revision()?;
         let first = responses.latest(firsts);
         Some(RevisionCheck { latest, first, readable: keys })
@@ -71,7 +76,7 @@ impl RevisionCheck {
         }
         let needed = if read.revision == 0 {
             // The copy may have been loaded at a later revision than the check names. That is fine
-            // for a read of the latest data, once all its parts have reached that revision.
+            // for a read of the latest data, once the mirror has all changes up to that revision.
             self.latest.max(copy.since)
         } else {
             // The copy has no history. And the cluster refuses a compacted revision, so we must

@@ -115,7 +115,7 @@ pub struct ReadResponse {
 /// - **high enough**: it includes every write that was acknowledged before the question, and
 /// - **real**: a correct replica has reached it, so that the client can wait for it.
 ///
-/// A quorum has committed each acknowledged write, and its correct members answer only after
+/// A quorum has voted to commit each acknowledged write, and its correct members answer only after
 /// executing it. With four replicas these are at least two, so at least two of four answers include
 /// the write, or one of three. The second highest of four answers is therefore high enough, and so
 /// is the highest of three. A number is real if two replicas report it or a higher one.
@@ -124,20 +124,24 @@ pub struct ReadResponse {
 /// | --- | --- | --- | --- |
 /// | 9, 8, 7, 7 | 8 | 8 | 8 |
 /// | 8, 8, 7 | 8 | 8 | 8 |
-/// | 99, 8, 7 | 99 | 8 | None yet. The 99 may be a lie, or the only answer with the latest write. |
+/// | 99, 8, 8, 7 | 8 | 8 | 8 |
+/// | 99, 8, 7 | 99 | 8 | None. The 99 may be a lie, or the only answer with the latest write. |
+/// | 8, 8, a refusal | unknown | 8 | None. The refusal may be the only up-to-date answer. |
+/// | 9, 8, 8, a refusal | 9 | 8 | None. |
 ///
-/// In the last case, the client waits for the fourth answer, or for a watch to reach that revision.
+/// Without a result, the client waits briefly for the fourth answer, or for a watch to reach the
+/// number. Then its caller orders the question.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ReplicaResponses {
     /// The results, in the service's encoding.
     pub results: Vec<Blob>,
     /// Minimum number of these replicas that are correct and had executed every write that was
     /// acknowledged before the read began.
-    pub(super) knowing: usize,
+    pub(super) min_up_to_date: usize,
     /// Number of replicas of which at least one is correct.
     pub(super) weak_quorum: usize,
     /// The highest revision that a watch has believed.
-    pub(super) believed: u64,
+    pub(super) watch_revision: u64,
 }
 
 impl ReplicaResponses {
@@ -150,7 +154,7 @@ impl ReplicaResponses {
 
     /// The latest revision of the store, if the results name it (RD-10).
     pub fn latest_revision(&self) -> Option<u64> {
-        self.latest_if_reached(self.revisions(), Some(self.believed))
+        self.latest_if_reached(self.revisions(), Some(self.watch_revision))
     }
 
     /// The revisions in the results that are no refusals.
@@ -164,21 +168,27 @@ impl ReplicaResponses {
 
     /// Returns the lowest number that is high enough, if it is also real.
     ///
-    /// `reached` is a value that a correct replica is known to have reached.
-    fn latest_if_reached(&self, mut numbers: Vec<u64>, reached: Option<u64>) -> Option<u64> {
+    /// `known_real` is a value that a correct replica is known to have reached.
+    fn latest_if_reached(&self, mut numbers: Vec<u64>, known_real: Option<u64>) -> Option<u64> {
         numbers.sort_unstable_by(|one, other| other.cmp(one));
 
         // A refusal has no number, and may have come from one of the replicas that we count on.
+        // Access control depends on this, too: after a right was removed, all up-to-date replicas
+        // refuse, so a result proves that the right still existed.
         let refusals = self.results.len().checked_sub(numbers.len())?;
-        let knowing = self.knowing.checked_sub(refusals)?;
+        if refusals >= self.min_up_to_date {
+            return None;
+        }
+        let up_to_date = self.min_up_to_date - refusals;
 
-        // At least that many numbers include all acknowledged writes. So the highest `knowing`
-        // numbers all do, and we take the lowest of them.
-        let high_enough = *numbers.get(knowing.checked_sub(1)?)?;
+        // That many numbers include all acknowledged writes. So that many of the highest ones do,
+        // and we take the lowest of them.
+        let high_enough = *numbers.get(up_to_date - 1)?;
 
-        let reported_by_a_correct_one = numbers.get(self.weak_quorum - 1).copied();
-        let real = reached.max(reported_by_a_correct_one)?;
-        (high_enough <= real).then_some(high_enough)
+        let reporters = numbers.iter().filter(|number| **number >= high_enough).count();
+        let is_real =
+            reporters >= self.weak_quorum || known_real.is_some_and(|real| real >= high_enough);
+        is_real.then_some(high_enough)
     }
 
     /// The highest value that a correct replica has reached.
@@ -191,7 +201,8 @@ impl ReplicaResponses {
 /// How a result was read, and how recent it is.
 #[derive(Clone, PartialEq, Debug)]
 pub enum ReadSource {
-    /// `Q` replicas gave the same answer. Linearizable.
+    /// Enough replicas gave the same answer: `Q` for the latest data, which is linearizable, or `W`
+    /// for the data of a given revision.
     Quorum {
         /// The sequence number at which the data last changed.
         changed: Seq,

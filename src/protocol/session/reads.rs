@@ -1,8 +1,16 @@
 //! Reads that are not ordered: quorum reads (RD-2) and proved reads (RD-6).
 //!
-//! A **quorum read** asks the replicas for a result, and compares their answers. The [`Query`] says
-//! how many must match. If too few do, because of concurrent writes or a liar, the read is
-//! *ordered*: submitted like a write, which always works but is slower.
+//! A **quorum read** asks the replicas a [`Query`], and counts their answers:
+//!
+//! | query | asks | ends with | otherwise |
+//! | --- | --- | --- | --- |
+//! | `Latest` | all | `Q` equal answers | is ordered here |
+//! | `Past` | `W` first, then all | `W` equal answers | is ordered here |
+//! | `Each` | all | the separate answers of `Q` or more | fails |
+//! | `Revision` | all | the same, as soon as they tell the revision | the caller orders it |
+//!
+//! To *order* a read is to submit it like a write. That is slower, but concurrent writes and liars
+//! cannot keep its answers from matching.
 //!
 //! A **proved read** asks one replica at a time for data with a proof. It needs no comparison, but
 //! is only as recent as the last checkpoint.
@@ -36,15 +44,15 @@ const ASK_OTHERS_DIVISOR: u64 = 3;
 /// Time for which a replica that did not answer in time is asked last.
 const SLOW_FOR: Span = Span::seconds(60);
 
-/// Minimum time that a read of all replicas waits for further answers after a quorum of different
-/// ones. It is longer if the quorum took longer.
-const MIN_SPREAD: Span = Span::milliseconds(2);
+/// Minimum time to wait for the remaining replicas after a quorum has answered. It is longer if the
+/// quorum took longer.
+const MIN_STRAGGLER_WAIT: Span = Span::milliseconds(2);
 
 /// The same for reads that need equal answers. More queries, or an agreement, cost more than this
 /// time.
-const MIN_SPREAD_OF_EQUAL: Span = Span::milliseconds(20);
+const MIN_WAIT_FOR_EQUAL: Span = Span::milliseconds(20);
 
-/// Maximum bytes of an answer to a read of all replicas. They are kept until the read ends.
+/// Maximum bytes of an answer to a read with separate answers. They are kept until the read ends.
 const MAX_STATE_BYTES: usize = 1 << 10;
 
 /// What the replicas are asked for. It decides which answers are enough.
@@ -72,9 +80,9 @@ struct QuorumRead {
     operation: Blob,
     digest: Digest,
     answers: Tally<QuorumAnswer>,
-    /// The results of a read of all replicas.
+    /// The separate answers, unless the read needs equal ones.
     results: Vec<Blob>,
-    /// When the read is ordered instead. See [`QuorumRead::end_by`].
+    /// When the wait for answers ends. See [`QuorumRead::end_by`].
     until: Instant,
     asked: Instant,
     /// How long the last answer took.
@@ -91,8 +99,9 @@ struct QuorumRead {
 }
 
 impl QuorumRead {
-    /// Whether the read is ordered if the replicas do not agree.
-    fn can_be_ordered(&self) -> bool {
+    /// Whether the read ends with one result on which the replicas agree. If not, its caller gets
+    /// their separate answers.
+    fn needs_equal_answers(&self) -> bool {
         matches!(self.query, Query::Latest | Query::Past)
     }
 
@@ -116,14 +125,19 @@ impl QuorumRead {
         }
     }
 
-    /// Whether a read of all replicas need not wait for the remaining ones.
-    fn has_enough_responses(&self, matching: usize, committee: Committee, believed: u64) -> bool {
+    /// Whether a read with separate answers need not wait for the remaining ones.
+    fn has_enough_responses(
+        &self,
+        matching: usize,
+        committee: Committee,
+        watch_revision: u64,
+    ) -> bool {
         if self.results.len() < committee.quorum() {
             return false;
         }
         self.answers.count() == committee.size()
             || matching >= committee.quorum()
-            || self.tells_revision(committee, believed)
+            || self.tells_revision(committee, watch_revision)
     }
 
     /// Limits the wait for further answers, after one has arrived.
@@ -131,17 +145,17 @@ impl QuorumRead {
     /// The missing replicas may be faulty, and never answer. If they are correct, they will
     /// probably answer soon after the others.
     fn shorten_waits(&mut self, now: Instant, committee: Committee, read_timeout: Span) {
-        let spread = self.last_answer.max(MIN_SPREAD).min(read_timeout);
-        let spread_of_equal = spread.max(MIN_SPREAD_OF_EQUAL);
+        let straggler_wait = self.last_answer.max(MIN_STRAGGLER_WAIT).min(read_timeout);
+        let wait_for_equal = straggler_wait.max(MIN_WAIT_FOR_EQUAL);
 
         // A faulty replica could always answer just before the others are asked.
         if let Some(others_at) = &mut self.others_at {
-            *others_at = (*others_at).min(now.plus(spread_of_equal));
+            *others_at = (*others_at).min(now.plus(wait_for_equal));
         }
         let has_quorum = self.answers.count_where(Option::is_some) >= committee.quorum();
         let wait = match self.query {
-            Query::Latest if has_quorum => spread_of_equal,
-            Query::Each | Query::Revision if has_quorum => spread,
+            Query::Latest if has_quorum => wait_for_equal,
+            Query::Each | Query::Revision if has_quorum => straggler_wait,
             _ => read_timeout,
         };
         self.end_by(now.plus(wait), committee);
@@ -157,26 +171,31 @@ impl QuorumRead {
         }
     }
 
-    /// The results of a read of all replicas, if a quorum has answered.
-    fn responses(&self, committee: Committee, believed: u64) -> Option<ReplicaResponses> {
+    /// The separate answers, if a quorum has answered.
+    fn responses(&self, committee: Committee, watch_revision: u64) -> Option<ReplicaResponses> {
         if self.results.len() < committee.quorum() {
             return None;
         }
 
-        // A quorum has committed each acknowledged write. Up to `f` of its members are faulty, and
-        // all replicas that have not answered may be among the others.
+        // A quorum has voted to commit each acknowledged write. Up to `f` of its members are
+        // faulty, and all replicas that have not answered may be among the others.
         let silent = committee.size() - self.results.len();
-        let knowing = committee.quorum() - committee.faults() - silent;
-        assert!(knowing > 0, "two quorums share a correct replica");
+        let min_up_to_date = committee.quorum() - committee.faults() - silent;
+        assert!(min_up_to_date > 0, "two quorums share a correct replica");
 
         let weak_quorum = committee.weak_quorum();
-        Some(ReplicaResponses { results: self.results.clone(), knowing, weak_quorum, believed })
+        Some(ReplicaResponses {
+            results: self.results.clone(),
+            min_up_to_date,
+            weak_quorum,
+            watch_revision,
+        })
     }
 
-    fn tells_revision(&self, committee: Committee, believed: u64) -> bool {
+    fn tells_revision(&self, committee: Committee, watch_revision: u64) -> bool {
         self.query == Query::Revision
             && self
-                .responses(committee, believed)
+                .responses(committee, watch_revision)
                 .and_then(|responses| responses.latest_revision())
                 .is_some()
     }
@@ -185,7 +204,7 @@ impl QuorumRead {
     fn extended(&self, arrivals: &Arrivals, committee: Committee, now: Instant) -> Option<Instant> {
         let awaited = committee.replicas().filter(|replica| self.check_sender(*replica).is_ok());
         let senders = awaited.filter(|replica| arrivals.is_sending(*replica, now)).count();
-        if senders == 0 || !self.can_be_ordered() {
+        if senders == 0 || !self.needs_equal_answers() {
             return None;
         }
 
@@ -263,7 +282,7 @@ pub(super) struct Reads {
     round_trip: Latency,
     pub(super) accepted: AcceptedReads,
     /// The highest revision that a watch has believed.
-    believed: u64,
+    watch_revision: u64,
 }
 
 impl Reads {
@@ -284,7 +303,7 @@ impl Reads {
             arrivals: Arrivals::new(max_extension),
             round_trip: Latency::default(),
             accepted: AcceptedReads::default(),
-            believed: 0,
+            watch_revision: 0,
         }
     }
 
@@ -313,10 +332,10 @@ impl Reads {
 
     /// Ends the revision checks that have waited for a watch to believe this revision (RD-10).
     pub(super) fn on_believed(&mut self, revision: u64, out: &mut Output) {
-        if revision <= self.believed {
+        if revision <= self.watch_revision {
             return;
         }
-        self.believed = revision;
+        self.watch_revision = revision;
         let told: Vec<RequestNumber> = self
             .by_quorum
             .iter()
@@ -324,7 +343,7 @@ impl Reads {
             .map(|(number, _)| *number)
             .collect();
         for number in told {
-            self.end_read_of_all(number, out);
+            self.report_responses(number, out);
         }
     }
 
@@ -481,7 +500,7 @@ impl Reads {
             return Err(Reject::WrongDigest);
         }
         read.check_sender(from)?;
-        if !read.can_be_ordered() && result.len() > MAX_STATE_BYTES {
+        if !read.needs_equal_answers() && result.len() > MAX_STATE_BYTES {
             return Err(Reject::TooLarge);
         }
 
@@ -494,14 +513,14 @@ impl Reads {
         if read.answers.count() == 1 && result.len() <= SMALL_BYTES {
             self.round_trip.record(read.last_answer.min(self.settings.read_timeout));
         }
-        if !read.can_be_ordered() {
+        if !read.needs_equal_answers() {
             read.results.push(result.clone());
         }
         read.shorten_waits(now, self.committee, self.settings.read_timeout);
 
-        if !read.can_be_ordered() {
-            if read.has_enough_responses(matching, self.committee, self.believed) {
-                self.end_read_of_all(number, out);
+        if !read.needs_equal_answers() {
+            if read.has_enough_responses(matching, self.committee, self.watch_revision) {
+                self.report_responses(number, out);
             }
         } else if matching >= read.needed_matches(self.committee) {
             self.accept_result(now, number, result, changed, out);
@@ -545,10 +564,10 @@ impl Reads {
     }
 
     /// Reports the answers of the replicas, if a quorum has answered.
-    fn end_read_of_all(&mut self, number: RequestNumber, out: &mut Output) {
+    fn report_responses(&mut self, number: RequestNumber, out: &mut Output) {
         let Some(read) = self.by_quorum.remove(&number) else { return };
         let failure = TicketOutcome::ReadFailure(ReadFailure::TimedOut);
-        let responses = read.responses(self.committee, self.believed);
+        let responses = read.responses(self.committee, self.watch_revision);
         out.report(Ticket::Read(number), responses.map_or(failure, TicketOutcome::Each));
     }
 
@@ -579,7 +598,7 @@ impl Reads {
         let missing = self.committee.size() - read.answers.count();
         let needed = read.needed_matches(self.committee);
         let is_possible = read.answers.max_matching(Option::is_some) + missing >= needed;
-        if !is_possible && read.can_be_ordered() {
+        if !is_possible && read.needs_equal_answers() {
             self.order(number);
         }
     }
@@ -751,7 +770,7 @@ impl Reads {
         let without_quorum: Vec<RequestNumber> = reads.map(|(number, _)| *number).collect();
         for number in without_quorum {
             match self.by_quorum.get(&number).map(|read| read.query) {
-                Some(Query::Each | Query::Revision) => self.end_read_of_all(number, out),
+                Some(Query::Each | Query::Revision) => self.report_responses(number, out),
                 Some(Query::Latest | Query::Past) | None => self.order(number),
             }
         }
@@ -789,7 +808,7 @@ mod audit {
             fields!(audit, self => Reads {
                 counted: by_quorum, with_proof, to_order, slow;
                 audited: arrivals, accepted;
-                fixed: committee, settings, next, round_trip, believed;
+                fixed: committee, settings, next, round_trip, watch_revision;
             });
             audit.at_most(
                 "open reads",

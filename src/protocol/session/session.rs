@@ -234,7 +234,7 @@ impl<S: Scheme> Session<S> {
         self.ask(now, Query::Latest, operation)
     }
 
-    /// Asks all replicas. The kind of the query decides which answers are enough.
+    /// Starts a read. The kind of the query decides whom it asks, and which answers are enough.
     pub fn ask(
         &mut self,
         now: Instant,

@@ -216,7 +216,8 @@ impl<'a> RawSnapshot<'a> {
         self.meter.is_some_and(|meter| meter.spent().times(2) > CAP)
     }
 
-    /// States that later changes cannot affect the answer, because it is about an earlier version.
+    /// Leaves the number of the last change out of the answer. Use it if that number says nothing:
+    /// the answer is about an earlier version, or names its own version.
     pub fn ignore_changes(&self) {
         self.changed.set(Seq::GENESIS);
     }

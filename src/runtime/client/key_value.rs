@@ -31,7 +31,8 @@ const PAUSE_BEFORE_COMPACTION: Duration = Duration::from_millis(200);
 /// ```
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub enum ReadMode {
-    /// Returns the latest value, as `Q` replicas report it (RD-2). The usual choice.
+    /// Returns the latest value, as `Q` replicas report it (RD-2). The usual choice. A read at a
+    /// given revision needs only `f + 1` (RD-9).
     #[default]
     Quorum,
     /// Returns the latest value, by ordering the read like a write (RD-1). Slower.
@@ -473,12 +474,14 @@ impl KeyValueClient {
         self.execute(operation).await.and_then(TxnResult::from_outcome)
     }
 
-    /// Reads at a revision. A replica that lags may refuse what others have, and a faulty one may
-    /// repeat that.
+    /// Reads at a revision. That data never changes, so `f + 1` equal answers are enough (RD-9).
     async fn read_past(&self, operation: Blob) -> Result<ReadResponse, Error> {
         let answer = self.client.read_past(operation.clone()).await?;
         match KvResult::from_bytes(&answer.result) {
+            // A compaction is permanent, so one correct witness is enough for it, too.
             Ok(KvResult::Refused(KvRefusal::Compacted) | KvResult::Done { .. }) => Ok(answer),
+            // A lagging replica may not know the revision or a new right yet, and a faulty one may
+            // join it. Only a quorum can tell.
             Ok(KvResult::Refused(_)) | Err(_) => self.client.read(operation).await,
         }
     }

@@ -14,12 +14,12 @@ pub(super) enum Entry {
     Compaction(Seq, u32),
     /// Deletes all earlier records. The given count of following records replaces them. States from
     /// this number on are still needed.
-    Restart(Seq, u32),
+    BeginEpoch(Seq, u32),
 }
 
 const RECORD: u8 = 1;
 const COMPACTION: u8 = 2;
-const RESTART: u8 = 3;
+const BEGIN_EPOCH: u8 = 3;
 
 /// A record larger than the limit for reading it.
 #[derive(Debug)]
@@ -46,7 +46,7 @@ pub(super) fn put_record(record: &Record, out: &mut Vec<u8>) -> Result<(), TooLa
 pub(super) fn put_compaction(compaction: &Compaction, out: &mut Vec<u8>) -> Result<(), TooLarge> {
     let head = u32::try_from(compaction.head.len()).map_err(|_| TooLarge(usize::MAX))?;
     out.extend_from_slice(&12u32.to_le_bytes());
-    out.push(if compaction.begins_epoch { RESTART } else { COMPACTION });
+    out.push(if compaction.begins_epoch { BEGIN_EPOCH } else { COMPACTION });
     out.extend_from_slice(&compaction.below.0.to_le_bytes());
     out.extend_from_slice(&head.to_le_bytes());
     compaction.head.iter().try_for_each(|record| put_record(record, out))
@@ -71,14 +71,14 @@ fn read(kind: u8, bytes: &[u8]) -> Result<Entry, String> {
         RECORD => wire::decode(bytes, MAX_BYTES)
             .map(Entry::Record)
             .map_err(|malformed| malformed.to_string()),
-        COMPACTION | RESTART => {
+        COMPACTION | BEGIN_EPOCH => {
             let (below, rest) =
                 bytes.split_first_chunk::<8>().ok_or("a compaction without a number")?;
             let head: [u8; 4] =
                 rest.try_into().map_err(|_| "a compaction without a count of records")?;
             let below = Seq(u64::from_le_bytes(*below));
             let head = u32::from_le_bytes(head);
-            let entry = if kind == RESTART { Entry::Restart } else { Entry::Compaction };
+            let entry = if kind == BEGIN_EPOCH { Entry::BeginEpoch } else { Entry::Compaction };
             Ok(entry(below, head))
         }
         other => Err(format!("an entry of unknown kind {other}")),
@@ -92,7 +92,7 @@ pub(super) struct Content {
     /// The stable checkpoint at which the log begins.
     pub(super) below: Seq,
     /// Whether an entry deleted all records before it.
-    pub(super) has_restart: bool,
+    pub(super) begins_epoch: bool,
 }
 
 impl Content {
@@ -102,10 +102,10 @@ impl Content {
         while let Some(entry) = entries.next() {
             match entry {
                 Entry::Record(record) => self.records.push(record),
-                Entry::Compaction(below, head) | Entry::Restart(below, head) => {
-                    let is_restart = matches!(entry, Entry::Restart(..));
-                    self.has_restart |= is_restart;
-                    let kept_above = if is_restart { Seq(u64::MAX) } else { below };
+                Entry::Compaction(below, head) | Entry::BeginEpoch(below, head) => {
+                    let begins_epoch = matches!(entry, Entry::BeginEpoch(..));
+                    self.begins_epoch |= begins_epoch;
+                    let kept_above = if begins_epoch { Seq(u64::MAX) } else { below };
                     let mut records = Vec::new();
                     for _ in 0..head {
                         match entries.next() {

@@ -226,7 +226,7 @@ impl Log {
             if let Some(end) = before.replace(end) {
                 old_segments.insert(number - 1, end.highest);
             }
-            if std::mem::take(&mut content.has_restart) {
+            if std::mem::take(&mut content.begins_epoch) {
                 erases = true;
                 for highest in old_segments.values_mut() {
                     *highest = Seq::GENESIS;

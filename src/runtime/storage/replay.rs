@@ -168,7 +168,7 @@ fn is_torn_without_head(rest: &[u8], offset: usize, used: usize) -> bool {
 fn highest_of(entries: &[Entry]) -> Seq {
     let seqs = entries.iter().filter_map(|entry| match entry {
         Entry::Record(record) => record.seq(),
-        Entry::Compaction(..) | Entry::Restart(..) => None,
+        Entry::Compaction(..) | Entry::BeginEpoch(..) => None,
     });
     seqs.max().unwrap_or_default()
 }

@@ -78,7 +78,7 @@ fn expected_choice(summaries: &[Summary]) -> (u64, Vec<(u64, Digest)>) {
 fn decide(summaries: &[Summary]) -> (u64, Vec<(u64, Digest)>) {
     let bodies: Vec<ViewChange> =
         (0..).zip(summaries).map(|(by, summary)| view_change(by, summary)).collect();
-    let outcome = new_view::decide(Seq::GENESIS, &bodies);
+    let outcome = new_view::choose(Seq::GENESIS, &bodies);
     (outcome.stable.0, outcome.chosen.into_iter().map(|(seq, digest)| (seq.0, digest)).collect())
 }
 

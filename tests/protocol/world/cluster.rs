@@ -444,7 +444,7 @@ impl Cluster {
     ) -> Signed<NewView> {
         view_changes.sort_by_key(|view_change| view_change.body.by);
         let bodies = view_changes.iter().map(|view_change| &view_change.body);
-        let chosen = new_view::decide(self.epoch.start(), bodies).chosen;
+        let chosen = new_view::choose(self.epoch.start(), bodies).chosen;
         let chosen: Vec<_> = chosen.iter().map(|(seq, digest)| (seq.0, *digest)).collect();
         self.new_view_with(view, view_changes, &chosen)
     }

@@ -202,7 +202,7 @@ impl World {
     ) -> Signed<NewView> {
         view_changes.sort_by_key(|signed| signed.body.by);
         let mut chosen =
-            new_view::decide(self.epoch.start(), view_changes.iter().map(|signed| &signed.body))
+            new_view::choose(self.epoch.start(), view_changes.iter().map(|signed| &signed.body))
                 .chosen;
         match how {
             "right" => {}

@@ -21,7 +21,8 @@
 //!    answers only when it has executed all batches that it has voted to commit. So the result
 //!    includes every write that was acknowledged before, by any gateway ([`ReplicaResponses`]).
 //! 2. If the mirror has the keys and has reached that revision, it answers ([`Mirror::look_up`],
-//!    [`RevisionCheck::judge`]). If it is slightly behind, the read waits for the feed.
+//!    [`RevisionCheck::judge`]). If it is behind, the read waits for the feed, about as long as a
+//!    read from the replicas would take.
 //! 3. Otherwise the gateway reads the keys from the replicas, at that revision.
 //!
 //! For example, a put through another gateway returns revision 8. A get arrives here while the
@@ -31,14 +32,20 @@
 //! revision, so a quorum has committed it, and each later check returns at least 9. So no later
 //! read goes back behind this one, and the write need not have been acknowledged yet.
 //!
-//! The check also names the mirrored keys, and the replicas refuse it if this client may no longer
-//! read them. So the removal of a right takes effect as fast as a write.
+//! The check also names the keys of the feed, and the replicas refuse it if this client may no
+//! longer read them. So the mirror answers no linearizable read after the removal of that right. A
+//! read that goes to the replicas instead may still succeed for a moment, if a faulty one and a
+//! lagging one both answer it.
+//!
+//! All of this assumes that the gateway asks the current members. Its session has them confirm that
+//! at least once a minute (EP-14).
 //!
 //! # Filling the mirror
 //!
-//! The pages of a list that misses enter the mirror as they pass. After other misses, a task reads
-//! one page ahead. The mirror has one feed, so a gateway that may read several separate ranges
-//! mirrors the one that was read first.
+//! The first miss starts the mirror. From then on, the pages of a list enter it as they pass, if
+//! they have all items with their values. After other misses, a task reads one page ahead. The
+//! mirror has one feed, so a gateway that may read several separate ranges mirrors the one that was
+//! read first.
 //!
 //! [`Revisions::check`]: crate::revisions::Revisions::check
 //! [`ReplicaResponses`]: quorate_session::outcome::ReplicaResponses
@@ -82,8 +89,8 @@ const WAIT_MARGIN: Duration = Duration::from_millis(10);
 enum Lookup {
     /// The answer.
     Hit(Excerpt),
-    /// The keys, but their latest changes may be missing. Waiting this long is cheaper than asking
-    /// the cluster.
+    /// The keys, but their latest changes may be missing. It is worth waiting this long, which is
+    /// about the time that asking the cluster would take.
     Behind(Duration),
     /// The read must go to the cluster.
     Miss,

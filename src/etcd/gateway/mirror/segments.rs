@@ -115,8 +115,9 @@ impl Excerpt {
 
 /// Disjoint segments, whose memory stays within a limit.
 ///
-/// Read-ahead stops at 3/4 of the limit and pages at 7/8, and only changes evict segments, down to
-/// 7/8. So data that does not fit is not loaded and evicted again and again.
+/// Read-ahead stops at 3/4 of the limit and pages at 7/8, and loading never evicts anything. Only
+/// changes that exceed the limit do, down to 7/8, and so does a long time without a read. So data
+/// that does not fit is not loaded and evicted again and again.
 pub(super) struct Segments {
     /// By their first keys.
     segments: BTreeMap<Blob, Segment>,
@@ -230,10 +231,14 @@ impl Segments {
             let keys = KeyRange { from: gap.from[..].into(), until };
             self.add(Segment::new(keys, items, page.revision, now));
         }
+        // Some of these changes hit older segments, which have them already. That does no harm,
+        // because each key ends with its newest change, and no read sees the steps between. A
+        // change beyond `through` makes its segment unusable until the feed has caught up.
         self.apply(later, self.through);
     }
 
-    /// Applies all changes after the previous `through`, up to the new one.
+    /// Applies changes in their order. Together with the earlier ones, they must be complete up to
+    /// the new `through`.
     pub(super) fn apply(&mut self, changes: &[Change], through: u64) {
         for change in changes {
             self.apply_one(change);

@@ -66,8 +66,12 @@ struct FetchedState {
 pub(crate) struct Checkpoints {
     /// The number of the stable checkpoint.
     stable: Seq,
-    /// The certificate of the stable checkpoint. None at the start of an epoch, until the members
-    /// have signed that checkpoint in this epoch, too.
+    /// The certificate of the stable checkpoint.
+    ///
+    /// The checkpoint at which an epoch begins is stable by definition, even before this replica
+    /// has its state. It has no certificate at first, because signatures of the previous epoch do
+    /// not count. The new members sign it again, so that they can prove the state to clients, and
+    /// so that departing members know that they may stop (EP-7).
     pub(crate) certificate: Option<Verified<CheckpointCertificate>>,
     /// The highest certificate seen. The stable checkpoint may be lower, until this replica has the
     /// state on disk.

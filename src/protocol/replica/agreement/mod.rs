@@ -34,6 +34,8 @@
 //!    ([`try_decide`]). Now at least `f + 1` correct replicas hold the prepared certificate. So
 //!    this phase makes the batch outlive the view.
 //!
+//! Note that a *commit* is only a vote. What Raft calls committed is *decided* here.
+//!
 //! Decided batches are executed in the order of their numbers ([`execute_decided`]).
 //!
 //! # The view change
@@ -41,11 +43,16 @@
 //! If the primary fails, the next replica in turn takes over. It must not replace a batch that
 //! anybody may have executed, although it cannot know which ones these are.
 //!
+//! It begins with **complaints**. Like Raft's pre-vote, a complaint is only a wish, and its sender
+//! keeps voting. A replica joins `f + 1` complaints, and leaves its view after a quorum of them
+//! ([`process_complaints`]). So faulty backups cannot end a view, and no correct replica leaves one
+//! alone. Then:
+//!
 //! 1. A replica that leaves its view sends a **view-change** with all its prepared certificates
 //!    ([`start_view_change`]). From then on it casts no vote in the old view, so its list is final.
 //! 2. The new primary collects a quorum of view-changes. For each number, it takes the batch whose
 //!    certificate has the highest view. It fills gaps with the **null batch**, which does nothing
-//!    ([`new_view::decide`]). We call these batches **chosen**. The primary sends them in a
+//!    ([`new_view::choose`]). We call these batches **chosen**. The primary sends them in a
 //!    **new-view**, together with the view-changes ([`try_send_new_view`]).
 //! 3. Each backup's [`Verifier`] repeats that computation, so the primary cannot cheat. Then all
 //!    replicas vote on the chosen batches again ([`enter_view`]), and the normal case continues
@@ -63,10 +70,11 @@
 //!
 //! Certificates cannot be kept forever. At regular numbers, each replica saves its state and then
 //! signs the state's digest ([`vote_for_checkpoint`]). A quorum of matching signatures proves that
-//! `f + 1` correct replicas have this state on disk. The checkpoint is then **stable**, and a
-//! replica that has saved the state deletes all older certificates ([`advance_stable`]). In its
-//! view-changes, the checkpoint's certificate stands in for them, and a new view chooses nothing at
-//! or below it. A replica that is further behind fetches the state.
+//! `f + 1` correct replicas have this state on disk. The checkpoint is then **certified**. At a
+//! replica that has also saved that state, it is **stable**, and the replica deletes all older
+//! certificates ([`advance_stable`]). In its view-changes, the checkpoint's certificate stands in
+//! for them, and a new view chooses nothing at or below it. A replica that is further behind
+//! fetches the state.
 //!
 //! Replicas vote only within the **window**, a fixed count of numbers above their stable
 //! checkpoint. That bounds their memory and the size of a view-change, whatever a faulty primary
@@ -81,12 +89,13 @@
 //! | A vote leaves it only when the vote, or a reservation for it, is on disk (ST-1, OP-3). | [`crate::effects`], [`vote_reservation`] |
 //! | It commits only a batch that it holds, with a prepared certificate of this view. | [`try_commit`] |
 //! | It executes a batch only with a commit certificate, and after all lower numbers. | [`execute_decided`] |
-//! | A new view keeps every batch that may have been decided (VC-9). | [`new_view::decide`] |
+//! | A new view keeps every batch that may have been decided (VC-9). | [`new_view::choose`] |
 //! | It deletes certificates only up to a stable checkpoint whose state it has saved (CP-2). | [`advance_stable`] |
 //!
 //! None of these depends on *when* a replica leaves a view, or on *which* waiting requests a
-//! primary proposes. The `watchdog` and the `mempool` decide only that. Code outside this directory
-//! cannot sign a vote, because the guard's `sign` is private to it.
+//! primary proposes. The `watchdog` and the `mempool` decide only that. The guard's `sign` is
+//! private to this directory. Besides, only `epoch` handles the voting key, and passes it to the
+//! guard.
 //!
 //! The code asserts these invariants where that is cheap. The file `invariants` checks the whole
 //! structure, and runs only in the simulator.
@@ -108,12 +117,13 @@
 //! [`try_commit`]: crate::Replica::try_commit
 //! [`try_decide`]: crate::Replica::try_decide
 //! [`execute_decided`]: crate::Replica::execute_decided
+//! [`process_complaints`]: crate::Replica::process_complaints
 //! [`start_view_change`]: crate::Replica::start_view_change
 //! [`try_send_new_view`]: crate::Replica::try_send_new_view
 //! [`enter_view`]: crate::Replica::enter_view
 //! [`vote_for_checkpoint`]: crate::Replica::vote_for_checkpoint
 //! [`advance_stable`]: crate::Replica::advance_stable
-//! [`new_view::decide`]: quorate_message::new_view::decide
+//! [`new_view::choose`]: quorate_message::new_view::choose
 //! [`Verifier`]: quorate_message::Verifier
 
 pub(crate) mod checkpoints;

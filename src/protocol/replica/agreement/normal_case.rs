@@ -55,7 +55,7 @@ impl Replica {
 
         // A batch that we proposed for this number before a crash may be missing in the log. A
         // second one would be an equivocation (OP-4).
-        if self.vote_guard.is_lost(self.view(), next) {
+        if self.vote_guard.must_abstain(self.view(), next) {
             return None;
         }
         let in_flight = next.previous().since(self.executed());
@@ -369,8 +369,8 @@ impl Replica {
             return;
         }
 
-        // The slot knows only the votes since our last start. The guard also knows the earlier
-        // ones.
+        // After a crash, we may have prepared this number without a trace in the log or the slot.
+        // The guard knows where that is possible (OP-4).
         let body = Prepare { view: self.view(), seq, digest, by: self.id };
         if !self.vote_guard.allows(&body) {
             return;

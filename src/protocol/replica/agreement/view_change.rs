@@ -169,16 +169,19 @@ impl Replica {
                 return None;
             }
 
+            // We cannot tell who withholds the batch, so the suspect may be correct. That is safe,
+            // because every quorum shows all decided batches. If only our own view-change names the
+            // batch, or too few are left, we keep waiting.
             let names_missing_batch = |view_change: &ViewChange| {
                 let prepared = &view_change.prepared;
                 prepared.iter().any(|certificate| missing.contains_key(&certificate.digest()))
             };
-            let withholder = candidates
+            let suspect = candidates
                 .values()
                 .map(|signed| &signed.body)
                 .find(|view_change| view_change.by != self.id && names_missing_batch(view_change))?
                 .by;
-            candidates.remove(&withholder);
+            candidates.remove(&suspect);
         }
         None
     }
@@ -205,7 +208,7 @@ impl Replica {
         assert_eq!(picked.len(), self.committee.quorum(), "fewer could miss a decided batch");
         assert!(picked.iter().all(|signed| signed.body.view == view), "all are for this view");
 
-        let plan = new_view::decide(self.epoch.start(), picked.iter().map(|signed| &signed.body));
+        let plan = new_view::choose(self.epoch.start(), picked.iter().map(|signed| &signed.body));
         let pre_prepares = plan
             .chosen
             .into_iter()
@@ -223,8 +226,8 @@ impl Replica {
 
     /// Records the pre-prepares of this replica's own new-view one by one.
     ///
-    /// The log keeps only the latest new-view. But it must know each of our votes until its number
-    /// is stable, or a start would take a peer's copy of the vote for a sign of lost data (ST-5).
+    /// A compaction keeps only the latest new-view. With these records, they stay in the log until
+    /// their numbers are stable, like all other votes.
     pub(crate) fn record_own_proposals(&mut self, new_view: &NewView) {
         if new_view.by == self.id {
             let stable = self.stable();
@@ -297,7 +300,7 @@ impl Replica {
         // them, and an idle cluster would never execute those numbers.
         let last_chosen = self.views.chosen_by(&entered);
         let is_ruled_out = |prepared_in, seq| self.views.is_ruled_out(prepared_in, seq);
-        self.reads.lower_barrier(view, last_chosen, self.executor.executed(), is_ruled_out);
+        self.reads.rebase_barrier(view, last_chosen, self.executor.executed(), is_ruled_out);
 
         self.restart_view_timers();
         if let Some(certificate) = entered.stable() {
@@ -345,7 +348,7 @@ fn missing_batches(
     view_changes: &[Verified<Signed<ViewChange>>],
     is_missing: impl Fn(Seq, Digest) -> bool,
 ) -> BTreeMap<Digest, Whereabouts> {
-    let plan = new_view::decide(start, view_changes.iter().map(|signed| &signed.body));
+    let plan = new_view::choose(start, view_changes.iter().map(|signed| &signed.body));
     let chosen: BTreeSet<Digest> = plan
         .chosen
         .into_iter()

@@ -4,12 +4,14 @@
 //! voting key and remembers what it has signed, so a bug elsewhere stops this replica before it can
 //! fork the cluster.
 //!
-//! Only `agreement` can call [`VoteGuard::sign`], or make the guard forget a vote. The methods that
-//! the rest of the crate can call never allow a vote that was forbidden before. Those who need the
-//! key for something else get a [`ReceiptSigner`], which cannot sign votes.
+//! Only `agreement` can call [`VoteGuard::sign`], and only `epoch` has a key with which to make a
+//! new guard. The methods that the rest of the crate can call never allow a vote that was forbidden
+//! before: they forget only votes that can no longer be cast. Those who need the key for something
+//! else get a [`ReceiptSigner`], which cannot sign votes.
 //!
-//! Callers ask [`VoteGuard::allows`] first. A failed assertion in here is a bug of this replica; no
-//! received message can cause it.
+//! A vote that follows from what others have sent may be forbidden, so its caller asks
+//! [`VoteGuard::allows`] first. A failed assertion in here is a bug of this replica; no received
+//! message can cause it.
 
 use crate::Replica;
 use quorate_core::crypto::{Signer, SigningDomain};
@@ -48,13 +50,13 @@ pub struct VoteGuard {
     /// The highest view asked for or entered. No pre-prepare, prepare or commit of a lower view is
     /// signed (VC-4).
     min_view: View,
-    lost: LostVotes,
+    unlogged: UnloggedVotes,
 }
 
 /// The pre-prepares and prepares that this replica may have sent before a crash, although its log
 /// lacks them (OP-4). It does not know their digests, so it must not cast them again.
 #[derive(Clone, Copy, Default)]
-pub(super) struct LostVotes {
+pub(super) struct UnloggedVotes {
     pub(super) view: View,
     pub(super) above: Seq,
     pub(super) up_to: Seq,
@@ -68,7 +70,7 @@ impl VoteGuard {
             signer,
             signed: BTreeMap::new(),
             min_view: View::FIRST,
-            lost: LostVotes::default(),
+            unlogged: UnloggedVotes::default(),
         }
     }
 
@@ -91,17 +93,18 @@ impl VoteGuard {
 
         // Only these two kinds are ever sent before their records are on disk.
         let is_reservable = matches!(vote.kind, VoteKind::PrePrepare | VoteKind::Prepare);
-        !(is_reservable && self.is_lost(vote.view, vote.seq))
+        !(is_reservable && self.must_abstain(vote.view, vote.seq))
     }
 
-    /// Whether the log may have lost a pre-prepare or prepare for this number.
-    pub(super) fn is_lost(&self, view: View, seq: Seq) -> bool {
-        view == self.lost.view && self.lost.above < seq && seq <= self.lost.up_to
+    /// Whether this replica may have sent a pre-prepare or prepare for this number that its log
+    /// lacks.
+    pub(super) fn must_abstain(&self, view: View, seq: Seq) -> bool {
+        view == self.unlogged.view && self.unlogged.above < seq && seq <= self.unlogged.up_to
     }
 
     /// Forbids new pre-prepares and prepares where the log may have lost some (OP-4).
-    pub(super) fn forbid_lost_votes(&mut self, lost: LostVotes) {
-        self.lost = lost;
+    pub(super) fn forbid_unlogged_votes(&mut self, unlogged: UnloggedVotes) {
+        self.unlogged = unlogged;
     }
 
     /// The digest that this replica signed for a vote, if any.
@@ -213,7 +216,7 @@ mod audit {
             fields!(audit, self => VoteGuard {
                 counted: signed;
                 single: signer;
-                fixed: domain, min_view, lost;
+                fixed: domain, min_view, unlogged;
             });
             audit.at_most("entries of the vote guard", signed.len(), 4 * audit.scale.window + 2);
         }

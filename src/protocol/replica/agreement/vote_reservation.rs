@@ -10,12 +10,13 @@
 //!
 //! After a crash, the log may lack some votes of the range. The replica cannot know which, so it
 //! casts no new pre-prepare or prepare up to 164 in view 3. It votes again above that number, or in
-//! the next view.
+//! the next view. Numbers that the new-view has chosen are exempt, because only one batch is
+//! possible there.
 //!
 //! Commits, view-changes and new-views always wait for their sync (ST-1). A later view depends on
 //! their content, so it would not be enough to stay silent about them.
 
-use super::vote_guard::LostVotes;
+use super::vote_guard::UnloggedVotes;
 use crate::To;
 use crate::effects::{Record, ViewChangeReason};
 use crate::{Outgoing, Replica};
@@ -77,6 +78,10 @@ impl VoteReservation {
     }
 
     /// Handles the report that a reservation is on disk.
+    ///
+    /// The report may be from the previous epoch, whose views had the same numbers. That is
+    /// harmless: no reservation reaches beyond the end of its epoch, and we now vote only above
+    /// that.
     pub(crate) fn on_durable(&mut self, view: View, up_to: Seq) {
         if self.view == view {
             self.durable = up_to.max(self.durable);
@@ -116,10 +121,10 @@ impl VoteReservation {
         up_to
     }
 
-    /// Whether a crash may have removed a pre-prepare or prepare from the log.
+    /// Whether a sound log may lack a pre-prepare or prepare that this replica has sent.
     ///
     /// Always true for views that this replica had left: the log no longer has their reservations.
-    pub(crate) fn may_be_lost(&self, view: View, seq: Seq) -> bool {
+    pub(crate) fn may_be_unlogged(&self, view: View, seq: Seq) -> bool {
         let (view_at_start, up_to) = self.at_start;
         view < view_at_start || (view == view_at_start && seq <= up_to)
     }
@@ -145,24 +150,26 @@ impl Replica {
         }
     }
 
-    /// Forbids new votes where the log may have lost some (OP-4). Call after restoring the log.
-    pub(crate) fn forbid_lost_votes(&mut self) {
+    /// Forbids new votes where the log may lack some (OP-4). Call this after replaying the log.
+    pub(crate) fn forbid_unlogged_votes(&mut self) {
         let view = self.view();
         let up_to = self.vote_reservation.start_in(view);
-
-        // The new-view is in the log, and allows only one batch for each of its numbers. So a lost
-        // vote there was the same as a new one would be. Without a new-view, we have not voted in
-        // this view at all.
-        let above = self.views.chosen_up_to().unwrap_or(up_to);
-        self.vote_guard.forbid_lost_votes(LostVotes { view, above, up_to });
+        let above = match self.views.chosen_up_to() {
+            // Up to here, the logged new-view allows only one batch for each number. So a new vote
+            // equals any unlogged one. In view 0, this is the start of the epoch.
+            Some(last_chosen) => last_chosen,
+            // We have only asked for this view, and cast no vote in it. The range is empty.
+            None => up_to,
+        };
+        self.vote_guard.forbid_unlogged_votes(UnloggedVotes { view, above, up_to });
     }
 
     /// Resigns if this primary may not propose the next number (OP-5). Otherwise the cluster would
     /// stand still until the backups' timeout.
-    pub(crate) fn resign_if_votes_lost(&mut self) {
+    pub(crate) fn resign_if_abstaining(&mut self) {
         let next = self.views.next_seq(self.executed());
         if self.views.is_primary()
-            && next.is_some_and(|next| self.vote_guard.is_lost(self.view(), next))
+            && next.is_some_and(|next| self.vote_guard.must_abstain(self.view(), next))
         {
             self.complain(self.next_view(), ViewChangeReason::CannotPropose);
         }

@@ -237,7 +237,8 @@ impl Replica {
         self.switch_voting_key();
         self.reset_for_epoch();
 
-        // The new log replaces the old one, and so erases the old voting key (EP-2).
+        // The new log replaces the old one, and so erases all keys that are no longer listed
+        // (EP-2).
         let mut head = self.compacted_head();
         head.extend(self.retained.iter().cloned().map(Record::Retained));
         self.out.begin_epoch(number, Compaction { below, begins_epoch: true, head });

@@ -227,14 +227,15 @@ impl Replica {
         let mut secrets = logged_secrets(&records);
         let is_new_log = secrets.is_empty();
         if is_new_log {
-            // Only a founding member's very first start has the secret of a listed key. After a
-            // lost disk, we draw one that the epoch does not list, so we cannot vote twice (EP-5).
+            // Only a founding member's first start gets the secret of a listed key, from a file
+            // that is then deleted. After a lost disk, we draw one that the epoch does not list, so
+            // we cannot vote twice (EP-5).
             secrets.push(options.first_secret.unwrap_or_else(|| VotingSecret::new(random())));
         }
         let mut voting_keys =
             VotingKeys::new(secrets, random, options.create_signer, options.identity);
         let logged_next_key = voting_keys.next_key();
-        let signer = voting_keys.signer_for(epoch.voting_key(id));
+        let signer = voting_keys.adopt_listed_key(epoch.voting_key(id));
         let has_key = signer.is_some();
 
         // A crash at the first start may have cut the next secret off the log. Then we have just
@@ -282,7 +283,7 @@ impl Replica {
         replica.participation = replica.first_participation(has_key);
         replica.checkpoints.begin_epoch(start);
         replica.reads.reset_barrier(start);
-        replica.restore(records, states);
+        replica.replay_log(records, states);
 
         // A replica that may vote also answers reads, unless it is fetching a state. Without the
         // first state of a restored cluster, it would answer them from an empty one (RS-6).
@@ -320,18 +321,18 @@ impl Replica {
         self.out.notice(Notice::RolledBack);
     }
 
-    // Restoring the log.
+    // Replaying the log.
 
     /// Restores the view, the signed votes and the certificates from the log (ST-3).
-    fn restore(&mut self, records: Vec<VerifiedRecord>, states: BTreeMap<Seq, Tree>) {
+    fn replay_log(&mut self, records: Vec<VerifiedRecord>, states: BTreeMap<Seq, Tree>) {
         for record in records {
-            self.restore_record(record);
+            self.replay_record(record);
         }
         for (seq, tree) in states {
             self.checkpoints.add_state(seq, tree, true);
         }
         self.drop_settled_slots();
-        self.forbid_lost_votes();
+        self.forbid_unlogged_votes();
 
         // Before the crash, we may have sent commits that let clients see writes. We no longer know
         // which batches were decided, so reads wait for all that may have been (RD-4).
@@ -388,7 +389,7 @@ impl Replica {
     /// The guard remembers each vote, whatever its view. The slots get only those of the current
     /// view, so that they count towards its quorums again. A compacted log may repeat a vote, so
     /// duplicates are ignored.
-    fn restore_record(&mut self, record: VerifiedRecord) {
+    fn replay_record(&mut self, record: VerifiedRecord) {
         let now = self.now.instant;
         match record {
             VerifiedRecord::PrePrepare(proposal, batch) => {

@@ -71,14 +71,15 @@ impl Replica {
         from: ReplicaId,
         answer: VerifiedStartAnswer,
     ) -> Result<(), Reject> {
-        // An answer to an earlier start would not show what we have signed since.
+        // An answer to an earlier start would not show what we have signed since. And once we vote,
+        // we forget old votes, so we could no longer judge an answer.
         match &self.participation {
             Participation::Starting { nonce, .. } if *nonce == answer.nonce => {}
             _ => return Err(Reject::WrongNonce),
         }
 
         // One peer is enough to stop us, even a faulty one: it cannot forge our signature.
-        if shown_votes(&answer, self.committee).iter().any(|vote| self.has_lost(vote)) {
+        if shown_votes(&answer, self.committee).iter().any(|vote| self.proves_rollback(vote)) {
             self.halt();
             return Ok(());
         }
@@ -142,7 +143,7 @@ impl Replica {
         for (seq, digest) in accepted {
             self.fetch_batch(digest, Whereabouts::unknown(seq));
         }
-        self.resign_if_votes_lost();
+        self.resign_if_abstaining();
         self.process_complaints();
         self.try_send_new_view();
         self.propose();
@@ -153,20 +154,29 @@ impl Replica {
     /// Whether a vote proves that this replica's disk has lost data: it signed the vote, and a
     /// sound log would still have it, but this one does not.
     ///
-    /// A false alarm would let any peer stop a correct replica, by showing it an old vote.
-    fn has_lost(&self, shown: &ShownVote) -> bool {
+    /// A false alarm would let any peer stop a correct replica, by showing it an old vote. So this
+    /// must follow what the log keeps:
+    ///
+    /// | vote | its record | stays in the log until |
+    /// | --- | --- | --- |
+    /// | pre-prepare, prepare | its own, unless a crash came before the sync | its number is stable |
+    /// | commit | the prepared certificate | its number is stable |
+    /// | checkpoint | its own | that checkpoint is stable and certified |
+    /// | view-change | its own | the replica enters that view or asks for a later one |
+    /// | new-view | its own | the replica enters a later view |
+    fn proves_rollback(&self, shown: &ShownVote) -> bool {
         if shown.by != self.id {
             return false;
         }
         let vote = shown.id;
-        let may_be_lost = self.vote_reservation.may_be_lost(vote.view, vote.seq);
+        let may_be_unlogged = self.vote_reservation.may_be_unlogged(vote.view, vote.seq);
         let must_be_logged = match vote.kind {
             // Once we have entered a view, the log drops our view-change for it.
             VoteKind::ViewChange => vote.view > self.view(),
             // Our new-view for the current view stays in the log.
             VoteKind::NewView => vote.view >= self.view(),
             // A crash may lose votes in a reserved range, and the guard allows for that.
-            VoteKind::PrePrepare | VoteKind::Prepare if may_be_lost => false,
+            VoteKind::PrePrepare | VoteKind::Prepare if may_be_unlogged => false,
             // The log drops the votes up to the stable checkpoint.
             VoteKind::PrePrepare | VoteKind::Prepare | VoteKind::Commit => vote.seq > self.stable(),
             // This includes the first checkpoint of a new epoch, which may be our only vote so far.

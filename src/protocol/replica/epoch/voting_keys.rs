@@ -29,6 +29,10 @@ pub(crate) struct VotingKeys {
 
 impl VotingKeys {
     /// The keys of a replica whose log has these secrets, the oldest first.
+    ///
+    /// The last one is the next key, and the one before it, if any, is the current key. A founder's
+    /// first key is the only one in a new log. It enters as the next key, and
+    /// [`VotingKeys::adopt_listed_key`] then makes it the current one.
     pub(super) fn new(
         mut secrets: Vec<VotingSecret>,
         random: RandomBytes,
@@ -41,20 +45,24 @@ impl VotingKeys {
         VotingKeys { current, next_key, next_secret, random, create, identity, identity_signer }
     }
 
-    /// Moves on to an epoch that lists this key for the replica. See [`VotingKeys::signer_for`].
+    /// Moves on to an epoch that lists this key for the replica. See [`VotingKeys::adopt_listed_key`].
     pub(super) fn begin_epoch(&mut self, listed: Option<PublicKey>) -> Option<Arc<dyn Signer>> {
         // The epoch does not use the key that we had ready. We do not keep it for a later one, or
         // an old copy of the disk would have the key of that epoch, but none of its votes.
         if listed != Some(self.next_key) {
             self.replace_next();
         }
-        self.signer_for(listed)
+        self.adopt_listed_key(listed)
     }
 
-    /// Returns the signer of the key that the epoch lists, and forgets the secrets of earlier keys.
+    /// Makes the key that the epoch lists the current one, and returns its signer. Forgets the
+    /// secrets of earlier keys.
     ///
     /// None if this replica does not have that key, and so must not vote in this epoch.
-    pub(super) fn signer_for(&mut self, listed: Option<PublicKey>) -> Option<Arc<dyn Signer>> {
+    pub(super) fn adopt_listed_key(
+        &mut self,
+        listed: Option<PublicKey>,
+    ) -> Option<Arc<dyn Signer>> {
         if listed == Some(self.next_key) {
             self.current = Some(self.replace_next());
         }

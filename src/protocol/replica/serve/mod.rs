@@ -6,22 +6,25 @@
 //! | question | answers needed | why they suffice |
 //! | --- | --- | --- |
 //! | the result of an ordered request | `f + 1` | One is correct, and executed the agreed order. |
-//! | a read of the latest data | `2f + 1` | One is correct and took part in the latest write. |
+//! | a read of the latest data | a quorum | One is correct and has waited for the latest write. |
+//! | the latest revision | a quorum, which may differ | The same; see `ReplicaResponses` in the client. |
+//! | a read at a given revision | `f + 1` | One is correct, and that data never changes. |
 //! | the next event of a watch | `f + 1` | One is correct, and events never change. |
 //!
 //! # Reads
 //!
 //! Ordering a read would make it linearizable, at the price of three phases and a disk sync.
 //! Instead, the client sends it to all replicas, and each answers from its own state
-//! ([`on_query`]). But a correct replica may be behind. Suppose that replicas 0, 1 and 2 commit a
-//! put, 0 and 1 execute it, and the client gets its two replies. Now a read goes out. Replica 3 has
-//! missed the put, replica 2 has not executed it yet, and replica 1 lies. Three answers would
+//! ([`on_query`]). But a correct replica may be behind. Suppose that replicas 0, 1 and 2 send
+//! commits for a put. A commit is only a vote, and a replica executes the put when it has received
+//! three. Replicas 0 and 1 do so, and the client gets its two replies. Now a read goes out. Replica
+//! 3 has missed the put, replica 2 has not executed it yet, and replica 1 lies. Three answers would
 //! match, and all be stale.
 //!
 //! The **read barrier** prevents that: a replica answers a read only after it has executed every
 //! batch for which it had sent a commit when the read arrived. So replica 2 waits. In general, the
-//! quorum that committed a write and the quorum that answers a read share a correct replica, whose
-//! answer includes the write. If concurrent writes keep the answers from matching, the client
+//! quorum that sent commits for a write and the quorum that answers a read share a correct replica,
+//! whose answer includes the write. If concurrent writes keep the answers from matching, the client
 //! orders the read.
 //!
 //! # Watches

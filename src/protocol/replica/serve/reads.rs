@@ -1,15 +1,20 @@
-//! Quorum reads, and the read barrier that makes them linearizable (RD-2 to RD-5).
+//! Reads that are not ordered, and the read barrier that makes them linearizable (RD-2 to RD-5).
 //!
-//! The **read barrier** is the highest number for which this replica may have sent a commit. It
-//! answers a read after executing all numbers up to the barrier at the read's arrival. [The parent
-//! module](super) explains why.
+//! The **read barrier** is a sequence number. It covers every batch for which this replica has sent
+//! a commit vote, and which may therefore have been decided. The replica answers a read after
+//! executing all batches up to the barrier at the read's arrival. [The parent module](super)
+//! explains why. Numbers count batches, and a batch yields any number of the store's revisions.
 //!
 //! | event | barrier |
 //! | --- | --- |
-//! | The replica commits a batch. | rises to that number |
+//! | The replica sends a commit. | rises to that number |
 //! | It starts. | rises to the prepared batches in its log and in its peers' start answers |
-//! | It enters a view. | falls if the new-view has dropped a batch, which was therefore not decided |
-//! | It begins an epoch. | is the first number of the epoch |
+//! | It enters a view. | covers the batches that the new view carries over, and no others |
+//! | It replaces a diverged state. | rises to where it had executed before |
+//! | It begins an epoch. | is the checkpoint at which the epoch begins |
+//!
+//! A read may also name a revision that this replica has not reached yet, because the client has
+//! learned it from faster ones. Such a read is **parked** until the revision exists.
 
 use super::deferred::DeferredAnswer;
 use super::streams::Streams;
@@ -31,8 +36,8 @@ const MAX_QUERIES_EACH: usize = 1_024;
 /// Maximum waiting queries of all clients.
 const MAX_QUERIES: usize = 1 << 16;
 
-/// Maximum queries of all clients that wait for a change.
-const MAX_WATCHES: usize = 1 << 14;
+/// Maximum parked reads of all clients.
+const MAX_PARKED: usize = 1 << 14;
 
 /// Maximum bytes of the waiting queries of all clients.
 const MAX_QUERY_BYTES: usize = 16 << 20;
@@ -48,7 +53,7 @@ pub(super) const WORK_PER_STEP: Work = PLAIN_READ.times(64);
 /// least as much in a step.
 pub(super) const PLAIN_READ: Work = Work(16_000);
 
-/// A client's query about the latest state.
+/// A client's question that must wait for the read barrier.
 pub(crate) enum Query {
     /// A quorum read.
     Read(RequestNumber, Blob),
@@ -83,8 +88,9 @@ pub(crate) struct Reads {
     barriers: BTreeMap<View, Seq>,
     /// Waiting queries in order of arrival, and so of their barriers.
     pending: VecDeque<PendingQuery>,
-    /// Queries that wait for a change of the data.
-    watches: Watches<PendingQuery>,
+    /// Reads that have passed their barrier, and wait until this replica has the revision that they
+    /// name.
+    parked: Watches<PendingQuery>,
     pub(super) streams: Streams,
     /// Number and bytes of the waiting queries of each client that has any.
     usage: BTreeMap<ClientId, (usize, usize)>,
@@ -94,18 +100,18 @@ pub(crate) struct Reads {
 impl Reads {
     /// Returns the number of waiting queries.
     pub(crate) fn held(&self) -> usize {
-        self.pending.len() + self.watches.len()
+        self.pending.len() + self.parked.len()
     }
 
     /// Returns when waiting queries or watches must be examined next.
     fn deadline(&self, executed: Seq, may_answer: bool, now: Instant) -> Option<Instant> {
         if !may_answer {
             // Waiting queries are refused immediately, and streams pause.
-            let has_queries = !self.pending.is_empty() || self.watches.has_woken();
+            let has_queries = !self.pending.is_empty() || self.parked.has_woken();
             return has_queries.then_some(now);
         }
         let is_first_ready = self.pending.front().is_some_and(|first| first.barrier <= executed);
-        if is_first_ready || self.watches.has_woken() || self.streams.index.has_woken() {
+        if is_first_ready || self.parked.has_woken() || self.streams.index.has_woken() {
             return Some(now);
         }
         self.streams.next_turn()
@@ -114,13 +120,13 @@ impl Reads {
     /// Wakes the watches that wait for one of these keys of the tree.
     pub(crate) fn wake_watches(&mut self, changed_keys: &[Vec<u8>]) {
         for key in changed_keys {
-            self.watches.wake(key);
+            self.parked.wake(key);
             self.streams.index.wake(key);
         }
     }
 
     pub(crate) fn wake_all_watches(&mut self) {
-        self.watches.wake_oldest(|_| true);
+        self.parked.wake_oldest(|_| true);
         self.streams.index.wake_oldest(|_| true);
     }
 
@@ -145,12 +151,13 @@ impl Reads {
         *barrier = seq.max(*barrier);
     }
 
-    /// Lowers the read barrier after entering a view whose new-view chose numbers up to
-    /// `last_chosen`.
+    /// Adjusts the read barrier to a view that this replica has entered. Its new-view carries over
+    /// the batches up to `last_chosen`.
     ///
-    /// A prepared batch need not be decided. If the new-view left it out, its number may never be
-    /// executed, and reads would wait forever.
-    pub(crate) fn lower_barrier(
+    /// Suppose that we sent a commit for number 12 in view 3, and view 4 carries over only the
+    /// batches up to 10. Then 11 and 12 were never decided, and an idle cluster would never execute
+    /// them, so reads must not wait for 12. But 10 may have been decided, so they wait for that.
+    pub(crate) fn rebase_barrier(
         &mut self,
         view: View,
         last_chosen: Seq,
@@ -163,9 +170,6 @@ impl Reads {
             self.barriers.clear();
         }
 
-        // An entry that is ruled out also stood for lower numbers, which may well have been
-        // decided. The new-view has chosen all of those, so its last number takes the entry's
-        // place.
         self.barriers.retain(|prepared_in, seq| !is_ruled_out(*prepared_in, *seq));
         self.raise_barrier(view, last_chosen);
 
@@ -228,8 +232,8 @@ impl Reads {
         }
     }
 
-    fn pop_watch(&mut self) -> Option<PendingQuery> {
-        self.watches.take_woken().inspect(|watch| self.note_released(watch))
+    fn pop_parked(&mut self) -> Option<PendingQuery> {
+        self.parked.take_woken().inspect(|read| self.note_released(read))
     }
 
     /// Takes the first waiting query if its barrier was executed.
@@ -246,7 +250,7 @@ impl Reads {
 impl Replica {
     /// Returns the number of queries that wait for a change of the data.
     pub fn waiting_queries(&self) -> usize {
-        self.reads.watches.len()
+        self.reads.parked.len()
     }
 
     /// Returns the number of watches for which this replica has a stream.
@@ -260,7 +264,7 @@ impl Replica {
         self.may_answer_reads().then(|| self.reads.barrier())
     }
 
-    /// Answers a query about the latest state, or keeps it until its barrier is executed.
+    /// Answers a query, or keeps it until its barrier is executed.
     pub(crate) fn on_query(&mut self, from: ClientProcess, query: Query) -> Result<(), Reject> {
         // The barrier is fixed now. Later commits are concurrent with the read, and waiting for
         // them could starve it.
@@ -289,8 +293,8 @@ impl Replica {
     pub(crate) fn answer_pending_reads(&mut self) {
         let now = self.now.instant;
         let may_answer = self.may_answer_reads();
-        self.reads.watches.wake_oldest(|since| !may_answer || now.since(since) >= QUERY_TIMEOUT);
-        self.answer_released(Reads::pop_watch);
+        self.reads.parked.wake_oldest(|since| !may_answer || now.since(since) >= QUERY_TIMEOUT);
+        self.answer_released(Reads::pop_parked);
 
         // If we cannot answer, we release all queries, to refuse them. Their clients then need not
         // wait for a timeout.
@@ -352,8 +356,8 @@ impl Replica {
         Work(0)
     }
 
-    /// Answers a cheap read immediately, defers an expensive one, and keeps one that waits for a
-    /// change.
+    /// Answers a cheap read immediately, defers an expensive one, and parks one that is ahead of
+    /// this replica.
     fn answer_read(
         &mut self,
         from: ClientProcess,
@@ -367,13 +371,14 @@ impl Replica {
         if let Some(ranges) = awaited {
             let query = Query::Read(number, operation);
 
-            // It has passed its barrier, and now waits only for the data to change.
+            // We are behind the revision that the read names. A refusal would make the client ask
+            // others, or order the read, so we park it.
             let barrier = Seq::GENESIS;
             let pending = PendingQuery { from, query, barrier, since };
             let max_bytes = self.epoch.parameters.bundle_bytes;
-            if self.reads.watches.len() < MAX_WATCHES && self.reads.has_room(&pending, max_bytes) {
+            if self.reads.parked.len() < MAX_PARKED && self.reads.has_room(&pending, max_bytes) {
                 self.reads.note_held(&pending);
-                self.reads.watches.add(pending, since, ranges);
+                self.reads.parked.add(pending, since, ranges);
             } else {
                 self.reject_query(from, &pending.query);
             }
@@ -420,19 +425,19 @@ mod audit {
         fn audit(&self, audit: &mut Audit) {
             fields!(audit, self => Reads {
                 counted: barriers, pending, usage;
-                audited: watches, streams;
+                audited: parked, streams;
                 fixed: bytes;
             });
             // A replica keeps one for each view that it enters while it is behind.
             audit.at_most("read barriers", barriers.len(), 100);
             audit.at_most("waiting reads", pending.len(), MAX_QUERIES);
-            audit.at_most("reads that wait for a change", watches.len(), MAX_WATCHES);
+            audit.at_most("reads that wait for a change", parked.len(), MAX_PARKED);
             audit.at_most("bytes of waiting reads", *bytes, MAX_QUERY_BYTES);
             let is_in_order = pending.iter().is_sorted_by_key(|query| query.barrier);
             audit.holds("reads wait in the order of their barriers", is_in_order);
 
             let mut actual = BTreeMap::<ClientId, (usize, usize)>::new();
-            for waiting in pending.iter().chain(watches.all()) {
+            for waiting in pending.iter().chain(parked.all()) {
                 let (count, bytes) = actual.entry(waiting.from.client).or_default();
                 *count += 1;
                 *bytes += waiting.query.bytes();

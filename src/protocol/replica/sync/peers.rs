@@ -214,14 +214,16 @@ impl Peers {
         is_due
     }
 
-    /// Stores a vote if it is the latest of its kind from its signer.
+    /// Keeps one vote of each kind for each signer, to show it if that replica restarts (ST-5).
     pub(crate) fn store_latest<T: Vote>(&mut self, vote: &Verified<Signed<T>>)
     where
         Signed<T>: Into<SignedVote>,
     {
         let LatestVotes(latest) = &mut self.peers.entry(vote.body.by()).or_default().latest;
         let id = vote.body.id();
-        // A correct replica signs the votes of one kind in this order.
+
+        // We keep the highest number, because the signer's log holds that longest. It need not be
+        // the vote that was signed last: a new view votes on lower numbers again.
         let position = |id: VoteId| (id.seq, id.view);
         if latest.get(&id.kind).is_none_or(|latest| position(latest.id()) < position(id)) {
             latest.insert(id.kind, Arc::new(Signed::clone(vote).into()));

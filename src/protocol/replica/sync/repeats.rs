@@ -53,7 +53,7 @@ impl Replica {
             }
         }
         if status.view == self.view() && status.active {
-            messages.extend(self.lost_votes(to, status));
+            messages.extend(self.votes_to_resend(to, status));
         }
         if !messages.is_empty() {
             self.deliveries.note_repeated(to, self.now.instant);
@@ -79,7 +79,7 @@ impl Replica {
     }
 
     /// Returns the votes within its window that a peer in the same view has lost.
-    fn lost_votes(&mut self, to: ReplicaId, status: &StatusMessage) -> Vec<PeerMessage> {
+    fn votes_to_resend(&mut self, to: ReplicaId, status: &StatusMessage) -> Vec<PeerMessage> {
         let parameters = &self.epoch.parameters;
         let taken = self.deliveries.taken(to);
         let window = status.stable.next()..=status.stable.plus(parameters.window);

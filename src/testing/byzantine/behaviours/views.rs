@@ -74,7 +74,7 @@ pub(super) fn bogus_new_view(Outbound { sender, message, .. }: Outbound) -> Vec<
         Some(_) if choice == 1 => drop(body.pre_prepares.0.pop()),
         _ if choice == 2 => {
             let view_changes = body.view_changes.iter().map(|signed| &signed.body);
-            let stable = new_view::decide(sender.epoch.start(), view_changes).stable;
+            let stable = new_view::choose(sender.epoch.start(), view_changes).stable;
             let (seq, digest) = body
                 .pre_prepares
                 .0
@@ -110,7 +110,7 @@ pub(super) fn bogus_new_view(Outbound { sender, message, .. }: Outbound) -> Vec<
 /// Computes the proposals that follow from the view-changes of a new-view.
 fn recompute_proposals(sender: &ByzantineReplica, body: &mut NewView) {
     let view_changes = body.view_changes.iter().map(|view_change| &view_change.body);
-    let decided = new_view::decide(sender.epoch.start(), view_changes);
+    let decided = new_view::choose(sender.epoch.start(), view_changes);
     let view = body.view;
     let by = body.by;
     let chosen = decided.chosen.into_iter();
