@@ -110,6 +110,10 @@ impl FromStr for Span {
         let mut rest = text;
         loop {
             let (term, later) = split_after_unit(rest);
+            // `humantime` accepts a zero without a unit, but only as the whole text.
+            if term == "0" && text != "0" {
+                return Err(SpanError);
+            }
             let duration = humantime::parse_duration(term).map_err(|_| SpanError)?;
             total = total.checked_add(duration).ok_or(SpanError)?;
             if later.is_empty() {
@@ -172,5 +176,6 @@ mod tests {
             assert_eq!(text.parse(), Ok(Span::seconds(90)), "{text}");
         }
         assert_eq!("1m 30".parse::<Span>(), Err(SpanError));
+        assert_eq!("1m 0".parse::<Span>(), Err(SpanError));
     }
 }
