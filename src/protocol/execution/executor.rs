@@ -463,8 +463,9 @@ impl Executor {
         let current = &self.configuration;
         let log = &mut executed.changes;
         let execute_command = |operation: &[u8], registry: &mut Registry<'_>| {
-            let command = Command::from_operation(operation)?
-                .expect("the signatures were verified, so it can be decoded");
+            // Only more than `f` faulty replicas can get a malformed command decided. It then goes
+            // to the service, like any other bytes.
+            let command = Command::from_operation(operation)?.ok()?;
             let mut governance = Governance { registry, plan, current, chain, count, log };
             Some(wire::encode(&governance.execute(command, request.client, request.key)))
         };

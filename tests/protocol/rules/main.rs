@@ -11,6 +11,7 @@
 mod agreed_time;
 mod agreed_timers;
 mod batch_work;
+mod beyond_the_model;
 mod checkpoints;
 mod client_changes;
 mod clients;

@@ -4,10 +4,9 @@
 //! voting key and remembers what it has signed, so a bug elsewhere stops this replica before it can
 //! fork the cluster.
 //!
-//! Only `agreement` can call [`VoteGuard::sign`], and only `epoch` has a key with which to make a
-//! new guard. The methods that the rest of the crate can call never allow a vote that was forbidden
-//! before: they forget only votes that can no longer be cast. Those who need the key for something
-//! else get a [`ReceiptSigner`], which cannot sign votes.
+//! Only `agreement` can call [`VoteGuard::sign`], and only `epoch` gets a signer with which to make
+//! a new guard. That protects against mistakes, not against code that sets out to steal the key.
+//! Those who need the key for something else get a [`ReceiptSigner`], which cannot sign votes.
 //!
 //! A vote that follows from what others have sent may be forbidden, so its caller asks
 //! [`VoteGuard::allows`] first. A failed assertion in here is a bug of this replica; no received
@@ -50,12 +49,13 @@ pub struct VoteGuard {
     /// The highest view asked for or entered. No pre-prepare, prepare or commit of a lower view is
     /// signed (VC-4).
     min_view: View,
-    unlogged: UnloggedVotes,
+    /// None until a start has replayed the log, and in an epoch that began since.
+    unlogged: Option<UnloggedVotes>,
 }
 
 /// The pre-prepares and prepares that this replica may have sent before a crash, although its log
 /// lacks them (OP-4). It does not know their digests, so it must not cast them again.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy)]
 pub(super) struct UnloggedVotes {
     pub(super) view: View,
     pub(super) above: Seq,
@@ -65,13 +65,7 @@ pub(super) struct UnloggedVotes {
 impl VoteGuard {
     /// Creates the guard of an epoch. Without a signer, nothing can be signed.
     pub(crate) fn new(domain: SigningDomain, signer: Option<Arc<dyn Signer>>) -> VoteGuard {
-        VoteGuard {
-            domain,
-            signer,
-            signed: BTreeMap::new(),
-            min_view: View::FIRST,
-            unlogged: UnloggedVotes::default(),
-        }
+        VoteGuard { domain, signer, signed: BTreeMap::new(), min_view: View::FIRST, unlogged: None }
     }
 
     /// Whether this replica may sign a vote.
@@ -99,12 +93,15 @@ impl VoteGuard {
     /// Whether this replica may have sent a pre-prepare or prepare for this number that its log
     /// lacks.
     pub(super) fn must_abstain(&self, view: View, seq: Seq) -> bool {
-        view == self.unlogged.view && self.unlogged.above < seq && seq <= self.unlogged.up_to
+        self.unlogged.is_some_and(|unlogged| {
+            view == unlogged.view && unlogged.above < seq && seq <= unlogged.up_to
+        })
     }
 
     /// Forbids new pre-prepares and prepares where the log may have lost some (OP-4).
     pub(super) fn forbid_unlogged_votes(&mut self, unlogged: UnloggedVotes) {
-        self.unlogged = unlogged;
+        assert!(self.unlogged.is_none(), "a second range would lift the first one");
+        self.unlogged = Some(unlogged);
     }
 
     /// The digest that this replica signed for a vote, if any.
@@ -147,8 +144,14 @@ impl VoteGuard {
         ReceiptSigner { domain: self.domain, signer: Arc::clone(self.signer()) }
     }
 
-    /// Remembers a signed vote, also one from the log.
-    pub(crate) fn remember(&mut self, body: &impl Vote) {
+    /// Remembers a vote from the log.
+    pub(crate) fn remember_logged(&mut self, body: &impl Vote) {
+        // A known vote may be signed again, even in the range where we must abstain.
+        assert!(self.unlogged.is_none(), "only the replay of the log adds votes");
+        self.remember(body);
+    }
+
+    fn remember(&mut self, body: &impl Vote) {
         let vote = body.id();
         self.signed.entry(vote).or_insert_with(|| body.digest());
         if vote.kind == VoteKind::ViewChange {

@@ -175,10 +175,10 @@ impl Replica {
         let configuration = tree.prove(&KeyRange::single(&system_key(CONFIGURATION)));
         let epoch_proof =
             EpochProof { certificate: CheckpointCertificate::clone(&certificate), configuration };
-        let epoch = self
-            .epoch
-            .followed_by(self.executor.configuration().clone())
-            .expect("the state has a valid configuration");
+        let Some(epoch) = self.epoch.followed_by(self.executor.configuration().clone()) else {
+            // More than `f` replicas are faulty: they certified an invalid state, which we have fetched.
+            return;
+        };
         let previous = self.epoch.number();
         self.begin_epoch(
             vec![VerifiedEpochProof { epoch_proof: Arc::new(epoch_proof.clone()), epoch }],

@@ -25,7 +25,7 @@ use crate::{
     Effects, Notice, Now, Participation, Record, Replica, ReplicaSettings, VerifiedRecord,
 };
 use quorate_core::crypto::{PublicKey, Scheme, Signer, SignerFactory, VotingSecret};
-use quorate_core::types::{Nonce, RateLimit, ReplicaId, Seq};
+use quorate_core::types::{Nonce, RateLimit, ReplicaId, Seq, View};
 use quorate_execution::{Executor, RestoreStateError};
 use quorate_message::origin::{ClientConflict, Origin};
 use quorate_message::{
@@ -210,6 +210,30 @@ fn logged_secrets(records: &[VerifiedRecord]) -> Vec<VotingSecret> {
         .collect()
 }
 
+/// Whether a log has a vote before the new-view of its view, and so has lost data (ST-6).
+///
+/// A replica votes only in a view that it has entered. Without that record, the vote would be in the
+/// guard but in no slot, and a primary would try to use its number again.
+fn lacks_new_view(records: &[VerifiedRecord]) -> bool {
+    let mut entered = View::FIRST;
+    for record in records {
+        let voted_in = match record {
+            VerifiedRecord::NewView(new_view) => {
+                entered = entered.max(new_view.body.view);
+                continue;
+            }
+            VerifiedRecord::PrePrepare(proposal, _) => proposal.body.view,
+            VerifiedRecord::Prepare(vote) => vote.body.view,
+            VerifiedRecord::Prepared(certificate, _) => certificate.view(),
+            _ => continue,
+        };
+        if voted_in > entered {
+            return true;
+        }
+    }
+    false
+}
+
 impl Replica {
     /// Starts a replica from the contents of its disk. The effects hold its first messages.
     pub fn start(
@@ -283,6 +307,7 @@ impl Replica {
         replica.participation = replica.first_participation(has_key);
         replica.checkpoints.begin_epoch(start);
         replica.reads.reset_barrier(start);
+        let lacks_new_view = lacks_new_view(&records);
         replica.replay_log(records, states);
 
         // A replica that may vote also answers reads, unless it is fetching a state. Without the
@@ -290,7 +315,7 @@ impl Replica {
         if has_key && replica.executor.lacks_base() && replica.transfer.is_none() {
             return Err(StartError::NoBase);
         }
-        if replica.is_state_ahead_of_log() {
+        if lacks_new_view || replica.is_state_ahead_of_log() {
             replica.halt();
         } else {
             replica.on_tick();
@@ -394,7 +419,7 @@ impl Replica {
         match record {
             VerifiedRecord::PrePrepare(proposal, batch) => {
                 let PrePrepare { view, seq, .. } = proposal.body;
-                self.vote_guard.remember(&proposal.body);
+                self.vote_guard.remember_logged(&proposal.body);
                 if let Some(batch) = batch {
                     self.entries.add_batch(batch);
                 }
@@ -405,7 +430,7 @@ impl Replica {
             }
             VerifiedRecord::Prepare(vote) => {
                 let Prepare { view, seq, .. } = vote.body;
-                self.vote_guard.remember(&vote.body);
+                self.vote_guard.remember_logged(&vote.body);
                 if let Some(slot) = self.views.restored_slot(view, seq, now) {
                     let _ = slot.prepares.count(vote);
                 }
@@ -414,11 +439,11 @@ impl Replica {
                 self.restore_prepared(certificate, batch);
             }
             // The vote counts again once the state is known to be on disk (CP-1).
-            VerifiedRecord::Checkpoint(vote) => self.vote_guard.remember(&vote.body),
+            VerifiedRecord::Checkpoint(vote) => self.vote_guard.remember_logged(&vote.body),
             VerifiedRecord::Stable(certificate) => self.checkpoints.restore(certificate),
             VerifiedRecord::ViewChange(view_change) => {
                 let view = view_change.body.view;
-                self.vote_guard.remember(&view_change.body);
+                self.vote_guard.remember_logged(&view_change.body);
                 if view > self.view() {
                     self.views.leave_for(view);
                     self.views.add_view_change(view_change);
@@ -445,7 +470,7 @@ impl Replica {
 
         // Commits are not logged. We logged this certificate in order to commit, so we must assume
         // that the commit has left.
-        self.vote_guard.remember(&Commit { view, seq, digest, by: self.id });
+        self.vote_guard.remember_logged(&Commit { view, seq, digest, by: self.id });
         if let Some(batch) = batch {
             self.entries.add_batch(batch);
         }
@@ -462,9 +487,9 @@ impl Replica {
         let body = &entered.body;
         let view = body.view;
         if body.by == self.id {
-            self.vote_guard.remember(body);
+            self.vote_guard.remember_logged(body);
             for proposal in &body.pre_prepares {
-                self.vote_guard.remember(&proposal.body);
+                self.vote_guard.remember_logged(&proposal.body);
             }
         }
 
