@@ -256,24 +256,40 @@ impl Executor {
 
     /// Executes the next decided batch. The null batch has no body.
     pub fn execute(&mut self, digest: Digest, batch: Option<&Batch>) -> BatchOutcome {
-        assert_eq!(
-            batch.map_or(NULL, Batch::digest),
-            digest,
-            "the batch must have the decided digest"
-        );
-        let agreed = &mut self.agreed;
+        assert_eq!(batch.map_or(NULL, Batch::digest), digest, "the batch has the decided digest");
         let protocol = self.configuration.parameters.protocol_version;
-        agreed.seq = agreed.seq.next();
-        agreed.chain = version::extend_chain(protocol, agreed.chain, digest);
-        if let Some(batch) = batch {
-            agreed.time = agreed.time.max(batch.time());
-        }
+        self.agreed.seq = self.agreed.seq.next();
+        self.agreed.chain = version::extend_chain(protocol, self.agreed.chain, digest);
+
         let mut executed = BatchOutcome::default();
         let last_client_change = self.state.last_client_change();
         let last_timer_change = self.state.last_timer_change();
-        for item in batch.into_iter().flat_map(Batch::items) {
+        if let Some(batch) = batch {
+            // The next primary's clock may be behind, but the agreed time does not go back.
+            self.agreed.time = self.agreed.time.max(batch.time());
+            self.execute_requests_and_keys(batch, &mut executed);
+
+            // Reports come last, so that a lease that is renewed in this batch does not expire.
+            self.execute_reports(batch, &mut executed);
+        }
+        executed.expired = self.state.take_expired_clients();
+        executed.changed_keys = self.state.take_changed_keys();
+        executed.changed_timers =
+            self.state.last_timer_change() != last_timer_change || executed.has_reports;
+        executed.changed_clients = self.state.last_client_change() != last_client_change;
+        executed.planned |= !executed.changes.is_empty();
+
+        self.agreed.next_epoch.update_end(self.agreed.seq, self.agreed.time, &self.configuration);
+        if self.configuration.is_checkpoint(self.agreed.seq) {
+            self.seal(&mut executed);
+        }
+        executed
+    }
+
+    fn execute_requests_and_keys(&mut self, batch: &Batch, executed: &mut BatchOutcome) {
+        for item in batch.items() {
             let outcome = match item {
-                BatchItem::Request(request) => self.execute_request(&request.body, &mut executed),
+                BatchItem::Request(request) => self.execute_request(&request.body, executed),
                 BatchItem::NextKey(next) => {
                     if self.accepts_next_key(&next.body, self.agreed.time) {
                         executed.planned = true;
@@ -281,30 +297,20 @@ impl Executor {
                     }
                     ItemOutcome::Executed
                 }
-                // A renewal in the same batch counts.
                 BatchItem::TimerReport(_) => continue,
             };
             executed.items.push(ExecutedItem::new(item, outcome));
         }
+    }
+
+    fn execute_reports(&mut self, batch: &Batch, executed: &mut BatchOutcome) {
+        // Reports have a cap of their own. Otherwise a busy client could keep all leases alive.
         let cap = executed.work.plus(BATCH_CAP);
-        let proposed = batch.map_or(self.agreed.time, Batch::time);
-        for item in batch.into_iter().flat_map(Batch::items) {
+        for item in batch.items() {
             let BatchItem::TimerReport(report) = item else { continue };
-            self.execute_report(&report.body, proposed, cap, &mut executed);
+            self.execute_report(&report.body, batch.time(), cap, executed);
             executed.items.push(ExecutedItem::new(item, ItemOutcome::Executed));
         }
-        executed.expired = self.state.take_expired_clients();
-        executed.changed_keys = self.state.take_changed_keys();
-        executed.changed_timers =
-            self.state.last_timer_change() != last_timer_change || executed.has_reports;
-        executed.changed_clients = self.state.last_client_change() != last_client_change;
-        let Agreed { seq, time, next_epoch, .. } = &mut self.agreed;
-        executed.planned |= !executed.changes.is_empty();
-        next_epoch.update_end(*seq, *time, &self.configuration);
-        if self.configuration.is_checkpoint(self.agreed.seq) {
-            self.seal(&mut executed);
-        }
-        executed
     }
 
     /// Executes an announcement that has an effect. With its first one, an admitted replica joins.
@@ -492,9 +498,14 @@ impl Executor {
     fn take_operations(&mut self, executed: &mut BatchOutcome, change: Option<usize>) {
         let Agreed { seq, time, .. } = self.agreed;
         for ExecutionStep { cause, writes } in self.state.take_steps() {
-            let is_command = matches!(&cause, StepCause::Request { operation, .. } if Command::is_one(operation));
-            let change =
-                change.filter(|_| is_command).and_then(|at| executed.changes.get(at)).cloned();
+            let change = match (&cause, change) {
+                (StepCause::Request { operation, .. }, Some(index))
+                    if Command::is_one(operation) =>
+                {
+                    executed.changes.get(index).cloned()
+                }
+                _ => None,
+            };
             let index = executed.operations.len() as u64;
             executed.operations.push(ExecutedOperation { seq, index, time, cause, writes, change });
         }

@@ -197,25 +197,43 @@ impl NextEpoch {
 
     /// Whether an announcement has an effect if it is executed now.
     pub fn accepts(&self, next: &NextKey, current: &Configuration, time: Timestamp) -> bool {
+        // A peer could otherwise replay an old announcement, and so bring back a key whose secret
+        // is gone (EP-3).
         if self.key_of(next.replica) != Some(next.replaces) {
             return false;
         }
         let Some(planned) = self.planned(next.replica) else {
-            let draft = self.with_joined(next);
-            return next.disk_was_lost
-                && self
-                    .learner(next.replica)
-                    .is_some_and(|learner| learner.identity == next.identity)
-                && draft.is_some_and(|draft| draft.check(current).is_ok());
+            return self.accepts_joining(next, current);
         };
-        let is_member = planned.member.identity == next.identity;
-        if !next.disk_was_lost || planned.has_new_disk {
-            return is_member && (next.disk_was_lost || !planned.has_announced);
+
+        // The verifier has checked the signature with the key that the announcement names. Only
+        // the state knows whether that key is the member's.
+        if planned.member.identity != next.identity {
+            return false;
         }
+        if !next.disk_was_lost {
+            return !planned.has_announced;
+        }
+
+        // A second loss in one epoch only replaces the key. That epoch is ending anyway.
+        if planned.has_new_disk {
+            return true;
+        }
+
+        // The next epoch needs a quorum without those that may still be fetching the state (EP-12).
         let absent = self.members.iter().filter(|planned| planned.may_be_absent(current)).count();
         let has_room = planned.may_be_absent(current)
             || self.committee().is_some_and(|committee| absent < committee.faults());
-        is_member && planned.may_lose_disk(time) && has_room
+        has_room && planned.may_lose_disk(time)
+    }
+
+    /// Whether an announcement lets an admitted replica join. Like one that lost its disk, it has no
+    /// voting key yet.
+    fn accepts_joining(&self, next: &NextKey, current: &Configuration) -> bool {
+        let is_admitted =
+            self.learner(next.replica).is_some_and(|learner| learner.identity == next.identity);
+        let fits = self.with_joined(next).is_some_and(|draft| draft.check(current).is_ok());
+        next.disk_was_lost && is_admitted && fits
     }
 
     /// Executes an announcement that [`NextEpoch::accepts`].
@@ -440,6 +458,8 @@ impl NextEpoch {
         let is_overdue = time.0 >= since.0.saturating_add(wait.0)
             && self.committee().is_some_and(|next| announced >= next.quorum());
         if is_overdue || announced == self.members.len() {
+            // A replica that has not executed this batch may already vote up to a window above it.
+            // An earlier end could be passed unknowingly.
             self.end = Some(current.checkpoint_from(at.plus(current.parameters.window)));
         }
     }

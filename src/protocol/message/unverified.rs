@@ -23,6 +23,9 @@ pub enum ReceivedMessage {
 }
 
 /// A message that passed all checks but that of its signatures.
+///
+/// Its content already has the type of a verified one. So that field is private, and only
+/// [`Verifier::verify_messages`] gives it out.
 pub struct UnverifiedMessage {
     content: ReceivedMessage,
     checks: Vec<Check>,
@@ -94,6 +97,9 @@ impl<S: Scheme> Verifier<S> {
                 .map(|(from, message)| (from, Ok(message.content)))
                 .collect();
         }
+
+        // A joint check does not tell which signature is bad. Checking each sender, and not each
+        // message, bounds the work that one bad signature can cause.
         let mut by_sender: BTreeMap<K, Vec<Check>> = BTreeMap::new();
         let mut rest = checks.into_iter();
         for ((from, _), count) in messages.iter().zip(counts) {

@@ -109,7 +109,8 @@ impl Delivery {
 
     /// Returns whether the primary's connection has just closed.
     pub(super) fn set_primary_down(&mut self, is_down: bool) -> bool {
-        !std::mem::replace(&mut self.is_primary_down, is_down) && is_down
+        let was_down = std::mem::replace(&mut self.is_primary_down, is_down);
+        is_down && !was_down
     }
 
     pub(super) fn note_heard(&mut self, from: ReplicaId, now: Instant) {
@@ -195,7 +196,8 @@ impl Delivery {
         let mut has_older_large = false;
         for (sent, is_awaited) in open {
             // The oldest large request is enough to start the timers of the backups.
-            let waits_for_older = sent.is_large() && std::mem::replace(&mut has_older_large, true);
+            let waits_for_older = sent.is_large() && has_older_large;
+            has_older_large |= sent.is_large();
             if sent.retry_at > now {
                 continue;
             }
@@ -216,6 +218,9 @@ impl Delivery {
             sent.retry_at = now.plus(sent.pause);
             sent.send_to(now, &self.all(), self.members, out);
         }
+
+        // These replicas were sent a copy, which may only be late. Their answer to the marker tells
+        // whether it is lost.
         for replica in unsure {
             self.last_marker = now;
             out.send(Recipient::One(replica), ClientMessage::Marker(now, session));
@@ -231,6 +236,8 @@ impl Delivery {
         sent: &mut Sent,
         out: &mut Output,
     ) {
+        // The replica echoes the marker's time. A faulty one could name a later time, to get a copy
+        // for each answer.
         if sent.copies.get(&to).is_some_and(|at| *at < marker.min(self.last_marker)) {
             sent.copies.remove(&to);
             sent.send_to(now, &[to], self.members, out);
@@ -245,6 +252,8 @@ impl Delivery {
         }
         let time = transfer_time((sent.bytes * self.members.size()) as u64).min(self.max_extension);
         let limit = sent.asked.max(self.large_done).plus(self.retry_delay()).plus(time);
+
+        // A primary that has stopped answering our pings gets no further time.
         let silence = self.settings.retry_interval.plus(self.ping_interval());
         Some(limit.min(self.heard.max(sent.asked).plus(silence)))
     }

@@ -177,8 +177,10 @@ impl ReceiptCollector {
         if expected.signed.contains_key(&from) || !self.is_needed(receipt.number) {
             return Err(Reject::Duplicate);
         }
-        let stated = (receipt.seq, receipt.operation, receipt.result);
-        if stated != (expected.seq, expected.operation, expected.result) {
+        if receipt.seq != expected.seq
+            || receipt.operation != expected.operation
+            || receipt.result != expected.result
+        {
             return Err(Reject::WrongDigest);
         }
         Ok(())
@@ -226,8 +228,10 @@ impl ReceiptCollector {
     /// Gives up the receipts of a bundle, without reporting its outcome. False if it has none
     /// pending.
     pub(super) fn abandon(&mut self, ticket: Ticket) -> bool {
-        let first = self.pending.iter().find(|(_, pending)| pending.bundle.ticket == ticket);
-        first.map(|(first, _)| *first).is_some_and(|first| self.close(first).is_some())
+        let found = self.pending.iter().find(|(_, pending)| pending.bundle.ticket == ticket);
+        let Some((&first, _)) = found else { return false };
+        self.close(first);
+        true
     }
 
     /// Gives up all receipts, because the session has expired.

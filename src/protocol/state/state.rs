@@ -364,45 +364,11 @@ impl State {
         let mut outcomes = Vec::new();
         if let Some(mut session) = sessions.take(client, request.session, at.seq) {
             session.acknowledge(&mut self.tree, request.acknowledged, at.seq);
-            let mut has_room = true;
-            for ((number, operation), abridged) in
-                numbered(&request).zip(request.operations.abridged())
-            {
-                let context = self.context(at, client);
-                let requested = request.session.digest_of_abridged(&request.key, abridged);
-                let outcome = match self.outcome_without_execution(&session, number, &mut has_room)
-                {
-                    Some(outcome) => outcome,
-                    None => {
-                        let first_change = self.changes.len();
-                        let result = self.apply(&context, operation, &mut protocol);
-                        let Some(result) = result else { break };
-                        self.record_step(first_change, client, |name| {
-                            let RequestRef { key, session, .. } = request;
-                            let operation = operation.clone();
-                            let result = result.clone();
-                            StepCause::Request {
-                                client,
-                                name,
-                                key,
-                                session,
-                                number,
-                                operation,
-                                result,
-                            }
-                        });
-                        let kept =
-                            Kept { operation: requested, seq: at.seq, time: at.time, result };
-                        session.keep(number, kept.clone());
-                        ExecutionOutcome::Executed(kept)
-                    }
-                };
-                self.work = self.work.plus(REPLY_BYTE.times(outcome.reply_bytes()));
-                outcomes.push(OperationOutcome { number, operation: requested, outcome });
-            }
+            outcomes = self.execute_in_session(at, &request, &mut session, &mut protocol);
             let is_used = outcomes
                 .iter()
                 .any(|executed| matches!(executed.outcome, ExecutionOutcome::Executed(_)));
+
             // A client may have revoked itself.
             if self.cached.contains_key(&client)
                 && sessions.put_back(&mut self.tree, session, is_used, &self.limits, at.seq)
@@ -414,6 +380,59 @@ impl State {
             cached.sessions = sessions;
         }
         outcomes
+    }
+
+    /// Executes those operations of a request that the session has not executed before (CL-1).
+    fn execute_in_session(
+        &mut self,
+        at: &Moment,
+        request: &RequestRef<'_>,
+        session: &mut Session,
+        protocol: &mut Protocol<'_>,
+    ) -> Vec<OperationOutcome> {
+        let mut outcomes = Vec::new();
+        let mut has_room = true;
+        for ((number, operation), abridged) in numbered(request).zip(request.operations.abridged())
+        {
+            let digest = request.session.digest_of_abridged(&request.key, abridged);
+            let outcome = match self.outcome_without_execution(session, number, &mut has_room) {
+                Some(outcome) => outcome,
+                None => {
+                    // Without a result, an earlier operation has revoked the client.
+                    let result = self.apply_and_trace(at, request, number, operation, protocol);
+                    let Some(result) = result else { break };
+                    let kept = Kept { operation: digest, seq: at.seq, time: at.time, result };
+                    session.keep(number, kept.clone());
+                    ExecutionOutcome::Executed(kept)
+                }
+            };
+            self.work = self.work.plus(REPLY_BYTE.times(outcome.reply_bytes()));
+            outcomes.push(OperationOutcome { number, operation: digest, outcome });
+        }
+        outcomes
+    }
+
+    fn apply_and_trace(
+        &mut self,
+        at: &Moment,
+        request: &RequestRef<'_>,
+        number: RequestNumber,
+        operation: &Blob,
+        protocol: &mut Protocol<'_>,
+    ) -> Option<Blob> {
+        let context = self.context(at, request.client);
+        let first_change = self.changes.len();
+        let result = self.apply(&context, operation, protocol)?;
+        self.record_step(first_change, request.client, |name| StepCause::Request {
+            client: request.client,
+            name,
+            key: request.key,
+            session: request.session,
+            number,
+            operation: operation.clone(),
+            result: result.clone(),
+        });
+        Some(result)
     }
 
     /// Takes the sessions of a listed client out of the cache.
@@ -598,11 +617,16 @@ impl State {
         }
         let bytes = session.kept_bytes();
         let limit = self.limits.kept_bytes;
+        // We do not know the result yet, so it needs a place for the largest one. The last place is
+        // for the lowest open number. Without that, results that the process cannot acknowledge yet
+        // could keep out the very operation that it waits for (CL-8).
         let place = self.limits.result_bytes.saturating_add(REPLY_OVERHEAD);
-        let with_result = bytes.saturating_add(place);
-        *has_room = *has_room
-            && (with_result.saturating_add(place) <= limit
-                || (with_result <= limit && session.is_lowest_open(&self.tree, number)));
+        let free_places = limit.saturating_sub(bytes) / place;
+        let fits =
+            || free_places > 1 || (free_places == 1 && session.is_lowest_open(&self.tree, number));
+
+        // After one refusal, the rest of the request is refused too, to keep its order (CL-7).
+        *has_room = *has_room && fits();
         (!*has_room).then_some(ExecutionOutcome::Refused(Refusal::TooMuchKept { bytes, limit }))
     }
 }

@@ -8,6 +8,7 @@ use super::first_key::FirstKey;
 use super::heartbeats::Heartbeats;
 use super::host::NodeHost;
 use super::incidents::Incidents;
+use super::interceptor::Interceptor;
 use super::metrics::Metrics;
 use super::monitor::Monitor;
 use super::platform::{System, start_worker};
@@ -77,6 +78,27 @@ pub(super) fn run(
     }
 }
 
+/// Starts the threads that check batches and compute answers, so that neither blocks the replica.
+fn start_workers(
+    id: ReplicaId,
+    server: &Arc<Server>,
+    interceptor: &Arc<dyn Interceptor>,
+    tasks: &mut JoinSet<()>,
+    runtime: &tokio::runtime::Handle,
+) -> Result<(), NodeError> {
+    let checker = Arc::clone(server);
+    let checks = async move { checker.run_checks().await };
+    tasks.spawn_on(start_worker(format!("checks {id}"), checks)?, runtime);
+
+    let responder = Arc::clone(server);
+    let interceptor = Arc::clone(interceptor);
+    let answers = async move {
+        responder.run_answers(|message, send| interceptor.on_send(message, send)).await
+    };
+    tasks.spawn_on(start_worker(format!("answers {id}"), answers)?, runtime);
+    Ok(())
+}
+
 async fn assemble(
     options: NodeBuilder,
     caller: CallerResources,
@@ -88,6 +110,7 @@ async fn assemble(
     let cluster = directory.cluster();
     let proven = genesis.latest_epoch();
     require_not_removed(&proven, keys.permanent.public())?;
+
     let (limits, admin_limits) = fit_connections(config.limits, proven.committee().size())?;
     let endpoint = Endpoint::new(directory, keys.identity, limits)?;
     // Handshakes begin while the disk is still being read (CM-7).
@@ -110,15 +133,18 @@ async fn assemble(
         QueueLimits::DEFAULT,
         ActiveEpoch::first(Arc::clone(&genesis)),
     );
+    // Read the disk, and start the replica from it.
     let segment_bytes = config.storage.segment_bytes;
     let ledger_bytes = config.storage.ledger_bytes;
     let storage_options =
         storage::StorageOptions { segment_bytes, ledger_bytes, ..Default::default() };
+
     let data = config.data.clone();
     let directory = DataDirectory { id, cluster, data, options: storage_options };
     let (storage, found) = open_storage(directory, server.on_saved())?;
     let first_key = FirstKey(config.key_files.key);
     first_key.check(&found.records, keys.first.is_some(), options.recover)?;
+
     // A replica that joins draws another key, so that an old copy of this file cannot vote. To it,
     // the file only says that this is the first start.
     let is_listed = genesis.identities.get(usize::from(id.0)) == Some(&keys.permanent.public());
@@ -159,15 +185,7 @@ async fn assemble(
     let heartbeats = Arc::new(Heartbeats::new(config.settings));
     let recorder = Arc::new(Recorder::new(clock));
     let mut tasks = JoinSet::new();
-    let checker = Arc::clone(&server);
-    let responder = Arc::clone(&server);
-    let interceptor = Arc::clone(&options.interceptor);
-    let checks = async move { checker.run_checks().await };
-    let answers = async move {
-        responder.run_answers(|message, send| interceptor.on_send(message, send)).await
-    };
-    tasks.spawn_on(start_worker(format!("checks {id}"), checks)?, &caller.runtime);
-    tasks.spawn_on(start_worker(format!("answers {id}"), answers)?, &caller.runtime);
+    start_workers(id, &server, &options.interceptor, &mut tasks, &caller.runtime)?;
     let mut host = NodeHost {
         server: Arc::clone(&server),
         storage,
@@ -200,6 +218,7 @@ async fn assemble(
     // A new replica learns its name when it joins.
     let name = replica.epoch().member(id).map(|member| member.name.to_string());
 
+    // Only now may peers, clients and operators reach the replica.
     let context = ConnectionContext {
         violations: Arc::new(Counters::default()),
         directory: Arc::clone(endpoint.directory()),
