@@ -19,7 +19,7 @@
 //!   sequence number.
 //! - *Reads at a revision* (RD-9): `W` replicas report the same result, which never changes.
 //! - *The latest revision* (RD-10): `Q` replicas answer, perhaps differently. See
-//!   [`ReplicaResponses`](outcome::ReplicaResponses).
+//!   [`ReplicaResponses`].
 //! - *Watches* (RD-8): the streams of `W` replicas have the same next event, or none up to a
 //!   revision.
 //! - *Proved reads* (RD-6): the proof alone counts (see [`proved`]).

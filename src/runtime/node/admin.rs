@@ -5,7 +5,7 @@
 //! | `/livez` | 200 while the process runs |
 //! | `/readyz` | 200 if the node serves clients, else 503; `?verbose` adds the reasons |
 //! | `/metrics` | metrics in the OpenMetrics text format |
-//! | `/status` | [`Status`](super::Status) as JSON |
+//! | `/status` | [`NodeStatus`](super::NodeStatus) as JSON |
 //! | `/evidence` | evidence against replicas, as a list of [`EvidenceRecord`] in JSON |
 //!
 //! Requests with an unknown host name are refused. Otherwise a hostile web page could read the

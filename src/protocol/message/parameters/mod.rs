@@ -16,7 +16,7 @@ macro_rules! parameters {
     ($(#[doc = $about:literal] $name:ident: $kind:ident($type:ty) = $default:expr,)*) => {
         /// Protocol parameters that must be equal on all replicas.
         ///
-        /// Settings that may differ between replicas are in the replica's `Settings`.
+        /// Settings that may differ between replicas are in `ReplicaSettings`.
         #[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, Decode)]
         pub struct Parameters {
             $(#[doc = $about] pub $name: $type,)*

@@ -10,7 +10,7 @@
 //! - At most one process appends. Any number of others may read at the same time.
 //!
 //! Nothing here verifies records: pass them to [`Replay`](crate::Replay), or use
-//! [`Audit`](crate::Audit).
+//! [`LedgerAudit`](crate::LedgerAudit).
 
 mod appender;
 #[cfg(test)]
