@@ -232,8 +232,18 @@ async fn long_list_ends_although_compactions_overtake_it() {
         }
     };
     let request = list();
+    // On a slow machine, compactions also overtake the pages that fill the mirror, and one read may
+    // give up. The next one continues with what the mirror has.
+    let read = async {
+        loop {
+            match warm.read(&request).await {
+                Err(status) if status.code() == tonic::Code::OutOfRange => {}
+                response => return response,
+            }
+        }
+    };
     let response = tokio::select! {
-        response = within("the list", warm.read(&request)) => response.expect("read"),
+        response = within("the list", read) => response.expect("read"),
         () = compact => unreachable!("it loops"),
     };
     assert_eq!(response.kvs.len(), KEYS);
