@@ -233,7 +233,8 @@ impl World {
             clients: Vec::new(),
             hostile: Vec::new(),
             actors,
-            checkup: Checkup::Due,
+            // A run on given links measures time and traffic, to which a checkup would add its own.
+            checkup: if options.link_mbits.is_some() { Checkup::Over } else { Checkup::Due },
             queue: BinaryHeap::new(),
             order: 0,
             now: Instant(0),
