@@ -117,7 +117,11 @@ impl Checker {
                 })
             };
             let tells_time = notices.iter().any(|notice| matches!(notice, Notice::TimeSetBack(_)));
-            let omits_time = self.replay.corrections.contains(&seq.0) && !tells_time;
+            // A correction changes nothing if the primary's own clock is one of the wrong ones.
+            let time_at = |seq| self.replay.summary(seq).map(|summary| summary.time);
+            let is_set_back =
+                self.replay.corrections.contains(&seq.0) && time_at(seq.0) < time_at(seq.0 - 1);
+            let omits_time = is_set_back && !tells_time;
             if omits_time || !self.replay.changes_in(seq.0).all(is_reported) {
                 self.fail(
                     Invariant::Validity,
