@@ -34,18 +34,39 @@ impl AsyncRead for Pieces<'_> {
     }
 }
 
+/// Flags in the length field of a piece of a large frame.
+const IS_PIECE: u32 = 1 << 31;
+const IS_LAST_PIECE: u32 = 1 << 30;
+
+/// Minimum size of a piece that is not the last one.
+const MIN_PIECE: usize = 256;
+
 /// The frames in these bytes, and whether the stream ends after a whole frame.
-fn parse_frames(mut bytes: &[u8]) -> (Vec<&[u8]>, bool) {
+fn parse_frames(mut bytes: &[u8]) -> (Vec<Vec<u8>>, bool) {
     let mut frames = Vec::new();
+    let mut pieces = Vec::new();
     while let Some((head, rest)) = bytes.split_first_chunk::<4>() {
-        let length = u32::from_le_bytes(*head) as usize;
-        let Some((frame, rest)) = rest.split_at_checked(length).filter(|_| length <= LIMIT) else {
+        let field = u32::from_le_bytes(*head);
+        let is_piece = field & IS_PIECE != 0;
+        let is_last_piece = is_piece && field & IS_LAST_PIECE != 0;
+        let length = if is_piece { field & !(IS_PIECE | IS_LAST_PIECE) } else { field } as usize;
+        let total = if is_piece { pieces.len() + length } else { length };
+        let is_too_small = is_piece && !is_last_piece && length < MIN_PIECE;
+        if total > LIMIT || is_too_small || length > rest.len() {
             return (frames, false);
-        };
-        frames.push(frame);
+        }
+        let (payload, rest) = rest.split_at(length);
+        if is_piece {
+            pieces.extend_from_slice(payload);
+        } else {
+            frames.push(payload.to_vec());
+        }
+        if is_last_piece {
+            frames.push(std::mem::take(&mut pieces));
+        }
         bytes = rest;
     }
-    (frames, bytes.is_empty())
+    (frames, bytes.is_empty() && pieces.is_empty())
 }
 
 fuzz_target!(|data: &[u8]| {
@@ -56,11 +77,13 @@ fuzz_target!(|data: &[u8]| {
         let stream = Pieces { bytes, sizes: *sizes };
         let mut reader = FrameReader::new(stream, LIMIT, ConnectionLimits::default());
         for frame in frames {
-            assert_eq!(reader.next().await.expect("a whole frame").as_deref(), Some(frame));
+            assert_eq!(reader.next().await.expect("a whole frame").as_deref(), Some(&*frame));
         }
         match reader.next().await {
             Ok(None) => assert!(is_whole),
-            Err(FrameError::Truncated | FrameError::TooLarge { .. }) => assert!(!is_whole),
+            Err(
+                FrameError::Truncated | FrameError::TooLarge { .. } | FrameError::TooManyPieces,
+            ) => assert!(!is_whole),
             other => panic!("{other:?}"),
         }
     });
