@@ -41,6 +41,9 @@ const IS_LAST_PIECE: u32 = 1 << 30;
 /// Minimum size of a piece that is not the last one.
 const MIN_PIECE: usize = 256;
 
+/// The reader may give up a frame that trickles in with more reads than this.
+const MAX_SMALL_READS: usize = 1_000;
+
 /// The frames in these bytes, and whether the stream ends after a whole frame.
 fn parse_frames(mut bytes: &[u8]) -> (Vec<Vec<u8>>, bool) {
     let mut frames = Vec::new();
@@ -77,7 +80,10 @@ fuzz_target!(|data: &[u8]| {
         let stream = Pieces { bytes, sizes: *sizes };
         let mut reader = FrameReader::new(stream, LIMIT, ConnectionLimits::default());
         for frame in frames {
-            assert_eq!(reader.next().await.expect("a whole frame").as_deref(), Some(&*frame));
+            match reader.next().await {
+                Err(FrameError::TooManyPieces) if bytes.len() > MAX_SMALL_READS => return,
+                read => assert_eq!(read.expect("a whole frame").as_deref(), Some(&*frame)),
+            }
         }
         match reader.next().await {
             Ok(None) => assert!(is_whole),
