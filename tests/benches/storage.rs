@@ -90,11 +90,12 @@ fn main() {
         put(&mut tree, number * 97 % KEYS, 101);
     }
     save(&mut storage, &reports, "ten thousand changes to it", 200, &tree);
-    let compaction = Compaction { below: Seq(100), begins_epoch: false, head: Vec::new() };
+    let compaction =
+        Compaction { below: Seq(100), saved: Seq(100), begins_epoch: false, head: Vec::new() };
     storage.append(Some(compaction), &[]).expect("the log accepts records");
     storage.sync().expect("the disk works");
     drop(storage);
     let (_, found, _) = open(directory.path());
-    assert_eq!(found.states[&Seq(200)].digest(), tree.digest());
+    assert_eq!(found.disk.states[&Seq(200)].digest(), tree.digest());
     println!("opening with both states: {:?}", found.took);
 }

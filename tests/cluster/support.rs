@@ -388,7 +388,7 @@ pub fn stored_states(cluster: &Cluster, id: usize) -> BTreeMap<Seq, Digest> {
     };
     let opened = Storage::open(&config.data, identity, options, |_| ());
     let (_, found) = opened.expect("a regular stop");
-    found.states.iter().map(|(seq, tree)| (*seq, tree.digest())).collect()
+    found.disk.states.iter().map(|(seq, tree)| (*seq, tree.digest())).collect()
 }
 
 /// Sends an HTTP request such as `GET /status`, with exactly these headers.

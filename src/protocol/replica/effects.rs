@@ -12,17 +12,20 @@
 pub use super::outgoing::{Outgoing, To};
 
 use crate::agreement::vote_reservation::ReservableVote;
+use crate::chore::Chore;
+use crate::epoch::voting_keys::StoredKeys;
 use crate::serve::deferred::DeferredAnswer;
 use crate::serve::ledger::ArchiveRead;
 use bincode::{Decode, Encode};
-use quorate_core::crypto::VotingSecret;
 use quorate_core::types::{
     ClientId, ClientProcess, Digest, Epoch, Instant, ReplicaId, Seq, Span, Timestamp, View,
 };
+use quorate_message::batch::NULL;
 use quorate_message::{
-    Batch, BatchVerdict, Checkpoint, CheckpointCertificate, EpochProof, Evidence, ItemKey,
-    LedgerRecord, NewView, PeerMessage, PrePrepare, Prepare, PreparedCertificate, Reject, Signed,
-    ToClient, UnverifiedBatch, Verified, VerifiedClientMessage, VerifiedPeerMessage, ViewChange,
+    Batch, BatchVerdict, Checkpoint, CheckpointCertificate, CommitCertificate, EpochProof,
+    Evidence, ItemKey, NewView, PeerMessage, PrePrepare, Prepare, PreparedCertificate, Reject,
+    Signed, ToClient, UnverifiedBatch, Verified, VerifiedClientMessage, VerifiedPeerMessage,
+    ViewChange,
 };
 use quorate_state::Tree;
 use std::sync::Arc;
@@ -56,6 +59,11 @@ pub enum Input {
     /// The state with this sequence number and digest is on disk. The digest tells it from a
     /// wrong state with the same number that a state transfer has replaced.
     Saved(Seq, Digest),
+    /// A [`Chore`] has hashed the state at this checkpoint, so its digest is cheap to get now.
+    Hashed(Seq),
+    /// A [`Chore`] has found that the old state at this checkpoint takes so many bytes of memory
+    /// which later states do not share (SY-3).
+    Measured(Seq, u64),
     /// A vote reservation is on disk: in this view, votes up to this number need no sync of
     /// their own (OP-3).
     Reserved(View, Seq),
@@ -74,19 +82,24 @@ pub enum Input {
     Tick,
 }
 
-/// An entry of the write-ahead log.
+/// An entry of the log.
+///
+/// Up to three records have the same batch. Clones of a batch share their memory, and the storage
+/// writes it only once.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 pub enum Record {
     /// This replica sent a pre-prepare. The batch is absent if a new-view chose it.
     PrePrepare(Signed<PrePrepare>, Option<Batch>),
     /// This replica sent a prepare.
     Prepare(Signed<Prepare>),
-    /// The prepared certificate behind a commit of this replica. The batch is absent if it is the
-    /// null batch, or is in an earlier record for this number.
+    /// The prepared certificate behind a commit of this replica. The null batch has no body.
     Prepared(PreparedCertificate, Option<Batch>),
+    /// This replica executed a batch. Only a later checkpoint vote relies on this record, so no
+    /// output waits for it (ST-7).
+    Decided(CommitCertificate, Option<Batch>),
     /// This replica sent a checkpoint.
     Checkpoint(Signed<Checkpoint>),
-    /// A checkpoint became stable. Records of numbers up to it are obsolete.
+    /// A checkpoint became stable. Votes on numbers up to it are obsolete.
     Stable(CheckpointCertificate),
     /// This replica sent a view-change.
     ViewChange(Signed<ViewChange>),
@@ -94,18 +107,12 @@ pub enum Record {
     NewView(Signed<NewView>),
     /// Proof that a replica signed two conflicting messages (EV-1).
     Evidence(Evidence),
-    /// The epoch to which the log belongs. All records but the retained ones are of this epoch.
+    /// The epoch to which the log belongs.
     Epoch(Epoch),
-    /// The secret of this replica's voting keys. The log of each epoch has those of the listed key
-    /// and of the next one, and no earlier ones (EP-2).
-    VotingSecret(VotingSecret),
     /// Reserves the numbers up to this one for votes in this view (OP-3).
     Reserved(View, Seq),
     /// This replica complained for this view. Peers may have left their views because of it (ST-3).
     Complaint(View),
-    /// A stable certificate or prepared batch of an earlier epoch, which only a restore uses. It
-    /// stays until the next stable checkpoint (EP-8).
-    Retained(LedgerRecord),
 }
 
 impl Record {
@@ -118,30 +125,34 @@ impl Record {
         epoch.unwrap_or_default()
     }
 
-    /// Returns the sequence number of a record that a later stable checkpoint makes obsolete.
-    /// None for records that each compaction writes again.
+    /// Returns the sequence number of a record that a later checkpoint makes obsolete. None for
+    /// records that each compaction writes again.
     pub fn seq(&self) -> Option<Seq> {
         match self {
             Record::PrePrepare(proposal, _) => Some(proposal.body.seq),
             Record::Prepare(vote) => Some(vote.body.seq),
             Record::Prepared(certificate, _) => Some(certificate.seq()),
+            Record::Decided(certificate, _) => Some(certificate.seq()),
             Record::Checkpoint(vote) => Some(vote.body.seq),
             Record::Stable(_)
             | Record::ViewChange(_)
             | Record::NewView(_)
             | Record::Evidence(_)
             | Record::Epoch(_)
-            | Record::VotingSecret(_)
             | Record::Reserved(..)
-            | Record::Complaint(_)
-            | Record::Retained(_) => None,
+            | Record::Complaint(_) => None,
         }
     }
 
-    /// Whether a reservation can stand in for the record (OP-3). Without one, the vote's message
-    /// causes the sync.
+    /// Whether the outputs of a step must wait until this record is on disk.
+    pub fn is_awaited(&self) -> bool {
+        !matches!(self, Record::Decided(..))
+    }
+
+    /// Whether the record needs no sync while nothing is sent. A reservation can stand in for these
+    /// votes (OP-3). Without one, the vote's message causes the sync.
     fn can_sync_later(&self) -> bool {
-        matches!(self, Record::PrePrepare(..) | Record::Prepare(_))
+        matches!(self, Record::PrePrepare(..) | Record::Prepare(_) | Record::Decided(..))
     }
 }
 
@@ -163,17 +174,19 @@ pub struct Save {
     pub is_fetched: bool,
 }
 
-/// Allows the deletion of old log records and states (CP-2).
+/// Says which of the older records and states a start no longer needs (CP-2, CP-8).
 ///
-/// Once `head` is on disk, all records older than these effects may go if they are about
-/// numbers up to `below`, or about no number. So may states below `below`. The records of the
-/// same effects follow `head` and must be kept.
+/// It takes effect once `head` is on disk. The records of the same effects follow `head`, and are
+/// all needed. What a start does not need may still serve as history (LG-2).
 #[derive(Clone, Debug)]
 pub struct Compaction {
-    /// The stable checkpoint; or the latest certified state on disk, if that is older.
+    /// The stable checkpoint. Votes up to it are obsolete, and so are all records without a number.
     pub below: Seq,
-    /// Whether the records begin an epoch. Then all older records must go, whatever their number,
-    /// and the files that held them, because they hold an old voting secret (EP-2).
+    /// A saved state with a certificate. Decided batches up to it are obsolete, and so are earlier
+    /// states. After a restart, it may be lower than in an earlier compaction, which still holds.
+    pub saved: Seq,
+    /// Whether the records begin an epoch. Then a start must get no older record, whatever its
+    /// number.
     pub begins_epoch: bool,
     /// The first records of the new log: all that are still needed and have no number.
     pub head: Vec<Record>,
@@ -285,7 +298,7 @@ pub struct Effects {
     epoch: Epoch,
 }
 
-/// Proof that all records appended to the log so far are on disk.
+/// Proof that all [awaited](Record::is_awaited) records appended to the log so far are on disk.
 #[derive(Debug)]
 pub struct Durable(());
 
@@ -302,9 +315,7 @@ pub struct Outputs {
     pub messages: Vec<Outgoing>,
     /// Responses to compute on any thread, and to send.
     pub answers: Vec<DeferredAnswer>,
-    /// Executed batches and stable checkpoints for the archive (LG-2).
-    pub archive: Vec<LedgerRecord>,
-    /// Queries to answer from the archive.
+    /// Queries to answer from the log (LG-2).
     pub archive_reads: Vec<ArchiveRead>,
     /// States to write to disk in the background.
     pub saves: Vec<Save>,
@@ -314,18 +325,17 @@ pub struct Outputs {
 
 impl Outputs {
     fn merge(&mut self, later: Outputs) {
-        let Outputs { messages, answers, archive, archive_reads, saves, notices } = later;
+        let Outputs { messages, answers, archive_reads, saves, notices } = later;
         self.messages.extend(messages);
         self.answers.extend(answers);
-        self.archive.extend(archive);
         self.archive_reads.extend(archive_reads);
         self.saves.extend(saves);
         self.notices.extend(notices);
     }
 
     fn are_only_notices(&self) -> bool {
-        let Outputs { messages, answers, archive, archive_reads, saves, notices: _ } = self;
-        messages.len() + answers.len() + archive.len() + archive_reads.len() + saves.len() == 0
+        let Outputs { messages, answers, archive_reads, saves, notices: _ } = self;
+        messages.len() + answers.len() + archive_reads.len() + saves.len() == 0
     }
 }
 
@@ -355,6 +365,8 @@ pub struct Parts {
     /// Batches whose signatures are to be checked on any thread. Return the results as
     /// [`Input::BatchChecked`].
     pub checks: Vec<UnverifiedBatch>,
+    /// Work for any other thread. Return the results as inputs.
+    pub chores: Vec<Chore>,
     /// Epoch proofs to write to disk, each with the epoch that it begins.
     pub epoch_proofs: Vec<(Epoch, Arc<EpochProof>)>,
     /// Old records to delete.
@@ -363,6 +375,8 @@ pub struct Parts {
     pub records: Vec<Record>,
     /// Messages that need not wait for the sync.
     pub immediate: Vec<Outgoing>,
+    /// New voting keys. They replace those on disk after the sync, and before any output (ST-8).
+    pub keys: Option<StoredKeys>,
     pub after_sync: Unsynced,
 }
 
@@ -372,7 +386,7 @@ impl Effects {
         Effects { epoch, ..Effects::default() }
     }
 
-    /// Begins an epoch with an empty log. The records so far belong to the epoch before. This
+    /// Begins an epoch without any votes. The records so far belong to the epoch before. This
     /// replica never signs for that epoch again, so they are not needed even if their votes were
     /// sent.
     pub(super) fn begin_epoch(&mut self, epoch: Epoch, compaction: Compaction) {
@@ -410,6 +424,8 @@ impl Effects {
         self.parts.immediate.extend(later.parts.immediate);
         self.outputs().merge(later.parts.after_sync.outputs);
         self.parts.checks.extend(later.parts.checks);
+        self.parts.chores.extend(later.parts.chores);
+        self.parts.keys = later.parts.keys.or(self.parts.keys.take());
         self.answer_bytes += later.answer_bytes;
     }
 
@@ -436,6 +452,7 @@ impl Effects {
         // Any output may follow from a record, so we sync before each. We also sync for a record
         // that no reservation covers, even if nothing is sent now.
         parts.after_sync.needs_sync = parts.compaction.is_some()
+            || parts.keys.is_some()
             || !parts.records.iter().all(Record::can_sync_later)
             || !parts.after_sync.outputs.are_only_notices();
         parts
@@ -446,21 +463,26 @@ impl Effects {
         std::mem::take(&mut self.parts.checks)
     }
 
+    /// Takes the chores, which need not wait for the disk.
+    pub fn take_chores(&mut self) -> Vec<Chore> {
+        std::mem::take(&mut self.parts.chores)
+    }
+
     /// Returns the notices for inspection only.
     #[cfg(feature = "testing")]
     pub fn notices(&self) -> &[Notice] {
         &self.parts.after_sync.outputs.notices
     }
 
-    /// Counts the messages to peers, archive records and reads, states and notices, none of which
+    /// Counts the messages to peers, reads of the log, states and notices, none of which
     /// may get lost.
     #[cfg(feature = "testing")]
     pub fn count_outputs(&self) -> usize {
-        let Outputs { messages, archive, archive_reads, saves, notices, .. } =
+        let Outputs { messages, archive_reads, saves, notices, .. } =
             &self.parts.after_sync.outputs;
         let to_peers =
             messages.iter().filter(|message| matches!(message, Outgoing::Peer(..))).count();
-        let for_disk = archive.len() + archive_reads.len() + saves.len();
+        let for_disk = archive_reads.len() + saves.len();
         self.parts.immediate.len() + to_peers + for_disk + notices.len()
     }
 
@@ -535,8 +557,12 @@ impl Effects {
         self.outputs().messages.push(own);
     }
 
-    pub(super) fn archive(&mut self, record: LedgerRecord) {
-        self.outputs().archive.push(record);
+    pub(super) fn store_keys(&mut self, keys: StoredKeys) {
+        self.parts.keys = Some(keys);
+    }
+
+    pub(super) fn chore(&mut self, chore: Chore) {
+        self.parts.chores.push(chore);
     }
 
     pub(super) fn read_archive(&mut self, read: ArchiveRead) {
@@ -551,8 +577,8 @@ impl Effects {
         self.outputs().saves.push(save);
     }
 
-    /// Replaces an earlier compaction of the same step. If that began an epoch, the old log must
-    /// still be erased.
+    /// Replaces an earlier compaction of the same step. If that began an epoch, the old records
+    /// must still go.
     pub(super) fn compact(&mut self, mut compaction: Compaction) {
         compaction.begins_epoch |=
             self.parts.compaction.as_ref().is_some_and(|before| before.begins_epoch);
@@ -570,17 +596,15 @@ pub enum VerifiedRecord {
     PrePrepare(Verified<Signed<PrePrepare>>, Option<Batch>),
     Prepare(Verified<Signed<Prepare>>),
     Prepared(Verified<PreparedCertificate>, Option<Batch>),
+    Decided(Verified<CommitCertificate>, Option<Batch>),
     Checkpoint(Verified<Signed<Checkpoint>>),
     Stable(Verified<CheckpointCertificate>),
     ViewChange(Verified<Signed<ViewChange>>),
     NewView(Verified<Signed<NewView>>),
     Evidence(Verified<Evidence>),
     Epoch(Epoch),
-    VotingSecret(VotingSecret),
     Reserved(View, Seq),
     Complaint(View),
-    /// Not verified: the replica only copies it, and a restore verifies it.
-    Retained(LedgerRecord),
 }
 
 impl VerifiedRecord {
@@ -600,6 +624,12 @@ impl VerifiedRecord {
                 require_body(certificate.digest(), batch.as_ref())?;
                 VerifiedRecord::Prepared(verifier.certificate(certificate)?, batch)
             }
+            Record::Decided(certificate, batch) => {
+                if batch.as_ref().map_or(NULL, Batch::digest) != certificate.digest() {
+                    return Err(Reject::WrongDigest);
+                }
+                VerifiedRecord::Decided(verifier.certificate(certificate)?, batch)
+            }
             Record::Checkpoint(vote) => VerifiedRecord::Checkpoint(verifier.signed(vote)?),
             Record::Stable(certificate) => {
                 VerifiedRecord::Stable(verifier.certificate(certificate)?)
@@ -611,10 +641,8 @@ impl VerifiedRecord {
                 return Err(Reject::OtherEpoch);
             }
             Record::Epoch(epoch) => VerifiedRecord::Epoch(epoch),
-            Record::VotingSecret(secret) => VerifiedRecord::VotingSecret(secret),
             Record::Reserved(view, up_to) => VerifiedRecord::Reserved(view, up_to),
             Record::Complaint(view) => VerifiedRecord::Complaint(view),
-            Record::Retained(record) => VerifiedRecord::Retained(record),
         })
     }
 }

@@ -49,6 +49,7 @@ compile_error!(
 );
 
 mod agreement;
+mod chore;
 mod effects;
 mod epoch;
 mod liveness;
@@ -62,13 +63,14 @@ mod timers;
 mod watchdog;
 
 pub use agreement::tally::{Counted, Tally};
+pub use chore::Chore;
 pub use effects::{
     Compaction, Durable, Effects, Input, Notice, Now, Outgoing, Outputs, Parts, Record, Save, To,
     Unsynced, VerifiedRecord, ViewChangeReason,
 };
-pub use epoch::disk_snapshot::{DiskError, DiskSnapshot, has_voting_key};
-pub use epoch::start::{DiskContents, StartError, StartOptions};
-pub use epoch::voting_keys::RandomBytes;
+pub use epoch::disk_snapshot::{DiskError, DiskSnapshot};
+pub use epoch::start::{DiskContents, RawDisk, StartError, StartOptions};
+pub use epoch::voting_keys::{RandomBytes, StoredKeys};
 pub use outgoing::Remote;
 pub use serve::deferred::DeferredAnswer;
 pub use serve::ledger::{ArchiveRange, ArchiveRead};
@@ -86,14 +88,15 @@ use quorate_core::crypto::Scheme;
 use quorate_core::types::{Committee, Epoch, Instant, Nonce, RateLimit, ReplicaId, Seq, View};
 use quorate_execution::{Agreed, Executor};
 use quorate_message::{
-    ActiveEpoch, CheckpointCertificate, EpochProof, Evidence, Fetch, LedgerRecord, PeerMessage,
-    Reject, Verified, VerifiedPeerMessage, Verifier,
+    ActiveEpoch, CheckpointCertificate, EpochProof, Evidence, Fetch, PeerMessage, Reject, Verified,
+    VerifiedPeerMessage, Verifier,
 };
 use serve::agreed_timers::AgreedTimers;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use sync::deliveries::Deliveries;
 use sync::fetches::Fetches;
+use sync::lent_states::LentStates;
 use sync::peers::Peers;
 use sync::sources::{Download, Sources};
 use sync::transfer::Transfer;
@@ -149,6 +152,7 @@ pub struct Replica {
     /// The batches and proposals that this replica fetches.
     fetches: Fetches,
     transfer: Option<Transfer>,
+    lent_states: LentStates,
     agreed_timers: AgreedTimers,
     /// Limits the empty batches that this replica accepts.
     empty_batch_limit: RateLimit,
@@ -156,10 +160,8 @@ pub struct Replica {
     vote_reservation: agreement::vote_reservation::VoteReservation,
     reads: serve::reads::Reads,
     now: Now,
-    /// The checkpoint that became stable while handling the current input.
-    compact_below: Option<Seq>,
-    /// The content of the log's [`Record::Retained`].
-    retained: Vec<LedgerRecord>,
+    /// Whether the current input has made records of the log obsolete.
+    is_compaction_due: bool,
     /// The effects of the current input.
     out: Effects,
 }
@@ -193,6 +195,8 @@ impl Replica {
                 let (proposer, outcome) = self.on_checked(verdict);
                 self.report_rejection(proposer, outcome);
             }
+            Input::Hashed(seq) => self.on_state_hashed(seq),
+            Input::Measured(seq, bytes) => self.on_state_measured(seq, bytes),
             Input::Saved(seq, digest) => self.on_state_saved(seq, digest),
             Input::Reserved(view, up_to) => self.vote_reservation.on_durable(view, up_to),
             Input::Disconnected(peer) => self.peers.note_disconnected(peer),
@@ -205,6 +209,9 @@ impl Replica {
                 if let Some(record) = self.vote_reservation.release(self.view()) {
                     self.out.record(record);
                 }
+                // The next start is then fast. It may also be that of a new release, which should
+                // not have to execute old batches exactly as this one did.
+                self.save_stable_state(0);
             }
             Input::Tick => self.on_tick(),
         }
@@ -216,7 +223,7 @@ impl Replica {
         }
     }
 
-    /// Handles one input, and does the signature checks immediately.
+    /// Handles one input, and does the signature checks and chores immediately.
     pub fn handle_synchronously<S: Scheme>(
         &mut self,
         now: Now,
@@ -226,11 +233,13 @@ impl Replica {
         let mut effects = self.handle(now, input);
         loop {
             let checks = effects.take_checks();
-            if checks.is_empty() {
+            let chores = effects.take_chores();
+            if checks.is_empty() && chores.is_empty() {
                 return effects;
             }
-            for checked in verifier.check_all(checks) {
-                effects.merge(self.handle(now, Input::BatchChecked(checked)));
+            let verdicts = verifier.check_all(checks).into_iter().map(Input::BatchChecked);
+            for result in verdicts.chain(chores.into_iter().filter_map(Chore::run)) {
+                effects.merge(self.handle(now, result));
             }
         }
     }
@@ -338,6 +347,11 @@ impl Replica {
         self.checkpoints.stable()
     }
 
+    /// This replica's state at one of its recent checkpoints.
+    pub fn checkpoint_state(&self, seq: Seq) -> Option<&quorate_state::Tree> {
+        self.checkpoints.state(seq)
+    }
+
     /// The last executed number.
     pub fn executed(&self) -> Seq {
         self.executor.executed()
@@ -394,8 +408,8 @@ impl Replica {
             view_changes: self.views.view_changes().len(),
             waiting: self.mempool.pool().held(),
             wanted: self.fetches.len(),
-            checkpoints: self.checkpoints.held(),
-            unsaved_states: self.checkpoints.unsaved().count(),
+            checkpoints: self.checkpoints.held() + self.lent_states.len(),
+            unsaved_states: self.checkpoints.undurable().count(),
             evidence: self.evidence().len(),
             queries: self.reads.held(),
         }
@@ -493,16 +507,15 @@ mod audit {
     impl Audited for Replica {
         fn audit(&self, audit: &mut Audit) {
             fields!(audit, self => Replica {
-                counted: epoch_proofs, retained, participation, vote_guard;
+                counted: epoch_proofs, participation, vote_guard;
                 audited: views, entries, checkpoints, mempool, watchdog, peers, deliveries, sources,
-                    fetches, transfer, agreed_timers, checkers, reads;
+                    fetches, transfer, lent_states, agreed_timers, checkers, reads;
                 single: epoch, voting_keys, executor, out;
                 fixed: id, committee, settings, start_nonce, work_since_tick, empty_batch_limit,
-                    vote_reservation, announcements, now, compact_below;
+                    vote_reservation, announcements, now, is_compaction_due;
             });
             self.check_invariants(audit);
             audit.at_most("epoch proofs", epoch_proofs.len(), audit.scale.epochs);
-            audit.at_most("retained records", retained.len(), 3 * audit.scale.window);
             if let Participation::Starting { answered, asked_again, .. } = participation {
                 audit.one_per_replica("start answers", answered.len().max(asked_again.len()));
             }
@@ -511,7 +524,7 @@ mod audit {
                 vote_guard.audit(audit);
             }
             // Only a fetched state can be above the window (SY-4).
-            let above_window = checkpoints.unsaved().filter(|seq| *seq > self.window_end());
+            let above_window = checkpoints.undurable().filter(|seq| *seq > self.window_end());
             audit.at_most("unsaved states above the window", above_window.count(), 1);
         }
     }

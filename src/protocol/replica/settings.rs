@@ -46,6 +46,11 @@ pub struct ReplicaSettings {
     /// Reserved votes need no sync of their own, but a crash may cost this replica some of them
     /// (OP-4). With 0, each vote is synced before it is sent.
     pub vote_reservation: u64,
+    /// Bytes of executed batches after which the state is saved (CP-7).
+    ///
+    /// A start executes the batches since then again. With a lower value, it is faster, and the
+    /// replica writes more.
+    pub replay_bytes: u64,
 }
 
 impl ReplicaSettings {
@@ -70,6 +75,7 @@ impl Default for ReplicaSettings {
             shared_checks_min_requests: 16,
             shared_checks_timeout: Span::milliseconds(50),
             vote_reservation: 64,
+            replay_bytes: 256 << 20,
         }
     }
 }

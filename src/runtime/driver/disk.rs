@@ -1,8 +1,8 @@
 //! The storage, as a step sees it.
 
 use quorate_core::types::Epoch;
-use quorate_message::{EpochProof, LedgerRecord};
-use quorate_replica::{ArchiveRead, Compaction, DeferredAnswer, Durable, Record, Save};
+use quorate_message::EpochProof;
+use quorate_replica::{ArchiveRead, Compaction, DeferredAnswer, Durable, Record, Save, StoredKeys};
 use quorate_storage::{Storage, StorageError};
 
 /// [`Storage`] documents the methods. The simulator wraps it to see what becomes durable, and the
@@ -15,8 +15,8 @@ pub trait Disk {
         records: &[Record],
     ) -> Result<(), StorageError>;
     fn sync(&mut self) -> Result<Durable, StorageError>;
+    fn store_keys(&mut self, keys: &StoredKeys) -> Result<(), StorageError>;
     fn save(&mut self, save: Save);
-    fn append_to_archive(&mut self, records: Vec<LedgerRecord>, is_checkpoint: bool);
     fn read_archive(&mut self, read: ArchiveRead) -> DeferredAnswer;
     fn mark_rolled_back(&mut self) -> Result<(), StorageError>;
 }
@@ -38,16 +38,16 @@ impl Disk for Storage {
         Storage::sync(self)
     }
 
+    fn store_keys(&mut self, keys: &StoredKeys) -> Result<(), StorageError> {
+        Storage::store_keys(self, keys)
+    }
+
     fn save(&mut self, save: Save) {
         Storage::save(self, save);
     }
 
-    fn append_to_archive(&mut self, records: Vec<LedgerRecord>, is_checkpoint: bool) {
-        self.archive().append(records, is_checkpoint);
-    }
-
     fn read_archive(&mut self, read: ArchiveRead) -> DeferredAnswer {
-        let reader = self.archive().reader();
+        let reader = self.archive_reader();
         read.answer(move |range| reader.read(range))
     }
 

@@ -218,6 +218,10 @@ impl EventLoop {
             }
         }
 
+        for chore in effects.take_chores() {
+            self.server.spawn_chore(chore);
+        }
+
         // If a new epoch needs a newer binary, we stop before we write anything about it. That
         // binary then starts from the previous epoch.
         require_version(replica.epoch())?;

@@ -8,7 +8,7 @@
 //! ```text
 //! frames ─▶ Server::receive ─▶ inbox ─▶ EventLoop ─▶ Replica
 //!             (budgets)          ▲         │ Step: append, sync, release
-//!                                │         ├─▶ Disk: log, states, archive
+//!                                │         ├─▶ Disk: log, states, keys
 //!                  Server::run_checks ◀────┤
 //! frames ◀─ outboxes ◀─┬───────────────────┤
 //!                      └─ Server::run_answers
@@ -33,7 +33,8 @@
 //!
 //! Any peer or client may be hostile. Each has a bounded queue of its own, which the event loop
 //! serves in turn, and a budget of CPU time, which is charged before its signatures are checked.
-//! Expensive work, such as checking a large batch or making a proof, runs on workers.
+//! Expensive work, such as checking a large batch, making a proof or hashing a checkpoint, runs on
+//! other threads.
 //!
 //! | module | purpose |
 //! | --- | --- |

@@ -9,7 +9,7 @@ use crate::{Depth, Outboxes, Platform, QueueLimits, Source};
 use quorate_core::crypto::Scheme;
 use quorate_core::sync::RwLock;
 use quorate_message::{ActiveEpoch, Verifier};
-use quorate_replica::Input;
+use quorate_replica::{Chore, Input};
 use quorate_storage::OnSaved;
 use std::sync::Arc;
 
@@ -78,6 +78,16 @@ impl Server {
                 Err(error) => Event::SaveFailed(error),
             });
         })
+    }
+
+    /// Does a chore on another thread, and passes its result to the replica.
+    pub(crate) fn spawn_chore(&self, chore: Chore) {
+        let inbox = Arc::clone(&self.inbox);
+        self.platform.spawn_blocking(Box::new(move || {
+            if let Some(result) = chore.run() {
+                inbox.put_urgent(Event::Input(result));
+            }
+        }));
     }
 
     /// Passes an input to the replica, ahead of all messages.

@@ -39,7 +39,7 @@ pub struct Step {
 }
 
 impl Step {
-    /// The caller has taken the checks of the effects.
+    /// The caller has taken the checks and chores of the effects.
     pub fn new(effects: Effects) -> Step {
         let mut step = Step::with_sync(effects);
         step.outputs = step.parts.after_sync.try_release();
@@ -86,6 +86,11 @@ impl Step {
         // A step whose outputs need no sync has them from its beginning.
         if self.outputs.is_none() {
             let durable = disk.sync()?;
+
+            // The keys of a new epoch are valid only with a log that has begun it (ST-8).
+            if let Some(keys) = &self.parts.keys {
+                disk.store_keys(keys)?;
+            }
             self.outputs = Some(take(&mut self.parts.after_sync).release(&durable));
         }
         Ok(Stage::Synced)
@@ -93,7 +98,7 @@ impl Step {
 
     fn release(&mut self, outlet: &mut dyn Outlet) -> Stage {
         let outputs = self.outputs.take().expect("the step is synced");
-        let Outputs { messages, answers, archive, archive_reads, saves, notices } = outputs;
+        let Outputs { messages, answers, archive_reads, saves, notices } = outputs;
 
         outlet.report(&self.parts.records, &notices);
         for outgoing in messages {
@@ -102,7 +107,6 @@ impl Step {
         for answer in answers {
             outlet.answer(answer);
         }
-        outlet.disk().append_to_archive(archive, !saves.is_empty());
         for read in archive_reads {
             let answer = outlet.disk().read_archive(read);
             outlet.answer(answer);

@@ -157,6 +157,7 @@ table!(RawSettings of ReplicaSettings {
     shared_checks_min_requests: usize,
     shared_checks_timeout: RawSpan > 0,
     vote_reservation: u64,
+    replay_bytes: RawSize > 0,
 });
 
 table!(RawLimits of ConnectionLimits {
@@ -229,6 +230,17 @@ impl ReplicaConfig {
         };
         config.check().map_err(|what| wrong(path, what))?;
         Ok(config)
+    }
+
+    /// The size up to which the log keeps segments that a start does not need.
+    ///
+    /// Between two saved states, the log needs about twice `replay_bytes` anyway. To delete these
+    /// segments and create them again would write each byte once more.
+    pub(crate) fn log_bytes(&self) -> u64 {
+        match self.storage.ledger_bytes {
+            0 => 0,
+            bytes => bytes.max(self.settings.replay_bytes.saturating_mul(2)),
+        }
     }
 
     /// Refuses settings with which the node could not serve.

@@ -1,10 +1,10 @@
 //! The file of a replica's first voting key.
 //!
-//! The first start copies the key into the log, and deletes the file. So a replica that lost its
+//! The first start copies the key into the data directory, and deletes the file. So a replica that lost its
 //! disk cannot vote with that key again (EP-2).
 
 use crate::NodeError;
-use quorate_replica::Record;
+use quorate_replica::RawDisk;
 use std::fs;
 use std::io::ErrorKind;
 use std::path::PathBuf;
@@ -13,20 +13,18 @@ use std::path::PathBuf;
 pub(super) struct FirstKey(pub(super) PathBuf);
 
 impl FirstKey {
-    /// Checks that the replica may start with this log. If it is empty, the file tells the first
+    /// Checks that the replica may start with this disk. If it has no keys, the file tells the first
     /// start from a lost disk. So `--recover` requires that the file can be deleted, and does not
     /// come back.
     pub(super) fn check(
         &self,
-        log: &[Record],
+        disk: &RawDisk,
         exists: bool,
         recover: bool,
     ) -> Result<(), NodeError> {
-        if log.iter().any(|record| matches!(record, Record::VotingSecret(_))) {
+        if disk.keys.is_some() {
             // A crash may have come before the deletion, but not after a vote.
-            let has_voted = log
-                .iter()
-                .any(|record| !matches!(record, Record::VotingSecret(_) | Record::Epoch(_)));
+            let has_voted = !disk.records.is_empty();
             if exists && recover && has_voted {
                 return Err(NodeError::PermanentFirstKey(self.0.clone()));
             }
@@ -54,7 +52,7 @@ impl FirstKey {
         fs::rename(&self.0, &other).and_then(|()| fs::rename(&other, &self.0)).is_ok()
     }
 
-    /// Deletes the file. Call this when the key is on disk in the log.
+    /// Deletes the file. Call this when the data directory has the key.
     pub(super) fn erase(&self) {
         match quorate_durable::remove(&self.0) {
             Ok(()) => tracing::info!(
@@ -75,22 +73,28 @@ impl FirstKey {
 mod tests {
     use super::*;
     use quorate_core::crypto::VotingSecret;
-    use quorate_core::types::{Seq, View};
+    use quorate_core::types::{Epoch, Seq, View};
+    use quorate_replica::{Record, StoredKeys};
 
     #[test]
     fn key_that_cannot_be_deleted_is_refused_only_with_recover() {
         let key = FirstKey("/dev/null/keys/replica.key".into());
-        assert!(key.check(&[], true, false).is_ok());
-        assert!(matches!(key.check(&[], true, true), Err(NodeError::PermanentFirstKey(_))));
+        assert!(key.check(&RawDisk::default(), true, false).is_ok());
+        assert!(matches!(
+            key.check(&RawDisk::default(), true, true),
+            Err(NodeError::PermanentFirstKey(_))
+        ));
     }
 
     #[test]
     fn key_that_comes_back_after_a_vote_is_refused_with_recover() {
         let key = FirstKey("replica.key".into());
-        let mut log = vec![Record::VotingSecret(VotingSecret::new([1; 32]))];
-        assert!(key.check(&log, true, true).is_ok());
-        log.push(Record::Reserved(View(0), Seq(64)));
-        assert!(matches!(key.check(&log, true, true), Err(NodeError::PermanentFirstKey(_))));
-        assert!(key.check(&log, false, true).is_ok());
+        let keys =
+            StoredKeys { epoch: Epoch::FIRST, current: None, next: VotingSecret::new([1; 32]) };
+        let mut disk = RawDisk { keys: Some(keys), ..RawDisk::default() };
+        assert!(key.check(&disk, true, true).is_ok());
+        disk.records.push(Record::Reserved(View(0), Seq(64)));
+        assert!(matches!(key.check(&disk, true, true), Err(NodeError::PermanentFirstKey(_))));
+        assert!(key.check(&disk, false, true).is_ok());
     }
 }

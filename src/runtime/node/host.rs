@@ -47,7 +47,7 @@ pub(super) struct NodeHost {
     /// Why checkpoints cannot be written, if the disk is full or read-only.
     pub(super) checkpoint_write_error: Option<DiskProblem>,
     pub(super) is_disk_full: bool,
-    /// The file of the first voting key. The log has the key after the first step.
+    /// The file of the first voting key. The data directory has the key after the first step.
     pub(super) first_key: Option<FirstKey>,
     pub(super) epoch: Epoch,
     pub(super) cluster_file: FileFollower,
@@ -128,8 +128,8 @@ impl Host for NodeHost {
     fn on_state_delayed(&mut self, error: &StorageError) {
         tracing::error!(
             %error,
-            "cannot write a checkpoint: the replica signs none until the disk has room, and retries \
-             by itself"
+            "cannot save the state: the replica retries by itself, and soon signs no more \
+             checkpoints unless the disk gets room"
         );
         self.checkpoint_write_error = Some(report::disk_problem(error));
     }

@@ -144,29 +144,23 @@ impl Monitor {
     pub(super) fn on_records(&mut self, now: Instant, records: &[Record]) {
         for record in records {
             match record {
-                Record::PrePrepare(proposal, batch) => {
-                    self.on_proposal(now, proposal.body.seq);
-                    if let Some(batch) = batch {
-                        self.metrics.batch_requests.observe(batch.items().len() as f64);
-                    }
-                }
+                Record::PrePrepare(proposal, _) => self.on_proposal(now, proposal.body.seq),
                 Record::Prepare(vote) => self.on_proposal(now, vote.body.seq),
-                Record::Prepared(certificate, batch) => {
-                    self.end_phase(now, certificate.seq(), Phase::Prepare);
-                    if let Some(batch) = batch {
-                        self.metrics.batch_requests.observe(batch.items().len() as f64);
-                    }
+                Record::Prepared(certificate, _) => {
+                    self.end_phase(now, certificate.seq(), Phase::Prepare)
                 }
-                Record::Checkpoint(_)
+                Record::Decided(_, Some(batch)) => {
+                    self.metrics.batch_requests.observe(batch.items().len() as f64)
+                }
+                Record::Decided(_, None)
+                | Record::Checkpoint(_)
                 | Record::Stable(_)
                 | Record::ViewChange(_)
                 | Record::NewView(..)
                 | Record::Evidence(_)
                 | Record::Epoch(_)
-                | Record::VotingSecret(_)
                 | Record::Reserved(..)
-                | Record::Complaint(_)
-                | Record::Retained(_) => {}
+                | Record::Complaint(_) => {}
             }
         }
     }

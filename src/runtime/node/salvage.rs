@@ -6,8 +6,8 @@ use quorate_ledger::format::{Condition, DiskLabel, Writer};
 use quorate_ledger::restore::InputFile;
 use quorate_ledger::{FileError, LedgerRecord};
 use quorate_message::EpochProof;
-use quorate_replica::{DiskSnapshot, has_voting_key};
-use quorate_storage::{Archive, Inspected, StorageError};
+use quorate_replica::DiskSnapshot;
+use quorate_storage::{Inspected, StorageError};
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -17,7 +17,7 @@ pub struct SavedDisk {
     pub cluster: Digest,
     pub replica: ReplicaId,
     pub epoch: usize,
-    /// The stable checkpoint; 0 if there is none.
+    /// The checkpoint of the saved state; 0 if there is none.
     pub checkpoint: Seq,
     pub decided: usize,
     pub prepared: usize,
@@ -65,18 +65,18 @@ pub fn save_disk(
     proofs_from: Option<&Path>,
 ) -> Result<SavedDisk, SalvageError> {
     require_new_file(data, path)?;
-    let Inspected { identity, log, states, epoch_proofs, is_rolled_back } = inspect(data)?;
+    let Inspected { identity, log, history, has_voting_key, states, epoch_proofs, is_rolled_back } =
+        inspect(data)?;
     let condition = match &log {
         _ if is_rolled_back => Condition::RolledBack,
-        Ok(records) if has_voting_key(records) => Condition::Voting,
+        Ok(_) if has_voting_key => Condition::Voting,
         Ok(_) => Condition::NoVotingKey,
         Err(_) => Condition::DamagedLog,
     };
     let foreign = proofs_from.map(|path| read_epoch_proofs(path, identity.cluster)).transpose()?;
     let records = log.unwrap_or_default();
-    let archive = Archive::inspect(data);
     let disk =
-        DiskSnapshot::new(records, epoch_proofs, states, foreign.unwrap_or_default(), archive)
+        DiskSnapshot::new(records, epoch_proofs, states, foreign.unwrap_or_default(), history)
             .map_err(|error| SalvageError::Unusable {
                 data: data.into(),
                 problem: error.to_string(),

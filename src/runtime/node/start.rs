@@ -105,6 +105,7 @@ async fn assemble(
 ) -> Result<AssembledNode, NodeError> {
     let NodeBuilder { config, keys, .. } = options;
     let id = config.id;
+    let ledger_bytes = config.log_bytes();
     let directory = config.directory;
     let genesis = Arc::clone(directory.genesis());
     let cluster = directory.cluster();
@@ -135,7 +136,6 @@ async fn assemble(
     );
     // Read the disk, and start the replica from it.
     let segment_bytes = config.storage.segment_bytes;
-    let ledger_bytes = config.storage.ledger_bytes;
     let storage_options =
         storage::StorageOptions { segment_bytes, ledger_bytes, ..Default::default() };
 
@@ -143,16 +143,15 @@ async fn assemble(
     let directory = DataDirectory { id, cluster, data, options: storage_options };
     let (storage, found) = open_storage(directory, server.on_saved())?;
     let first_key = FirstKey(config.key_files.key);
-    first_key.check(&found.records, keys.first.is_some(), options.recover)?;
+    first_key.check(&found.disk, keys.first.is_some(), options.recover)?;
 
     // A replica that joins draws another key, so that an old copy of this file cannot vote. To it,
     // the file only says that this is the first start.
     let is_listed = genesis.identities.get(usize::from(id.0)) == Some(&keys.permanent.public());
     let first_secret = keys.first.filter(|_| is_listed).map(|key| VotingSecret::new(*key.seed()));
-    let mut disk =
-        DiskContents::verify(genesis, found.records, found.epoch_proofs, found.states, |epoch| {
-            Verifier::for_epoch(Arc::clone(epoch), Ed25519)
-        })?;
+    let mut disk = DiskContents::verify(genesis, found.disk, |epoch| {
+        Verifier::for_epoch(Arc::clone(epoch), Ed25519)
+    })?;
     require_version(std::cmp::max_by_key(disk.epoch(), &proven, |epoch| epoch.number()))?;
     if let Some(origin) = disk.wanted_base()
         && let Some(base) = base_file::load(&config.cluster_path, origin, log_base_progress())?
@@ -313,8 +312,8 @@ fn open_storage(
         if error.is_full() { NodeError::DiskFullAtStart(error) } else { NodeError::Storage(error) }
     })?;
     tracing::info!(
-        records = found.records.len(),
-        state = found.states.keys().next_back().map(|seq| seq.0),
+        records = found.disk.records.len(),
+        state = found.disk.states.keys().next_back().map(|seq| seq.0),
         is_new = found.is_new,
         cut_bytes = found.cut_bytes,
         took_ms = found.took.as_millis(),

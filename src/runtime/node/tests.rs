@@ -10,11 +10,9 @@ use quorate_core::types::{
 };
 use quorate_core::wire::Blob;
 use quorate_message::{
-    Batch, BatchItem, Commit, LedgerRecord, PeerMessage, PrePrepare, Prepare, Request, Signed,
-    StartAnswer,
+    Batch, BatchItem, Commit, PeerMessage, PrePrepare, Prepare, Request, Signed, StartAnswer,
 };
-use quorate_replica::{Input, Outgoing};
-use quorate_storage::Archive;
+use quorate_replica::{Input, Outgoing, Record};
 use std::path::Path;
 use tokio::sync::mpsc;
 
@@ -40,15 +38,13 @@ async fn node_fails_when_one_of_its_tasks_ends() {
     assert!(node.stop().await.is_ok(), "the other tasks stop");
 }
 
-/// ST-1: a commit in the archive can decide a batch at other replicas. If the log lacks its
-/// prepared certificate, the next view may decide another batch.
+/// ST-1: our commit in a certificate can decide a batch at other replicas. If the log lacked its
+/// prepared certificate, the next view might decide another batch.
 #[tokio::test]
-async fn archive_has_no_commit_that_the_log_lacks() {
-    assert_eq!(decide_in_one_step(|_| ()).await.len(), 1);
-    let break_log = |data: &Path| {
-        std::fs::rename(data.join("log"), data.join("elsewhere")).expect("the log exists");
-    };
-    assert_eq!(decide_in_one_step(break_log).await, []);
+async fn log_has_the_own_commit_of_a_decided_batch() {
+    let log = decide_in_one_step().await;
+    assert!(matches!(log.last(), Some(Record::Decided(_, Some(_)))), "{log:?}");
+    assert!(log.iter().any(|record| matches!(record, Record::Prepared(_, Some(_)))), "{log:?}");
 }
 
 /// Passes a node's messages to the test instead of its peers.
@@ -62,9 +58,8 @@ impl Interceptor for Tap {
     }
 }
 
-/// Makes replica 1 commit, decide and execute a batch in one step, for which its log needs a new
-/// segment. Returns what its archive has afterwards.
-async fn decide_in_one_step(before_step: impl FnOnce(&Path)) -> Vec<LedgerRecord> {
+/// Makes replica 1 commit, decide and execute a batch in one step. Returns its log.
+async fn decide_in_one_step() -> Vec<Record> {
     let directory = tempfile::tempdir().expect("a directory");
     let mut configs = init_cluster(directory.path());
     let peers = [0, 3].map(|index| {
@@ -112,7 +107,6 @@ async fn decide_in_one_step(before_step: impl FnOnce(&Path)) -> Vec<LedgerRecord
     );
     while !matches!(sent.recv().await.expect("the node runs"), PeerMessage::Prepare(_)) {}
 
-    before_step(&data);
     for (by, key) in &peers {
         let commit = Commit { view, seq, digest, by: *by };
         deliver(*by, PeerMessage::Commit(Signed::sign(commit, &cluster, key)));
@@ -125,5 +119,6 @@ async fn decide_in_one_step(before_step: impl FnOnce(&Path)) -> Vec<LedgerRecord
         _ = node.ended() => {}
     }
     let _ = node.stop().await;
-    Archive::inspect(&data)
+    let inspected = quorate_storage::inspect(&data).expect("a readable directory");
+    inspected.expect("it has a log").log.expect("an intact log")
 }

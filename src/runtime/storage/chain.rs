@@ -2,11 +2,10 @@
 
 use super::error::StorageError;
 use super::file_system::FileSystem;
-use crate::error::IoResult;
+use crate::small_file;
 use quorate_core::types::Epoch;
 use quorate_core::wire;
 use quorate_message::EpochProof;
-use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -57,11 +56,7 @@ impl Chain {
 
     fn read(&self, epoch: Epoch) -> Result<Option<EpochProof>, StorageError> {
         let path = self.path(epoch);
-        let bytes = match self.files.read(&path) {
-            Ok(bytes) => bytes,
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(StorageError::fatal("reading", &path, error)),
-        };
+        let Some(bytes) = small_file::read(&*self.files, &path)? else { return Ok(None) };
         let epoch_proof = wire::decode(&bytes, wire::MAX_BYTES).map_err(|malformed| {
             StorageError::Damaged { path, offset: 0, what: malformed.to_string() }
         })?;
@@ -70,16 +65,6 @@ impl Chain {
 
     /// Writes the epoch proof with which an epoch begins, durably. An existing file is replaced.
     pub(super) fn write(&self, epoch: Epoch, epoch_proof: &EpochProof) -> Result<(), StorageError> {
-        let path = self.path(epoch);
-        self.replace(&path, &wire::encode(epoch_proof)).or_full_or_fatal("writing", &path)
-    }
-
-    fn replace(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
-        let new = path.with_extension("new");
-        let file = self.files.create(&new)?;
-        file.write_at(0, bytes)?;
-        file.sync()?;
-        self.files.rename(&new, path)?;
-        self.files.sync_directory(&self.directory)
+        small_file::replace(&*self.files, &self.path(epoch), &wire::encode(epoch_proof)).map(drop)
     }
 }

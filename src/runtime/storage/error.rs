@@ -144,7 +144,7 @@ pub enum StorageError {
     StateLost {
         /// The file of the states.
         path: PathBuf,
-        /// The stable checkpoint at which the log begins.
+        /// The saved state after which the log's batches begin.
         stable: Seq,
         /// The numbers of the damaged states.
         damaged: String,

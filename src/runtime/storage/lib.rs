@@ -1,72 +1,67 @@
-//! Stores a replica's log and states on disk, and reads them back (rules ST-1 to ST-5).
+//! Stores a replica's log and states on disk, and reads them back (rules ST-1 to ST-9).
 //!
-//! One process at a time uses a data directory. It holds four stores:
+//! The [`log`] has each vote and each batch. A **saved state** lets a start skip the batches
+//! before it. Together they reproduce all that the replica has promised. One process at a time uses
+//! a data directory:
 //!
-//! - `log/`: the **write-ahead log**. [`Storage::append`] collects records. [`Storage::sync`] makes
-//!   them durable with one write and one sync, and returns the [`Durable`] that the messages
-//!   depending on them need.
-//! - `states.redb`: the **states** at the stable checkpoint and later ones. A background thread
-//!   writes them, as differences to the previous state.
-//! - `links/`: the **epoch proofs**.
-//! - `ledger/`: the [`Archive`] of executed batches. Only clients need it, so it may lose data.
+//! | path | content | written |
+//! | --- | --- | --- |
+//! | `log/` | votes and batches; the older ones are history for followers | by each [`Storage::sync`] |
+//! | `states.redb` | the saved state, as differences to earlier ones | rarely, by a thread |
+//! | `voting-keys` | the secrets of this epoch and the next, bound to the log | for each epoch |
+//! | `links/` | the epoch proofs | for each epoch |
+//!
+//! [`Storage::append`] collects records. [`Storage::sync`] makes them durable with one write and one
+//! sync, and returns the [`Durable`] that the messages depending on them need.
 //!
 //! Damaged data is refused with an error that names the file, the position and the fix. Only a
-//! record torn by a crash is cut off.
+//! frame that a crash has torn is ignored, and damage in the history.
 //!
-//! This module must not interpret records beyond their number, decide which data is obsolete, retry
-//! a failed sync, or delete data that an operator may need.
+//! This crate must not decide which data is obsolete, retry a failed sync, or delete data that an
+//! operator may need.
 //!
-//! | file | content |
+//! | module | content |
 //! | --- | --- |
-//! | `frame`, `entry` | the format of the log |
-//! | `replay` | reading the log; tells a torn end from damage |
-//! | `log`, `preallocation`, `manifest` | segments: writing, allocation ahead of need, the list of them |
-//! | `synced` | the position up to which the log was synced |
+//! | `log` | the log and the voting keys |
+//! | `states`, `state_writer` | the saved states, and the thread that writes them |
+//! | `store` | the database file that holds them |
 //! | `chain` | the epoch proofs |
-//! | `states`, `state_writer` | the states, and the thread that writes them |
-//! | `backlog` | the bounded queue of that thread |
-//! | `store` | the database file that holds the states |
-//! | `file_system` | the file operations that all stores need |
+//! | `small_file` | files that are replaced as a whole |
+//! | `file_system` | the file operations that all of these need |
 //! | `read_only` | the same operations without any effect on the disk, for [`inspect`] |
 
-mod archive;
-mod backlog;
 mod chain;
-mod entry;
 mod error;
 pub mod file_system;
-mod frame;
 mod lock;
 pub mod log;
-mod manifest;
-mod preallocation;
 mod read_only;
-mod replay;
 #[cfg(any(test, feature = "testing"))]
 pub mod simulated;
+mod small_file;
 mod state_writer;
 mod states;
 mod store;
-mod synced;
 
 #[cfg(test)]
 mod tests;
 
-pub use archive::{Archive, ArchiveReader};
 pub use chain::has_epoch_ended;
 pub use error::StorageError;
+pub use log::ArchiveReader;
 pub use state_writer::OnSaved;
 
 use crate::error::IoResult;
+use bincode::{Decode, Encode};
 use chain::Chain;
 use file_system::{FileSystem, OsFileSystem};
 use lock::Lock;
-use log::Log;
+use log::{Log, Manifest};
 use quorate_core::crypto::ClusterId;
 use quorate_core::types::{Digest, Epoch, ReplicaId, Seq};
 use quorate_message::EpochProof;
 use quorate_replica::Durable;
-use quorate_replica::{Compaction, Record, Save};
+use quorate_replica::{Compaction, RawDisk, Record, Save, StoredKeys};
 use quorate_state::Tree;
 use state_writer::{StateStore, StateWriter};
 use states::{Job, Loaded, States};
@@ -82,7 +77,7 @@ const ROLLED_BACK: &str = "rolled-back";
 const STATES: &str = "states.redb";
 
 /// The owner of a data directory.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, Decode)]
 pub struct DiskOwner {
     pub cluster: ClusterId,
     /// The replica in it.
@@ -92,13 +87,13 @@ pub struct DiskOwner {
 /// Settings of the storage.
 #[derive(Clone, Debug)]
 pub struct StorageOptions {
-    /// Bytes of a log segment. At most two segments more than needed are on disk.
+    /// Bytes of a log segment.
     pub segment_bytes: u64,
     /// Frames of the log with at least this many bytes take no further record.
     pub frame_bytes: usize,
     /// Maximum bytes of the state database's cache.
     pub cache_bytes: usize,
-    /// Bytes that the archive keeps, approximately. 0 disables it.
+    /// The size up to which the log keeps history. What a start needs is kept in any case.
     pub ledger_bytes: u64,
     /// Whether each [`Worker`] has a thread. If not, the caller runs them by [`Storage::work`].
     pub has_threads: bool,
@@ -120,28 +115,22 @@ impl Default for StorageOptions {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Worker {
     States,
-    Archive,
-    Preallocation,
+    /// Prepares, reuses and deletes segments of the log.
+    Housekeeping,
 }
 
 impl Worker {
-    pub const ALL: [Worker; 3] = [Worker::States, Worker::Archive, Worker::Preallocation];
+    pub const ALL: [Worker; 2] = [Worker::States, Worker::Housekeeping];
 }
 
 /// Content of a data directory at start.
 pub struct Found {
-    /// Records of the log from its last compaction on, in order.
-    pub records: Vec<Record>,
-    /// States from the stable checkpoint on, each with its original digest.
-    pub states: BTreeMap<Seq, Tree>,
-    /// Epoch proofs, from the first on.
-    pub epoch_proofs: Vec<EpochProof>,
+    /// What the replica starts from. Each state has the digest with which it was saved.
+    pub disk: RawDisk,
     /// Whether the directory was empty: the replica is new, or its data was lost.
     pub is_new: bool,
-    /// Bytes cut off the log, of a record that a crash interrupted.
-    pub cut_bytes: usize,
-    /// Number of log segments.
-    pub segments: usize,
+    /// Bytes of a frame of the log that a crash has torn.
+    pub cut_bytes: u64,
     /// States that were damaged, while another intact one can be used.
     pub damaged: Vec<Seq>,
     /// Duration of opening.
@@ -153,7 +142,8 @@ pub struct Storage {
     log: Log,
     state_writer: StateWriter,
     chain: Chain,
-    archive: Archive,
+    /// States below this one are deleted, or will be.
+    forgotten: Seq,
     files: Arc<dyn FileSystem>,
     directory: PathBuf,
     /// Only for a directory of the real file system. It is released last.
@@ -214,27 +204,28 @@ impl Storage {
             return Err(StorageError::RolledBack { path: directory.to_owned() });
         }
         let states_path = directory.join(STATES);
-        let log_directory = directory.join("log");
-        check_log_exists(&*files, &states_path, &log_directory)?;
-        let (log, replayed) = Log::open(files.clone(), &log_directory, identity, &options)?;
-        let (states, loaded) = open_states(&states_path, replayed.below)?;
+        check_log_exists(&*files, &states_path, &Manifest::path(directory))?;
+        let (log, replayed) = Log::open(files.clone(), directory, identity, &options)?;
+        let (states, loaded) = open_states(&states_path, replayed.saved)?;
         let (chain, epoch_proofs) =
             Chain::open(files.clone(), directory.join(chain::EPOCH_PROOFS))?;
         files.sync_directory(directory).or_fatal("syncing", directory)?;
         let found = Found {
-            records: replayed.records,
-            states: loaded.states,
-            epoch_proofs,
+            disk: RawDisk {
+                records: replayed.records,
+                keys: replayed.keys,
+                epoch_proofs,
+                states: loaded.states,
+            },
             is_new: replayed.is_new,
             cut_bytes: replayed.cut_bytes,
-            segments: replayed.segments,
             damaged: loaded.damaged,
             took: began.elapsed(),
         };
         let state_writer = StateWriter::new(states, on_saved, options.has_threads);
-        let archive = Archive::open(files.clone(), directory, &options);
+        let forgotten = Seq::GENESIS;
         let directory = directory.to_owned();
-        Ok((Storage { log, state_writer, chain, archive, files, directory, _lock: None }, found))
+        Ok((Storage { log, state_writer, chain, forgotten, files, directory, _lock: None }, found))
     }
 
     /// Queues a compaction and then records for the next [`Storage::sync`].
@@ -246,17 +237,27 @@ impl Storage {
         self.log.append(compaction.as_ref(), records)
     }
 
-    /// Makes all queued records durable, usually with one write and one sync.
+    /// Makes all queued records durable, usually with one write and one sync. Decided batches alone
+    /// wait for a later call (ST-7).
     ///
     /// After [`StorageError::Full`] the records stay queued for the next call. No message that
     /// depends on them may be sent before a call succeeds. After any other error, nothing is
     /// written again.
     pub fn sync(&mut self) -> Result<Durable, StorageError> {
-        let (durable, forgotten) = self.log.sync()?;
-        if let Some(below) = forgotten {
-            self.state_writer.push(Job::Forget(below));
+        let durable = self.log.sync()?;
+
+        // The log now has the certificate of this state, so it can replace the earlier ones (CP-8).
+        if self.log.saved() > self.forgotten {
+            self.forgotten = self.log.saved();
+            self.state_writer.push(Job::Forget(self.forgotten));
         }
         Ok(durable)
+    }
+
+    /// Replaces the voting keys, durably. Call this after the sync of the records that come with
+    /// them (ST-8).
+    pub fn store_keys(&mut self, keys: &StoredKeys) -> Result<(), StorageError> {
+        self.log.store_keys(keys)
     }
 
     /// Writes the epoch proof with which an epoch begins, durably.
@@ -278,8 +279,8 @@ impl Storage {
         self.state_writer.push(Job::Save(save));
     }
 
-    pub fn archive(&self) -> &Archive {
-        &self.archive
+    pub fn archive_reader(&self) -> ArchiveReader {
+        self.log.reader()
     }
 
     /// Marks the directory as an old copy, so that [`Storage::open`] refuses it from now on (ST-5).
@@ -294,8 +295,7 @@ impl Storage {
     pub fn has_work(&self, worker: Worker) -> bool {
         match worker {
             Worker::States => self.state_writer.has_work(),
-            Worker::Archive => self.archive.has_work(),
-            Worker::Preallocation => self.log.preallocator.has_work(),
+            Worker::Housekeeping => self.log.has_housekeeping(),
         }
     }
 
@@ -303,8 +303,7 @@ impl Storage {
     pub fn work(&mut self, worker: Worker) {
         match worker {
             Worker::States => self.state_writer.work(),
-            Worker::Archive => self.archive.work(),
-            Worker::Preallocation => self.log.preallocator.work(),
+            Worker::Housekeeping => self.log.keep_house(),
         }
     }
 
@@ -316,7 +315,7 @@ impl Storage {
 
 /// Refuses a data directory of another protocol version, and changes nothing in it.
 pub fn require_version(directory: &Path) -> Result<(), StorageError> {
-    match manifest::Manifest::read(&OsFileSystem, &directory.join("log")) {
+    match Manifest::read(&OsFileSystem, directory) {
         Err(error @ StorageError::OtherVersion { .. }) => Err(error),
         // Opening the directory reports all other problems, in the order that helps an operator
         // most.
@@ -329,6 +328,11 @@ pub struct Inspected {
     pub identity: DiskOwner,
     /// The records of the log, or its damage.
     pub log: Result<Vec<Record>, StorageError>,
+    /// The decided batches and checkpoint certificates in all intact frames, and prepared batches
+    /// of earlier epochs.
+    pub history: Vec<Record>,
+    /// Whether the replica had the voting key of its epoch (EP-5).
+    pub has_voting_key: bool,
     pub states: BTreeMap<Seq, Tree>,
     pub epoch_proofs: Vec<EpochProof>,
     /// Whether a start has found that the directory is an old copy (ST-5).
@@ -339,24 +343,34 @@ pub struct Inspected {
 pub fn inspect(directory: &Path) -> Result<Option<Inspected>, StorageError> {
     let _lock = Lock::share(directory)?;
     let files = Arc::new(read_only::ReadOnly);
-    let Some(manifest) = manifest::Manifest::read(&*files, &directory.join("log"))? else {
-        return Ok(None);
-    };
-    let identity = manifest.name.identity;
-    let options =
-        StorageOptions { segment_bytes: 1 << 16, has_threads: false, ..StorageOptions::default() };
-    let (log, below) = match Log::open(files.clone(), &directory.join("log"), identity, &options) {
-        Ok((_, replayed)) => (Ok(replayed.records), replayed.below),
-        Err(damage @ (StorageError::Damaged { .. } | StorageError::Missing { .. })) => {
-            (Err(damage), Seq::GENESIS)
+    let Some(manifest) = Manifest::read(&*files, directory)? else { return Ok(None) };
+    let identity = manifest.id.owner;
+    let mut history = log::read_history(&*files, directory, &manifest.id);
+    let mut has_voting_key = false;
+    let mut saved = Seq::GENESIS;
+    let log = match log::scan(&*files, directory, identity) {
+        Ok(scan) => {
+            has_voting_key = scan.key_file.flatten().is_some_and(|keys| keys.current.is_some());
+            saved = scan.content.saved;
+            history.extend(scan.content.earlier_prepared);
+            Ok(scan.content.records)
         }
+        Err(damage @ (StorageError::Damaged { .. } | StorageError::Missing { .. })) => Err(damage),
         Err(error) => return Err(error),
     };
+    let cache_bytes = StorageOptions::default().cache_bytes;
     let (_, loaded) =
-        States::open(files.clone(), &directory.join(STATES), identity, options.cache_bytes, below)?;
+        States::open(files.clone(), &directory.join(STATES), identity, cache_bytes, saved)?;
     let (_, epoch_proofs) = Chain::open(files, directory.join(chain::EPOCH_PROOFS))?;
-    let is_rolled_back = directory.join(ROLLED_BACK).exists();
-    Ok(Some(Inspected { identity, log, states: loaded.states, epoch_proofs, is_rolled_back }))
+    Ok(Some(Inspected {
+        identity,
+        log,
+        history,
+        has_voting_key,
+        states: loaded.states,
+        epoch_proofs,
+        is_rolled_back: directory.join(ROLLED_BACK).exists(),
+    }))
 }
 
 /// Creates a directory and its parents, durably.
@@ -400,11 +414,14 @@ fn cannot_sync(error: &io::Error) -> bool {
 }
 
 /// Refuses states without a log: the log is created first.
-fn check_log_exists(files: &dyn FileSystem, states: &Path, log: &Path) -> Result<(), StorageError> {
-    let manifest = log.join("manifest");
-    if exists(files, states)? && !exists(files, &manifest)? {
+fn check_log_exists(
+    files: &dyn FileSystem,
+    states: &Path,
+    manifest: &Path,
+) -> Result<(), StorageError> {
+    if exists(files, states)? && !exists(files, manifest)? {
         let why = format!("{} exists, and was created after it", states.display());
-        return Err(StorageError::Missing { path: manifest, why });
+        return Err(StorageError::Missing { path: manifest.to_owned(), why });
     }
     Ok(())
 }
@@ -422,7 +439,7 @@ mod audit {
     impl Audited for Storage {
         fn audit(&self, audit: &mut Audit) {
             self.state_writer.audit(audit);
-            self.archive.audit(audit);
+            self.log.audit(audit);
         }
     }
 }

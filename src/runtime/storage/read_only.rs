@@ -1,6 +1,6 @@
 //! A view of the real file system that changes nothing.
 //!
-//! Opening a data directory cuts a torn end off the log, and repairs the database after a crash. In
+//! Opening a data directory repairs the database after a crash. In
 //! this view, such writes stay in the memory of their handle, and changes of names have no effect.
 
 use super::file_system::{FileSystem, Handle, OsFileSystem};

@@ -15,6 +15,7 @@ pub use states::StatesInMemory;
 
 use crate::chain::EPOCH_PROOFS;
 use crate::file_system::{FileSystem, Handle};
+use crate::log::{self, KEY_FILE};
 use crate::{ROLLED_BACK, STATES, StorageError};
 use quorate_core::random::Random;
 use quorate_core::sync::Mutex;
@@ -298,7 +299,7 @@ impl SimulatedFiles {
 pub fn set_aside(files: &SimulatedFiles, directory: &Path) -> Result<(), StorageError> {
     let move_all = || {
         let mut data = Vec::new();
-        for name in ["log", STATES, EPOCH_PROOFS, crate::archive::DIRECTORY, ROLLED_BACK] {
+        for name in [KEY_FILE, log::DIRECTORY, STATES, EPOCH_PROOFS, ROLLED_BACK] {
             if files.exists(&directory.join(name))? {
                 data.push(name);
             }
@@ -318,6 +319,20 @@ pub fn set_aside(files: &SimulatedFiles, directory: &Path) -> Result<(), Storage
         files.sync_directory(directory)
     };
     move_all().map_err(|error| StorageError::from_io("setting aside", directory, error))
+}
+
+/// The decided batches and checkpoint certificates that a rescue would find.
+pub fn rescue_history(files: &SimulatedFiles, directory: &Path) -> Vec<quorate_replica::Record> {
+    let manifest = log::Manifest::read(files, directory).ok().flatten();
+    manifest.map_or_else(Vec::new, |manifest| log::read_history(files, directory, &manifest.id))
+}
+
+/// The segments that no start needs, even after a power failure.
+pub fn history_segments(files: &SimulatedFiles, directory: &Path) -> Vec<PathBuf> {
+    let durable = files.copy(0);
+    durable.lose_power(0);
+    let manifest = log::Manifest::read(&durable.restart(), directory).ok().flatten();
+    manifest.map_or_else(Vec::new, |manifest| manifest.history_paths(directory))
 }
 
 impl Machine {

@@ -4,6 +4,7 @@ use super::file_system::{FileSystem, Handle};
 use redb::{Builder, Database, DatabaseError, StorageBackend};
 use std::io;
 use std::path::Path;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Opens or creates the database at `path`.
 ///
@@ -27,34 +28,48 @@ pub(super) fn open(
 }
 
 fn open_file(file: Box<dyn Handle>, cache_bytes: usize) -> Result<Database, DatabaseError> {
-    Builder::new().set_cache_size(cache_bytes).create_with_backend(FinalSyncErrors(file))
+    Builder::new()
+        .set_cache_size(cache_bytes)
+        .create_with_backend(DatabaseFile { file, unsynced_bytes: AtomicUsize::new(0) })
 }
 
-/// A database file that treats a failed sync as final.
+/// Bytes after which the file is synced, also within a transaction.
 ///
-/// A second sync might report success although data was lost. The data directory is locked, so the
-/// file needs no lock.
-#[derive(Debug)]
-struct FinalSyncErrors(Box<dyn Handle>);
+/// A sync of the log may have to wait for all that the disk is writing. If a large state went there
+/// at its commit, the replica would stand still for seconds.
+const SYNC_BYTES: usize = 2 << 20;
 
-impl StorageBackend for FinalSyncErrors {
+/// The file of the database. The data directory is locked, so it needs no lock of its own.
+#[derive(Debug)]
+struct DatabaseFile {
+    file: Box<dyn Handle>,
+    unsynced_bytes: AtomicUsize,
+}
+
+impl StorageBackend for DatabaseFile {
     fn len(&self) -> io::Result<u64> {
-        self.0.length()
+        self.file.length()
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        self.0.read_at(offset, out)
+        self.file.read_at(offset, out)
     }
 
     fn set_len(&self, length: u64) -> io::Result<()> {
-        self.0.resize(length)
+        self.file.resize(length)
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.0.sync().map_err(|error| io::Error::other(format!("a sync failed: {error}")))
+        self.unsynced_bytes.store(0, Ordering::Relaxed);
+
+        // A second sync might report success although data was lost. So the error must not look like
+        // a full disk, after which we try again.
+        self.file.sync().map_err(|error| io::Error::other(format!("a sync failed: {error}")))
     }
 
     fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        self.0.write_at(offset, bytes)
+        self.file.write_at(offset, bytes)?;
+        let earlier = self.unsynced_bytes.fetch_add(bytes.len(), Ordering::Relaxed);
+        if earlier + bytes.len() >= SYNC_BYTES { self.sync_data() } else { Ok(()) }
     }
 }

@@ -1,11 +1,12 @@
 //! Tests of log and states. Most use the simulator's disk, which can fail, lose data and fill up.
 
 use super::*;
+use crate::log::KEY_FILE;
 use crate::simulated::SimulatedFiles;
 use quorate_core::crypto::{Signature, VotingSecret};
 use quorate_core::random::Random;
 use quorate_core::types::{Epoch, View};
-use quorate_message::{Prepare, Signed};
+use quorate_message::{Batch, BatchItem, CommitCertificate, Prepare, Signed};
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
@@ -15,6 +16,8 @@ mod damage;
 mod directory;
 mod epoch_proofs;
 mod every_fault;
+mod history;
+mod keys;
 mod room;
 mod states;
 mod writing;
@@ -37,6 +40,55 @@ fn vote(seq: u64) -> Record {
 /// A record without a number.
 fn note(number: u64) -> Record {
     Record::Epoch(Epoch(number))
+}
+
+/// A batch of about this many bytes, which no other number has.
+fn batch(seq: u64, bytes: usize) -> Batch {
+    use quorate_core::types::{ClientId, ProcessId, RequestNumber, SessionId, Timestamp};
+    let body = quorate_message::Request {
+        client: ClientId(0),
+        key: quorate_core::crypto::PublicKey([1; 32]),
+        session: SessionId::first(ProcessId(0)),
+        first: RequestNumber(seq),
+        acknowledged: RequestNumber(0),
+        operations: vec![vec![seq as u8; bytes].into()].into(),
+    };
+    Batch::new(
+        Timestamp(seq),
+        vec![BatchItem::Request(Signed { body, signature: Signature([2; 64]) })],
+    )
+}
+
+fn proposed(seq: u64, batch: &Batch) -> Record {
+    let by = identity().replica;
+    let body =
+        quorate_message::PrePrepare { view: View(0), seq: Seq(seq), digest: batch.digest(), by };
+    Record::PrePrepare(Signed { body, signature: Signature([3; 64]) }, Some(batch.clone()))
+}
+
+/// The storage verifies no signatures, so certificates need none.
+fn decided(seq: u64, batch: &Batch) -> Record {
+    let claim = (View(0), Seq(seq), batch.digest());
+    Record::Decided(without_votes::<CommitCertificate>(&claim), Some(batch.clone()))
+}
+
+fn stable(seq: u64) -> Record {
+    Record::Stable(without_votes(&(Seq(seq), Digest([4; 32]))))
+}
+
+fn without_votes<C: Decode<()>>(claim: &impl Encode) -> C {
+    let bytes = quorate_core::wire::encode(&(claim, 0u64));
+    quorate_core::wire::decode(&bytes, bytes.len()).expect("a claim and an empty list")
+}
+
+/// A compaction at a checkpoint whose state is saved.
+fn compaction(seq: u64, head: Vec<Record>) -> Compaction {
+    Compaction { below: Seq(seq), saved: Seq(seq), begins_epoch: false, head }
+}
+
+fn keys(epoch: u64) -> StoredKeys {
+    let secret = |number: u64| VotingSecret::new([0x50 + number as u8; 32]);
+    StoredKeys { epoch: Epoch(epoch), current: Some(secret(epoch)), next: secret(epoch + 1) }
 }
 
 /// The disk after a power failure, which loses some of the unsynced data.

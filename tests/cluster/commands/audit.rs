@@ -591,7 +591,7 @@ fn signed_state_that_breaks_the_service_is_an_error() {
     // The store's summary says that it has compacted, and the key of its oldest change lacks a
     // revision.
     let data = 0x02;
-    let mut tree = recorder.solo.disk.states[&Seq(8)].clone();
+    let mut tree = recorder.solo.state_at(8).clone();
     let mut summary = tree.get(&[data, 0x00]).expect("a summary").value.to_vec();
     summary[8] = 1;
     tree.put(&[data, 0x00], summary.into(), Seq(8));

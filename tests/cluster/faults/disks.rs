@@ -33,15 +33,41 @@ const TEMPORARY: Option<i32> = Some(8);
 async fn torn_end_of_log_is_cut_off_and_reported() {
     let mut scenario = Scenario::begin().await;
     scenario.processes.terminate(FAULTY);
-    let last = scenario.segments().pop().expect("a log file");
-    let mut bytes = fs::read(&last).expect("the file exists");
-    let used = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
-    let end = used.next_multiple_of(16);
-    bytes[end..end + 5].copy_from_slice(&[1, 2, 3, 4, 5]);
-    fs::write(&last, bytes).expect("a writable disk");
+
+    // The power failed during the last write, before the synced position was noted.
+    let segment = scenario.segments().remove(0);
+    let bytes = fs::read(&segment).expect("the file exists");
+    flip(&segment, bytes.iter().rposition(|byte| *byte != 0).expect("records"));
+    flip(&scenario.data().join("voting-keys"), 0);
+
     scenario.processes.start(FAULTY).expect("the replica starts");
     scenario.wait_until_caught_up().await;
-    assert!(scenario.messages().contains("cut_bytes=5"), "{}", scenario.messages());
+    let messages = scenario.messages();
+    let last_start = messages.rsplit("cut_bytes=").next().expect("a report");
+    assert!(!last_start.starts_with('0'), "{messages}");
+}
+
+/// ST-8
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_refuses_its_keys_without_the_current_log() {
+    let mut scenario = Scenario::begin().await;
+    scenario.processes.terminate(FAULTY);
+    let log = scenario.data().join("log");
+    let backup = scenario.data().with_extension("backup");
+    copy_directory(&log, &backup);
+    scenario.processes.start(FAULTY).expect("the replica starts");
+    scenario.write(10).await;
+    scenario.wait_until_caught_up().await;
+    scenario.processes.terminate(FAULTY);
+
+    fs::remove_dir_all(&log).expect("it exists");
+    fs::remove_file(scenario.data().join("states.redb")).expect("it exists");
+    let (code, message) = scenario.start_and_fail().await;
+    assert!(code == LOCAL && message.contains("voting-keys holds keys"), "{message}");
+
+    fs::rename(&backup, &log).expect("the new log is empty");
+    let (code, message) = scenario.start_and_fail().await;
+    assert!(code == LOCAL && message.contains("is an old copy"), "{message}");
 }
 
 /// S2.
@@ -51,11 +77,11 @@ async fn node_refuses_damaged_or_missing_log_and_recovers() {
     let mut scenario = Scenario::begin().await;
     scenario.processes.terminate(FAULTY);
     let segment = scenario.segments().remove(0);
-    flip(&segment, 540);
+    flip(&segment, 40);
     let (code, message) = scenario.start_and_fail().await;
     assert_eq!(code, LOCAL, "{message}");
     let name = segment.display().to_string();
-    for part in [name.as_str(), "is damaged at byte 512", "with --recover"] {
+    for part in [name.as_str(), "is damaged at byte 0", "with --recover"] {
         assert!(message.contains(part), "{part}: {message}");
     }
     scenario.processes.start_with(FAULTY, &["--recover"]).expect("the replica starts");

@@ -8,8 +8,7 @@ use quorate_client::{ClientBuilder, Error, KeyValueClient};
 use quorate_config::{ClusterFile, Layout, ports};
 use quorate_core::types::{ClientId, Span};
 use quorate_kv::{KvRefusal, LeaseId, LeaseOperation};
-use quorate_message::LedgerRecord;
-use quorate_storage::Archive;
+
 use quorate_testkit::internal::Processes;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -407,20 +406,13 @@ async fn disk_with_a_damaged_log_gives_its_state_but_does_not_count() {
     let mut old = start_processes(&files, &[0, 1, 2]);
     let layout = &files.layout;
     write(&files.client(0).await, 0..10).await;
-    until("the archive has the stable certificate", async || {
-        let stable = status_of(&old, 1).await.stable;
-        let archive = Archive::inspect(&layout.directory.join("data/replica-1"));
-        archive.iter().any(
-            |record| matches!(record, LedgerRecord::Checkpoint(record) if record.seq().0 == stable),
-        )
-    })
-    .await;
+    until("a stable checkpoint", async || status_of(&old, 1).await.stable > 0).await;
     for id in old.ids() {
         old.kill(id);
     }
     let segment = layout.directory.join("data/replica-1/log/0000000000000001.log");
     let mut bytes = fs::read(&segment).expect("a segment");
-    bytes[500] ^= 1;
+    bytes[40] ^= 1;
     fs::write(segment, bytes).expect("a writable disk");
     let saved = expect_exit(layout, 0, "snapshot save a.snap --from-data data/replica-1");
     assert!(saved.contains(", checkpoint "), "{saved}");

@@ -6,7 +6,7 @@ use proptest::option;
 use proptest::prelude::*;
 use proptest::sample::select;
 use proptest::test_runner::TestRunner;
-use quorate_core::crypto::{Check, PublicKey, Scheme, Signature, VotingSecret};
+use quorate_core::crypto::{Check, PublicKey, Scheme, Signature};
 use quorate_core::types::{
     ClientId, Digest, Epoch, Instant, Nonce, ProcessId, ReplicaId, RequestNumber, Seq, SessionId,
     Span, Timestamp, View,
@@ -393,13 +393,13 @@ fn record() -> impl Strategy<Value = Record> {
         (pre_prepare(), body()).prop_map(|(proposal, body)| Record::PrePrepare(proposal, body)),
         prepare().prop_map(Record::Prepare),
         (prepared(), body()).prop_map(|(proof, body)| Record::Prepared(proof, body)),
+        (committed(), body()).prop_map(|(proof, body)| Record::Decided(proof, body)),
         checkpoint().prop_map(Record::Checkpoint),
         stable().prop_map(Record::Stable),
         view_change().prop_map(Record::ViewChange),
         new_view().prop_map(Record::NewView),
         evidence().prop_map(Record::Evidence),
         number().prop_map(|epoch| Record::Epoch(Epoch(epoch))),
-        any::<[u8; 32]>().prop_map(|seed| Record::VotingSecret(VotingSecret::new(seed))),
         (number(), number()).prop_map(|(view, seq)| Record::Reserved(View(view), Seq(seq))),
         number().prop_map(|view| Record::Complaint(View(view))),
     ]

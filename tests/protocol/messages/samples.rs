@@ -20,8 +20,8 @@ use quorate_replica::Record;
 use quorate_state::stream::{Position, Topic};
 use quorate_state::tree::{Part, Path, Proof};
 use quorate_state::{KeyRange, Refusal, Tree};
+use world::Cluster;
 use world::certificates::{digest, request_body};
-use world::{Cluster, voting_secret};
 
 /// Names the variants of an enum in an exhaustive match.
 macro_rules! variants {
@@ -131,10 +131,9 @@ variants! {
         NewView(_) => "new-view",
         Evidence(_) => "evidence",
         Epoch(_) => "epoch",
-        VotingSecret(_) => "voting-secret",
         Reserved(..) => "reserved",
         Complaint(_) => "complaint",
-        Retained(_) => "retained",
+        Decided(..) => "decided",
     }
     name_of_item, ITEM, BatchItem, "item": {
         Request(_) => "request",
@@ -449,17 +448,16 @@ impl Samples {
         vec![
             Record::PrePrepare(cluster.pre_prepare(2, 9, batch.digest()), Some(batch.clone())),
             Record::Prepare(cluster.prepare(3, 2, 9, batch.digest())),
-            Record::Prepared(self.prepared(), Some(batch)),
+            Record::Prepared(self.prepared(), Some(batch.clone())),
             Record::Checkpoint(cluster.checkpoint(3, 8, tree().digest())),
             Record::Stable(self.stable()),
             Record::ViewChange(self.view_change(2)),
             Record::NewView(self.new_view()),
             Record::Evidence(self.evidence().swap_remove(0)),
             Record::Epoch(Epoch::FIRST),
-            Record::VotingSecret(voting_secret(ReplicaId(3), 0)),
             Record::Reserved(View(2), Seq(64)),
             Record::Complaint(View(3)),
-            Record::Retained(LedgerRecord::Checkpoint(self.stable())),
+            Record::Decided(cluster.any_committed(2, 9, batch.digest()), Some(self.batch())),
         ]
     }
 

@@ -19,14 +19,13 @@ pub enum Counter {
     SignaturesVerified,
     BytesVerified,
     LogBytes,
-    LedgerBytes,
     Syncs,
     Allocations,
     AllocatedBytes,
 }
 
 /// All counters with their names, in the order of their declaration.
-pub const COUNTERS: [(Counter, &str); 16] = [
+pub const COUNTERS: [(Counter, &str); 15] = [
     (Counter::MessageDelays, "message delays per request"),
     (Counter::PeerMessages, "messages between replicas"),
     (Counter::PeerBytes, "bytes between replicas"),
@@ -39,7 +38,6 @@ pub const COUNTERS: [(Counter, &str); 16] = [
     (Counter::SignaturesVerified, "signatures verified"),
     (Counter::BytesVerified, "bytes verified"),
     (Counter::LogBytes, "bytes of log records"),
-    (Counter::LedgerBytes, "bytes of ledger records"),
     (Counter::Syncs, "syncs of the log"),
     (Counter::Allocations, "allocations"),
     (Counter::AllocatedBytes, "bytes allocated"),

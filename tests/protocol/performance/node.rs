@@ -4,17 +4,17 @@ use crate::cluster::{CLIENT, Network, replica_ids};
 use crate::counters::{Counter, CountingScheme, CountingSigner};
 use bytes::Bytes;
 use quorate_core::sync::Mutex;
-use quorate_core::types::{Epoch, Nonce, ReplicaId, Span};
+use quorate_core::types::{Epoch, Nonce, ReplicaId, Seq, Span};
 use quorate_core::wire;
 use quorate_driver::{
     Disk, EventLoop, Host, LoopProgress, Platform, QueueLimits, Server, Sleep, Stage,
 };
 use quorate_kv::KeyValue;
 use quorate_link::{Outbox, Room};
-use quorate_message::{EpochProof, LedgerRecord, VerifiedGenesis, Verifier};
+use quorate_message::{EpochProof, VerifiedGenesis, Verifier};
 use quorate_replica::{
     ArchiveRead, Compaction, DeferredAnswer, DiskContents, Durable, Now, Record, Remote, Replica,
-    Save, StartOptions,
+    Save, StartOptions, StoredKeys,
 };
 use quorate_storage::{OnSaved, StorageError};
 use std::collections::BTreeMap;
@@ -65,8 +65,7 @@ impl Node {
         out: &mut Network,
     ) -> Node {
         let verifier = |epoch: &_| Verifier::for_epoch(Arc::clone(epoch), CountingScheme);
-        let disk =
-            DiskContents::verify(Arc::clone(genesis), vec![], vec![], BTreeMap::new(), verifier);
+        let disk = DiskContents::verify(Arc::clone(genesis), Default::default(), verifier);
         let options = StartOptions {
             id,
             settings: Default::default(),
@@ -93,7 +92,11 @@ impl Node {
         // The client stays connected.
         let to_client =
             Arc::clone(&std::mem::ManuallyDrop::new(server.outboxes().open(CLIENT)).outbox);
-        let disk = CountingDisk { unsynced: Vec::new(), on_saved: server.on_saved() };
+        let disk = CountingDisk {
+            last_batch: Seq::GENESIS,
+            is_awaited: false,
+            on_saved: server.on_saved(),
+        };
         let event_loop = EventLoop::new(Arc::clone(&server), effects);
         let mut node = Node { replica, platform, server, event_loop, disk, to_peers, to_client };
         node.step(now, Vec::new(), out);
@@ -133,8 +136,9 @@ fn drain(outbox: &Outbox) -> impl Iterator<Item = Bytes> {
 }
 
 struct CountingDisk {
-    /// The encoded records since the last sync.
-    unsynced: Vec<u8>,
+    /// The storage writes each batch once. These loads log them in the order of their numbers.
+    last_batch: Seq,
+    is_awaited: bool,
     on_saved: OnSaved,
 }
 
@@ -151,17 +155,26 @@ impl Disk for CountingDisk {
         records: &[Record],
     ) -> Result<(), StorageError> {
         let head = compaction.iter().flat_map(|compaction| &compaction.head);
-        let before = self.unsynced.len();
         for record in head.chain(records) {
-            wire::encode_into(record, &mut self.unsynced);
+            let mut bytes = wire::size(record);
+            if let Record::PrePrepare(_, Some(batch))
+            | Record::Prepared(_, Some(batch))
+            | Record::Decided(_, Some(batch)) = record
+            {
+                let seq = record.seq().expect("a batch has a number");
+                if seq <= self.last_batch {
+                    bytes -= batch.size();
+                }
+                self.last_batch = self.last_batch.max(seq);
+            }
+            Counter::LogBytes.add(bytes);
+            self.is_awaited |= record.is_awaited();
         }
-        Counter::LogBytes.add(self.unsynced.len() - before);
         Ok(())
     }
 
     fn sync(&mut self) -> Result<Durable, StorageError> {
-        Counter::Syncs.add(usize::from(!self.unsynced.is_empty()));
-        self.unsynced.clear();
+        Counter::Syncs.add(usize::from(std::mem::take(&mut self.is_awaited)));
         Ok(Durable::after_sync())
     }
 
@@ -169,8 +182,8 @@ impl Disk for CountingDisk {
         (self.on_saved)(Ok((save.seq, save.digest)));
     }
 
-    fn append_to_archive(&mut self, records: Vec<LedgerRecord>, _: bool) {
-        Counter::LedgerBytes.add(records.iter().map(wire::size).sum());
+    fn store_keys(&mut self, _: &StoredKeys) -> Result<(), StorageError> {
+        Ok(())
     }
 
     fn add_epoch_proof(&mut self, _: Epoch, _: &EpochProof) -> Result<(), StorageError> {

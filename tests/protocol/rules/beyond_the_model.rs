@@ -46,7 +46,7 @@ fn certified_state_with_an_invalid_configuration_begins_no_epoch() {
     donor.decide_up_to(8);
     let mut next = donor.configuration(8, |id| donor.next_key(id, 0).body.key);
     next.epoch = Epoch(7);
-    let mut tree = donor.disk.states[&Seq(8)].clone();
+    let mut tree = donor.state_at(8).clone();
     tree.put(&system_key(CONFIGURATION), wire::encode(&next).into(), Seq(8));
 
     let mut solo = Solo::new(1);

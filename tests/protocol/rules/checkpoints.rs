@@ -111,6 +111,7 @@ fn restarted_replica_signs_no_conflicting_checkpoint() {
     solo.decide_up_to(8);
     // The checkpoint was not stable yet.
     solo.disk.states.clear();
+    solo.disk.log.retain(|record| !matches!(record, Record::Decided(..)));
     solo.restart();
     assert_eq!(solo.executed(), 0);
     let mut out = Out::default();
@@ -193,7 +194,7 @@ fn diverged_replica_stops_and_fetches_correct_state() {
     solo.decide_up_to(7);
     let other = Batch::new(solo.wall(), vec![BatchItem::Request(solo.write(2, 1))]);
     solo.decide(0, 8, &other);
-    let certified = donor.disk.states[&Seq(8)].digest();
+    let certified = donor.state_at(8).digest();
     let own = solo.replica().state().digest();
     assert_ne!(certified, own);
     let certificate = solo.certified(8, certified);
@@ -213,7 +214,7 @@ fn diverged_replica_stops_and_fetches_correct_state() {
     // It fetches the certified state, and then continues.
     let mut asked = world::solo::parts_asked(&out);
     while let Some((from, path)) = asked.pop() {
-        let part = donor.disk.states[&Seq(8)].part(&path, 1 << 18).expect("the donor has it");
+        let part = donor.state_at(8).part(&path, 1 << 18).expect("the donor has it");
         let step = solo.peer(from, PeerMessage::Part(Seq(8), path, part));
         asked.extend(world::solo::parts_asked(&step));
         out.extend(step);
@@ -235,7 +236,7 @@ fn state_digest_does_not_depend_on_replica() {
     assert_eq!(first.replica().state().digest(), second.replica().state().digest());
     let mut behind = Behind::new(3);
     behind.finish();
-    assert_eq!(behind.solo.replica().state().digest(), behind.donor.disk.states[&Seq(40)].digest());
+    assert_eq!(behind.solo.replica().state().digest(), behind.donor.state_at(40).digest());
 }
 
 /// CP-3: each of these runs differs from the first in one thing.
@@ -394,7 +395,7 @@ fn digest_after(batches: impl Fn(&Solo, u64) -> Batch) -> Digest {
         let batch = batches(&solo, seq);
         solo.decide(0, seq, &batch);
     }
-    solo.disk.states[&Seq(8)].digest()
+    solo.state_at(8).digest()
 }
 
 /// A replica in an epoch that ends at 40, because replica 3 lost its disk.

@@ -251,7 +251,7 @@ fn replica_replies_after_state_transfer_to_older_request() {
 pub fn without_client_three(id: u16) -> Solo {
     let mut solo = Solo::with(4, id, parameters(), ReplicaSettings::default());
     solo.advance_to(8);
-    let tree = solo.disk.states[&Seq(8)].clone();
+    let tree = solo.state_at(8).clone();
     let mut state = State::from_tree(Arc::new(KeyValue), tree).expect("its own state");
     let revoked = ClientRecord { is_revoked: true, ..ClientRecord::default() };
     state.set_client(ClientId(3), revoked, Seq(8));

@@ -3,6 +3,7 @@
 //! The checkpoint interval is 8 and the window 32. So a lost disk that is announced at 1 ends the
 //! epoch at 40.
 
+use quorate_core::crypto::VotingSecret;
 use quorate_core::types::{Epoch, ReplicaId, RequestNumber, Seq, Span, Timestamp};
 use quorate_core::wire::{Blob, List};
 use quorate_message::{
@@ -65,17 +66,20 @@ fn log_holds_no_secret_of_former_epoch() {
     assert_eq!(secrets(&solo.disk), [second, third]);
 }
 
-/// EP-2: a later crash would otherwise lose a key that the replica has announced.
+/// EP-2: the epoch keeps this replica's key, so the old file would look like a current one. But an
+/// old copy of the disk has its next key.
 #[test]
-fn restart_logs_next_secret_that_a_crash_cut_off() {
+fn start_replaces_the_keys_that_a_crash_left_in_the_previous_epoch() {
     let mut solo = Solo::new(2);
-    let both = secrets(&solo.disk);
-    let last = solo.disk.log.iter().rposition(|record| matches!(record, Record::VotingSecret(_)));
-    solo.disk.log.truncate(last.expect("two secrets"));
-    for _ in 0..2 {
-        solo.restart();
-        assert_eq!(secrets(&solo.disk), [&both[..1], &both].concat(), "the last two count");
-    }
+    let before = solo.disk.keys.clone();
+    let (_, proof) = solo.next_epoch(40);
+    solo.peer(0, epoch_proofs(&proof));
+    let after = solo.disk.keys.clone();
+    assert_ne!(secrets_of(&before), secrets_of(&after));
+
+    solo.disk.keys = before;
+    let _ = solo.start();
+    assert_eq!(solo.disk.keys, after);
 }
 
 /// EP-20: an idle cluster stays idle, so the first checkpoint comes first.
@@ -503,7 +507,8 @@ fn crash_at_each_step_of_hand_over_is_harmless() {
     let (_, epoch_proof) = solo.stabilise(40).epoch_proofs.remove(0);
     let after = solo.disk.clone();
     let between = Disk { epoch_proofs: after.epoch_proofs.clone(), ..before.clone() };
-    for (disk, epoch) in [(before, 0), (between, 0), (after, 1)] {
+    let with_old_keys = Disk { keys: before.keys.clone(), ..after.clone() };
+    for (disk, epoch) in [(before, 0), (between, 0), (with_old_keys, 1), (after, 1)] {
         solo.crash();
         solo.disk = disk;
         let _ = solo.start();
@@ -575,7 +580,7 @@ fn replica_that_lost_its_state_does_not_vote_above_the_end_of_the_epoch() {
         solo.advance_to(16);
         solo
     });
-    let certificate = solo.certified(16, donor.disk.states[&Seq(16)].digest());
+    let certificate = solo.certified(16, donor.state_at(16).digest());
     solo.disk.states.clear();
     let mut out = solo.start();
     for seq in [40, 41] {
@@ -600,6 +605,7 @@ fn replica_with_state_of_later_epoch_than_its_log_halts() {
     let _ = end_epoch(&mut solo);
     solo.answer_start();
     solo.advance_to(56);
+    solo.input(Input::Stops);
     solo.disk.log = old_log;
     let _ = solo.start();
     assert_eq!((solo.epoch.number(), solo.executed()), (Epoch::FIRST, 56));
@@ -750,7 +756,7 @@ fn repeated_vote_of_other_replica_causes_no_answers_to_it() {
     solo.order_next_key(1, &next);
     solo.advance_to(40);
     solo.answer_start();
-    let digest = solo.disk.states[&Seq(40)].digest();
+    let digest = solo.state_at(40).digest();
     let vote = solo.checkpoint(2, 40, digest);
     solo.checkpoint_from(0, 40, digest);
     solo.checkpoint_from(2, 40, digest);
@@ -811,11 +817,9 @@ fn waiting_for_keys_takes_few_numbers() {
     assert!(executed <= 50, "{executed} batches in 9 s, with a pause of 250 ms");
 }
 
-/// Whether these are the first records of epoch 1, and no others: the secrets of the current key
-/// and of the next one.
+/// Whether this is the first record of epoch 1, and no other.
 fn begins_next_epoch(log: &[Record]) -> bool {
-    use Record::{Epoch as Of, VotingSecret};
-    matches!(log, [Of(Epoch(1)), VotingSecret(_), VotingSecret(_)])
+    log == [Record::Epoch(Epoch(1))]
 }
 
 const WRONG: Option<Reject> = Some(Reject::WrongNextKey);
@@ -865,12 +869,13 @@ fn announced(out: &Out) -> Vec<Signed<NextKey>> {
     })
 }
 
-fn secrets(disk: &Disk) -> Vec<quorate_core::crypto::VotingSecret> {
-    let secret = |record: &Record| match record {
-        Record::VotingSecret(secret) => Some(secret.clone()),
-        _ => None,
-    };
-    disk.log.iter().filter_map(secret).collect()
+fn secrets(disk: &Disk) -> Vec<VotingSecret> {
+    secrets_of(&disk.keys)
+}
+
+fn secrets_of(keys: &Option<quorate_replica::StoredKeys>) -> Vec<VotingSecret> {
+    let keys = keys.clone().expect("the first start has stored them");
+    keys.current.into_iter().chain([keys.next]).collect()
 }
 
 fn epoch_proofs(epoch_proof: &EpochProof) -> PeerMessage {

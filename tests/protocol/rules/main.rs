@@ -31,6 +31,7 @@ mod rejects;
 mod restart;
 mod restore;
 mod safety;
+mod saved_states;
 mod sessions;
 mod shared_checks;
 mod shares;

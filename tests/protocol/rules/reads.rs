@@ -213,7 +213,7 @@ fn restarted_replica_answers_no_reads_before_executing_its_log() {
     assert_eq!(solo.executed(), 1);
     solo.restart();
     assert_eq!(*solo.participation(), Participation::Voting);
-    assert_eq!(solo.executed(), 0, "the log holds no commit certificates");
+    assert_eq!(solo.executed(), 0, "the commit certificate was not synced");
     assert!(waits(&mut solo));
     assert_eq!(answered(&solo.decide(0, 1, &batch)), 1);
     assert!(!waits(&mut solo));

@@ -200,7 +200,7 @@ fn view_change_signed_during_log_compaction_stays_in_log() {
     let mut solo = Solo::new(3);
     solo.decide_up_to(8);
     solo.peer(1, PeerMessage::Complaint(View(1)));
-    let stable = solo.certified(8, solo.disk.states[&Seq(8)].digest());
+    let stable = solo.certified(8, solo.state_at(8).digest());
     let view_change = solo.view_change_with(ReplicaId(2), 1, Some(stable), Vec::new());
     let out = solo.peer(2, PeerMessage::ViewChange(view_change));
     assert!(out.compaction.is_some());
@@ -277,7 +277,7 @@ fn rejects_damaged_log_record() {
 fn start_fails_if_saved_state_does_not_match_log() {
     let mut solo = Solo::new(1);
     solo.advance_to(8);
-    let state = solo.disk.states[&Seq(8)].clone();
+    let state = solo.state_at(8).clone();
     assert!(start_error(&solo, Some((Seq(8), state.clone()))).is_none());
     assert!(matches!(
         start_error(&solo, Some((Seq(16), state))),
@@ -389,6 +389,7 @@ fn sent_votes(out: &Out) -> Vec<PeerMessage> {
 fn start_error(solo: &Solo, state: Option<(Seq, Tree)>) -> Option<StartError> {
     let mut other = Solo::stopped(solo.id.0, solo.cluster.clone(), solo.settings);
     other.disk.log = solo.disk.log.clone();
+    other.disk.keys = solo.disk.keys.clone();
     other.disk.states = state.into_iter().collect();
     other.try_start().err()
 }

@@ -14,7 +14,7 @@ use quorate_message::origin::{ClientConflict, number_clients};
 use quorate_message::{
     ActiveEpoch, Admins, Batch, BatchItem, EpochProof, Genesis, Origin, PeerMessage, Reject,
 };
-use quorate_replica::{DiskSnapshot, has_voting_key};
+use quorate_replica::{DiskSnapshot, Record};
 use quorate_state::{Base, ClientKeys, ClientRecord, Owner, RawService, Tree};
 use std::sync::Arc;
 use world::solo::Solo;
@@ -42,11 +42,20 @@ fn save(disk: &world::Disk, foreign_proofs: Vec<EpochProof>) -> Vec<LedgerRecord
         epoch_proofs(disk),
         disk.states.clone(),
         foreign_proofs,
-        Vec::new(),
+        disk.history.clone(),
     )
     .expect("an intact disk")
     .records()
     .collect()
+}
+
+fn as_history(ledger: &[LedgerRecord]) -> Vec<Record> {
+    let record = |record: &LedgerRecord| match record.clone() {
+        LedgerRecord::Decided(certificate, batch) => Some(Record::Decided(certificate, batch)),
+        LedgerRecord::Checkpoint(certificate) => Some(Record::Stable(certificate)),
+        _ => None,
+    };
+    ledger.iter().filter_map(record).collect()
 }
 
 fn decided(solo: &Solo, seq: u64, key: &str) -> LedgerRecord {
@@ -228,9 +237,12 @@ fn write_survives_an_epoch_change_that_neither_disk_has_completed() {
     solo.advance_to(32);
     solo.decide_up_to(39);
     solo.decide(0, 40, &write(&solo, 1, "a"));
-    let uncertified = solo.disk.clone();
+    // Damage has taken the last batches, so only the saved state has the write.
+    let mut uncertified = solo.disk.clone();
+    uncertified.log.retain(|record| record.seq() <= Some(Seq(32)));
     solo.stabilise(40);
-    let fetching = world::Disk { states: Default::default(), ..solo.disk.clone() };
+    let fetching =
+        world::Disk { states: Default::default(), history: Vec::new(), ..solo.disk.clone() };
     let proof = save(&fetching, Vec::new());
     let old = save(&uncertified, Vec::new());
     let early = combine(&[&old, &proof], Until::End).expect("it stops before the missing batch");
@@ -268,7 +280,7 @@ fn archive_without_a_state_continues_a_backup_across_an_epoch() {
     let disk = &world.node(world::R0).disk;
     let whole = combine_in(&first_epoch, None, &[&ledger], Until::End).expect("a valid ledger");
     for deleted in [0, 3] {
-        let archive = ledger[deleted..].to_vec();
+        let archive = as_history(&ledger[deleted..]);
         let saved: Vec<_> = DiskSnapshot::new(
             disk.log.clone(),
             epoch_proofs(disk),
@@ -286,7 +298,7 @@ fn archive_without_a_state_continues_a_backup_across_an_epoch() {
     }
 }
 
-/// RS-1, EP-8: there is no archive, and the later of two saved states has no certificate.
+/// RS-1, EP-8: the last write is only prepared.
 #[test]
 fn disk_loses_nothing_by_beginning_epochs_without_their_states() {
     let mut solo = Solo::new(1);
@@ -313,7 +325,7 @@ fn archive_below_the_latest_state_continues_a_backup() {
     world.order(1..=20);
     let ledger = world.ledger(world::R0);
     let disk = &world.node(world::R0).disk;
-    let archive = ledger[3..].to_vec();
+    let archive = as_history(&ledger[3..]);
     let saved: Vec<_> =
         DiskSnapshot::new(disk.log.clone(), Vec::new(), disk.states.clone(), Vec::new(), archive)
             .expect("an intact disk")
@@ -368,11 +380,13 @@ fn restore_does_not_stop_at_a_batch_with_a_wrong_time() {
 #[test]
 fn disk_of_a_recovering_replica_has_no_voting_key() {
     let mut solo = Solo::new(1);
-    assert!(has_voting_key(&solo.disk.log));
+    let has_voting_key =
+        |disk: &world::Disk| disk.keys.as_ref().is_some_and(|keys| keys.current.is_some());
+    assert!(has_voting_key(&solo.disk));
     solo.lose_disk();
     for _ in 0..2 {
         let _ = solo.start();
-        assert!(!has_voting_key(&solo.disk.log));
+        assert!(!has_voting_key(&solo.disk));
     }
 }
 

@@ -178,7 +178,8 @@ impl RawService for DifferentService {
     }
 }
 
-/// S16: later states followed from the wrong one, so the next start must not use them.
+/// S16: the saved state is wrong, and so is all that a start computes from it. The logged batches
+/// are right, and count again on top of the fetched state.
 #[test]
 fn diverged_replica_does_not_restart_from_later_wrong_states() {
     let mut world = World::new(4);
@@ -191,11 +192,8 @@ fn diverged_replica_does_not_restart_from_later_wrong_states() {
         flight.to == R3 && is_checkpoint
     });
     world.order(1..=17);
-    for id in [R0, R1, R2] {
-        world.node_mut(id).holds_saves = true;
-    }
-    world.order(18..=26);
-    assert!(world.node(R3).disk.states.contains_key(&Seq(24)));
+    world.order(18..=22);
+    assert!(world.node(R3).disk.states.contains_key(&Seq(8)));
 
     world.crash(R3);
     world.node_mut(R3).service = Arc::new(KeyValue);
@@ -207,17 +205,13 @@ fn diverged_replica_does_not_restart_from_later_wrong_states() {
     });
     world.start(R3);
     world.pass(Span::seconds(2));
-    assert_eq!(
-        world.replica(3).stable(),
-        Seq(16),
+    assert!(
+        world.replica(3).stable() >= Seq(16),
         "it noticed the divergence and fetched the correct state"
     );
     world.restart(R3);
-    assert_eq!(world.executed()[3], 16);
+    assert!(!world.replica(3).is_diverged());
     world.heal();
-    for id in [R0, R1, R2] {
-        world.release_saves(id);
-    }
     world.pass(Span::seconds(2));
     assert_eq!(world.digests()[3], world.digests()[0]);
 }

@@ -143,7 +143,7 @@ fn rejects_unrequested_state_parts() {
     assert_eq!(behind.solo.peer(from, right).reject(), Some(Reject::Unrequested), "again");
 }
 
-/// SY-3: a slow peer can fetch the whole state, but not hold it in memory for ever.
+/// SY-3: a slow peer can take as long as it likes, while little changes.
 #[test]
 fn state_is_kept_for_the_peer_that_fetches_it() {
     let mut solo = Solo::new(1);
@@ -154,13 +154,75 @@ fn state_is_kept_for_the_peer_that_fetches_it() {
         !out.pick(|message| matches!(message, PeerMessage::Part(..)).then_some(())).is_empty()
     };
     assert!(asks(&mut solo, 2) && asks(&mut solo, 3));
-    for seq in 2..=32 {
+    for seq in 2..=40 {
         solo.pass(Span::seconds(20));
         solo.advance_to(8 * seq);
-        assert_eq!(asks(&mut solo, 2), seq < 32, "checkpoint {seq}");
+        assert!(asks(&mut solo, 2), "checkpoint {seq}");
         assert_eq!(seq == 2 && asks(&mut solo, 3), seq == 2, "replica 3 pauses for too long");
     }
     assert!(!asks(&mut solo, 3) && !asks(&mut solo, 0));
+}
+
+/// SY-3, LG-3: they trickle for ever, while a client overwrites the state that they hold.
+#[test]
+fn state_is_given_up_when_it_holds_too_much_memory() {
+    const VALUES: u64 = 40;
+    let parameters = quorate_message::Parameters {
+        history_bytes: 64 << 10,
+        data_bytes: 512 << 10,
+        ..world::parameters()
+    };
+    let mut solo = Solo::with(4, 1, parameters, Default::default());
+    let mut number = 0;
+    let mut overwrite = |solo: &mut Solo, keys: std::ops::Range<u64>| {
+        for key in keys {
+            number += 1;
+            let operation = world::solo::put(&format!("{key}"), &format!("{number:08000}"));
+            let request = solo.request(0, number, number - 1, &[&operation]);
+            let batch = quorate_message::Batch::new(
+                solo.wall(),
+                vec![quorate_message::BatchItem::Request(request)],
+            );
+            solo.decide(0, number, &batch);
+            if number % 8 == 0 {
+                solo.stabilise(number);
+            }
+        }
+    };
+    let trickle = |solo: &mut Solo| {
+        solo.pass(Span::seconds(6));
+        let root = quorate_state::tree::Path::root;
+        let out = solo.peer(2, PeerMessage::Fetch(Fetch::Part(Seq(VALUES), root(), None, 1)));
+        let has_peer_got =
+            out.pick(|message| matches!(message, PeerMessage::Part(..)).then_some(())).len() == 1;
+        let query = quorate_message::LedgerQuery::Part(Seq(VALUES), root());
+        let out = solo.client(
+            0,
+            quorate_message::ClientMessage::Ledger(quorate_core::types::Nonce(0), query),
+        );
+        let has_client_got = out.after_sync.iter().any(|sent| {
+            matches!(
+                sent,
+                quorate_replica::Outgoing::Client(
+                    _,
+                    quorate_message::ToClient::Ledger(
+                        _,
+                        quorate_message::LedgerResponse::Records(_)
+                    )
+                )
+            )
+        });
+        [has_peer_got, has_client_got]
+    };
+    overwrite(&mut solo, 0..VALUES);
+    for _ in 0..12 {
+        assert_eq!(trickle(&mut solo), [true; 2], "a few keys change, however often");
+        overwrite(&mut solo, 0..8);
+    }
+    overwrite(&mut solo, 0..VALUES);
+    trickle(&mut solo);
+    trickle(&mut solo);
+    assert_eq!(trickle(&mut solo), [false; 2]);
 }
 
 /// SY-2, T4.
@@ -210,7 +272,7 @@ fn only_differing_state_parts_are_fetched() {
 fn others_advance(behind: &mut Behind, seq: u64) -> bool {
     behind.donor.advance_to(seq);
     behind.target = seq;
-    let digest = behind.donor.disk.states[&Seq(seq)].digest();
+    let digest = behind.donor.state_at(seq).digest();
     let certificate = behind.solo.certified(seq, digest);
     let from = behind.solo.others()[0];
     behind.solo.status_from(from, 0, seq, seq);
@@ -253,12 +315,17 @@ fn fetched_state_becomes_stable_although_a_later_one_is_certified_while_it_is_sa
 fn fetched_state_replaces_only_unsaved_states() {
     let mut behind = Behind::new(1);
     behind.finish();
+    behind.solo.settings.replay_bytes = 1;
+    behind.solo.restart();
     behind.solo.holds_saves = true;
     let mut saves = Vec::new();
     for seq in 41..=56 {
         let batch = behind.donor.batch(seq);
         behind.donor.decide(0, seq, &batch);
-        saves.extend(behind.solo.decide(0, seq, &batch).saves);
+        behind.solo.decide(0, seq, &batch);
+        if seq == 48 {
+            saves.extend(behind.solo.stabilise(48).saves);
+        }
     }
     assert!(others_advance(&mut behind, 120));
     behind.finish();
@@ -266,7 +333,7 @@ fn fetched_state_replaces_only_unsaved_states() {
 
     let out = behind.solo.saved(saves[0].clone());
     assert_eq!(out.checkpoints(), [], "no vote for a state that it has dropped");
-    let fetch = Fetch::Part(Seq(40), quorate_state::tree::Path::root(), None, 1 << 18);
+    let fetch = Fetch::Part(Seq(48), quorate_state::tree::Path::root(), None, 1 << 18);
     let out = behind.solo.peer(2, PeerMessage::Fetch(fetch));
     let parts = out.pick(|message| matches!(message, PeerMessage::Part(..)).then_some(()));
     assert_eq!(parts.len(), 1, "it still serves its stable state");
@@ -287,7 +354,7 @@ fn rejects_decided_batches_outside_window() {
 fn batches_chosen_above_window_are_voted_on_when_window_moves() {
     let mut solo = Solo::new(3);
     solo.decide_up_to(8);
-    let digest = solo.disk.states[&Seq(8)].digest();
+    let digest = solo.state_at(8).digest();
     let certificate = solo.certified(8, digest);
     solo.holds_saves = true;
     let batch = solo.batch(36);

@@ -52,7 +52,7 @@ impl Recorder {
         assert_eq!(solo.executed(), seq);
         let certificate = solo.any_committed(0, seq, batch.digest());
         self.records.push(LedgerRecord::Decided(certificate, Some(batch)));
-        if let Some(state) = solo.disk.states.get(&Seq(seq)) {
+        if let Some(state) = solo.replica().checkpoint_state(Seq(seq)) {
             self.records.push(LedgerRecord::Checkpoint(solo.certified(seq, state.digest())));
             solo.stabilise(seq);
         }
@@ -69,7 +69,7 @@ impl Recorder {
     /// The records of the latest stable state.
     pub fn state(&self) -> Vec<LedgerRecord> {
         let seq = self.solo.stable();
-        let tree = &self.solo.disk.states[&Seq(seq)];
+        let tree = self.solo.state_at(seq);
         let head = LedgerRecord::State(Some(self.solo.certified(seq, tree.digest())));
         std::iter::once(head).chain(state_records(tree)).collect()
     }

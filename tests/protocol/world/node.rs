@@ -5,10 +5,11 @@ use quorate_core::crypto::{PublicKey, Signer};
 use quorate_core::types::{Epoch, Instant, Nonce, ReplicaId, Seq, Timestamp};
 use quorate_driver::{Outlet, Stage, Step};
 use quorate_kv::KeyValue;
-use quorate_message::{Author, EpochProof, LedgerRecord, LedgerResponse};
+use quorate_message::{Author, EpochProof, LedgerResponse};
 use quorate_replica::{
     ArchiveRead, Compaction, DeferredAnswer, DiskContents, Durable, Effects, Input, Notice, Now,
-    Outgoing, Participation, Record, Replica, ReplicaSettings, Save, StartError, StartOptions,
+    Outgoing, Participation, RawDisk, Record, Replica, ReplicaSettings, Save, StartError,
+    StartOptions, StoredKeys,
 };
 use quorate_state::{RawService, Tree};
 use quorate_storage::StorageError;
@@ -22,7 +23,13 @@ pub const START_TIME: Timestamp = Timestamp(1_700_000_000_000_000);
 /// The contents of a replica's disk.
 #[derive(Clone, Default)]
 pub struct Disk {
+    /// The records that a start gets.
     pub log: Vec<Record>,
+    /// How many decided batches at the end of the log a crash would lose (ST-7).
+    pub unsynced: usize,
+    /// What only a rescue finds.
+    pub history: Vec<Record>,
+    pub keys: Option<StoredKeys>,
     /// The proofs of all epochs. A crash may leave more of them than the log needs.
     pub epoch_proofs: BTreeMap<Epoch, Arc<EpochProof>>,
     pub states: BTreeMap<Seq, Tree>,
@@ -35,10 +42,42 @@ impl Disk {
     }
 
     fn compact(&mut self, compaction: &Compaction) {
-        let is_above = |record: &Record| record.seq().is_some_and(|seq| seq > compaction.below);
-        self.log.retain(|record| !compaction.begins_epoch && is_above(record));
-        self.log.splice(..0, compaction.head.iter().cloned());
-        self.states = self.states.split_off(&compaction.below);
+        let is_needed = |record: &Record| match record {
+            _ if compaction.begins_epoch => false,
+            Record::Decided(certificate, _) => certificate.seq() > compaction.saved,
+            other => other.seq() > Some(compaction.below),
+        };
+        let (needed, obsolete): (Vec<_>, Vec<_>) =
+            std::mem::take(&mut self.log).into_iter().partition(is_needed);
+        self.log = [compaction.head.clone(), needed].concat();
+        self.history.extend(obsolete);
+        self.history.retain(|record| match record {
+            Record::Decided(certificate, _) => certificate.seq() > compaction.saved,
+            Record::Stable(certificate) => certificate.seq() >= compaction.saved,
+            Record::Prepared(..) => compaction.begins_epoch,
+            _ => false,
+        });
+        self.states = self.states.split_off(&compaction.saved);
+    }
+
+    fn lose_unsynced(&mut self) {
+        for _ in 0..std::mem::take(&mut self.unsynced) {
+            self.log.pop_if(|record| !record.is_awaited());
+        }
+    }
+
+    /// What the storage passes to a start.
+    pub fn raw(&self) -> RawDisk {
+        RawDisk {
+            records: self.log.clone(),
+            keys: self.keys.clone(),
+            epoch_proofs: self
+                .epoch_proofs
+                .values()
+                .map(|proof| EpochProof::clone(proof))
+                .collect(),
+            states: self.states.clone(),
+        }
     }
 }
 
@@ -126,6 +165,12 @@ impl Node {
         self.replica.as_ref().expect("the replica runs")
     }
 
+    /// The state at a recent checkpoint, or a saved one.
+    pub fn state_at(&self, seq: u64) -> &Tree {
+        let held = self.replica.as_ref().and_then(|replica| replica.checkpoint_state(Seq(seq)));
+        held.or(self.disk.states.get(&Seq(seq))).expect("the replica has this state")
+    }
+
     pub fn clock_at(&self, instant: Instant) -> Now {
         let wall = (START_TIME.0 + instant.0).saturating_add_signed(self.wall_offset);
         Now { instant, wall: Timestamp(wall) }
@@ -161,12 +206,10 @@ impl Node {
 
     pub fn try_start(&mut self) -> Result<Out, StartError> {
         self.starts += 1;
-        let Disk { log, epoch_proofs, states } = self.disk.clone();
-        let epoch_proofs = epoch_proofs.into_values().map(Arc::unwrap_or_clone).collect();
-        let disk =
-            DiskContents::verify(Arc::clone(&self.genesis), log, epoch_proofs, states, |epoch| {
-                self.cluster.in_epoch(epoch).verifier
-            });
+        self.disk.lose_unsynced();
+        let disk = DiskContents::verify(Arc::clone(&self.genesis), self.disk.raw(), |epoch| {
+            self.cluster.in_epoch(epoch).verifier
+        });
         let disk = disk.expect("the log and the epoch proofs are valid");
         self.cluster = self.cluster.in_epoch(disk.epoch());
         let options = StartOptions {
@@ -267,7 +310,7 @@ impl Outlet for Recorder<'_> {
     }
 }
 
-/// The archive is disabled.
+/// Followers get no history.
 impl quorate_driver::Disk for Recorder<'_> {
     fn add_epoch_proof(&mut self, epoch: Epoch, proof: &EpochProof) -> Result<(), StorageError> {
         let proof = Arc::new(proof.clone());
@@ -286,7 +329,14 @@ impl quorate_driver::Disk for Recorder<'_> {
         {
             self.node.disk.compact(compaction);
         }
-        self.node.disk.log.extend_from_slice(records);
+        let disk = &mut self.node.disk;
+        if compaction.is_some() {
+            disk.unsynced = 0;
+        }
+        for record in records {
+            disk.log.push(record.clone());
+            disk.unsynced = if record.is_awaited() { 0 } else { disk.unsynced + 1 };
+        }
         self.out.compaction = compaction;
         self.out.records = records.to_vec();
         Ok(())
@@ -302,7 +352,10 @@ impl quorate_driver::Disk for Recorder<'_> {
         self.out.saves.push(save);
     }
 
-    fn append_to_archive(&mut self, _: Vec<LedgerRecord>, _: bool) {}
+    fn store_keys(&mut self, keys: &StoredKeys) -> Result<(), StorageError> {
+        self.node.disk.keys = Some(keys.clone());
+        Ok(())
+    }
 
     fn read_archive(&mut self, read: ArchiveRead) -> DeferredAnswer {
         read.answer(|_| LedgerResponse::Gone)

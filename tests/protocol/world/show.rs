@@ -368,9 +368,10 @@ impl World {
                 format!("evidence against {:?}: {}", found.accused(), evidence(found))
             }
             Record::Epoch(epoch) => format!("epoch {epoch}"),
-            Record::VotingSecret(_) => "voting secret".to_string(),
             Record::Reserved(view, up_to) => format!("reserved in {view} up to {up_to}"),
-            Record::Retained(_) => "retained from an earlier epoch".into(),
+            Record::Decided(proof, _) => {
+                self.vote("decided", proof.view(), proof.seq(), proof.digest())
+            }
             Record::Complaint(view) => format!("complaint for {view}"),
         }
     }

@@ -260,7 +260,7 @@ impl Solo {
 
     /// The other replicas sign the same state as this replica, so its checkpoint becomes stable.
     pub fn stabilise(&mut self, seq: u64) -> Out {
-        let digest = self.disk.states[&Seq(seq)].digest();
+        let digest = self.state_at(seq).digest();
         let certificate = self.certified(seq, digest);
         self.peer(self.others()[0], PeerMessage::Stable(certificate))
     }
@@ -607,7 +607,7 @@ impl Behind {
             }
         }
         let target = 40;
-        let digest = donor.disk.states[&Seq(target)].digest();
+        let digest = donor.state_at(target).digest();
         let certificate = solo.certified(target, digest);
         let from = solo.others()[0];
         solo.status_from(from, 0, target, target);
@@ -620,7 +620,7 @@ impl Behind {
 
     /// The correct part.
     pub fn part(&self, path: &Path) -> PeerMessage {
-        let tree = &self.donor.disk.states[&Seq(self.target)];
+        let tree = self.donor.state_at(self.target);
         let part = tree.part(path, 256 << 10).expect("the donor has it");
         PeerMessage::Part(Seq(self.target), path.clone(), part)
     }

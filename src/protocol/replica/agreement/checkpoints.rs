@@ -2,63 +2,39 @@
 //!
 //! A checkpoint takes these steps at one replica:
 //!
-//! 1. Execution reaches its number, and the state is written in the background
+//! 1. Execution reaches its number, and another thread hashes the state
 //!    ([`Replica::on_own_checkpoint`]).
-//! 2. The state is on disk, and the replica votes for its digest
+//! 2. The state is **durable**: a start could reproduce it. Usually the log is enough for that, and
+//!    [`saved_states`](super::saved_states) says when it is not. The replica votes for the digest
 //!    ([`Replica::vote_for_checkpoint`]).
 //! 3. A quorum of votes match, so the checkpoint is **certified** ([`Replica::learn_certificate`]).
 //!    At a slow replica, that may happen before the first two steps.
-//! 4. The replica has both the certificate and the saved state, so the checkpoint is **stable**
+//! 4. The replica has both the certificate and the durable state, so the checkpoint is **stable**
 //!    here ([`Replica::advance_stable`]). If the two differ, the replica has **diverged**, and
 //!    fetches the certified state.
 
+use super::saved_states::{Milestone, SavedStates};
 use super::tally::{Counted, Tally};
-use crate::serve::deferred::DeferredAnswer;
 use crate::sync::fetches::{Missing, Whereabouts};
-use crate::{Notice, Record, Replica, Save, To};
-use quorate_core::types::{ClientId, Digest, Instant, ReplicaId, Seq, Span};
-use quorate_message::{
-    Checkpoint, CheckpointCertificate, LedgerRecord, PeerMessage, Reject, Signed, Verified,
-};
+use crate::{Chore, Notice, Record, Replica, Save, To};
+use quorate_core::types::{Digest, ReplicaId, Seq};
+use quorate_message::{Checkpoint, CheckpointCertificate, PeerMessage, Reject, Signed, Verified};
 use quorate_state::Tree;
 use std::collections::BTreeMap;
 use std::mem;
 
 /// This replica's state at a checkpoint.
 struct OwnCheckpoint {
-    digest: Digest,
+    state: Milestone,
     tree: Tree,
-    /// Whether the state can be restored from this replica's disk.
-    saved: bool,
+    /// Whether a start can reproduce the state from this replica's disk.
+    is_durable: bool,
 }
 
-/// Maximum time for which a replica keeps a state for a peer that fetches it (SY-3).
-const MAX_FETCH_TIME: Span = Span::seconds(600);
-
-/// A state is no longer kept if the peer has not asked for this time.
-const MAX_FETCH_PAUSE: Span = Span::seconds(30);
-
-/// The same for clients. It is shorter, because other clients may wait for the place.
-const MAX_CLIENT_PAUSE: Span = Span::seconds(10);
-
-/// Maximum states that a replica keeps for all clients together (LG-3).
-const MAX_CLIENT_STATES: usize = 2;
-
-/// Who fetches a state.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Fetcher {
-    Peer(ReplicaId),
-    /// All clients that download this checkpoint, and the first of them.
-    Clients(Seq, ClientId),
-}
-
-/// A state that a peer or client fetches.
-struct FetchedState {
-    seq: Seq,
+/// A state whose digest is being computed.
+struct UnhashedCheckpoint {
     tree: Tree,
-    /// When the state was last one of this replica's own checkpoints.
-    held_at: Instant,
-    asked_at: Instant,
+    effort: u64,
 }
 
 /// The checkpoints of this replica and of its peers.
@@ -73,11 +49,11 @@ pub(crate) struct Checkpoints {
     /// not count. The new members sign it again, so that they can prove the state to clients, and
     /// so that departing members know that they may stop (EP-7).
     pub(crate) certificate: Option<Verified<CheckpointCertificate>>,
-    /// The highest certificate seen. The stable checkpoint may be lower, until this replica has the
-    /// state on disk.
+    /// The highest certificate seen. The stable checkpoint may be lower, until this replica has a
+    /// durable state there.
     best: Option<Verified<CheckpointCertificate>>,
     /// Certificates that `best` has replaced, and that of a fetched state. On a slow disk, `best`
-    /// is always ahead of the saved states, so only these can become stable.
+    /// is always ahead of the durable states, so only these can become stable.
     superseded: BTreeMap<Seq, Verified<CheckpointCertificate>>,
     /// This replica's states at checkpoints.
     ///
@@ -86,10 +62,10 @@ pub(crate) struct Checkpoints {
     own: BTreeMap<Seq, OwnCheckpoint>,
     /// The checkpoint of the last state that this replica has fetched in this epoch.
     last_fetched: Seq,
-    /// The state that each peer fetches. It shares memory with the own states.
-    fetched: BTreeMap<Fetcher, FetchedState>,
-    /// States that peers no longer fetch, to be freed.
-    unused: Vec<FetchedState>,
+    unhashed: BTreeMap<Seq, UnhashedCheckpoint>,
+    /// The effort to execute all batches again that this process has executed (CP-7).
+    effort: u64,
+    pub(crate) saved: SavedStates,
     /// The votes on checkpoints within the window; at most two for each replica and checkpoint.
     votes: BTreeMap<Seq, Tally<Checkpoint>>,
     /// Whether this replica's state differs from a certified one.
@@ -100,18 +76,24 @@ pub(crate) struct Checkpoints {
 }
 
 impl Checkpoints {
-    /// Begins an epoch at its first checkpoint. Keeps this replica's own states and those that
-    /// peers fetch, unless they may be wrong.
+    /// Begins an epoch at its first checkpoint. Keeps this replica's own states, unless they may be
+    /// wrong.
     pub(crate) fn begin_epoch(&mut self, start: Seq) {
         if self.diverged {
             self.own.clear();
-            self.unused.extend(mem::take(&mut self.fetched).into_values());
+            self.saved.forget_all();
         }
+        self.saved.forget_below(start);
+
+        // Only the first state of the epoch can still become durable.
+        self.own.retain(|seq, own| own.is_durable || *seq >= start);
+        self.unhashed.retain(|seq, _| *seq >= start && !self.diverged);
         *self = Checkpoints {
             stable: start,
             own: mem::take(&mut self.own),
-            fetched: mem::take(&mut self.fetched),
-            unused: mem::take(&mut self.unused),
+            unhashed: mem::take(&mut self.unhashed),
+            effort: self.effort,
+            saved: mem::take(&mut self.saved),
             diverged: self.diverged,
             ..Checkpoints::default()
         };
@@ -124,14 +106,35 @@ impl Checkpoints {
     /// Whether the stable checkpoint is the latest one that this replica knows.
     pub(crate) fn is_settled(&self) -> bool {
         self.highest_certified() == self.stable
+            && self.unhashed.is_empty()
             && self.own.keys().next_back().is_none_or(|seq| *seq <= self.stable)
     }
 
-    /// Keeps this replica's state at a checkpoint. Returns its digest.
-    pub(crate) fn add_state(&mut self, seq: Seq, tree: Tree, saved: bool) -> Digest {
-        let digest = tree.digest();
-        self.own.insert(seq, OwnCheckpoint { digest, tree, saved });
-        digest
+    pub(crate) fn add_effort(&mut self, effort: u64) {
+        self.effort += effort;
+    }
+
+    /// Keeps this replica's state at a checkpoint. It is not durable yet.
+    fn add_state(&mut self, seq: Seq, tree: Tree, effort: u64) -> Milestone {
+        let state = Milestone { seq, digest: tree.digest(), effort };
+        self.own.insert(seq, OwnCheckpoint { state, tree, is_durable: false });
+        state
+    }
+
+    /// Keeps a state that a start has found on disk.
+    pub(crate) fn restore_saved_state(&mut self, seq: Seq, tree: Tree, epoch_start: Seq) {
+        let state = Milestone { seq, digest: tree.digest(), effort: self.effort };
+        self.own.insert(seq, OwnCheckpoint { state, tree, is_durable: true });
+        if seq >= epoch_start {
+            self.saved.restore(state);
+        }
+    }
+
+    /// Keeps a state that a start has computed from the log.
+    pub(crate) fn restore_replayed_state(&mut self, seq: Seq, tree: Tree) {
+        if seq >= self.stable {
+            self.add_state(seq, tree, self.effort);
+        }
     }
 
     /// This replica's state at a checkpoint, if it is still held.
@@ -139,40 +142,50 @@ impl Checkpoints {
         self.own.get(&seq).map(|own| &own.tree)
     }
 
+    /// This replica's latest state at a checkpoint.
+    pub(crate) fn latest_state(&self) -> Option<&Tree> {
+        self.own.values().next_back().map(|own| &own.tree)
+    }
+
+    /// Whether a tree is a snapshot of one of this replica's states.
+    pub(crate) fn has_tree(&self, tree: &Tree) -> bool {
+        self.own.values().any(|own| own.tree.ptr_eq(tree))
+    }
+
     /// The numbers of this replica's states.
     pub(crate) fn states(&self) -> Vec<Seq> {
         self.own.keys().copied().collect()
     }
 
-    /// Whether this replica can restore the stable state, or a later one, from its own disk.
-    pub(crate) fn is_stable_state_saved(&self) -> bool {
+    /// Whether this replica can reproduce the stable state, or a later one, from its own disk.
+    pub(crate) fn is_stable_state_durable(&self) -> bool {
         if self.stable == Seq::GENESIS {
             return true;
         }
-        !self.diverged && self.own.range(self.stable..).any(|(_, own)| own.saved)
+        !self.diverged && self.own.range(self.stable..).any(|(_, own)| own.is_durable)
     }
 
     /// Whether this replica can restore a state from its own disk. True if there was no checkpoint
     /// yet.
     pub(crate) fn has_any_state_saved(&self) -> bool {
-        self.highest_certified() == Seq::GENESIS || self.last_saved() > Seq::GENESIS
+        self.highest_certified() == Seq::GENESIS || self.last_durable() > Seq::GENESIS
     }
 
-    /// Whether this replica's disk has the state of a certificate.
-    pub(crate) fn has_saved(&self, certificate: &CheckpointCertificate) -> bool {
+    /// Whether this replica can reproduce the state of a certificate from its own disk.
+    fn has_durable(&self, certificate: &CheckpointCertificate) -> bool {
         let own = self.own.get(&certificate.seq());
-        own.is_some_and(|own| own.saved && own.digest == certificate.digest())
+        own.is_some_and(|own| own.is_durable && own.state.digest == certificate.digest())
     }
 
     /// Whether the disk has the last fetched state, or a later one. True if no state was fetched.
     pub(crate) fn is_fetched_state_saved(&self) -> bool {
-        self.last_saved() >= self.last_fetched
+        self.last_durable() >= self.last_fetched
     }
 
-    /// The latest state that this replica can restore from its own disk.
-    fn last_saved(&self) -> Seq {
+    /// The latest state that this replica can reproduce from its own disk.
+    fn last_durable(&self) -> Seq {
         let mut own = self.own.iter().rev();
-        own.find(|(_, own)| own.saved).map_or(Seq::GENESIS, |(seq, _)| *seq)
+        own.find(|(_, own)| own.is_durable).map_or(Seq::GENESIS, |(seq, _)| *seq)
     }
 
     /// Whether a number may get a checkpoint certificate that this replica lacks.
@@ -183,82 +196,12 @@ impl Checkpoints {
     /// The number of states, certificates and votes held.
     pub(crate) fn held(&self) -> usize {
         let votes = self.votes.values().map(Tally::held).sum::<usize>();
-        self.own.len() + self.fetched.len() + self.superseded.len() + votes
+        self.own.len() + self.unhashed.len() + self.superseded.len() + votes
     }
 
-    /// The states that are not on disk yet.
-    pub(crate) fn unsaved(&self) -> impl Iterator<Item = Seq> {
-        self.own.iter().filter(|(_, own)| !own.saved).map(|(seq, _)| *seq)
-    }
-
-    /// The state at a checkpoint, for a peer that fetches it. From the first request on, it is kept
-    /// for that peer.
-    pub(crate) fn state_for(&mut self, peer: ReplicaId, seq: Seq, now: Instant) -> Option<Tree> {
-        self.keep_state(Fetcher::Peer(peer), seq, now)
-    }
-
-    /// The state at a checkpoint, for a client that downloads it.
-    ///
-    /// Keeping an old state costs memory, so all clients share [`MAX_CLIENT_STATES`] places (LG-3).
-    /// A client without a place is served only while the state is one of this replica's own.
-    pub(crate) fn state_for_client(
-        &mut self,
-        client: ClientId,
-        seq: Seq,
-        now: Instant,
-    ) -> Option<Tree> {
-        let places: Vec<(Seq, ClientId)> = self
-            .fetched
-            .keys()
-            .filter_map(|fetcher| match *fetcher {
-                Fetcher::Clients(kept, occupant) => Some((kept, occupant)),
-                Fetcher::Peer(_) => None,
-            })
-            .collect();
-        if let Some(&(_, occupant)) = places.iter().find(|(kept, _)| *kept == seq) {
-            return self.keep_state(Fetcher::Clients(seq, occupant), seq, now);
-        }
-        let tree = self.state(seq)?.clone();
-        if let Some(&(latest, occupant)) = places.get(MAX_CLIENT_STATES - 1) {
-            // All places are taken. If one client has them all, it must give one up to another.
-            let has_all_places = places.iter().all(|(_, other)| *other == occupant);
-            if occupant == client || !has_all_places {
-                return Some(tree);
-            }
-            self.unused.extend(self.fetched.remove(&Fetcher::Clients(latest, occupant)));
-        }
-        self.keep_state(Fetcher::Clients(seq, client), seq, now)
-    }
-
-    fn keep_state(&mut self, fetcher: Fetcher, seq: Seq, now: Instant) -> Option<Tree> {
-        if let Some(own) = self.own.get(&seq) {
-            let tree = own.tree.clone();
-            let fetched = FetchedState { seq, tree: tree.clone(), held_at: now, asked_at: now };
-            let former = self.fetched.insert(fetcher, fetched);
-            // To free a state that is still an own one costs nothing.
-            let is_unused = |former: &FetchedState| !self.own.contains_key(&former.seq);
-            self.unused.extend(former.filter(is_unused));
-            return Some(tree);
-        }
-        let fetched = self.fetched.get_mut(&fetcher).filter(|fetched| fetched.seq == seq)?;
-        fetched.asked_at = now;
-        Some(fetched.tree.clone())
-    }
-
-    /// Takes the states that peers no longer fetch, or have fetched for too long.
-    fn take_unused_states(&mut self, now: Instant) -> Vec<FetchedState> {
-        let is_used = |(fetcher, fetched): &(Fetcher, FetchedState)| {
-            let max_pause = match fetcher {
-                Fetcher::Peer(_) => MAX_FETCH_PAUSE,
-                Fetcher::Clients(..) => MAX_CLIENT_PAUSE,
-            };
-            now.since(fetched.held_at) < MAX_FETCH_TIME && now.since(fetched.asked_at) < max_pause
-        };
-        let fetched = mem::take(&mut self.fetched).into_iter();
-        let (used, unused): (BTreeMap<_, _>, BTreeMap<_, _>) = fetched.partition(is_used);
-        self.fetched = used;
-        self.unused.extend(unused.into_values());
-        mem::take(&mut self.unused)
+    /// The states that are not durable yet.
+    pub(crate) fn undurable(&self) -> impl Iterator<Item = Seq> {
+        self.own.iter().filter(|(_, own)| !own.is_durable).map(|(seq, _)| *seq)
     }
 
     /// The highest number with a checkpoint certificate.
@@ -290,14 +233,14 @@ impl Checkpoints {
         self.votes.get(&self.stable)?.vote_of(by).map(|vote| &**vote)
     }
 
-    /// Returns the missing own vote for a checkpoint with a saved state (CP-1).
+    /// Returns the missing own vote for a checkpoint with a durable state (CP-1).
     fn owed_vote(&self, seq: Seq, by: ReplicaId) -> Option<Checkpoint> {
-        // Others delete their logs because of our vote. If we signed a state that is only in
+        // Others forget their certificates because of our vote. If we signed a state that is only in
         // memory, a power failure of all replicas could destroy its last copy.
-        let own = self.own.get(&seq).filter(|own| own.saved)?;
+        let own = self.own.get(&seq).filter(|own| own.is_durable)?;
         let has_voted = self.votes.get(&seq).is_some_and(|tally| tally.vote_of(by).is_some());
         let is_owed = !self.diverged && !has_voted && seq != Seq::GENESIS && self.is_open(seq);
-        is_owed.then_some(Checkpoint { seq, digest: own.digest, by })
+        is_owed.then_some(Checkpoint { seq, digest: own.state.digest, by })
     }
 
     /// Keeps a certificate if it is the highest so far. Returns whether it is.
@@ -320,27 +263,29 @@ impl Checkpoints {
     /// Returns the highest certificate that this replica can act on, and the digest of its own
     /// state at that number.
     ///
-    /// A different state shows a divergence immediately. An equal one counts only when it is on
-    /// disk, because the log up to it is then deleted.
+    /// A different state shows a divergence immediately. An equal one counts only when it is
+    /// durable, because the certificates up to it are then forgotten.
     fn find_comparable(&self) -> Option<(Verified<CheckpointCertificate>, Digest)> {
         let highest_first = self.best.iter().chain(self.superseded.values().rev());
         highest_first
             .filter(|certificate| certificate.seq() > self.stable)
             .filter_map(|certificate| Some((certificate, self.own.get(&certificate.seq())?)))
-            .find(|(certificate, own)| own.saved || own.digest != certificate.digest())
-            .map(|(certificate, own)| (certificate.clone(), own.digest))
+            .find(|(certificate, own)| own.is_durable || own.state.digest != certificate.digest())
+            .map(|(certificate, own)| (certificate.clone(), own.state.digest))
     }
 
-    /// Makes a checkpoint stable, and drops the older ones.
-    fn advance(&mut self, certificate: Verified<CheckpointCertificate>) {
+    /// Makes a checkpoint stable, and returns the states that are no longer needed.
+    fn advance(&mut self, certificate: Verified<CheckpointCertificate>) -> Vec<Tree> {
         let seq = certificate.seq();
         let previous = self.stable;
         assert!(seq > previous, "the stable checkpoint never decreases");
         self.stable = seq;
+        self.saved.on_certificate(&certificate);
         self.certificate = Some(certificate);
         self.superseded.retain(|number, _| *number > seq);
-        self.own.retain(|number, _| *number >= previous);
         self.votes.retain(|number, _| *number > seq);
+        let kept = self.own.split_off(&previous);
+        mem::replace(&mut self.own, kept).into_values().map(|own| own.tree).collect()
     }
 
     /// Restores a stable checkpoint from the log.
@@ -353,12 +298,12 @@ impl Checkpoints {
     }
 
     /// Keeps a fetched state, which ends a divergence. Drops the own states that may be wrong, and
-    /// those that are not on disk yet (SY-4).
-    pub(crate) fn add_fetched_state(
+    /// those that are not durable yet (SY-4).
+    fn add_fetched_state(
         &mut self,
         certificate: Verified<CheckpointCertificate>,
         tree: Tree,
-    ) {
+    ) -> Milestone {
         let seq = certificate.seq();
         let had_diverged = mem::take(&mut self.diverged);
         self.own.retain(|number, _| *number < seq);
@@ -366,51 +311,108 @@ impl Checkpoints {
             // We do not know where the error began. Only certified states are known to be right.
             self.own.retain(|number, _| *number <= self.stable);
         }
-        // Dropping an unsaved state is safe, as is a crash before its write. This replica has not
+        // To drop a state that is not durable is safe. This replica has not
         // voted for it (CP-1), and has deleted no log record because of it (CP-2). Nobody needs
         // that vote any more, because a quorum has certified the fetched state.
-        self.own.retain(|_, own| own.saved);
-        self.add_state(seq, tree, false);
+        self.own.retain(|_, own| own.is_durable);
+        self.unhashed.clear();
+        self.saved.forget_all();
         self.last_fetched = seq;
         // A higher certificate may come before the state is on disk, so this one must stay.
         // Otherwise, a replica that fetches or saves states more slowly than its peers make them
         // would never have a stable checkpoint.
         self.superseded.insert(seq, certificate);
+        self.add_state(seq, tree, self.effort)
     }
 }
 
 impl Replica {
-    /// Saves this replica's state at a checkpoint. Its vote follows when the state is on disk
-    /// (CP-1).
+    /// Has this replica's state at a checkpoint hashed. Execution continues meanwhile.
     pub(crate) fn on_own_checkpoint(&mut self, seq: Seq, tree: Tree) {
-        let digest = self.checkpoints.add_state(seq, tree.clone(), false);
-        self.out.save(Save { seq, digest, tree, is_fetched: false });
-        self.compare_with_certificates();
+        self.out.chore(Chore::hash(seq, tree.clone()));
+        let effort = self.checkpoints.effort;
+        self.checkpoints.unhashed.insert(seq, UnhashedCheckpoint { tree, effort });
+    }
+
+    /// Continues with the states up to a checkpoint, which was just hashed.
+    pub(crate) fn on_state_hashed(&mut self, seq: Seq) {
+        let later = self.checkpoints.unhashed.split_off(&seq.next());
+        let hashed = mem::replace(&mut self.checkpoints.unhashed, later);
+        for (seq, UnhashedCheckpoint { tree, effort }) in hashed {
+            self.checkpoints.add_state(seq, tree, effort);
+        }
+        self.advance_checkpoints();
+    }
+
+    /// Saves a fetched state. Later ones become durable only when it is on disk (CP-6).
+    pub(crate) fn on_fetched_state(
+        &mut self,
+        certificate: Verified<CheckpointCertificate>,
+        tree: Tree,
+    ) {
+        let state = self.checkpoints.add_fetched_state(certificate, tree.clone());
+        self.checkpoints.saved.begin_saving(state);
+        self.out.save(Save { seq: state.seq, digest: state.digest, tree, is_fetched: true });
     }
 
     /// Handles the report that the state at a checkpoint is on disk.
     pub(crate) fn on_state_saved(&mut self, seq: Seq, digest: Digest) {
-        // A state transfer may have replaced a wrong state at this number while it was being
-        // written. The report for that one must not mark the new one as saved.
-        let own = self.checkpoints.own.get_mut(&seq).filter(|own| own.digest == digest);
-        let Some(own) = own else { return };
-        own.saved = true;
-        self.vote_for_checkpoint(seq);
-        self.compare_with_certificates();
-        self.try_begin_voting();
+        let stable = self.stable();
+        if self.checkpoints.saved.on_saved(seq, digest, stable) {
+            self.is_compaction_due |= self.checkpoints.saved.certified() == seq;
+            self.advance_checkpoints();
+            self.try_begin_voting();
+        }
     }
 
-    /// Frees the states that peers no longer fetch. Each may hold millions of overwritten entries,
-    /// so another thread does it, as an answer to this replica itself without a message.
-    pub(crate) fn free_unused_states(&mut self) {
-        let states = self.checkpoints.take_unused_states(self.now.instant);
-        if !states.is_empty() {
-            let free = move || {
-                drop(states);
-                Vec::new()
-            };
-            self.out.defer_answer(DeferredAnswer::to_replica(self.id, self.epoch.number(), free));
+    /// Takes each step that has become possible for this replica's own states.
+    fn advance_checkpoints(&mut self) {
+        for seq in self.make_states_durable() {
+            self.vote_for_checkpoint(seq);
         }
+        self.compare_with_certificates();
+        self.save_stable_state(self.settings.replay_bytes);
+    }
+
+    /// Saves the states that the log cannot reproduce (CP-6). Returns those that have become
+    /// durable.
+    pub(crate) fn make_states_durable(&mut self) -> Vec<Seq> {
+        if self.checkpoints.diverged {
+            return Vec::new();
+        }
+        let stable = self.checkpoints.own.get(&self.stable()).map(|own| own.state);
+        let limit = self.settings.replay_bytes;
+        let is_overdue =
+            stable.is_some_and(|stable| self.checkpoints.saved.is_overdue(stable, limit));
+
+        let mut durable = Vec::new();
+        for seq in Vec::from_iter(self.checkpoints.undurable()) {
+            let ends_epoch = self.epoch_end() == Some(seq);
+            if self.checkpoints.saved.must_save(seq, ends_epoch) {
+                self.save_own_state(seq);
+            }
+            let must_wait = is_overdue && seq > self.stable();
+            if !must_wait && self.checkpoints.saved.reproduces(seq, ends_epoch) {
+                self.checkpoints.own.entry(seq).and_modify(|own| own.is_durable = true);
+                durable.push(seq);
+            }
+        }
+        durable
+    }
+
+    /// Saves the stable state if a start would have to replay this much to reach it (CP-7).
+    pub(crate) fn save_stable_state(&mut self, limit: u64) {
+        let Some(own) = self.checkpoints.own.get(&self.stable()) else { return };
+        if !self.checkpoints.diverged && self.checkpoints.saved.is_due(own.state, limit) {
+            self.save_own_state(self.stable());
+        }
+    }
+
+    fn save_own_state(&mut self, seq: Seq) {
+        let own = &self.checkpoints.own[&seq];
+        self.checkpoints.saved.begin_saving(own.state);
+        let digest = own.state.digest;
+        self.out.save(Save { seq, digest, tree: own.tree.clone(), is_fetched: false });
     }
 
     pub(crate) fn vote_for_checkpoint(&mut self, seq: Seq) {
@@ -487,7 +489,7 @@ impl Replica {
 
     /// Compares this replica's states with the certificates, the highest first.
     ///
-    /// An equal state that is on disk makes its checkpoint stable (CP-2). A different one means
+    /// An equal state that is durable makes its checkpoint stable (CP-2). A different one means
     /// that this replica has diverged (CP-5).
     fn compare_with_certificates(&mut self) {
         let Some((certificate, own)) = self.checkpoints.find_comparable() else { return };
@@ -520,7 +522,7 @@ impl Replica {
     ///
     /// The last checkpoint of an epoch begins the next one.
     fn advance_stable(&mut self, certificate: Verified<CheckpointCertificate>) {
-        assert!(self.checkpoints.has_saved(&certificate), "the state must replace the deleted log");
+        assert!(self.checkpoints.has_durable(&certificate), "the state must replace the votes");
 
         // Our callers still work with the slots of this epoch, so the next one begins only when
         // the current input is handled.
@@ -529,7 +531,6 @@ impl Replica {
             return;
         }
         let seq = certificate.seq();
-        self.out.archive(LedgerRecord::Checkpoint(CheckpointCertificate::clone(&certificate)));
         self.out.notice(Notice::Stable(seq, certificate.digest()));
         self.out.record(Record::Stable(CheckpointCertificate::clone(&certificate)));
 
@@ -539,7 +540,8 @@ impl Replica {
         }
         self.watchdog.on_stable_checkpoint();
 
-        self.checkpoints.advance(certificate);
+        let old_states = self.checkpoints.advance(certificate);
+        self.out.chore(Chore::free(old_states));
         self.entries.remove_through(seq);
         self.views.remove_through(seq);
 
@@ -551,7 +553,8 @@ impl Replica {
 
         self.delete_unused_batches();
         self.forget_settled_votes();
-        self.compact_below = Some(seq);
+        self.is_compaction_due = true;
+        self.save_stable_state(self.settings.replay_bytes);
         self.advance_all_slots();
         self.propose();
     }
@@ -566,7 +569,11 @@ impl Replica {
     /// items that are no longer needed.
     pub(crate) fn delete_unused_batches(&mut self) {
         let accepted = self.views.accepted(Seq::GENESIS).map(|(_, digest)| digest);
-        let needed = self.entries.remove_unused_batches(accepted);
+        let needed = self.entries.needed_batches(accepted);
+        let unused = self.entries.take_batches_except(&needed);
+        if !unused.is_empty() {
+            self.out.chore(Chore::free(unused));
+        }
         let stable = self.stable();
         let is_active = self.is_active();
         self.fetches.retain(|item| match item {
@@ -587,44 +594,18 @@ mod audit {
     impl Audited for Checkpoints {
         fn audit(&self, audit: &mut Audit) {
             fields!(audit, self => Checkpoints {
-                counted: superseded, own, votes, fetched, unused;
-                single: certificate, best, last_of_epoch;
-                fixed: stable, last_fetched, diverged;
-            });
-            let Scale { checkpoints, replicas, .. } = audit.scale;
+                           counted: superseded, own, unhashed, votes;
+            audited: saved;
+                           single: certificate, best, last_of_epoch;
+                           fixed: stable, last_fetched, effort, diverged;
+                       });
+            let Scale { checkpoints, .. } = audit.scale;
             audit.at_most("superseded certificates", superseded.len(), checkpoints);
             // The states since the previous stable checkpoint stay, for peers that still fetch one.
             audit.at_most("own checkpoints", own.len(), 2 * checkpoints);
             audit.at_most("checkpoints with votes", votes.len(), checkpoints);
-            audit.at_most(
-                "states for fetchers",
-                fetched.len(),
-                replicas + audit.scale.clients * MAX_CLIENT_STATES,
-            );
-            audit.one_per_replica("states that fetchers have left", unused.len());
+            audit.at_most("unhashed states", unhashed.len(), checkpoints);
             votes.audit(audit);
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// LG-3
-    #[test]
-    fn one_client_cannot_occupy_all_places_for_states() {
-        let mut checkpoints = Checkpoints::default();
-        let downloads = [(0, 1), (0, 2), (1, 3), (0, 4), (2, 5)];
-        let ask = |checkpoints: &mut Checkpoints, (client, seq)| {
-            checkpoints.state_for_client(ClientId(client), Seq(seq), Instant(0)).is_some()
-        };
-        for download in downloads {
-            checkpoints.add_state(Seq(download.1), Tree::new(), true);
-            assert!(ask(&mut checkpoints, download));
-        }
-        checkpoints.own.clear();
-        let kept = downloads.map(|download| ask(&mut checkpoints, download));
-        assert_eq!(kept, [true, false, true, false, false]);
     }
 }

@@ -5,7 +5,6 @@
 //! execute, and convince peers that are behind.
 
 use super::slot::Slot;
-use crate::effects::Record;
 use quorate_core::types::{Committee, Digest, Seq};
 use quorate_message::batch::NULL;
 use quorate_message::transport::SMALL_BYTES;
@@ -50,26 +49,6 @@ impl Entries {
         self.prepared.values()
     }
 
-    /// Returns the log record for a certificate and its batch, or none if the log has both.
-    ///
-    /// Batches are large, so each is logged only once, however many views prepare it.
-    pub(super) fn prepared_record(
-        &self,
-        certificate: &Verified<PreparedCertificate>,
-        is_logged_with_proposal: bool,
-    ) -> Option<Record> {
-        let digest = certificate.digest();
-        let logged = self.prepared(certificate.seq()).filter(|logged| logged.digest() == digest);
-
-        // After a restart, this replica sends the commits for its logged certificates again.
-        if logged.is_some_and(|logged| logged.view() == certificate.view()) {
-            return None;
-        }
-        let is_batch_logged = is_logged_with_proposal || logged.is_some();
-        let batch = if is_batch_logged { None } else { self.batch(digest).cloned() };
-        Some(Record::Prepared(certificate.clone().into_inner(), batch))
-    }
-
     /// Stores a prepared certificate, unless one of the same or a higher view is known.
     ///
     /// The highest view must win. A view-change with an older certificate could revive a batch that
@@ -106,7 +85,7 @@ impl Entries {
         self.decided_through
     }
 
-    pub(super) fn add_decided(&mut self, certificate: Verified<CommitCertificate>) {
+    pub(crate) fn add_decided(&mut self, certificate: Verified<CommitCertificate>) {
         let earlier = self.decided.insert(certificate.seq(), certificate);
         assert!(earlier.is_none(), "a decision is never replaced");
         self.advance_decided_through();
@@ -182,17 +161,20 @@ impl Entries {
         self.advance_decided_through();
     }
 
-    /// Deletes the batches that neither a certificate nor an accepted proposal names. Returns the
-    /// digests of all others, even if their batches are missing.
-    pub(crate) fn remove_unused_batches(
-        &mut self,
+    /// The digests that a certificate or an accepted proposal names, even if the batch is missing.
+    pub(crate) fn needed_batches(
+        &self,
         accepted: impl Iterator<Item = Digest>,
     ) -> BTreeSet<Digest> {
         let prepared = self.prepared.values().map(|certificate| certificate.digest());
         let decided = self.decided.values().map(|certificate| certificate.digest());
-        let needed: BTreeSet<Digest> = prepared.chain(decided).chain(accepted).collect();
-        self.batches.retain(|digest, _| needed.contains(digest));
-        needed
+        prepared.chain(decided).chain(accepted).collect()
+    }
+
+    pub(crate) fn take_batches_except(&mut self, needed: &BTreeSet<Digest>) -> Vec<Batch> {
+        let unused: Vec<Digest> =
+            self.batches.keys().copied().filter(|digest| !needed.contains(digest)).collect();
+        unused.iter().filter_map(|digest| self.batches.remove(digest)).collect()
     }
 }
 

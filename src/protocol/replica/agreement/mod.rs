@@ -68,13 +68,13 @@
 //!
 //! # Checkpoints
 //!
-//! Certificates cannot be kept forever. At regular numbers, each replica saves its state and then
-//! signs the state's digest ([`vote_for_checkpoint`]). A quorum of matching signatures proves that
-//! `f + 1` correct replicas have this state on disk. The checkpoint is then **certified**. At a
-//! replica that has also saved that state, it is **stable**, and the replica deletes all older
-//! certificates ([`advance_stable`]). In its view-changes, the checkpoint's certificate stands in
-//! for them, and a new view chooses nothing at or below it. A replica that is further behind
-//! fetches the state.
+//! Certificates cannot be kept forever. At regular numbers, each replica signs the digest of its
+//! state ([`vote_for_checkpoint`]), once that is **durable**: the replica could compute it again
+//! from its disk. A quorum of matching signatures proves that `f + 1` correct replicas can. The
+//! checkpoint is then **certified**. At a replica where it is also durable, it is **stable**, and
+//! the replica forgets all older certificates ([`advance_stable`]). In its view-changes, the
+//! checkpoint's certificate stands in for them, and a new view chooses nothing at or below it. A
+//! replica that is further behind fetches the state.
 //!
 //! Replicas vote only within the **window**, a fixed count of numbers above their stable
 //! checkpoint. That bounds their memory and the size of a view-change, whatever a faulty primary
@@ -105,6 +105,7 @@
 //! | `normal_case` | proposals, prepares, commits, execution (NC) |
 //! | `view_change` | sending view-changes, sending and entering new-views (VC) |
 //! | `checkpoints` | checkpoints, the window, garbage collection, divergence (CP) |
+//! | `saved_states` | which states are written to disk, and which the log reproduces (CP-6 to CP-8) |
 //! | `vote_guard` | the votes that this replica has signed |
 //! | `vote_reservation` | votes that are sent before they are on disk (OP-3 to OP-5) |
 //! | `shared_checks` | which replicas check clients' signatures (OP-1, OP-2) |
@@ -131,6 +132,7 @@ pub(crate) mod entries;
 #[cfg(feature = "testing")]
 mod invariants;
 mod normal_case;
+pub(crate) mod saved_states;
 pub(crate) mod shared_checks;
 pub(crate) mod slot;
 pub(crate) mod tally;

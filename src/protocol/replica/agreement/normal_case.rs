@@ -4,6 +4,7 @@
 //! so the handlers only store them in the [`Slot`] of their number. [`Replica::advance_slot`] then
 //! takes each step that has become possible.
 
+use super::saved_states::effort_of;
 use super::slot::Slot;
 use super::tally::Counted;
 use super::views::EarlyVote;
@@ -15,8 +16,8 @@ use quorate_core::types::{Digest, Instant, ReplicaId, Seq, Span};
 use quorate_execution::ItemOutcome;
 use quorate_message::batch::NULL;
 use quorate_message::{
-    Batch, BatchItem, Commit, CommitCertificate, LedgerRecord, PeerMessage, PrePrepare, Prepare,
-    Proposed, Reject, Reply, Signed, ToClient, Verified, VerifiedBatch,
+    Batch, BatchItem, Commit, CommitCertificate, PeerMessage, PrePrepare, Prepare,
+    PreparedCertificate, Proposed, Reject, Reply, Signed, ToClient, Verified, VerifiedBatch,
 };
 use quorate_state::work;
 
@@ -413,9 +414,11 @@ impl Replica {
 
         // The promise must survive a crash, so the commit leaves only when this record is on disk
         // (ST-1). The commit needs no record of its own, because it follows from the certificate.
-        let is_logged_with_proposal = self.views.is_primary() && self.views.is_free(seq);
-        if let Some(record) = self.entries.prepared_record(&certificate, is_logged_with_proposal) {
-            self.out.record(record);
+        // After a restart, we send the commits for our logged certificates again.
+        let is_logged = self.entries.prepared(seq).is_some_and(|logged| logged.view() == body.view);
+        if !is_logged {
+            let batch = self.entries.batch(digest).cloned();
+            self.out.record(Record::Prepared(PreparedCertificate::clone(&certificate), batch));
         }
         self.entries.add_prepared(certificate);
 
@@ -521,7 +524,11 @@ impl Replica {
             self.out.notice(Notice::Skipped(seq, item.key));
         }
         self.out.notice(Notice::Executed(seq, digest));
-        self.out.archive(LedgerRecord::Decided(CommitCertificate::clone(certificate), batch));
+
+        // We may have fetched this batch without voting for it. Our next checkpoint vote promises
+        // that the log has it all the same (CP-1).
+        self.checkpoints.add_effort(effort_of(batch.as_ref(), executed.work));
+        self.out.record(Record::Decided(CommitCertificate::clone(certificate), batch));
         self.on_executed(seq, executed);
         true
     }

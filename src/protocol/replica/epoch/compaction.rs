@@ -1,27 +1,35 @@
 //! What the log keeps when its older records are deleted (CP-2).
 //!
 //! Records about one number, such as votes, are obsolete once a stable checkpoint covers that
-//! number. The others say which key this replica has and which view it is in. A restart needs them
+//! number. The others say which epoch and view this replica is in. A restart needs them
 //! however old they are, so each compacted log begins with a copy of them, its **head**.
 
 use crate::{Compaction, Record, Replica};
 use quorate_message::{CheckpointCertificate, Signed};
 
 impl Replica {
-    /// Permits to compact the log if a checkpoint became stable while handling this input.
+    /// Permits to compact the log if a checkpoint became stable or was saved while handling this input.
     ///
     /// This runs last, so that the new head of the log includes all changes.
     pub(crate) fn permit_compaction(&mut self) {
-        if let Some(below) = self.compact_below.take() {
-            self.retained.clear();
-            let head = self.compacted_head();
-            self.out.compact(Compaction { below, begins_epoch: false, head });
+        if std::mem::take(&mut self.is_compaction_due) {
+            self.out.compact(self.compaction());
+        }
+    }
+
+    /// Allows the deletion of all that the stable checkpoint and the saved state replace.
+    pub(super) fn compaction(&self) -> Compaction {
+        Compaction {
+            below: self.stable(),
+            saved: self.checkpoints.saved.certified(),
+            begins_epoch: false,
+            head: self.compacted_head(),
         }
     }
 
     /// The first records of a log that begins at the stable checkpoint.
-    pub(super) fn compacted_head(&self) -> Vec<Record> {
-        let mut head = self.voting_keys.records(self.epoch.number());
+    fn compacted_head(&self) -> Vec<Record> {
+        let mut head = vec![Record::Epoch(self.epoch.number())];
         if let Some(certificate) = &self.checkpoints.certificate {
             head.push(Record::Stable(CheckpointCertificate::clone(certificate)));
         }

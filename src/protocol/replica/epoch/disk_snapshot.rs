@@ -31,17 +31,17 @@ pub enum DiskError {
 }
 
 impl DiskSnapshot {
-    /// Takes the latest state that the log, the archive or an epoch proof certifies, all decided
+    /// Takes the latest state that the log or an epoch proof certifies, all decided
     /// batches, and for each other number above that state the prepared batch of the highest view
     /// (VC-5).
     ///
-    /// `foreign_proofs` are the epoch proofs of another disk. They may certify a later state.
+    /// `log` is what a start would get, and `history` what the log has besides. `foreign_proofs` are the epoch proofs of another disk. They may certify a later state.
     pub fn new(
         log: Vec<Record>,
         epoch_proofs: Vec<EpochProof>,
         states: BTreeMap<Seq, Tree>,
         foreign_proofs: Vec<EpochProof>,
-        archive: Vec<LedgerRecord>,
+        history: Vec<Record>,
     ) -> Result<DiskSnapshot, DiskError> {
         let epoch_proofs = std::cmp::max_by_key(foreign_proofs, epoch_proofs, Vec::len);
         if (epoch_proofs.len() as u64) < Record::epoch_of(&log).0 {
@@ -51,27 +51,20 @@ impl DiskSnapshot {
             Vec::from_iter(epoch_proofs.iter().map(|proof| proof.certificate.clone()));
         let mut records = BTreeMap::new();
         let mut all_prepared = Vec::new();
-        for record in archive {
-            match record {
-                LedgerRecord::Decided(ref certificate, _) => {
-                    records.insert(certificate.seq(), record);
-                }
-                LedgerRecord::Checkpoint(certificate) => certificates.push(certificate),
-                _ => {}
-            }
-        }
         let mut batches: BTreeMap<Digest, Batch> = BTreeMap::new();
-        for record in log {
+        for record in history.into_iter().chain(log) {
             let batch = match record {
-                Record::Stable(certificate)
-                | Record::Retained(LedgerRecord::Checkpoint(certificate)) => {
+                Record::Stable(certificate) => {
                     certificates.push(certificate);
                     None
                 }
-                Record::Prepared(certificate, batch)
-                | Record::Retained(LedgerRecord::Prepared(certificate, batch)) => {
+                Record::Prepared(certificate, batch) => {
                     all_prepared.push(certificate);
                     batch
+                }
+                Record::Decided(certificate, batch) => {
+                    records.insert(certificate.seq(), LedgerRecord::Decided(certificate, batch));
+                    None
                 }
                 Record::PrePrepare(_, batch) => batch,
                 _ => None,
@@ -115,9 +108,12 @@ impl DiskSnapshot {
         self.epoch_proofs.len()
     }
 
-    /// Whether the stable state is lost, or the replica was still fetching it (EP-8).
+    /// Whether the disk cannot reproduce its stable state: data is lost, or the replica was still
+    /// fetching it (EP-8).
     pub fn lacks_state(&self) -> bool {
-        self.stable() < self.certified
+        let is_decided =
+            |seq| matches!(self.batches.get(&Seq(seq)), Some(LedgerRecord::Decided(..)));
+        !(self.stable().0 + 1..=self.certified.0).all(is_decided)
     }
 
     /// The number of batches with a commit certificate.
@@ -151,13 +147,4 @@ impl DiskSnapshot {
             [before, after].map(|numbered| numbered.into_iter().map(|(_, record)| record));
         before.chain(state).chain(after)
     }
-}
-
-/// Whether a log has the voting key of its epoch. Otherwise it has only the next one (EP-2, EP-5).
-pub fn has_voting_key(log: &[Record]) -> bool {
-    let mut secrets = log.iter().filter_map(|record| match record {
-        Record::VotingSecret(secret) => Some(secret),
-        _ => None,
-    });
-    secrets.next().is_some_and(|first| secrets.any(|other| other != first))
 }

@@ -1,7 +1,7 @@
 //! Epochs: announcing voting keys, beginning the next epoch, and helping replicas that are still in
 //! an earlier one (EP).
 //!
-//! A new epoch is like a restart with an empty log, from the state at the last checkpoint. This
+//! A new epoch is like a restart without any votes, from the state at the last checkpoint. This
 //! replica keeps its state, the waiting requests and its view-change timeout. Everything else
 //! belongs to the epoch that ended.
 
@@ -14,7 +14,7 @@ use crate::sync::deliveries::Deliveries;
 use crate::sync::fetches::Fetches;
 use crate::sync::peers::Peers;
 use crate::sync::sources::Sources;
-use crate::{Compaction, Notice, Participation, Record, Replica, To};
+use crate::{Compaction, Notice, Participation, Replica, To};
 use quorate_core::crypto::PublicKey;
 use quorate_core::types::{
     ClientProcess, Digest, Epoch, Instant, Nonce, ReplicaId, Seq, Span, Timestamp,
@@ -229,7 +229,10 @@ impl Replica {
             self.out.add_epoch_proof(epoch.number(), Arc::clone(&epoch_proof));
             self.epoch_proofs.push(epoch_proof);
         }
-        let below = self.retain_for_restore();
+
+        // If we lack the first state of the epoch, the log keeps what follows our last certified
+        // one. So a rescue can use this disk while we fetch (EP-8).
+        self.checkpoints.saved.on_certificate(&start);
 
         self.out.notice(Notice::BeganEpoch(number, epoch.start()));
         self.committee = epoch.committee();
@@ -237,11 +240,10 @@ impl Replica {
         self.switch_voting_key();
         self.reset_for_epoch();
 
-        // The new log replaces the old one, and so erases all keys that are no longer listed
-        // (EP-2).
-        let mut head = self.compacted_head();
-        head.extend(self.retained.iter().cloned().map(Record::Retained));
-        self.out.begin_epoch(number, Compaction { below, begins_epoch: true, head });
+        self.out.begin_epoch(number, Compaction { begins_epoch: true, ..self.compaction() });
+
+        // This erases all keys that are no longer listed (EP-2).
+        self.out.store_keys(self.voting_keys.stored(number));
 
         self.mempool.on_new_epoch();
         self.agreed_timers.begin_epoch(self.executor.state());
@@ -272,6 +274,10 @@ impl Replica {
         let start = self.epoch.start();
         self.views = Views::new(self.id, self.committee, start);
         self.entries = Entries::new(start);
+        if self.checkpoints.diverged {
+            self.lent_states.end_all();
+            self.free_returned_states();
+        }
         self.checkpoints.begin_epoch(start);
         self.peers = Peers::new(self.now.instant);
         self.deliveries = Deliveries::new(self.id);
@@ -282,7 +288,7 @@ impl Replica {
         self.watchdog.accusations.begin_epoch(Arc::clone(&self.epoch));
         self.checkers = Default::default();
         self.reads.reset_barrier(start);
-        self.compact_below = None;
+        self.is_compaction_due = false;
     }
 
     /// The participation at the beginning of an epoch, or of this process.

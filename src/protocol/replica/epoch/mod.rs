@@ -22,7 +22,7 @@
 //! # A lost disk
 //!
 //! A replica with an empty disk cannot know what it has signed. So the secret of its **voting key**
-//! is stored in the log: whoever loses the votes also loses the key, and cannot contradict them.
+//! is bound to the log: whoever loses the votes also loses the key, and cannot contradict them.
 //! Only a founder's first key comes from a file, which the first start deletes. Operators must not
 //! bring that file back from a backup. A replica without its key makes a new one, and announces it
 //! with its permanent key ([`tick_announcement`]). The announcement is ordered like a request, and
@@ -45,7 +45,7 @@
 //! 3. The last checkpoint becomes stable. Its state names the next members and their keys, so its
 //!    certificate is an **epoch proof**, which convinces anybody who knows the old members
 //!    ([`begin_due_epoch`]).
-//! 4. Each replica begins the new epoch with an empty log, which erases its old voting key
+//! 4. Each replica begins the new epoch without any votes, and erases its old voting key
 //!    ([`begin_epoch`]). So a replica that is broken into later cannot help to forge the past. Only
 //!    one that announced no key, e.g. because it was down, keeps its old one for another epoch.
 //!
@@ -67,7 +67,6 @@
 //! | `voting_keys` | the keys of this epoch and the next one (EP-2) |
 //! | `epochs` | announcing keys, epoch proofs, and the beginning of the next epoch (EP) |
 //! | `disk_snapshot` | what a restore takes from a replica's disk (RS-1) |
-//! | `retained` | what the log keeps of earlier epochs for a restore |
 //!
 //! [`replay_log`]: crate::Replica::replay_log
 //! [`on_start_answer`]: crate::Replica::on_start_answer
@@ -79,7 +78,6 @@
 mod compaction;
 pub(crate) mod disk_snapshot;
 pub(crate) mod epochs;
-mod retained;
 pub(crate) mod start;
 
 mod start_query;

@@ -1,14 +1,14 @@
 //! Starting a replica from its disk (ST-3).
 //!
-//! The disk has saved states, and a log with the votes and prepared certificates above the stable
-//! checkpoint. It has no commit certificates. So a restarted replica continues from its latest
-//! saved state, learns again from its peers which later batches were decided, and executes them
-//! again.
+//! The disk has a saved state, and a log with the batches that were executed since. The replica
+//! executes them again, which takes it to its stable checkpoint and usually beyond (ST-7). Above
+//! that checkpoint, the log also has its votes and prepared certificates.
 
 use super::epochs::Announcements;
-use super::voting_keys::{RandomBytes, VotingKeys};
+use super::voting_keys::{RandomBytes, StoredKeys, VotingKeys};
 use crate::agreement::checkpoints::Checkpoints;
 use crate::agreement::entries::Entries;
+use crate::agreement::saved_states::effort_of;
 use crate::agreement::views::{EnteredView, Views};
 use crate::agreement::vote_guard::VoteGuard;
 use crate::agreement::vote_reservation::VoteReservation;
@@ -18,6 +18,7 @@ use crate::serve::agreed_timers::AgreedTimers;
 use crate::serve::reads::Reads;
 use crate::sync::deliveries::Deliveries;
 use crate::sync::fetches::Fetches;
+use crate::sync::lent_states::LentStates;
 use crate::sync::peers::Peers;
 use crate::sync::sources::Sources;
 use crate::watchdog::Watchdog;
@@ -29,8 +30,8 @@ use quorate_core::types::{Nonce, RateLimit, ReplicaId, Seq, View};
 use quorate_execution::{Executor, RestoreStateError};
 use quorate_message::origin::{ClientConflict, Origin};
 use quorate_message::{
-    ActiveEpoch, Batch, CheckpointCertificate, Commit, EpochProof, PrePrepare, Prepare,
-    PreparedCertificate, Reject, Verified, VerifiedGenesis, Verifier,
+    ActiveEpoch, Batch, CheckpointCertificate, Commit, CommitCertificate, EpochProof, PrePrepare,
+    Prepare, PreparedCertificate, Reject, Verified, VerifiedGenesis, Verifier,
 };
 use quorate_state::{Base, RawService, Tree};
 use std::collections::BTreeMap;
@@ -44,7 +45,7 @@ pub struct StartOptions {
     pub identity: (PublicKey, Arc<dyn Signer>),
     /// Creates the signers of voting keys.
     pub create_signer: SignerFactory,
-    /// The secret of the first voting key, for a new log. None if the replica lost its disk.
+    /// The secret of the first voting key, for a disk without keys. None if the replica lost its disk.
     pub first_secret: Option<VotingSecret>,
     /// A secure source of random bytes.
     pub random: RandomBytes,
@@ -53,10 +54,27 @@ pub struct StartOptions {
     pub nonce: Nonce,
 }
 
+/// The contents of the disk at a start, as the storage has read them.
+#[derive(Clone, Default)]
+pub struct RawDisk {
+    /// The records of the log that are not obsolete, in order.
+    pub records: Vec<Record>,
+    /// None until the first start has stored them.
+    pub keys: Option<StoredKeys>,
+    /// The epoch proofs, from the first on.
+    pub epoch_proofs: Vec<EpochProof>,
+    /// The saved states, from the one at which the log's batches begin.
+    pub states: BTreeMap<Seq, Tree>,
+}
+
+/// The batches that the log has as executed.
+type DecidedBatches = BTreeMap<Seq, (Verified<CommitCertificate>, Option<Batch>)>;
+
 /// The verified contents of the disk at a start.
 pub struct DiskContents {
     epoch: Arc<ActiveEpoch>,
     records: Vec<VerifiedRecord>,
+    keys: Option<StoredKeys>,
     /// The epoch proofs from epoch 0 to `epoch`.
     epoch_proofs: Vec<Arc<EpochProof>>,
     states: BTreeMap<Seq, Tree>,
@@ -65,16 +83,12 @@ pub struct DiskContents {
 
 impl DiskContents {
     /// Verifies the epoch proofs from epoch 0 on, and then the records in the epoch of the log.
-    ///
-    /// `states` begin at the stable checkpoint, or at an older one if the later ones were lost. The
-    /// replica continues from the latest, and serves all of them to peers that fetch a state.
     pub fn verify<S: Scheme>(
         genesis: Arc<VerifiedGenesis>,
-        records: Vec<Record>,
-        mut epoch_proofs: Vec<EpochProof>,
-        states: BTreeMap<Seq, Tree>,
+        disk: RawDisk,
         verifier_for: impl Fn(&Arc<ActiveEpoch>) -> Verifier<S>,
     ) -> Result<DiskContents, StartError> {
+        let RawDisk { records, keys, mut epoch_proofs, states } = disk;
         let count = usize::try_from(Record::epoch_of(&records).0).unwrap_or(usize::MAX);
 
         // The proof of an epoch is written before its log. After a crash between the two, we are
@@ -96,7 +110,7 @@ impl DiskContents {
         };
         let records = records.into_iter().enumerate().map(verify).collect::<Result<_, _>>()?;
         let epoch_proofs = chain.into_iter().map(|verified| verified.epoch_proof).collect();
-        Ok(DiskContents { epoch, records, epoch_proofs, states, base: None })
+        Ok(DiskContents { epoch, records, keys, epoch_proofs, states, base: None })
     }
 
     /// The origin of a restored cluster, if the disk has no state to continue from (RS-6).
@@ -178,36 +192,16 @@ fn max_waiting_bytes(epoch: &ActiveEpoch) -> usize {
     usize::try_from(bytes).unwrap_or(usize::MAX)
 }
 
-/// Continues from the latest saved state, or else from the first state of the cluster.
-fn restore_executor(
+/// The first state of the cluster, for a replica that has saved none.
+fn first_executor(
     epoch: &ActiveEpoch,
     service: Arc<dyn RawService>,
-    states: &BTreeMap<Seq, Tree>,
     base: Option<Base>,
 ) -> Result<Executor, StartError> {
-    let Some((&expected, tree)) = states.last_key_value() else {
-        return Ok(match base {
-            Some(base) => Executor::on_base(epoch.genesis(), service, base)?,
-            None => Executor::genesis(epoch.genesis(), service),
-        });
-    };
-    let executor = Executor::restore(service, tree.clone())?;
-    let found = executor.executed();
-    if found != expected {
-        return Err(StartError::WrongState { expected, found });
-    }
-    Ok(executor)
-}
-
-/// The secrets of the voting keys in a log, the oldest first.
-fn logged_secrets(records: &[VerifiedRecord]) -> Vec<VotingSecret> {
-    records
-        .iter()
-        .filter_map(|record| match record {
-            VerifiedRecord::VotingSecret(secret) => Some(secret.clone()),
-            _ => None,
-        })
-        .collect()
+    Ok(match base {
+        Some(base) => Executor::on_base(epoch.genesis(), service, base)?,
+        None => Executor::genesis(epoch.genesis(), service),
+    })
 }
 
 /// Whether a log has a vote before the new-view of its view, and so has lost data (ST-6).
@@ -242,33 +236,35 @@ impl Replica {
         disk: DiskContents,
     ) -> Result<(Replica, Effects), StartError> {
         let StartOptions { id, settings, .. } = options;
-        let DiskContents { epoch, records, epoch_proofs, states, base } = disk;
+        let DiskContents { epoch, records, keys, epoch_proofs, states, base } = disk;
         let committee = epoch.committee();
         let start = epoch.start();
-        let executor = restore_executor(&epoch, options.service, &states, base)?;
+        let executor = first_executor(&epoch, options.service, base)?;
 
         let mut random = options.random;
-        let mut secrets = logged_secrets(&records);
-        let is_new_log = secrets.is_empty();
-        if is_new_log {
+        let stored = keys.clone().unwrap_or_else(|| {
             // Only a founding member's first start gets the secret of a listed key, from a file
             // that is then deleted. After a lost disk, we draw one that the epoch does not list, so
             // we cannot vote twice (EP-5).
-            secrets.push(options.first_secret.unwrap_or_else(|| VotingSecret::new(random())));
-        }
+            let next = options.first_secret.unwrap_or_else(|| VotingSecret::new(random()));
+            StoredKeys { epoch: epoch.number(), current: None, next }
+        });
+        let StoredKeys { epoch: stored_in, current, next } = stored;
         let mut voting_keys =
-            VotingKeys::new(secrets, random, options.create_signer, options.identity);
-        let logged_next_key = voting_keys.next_key();
-        let signer = voting_keys.adopt_listed_key(epoch.voting_key(id));
+            VotingKeys::new(current, next, random, options.create_signer, options.identity);
+        let signer = if stored_in < epoch.number() {
+            // A crash came between the first record of this epoch and its keys (EP-2).
+            voting_keys.begin_epoch(epoch.voting_key(id))
+        } else {
+            voting_keys.adopt_listed_key(epoch.voting_key(id))
+        };
         let has_key = signer.is_some();
 
-        // A crash at the first start may have cut the next secret off the log. Then we have just
-        // drawn another, which must be on disk before we announce its key (EP-2).
+        // A key that we have just drawn must be on disk before we announce it.
         let mut out = Effects::in_epoch(epoch.number());
-        if is_new_log || voting_keys.next_key() != logged_next_key {
-            for record in voting_keys.records(epoch.number()) {
-                out.record(record);
-            }
+        let to_store = voting_keys.stored(epoch.number());
+        if keys.as_ref() != Some(&to_store) {
+            out.store_keys(to_store);
         }
 
         let mut replica = Replica {
@@ -294,13 +290,13 @@ impl Replica {
             sources: Sources::new(&settings, &epoch),
             fetches: Fetches::default(),
             transfer: None,
+            lent_states: LentStates::default(),
             empty_batch_limit: RateLimit::default(),
             checkers: Default::default(),
             vote_reservation: VoteReservation::default(),
             reads: Reads::default(),
             now,
-            compact_below: None,
-            retained: Vec::new(),
+            is_compaction_due: false,
             out,
             epoch,
         };
@@ -308,7 +304,7 @@ impl Replica {
         replica.checkpoints.begin_epoch(start);
         replica.reads.reset_barrier(start);
         let lacks_new_view = lacks_new_view(&records);
-        replica.replay_log(records, states);
+        replica.replay_log(records, states)?;
 
         // A replica that may vote also answers reads, unless it is fetching a state. Without the
         // first state of a restored cluster, it would answer them from an empty one (RS-6).
@@ -318,6 +314,7 @@ impl Replica {
         if lacks_new_view || replica.is_state_ahead_of_log() {
             replica.halt();
         } else {
+            replica.make_states_durable();
             replica.on_tick();
             replica.begin_due_epoch();
             replica.begin_proven_epoch();
@@ -349,18 +346,22 @@ impl Replica {
     // Replaying the log.
 
     /// Restores the view, the signed votes and the certificates from the log (ST-3).
-    fn replay_log(&mut self, records: Vec<VerifiedRecord>, states: BTreeMap<Seq, Tree>) {
+    fn replay_log(
+        &mut self,
+        records: Vec<VerifiedRecord>,
+        states: BTreeMap<Seq, Tree>,
+    ) -> Result<(), StartError> {
+        let mut decided = DecidedBatches::new();
         for record in records {
-            self.replay_record(record);
+            self.replay_record(record, &mut decided);
         }
-        for (seq, tree) in states {
-            self.checkpoints.add_state(seq, tree, true);
-        }
+        self.reproduce_states(states, &decided)?;
+        self.restore_decided(decided);
         self.drop_settled_slots();
         self.forbid_unlogged_votes();
 
-        // Before the crash, we may have sent commits that let clients see writes. We no longer know
-        // which batches were decided, so reads wait for all that may have been (RD-4).
+        // Before the crash, we may have sent commits that let clients see writes. The log may lack
+        // the last decisions, so reads wait for all that may have been (RD-4).
         let prepared = self.highest_open_prepared().map(|open| open.seq());
         let chosen = self.views.entered().map(|entered| self.views.chosen_by(entered));
         let barrier = prepared.max(chosen).unwrap_or(self.epoch.start());
@@ -376,10 +377,69 @@ impl Replica {
             self.record_own_proposals(&entered.body);
         }
         self.fetch_missing_state();
+        Ok(())
     }
 
-    /// Fetches the stable state if the saved one is older: it was damaged, or a crash interrupted
-    /// the fetch with which the epoch began.
+    /// Computes the states that were durable before the restart (ST-7).
+    ///
+    /// Usually there is one saved state, at or below the stable checkpoint. A later one was fetched
+    /// or ends the epoch. Peers may still need the stable state then, so we compute that, too.
+    fn reproduce_states(
+        &mut self,
+        mut states: BTreeMap<Seq, Tree>,
+        decided: &DecidedBatches,
+    ) -> Result<(), StartError> {
+        if let Some((&first, _)) = states.range(..=self.stable()).next_back() {
+            states = states.split_off(&first);
+        }
+        for (expected, tree) in states {
+            if expected > self.stable() {
+                self.execute_again(decided, expected);
+            }
+            self.executor = self.executor.replace(tree.clone())?;
+            let found = self.executed();
+            if found != expected {
+                return Err(StartError::WrongState { expected, found });
+            }
+            self.checkpoints.restore_saved_state(found, tree, self.epoch.start());
+        }
+        self.execute_again(decided, Seq(u64::MAX));
+        self.agreed_timers = AgreedTimers::new(self.executor.state(), self.now.instant);
+        Ok(())
+    }
+
+    /// Executes the logged batches below a number, up to the first gap. Their results were sent
+    /// before the restart, and clients that lack one ask for it.
+    fn execute_again(&mut self, decided: &DecidedBatches, until: Seq) {
+        for (&seq, (certificate, batch)) in decided.range(self.executed().next()..) {
+            let is_in_epoch =
+                seq > self.epoch.start() && self.epoch_end().is_none_or(|end| seq <= end);
+            let is_next = seq == self.executed().next() && !self.executor.lacks_base();
+            if seq >= until || !is_next || !is_in_epoch {
+                return;
+            }
+            let executed = self.executor.execute(certificate.digest(), batch.as_ref());
+            self.checkpoints.add_effort(effort_of(batch.as_ref(), executed.work));
+            if let Some(tree) = executed.checkpoint {
+                self.checkpoints.restore_replayed_state(seq, tree);
+            }
+        }
+    }
+
+    /// Keeps the executed batches in the window, for peers that are behind.
+    fn restore_decided(&mut self, mut decided: DecidedBatches) {
+        let last = self.executed().min(self.window_end());
+        let above_stable = decided.split_off(&self.stable().next());
+        for (_, (certificate, batch)) in above_stable.into_iter().filter(|(seq, _)| *seq <= last) {
+            if let Some(batch) = batch {
+                self.entries.add_batch(batch);
+            }
+            self.entries.add_decided(certificate);
+        }
+    }
+
+    /// Fetches the stable state if the disk does not reproduce it: a saved state was damaged, or a
+    /// crash interrupted the fetch with which the epoch began.
     fn fetch_missing_state(&mut self) {
         if self.executed() < self.stable()
             && let Some(certificate) = self.restored_certificate()
@@ -400,9 +460,10 @@ impl Replica {
         self.epoch_proofs.last().map(|epoch_proof| Verified::of_epoch_proof(epoch_proof))
     }
 
-    /// Reports a divergence if the state on disk is damaged and differs from its certificate.
+    /// Reports a divergence if the restored state differs from its certificate.
     fn check_restored_state(&mut self) {
         let Some(certificate) = self.restored_certificate() else { return };
+        self.checkpoints.saved.on_certificate(&certificate);
         let own = self.checkpoints.state(certificate.seq()).map(Tree::digest);
         if let Some(own) = own.filter(|own| *own != certificate.digest()) {
             self.on_divergence(&certificate, own);
@@ -414,7 +475,7 @@ impl Replica {
     /// The guard remembers each vote, whatever its view. The slots get only those of the current
     /// view, so that they count towards its quorums again. A compacted log may repeat a vote, so
     /// duplicates are ignored.
-    fn replay_record(&mut self, record: VerifiedRecord) {
+    fn replay_record(&mut self, record: VerifiedRecord, decided: &mut DecidedBatches) {
         let now = self.now.instant;
         match record {
             VerifiedRecord::PrePrepare(proposal, batch) => {
@@ -438,7 +499,10 @@ impl Replica {
             VerifiedRecord::Prepared(certificate, batch) => {
                 self.restore_prepared(certificate, batch);
             }
-            // The vote counts again once the state is known to be on disk (CP-1).
+            VerifiedRecord::Decided(certificate, batch) => {
+                decided.insert(certificate.seq(), (certificate, batch));
+            }
+            // The vote counts again once the state is known to be durable (CP-1).
             VerifiedRecord::Checkpoint(vote) => self.vote_guard.remember_logged(&vote.body),
             VerifiedRecord::Stable(certificate) => self.checkpoints.restore(certificate),
             VerifiedRecord::ViewChange(view_change) => {
@@ -451,9 +515,8 @@ impl Replica {
             }
             VerifiedRecord::NewView(new_view) => self.restore_new_view(new_view),
             VerifiedRecord::Evidence(evidence) => self.watchdog.accusations.restore(evidence),
-            VerifiedRecord::Epoch(_) | VerifiedRecord::VotingSecret(_) => {}
+            VerifiedRecord::Epoch(_) => {}
             VerifiedRecord::Reserved(view, up_to) => self.vote_reservation.restore(view, up_to),
-            VerifiedRecord::Retained(record) => self.retained.push(record),
             VerifiedRecord::Complaint(view) => self.watchdog.complaints.add(self.id, view),
         }
     }

@@ -113,7 +113,7 @@ impl Replica {
         }
     }
 
-    /// Begins to vote after a quorum of answers, once the stable state is on disk.
+    /// Begins to vote after a quorum of answers, once the stable state is durable.
     pub(crate) fn try_begin_voting(&mut self) {
         let Participation::Starting { answered, .. } = &self.participation else { return };
         if answered.len() < self.committee.quorum() {
@@ -122,7 +122,7 @@ impl Replica {
 
         // Only the state tells whether the epoch ends within our window. Without it, we could vote
         // on numbers that belong to the next epoch (EP-16).
-        if !self.checkpoints.is_stable_state_saved() {
+        if !self.checkpoints.is_stable_state_durable() {
             return;
         }
         self.participation = Participation::Voting;

@@ -1,12 +1,12 @@
 //! The voting keys of a replica: that of this epoch, and that of the next one (EP-2).
 //!
-//! Their secrets are records of the log, so a lost log takes the key with it. The key for the next
-//! epoch is logged long before it is announced. So no crash can make the cluster list a key whose
-//! secret is gone.
+//! Their secrets are in a file that is bound to the log, so a lost log takes the key with it (ST-8).
+//! The key for the next epoch is stored long before it is announced. So no crash can make the
+//! cluster list a key whose secret is gone.
 //!
 //! Only `epoch` can get a signer or a secret from here. It passes the signer to the vote guard.
 
-use crate::Record;
+use bincode::{Decode, Encode};
 use quorate_core::crypto::{PublicKey, Signer, SignerFactory, SigningDomain, VotingSecret};
 use quorate_core::types::Epoch;
 use quorate_message::{NextKey, Signed, TimerReport, Verified};
@@ -14,6 +14,16 @@ use std::sync::Arc;
 
 /// Returns new random bytes with each call.
 pub type RandomBytes = Box<dyn FnMut() -> [u8; 32] + Send>;
+
+/// The voting keys as they are on disk.
+#[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
+pub struct StoredKeys {
+    /// The epoch in which they were stored. After a crash, the log may be in a later one.
+    pub epoch: Epoch,
+    /// The secret of the key that this epoch lists. None if the replica does not have it.
+    pub current: Option<VotingSecret>,
+    pub next: VotingSecret,
+}
 
 pub(crate) struct VotingKeys {
     /// The secret of the key that the epoch lists. None if this replica lost it.
@@ -28,20 +38,16 @@ pub(crate) struct VotingKeys {
 }
 
 impl VotingKeys {
-    /// The keys of a replica whose log has these secrets, the oldest first.
-    ///
-    /// The last one is the next key, and the one before it, if any, is the current key. A founder's
-    /// first key is the only one in a new log. It enters as the next key, and
-    /// [`VotingKeys::adopt_listed_key`] then makes it the current one.
+    /// A founder's first key enters as the next key, and [`VotingKeys::adopt_listed_key`] then makes
+    /// it the current one.
     pub(super) fn new(
-        mut secrets: Vec<VotingSecret>,
+        current: Option<VotingSecret>,
+        next_secret: VotingSecret,
         random: RandomBytes,
         create: SignerFactory,
         (identity, identity_signer): (PublicKey, Arc<dyn Signer>),
     ) -> VotingKeys {
-        let next_secret = secrets.pop().expect("the caller gives a new log its first secret");
         let (next_key, _) = next_secret.signer(create);
-        let current = secrets.pop();
         VotingKeys { current, next_key, next_secret, random, create, identity, identity_signer }
     }
 
@@ -113,11 +119,7 @@ impl VotingKeys {
         Verified::sign(body, epoch, self.identity_signer.as_ref())
     }
 
-    /// The records with which each log of an epoch begins. The oldest secret comes first.
-    pub(super) fn records(&self, epoch: Epoch) -> Vec<Record> {
-        let mut records = vec![Record::Epoch(epoch)];
-        records.extend(self.current.clone().map(Record::VotingSecret));
-        records.push(Record::VotingSecret(self.next_secret.clone()));
-        records
+    pub(super) fn stored(&self, epoch: Epoch) -> StoredKeys {
+        StoredKeys { epoch, current: self.current.clone(), next: self.next_secret.clone() }
     }
 }

@@ -12,15 +12,17 @@ use quorate_message::{
 };
 use quorate_state::tree::Path;
 
-/// The records that a client wants from the replica's archive.
+/// The records that a client wants from the history in the replica's log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ArchiveRange {
     /// The batches above this number.
     pub after: Seq,
-    /// The last batch or checkpoint that the client may get.
+    /// The last batch that the client may get.
     pub last: Seq,
     /// The checkpoint certificates above this number.
     pub certified: Seq,
+    /// The end of the client's epoch, if it has ended. Certificates from there on are left out.
+    pub epoch_end: Option<Seq>,
     /// No further batch follows after this many bytes.
     pub bytes: usize,
 }
@@ -34,7 +36,7 @@ pub struct ArchiveRead {
 }
 
 impl ArchiveRead {
-    /// The answer that this function reads from the archive.
+    /// The answer that this function reads from the log.
     pub fn answer(
         self,
         read: impl FnOnce(ArchiveRange) -> LedgerResponse + Send + 'static,
@@ -70,10 +72,14 @@ impl Replica {
                 // We have judged the client's right in our current state. A later batch might
                 // revoke it, so the client gets none of those (LG-1).
                 let last = end.map_or(self.executed(), |end| end.min(self.executed()));
-                let range = ArchiveRange { after, last, certified, bytes: LEDGER_BATCHES_BYTES };
+                let bytes = LEDGER_BATCHES_BYTES;
+                let range = ArchiveRange { after, last, certified, epoch_end: end, bytes };
                 let records = if end.is_some_and(|end| end <= after) {
                     self.epoch_records(epoch)
                 } else if after < last && self.entries.executable(after.next()).is_none() {
+                    // The client verifies certificates for its epoch, and our log has others, too.
+                    let certified = certified.max(self.start_of(epoch));
+                    let range = ArchiveRange { certified, ..range };
                     return self.out.read_archive(ArchiveRead { to: from, nonce, range });
                 } else {
                     self.recent_records(range)
@@ -89,6 +95,12 @@ impl Replica {
         Some(self.epoch_proofs.get(usize::try_from(epoch.0).ok()?)?.certificate.seq())
     }
 
+    /// The checkpoint with which an epoch has begun.
+    fn start_of(&self, epoch: Epoch) -> Seq {
+        let previous = epoch.0.checked_sub(1).map(Epoch);
+        previous.and_then(|previous| self.end_of(previous)).unwrap_or_default()
+    }
+
     fn epoch_records(&self, known: Epoch) -> Vec<LedgerRecord> {
         epoch_proofs_after(&self.epoch_proofs, known).into_iter().map(LedgerRecord::Epoch).collect()
     }
@@ -101,7 +113,7 @@ impl Replica {
     }
 
     fn send_ledger_part(&mut self, to: ClientProcess, nonce: Nonce, seq: Seq, path: Path) {
-        let tree = self.checkpoints.state_for_client(to.client, seq, self.now.instant);
+        let tree = self.state_for_client(to.client, seq);
         let is_ahead = seq > self.executed();
         self.out.defer_answer(respond(to, nonce, move || {
             match tree.and_then(|tree| tree.part(&path, LEDGER_PART_BYTES)) {

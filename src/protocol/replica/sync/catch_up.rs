@@ -99,7 +99,7 @@ impl Replica {
             self.answer(peer, vec![PeerMessage::Marker(marker)]);
         }
         self.fetch_decided();
-        self.free_unused_states();
+        self.review_lent_states();
     }
 
     /// Whether this replica has nothing to do, and no replica is known to be behind.
@@ -116,8 +116,8 @@ impl Replica {
 
     /// Returns the last number up to which this replica can prove its executed batches to others.
     ///
-    /// Commit certificates are not on disk. After a restart, the votes for executed batches must be
-    /// collected again, or a peer that is behind could not fetch them anywhere.
+    /// A fetched state brings no commit certificates. If they are missing above the stable
+    /// checkpoint, we collect them, or a peer that is behind might not get them anywhere.
     pub(crate) fn provable_through(&self) -> Seq {
         self.entries.decided_through().min(self.executed())
     }

@@ -16,11 +16,13 @@
 //! | `sources` | what this replica expects from each peer, and whom it asks next (TR-3) |
 //! | `fetches` | fetching missing batches and proposals (NC-11) |
 //! | `transfer` | fetching the state of a checkpoint (SY-2, SY-3) |
+//! | `lent_states` | old states that others are fetching (SY-3, LG-3) |
 //! | `peers` | the statuses and latest votes of other replicas |
 
 pub(crate) mod catch_up;
 pub(crate) mod deliveries;
 pub(crate) mod fetches;
+pub(crate) mod lent_states;
 pub(crate) mod peers;
 mod repeats;
 pub(crate) mod sources;

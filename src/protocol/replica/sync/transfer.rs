@@ -9,7 +9,7 @@ use super::sources::{Attempts, Download, MAX_OPEN, Sources};
 use crate::observation::observe;
 use crate::serve::agreed_timers::AgreedTimers;
 use crate::serve::deferred::DeferredAnswer;
-use crate::{Notice, Replica, Save, To};
+use crate::{Chore, Notice, Replica, To};
 use quorate_core::types::{Instant, ReplicaId, Seq, Span};
 use quorate_core::wire;
 use quorate_message::parameters;
@@ -267,10 +267,10 @@ impl Replica {
             // The timers of the diverged state may have had other durations.
             self.agreed_timers = AgreedTimers::new(self.executor.state(), self.now.instant);
         }
-        self.checkpoints.add_fetched_state(transfer.target, tree.clone());
-        self.out.save(Save { seq, digest, tree, is_fetched: true });
+        self.on_fetched_state(transfer.target, tree);
         self.out.notice(Notice::TransferDone(seq));
         self.report_skipped_changes(previous.agreed().changes);
+        self.out.chore(Chore::free(previous));
         self.reads.wake_all_watches();
         self.agreed_timers.resume(self.executor.state(), self.now.instant);
         self.mempool.on_state_fetched(observe!(self));
@@ -304,7 +304,7 @@ impl Replica {
         bytes: u32,
     ) {
         let bytes = usize::try_from(bytes).unwrap_or(PART_BYTES).min(PART_BYTES);
-        let Some(tree) = self.checkpoints.state_for(from, seq, self.now.instant) else {
+        let Some(tree) = self.state_for_peer(from, seq) else {
             return self.answer(from, vec![PeerMessage::NoState(seq)]);
         };
         self.out.defer_answer(DeferredAnswer::to_replica(from, self.epoch.number(), move || {

@@ -9,6 +9,9 @@ use super::{Entry, Tree};
 use quorate_core::types::Seq;
 use std::iter;
 
+/// The approximate memory of a leaf, and of its share of the branches above it.
+const NODE_BYTES: usize = 300;
+
 /// A difference between two trees.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum TreeDifference<'a> {
@@ -56,6 +59,15 @@ impl Tree {
             changes.compare_branches(0, &before.root, &self.root);
         }
         changes
+    }
+
+    /// Estimates the memory of this tree's entries that a later tree has replaced or removed.
+    pub fn bytes_changed_in(&self, later: &Tree) -> u64 {
+        let bytes = |change| match change {
+            TreeDifference::Put(key, entry) => NODE_BYTES + key.len() + entry.value.len(),
+            TreeDifference::Remove(_) | TreeDifference::Stamp(..) => 0,
+        };
+        self.changes_since(later).map(|change| bytes(change) as u64).sum()
     }
 }
 

@@ -86,7 +86,7 @@ impl Store {
 }
 
 impl StateStore for Store {
-    fn carry_out(&mut self, jobs: &[Job], _: &mut dyn FnMut()) -> Result<(), StorageError> {
+    fn carry_out(&mut self, jobs: &[Job]) -> Result<(), StorageError> {
         let mut next = self.current.clone();
         for job in jobs {
             match job {

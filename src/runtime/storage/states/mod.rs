@@ -166,21 +166,17 @@ impl States {
         Ok((states, Loaded { states: all, damaged: loaded.damaged }))
     }
 
-    /// Does all jobs in one durable transaction. Calls `pause` after each row of entries.
-    pub(super) fn carry_out(
-        &mut self,
-        jobs: &[Job],
-        pause: &mut dyn FnMut(),
-    ) -> Result<(), StorageError> {
+    /// Does all jobs in one durable transaction.
+    pub(super) fn carry_out(&mut self, jobs: &[Job]) -> Result<(), StorageError> {
         self.with_database(|states| {
             states.change(|stored, transaction| {
                 for job in jobs {
                     match job {
-                        Job::Save(save) => stored.save(transaction, save, pause)?,
-                        Job::Forget(below) => stored.forget(transaction, *below, pause)?,
+                        Job::Save(save) => stored.save(transaction, save)?,
+                        Job::Forget(below) => stored.forget(transaction, *below)?,
                     }
                 }
-                stored.values.finish(transaction, pause)
+                stored.values.finish(transaction)
             })
         })
     }
@@ -261,7 +257,7 @@ impl States {
                 return stored.clear(transaction);
             };
             stored.drop_from(transaction, intact.next())?;
-            stored.forget(transaction, intact, &mut || ())
+            stored.forget(transaction, intact)
         })
     }
 }
@@ -444,12 +440,7 @@ fn stamp_rows(seqs: RangeInclusive<Seq>) -> impl RangeBounds<(u64, &'static [u8]
 }
 
 impl Stored {
-    fn save(
-        &mut self,
-        transaction: &WriteTransaction,
-        save: &Save,
-        pause: &mut dyn FnMut(),
-    ) -> Result<(), StoreError> {
+    fn save(&mut self, transaction: &WriteTransaction, save: &Save) -> Result<(), StoreError> {
         let seq = save.seq;
         self.drop_from(transaction, seq.next())?;
         if self.trees.get(&seq).is_some_and(|tree| tree.digest() == save.digest) {
@@ -458,16 +449,16 @@ impl Stored {
         match self.trees.range(..seq).next_back() {
             Some((_, before)) => {
                 remove_deltas(transaction, seq..=seq)?;
-                let delta = write_delta(transaction, save, before, &mut self.values, pause)?;
+                let delta = write_delta(transaction, save, before, &mut self.values)?;
                 self.values.release(self.deltas.insert(seq, delta).unwrap_or_default().added);
             }
             None => {
                 self.clear(transaction)?;
                 for (_, entry) in save.tree.range(&KeyRange::all()) {
-                    self.values.add(transaction, entry, pause)?;
+                    self.values.add(transaction, entry)?;
                 }
                 write_stamps(transaction, &save.tree)?;
-                self.rewrite = snapshot::write(transaction, seq, &save.tree, pause)?;
+                self.rewrite = snapshot::write(transaction, seq, &save.tree)?;
                 self.set_snapshot(transaction, seq)?;
             }
         }
@@ -500,12 +491,7 @@ impl Stored {
     }
 
     /// Moves the snapshot to the last state at or below the number.
-    fn forget(
-        &mut self,
-        transaction: &WriteTransaction,
-        below: Seq,
-        pause: &mut dyn FnMut(),
-    ) -> Result<(), StoreError> {
+    fn forget(&mut self, transaction: &WriteTransaction, below: Seq) -> Result<(), StoreError> {
         let Some(snapshot) = self.snapshot else { return Ok(()) };
         let next = self.trees.range(..=below).next_back().map(|(seq, _)| *seq);
         let Some(next) = next.filter(|next| *next > snapshot) else { return Ok(()) };
@@ -517,7 +503,7 @@ impl Stored {
         let passed = mem::replace(&mut self.deltas, above);
         let bytes = passed.values().map(|delta| delta.bytes).sum();
         self.values.release(passed.into_values().flat_map(|delta| delta.replaced));
-        let done = self.rewrite.advance(transaction, next, &self.trees[&next], bytes, pause)?;
+        let done = self.rewrite.advance(transaction, next, &self.trees[&next], bytes)?;
         let mut deltas = transaction.open_table(DELTAS)?;
         Ok(deltas.retain_in(delta_rows(Seq::GENESIS..=done), |_, _| false)?)
     }
@@ -535,7 +521,6 @@ fn write_delta(
     Save { seq, tree, .. }: &Save,
     before: &Tree,
     values: &mut Values,
-    pause: &mut dyn FnMut(),
 ) -> Result<Delta, StoreError> {
     let mut deltas = transaction.open_table(DELTAS)?;
     let mut stamped = transaction.open_table(STAMPED)?;
@@ -560,11 +545,10 @@ fn write_delta(
             delta.bytes += row.bytes().len() as u64;
             number += 1;
             row.clear();
-            pause();
         }
         row.push(key, entry);
         delta.note_change(before, key, entry);
-        entry.map_or(Ok(()), |entry| values.add(transaction, entry, pause))?;
+        entry.map_or(Ok(()), |entry| values.add(transaction, entry))?;
     }
     insert(number, &row)?;
     delta.bytes += row.bytes().len() as u64;

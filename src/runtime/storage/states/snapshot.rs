@@ -49,13 +49,12 @@ pub(super) fn write(
     transaction: &WriteTransaction,
     seq: Seq,
     tree: &Tree,
-    pause: &mut dyn FnMut(),
 ) -> Result<Rewrite, StoreError> {
     let mut pieces = transaction.open_table(PIECES)?;
     // One empty piece that covers all keys.
     insert_piece(&mut pieces, &[], &encode_piece(seq, &[], &Row::default()))?;
     let mut rewrite = Rewrite::default();
-    rewrite.write(&mut pieces, seq, tree, u64::MAX, pause)?;
+    rewrite.write(&mut pieces, seq, tree, u64::MAX)?;
     Ok(rewrite)
 }
 
@@ -70,10 +69,9 @@ impl Rewrite {
         seq: Seq,
         tree: &Tree,
         delta_bytes: u64,
-        pause: &mut dyn FnMut(),
     ) -> Result<Seq, StoreError> {
         let mut pieces = transaction.open_table(PIECES)?;
-        self.write(&mut pieces, seq, tree, delta_bytes * REWRITE_FACTOR, pause)?;
+        self.write(&mut pieces, seq, tree, delta_bytes * REWRITE_FACTOR)?;
         let oldest = pieces.get((&self.next[..], 0))?.ok_or(INVALID_PIECE)?;
         Ok(decode_piece(&self.next, oldest.value()).ok_or(INVALID_PIECE)?.0)
     }
@@ -85,14 +83,12 @@ impl Rewrite {
         seq: Seq,
         tree: &Tree,
         max_bytes: u64,
-        pause: &mut dyn FnMut(),
     ) -> Result<(), StoreError> {
         let mut left = max_bytes;
         loop {
-            let (new, until) =
-                build_pieces(tree, seq, &self.next, left.min(MAX_BYTES_IN_MEMORY), pause);
+            let (new, until) = build_pieces(tree, seq, &self.next, left.min(MAX_BYTES_IN_MEMORY));
             left = left.saturating_sub(new.iter().map(|(_, piece)| piece.len() as u64).sum());
-            replace_pieces(pieces, &self.next, until.as_deref(), new, pause)?;
+            replace_pieces(pieces, &self.next, until.as_deref(), new)?;
             let is_done = left == 0 || until.is_none();
             self.next = until.unwrap_or_default();
             if is_done {
@@ -110,7 +106,6 @@ fn build_pieces(
     seq: Seq,
     from: &[u8],
     max_bytes: u64,
-    pause: &mut dyn FnMut(),
 ) -> (Vec<New>, Option<Box<[u8]>>) {
     let mut row = Row::default();
     let mut new = Vec::new();
@@ -122,7 +117,6 @@ fn build_pieces(
             let piece = encode_piece(seq, &first, &row);
             new.push((mem::replace(&mut first, key.into()), piece));
             row.clear();
-            pause();
             if bytes >= max_bytes {
                 return (new, Some(first));
             }
@@ -142,7 +136,6 @@ fn replace_pieces(
     from: &[u8],
     until: Option<&[u8]>,
     new: Vec<New>,
-    pause: &mut dyn FnMut(),
 ) -> Result<(), StoreError> {
     match until {
         Some(until) => {
@@ -155,7 +148,6 @@ fn replace_pieces(
     }
     for (key, piece) in new {
         insert_piece(pieces, &key, &piece)?;
-        pause();
     }
     Ok(())
 }

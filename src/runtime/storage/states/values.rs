@@ -107,13 +107,9 @@ impl Values {
         &mut self,
         transaction: &WriteTransaction,
         entry: &Entry,
-        pause: &mut dyn FnMut(),
     ) -> Result<(), StoreError> {
         if let Some(digest) = entry.large_value_digest().filter(|digest| !self.retain(digest)) {
             self.append(transaction, digest, &entry.value, 1)?;
-            if self.content.is_empty() {
-                pause();
-            }
         }
         Ok(())
     }
@@ -162,16 +158,11 @@ impl Values {
     }
 
     /// Completes a transaction: writes the open pack, and frees the room of dead values.
-    pub(super) fn finish(
-        &mut self,
-        transaction: &WriteTransaction,
-        pause: &mut dyn FnMut(),
-    ) -> Result<(), StoreError> {
+    pub(super) fn finish(&mut self, transaction: &WriteTransaction) -> Result<(), StoreError> {
         self.close_pack(transaction)?;
         for pack in self.packs_to_free() {
             if self.packs.remove(&pack).is_some_and(|pack| pack.live_bytes > 0) {
                 self.append_live_values(transaction, pack)?;
-                pause();
             }
             transaction.open_table(PACKS)?.retain_in(chunks_of(pack), |_, _| false)?;
         }

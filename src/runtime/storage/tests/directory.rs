@@ -39,7 +39,7 @@ fn save(storage: &mut Storage, reports: &Reports, save: Save) {
 }
 
 fn compact(storage: &mut Storage, below: u64) {
-    let compaction = Compaction { below: Seq(below), begins_epoch: false, head: vec![note(below)] };
+    let compaction = compaction(below, vec![note(below)]);
     storage.append(Some(compaction), &[]).expect("the log accepts records");
     storage.sync().expect("the disk works");
 }
@@ -49,7 +49,7 @@ fn restart_finds_records_and_states() {
     let directory = directory();
     let (mut storage, found, reports) = open(directory.path());
     assert!(found.is_new);
-    assert!(found.records.is_empty() && found.states.is_empty());
+    assert!(found.disk.records.is_empty() && found.disk.states.is_empty());
     storage.append(None, &[vote(1), note(1)]).expect("the log accepts records");
     storage.sync().expect("the disk works");
     save(&mut storage, &reports, state(100));
@@ -58,9 +58,9 @@ fn restart_finds_records_and_states() {
     drop(storage);
     let (_, found, _) = open(directory.path());
     assert!(!found.is_new);
-    assert_eq!(found.records, [note(100)]);
+    assert_eq!(found.disk.records, [note(100)]);
     let digests: Vec<(Seq, Digest)> =
-        found.states.iter().map(|(seq, tree)| (*seq, tree.digest())).collect();
+        found.disk.states.iter().map(|(seq, tree)| (*seq, tree.digest())).collect();
     let expected = [state(100), state(200)].map(|save| (save.seq, save.digest));
     assert_eq!(digests, expected);
 }
@@ -93,6 +93,8 @@ fn directory_of_another_replica_or_cluster_is_refused() {
     open_as(&directory.path().join("new"), identity()).map(drop).expect("a new one");
     let new_log = directory.path().join("new").join("log");
     fs::rename(new_log, directory.path().join("log")).expect("it exists");
+    fs::rename(directory.path().join("new").join(KEY_FILE), directory.path().join(KEY_FILE))
+        .expect("it exists");
     let refused = open_as(directory.path(), identity()).err();
     assert!(matches!(refused, Some(StorageError::Foreign { replica: ReplicaId(3), .. })));
 }
@@ -118,7 +120,7 @@ fn log_is_used_without_lost_states() {
     drop(storage);
     fs::remove_file(directory.path().join("states.redb")).expect("it exists");
     let (_, found, _) = open(directory.path());
-    assert!(!found.is_new && found.states.is_empty());
+    assert!(!found.is_new && found.disk.states.is_empty());
 }
 
 /// ST-5

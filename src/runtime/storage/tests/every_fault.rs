@@ -23,20 +23,22 @@ struct Kept {
     highest_vote: Seq,
     latest_state: Seq,
     epoch_proofs: usize,
+    epoch_of_keys: Option<Epoch>,
 }
 
 impl Kept {
     fn found(found: &Found) -> Kept {
-        let votes: Vec<Seq> = found.records.iter().filter_map(Record::seq).collect();
+        let votes: Vec<Seq> = found.disk.records.iter().filter_map(Record::seq).collect();
         assert!(votes.is_sorted_by(|vote, next| vote.next() == *next), "a gap in {votes:?}");
         assert!(found.damaged.is_empty());
-        for (seq, tree) in &found.states {
+        for (seq, tree) in &found.disk.states {
             assert_eq!(tree.digest(), state(*seq).digest);
         }
         Kept {
             highest_vote: votes.last().copied().unwrap_or_default(),
-            latest_state: found.states.keys().last().copied().unwrap_or_default(),
-            epoch_proofs: found.epoch_proofs.len(),
+            latest_state: found.disk.states.keys().last().copied().unwrap_or_default(),
+            epoch_proofs: found.disk.epoch_proofs.len(),
+            epoch_of_keys: found.disk.keys.as_ref().map(|keys| keys.epoch),
         }
     }
 
@@ -44,6 +46,7 @@ impl Kept {
         self.highest_vote >= other.highest_vote
             && self.latest_state >= other.latest_state
             && self.epoch_proofs >= other.epoch_proofs
+            && self.epoch_of_keys >= other.epoch_of_keys
     }
 }
 
@@ -62,7 +65,9 @@ struct Process {
 fn start(files: &SimulatedFiles) -> Result<Process, StorageError> {
     let (report, saved) = mpsc::channel();
     let on_saved = Box::new(move |outcome| drop(report.send(outcome)));
-    let options = without_threads(SEGMENT_BYTES);
+    // The second life reuses segments of the first.
+    let options =
+        StorageOptions { ledger_bytes: 4 * SEGMENT_BYTES, ..without_threads(SEGMENT_BYTES) };
     let files = Arc::new(files.clone());
     let opened = Storage::open_on(files, Path::new("/data"), identity(), options, on_saved);
     let (storage, found) = opened?;
@@ -75,11 +80,14 @@ fn live(files: &SimulatedFiles, confirmed: &mut Kept) -> Result<Process, Storage
     let mut process = start(files)?;
     let storage = &mut process.storage;
     *confirmed = process.found.clone();
-    for _ in 0..10 {
+    for _ in 0..18 {
         let seq = confirmed.highest_vote.next();
         storage.append(None, &[vote(seq.0)])?;
         storage.sync()?;
         confirmed.highest_vote = seq;
+        if storage.has_work(Worker::Housekeeping) {
+            storage.work(Worker::Housekeeping);
+        }
     }
 
     let checkpoint = confirmed.highest_vote;
@@ -93,10 +101,13 @@ fn live(files: &SimulatedFiles, confirmed: &mut Kept) -> Result<Process, Storage
     confirmed.epoch_proofs += 1;
 
     let compaction =
-        Compaction { below: checkpoint, begins_epoch: true, head: vec![note(epoch.0)] };
+        Compaction { begins_epoch: true, ..compaction(checkpoint.0, vec![note(epoch.0)]) };
     storage.append(Some(compaction), &[vote(checkpoint.next().0)])?;
     storage.sync()?;
     confirmed.highest_vote = checkpoint.next();
+    storage.store_keys(&keys(epoch.0))?;
+    confirmed.epoch_of_keys = Some(epoch);
+    storage.work(Worker::Housekeeping);
     Ok(process)
 }
 

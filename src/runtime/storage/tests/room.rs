@@ -122,7 +122,7 @@ fn failed_operation_never_replaces_database() {
     for operation in 0..40 {
         let files = SimulatedFiles::new(0);
         let mut states = open(&files).expect("a new database");
-        states.carry_out(&[save(10).0], &mut || ()).expect("the disk works");
+        states.carry_out(&[save(10).0]).expect("the disk works");
         drop(states);
         files.fail_operation(Some(operation));
         let _ = open(&files);
@@ -139,7 +139,7 @@ fn failed_sync_of_states_is_final() {
     let files = SimulatedFiles::new(0);
     let mut states = open(&files).expect("a new database");
     files.fail_sync(Some(0));
-    let error = states.carry_out(&[save(10).0], &mut || ()).expect_err("the sync fails");
+    let error = states.carry_out(&[save(10).0]).expect_err("the sync fails");
     assert!(matches!(error, StorageError::Failed { .. }), "{error}");
 }
 

@@ -19,7 +19,7 @@ fn reopened(path: &Path, stable: u64) -> BTreeMap<Seq, Digest> {
 }
 
 fn carry_out(states: &mut States, jobs: &[Job]) {
-    states.carry_out(jobs, &mut || ()).expect("the disk works");
+    states.carry_out(jobs).expect("the disk works");
 }
 
 fn job(seq: u64, tree: &Tree) -> Job {

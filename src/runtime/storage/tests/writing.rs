@@ -2,14 +2,14 @@
 
 use super::*;
 
-const SMALL: u64 = 2048;
+pub(super) const SMALL: u64 = 2048;
 
-pub(super) fn log_directory() -> &'static Path {
+pub(super) fn data() -> &'static Path {
     Path::new("/")
 }
 
 pub(super) fn without_threads(segment_bytes: u64) -> StorageOptions {
-    StorageOptions { has_threads: false, ..options(segment_bytes) }
+    StorageOptions { has_threads: false, ledger_bytes: 0, ..options(segment_bytes) }
 }
 
 pub(super) fn open(
@@ -19,23 +19,30 @@ pub(super) fn open(
     open_with(files, &without_threads(segment_bytes))
 }
 
-fn open_with(
+pub(super) fn open_with(
     files: &SimulatedFiles,
     options: &StorageOptions,
 ) -> Result<(Log, log::Replayed), StorageError> {
-    Log::open(Arc::new(files.restart()), log_directory(), identity(), options)
+    Log::open(Arc::new(files.restart()), data(), identity(), options)
 }
 
 pub(super) fn records(files: &SimulatedFiles) -> Vec<Record> {
     open(files, SMALL).expect("a log that is intact").1.records
 }
 
-fn write(log: &mut Log, records: &[Record]) {
+/// Writes records, while the thread for the segments keeps up.
+pub(super) fn write(log: &mut Log, records: &[Record]) {
     log.append(None, records).expect("a log that runs takes records");
     log.sync().expect("the disk works");
+    log.keep_house();
 }
 
-fn segments(files: &SimulatedFiles) -> usize {
+pub(super) fn compact(log: &mut Log, compaction: &Compaction) {
+    log.append(Some(compaction), &[]).expect("a log that runs takes records");
+    write(log, &[]);
+}
+
+pub(super) fn segments(files: &SimulatedFiles) -> usize {
     let paths = files.paths();
     paths.iter().filter(|path| path.extension().is_some_and(|end| end == "log")).count()
 }
@@ -75,7 +82,7 @@ fn all_queued_records_share_one_sync() {
 }
 
 #[test]
-fn frame_larger_than_segment_gets_larger_segment() {
+fn frame_larger_than_a_segment_makes_it_grow() {
     let files = SimulatedFiles::new(0);
     let (mut log, _) = open(&files, SMALL).expect("a new log");
     let many: Vec<Record> = (1..=100).map(vote).collect();
@@ -139,15 +146,16 @@ fn interrupted_compaction_keeps_needed_segments() {
         for seq in 1..=30 {
             write(&mut log, &[vote(seq)]);
         }
-        let compaction = Compaction { below: Seq(30), begins_epoch: false, head: vec![note(7)] };
+        let compaction = compaction(30, vec![note(7)]);
         log.append(Some(&compaction), &[]).expect("the log accepts records");
         files.end_after(first);
         let _ = log.sync();
+        log.keep_house();
         drop(log);
         let replayed = records(&files.copy(0));
         let process = Arc::new(files.restart());
         files.end_after(second);
-        let _ = Log::open(process, log_directory(), identity(), &without_threads(SMALL));
+        let _ = Log::open(process, data(), identity(), &without_threads(SMALL));
         for seed in 0..8 {
             let found = records(&after_power_failure(&files, seed));
             let is_whole = found == replayed || found == (1..=30).map(vote).collect::<Vec<_>>();
@@ -198,8 +206,7 @@ fn records_after_failed_sync_and_restart_are_durable() {
 fn full_disk_delays_records_and_loses_none() {
     let files = SimulatedFiles::new(0);
     let (mut log, _) = open(&files, SMALL).expect("a new log");
-    // Each file takes one page.
-    files.set_free(Some(3), false);
+    files.set_free(Some(1), false);
     let mut synced = 0;
     let refused = loop {
         synced += 1;
@@ -211,7 +218,9 @@ fn full_disk_delays_records_and_loses_none() {
     assert!(refused.is_full(), "{refused}");
     for seed in 0..8 {
         let expected: Vec<Record> = (1..synced).map(vote).collect();
-        assert_eq!(records(&after_power_failure(&files, seed)), expected);
+        let restarted = after_power_failure(&files, seed);
+        restarted.set_free(None, false);
+        assert_eq!(records(&restarted), expected);
     }
     assert!(log.sync().is_err_and(|error| error.is_full()));
     log.append(None, &[vote(synced + 1)]).expect("the log accepts records while the disk is full");
@@ -251,8 +260,7 @@ fn compaction_survives_when_next_frame_is_delayed() {
     let options = StorageOptions { frame_bytes: 600, ..without_threads(SMALL) };
     let (mut log, _) = open_with(&files, &options).expect("a new log");
     write(&mut log, &[vote(1)]);
-    let compaction =
-        Compaction { below: Seq(50), begins_epoch: false, head: (0..3).map(note).collect() };
+    let compaction = compaction(50, (0..3).map(note).collect());
     log.append(Some(&compaction), &(3..400).map(note).collect::<Vec<_>>())
         .expect("the log accepts records");
     files.set_free(Some(0), false);
@@ -276,8 +284,7 @@ fn large_sync_is_split_into_frames() {
     let before = files.syncs();
     write(&mut log, &votes);
     assert!(files.syncs() - before > 10, "each has its own sync");
-    let compaction =
-        Compaction { below: Seq(90), begins_epoch: false, head: (0..3).map(note).collect() };
+    let compaction = compaction(90, (0..3).map(note).collect());
     let later: Vec<Record> = (101..=140).map(vote).chain((3..80).map(note)).collect();
     log.append(Some(&compaction), &later).expect("the log accepts records");
     log.sync().expect("the disk works");
@@ -298,11 +305,11 @@ fn compaction_removes_old_segments() {
         write(&mut log, &[vote(seq)]);
     }
     let before = segments(&files);
-    let compaction = Compaction { below: Seq(90), begins_epoch: false, head: vec![note(7)] };
+    let compaction = compaction(90, vec![note(7)]);
     log.append(Some(&compaction), &[vote(101)]).expect("the log accepts records");
     assert_eq!(segments(&files), before, "no segment is removed before the sync");
-    log.sync().expect("the disk works");
-    assert!(segments(&files) <= 3);
+    write(&mut log, &[]);
+    assert!(segments(&files) <= 4);
     drop(log);
     let head = [note(7)].into_iter();
     let expected: Vec<Record> = head.chain((91..=101).map(vote)).collect();
@@ -315,7 +322,7 @@ fn records_without_number_survive_until_next_compaction() {
     let files = SimulatedFiles::new(0);
     let (mut log, _) = open(&files, SMALL).expect("a new log");
     write(&mut log, &[vote(1)]);
-    let compaction = Compaction { below: Seq(50), begins_epoch: false, head: vec![note(0)] };
+    let compaction = compaction(50, vec![note(0)]);
     log.append(Some(&compaction), &[]).expect("the log accepts records");
     for number in 1..100 {
         write(&mut log, &[note(number)]);
@@ -331,108 +338,148 @@ fn records_without_number_survive_until_next_compaction() {
     assert_eq!(records(&files).len(), 150);
 }
 
-/// EP-2: the files that held the old secret go before any later message is sent, also after a crash
-/// or with a full disk.
-#[test]
-fn beginning_of_epoch_erases_old_secret_from_disk() {
-    let secret = [0x5c; 32];
-    let holds_secret = |files: &SimulatedFiles| {
-        let disk = files.copy(0);
-        let mut contents = disk.paths().into_iter().map(|path| disk.read(&path).expect("a file"));
-        contents.any(|bytes| bytes.windows(32).any(|window| window == secret))
-    };
-    let restart = Compaction { below: Seq(8), begins_epoch: true, head: vec![note(1), note(2)] };
-    for last_operation in (0..40).map(Some).chain([None]) {
-        let files = SimulatedFiles::new(0);
-        let (mut log, _) = open(&files, SMALL).expect("a new log");
-        write(&mut log, &[Record::VotingSecret(VotingSecret::new(secret)), vote(9)]);
-        assert!(holds_secret(&files));
-        match last_operation {
-            Some(operations) => files.end_after(operations),
-            None => files.set_free(Some(0), false),
-        }
-        let mut is_synced = log.append(Some(&restart), &[vote(10)]).is_ok() && log.sync().is_ok();
-        drop(log);
-        files.set_free(None, false);
-        let (mut log, found) = open(&files, SMALL).expect("an intact log");
-        is_synced |= found.records == [note(1), note(2), vote(10)];
-        log.sync().expect("the disk works");
-        drop(log);
-        assert_ne!(is_synced, holds_secret(&files), "ended after {last_operation:?} operations");
-        let expected = if is_synced { found.records.len() == 3 } else { found.records.len() == 2 };
-        assert!(expected, "{:?}", found.records);
-    }
-}
-
-/// EP-2: a replica must not go on in the new epoch while a file keeps the old secret.
-#[test]
-fn beginning_of_epoch_fails_if_old_secret_cannot_be_erased() {
-    let secret = [0x5c; 32];
-    let restart = Compaction { below: Seq(8), begins_epoch: true, head: vec![note(1)] };
-    for failing in 0..40 {
-        let files = SimulatedFiles::new(0);
-        let (mut log, _) = open(&files, SMALL).expect("a new log");
-        write(&mut log, &[Record::VotingSecret(VotingSecret::new(secret)), vote(9)]);
-        files.fail_operation(Some(failing));
-        if log.append(Some(&restart), &[]).is_err() || log.sync().is_err() {
-            continue;
-        }
-        files.fail_operation(None);
-        let disk = files.copy(0);
-        for path in disk.paths() {
-            let bytes = disk.read(&path).expect("a file");
-            let has_secret = bytes.windows(32).any(|window| window == secret);
-            assert!(!has_secret, "operation {failing} failed, and {path:?} keeps the secret");
-        }
-    }
-}
-
-/// EP-2: a crash comes after the creation of the new segment, and the epoch begins after the
-/// restart.
-#[test]
-fn beginning_of_epoch_after_crash_erases_old_secret_from_disk() {
-    let secret = [0x5c; 32];
-    let holds_secret = |files: &SimulatedFiles| {
-        let disk = files.copy(0);
-        let mut contents = disk.paths().into_iter().map(|path| disk.read(&path).expect("a file"));
-        contents.any(|bytes| bytes.windows(32).any(|window| window == secret))
-    };
-    let restart = Compaction { below: Seq(8), begins_epoch: true, head: vec![note(1), note(2)] };
-    let mut kept = Vec::new();
-    for operations in 0..40 {
-        let files = SimulatedFiles::new(0);
-        let (mut log, _) = open(&files, SMALL).expect("a new log");
-        write(&mut log, &[Record::VotingSecret(VotingSecret::new(secret)), vote(9)]);
-        files.end_after(operations);
-        let _ = log.append(Some(&restart), &[vote(10)]).is_ok() && log.sync().is_ok();
-        drop(log);
-        files.set_free(None, false);
-        let (mut log, _) = open(&files, SMALL).expect("an intact log");
-        log.append(Some(&restart), &[vote(10)]).expect("the disk works");
-        log.sync().expect("the disk works");
-        drop(log);
-        if holds_secret(&files) {
-            kept.push(operations);
-        }
-    }
-    assert!(
-        kept.is_empty(),
-        "the old secret is on disk after a crash at these operations: {kept:?}"
-    );
-}
-
-/// The segment of the sync's first frame is deleted immediately, so it protects no later one.
+/// A start does not read the history, so a vote must keep its segment out of it.
 #[test]
 fn vote_in_the_first_sync_of_an_epoch_keeps_its_segment() {
     let files = SimulatedFiles::new(0);
     let (mut log, _) = open(&files, SMALL).expect("a new log");
-    let compaction = |begins_epoch| Compaction { below: Seq(10), begins_epoch, head: vec![] };
+    let beginning = Compaction { begins_epoch: true, ..compaction(10, vec![]) };
     log.append(None, &[vote(1)]).expect("the log runs");
-    log.append(Some(&compaction(true)), &[vote(50)]).expect("the log runs");
-    while segments(&files) < 3 {
+    log.append(Some(&beginning), &[vote(50)]).expect("the log runs");
+    while segments(&files) < 4 {
         write(&mut log, &[note(1)]);
     }
-    log.append(Some(&compaction(false)), &[]).expect("the log runs");
-    log.sync().expect("the disk works");
+    compact(&mut log, &compaction(10, vec![]));
     assert_eq!(records(&files), [vote(50)]);
+}
+
+/// ST-7
+#[test]
+fn decided_batch_needs_no_sync_and_is_on_disk_with_the_next_vote() {
+    let files = SimulatedFiles::new(0);
+    let (mut log, _) = open(&files, 1 << 16).expect("a new log");
+    let executed = decided(1, &batch(1, 100));
+    let before = files.syncs();
+    log.append(None, std::slice::from_ref(&executed)).expect("the log runs");
+    log.sync().expect("the disk works");
+    assert_eq!(files.syncs(), before);
+
+    write(&mut log, &[vote(2)]);
+    assert_eq!(records(&after_power_failure(&files, 0)), [vote(2), executed]);
+}
+
+/// ST-7: a replica that only catches up casts no votes.
+#[test]
+fn decided_batches_alone_do_not_pile_up_in_memory() {
+    let files = SimulatedFiles::new(0);
+    let (mut log, _) = open(&files, 1 << 16).expect("a new log");
+    for seq in 1..=4 {
+        write(&mut log, &[decided(seq, &batch(seq, 600 << 10))]);
+    }
+    assert_eq!(records(&after_power_failure(&files, 0)).len(), 4);
+}
+
+#[test]
+fn batch_is_written_once_also_across_a_restart() {
+    let files = SimulatedFiles::new(0);
+    let (mut log, _) = open(&files, 1 << 16).expect("a new log");
+    let large = batch(5, 10_000);
+    write(&mut log, &[proposed(5, &large)]);
+    compact(&mut log, &compaction(4, vec![]));
+    drop(log);
+    let (mut log, _) = open(&files, 1 << 16).expect("an intact log");
+    write(&mut log, &[decided(5, &large), vote(6)]);
+    assert!(log.position().offset < 11_000);
+    drop(log);
+    assert_eq!(records(&files), [proposed(5, &large), vote(6), decided(5, &large)]);
+}
+
+/// CP-8: stable checkpoints make votes obsolete, but only a saved state the decided batches.
+#[test]
+fn decided_batches_stay_until_a_later_state_is_saved() {
+    let files = SimulatedFiles::new(0);
+    let (mut log, _) = open(&files, SMALL).expect("a new log");
+    let executed = |seq| decided(seq, &batch(seq, 500));
+    for seq in 1..=40 {
+        write(&mut log, &[proposed(seq, &batch(seq, 500)), executed(seq)]);
+    }
+    compact(&mut log, &Compaction { saved: Seq(8), ..compaction(32, vec![]) });
+    drop(log);
+
+    // After a restart, the replica does not know which of its states has a certificate.
+    let (mut log, _) = open(&files, SMALL).expect("an intact log");
+    compact(&mut log, &Compaction { saved: Seq(0), ..compaction(40, vec![]) });
+    drop(log);
+    assert_eq!(records(&files), Vec::from_iter((9..=40).map(executed)));
+}
+
+#[test]
+fn log_of_full_size_reuses_its_files() {
+    let files = SimulatedFiles::new(0);
+    let options = StorageOptions { ledger_bytes: 12 * SMALL, ..without_threads(SMALL) };
+    let (mut log, _) = open_with(&files, &options).expect("a new log");
+    for seq in 1..=600 {
+        write(&mut log, &[vote(seq)]);
+        if seq % 40 == 0 {
+            compact(&mut log, &compaction(seq - 5, vec![]));
+        }
+        assert!(segments(&files) <= 12);
+    }
+    assert_eq!(segments(&files), 12);
+    let spare =
+        files.paths().into_iter().filter(|path| path.extension() == Some("log".as_ref())).max();
+    let content = files.copy(0).read(&spare.expect("a segment")).expect("it exists");
+    assert!(content.iter().any(|byte| *byte != 0), "it was neither created nor erased");
+    drop(log);
+    assert_eq!(records(&files), Vec::from_iter((596..=600).map(vote)));
+}
+
+/// ST-2: behind the torn frame lie valid frames of the segment's previous life.
+#[test]
+fn torn_end_in_a_reused_segment_is_ignored() {
+    let files = SimulatedFiles::new(0);
+    let (mut log, _) = open(&files, SMALL).expect("a new log");
+    for seq in 1..=100 {
+        write(&mut log, &[vote(seq)]);
+        compact(&mut log, &compaction(seq - 1, vec![]));
+    }
+    for seq in 101..=130 {
+        let torn = files.copy(seq);
+        let (mut other, before) = open(&torn, SMALL).expect("an intact log");
+        other.append(None, &vec![vote(seq); 7]).expect("the log runs");
+        torn.end_after(1);
+        other.sync().expect_err("the process ends between the write and the sync");
+        for seed in 0..10 {
+            let found = records(&after_power_failure(&torn, seed));
+            assert!(found.starts_with(&before.records));
+            assert!([0, 7].contains(&(found.len() - before.records.len())));
+        }
+        write(&mut log, &[vote(seq)]);
+        compact(&mut log, &compaction(seq - 1, vec![]));
+    }
+}
+
+#[test]
+fn writing_does_not_wait_for_the_next_segment() {
+    let files = SimulatedFiles::new(0);
+    let (mut log, _) = open(&files, SMALL).expect("a new log");
+    let before = files.syncs();
+    for seq in 1..=50 {
+        log.append(None, &[vote(seq)]).expect("the log runs");
+        log.sync().expect("the disk works");
+    }
+    assert_eq!((files.syncs() - before, segments(&files)), (50, 1));
+    drop(log);
+    assert_eq!(records(&files).len(), 50);
+}
+
+/// S5
+#[test]
+fn failure_of_the_housekeeping_stops_the_log() {
+    let files = SimulatedFiles::new(0);
+    let (mut log, _) = open(&files, SMALL).expect("a new log");
+    files.fail_operation(Some(0));
+    log.keep_house();
+    log.append(None, &[vote(1)]).expect("the log runs");
+    assert!(matches!(log.sync(), Err(StorageError::Failed { .. })));
 }

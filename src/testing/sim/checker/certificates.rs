@@ -55,6 +55,10 @@ impl Checker {
         let epoch = self.epoch_of(id);
         match record {
             Record::Prepared(certificate, _) => self.check_prepared(id, epoch, certificate),
+            Record::Decided(certificate, _) => {
+                let claim = ledger::commit_claim(epoch, certificate);
+                self.check_claim(id, &claim, self.quorum(epoch));
+            }
             Record::Stable(certificate) => {
                 let claim = ledger::checkpoint_claim(epoch, certificate);
                 self.check_claim(id, &claim, self.quorum(epoch));
@@ -66,10 +70,8 @@ impl Checker {
             | Record::ViewChange(_)
             | Record::Evidence(_)
             | Record::Epoch(_)
-            | Record::VotingSecret(_)
             | Record::Reserved(..)
-            | Record::Complaint(_)
-            | Record::Retained(_) => {}
+            | Record::Complaint(_) => {}
         }
     }
 

@@ -10,17 +10,27 @@ use std::collections::BTreeMap;
 /// Contents of a replica's disk that would survive a crash now.
 #[derive(Clone)]
 pub struct OnDisk<'a> {
-    /// Synced log records.
+    /// Synced log records, besides the decided batches.
     pub records: Vec<&'a Record>,
+    pub decided: &'a BTreeMap<Seq, Record>,
     pub states: &'a BTreeMap<Seq, Tree>,
     /// Whether a saved state may be damaged. The vote for its checkpoint may still be recorded.
     pub lost_state: bool,
 }
 
+/// For a disk without decided batches.
+pub static NO_BATCHES: BTreeMap<Seq, Record> = BTreeMap::new();
+
 impl OnDisk<'_> {
     /// Whether the log holds this record.
     pub fn has(&self, record: &Record) -> bool {
         self.records.contains(&record)
+    }
+
+    /// Whether a saved state and the batches after it lead to this number (CP-1).
+    pub(super) fn reproduces(&self, seq: Seq) -> bool {
+        let Some((saved, _)) = self.states.range(..=seq).next_back() else { return false };
+        (saved.0 + 1..=seq.0).all(|number| self.decided.contains_key(&Seq(number)))
     }
 
     /// Checks that the disk holds the data that a vote depends on.
@@ -203,7 +213,9 @@ impl OnDisk<'_> {
         });
         let state = self.states.get(&Seq(vote.seq));
         let may_lack = !is_new || self.lost_state;
-        is_recorded && (may_lack || state.is_some_and(|tree| tree.digest() == vote.digest))
+        let has_state =
+            self.reproduces(Seq(vote.seq)) && state.is_none_or(|tree| tree.digest() == vote.digest);
+        is_recorded && (may_lack || has_state)
     }
 
     fn has_view_change(&self, vote: &Vote) -> bool {

@@ -7,7 +7,7 @@ use super::{Checker, Invariant};
 use quorate_core::crypto::{PublicKey, SigningDomain};
 use quorate_core::types::{Epoch, ReplicaId, Seq};
 use quorate_message::{ActiveEpoch, Configuration, PeerMessage, SignedVote, VerifiedStartAnswer};
-use quorate_replica::{Record, Replica};
+use quorate_replica::Replica;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// An epoch as replicas know it.
@@ -103,13 +103,6 @@ impl Checker {
         let kept = replica.memory_usage().waiting + 4 * self.roster.identities.len();
         if before.executed == replica.executed().0 && kept < before.held.waiting {
             self.fail(Invariant::Progress, format!("{id:?} dropped requests in a new epoch"));
-        }
-    }
-
-    /// Checks that a new log has only the current voting secret and the next one (EP-2).
-    pub fn check_erased_secrets(&mut self, id: ReplicaId, head: &[Record]) {
-        if head.iter().filter(|record| matches!(record, Record::VotingSecret(_))).count() > 2 {
-            self.fail(Invariant::Honesty, format!("{id:?} keeps the secret of a former epoch"));
         }
     }
 
@@ -215,10 +208,37 @@ impl Checker {
         }
     }
 
+    /// Checks that a start would execute a bounded number of batches to reach the stable state
+    /// (CP-7).
+    pub fn check_replay_is_bounded(
+        &mut self,
+        id: ReplicaId,
+        replica: &Replica,
+        on_disk: &OnDisk<'_>,
+    ) {
+        const MIN_BATCH_BYTES: u64 = 4 << 10;
+        let stable = replica.stable();
+        let Some((saved, _)) = on_disk.states.range(..=stable).next_back() else { return };
+        let batches = on_disk.decided.range(saved.next()..).take_while(|(seq, _)| **seq <= stable);
+
+        // The checkpoints within the window may have been durable before the limit was reached.
+        let limit = 2 * self.primaries.settings.replay_bytes / MIN_BATCH_BYTES
+            + replica.epoch().parameters.window;
+        if on_disk.reproduces(stable) {
+            self.check_bound(
+                id,
+                "batches that a start must replay",
+                batches.count(),
+                limit as usize,
+            );
+        }
+    }
+
     /// Checks that a replica has a stable state on disk when it begins to vote (ST-4).
     pub fn check_stable_state(&mut self, id: ReplicaId, stable: Seq, on_disk: &OnDisk<'_>) {
         let is_saved = stable == Seq::GENESIS
             || on_disk.lost_state
+            || on_disk.reproduces(stable)
             || on_disk.states.range(stable..).next().is_some();
         if self.roster.honest.contains(&id) && !is_saved {
             let problem = format!("{id:?} votes, but its disk lacks the state at {stable:?}");

@@ -65,15 +65,6 @@ impl Checker {
         }
     }
 
-    pub fn check_archived<'a>(
-        &mut self,
-        id: ReplicaId,
-        record: &LedgerRecord,
-        on_disk: impl Fn() -> OnDisk<'a>,
-    ) {
-        self.search_output(id, record, on_disk);
-    }
-
     fn search_output<'a>(
         &mut self,
         id: ReplicaId,

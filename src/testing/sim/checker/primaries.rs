@@ -36,7 +36,7 @@ struct Term {
 pub(super) struct PrimaryChecks {
     waits: BTreeMap<ReplicaId, Wait>,
     terms: BTreeMap<ReplicaId, Term>,
-    settings: ReplicaSettings,
+    pub(super) settings: ReplicaSettings,
     decliners: Vec<ReplicaId>,
     /// The highest view that each replica has complained for, in each epoch.
     complaints: BTreeMap<Epoch, BTreeMap<ReplicaId, u64>>,

@@ -67,7 +67,8 @@ impl Checker {
     pub(super) fn export_restart(&mut self, id: ReplicaId, restored: &[Record]) {
         let Some(trace) = &mut self.proof_trace else { return };
         trace.sent.retain(|vote| vote.by != id);
-        self.export_log(id, &Vec::from_iter(restored));
+        let votes = restored.iter().filter(|record| !matches!(record, Record::Decided(..)));
+        self.export_log(id, &Vec::from_iter(votes));
         self.export(id, Record::epoch_of(restored), json!({"event": "restart"}));
     }
 
@@ -158,11 +159,9 @@ fn describe_record(record: &Record) -> Value {
         Record::Reserved(view, up_to) => {
             json!({"kind": "reservation", "view": view.0, "seq": up_to.0})
         }
-        Record::Evidence(_)
-        | Record::Epoch(_)
-        | Record::VotingSecret(_)
-        | Record::Complaint(_)
-        | Record::Retained(_) => Value::Null,
+        Record::Evidence(_) | Record::Epoch(_) | Record::Decided(..) | Record::Complaint(_) => {
+            Value::Null
+        }
     }
 }
 

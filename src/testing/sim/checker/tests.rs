@@ -163,7 +163,12 @@ fn record_sent(checker: &mut Checker, message: &PeerMessage) {
 fn send(checker: &mut Checker, from: u16, message: &PeerMessage, records: &[Record]) {
     let states = BTreeMap::new();
     let records = records.iter().collect();
-    let on_disk = || OnDisk { records, states: &states, lost_state: false };
+    let on_disk = || OnDisk {
+        records,
+        decided: &crate::checker::disk::NO_BATCHES,
+        states: &states,
+        lost_state: false,
+    };
     checker.check_sent(r(from), Epoch::FIRST, message, on_disk);
 }
 
@@ -522,7 +527,12 @@ fn decide_with_own_commit(checker: &mut Checker) -> Digest {
 #[test]
 fn crash_undoes_decision_that_no_disk_supports() {
     let states = BTreeMap::new();
-    let empty = OnDisk { records: vec![], states: &states, lost_state: false };
+    let empty = OnDisk {
+        records: vec![],
+        decided: &crate::checker::disk::NO_BATCHES,
+        states: &states,
+        lost_state: false,
+    };
     let mut lost = checker();
     decide_with_own_commit(&mut lost);
     lost.record_crash(r(0), &empty);
@@ -533,7 +543,12 @@ fn crash_undoes_decision_that_no_disk_supports() {
     let mut kept = checker();
     let digest = decide_with_own_commit(&mut kept);
     let stable = stable_at(4);
-    let on_disk = OnDisk { records: vec![&stable], states: &states, lost_state: false };
+    let on_disk = OnDisk {
+        records: vec![&stable],
+        decided: &crate::checker::disk::NO_BATCHES,
+        states: &states,
+        lost_state: false,
+    };
     kept.record_crash(r(0), &on_disk);
     assert_eq!(
         kept.decisions.digests.get(&Seq(1)),
@@ -564,7 +579,12 @@ fn accepts_checkpoint_vote_with_saved_state() {
     let vote = sign(body);
     let record = Record::Checkpoint(vote.clone());
     let states = BTreeMap::from([(Seq(4), tree)]);
-    let on_disk = || OnDisk { records: vec![&record], states: &states, lost_state: false };
+    let on_disk = || OnDisk {
+        records: vec![&record],
+        decided: &crate::checker::disk::NO_BATCHES,
+        states: &states,
+        lost_state: false,
+    };
     checker.check_sent(r(1), Epoch::FIRST, &PeerMessage::Checkpoint(vote), on_disk);
     assert_eq!(checker.violation, None);
 }

@@ -19,8 +19,12 @@ impl Checker {
         epoch: Epoch,
     ) {
         let states = BTreeMap::new();
-        let written =
-            OnDisk { records: records.iter().collect(), states: &states, lost_state: false };
+        let written = OnDisk {
+            records: records.iter().collect(),
+            decided: &super::disk::NO_BATCHES,
+            states: &states,
+            lost_state: false,
+        };
         let own = said.filter_map(|outgoing| match outgoing {
             Outgoing::Peer(_, epoch, message) => Some(votes_in(*epoch, message)),
             _ => None,

@@ -5,26 +5,29 @@
 //!
 //! The state database is slow, so only some disks have it. The others use [`StatesInMemory`].
 
-mod archive;
+mod durable;
 #[cfg(test)]
 mod tests;
 
 use super::checker::OnDisk;
-use archive::Archived;
-use quorate_core::crypto::VotingSecret;
+use durable::{Appended, DurableData, DurableLog};
 use quorate_core::random::Random;
 use quorate_core::sync::Mutex;
 use quorate_core::types::{Digest, Epoch, Seq};
 use quorate_core::wire;
 use quorate_driver::Disk as _;
-use quorate_message::{EpochProof, LedgerRecord, LedgerResponse};
-use quorate_replica::{ArchiveRead, Compaction, DeferredAnswer, Durable, Record, Save};
+use quorate_message::{EpochProof, LedgerResponse};
+use quorate_replica::{
+    ArchiveRange, ArchiveRead, Compaction, DeferredAnswer, Durable, Record, Save, StoredKeys,
+};
 use quorate_state::Tree;
 use quorate_storage::file_system::FileSystem;
-use quorate_storage::log::Log;
-use quorate_storage::simulated::{SimulatedFiles, StatesInMemory, set_aside};
+use quorate_storage::log::{self, KEY_FILE, Log, Replayed};
+use quorate_storage::simulated::{
+    SimulatedFiles, StatesInMemory, history_segments, rescue_history, set_aside,
+};
 use quorate_storage::{DiskOwner, Found, OnSaved, Storage, StorageError, StorageOptions, Worker};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 use std::path::Path;
 use std::sync::Arc;
@@ -48,8 +51,11 @@ const MAX_SYNCS: u64 = 4;
 
 const DIRECTORY: &str = "/data";
 
-/// Sizes of the archive in bytes; each disk draws one.
-const LEDGER_BYTES: [u64; 5] = [0, 8 << 10, 64 << 10, 1 << 30, 1 << 30];
+/// No run fills a log of this size.
+const UNLIMITED_BYTES: u64 = 1 << 30;
+
+/// Sizes up to which a log keeps history; each disk draws one.
+const LEDGER_BYTES: [u64; 5] = [0, 32 << 10, 256 << 10, UNLIMITED_BYTES, UNLIMITED_BYTES];
 
 /// A simulated disk of one replica.
 pub struct Disk {
@@ -64,7 +70,8 @@ pub struct Disk {
     unsynced: Vec<Appended>,
     /// The latest epoch whose proof is durable.
     proven: Epoch,
-    archived: Archived,
+    /// Keys whose write has begun, and was not confirmed.
+    unconfirmed_keys: Option<StoredKeys>,
     is_marked_rolled_back: bool,
     pub slow: bool,
     /// Decides during which writes a nearly full disk is full.
@@ -89,27 +96,11 @@ struct Open {
     /// Whether a sync of the log has failed.
     is_torn: bool,
     will_crash: bool,
-    /// The batch that a follower has just not got from the archive, and the response.
-    unserved: Arc<Mutex<Option<(Seq, LedgerResponse)>>>,
+    /// The batch that a follower has just not got from the log.
+    unserved: Arc<Mutex<Option<Seq>>>,
     /// A duty that the storage has neglected.
     neglect: Option<&'static str>,
     has_state_error: Arc<AtomicBool>,
-}
-
-/// Log records and saved states.
-#[derive(Clone, Default)]
-struct DurableData {
-    records: Vec<Record>,
-    /// Stable checkpoint at which the log begins.
-    below: Seq,
-    states: BTreeMap<Seq, Tree>,
-}
-
-#[derive(Clone)]
-#[expect(clippy::large_enum_variant, reason = "nearly all are records")]
-enum Appended {
-    Record(Record),
-    Compaction(Compaction),
 }
 
 impl quorate_driver::Disk for Disk {
@@ -131,20 +122,31 @@ impl quorate_driver::Disk for Disk {
     }
 
     fn sync(&mut self) -> Result<Durable, StorageError> {
-        let begins_epoch = self.unsynced.iter().any(
-            |appended| matches!(appended, Appended::Compaction(appended) if appended.begins_epoch),
-        );
+        let begins_epoch = self.unsynced.iter().any(Appended::begins_epoch);
+        let must_write = self.has_unsynced();
         let result =
             self.with_shortage(if begins_epoch { 500 } else { 5 }, |disk| disk.storage().sync());
         self.process().is_torn = result.is_err();
-        if result.is_ok() && self.has_unsynced() {
-            let previous = begins_epoch.then(|| self.durable.records.clone());
+        if result.is_ok() && must_write {
             self.durable.apply(take(&mut self.unsynced));
-            if let Some(records) = previous {
-                self.check_new_epoch(records);
+            if begins_epoch && Record::epoch_of(&self.durable.log.records) > self.proven {
+                self.process().neglect = Some("has the log of an epoch without its proof");
             }
         }
         result
+    }
+
+    fn store_keys(&mut self, keys: &StoredKeys) -> Result<(), StorageError> {
+        if keys.epoch != Record::epoch_of(&self.durable.log.records) {
+            self.process().neglect = Some("gets the keys of an epoch before its first records");
+        }
+        self.unconfirmed_keys = Some(keys.clone());
+        self.with_shortage(300, |disk| disk.storage().store_keys(keys))?;
+        let previous = std::mem::replace(&mut self.durable.keys, self.unconfirmed_keys.take());
+        if let Some(previous) = previous {
+            self.check_erased(&previous, keys);
+        }
+        Ok(())
     }
 
     fn save(&mut self, save: Save) {
@@ -155,24 +157,16 @@ impl quorate_driver::Disk for Disk {
             self.process().saving.clear();
         }
         self.process().saving.insert(save.seq, save.tree.clone());
-        self.archived.expect_write();
         self.storage().save(save);
     }
 
-    fn append_to_archive(&mut self, records: Vec<LedgerRecord>, is_checkpoint: bool) {
-        for record in &records {
-            self.archived.append(record);
-        }
-        self.storage().append_to_archive(records, is_checkpoint);
-    }
-
     fn read_archive(&mut self, read: ArchiveRead) -> DeferredAnswer {
-        let reader = self.open_storage().expect("the process runs").archive().reader();
+        let reader = self.open_storage().expect("the process runs").archive_reader();
         let unserved = Arc::clone(&self.process().unserved);
         read.answer(move |range| {
             let response = reader.read(range);
             if !matches!(&response, LedgerResponse::Records(records) if !records.is_empty()) {
-                *unserved.lock() = Some((range.after.next(), response.clone()));
+                *unserved.lock() = Some(range.after.next());
             }
             response
         })
@@ -207,7 +201,7 @@ impl Disk {
             durable: DurableData::default(),
             unsynced: Vec::new(),
             proven: Epoch::FIRST,
-            archived: Archived::new(ledger_bytes),
+            unconfirmed_keys: None,
             is_marked_rolled_back: false,
             slow: false,
             shortages: None,
@@ -240,7 +234,7 @@ impl Disk {
         self.files = self.files.restart();
         self.open = None;
         if recover {
-            self.archived = Archived::new(self.options.ledger_bytes);
+            self.unconfirmed_keys = None;
             self.is_marked_rolled_back = false;
             set_aside(&self.files, Path::new(DIRECTORY))?;
             self.durable = Default::default();
@@ -291,52 +285,89 @@ impl Disk {
         }
     }
 
-    fn open_log(
+    fn read_log(
         &self,
         files: &SimulatedFiles,
         identity: DiskOwner,
-    ) -> Result<(Log, DurableData), StorageError> {
-        let directory = Path::new(DIRECTORY).join("log");
-        let opened = Log::open(Arc::new(files.clone()), &directory, identity, &self.options);
-        let (log, found) = opened?;
-        let records = found.records;
-        let below = found.below;
-        Ok((log, DurableData { records, below, states: BTreeMap::new() }))
+    ) -> Result<Replayed, StorageError> {
+        let opened =
+            Log::open(Arc::new(files.clone()), Path::new(DIRECTORY), identity, &self.options);
+        opened.map(|(_, replayed)| replayed)
     }
 
     /// Takes the found data as the durable data from now on.
     ///
     /// Returns a description of durable data that was not found.
     pub fn adopt(&mut self, found: &Found) -> Option<String> {
-        let below = self.durable.below_of(&self.unsynced, &found.records);
+        let found = &found.disk;
+        let saved = self.durable.log.beginning_of(&self.unsynced, &found.records);
         let lost_state = self.durable.states.iter().find(|(seq, tree)| {
             let is_there =
                 found.states.get(seq).is_some_and(|found| found.digest() == tree.digest());
-            Some(**seq) >= below && !is_there && !self.lost_state
+            Some(**seq) >= saved && !is_there && !self.lost_state
         });
-        let lost = match (below, lost_state) {
+        let unconfirmed = self.unconfirmed_keys.take();
+        let has_keys =
+            found.keys == self.durable.keys || (unconfirmed.is_some() && found.keys == unconfirmed);
+        let lost = match (saved, lost_state) {
             (None, _) => Some("log records".to_owned()),
             (Some(_), Some((seq, _))) => Some(format!("the state at {seq:?}")),
             _ if (found.epoch_proofs.len() as u64) < self.proven.0 => Some("an epoch proof".into()),
+            _ if !has_keys => Some("its voting keys".into()),
             _ => None,
         };
         self.proven = Epoch(found.epoch_proofs.len() as u64);
-        let archive = self
-            .open_storage()
-            .filter(|_| !self.is_failing)
-            .map(|storage| storage.archive().reader());
-        let lost = lost.or(self.archived.adopt(archive, &self.files));
-        let records = found.records.clone();
-        let states = found.states.clone();
-        self.durable = DurableData { records, states, below: below.unwrap_or_default() };
+        self.durable.log = DurableLog::of(&found.records, saved.unwrap_or_default());
+        self.durable.states = found.states.clone();
+        self.durable.keys = found.keys.clone();
         self.unsynced.clear();
+        let lost = lost.or_else(|| self.find_lost_history());
+        if lost.is_some() {
+            self.durable.history.clear();
+        }
         lost
+    }
+
+    /// Whether a follower must get this batch (LG-2).
+    fn must_serve(&self, seq: Seq) -> bool {
+        let is_history =
+            self.options.ledger_bytes == UNLIMITED_BYTES && self.durable.history.contains(&seq);
+        is_history || self.durable.log.decided.contains_key(&seq)
+    }
+
+    /// Describes a batch that a follower or a rescue (RS-1) would miss.
+    fn find_lost_history(&self) -> Option<String> {
+        let reader = self.open_storage().filter(|_| !self.is_failing)?.archive_reader();
+        let rescued = rescue_history(&self.files, Path::new(DIRECTORY));
+        let rescued: BTreeSet<Seq> = rescued.iter().filter_map(Record::seq).collect();
+        let mut served_through = Seq::GENESIS;
+        for &seq in self.durable.history.iter().filter(|seq| self.must_serve(**seq)) {
+            if seq > served_through {
+                let last = Seq(u64::MAX);
+                let after = seq.previous();
+                let range = ArchiveRange {
+                    after,
+                    last,
+                    certified: last,
+                    epoch_end: None,
+                    bytes: usize::MAX,
+                };
+                if let LedgerResponse::Records(records) = reader.read(range) {
+                    served_through = after.plus(records.len() as u64);
+                }
+            }
+            if seq > served_through || !rescued.contains(&seq) {
+                return Some(format!("the decided batch {seq:?}"));
+            }
+        }
+        None
     }
 
     /// Returns the data that would survive a crash now, as the disk reported it.
     pub fn durable_data(&self) -> OnDisk<'_> {
         OnDisk {
-            records: self.durable.records.iter().collect(),
+            records: self.durable.log.records.iter().collect(),
+            decided: &self.durable.log.decided,
             states: &self.durable.states,
             lost_state: self.lost_state,
         }
@@ -362,9 +393,10 @@ impl Disk {
         self.lost_state
     }
 
-    /// Whether appended data is not synced.
+    /// Whether the next sync has anything to write.
     pub fn has_unsynced(&self) -> bool {
-        !self.unsynced.is_empty()
+        self.unsynced.iter().any(Appended::is_awaited)
+            || self.open_storage().is_some_and(Storage::has_waiting)
     }
 
     pub fn ignores_syncs(&self) -> bool {
@@ -386,7 +418,11 @@ impl Disk {
                 if let Some(storage) = &mut disk.process().storage {
                     storage.work(worker);
                 }
-                disk.record_writes(worker == Worker::Archive);
+                if worker == Worker::Housekeeping && disk.is_full {
+                    // History gives way on a full disk.
+                    disk.durable.history.clear();
+                }
+                disk.record_saved_states();
             });
         }
     }
@@ -405,22 +441,32 @@ impl Disk {
         result
     }
 
-    /// The log of a new epoch needs that epoch's proof, and no file may keep the previous secret
-    /// (EP-2).
-    fn check_new_epoch(&mut self, mut previous: Vec<Record>) {
-        if Record::epoch_of(&self.durable.records) > self.proven {
-            self.process().neglect = Some("has the log of an epoch without its proof");
-        }
-        previous.retain(|record| !self.durable.records.contains(record));
-        let Some(secret) = voting_secret(&previous).filter(|_| self.is_readable()) else { return };
-        let secret = wire::encode(secret);
-        let log = Path::new(DIRECTORY).join("log");
-        let paths = self.files.paths().into_iter().filter(|path| path.starts_with(&log));
-        let has_secret = |bytes: Vec<u8>| {
-            bytes.windows(secret.len()).any(|window| window[0] == secret[0] && window == secret)
+    /// No file may keep a secret that the replica has replaced (EP-2).
+    fn check_erased(&mut self, previous: &StoredKeys, keys: &StoredKeys) {
+        let secrets = |keys: &StoredKeys| {
+            Vec::from_iter(keys.current.iter().chain([&keys.next]).map(wire::encode))
         };
-        if paths.flat_map(|path| self.files.read(&path)).any(has_secret) {
+        let mut erased = secrets(previous);
+        erased.retain(|secret| !secrets(keys).contains(secret));
+        let has_secret = |bytes: Vec<u8>| {
+            bytes.windows(32).any(|window| {
+                erased.iter().any(|secret| window[0] == secret[0] && window == secret)
+            })
+        };
+        let is_key_file = |path: &std::path::PathBuf| {
+            path.parent() == Some(Path::new(DIRECTORY))
+                && path.file_stem() == Some(KEY_FILE.as_ref())
+        };
+        let paths = self.files.paths().into_iter().filter(is_key_file);
+        if self.is_readable() && paths.flat_map(|path| self.files.read(&path)).any(has_secret) {
             self.process().neglect = Some("keeps the voting secret of an earlier epoch");
+        }
+    }
+
+    /// Before any output of an epoch leaves, the disk must have the keys of that epoch (ST-8).
+    pub fn check_keys(&mut self, epoch: Epoch) {
+        if self.durable.keys.as_ref().is_none_or(|keys| keys.epoch != epoch) {
+            self.process().neglect = Some("lacks the voting keys of its epoch");
         }
     }
 
@@ -434,15 +480,11 @@ impl Disk {
         self.open_storage().filter(|_| self.is_readable() && !self.lost_state)
     }
 
-    /// Checks the latest response from the archive.
+    /// Checks the latest response from the log's history.
     pub fn check_unserved(&mut self) {
         let unserved = self.process().unserved.lock().take();
-        let is_wrong = unserved.is_some_and(|(seq, response)| match response {
-            LedgerResponse::Gone => self.is_readable() && self.archived.must_have(seq),
-            _ => !self.has_work(Worker::Archive),
-        });
-        if is_wrong {
-            self.process().neglect = Some("withholds an archived batch from a follower");
+        if unserved.is_some_and(|seq| self.is_readable() && self.must_serve(seq)) {
+            self.process().neglect = Some("withholds a decided batch from a follower");
         }
     }
 
@@ -454,28 +496,16 @@ impl Disk {
             storage.has_work(Worker::States) || open.has_state_error.load(Ordering::Relaxed);
         if !open.saving.is_empty() && !may_save {
             Some("has dropped a state")
-        } else if self.archived.is_due() && !storage.has_work(Worker::Archive) {
-            Some("does not write its archive after a checkpoint")
         } else {
             open.neglect.take()
         }
     }
 
-    fn record_writes(&mut self, of_archive: bool) {
-        if of_archive {
-            let is_healthy = !(self.is_full || self.is_failing || self.ignores_syncs());
-            let reader = self.open_storage().map(|storage| storage.archive().reader());
-            if !is_healthy && reader.is_some_and(|reader| self.archived.is_pending(&reader)) {
-                self.process().neglect = Some("lets followers wait for a batch that it has lost");
-            }
-            self.archived.write(is_healthy, self.files.has_ended());
-        }
+    fn record_saved_states(&mut self) {
         let Some(open) = &mut self.open else { return };
         for (seq, digest) in take(&mut *open.saved.lock()) {
             if let Some(tree) = open.saving.remove(&seq).filter(|tree| tree.digest() == digest) {
                 self.durable.states.insert(seq, tree);
-                // A full backlog drops the oldest states.
-                open.saving = open.saving.split_off(&seq);
             }
         }
     }
@@ -484,7 +514,7 @@ impl Disk {
     pub fn close(&mut self) {
         assert!(!self.has_unsynced(), "a replica stops without a sync of its log");
         self.process().storage = None;
-        self.record_writes(true);
+        self.record_saved_states();
     }
 
     /// Ends the process, with each of its threads at any file operation. The power may fail too,
@@ -541,9 +571,9 @@ impl Disk {
             files.fail_sync(None);
             files.fail_operation(None);
             files.set_free(None, false);
-            let opened = self.open_log(&files.restart(), identity);
-            opened.is_ok_and(|(_, found)| {
-                self.durable.below_of(&self.unsynced, &found.records).is_some()
+            let found = self.read_log(&files.restart(), identity);
+            found.is_ok_and(|found| {
+                self.durable.log.beginning_of(&self.unsynced, &found.records).is_some()
             })
         };
         // A disk may be damaged for other reasons.
@@ -578,12 +608,15 @@ impl Disk {
         let files = self.files.copy(0);
         files.fail_sync(None);
         files.fail_operation(None);
-        let Ok((_, found)) = self.open_log(&files, identity) else { return };
-        let is_whole = self.durable.below_of(&self.unsynced, &found.records).is_some();
+        let Ok(found) = self.read_log(&files, identity) else { return };
+        let is_whole = self.durable.log.beginning_of(&self.unsynced, &found.records).is_some();
+        if let Some(states) = &remaining_states {
+            self.durable.states = states.clone();
+            self.durable.keys = found.keys;
+            self.durable.history.clear();
+        }
         if is_whole || remaining_states.is_some() {
-            let states =
-                remaining_states.unwrap_or_else(|| std::mem::take(&mut self.durable.states));
-            self.durable = DurableData { states, ..found };
+            self.durable.log = DurableLog::of(&found.records, found.saved);
             self.unsynced.clear();
         }
     }
@@ -604,7 +637,7 @@ impl Disk {
             durable: DurableData { states, ..self.durable.clone() },
             unsynced: self.unsynced.clone(),
             proven: self.proven,
-            archived: self.archived.clone(),
+            unconfirmed_keys: self.unconfirmed_keys.clone(),
             is_marked_rolled_back: self.is_marked_rolled_back,
             shortages: None,
             is_full: false,
@@ -647,13 +680,16 @@ impl Disk {
         self.files.set_free(free, is_full && random.in_thousand(300));
     }
 
-    pub fn corrupt_archive(&mut self) {
-        self.archived.forget();
-        self.files.corrupt(&Path::new(DIRECTORY).join("ledger"));
+    /// Damages a segment that only followers need.
+    pub fn corrupt_archive(&mut self, random: &mut Random) {
+        self.durable.history.clear();
+        if let Some(path) = random.pick(&history_segments(&self.files, Path::new(DIRECTORY))) {
+            self.files.corrupt(path);
+        }
     }
 
     pub fn corrupt_log(&self) {
-        self.files.corrupt(&Path::new(DIRECTORY).join("log"));
+        self.files.corrupt(&Path::new(DIRECTORY).join(log::DIRECTORY));
     }
 
     /// Damages the store of states, or deletes the newest state.
@@ -674,49 +710,7 @@ impl Disk {
     }
 }
 
-/// The secret of the voting keys; none in a new log.
-pub fn voting_secret(records: &[Record]) -> Option<&VotingSecret> {
-    records.iter().rev().find_map(|record| match record {
-        Record::VotingSecret(secret) => Some(secret),
-        _ => None,
-    })
-}
-
 fn draw_operations(random: &mut Random) -> u64 {
     let most = random.pick(&MAX_OPERATIONS).copied().unwrap_or(MAX_OPERATIONS[0]);
     random.below(most)
-}
-
-impl DurableData {
-    fn apply(&mut self, appended: Vec<Appended>) {
-        for entry in appended {
-            self.add(entry);
-        }
-        self.states = self.states.split_off(&self.below);
-    }
-
-    fn add(&mut self, entry: Appended) {
-        match entry {
-            Appended::Record(record) => self.records.push(record),
-            Appended::Compaction(Compaction { below, begins_epoch, head }) => {
-                let is_kept = |seq| seq > below && !begins_epoch;
-                self.records.retain(|record| record.seq().is_some_and(is_kept));
-                self.records.splice(0..0, head);
-                self.below = below;
-            }
-        }
-    }
-
-    /// Returns where a log with these records begins.
-    ///
-    /// The log may hold some of the appended data, in order. Returns none if it holds anything
-    /// else.
-    fn below_of(&self, appended: &[Appended], found: &[Record]) -> Option<Seq> {
-        let mut data = DurableData { states: BTreeMap::new(), ..self.clone() };
-        let mut appended = appended.iter().cloned();
-        while data.records != found {
-            data.add(appended.next()?);
-        }
-        Some(data.below)
-    }
 }

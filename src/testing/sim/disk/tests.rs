@@ -38,7 +38,8 @@ fn step(disk: &mut Disk, tree: &mut Tree, seq: u64, random: &mut Random) {
         }
         4 => {
             let head = vec![Record::Epoch(Epoch(seq))];
-            let compaction = saved.map(|below| Compaction { below, begins_epoch: false, head });
+            let compaction =
+                saved.map(|below| Compaction { below, saved: below, begins_epoch: false, head });
             disk.append(compaction, &[vote(seq)]).expect("the log takes records");
         }
         5..=7 => drop(disk.sync()),

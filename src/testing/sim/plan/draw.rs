@@ -225,6 +225,8 @@ fn settings(random: &mut Random) -> ReplicaSettings {
         shared_checks_min_requests: one_of(random, &[1, 1, 2, 4, usize::MAX]),
         shared_checks_timeout: Span::milliseconds(random.between(10, 200)),
         vote_reservation: one_of(random, &[0, 2, 4, 16, 64]),
+        // Each batch counts at least 4 KiB.
+        replay_bytes: one_of(random, &[1, 40 << 10, 160 << 10, 1 << 30]),
     }
 }
 

@@ -155,7 +155,8 @@ impl World {
             }
             Fault::CorruptArchive(_) => {
                 self.kill(host, "damaged archive");
-                self.nodes[host].disk.corrupt_archive();
+                let node = &mut self.nodes[host];
+                node.disk.corrupt_archive(&mut node.random);
                 self.start(host, false);
             }
             Fault::CorruptState(_) => {

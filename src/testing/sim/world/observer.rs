@@ -5,12 +5,10 @@ use crate::disk::Disk;
 use quorate_byzantine::ByzantineReplica;
 use quorate_core::types::{Epoch, ReplicaId, Span};
 use quorate_driver::{Host, QueueLimits};
-use quorate_message::{
-    EpochProof, LedgerRecord, PeerMessage, VerifiedPeerMessage, VerifiedStartAnswer,
-};
+use quorate_message::{EpochProof, PeerMessage, VerifiedPeerMessage, VerifiedStartAnswer};
 use quorate_replica::{
     ArchiveRead, Compaction, DeferredAnswer, Durable, Effects, Input, Notice, Now, Outgoing,
-    Participation, Record, Replica, Save,
+    Participation, Record, Replica, Save, StoredKeys,
 };
 use quorate_storage::StorageError;
 
@@ -31,7 +29,7 @@ pub(super) struct Observed {
     pub(super) has_records: bool,
     pub(super) compacts: bool,
     pub(super) has_synced: bool,
-    /// Whether it has given work to the archive or the state writer.
+    /// Whether it has given work to the state writer.
     pub(super) has_writes: bool,
     pub(super) is_state_delayed: bool,
     /// Outputs of the replica, minus those that the driver has passed on.
@@ -125,7 +123,11 @@ impl Host for Observer<'_> {
         self.observed.notices.extend_from_slice(effects.notices());
     }
 
-    fn on_release(&mut self, _: &Replica, _: &[Record], notices: &[Notice]) {
+    fn on_release(&mut self, replica: &Replica, _: &[Record], notices: &[Notice]) {
+        self.disk.check_keys(replica.epoch().number());
+        if self.observed.compacts {
+            self.checker.check_replay_is_bounded(self.id, replica, &self.disk.durable_data());
+        }
         self.observed.withheld -= notices.len() as isize;
     }
 
@@ -155,8 +157,7 @@ impl quorate_driver::Disk for Observer<'_> {
         compaction: Option<Compaction>,
         records: &[Record],
     ) -> Result<(), StorageError> {
-        if let Some(compaction) = &compaction {
-            self.checker.check_erased_secrets(self.id, &compaction.head);
+        if compaction.is_some() {
             self.checker.record_compaction(self.id, records.len());
             self.observed.compacts = true;
         }
@@ -175,13 +176,8 @@ impl quorate_driver::Disk for Observer<'_> {
         self.disk.save(save);
     }
 
-    fn append_to_archive(&mut self, records: Vec<LedgerRecord>, is_checkpoint: bool) {
-        for record in &records {
-            self.checker.check_archived(self.id, record, || self.disk.durable_data());
-            self.observed.withheld -= 1;
-            self.observed.has_writes = true;
-        }
-        self.disk.append_to_archive(records, is_checkpoint);
+    fn store_keys(&mut self, keys: &StoredKeys) -> Result<(), StorageError> {
+        self.disk.store_keys(keys)
     }
 
     fn read_archive(&mut self, read: ArchiveRead) -> DeferredAnswer {

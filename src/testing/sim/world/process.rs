@@ -394,7 +394,7 @@ impl World {
             let node = &mut self.nodes[host];
             let Some(process) = &mut node.running else { return };
             if node.disk.has_work(worker) && process.writing.insert(worker) {
-                let is_slow = node.disk.slow || worker == Worker::Preallocation;
+                let is_slow = node.disk.slow || worker == Worker::Housekeeping;
                 let delay = node.random.between(100, if is_slow { 200_000 } else { 20_000 });
                 self.add_job(host, Span(delay), Job::Write(worker));
             }

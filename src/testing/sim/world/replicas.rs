@@ -6,7 +6,7 @@ use super::observer::{Observed, Observer};
 use super::process::Process;
 use super::{Host, Task, World};
 use crate::clock::Clock;
-use crate::disk::{Disk, voting_secret};
+use crate::disk::Disk;
 use crate::executor::Executor;
 use crate::plan::{CrashPoint, Fault, Stage};
 use crate::recording::Event;
@@ -21,7 +21,7 @@ use quorate_message::{ActiveEpoch, Verifier};
 use quorate_replica::{
     DiskContents, Notice, Now, Remote, Replica, ReplicaSettings, StartError, StartOptions,
 };
-use quorate_storage::{DiskOwner, Found, StorageError};
+use quorate_storage::{DiskOwner, StorageError};
 use std::collections::{BTreeSet, VecDeque};
 use std::error::Error;
 use std::rc::Rc;
@@ -186,20 +186,17 @@ impl World {
             self.checker.fail_lost_data(node.id, &lost);
         }
         let is_listed = node.id.0 < self.plan.replicas;
-        let has_secret = voting_secret(&found.records).is_some() || node.first_secret.is_some();
+        let has_secret = found.disk.keys.is_some() || node.first_secret.is_some();
         if !recover && is_listed && !has_secret {
             return self.start(host, true);
         }
-        let Found { records, states, epoch_proofs, .. } = found;
-        self.checker.record_restored_log(node.id, &records);
+        self.checker.record_restored_log(node.id, &found.disk.records);
         let random = Digest::of(&node.random.any().to_le_bytes()).0;
         let first_secret = node.first_secret.clone().filter(|_| !recover);
-        let executed = states.keys().next_back().copied().unwrap_or_default();
         let genesis = Arc::clone(&self.genesis);
         let signatures = self.plan.signatures;
         let verifier_for = |epoch: &Arc<_>| Verifier::for_epoch(Arc::clone(epoch), signatures);
-        let disk = match DiskContents::verify(genesis, records, epoch_proofs, states, verifier_for)
-        {
+        let disk = match DiskContents::verify(genesis, found.disk, verifier_for) {
             Ok(disk) => disk,
             // A replica with a damaged log may have signed messages that others reject.
             Err(StartError::Record { .. }) if node.disk_status != DiskStatus::Intact => {
@@ -228,7 +225,7 @@ impl World {
                     replica.tolerate_faulty_primaries();
                 }
                 let id = node.id;
-                self.checker.record_restart(id, executed, replica.epoch());
+                self.checker.record_restart(id, replica.executed(), replica.epoch());
                 let mut observed = Observed::default();
                 let checker = &mut self.checker;
                 let disk = &mut node.disk;

@@ -25,7 +25,7 @@ fn options() -> StorageOptions {
 
 fn open(directory: &Path) -> Result<(Storage, Vec<Record>), StorageError> {
     let (storage, found) = Storage::open(directory, IDENTITY, options(), |_| ())?;
-    Ok((storage, found.records))
+    Ok((storage, found.disk.records))
 }
 
 /// A valid directory, its records, and the files of its log.

@@ -351,6 +351,7 @@ pub(super) const VIOLATIONS: &[(&str, Invariant, Violate)] = &[
         assert_eq!(checker.violation, None);
         checker.check_promises(r(1), || OnDisk {
             records: vec![],
+            decided: &crate::checker::disk::NO_BATCHES,
             states: &states,
             lost_state: false,
         });

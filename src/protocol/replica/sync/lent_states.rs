@@ -1,0 +1,256 @@
+//! Old states that this replica keeps while others download them (SY-3, LG-3).
+//!
+//! A download may take an hour, and the replica's own checkpoints last for seconds. So it keeps a
+//! snapshot for as long as the other side keeps asking. That costs nothing at first, but the
+//! snapshot holds on to each entry that is overwritten later. The limit is therefore one of memory,
+//! and not of time: a download that trickles for ever does no harm while little changes.
+
+use crate::Replica;
+use crate::chore::Chore;
+use quorate_core::types::{ClientId, Instant, ReplicaId, Seq, Span};
+use quorate_state::Tree;
+use std::collections::BTreeMap;
+use std::mem;
+
+/// A state is no longer kept if the peer has not asked for this time.
+const MAX_PEER_PAUSE: Span = Span::seconds(30);
+
+/// The same for clients. It is shorter, because other clients may wait for the place.
+const MAX_CLIENT_PAUSE: Span = Span::seconds(10);
+
+/// Maximum states that a replica keeps for all clients together.
+const MAX_CLIENT_STATES: usize = 2;
+
+/// After this time, a client must give its place to another one that wants it.
+const CLIENT_TURN: Span = Span::seconds(600);
+
+/// Time between two measurements of a state's memory.
+const MEASURING_INTERVAL: Span = Span::seconds(10);
+
+/// Who downloads a state.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Borrower {
+    Peer(ReplicaId),
+    /// All clients that download this checkpoint, and the first of them.
+    Clients(Seq, ClientId),
+}
+
+struct Loan {
+    seq: Seq,
+    tree: Tree,
+    /// When it was last asked for as one of this replica's own checkpoints.
+    lent_at: Instant,
+    asked_at: Instant,
+    /// None while a measurement runs.
+    measure_at: Option<Instant>,
+}
+
+#[derive(Default)]
+pub(crate) struct LentStates {
+    loans: BTreeMap<Borrower, Loan>,
+    /// States whose loans have ended, to be freed.
+    returned: Vec<Tree>,
+}
+
+impl LentStates {
+    pub(crate) fn len(&self) -> usize {
+        self.loans.len()
+    }
+
+    /// Ends all loans, because the states may be wrong.
+    pub(crate) fn end_all(&mut self) {
+        self.end_if(|_, _| true);
+    }
+
+    /// The state at a checkpoint for a borrower. `own` is that state if the replica still has it.
+    fn lend(&mut self, to: Borrower, seq: Seq, own: Option<&Tree>, now: Instant) -> Option<Tree> {
+        if let Some(tree) = own {
+            let measure_at = Some(now.plus(MEASURING_INTERVAL));
+            let loan = Loan { seq, tree: tree.clone(), lent_at: now, asked_at: now, measure_at };
+            let former = self.loans.insert(to, loan).filter(|former| former.seq != seq);
+            self.returned.extend(former.map(|former| former.tree));
+        }
+        let loan = self.loans.get_mut(&to).filter(|loan| loan.seq == seq)?;
+        loan.asked_at = now;
+        Some(loan.tree.clone())
+    }
+
+    /// A client without a place is served only while the state is one of the replica's own.
+    fn lend_to_client(
+        &mut self,
+        client: ClientId,
+        seq: Seq,
+        own: Option<&Tree>,
+        now: Instant,
+    ) -> Option<Tree> {
+        let mut places = Vec::new();
+        for (borrower, loan) in &self.loans {
+            if let Borrower::Clients(_, occupant) = *borrower {
+                places.push(Place { seq: loan.seq, occupant, lent_at: loan.lent_at });
+            }
+        }
+        if let Some(shared) = places.iter().find(|place| place.seq == seq) {
+            return self.lend(shared.borrower(), seq, own, now);
+        }
+        let tree = own?;
+        if places.len() >= MAX_CLIENT_STATES {
+            let Some(taken) = place_to_take(&places, client, now) else {
+                return Some(tree.clone());
+            };
+            self.end_if(|borrower, _| *borrower == taken.borrower());
+        }
+        self.lend(Borrower::Clients(seq, client), seq, own, now)
+    }
+
+    fn end_if(&mut self, mut has_ended: impl FnMut(&Borrower, &Loan) -> bool) {
+        self.loans.retain(|borrower, loan| {
+            let is_over = has_ended(borrower, loan);
+            if is_over {
+                self.returned.push(loan.tree.clone());
+            }
+            !is_over
+        });
+    }
+}
+
+/// One of the states that are kept for clients.
+#[derive(Clone, Copy)]
+struct Place {
+    seq: Seq,
+    occupant: ClientId,
+    lent_at: Instant,
+}
+
+impl Place {
+    fn borrower(self) -> Borrower {
+        Borrower::Clients(self.seq, self.occupant)
+    }
+}
+
+/// The place that another client must give up, if all are taken. The later state goes first,
+/// because less of its download is lost.
+fn place_to_take(places: &[Place], client: ClientId, now: Instant) -> Option<Place> {
+    let has_all_places = |occupant| places.iter().all(|place| place.occupant == occupant);
+    let must_yield = |place: &Place| {
+        let has_had_its_turn = now.since(place.lent_at) >= CLIENT_TURN;
+        place.occupant != client && (has_all_places(place.occupant) || has_had_its_turn)
+    };
+    places.iter().rev().copied().find(must_yield)
+}
+
+impl Replica {
+    /// The state at a checkpoint, for a peer that fetches it. From now on, it is kept for that peer.
+    pub(crate) fn state_for_peer(&mut self, peer: ReplicaId, seq: Seq) -> Option<Tree> {
+        let own = self.checkpoints.state(seq);
+        let tree = self.lent_states.lend(Borrower::Peer(peer), seq, own, self.now.instant);
+        self.free_returned_states();
+        tree
+    }
+
+    /// The state at a checkpoint, for a client that downloads it.
+    pub(crate) fn state_for_client(&mut self, client: ClientId, seq: Seq) -> Option<Tree> {
+        let own = self.checkpoints.state(seq);
+        let tree = self.lent_states.lend_to_client(client, seq, own, self.now.instant);
+        self.free_returned_states();
+        tree
+    }
+
+    /// Ends the loans that nobody uses, and measures the others now and then.
+    pub(crate) fn review_lent_states(&mut self) {
+        let now = self.now.instant;
+        self.lent_states.end_if(|borrower, loan| {
+            let max_pause = match borrower {
+                Borrower::Peer(_) => MAX_PEER_PAUSE,
+                Borrower::Clients(..) => MAX_CLIENT_PAUSE,
+            };
+            now.since(loan.asked_at) >= max_pause
+        });
+        self.free_returned_states();
+
+        let Some(latest) = self.checkpoints.latest_state() else { return };
+        for loan in self.lent_states.loans.values_mut() {
+            if loan.measure_at.take_if(|due| *due <= now).is_some() {
+                self.out.chore(Chore::measure(loan.seq, loan.tree.clone(), latest.clone()));
+            }
+        }
+    }
+
+    /// Gives up a lent state that holds too much memory.
+    pub(crate) fn on_state_measured(&mut self, seq: Seq, bytes: u64) {
+        // Under steady writes, the whole history is replaced during any longer download.
+        let parameters = &self.epoch.parameters;
+        let limit = parameters.history_bytes.saturating_add(parameters.data_bytes / 4);
+        self.lent_states.end_if(|_, loan| loan.seq == seq && bytes > limit);
+        self.free_returned_states();
+        for loan in self.lent_states.loans.values_mut().filter(|loan| loan.seq == seq) {
+            loan.measure_at = Some(self.now.instant.plus(MEASURING_INTERVAL));
+        }
+    }
+
+    pub(crate) fn free_returned_states(&mut self) {
+        let mut returned = mem::take(&mut self.lent_states.returned);
+
+        // A peer can end a loan with each request. While the state is one of our own, dropping it
+        // frees nothing, and is not worth a thread.
+        returned.retain(|tree| !self.checkpoints.has_tree(tree));
+        if !returned.is_empty() {
+            self.out.chore(Chore::free(returned));
+        }
+    }
+}
+
+#[cfg(feature = "testing")]
+mod audit {
+    use super::*;
+    use quorate_core::audit::{Audit, Audited};
+    use quorate_core::fields;
+
+    impl Audited for LentStates {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => LentStates {
+                counted: loans, returned;
+            });
+            audit.at_most("lent states", loans.len(), audit.scale.replicas + MAX_CLIENT_STATES);
+            audit.at_most("returned states", returned.len(), 0);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn begin(states: &mut LentStates, client: u32, seq: u64, now: Instant) {
+        let own = Tree::new();
+        assert!(states.lend_to_client(ClientId(client), Seq(seq), Some(&own), now).is_some());
+    }
+
+    fn is_kept(states: &mut LentStates, client: u32, seq: u64, now: Instant) -> bool {
+        states.lend_to_client(ClientId(client), Seq(seq), None, now).is_some()
+    }
+
+    /// LG-3
+    #[test]
+    fn one_client_cannot_occupy_all_places_for_states() {
+        let mut states = LentStates::default();
+        let downloads = [(0, 1), (0, 2), (1, 3), (0, 4), (2, 5)];
+        for (client, seq) in downloads {
+            begin(&mut states, client, seq, Instant(0));
+        }
+        let kept = downloads.map(|(client, seq)| is_kept(&mut states, client, seq, Instant(0)));
+        assert_eq!(kept, [true, false, true, false, false]);
+    }
+
+    /// LG-3
+    #[test]
+    fn clients_that_trickle_for_ever_yield_a_place() {
+        let mut states = LentStates::default();
+        begin(&mut states, 0, 1, Instant(0));
+        begin(&mut states, 1, 2, Instant(0));
+        let later = Instant(0).plus(CLIENT_TURN);
+        begin(&mut states, 2, 3, later);
+        let kept =
+            [(0, 1), (1, 2), (2, 3)].map(|(client, seq)| is_kept(&mut states, client, seq, later));
+        assert_eq!(kept, [true, false, true]);
+    }
+}

@@ -1,0 +1,62 @@
+//! The list of the log's segments, so that a missing one is noticed (ST-9).
+
+use super::entry::Numbers;
+use super::frame::LogId;
+use crate::error::StorageError;
+use crate::file_system::FileSystem;
+use crate::small_file;
+use bincode::{Decode, Encode};
+use quorate_core::wire::List;
+use std::path::{Path, PathBuf};
+
+const MAGIC: &[u8; 8] = b"QUORMAN\0";
+
+#[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
+pub(crate) struct Manifest {
+    pub(crate) id: LogId,
+    /// The segments before `first_needed`. It says what they hold, so a start need not read them.
+    /// Some may have been reused or deleted since.
+    pub(super) history: List<HistorySegment>,
+    pub(super) first_needed: u64,
+    /// The last segment that may have frames.
+    pub(super) last: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, Decode)]
+pub(super) struct HistorySegment {
+    pub(super) number: u64,
+    pub(super) file_bytes: u64,
+    /// The end of its last frame.
+    pub(super) end: u64,
+    pub(super) numbers: Numbers,
+}
+
+impl Manifest {
+    pub(crate) fn path(data: &Path) -> PathBuf {
+        data.join(super::DIRECTORY).join("manifest")
+    }
+
+    /// Reads the manifest of a data directory, if it exists.
+    pub(crate) fn read(
+        files: &dyn FileSystem,
+        data: &Path,
+    ) -> Result<Option<Manifest>, StorageError> {
+        let path = Manifest::path(data);
+        let Some(bytes) = small_file::read(files, &path)? else { return Ok(None) };
+        small_file::decode(MAGIC, &bytes, &path).map(Some)
+    }
+
+    #[cfg(any(test, feature = "testing"))]
+    pub(crate) fn history_paths(&self, data: &Path) -> Vec<PathBuf> {
+        self.history
+            .iter()
+            .map(|listed| super::segments::segment_path(data, listed.number))
+            .collect()
+    }
+
+    /// Replaces the manifest, durably.
+    pub(super) fn write(&self, files: &dyn FileSystem, data: &Path) -> Result<(), StorageError> {
+        small_file::replace(files, &Manifest::path(data), &small_file::encode(MAGIC, self))
+            .map(drop)
+    }
+}
