@@ -182,6 +182,13 @@ class Reader:
     def bytes(self):
         return self.take(self.u64())
 
+    def value(self):
+        """The value of a put. From 1 KiB on, its length is marked."""
+        is_marked = self.data[self.offset : self.offset + 4] == b"qval"
+        value = self.take(self.u64() >> 32 if is_marked else self.u64())
+        require(is_marked == (len(value) >= 1024), "exactly the large values must be marked")
+        return value
+
     def list(self, read):
         # Every element consumes input, so a forged count fails at the end of the data.
         return [read(self) for _ in range(self.u64())]
@@ -425,7 +432,10 @@ def reveal_configuration(proof):
 
 
 def digest_leaf(node):
-    value_digest = H(b"quorate tree value" + node.value)
+    if len(node.value) < 1024:
+        value_digest = H(b"quorate tree value" + node.value)
+    else:
+        value_digest = H(b"quorate tree large value" + node.value[:36] + H(node.value[36:]))
     return H(b"quorate tree leaf" + encode(node.stamp, 8) + counted(node.key) + value_digest)
 
 
@@ -448,7 +458,23 @@ def find_end(first_epoch, receipt_proofs, known_proofs):
 
 
 def abridge(operation):
-    return encode(len(operation), 8) + (H(operation) if len(operation) > 256 else operation)
+    content = hash_operation(operation) if len(operation) > 256 else operation
+    return encode(len(operation), 8) + content
+
+
+def hash_operation(operation):
+    """Hashes an operation, in which each marked value stands as its own hash."""
+    parts = []
+    copied = 0
+    mark = operation.find(b"qval")
+    while mark >= 0:
+        start = mark + 8
+        end = start + int.from_bytes(operation[mark + 4 : start], "little")
+        if end - start >= 1024 and end <= len(operation):
+            parts += [operation[copied:start], H(operation[start:end])]
+            copied = end
+        mark = operation.find(b"qval", max(mark + 1, copied))
+    return H(b"".join(parts) + operation[copied:])
 
 
 def require_client_signature(request, signature, cluster_id):
@@ -575,7 +601,7 @@ def read_action(r):
             return Record(
                 kind="put",
                 key=r.bytes(),
-                value=r.opt(Reader.bytes),
+                value=r.opt(Reader.value),
                 lease=r.opt(Reader.u64),
                 returns_previous=r.flag(),
             )

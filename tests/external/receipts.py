@@ -340,6 +340,15 @@ def check_change_requests(cluster, before_policy):
     check(cluster, "executed deletion", deleted, [absent("deal/fee")], [fee, absent("deal/fee2")])
 
 
+def check_large_values(cluster):
+    """From 1 KiB on, a request is signed with the digest of the value in place of the value."""
+    for size in [1023, 1024, 5000]:
+        value = "v" * size
+        put = cluster.http_receipt("put", key=to_base64("large"), value=to_base64(value))
+        other = value[:-1] + "w"
+        check(cluster, f"put of {size} bytes", put, [written("large", value)], [written("large", other)])
+
+
 def check_dropped_result(cluster):
     cluster.http_receipt("put", key=to_base64("big"), value=to_base64("x" * (1 << 20)))
     put = cluster.http_receipt("put", key=to_base64("big"), value=to_base64("small"), prev_kv=True)
@@ -576,6 +585,7 @@ def check_live_cluster(resources):
     check_change_requests(cluster, before_policy)
     check_refusals(cluster)
     check_transactions(cluster)
+    check_large_values(cluster)
     check_dropped_result(cluster)
     check_forged_cluster_file(cluster, genuine)
     check_signed_again(cluster, genuine)

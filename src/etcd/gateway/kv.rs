@@ -200,7 +200,8 @@ impl Gateway {
         self.read_cluster(range, check.confirmed.latest).await
     }
 
-    /// Answers a limited list whose items are in the mirror, although later keys of its range are not.
+    /// Answers a limited list whose items are in the mirror, although later keys of its range are
+    /// not.
     async fn read_page_from_mirror(
         &self,
         first_keys: Excerpt,

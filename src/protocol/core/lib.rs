@@ -5,6 +5,7 @@ pub mod audit;
 pub mod crypto;
 pub mod format;
 pub mod hex;
+pub mod marked;
 #[cfg(feature = "testing")]
 pub mod model;
 pub mod name;

@@ -4,6 +4,7 @@
 //! that replies name. All three cover a large operation by its hash, so its bytes are hashed only
 //! once.
 
+use crate::marked::{KnownHashes, OperationHash};
 use crate::types::Digest;
 use crate::wire::{Blob, List};
 use bincode::de::{Decode, Decoder};
@@ -26,13 +27,19 @@ pub const MAX_UNABRIDGED_BYTES: usize = 256;
 pub struct Abridged<'a> {
     operation: &'a [u8],
     hash: Option<Digest>,
+    known_hashes: KnownHashes<'a>,
 }
 
 impl<'a> Abridged<'a> {
     /// Hashes the operation if it is large.
     pub fn of(operation: &'a [u8]) -> Abridged<'a> {
-        let hash = is_large(operation).then(|| Digest::of(operation));
-        Abridged { operation, hash }
+        let hash = is_large(operation).then(|| OperationHash::of(operation).hash);
+        Abridged { operation, hash, known_hashes: KnownHashes::default() }
+    }
+
+    /// The hashes of its marked values, if it belongs to [`Operations`].
+    pub fn known_hashes(&self) -> KnownHashes<'a> {
+        self.known_hashes
     }
 
     pub(crate) fn length(&self) -> [u8; 8] {
@@ -64,18 +71,24 @@ pub struct Operations(Arc<Inner>);
 struct Inner {
     operations: List<Blob>,
     /// The hashes of the large operations, in their order.
-    hashes: OnceLock<Vec<Digest>>,
+    hashes: OnceLock<Vec<OperationHash>>,
 }
 
 impl Operations {
     /// The operations in their short form. The first call hashes the large ones.
     pub fn abridged(&self) -> impl ExactSizeIterator<Item = Abridged<'_>> {
-        let hash_all =
-            || self.iter().filter_map(|operation| Abridged::of(operation).hash).collect();
-        let mut hashes = self.0.hashes.get_or_init(hash_all).iter().copied();
+        let large = self.iter().filter(|operation| is_large(operation));
+        let hash_all = || large.map(|operation| OperationHash::of(operation)).collect();
+        let mut hashes = self.0.hashes.get_or_init(hash_all).iter();
         self.iter().map(move |operation| {
-            let hash = if is_large(operation) { hashes.next() } else { None };
-            Abridged { operation, hash }
+            let hashed = if is_large(operation) { hashes.next() } else { None };
+            Abridged {
+                operation,
+                hash: hashed.map(|hashed| hashed.hash),
+                known_hashes: hashed
+                    .map(|hashed| hashed.known_hashes(operation))
+                    .unwrap_or_default(),
+            }
         })
     }
 

@@ -302,8 +302,27 @@ impl Encode for Blob {
 impl<C> Decode<C> for Blob {
     fn decode<D: Decoder<Context = C>>(decoder: &mut D) -> Result<Self, DecodeError> {
         let claimed = claimed_length(decoder)?;
+        Blob::decode_bytes(decoder, claimed)
+    }
+}
+
+impl Blob {
+    /// Joins parts, and copies each byte once.
+    pub fn concat(head: &[u8], rest: &[u8]) -> Blob {
+        let mut bytes: Arc<[u8]> = std::iter::repeat_n(0, head.len() + rest.len()).collect();
+        let (first, second) = Arc::get_mut(&mut bytes).expect("it is new").split_at_mut(head.len());
+        first.copy_from_slice(head);
+        second.copy_from_slice(rest);
+        Blob(bytes)
+    }
+
+    /// Decodes the bytes that follow a length.
+    pub(crate) fn decode_bytes<D: Decoder>(
+        decoder: &mut D,
+        claimed: usize,
+    ) -> Result<Blob, DecodeError> {
         let reference_counts = 2 * size_of::<usize>();
-        decoder.claim_bytes_read(reference_counts + claimed)?;
+        decoder.claim_bytes_read(claimed.saturating_add(reference_counts))?;
         let reader = decoder.reader();
         let bytes = reader
             .peek_read(claimed)

@@ -20,6 +20,9 @@
 //! bytes, followed by its bytes or elements. An optional field is the byte 0, or the byte 1
 //! followed by the field. An enum is the number of its variant in 4 bytes, from 0, followed by the
 //! fields. A `bool` is one byte. Trailing bytes are an error.
+//!
+//! If the value of a put has at least 1 KiB, its length is [marked](quorate_core::marked): `qval`,
+//! and then the length in 4 bytes.
 
 #[cfg(feature = "testing")]
 pub mod audit;

@@ -3,7 +3,11 @@
 use crate::{
     ChangeRequest, ConsentOperation, Edit, LeaseId, LimitError, MAX_KEY_BYTES, PolicyError,
 };
+use bincode::de::Decoder;
+use bincode::enc::Encoder;
+use bincode::error::{DecodeError, EncodeError};
 use bincode::{Decode, Encode};
+use quorate_core::marked::Marked;
 use quorate_core::types::{ClientId, Span};
 use quorate_core::wire::{self, Blob, List, Malformed};
 use quorate_state::rights::Touched;
@@ -179,7 +183,7 @@ pub enum Field {
 }
 
 /// Writes a key.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Put {
     /// The key.
     pub key: Blob,
@@ -190,6 +194,24 @@ pub struct Put {
     /// Whether to return the previous item.
     pub returns_previous: bool,
 }
+
+/// Like a derived encoding, but a large value is marked.
+impl Encode for Put {
+    fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
+        let Put { key, value, lease, returns_previous } = self;
+        (key, value.clone().map(Marked), lease, returns_previous).encode(encoder)
+    }
+}
+
+impl<C> Decode<C> for Put {
+    fn decode<D: Decoder<Context = C>>(decoder: &mut D) -> Result<Put, DecodeError> {
+        let (key, value, lease, returns_previous): (_, Option<Marked>, _, _) =
+            Decode::decode(decoder)?;
+        Ok(Put { key, value: value.map(|Marked(value)| value), lease, returns_previous })
+    }
+}
+
+bincode::impl_borrow_decode!(Put);
 
 /// Deletes the keys of a range.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]

@@ -82,8 +82,8 @@ pub struct KeyRecord<'a> {
     pub value: StoredValue<'a>,
 }
 
-/// Bytes of a record before its value.
-const RECORD_BYTES: usize = 36;
+/// Bytes of a record before its value. With these, the tree need not hash a large value again.
+const RECORD_BYTES: usize = quorate_state::tree::VALUE_HEAD_BYTES;
 
 impl<'a> KeyRecord<'a> {
     /// The record of a key that does not exist.
@@ -120,13 +120,15 @@ impl<'a> KeyRecord<'a> {
     }
 
     pub(super) fn to_bytes(self) -> Blob {
-        let mut bytes = Vec::with_capacity(RECORD_BYTES + self.value.len());
-        for number in [self.created, self.modified, self.version, self.lease.0] {
-            bytes.extend(number.to_le_bytes());
+        let mut head = [0; RECORD_BYTES];
+        let (numbers, owner) = head.split_at_mut(32);
+        for (place, number) in
+            numbers.chunks_mut(8).zip([self.created, self.modified, self.version, self.lease.0])
+        {
+            place.copy_from_slice(&number.to_le_bytes());
         }
-        bytes.extend(self.owner.0.to_le_bytes());
-        bytes.extend(self.value.read());
-        bytes.into()
+        owner.copy_from_slice(&self.owner.0.to_le_bytes());
+        Blob::concat(&head, self.value.read())
     }
 
     /// The record with its key.

@@ -12,6 +12,7 @@ use super::policy::{self, Protection};
 use super::timers::{self, Timer};
 use super::tree::{self, Entries, Entry, KeyRange, Tree, Walk};
 use super::work::{self, CAP, FETCH, ITEM, KEY_BYTE, Meter, READ, WRITE, Work};
+use quorate_core::marked::KnownHashes;
 use quorate_core::types::{ClientId, Seq, Span};
 use quorate_core::wire::{self, Blob};
 use std::cell::Cell;
@@ -287,6 +288,7 @@ pub struct RawData<'a> {
     seq: Seq,
     /// The client that pays for the timers that are started (WK-3).
     payer: ClientId,
+    known_hashes: KnownHashes<'a>,
 }
 
 impl<'a> RawData<'a> {
@@ -299,7 +301,13 @@ impl<'a> RawData<'a> {
         seq: Seq,
         payer: ClientId,
     ) -> RawData<'a> {
-        RawData { tree, earlier_changes: changes.len(), changes, meter, seq, payer }
+        let known_hashes = KnownHashes::default();
+        RawData { tree, earlier_changes: changes.len(), changes, meter, seq, payer, known_hashes }
+    }
+
+    /// Lets the tree use the hashes of the operation's large values.
+    pub(crate) fn with_known_hashes(self, known_hashes: KnownHashes<'a>) -> RawData<'a> {
+        RawData { known_hashes, ..self }
     }
 
     /// Runs the service. If it reaches the meter's cap, rolls back its changes and returns none.
@@ -321,7 +329,7 @@ impl<'a> RawData<'a> {
     /// # Panics
     /// If the key exceeds [`MAX_KEY_BYTES`]. Services must refuse longer keys from clients.
     pub fn put(&mut self, key: &[u8], value: impl Into<Blob>) -> Option<Blob> {
-        let entry = Entry::new(value.into(), self.seq);
+        let entry = self.entry(value.into());
         self.replace(writable_key(key), Some(entry)).map(|previous| previous.value)
     }
 
@@ -341,7 +349,7 @@ impl<'a> RawData<'a> {
         value: Option<Blob>,
         move_to: impl FnOnce() -> Vec<u8>,
     ) -> Option<Blob> {
-        let entry = value.map(|value| Entry::new(value, self.seq));
+        let entry = value.map(|value| self.entry(value));
         let mut previous = self.replace(writable_key(key), entry)?;
         let value = previous.value.clone();
         previous.changed = self.seq;
@@ -396,6 +404,10 @@ impl<'a> RawData<'a> {
     /// The same access with a shorter lifetime.
     pub fn reborrow(&mut self) -> RawData<'_> {
         RawData { tree: self.tree, changes: self.changes, ..*self }
+    }
+
+    fn entry(&mut self, value: Blob) -> Entry {
+        Entry::with_known_hashes(value, self.seq, &mut self.known_hashes)
     }
 
     /// Writes or removes a key of the tree. It counts last, so that a rollback knows the change.
@@ -503,6 +515,24 @@ mod tests {
         assert_eq!(keys(&snapshot, &KeyRange::all()), [&b""[..], b"a", b"b", b"c"]);
         assert_eq!(keys(&snapshot, &KeyRange::prefix(&[0xff, 0xff])), [b""; 0]);
         assert_eq!(tree.len(), 8);
+    }
+
+    /// ID-8
+    #[test]
+    fn value_of_the_operation_is_not_hashed_again() {
+        use quorate_core::{marked::Marked, operations::Operations};
+        let value = Blob::from(vec![7; 2000]);
+        let operations = Operations::from(vec![wire::encode(&Marked(value.clone())).into()]);
+        let known = operations.abridged().next().expect("one operation").known_hashes();
+        let record = Blob::concat(&[1; tree::VALUE_HEAD_BYTES], &value);
+
+        let mut tree = Tree::new();
+        change(&mut tree, 1, |data| {
+            data.reborrow().with_known_hashes(known).put(b"a", record.clone())
+        });
+        let entry = tree.get(&data_key(b"a")).expect("it was written");
+        assert!(entry.has_digest());
+        assert_eq!(entry.large_value_digest(), Entry::new(record, Seq(1)).large_value_digest());
     }
 
     #[test]

@@ -50,6 +50,7 @@ use super::{
     Base, Protection, QueryOutput, RawContext, RawService, Rights, Space, party_bytes, policy,
 };
 use quorate_core::crypto::PublicKey;
+use quorate_core::marked::KnownHashes;
 use quorate_core::operations::Operations;
 use quorate_core::types::{
     ClientId, Digest, Epoch, ReplicaId, RequestNumber, Seq, SessionId, Span, Timestamp,
@@ -399,7 +400,14 @@ impl State {
                 Some(outcome) => outcome,
                 None => {
                     // Without a result, an earlier operation has revoked the client.
-                    let result = self.apply_and_trace(at, request, number, operation, protocol);
+                    let result = self.apply_and_trace(
+                        at,
+                        request,
+                        number,
+                        operation,
+                        abridged.known_hashes(),
+                        protocol,
+                    );
                     let Some(result) = result else { break };
                     let kept = Kept { operation: digest, seq: at.seq, time: at.time, result };
                     session.keep(number, kept.clone());
@@ -418,11 +426,12 @@ impl State {
         request: &RequestRef<'_>,
         number: RequestNumber,
         operation: &Blob,
+        known_hashes: KnownHashes,
         protocol: &mut Protocol<'_>,
     ) -> Option<Blob> {
         let context = self.context(at, request.client);
         let first_change = self.changes.len();
-        let result = self.apply(&context, operation, protocol)?;
+        let result = self.apply(&context, operation, known_hashes, protocol)?;
         self.record_step(first_change, request.client, |name| StepCause::Request {
             client: request.client,
             name,
@@ -554,6 +563,7 @@ impl State {
         &mut self,
         context: &RawContext,
         operation: &Blob,
+        known_hashes: KnownHashes,
         protocol: &mut Protocol<'_>,
     ) -> Option<Blob> {
         let client = self.client(context.client)?;
@@ -571,7 +581,7 @@ impl State {
         }
         let result = result
             .or_else(|| clients::answer(&self.tree, operation))
-            .unwrap_or_else(|| self.apply_metered(context, &client, operation).0);
+            .unwrap_or_else(|| self.apply_metered(context, &client, operation, known_hashes).0);
         Some(self.limits.bounded(result, &*self.service).into())
     }
 

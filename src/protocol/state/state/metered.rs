@@ -7,6 +7,7 @@ use crate::data::RawData;
 use crate::timers::{self, Timer};
 use crate::work::{Meter, Work};
 use crate::{Denial, RawContext};
+use quorate_core::marked::KnownHashes;
 use quorate_core::types::ClientId;
 
 impl State {
@@ -34,7 +35,7 @@ impl State {
         operation: &[u8],
     ) -> (Vec<u8>, Work) {
         let record = self.client(client).expect("the caller names a listed client");
-        self.apply_metered(&self.context(at, client), &record, operation)
+        self.apply_metered(&self.context(at, client), &record, operation, KnownHashes::default())
     }
 
     /// Applies an operation of the service, unless the client's debt or rights forbid it. Returns
@@ -44,6 +45,7 @@ impl State {
         context: &RawContext,
         client: &ClientRecord,
         operation: &[u8],
+        known_hashes: KnownHashes,
     ) -> (Vec<u8>, Work) {
         let service = &*self.service;
         // This comes before decoding and rights, because a refusal for debt is free.
@@ -52,7 +54,8 @@ impl State {
         }
         let meter = Meter::with_limits(context.cap, &self.limits);
         let mut data =
-            RawData::new(&mut self.tree, &mut self.changes, &meter, context.seq, context.client);
+            RawData::new(&mut self.tree, &mut self.changes, &meter, context.seq, context.client)
+                .with_known_hashes(known_hashes);
         let result = data.attempt(|data| {
             meter.count_bytes(operation.len());
             client.require(&meter, || service.touches(context.client, operation))?;

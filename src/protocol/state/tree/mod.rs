@@ -53,6 +53,7 @@
 //!
 //! ```text
 //! value   H("quorate tree value", value)
+//!         H("quorate tree large value", first 36 bytes, H(the rest))    from 1 KiB on
 //! leaf    H("quorate tree leaf", stamp, length of key, key, digest of value)
 //! branch  H("quorate tree branch", stamp, length of prefix, prefix, steps, digests of slots)
 //! ```
@@ -85,8 +86,8 @@ mod range;
 pub use build::{InvalidEntries, Stamps};
 pub use diff::{TreeDifference, TreeDifferences};
 pub use download::{Accepted, DownloadProgress, PartError, TreeDownload};
-pub use node::Entry;
 pub(crate) use node::Walk;
+pub use node::{Entry, VALUE_HEAD_BYTES};
 pub use outline::InvalidShape;
 pub use part::Part;
 pub use path::{MAX_KEY_BYTES, Path};

@@ -3,6 +3,7 @@
 //! A node's digest is stored in its slot. So a branch can be hashed without loading its children.
 
 use super::path::{Prefix, Step, Steps, common_nibbles};
+use quorate_core::marked::KnownHashes;
 use quorate_core::types::{Digest, Seq};
 use quorate_core::wire::Blob;
 use smallvec::SmallVec;
@@ -14,6 +15,10 @@ use std::sync::{Arc, OnceLock};
 /// From this size on, a value is hashed once, and stored once on disk, however many entries have
 /// it.
 const LARGE_VALUE_BYTES: usize = 1 << 10;
+
+/// The first bytes of a large value are hashed apart from the rest. A service that keeps exactly
+/// this much of its own before a client's value gets the hash of the rest for free (ID-8).
+pub const VALUE_HEAD_BYTES: usize = 36;
 
 /// A value and its stamp.
 #[derive(Clone, Debug)]
@@ -29,6 +34,24 @@ impl Entry {
     pub fn new(value: Blob, changed: Seq) -> Entry {
         let digest = (value.len() >= LARGE_VALUE_BYTES).then(Arc::default);
         Entry { value, changed, digest }
+    }
+
+    /// Like [`Entry::new`], but spares the hashing of a client's value that is hashed already.
+    pub(crate) fn with_known_hashes(value: Blob, changed: Seq, known: &mut KnownHashes) -> Entry {
+        let entry = Entry::new(value, changed);
+        if let Some(digest) = &entry.digest
+            && let (head, rest) = entry.value.split_at(VALUE_HEAD_BYTES)
+            && let Some(hash) = known.take(rest)
+        {
+            digest.get_or_init(|| large_value_digest(head, hash));
+        }
+        entry
+    }
+
+    /// Whether the value is large, and its digest is computed.
+    #[cfg(test)]
+    pub(crate) fn has_digest(&self) -> bool {
+        self.digest.as_ref().is_some_and(|digest| digest.get().is_some())
     }
 
     /// The digest of the value, if that is large.
@@ -103,12 +126,21 @@ impl Walk {
 }
 
 const VALUE_TAG: &[u8] = b"quorate tree value";
+const LARGE_VALUE_TAG: &[u8] = b"quorate tree large value";
 const LEAF_TAG: &[u8] = b"quorate tree leaf";
 const BRANCH_TAG: &[u8] = b"quorate tree branch";
 
 /// The digest of a value.
 pub(super) fn value_digest(value: &[u8]) -> Digest {
-    Digest::of_parts(&[VALUE_TAG, value])
+    if value.len() < LARGE_VALUE_BYTES {
+        return Digest::of_parts(&[VALUE_TAG, value]);
+    }
+    let (head, rest) = value.split_at(VALUE_HEAD_BYTES);
+    large_value_digest(head, Digest::of(rest))
+}
+
+fn large_value_digest(head: &[u8], hash_of_rest: Digest) -> Digest {
+    Digest::of_parts(&[LARGE_VALUE_TAG, head, &hash_of_rest.0])
 }
 
 /// The digest of a leaf.
