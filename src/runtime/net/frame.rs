@@ -9,11 +9,11 @@
 use crate::admission::Permit;
 use crate::alarm::Alarm;
 use crate::limits::ConnectionLimits;
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quorate_link::Piece;
 use quorate_link::limits::SENDING_INTERVAL;
 use quorate_message::transport::SMALL_BYTES;
-use std::io;
+use std::io::{self, IoSlice};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
@@ -38,9 +38,6 @@ const MIN_READ_BYTES: usize = 256;
 
 /// Reads of a frame that may be smaller.
 const MAX_SMALL_READS: usize = 1_000;
-
-/// Small frames are combined into writes of about this many bytes.
-const WRITE_BYTES: usize = 64 << 10;
 
 /// Why a connection can deliver no more frames.
 #[derive(Debug, thiserror::Error)]
@@ -76,11 +73,12 @@ pub enum FrameError {
 /// Reads frames from a stream.
 pub struct FrameReader<R = ReadHalf<Stream>> {
     stream: R,
-    /// Buffer of a single read, zeroed only once.
-    read_buffer: Box<[u8]>,
     buffer: BytesMut,
     /// The pieces of an incomplete bulk frame.
     pieces: Vec<u8>,
+    /// The size of the previous such frame. The next one is usually as large, and a growing buffer
+    /// would copy it twice more.
+    expected_bytes: usize,
     limit: usize,
     limits: ConnectionLimits,
     idle_timeout: Option<Duration>,
@@ -107,9 +105,9 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     pub fn new(stream: R, limit: usize, limits: ConnectionLimits) -> FrameReader<R> {
         FrameReader {
             stream,
-            read_buffer: vec![0; READ_BYTES].into(),
             buffer: BytesMut::new(),
             pieces: Vec::new(),
+            expected_bytes: 0,
             limit,
             limits,
             idle_timeout: None,
@@ -189,10 +187,14 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
                 self.reads_of_last = std::mem::take(&mut self.reads);
                 return Ok(Some(self.buffer.split_to(length).freeze()));
             }
+            if self.pieces.is_empty() {
+                self.pieces.reserve(self.expected_bytes);
+            }
             self.pieces.extend_from_slice(&self.buffer[..length]);
             self.buffer.advance(length);
             if is_complete {
                 self.reads_of_last = std::mem::take(&mut self.reads);
+                self.expected_bytes = self.pieces.len();
                 return Ok(Some(std::mem::take(&mut self.pieces).into()));
             }
         }
@@ -216,7 +218,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     /// Allocated bytes.
     #[cfg(test)]
     pub fn capacity(&self) -> usize {
-        self.read_buffer.len() + self.buffer.capacity() + self.pieces.capacity()
+        self.buffer.capacity() + self.pieces.capacity()
     }
 
     /// Reads once, with the idle timeout or the deadline of the incomplete frame.
@@ -237,17 +239,18 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
                 None => std::future::pending().await,
             }
         };
+        self.buffer.reserve(READ_BYTES);
+        let mut room = (&mut self.buffer).limit(READ_BYTES);
         tokio::select! {
             biased;
             () = replaced => Err(FrameError::Replaced),
-            read = self.stream.read(&mut self.read_buffer) => {
+            read = self.stream.read_buf(&mut room) => {
                 self.idle_since = None;
                 let bytes = match read {
                     // The end needs no TLS close message: an incomplete frame is detected anyway.
                     Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => 0,
                     other => other?,
                 };
-                self.buffer.extend_from_slice(&self.read_buffer[..bytes]);
                 self.reads += 1;
                 let incomplete = self.buffer.len() + self.pieces.len();
                 if self.reads > MAX_SMALL_READS + incomplete / MIN_READ_BYTES {
@@ -276,7 +279,6 @@ impl Observer {
 /// Writes frames to a stream.
 pub struct FrameWriter<W = WriteHalf<Stream>> {
     stream: W,
-    buffer: Vec<u8>,
     limits: ConnectionLimits,
     is_broken: bool,
     _permit: Option<Arc<Permit>>,
@@ -284,7 +286,7 @@ pub struct FrameWriter<W = WriteHalf<Stream>> {
 
 impl<W: AsyncWrite + Unpin> FrameWriter<W> {
     pub fn new(stream: W, limits: ConnectionLimits) -> FrameWriter<W> {
-        FrameWriter { stream, buffer: Vec::new(), limits, is_broken: false, _permit: None }
+        FrameWriter { stream, limits, is_broken: false, _permit: None }
     }
 
     pub fn admit(&mut self, permit: Option<Arc<Permit>>) {
@@ -325,23 +327,22 @@ impl<W: AsyncWrite + Unpin> FrameWriter<W> {
     }
 
     async fn write_all(&mut self, pieces: &[Piece]) -> io::Result<()> {
-        self.buffer.clear();
-        for piece in pieces {
-            let frame = piece.bytes();
-            self.buffer.extend_from_slice(&length_field(piece)?.to_le_bytes());
-            if frame.len() >= WRITE_BYTES {
-                self.stream.write_all(&self.buffer).await?;
-                self.buffer.clear();
-                self.stream.write_all(frame).await?;
-                continue;
-            }
-            self.buffer.extend_from_slice(frame);
-            if self.buffer.len() >= WRITE_BYTES {
-                self.stream.write_all(&self.buffer).await?;
-                self.buffer.clear();
+        let lengths = pieces.iter().map(|piece| length_field(piece).map(u32::to_le_bytes));
+        let lengths = lengths.collect::<io::Result<Vec<_>>>()?;
+        let mut slices = Vec::with_capacity(2 * pieces.len());
+        for (length, piece) in lengths.iter().zip(pieces) {
+            slices.push(IoSlice::new(length));
+            slices.push(IoSlice::new(piece.bytes()));
+        }
+
+        // TLS joins the slices in its records, so we need not copy them first.
+        let mut rest = &mut slices[..];
+        while !rest.is_empty() {
+            match self.stream.write_vectored(rest).await? {
+                0 => return Err(io::ErrorKind::WriteZero.into()),
+                written => IoSlice::advance_slices(&mut rest, written),
             }
         }
-        self.stream.write_all(&self.buffer).await?;
         self.stream.flush().await
     }
 
