@@ -227,8 +227,8 @@ impl NextEpoch {
         has_room && planned.may_lose_disk(time)
     }
 
-    /// Whether an announcement lets an admitted replica join. Like one that lost its disk, it has no
-    /// voting key yet.
+    /// Whether an announcement lets an admitted replica join. Like one that lost its disk, it has
+    /// no voting key yet.
     fn accepts_joining(&self, next: &NextKey, current: &Configuration) -> bool {
         let is_admitted =
             self.learner(next.replica).is_some_and(|learner| learner.identity == next.identity);

@@ -177,7 +177,7 @@ pub struct Save {
 /// Says which of the older records and states a start no longer needs (CP-2, CP-8).
 ///
 /// It takes effect once `head` is on disk. The records of the same effects follow `head`, and are
-/// all needed. What a start does not need may still serve as history (LG-2).
+/// all needed. What a start does not need may still serve as the archive (LG-2).
 #[derive(Clone, Debug)]
 pub struct Compaction {
     /// The stable checkpoint. Votes up to it are obsolete, and so are all records without a number.

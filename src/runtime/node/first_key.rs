@@ -1,7 +1,7 @@
 //! The file of a replica's first voting key.
 //!
-//! The first start copies the key into the data directory, and deletes the file. So a replica that lost its
-//! disk cannot vote with that key again (EP-2).
+//! The first start copies the key into the data directory, and deletes the file. So a replica that
+//! lost its disk cannot vote with that key again (EP-2).
 
 use crate::NodeError;
 use quorate_replica::RawDisk;
@@ -13,9 +13,9 @@ use std::path::PathBuf;
 pub(super) struct FirstKey(pub(super) PathBuf);
 
 impl FirstKey {
-    /// Checks that the replica may start with this disk. If it has no keys, the file tells the first
-    /// start from a lost disk. So `--recover` requires that the file can be deleted, and does not
-    /// come back.
+    /// Checks that the replica may start with this disk. If it has no keys, the file tells the
+    /// first start from a lost disk. So `--recover` requires that the file can be deleted, and does
+    /// not come back.
     pub(super) fn check(
         &self,
         disk: &RawDisk,

@@ -65,7 +65,7 @@ pub fn save_disk(
     proofs_from: Option<&Path>,
 ) -> Result<SavedDisk, SalvageError> {
     require_new_file(data, path)?;
-    let Inspected { identity, log, history, has_voting_key, states, epoch_proofs, is_rolled_back } =
+    let Inspected { identity, log, archive, has_voting_key, states, epoch_proofs, is_rolled_back } =
         inspect(data)?;
     let condition = match &log {
         _ if is_rolled_back => Condition::RolledBack,
@@ -76,7 +76,7 @@ pub fn save_disk(
     let foreign = proofs_from.map(|path| read_epoch_proofs(path, identity.cluster)).transpose()?;
     let records = log.unwrap_or_default();
     let disk =
-        DiskSnapshot::new(records, epoch_proofs, states, foreign.unwrap_or_default(), history)
+        DiskSnapshot::new(records, epoch_proofs, states, foreign.unwrap_or_default(), archive)
             .map_err(|error| SalvageError::Unusable {
                 data: data.into(),
                 problem: error.to_string(),

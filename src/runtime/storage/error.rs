@@ -137,8 +137,8 @@ pub enum StorageError {
     },
     /// The states are damaged from which the log continues.
     #[error(
-        "{} is damaged (checkpoints {damaged}), and the log needs checkpoint {stable} or a later \
-         one; {FETCH_AGAIN}",
+        "{} is damaged (checkpoints {damaged}), or one of its values in the directory 'values' is, \
+         and the log needs checkpoint {stable} or a later one; {FETCH_AGAIN}",
         path.display()
     )]
     StateLost {

@@ -6,16 +6,17 @@
 //!
 //! | path | content | written |
 //! | --- | --- | --- |
-//! | `log/` | votes and batches; the older ones are history for followers | by each [`Storage::sync`] |
+//! | `log/` | votes and batches; the older ones are the archive for followers | by each [`Storage::sync`] |
 //! | `states.redb` | the saved state, as differences to earlier ones | rarely, by a thread |
+//! | `values/` | its large values | with it |
 //! | `voting-keys` | the secrets of this epoch and the next, bound to the log | for each epoch |
 //! | `links/` | the epoch proofs | for each epoch |
 //!
-//! [`Storage::append`] collects records. [`Storage::sync`] makes them durable with one write and one
-//! sync, and returns the [`Durable`] that the messages depending on them need.
+//! [`Storage::append`] collects records. [`Storage::sync`] makes them durable with one write and
+//! one sync, and returns the [`Durable`] that the messages depending on them need.
 //!
 //! Damaged data is refused with an error that names the file, the position and the fix. Only a
-//! frame that a crash has torn is ignored, and damage in the history.
+//! frame that a crash has torn is ignored, and damage in the archive.
 //!
 //! This crate must not decide which data is obsolete, retry a failed sync, or delete data that an
 //! operator may need.
@@ -93,7 +94,7 @@ pub struct StorageOptions {
     pub frame_bytes: usize,
     /// Maximum bytes of the state database's cache.
     pub cache_bytes: usize,
-    /// The size up to which the log keeps history. What a start needs is kept in any case.
+    /// The size up to which the log keeps an archive. What a start needs is kept in any case.
     pub ledger_bytes: u64,
     /// Whether each [`Worker`] has a thread. If not, the caller runs them by [`Storage::work`].
     pub has_threads: bool,
@@ -330,7 +331,7 @@ pub struct Inspected {
     pub log: Result<Vec<Record>, StorageError>,
     /// The decided batches and checkpoint certificates in all intact frames, and prepared batches
     /// of earlier epochs.
-    pub history: Vec<Record>,
+    pub archive: Vec<Record>,
     /// Whether the replica had the voting key of its epoch (EP-5).
     pub has_voting_key: bool,
     pub states: BTreeMap<Seq, Tree>,
@@ -345,14 +346,14 @@ pub fn inspect(directory: &Path) -> Result<Option<Inspected>, StorageError> {
     let files = Arc::new(read_only::ReadOnly);
     let Some(manifest) = Manifest::read(&*files, directory)? else { return Ok(None) };
     let identity = manifest.id.owner;
-    let mut history = log::read_history(&*files, directory, &manifest.id);
+    let mut archive = log::read_archive(&*files, directory, &manifest.id);
     let mut has_voting_key = false;
     let mut saved = Seq::GENESIS;
     let log = match log::scan(&*files, directory, identity) {
         Ok(scan) => {
             has_voting_key = scan.key_file.flatten().is_some_and(|keys| keys.current.is_some());
             saved = scan.content.saved;
-            history.extend(scan.content.earlier_prepared);
+            archive.extend(scan.content.earlier_prepared);
             Ok(scan.content.records)
         }
         Err(damage @ (StorageError::Damaged { .. } | StorageError::Missing { .. })) => Err(damage),
@@ -365,7 +366,7 @@ pub fn inspect(directory: &Path) -> Result<Option<Inspected>, StorageError> {
     Ok(Some(Inspected {
         identity,
         log,
-        history,
+        archive,
         has_voting_key,
         states: loaded.states,
         epoch_proofs,

@@ -16,6 +16,7 @@ pub use states::StatesInMemory;
 use crate::chain::EPOCH_PROOFS;
 use crate::file_system::{FileSystem, Handle};
 use crate::log::{self, KEY_FILE};
+use crate::states::VALUES;
 use crate::{ROLLED_BACK, STATES, StorageError};
 use quorate_core::random::Random;
 use quorate_core::sync::Mutex;
@@ -299,7 +300,7 @@ impl SimulatedFiles {
 pub fn set_aside(files: &SimulatedFiles, directory: &Path) -> Result<(), StorageError> {
     let move_all = || {
         let mut data = Vec::new();
-        for name in [KEY_FILE, log::DIRECTORY, STATES, EPOCH_PROOFS, ROLLED_BACK] {
+        for name in [KEY_FILE, log::DIRECTORY, STATES, VALUES, EPOCH_PROOFS, ROLLED_BACK] {
             if files.exists(&directory.join(name))? {
                 data.push(name);
             }
@@ -322,17 +323,17 @@ pub fn set_aside(files: &SimulatedFiles, directory: &Path) -> Result<(), Storage
 }
 
 /// The decided batches and checkpoint certificates that a rescue would find.
-pub fn rescue_history(files: &SimulatedFiles, directory: &Path) -> Vec<quorate_replica::Record> {
+pub fn rescue_archive(files: &SimulatedFiles, directory: &Path) -> Vec<quorate_replica::Record> {
     let manifest = log::Manifest::read(files, directory).ok().flatten();
-    manifest.map_or_else(Vec::new, |manifest| log::read_history(files, directory, &manifest.id))
+    manifest.map_or_else(Vec::new, |manifest| log::read_archive(files, directory, &manifest.id))
 }
 
 /// The segments that no start needs, even after a power failure.
-pub fn history_segments(files: &SimulatedFiles, directory: &Path) -> Vec<PathBuf> {
+pub fn archived_segments(files: &SimulatedFiles, directory: &Path) -> Vec<PathBuf> {
     let durable = files.copy(0);
     durable.lose_power(0);
     let manifest = log::Manifest::read(&durable.restart(), directory).ok().flatten();
-    manifest.map_or_else(Vec::new, |manifest| manifest.history_paths(directory))
+    manifest.map_or_else(Vec::new, |manifest| manifest.archived_paths(directory))
 }
 
 impl Machine {

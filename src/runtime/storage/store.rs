@@ -62,8 +62,8 @@ impl StorageBackend for DatabaseFile {
     fn sync_data(&self) -> io::Result<()> {
         self.unsynced_bytes.store(0, Ordering::Relaxed);
 
-        // A second sync might report success although data was lost. So the error must not look like
-        // a full disk, after which we try again.
+        // A second sync might report success although data was lost. So the error must not look
+        // like a full disk, after which we try again.
         self.file.sync().map_err(|error| io::Error::other(format!("a sync failed: {error}")))
     }
 

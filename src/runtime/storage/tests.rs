@@ -12,11 +12,11 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use tempfile::TempDir;
 
+mod archive;
 mod damage;
 mod directory;
 mod epoch_proofs;
 mod every_fault;
-mod history;
 mod keys;
 mod room;
 mod states;

@@ -33,7 +33,8 @@ func TestEndurance(t *testing.T) {
 		t.Skip("needs -endurance; see .ci/long")
 	}
 	cluster := servers.StartCluster(t, servers.Options{
-		Gateways: gateways, Partitionable: true, Parameters: []string{"history_bytes=64MiB"}, Storage: `ledger_bytes = "64MiB"`,
+		Gateways: gateways, Partitionable: true, Parameters: []string{"history_bytes=64MiB"},
+		Settings: `replay_bytes = "16MiB"`, Storage: `ledger_bytes = "64MiB"`,
 	})
 	verifyLedger, rest := cluster.FollowLedger(), startBackground(t, cluster)
 	faults, usage := slices.Concat(replicaFaults, otherFaults), map[string][]int{}

@@ -47,8 +47,9 @@ type Options struct {
 	Byzantine map[Node]string
 	// Whether all connections to replicas pass through Cluster.Network.
 	Partitionable bool
-	// Parameters of the cluster, as NAME=VALUE, and lines for the table [storage] of each replica.
+	// Parameters of the cluster, as NAME=VALUE, and lines for the tables [settings] and [storage] of each replica.
 	Parameters []string
+	Settings   string
 	Storage    string
 }
 
@@ -60,6 +61,7 @@ type Cluster struct {
 	directory string
 	host      string
 	processes []*process
+	settings  string
 	storage   string
 	// The configuration file of each node, and the ID of each replica.
 	configs []string
@@ -68,7 +70,7 @@ type Cluster struct {
 
 // StartCluster starts an empty cluster with default settings, and waits until its correct nodes serve.
 func StartCluster(t testing.TB, options Options) *Cluster {
-	c := &Cluster{t: t, binary: os.Getenv("QUORATE"), directory: t.TempDir(), host: randomLoopbackHost(), storage: options.Storage}
+	c := &Cluster{t: t, binary: os.Getenv("QUORATE"), directory: t.TempDir(), host: randomLoopbackHost(), settings: options.Settings, storage: options.Storage}
 	if c.binary == "" {
 		t.Fatal("QUORATE is not set; set it to the absolute path of the binary, or use tests/go/run.sh")
 	}
@@ -151,6 +153,7 @@ func (c *Cluster) editConfig(node Node) {
 	config := replaceSetting(c.read(c.configs[node]), "cluster", c.clusterFile(node))
 	config = replaceSetting(config, "admin", c.adminAddress(node))
 	config = replaceSetting(config, "listen", c.Address(node))
+	config = strings.Replace(config, "[settings]\n", "[settings]\n"+c.settings+"\n", 1)
 	config = strings.Replace(config, "[storage]\n", "[storage]\n"+c.storage+"\n", 1)
 	Check(c.t, os.WriteFile(c.configs[node], []byte(config), 0o600))
 }

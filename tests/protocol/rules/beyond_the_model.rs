@@ -1,5 +1,5 @@
-//! Damaged logs, and more than `f` faulty replicas. No guarantee holds then, but a replica must still
-//! not panic: it would do so again after each restart.
+//! Damaged logs, and more than `f` faulty replicas. No guarantee holds then, but a replica must
+//! still not panic: it would do so again after each restart.
 
 use quorate_core::types::{Epoch, Seq, Span};
 use quorate_core::wire;

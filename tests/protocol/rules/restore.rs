@@ -42,14 +42,14 @@ fn save(disk: &world::Disk, foreign_proofs: Vec<EpochProof>) -> Vec<LedgerRecord
         epoch_proofs(disk),
         disk.states.clone(),
         foreign_proofs,
-        disk.history.clone(),
+        disk.archive.clone(),
     )
     .expect("an intact disk")
     .records()
     .collect()
 }
 
-fn as_history(ledger: &[LedgerRecord]) -> Vec<Record> {
+fn as_archive(ledger: &[LedgerRecord]) -> Vec<Record> {
     let record = |record: &LedgerRecord| match record.clone() {
         LedgerRecord::Decided(certificate, batch) => Some(Record::Decided(certificate, batch)),
         LedgerRecord::Checkpoint(certificate) => Some(Record::Stable(certificate)),
@@ -242,7 +242,7 @@ fn write_survives_an_epoch_change_that_neither_disk_has_completed() {
     uncertified.log.retain(|record| record.seq() <= Some(Seq(32)));
     solo.stabilise(40);
     let fetching =
-        world::Disk { states: Default::default(), history: Vec::new(), ..solo.disk.clone() };
+        world::Disk { states: Default::default(), archive: Vec::new(), ..solo.disk.clone() };
     let proof = save(&fetching, Vec::new());
     let old = save(&uncertified, Vec::new());
     let early = combine(&[&old, &proof], Until::End).expect("it stops before the missing batch");
@@ -280,7 +280,7 @@ fn archive_without_a_state_continues_a_backup_across_an_epoch() {
     let disk = &world.node(world::R0).disk;
     let whole = combine_in(&first_epoch, None, &[&ledger], Until::End).expect("a valid ledger");
     for deleted in [0, 3] {
-        let archive = as_history(&ledger[deleted..]);
+        let archive = as_archive(&ledger[deleted..]);
         let saved: Vec<_> = DiskSnapshot::new(
             disk.log.clone(),
             epoch_proofs(disk),
@@ -325,7 +325,7 @@ fn archive_below_the_latest_state_continues_a_backup() {
     world.order(1..=20);
     let ledger = world.ledger(world::R0);
     let disk = &world.node(world::R0).disk;
-    let archive = as_history(&ledger[3..]);
+    let archive = as_archive(&ledger[3..]);
     let saved: Vec<_> =
         DiskSnapshot::new(disk.log.clone(), Vec::new(), disk.states.clone(), Vec::new(), archive)
             .expect("an intact disk")

@@ -28,7 +28,7 @@ pub struct Disk {
     /// How many decided batches at the end of the log a crash would lose (ST-7).
     pub unsynced: usize,
     /// What only a rescue finds.
-    pub history: Vec<Record>,
+    pub archive: Vec<Record>,
     pub keys: Option<StoredKeys>,
     /// The proofs of all epochs. A crash may leave more of them than the log needs.
     pub epoch_proofs: BTreeMap<Epoch, Arc<EpochProof>>,
@@ -50,8 +50,8 @@ impl Disk {
         let (needed, obsolete): (Vec<_>, Vec<_>) =
             std::mem::take(&mut self.log).into_iter().partition(is_needed);
         self.log = [compaction.head.clone(), needed].concat();
-        self.history.extend(obsolete);
-        self.history.retain(|record| match record {
+        self.archive.extend(obsolete);
+        self.archive.retain(|record| match record {
             Record::Decided(certificate, _) => certificate.seq() > compaction.saved,
             Record::Stable(certificate) => certificate.seq() >= compaction.saved,
             Record::Prepared(..) => compaction.begins_epoch,
@@ -310,7 +310,7 @@ impl Outlet for Recorder<'_> {
     }
 }
 
-/// Followers get no history.
+/// Followers get no archive.
 impl quorate_driver::Disk for Recorder<'_> {
     fn add_epoch_proof(&mut self, epoch: Epoch, proof: &EpochProof) -> Result<(), StorageError> {
         let proof = Arc::new(proof.clone());

@@ -235,8 +235,8 @@ impl Checkpoints {
 
     /// Returns the missing own vote for a checkpoint with a durable state (CP-1).
     fn owed_vote(&self, seq: Seq, by: ReplicaId) -> Option<Checkpoint> {
-        // Others forget their certificates because of our vote. If we signed a state that is only in
-        // memory, a power failure of all replicas could destroy its last copy.
+        // Others forget their certificates because of our vote. If we signed a state that is only
+        // in memory, a power failure of all replicas could destroy its last copy.
         let own = self.own.get(&seq).filter(|own| own.is_durable)?;
         let has_voted = self.votes.get(&seq).is_some_and(|tally| tally.vote_of(by).is_some());
         let is_owed = !self.diverged && !has_voted && seq != Seq::GENESIS && self.is_open(seq);

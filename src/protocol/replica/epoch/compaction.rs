@@ -8,7 +8,8 @@ use crate::{Compaction, Record, Replica};
 use quorate_message::{CheckpointCertificate, Signed};
 
 impl Replica {
-    /// Permits to compact the log if a checkpoint became stable or was saved while handling this input.
+    /// Permits to compact the log if a checkpoint became stable or was saved while handling this
+    /// input.
     ///
     /// This runs last, so that the new head of the log includes all changes.
     pub(crate) fn permit_compaction(&mut self) {

@@ -35,13 +35,14 @@ impl DiskSnapshot {
     /// batches, and for each other number above that state the prepared batch of the highest view
     /// (VC-5).
     ///
-    /// `log` is what a start would get, and `history` what the log has besides. `foreign_proofs` are the epoch proofs of another disk. They may certify a later state.
+    /// `log` is what a start would get, and `archive` what the log has besides.
+    /// `foreign_proofs` are the epoch proofs of another disk. They may certify a later state.
     pub fn new(
         log: Vec<Record>,
         epoch_proofs: Vec<EpochProof>,
         states: BTreeMap<Seq, Tree>,
         foreign_proofs: Vec<EpochProof>,
-        history: Vec<Record>,
+        archive: Vec<Record>,
     ) -> Result<DiskSnapshot, DiskError> {
         let epoch_proofs = std::cmp::max_by_key(foreign_proofs, epoch_proofs, Vec::len);
         if (epoch_proofs.len() as u64) < Record::epoch_of(&log).0 {
@@ -52,7 +53,7 @@ impl DiskSnapshot {
         let mut records = BTreeMap::new();
         let mut all_prepared = Vec::new();
         let mut batches: BTreeMap<Digest, Batch> = BTreeMap::new();
-        for record in history.into_iter().chain(log) {
+        for record in archive.into_iter().chain(log) {
             let batch = match record {
                 Record::Stable(certificate) => {
                     certificates.push(certificate);

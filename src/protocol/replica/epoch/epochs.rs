@@ -176,7 +176,8 @@ impl Replica {
         let epoch_proof =
             EpochProof { certificate: CheckpointCertificate::clone(&certificate), configuration };
         let Some(epoch) = self.epoch.followed_by(self.executor.configuration().clone()) else {
-            // More than `f` replicas are faulty: they certified an invalid state, which we have fetched.
+            // More than `f` replicas are faulty: they certified an invalid state, which we have
+            // fetched.
             return;
         };
         let previous = self.epoch.number();

@@ -45,7 +45,8 @@ pub struct StartOptions {
     pub identity: (PublicKey, Arc<dyn Signer>),
     /// Creates the signers of voting keys.
     pub create_signer: SignerFactory,
-    /// The secret of the first voting key, for a disk without keys. None if the replica lost its disk.
+    /// The secret of the first voting key, for a disk without keys. None if the replica lost its
+    /// disk.
     pub first_secret: Option<VotingSecret>,
     /// A secure source of random bytes.
     pub random: RandomBytes,
@@ -206,8 +207,8 @@ fn first_executor(
 
 /// Whether a log has a vote before the new-view of its view, and so has lost data (ST-6).
 ///
-/// A replica votes only in a view that it has entered. Without that record, the vote would be in the
-/// guard but in no slot, and a primary would try to use its number again.
+/// A replica votes only in a view that it has entered. Without that record, the vote would be in
+/// the guard but in no slot, and a primary would try to use its number again.
 fn lacks_new_view(records: &[VerifiedRecord]) -> bool {
     let mut entered = View::FIRST;
     for record in records {

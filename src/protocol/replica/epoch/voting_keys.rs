@@ -1,8 +1,8 @@
 //! The voting keys of a replica: that of this epoch, and that of the next one (EP-2).
 //!
-//! Their secrets are in a file that is bound to the log, so a lost log takes the key with it (ST-8).
-//! The key for the next epoch is stored long before it is announced. So no crash can make the
-//! cluster list a key whose secret is gone.
+//! Their secrets are in a file that is bound to the log, so a lost log takes the key with it
+//! (ST-8). The key for the next epoch is stored long before it is announced. So no crash can make
+//! the cluster list a key whose secret is gone.
 //!
 //! Only `epoch` can get a signer or a secret from here. It passes the signer to the vote guard.
 
@@ -38,8 +38,8 @@ pub(crate) struct VotingKeys {
 }
 
 impl VotingKeys {
-    /// A founder's first key enters as the next key, and [`VotingKeys::adopt_listed_key`] then makes
-    /// it the current one.
+    /// A founder's first key enters as the next key, and [`VotingKeys::adopt_listed_key`] then
+    /// makes it the current one.
     pub(super) fn new(
         current: Option<VotingSecret>,
         next_secret: VotingSecret,
@@ -51,7 +51,8 @@ impl VotingKeys {
         VotingKeys { current, next_key, next_secret, random, create, identity, identity_signer }
     }
 
-    /// Moves on to an epoch that lists this key for the replica. See [`VotingKeys::adopt_listed_key`].
+    /// Moves on to an epoch that lists this key for the replica. See
+    /// [`VotingKeys::adopt_listed_key`].
     pub(super) fn begin_epoch(&mut self, listed: Option<PublicKey>) -> Option<Arc<dyn Signer>> {
         // The epoch does not use the key that we had ready. We do not keep it for a later one, or
         // an old copy of the disk would have the key of that epoch, but none of its votes.

@@ -12,7 +12,7 @@ use quorate_message::{
 };
 use quorate_state::tree::Path;
 
-/// The records that a client wants from the history in the replica's log.
+/// The records that a client wants from the archive in the replica's log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ArchiveRange {
     /// The batches above this number.

@@ -139,7 +139,8 @@ fn place_to_take(places: &[Place], client: ClientId, now: Instant) -> Option<Pla
 }
 
 impl Replica {
-    /// The state at a checkpoint, for a peer that fetches it. From now on, it is kept for that peer.
+    /// The state at a checkpoint, for a peer that fetches it. From now on, it is kept for that
+    /// peer.
     pub(crate) fn state_for_peer(&mut self, peer: ReplicaId, seq: Seq) -> Option<Tree> {
         let own = self.checkpoints.state(seq);
         let tree = self.lent_states.lend(Borrower::Peer(peer), seq, own, self.now.instant);

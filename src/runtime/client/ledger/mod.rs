@@ -60,8 +60,9 @@ pub enum LedgerError {
     Stalled,
     /// The replicas deleted several states in a row before their downloads were complete.
     #[error(
-        "the replicas deleted the state during each download: they keep two states for clients, for \
-         ten minutes at most; wait for other downloads to end, or raise the rate"
+        "the replicas deleted the state during each download: they keep two states for clients, and \
+         give one up when much of its data has been overwritten; wait for other downloads to end, or \
+         raise the rate"
     )]
     StateDeleted,
     /// The replicas no longer have the next batch. See [`Ledger::allow_gaps`].

@@ -197,7 +197,7 @@ pub(crate) struct Content {
 
 /// Collects the [`Content`] from entries.
 ///
-/// The first ones may refer to batches in segments that are history. A later compaction makes all
+/// The first ones may refer to batches in archived segments. A later compaction makes all
 /// such records obsolete, so we look for the batches only at the end.
 #[derive(Default)]
 pub(super) struct ContentBuilder {

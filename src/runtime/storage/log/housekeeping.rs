@@ -1,8 +1,8 @@
 //! The thread that prepares, reuses and deletes segments (ST-9, LG-2).
 //!
 //! Two orders keep the log whole through any crash. A segment's name and then the manifest are on
-//! disk before the segment gets a frame. And the manifest on disk calls a segment history before it
-//! is reused or deleted.
+//! disk before the segment gets a frame. And the manifest on disk calls a segment archived before
+//! it is reused or deleted.
 
 use super::manifest::Manifest;
 use super::segments::{self, Segment, Segments, State};
@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// Free bytes that history leaves for the log and the states. Below that, it shrinks.
+/// Free bytes that the archive leaves for the log and the states. Below that, it shrinks.
 const MIN_FREE_BYTES: u64 = 256 << 20;
 
 /// The thread looks at the free space this often, because others use the disk, too.
@@ -89,7 +89,7 @@ impl Drop for Housekeeper {
 pub(super) struct Routine {
     segments: Arc<Segments>,
     segment_bytes: u64,
-    /// The size of the log up to which it keeps history.
+    /// The size of the log up to which it keeps an archive.
     max_bytes: u64,
     /// Only segments before this one may be reused or deleted.
     first_needed_on_disk: u64,
@@ -163,7 +163,7 @@ impl Routine {
         Ok(())
     }
 
-    /// Gives the oldest segment of the history a new name. Returns false if there is none.
+    /// Gives the oldest segment of the archive a new name. Returns false if there is none.
     fn reuse_oldest(&self, path: &Path) -> Result<bool, StorageError> {
         let Some((number, oldest)) = self.take_oldest() else { return Ok(false) };
         let files = &*self.segments.files;
@@ -178,7 +178,7 @@ impl Routine {
         remove(files, &old_path).map(|()| false)
     }
 
-    /// Returns false if there is no history.
+    /// Returns false if the archive is empty.
     fn delete_oldest(&self) -> Result<bool, StorageError> {
         let Some((number, _)) = self.take_oldest() else { return Ok(false) };
         remove(&*self.segments.files, &self.segments.path(number)).map(|()| true)

@@ -16,14 +16,14 @@ pub(crate) struct Manifest {
     pub(crate) id: LogId,
     /// The segments before `first_needed`. It says what they hold, so a start need not read them.
     /// Some may have been reused or deleted since.
-    pub(super) history: List<HistorySegment>,
+    pub(super) archive: List<ArchivedSegment>,
     pub(super) first_needed: u64,
     /// The last segment that may have frames.
     pub(super) last: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, Decode)]
-pub(super) struct HistorySegment {
+pub(super) struct ArchivedSegment {
     pub(super) number: u64,
     pub(super) file_bytes: u64,
     /// The end of its last frame.
@@ -47,8 +47,8 @@ impl Manifest {
     }
 
     #[cfg(any(test, feature = "testing"))]
-    pub(crate) fn history_paths(&self, data: &Path) -> Vec<PathBuf> {
-        self.history
+    pub(crate) fn archived_paths(&self, data: &Path) -> Vec<PathBuf> {
+        self.archive
             .iter()
             .map(|listed| super::segments::segment_path(data, listed.number))
             .collect()

@@ -4,17 +4,17 @@
 //! to the last one.
 //!
 //! ```text
-//!        history             needed by a start         spare
+//!        archive             needed by a start         spare
 //!  ┌────┬────┬────┬────┐ ┌────┬────┬────┬──────────┐   ┌────┐
 //!  │ 12 │ 13 │ 14 │ 15 │ │ 16 │ 17 │ 18 │ 19 ─▶ end│   │ 20 │
 //!  └────┴────┴────┴────┘ └────┴────┴────┴──────────┘   └────┘
 //!    └───────────────────── reused as ───────────────────▶
 //! ```
 //!
-//! A start reads the segments from the saved state on. Earlier ones are **history**: only followers
-//! of the ledger read them, so damage there stops nothing. When the log has its full size, the
-//! oldest one is renamed and overwritten. That is faster than a new file, whose syncs would also
-//! have to store its growth.
+//! A start reads the segments from the saved state on. Earlier ones are the **archive**: only
+//! followers of the ledger read them, so damage there stops nothing. When the log has its full
+//! size, the oldest one is renamed and overwritten. That is faster than a new file, whose syncs
+//! would also have to store its growth.
 //!
 //! This file has all that the event loop waits for: to encode, write and sync. After any error but
 //! a full disk, the log writes nothing more, because a second sync might report success although
@@ -24,23 +24,23 @@
 //! | --- | --- |
 //! | `frame`, `entry` | the format of a segment |
 //! | `replay` | reads the log at a start, and tells a torn end from damage |
-//! | `history` | reads decided batches for followers and for a rescue |
+//! | `archive` | reads decided batches for followers and for a rescue |
 //! | `segments` | what each segment holds, shared by all threads |
 //! | `housekeeping` | the thread that prepares, reuses and deletes segments |
 //! | `manifest` | the list of the segments on disk |
 //! | `key_file` | the voting keys, bound to this log |
 
+mod archive;
 mod entry;
 pub(crate) mod frame;
-mod history;
 mod housekeeping;
 mod key_file;
 mod manifest;
 mod replay;
 mod segments;
 
-pub use history::ArchiveReader;
-pub(crate) use history::read_all as read_history;
+pub use archive::ArchiveReader;
+pub(crate) use archive::read_all as read_archive;
 pub use key_file::KEY_FILE;
 pub(crate) use manifest::Manifest;
 pub use replay::Replayed;
@@ -192,7 +192,7 @@ impl Log {
         self.open.saved = Some(self.saved);
         self.is_awaited = true;
 
-        // No later record may refer to a batch whose segment can become history.
+        // No later record may refer to a batch whose segment can move to the archive.
         self.batches.retain(|(seq, _)| *seq > compaction.below);
         compaction.head.iter().try_for_each(|record| self.append_record(record))
     }
@@ -276,7 +276,7 @@ impl Log {
         let result = operation(self);
         match &result {
             Ok(_) => {}
-            // History gives way to what the replica must write.
+            // The archive gives way to what the replica must write.
             Err(error) if error.is_full() => self.segments.request_housekeeping(),
             Err(error) => self.failure = Some(error.to_string()),
         }

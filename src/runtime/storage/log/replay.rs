@@ -1,8 +1,8 @@
 //! Reads the log at a start, and tells a torn end from damage (ST-2, ST-8).
 //!
 //! No frame is written before the previous one is synced. So a crash leaves at most one incomplete
-//! frame, and no valid one behind it. That **torn end** is ignored, and the next frame overwrites it.
-//! Nothing that depended on it has left the replica.
+//! frame, and no valid one behind it. That **torn end** is ignored, and the next frame overwrites
+//! it. Nothing that depended on it has left the replica.
 //!
 //! Its bytes alone cannot tell it from a synced frame that was damaged later. Two things can: a
 //! valid frame behind it, and the position in the [key file](super::key_file). With either, the
@@ -107,8 +107,8 @@ pub(super) fn create_if_missing(
     files.sync_directory(&directory).or_fatal("syncing", &directory)?;
     let synced = Position { segment: FIRST_SEGMENT, offset: 0 };
     BoundKeys { log: id, synced, keys: None }.write(files, data)?;
-    let history = Default::default();
-    Manifest { id, history, first_needed: FIRST_SEGMENT, last: FIRST_SEGMENT }
+    let archive = Default::default();
+    Manifest { id, archive, first_needed: FIRST_SEGMENT, last: FIRST_SEGMENT }
         .write(files, data)?;
     Ok(true)
 }
@@ -126,7 +126,7 @@ pub(crate) fn scan(
     require_owner(&Manifest::path(data), manifest.id, owner)?;
     let present = segments::list(files, data)?;
     let mut segments = BTreeMap::new();
-    for listed in &manifest.history {
+    for listed in &manifest.archive {
         if listed.number < manifest.first_needed && present.binary_search(&listed.number).is_ok() {
             segments.insert(listed.number, Segment::from_manifest(listed));
         }

@@ -1,10 +1,10 @@
-//! What each segment holds. The writer, the housekeeper and the readers of history share it.
+//! What each segment holds. The writer, the housekeeper and the readers of the archive share it.
 //!
 //! Nobody does any file operation while holding its lock, so the event loop never waits for one.
 
 use super::entry::Numbers;
 use super::frame::LogId;
-use super::manifest::{HistorySegment, Manifest};
+use super::manifest::{ArchivedSegment, Manifest};
 use crate::error::{IoResult, StorageError};
 use crate::file_system::{FileSystem, Handle};
 use quorate_core::sync::Mutex;
@@ -63,7 +63,7 @@ impl Segment {
         Segment { file_bytes, ..Segment::default() }
     }
 
-    pub(super) fn from_manifest(listed: &HistorySegment) -> Segment {
+    pub(super) fn from_manifest(listed: &ArchivedSegment) -> Segment {
         let whole = Stretch { bytes: 0..listed.end, numbers: listed.numbers };
         Segment { file_bytes: listed.file_bytes, stretches: vec![whole], is_unread: true }
     }
@@ -101,14 +101,14 @@ impl Layout {
     }
 
     pub(super) fn manifest(&self, id: LogId) -> Manifest {
-        let listed = |(&number, segment): (&u64, &Segment)| HistorySegment {
+        let listed = |(&number, segment): (&u64, &Segment)| ArchivedSegment {
             number,
             file_bytes: segment.file_bytes,
             end: segment.stretches.last().map_or(0, |stretch| stretch.bytes.end),
             numbers: segment.numbers(),
         };
-        let history = self.segments.range(..self.first_needed).map(listed).collect();
-        Manifest { id, history, first_needed: self.first_needed, last: self.last() }
+        let archive = self.segments.range(..self.first_needed).map(listed).collect();
+        Manifest { id, archive, first_needed: self.first_needed, last: self.last() }
     }
 }
 
@@ -172,7 +172,7 @@ impl Segments {
         segment.add_frame(bytes, numbers);
     }
 
-    /// Turns the oldest segments into history, after a compaction in segment `compacted_in` was
+    /// Turns the oldest segments into the archive, after a compaction in segment `compacted_in` was
     /// synced (ST-9).
     pub(super) fn release(&self, saved: Seq, compacted_in: u64) {
         let mut state = self.state.lock();

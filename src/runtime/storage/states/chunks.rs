@@ -16,14 +16,6 @@ pub(super) fn split(row: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
     (0..).zip(row.chunks(CHUNK_BYTES))
 }
 
-/// Bytes of a chunk that fills sixteen pages, if its key is short.
-const DENSE_CHUNK_BYTES: usize = (64 << 10) - 64;
-
-/// Like [`split`], for a row of many chunks with short keys.
-pub(super) fn split_densely(row: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
-    (0..).zip(row.chunks(DENSE_CHUNK_BYTES))
-}
-
 /// A chunk with its key in a table.
 type Stored<'a, K> = (AccessGuard<'a, K>, AccessGuard<'a, &'static [u8]>);
 

@@ -8,15 +8,16 @@
 //! | `records` | the entries that each delta puts and removes (`rows`) |
 //! | `stamps` | the snapshot's branches that have stamps of their own |
 //! | `stamped` | the stamps that each delta changes |
-//! | `packs` | the large values of all these entries (`values`) |
+//! | `packs` | the files that hold the large values of all these entries (`values`, `packs`) |
 //!
-//! Keys of `pieces`, `records` and `packs` end with the index of a chunk (`chunks`).
+//! Keys of `pieces` and `records` end with the index of a chunk (`chunks`).
 //!
 //! Deltas are kept until no piece of the snapshot is older. Each change of the tables is one
 //! transaction, so one complete state exists at any time. A state is used only if it has the digest
 //! that was stored with it.
 
 mod chunks;
+mod packs;
 mod rows;
 mod snapshot;
 mod values;
@@ -25,6 +26,7 @@ use super::DiskOwner;
 use super::error::{self, StorageError};
 use super::file_system::FileSystem;
 use super::store;
+use packs::PackFiles;
 use quorate_core::crypto::ClusterId;
 use quorate_core::panic_guard::catch_panic;
 use quorate_core::types::{Digest, ReplicaId, Seq};
@@ -43,18 +45,20 @@ use std::mem;
 use std::ops::{Bound, RangeBounds, RangeInclusive};
 use std::path::{Path as FilePath, PathBuf};
 use std::sync::Arc;
-use values::Values;
+use values::{Target, Values};
+
+pub(crate) use packs::VALUES;
 
 const ABOUT: TableDefinition<&str, &[u8]> = TableDefinition::new("about");
 const STATES: TableDefinition<u64, [u8; 32]> = TableDefinition::new("states");
 const PIECES: TableDefinition<(&[u8], u32), &[u8]> = TableDefinition::new("pieces");
 const DELTAS: TableDefinition<(u64, u32, u32), &[u8]> = TableDefinition::new("records");
-const PACKS: TableDefinition<(u64, u32), &[u8]> = TableDefinition::new("packs");
+const PACKS: TableDefinition<u64, ()> = TableDefinition::new("packs");
 const STAMPS: TableDefinition<&[u8], u64> = TableDefinition::new("stamps");
 const STAMPED: TableDefinition<(u64, &[u8]), Option<u64>> = TableDefinition::new("stamped");
 
 /// Version of this format.
-const VERSION: u32 = 6;
+const VERSION: u32 = 7;
 
 /// A change of the stored states.
 pub(super) enum Job {
@@ -73,6 +77,7 @@ pub(super) struct States {
     cache_bytes: usize,
     /// None only while the database is reopened.
     database: Option<Database>,
+    packs: PackFiles,
     stored: Stored,
     /// Whether `stored` has the changes of a transaction that was not committed.
     is_stale: bool,
@@ -120,6 +125,8 @@ pub(super) struct Loaded {
 /// A failed operation of the database.
 enum StoreError {
     Store(redb::Error),
+    /// An operation on the files of large values.
+    File(StorageError),
     /// The content is invalid.
     Corrupt(&'static str),
     Foreign(DiskOwner),
@@ -146,9 +153,10 @@ impl States {
     ) -> Result<(States, Loaded), StorageError> {
         let path = path.to_owned();
         let database = None;
+        let packs = PackFiles::new(Arc::clone(&files), path.with_file_name(VALUES));
         let stored = Stored::default();
         let mut states =
-            States { files, path, identity, cache_bytes, database, stored, is_stale: false };
+            States { files, path, identity, cache_bytes, database, packs, stored, is_stale: false };
         let loaded = states.with_database(|states| states.load())?;
         let intact = loaded.states.keys().next_back().copied();
         let latest = intact.unwrap_or_default();
@@ -169,14 +177,14 @@ impl States {
     /// Does all jobs in one durable transaction.
     pub(super) fn carry_out(&mut self, jobs: &[Job]) -> Result<(), StorageError> {
         self.with_database(|states| {
-            states.change(|stored, transaction| {
+            states.change(|stored, target| {
                 for job in jobs {
                     match job {
-                        Job::Save(save) => stored.save(transaction, save)?,
-                        Job::Forget(below) => stored.forget(transaction, *below)?,
+                        Job::Save(save) => stored.save(target, save)?,
+                        Job::Forget(below) => stored.forget(target.transaction, *below)?,
                     }
                 }
-                stored.values.finish(transaction)
+                Ok(())
             })
         })
     }
@@ -221,14 +229,19 @@ impl States {
     /// Runs one transaction. After a failure, only [`States::reopen`] allows another one.
     fn change(
         &mut self,
-        change: impl FnOnce(&mut Stored, &WriteTransaction) -> Result<(), StoreError>,
+        change: impl FnOnce(&mut Stored, &mut Target) -> Result<(), StoreError>,
     ) -> Result<(), StoreError> {
         let database = self.database.as_ref().filter(|_| !self.is_stale);
         let transaction =
             database.ok_or(StoreError::Corrupt("the database is closed"))?.begin_write()?;
         self.is_stale = true;
-        change(&mut self.stored, &transaction)?;
+        let target = &mut Target { transaction: &transaction, packs: &mut self.packs };
+        let changed =
+            change(&mut self.stored, target).and_then(|()| self.stored.values.finish(target));
+        changed.inspect_err(|_| self.packs.abort())?;
+        self.packs.before_commit().map_err(StoreError::File)?;
         commit(transaction)?;
+        self.packs.after_commit();
         self.is_stale = false;
         Ok(())
     }
@@ -243,7 +256,9 @@ impl States {
         check_owner(&transaction, self.identity)?;
         create_tables(&transaction)?;
         commit(transaction)?;
-        let (stored, loaded) = read_all(&database.begin_read()?)?;
+        let transaction = database.begin_read()?;
+        self.packs.keep_only(&values::listed_packs(&transaction)?).map_err(StoreError::File)?;
+        let (stored, loaded) = read_all(&transaction, &self.packs)?;
         self.stored = stored;
         self.is_stale = false;
         Ok(loaded)
@@ -251,7 +266,7 @@ impl States {
 
     /// Deletes all states except the intact one, if there is one.
     fn keep_only(&mut self, intact: Option<Seq>) -> Result<(), StoreError> {
-        self.change(|stored, transaction| {
+        self.change(|stored, &mut Target { transaction, .. }| {
             let Some(intact) = intact else {
                 transaction.open_table(ABOUT)?.remove("whole")?;
                 return stored.clear(transaction);
@@ -278,6 +293,7 @@ impl StoreError {
                 StorageError::fatal("using", &path, error)
             }
             StoreError::Store(error) => StorageError::Unreadable { path, why: error.to_string() },
+            StoreError::File(error) => error,
             StoreError::Corrupt(why) => StorageError::Unreadable { path, why: why.to_owned() },
             StoreError::Foreign(other) => {
                 let cluster = other.cluster.0.short();
@@ -335,8 +351,11 @@ fn create_tables(transaction: &WriteTransaction) -> Result<(), StoreError> {
     Ok(())
 }
 
-fn read_all(transaction: &ReadTransaction) -> Result<(Stored, Loaded), StoreError> {
-    let (values, large_values) = Values::read(transaction)?;
+fn read_all(
+    transaction: &ReadTransaction,
+    packs: &PackFiles,
+) -> Result<(Stored, Loaded), StoreError> {
+    let (values, large_values) = Values::read(transaction, packs)?;
     let mut stored = Stored { values, ..Stored::default() };
     let mut loaded = Loaded { states: BTreeMap::new(), damaged: Vec::new() };
     if let Some(bytes) = transaction.open_table(ABOUT)?.get("whole")? {
@@ -440,7 +459,8 @@ fn stamp_rows(seqs: RangeInclusive<Seq>) -> impl RangeBounds<(u64, &'static [u8]
 }
 
 impl Stored {
-    fn save(&mut self, transaction: &WriteTransaction, save: &Save) -> Result<(), StoreError> {
+    fn save(&mut self, target: &mut Target, save: &Save) -> Result<(), StoreError> {
+        let transaction = target.transaction;
         let seq = save.seq;
         self.drop_from(transaction, seq.next())?;
         if self.trees.get(&seq).is_some_and(|tree| tree.digest() == save.digest) {
@@ -449,14 +469,13 @@ impl Stored {
         match self.trees.range(..seq).next_back() {
             Some((_, before)) => {
                 remove_deltas(transaction, seq..=seq)?;
-                let delta = write_delta(transaction, save, before, &mut self.values)?;
+                let delta = write_delta(target, save, before, &mut self.values)?;
                 self.values.release(self.deltas.insert(seq, delta).unwrap_or_default().added);
             }
             None => {
                 self.clear(transaction)?;
-                for (_, entry) in save.tree.range(&KeyRange::all()) {
-                    self.values.add(transaction, entry)?;
-                }
+                let entries = save.tree.range(&KeyRange::all()).map(|(_, entry)| entry);
+                self.values.add_all(target, entries)?;
                 write_stamps(transaction, &save.tree)?;
                 self.rewrite = snapshot::write(transaction, seq, &save.tree)?;
                 self.set_snapshot(transaction, seq)?;
@@ -469,11 +488,11 @@ impl Stored {
 
     /// Deletes all states.
     fn clear(&mut self, transaction: &WriteTransaction) -> Result<(), StoreError> {
-        *self = Stored::default();
+        *self = Stored { values: mem::take(&mut self.values), ..Stored::default() };
+        self.values.release_all();
         transaction.delete_table(STATES)?;
         transaction.delete_table(PIECES)?;
         transaction.delete_table(DELTAS)?;
-        transaction.delete_table(PACKS)?;
         transaction.delete_table(STAMPS)?;
         transaction.delete_table(STAMPED)?;
         create_tables(transaction)
@@ -517,16 +536,18 @@ impl Stored {
 
 /// Writes the delta of a state, and its new large values.
 fn write_delta(
-    transaction: &WriteTransaction,
+    target: &mut Target,
     Save { seq, tree, .. }: &Save,
     before: &Tree,
     values: &mut Values,
 ) -> Result<Delta, StoreError> {
+    let transaction = target.transaction;
     let mut deltas = transaction.open_table(DELTAS)?;
     let mut stamped = transaction.open_table(STAMPED)?;
     let mut row = Row::default();
     let mut number = 0;
     let mut delta = Delta::default();
+    let mut large = Vec::new();
     let mut insert = |number, row: &Row| {
         chunks::split(row.bytes())
             .try_for_each(|(index, chunk)| deltas.insert((seq.0, number, index), chunk).map(drop))
@@ -548,8 +569,9 @@ fn write_delta(
         }
         row.push(key, entry);
         delta.note_change(before, key, entry);
-        entry.map_or(Ok(()), |entry| values.add(transaction, entry))?;
+        large.extend(entry.filter(|entry| entry.large_value_digest().is_some()));
     }
+    values.add_all(target, large.into_iter())?;
     insert(number, &row)?;
     delta.bytes += row.bytes().len() as u64;
     Ok(delta)
@@ -603,7 +625,8 @@ mod audit {
         fn audit(&self, audit: &mut Audit) {
             let Some(database) = self.database.as_ref().filter(|_| !self.is_stale) else { return };
             let transaction = database.begin_read().map_err(StoreError::from);
-            let Ok((found, loaded)) = transaction.and_then(|transaction| read_all(&transaction))
+            let Ok((found, loaded)) =
+                transaction.and_then(|transaction| read_all(&transaction, &self.packs))
             else {
                 return audit.holds("the stored states can be read", false);
             };

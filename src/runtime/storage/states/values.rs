@@ -1,14 +1,15 @@
 //! Large values, each stored once. Rows of entries name them by their digests.
 //!
-//! New values are appended in *packs*. A value is **live** while the snapshot or a later state has
-//! it, and a pack is deleted when none of its values is. If too many bytes are dead, the live
-//! values of the emptiest packs are appended again. Rows never name a pack, so they stay as they
-//! are.
+//! New values are appended to [**packs**](super::packs). A value is **live** while the snapshot or
+//! a later state has it, and a pack is deleted when none of its values is. If too many bytes are
+//! dead, the live values of the emptiest packs are appended again. Rows never name a pack, so they
+//! stay as they are.
 //!
-//! Values and rows change in one transaction. So a state is never on disk without its values
-//! (CP-1).
+//! The list of packs and the rows change in one transaction. So a state is never on disk without
+//! its values (CP-1).
 
-use super::{PACKS, StoreError, chunks};
+use super::packs::PackFiles;
+use super::{PACKS, StoreError};
 use quorate_core::types::{Digest, Seq};
 use quorate_core::wire::Blob;
 use quorate_state::tree::Entry;
@@ -16,7 +17,7 @@ use redb::{ReadTransaction, ReadableTable, WriteTransaction};
 use std::collections::{BTreeMap, HashMap, hash_map};
 
 /// A pack ends with the value that takes it above this size.
-const PACK_BYTES: usize = 256 << 10;
+const PACK_BYTES: usize = 2 << 20;
 
 /// Bytes before each value: its digest and its length.
 const HEAD_BYTES: usize = 36;
@@ -46,13 +47,11 @@ struct Pack {
 pub(super) struct Values {
     places: HashMap<Digest, Place>,
     packs: BTreeMap<u64, Pack>,
-    /// The pack that is being filled: its number, and its content. That is empty between
-    /// transactions.
-    open: u64,
+    /// The content of the next pack. It is empty between transactions.
     content: Vec<u8>,
 }
 
-const INVALID_PACK: StoreError = StoreError::Corrupt("it contains an invalid pack of values");
+const INVALID_PACK: StoreError = StoreError::Corrupt("a file of its large values is damaged");
 
 /// Splits the first value off a pack.
 fn split_first<'a>(pack: &mut &'a [u8]) -> Option<(Digest, &'a [u8])> {
@@ -63,21 +62,29 @@ fn split_first<'a>(pack: &mut &'a [u8]) -> Option<(Digest, &'a [u8])> {
     Some((Digest(*digest), value))
 }
 
-fn chunks_of(pack: u64) -> std::ops::RangeInclusive<(u64, u32)> {
-    (pack, 0)..=(pack, u32::MAX)
+/// Where a transaction writes: the database, and the files beside it.
+pub(super) struct Target<'a> {
+    pub(super) transaction: &'a WriteTransaction,
+    pub(super) packs: &'a mut PackFiles,
+}
+
+/// The numbers of the packs that count, in order.
+pub(super) fn listed_packs(transaction: &ReadTransaction) -> Result<Vec<u64>, StoreError> {
+    transaction.open_table(PACKS)?.iter()?.map(|row| Ok(row?.0.value())).collect()
 }
 
 impl Values {
     /// Reads all packs. The caller counts the references, and then calls [`Values::forget_unused`].
-    pub(super) fn read(transaction: &ReadTransaction) -> Result<(Values, Loaded), StoreError> {
+    pub(super) fn read(
+        transaction: &ReadTransaction,
+        files: &PackFiles,
+    ) -> Result<(Values, Loaded), StoreError> {
         let mut values = Values::default();
         let mut loaded = Loaded::new();
-        for pack in chunks::join(transaction.open_table(PACKS)?.iter()?, |(_, index)| index) {
-            let (key, content) = pack?;
-            let pack = key.value().0;
+        for pack in listed_packs(transaction)? {
+            let content = files.read(pack).map_err(StoreError::File)?;
             let mut rest = &content[..];
             values.packs.insert(pack, Pack { bytes: content.len() as u64, live_bytes: 0 });
-            values.open = pack.checked_add(1).ok_or(INVALID_PACK)?;
             // The states that need the rest of a damaged pack are reported as damaged.
             while let Some((digest, value)) = split_first(&mut rest) {
                 let bytes = (HEAD_BYTES + value.len()) as u32;
@@ -98,18 +105,34 @@ impl Values {
         true
     }
 
+    /// Releases all values, so that their packs are deleted after the transaction.
+    pub(super) fn release_all(&mut self) {
+        self.places.clear();
+        for pack in self.packs.values_mut() {
+            pack.live_bytes = 0;
+        }
+    }
+
     pub(super) fn forget_unused(&mut self) {
         self.places.retain(|_, place| place.references > 0);
     }
 
-    /// Counts a reference to the value of an entry if it is large, and stores it if it is new.
-    pub(super) fn add(
+    /// Counts the references to large values in these entries, and stores the new ones.
+    pub(super) fn add_all<'a>(
         &mut self,
-        transaction: &WriteTransaction,
-        entry: &Entry,
+        target: &mut Target,
+        entries: impl Iterator<Item = &'a Entry>,
     ) -> Result<(), StoreError> {
-        if let Some(digest) = entry.large_value_digest().filter(|digest| !self.retain(digest)) {
-            self.append(transaction, digest, &entry.value, 1)?;
+        let mut large: Vec<(Digest, &Entry)> =
+            entries.filter_map(|entry| Some((entry.large_value_digest()?, entry))).collect();
+
+        // A history is deleted from its oldest end. In the order of keys, each pack would lose a
+        // few values at a time, and we would have to append the others again.
+        large.sort_by_key(|(_, entry)| entry.changed);
+        for (digest, entry) in large {
+            if !self.retain(&digest) {
+                self.append(target, digest, &entry.value, 1)?;
+            }
         }
         Ok(())
     }
@@ -128,7 +151,7 @@ impl Values {
 
     fn append(
         &mut self,
-        transaction: &WriteTransaction,
+        target: &mut Target,
         digest: Digest,
         value: &[u8],
         references: u32,
@@ -136,37 +159,36 @@ impl Values {
         let length = value.len() as u32;
         let bytes = HEAD_BYTES as u32 + length;
         for part in &[&digest.0[..], &length.to_le_bytes(), value] {
-            self.content.extend(*part);
+            self.content.extend_from_slice(part);
         }
-        self.places.insert(digest, Place { pack: self.open, bytes, references });
-        let pack = self.packs.entry(self.open).or_default();
+        let open = target.packs.next();
+        self.places.insert(digest, Place { pack: open, bytes, references });
+        let pack = self.packs.entry(open).or_default();
         pack.bytes += u64::from(bytes);
         pack.live_bytes += u64::from(bytes);
-        if self.content.len() >= PACK_BYTES { self.close_pack(transaction) } else { Ok(()) }
+        if self.content.len() >= PACK_BYTES { self.close_pack(target) } else { Ok(()) }
     }
 
-    fn close_pack(&mut self, transaction: &WriteTransaction) -> Result<(), StoreError> {
+    fn close_pack(&mut self, target: &mut Target) -> Result<(), StoreError> {
         if !self.content.is_empty() {
-            let mut packs = transaction.open_table(PACKS)?;
-            for (index, chunk) in chunks::split_densely(&self.content) {
-                packs.insert((self.open, index), chunk)?;
-            }
-            self.open += 1;
+            target.transaction.open_table(PACKS)?.insert(target.packs.next(), ())?;
+            target.packs.add(&self.content).map_err(StoreError::File)?;
             self.content.clear();
         }
         Ok(())
     }
 
     /// Completes a transaction: writes the open pack, and frees the room of dead values.
-    pub(super) fn finish(&mut self, transaction: &WriteTransaction) -> Result<(), StoreError> {
-        self.close_pack(transaction)?;
+    pub(super) fn finish(&mut self, target: &mut Target) -> Result<(), StoreError> {
+        self.close_pack(target)?;
         for pack in self.packs_to_free() {
             if self.packs.remove(&pack).is_some_and(|pack| pack.live_bytes > 0) {
-                self.append_live_values(transaction, pack)?;
+                self.append_live_values(target, pack)?;
             }
-            transaction.open_table(PACKS)?.retain_in(chunks_of(pack), |_, _| false)?;
+            target.transaction.open_table(PACKS)?.remove(pack)?;
+            target.packs.remove_after_commit(pack);
         }
-        self.close_pack(transaction)
+        self.close_pack(target)
     }
 
     /// The packs without live values, and as many of the emptiest others as it takes to limit the
@@ -175,9 +197,12 @@ impl Values {
         let dead_bytes = |pack: &Pack| pack.bytes - pack.live_bytes;
         let live: u64 = self.packs.values().map(|pack| pack.live_bytes).sum();
         let mut dead: u64 = self.packs.values().map(dead_bytes).sum();
-        let mut packs: Vec<_> =
-            self.packs.iter().filter(|(_, pack)| dead_bytes(pack) > 0).collect();
-        packs.sort_by_key(|(_, pack)| (pack.live_bytes << 20).div_ceil(pack.bytes));
+        let mut packs: Vec<_> = self
+            .packs
+            .iter()
+            .filter(|(_, pack)| pack.live_bytes == 0 || dead_bytes(pack) > 0)
+            .collect();
+        packs.sort_by_key(|(_, pack)| (pack.live_bytes << 20).div_ceil(pack.bytes.max(1)));
         let freed = packs.into_iter().take_while(|(_, pack)| {
             let is_freed = pack.live_bytes == 0 || dead * LIVE_PER_DEAD > live;
             dead -= dead_bytes(pack);
@@ -186,27 +211,20 @@ impl Values {
         freed.map(|(number, _)| *number).collect()
     }
 
-    fn append_live_values(
-        &mut self,
-        transaction: &WriteTransaction,
-        pack: u64,
-    ) -> Result<(), StoreError> {
-        let mut content = Vec::new();
-        for chunk in transaction.open_table(PACKS)?.range(chunks_of(pack))? {
-            content.extend(chunk?.1.value());
-        }
+    fn append_live_values(&mut self, target: &mut Target, pack: u64) -> Result<(), StoreError> {
+        let content = target.packs.read(pack).map_err(StoreError::File)?;
         let mut rest = &content[..];
         while !rest.is_empty() {
             let (digest, value) = split_first(&mut rest).ok_or(INVALID_PACK)?;
             let Some(place) = self.places.get(&digest).filter(|place| place.pack == pack) else {
                 continue;
             };
-            // The database verifies its checksums only at a start. A copy of a damaged value would
-            // get a valid one.
+            // We would find the damage at the next start, but it is better repaired while the
+            // other replicas run.
             if Entry::new(value.into(), Seq::GENESIS).large_value_digest() != Some(digest) {
                 return Err(INVALID_PACK);
             }
-            self.append(transaction, digest, value, place.references)?;
+            self.append(target, digest, value, place.references)?;
         }
         Ok(())
     }

@@ -81,6 +81,18 @@ fn writer_continues_when_there_is_room_for_the_fetched_state() {
     assert_eq!(saved, [(fetched.seq, fetched.digest)]);
 }
 
+/// S7: the log may need the room.
+#[test]
+fn state_that_does_not_fit_leaves_no_values() {
+    let files = SimulatedFiles::new(0);
+    let (mut state_writer, _reports) = state_writer(&files, false);
+    files.set_free(Some(LARGE_BYTES / 2 / PAGE_BYTES), false);
+    state_writer.push(Job::Save(large_state(1, false)));
+    state_writer.work();
+    assert!(state_writer.has_work());
+    assert!(!files.paths().iter().any(|path| path.starts_with("/values")));
+}
+
 /// S7: a full disk.
 #[test]
 fn state_writer_thread_continues_when_disk_has_room() {

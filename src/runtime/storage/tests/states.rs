@@ -176,7 +176,6 @@ fn kill_between_transactions_leaves_complete_states() {
 }
 
 const PIECES: TableDefinition<(&[u8], u32), &[u8]> = TableDefinition::new("pieces");
-const PACKS: TableDefinition<(u64, u32), &[u8]> = TableDefinition::new("packs");
 const DELTAS: TableDefinition<(u64, u32, u32), &[u8]> = TableDefinition::new("records");
 
 /// Changes a byte in a row of a table.
@@ -329,6 +328,15 @@ fn bytes_in<K: redb::Key + 'static>(path: &Path, table: TableDefinition<K, &[u8]
     table.iter().expect("readable").map(|row| row.expect("readable").1.value().len()).sum()
 }
 
+fn packs(path: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(path.with_file_name("values")).expect("it was created");
+    entries.map(|entry| entry.expect("readable").path()).collect()
+}
+
+fn pack_bytes(path: &Path) -> usize {
+    packs(path).iter().map(|pack| fs::read(pack).expect("readable").len()).sum()
+}
+
 fn random_value(dice: &mut Random) -> Vec<u8> {
     dice.below(u64::MAX).to_le_bytes().repeat(512)
 }
@@ -344,7 +352,7 @@ fn large_value_is_stored_once_and_stays_while_a_state_has_it() {
         remove(&mut tree, seq - 1, seq);
         put_bytes(&mut tree, seq, vec![7; 50_000], seq);
         carry_out(&mut states, &[job(seq, &tree), Job::Forget(Seq(seq))]);
-        assert_eq!(bytes_in(&path, PACKS), 50_036);
+        assert_eq!(pack_bytes(&path), 50_036);
         assert!(bytes_in(&path, PIECES) + bytes_in(&path, DELTAS) < 1_000);
     }
     let with_value = tree.digest();
@@ -354,7 +362,7 @@ fn large_value_is_stored_once_and_stays_while_a_state_has_it() {
     let (mut states, loaded) = open(&path, 5).expect("the same database");
     assert_eq!(loaded.states[&Seq(5)].digest(), with_value);
     carry_out(&mut states, &[Job::Forget(Seq(6))]);
-    assert_eq!(bytes_in(&path, PACKS), 0);
+    assert_eq!(pack_bytes(&path), 0);
 }
 
 /// Some values of each pack outlive all others.
@@ -373,7 +381,7 @@ fn dead_values_take_at_most_half_the_room_of_the_live_ones() {
             put_bytes(&mut tree, 1_000 * seq + key, random_value(&mut dice), seq);
         }
         carry_out(&mut states, &[job(seq, &tree), Job::Forget(Seq(seq))]);
-        assert!(2 * bytes_in(&path, PACKS) <= 3 * tree.len() * (4_096 + 36));
+        assert!(2 * pack_bytes(&path) <= 3 * tree.len() * (4_096 + 36));
         if seq % 6 == 0 {
             drop(states);
             assert_eq!(reopened(&path, seq)[&Seq(seq)], tree.digest());
@@ -382,16 +390,22 @@ fn dead_values_take_at_most_half_the_room_of_the_live_ones() {
     }
 }
 
-/// S3: damage in a large value, or in its digest.
+/// S3: damage in a large value or in its digest, and a lost pack.
 #[test]
 fn damaged_value_is_refused() {
-    for which in [<[u8]>::last_mut, <[u8]>::first_mut] {
+    for at in [Some(0), Some(5_000), None] {
         let directory = directory();
         let path = directory.path().join("states.redb");
         let mut tree = Tree::new();
         put_bytes(&mut tree, 1, vec![7; 5_000], 1);
         carry_out(&mut open(&path, 0).expect("a new database").0, &[job(10, &tree)]);
-        damage(&path, PACKS, (0, 0), which);
+        let pack = packs(&path).remove(0);
+        let mut bytes = fs::read(&pack).expect("readable");
+        fs::remove_file(&pack).expect("it exists");
+        if let Some(at) = at {
+            bytes[at] ^= 1;
+            fs::write(&pack, bytes).expect("writable");
+        }
         assert!(matches!(open(&path, 10).err(), Some(StorageError::StateLost { .. })));
     }
 }

@@ -338,7 +338,7 @@ fn records_without_number_survive_until_next_compaction() {
     assert_eq!(records(&files).len(), 150);
 }
 
-/// A start does not read the history, so a vote must keep its segment out of it.
+/// A start does not read the archive, so a vote must keep its segment out of it.
 #[test]
 fn vote_in_the_first_sync_of_an_epoch_keeps_its_segment() {
     let files = SimulatedFiles::new(0);

@@ -555,7 +555,23 @@ pub fn abridge_request(encoded: &[u8]) -> Vec<u8> {
 /// An operation as signatures and digests cover it (ID-8).
 fn abridge(operation: &[u8]) -> Vec<u8> {
     let length = (operation.len() as u64).to_le_bytes();
-    let hash = Digest::of(operation);
+    let mut hashed = Vec::new();
+    let mut rest = operation;
+    while let Some((first, others)) = rest.split_first() {
+        let marked = rest.strip_prefix(b"qval").and_then(|after| {
+            let (length, after) = after.split_first_chunk()?;
+            after.get(..u32::from_le_bytes(*length) as usize).filter(|value| value.len() >= 1024)
+        });
+        if let Some(value) = marked {
+            hashed.extend(&rest[..8]);
+            hashed.extend(Digest::of(value).0);
+            rest = &rest[8 + value.len()..];
+        } else {
+            hashed.push(*first);
+            rest = others;
+        }
+    }
+    let hash = Digest::of(&hashed);
     [&length[..], if operation.len() > 256 { &hash.0 } else { operation }].concat()
 }
 

@@ -87,14 +87,14 @@ pub(super) struct DurableData {
     pub(super) states: BTreeMap<Seq, Tree>,
     pub(super) keys: Option<StoredKeys>,
     /// The synced batches that a log without a limit of size still has (LG-2).
-    pub(super) history: BTreeSet<Seq>,
+    pub(super) archive: BTreeSet<Seq>,
 }
 
 impl DurableData {
     pub(super) fn apply(&mut self, appended: Vec<Appended>) {
         for entry in appended {
             if let Appended::Record(Record::Decided(certificate, _)) = &entry {
-                self.history.insert(certificate.seq());
+                self.archive.insert(certificate.seq());
             }
             self.log.add(entry);
         }

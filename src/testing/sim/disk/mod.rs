@@ -24,7 +24,7 @@ use quorate_state::Tree;
 use quorate_storage::file_system::FileSystem;
 use quorate_storage::log::{self, KEY_FILE, Log, Replayed};
 use quorate_storage::simulated::{
-    SimulatedFiles, StatesInMemory, history_segments, rescue_history, set_aside,
+    SimulatedFiles, StatesInMemory, archived_segments, rescue_archive, set_aside,
 };
 use quorate_storage::{DiskOwner, Found, OnSaved, Storage, StorageError, StorageOptions, Worker};
 use std::collections::{BTreeMap, BTreeSet};
@@ -54,7 +54,7 @@ const DIRECTORY: &str = "/data";
 /// No run fills a log of this size.
 const UNLIMITED_BYTES: u64 = 1 << 30;
 
-/// Sizes up to which a log keeps history; each disk draws one.
+/// Sizes up to which a log keeps an archive; each disk draws one.
 const LEDGER_BYTES: [u64; 5] = [0, 32 << 10, 256 << 10, UNLIMITED_BYTES, UNLIMITED_BYTES];
 
 /// A simulated disk of one replica.
@@ -321,27 +321,27 @@ impl Disk {
         self.durable.states = found.states.clone();
         self.durable.keys = found.keys.clone();
         self.unsynced.clear();
-        let lost = lost.or_else(|| self.find_lost_history());
+        let lost = lost.or_else(|| self.find_lost_archive());
         if lost.is_some() {
-            self.durable.history.clear();
+            self.durable.archive.clear();
         }
         lost
     }
 
     /// Whether a follower must get this batch (LG-2).
     fn must_serve(&self, seq: Seq) -> bool {
-        let is_history =
-            self.options.ledger_bytes == UNLIMITED_BYTES && self.durable.history.contains(&seq);
-        is_history || self.durable.log.decided.contains_key(&seq)
+        let is_archived =
+            self.options.ledger_bytes == UNLIMITED_BYTES && self.durable.archive.contains(&seq);
+        is_archived || self.durable.log.decided.contains_key(&seq)
     }
 
     /// Describes a batch that a follower or a rescue (RS-1) would miss.
-    fn find_lost_history(&self) -> Option<String> {
+    fn find_lost_archive(&self) -> Option<String> {
         let reader = self.open_storage().filter(|_| !self.is_failing)?.archive_reader();
-        let rescued = rescue_history(&self.files, Path::new(DIRECTORY));
+        let rescued = rescue_archive(&self.files, Path::new(DIRECTORY));
         let rescued: BTreeSet<Seq> = rescued.iter().filter_map(Record::seq).collect();
         let mut served_through = Seq::GENESIS;
-        for &seq in self.durable.history.iter().filter(|seq| self.must_serve(**seq)) {
+        for &seq in self.durable.archive.iter().filter(|seq| self.must_serve(**seq)) {
             if seq > served_through {
                 let last = Seq(u64::MAX);
                 let after = seq.previous();
@@ -419,8 +419,8 @@ impl Disk {
                     storage.work(worker);
                 }
                 if worker == Worker::Housekeeping && disk.is_full {
-                    // History gives way on a full disk.
-                    disk.durable.history.clear();
+                    // The archive gives way on a full disk.
+                    disk.durable.archive.clear();
                 }
                 disk.record_saved_states();
             });
@@ -480,7 +480,7 @@ impl Disk {
         self.open_storage().filter(|_| self.is_readable() && !self.lost_state)
     }
 
-    /// Checks the latest response from the log's history.
+    /// Checks the latest response from the log's archive.
     pub fn check_unserved(&mut self) {
         let unserved = self.process().unserved.lock().take();
         if unserved.is_some_and(|seq| self.is_readable() && self.must_serve(seq)) {
@@ -613,7 +613,7 @@ impl Disk {
         if let Some(states) = &remaining_states {
             self.durable.states = states.clone();
             self.durable.keys = found.keys;
-            self.durable.history.clear();
+            self.durable.archive.clear();
         }
         if is_whole || remaining_states.is_some() {
             self.durable.log = DurableLog::of(&found.records, found.saved);
@@ -682,8 +682,8 @@ impl Disk {
 
     /// Damages a segment that only followers need.
     pub fn corrupt_archive(&mut self, random: &mut Random) {
-        self.durable.history.clear();
-        if let Some(path) = random.pick(&history_segments(&self.files, Path::new(DIRECTORY))) {
+        self.durable.archive.clear();
+        if let Some(path) = random.pick(&archived_segments(&self.files, Path::new(DIRECTORY))) {
             self.files.corrupt(path);
         }
     }
@@ -693,12 +693,15 @@ impl Disk {
     }
 
     /// Damages the store of states, or deletes the newest state.
-    pub fn corrupt_states(&mut self) {
+    pub fn corrupt_states(&mut self, random: &mut Random) {
         self.lost_state = true;
         self.files = self.files.restart();
         match &self.states_in_memory {
             Some(states) => states.lose_newest(&self.files, Path::new(DIRECTORY)),
-            None => self.files.corrupt(&Path::new(DIRECTORY).join("states.redb")),
+            None => {
+                let name = if random.in_thousand(300) { "values" } else { "states.redb" };
+                self.files.corrupt(&Path::new(DIRECTORY).join(name));
+            }
         }
     }
 

@@ -165,7 +165,8 @@ impl World {
                 if self.nodes[host].disk.has_store() {
                     self.mark_data_lost(host);
                 }
-                self.nodes[host].disk.corrupt_states();
+                let node = &mut self.nodes[host];
+                node.disk.corrupt_states(&mut node.random);
                 self.start(host, false);
             }
             Fault::IgnoreSyncs(_) => {

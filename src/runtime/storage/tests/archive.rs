@@ -2,7 +2,7 @@
 
 use super::writing::{SMALL, compact, data, open_with, segments, without_threads, write};
 use super::*;
-use crate::simulated::{history_segments, rescue_history};
+use crate::simulated::{archived_segments, rescue_archive};
 use quorate_message::{LedgerRecord, LedgerResponse};
 use quorate_replica::ArchiveRange;
 
@@ -10,7 +10,7 @@ const LAST: u64 = 64;
 
 fn open(files: &SimulatedFiles) -> Log {
     let options = StorageOptions { ledger_bytes: u64::MAX, ..without_threads(SMALL) };
-    open_with(files, &options).expect("a start needs no history").0
+    open_with(files, &options).expect("a start needs no archive").0
 }
 
 /// Batches are decided three numbers after their proposal, so often in another segment.
@@ -91,12 +91,12 @@ fn batches_need_not_be_in_order() {
 }
 
 #[test]
-fn damaged_or_missing_history_is_only_a_gap() {
+fn damaged_or_missing_archive_is_only_a_gap() {
     let original = SimulatedFiles::new(0);
     drop(filled(&original));
-    let history = history_segments(&original, data());
-    assert!(history.len() > 10);
-    for (seed, path) in (0..).zip(&history) {
+    let archive = archived_segments(&original, data());
+    assert!(archive.len() > 10);
+    for (seed, path) in (0..).zip(&archive) {
         let files = original.copy(seed);
         if seed % 2 == 0 {
             files.corrupt(path)
@@ -106,14 +106,14 @@ fn damaged_or_missing_history_is_only_a_gap() {
         let log = open(&files);
         let gaps = (0..LAST).filter(|seq| served(&log, after(*seq)).is_empty()).count();
         assert!(gaps <= 6 && (gaps > 0 || seed % 2 == 0), "{gaps} gaps without {path:?}");
-        let rescued = rescue_history(&files.copy(0), data());
+        let rescued = rescue_archive(&files.copy(0), data());
         assert_eq!(rescued.iter().filter_map(Record::seq).count(), LAST as usize - gaps);
     }
 }
 
 /// S7
 #[test]
-fn history_gives_way_on_a_full_disk() {
+fn archive_gives_way_on_a_full_disk() {
     let files = SimulatedFiles::new(0);
     let mut log = filled(&files);
     let before = segments(&files);
@@ -122,6 +122,6 @@ fn history_gives_way_on_a_full_disk() {
     assert!(log.sync().is_err_and(|error| error.is_full()));
     assert!(log.has_housekeeping());
     log.keep_house();
-    log.sync().expect("the deleted history has made room");
+    log.sync().expect("the deleted archive has made room");
     assert!(segments(&files) < before / 4);
 }
