@@ -3,7 +3,7 @@
 use crate::checker::{Checker, Vote};
 use crate::disk::Disk;
 use quorate_byzantine::ByzantineReplica;
-use quorate_core::types::{Epoch, ReplicaId, Span};
+use quorate_core::types::{Epoch, ReplicaId, Seq, Span};
 use quorate_driver::{Host, QueueLimits};
 use quorate_message::{EpochProof, PeerMessage, VerifiedPeerMessage, VerifiedStartAnswer};
 use quorate_replica::{
@@ -37,6 +37,9 @@ pub(super) struct Observed {
     result_bytes: usize,
     /// A vote that the current input shows, and that the disk lacks.
     forgotten: Option<Vote>,
+    /// The stable checkpoint, if the replica has begun to vote. The batches that lead to it may be
+    /// among the records of this step, so it is judged after their sync.
+    stable_at_first_vote: Option<Seq>,
 }
 
 pub(super) struct Observer<'a> {
@@ -103,7 +106,7 @@ impl Host for Observer<'_> {
         self.checker.check_step(self.id, replica, effects);
         self.checker.inspect(self.id, replica, now);
         if effects.notices().contains(&Notice::MayVote) {
-            self.checker.check_stable_state(self.id, replica.stable(), &self.disk.durable_data());
+            self.observed.stable_at_first_vote = Some(replica.stable());
         }
         if let Some(vote) = self.observed.forgotten.take()
             && *replica.participation() != Participation::Halted
@@ -125,6 +128,9 @@ impl Host for Observer<'_> {
 
     fn on_release(&mut self, replica: &Replica, _: &[Record], notices: &[Notice]) {
         self.disk.check_keys(replica.epoch().number());
+        if let Some(stable) = self.observed.stable_at_first_vote.take() {
+            self.checker.check_stable_state(self.id, stable, &self.disk.durable_data());
+        }
         if self.observed.compacts {
             self.checker.check_replay_is_bounded(self.id, replica, &self.disk.durable_data());
         }
@@ -134,7 +140,8 @@ impl Host for Observer<'_> {
     fn on_send(&mut self, outgoing: Outgoing, send: &mut dyn FnMut(Outgoing)) {
         let on_disk = || self.disk.durable_data();
         self.checker.check_output(self.id, &outgoing, on_disk);
-        if !matches!(&outgoing, Outgoing::Peer(.., it) if !matches!(**it, PeerMessage::Status(_))) {
+        if !matches!(&outgoing, Outgoing::Peer(.., sent) if !matches!(**sent, PeerMessage::Status(_)))
+        {
             self.checker.check_consequence(self.id, "a result or status", on_disk);
         }
         self.observed.withheld -= isize::from(matches!(outgoing, Outgoing::Peer(..)));
