@@ -1,8 +1,7 @@
-//! Measures snapshots and restores of a large state, and the cost of keeping and verifying a
-//! ledger.
+//! Measures snapshots and restores of a large state, and the verification of a ledger.
 
 use crate::Result;
-use crate::cluster::{Cluster, REPLICAS};
+use crate::cluster::Cluster;
 use crate::process::{Binary, CommandExt, Server, scratch_directory, wait_until};
 use clap::Args;
 use std::fs;
@@ -10,7 +9,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-/// Measure saving, verifying and restoring a snapshot, and the cost of the ledger
+/// Measure saving, verifying and restoring a snapshot, and verifying a ledger
 #[derive(Args)]
 pub struct Options {
     /// Keys in the snapshot
@@ -56,13 +55,6 @@ struct Usage {
     peak_bytes: u64,
 }
 
-/// Whether replicas keep batches on disk.
-#[derive(Clone, Copy, PartialEq)]
-enum Archive {
-    Off,
-    Default,
-}
-
 pub fn run(options: &Options) -> Result {
     let experiment = Experiment {
         base_port: options.base_port,
@@ -79,7 +71,7 @@ pub fn run(options: &Options) -> Result {
 
 impl Experiment {
     fn snapshot(&self) -> Result {
-        let cluster = self.cluster(Archive::Default)?;
+        let cluster = self.cluster()?;
         let file = cluster.directory.join("snapshot");
         let genesis = cluster.config_file("cluster");
         let replicas = cluster.start_all()?;
@@ -119,29 +111,20 @@ impl Experiment {
     }
 
     fn ledger(&self, rounds: u32) -> Result {
-        println!(
-            "| round | writes/s, no ledger | with ledger | ratio | verified/s | verified / written |"
-        );
-        println!("| --- | --- | --- | --- | --- | --- |");
+        println!("| round | writes/s | verified/s | verified / written |");
+        println!("| --- | --- | --- | --- |");
         for round in 1..=rounds {
-            let (without, cluster, replicas) = self.write(Archive::Off)?;
-            drop(replicas);
-            fs::remove_dir_all(cluster.directory)?;
-            let (with, cluster, replicas) = self.write(Archive::Default)?;
+            let (written, cluster, replicas) = self.write()?;
             let verified = self.verify_ledger(&cluster, replicas)?;
             fs::remove_dir_all(cluster.directory)?;
-            let kept = with / without;
-            let speed = verified / with;
-            println!(
-                "| {round} | {without:.0} | {with:.0} | {kept:.2} | {verified:.0} | {speed:.2} |"
-            );
+            println!("| {round} | {written:.0} | {verified:.0} | {:.2} |", verified / written);
         }
         Ok(())
     }
 
     /// Measures the throughput of a new cluster, and leaves it running without load.
-    fn write(&self, archive: Archive) -> Result<(f64, Cluster, Vec<Server>)> {
-        let cluster = self.cluster(archive)?;
+    fn write(&self) -> Result<(f64, Cluster, Vec<Server>)> {
+        let cluster = self.cluster()?;
         let replicas = cluster.start_all()?;
         let _load = self.start_load(&cluster, self.keys.min(LEDGER_KEYS))?;
         Ok((self.steady_throughput(&cluster)?, cluster, replicas))
@@ -159,15 +142,8 @@ impl Experiment {
         Ok(writes as f64 / usage.time.as_secs_f64())
     }
 
-    fn cluster(&self, archive: Archive) -> Result<Cluster> {
-        let cluster = Cluster::init(&self.binary, self.directory.join("cluster"), self.base_port)?;
-        for id in (0..REPLICAS).filter(|_| archive == Archive::Off) {
-            let file = cluster.config_file(&format!("replica-{id}"));
-            let text = fs::read_to_string(&file)?;
-            let (head, tail) = text.split_once("[storage]").ok_or("a replica has no [storage]")?;
-            fs::write(file, format!("{head}[storage]\nledger_bytes = 0{tail}"))?;
-        }
-        Ok(cluster)
+    fn cluster(&self) -> Result<Cluster> {
+        Cluster::init(&self.binary, self.directory.join("cluster"), self.base_port)
     }
 
     fn bench(&self, cluster: &Cluster, keys: u64, seconds: u64) -> Command {

@@ -1,13 +1,15 @@
-//! Measures how long a replica with a large state takes to return: after a crash, after the loss
-//! of its disk, and under load after it has missed many requests.
+//! Measures how long a replica with a large state takes to return while clients write: after a crash,
+//! after the loss of its disk, and after it has missed many requests.
 
 use crate::Result;
 use crate::cluster::Cluster;
 use crate::process::{Binary, CommandExt, Server, scratch_directory, wait_until};
 use clap::Args;
+use std::fmt;
 use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 /// Measure restart, disk replacement and catch-up of a replica with a large state
@@ -48,10 +50,27 @@ struct Experiment {
     seconds: u64,
 }
 
-/// The result of one `quorate bench`.
+/// The result of one or more runs of `quorate bench`.
+#[derive(Default)]
 struct Load {
+    seconds: u64,
     operations: u64,
-    summary: String,
+    longest_pause_ms: f64,
+}
+
+impl Load {
+    fn add(&mut self, other: Load) {
+        self.seconds += other.seconds;
+        self.operations += other.operations;
+        self.longest_pause_ms = self.longest_pause_ms.max(other.longest_pause_ms);
+    }
+}
+
+impl fmt::Display for Load {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let rate = self.operations / self.seconds.max(1);
+        write!(formatter, "{rate} requests/s, longest pause {:.0} ms", self.longest_pause_ms)
+    }
 }
 
 pub fn run(options: &Options) -> Result {
@@ -74,13 +93,17 @@ pub fn run(options: &Options) -> Result {
     let victim = others.remove(VICTIM.into());
 
     println!("| event | result |\n| --- | --- |");
-    experiment.fill(&victim)?;
-    experiment.save_snapshot()?;
+    experiment.fill()?;
+    experiment.under_load("`snapshot save`", || experiment.save_snapshot())?;
+    experiment.report_resources(&victim)?;
     drop(victim);
-    drop(experiment.restart("killed replica serves again", "")?);
+    drop(experiment.under_load("killed replica serves again", || experiment.restart(""))?);
     fs::remove_dir_all(experiment.victim_directory())?;
-    experiment.restart("replica with an empty disk votes again", "--recover")?.stop()?;
-    experiment.catch_up(missed)?;
+    let recover = || experiment.restart("--recover");
+    experiment.under_load("replica with an empty disk votes again", recover)?.stop()?;
+    experiment.miss(missed)?;
+    let event = format!("replica that missed {missed} requests has caught up");
+    drop(experiment.under_load(&event, || experiment.restart(""))?);
 
     drop(others);
     Ok(fs::remove_dir_all(directory)?)
@@ -88,7 +111,7 @@ pub fn run(options: &Options) -> Result {
 
 impl Experiment {
     /// Writes all keys, and overwrites them until the history is full.
-    fn fill(&self, victim: &Server) -> Result {
+    fn fill(&self) -> Result {
         let cluster = &self.cluster;
         let statistic = |name| cluster.statistic(name);
         self.bench(1, "--fill")?;
@@ -103,12 +126,16 @@ impl Experiment {
         let data = statistic("data_bytes")? >> 20;
         let history = statistic("history_bytes")? >> 20;
         println!("| data; history | {data} MiB; {history} MiB |");
+        println!("| load with a full history | {load} |");
+        Ok(())
+    }
+
+    fn report_resources(&self, victim: &Server) -> Result {
         let peak =
             victim.peak_memory().ok_or("the replica has exited; see target/xtask for logs")?;
         println!("| peak memory of a replica | {} MiB |", peak >> 20);
         let disk = Command::new("du").arg("-sm").arg(self.victim_directory()).read()?;
         println!("| disk of a replica | {} MiB |", disk.split('\t').next().unwrap_or_default());
-        println!("| load with a full history | {} |", load.summary);
         Ok(())
     }
 
@@ -118,53 +145,50 @@ impl Experiment {
 
     fn save_snapshot(&self) -> Result {
         let file = self.cluster.directory.join("snapshot");
-        let start = Instant::now();
         let mut save = self.cluster.quorate("snapshot save --config");
         save.arg(self.cluster.config_file("client-7")).arg(&file).read()?;
-        println!(
-            "| `snapshot save` | {:.1?}, {} MiB |",
-            start.elapsed(),
-            file.metadata()?.len() >> 20
-        );
         Ok(fs::remove_file(file)?)
     }
 
-    /// Starts the victim, and waits until it is ready.
-    fn restart(&self, event: &str, arguments: &str) -> Result<Server> {
-        let start = Instant::now();
-        let victim = self.cluster.start(VICTIM, arguments)?;
-        wait_until("the restarted replica is ready", || self.cluster.is_ready(VICTIM))?;
-        println!("| {event} | {:.1?} |", start.elapsed());
+    /// Starts the victim, and waits until it has caught up.
+    fn restart(&self, arguments: &str) -> Result<Server> {
+        let cluster = &self.cluster;
+        let victim = cluster.start(VICTIM, arguments)?;
+        wait_until("the replica has caught up", || {
+            cluster.is_ready(VICTIM)
+                && cluster.metric(VICTIM, "execution_lag").is_some_and(|lag| lag < MAX_LAG)
+        })?;
         Ok(victim)
     }
 
-    fn catch_up(&self, requests: u64) -> Result {
-        let cluster = &self.cluster;
+    fn miss(&self, requests: u64) -> Result {
         let mut missed = 0;
         while missed < requests {
             missed += self.bench(self.seconds, "")?.operations;
         }
-        let idle_seq = cluster.metric(0, "executed_seq");
+        Ok(())
+    }
+
+    /// Runs an action while the clients write, and reports how long it took and what they noticed.
+    fn under_load<T>(&self, event: &str, action: impl FnOnce() -> Result<T>) -> Result<T> {
+        let is_done = AtomicBool::new(false);
+        let write = || {
+            let mut total = Load::default();
+            while total.seconds == 0 || !is_done.load(Ordering::Relaxed) {
+                total.add(self.bench(self.seconds, "").map_err(|error| error.to_string())?);
+            }
+            Ok::<Load, String>(total)
+        };
         std::thread::scope(|scope| {
-            let load =
-                scope.spawn(|| self.bench(6 * self.seconds, "").map_err(|error| error.to_string()));
-            wait_until("the load has started", || {
-                load.is_finished() || cluster.metric(0, "executed_seq") > idle_seq
-            })?;
+            let writers = scope.spawn(write);
             let start = Instant::now();
-            let _victim = cluster.start(VICTIM, "")?;
-            wait_until("the replica has caught up", || {
-                cluster.is_ready(VICTIM)
-                    && cluster.metric(VICTIM, "execution_lag").is_some_and(|lag| lag < MAX_LAG)
-            })?;
+            let result = action();
             let time = start.elapsed();
-            let when = if load.is_finished() { "after the load stopped" } else { "under load" };
-            println!(
-                "| replica that missed {missed} requests has caught up | {time:.1?}, {when} |"
-            );
-            let load = load.join().expect("the benchmark thread does not panic")?;
-            println!("| load meanwhile | {} |", load.summary);
-            Ok(())
+            is_done.store(true, Ordering::Relaxed);
+            let load = writers.join().expect("the benchmark thread does not panic")?;
+            let result = result?;
+            println!("| {event} | {time:.1?}; meanwhile {load} |");
+            Ok(result)
         })
     }
 
@@ -180,9 +204,10 @@ impl Experiment {
         let field = |name: &str| {
             report["runs"][0][name].as_f64().ok_or(format!("quorate bench did not report {name}"))
         };
-        let rate = field("throughput")?;
-        let pause = field("longest_pause_ms")?;
-        let summary = format!("{rate:.0} requests/s, longest pause {pause:.0} ms");
-        Ok(Load { operations: field("operations")? as u64, summary })
+        Ok(Load {
+            seconds,
+            operations: field("operations")? as u64,
+            longest_pause_ms: field("longest_pause_ms")?,
+        })
     }
 }
