@@ -1,6 +1,8 @@
 //! Crashes, slow networks, damaged disks, and the way back from them.
 
 mod disks;
+#[cfg(target_os = "linux")]
+mod large_state;
 mod restore;
 pub mod stalls;
 pub mod torture;
