@@ -13,9 +13,9 @@
 //! ```
 //!
 //! Marks are found by their bytes alone, from left to right, so anybody can compute the hash of any
-//! operation. Other data may look like a mark; it is then hashed in the same way, which is harmless.
-//! Two operations of one length never have the same hashed bytes: up to their first difference, they
-//! have the same marks.
+//! operation. Other data may look like a mark; it is then hashed in the same way, which is
+//! harmless. Two operations of one length never have the same hashed bytes: up to their first
+//! difference, they have the same marks.
 
 use crate::types::Digest;
 use crate::wire::Blob;

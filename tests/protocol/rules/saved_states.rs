@@ -101,6 +101,16 @@ fn replica_whose_disk_lags_stops_signing_until_it_has_caught_up() {
     assert_eq!(signed(&solo.write_states()), [48]);
 }
 
+/// CP-7: the replica signs nothing until it has saved, and its window may be full.
+#[test]
+fn restart_repeats_a_save_that_is_overdue() {
+    let mut solo = with_replay_bytes(TWO_INTERVALS);
+    solo.advance_to(8);
+    solo.holds_saves = true;
+    solo.advance_to(40);
+    assert_eq!(saved(&solo.start()), [40]);
+}
+
 /// CP-7: a client must not be able to stop all replicas with heavy batches.
 #[test]
 fn interval_above_twice_the_limit_is_still_signed() {

@@ -16,7 +16,7 @@
 use super::saved_states::{Milestone, SavedStates};
 use super::tally::{Counted, Tally};
 use crate::sync::fetches::{Missing, Whereabouts};
-use crate::{Chore, Notice, Record, Replica, Save, To};
+use crate::{Chore, Notice, Participation, Record, Replica, Save, To};
 use quorate_core::types::{Digest, ReplicaId, Seq};
 use quorate_message::{Checkpoint, CheckpointCertificate, PeerMessage, Reject, Signed, Verified};
 use quorate_state::Tree;
@@ -371,7 +371,6 @@ impl Replica {
             self.vote_for_checkpoint(seq);
         }
         self.compare_with_certificates();
-        self.save_stable_state(self.settings.replay_bytes);
     }
 
     /// Saves the states that the log cannot reproduce (CP-6). Returns those that have become
@@ -380,11 +379,7 @@ impl Replica {
         if self.checkpoints.diverged {
             return Vec::new();
         }
-        let stable = self.checkpoints.own.get(&self.stable()).map(|own| own.state);
-        let limit = self.settings.replay_bytes;
-        let is_overdue =
-            stable.is_some_and(|stable| self.checkpoints.saved.is_overdue(stable, limit));
-
+        let is_overdue = self.is_saving_overdue();
         let mut durable = Vec::new();
         for seq in Vec::from_iter(self.checkpoints.undurable()) {
             let ends_epoch = self.epoch_end() == Some(seq);
@@ -400,10 +395,21 @@ impl Replica {
         durable
     }
 
+    /// Whether further checkpoints must wait until the stable state is saved (CP-7).
+    pub(crate) fn is_saving_overdue(&self) -> bool {
+        let stable = self.checkpoints.own.get(&self.stable());
+        let limit = self.settings.replay_bytes;
+        stable.is_some_and(|stable| self.checkpoints.saved.is_overdue(stable.state, limit))
+    }
+
     /// Saves the stable state if a start would have to replay this much to reach it (CP-7).
+    ///
+    /// This runs after the start and after each input, and not only when a checkpoint changes:
+    /// while saving is overdue, none may ever change again.
     pub(crate) fn save_stable_state(&mut self, limit: u64) {
         let Some(own) = self.checkpoints.own.get(&self.stable()) else { return };
-        if !self.checkpoints.diverged && self.checkpoints.saved.is_due(own.state, limit) {
+        let is_trusted = !self.checkpoints.diverged && self.participation != Participation::Halted;
+        if is_trusted && self.checkpoints.saved.is_due(own.state, limit) {
             self.save_own_state(self.stable());
         }
     }
@@ -554,7 +560,6 @@ impl Replica {
         self.delete_unused_batches();
         self.forget_settled_votes();
         self.is_compaction_due = true;
-        self.save_stable_state(self.settings.replay_bytes);
         self.advance_all_slots();
         self.propose();
     }

@@ -2,7 +2,7 @@
 //!
 //! They take time in proportion to the window, so only the simulator and the tests check them.
 
-use crate::Replica;
+use crate::{Participation, Replica};
 use quorate_core::audit::Audit;
 use quorate_core::types::Seq;
 
@@ -11,6 +11,13 @@ impl Replica {
         self.check_views(audit);
         self.check_slots(audit);
         self.check_certificates(audit);
+        self.check_saving(audit);
+    }
+
+    fn check_saving(&self, audit: &mut Audit) {
+        let is_out = self.checkpoints.diverged || self.participation == Participation::Halted;
+        let waits_in_vain = self.is_saving_overdue() && !self.checkpoints.saved.is_saving();
+        audit.holds("a state that checkpoints wait for is being saved", is_out || !waits_in_vain);
     }
 
     fn check_views(&self, audit: &mut Audit) {

@@ -92,6 +92,11 @@ impl SavedStates {
         self.effort_up_to(stable) >= limit.saturating_mul(2).max(1)
     }
 
+    #[cfg(feature = "testing")]
+    pub(crate) fn is_saving(&self) -> bool {
+        !self.pending.is_empty()
+    }
+
     fn effort_up_to(&self, state: Milestone) -> u64 {
         self.latest.map_or(0, |latest| state.effort.saturating_sub(latest.effort))
     }

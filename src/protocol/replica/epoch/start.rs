@@ -319,6 +319,7 @@ impl Replica {
             replica.on_tick();
             replica.begin_due_epoch();
             replica.begin_proven_epoch();
+            replica.save_stable_state(settings.replay_bytes);
             replica.permit_compaction();
         }
         let effects = std::mem::take(&mut replica.out);
