@@ -1,5 +1,5 @@
-//! Measures how long a replica with a large state takes to return while clients write: after a crash,
-//! after the loss of its disk, and after it has missed many requests.
+//! Measures how long a replica with a large state takes to return while clients write: after a
+//! crash, after the loss of its disk, and after it has missed many requests.
 
 use crate::Result;
 use crate::cluster::Cluster;

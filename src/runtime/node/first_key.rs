@@ -48,12 +48,19 @@ impl FirstKey {
 
     /// Renames the file and back, which fails like its deletion, e.g. for a mounted file.
     fn can_be_deleted(&self) -> bool {
-        let other = self.0.with_extension("probe");
+        let other = self.probe();
         fs::rename(&self.0, &other).and_then(|()| fs::rename(&other, &self.0)).is_ok()
+    }
+
+    fn probe(&self) -> PathBuf {
+        self.0.with_extension("probe")
     }
 
     /// Deletes the file. Call this when the data directory has the key.
     pub(super) fn erase(&self) {
+        // A crash may have left the secret under its other name.
+        drop(fs::remove_file(self.probe()));
+
         match quorate_durable::remove(&self.0) {
             Ok(()) => tracing::info!(
                 path = %self.0.display(),

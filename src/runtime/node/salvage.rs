@@ -6,7 +6,7 @@ use quorate_ledger::format::{Condition, DiskLabel, Writer};
 use quorate_ledger::restore::InputFile;
 use quorate_ledger::{FileError, LedgerRecord};
 use quorate_message::EpochProof;
-use quorate_replica::DiskSnapshot;
+use quorate_replica::{DiskError, DiskSnapshot};
 use quorate_storage::{Inspected, StorageError};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -36,7 +36,10 @@ pub enum SalvageError {
     InDataDirectory(PathBuf),
     #[error("{0} exists, and the snapshot of a disk may have less: choose another name")]
     Exists(PathBuf),
-    #[error("{0} is not the data directory of a replica: pass the `data` of its configuration")]
+    #[error(
+        "{0} is not the data directory of a replica, or has lost log/manifest: pass the `data` of the \
+         replica's configuration"
+    )]
     NoData(PathBuf),
     #[error(
         "{data} is in use by {holder}: stop the replica first, or omit --from-data to save a running cluster"
@@ -49,6 +52,11 @@ pub enum SalvageError {
          backups; if only states.redb is damaged, save a copy of the directory without that file"
     )]
     Unusable { data: PathBuf, problem: String },
+    #[error(
+        "cannot save {0}, because the proof of its epoch is missing in links/: save another disk first, \
+         and pass that file with --epoch-proofs"
+    )]
+    NoEpochProof(PathBuf),
     #[error("cannot write {path} ({error}): check the path, the permissions and the free space")]
     Write { path: PathBuf, error: io::Error },
     #[error(transparent)]
@@ -77,9 +85,9 @@ pub fn save_disk(
     let records = log.unwrap_or_default();
     let disk =
         DiskSnapshot::new(records, epoch_proofs, states, foreign.unwrap_or_default(), archive)
-            .map_err(|error| SalvageError::Unusable {
-                data: data.into(),
-                problem: error.to_string(),
+            .map_err(|error| match error {
+                DiskError::NoEpochProof => SalvageError::NoEpochProof(data.into()),
+                other => SalvageError::Unusable { data: data.into(), problem: other.to_string() },
             })?;
     let label = DiskLabel { replica: identity.replica, condition };
     let written = quorate_durable::replace_private(path, |out| {

@@ -13,7 +13,8 @@ const RECOVER: &str = "check the disk, move everything out of the data directory
 
 /// Advice for damaged states. The log is enough to go on.
 const FETCH_AGAIN: &str = "check the disk, then move this file away and start the node again: it \
-     fetches the state from the other replicas";
+     fetches the state from the other replicas. Repair one replica at a time, and keep the file \
+     until this one votes";
 
 /// A failed operation on the data directory.
 #[derive(Debug, thiserror::Error)]

@@ -351,7 +351,7 @@ pub fn inspect(directory: &Path) -> Result<Option<Inspected>, StorageError> {
     let mut saved = Seq::GENESIS;
     let log = match log::scan(&*files, directory, identity) {
         Ok(scan) => {
-            has_voting_key = scan.key_file.flatten().is_some_and(|keys| keys.current.is_some());
+            has_voting_key = scan.keys.ok().flatten().is_some_and(|keys| keys.current.is_some());
             saved = scan.content.saved;
             archive.extend(scan.content.earlier_prepared);
             Ok(scan.content.records)

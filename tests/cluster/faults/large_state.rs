@@ -1,7 +1,7 @@
 //! Measures the start of a replica with the largest state that we recommend.
 //!
-//! Four such replicas do not fit on one machine. So the test computes the state itself, and saves it
-//! in the data directory of one replica.
+//! Four such replicas do not fit on one machine. So the test computes the state itself, and saves
+//! it in the data directory of one replica.
 
 use crate::support::{Cluster, SESSION, peak_memory, replica_processes, status_of};
 use quorate_config::{InitOptions, Ports, ports};

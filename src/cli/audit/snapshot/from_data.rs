@@ -37,7 +37,10 @@ pub(super) fn save(
 fn warn(disk: &SavedDisk) {
     let cause = match disk.condition {
         Condition::RolledBack => Some("this directory lost data or is an old copy, so it"),
-        Condition::NoVotingKey => Some("this replica was still recovering or joining, so it"),
+        Condition::NoVotingKey => Some(
+            "this replica was still recovering or joining, or its file voting-keys is missing or \
+             damaged, so it",
+        ),
         Condition::DamagedLog => {
             Some("the log is damaged, so the file has only the state and the archive, and")
         }

@@ -210,6 +210,25 @@ impl Routine {
     }
 }
 
+/// Shrinks the archive for a start that has found the disk full, before any thread runs.
+pub(super) fn make_room(files: &dyn FileSystem, data: &Path) -> Result<(), StorageError> {
+    let Some(manifest) = Manifest::read(files, data)? else { return Ok(()) };
+
+    // A crash must not bring back an earlier manifest, which needs these segments.
+    let directory = data.join(super::DIRECTORY);
+    files.sync_directory(&directory).or_fatal("syncing", &directory)?;
+    for number in segments::list(files, data)? {
+        if number >= manifest.first_needed {
+            break;
+        }
+        remove(files, &segments::segment_path(data, number))?;
+        if files.free_bytes(data).or_fatal("examining", data)? >= MIN_FREE_BYTES {
+            break;
+        }
+    }
+    Ok(())
+}
+
 /// Creates a file of zeros, so that syncs need not store its growth. Leaves no file if it fails.
 pub(super) fn create_segment(
     files: &dyn FileSystem,

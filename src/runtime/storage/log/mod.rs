@@ -129,13 +129,23 @@ impl Log {
         owner: DiskOwner,
         options: &StorageOptions,
     ) -> Result<(Log, Replayed), StorageError> {
+        match Log::try_open(Arc::clone(&files), data, owner, options) {
+            Err(error) if error.is_full() && housekeeping::make_room(&*files, data).is_ok() => {
+                Log::try_open(files, data, owner, options)
+            }
+            opened => opened,
+        }
+    }
+
+    fn try_open(
+        files: Arc<dyn FileSystem>,
+        data: &Path,
+        owner: DiskOwner,
+        options: &StorageOptions,
+    ) -> Result<(Log, Replayed), StorageError> {
         let is_new = replay::create_if_missing(&*files, data, owner, options)?;
-        let scan = replay::scan(&*files, data, owner)?;
-        let Some(keys) = scan.key_file else {
-            let why = "the log exists, and was created after it".to_owned();
-            return Err(StorageError::Missing { path: data.join(KEY_FILE), why });
-        };
-        let Scan { id, layout, end, content, .. } = scan;
+        let Scan { id, keys, layout, end, content } = replay::scan(&*files, data, owner)?;
+        let keys = keys?;
 
         // The previous process may have ended before a sync, or because one failed. What we have
         // just read may then exist only in the system's cache, and another sync may succeed without

@@ -40,8 +40,8 @@ pub struct Replayed {
 /// All that reading a log finds.
 pub(crate) struct Scan {
     pub(super) id: LogId,
-    /// The keys in the key file. None if the file is missing.
-    pub(crate) key_file: Option<Option<StoredKeys>>,
+    /// The keys, unless their file is missing or damaged. A rescue can use the log without them.
+    pub(crate) keys: Result<Option<StoredKeys>, StorageError>,
     pub(super) layout: Layout,
     pub(super) end: End,
     pub(crate) content: Content,
@@ -147,13 +147,16 @@ pub(crate) fn scan(
         require_unused(files, data, manifest.id, number)?;
     }
 
-    let bound = BoundKeys::read(files, data)?;
-    if let Some(bound) = &bound {
+    let bound = BoundKeys::read(files, data).and_then(|bound| {
+        let why = "the log exists, and was created after it".to_owned();
+        bound.ok_or(StorageError::Missing { path: data.join(KEY_FILE), why })
+    });
+    if let Ok(bound) = &bound {
         reader.require_bound(bound)?;
     }
     let (end, content) = reader.finish()?;
     let layout = Layout { segments, first_needed: manifest.first_needed };
-    Ok(Scan { id: manifest.id, key_file: bound.map(|bound| bound.keys), layout, end, content })
+    Ok(Scan { id: manifest.id, keys: bound.map(|bound| bound.keys), layout, end, content })
 }
 
 /// Refuses a manifest that is older than the log: a segment is listed before it gets a frame.

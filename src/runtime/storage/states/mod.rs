@@ -160,6 +160,11 @@ impl States {
         let loaded = states.with_database(|states| states.load())?;
         let intact = loaded.states.keys().next_back().copied();
         let latest = intact.unwrap_or_default();
+        if stable > latest {
+            states.packs.spare_strays();
+        }
+        states.packs.delete_strays()?;
+
         let mut first = stable.min(latest);
         if !loaded.damaged.is_empty() {
             if stable > latest {
@@ -186,7 +191,11 @@ impl States {
                 }
                 Ok(())
             })
-        })
+        })?;
+        if jobs.iter().any(|job| matches!(job, Job::Save(_))) {
+            self.packs.delete_spared();
+        }
+        Ok(())
     }
 
     /// Opens the database again after the disk was full, as of the last commit.
@@ -197,6 +206,8 @@ impl States {
             if !states.load()?.damaged.is_empty() {
                 return Err(StoreError::Corrupt("a state is damaged"));
             }
+            states.packs.delete_strays().map_err(StoreError::File)?;
+
             // Those that were read share no memory with the replica's states.
             for (seq, tree) in &mut states.stored.trees {
                 if let Some(known) = known.get(seq).filter(|known| known.digest() == tree.digest())
@@ -257,7 +268,7 @@ impl States {
         create_tables(&transaction)?;
         commit(transaction)?;
         let transaction = database.begin_read()?;
-        self.packs.keep_only(&values::listed_packs(&transaction)?).map_err(StoreError::File)?;
+        self.packs.find_strays(&values::listed_packs(&transaction)?).map_err(StoreError::File)?;
         let (stored, loaded) = read_all(&transaction, &self.packs)?;
         self.stored = stored;
         self.is_stale = false;

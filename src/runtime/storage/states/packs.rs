@@ -3,13 +3,18 @@
 //! The database would write such a value twice and read it back once. A file is written once, and
 //! deleted without being read.
 //!
-//! A pack counts only while the database lists it. So it is durable before the transaction that adds
-//! it commits, and deleted after the one that removes it. A start deletes all others.
+//! A pack counts only while the database lists it. So it is durable before the transaction that
+//! adds it commits, and deleted after the one that removes it. All others are **strays**.
+//!
+//! A crash leaves strays, and a start deletes them. But an operator who moves a damaged database
+//! away turns all packs into strays, and may need both again. Those stay until another state is
+//! saved.
 
 use crate::error::{IoResult, StorageError};
 use crate::file_system::FileSystem;
 use crate::small_file;
 use std::io::ErrorKind;
+use std::mem;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -24,16 +29,26 @@ pub(super) struct PackFiles {
     /// The packs that the current transaction adds and removes.
     added: Vec<u64>,
     removed: Vec<u64>,
+    strays: Vec<u64>,
+    /// The strays that may belong to another database, in order.
+    spared: Vec<u64>,
 }
 
 impl PackFiles {
     pub(super) fn new(files: Arc<dyn FileSystem>, directory: PathBuf) -> PackFiles {
-        PackFiles { files, directory, next: 0, added: Vec::new(), removed: Vec::new() }
+        PackFiles {
+            files,
+            directory,
+            next: 0,
+            added: Vec::new(),
+            removed: Vec::new(),
+            strays: Vec::new(),
+            spared: Vec::new(),
+        }
     }
 
-    /// Deletes what interrupted transactions have left. `listed` is durable, and in order.
-    pub(super) fn keep_only(&mut self, listed: &[u64]) -> Result<(), StorageError> {
-        self.next = listed.last().map_or(0, |last| last.saturating_add(1));
+    /// Compares the directory with the database's list, which is durable and in order.
+    pub(super) fn find_strays(&mut self, listed: &[u64]) -> Result<(), StorageError> {
         self.added.clear();
         self.removed.clear();
         crate::ensure_directory(&*self.files, &self.directory)?;
@@ -42,15 +57,32 @@ impl PackFiles {
             Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
             names => names.or_fatal("reading", &self.directory)?,
         };
-        for name in names {
-            let number =
-                name.strip_suffix(".pack").and_then(|digits| u64::from_str_radix(digits, 16).ok());
-            if number.is_some_and(|number| listed.binary_search(&number).is_err()) {
-                let path = self.directory.join(name);
+        let number = |name: &String| u64::from_str_radix(name.strip_suffix(".pack")?, 16).ok();
+        self.strays = names.iter().filter_map(number).collect();
+        self.strays.retain(|number| listed.binary_search(number).is_err());
+        self.strays.sort_unstable();
+        let last = listed.last().max(self.strays.last());
+        self.next = last.map_or(0, |last| last.saturating_add(1));
+        Ok(())
+    }
+
+    pub(super) fn spare_strays(&mut self) {
+        self.spared = mem::take(&mut self.strays);
+    }
+
+    pub(super) fn delete_strays(&mut self) -> Result<(), StorageError> {
+        for number in mem::take(&mut self.strays) {
+            if self.spared.binary_search(&number).is_err() {
+                let path = self.path(number);
                 self.files.remove(&path).or_full_or_fatal("removing", &path)?;
             }
         }
         Ok(())
+    }
+
+    pub(super) fn delete_spared(&mut self) {
+        let spared = mem::take(&mut self.spared);
+        self.delete(spared);
     }
 
     fn path(&self, number: u64) -> PathBuf {
@@ -83,20 +115,20 @@ impl PackFiles {
     }
 
     pub(super) fn before_commit(&mut self) -> Result<(), StorageError> {
-        if std::mem::take(&mut self.added).is_empty() {
+        if mem::take(&mut self.added).is_empty() {
             return Ok(());
         }
         self.files.sync_directory(&self.directory).or_fatal("syncing", &self.directory)
     }
 
     pub(super) fn after_commit(&mut self) {
-        let removed = std::mem::take(&mut self.removed);
+        let removed = mem::take(&mut self.removed);
         self.delete(removed);
     }
 
     /// Frees the room of a transaction that failed before its commit. The log may need it.
     pub(super) fn abort(&mut self) {
-        let added = std::mem::take(&mut self.added);
+        let added = mem::take(&mut self.added);
         self.delete(added);
     }
 

@@ -51,7 +51,8 @@ pub(super) struct Values {
     content: Vec<u8>,
 }
 
-const INVALID_PACK: StoreError = StoreError::Corrupt("a file of its large values is damaged");
+const INVALID_PACK: StoreError =
+    StoreError::Corrupt("a file of its large values is damaged or missing");
 
 /// Splits the first value off a pack.
 fn split_first<'a>(pack: &mut &'a [u8]) -> Option<(Digest, &'a [u8])> {
@@ -182,8 +183,9 @@ impl Values {
     pub(super) fn finish(&mut self, target: &mut Target) -> Result<(), StoreError> {
         self.close_pack(target)?;
         for pack in self.packs_to_free() {
-            if self.packs.remove(&pack).is_some_and(|pack| pack.live_bytes > 0) {
-                self.append_live_values(target, pack)?;
+            let live_bytes = self.packs.remove(&pack).map_or(0, |pack| pack.live_bytes);
+            if live_bytes > 0 && self.append_live_values(target, pack)? != live_bytes {
+                return Err(INVALID_PACK);
             }
             target.transaction.open_table(PACKS)?.remove(pack)?;
             target.packs.remove_after_commit(pack);
@@ -211,7 +213,9 @@ impl Values {
         freed.map(|(number, _)| *number).collect()
     }
 
-    fn append_live_values(&mut self, target: &mut Target, pack: u64) -> Result<(), StoreError> {
+    /// Returns the bytes that it has moved. They are too few if the file is missing or was cut.
+    fn append_live_values(&mut self, target: &mut Target, pack: u64) -> Result<u64, StoreError> {
+        let mut moved = 0;
         let content = target.packs.read(pack).map_err(StoreError::File)?;
         let mut rest = &content[..];
         while !rest.is_empty() {
@@ -224,9 +228,10 @@ impl Values {
             if Entry::new(value.into(), Seq::GENESIS).large_value_digest() != Some(digest) {
                 return Err(INVALID_PACK);
             }
+            moved += u64::from(place.bytes);
             self.append(target, digest, value, place.references)?;
         }
-        Ok(())
+        Ok(moved)
     }
 }
 

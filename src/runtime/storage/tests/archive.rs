@@ -125,3 +125,13 @@ fn archive_gives_way_on_a_full_disk() {
     log.sync().expect("the deleted archive has made room");
     assert!(segments(&files) < before / 4);
 }
+
+/// S7: a start replaces its small files, and that needs room.
+#[test]
+fn archive_gives_way_to_a_start_on_a_full_disk() {
+    let files = SimulatedFiles::new(0);
+    drop(filled(&files));
+    files.set_free(Some(0), false);
+    let log = open(&files);
+    assert_eq!(served(&log, after(LAST - 1)), [LAST as i64]);
+}

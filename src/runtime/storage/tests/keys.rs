@@ -93,3 +93,20 @@ fn keys_are_replaced_as_a_whole_and_leave_no_secret() {
         assert_eq!(has_secret, !is_replaced);
     }
 }
+
+/// RS-1: the log may have the only copies of acknowledged writes.
+#[test]
+fn rescue_reads_the_log_beside_a_damaged_key_file() {
+    let directory = directory();
+    let opened = Storage::open(directory.path(), identity(), options(SMALL), |_| ());
+    let (mut storage, _) = opened.expect("a new directory");
+    storage.append(None, &[vote(1)]).expect("the log runs");
+    storage.sync().expect("the disk works");
+    storage.store_keys(&keys(0)).expect("the disk works");
+    drop(storage);
+    fs::write(directory.path().join(KEY_FILE), b"damaged").expect("the disk works");
+
+    let inspected = inspect(directory.path()).expect("readable").expect("it has a log");
+    assert_eq!(inspected.log.expect("the log is intact"), [vote(1)]);
+    assert!(!inspected.has_voting_key);
+}

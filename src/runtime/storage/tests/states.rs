@@ -365,6 +365,47 @@ fn large_value_is_stored_once_and_stays_while_a_state_has_it() {
     assert_eq!(pack_bytes(&path), 0);
 }
 
+/// The operator has moved the database away, and may need it again until the state is fetched.
+#[test]
+fn values_of_a_lost_database_stay_until_a_state_is_saved() {
+    let directory = directory();
+    let path = directory.path().join("states.redb");
+    let kept = directory.path().join("kept.redb");
+    let mut tree = Tree::new();
+    put_bytes(&mut tree, 1, vec![7; 50_000], 1);
+    let (mut states, _) = open(&path, 0).expect("a new database");
+    carry_out(&mut states, &[job(1, &tree)]);
+    drop(states);
+
+    fs::rename(&path, &kept).expect("it exists");
+    for _ in 0..2 {
+        let (mut states, _) = open(&path, 1).expect("the state will be fetched");
+        states.reopen().expect("the disk works");
+    }
+    assert_eq!(reopened(&kept, 1)[&Seq(1)], tree.digest());
+
+    let (mut states, _) = open(&path, 1).expect("the state will be fetched");
+    put_bytes(&mut tree, 1, vec![8; 20_000], 2);
+    carry_out(&mut states, &[job(2, &tree)]);
+    assert_eq!(pack_bytes(&path), 20_036);
+}
+
+#[test]
+fn pack_that_disappears_is_reported_when_its_values_must_move() {
+    let directory = directory();
+    let path = directory.path().join("states.redb");
+    let (mut states, _) = open(&path, 0).expect("a new database");
+    let mut tree = Tree::new();
+    put_bytes(&mut tree, 1, vec![1; 50_000], 1);
+    put_bytes(&mut tree, 2, vec![2; 2_000], 1);
+    carry_out(&mut states, &[job(1, &tree)]);
+    fs::remove_file(&packs(&path)[0]).expect("it exists");
+
+    remove(&mut tree, 1, 2);
+    let error = states.carry_out(&[job(2, &tree), Job::Forget(Seq(2))]).expect_err("a lost value");
+    assert!(error.to_string().contains("large values"), "{error}");
+}
+
 /// Some values of each pack outlive all others.
 #[test]
 fn dead_values_take_at_most_half_the_room_of_the_live_ones() {
