@@ -1,7 +1,8 @@
 //! Which states are saved, and how the log reproduces the others: rules CP-6 to CP-8 and ST-7.
 
-use quorate_core::types::{Digest, Seq};
+use quorate_core::types::{Digest, Epoch, Nonce, Seq};
 use quorate_message::PeerMessage;
+use quorate_message::{ClientMessage, LedgerQuery};
 use quorate_replica::{Input, Participation, Record, ReplicaSettings};
 use world::parameters;
 use world::solo::{Behind, Out, Solo};
@@ -151,6 +152,18 @@ fn last_state_of_an_epoch_is_saved_before_it_is_signed_and_stays() {
 
     // To save the stable state now would delete the one that it has signed.
     assert_eq!(saved(&solo.input(Input::Stops)), []);
+}
+
+/// LG-1: by the time of the read, the log may have the next epoch's certificate for that number.
+#[test]
+fn read_of_the_archive_knows_the_end_of_an_epoch_that_still_runs() {
+    let mut solo = Solo::new(1);
+    solo.order_next_key(1, &solo.next_key(3, 1));
+    solo.advance_to(32);
+    solo.decide_up_to(40);
+    let query = LedgerQuery::Batches { epoch: Epoch::FIRST, after: Seq(0), certified: Seq(0) };
+    let out = solo.client(0, ClientMessage::Ledger(Nonce(0), query));
+    assert_eq!(out.archive_reads[0].epoch_end, Some(Seq(40)));
 }
 
 /// CP-6: the log has no batches that lead to a fetched state.

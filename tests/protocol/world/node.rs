@@ -7,9 +7,9 @@ use quorate_driver::{Outlet, Stage, Step};
 use quorate_kv::KeyValue;
 use quorate_message::{Author, EpochProof, LedgerResponse};
 use quorate_replica::{
-    ArchiveRead, Compaction, DeferredAnswer, DiskContents, Durable, Effects, Input, Notice, Now,
-    Outgoing, Participation, RawDisk, Record, Replica, ReplicaSettings, Save, StartError,
-    StartOptions, StoredKeys,
+    ArchiveRange, ArchiveRead, Compaction, DeferredAnswer, DiskContents, Durable, Effects, Input,
+    Notice, Now, Outgoing, Participation, RawDisk, Record, Replica, ReplicaSettings, Save,
+    StartError, StartOptions, StoredKeys,
 };
 use quorate_state::{RawService, Tree};
 use quorate_storage::StorageError;
@@ -93,6 +93,7 @@ pub struct Out {
     pub compaction: Option<Compaction>,
     pub notices: Vec<Notice>,
     pub epoch_proofs: Vec<(Epoch, Arc<EpochProof>)>,
+    pub archive_reads: Vec<ArchiveRange>,
 }
 
 impl Out {
@@ -105,6 +106,7 @@ impl Out {
         self.compaction = later.compaction.or(self.compaction.take());
         self.notices.extend(later.notices);
         self.epoch_proofs.extend(later.epoch_proofs);
+        self.archive_reads.extend(later.archive_reads);
     }
 }
 
@@ -358,6 +360,7 @@ impl quorate_driver::Disk for Recorder<'_> {
     }
 
     fn read_archive(&mut self, read: ArchiveRead) -> DeferredAnswer {
+        self.out.archive_reads.push(read.range());
         read.answer(|_| LedgerResponse::Gone)
     }
 

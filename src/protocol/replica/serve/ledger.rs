@@ -21,7 +21,7 @@ pub struct ArchiveRange {
     pub last: Seq,
     /// The checkpoint certificates above this number.
     pub certified: Seq,
-    /// The end of the client's epoch, if it has ended. Certificates from there on are left out.
+    /// The end of the client's epoch, if it is known. Certificates from there on are left out.
     pub epoch_end: Option<Seq>,
     /// No further batch follows after this many bytes.
     pub bytes: usize,
@@ -36,6 +36,10 @@ pub struct ArchiveRead {
 }
 
 impl ArchiveRead {
+    pub fn range(&self) -> ArchiveRange {
+        self.range
+    }
+
     /// The answer that this function reads from the log.
     pub fn answer(
         self,
@@ -79,7 +83,10 @@ impl Replica {
                 } else if after < last && self.entries.executable(after.next()).is_none() {
                     // The client verifies certificates for its epoch, and our log has others, too.
                     let certified = certified.max(self.start_of(epoch));
-                    let range = ArchiveRange { certified, ..range };
+
+                    // The log is read later, and the next epoch may have begun by then.
+                    let epoch_end = end.or(self.epoch_end());
+                    let range = ArchiveRange { certified, epoch_end, ..range };
                     return self.out.read_archive(ArchiveRead { to: from, nonce, range });
                 } else {
                     self.recent_records(range)
