@@ -177,7 +177,7 @@ impl Replica {
         }
         self.begin_due_epoch();
         self.answer_pending_reads();
-        self.save_stable_state(self.settings.replay_bytes);
+        self.save_stable_state(self.saving_limit());
         self.permit_compaction();
         std::mem::take(&mut self.out)
     }

@@ -93,6 +93,16 @@ fn stable_state_is_saved_at_the_limit_and_then_replaces_the_batches() {
 
 /// CP-7
 #[test]
+fn replicas_save_at_different_checkpoints() {
+    let saves = |id| {
+        let settings = ReplicaSettings { replay_bytes: 3 * TWO_INTERVALS, ..Default::default() };
+        saved(&Solo::with(4, id, parameters(), settings).advance_to(56))
+    };
+    assert_eq!([1, 2, 3].map(saves), [vec![8, 48], vec![8, 40], vec![8, 32, 56]]);
+}
+
+/// CP-7
+#[test]
 fn replica_whose_disk_lags_stops_signing_until_it_has_caught_up() {
     let mut solo = with_replay_bytes(TWO_INTERVALS);
     solo.advance_to(8);

@@ -402,6 +402,15 @@ impl Replica {
         stable.is_some_and(|stable| self.checkpoints.saved.is_overdue(stable.state, limit))
     }
 
+    /// The effort after which this replica saves its state: all of `replay_bytes`, or down to half.
+    ///
+    /// Saving slows a replica down. With one limit, all would save at the same checkpoint, and no
+    /// quorum could hide that from the clients.
+    pub(crate) fn saving_limit(&self) -> u64 {
+        let limit = self.settings.replay_bytes;
+        limit - limit / 6 * u64::from(self.id.0 % 4)
+    }
+
     /// Saves the stable state if a start would have to replay this much to reach it (CP-7).
     ///
     /// This runs after the start and after each input, and not only when a checkpoint changes:

@@ -319,7 +319,7 @@ impl Replica {
             replica.on_tick();
             replica.begin_due_epoch();
             replica.begin_proven_epoch();
-            replica.save_stable_state(settings.replay_bytes);
+            replica.save_stable_state(replica.saving_limit());
             replica.permit_compaction();
         }
         let effects = std::mem::take(&mut replica.out);
