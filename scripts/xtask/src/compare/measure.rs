@@ -59,7 +59,7 @@ impl Comparison {
         if let Some(duration) = write_duration {
             setup += &format!(
                 "\nLoads that write run for {rounds} × {duration:?}. Before that, Quorate's history is filled, and etcd gets the same writes.\n\
-                 The history has its default size, but 32 MiB for values of 100 B."
+                 The history has its default size, but 32 MiB for values of 100 B. Larger values also fill the log, so that it reuses its files."
             );
         }
         if !extra_delay.is_zero() {
@@ -209,7 +209,7 @@ impl Comparison {
 
     /// The history to write before the first round.
     fn history_bytes(&self, case: Case) -> u64 {
-        if self.write_duration.is_some() && case.is_writing() { case.history_bytes() } else { 0 }
+        if self.write_duration.is_some() && case.is_writing() { case.bytes_to_fill() } else { 0 }
     }
 
     /// Returns the same fields as the load.

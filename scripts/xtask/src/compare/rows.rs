@@ -195,6 +195,13 @@ impl Case {
         matches!(self.operation.kind, "put" | "update" | "contended-update" | "mixed")
     }
 
+    /// The bytes to write before a measurement. With the default history, they also fill the log of
+    /// 1 GiB: while that still grows, each of its bytes is first written as a zero.
+    pub fn bytes_to_fill(self) -> u64 {
+        let is_large = self.operation.value_bytes > PUT.value_bytes;
+        if is_large { 1_088 << 20 } else { self.history_bytes() }
+    }
+
     /// The cluster's `history_bytes`. Small values would take millions of writes to fill the
     /// default.
     pub fn history_bytes(self) -> u64 {
