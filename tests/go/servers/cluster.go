@@ -153,8 +153,11 @@ func (c *Cluster) editConfig(node Node) {
 	config := replaceSetting(c.read(c.configs[node]), "cluster", c.clusterFile(node))
 	config = replaceSetting(config, "admin", c.adminAddress(node))
 	config = replaceSetting(config, "listen", c.Address(node))
-	config = strings.Replace(config, "[settings]\n", "[settings]\n"+c.settings+"\n", 1)
-	config = strings.Replace(config, "[storage]\n", "[storage]\n"+c.storage+"\n", 1)
+	// A client's file has other settings, and no storage.
+	if strings.Contains(config, "[storage]\n") {
+		config = strings.Replace(config, "[settings]\n", "[settings]\n"+c.settings+"\n", 1)
+		config = strings.Replace(config, "[storage]\n", "[storage]\n"+c.storage+"\n", 1)
+	}
 	Check(c.t, os.WriteFile(c.configs[node], []byte(config), 0o600))
 }
 
