@@ -124,7 +124,8 @@ pub struct BatchOutcome {
 #[error("the state has no protocol data: it is damaged, or another version wrote it")]
 pub struct RestoreStateError;
 
-/// The replicated state, and the service that executes operations on it.
+/// The replicated state, and the service that executes operations on it. A clone is a snapshot.
+#[derive(Clone)]
 pub struct Executor {
     service: Arc<dyn RawService>,
     state: State,

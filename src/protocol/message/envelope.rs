@@ -322,13 +322,15 @@ pub enum ToClient {
     Ledger(Nonce, LedgerResponse),
     /// The next events of a watch (RD-8).
     Page(Page),
+    /// The result that an operation will have if a quorum sends the same for this epoch (TE-2).
+    Tentative(Reply, Epoch),
 }
 
 impl ToClient {
     /// The size of the result in bytes.
     pub fn result_bytes(&self) -> usize {
         match self {
-            ToClient::Reply(reply) => match &reply.outcome {
+            ToClient::Reply(reply) | ToClient::Tentative(reply, _) => match &reply.outcome {
                 ReplyOutcome::Executed(result) => result.len(),
                 ReplyOutcome::Refused(_) => 0,
             },
@@ -353,7 +355,8 @@ pub struct Reply {
     pub client: ClientId,
     /// The number of the operation.
     pub number: RequestNumber,
-    /// The replica's view. It may differ between matching replies (RP-1).
+    /// The replica's view. It may differ between matching final replies (RP-1). In a tentative
+    /// reply, it is the view of the replica's commits, and must match (TE-3).
     pub view: View,
     /// The sequence number of the batch that contained the operation.
     pub seq: Seq,

@@ -37,6 +37,7 @@ pub enum ResponseHead {
     Marker,
     Ledger(Nonce),
     Page(StreamId),
+    Tentative(ClientId, RequestNumber),
 }
 
 impl ResponseHead {

@@ -16,6 +16,7 @@ use crate::chore::Chore;
 use crate::epoch::voting_keys::StoredKeys;
 use crate::serve::deferred::DeferredAnswer;
 use crate::serve::ledger::ArchiveRead;
+use crate::serve::tentative::ShadowOutcome;
 use bincode::{Decode, Encode};
 use quorate_core::types::{
     ClientId, ClientProcess, Digest, Epoch, Instant, ReplicaId, Seq, Span, Timestamp, View,
@@ -64,6 +65,8 @@ pub enum Input {
     /// A [`Chore`] has found that the old state at this checkpoint takes so many bytes of memory
     /// which later states do not share (SY-3).
     Measured(Seq, u64),
+    /// A [`Chore`] has executed a batch that is not decided yet on a copy of the state (TE-1).
+    Shadowed(Box<ShadowOutcome>),
     /// A vote reservation is on disk: in this view, votes up to this number need no sync of
     /// their own (OP-3).
     Reserved(View, Seq),

@@ -74,6 +74,7 @@ pub use epoch::voting_keys::{RandomBytes, StoredKeys};
 pub use outgoing::Remote;
 pub use serve::deferred::DeferredAnswer;
 pub use serve::ledger::{ArchiveRange, ArchiveRead};
+pub use serve::tentative::ShadowOutcome;
 pub use settings::ReplicaSettings;
 pub use watchdog::{MAX_EVIDENCE, MAX_REPEATED_EVIDENCE_BYTES};
 
@@ -159,6 +160,7 @@ pub struct Replica {
     checkers: agreement::shared_checks::CheckerTrust,
     vote_reservation: agreement::vote_reservation::VoteReservation,
     reads: serve::reads::Reads,
+    tentative: serve::tentative::Tentative,
     now: Now,
     /// Whether the current input has made records of the log obsolete.
     is_compaction_due: bool,
@@ -177,6 +179,7 @@ impl Replica {
         }
         self.begin_due_epoch();
         self.answer_pending_reads();
+        self.advance_shadow();
         self.save_stable_state(self.saving_limit());
         self.permit_compaction();
         std::mem::take(&mut self.out)
@@ -198,6 +201,7 @@ impl Replica {
             }
             Input::Hashed(seq) => self.on_state_hashed(seq),
             Input::Measured(seq, bytes) => self.on_state_measured(seq, bytes),
+            Input::Shadowed(outcome) => self.on_shadowed(*outcome),
             Input::Saved(seq, digest) => self.on_state_saved(seq, digest),
             Input::Reserved(view, up_to) => self.vote_reservation.on_durable(view, up_to),
             Input::Disconnected(peer) => self.peers.note_disconnected(peer),
@@ -510,7 +514,7 @@ mod audit {
             fields!(audit, self => Replica {
                 counted: epoch_proofs, participation, vote_guard;
                 audited: views, entries, checkpoints, mempool, watchdog, peers, deliveries, sources,
-                    fetches, transfer, lent_states, agreed_timers, checkers, reads;
+                    fetches, transfer, lent_states, agreed_timers, checkers, reads, tentative;
                 single: epoch, voting_keys, executor, out;
                 fixed: id, committee, settings, start_nonce, work_since_tick, empty_batch_limit,
                     vote_reservation, announcements, now, is_compaction_due;

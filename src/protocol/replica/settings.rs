@@ -51,6 +51,8 @@ pub struct ReplicaSettings {
     /// A start executes the batches since then again. With a lower value, it is faster, and the
     /// replica writes more.
     pub replay_bytes: u64,
+    /// The replica sends tentative replies while agreement usually takes at least this long (TE-5).
+    pub tentative_threshold: Span,
 }
 
 impl ReplicaSettings {
@@ -76,6 +78,7 @@ impl Default for ReplicaSettings {
             shared_checks_timeout: Span::milliseconds(50),
             vote_reservation: 64,
             replay_bytes: 256 << 20,
+            tentative_threshold: Span::milliseconds(10),
         }
     }
 }

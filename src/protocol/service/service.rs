@@ -19,7 +19,8 @@ pub struct Context {
 /// A replicated service: a deterministic state machine over its own keys and values.
 ///
 /// The replicas agree on one order of all operations, and each replica calls [`Service::apply`] for
-/// them in that order.
+/// them in that order. To answer distant clients sooner, a replica may also call it ahead of time,
+/// on another thread and on a copy of the data, even for an operation that is never decided.
 ///
 /// # Rules
 ///

@@ -1,7 +1,8 @@
 //! Ordered operations: assigns their numbers, counts the replies, and retries.
 //!
 //! A **bundle** is a list of operations that travel in one signed request. Each operation has a
-//! number of its own, and is **open** until `W` replicas have reported the same result for it.
+//! number of its own, and is **open** until `W` replicas have reported the same result for it,
+//! or a quorum has done so tentatively.
 
 use super::delivery::{Delivery, Sent};
 use super::outcome::{
@@ -14,11 +15,12 @@ use super::tally::Tally;
 use super::wrong_answers::AcceptedResults;
 use quorate_core::crypto::{ClusterId, Signer};
 use quorate_core::types::{
-    ClientId, Committee, Digest, Instant, ReplicaId, RequestNumber, Seq, SessionId, Span,
+    ClientId, Committee, Digest, Instant, ReplicaId, RequestNumber, Seq, SessionId, Span, View,
 };
 use quorate_core::wire::Blob;
-use quorate_message::{Parameters, Reject, Reply, ReplyOutcome, Request, Signed};
-use quorate_state::Refusal;
+use quorate_message::transport::SMALL_BYTES;
+use quorate_message::{Command, Parameters, Reject, Reply, ReplyOutcome, Request, Signed};
+use quorate_state::{Refusal, clients};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum operations that wait for room in the window.
@@ -73,6 +75,14 @@ impl Report {
     }
 }
 
+/// A replica's tentative reply about one number (TE-3).
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct TentativeReport {
+    view: View,
+    seq: Seq,
+    result: Digest,
+}
+
 /// An operation without an outcome.
 struct Operation {
     /// The first number of its bundle.
@@ -80,6 +90,8 @@ struct Operation {
     /// None until the operation is signed for a session.
     digest: Option<Digest>,
     reports: Tally<Report>,
+    /// These are apart from the final replies, which we may still need from the same replicas.
+    tentative: Tally<TentativeReport>,
 }
 
 /// Whether the caller still waits for the outcome.
@@ -306,7 +318,12 @@ impl Requests {
         self.waiting_operations += count;
         self.waiting_bytes += bytes(&operations);
         for number in (first.0..=last.0).map(RequestNumber) {
-            let operation = Operation { bundle: first, digest: None, reports: Tally::default() };
+            let operation = Operation {
+                bundle: first,
+                digest: None,
+                reports: Tally::default(),
+                tentative: Tally::default(),
+            };
             self.open.insert(number, operation);
         }
         let ticket = ticket.unwrap_or(Ticket::Submitted(first, last));
@@ -351,6 +368,7 @@ impl Requests {
         self.expiries.clear();
         for operation in self.open.values_mut() {
             operation.reports = Tally::default();
+            operation.tentative = Tally::default();
         }
         for bundle in self.bundles.values_mut() {
             bundle.refusals = Tally::default();
@@ -529,27 +547,89 @@ impl Requests {
         if matching < self.config.committee.weak_quorum() {
             return Ok(());
         }
-        if let ReportedOutcome::Executed(result) = outcome {
-            let wrong =
-                operation.reports.replicas_where(|other| other.is_executed() && *other != report);
-            for replica in &wrong {
-                out.count_wrong_answer(*replica);
-            }
-            self.accepted.add(&reply, result, wrong);
-        }
-        self.record_latency(now, bundle);
-        match reply.outcome {
-            ReplyOutcome::Executed(result) => {
-                self.active_at = Some(now);
-                self.settle(reply.number, Done { seq: reply.seq, result }, out);
-            }
-            ReplyOutcome::Refused(refusal) => {
+        match outcome {
+            ReportedOutcome::Executed(result) => self.accept(now, reply, result, out),
+            ReportedOutcome::Refused(refusal) => {
+                self.record_latency(now, bundle);
                 self.without_room.insert(bundle);
                 let bundle = self.bundles.get_mut(&bundle).expect("open operations have a bundle");
                 bundle.declined = Some(refusal);
             }
         }
         Ok(())
+    }
+
+    /// Whether tentative replies can settle the operation with this number (TE-3).
+    ///
+    /// After them, no replica may have executed it yet. But a receipt needs that, and so do the
+    /// callers of commands, and a follower of the ledger that asks for the present.
+    pub(super) fn expects_tentative_reply(&self, number: RequestNumber) -> bool {
+        let Some(operation) = self.open.get(&number) else { return false };
+        let bundle = &self.bundles[&operation.bundle];
+        let bytes = &bundle.operations[(number.0 - operation.bundle.0) as usize];
+        let is_for_service = !Command::is_one(bytes) && clients::decode_query(bytes).is_none();
+        is_for_service && bundle.receipts != Receipts::Requested
+    }
+
+    /// Handles a tentative reply of the latest epoch (TE-3).
+    ///
+    /// A correct replica may send one for a batch that a later view replaces. So it is never a
+    /// wrong answer.
+    pub(super) fn on_tentative_reply(
+        &mut self,
+        now: Instant,
+        from: ReplicaId,
+        reply: Reply,
+        out: &mut Output,
+    ) -> Result<(), Reject> {
+        if reply.client != self.author.client {
+            return Err(Reject::NotFromAuthor);
+        }
+        if !self.expects_tentative_reply(reply.number) {
+            return Err(Reject::Unrequested);
+        }
+        let operation = self.open.get_mut(&reply.number).expect("an expected number is open");
+        if operation.digest != Some(reply.operation) {
+            return Err(Reject::WrongDigest);
+        }
+        let result = match &reply.outcome {
+            ReplyOutcome::Executed(result) if result.len() <= SMALL_BYTES => Digest::of(result),
+            ReplyOutcome::Executed(_) | ReplyOutcome::Refused(_) => {
+                return Err(Reject::Unrequested);
+            }
+        };
+        if operation.tentative.of(from).is_some_and(|known| known.view >= reply.view) {
+            return Err(Reject::Duplicate);
+        }
+
+        // The replies stand for commits, so we count them like commits: a quorum, in one view.
+        // Fewer could all be missing from the next view change. And a batch that was committed in
+        // several views can still lose against one that was prepared in between.
+        let report = TentativeReport { view: reply.view, seq: reply.seq, result };
+        if operation.tentative.record(from, report) >= self.config.committee.quorum() {
+            self.accept(now, reply, result, out);
+        }
+        Ok(())
+    }
+
+    /// Ends an operation with the result that enough replicas have reported.
+    fn accept(&mut self, now: Instant, reply: Reply, result: Digest, out: &mut Output) {
+        let operation = &self.open[&reply.number];
+        let bundle = operation.bundle;
+        let report = Report { outcome: ReportedOutcome::Executed(result), seq: reply.seq };
+        let wrong =
+            operation.reports.replicas_where(|other| other.is_executed() && *other != report);
+        for replica in &wrong {
+            out.count_wrong_answer(*replica);
+        }
+        self.accepted.add(&reply, result, wrong);
+        self.record_latency(now, bundle);
+        self.active_at = Some(now);
+
+        let ReplyOutcome::Executed(result) = reply.outcome else {
+            unreachable!("the caller has the digest of the result");
+        };
+        self.settle(reply.number, Done { seq: reply.seq, result }, out);
     }
 
     /// Handles the message that a replica does not queue a request.
@@ -794,7 +874,7 @@ mod audit {
     impl Audited for Operation {
         fn audit(&self, audit: &mut Audit) {
             fields!(audit, self => Operation {
-                audited: reports;
+                audited: reports, tentative;
                 fixed: bundle, digest;
             });
         }

@@ -42,6 +42,7 @@ const MAX_UNCONFIRMED: usize = 512;
 fn counts_members(message: &ToClient) -> bool {
     match message {
         ToClient::Reply(_)
+        | ToClient::Tentative(..)
         | ToClient::ReadAnswer { .. }
         | ToClient::Refused(..)
         | ToClient::Session { .. } => true,
@@ -327,6 +328,9 @@ impl<S: Scheme> Session<S> {
             ResponseHead::Reply(client, number) => {
                 client == self.client && self.requests.expects_reply(number)
             }
+            ResponseHead::Tentative(client, number) => {
+                client == self.client && self.requests.expects_tentative_reply(number)
+            }
             ResponseHead::ReadAnswer(number) => self.reads.expects_answer(from, number),
             ResponseHead::Proved(number) => self.reads.expects_proof(from, number),
             ResponseHead::EpochProofs => self.epochs.expects_proofs(from),
@@ -363,6 +367,7 @@ impl<S: Scheme> Session<S> {
         if let ToClient::ReadAnswer { epoch, .. }
         | ToClient::Session { epoch, .. }
         | ToClient::Page(Page { epoch, .. })
+        | ToClient::Tentative(_, epoch)
         | ToClient::Refused(epoch, ..) = &message
         {
             self.require_latest(now, from, *epoch)?;
@@ -378,6 +383,9 @@ impl<S: Scheme> Session<S> {
                     self.views.record(from, reply.view);
                 }
                 self.requests.on_reply(now, from, reply, &mut self.out)
+            }
+            ToClient::Tentative(reply, _) => {
+                self.requests.on_tentative_reply(now, from, reply, &mut self.out)
             }
             ToClient::Refused(_, number, Refusal::Expired) => self.on_expired(from, number),
             ToClient::Refused(_, number, refusal) => {

@@ -8,6 +8,7 @@ mod proofs;
 mod random;
 mod reads;
 mod receipts;
+mod tentative;
 mod watches;
 
 use super::*;

@@ -58,6 +58,10 @@ pub(super) fn saved_floor(tree: &Tree, client: ClientId) -> Seq {
 }
 
 impl Sessions {
+    pub(super) fn count(&self) -> usize {
+        self.by_process.len()
+    }
+
     /// Loads all sessions of a client from the tree, without their replies.
     pub(super) fn load(tree: &Tree, client: ClientId) -> Sessions {
         let record = load_record(tree, client);

@@ -167,6 +167,12 @@ struct CachedClient {
 }
 
 impl State {
+    /// Estimates the work of a clone. It shares the tree, but copies the sessions in memory.
+    pub fn work_of_copy(&self) -> Work {
+        let sessions: usize = self.cached.values().map(|client| client.sessions.count()).sum();
+        crate::work::ITEM.times((self.cached.len() + sessions) as u64)
+    }
+
     /// The state of a new cluster with these clients.
     pub fn genesis(
         service: Arc<dyn RawService>,

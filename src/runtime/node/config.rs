@@ -158,6 +158,7 @@ table!(RawSettings of ReplicaSettings {
     shared_checks_timeout: RawSpan > 0,
     vote_reservation: u64,
     replay_bytes: RawSize > 0,
+    tentative_threshold: RawSpan,
 });
 
 table!(RawLimits of ConnectionLimits {

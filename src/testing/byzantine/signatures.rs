@@ -313,6 +313,7 @@ impl Visit for ToClient {
             // The ledger's verifier checks these, not a session.
             ToClient::Ledger(_, _) => false,
             ToClient::Reply(_)
+            | ToClient::Tentative(..)
             | ToClient::Page(_)
             | ToClient::Marker(..)
             | ToClient::NotReady(_)

@@ -229,6 +229,9 @@ fn describe_reply(message: &ToClient) -> String {
             }
             ReplyOutcome::Refused(refusal) => format!("refused at {}: {refusal}", reply.seq),
         },
+        ToClient::Tentative(reply, _) => {
+            format!("tentatively {}", describe_reply(&ToClient::Reply(reply.clone())))
+        }
         ToClient::ReadAnswer { result, changed, .. } => {
             format!("{}, last changed at {changed}", describe_result(result))
         }

@@ -53,7 +53,10 @@ var otherFaults = []fault{
 
 // Starts a cluster and its load.
 func startNemesis(t *testing.T, byzantine map[servers.Node]string) nemesis {
-	cluster := servers.StartCluster(t, servers.Options{Gateways: gateways, Byzantine: byzantine, Partitionable: true})
+	// On loopback, replicas would hardly send tentative replies. They still send none while they are busy.
+	cluster := servers.StartCluster(t, servers.Options{
+		Gateways: gateways, Byzantine: byzantine, Partitionable: true, Settings: `tentative_threshold = "0s"`,
+	})
 	return nemesis{t: t, cluster: cluster}.withNewLoad("")
 }
 

@@ -515,6 +515,7 @@ fn client_decodes_each_response_and_finds_its_query_in_the_first_bytes() {
             ToClient::Marker(..) => ResponseHead::Marker,
             ToClient::Ledger(nonce, _) => ResponseHead::Ledger(*nonce),
             ToClient::Page(page) => ResponseHead::Page(page.stream),
+            ToClient::Tentative(reply, _) => ResponseHead::Tentative(reply.client, reply.number),
         };
         let frame = wire::encode(&message);
         assert_eq!(ResponseHead::of(&frame), Ok(expected));

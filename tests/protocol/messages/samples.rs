@@ -88,6 +88,7 @@ variants! {
         Ledger(..) => "ledger",
         Page(_) => "page",
         Marker(..) => "marker",
+        Tentative(..) => "tentative",
     }
     name_of_fetch, FETCH, Fetch, "fetch": {
         Batch(_) => "batch",
@@ -439,6 +440,17 @@ impl Samples {
                 is_refused: false,
             }),
             ToClient::Marker(Instant(500), vec![RequestNumber(7)].into()),
+            ToClient::Tentative(
+                Reply {
+                    client: ClientId(1),
+                    number: RequestNumber(8),
+                    view: View(2),
+                    seq: Seq(10),
+                    operation: digest("put"),
+                    outcome: ReplyOutcome::Executed(Blob::from("done")),
+                },
+                Epoch(1),
+            ),
         ]
     }
 

@@ -38,6 +38,7 @@ mod shares;
 mod specification;
 mod start_queries;
 mod synchronisation;
+mod tentative;
 mod terms;
 mod transport;
 mod view_change;

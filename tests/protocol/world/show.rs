@@ -147,6 +147,9 @@ pub fn to_client(message: &ToClient) -> String {
             ReplyOutcome::Executed(bytes) => format!("{} at {}", result(bytes), reply.seq),
             ReplyOutcome::Refused(refusal) => format!("refused, {refusal} (at {})", reply.seq),
         },
+        ToClient::Tentative(reply, _) => {
+            format!("tentatively {}", to_client(&ToClient::Reply(reply.clone())))
+        }
         ToClient::Refused(_, _, refusal) => format!("refused, {refusal}"),
         ToClient::ReadAnswer { result: bytes, changed, .. } => {
             format!("{}, changed at {changed}", result(bytes))

@@ -21,6 +21,21 @@ THEOREMS = {
     "certified states executed the decided batch": always([V, X, Y], [certified(X), decided(V, Y)], X == Y),
     "certified states agree": always([X, Y], [certified(X), certified(Y)], X == Y),
     "only decided numbers are truncated or skipped": Implies(is_passed_over, Exists([V, X], decided(V, X))),
+
+    # Tentative replies (TE-3). Their correct senders have each committed some batch in one view. By the first theorem,
+    # it is the same one. The others say that it stays, although nobody may have decided it and all may restart.
+    "the commits of a view agree": always([N, n, V, X, Y], [committed(N, V, X), committed(n, V, Y)], X == Y),
+    "later views allow only a tentative batch": always(
+        [Q, U, V, X, Y], [signed_by(Q, committed(N, U, X)), lt(U, V), allowed(V, Y)], X == Y
+    ),
+    "certified states executed a tentative batch": always(
+        [Q, V, X, Y], [signed_by(Q, committed(N, V, X)), certified(Y)], X == Y
+    ),
+    "each quorum has a tentative batch on a correct disk": always(
+        [P, Q, V, X],
+        [signed_by(P, committed(N, V, X)), is_quorum(Q)],
+        Exists(N, And(member(N, Q), correct(N), Or(log_prepared(N, V, X), log_stable(N)))),
+    ),
 }
 
 INVARIANTS = {

@@ -28,8 +28,8 @@
 //! For example, a put through another gateway returns revision 8. A get arrives here while the
 //! mirror is at 7. Its check returns 8 or more, so it waits for the put's event.
 //!
-//! The mirror may also be ahead of the check, say at 9. A correct replica has executed that
-//! revision, so a quorum has committed it, and each later check returns at least 9. So no later
+//! The mirror may also be ahead of the check, say at 9. The gateway believes a revision only
+//! after a quorum has committed it, so each later check returns at least 9. So no later
 //! read goes back behind this one, and the write need not have been acknowledged yet.
 //!
 //! The check also names the keys of the feed, and the replicas refuse it if this client may no

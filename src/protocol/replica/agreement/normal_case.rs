@@ -542,6 +542,7 @@ impl Replica {
         }
         self.watchdog.on_progress(self.mempool.pool(), now);
         self.watchdog.on_work(seq, executed.work, now);
+        self.measure_for_shadow(seq, executed.work);
         self.update_empty_batch_timer();
 
         if executed.changed_timers {

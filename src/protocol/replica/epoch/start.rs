@@ -296,6 +296,7 @@ impl Replica {
             checkers: Default::default(),
             vote_reservation: VoteReservation::default(),
             reads: Reads::default(),
+            tentative: Default::default(),
             now,
             is_compaction_due: false,
             out,

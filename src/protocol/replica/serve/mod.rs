@@ -6,6 +6,7 @@
 //! | question | answers needed | why they suffice |
 //! | --- | --- | --- |
 //! | the result of an ordered request | `f + 1` | One is correct, and executed the agreed order. |
+//! | the same, one message delay earlier | a quorum of [`tentative`] replies | They stand for a quorum of commits. |
 //! | a read of the latest data | a quorum | One is correct and has waited for the latest write. |
 //! | the latest revision | a quorum, which may differ | The same; see `ReplicaResponses` in the client. |
 //! | a read at a given revision | `f + 1` | One is correct, and that data never changes. |
@@ -40,11 +41,13 @@
 //! | --- | --- |
 //! | A read is answered from a state with every write that may have completed before it arrived (RD-3). | [`reads`] |
 //! | A replica that cannot trust its state answers no read, and sends no page (RD-5). | [`may_answer_reads`] |
+//! | A tentative result follows only from decided batches and own commits of one view (TE-1). | [`tentative`] |
 //! | A replica reports the end of a timer only after it has measured the whole duration (TM-2). | [`agreed_timers`] |
 //!
 //! | file | contents |
 //! | --- | --- |
 //! | `clients` | requests and receipts (CL) |
+//! | `tentative` | results before their batch is decided (TE) |
 //! | `reads` | reads, and when they may be answered (RD) |
 //! | `streams` | the pages and credit of watches (RD-8, RD-12) |
 //! | `watches` | the streams and reads that wait for a change, by their keys |
@@ -62,4 +65,5 @@ pub(crate) mod deferred;
 pub(crate) mod ledger;
 pub(crate) mod reads;
 mod streams;
+pub(crate) mod tentative;
 mod watches;

@@ -404,7 +404,7 @@ impl Replica {
     }
 
     /// Whether this replica answers reads at all (RD-5).
-    fn may_answer_reads(&self) -> bool {
+    pub(super) fn may_answer_reads(&self) -> bool {
         // Until it may vote, a replica does not know its barrier.
         let knows_barrier = self.may_vote();
         let trusts_state = self.transfer.is_none() && !self.checkpoints.diverged;

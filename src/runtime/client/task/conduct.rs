@@ -28,6 +28,8 @@ pub(crate) struct Conduct {
     pub(super) oversized: Option<Oversized>,
     /// The number in the last reply of each replica.
     pub(super) last_replies: BTreeMap<ReplicaId, RequestNumber>,
+    /// The highest number in any reply, also a tentative one.
+    pub(super) last_answered: Option<RequestNumber>,
 }
 
 impl ClientTask {
@@ -47,7 +49,7 @@ impl ClientTask {
 
     /// Whether a member that is not down has not answered the last operation or quorum read.
     fn expects_late_answer(&self) -> bool {
-        let last = self.conduct.last_replies.values().max();
+        let last = self.conduct.last_answered.as_ref();
         self.session.epoch().committee().replicas().any(|id| {
             let is_up = self.connections.peers.to(id).is_some_and(|peer| !peer.is_down());
             is_up

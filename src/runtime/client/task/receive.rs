@@ -67,6 +67,11 @@ impl ClientTask {
         if let ResponseHead::Reply(_, number) = head {
             self.conduct.last_replies.insert(from, number);
         }
+        if let ResponseHead::Reply(_, number) | ResponseHead::Tentative(_, number) = head
+            && self.session.expects(from, head)
+        {
+            self.conduct.last_answered = self.conduct.last_answered.max(Some(number));
+        }
         let is_expected = match head {
             ResponseHead::Ledger(nonce) => self.ledger_queries.expects(from, nonce),
             _ => self.session.expects(from, head),

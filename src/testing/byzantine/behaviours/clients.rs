@@ -41,6 +41,10 @@ impl Behaviour for WrongResults {
                 reply.outcome = ReplyOutcome::Executed(self.wrong_result(sender));
                 vec![ToClient::Reply(reply)]
             }
+            ToClient::Tentative(mut reply, epoch) => {
+                reply.outcome = ReplyOutcome::Executed(self.wrong_result(sender));
+                vec![ToClient::Tentative(reply, epoch)]
+            }
             ToClient::ReadAnswer { number, epoch, operation, changed, .. } => {
                 vec![ToClient::ReadAnswer {
                     number,
@@ -104,7 +108,13 @@ pub(super) struct FalseResults;
 impl Behaviour for FalseResults {
     fn on_reply(&mut self, Outbound { sender, mut message, .. }: OutboundReply) -> Vec<ToClient> {
         let result = match &mut message {
+            // The result is true, but claims a commit that this replica has not signed.
+            ToClient::Tentative(reply, _) if sender.random.in_thousand(500) => {
+                reply.view = reply.view.next();
+                return vec![message];
+            }
             ToClient::Reply(Reply { outcome: ReplyOutcome::Executed(result), .. })
+            | ToClient::Tentative(Reply { outcome: ReplyOutcome::Executed(result), .. }, _)
             | ToClient::ReadAnswer { result, .. } => result,
             ToClient::Page(page) => {
                 falsify_page(sender, page);

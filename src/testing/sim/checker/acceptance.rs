@@ -7,7 +7,7 @@
 use super::Checker;
 use super::members::max_faulty;
 use quorate_core::types::{
-    ClientProcess, Digest, Epoch, Instant, Nonce, ReplicaId, RequestNumber, Seq, Span,
+    ClientProcess, Digest, Epoch, Instant, Nonce, ReplicaId, RequestNumber, Seq, Span, View,
 };
 use quorate_core::wire::Blob;
 use quorate_message::{ActiveEpoch, ClientMessage, ReplyOutcome, ToClient};
@@ -29,6 +29,8 @@ type Reports = BTreeSet<(Epoch, ReplicaId, Seq, Seq)>;
 enum Content {
     /// An operation was executed at this number, with the result that has this digest.
     Executed(Digest, Seq, Digest),
+    /// The same in a tentative reply, for the commits of this view.
+    Tentative(Digest, Seq, Digest, View),
     /// The session has expired. This counts only until the process begins another one.
     Expired,
     /// A read has this result, and this last change; none stands for any.
@@ -143,6 +145,14 @@ impl Checker {
                     inbox.refusals.push(refused(reply.number, *refusal, true));
                 }
             },
+            ToClient::Tentative(reply, epoch)
+                if reply.client == client.client && *epoch == known =>
+            {
+                if let ReplyOutcome::Executed(result) = &reply.outcome {
+                    let result = Digest::of(result);
+                    count(Content::Tentative(reply.operation, reply.seq, result, reply.view));
+                }
+            }
             // Replicas report the same about numbers that the process has acknowledged itself.
             ToClient::Refused(epoch, number, Refusal::Expired) => {
                 let is_open = *number > inbox.acknowledged;
@@ -213,11 +223,22 @@ impl Checker {
         }
     }
 
-    /// Checks that `W` members have sent a result (RP-1).
+    /// Checks that `W` members have sent a result (RP-1), or `Q` tentatively (TE-3).
     pub(super) fn check_replies(&mut self, client: ClientProcess, operation: Digest, done: &Done) {
-        let content = Content::Executed(operation, done.seq, Digest::of(&done.result));
-        if !self.was_told(client, content) {
-            self.fail_client(format!("{client:?} accepted {done:?} with too few replies"));
+        let result = Digest::of(&done.result);
+        if self.was_told(client, Content::Executed(operation, done.seq, result)) {
+            return;
+        }
+        let in_view = |view| Content::Tentative(operation, done.seq, result, view);
+        let all = (in_view(View::FIRST), Epoch::FIRST)..=(in_view(View(u64::MAX)), Epoch(u64::MAX));
+        let inbox = self.traffic.inboxes.get(&client);
+        let mut senders = inbox.into_iter().flat_map(|inbox| inbox.senders.range(all.clone()));
+        let quorum = senders.find(|((_, epoch), senders)| {
+            senders.len() >= self.quorum(*epoch) && self.confirmed_until(client, *epoch).is_some()
+        });
+        match quorum.map(|(key, _)| *key) {
+            Some((Content::Tentative(.., view), epoch)) => self.decide_early(epoch, view, done.seq),
+            _ => self.fail_client(format!("{client:?} accepted {done:?} with too few replies")),
         }
     }
 

@@ -221,6 +221,7 @@ impl Checker {
                 self.replay.executed() < executed || self.replay.may_read_all(client, executed)
             }
             ToClient::NotReady(_)
+            | ToClient::Tentative(..)
             | ToClient::Page(_)
             | ToClient::Refused(..)
             | ToClient::EpochProofs(_)
@@ -512,21 +513,23 @@ impl Checker {
         self.traffic.highest_learned = self.traffic.highest_learned.max(done.seq.0);
         let process = self.traffic.processes.entry(client).or_default();
         let name = process.names.get(operation).copied();
+        if let Some(name) = name {
+            self.check_replies(client, name, done);
+        }
+
         let answered =
             |name| self.replay.answered(client.client, name, done.seq, &done.result).collect();
         let numbers: Vec<u64> =
             name.filter(|_| done.seq.0 > known).map(answered).unwrap_or_default();
         // Each execution may be accepted for one operation only.
         let result = (operation.clone(), done.seq, done.result.clone());
+        let process = self.traffic.processes.entry(client).or_default();
         let taken = process.taken.entry(result).or_default();
         *taken += 1;
         if *taken > numbers.len() {
             let problem =
                 format!("{client:?} accepted {done:?} for an operation submitted after s{known}");
             self.fail(Invariant::Clients, problem);
-        }
-        if let Some(name) = name {
-            self.check_replies(client, name, done);
         }
         numbers
     }

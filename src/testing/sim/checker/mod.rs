@@ -19,6 +19,7 @@
 //! | `exposure` | the same for every other output; exposed commits certify one batch |
 //! | `memory` | the replica, its queues and its results stay within their limits; counts equal a recount |
 //! | `promises` | no later record or compaction takes that data back |
+//! | `tentative` | a tentative reply stands for commits, and an accepted one for a decision |
 //! | `vote_reservation` | votes that need no sync are reserved and written |
 //! | `primaries` | complaints, terms, and the end of views |
 //! | `replay` | executes the agreed history again, with a simple model |
@@ -58,6 +59,7 @@ mod sent;
 mod sessions;
 mod signatures;
 mod steps;
+mod tentative;
 #[cfg(test)]
 mod tests;
 mod timers;

@@ -104,6 +104,7 @@ impl Checker {
             | ToClient::Receipt(epoch, _)
             | ToClient::Confirmed(epoch, _) => self.audit(*epoch, message),
             ToClient::Reply(_)
+            | ToClient::Tentative(..)
             | ToClient::ReadAnswer { .. }
             | ToClient::NotReady(_)
             | ToClient::Ledger(..)

@@ -35,6 +35,9 @@ impl Checker {
                         let problem = format!("{id:?} sent a result without a voting key");
                         self.fail(Invariant::Clients, problem);
                     }
+                    if let ToClient::Tentative(reply, epoch) = message {
+                        self.check_tentative_reply(id, executed, reply, *epoch);
+                    }
                     if let ToClient::Page(page) = message {
                         self.check_page(id, replica, *client, page);
                     }

@@ -227,6 +227,7 @@ fn settings(random: &mut Random) -> ReplicaSettings {
         vote_reservation: one_of(random, &[0, 2, 4, 16, 64]),
         // Each batch counts at least 4 KiB.
         replay_bytes: one_of(random, &[1, 40 << 10, 160 << 10, 1 << 30]),
+        tentative_threshold: Span::milliseconds(one_of(random, &[0, 0, 10, 1_000])),
     }
 }
 

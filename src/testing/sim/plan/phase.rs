@@ -261,7 +261,7 @@ impl MessageInfo {
 
     /// Describes a reply; rules apply to no other message to a client.
     pub fn to_client(message: &ToClient) -> Option<MessageInfo> {
-        let is_reply = matches!(message, ToClient::Reply(_));
+        let is_reply = matches!(message, ToClient::Reply(_) | ToClient::Tentative(..));
         is_reply.then_some(MessageInfo { kinds: MessageKinds::Replies, view: None, seq: None })
     }
 }

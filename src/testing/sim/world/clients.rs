@@ -240,7 +240,8 @@ impl World {
         }
         for index in 0..self.clients.len() {
             let Client { id, ref mut session, .. } = self.clients[index];
-            if id != to && (id.client != to.client || !matches!(message, ToClient::Reply(_))) {
+            let is_reply = matches!(message, ToClient::Reply(_) | ToClient::Tentative(..));
+            if id != to && (id.client != to.client || !is_reply) {
                 continue;
             }
             let known = session.epoch().number();

@@ -1,0 +1,255 @@
+//! Tentative replies, which save a distant client one message delay (TE-1 to TE-5).
+//!
+//! A batch can no longer change once a quorum has *sent* commits for it. So when a replica sends its
+//! commit, it also tells the clients what their results will be. A client counts these replies as a
+//! replica counts commits, and need not wait until the commits have crossed the network.
+//!
+//! | message delay | between the replicas | to the client |
+//! | --- | --- | --- |
+//! | 1 | the request reaches the primary | |
+//! | 2 | pre-prepare | |
+//! | 3 | prepares | |
+//! | 4 | commits | **tentative replies**: a quorum is a result |
+//! | 5 | | final replies: `f + 1` are a result |
+//!
+//! The batch may still be replaced if too few others commit it, and the real state is never rolled
+//! back. So the results come from a **shadow**: a copy of the state that runs a few batches ahead,
+//! and is simply dropped if it has guessed wrong. A copy shares almost all its memory with the real
+//! state.
+//!
+//! The shadow executes one batch at a time, in a [`Chore`]. So no batch, however heavy, delays a
+//! vote or a timer twice.
+
+use crate::{Chore, Input, Replica};
+use quorate_core::types::{Digest, Epoch, Instant, RateLimit, Seq, Span, View};
+use quorate_execution::{Executor, OperationReply};
+use quorate_message::transport::SMALL_BYTES;
+use quorate_message::{Batch, Reply, ReplyOutcome, ToClient};
+use quorate_state::Work;
+use std::collections::BTreeMap;
+use std::{fmt, mem};
+
+/// A replica is busy if its batches count more work than this fraction of the time.
+///
+/// The fraction also keeps tentative replies below about 2,000 per second. A client that gets them
+/// from only one replica must not take them for a flood (LI-7).
+const BUSY_FRACTION: u64 = 64;
+
+/// The time over which the work is averaged.
+const RESERVE: Span = Span::seconds(1);
+
+/// A copy of the state that has executed batches which are not decided yet.
+#[derive(Clone)]
+struct Shadow {
+    executor: Executor,
+    /// The replica has signed a commit for each of these batches in this epoch and view.
+    epoch: Epoch,
+    view: View,
+    /// The hash chain after each of them, and before the first. It shows whether the real state has
+    /// executed the same batches.
+    chains: BTreeMap<Seq, Digest>,
+    /// The shadow keeps all data that the real state replaces, so it is copied anew from here on.
+    expires: Seq,
+}
+
+impl Shadow {
+    fn of(real: &Executor, epoch: Epoch, view: View) -> Shadow {
+        let interval = real.configuration().parameters.checkpoint_interval;
+        Shadow {
+            executor: real.clone(),
+            epoch,
+            view,
+            chains: BTreeMap::from([(real.executed(), real.agreed().chain)]),
+            expires: real.executed().plus(interval),
+        }
+    }
+
+    /// Whether the shadow is the real state, plus batches that were committed in this view (TE-4).
+    fn continues(&self, real: &Executor, epoch: Epoch, view: View) -> bool {
+        self.epoch == epoch
+            && self.view == view
+            && real.executed() < self.expires
+            && self.chains.get(&real.executed()) == Some(&real.agreed().chain)
+    }
+
+    fn execute(mut self, digest: Digest, batch: Option<Batch>) -> ShadowOutcome {
+        let executed = self.executor.execute(digest, batch.as_ref());
+        self.chains.insert(self.executor.executed(), self.executor.agreed().chain);
+
+        // A large result takes longer to send twice than the saved delay. A refusal for lack of
+        // room ends no operation.
+        let mut answers = executed.answers;
+        answers.retain(|answer| match &answer.outcome {
+            ReplyOutcome::Executed(result) => result.len() <= SMALL_BYTES,
+            ReplyOutcome::Refused(_) => false,
+        });
+        ShadowOutcome { shadow: self, work: executed.work, answers }
+    }
+}
+
+/// A shadow that has executed another batch, with the results.
+#[derive(Clone)]
+pub struct ShadowOutcome {
+    shadow: Shadow,
+    work: Work,
+    answers: Vec<OperationReply>,
+}
+
+impl fmt::Debug for ShadowOutcome {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "ShadowOutcome({:?})", self.shadow.executor.executed())
+    }
+}
+
+/// Where the one shadow of a replica is.
+#[derive(Default)]
+enum Place {
+    #[default]
+    Nowhere,
+    Here(Box<Shadow>),
+    InChore,
+    /// It is dropped when it returns.
+    InAbandonedChore,
+}
+
+/// The shadow, and whether it pays to have one (TE-5).
+#[derive(Default)]
+pub(crate) struct Tentative {
+    place: Place,
+    is_distant: bool,
+    load: RateLimit,
+    /// The work of the batches up to here is in `load`, from the shadow or from the real state.
+    counted_through: Seq,
+}
+
+impl Tentative {
+    fn pays(&self, now: Instant) -> bool {
+        self.is_distant && self.load.excess(now, RESERVE) == Span::ZERO
+    }
+
+    fn count_batch(&mut self, seq: Seq, work: Work, now: Instant) {
+        if seq > self.counted_through {
+            self.counted_through = seq;
+            self.count(work, now);
+        }
+    }
+
+    fn count(&mut self, work: Work, now: Instant) {
+        // Without a limit, an hour of load would count for days.
+        if self.load.excess(now, RESERVE.times(2)) == Span::ZERO {
+            self.load.charge(now, work.times(BUSY_FRACTION).time());
+        }
+    }
+}
+
+impl Replica {
+    /// Notes a batch that the real state has executed.
+    pub(crate) fn measure_for_shadow(&mut self, seq: Seq, work: Work) {
+        let agreement_time = self.watchdog.timeouts.agreement_time();
+        self.tentative.is_distant = agreement_time >= self.settings.tentative_threshold;
+        self.tentative.count_batch(seq, work, self.now.instant);
+    }
+
+    /// Lets the shadow execute its next batch, if this replica has signed a commit for it (TE-1).
+    pub(crate) fn advance_shadow(&mut self) {
+        // A tentative reply lets the client go on, so its sender must also hold back later reads
+        // (RD-3), and have a state that it trusts.
+        if !self.tentative.pays(self.now.instant) || !self.may_answer_reads() {
+            return self.drop_shadow();
+        }
+        let epoch = self.epoch.number();
+        let view = self.view();
+        let next = match &self.tentative.place {
+            Place::InChore | Place::InAbandonedChore => return,
+            Place::Here(shadow) if shadow.continues(&self.executor, epoch, view) => {
+                shadow.executor.executed().next()
+            }
+            Place::Here(_) | Place::Nowhere => {
+                self.drop_shadow();
+                self.executed().next()
+            }
+        };
+        let own_commit = self.views.slot(next).and_then(|slot| slot.commits.vote_of(self.id));
+        let Some(commit) = own_commit.map(|commit| commit.body) else { return };
+        assert_eq!(commit.view, view, "the slots are those of the current view");
+        let batch = self.entries.batch(commit.digest).cloned();
+
+        let shadow = match mem::replace(&mut self.tentative.place, Place::InChore) {
+            Place::Here(shadow) => *shadow,
+            _ => {
+                // A faulty primary can make us drop one shadow after another.
+                self.tentative.count(self.executor.state().work_of_copy(), self.now.instant);
+                Shadow::of(&self.executor, epoch, view)
+            }
+        };
+        self.out.chore(Chore::with_result(move || {
+            Input::Shadowed(Box::new(shadow.execute(commit.digest, batch)))
+        }));
+    }
+
+    /// Sends the results of the batch that the shadow has executed (TE-2).
+    pub(crate) fn on_shadowed(&mut self, outcome: ShadowOutcome) {
+        let ShadowOutcome { shadow, work, answers } = outcome;
+        let seq = shadow.executor.executed();
+        self.tentative.count_batch(seq, work, self.now.instant);
+
+        let is_wanted = matches!(self.tentative.place, Place::InChore);
+        if is_wanted && seq > self.executed() && self.tentative.pays(self.now.instant) {
+            for answer in answers {
+                // We may have left the shadow's view since. Its commits still hold, but only there.
+                let reply = Reply {
+                    client: answer.to.client,
+                    number: answer.number,
+                    view: shadow.view,
+                    seq: answer.seq,
+                    operation: answer.operation,
+                    outcome: answer.outcome,
+                };
+
+                // Like each reply, it waits for the sync. It relies not only on the commits above
+                // our executed number: we may have decided that one by our own unsynced commit.
+                self.out.reply(answer.to, ToClient::Tentative(reply, shadow.epoch));
+            }
+        }
+
+        self.tentative.place = Place::Here(Box::new(shadow));
+        if !is_wanted {
+            self.drop_shadow();
+        }
+    }
+
+    fn drop_shadow(&mut self) {
+        self.tentative.place = match mem::take(&mut self.tentative.place) {
+            Place::Nowhere => Place::Nowhere,
+            Place::InChore | Place::InAbandonedChore => Place::InAbandonedChore,
+            Place::Here(shadow) => {
+                self.out.chore(Chore::free(shadow));
+                Place::Nowhere
+            }
+        };
+    }
+}
+
+#[cfg(feature = "testing")]
+mod audit {
+    use super::*;
+    use quorate_core::audit::{Audit, Audited};
+    use quorate_core::fields;
+
+    impl Audited for Tentative {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => Tentative {
+                counted: place;
+                fixed: is_distant, load, counted_through;
+            });
+            if let Place::Here(shadow) = place {
+                // An interval is at most a window, and the shadow runs at most another one ahead.
+                audit.at_most(
+                    "batches of the shadow",
+                    shadow.chains.len(),
+                    2 * audit.scale.window + 1,
+                );
+            }
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! When a replica sends tentative replies: rules TE-1, TE-2, TE-4 and TE-5.
+
+use quorate_core::types::{Epoch, Span};
+use quorate_message::{Batch, Reply, ToClient};
+use quorate_replica::{Outgoing, ReplicaSettings};
+use world::parameters;
+use world::solo::{Out, Solo, get, put};
+
+/// A backup that has executed batch 1, and so has measured how long agreement takes.
+fn with_threshold(tentative_threshold: Span) -> Solo {
+    let settings = ReplicaSettings { tentative_threshold, ..ReplicaSettings::default() };
+    let mut solo = Solo::with(4, 3, parameters(), settings);
+    solo.decide_up_to(1);
+    solo
+}
+
+fn distant() -> Solo {
+    with_threshold(Span::ZERO)
+}
+
+/// Lets the replica prepare a batch and send its commit. Nobody else commits.
+fn commit(solo: &mut Solo, view: u64, seq: u64, batch: &Batch) -> Out {
+    let out = solo.prepare_batch(view, seq, batch);
+    assert_eq!(out.commits().len(), 1);
+    out
+}
+
+fn tentative(out: &Out) -> Vec<Reply> {
+    let reply = |(_, message)| match message {
+        ToClient::Tentative(reply, Epoch::FIRST) => Some(reply),
+        _ => None,
+    };
+    out.to_clients().into_iter().filter_map(reply).collect()
+}
+
+fn numbers(out: &Out) -> Vec<u64> {
+    tentative(out).iter().map(|reply| reply.seq.0).collect()
+}
+
+/// TE-1, TE-2
+#[test]
+fn tentative_reply_leaves_with_the_commit_and_equals_the_final_one() {
+    let mut solo = distant();
+    let batch = solo.batch(2);
+    let out = commit(&mut solo, 0, 2, &batch);
+    assert_eq!(numbers(&out), [2]);
+    assert!(!out.immediate.iter().any(|sent| matches!(sent, Outgoing::Client(..))));
+    assert_eq!(solo.executed(), 1);
+    assert_eq!(solo.decide(0, 2, &batch).replies(), tentative(&out));
+}
+
+/// TE-1: a result depends on all earlier batches.
+#[test]
+fn tentative_reply_waits_for_the_commits_of_all_earlier_numbers() {
+    let mut solo = distant();
+    let [second, third] = [2, 3].map(|number| solo.batch(number));
+    assert!(tentative(&commit(&mut solo, 0, 3, &third)).is_empty());
+    assert!(tentative(&solo.propose(0, 2, &second)).is_empty());
+    assert_eq!(numbers(&solo.prepare_from(1, 0, 2, second.digest())), [2, 3]);
+}
+
+/// TE-4: the others have decided another batch in a view that this replica has not heard of.
+#[test]
+fn shadow_is_dropped_if_another_batch_is_decided() {
+    let mut solo = distant();
+    let writing =
+        |solo: &Solo, value| solo.batch_of(&[&solo.request(1, 1, 0, &[&put("key", value)])]);
+    let lost = writing(&solo, "lost");
+    let decided = writing(&solo, "decided");
+    commit(&mut solo, 0, 2, &lost);
+    solo.decide(1, 2, &decided);
+
+    let reading = solo.batch_of(&[&solo.request(0, 2, 1, &[&get("key")])]);
+    let early = tentative(&commit(&mut solo, 0, 3, &reading));
+    assert_eq!(early[0].outcome, solo.decide(1, 3, &reading).replies()[0].outcome);
+}
+
+/// TE-1, TE-4: commits of an earlier view do not count for the new one.
+#[test]
+fn new_view_begins_with_a_new_shadow() {
+    let mut solo = distant();
+    let lost = solo.batch(2);
+    commit(&mut solo, 0, 2, &lost);
+    solo.enter(1, Vec::new());
+
+    let [second, third] = [1, 2].map(|number| solo.batch_of(&[&solo.write(1, number)]));
+    assert!(tentative(&commit(&mut solo, 1, 3, &third)).is_empty());
+    let replies = tentative(&commit(&mut solo, 1, 2, &second));
+    assert_eq!(Vec::from_iter(replies.iter().map(|reply| reply.view.0)), [1, 1]);
+}
+
+/// TE-5
+#[test]
+fn replica_executes_only_once_while_agreement_is_fast() {
+    let mut solo = with_threshold(Span::milliseconds(10));
+    let mut agree = |seq, taking| {
+        let batch = solo.batch(seq);
+        let out = commit(&mut solo, 0, seq, &batch);
+        solo.pass(Span::milliseconds(taking));
+        solo.decide(0, seq, &batch);
+        !tentative(&out).is_empty()
+    };
+    let sent = [agree(2, 1), agree(3, 20), agree(4, 20), agree(5, 20)];
+    assert_eq!(sent, [false, false, false, true]);
+}
