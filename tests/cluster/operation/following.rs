@@ -42,6 +42,13 @@ fn verify(cluster: &Cluster, path: &Path) -> (LedgerAudit, Vec<(u64, u64)>) {
     (audit, gaps)
 }
 
+/// The files of a replica's log, without its manifest.
+fn segments(cluster: &Cluster, id: usize) -> Vec<PathBuf> {
+    let entries = fs::read_dir(cluster.config(id).data.join("log")).expect("the replica runs");
+    let paths = entries.map(|entry| entry.expect("a name").path());
+    paths.filter(|path| path.extension().is_some_and(|extension| extension == "log")).collect()
+}
+
 /// Writes one batch after another. Returns the last number.
 async fn write(client: &KeyValueClient, batches: u32) -> Seq {
     let mut last = Seq(0);
@@ -234,14 +241,25 @@ async fn killed_follower_resumes_after_a_restart_of_the_cluster() {
 async fn gap_stops_a_follower_unless_it_is_allowed() {
     let cluster = Cluster::create_files(frequent_checkpoints());
     for replica in &cluster.layout.replicas {
-        replace_in_file(replica, "[storage]", "[storage]\nledger_bytes = 0");
+        // The log keeps whole segments, and all batches since the saved state.
+        replace_in_file(replica, "[storage]", "[storage]\nledger_bytes = 0\nsegment_bytes = 65536");
+        replace_in_file(replica, "[settings]", "[settings]\nreplay_bytes = 1");
     }
     let mut processes = start_processes(&cluster, &[0, 1, 2, 3]);
     let writer = cluster.client(1).await;
     let directory = cluster.layout.directory.join("ledger");
     let pass_checkpoint = async |processes: &ReplicaProcesses| {
-        let last = write(&writer, 10).await.0;
-        // An idle cluster a few batches after a checkpoint deletes nothing more.
+        let last = write(&writer, 1).await;
+        let earlier = Vec::from_iter((0..4).map(|id| segments(&cluster, id)));
+        until(&format!("the deletion of batch {last}"), async || {
+            writer.put(b"filler", &[0; 32 << 10]).await.expect("written");
+            let is_deleted = |segments: &Vec<PathBuf>| !segments.iter().any(|path| path.exists());
+            earlier.iter().all(is_deleted)
+        })
+        .await;
+
+        // The follower's own request must not complete a checkpoint.
+        let last = write(&writer, 1).await.0;
         let last = write(&writer, u32::try_from(9 - last % 8).expect("small")).await.0;
         for id in 0..4 {
             until("a stable checkpoint", async || status_of(processes, id).await.stable + 8 > last)
