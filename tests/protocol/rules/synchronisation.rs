@@ -163,6 +163,25 @@ fn state_is_kept_for_the_peer_that_fetches_it() {
     assert!(!asks(&mut solo, 3) && !asks(&mut solo, 0));
 }
 
+/// LG-3: a script saves one snapshot after another.
+#[test]
+fn finished_downloads_of_a_client_make_room_for_its_next_one() {
+    use quorate_message::{ClientMessage, LedgerQuery, LedgerResponse, ToClient};
+    let mut solo = Solo::new(1);
+    let gets_part = |solo: &mut Solo, seq| {
+        let query = LedgerQuery::Part(Seq(seq), quorate_state::tree::Path::root());
+        let out = solo.client(0, ClientMessage::Ledger(quorate_core::types::Nonce(0), query));
+        matches!(out.to_clients()[..], [(_, ToClient::Ledger(_, LedgerResponse::Records(_)))])
+    };
+    for seq in [8, 40, 72] {
+        solo.advance_to(seq);
+        assert!(gets_part(&mut solo, seq));
+        solo.advance_to(seq + 24);
+        assert!(gets_part(&mut solo, seq), "the download outlasts the checkpoint {seq}");
+        solo.pass(Span::milliseconds(10));
+    }
+}
+
 /// SY-3, LG-3: they trickle for ever, while a client overwrites the state that they hold.
 #[test]
 fn state_is_given_up_when_it_holds_too_much_memory() {

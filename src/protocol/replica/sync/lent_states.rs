@@ -18,6 +18,9 @@ const MAX_PEER_PAUSE: Span = Span::seconds(30);
 /// The same for clients. It is shorter, because other clients may wait for the place.
 const MAX_CLIENT_PAUSE: Span = Span::seconds(10);
 
+/// The same, if that client itself wants the place for another state.
+const MAX_OWN_PAUSE: Span = Span::seconds(1);
+
 /// Maximum states that a replica keeps for all clients together.
 const MAX_CLIENT_STATES: usize = 2;
 
@@ -86,7 +89,8 @@ impl LentStates {
         let mut places = Vec::new();
         for (borrower, loan) in &self.loans {
             if let Borrower::Clients(_, occupant) = *borrower {
-                places.push(Place { seq: loan.seq, occupant, lent_at: loan.lent_at });
+                let Loan { seq, lent_at, asked_at, .. } = *loan;
+                places.push(Place { seq, occupant, lent_at, asked_at });
             }
         }
         if let Some(shared) = places.iter().find(|place| place.seq == seq) {
@@ -94,7 +98,8 @@ impl LentStates {
         }
         let tree = own?;
         if places.len() >= MAX_CLIENT_STATES {
-            let Some(taken) = place_to_take(&places, client, now) else {
+            let finished = finished_download(&places, client, now);
+            let Some(taken) = finished.or_else(|| place_to_take(&places, client, now)) else {
                 return Some(tree.clone());
             };
             self.end_if(|borrower, _| *borrower == taken.borrower());
@@ -119,12 +124,24 @@ struct Place {
     seq: Seq,
     occupant: ClientId,
     lent_at: Instant,
+    asked_at: Instant,
 }
 
 impl Place {
     fn borrower(self) -> Borrower {
         Borrower::Clients(self.seq, self.occupant)
     }
+}
+
+/// A place that the client itself seems to need no more. It never says so, and its next download
+/// should not fail because of its earlier ones.
+fn finished_download(places: &[Place], client: ClientId, now: Instant) -> Option<Place> {
+    let own = || places.iter().filter(|place| place.occupant == client);
+    let is_finished = |place: &&Place| {
+        let has_successor = own().any(|other| other.lent_at > place.asked_at);
+        has_successor || now.since(place.asked_at) >= MAX_OWN_PAUSE
+    };
+    own().find(is_finished).copied()
 }
 
 /// The place that another client must give up, if all are taken. The later state goes first,
