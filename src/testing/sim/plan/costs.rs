@@ -183,6 +183,7 @@ fn put_on_slow_links(plan: &mut Plan, mbits: u64) {
     plan.has_party = Default::default();
     plan.has_lock = Default::default();
     plan.starves_threads = Default::default();
+    plan.starves_watches = Default::default();
     plan.max_step_delay = Default::default();
     plan.faults = vec![(Instant(1_000_000), Fault::LargePut(1_000_000))];
     plan.heals_at = Instant(2_000_000);

@@ -67,6 +67,7 @@ pub(super) fn plan(random: &mut Random, options: &Options) -> Plan {
         has_party: random.in_thousand(400),
         sends_bad_signatures: random.in_thousand(150),
         starves_threads: random.in_thousand(500),
+        starves_watches: true,
         max_step_delay: Span(if random.in_thousand(500) { random.between(200, 3_000) } else { 0 }),
         byzantine_behaviours: Vec::new(),
         keeps_faulty_primaries: keeps_faulty_primaries(options.seed),

@@ -155,6 +155,8 @@ pub struct Plan {
     pub sends_bad_signatures: bool,
     /// Whether background threads sometimes wait long for a core.
     pub starves_threads: bool,
+    /// Whether some watches get so little credit that each event takes a round trip.
+    pub starves_watches: bool,
     /// Maximum time for which the event loop waits for a core in a step; 0 for none.
     pub max_step_delay: Span,
     /// Byzantine replicas and their behaviours. A replica with several behaviours changes between

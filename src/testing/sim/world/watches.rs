@@ -60,7 +60,8 @@ impl World {
         let topic = draw_topic(&mut client.random, &["", "key", "key", "t/"]);
         let position = Position::after(revision);
         // The lowest credit is less than one event.
-        let credit = *client.random.pick(&[100, 3_000, MAX_CREDIT]).expect("a credit");
+        let drawn = *client.random.pick(&[100, 3_000, MAX_CREDIT]).expect("a credit");
+        let credit = if self.plan.starves_watches { drawn } else { MAX_CREDIT };
         let watch = client
             .session
             .watch(self.now, topic.clone(), position, credit)
