@@ -2,6 +2,7 @@
 
 use crate::getting_started::demo::processes_in;
 use crate::support::{TEST_TIMEOUT, quorate, until_found};
+use rustix::process::{Pid, Signal, kill_process};
 use std::fs;
 use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
@@ -58,6 +59,15 @@ impl Checkout {
     #[track_caller]
     fn expect(&self, code: i32, line: &str) -> String {
         text_of(code, self.script(line).output().expect("the script starts"))
+    }
+
+    fn pause_replicas(&self) {
+        for replica in 0..4 {
+            let saved = fs::read_to_string(self.path(&format!("data/replica-{replica}.pid")));
+            let id = saved.expect("the replica runs").trim().parse().expect("a number");
+            let process = Pid::from_raw(id).expect("a process id");
+            kill_process(process, Signal::STOP).expect("the replica runs");
+        }
     }
 
     #[track_caller]
@@ -118,7 +128,9 @@ fn cluster_keeps_its_data_through_a_stop_and_outvotes_a_liar() {
     assert!(refusal.contains("replica 1 has exited") && refusal.contains("--recover"), "{refusal}");
     checkout.expect(0, "restart 1 --recover");
 
-    // The script must still find its processes in a checkout that was moved.
+    // The script must still find its processes in a checkout that was moved. A running replica
+    // would exit by itself as soon as it missed its data.
+    checkout.pause_replicas();
     let elsewhere = tempfile::tempdir().expect("a directory");
     fs::rename(checkout.directory.path(), elsewhere.path()).expect("one file system");
     let stopped = Command::new(elsewhere.path().join("scripts/cluster.sh")).arg("stop").output();
