@@ -2,6 +2,7 @@
 
 #[cfg(feature = "testing")]
 pub mod audit;
+mod blob;
 pub mod crypto;
 pub mod format;
 pub mod hex;

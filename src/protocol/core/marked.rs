@@ -17,6 +17,7 @@
 //! harmless. Two operations of one length never have the same hashed bytes: up to their first
 //! difference, they have the same marks.
 
+use crate::blob::is_same;
 use crate::types::Digest;
 use crate::wire::Blob;
 use bincode::de::read::Reader;
@@ -130,7 +131,7 @@ impl KnownHashes<'_> {
     pub fn take(&mut self, bytes: &[u8]) -> Option<Digest> {
         let index = self.values.iter().position(|value| value.bytes.len() == bytes.len())?;
         let value = &self.values[index];
-        if self.operation[value.bytes.clone()] != *bytes {
+        if !is_same(&self.operation[value.bytes.clone()], bytes) {
             return None;
         }
         self.values = &self.values[index + 1..];

@@ -15,7 +15,8 @@ use bincode::enc::{Encode, Encoder, EncoderImpl};
 use bincode::error::{DecodeError, EncodeError};
 use std::fmt;
 use std::ops::Deref;
-use std::sync::Arc;
+
+pub use crate::blob::{Blob, MIN_SHARED_BYTES};
 
 /// Maximum bytes of an encoded value. Connections apply lower limits to each kind of message.
 pub const MAX_BYTES: usize = 64 << 20;
@@ -230,72 +231,11 @@ impl<'de, C, T: Decode<C>> BorrowDecode<'de, C> for List<T> {
     }
 }
 
-/// Opaque bytes that are cheap to clone: keys, values, operations, results.
-#[expect(clippy::derived_hash_with_manual_eq, reason = "equality is the same, only faster")]
-#[derive(Clone, Eq, PartialOrd, Ord, Hash)]
-pub struct Blob(Arc<[u8]>);
-
-impl PartialEq for Blob {
-    fn eq(&self, other: &Blob) -> bool {
-        // Clones are equal, and can be large.
-        Arc::ptr_eq(&self.0, &other.0) || self.0 == other.0
-    }
-}
-
-impl Default for Blob {
-    fn default() -> Self {
-        Blob(Arc::from([]))
-    }
-}
-
-impl Deref for Blob {
-    type Target = [u8];
-    fn deref(&self) -> &[u8] {
-        &self.0
-    }
-}
-
-impl AsRef<[u8]> for Blob {
-    fn as_ref(&self) -> &[u8] {
-        &self.0
-    }
-}
-
-impl std::borrow::Borrow<[u8]> for Blob {
-    fn borrow(&self) -> &[u8] {
-        &self.0
-    }
-}
-
-impl From<Vec<u8>> for Blob {
-    fn from(bytes: Vec<u8>) -> Self {
-        Blob(bytes.into())
-    }
-}
-
-impl From<&[u8]> for Blob {
-    fn from(bytes: &[u8]) -> Self {
-        Blob(bytes.into())
-    }
-}
-
-impl From<&str> for Blob {
-    fn from(text: &str) -> Self {
-        Blob(text.as_bytes().into())
-    }
-}
-
-impl fmt::Debug for Blob {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "\"{}\"", self.0.escape_ascii())
-    }
-}
-
 impl Encode for Blob {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
         use bincode::enc::write::Writer;
-        (self.0.len() as u64).encode(encoder)?;
-        encoder.writer().write(&self.0)
+        (self.len() as u64).encode(encoder)?;
+        encoder.writer().write(self)
     }
 }
 
@@ -307,15 +247,6 @@ impl<C> Decode<C> for Blob {
 }
 
 impl Blob {
-    /// Joins parts, and copies each byte once.
-    pub fn concat(head: &[u8], rest: &[u8]) -> Blob {
-        let mut bytes: Arc<[u8]> = std::iter::repeat_n(0, head.len() + rest.len()).collect();
-        let (first, second) = Arc::get_mut(&mut bytes).expect("it is new").split_at_mut(head.len());
-        first.copy_from_slice(head);
-        second.copy_from_slice(rest);
-        Blob(bytes)
-    }
-
     /// Decodes the bytes that follow a length.
     pub(crate) fn decode_bytes<D: Decoder>(
         decoder: &mut D,
@@ -327,7 +258,7 @@ impl Blob {
         let bytes = reader
             .peek_read(claimed)
             .ok_or(DecodeError::Other("a length exceeds the remaining input"))?;
-        let blob = Blob(bytes.into());
+        let blob = Blob::from(bytes);
         reader.consume(claimed);
         Ok(blob)
     }

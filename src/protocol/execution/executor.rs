@@ -202,9 +202,9 @@ impl Executor {
         tree: Tree,
     ) -> Result<Executor, RestoreStateError> {
         let state = State::from_tree(Arc::clone(&service), tree).map_err(|_| RestoreStateError)?;
-        let agreed = state.system(PROTOCOL).ok_or(RestoreStateError)?;
+        let agreed = &state.system(PROTOCOL).ok_or(RestoreStateError)?;
         let agreed = wire::decode(agreed, wire::MAX_BYTES).map_err(|_| RestoreStateError)?;
-        let configuration = state.system(CONFIGURATION).ok_or(RestoreStateError)?;
+        let configuration = &state.system(CONFIGURATION).ok_or(RestoreStateError)?;
         let configuration =
             wire::decode(configuration, wire::MAX_BYTES).map_err(|_| RestoreStateError)?;
         Ok(Executor { service, state, agreed, configuration, lacks_base: false })

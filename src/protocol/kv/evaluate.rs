@@ -13,7 +13,7 @@ use quorate_core::types::ClientId;
 use quorate_core::wire::{Blob, List};
 use quorate_state::RawContext;
 use quorate_state::data::{RawSnapshot, StoredValue};
-use quorate_state::tree::KeyRange;
+use quorate_state::tree::{KeyRange, TreeValue};
 use quorate_state::work::{self, ITEM, Work};
 use std::borrow::Cow;
 use std::cmp::Ordering;
@@ -38,7 +38,7 @@ const RETURNED_ITEM: Work = Work(100);
 /// What an operation changes. The keys are in the order of the changes.
 #[derive(Default)]
 pub(super) struct Changes {
-    pub(super) records: Vec<(Blob, Blob)>,
+    pub(super) records: Vec<(Blob, TreeValue)>,
     /// Bytes that the data of each client gains or loses.
     pub(super) bytes: BTreeMap<ClientId, i64>,
 }
@@ -181,7 +181,7 @@ impl<'a> Evaluation<'a> {
         let keys = KeyRange { from: range.keys.from.clone(), until };
         let stored = self.snapshot.count_keys(&history::present_range(&keys));
         let own = self.own_changes(range).map(|(_, record)| {
-            match KeyRecord::from_bytes(record).version {
+            match KeyRecord::from_value(record).version {
                 0 => -1,
                 1 => 1,
                 _ => 0,
@@ -196,7 +196,7 @@ impl<'a> Evaluation<'a> {
     }
 
     /// The changes of this operation that a range sees.
-    fn own_changes(&self, range: &Range) -> impl Iterator<Item = &(Blob, Blob)> {
+    fn own_changes(&self, range: &Range) -> impl Iterator<Item = &(Blob, TreeValue)> {
         let KeyRange { from, until } = &range.keys;
         let until =
             until.as_ref().map_or(Bound::Unbounded, |until| Bound::Excluded(until.max(from)));
@@ -215,7 +215,7 @@ impl<'a> Evaluation<'a> {
             let keys = history::earlier_in(snapshot, &range.keys, range.revision);
             return self.select(range, keys.map(|Earlier { key, record, .. }| (key, record)));
         }
-        let counted = |record| KeyRecord::of(snapshot.counted(record));
+        let counted = |record| KeyRecord::of(snapshot.stored(record));
         let mut own =
             self.own_changes(range).map(|(key, record)| (&key[..], counted(record))).peekable();
         let mut others = history::latest_in(snapshot, &range.keys).peekable();
@@ -260,7 +260,8 @@ impl<'a> Evaluation<'a> {
                 Some(sort) => {
                     // Counting each comparison would make the work depend on the sorting algorithm.
                     self.snapshot.count(ITEM);
-                    let value = if sort.by == Field::Value { record.value.read() } else { &[] };
+                    let value =
+                        if sort.by == Field::Value { record.value.read() } else { Cow::default() };
                     sorted.push((key, value, record));
                 }
                 None if page.add(&key, &record) => {}
@@ -385,7 +386,7 @@ impl<'a> Evaluation<'a> {
         }
         let records = &mut self.changes.records;
         self.changed.insert(key.clone(), records.len());
-        records.push((key.clone(), record.to_bytes()));
+        records.push((key.clone(), record.to_value()));
     }
 
     /// The changes, if the policies allow them and there is room for them. A client that only
@@ -402,7 +403,7 @@ impl<'a> Evaluation<'a> {
         let changed = self
             .changed
             .iter()
-            .map(|(key, place)| (key, KeyRecord::from_bytes(&records[*place].1)));
+            .map(|(key, place)| (key, KeyRecord::from_value(&records[*place].1)));
         policy::require_allowed(self.snapshot, context, changed, self.has_consent)?;
         let data = context.space.data;
         let added: i64 = bytes.values().sum();
@@ -419,7 +420,7 @@ impl<'a> Evaluation<'a> {
 
 fn holds(compare: &Compare, record: &KeyRecord<'_>) -> bool {
     let order = match &compare.target {
-        Target::Value(value) => record.value.read_head(value.len() + 1).0.cmp(value),
+        Target::Value(value) => record.value.read_beginning(value.len() + 1)[..].cmp(value),
         Target::Version(version) => record.version.cmp(version),
         Target::Created(created) => record.created.cmp(created),
         Target::Modified(modified) => record.modified.cmp(modified),
@@ -473,13 +474,13 @@ impl Filter {
 }
 
 /// A key, its value if the order depends on that, and its record.
-type Sorted<'a> = (Cow<'a, [u8]>, &'a [u8], KeyRecord<'a>);
+type Sorted<'a> = (Cow<'a, [u8]>, Cow<'a, [u8]>, KeyRecord<'a>);
 
 impl Sort {
     fn order(&self, one: &Sorted<'_>, other: &Sorted<'_>) -> Ordering {
         let order = match self.by {
             Field::Key => one.0.cmp(&other.0),
-            Field::Value => one.1.cmp(other.1),
+            Field::Value => one.1.cmp(&other.1),
             Field::Version => one.2.version.cmp(&other.2.version),
             Field::Created => one.2.created.cmp(&other.2.created),
             Field::Modified => one.2.modified.cmp(&other.2.modified),

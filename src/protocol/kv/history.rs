@@ -24,7 +24,7 @@ use quorate_core::types::{ClientId, Seq};
 use quorate_core::wire::{self, Blob};
 use quorate_state::data::{RawData, RawSnapshot, StoredValue, data_key};
 use quorate_state::namespace::key_in;
-use quorate_state::tree::KeyRange;
+use quorate_state::tree::{KeyRange, TreeValue};
 use quorate_state::{KeyWrite, RawContext, StepCause};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -55,7 +55,7 @@ impl Marks {
     fn of(snapshot: &RawSnapshot<'_>) -> Marks {
         snapshot
             .get(&[MARKS])
-            .and_then(|value| wire::decode(value.read(), 16).ok())
+            .and_then(|value| wire::decode(&value.read(), 16).ok())
             .unwrap_or_default()
     }
 }
@@ -85,7 +85,7 @@ pub fn events_of(cause: &StepCause, writes: &[KeyWrite]) -> Vec<Event> {
     let Some(StoreSummary { revision, .. }) = summary else { return Vec::new() };
     let event = |write: &KeyWrite| {
         let key = key_of(write)?;
-        let item = |record: &Blob| KeyRecord::from_bytes(record).item(key, true);
+        let item = |record: &Blob| KeyRecord::of(StoredValue::uncounted(record)).item(key, true);
         let previous = write.previous.as_ref().map(item);
         let item = write.value.as_ref().map(item);
         Some(Event { revision, key: key.into(), item, previous, writer })
@@ -320,7 +320,7 @@ impl<'a> Change<'a> {
 
     /// The client that made a deletion. None if a lease expired.
     pub(super) fn deleter(&self) -> Option<ClientId> {
-        let client = ClientId(u32::from_le_bytes(self.writer.read().try_into().ok()?));
+        let client = ClientId(u32::from_le_bytes(self.writer.read()[..].try_into().ok()?));
         Some(client).filter(|client| *client != ClientId::NONE)
     }
 }
@@ -355,13 +355,13 @@ fn change(
     summary: &mut StoreSummary,
     index: u32,
     key: &[u8],
-    bytes: &Blob,
-) -> Option<Blob> {
-    let next = &KeyRecord::from_bytes(bytes);
-    let written = (next.version > 0).then(|| bytes.clone());
+    record: &TreeValue,
+) -> Option<TreeValue> {
+    let next = &KeyRecord::from_value(record);
+    let written = (next.version > 0).then(|| record.clone());
     let before = data
         .replace_and_move(&key_in(PRESENT, &[key]), written, || replaced_key(key, next.modified));
-    lease::follow_key(data, key, before.as_deref().map(KeyRecord::from_bytes).as_ref(), next);
+    lease::follow_key(data, key, before.as_ref().map(KeyRecord::from_value).as_ref(), next);
     let (kind, writer) = match (next.version, &before) {
         (0, _) => (Kind::Deletion, next.owner.0.to_le_bytes()[..].into()),
         (_, None) => (Kind::Creation, Blob::default()),
@@ -374,7 +374,7 @@ fn change(
 }
 
 /// The bytes that a change takes in the history.
-fn change_bytes(key: &[u8], replaced: Option<&Blob>) -> u64 {
+fn change_bytes(key: &[u8], replaced: Option<&TreeValue>) -> u64 {
     data_bytes(key, 0) + replaced.map_or(0, |record| data_bytes(key, record.len()))
 }
 
@@ -403,10 +403,10 @@ pub(super) fn delete_all(
     owner: ClientId,
 ) {
     let mut bytes_of_clients = BTreeMap::new();
-    let next = KeyRecord { modified: summary.revision + 1, owner, ..KeyRecord::NOTHING }.to_bytes();
+    let next = KeyRecord { modified: summary.revision + 1, owner, ..KeyRecord::NOTHING }.to_value();
     for (index, key) in (0..).zip(keys) {
         let before = change(data, summary, index, key, &next).unwrap_or_default();
-        let before = KeyRecord::from_bytes(&before);
+        let before = KeyRecord::from_value(&before);
         *bytes_of_clients.entry(before.owner).or_default() -= present_bytes(key, &before);
     }
     summary.revision += u64::from(!keys.is_empty());

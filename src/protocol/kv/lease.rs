@@ -89,7 +89,7 @@ pub(super) fn weight(key: &[u8], record: &KeyRecord<'_>) -> i64 {
 
 fn find(snapshot: &RawSnapshot<'_>, lease: LeaseId) -> Option<Lease> {
     let value = snapshot.get(&key_in(LEASES, &[&lease.0.to_be_bytes()]))?;
-    wire::decode(value.read(), wire::MAX_BYTES).ok()
+    wire::decode(&value.read(), wire::MAX_BYTES).ok()
 }
 
 fn store(data: &mut RawData<'_>, lease: LeaseId, record: &Lease) {
@@ -188,7 +188,7 @@ pub(super) fn follow_key(
 /// The keys of a lease, in order. Its weight limits their bytes.
 pub(super) fn keys_of(snapshot: &RawSnapshot<'_>, lease: LeaseId) -> Vec<Blob> {
     let keys = KeyRange::prefix(&key_in(KEYS, &[&lease.0.to_be_bytes()]));
-    snapshot.range(&keys).map(|(key, _)| snapshot.counted(&key[9..]).read().into()).collect()
+    snapshot.range(&keys).map(|(key, _)| snapshot.counted(&key[9..]).read()[..].into()).collect()
 }
 
 /// Deletes a lease. The caller deletes its keys.
@@ -267,7 +267,7 @@ pub(super) fn execute(
             let snapshot = data.snapshot();
             let all = snapshot.range(&KeyRange::prefix(&[LEASES]));
             let visible = all.filter(|(_, value)| {
-                let lease = wire::decode(value.read(), wire::MAX_BYTES);
+                let lease = wire::decode(&value.read(), wire::MAX_BYTES);
                 lease.is_ok_and(|lease| is_visible(&lease, context))
             });
             let ids =

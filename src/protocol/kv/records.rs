@@ -6,6 +6,7 @@ use bincode::{Decode, Encode};
 use quorate_core::types::ClientId;
 use quorate_core::wire::{self, Blob};
 use quorate_state::data::{RawData, RawSnapshot, StoredValue};
+use quorate_state::tree::TreeValue;
 
 pub(super) const SUMMARY: u8 = 0x00;
 
@@ -31,7 +32,7 @@ impl StoreSummary {
     pub fn of(snapshot: &RawSnapshot<'_>) -> StoreSummary {
         let summary = snapshot
             .get(&[SUMMARY])
-            .and_then(|value| wire::decode(value.read(), wire::MAX_BYTES).ok());
+            .and_then(|value| wire::decode(&value.read(), wire::MAX_BYTES).ok());
         summary.unwrap_or(StoreSummary {
             revision: 1,
             first: 0,
@@ -97,16 +98,15 @@ impl<'a> KeyRecord<'a> {
     };
 
     /// Decodes a record that was counted when it was written or replaced.
-    pub(super) fn from_bytes(bytes: &'a [u8]) -> KeyRecord<'a> {
-        KeyRecord::of(StoredValue::uncounted(bytes))
+    pub(super) fn from_value(value: &'a TreeValue) -> KeyRecord<'a> {
+        KeyRecord::of(StoredValue::uncounted_value(value))
     }
 
     /// Decodes a record of the state. A damaged one is read as some other record: the replica must
     /// notice the damage at the next checkpoint, and not stop before.
     pub(super) fn of(stored: StoredValue<'a>) -> KeyRecord<'a> {
-        let has_head = stored.len() >= RECORD_BYTES;
-        let (head, value) = stored.read_head(if has_head { RECORD_BYTES } else { 0 });
-        let head: &[u8; RECORD_BYTES] = head.try_into().unwrap_or(&[0; RECORD_BYTES]);
+        let (head, value) = stored.read_head();
+        let head = head.unwrap_or(&[0; RECORD_BYTES]);
         let number = |at: usize| u64::from_le_bytes(head[at..at + 8].try_into().expect("8 bytes"));
         let short = |at: usize| u32::from_le_bytes(head[at..at + 4].try_into().expect("4 bytes"));
         KeyRecord {
@@ -119,7 +119,7 @@ impl<'a> KeyRecord<'a> {
         }
     }
 
-    pub(super) fn to_bytes(self) -> Blob {
+    pub(super) fn to_value(self) -> TreeValue {
         let mut head = [0; RECORD_BYTES];
         let (numbers, owner) = head.split_at_mut(32);
         for (place, number) in
@@ -128,12 +128,12 @@ impl<'a> KeyRecord<'a> {
             place.copy_from_slice(&number.to_le_bytes());
         }
         owner.copy_from_slice(&self.owner.0.to_le_bytes());
-        Blob::concat(&head, self.value.read())
+        TreeValue::with_head(head, &self.value.read())
     }
 
     /// The record with its key.
     pub(super) fn item(&self, key: &[u8], has_value: bool) -> Item {
-        let value = if has_value { self.value.read().into() } else { Blob::default() };
+        let value = if has_value { self.value.read()[..].into() } else { Blob::default() };
         let KeyRecord { created, modified, version, lease, owner, .. } = *self;
         Item { key: key.into(), value, created, modified, version, lease, writer: owner }
     }

@@ -10,8 +10,10 @@ use crate::model::Store as Model;
 use crate::random_operations as operations;
 use proptest::prelude::*;
 use quorate_core::crypto::PublicKey;
+use quorate_core::operations::Operations;
 use quorate_core::random::Random;
 use quorate_core::types::{ProcessId, RequestNumber, Seq, SessionId, Span, Timestamp};
+use quorate_core::wire;
 use quorate_core::wire::{Blob, List};
 use quorate_state::work::{CAP, Meter, Work};
 use quorate_state::{
@@ -421,9 +423,9 @@ fn long_range_is_read_in_pages() {
 #[test]
 fn filtered_range_ends_its_page_after_many_keys() {
     let mut store = Solo::new();
-    let record = records::KeyRecord { version: 1, ..records::KeyRecord::NOTHING }.to_bytes();
+    let record = records::KeyRecord { version: 1, ..records::KeyRecord::NOTHING }.to_value();
     for key in 0..=50_000_u16 {
-        store.tree.put(&entry_key(&key.to_be_bytes()), record.clone(), Seq(1));
+        store.tree.put(&entry_key(&key.to_be_bytes()), record.to_blob(), Seq(1));
     }
     let filter = Some(Filter { modified: (1, u64::MAX), created: (0, u64::MAX) });
     for (counts_all, count, next) in
@@ -739,6 +741,15 @@ fn execute(state: &mut State, seq: u64, operation: &[u8]) -> Kept {
 }
 
 fn execute_as(state: &mut State, client: ClientId, at: Moment, operation: &[u8]) -> Kept {
+    execute_operations(state, client, at, &vec![operation.into()].into())
+}
+
+fn execute_operations(
+    state: &mut State,
+    client: ClientId,
+    at: Moment,
+    operations: &Operations,
+) -> Kept {
     let Seq(seq) = at.seq;
     let request = RequestRef {
         client,
@@ -746,7 +757,7 @@ fn execute_as(state: &mut State, client: ClientId, at: Moment, operation: &[u8])
         session: SessionId::first(ProcessId(0)),
         first: RequestNumber(seq),
         acknowledged: RequestNumber(seq - 1),
-        operations: &vec![operation.into()].into(),
+        operations,
     };
     let mut executed = state.execute(&at, request);
     match executed.remove(0).outcome {
@@ -755,11 +766,27 @@ fn execute_as(state: &mut State, client: ClientId, at: Moment, operation: &[u8])
     }
 }
 
+#[test]
+fn large_value_keeps_the_buffer_of_its_frame_in_the_tree() {
+    let value = vec![7; 64 << 10];
+    let operations = Operations::from(vec![KvOperation::put(b"a", &value).to_bytes().into()]);
+    let frame = Blob::from(&wire::encode(&operations)[..]);
+    let operations: Operations =
+        frame.lend(|| wire::decode(&frame, wire::MAX_BYTES)).expect("it was encoded");
+
+    let mut state = state();
+    execute_operations(&mut state, CLIENT, Moment { seq: Seq(1), time: Timestamp(1) }, &operations);
+    let entries = state.tree().range(&KeyRange::all()).map(|(_, entry)| entry.value.parts().1);
+    let stored = entries.max_by_key(|bytes| bytes.len()).expect("the state has entries");
+    assert_eq!(stored, value);
+    assert!(frame.as_ptr_range().contains(&stored.as_ptr()));
+}
+
 /// The result that a client computes from proved entries.
 fn proved(state: &State, operation: &[u8]) -> Vec<u8> {
     let range = state.reader().proved_range(operation).unwrap_or(KeyRange::between(b"", b""));
     let entries =
-        state.tree().range(&range).map(|(key, entry)| (key, entry.value.clone(), entry.changed));
+        state.tree().range(&range).map(|(key, entry)| (key, entry.value.to_blob(), entry.changed));
     answer_from_proof(&KeyValue, CLIENT, operation, entries)
 }
 

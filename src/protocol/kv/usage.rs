@@ -36,7 +36,7 @@ impl Usage {
     pub(super) fn of(snapshot: &RawSnapshot<'_>, client: ClientId) -> Usage {
         snapshot
             .get(&client_key(client))
-            .and_then(|value| wire::decode(value.read(), MAX_BYTES).ok())
+            .and_then(|value| wire::decode(&value.read(), MAX_BYTES).ok())
             .unwrap_or_default()
     }
 
@@ -62,7 +62,7 @@ fn party_key(owner: &Owner) -> Vec<u8> {
 fn party_bytes(snapshot: &RawSnapshot<'_>, owner: &Owner) -> u64 {
     snapshot
         .get(&party_key(owner))
-        .and_then(|value| wire::decode(value.read(), 8).ok())
+        .and_then(|value| wire::decode(&value.read(), 8).ok())
         .unwrap_or(0)
 }
 
@@ -145,11 +145,11 @@ pub(super) fn list(snapshot: &RawSnapshot<'_>) -> KvOutcome {
         all.map(|(key, value)| (&key[1..], value.read()))
     };
     let clients = entries(CLIENTS).filter_map(|(key, value)| {
-        let usage: Usage = wire::decode(value, MAX_BYTES).ok()?;
+        let usage: Usage = wire::decode(&value, MAX_BYTES).ok()?;
         Some((ClientId(u32::from_be_bytes(key.try_into().ok()?)), usage.total()))
     });
     let parties = entries(PARTIES).filter_map(|(key, value)| {
-        Some((wire::decode(key, MAX_BYTES).ok()?, wire::decode(value, 8).ok()?))
+        Some((wire::decode(key, MAX_BYTES).ok()?, wire::decode(&value, 8).ok()?))
     });
     KvOutcome::Usage { clients: clients.collect(), parties: parties.collect() }
 }

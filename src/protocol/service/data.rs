@@ -89,7 +89,7 @@ impl<'a> Snapshot<'a> {
 
     fn decode<T: DeserializeOwned>(&self, stored: raw::StoredValue<'_>) -> Option<T> {
         self.raw().count(raw::work::ITEM);
-        let value = codec::decode(stored.read());
+        let value = codec::decode(&stored.read());
         if value.is_none() {
             self.guard.fail(ServiceError::UnreadableValue);
         }

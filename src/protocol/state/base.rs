@@ -79,7 +79,7 @@ impl Base {
             records.chain(policies).chain(timers).map(|(key, value)| entry(&key, value.into()));
         let data = state
             .range(&KeyRange::prefix(&[DATA]))
-            .map(|(key, stored)| entry(key, stored.value.clone()));
+            .map(|(key, stored)| entry(key, stored.value.to_blob()));
         let tree = Tree::rebuild(system.chain(data), &Stamps::new());
         Base {
             tree: tree.expect("clients, policies, timers and data are in the order of their keys"),
@@ -114,7 +114,7 @@ impl Base {
     pub fn write(&self, out: &mut impl Write) -> io::Result<()> {
         out.write_all(Format::Base.header().as_bytes())?;
         for (key, entry) in self.tree.range(&KeyRange::all()) {
-            for bytes in [key, &entry.value] {
+            for bytes in [key, &entry.value.whole()] {
                 let length = u32::try_from(bytes.len()).map_err(io::Error::other)?;
                 out.write_all(&length.to_le_bytes())?;
                 out.write_all(bytes)?;
@@ -188,12 +188,12 @@ fn valid_clients(tree: &Tree) -> Option<Vec<ClientRecord>> {
     for (key, entry) in tree.range(&KeyRange::between(&[], &[DATA])).chain(tree.range(&after_data))
     {
         if key == clients::client_key(ClientId(u32::try_from(records.len()).ok()?)) {
-            let record: ClientRecord = wire::decode(&entry.value, MAX_BYTES).ok()?;
+            let record: ClientRecord = wire::decode(&entry.value.whole(), MAX_BYTES).ok()?;
             let name = std::str::from_utf8(&record.name).ok()?;
             name.parse::<quorate_core::name::Name>().ok()?;
             records.push(Some(record).filter(|record| record.rights.are_valid())?);
         } else if policy::entries_after(&[]).contains(key) {
-            let found: Protection = wire::decode(&entry.value, MAX_BYTES).ok()?;
+            let found: Protection = wire::decode(&entry.value.whole(), MAX_BYTES).ok()?;
             policy::require_settable(&found.prefix, &found.policy, policies.iter().cloned())
                 .ok()?;
             if policy::entry_key(&found.prefix).ok()? != key || found.since != 0 {
@@ -201,7 +201,7 @@ fn valid_clients(tree: &Tree) -> Option<Vec<ClientRecord>> {
             }
             policies.push(found);
         } else {
-            let timer: Timer = wire::decode(&entry.value, MAX_BYTES).ok()?;
+            let timer: Timer = wire::decode(&entry.value.whole(), MAX_BYTES).ok()?;
             let is_timer = key == timers::key_of(u64::from_be_bytes(*key.last_chunk()?));
             if !is_timer || timer != Timer::new(timer.owner, timer.span, Seq::GENESIS) {
                 return None;

@@ -144,7 +144,7 @@ impl ClientRecord {
 
 /// The record of a client.
 pub(super) fn client_in(tree: &Tree, client: ClientId) -> Option<ClientRecord> {
-    tree.get(&client_key(client)).map(|entry| decode(&entry.value))
+    tree.get(&client_key(client)).map(|entry| decode(&entry.value.whole()))
 }
 
 /// When the record of a client last changed.
@@ -161,7 +161,7 @@ pub(super) fn clients_since(
         None => tree.range(&all_clients()),
         Some(seq) => tree.range(&all_clients()).changed_after(seq),
     };
-    entries.map(|(key, entry)| (id_in(key), decode(&entry.value)))
+    entries.map(|(key, entry)| (id_in(key), decode(&entry.value.whole())))
 }
 
 /// When a client was last added, changed or revoked.
@@ -201,7 +201,7 @@ pub(super) fn answer(tree: &Tree, operation: &[u8]) -> Option<Vec<u8>> {
         bytes += entry.value.len();
         is_listed
     });
-    let found = found.map(|(key, entry)| (id_in(key), decode(&entry.value)));
+    let found = found.map(|(key, entry)| (id_in(key), decode(&entry.value.whole())));
     Some(wire::encode(&found.collect::<List<_>>()))
 }
 
@@ -210,7 +210,7 @@ pub(super) fn put_client(tree: &mut Tree, client: ClientId, record: &ClientRecor
     let after = record.index_keys();
     for key in before.difference(&after) {
         // The same command may have given it to another client.
-        if tree.get(key).is_some_and(|owner| id_in(&owner.value) == client) {
+        if tree.get(key).is_some_and(|owner| id_in(&owner.value.whole()) == client) {
             tree.remove(key, seq);
         }
     }
@@ -227,7 +227,7 @@ pub(super) fn put_client(tree: &mut Tree, client: ClientId, record: &ClientRecor
 
 /// The lowest number that no client ever had.
 pub(super) fn next_client(tree: &Tree) -> ClientId {
-    tree.get(&key_in(SYSTEM, &[NEXT])).map_or(ClientId(0), |entry| id_in(&entry.value))
+    tree.get(&key_in(SYSTEM, &[NEXT])).map_or(ClientId(0), |entry| id_in(&entry.value.whole()))
 }
 
 pub(super) fn by_key(key: &[u8]) -> Vec<u8> {

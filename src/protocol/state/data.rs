@@ -10,11 +10,12 @@ use super::limits::DEFAULT_RESULT_BYTES;
 use super::namespace::{DATA, key_in};
 use super::policy::{self, Protection};
 use super::timers::{self, Timer};
-use super::tree::{self, Entries, Entry, KeyRange, Tree, Walk};
+use super::tree::{self, Entries, Entry, KeyRange, Tree, TreeValue, VALUE_HEAD_BYTES, Walk};
 use super::work::{self, CAP, FETCH, ITEM, KEY_BYTE, Meter, READ, WRITE, Work};
 use quorate_core::marked::KnownHashes;
 use quorate_core::types::{ClientId, Seq, Span};
-use quorate_core::wire::{self, Blob};
+use quorate_core::wire;
+use std::borrow::Cow;
 use std::cell::Cell;
 
 /// The price of changing a timer. It is fixed, because timers lie among the system's entries.
@@ -46,36 +47,60 @@ pub fn data_range(range: &KeyRange) -> KeyRange {
 /// A stored value. Its length is free, and its bytes count when they are read.
 #[derive(Clone, Copy, Debug)]
 pub struct StoredValue<'a> {
-    bytes: &'a [u8],
+    /// The first bytes, if the tree keeps them apart from the rest.
+    head: &'a [u8],
+    rest: &'a [u8],
     meter: Option<&'a Meter>,
 }
 
 impl<'a> StoredValue<'a> {
     /// Bytes that were counted already, such as those of the operation.
     pub const fn uncounted(bytes: &'a [u8]) -> StoredValue<'a> {
-        StoredValue { bytes, meter: None }
+        StoredValue { head: &[], rest: bytes, meter: None }
+    }
+
+    /// A value that was counted when it was written or replaced.
+    pub fn uncounted_value(value: &'a TreeValue) -> StoredValue<'a> {
+        let (head, rest) = value.parts();
+        StoredValue { head, rest, meter: None }
     }
 
     pub fn len(&self) -> usize {
-        self.bytes.len()
+        self.head.len() + self.rest.len()
     }
 
     pub fn is_empty(&self) -> bool {
-        self.bytes.is_empty()
+        self.len() == 0
     }
 
-    pub fn read(self) -> &'a [u8] {
+    pub fn read(self) -> Cow<'a, [u8]> {
+        self.count_read(self.len());
+        tree::join(self.head, self.rest)
+    }
+
+    /// Reads the head ([`TreeValue::with_head`]), and returns it with the unread rest. A value that
+    /// is too short has none.
+    pub fn read_head(self) -> (Option<&'a [u8; VALUE_HEAD_BYTES]>, StoredValue<'a>) {
+        let (head, rest) = match self.rest.split_first_chunk() {
+            Some((head, rest)) if self.head.is_empty() => (Some(head), rest),
+            _ => (self.head.first_chunk(), self.rest),
+        };
+        self.count_read(self.len() - rest.len());
+        (head, StoredValue { head: &[], rest, meter: self.meter })
+    }
+
+    /// Reads at most `count` bytes from the beginning.
+    pub fn read_beginning(self, count: usize) -> Cow<'a, [u8]> {
+        let head = &self.head[..count.min(self.head.len())];
+        let rest = &self.rest[..(count - head.len()).min(self.rest.len())];
+        StoredValue { head, rest, ..self }.read()
+    }
+
+    fn count_read(&self, bytes: usize) {
         if let Some(meter) = self.meter {
             meter.count(FETCH);
-            meter.count_bytes(self.len());
+            meter.count_bytes(bytes);
         }
-        self.bytes
-    }
-
-    /// Reads at most `count` bytes from the beginning. Returns them with the unread rest.
-    pub fn read_head(self, count: usize) -> (&'a [u8], StoredValue<'a>) {
-        let (head, rest) = self.bytes.split_at(count.min(self.len()));
-        (StoredValue { bytes: head, ..self }.read(), StoredValue { bytes: rest, ..self })
     }
 }
 
@@ -103,7 +128,7 @@ impl<'a> RawSnapshot<'a> {
 
     /// The value of a key.
     pub fn get(&self, key: &[u8]) -> Option<StoredValue<'a>> {
-        self.entry(&data_key(key)).map(|entry| self.counted(&entry.value))
+        self.entry(&data_key(key)).map(|entry| self.stored(&entry.value))
     }
 
     /// The batch that last wrote a key, or restored it in a rollback.
@@ -114,7 +139,7 @@ impl<'a> RawSnapshot<'a> {
     /// The record of a client, also of a revoked one, and the batch that last changed it.
     pub fn client(&self, client: ClientId) -> Option<(ClientRecord, Seq)> {
         let entry = self.entry(&clients::client_key(client))?;
-        let record = clients::decode(self.counted(&entry.value).read());
+        let record = clients::decode(&self.stored(&entry.value).read());
         self.count(ITEM.times(1 + record.rights.keys.len() as u64));
         Some((record, entry.changed))
     }
@@ -127,7 +152,7 @@ impl<'a> RawSnapshot<'a> {
         let lookup = READ.plus(KEY_BYTE.times(range.from.len() as u64));
         self.count(lookup.plus(work::of_reading(entries.take_walk())));
         self.note(|| self.tree.last_change(&range));
-        let protection = policy::decode(self.counted(&found?.1.value).read());
+        let protection = policy::decode(&self.stored(&found?.1.value).read());
         self.count(ITEM.times(1 + protection.policy.parties().len() as u64 / 4));
         Some(protection)
     }
@@ -206,7 +231,15 @@ impl<'a> RawSnapshot<'a> {
     where
         'a: 'b,
     {
-        StoredValue { bytes, meter: self.meter }
+        StoredValue { meter: self.meter, ..StoredValue::uncounted(bytes) }
+    }
+
+    /// Like [`RawSnapshot::counted`], for a value that is in the tree or about to be.
+    pub fn stored<'b>(&self, value: &'b TreeValue) -> StoredValue<'b>
+    where
+        'a: 'b,
+    {
+        StoredValue { meter: self.meter, ..StoredValue::uncounted_value(value) }
     }
 
     /// Whether work that can continue later should stop, to stay clear of the cap.
@@ -254,7 +287,7 @@ impl<'a> Iterator for Reading<'_, 'a> {
         self.progress = next.map_or(Progress::All, |(key, _)| Progress::Through(key));
         let step = next.map_or(Work(0), |(key, _)| work::step(key));
         self.snapshot.count(step.plus(work::of_reading(self.entries.take_walk())));
-        next.map(|(key, entry)| (&key[1..], self.snapshot.counted(&entry.value)))
+        next.map(|(key, entry)| (&key[1..], self.snapshot.stored(&entry.value)))
     }
 }
 
@@ -275,7 +308,7 @@ impl Drop for Reading<'_, '_> {
 #[derive(Clone, Debug)]
 pub struct TreeChange {
     pub(super) key: Vec<u8>,
-    pub(super) previous: Option<Blob>,
+    pub(super) previous: Option<TreeValue>,
 }
 
 /// Read and write access to the service's data for one operation or timer expiry.
@@ -328,13 +361,13 @@ impl<'a> RawData<'a> {
     ///
     /// # Panics
     /// If the key exceeds [`MAX_KEY_BYTES`]. Services must refuse longer keys from clients.
-    pub fn put(&mut self, key: &[u8], value: impl Into<Blob>) -> Option<Blob> {
+    pub fn put(&mut self, key: &[u8], value: impl Into<TreeValue>) -> Option<TreeValue> {
         let entry = self.entry(value.into());
         self.replace(writable_key(key), Some(entry)).map(|previous| previous.value)
     }
 
     /// Deletes a key, and returns its value.
-    pub fn remove(&mut self, key: &[u8]) -> Option<Blob> {
+    pub fn remove(&mut self, key: &[u8]) -> Option<TreeValue> {
         self.replace(data_key(key), None).map(|previous| previous.value)
     }
 
@@ -346,9 +379,9 @@ impl<'a> RawData<'a> {
     pub fn replace_and_move(
         &mut self,
         key: &[u8],
-        value: Option<Blob>,
+        value: Option<TreeValue>,
         move_to: impl FnOnce() -> Vec<u8>,
-    ) -> Option<Blob> {
+    ) -> Option<TreeValue> {
         let entry = value.map(|value| self.entry(value));
         let mut previous = self.replace(writable_key(key), entry)?;
         let value = previous.value.clone();
@@ -361,7 +394,7 @@ impl<'a> RawData<'a> {
     pub fn start_timer(&mut self, timer: u64, span: Span) {
         let owner = timers::get(self.tree, timer).map_or(self.payer, |running| running.owner);
         let started = wire::encode(&Timer::new(owner, span, self.seq));
-        self.replace(timers::key_of(timer), Some(Entry::new(started.into(), self.seq)));
+        self.replace(timers::key_of(timer), Some(Entry::new(started, self.seq)));
     }
 
     /// Stops a timer.
@@ -406,8 +439,9 @@ impl<'a> RawData<'a> {
         RawData { tree: self.tree, changes: self.changes, ..*self }
     }
 
-    fn entry(&mut self, value: Blob) -> Entry {
-        Entry::with_known_hashes(value, self.seq, &mut self.known_hashes)
+    fn entry(&mut self, value: TreeValue) -> Entry {
+        value.use_known_hashes(&mut self.known_hashes);
+        Entry::new(value, self.seq)
     }
 
     /// Writes or removes a key of the tree. It counts last, so that a rollback knows the change.
@@ -439,6 +473,7 @@ impl<'a> RawData<'a> {
 mod tests {
     use super::*;
     use crate::namespace::{SESSIONS, SYSTEM};
+    use quorate_core::wire::Blob;
 
     fn keys(snapshot: &RawSnapshot<'_>, range: &KeyRange) -> Vec<Vec<u8>> {
         snapshot.range(range).map(|(key, _)| key.to_vec()).collect()
@@ -531,8 +566,8 @@ mod tests {
             data.reborrow().with_known_hashes(known).put(b"a", record.clone())
         });
         let entry = tree.get(&data_key(b"a")).expect("it was written");
-        assert!(entry.has_digest());
-        assert_eq!(entry.large_value_digest(), Entry::new(record, Seq(1)).large_value_digest());
+        assert!(entry.value.has_digest());
+        assert_eq!(entry.value.digest_if_large(), TreeValue::from(record).digest_if_large());
     }
 
     #[test]

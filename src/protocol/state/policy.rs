@@ -141,7 +141,7 @@ pub(super) fn entries_after(key: &[u8]) -> KeyRange {
 
 /// The policies that end after a key, in order.
 pub(super) fn ending_after(tree: &Tree, key: &[u8]) -> impl Iterator<Item = Protection> {
-    tree.range(&entries_after(key)).map(|(_, entry)| decode(&entry.value))
+    tree.range(&entries_after(key)).map(|(_, entry)| decode(&entry.value.whole()))
 }
 
 /// All policies, in the order of their prefixes.

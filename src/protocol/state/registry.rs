@@ -87,8 +87,8 @@ impl<'a> Registry<'a> {
     }
 
     /// Like [`State::system`](crate::State::system).
-    pub fn system(&self, name: &[u8]) -> Option<&Blob> {
-        self.tree.get(&system_key(name)).map(|entry| &entry.value)
+    pub fn system(&self, name: &[u8]) -> Option<Blob> {
+        self.tree.get(&system_key(name)).map(|entry| entry.value.to_blob())
     }
 
     /// Like [`State::set_system`](crate::State::set_system).
@@ -100,7 +100,7 @@ impl<'a> Registry<'a> {
     pub fn update_system(&mut self, prefix: &[u8], update: impl Fn(&Blob) -> Blob) {
         let before = Tree::clone(&self.tree);
         for (key, entry) in before.range(&KeyRange::prefix(&protocol_key(prefix))) {
-            self.tree.to_mut().put(key, update(&entry.value), self.at.seq);
+            self.tree.to_mut().put(key, update(&entry.value.to_blob()), self.at.seq);
         }
     }
 
@@ -127,14 +127,14 @@ impl<'a> Registry<'a> {
 
     /// The client with this name, even if it was revoked.
     pub fn find(&self, name: &[u8]) -> Option<(ClientId, ClientRecord)> {
-        let client = id_in(&self.tree.get(&clients::by_name(name))?.value);
+        let client = id_in(&self.tree.get(&clients::by_name(name))?.value.whole());
         Some((client, client_in(&self.tree, client)?))
     }
 
     /// The clients of an owner, revoked ones included.
     pub fn owned_by(&self, owner: &Owner) -> Vec<ClientId> {
         let entries = self.tree.range(&KeyRange::prefix(&clients::by_owner(owner)));
-        entries.map(|(_, entry)| id_in(&entry.value)).collect()
+        entries.map(|(_, entry)| id_in(&entry.value.whole())).collect()
     }
 
     /// Whether any client has a key, and so is not revoked.

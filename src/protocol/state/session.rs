@@ -93,12 +93,14 @@ impl Session {
     /// Loads the session of a process from the tree.
     pub(super) fn load(tree: &Tree, client: ClientId, process: ProcessId) -> Option<Session> {
         let entry = tree.get(&record_key(client, process))?;
-        Some(Session::of(client, decode(&entry.value)))
+        Some(Session::of(client, decode(&entry.value.whole())))
     }
 
     pub(super) fn load_all(tree: &Tree, client: ClientId) -> Vec<Session> {
         let all = KeyRange::prefix(&key_in(SESSIONS, &[&client.0.to_be_bytes(), &[RECORDS]]));
-        tree.range(&all).map(|(_, entry)| Session::of(client, decode(&entry.value))).collect()
+        tree.range(&all)
+            .map(|(_, entry)| Session::of(client, decode(&entry.value.whole())))
+            .collect()
     }
 
     pub(super) fn id(&self) -> SessionId {
@@ -196,7 +198,7 @@ impl Session {
         if let Some(kept) = self.unsaved.get(&number) {
             return Some(kept.clone());
         }
-        self.saved_entry(tree, number).map(|entry| decode(&entry.value))
+        self.saved_entry(tree, number).map(|entry| decode(&entry.value.whole()))
     }
 
     /// Whether every lower number was executed or acknowledged.

@@ -215,7 +215,7 @@ pub(super) fn remove_all(tree: &mut Tree, client: ClientId, seq: Seq) {
 }
 
 fn load_record(tree: &Tree, client: ClientId) -> ClientSessionsRecord {
-    tree.get(&client_key(client)).map(|entry| decode(&entry.value)).unwrap_or_default()
+    tree.get(&client_key(client)).map(|entry| decode(&entry.value.whole())).unwrap_or_default()
 }
 
 fn client_key(client: ClientId) -> Vec<u8> {

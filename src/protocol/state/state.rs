@@ -199,7 +199,7 @@ impl State {
     pub fn from_tree(service: Arc<dyn RawService>, tree: Tree) -> Result<State, NotAStateError> {
         let stored = tree.get(&system_key(LIMITS)).ok_or(NotAStateError)?;
         let limits: RequestLimits =
-            wire::decode(&stored.value, MAX_BYTES).map_err(|_| NotAStateError)?;
+            wire::decode(&stored.value.whole(), MAX_BYTES).map_err(|_| NotAStateError)?;
         Ok(State::with_tree(service, limits, tree))
     }
 
@@ -344,8 +344,8 @@ impl State {
     }
 
     /// The system entry with this name.
-    pub fn system(&self, name: &[u8]) -> Option<&Blob> {
-        self.tree.get(&system_key(name)).map(|entry| &entry.value)
+    pub fn system(&self, name: &[u8]) -> Option<Blob> {
+        self.tree.get(&system_key(name)).map(|entry| entry.value.to_blob())
     }
 
     /// Sets a system entry of the protocol.
@@ -406,14 +406,10 @@ impl State {
                 Some(outcome) => outcome,
                 None => {
                     // Without a result, an earlier operation has revoked the client.
-                    let result = self.apply_and_trace(
-                        at,
-                        request,
-                        number,
-                        operation,
-                        abridged.known_hashes(),
-                        protocol,
-                    );
+                    let result = operation.lend(|| {
+                        let known_hashes = abridged.known_hashes();
+                        self.apply_and_trace(at, request, number, operation, known_hashes, protocol)
+                    });
                     let Some(result) = result else { break };
                     let kept = Kept { operation: digest, seq: at.seq, time: at.time, result };
                     session.keep(number, kept.clone());

@@ -58,7 +58,7 @@ pub(super) fn stop(tree: &mut Tree, id: u64, seq: Seq) {
 
 /// A running timer.
 pub(super) fn get(tree: &Tree, id: u64) -> Option<Timer> {
-    tree.get(&key_of(id)).map(|entry| decode(&entry.value))
+    tree.get(&key_of(id)).map(|entry| decode(&entry.value.whole()))
 }
 
 /// The running timers that were started or reported after a number.
@@ -70,7 +70,7 @@ pub(super) fn changed_since(
     let entries = if let Some(seq) = seq { entries.changed_after(seq) } else { entries };
     entries.map(|(key, entry)| {
         let id = key.last_chunk().expect("a timer's entry ends with its number");
-        (u64::from_be_bytes(*id), decode(&entry.value))
+        (u64::from_be_bytes(*id), decode(&entry.value.whole()))
     })
 }
 

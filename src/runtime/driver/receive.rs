@@ -15,6 +15,7 @@ use crate::inbox::{Closed, Weight};
 use crate::{Server, Source};
 use bytes::Bytes;
 use quorate_core::types::{ClientId, Principal, ReplicaId, Span};
+use quorate_core::wire::{Blob, MIN_SHARED_BYTES};
 use quorate_message::{PeerMessage, Reject};
 use quorate_replica::{Input, Remote};
 use std::convert::Infallible;
@@ -147,9 +148,11 @@ impl Server {
         let principal = from.principal();
         self.budgets.charge(from, cost_of_message(bytes));
         let verifier = self.verifier();
-        let decode = move || match principal {
-            Principal::Replica(_) => verifier.decode_peer(&frame),
-            Principal::Client(_) => verifier.decode_client(&frame),
+        let decode = move || {
+            with_lent_buffer(frame, |frame| match principal {
+                Principal::Replica(_) => verifier.decode_peer(frame),
+                Principal::Client(_) => verifier.decode_client(frame),
+            })
         };
         let message = if bytes <= self.limits.inline_bytes {
             decode()?
@@ -195,5 +198,35 @@ impl Server {
             drop(done.send(result));
         }));
         result.await.expect("the work neither panics nor is aborted")
+    }
+}
+
+/// Decodes a frame. A large value that fills it keeps its buffer, and is not copied.
+fn with_lent_buffer<T>(frame: Bytes, decode: impl FnOnce(&[u8]) -> T) -> T {
+    // A frame that came in one piece shares its buffer with the next ones.
+    if frame.len() < MIN_SHARED_BYTES || !frame.is_unique() {
+        return decode(&frame);
+    }
+    let frame = Blob::from_buffer(frame.into());
+    frame.lend(|| decode(&frame))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn large_value_keeps_a_frames_buffer_unless_other_frames_are_in_it() {
+        let is_shared = |frame: Bytes| {
+            let received = frame.as_ptr();
+            with_lent_buffer(frame, |bytes| Blob::from(bytes)).as_ptr() == received
+        };
+        assert!(is_shared(vec![7; MIN_SHARED_BYTES].into()));
+
+        let two_frames = Bytes::from(vec![7; 2 * MIN_SHARED_BYTES]);
+        assert!(!is_shared(two_frames.slice(..MIN_SHARED_BYTES)));
+        let first_frame = two_frames.slice(..MIN_SHARED_BYTES);
+        drop(two_frames);
+        assert!(!is_shared(first_frame), "the buffer is still twice as large");
     }
 }

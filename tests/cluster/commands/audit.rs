@@ -592,7 +592,7 @@ fn signed_state_that_breaks_the_service_is_an_error() {
     // revision.
     let data = 0x02;
     let mut tree = recorder.solo.state_at(8).clone();
-    let mut summary = tree.get(&[data, 0x00]).expect("a summary").value.to_vec();
+    let mut summary = tree.get(&[data, 0x00]).expect("a summary").value.whole().to_vec();
     summary[8] = 1;
     tree.put(&[data, 0x00], summary.into(), Seq(8));
     tree.put(&[data, 0x03], "".into(), Seq(8));

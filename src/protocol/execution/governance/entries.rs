@@ -38,7 +38,7 @@ pub(super) fn decode<T: Wire>(value: &Blob) -> T {
 }
 
 pub(super) fn load<T: Wire>(registry: &Registry<'_>, name: &str) -> Option<T> {
-    registry.system(name.as_bytes()).map(decode)
+    registry.system(name.as_bytes()).map(|value| decode(&value))
 }
 
 pub(super) fn store(registry: &mut Registry<'_>, name: &str, value: &impl Encode) {
@@ -145,7 +145,7 @@ pub(super) fn keep_change(registry: &mut Registry<'_>, record: &ChangeRecord) {
 pub fn changes_after(state: &State, number: u64) -> Vec<ChangeRecord> {
     let mut kept: Vec<ChangeRecord> = (0..KEPT_CHANGES)
         .filter_map(|slot| state.system(change_entry(slot).as_bytes()))
-        .map(decode)
+        .map(|value| decode(&value))
         .collect();
     kept.retain(|record| record.applied.number > number);
     kept.sort_by_key(|record| record.applied.number);

@@ -49,7 +49,7 @@ pub(super) fn latest(registry: &Registry<'_>) -> Basis {
 
 /// The basis of a proposal that is written for this state.
 pub fn basis_of(state: &State) -> Basis {
-    decode(state.system(LATEST.as_bytes()).expect("the first state has a basis"))
+    decode(&state.system(LATEST.as_bytes()).expect("the first state has a basis"))
 }
 
 /// Makes all proposals so far stale that depend on one of these subjects, also those that were

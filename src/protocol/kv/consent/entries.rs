@@ -42,7 +42,7 @@ impl Header {
     }
 
     fn decode(snapshot: &RawSnapshot<'_>, value: StoredValue<'_>) -> Option<Header> {
-        let header: Header = wire::decode(value.read(), MAX_BYTES).ok()?;
+        let header: Header = wire::decode(&value.read(), MAX_BYTES).ok()?;
         let parties = header.request.protection.policy.parties().len();
         snapshot.count(ITEM.times(2 + (parties + header.keys.len() / 8) as u64));
         Some(header)
@@ -69,13 +69,13 @@ pub(super) fn headers_after<'v>(
 
 pub(super) fn edits(snapshot: &RawSnapshot<'_>, number: u64) -> Option<List<Edit>> {
     let edits: List<Edit> =
-        wire::decode(snapshot.get(&key_of(EDITS, number))?.read(), MAX_BYTES).ok()?;
+        wire::decode(&snapshot.get(&key_of(EDITS, number))?.read(), MAX_BYTES).ok()?;
     snapshot.count(ITEM.times(edits.len() as u64));
     Some(edits)
 }
 
 pub(super) fn last_number(snapshot: &RawSnapshot<'_>) -> u64 {
-    snapshot.get(&[LAST_NUMBER]).and_then(|value| wire::decode(value.read(), 8).ok()).unwrap_or(0)
+    snapshot.get(&[LAST_NUMBER]).and_then(|value| wire::decode(&value.read(), 8).ok()).unwrap_or(0)
 }
 
 /// Stores the edits of a new request, and uses up its number.

@@ -145,7 +145,7 @@ fn count_is_the_same_for_a_rebuilt_state_with_digests_and_other_sessions() {
 fn operation_that_is_stopped_at_any_access_has_no_effect() {
     let content = |tree: &Tree| -> Vec<(Vec<u8>, Blob)> {
         tree.range(&KeyRange::all())
-            .map(|(key, entry)| (key.to_vec(), entry.value.clone()))
+            .map(|(key, entry)| (key.to_vec(), entry.value.to_blob()))
             .collect()
     };
     let mut store = Solo::new();

@@ -49,7 +49,7 @@ impl Encoding {
             Encoding::Store => kv::proved_items(&KvOperation::get(key).to_bytes(), data)
                 .and_then(|(_, items)| items.first().map(Describe::describe)),
             Encoding::Bytes => data.get(key).map(|value| {
-                fields! { key: Blob::from(key), value: Blob::from(value.read()) }.describe()
+                fields! { key: Blob::from(key), value: Blob::from(&*value.read()) }.describe()
             }),
         };
         or_else(&found, "it does not exist")

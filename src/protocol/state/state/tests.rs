@@ -245,7 +245,7 @@ fn system_entries_affect_the_digest() {
     let mut state = journal();
     let before = state.digest();
     state.set_system(b"agreed time", Blob::from("7"), Seq(1));
-    assert_eq!(state.system(b"agreed time"), Some(&Blob::from("7")));
+    assert_eq!(state.system(b"agreed time"), Some(Blob::from("7")));
     assert_ne!(state.digest(), before);
     assert_eq!(stored_operations(&state), [""; 0], "the service does not see system entries");
 }
@@ -561,7 +561,7 @@ fn executed(executed: OperationOutcome) -> Kept {
 
 fn stored_values(state: &State) -> Vec<Blob> {
     let view = RawSnapshot::new(state.tree());
-    view.range(&KeyRange::all()).map(|(_, value)| value.read().into()).collect()
+    view.range(&KeyRange::all()).map(|(_, value)| value.read()[..].into()).collect()
 }
 
 fn stored_operations(state: &State) -> Vec<String> {

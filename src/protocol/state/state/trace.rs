@@ -6,6 +6,7 @@
 use super::State;
 use crate::clients::client_in;
 use crate::namespace::DATA;
+use crate::tree::TreeValue;
 use quorate_core::crypto::PublicKey;
 use quorate_core::types::{ClientId, RequestNumber, SessionId};
 use quorate_core::wire::Blob;
@@ -73,8 +74,8 @@ impl State {
         }
         let writes = before.into_iter().map(|(key, previous)| KeyWrite {
             key: key[1..].into(),
-            previous: previous.clone(),
-            value: self.tree.get(key).map(|entry| entry.value.clone()),
+            previous: previous.as_ref().map(TreeValue::to_blob),
+            value: self.tree.get(key).map(|entry| entry.value.to_blob()),
         });
         let writes =
             writes.filter(|write| write.previous.is_some() || write.value.is_some()).collect();

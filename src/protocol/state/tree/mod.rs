@@ -82,17 +82,20 @@ mod part;
 mod path;
 mod proof;
 mod range;
+mod value;
 
 pub use build::{InvalidEntries, Stamps};
 pub use diff::{TreeDifference, TreeDifferences};
 pub use download::{Accepted, DownloadProgress, PartError, TreeDownload};
+pub use node::Entry;
 pub(crate) use node::Walk;
-pub use node::{Entry, VALUE_HEAD_BYTES};
 pub use outline::InvalidShape;
 pub use part::Part;
 pub use path::{MAX_KEY_BYTES, Path};
 pub use proof::{Proof, ProofError};
 pub use range::{Entries, KeyRange};
+pub(crate) use value::join;
+pub use value::{TreeValue, VALUE_HEAD_BYTES};
 
 use node::{Branch, Node};
 use path::Step;
@@ -164,7 +167,7 @@ impl Tree {
     /// missing key.
     pub fn remove(&mut self, key: &[u8], changed: Seq) -> Option<Blob> {
         self.remove_counting(key, &mut Walk { seq: changed, ..Walk::default() })
-            .map(|entry| entry.value)
+            .map(|entry| entry.value.to_blob())
     }
 
     pub(crate) fn remove_counting(&mut self, key: &[u8], walk: &mut Walk) -> Option<Entry> {

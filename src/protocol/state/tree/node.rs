@@ -3,70 +3,27 @@
 //! A node's digest is stored in its slot. So a branch can be hashed without loading its children.
 
 use super::path::{Prefix, Step, Steps, common_nibbles};
-use quorate_core::marked::KnownHashes;
+use super::value::TreeValue;
 use quorate_core::types::{Digest, Seq};
-use quorate_core::wire::Blob;
 use smallvec::SmallVec;
 use std::cmp::Ordering;
 use std::hint::black_box;
 use std::mem;
 use std::sync::{Arc, OnceLock};
 
-/// From this size on, a value is hashed once, and stored once on disk, however many entries have
-/// it.
-const LARGE_VALUE_BYTES: usize = 1 << 10;
-
-/// The first bytes of a large value are hashed apart from the rest. A service that keeps exactly
-/// this much of its own before a client's value gets the hash of the rest for free (ID-8).
-pub const VALUE_HEAD_BYTES: usize = 36;
-
 /// A value and its stamp.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    pub value: Blob,
     /// The sequence number that last wrote the value.
     pub changed: Seq,
-    /// None for small values.
-    digest: Option<Arc<OnceLock<Digest>>>,
+    pub value: TreeValue,
 }
 
 impl Entry {
-    pub fn new(value: Blob, changed: Seq) -> Entry {
-        let digest = (value.len() >= LARGE_VALUE_BYTES).then(Arc::default);
-        Entry { value, changed, digest }
-    }
-
-    /// Like [`Entry::new`], but spares the hashing of a client's value that is hashed already.
-    pub(crate) fn with_known_hashes(value: Blob, changed: Seq, known: &mut KnownHashes) -> Entry {
-        let entry = Entry::new(value, changed);
-        if let Some(digest) = &entry.digest
-            && let (head, rest) = entry.value.split_at(VALUE_HEAD_BYTES)
-            && let Some(hash) = known.take(rest)
-        {
-            digest.get_or_init(|| large_value_digest(head, hash));
-        }
-        entry
-    }
-
-    /// Whether the value is large, and its digest is computed.
-    #[cfg(test)]
-    pub(crate) fn has_digest(&self) -> bool {
-        self.digest.as_ref().is_some_and(|digest| digest.get().is_some())
-    }
-
-    /// The digest of the value, if that is large.
-    pub fn large_value_digest(&self) -> Option<Digest> {
-        Some(*self.digest.as_ref()?.get_or_init(|| value_digest(&self.value)))
+    pub fn new(value: impl Into<TreeValue>, changed: Seq) -> Entry {
+        Entry { changed, value: value.into() }
     }
 }
-
-impl PartialEq for Entry {
-    fn eq(&self, other: &Entry) -> bool {
-        self.changed == other.changed && self.value == other.value
-    }
-}
-
-impl Eq for Entry {}
 
 /// The key of a leaf. Short keys are stored in the leaf, which avoids a pointer.
 pub(super) type Key = SmallVec<[u8; 24]>;
@@ -125,23 +82,8 @@ impl Walk {
     }
 }
 
-const VALUE_TAG: &[u8] = b"quorate tree value";
-const LARGE_VALUE_TAG: &[u8] = b"quorate tree large value";
 const LEAF_TAG: &[u8] = b"quorate tree leaf";
 const BRANCH_TAG: &[u8] = b"quorate tree branch";
-
-/// The digest of a value.
-pub(super) fn value_digest(value: &[u8]) -> Digest {
-    if value.len() < LARGE_VALUE_BYTES {
-        return Digest::of_parts(&[VALUE_TAG, value]);
-    }
-    let (head, rest) = value.split_at(VALUE_HEAD_BYTES);
-    large_value_digest(head, Digest::of(rest))
-}
-
-fn large_value_digest(head: &[u8], hash_of_rest: Digest) -> Digest {
-    Digest::of_parts(&[LARGE_VALUE_TAG, head, &hash_of_rest.0])
-}
 
 /// The digest of a leaf.
 pub(super) fn leaf_digest(key: &[u8], changed: Seq, value: Digest) -> Digest {
@@ -175,9 +117,7 @@ impl Leaf {
     }
 
     pub(super) fn digest(&self) -> Digest {
-        let Entry { value, changed, .. } = &self.entry;
-        let value = self.entry.large_value_digest().unwrap_or_else(|| value_digest(value));
-        leaf_digest(&self.key, *changed, value)
+        leaf_digest(&self.key, self.entry.changed, self.entry.value.digest())
     }
 }
 
@@ -519,7 +459,7 @@ const LEAVES_PER_GROUP: usize = 64;
 /// The leaves are scattered in memory. Loading many at once saves most of the waiting time.
 fn hash_leaves(leaves: &mut Vec<(&Slot, &Leaf)>) {
     for (_, leaf) in leaves.iter() {
-        let value = &leaf.entry.value;
+        let (_, value) = leaf.entry.value.parts();
         black_box((leaf.key.first().copied(), value.first().copied(), value.last().copied()));
     }
     for (slot, leaf) in leaves.drain(..) {

@@ -2,8 +2,9 @@
 //!
 //! The nodes are in preorder. The checks use no recursion, and memory proportional to the input.
 
-use super::node::{branch_digest, leaf_digest, value_digest};
+use super::node::{branch_digest, leaf_digest};
 use super::path::{MAX_KEY_BYTES, Path, Prefix, Step, Steps};
+use super::value::value_digest;
 use bincode::{Decode, Encode};
 use quorate_core::types::{Digest, Seq};
 use quorate_core::wire::Blob;

@@ -126,7 +126,7 @@ impl<'a> PartBuilder<'a> {
 impl Leaf {
     fn item(&self) -> Item {
         let key = Blob::from(&*self.key);
-        let value = self.entry.value.clone();
+        let value = self.entry.value.to_blob();
         Item::Leaf { key, changed: self.entry.changed, value }
     }
 }

@@ -1,6 +1,6 @@
 //! Proofs of the content of a range. They can be verified with the tree's digest alone.
 
-use super::node::{Branch, Node, Slot, value_digest};
+use super::node::{Branch, Node, Slot};
 use super::outline::{self, InvalidShape, Item};
 use super::path::Path;
 use super::range::KeyRange;
@@ -148,9 +148,9 @@ impl<'a> ProofBuilder<'a> {
                 let changed = leaf.entry.changed;
                 let value = &leaf.entry.value;
                 self.add(if self.range.contains(&key) {
-                    Item::Leaf { key, changed, value: value.clone() }
+                    Item::Leaf { key, changed, value: value.to_blob() }
                 } else {
-                    Item::LeafDigest { key, changed, value: value_digest(value) }
+                    Item::LeafDigest { key, changed, value: value.digest() }
                 });
             }
         }

@@ -86,13 +86,13 @@ impl Model {
     fn change(&mut self, change: &Change, changed: Seq) -> Option<Blob> {
         let (key, old) = match change {
             Change::Put(key, value) => {
-                let entry = Entry::new(value[..].into(), changed);
+                let entry = Entry::new(&value[..], changed);
                 (key, self.entries.insert(key.clone(), entry))
             }
             Change::Remove(key) => (key, Some(self.entries.remove(key)).filter(Option::is_some)?),
         };
         self.changes.push((key.clone(), changed));
-        old.map(|entry| entry.value)
+        old.map(|entry| entry.value.to_blob())
     }
 
     fn content(&self, range: &KeyRange) -> Content {
@@ -111,7 +111,7 @@ proptest! {
         for (next, stamp) in all.iter().zip(1..) {
             let old = match next {
                 Change::Put(key, value) => {
-                    tree.put(key, value[..].into(), Seq(stamp)).map(|old| old.value)
+                    tree.put(key, value[..].into(), Seq(stamp)).map(|old| old.value.to_blob())
                 }
                 Change::Remove(key) => tree.remove(key, Seq(stamp)),
             };
@@ -156,7 +156,7 @@ proptest! {
         }
         let mut emptied = Tree::new();
         for (key, entry) in content(&tree, &KeyRange::all()).into_iter().rev() {
-            emptied.put(&key, entry.value, Seq(7));
+            emptied.put(&key, entry.value.to_blob(), Seq(7));
         }
         if emptied.is_empty() && all.iter().any(|next| matches!(next, Change::Put(..))) {
             emptied.put(b"", Blob::default(), Seq(7));

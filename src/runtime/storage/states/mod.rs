@@ -109,8 +109,8 @@ struct Delta {
 
 impl Delta {
     fn note_change(&mut self, before: &Tree, key: &[u8], entry: Option<&Entry>) {
-        self.added.extend(entry.and_then(Entry::large_value_digest));
-        self.replaced.extend(before.get(key).and_then(Entry::large_value_digest));
+        self.added.extend(entry.and_then(|entry| entry.value.digest_if_large()));
+        self.replaced.extend(before.get(key).and_then(|entry| entry.value.digest_if_large()));
     }
 }
 
@@ -393,7 +393,7 @@ fn read_all(
     let mut last;
     (last, stored.rewrite) = snapshot::read(transaction, snapshot, &stamps, &large_values)?;
     for (_, entry) in last.iter().flat_map(|tree| tree.range(&KeyRange::all())) {
-        entry.large_value_digest().inspect(|digest| _ = stored.values.retain(digest));
+        entry.value.digest_if_large().inspect(|digest| _ = stored.values.retain(digest));
     }
     for (seq, digest) in digests {
         if seq > snapshot
@@ -580,7 +580,7 @@ fn write_delta(
         }
         row.push(key, entry);
         delta.note_change(before, key, entry);
-        large.extend(entry.filter(|entry| entry.large_value_digest().is_some()));
+        large.extend(entry.filter(|entry| entry.value.digest_if_large().is_some()));
     }
     values.add_all(target, large.into_iter())?;
     insert(number, &row)?;

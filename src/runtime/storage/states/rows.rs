@@ -28,7 +28,7 @@ impl Row {
     /// Whether the row has room for this key and entry.
     pub(super) fn has_room(&self, key: &[u8], entry: Option<&Entry>) -> bool {
         let value_bytes = |entry: &Entry| {
-            entry.large_value_digest().map_or(entry.value.len(), |digest| digest.0.len())
+            entry.value.digest_if_large().map_or(entry.value.len(), |digest| digest.0.len())
         };
         let more = HEAD_BYTES + key.len() + entry.map_or(0, value_bytes);
         self.is_empty() || self.bytes.len() + more <= MAX_BYTES
@@ -37,9 +37,9 @@ impl Row {
     pub(super) fn push(&mut self, key: &[u8], entry: Option<&Entry>) {
         let Some(entry) = entry else { return self.push_stored(key, &[]) };
         let stamp = entry.changed.0.to_le_bytes();
-        match entry.large_value_digest() {
+        match entry.value.digest_if_large() {
             Some(digest) => self.push_stored(key, &[&stamp, &[LARGE], &digest.0]),
-            None => self.push_stored(key, &[&stamp, &[SMALL], &entry.value]),
+            None => self.push_stored(key, &[&stamp, &[SMALL], &entry.value.whole()]),
         }
     }
 

@@ -10,9 +10,10 @@
 
 use super::packs::PackFiles;
 use super::{PACKS, StoreError};
-use quorate_core::types::{Digest, Seq};
+use quorate_core::types::Digest;
 use quorate_core::wire::Blob;
 use quorate_state::tree::Entry;
+use quorate_state::tree::TreeValue;
 use redb::{ReadTransaction, ReadableTable, WriteTransaction};
 use std::collections::{BTreeMap, HashMap, hash_map};
 
@@ -125,7 +126,7 @@ impl Values {
         entries: impl Iterator<Item = &'a Entry>,
     ) -> Result<(), StoreError> {
         let mut large: Vec<(Digest, &Entry)> =
-            entries.filter_map(|entry| Some((entry.large_value_digest()?, entry))).collect();
+            entries.filter_map(|entry| Some((entry.value.digest_if_large()?, entry))).collect();
 
         // A history is deleted from its oldest end. In the order of keys, each pack would lose a
         // few values at a time, and we would have to append the others again.
@@ -154,12 +155,13 @@ impl Values {
         &mut self,
         target: &mut Target,
         digest: Digest,
-        value: &[u8],
+        value: &TreeValue,
         references: u32,
     ) -> Result<(), StoreError> {
         let length = value.len() as u32;
         let bytes = HEAD_BYTES as u32 + length;
-        for part in &[&digest.0[..], &length.to_le_bytes(), value] {
+        let (head, rest) = value.parts();
+        for part in [&digest.0[..], &length.to_le_bytes(), head, rest] {
             self.content.extend_from_slice(part);
         }
         let open = target.packs.next();
@@ -223,13 +225,14 @@ impl Values {
             let Some(place) = self.places.get(&digest).filter(|place| place.pack == pack) else {
                 continue;
             };
+            let value = TreeValue::from(value);
             // We would find the damage at the next start, but it is better repaired while the
             // other replicas run.
-            if Entry::new(value.into(), Seq::GENESIS).large_value_digest() != Some(digest) {
+            if value.digest_if_large() != Some(digest) {
                 return Err(INVALID_PACK);
             }
             moved += u64::from(place.bytes);
-            self.append(target, digest, value, place.references)?;
+            self.append(target, digest, &value, place.references)?;
         }
         Ok(moved)
     }

@@ -10,7 +10,10 @@ const LIMIT: usize = 1 << 20;
 type ProvedEntries = Vec<(Blob, Blob, Seq)>;
 
 fn expected_entries(content: Content) -> ProvedEntries {
-    content.into_iter().map(|(key, entry)| (key.into(), entry.value, entry.changed)).collect()
+    content
+        .into_iter()
+        .map(|(key, entry)| (key.into(), entry.value.to_blob(), entry.changed))
+        .collect()
 }
 
 fn sample_tree() -> Tree {
@@ -141,7 +144,7 @@ fn refuses_proof_that_omits_part_of_range() {
         match item {
             Item::Hidden(_) | Item::LeafDigest { .. } => continue,
             Item::Leaf { key, changed, value } => {
-                let value = node::value_digest(value);
+                let value = value::value_digest(value);
                 let neighbour = Item::LeafDigest { key: key.clone(), changed: *changed, value };
                 items[index] = neighbour;
                 let proof = proof_of(items.clone());
