@@ -304,11 +304,6 @@ impl RateLimit {
         self.paid_at = self.paid_at.max(now).plus(cost);
     }
 
-    /// Takes back a charge of `cost`.
-    pub fn refund(&mut self, cost: Span) {
-        self.paid_at = Instant(self.paid_at.0.saturating_sub(cost.0));
-    }
-
     /// Charges `cost` if the reserve allows it. Returns whether it did.
     pub fn try_charge(&mut self, now: Instant, cost: Span, reserve: Span) -> bool {
         let charged = RateLimit { paid_at: self.paid_at.max(now).plus(cost) };

@@ -3,8 +3,8 @@
 //! Each recipient, a replica or one process of a client, has a bounded queue. Every second answer
 //! goes to a replica, so that many clients cannot delay a replica that catches up. Within both
 //! groups, recipients take turns. The worker makes one answer at a time and charges its cost to the
-//! recipient's budget. A recipient that is over its budget, or reads too slowly, waits while the
-//! others are served.
+//! recipient's budget. The answers of a recipient beyond its budget are made on the spare thread
+//! instead (LI-2). A recipient that reads too slowly waits while the others are served.
 //!
 //! The pages of a process's watches count as another recipient. So its other answers, such as the
 //! confirmations without which it accepts no lease renewal, never wait behind them.
@@ -16,7 +16,7 @@ use quorate_core::sync::Mutex;
 use quorate_core::types::{Instant, Span};
 use quorate_replica::{DeferredAnswer, Outgoing, Remote};
 use std::collections::{BTreeMap, VecDeque};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, oneshot};
 
 /// Answers that may wait for each process, even if its siblings have used up the limit of their
 /// client.
@@ -32,6 +32,20 @@ const RETRY_INTERVAL: Span = Span::milliseconds(5);
 pub(crate) struct Answers {
     queues: Mutex<Queues<DeferredAnswer>>,
     filled: Notify,
+}
+
+/// An answer that the spare thread is making. Its recipient gets no other one meanwhile, because a
+/// marker must follow all earlier answers (TR-2).
+struct SpareAnswer {
+    to: Recipient,
+    messages: oneshot::Receiver<Vec<Outgoing>>,
+}
+
+/// What the worker does next.
+enum Job {
+    Make(Recipient, DeferredAnswer),
+    /// Sends what the spare thread has made.
+    Send(Vec<Outgoing>),
 }
 
 /// Who has a queue of answers.
@@ -87,49 +101,97 @@ impl Server {
     ///
     /// `on_send` is like [`Host::on_send`](crate::Host::on_send).
     pub async fn run_answers(&self, on_send: impl Fn(Outgoing, &mut dyn FnMut(Outgoing))) {
-        loop {
-            let (to, answer) = self.next_answer().await;
-            if matches!(to.remote, Remote::Client(id) if !self.outboxes.is_connected(id)) {
-                continue;
-            }
-            let began = self.platform.cpu_time();
-            let mut sent = 0;
-            let (work, messages) = answer.make_counted();
+        let send = |messages: Vec<Outgoing>| {
+            let mut bytes = 0;
             for message in messages {
-                on_send(message, &mut |message| sent += self.outboxes.send(message));
+                on_send(message, &mut |message| bytes += self.outboxes.send(message));
             }
-            let time = self.platform.cpu_time().minus(began);
-            let cost = time.plus(cost_of_message(sent)).max(work.time());
-            self.budgets.charge(to.budget(), cost);
-            self.platform.spend(cost).await;
-        }
-    }
-
-    /// Waits for an answer whose recipient is ready.
-    async fn next_answer(&self) -> (Recipient, DeferredAnswer) {
-        let Answers { queues, filled } = &self.answers;
+            bytes
+        };
+        let mut spare = None;
         loop {
-            let old = queues.lock().take_old(self.platform.now().instant);
-            // Old answers are freed without the lock, which the event loop needs.
-            drop(old);
-            if let Some(next) = queues.lock().take(|to| self.is_ready(to)) {
-                return next;
-            }
-            if queues.lock().turns.is_empty() {
-                filled.notified().await;
-            } else {
-                tokio::select! {
-                    biased;
-                    () = filled.notified() => {}
-                    () = self.platform.sleep(RETRY_INTERVAL) => {}
+            match self.next_job(&mut spare).await {
+                Job::Make(to, _) if self.has_left(to) => {}
+                Job::Make(to, answer) => {
+                    let began = self.platform.cpu_time();
+                    let (work, messages) = answer.make_counted();
+                    let sent = send(messages);
+                    let time = self.platform.cpu_time().minus(began);
+                    let cost = time.plus(cost_of_message(sent)).max(work.time());
+                    self.budgets.charge_budget(to.budget(), cost);
+                    self.platform.spend(cost).await;
+                }
+                Job::Send(messages) => {
+                    let sent = send(messages);
+                    self.platform.spend(cost_of_message(sent)).await;
                 }
             }
         }
     }
 
-    /// Whether a recipient is within its budget and reads fast enough.
-    fn is_ready(&self, to: Recipient) -> bool {
-        !self.outboxes.is_busy(to.remote) && self.budgets.excess(to.budget()).is_zero()
+    /// Waits for the worker's next job, and keeps the spare thread busy meanwhile.
+    async fn next_job(&self, spare: &mut Option<SpareAnswer>) -> Job {
+        let Answers { queues, filled } = &self.answers;
+        loop {
+            let old = queues.lock().take_old(self.platform.now().instant);
+            // Old answers are freed without the lock, which the event loop needs.
+            drop(old);
+
+            if spare.is_none() {
+                *spare = self.start_spare_answer();
+            }
+            let in_spare_time = spare.as_ref().map(|spare| spare.to);
+            let is_ready = |to: Recipient| {
+                Some(to) != in_spare_time && self.is_reading(to) && self.is_within_budget(to)
+            };
+            let is_made = spare.as_ref().is_some_and(|spare| !spare.messages.is_empty());
+            if !is_made && let Some((to, answer)) = queues.lock().take(is_ready) {
+                return Job::Make(to, answer);
+            }
+
+            let made = async {
+                let Some(spare) = spare.as_mut() else { return std::future::pending().await };
+                (&mut spare.messages).await.expect("making an answer does not panic")
+            };
+            let has_waiting = !queues.lock().turns.is_empty();
+            tokio::select! {
+                biased;
+                messages = made => {
+                    *spare = None;
+                    return Job::Send(messages);
+                }
+                () = filled.notified() => {}
+                () = async { self.platform.sleep(RETRY_INTERVAL).await }, if has_waiting => {}
+            }
+        }
+    }
+
+    /// Gives the spare thread, if it is free, an answer for a recipient beyond its budget.
+    fn start_spare_answer(&self) -> Option<SpareAnswer> {
+        let permit = self.budgets.try_spare_thread()?;
+        let needs_spare_time =
+            |to: Recipient| !self.is_within_budget(to) && self.is_reading(to) && !self.has_left(to);
+        let (to, answer) = self.answers.queues.lock().take(needs_spare_time)?;
+        let (done, messages) = oneshot::channel();
+        self.platform.spawn_spare(Box::new(move || {
+            let (_, messages) = answer.make_counted();
+            drop(permit);
+            drop(done.send(messages));
+        }));
+        Some(SpareAnswer { to, messages })
+    }
+
+    fn has_left(&self, to: Recipient) -> bool {
+        matches!(to.remote, Remote::Client(process) if !self.outboxes.is_connected(process))
+    }
+
+    /// Whether a recipient reads fast enough.
+    fn is_reading(&self, to: Recipient) -> bool {
+        !self.outboxes.is_busy(to.remote)
+    }
+
+    fn is_within_budget(&self, to: Recipient) -> bool {
+        self.budgets.excess(to.budget()).is_zero()
     }
 }
 

@@ -6,15 +6,21 @@
 //! measured.
 //!
 //! Each sender regains a fixed share of one core. Its reserve covers the most work that a
-//! correct sender may cause at once ([`Reserves`]). A sender that is over its budget must wait,
-//! before its next message is handled or its next answer is made.
+//! correct sender may cause at once ([`Reserves`]).
 //!
-//! While the event loop is idle, senders over their budget may do short work all the same
-//! ([`IDLE_GRANT`]).
+//! The budget decides who goes first, and is no cap: nobody should wait while the replica is idle.
+//! A sender beyond its budget gets *spare time*, which is not charged.
+//!
+//! | its work | runs |
+//! | --- | --- |
+//! | short | when the event loop is idle, a little each time ([`IDLE_GRANT`]) |
+//! | long, and its answers | on one thread of low priority, which all such senders share |
+//!
+//! If there is no spare time, it goes on as soon as its budget has recovered.
 //!
 //! Requests that a replica relays have a budget of their own. So clients cannot use up the budget
-//! for the replica's votes. So do the pages of a client's watches, which must not use up the budget
-//! for its lease renewals.
+//! for the replica's votes. That budget is a cap. The pages of a client's watches have their own,
+//! too, so that they cannot use up the budget for its lease renewals.
 //!
 //! Correct senders never send a bad signature. It ends the connections of its sender and costs
 //! [`PENALTY`], which delays the sender's next connection.
@@ -22,7 +28,7 @@
 use crate::Platform;
 use crate::inbox::Source;
 use quorate_core::sync::Mutex;
-use quorate_core::types::{Committee, Principal, RateLimit, Span};
+use quorate_core::types::{Committee, Instant, Principal, RateLimit, Span};
 use quorate_message::Parameters;
 use quorate_state::work::CLIENT_SHARE;
 use std::collections::BTreeMap;
@@ -33,7 +39,7 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 /// A replica may use one fourth of a core. The requests that it relays have the share of a client.
 const REPLICA_SHARE: u64 = 4;
 
-/// Extra CPU time for one sender, each time the event loop becomes idle.
+/// The short work that one sender beyond its budget may cause, each time the event loop becomes idle.
 const IDLE_GRANT: Span = Span::microseconds(500);
 
 /// CPU time charged for a bad signature, after the sender's reserve is used up.
@@ -105,6 +111,10 @@ impl Reserves {
 /// The budget of one sender.
 struct Account {
     used: RateLimit,
+    /// What is left of its last [`IDLE_GRANT`].
+    granted: Span,
+    /// The end of its penalty, in which it gets no spare time either.
+    silenced_until: Instant,
     /// Notified of each bad signature.
     bad_signatures: watch::Sender<()>,
     /// Allows one piece of long work at a time.
@@ -118,6 +128,8 @@ pub(crate) struct Budgets {
     accounts: Mutex<BTreeMap<Source, Account>>,
     /// Wakes one sender that waits, when the event loop becomes idle.
     idle: Notify,
+    /// Allows one piece of work at a time on the spare thread.
+    spare_thread: Arc<Semaphore>,
 }
 
 impl Budgets {
@@ -131,6 +143,7 @@ impl Budgets {
             reserves: Mutex::new(Reserves::of(parameters, committee)),
             accounts: Default::default(),
             idle: Default::default(),
+            spare_thread: Arc::new(Semaphore::new(1)),
         }
     }
 
@@ -143,8 +156,17 @@ impl Budgets {
         *self.reserves.lock()
     }
 
-    /// Charges a sender for some work.
+    /// Charges a sender for short work. Beyond its budget, that uses up its grant of idle time.
     pub(crate) fn charge(&self, source: Source, cost: Span) {
+        if self.excess(source).is_zero() || matches!(source, Source::Relayed(_)) {
+            self.charge_budget(source, cost);
+        } else {
+            self.with(source, |account| account.granted = account.granted.minus(cost));
+        }
+    }
+
+    /// Charges a sender for work that it began within its budget.
+    pub(crate) fn charge_budget(&self, source: Source, cost: Span) {
         let now = self.platform.now().instant;
         let cost = cost.times(regain_factor(source));
         self.with(source, |account| account.used.charge(now, cost));
@@ -154,7 +176,7 @@ impl Budgets {
     pub(crate) fn measure<T>(&self, source: Source, work: impl FnOnce() -> T) -> T {
         let before = self.platform.cpu_time();
         let done = work();
-        self.charge(source, self.platform.cpu_time().minus(before));
+        self.charge_budget(source, self.platform.cpu_time().minus(before));
         done
     }
 
@@ -166,28 +188,49 @@ impl Budgets {
         excess.into()
     }
 
-    /// Waits until a sender is within its budget. If it is over by at most [`IDLE_GRANT`], an idle
-    /// event loop ends the wait.
-    pub(crate) async fn wait_within_budget(&self, source: Source) {
-        let grant = IDLE_GRANT.times(regain_factor(source));
+    /// Waits until a sender may cause short work: within its budget, or in idle time.
+    pub(crate) async fn wait_for_turn(&self, source: Source) {
         loop {
             let excess = self.excess(source);
             if excess.is_zero() {
                 return;
             }
-            let unpaid = excess.saturating_sub(grant.into());
-            if !unpaid.is_zero() {
-                self.platform.sleep(unpaid.into()).await;
+            let now = self.platform.now().instant;
+            let penalty = self.with(source, |account| account.silenced_until.since(now));
+            if penalty > Span::ZERO {
+                self.platform.sleep(penalty).await;
                 continue;
+            }
+            if self.with(source, |account| account.granted > Span::ZERO) {
+                return;
             }
             tokio::select! {
                 biased;
                 () = self.platform.sleep(excess.into()) => {}
                 () = self.idle.notified() => {
-                    self.with(source, |account| account.used.refund(grant));
+                    self.with(source, |account| account.granted = IDLE_GRANT);
                 }
             }
         }
+    }
+
+    /// Waits until a sender may cause long work. Returns a permit for the spare thread if it got
+    /// that first, and none if it is within its budget.
+    pub(crate) async fn wait_for_thread(&self, source: Source) -> Option<OwnedSemaphorePermit> {
+        let excess = self.excess(source);
+        if excess.is_zero() {
+            return None;
+        }
+        tokio::select! {
+            biased;
+            permit = Arc::clone(&self.spare_thread).acquire_owned() => permit.ok(),
+            () = self.platform.sleep(excess.into()) => None,
+        }
+    }
+
+    /// A permit for the spare thread, if nobody uses it or waits for it.
+    pub(crate) fn try_spare_thread(&self) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.spare_thread).try_acquire_owned().ok()
     }
 
     /// Lets the sender that has waited longest continue. Called when the event loop is idle.
@@ -203,6 +246,7 @@ impl Budgets {
         self.with(source, |account| {
             let left = reserve.minus(account.used.excess(now, Span::ZERO));
             account.used.charge(now, left.plus(PENALTY));
+            account.silenced_until = now.plus(account.used.excess(now, reserve));
             account.bad_signatures.send_replace(());
         });
     }
@@ -231,6 +275,8 @@ impl Budgets {
     fn with<T>(&self, source: Source, operation: impl FnOnce(&mut Account) -> T) -> T {
         let account = || Account {
             used: RateLimit::default(),
+            granted: Span::ZERO,
+            silenced_until: Instant::default(),
             bad_signatures: watch::Sender::new(()),
             long_work: Arc::new(Semaphore::new(1)),
         };
@@ -249,9 +295,10 @@ fn regain_factor(source: Source) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_core::types::{ClientId, Instant, ReplicaId, Timestamp};
+    use quorate_core::types::{ClientId, ReplicaId, Timestamp};
     use quorate_replica::Now;
-    use tokio::time::timeout;
+    use std::pin::pin;
+    use std::task::{Context, Waker};
 
     const PEER: Source = Source::Peer(ReplicaId(1));
     const CLIENT: Source = Source::Client(ClientId(0));
@@ -329,22 +376,44 @@ mod tests {
         }
     }
 
-    #[tokio::test]
-    async fn sender_over_its_budget_continues_while_event_loop_is_idle() {
+    fn is_ready(wait: impl Future) -> bool {
+        pin!(wait).poll(&mut Context::from_waker(Waker::noop())).is_ready()
+    }
+
+    /// LI-2
+    #[test]
+    fn sender_far_beyond_its_budget_goes_on_whenever_the_event_loop_is_idle() {
         let budgets = budgets();
-        budgets.charge(CLIENT, budgets.reserves().client);
-        let granted = async {
-            for _ in 0..25_000 {
-                budgets.charge(CLIENT, IDLE_GRANT);
-                budgets.grant_idle_time();
-                budgets.wait_within_budget(CLIENT).await;
-            }
-        };
-        assert!(timeout(Duration::from_secs(50), granted).await.is_ok());
-        budgets.charge(PEER, Span::seconds(100));
+        budgets.charge(CLIENT, Span::seconds(100));
+        let excess = budgets.excess(CLIENT);
+        for _ in 0..3 {
+            assert!(!is_ready(budgets.wait_for_turn(CLIENT)));
+            budgets.grant_idle_time();
+            assert!(is_ready(budgets.wait_for_turn(CLIENT)));
+            budgets.charge(CLIENT, cost_of_message(2 << 20));
+        }
+        assert_eq!(budgets.excess(CLIENT), excess, "idle time is free");
+    }
+
+    /// LI-2
+    #[test]
+    fn senders_beyond_their_budgets_share_one_thread() {
+        let budgets = budgets();
+        budgets.charge(CLIENT, Span::seconds(100));
+        let in_use = budgets.try_spare_thread().expect("it is free");
+        assert!(!is_ready(budgets.wait_for_thread(CLIENT)));
+        assert!(is_ready(budgets.wait_for_thread(PEER)), "it is within its budget");
+        drop(in_use);
+        assert!(is_ready(budgets.wait_for_thread(CLIENT)));
+    }
+
+    /// LI-4
+    #[test]
+    fn idle_time_does_not_shorten_a_penalty() {
+        let budgets = budgets();
+        budgets.punish_bad_signature(Principal::Client(ClientId(0)));
         budgets.grant_idle_time();
-        let within = timeout(Duration::from_millis(10), budgets.wait_within_budget(PEER));
-        assert!(within.await.is_err(), "it is over by more than a grant");
+        assert!(!is_ready(budgets.wait_for_turn(CLIENT)));
     }
 
     #[tokio::test]

@@ -24,6 +24,11 @@ pub trait Platform: Send + Sync {
     /// Runs work on another thread.
     fn spawn_blocking(&self, work: Box<dyn FnOnce() + Send>);
 
+    /// Runs work on a thread that yields to all others (LI-2). It gets one piece at a time.
+    fn spawn_spare(&self, work: Box<dyn FnOnce() + Send>) {
+        self.spawn_blocking(work);
+    }
+
     /// Counts a message that was rejected before it reached the replica.
     fn count_rejected(&self, _from: Principal, _reject: Reject) {}
 

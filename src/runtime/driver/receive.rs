@@ -3,7 +3,7 @@
 //!
 //! The event loop checks the signatures of all waiting messages together. Large messages, and those
 //! with many signatures, are checked here, on other threads. Each message is charged to its
-//! sender's budget first; a sender over its budget must wait.
+//! sender's budget first; a sender beyond its budget gets only spare time.
 //!
 //! The connection decides how a message is decoded: as a replica's, or as a client's. A message
 //! that cannot be decoded, or has a bad signature, ends the connection. Other rejected messages are
@@ -66,11 +66,10 @@ impl Server {
         reason
     }
 
-    /// Charges for the system calls that read a frame, and waits until the sender is within its
-    /// budget.
+    /// Charges for the system calls that read a frame, and waits for the sender's turn.
     pub async fn admit(&self, from: Principal, reads: usize) {
         self.budgets.charge(from.into(), Span(reads as u64));
-        self.budgets.wait_within_budget(from.into()).await;
+        self.budgets.wait_for_turn(from.into()).await;
     }
 
     /// Charges a client for a frame that the node handles itself.
@@ -182,7 +181,7 @@ impl Server {
         Ok((Event::Input(input_of(sender, verified)), Weight { bytes, work: cost_of_message(0) }))
     }
 
-    /// Runs work on another thread and charges the sender for it. At most one piece of work runs
+    /// Runs work on another thread and charges the sender for it, or else in spare time. At most one piece of work runs
     /// for each sender, even if the sender reconnects.
     async fn run_long_work<T: Send + 'static>(
         &self,
@@ -191,12 +190,20 @@ impl Server {
     ) -> T {
         let budgets = Arc::clone(&self.budgets);
         let permit = budgets.long_work_permit(from).await;
+        let spare_thread = budgets.wait_for_thread(from).await;
+        let is_spare = spare_thread.is_some();
         let (done, result) = oneshot::channel();
-        self.platform.spawn_blocking(Box::new(move || {
-            let result = budgets.measure(from, work);
+        let run = Box::new(move || {
+            let result = if is_spare { work() } else { budgets.measure(from, work) };
+            drop(spare_thread);
             drop(permit);
             drop(done.send(result));
-        }));
+        });
+        if is_spare {
+            self.platform.spawn_spare(run);
+        } else {
+            self.platform.spawn_blocking(run);
+        }
         result.await.expect("the work neither panics nor is aborted")
     }
 }

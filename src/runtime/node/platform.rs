@@ -9,13 +9,40 @@ use quorate_driver::{Platform, Sleep};
 use quorate_message::Reject;
 use quorate_replica::Now;
 use rustix::time::{ClockId, clock_gettime};
-use std::sync::Arc;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
 pub(super) struct System {
     pub(super) clock: Clock,
     pub(super) metrics: Arc<Metrics>,
+    pub(super) spare_thread: SpareThread,
+}
+
+/// The niceness of the spare thread. Beside a busy thread, it gets a tenth of a core. With much
+/// less, a sender would wait longer for work that it has begun there than for its budget.
+const SPARE_NICENESS: i32 = 10;
+
+/// The thread for the work of senders beyond their budgets (LI-2). It ends when this is dropped.
+pub(super) struct SpareThread(mpsc::Sender<Box<dyn FnOnce() + Send>>);
+
+impl SpareThread {
+    pub(super) fn start(name: String) -> Result<SpareThread, NodeError> {
+        let (sender, pieces) = mpsc::channel::<Box<dyn FnOnce() + Send>>();
+        let run = move || {
+            // On Linux, this affects only the calling thread. Without it, the work is still limited
+            // to one thread.
+            #[cfg(target_os = "linux")]
+            let _ = rustix::process::nice(SPARE_NICENESS);
+            for work in pieces {
+                // Whoever waits for the result notices a panic, as with any other thread's work.
+                let _ = catch_unwind(AssertUnwindSafe(work));
+            }
+        };
+        std::thread::Builder::new().name(name).spawn(run).map_err(thread_error)?;
+        Ok(SpareThread(sender))
+    }
 }
 
 impl Platform for System {
@@ -38,6 +65,10 @@ impl Platform for System {
 
     fn spawn_blocking(&self, work: Box<dyn FnOnce() + Send>) {
         tokio::task::spawn_blocking(work);
+    }
+
+    fn spawn_spare(&self, work: Box<dyn FnOnce() + Send>) {
+        self.spare_thread.0.send(work).expect("the thread runs while it has a sender");
     }
 
     fn count_rejected(&self, from: Principal, reject: Reject) {

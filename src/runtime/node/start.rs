@@ -11,7 +11,7 @@ use super::incidents::Incidents;
 use super::interceptor::Interceptor;
 use super::metrics::Metrics;
 use super::monitor::Monitor;
-use super::platform::{System, start_worker};
+use super::platform::{SpareThread, System, start_worker};
 use super::recorder::Recorder;
 use super::report;
 use super::{Node, NodeBuilder, NodeError, Published, admin};
@@ -127,7 +127,8 @@ async fn assemble(
 
     let clock = Clock::start().ahead_by(options.clock_ahead);
     let metrics = Arc::new(Metrics::new(Arc::clone(endpoint.directory())));
-    let platform = Arc::new(System { clock, metrics: Arc::clone(&metrics) });
+    let spare_thread = SpareThread::start(format!("spare {id}"))?;
+    let platform = Arc::new(System { clock, metrics: Arc::clone(&metrics), spare_thread });
     let server = Server::new(
         platform,
         &Ed25519,
