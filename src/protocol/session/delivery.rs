@@ -15,6 +15,11 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Maximum wait before all replicas are asked, in multiples of the retry interval.
 const MAX_RETRY_FACTOR: u64 = 4;
 
+/// A small request goes to all replicas after this many usual latencies, but not before this part
+/// of the retry interval.
+const EARLY_RETRY_LATENCIES: u64 = 4;
+const EARLY_RETRY_DIVISOR: u64 = 5;
+
 /// While a large request is on its way, the primary is pinged this many times per retry interval.
 const PINGS_PER_INTERVAL: u64 = 3;
 
@@ -143,6 +148,9 @@ impl Delivery {
         let copies = BTreeMap::new();
         let mut sent =
             Sent { request, bytes, copies, asked: now, retry_at: now.plus(pause), pause };
+        if !sent.is_large() {
+            sent.retry_at = now.plus(self.first_retry_delay());
+        }
         if self.is_primary_down {
             sent.send_to(now, &self.all(), self.members, out);
         } else {
@@ -277,6 +285,19 @@ impl Delivery {
         let ClientSettings { retry_interval, max_retry_interval, .. } = self.settings;
         let limit = retry_interval.times(MAX_RETRY_FACTOR).min(max_retry_interval);
         self.latency.average().times(2).min(limit).max(retry_interval)
+    }
+
+    /// Like [`Self::retry_delay`], for the first copies of a small request.
+    ///
+    /// The backups' timers start only with these copies, so this delay adds to every outage of a
+    /// primary. In a cluster that usually answers at once, there is no reason to wait long.
+    fn first_retry_delay(&self) -> Span {
+        let latency = self.latency.average();
+        if latency == Span::ZERO {
+            return self.retry_delay();
+        }
+        let shortest = Span(self.settings.retry_interval.0 / EARLY_RETRY_DIVISOR);
+        latency.times(EARLY_RETRY_LATENCIES).max(shortest).min(self.retry_delay())
     }
 
     fn all(&self) -> Vec<ReplicaId> {
