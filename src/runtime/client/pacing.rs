@@ -19,6 +19,11 @@ pub(super) const MAX_BUNDLES: usize = 16;
 /// Time between two overlapping bundles if nothing queues up in the cluster.
 const MIN_SPACING: Span = Span::milliseconds(8);
 
+/// The same in a cluster whose bundles take at least [`DISTANT_LATENCY`]. Its replicas mostly wait
+/// for the network, so further rounds of votes cost little, and each caller waits half a spacing.
+const MIN_DISTANT_SPACING: Span = Span::milliseconds(4);
+const DISTANT_LATENCY: Span = Span::milliseconds(25);
+
 /// Maximum time between two overlapping bundles.
 const MAX_SPACING: Span = Span::milliseconds(25);
 
@@ -67,7 +72,9 @@ impl Pacing {
 
     /// When a bundle that is not full may be sent, if no other event comes first.
     pub(super) fn due(&self, in_progress: usize) -> Instant {
-        let spacing = MIN_SPACING.plus(self.queueing).min(MAX_SPACING);
+        let is_distant = self.min_latency >= Some(DISTANT_LATENCY);
+        let min_spacing = if is_distant { MIN_DISTANT_SPACING } else { MIN_SPACING };
+        let spacing = min_spacing.plus(self.queueing).min(MAX_SPACING);
         let spaced = (in_progress > 0).then(|| self.last_sent.plus(spacing));
         let gathered = (self.absent_callers > 0)
             .then(|| self.gather_until.min(self.last_event.plus(MAX_SILENCE)));
