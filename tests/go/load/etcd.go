@@ -22,7 +22,6 @@ type etcdClient struct {
 }
 
 const (
-	prefix = "bench/"
 	// etcd allows 128 operations in a transaction.
 	putsPerTransaction = 100
 	transactionBytes   = 256 << 10
@@ -35,7 +34,11 @@ const (
 )
 
 // Updates start with absent keys in every run, so that runs against the same cluster are alike.
-var updatePrefix = fmt.Sprintf("%s%d/", prefix, os.Getpid())
+func updatePrefix() string {
+	return fmt.Sprintf("%s%d/", *prefix, process)
+}
+
+var process = os.Getpid()
 
 func keyName(prefix string, number int) string {
 	return fmt.Sprintf("%s%08d", prefix, number)
@@ -45,7 +48,7 @@ func keyName(prefix string, number int) string {
 func dialEtcd() (*clientv3.Client, error) {
 	connection, err := clientv3.New(clientv3.Config{Endpoints: []string{*server}, DialTimeout: requestTimeout})
 	if err == nil {
-		_, err = connection.Get(context.Background(), keyName(prefix, 0))
+		_, err = connection.Get(context.Background(), keyName(*prefix, 0))
 	}
 	return connection, err
 }
@@ -85,7 +88,7 @@ func (c *etcdClient) prepare() error {
 
 func (c *etcdClient) addWatches(connection *clientv3.Client, count int) error {
 	for i := 0; i < count; i++ {
-		watch := connection.Watch(context.Background(), prefix, clientv3.WithPrefix(), clientv3.WithCreatedNotify())
+		watch := connection.Watch(context.Background(), *prefix, clientv3.WithPrefix(), clientv3.WithCreatedNotify())
 		if created := <-watch; !created.Created {
 			return fmt.Errorf("the watch was not created: %v", created.Err())
 		}
@@ -113,7 +116,7 @@ func createEtcdKeys() error {
 			value := make([]byte, *valueBytes)
 			for i := first; i < min(first+step, count); i++ {
 				copy(value, strconv.Itoa(i))
-				puts = append(puts, clientv3.OpPut(keyName(prefix, i%*keys), string(value)))
+				puts = append(puts, clientv3.OpPut(keyName(*prefix, i%*keys), string(value)))
 			}
 			_, err := connection.Txn(context.Background()).Then(puts...).Commit()
 			return err

@@ -11,7 +11,7 @@ import (
 func (c *etcdClient) run(number int, value []byte) error {
 	ctx, cancel := context.WithTimeout(context.Background(), requestTimeout)
 	defer cancel()
-	key := keyName(prefix, number)
+	key := keyName(*prefix, number)
 	switch *operation {
 	case "put", "watch", "fan-out":
 		return c.put(ctx, key, string(value))
@@ -23,14 +23,16 @@ func (c *etcdClient) run(number int, value []byte) error {
 		}
 		return c.read(ctx, 1, key)
 	case "list":
-		return c.read(ctx, *keys, prefix, clientv3.WithPrefix())
+		return c.read(ctx, *keys, *prefix, clientv3.WithPrefix())
+	case "sort":
+		return c.sort(ctx, key, string(value))
 	case "update":
 		// Each client has its own keys, so every comparison succeeds.
 		own := number - number%*clients + c.number
-		return c.update(ctx, keyName(updatePrefix, own), string(value))
+		return c.update(ctx, keyName(updatePrefix(), own), string(value))
 	case "contended-update":
 		// All clients share the keys, so most comparisons fail and return the current value.
-		return c.update(ctx, keyName(updatePrefix, number), string(value))
+		return c.update(ctx, keyName(updatePrefix(), number), string(value))
 	case "txn":
 		return c.transact(ctx, key, string(value))
 	case "renew":
@@ -89,6 +91,14 @@ func (c *etcdClient) update(ctx context.Context, key, value string) error {
 		}
 	}
 	return nil
+}
+
+// A short request that is much work: it writes a key, and sorts all keys by their values.
+func (c *etcdClient) sort(ctx context.Context, key, value string) error {
+	byValue := clientv3.WithSort(clientv3.SortByValue, clientv3.SortDescend)
+	largest := clientv3.OpGet(*prefix, clientv3.WithPrefix(), byValue, clientv3.WithLimit(1))
+	_, err := c.client.Txn(ctx).Then(clientv3.OpPut(key, value), largest).Commit()
+	return err
 }
 
 // Four gets and four puts.

@@ -15,10 +15,12 @@ import (
 
 var (
 	system       = flag.String("system", "etcd", "etcd or zookeeper")
-	operation    = flag.String("operation", "put", "put; for etcd also get, mixed, list, update, contended-update, renew, txn, watch or fan-out")
+	operation    = flag.String("operation", "put", "put; for etcd also get, mixed, list, sort, update, contended-update, renew, txn, watch or fan-out")
 	server       = flag.String("server", "127.0.0.1:2379", "host:port")
 	clients      = flag.Int("clients", 16, "number of clients")
 	keys         = flag.Int("keys", 10000, "number of keys")
+	prefix       = flag.String("prefix", "bench/", "for etcd: the beginning of all keys")
+	pause        = flag.Duration("pause", 0, "time between a response and the next request")
 	valueBytes   = flag.Int("value-bytes", 100, "size of a value")
 	fill         = flag.Bool("fill", true, "first create the keys, if the operation needs them")
 	historyBytes = flag.Int("history-bytes", 0, "first overwrite the keys until an etcd server has this much history")
@@ -95,6 +97,7 @@ func drive(connection client, stopped *atomic.Bool) (seen history) {
 			time.Sleep(100 * time.Millisecond)
 		} else {
 			seen.operations = append(seen.operations, interval{start, now()})
+			time.Sleep(*pause)
 		}
 	}
 	return seen

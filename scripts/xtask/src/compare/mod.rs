@@ -35,13 +35,13 @@ pub struct Options {
     #[arg(
         long,
         value_delimiter = ',',
-        default_value = "loopback,20ms,native,scaling,regions,links,primaries"
+        default_value = "loopback,20ms,native,scaling,regions,links,primaries,neighbours"
     )]
     only: Vec<String>,
     /// Repetitions of each measurement
     #[arg(long, default_value = "3")]
     rounds: NonZeroU32,
-    /// Repetitions in the sections links and primaries, which have fixed durations and delays
+    /// Repetitions in the sections links, primaries and neighbours, which have fixed durations
     #[arg(long, default_value = "1")]
     trials: NonZeroU32,
     /// Duration of a measurement

@@ -33,7 +33,7 @@ pub fn check_support() -> Result {
     let script = format!("{}\n{}", create_script(), APPLICATION.limit_script(1));
     run_script(isolated("sh"), &script).map_err(|_| {
         "cannot create hosts with limited links; install iproute2, and allow user namespaces or \
-         run as root, or leave out the sections `links` and `primaries` with --only"
+         run as root, or leave out the sections `links`, `primaries` and `neighbours` with --only"
             .into()
     })
 }

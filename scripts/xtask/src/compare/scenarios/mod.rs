@@ -1,7 +1,9 @@
-//! Scenarios on separate hosts: slow links, a host that goes dark, and applications in all regions.
-//! Each trial has a time limit, and new hosts and servers. `tests/go/scenario` is its load.
+//! Scenarios on separate hosts: slow links, a host that goes dark, applications in all regions, and
+//! one party beside another.
+//! Each trial has a time limit, and new hosts and servers. `tests/go/scenario` or `tests/go/load` is its load.
 
 mod hosts;
+mod neighbours;
 mod tables;
 mod testbed;
 mod trial;
@@ -24,6 +26,7 @@ use std::path::Path;
 pub enum Table {
     Links,
     Primaries,
+    Neighbours,
 }
 
 #[derive(Clone, Copy, PartialEq, ValueEnum)]
@@ -44,6 +47,16 @@ pub enum Scenario {
     Busy,
     Down,
     Idle,
+    BesideLarge,
+    BesideSmall,
+    BesideLists,
+    BesideSorts,
+    KeysLarge,
+    KeysSmall,
+    KeysLists,
+    KeysSorts,
+    HeavyLarge,
+    HeavySmall,
 }
 
 /// The name on the command line, and in the results.
@@ -52,12 +65,13 @@ pub fn name(value: impl ValueEnum) -> String {
 }
 
 impl Table {
-    pub const ALL: [Self; 2] = [Self::Links, Self::Primaries];
+    pub const ALL: [Self; 3] = [Self::Links, Self::Primaries, Self::Neighbours];
 
     pub fn title(self) -> &'static str {
         match self {
             Self::Links => "Slow links",
             Self::Primaries => "All regions and primaries",
+            Self::Neighbours => "Beside another party",
         }
     }
 
@@ -90,11 +104,11 @@ impl Table {
             .collect()
     }
 
-    /// On slow links, both systems send the same number of copies. Across regions, a fourth node
+    /// On slow links, both systems send the same number of copies. Elsewhere, a fourth node
     /// would only make etcd slower.
     fn nodes(self, product: Product) -> &'static [Host] {
         match (self, product) {
-            (Self::Primaries, Product::Etcd) => &SERVERS[..3],
+            (Self::Primaries | Self::Neighbours, Product::Etcd) => &SERVERS[..3],
             _ => &SERVERS,
         }
     }
@@ -104,7 +118,14 @@ impl Scenario {
     fn table(self) -> Table {
         match self {
             Self::Busy | Self::Down | Self::Idle => Table::Primaries,
-            _ => Table::Links,
+            Self::BigPut
+            | Self::CatchUp
+            | Self::SlowBackup
+            | Self::BigPuts
+            | Self::SlowList
+            | Self::SlowWatch
+            | Self::Dark => Table::Links,
+            _ => Table::Neighbours,
         }
     }
 
@@ -125,7 +146,7 @@ impl Scenario {
             })
         });
         runs.filter(move |run| match self.table() {
-            Table::Links => run.primary == SERVERS[0],
+            Table::Links | Table::Neighbours => run.primary == SERVERS[0],
             Table::Primaries if self == Self::Down && run.primary == trial::OREGON => false,
             Table::Primaries => self.table().nodes(run.product).contains(&run.primary),
         })
@@ -156,7 +177,7 @@ impl Run {
         let binary = if self.is_etcd() { &tools.etcd } else { &tools.quorate };
         let figures = hosts::isolated(std::env::current_exe()?)
             .args(["trial", &name(self.scenario), &name(self.product), &self.primary.0.to_string()])
-            .args([binary, &tools.scenario, &tools.delay, directory])
+            .args([binary, &tools.scenario, &tools.load, &tools.delay, directory])
             .read()
             .map_err(|_| "the trial has failed, and has printed the cause above")?;
         fs::remove_dir_all(directory)?;

@@ -13,6 +13,13 @@ fn describe(scenario: Scenario) -> (&'static str, &'static [(&'static str, &'sta
     const THROUGHPUT: (&str, &str) = ("puts_per_s", "puts/s");
     const BUSY: &[(&str, &str)] =
         &[("put_ms", "put, ms"), ("event_ms", "put to watch event, ms"), ("get_ms", "get, ms")];
+    const BESIDE: &[(&str, &str)] =
+        &[("put_ms", "the writer's put, ms"), ("flood_per_s", "the flood, per s")];
+    const HEAVY: &[(&str, &str)] = &[
+        ("alone_per_s", "alone, puts/s"),
+        ("beside_rare_per_s", "beside one put per second"),
+        ("together_per_s", "two such parties together"),
+    ];
     match scenario {
         Scenario::BigPut => (
             "one put of 1 MB, all servers at 10 Mbit/s",
@@ -39,6 +46,16 @@ fn describe(scenario: Scenario) -> (&'static str, &'static [(&'static str, &'sta
             "no other load",
             &[("put_ms", "put without a pause, ms"), ("idle_put_ms", "put after 3 idle s, ms")],
         ),
+        Scenario::BesideLarge => ("beside 8 writers of 1 MB", BESIDE),
+        Scenario::BesideSmall => ("beside 256 writers of 100 B", BESIDE),
+        Scenario::BesideLists => ("beside lists of 10 MB", BESIDE),
+        Scenario::BesideSorts => ("beside transactions that sort 10 MB", BESIDE),
+        Scenario::KeysLarge => ("beside 8 writers of 1 MB, with eight keys", BESIDE),
+        Scenario::KeysSmall => ("beside 256 writers of 100 B, with eight keys", BESIDE),
+        Scenario::KeysLists => ("beside lists of 10 MB, with eight keys", BESIDE),
+        Scenario::KeysSorts => ("beside transactions that sort 10 MB, with eight keys", BESIDE),
+        Scenario::HeavyLarge => ("8 writers of 1 MB", HEAVY),
+        Scenario::HeavySmall => ("256 writers of 100 B", HEAVY),
     }
 }
 

@@ -9,7 +9,7 @@ use crate::{Result, http};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 use std::fs;
-use std::net::SocketAddrV4;
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -49,7 +49,9 @@ impl<'a> Testbed<'a> {
         }
         new.nodes.clone().into_iter().try_for_each(|host| new.start_node(host))?;
         new.wait_until("the first node is the primary", Self::is_first_node_primary)?;
-        new.restart_gateways()?;
+        if table != Table::Neighbours {
+            new.restart_gateways()?;
+        }
         Ok(new)
     }
 
@@ -87,9 +89,15 @@ impl<'a> Testbed<'a> {
     }
 
     fn configure_quorate(&self) -> Result {
+        let clients = match self.trial.scenario.table() {
+            Table::Neighbours => "--parties acme,bolt,cora,dune".to_owned(),
+            Table::Links | Table::Primaries => {
+                format!("--replicas {REPLICAS} --clients {}", self.applications.len())
+            }
+        };
         Command::new(&self.trial.binary)
-            .words(&format!("init --clients {} --base-port {PEER_PORT}", self.applications.len()))
-            .words(&format!("--replicas {REPLICAS} --dir"))
+            .words(&format!("init {clients} --base-port {PEER_PORT}"))
+            .arg("--dir")
             .arg(&self.trial.directory)
             .read()?;
         let replace = |name: &str, old: String, new: String| {
@@ -161,6 +169,40 @@ impl<'a> Testbed<'a> {
             self.spawn(format!("gateway-on-host-{}", host.0), &mut gateway)?;
         }
         Ok(())
+    }
+
+    /// Returns the server for the loads of a new client key of a party: a gateway without a mirror,
+    /// or etcd's leader.
+    pub fn server_for_new_key(&mut self, party: &str) -> Result<SocketAddrV4> {
+        if self.trial.product == Product::Etcd {
+            return Ok(SocketAddrV4::new(self.primary().address(), CLIENT_PORT));
+        }
+        let number = u16::try_from(self.processes.len())?;
+        let name = format!("{party}-{number}");
+        let mut add = Command::new(&self.trial.binary);
+        add.current_dir(&self.trial.directory);
+        add.words(&format!(
+            "client add {name} --dir {name} --allow rw: --config config/client-{party}.toml"
+        ));
+        // The first one proposes, and so owns the client.
+        for approver in [party, "cora", "dune"] {
+            add.words(&format!("--admin-key keys/admin-{approver}.key"));
+        }
+        add.read()?;
+
+        let address = SocketAddrV4::new(Ipv4Addr::LOCALHOST, CLIENT_PORT + number);
+        let mut gateway = APPLICATION.command(&self.trial.binary);
+        gateway.words(&format!("gateway --mirror 0 --listen {address} --config"));
+        gateway.arg(self.trial.directory.join(format!("{name}/config/{name}.toml")));
+        self.spawn(format!("gateway-of-{name}"), &mut gateway)?;
+        Ok(address)
+    }
+
+    /// A closed-loop load on the application's host, as a command that lacks its operation.
+    pub fn load_command(&self, server: SocketAddrV4) -> Command {
+        let mut command = APPLICATION.command(&self.trial.load);
+        command.arg("-server").arg(server.to_string());
+        command
     }
 
     /// Replaces any process of the same name.

@@ -1,6 +1,7 @@
 //! The steps of each scenario. They run in a process of their own, in new namespaces.
 
 use super::hosts::{APPLICATION, Host, SERVERS};
+use super::neighbours::{self, LARGE, LISTS, MANY_KEYS, SMALL, SORTS};
 use super::testbed::Testbed;
 use super::{Product, Scenario, Table};
 use crate::Result;
@@ -33,6 +34,8 @@ pub struct Trial {
     pub binary: PathBuf,
     /// The binary of tests/go/scenario
     pub applications: PathBuf,
+    /// The binary of tests/go/load
+    pub load: PathBuf,
     /// The binary of tests/go/delay
     pub delay: PathBuf,
     /// For data and logs
@@ -56,12 +59,25 @@ impl Trial {
                 busy(testbed)
             }
             Scenario::Idle => load(testbed, "-operation idle"),
+            Scenario::BesideLarge => neighbours::writer_beside(testbed, LARGE, 1),
+            Scenario::BesideSmall => neighbours::writer_beside(testbed, SMALL, 1),
+            Scenario::BesideLists => neighbours::writer_beside(testbed, LISTS, 1),
+            Scenario::BesideSorts => neighbours::writer_beside(testbed, SORTS, 1),
+            Scenario::KeysLarge => neighbours::writer_beside(testbed, LARGE, MANY_KEYS),
+            Scenario::KeysSmall => neighbours::writer_beside(testbed, SMALL, MANY_KEYS),
+            Scenario::KeysLists => neighbours::writer_beside(testbed, LISTS, MANY_KEYS),
+            Scenario::KeysSorts => neighbours::writer_beside(testbed, SORTS, MANY_KEYS),
+            Scenario::HeavyLarge => neighbours::heavy(testbed, LARGE),
+            Scenario::HeavySmall => neighbours::heavy(testbed, SMALL),
         }?;
         testbed.require_running()?;
         if self.scenario.table() == Table::Primaries && !testbed.has_kept_primary() {
             return Err("the primary has changed, so the figures belong to no region; \
                         repeat the case on an idle machine"
                 .into());
+        }
+        if self.scenario.table() == Table::Neighbours && !testbed.has_kept_primary() {
+            return Err("an honest load has caused a change of the primary".into());
         }
         println!("{figures}");
         Ok(())
