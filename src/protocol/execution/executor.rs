@@ -14,7 +14,7 @@ use quorate_core::types::{
     ClientId, ClientProcess, Digest, Epoch, ReplicaId, RequestNumber, Seq, Span, Timestamp,
 };
 use quorate_core::wire;
-use quorate_message::batch::{ItemKey, NULL};
+use quorate_message::batch::{ItemKey, Lane, NULL};
 use quorate_message::epoch::{CONFIGURATION, PROTOCOL};
 use quorate_message::origin::ClientConflict;
 use quorate_message::{
@@ -23,7 +23,7 @@ use quorate_message::{
 };
 use quorate_state::work::{BATCH_CAP, Work};
 use quorate_state::{
-    Base, ClientRecord, ExecutionOutcome, ExecutionStep, Moment, NumberStatus, RawService,
+    Base, ClientRecord, Debt, ExecutionOutcome, ExecutionStep, Moment, NumberStatus, RawService,
     Registry, RequestLimits, RequestRef, State, StepCause, Tree,
 };
 use std::collections::BTreeSet;
@@ -69,13 +69,22 @@ pub struct ExecutedItem {
     pub operations: u64,
     pub bytes: usize,
     pub outcome: ItemOutcome,
+    /// What a request has counted towards its batch (NC-9).
+    pub work: Work,
 }
 
 impl ExecutedItem {
     fn new(item: &BatchItem, outcome: ItemOutcome) -> ExecutedItem {
         let operations = item.operations();
         let bytes = wire::size(item);
-        ExecutedItem { key: item.key(), last: item.last(), operations, bytes, outcome }
+        ExecutedItem {
+            key: item.key(),
+            last: item.last(),
+            operations,
+            bytes,
+            outcome,
+            work: Work(0),
+        }
     }
 }
 
@@ -88,6 +97,14 @@ pub enum ItemOutcome {
     Unsigned,
     /// The batch had reached its cap of work. The request must be ordered again (NC-9).
     Skipped,
+}
+
+/// How long a client with this debt must wait until the operations of a lane are accepted.
+fn wait_in_lane(debt: Debt, lane: Lane) -> Span {
+    match lane {
+        Lane::Control => debt.wait_for_renewals(),
+        Lane::Data => debt.wait(),
+    }
 }
 
 /// The outcome of executing a batch.
@@ -289,6 +306,7 @@ impl Executor {
 
     fn execute_requests_and_keys(&mut self, batch: &Batch, executed: &mut BatchOutcome) {
         for item in batch.items() {
+            let earlier_work = executed.work;
             let outcome = match item {
                 BatchItem::Request(request) => self.execute_request(&request.body, executed),
                 BatchItem::NextKey(next) => {
@@ -300,7 +318,8 @@ impl Executor {
                 }
                 BatchItem::TimerReport(_) => continue,
             };
-            executed.items.push(ExecutedItem::new(item, outcome));
+            let work = executed.work.minus(earlier_work);
+            executed.items.push(ExecutedItem { work, ..ExecutedItem::new(item, outcome) });
         }
     }
 
@@ -447,11 +466,40 @@ impl Executor {
             Err(_) => ItemOutcome::Repeated,
             Ok(()) if executed.work >= BATCH_CAP => ItemOutcome::Skipped,
             Ok(()) => {
+                let debt_before = self.debt_if_limited(request.client);
                 self.apply(request, executed);
+                if let Some(debt_before) = debt_before {
+                    self.charge_for_size(request, debt_before);
+                }
                 executed.work = executed.work.plus(self.state.take_work());
                 ItemOutcome::Executed
             }
         }
+    }
+
+    /// Makes a limited client pay for the room that its request takes in the ledger (WK-2).
+    fn charge_for_size(&mut self, request: &Request, debt_before: Debt) {
+        // A request that found no room in its session stays open, so a faulty primary can order it
+        // again and again. It must not raise a debt that lasts long after its term.
+        if wait_in_lane(debt_before, Lane::of(&request.operations)) > Span::ZERO {
+            return;
+        }
+        let moment = Moment { seq: self.agreed.seq, time: self.agreed.time };
+        self.state.raise_debt(
+            &moment,
+            request.client,
+            debt_before.after_request(wire::size(request)),
+        );
+    }
+
+    /// The debt of a client with a maximum rate or a quota, at the agreed time.
+    pub fn debt_if_limited(&self, client: ClientId) -> Option<Debt> {
+        self.state.debt_if_limited(client, self.agreed.time)
+    }
+
+    /// For how long after the agreed time a correct primary holds back a queue (SC-4).
+    pub fn wait_for_debt(&self, client: ClientId, lane: Lane) -> Span {
+        self.debt_if_limited(client).map_or(Span::ZERO, |debt| wait_in_lane(debt, lane))
     }
 
     fn apply(&mut self, request: &Request, executed: &mut BatchOutcome) {

@@ -7,7 +7,7 @@
 use super::namespace::{ACCOUNTS, key_in};
 use super::tree::{KeyRange, Tree};
 use super::work::{ALL_RIGHTS_SHARE, CLIENT_SHARE, Meter};
-use super::{Denial, RawContext, Rights};
+use super::{Denial, Moment, RawContext, Rights};
 use bincode::{Decode, Encode};
 use quorate_core::types::{ClientId, Seq, Span, Timestamp};
 use quorate_core::wire::{self, MAX_BYTES};
@@ -23,17 +23,52 @@ const RENEWAL_GRACE: Span = Span::seconds(120);
 /// The time in which a client with a quota may fill the whole history.
 const HISTORY_TIME: Span = Span::seconds(180);
 
-/// The lowest ledger rate in bytes per second. Each operation per second of a maximum rate allows
-/// as much.
-const MIN_LEDGER_RATE: u64 = 64 << 10;
+/// The bytes of requests that a limited client gets for one second of debt: at least this many, and
+/// as many for each operation per second of a maximum rate.
+const MIN_BYTES_PER_SECOND: u64 = 64 << 10;
 
-/// Returns the bytes per second that a client with a maximum rate or a quota may add to the ledger
-/// (LI-6).
-pub(super) fn ledger_rate(rights: &Rights, history_bytes: u64) -> Option<u64> {
-    let of_rate = rights.max_rate.map(|rate| MIN_LEDGER_RATE * u64::from(rate));
+/// Bytes that a request counts besides its own, for the certificate of its batch.
+const CERTIFICATE_BYTES: usize = 512;
+
+/// The debt of a client with a maximum rate or a quota.
+///
+/// Every ordered request stays in the ledger, even if it is refused. So such a client also pays for
+/// the size of its requests, and the primary holds it back while it is in debt (SC-4).
+#[derive(Clone, Copy, Debug)]
+pub struct Debt {
+    span: Span,
+    bytes_per_second: u64,
+}
+
+impl Debt {
+    /// How long it takes until an operation is accepted again.
+    pub fn wait(self) -> Span {
+        self.span.minus(MAX_DEBT)
+    }
+
+    /// How long it takes until a lease renewal is accepted again.
+    pub fn wait_for_renewals(self) -> Span {
+        self.wait().minus(RENEWAL_GRACE)
+    }
+
+    /// The least debt after one more request of this size.
+    pub fn after_request(self, bytes: usize) -> Span {
+        let price = Span::seconds((bytes + CERTIFICATE_BYTES) as u64).0 / self.bytes_per_second;
+        self.span.plus(Span(price))
+    }
+
+    /// Whether operations would still be accepted after requests of this size.
+    pub fn has_room_for(self, bytes: usize) -> bool {
+        self.after_request(bytes) <= MAX_DEBT
+    }
+}
+
+/// The bytes of requests that one second of debt buys, unless the client has no rate and no quota.
+fn bytes_per_second(rights: &Rights, history_bytes: u64) -> Option<u64> {
+    let of_rate = rights.max_rate.map(|rate| MIN_BYTES_PER_SECOND * u64::from(rate));
     let of_history = history_bytes / (HISTORY_TIME.0 / Span::seconds(1).0);
     let of_quota = rights.max_bytes.map(|quota| quota.min(of_history));
-    of_rate.into_iter().chain(of_quota).min().map(|rate| rate.max(MIN_LEDGER_RATE))
+    of_rate.into_iter().chain(of_quota).min().map(|bytes| bytes.max(MIN_BYTES_PER_SECOND))
 }
 
 /// The agreed times at which the debts of a client are repaid.
@@ -90,6 +125,27 @@ impl Accounts {
     /// How long the client must wait until its debt allows another operation.
     pub(super) fn retry_after(&self, context: &RawContext) -> Span {
         debt(self.of(context.client).paid_until, context.time).minus(MAX_DEBT)
+    }
+
+    pub(super) fn debt_if_limited(
+        &self,
+        client: ClientId,
+        rights: &Rights,
+        history_bytes: u64,
+        now: Timestamp,
+    ) -> Option<Debt> {
+        let bytes_per_second = bytes_per_second(rights, history_bytes)?;
+        Some(Debt { span: debt(self.of(client).paid_until, now), bytes_per_second })
+    }
+
+    /// Raises a client's debt, unless it is that high already.
+    pub(super) fn raise(&mut self, tree: &mut Tree, at: &Moment, client: ClientId, debt: Span) {
+        let paid_until = Timestamp(at.time.0.saturating_add(debt.0));
+        let account = self.0.entry(client).or_default();
+        if paid_until > account.paid_until {
+            account.paid_until = paid_until;
+            account.store(tree, client, at.seq);
+        }
     }
 
     /// Requires that the client's debt allows another operation.

@@ -27,6 +27,7 @@ pub mod timers;
 pub mod tree;
 pub mod work;
 
+pub use accounts::Debt;
 pub use base::{Base, BaseError};
 pub use clients::{ClientKeys, ClientRecord, Owner};
 pub use data::{RawData, RawSnapshot, StoredValue};

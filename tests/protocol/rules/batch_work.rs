@@ -3,8 +3,9 @@
 use crate::commands::order;
 use quorate_core::types::{ProcessId, SessionId, Span, View};
 use quorate_message::{Batch, BatchItem, ReplyOutcome, Request, Signed, ToClient};
+use quorate_replica::ReplicaSettings;
 use world::solo::{Out, Solo};
-use world::{Cluster, R0, World, get, put};
+use world::{Cluster, R0, World, get, parameters, put};
 
 const MAX_RESULT_BYTES: usize = 32 << 20;
 
@@ -75,12 +76,13 @@ fn backup_keeps_waiting_for_a_skipped_request() {
 
 #[test]
 fn correct_primary_proposes_skipped_requests_again() {
-    let mut world = World::new(4);
+    // Each party has a window of its own (SC-2), and together they exceed the cap of a batch.
+    let mut world = World::of(Cluster::with_party(1, 31, parameters()), ReplicaSettings::default());
     world.submit(&put_value(&world), R0);
     world.deliver_all();
     world.to_clients.clear();
-    for process in 0..32 {
-        world.submit(&reads(&world, process % 4, process.into()), R0);
+    for client in 0..32 {
+        world.submit(&reads(&world, client, client.into()), R0);
     }
     world.pass(Span::milliseconds(50));
     let has_value = |message: &ToClient| matches!(message, ToClient::Reply(reply) if matches!(&reply.outcome, ReplyOutcome::Executed(result) if result.len() > 12_000));

@@ -186,6 +186,17 @@ impl Cluster {
         Cluster::of_epoch(ActiveEpoch::first(genesis), signatures)
     }
 
+    /// Four replicas. The first clients belong to one party, and each further one stands alone.
+    pub fn with_party(in_party: u32, alone: u32, parameters: Parameters) -> Cluster {
+        let cluster = Cluster::new(4, in_party + alone, parameters);
+        let mut genesis = Genesis::clone(&cluster.genesis);
+        for profile in &mut genesis.client_profiles.0[in_party as usize..] {
+            profile.owner = None;
+        }
+        let genesis = genesis.checked().expect("the genesis is valid");
+        Cluster::of_epoch(ActiveEpoch::first(genesis), cluster.signatures)
+    }
+
     fn of_epoch(epoch: Arc<ActiveEpoch>, signatures: Signatures) -> Cluster {
         let verifier = Verifier::for_epoch(Arc::clone(&epoch), signatures.clone());
         let genesis = Arc::clone(epoch.genesis());

@@ -5,6 +5,7 @@
 
 use super::views::{EarlyVote, EnteredView};
 use crate::mempool::Room;
+use crate::observation::observe;
 use crate::sync::fetches::Whereabouts;
 use crate::{Notice, Record, Replica, To, ViewChangeReason};
 use quorate_core::types::{Digest, ReplicaId, Seq, View};
@@ -69,12 +70,7 @@ impl Replica {
         let batches = undecided.filter_map(|(_, digest)| self.entries.batch(digest));
         for item in batches.flat_map(|batch| batch.items()) {
             if self.executor.is_open(item, self.now.wall) {
-                self.mempool.add(
-                    item.clone(),
-                    Room::Common,
-                    self.now.instant,
-                    &self.epoch.parameters,
-                );
+                self.mempool.add(item.clone(), Room::Common, observe!(self));
             }
         }
     }

@@ -53,7 +53,7 @@ impl BatchingDelay {
             executed.iter().map(|item| requester_of(item.key)).collect();
         let clients = served.into_iter().filter(|served| served.client().is_some());
         self.expected_clients =
-            pool.requesters() + clients.filter(|client| !pool.has_item_of(*client)).count();
+            pool.unheld_requesters() + clients.filter(|client| !pool.has_item_of(*client)).count();
     }
 
     /// Measures the batch that was just executed, if this replica is the primary.
@@ -61,6 +61,11 @@ impl BatchingDelay {
         let slot = replica.views.slot(replica.executed).filter(|_| replica.views.is_primary());
         let taken = slot.and_then(|slot| slot.accepted_at).map(|at| replica.now.since(at));
         self.min_agreement = self.min_agreement.into_iter().chain(taken).min();
+    }
+
+    /// The time that agreement takes without any load, as far as it is known.
+    pub(super) fn min_agreement(&self) -> Span {
+        self.min_agreement.unwrap_or_default()
     }
 
     /// Ends the delay, because the requests are proposed.
@@ -83,7 +88,7 @@ impl BatchingDelay {
         if items >= max_items.min(enough_items) || bytes >= max_bytes.min(ENOUGH_BYTES) {
             return false;
         }
-        if !self.allows_small_batch(seq, replica) {
+        if !self.allows_small_batch(seq, pool, replica) {
             return true;
         }
         if items == 0 || pool.ready_requesters() >= expected {
@@ -102,7 +107,8 @@ impl BatchingDelay {
         replica: &Observation<'_>,
     ) -> Option<Instant> {
         let since = self.since?;
-        let may_propose = self.allows_small_batch(seq, replica) && pool.ready_requesters() > 0;
+        let may_propose =
+            self.allows_small_batch(seq, pool, replica) && pool.ready_requesters() > 0;
         may_propose.then(|| since.plus(replica.settings.batching_delay.min(agreement_time())))
     }
 
@@ -110,9 +116,14 @@ impl BatchingDelay {
     ///
     /// Batches that wait for the network cost no CPU time, so a distant cluster allows more of
     /// them.
-    fn allows_small_batch(&self, seq: Seq, replica: &Observation<'_>) -> bool {
+    fn allows_small_batch(&self, seq: Seq, pool: &Pool, replica: &Observation<'_>) -> bool {
         let for_distance = self.min_agreement.map_or(0, |time| time.0 / SMALL_BATCH_INTERVAL.0);
-        seq.previous().since(replica.executed) < replica.settings.eager_batches.max(for_distance)
+        // If the small requests waited for a full window to empty, they would then share a batch
+        // with its next load, and so wait for two.
+        let beside_window = u64::from(pool.has_full_window());
+        let allowed =
+            replica.settings.eager_batches.max(for_distance).saturating_add(beside_window);
+        seq.previous().since(replica.executed) < allowed
     }
 }
 

@@ -8,7 +8,7 @@
 //! - It returns only items that it was given, unchanged. This is the one property that safety
 //!   needs: a primary verifies signatures when items arrive, not when it proposes them (OP-1).
 //! - Losing or repeating an item is harmless. Clients retry, and execution skips used numbers.
-//! - Its memory is bounded for each client (LI-1), and requesters are served in turn (NC-3).
+//! - Its memory is bounded for each client (LI-1), and parties are served in turn (SC-1).
 //!
 //! | file | contents |
 //! | --- | --- |
@@ -16,29 +16,37 @@
 //! | `offers` | how items get from a backup to the primary (NC-2) |
 //! | `allowance` | how many bytes the primary has in progress (NC-3) |
 //! | `pool` | the queue of each requester |
-//! | `shares` | how much the primary proposes for one client (LI-6) |
+//! | `scheduler` | whose requests the primary proposes next (SC-1, SC-2, SC-4) |
+//! | `turns` | the rounds in which it serves them |
+//! | `estimates` | how much work a request will be (SC-3) |
+//! | `waits` | how a backup tells waiting for a turn from censorship (SC-5) |
 //! | `batching_delay` | when the primary holds a batch back for more requests (NC-3) |
 
 mod allowance;
 mod batching_delay;
+mod estimates;
 mod offers;
 mod pool;
-mod shares;
+mod scheduler;
+mod turns;
+mod waits;
 
 pub(crate) use pool::{Pool, Room};
 
 use crate::observation::Observation;
 use allowance::Allowance;
-use batching_delay::{BatchingDelay, batch_limits};
+use batching_delay::BatchingDelay;
+use estimates::Estimates;
 use offers::Offers;
-use pool::requester_of;
+use pool::{Requester, requester_of};
 use quorate_core::types::{ClientId, Instant, Seq, SessionId, Span};
-use quorate_execution::{BatchOutcome, ExecutedItem, ItemOutcome};
+use quorate_execution::{BatchOutcome, ItemOutcome};
 use quorate_message::batch::ItemKey;
 use quorate_message::{BatchItem, Parameters};
 use quorate_state::{NumberStatus, State};
-use shares::{Shares, share};
+use scheduler::{Conditions, Scheduler, end_of_debt_hold};
 use std::collections::BTreeMap;
+use waits::Waits;
 
 /// Maximum waiting requests in one queue of a client, in client windows (LI-6).
 const MAX_WINDOWS: u64 = 4;
@@ -50,20 +58,27 @@ fn max_requests(parameters: &Parameters) -> u64 {
 /// The waiting items, and the rules for batching and forwarding them.
 pub(crate) struct Mempool {
     pool: Pool,
-    shares: Shares,
+    scheduler: Scheduler,
+    estimates: Estimates,
+    waits: Waits,
     delay: BatchingDelay,
     allowance: Allowance,
     offers: Offers,
+    /// When the state last moved on, and with it the agreed time.
+    executed_at: Instant,
 }
 
 impl Mempool {
     pub(crate) fn new(max_bytes_per_client: usize) -> Mempool {
         Mempool {
             pool: Pool::new(max_bytes_per_client),
-            shares: Default::default(),
+            scheduler: Default::default(),
+            estimates: Default::default(),
+            waits: Default::default(),
             delay: Default::default(),
             allowance: Default::default(),
             offers: Default::default(),
+            executed_at: Default::default(),
         }
     }
 
@@ -74,30 +89,46 @@ impl Mempool {
     // Events.
 
     /// Adds a verified item. Returns false if it waits already or its room is full.
-    pub(crate) fn add(
-        &mut self,
-        item: BatchItem,
-        room: Room,
-        now: Instant,
-        parameters: &Parameters,
-    ) -> bool {
+    pub(crate) fn add(&mut self, item: BatchItem, room: Room, replica: &Observation<'_>) -> bool {
         let requester = requester_of(item.key());
-        let is_added = self.pool.insert(item, room, now, max_requests(parameters));
-        self.pool.delay_timers(requester, self.shares.paused_until(requester));
+        let max_requests = max_requests(&replica.epoch.parameters);
+        let is_added = self.pool.insert(item, room, replica.now, max_requests);
+        self.pause_timers_for_debt(requester, replica);
         is_added
+    }
+
+    /// The primary is right to hold back a client in debt (SC-4).
+    fn pause_timers_for_debt(&mut self, requester: Requester, replica: &Observation<'_>) {
+        if let Some(end) = end_of_debt_hold(requester, self.executed_at, replica) {
+            self.pool.delay_timers(requester, end);
+        }
+    }
+
+    /// Notes that the debts of the waiting clients may have changed.
+    fn on_new_state(&mut self, replica: &Observation<'_>) {
+        self.executed_at = replica.now;
+        self.pool.end_all_holds();
+        for requester in Vec::from_iter(self.pool.requesters()) {
+            self.pause_timers_for_debt(requester, replica);
+        }
     }
 
     /// Marks an item of a proposed batch, so that it is not proposed again.
     pub(crate) fn mark_proposed(&mut self, item: &BatchItem) {
-        self.pool.mark_proposed(item);
+        self.pool.mark_proposed(item.key());
     }
 
     /// Removes the items that the batch just executed has settled.
     pub(crate) fn on_executed(&mut self, executed: &BatchOutcome, replica: &Observation<'_>) {
         let executor = replica.executor;
+        if replica.views.is_primary() {
+            self.scheduler.on_executed(&executed.items, replica);
+        } else {
+            self.waits.on_executed(&executed.items, &mut self.pool, &self.estimates, replica);
+        }
+
         let mut sessions = BTreeMap::new();
-        // In reverse, so that the first skipped request gets the next turn.
-        for item in executed.items.iter().rev() {
+        for item in &executed.items {
             match item.outcome {
                 ItemOutcome::Skipped => self.pool.propose_again(item.key),
                 _ => self.pool.remove(item.key),
@@ -105,7 +136,9 @@ impl Mempool {
             if let ItemKey::Request(key) = item.key {
                 let through = sessions.entry((key.client, key.session)).or_insert(0);
                 *through = item.last.max(*through);
-                self.count_against_share(item, replica);
+                if item.outcome == ItemOutcome::Executed {
+                    self.estimates.learn(item);
+                }
             }
         }
         for session in executed.expired.iter().flat_map(|client| self.pool.sessions_of(*client)) {
@@ -125,19 +158,9 @@ impl Mempool {
         }
         self.delay.count_expected_clients(&executed.items, &self.pool);
         self.delay.measure_agreement(replica);
+        self.on_new_state(replica);
         self.allowance.on_executed(replica.executed, replica.now);
         self.schedule_offer(replica);
-    }
-
-    fn count_against_share(&mut self, request: &ExecutedItem, replica: &Observation<'_>) {
-        if request.outcome == ItemOutcome::Executed {
-            let requester = requester_of(request.key);
-            self.shares.on_executed(requester, request.bytes, replica);
-            self.pool.delay_timers(requester, self.shares.paused_until(requester));
-        }
-        if request.outcome != ItemOutcome::Unsigned {
-            self.pool.count_ordered(request, share(replica), replica.now);
-        }
     }
 
     /// Removes the requests of a session that have no open number left. No number above `through`
@@ -164,11 +187,12 @@ impl Mempool {
             }
         }
         self.remove_invalid_items(replica);
+        self.on_new_state(replica);
         self.pool.forget_proposed();
         let accepted = replica.views.accepted(replica.executed.next());
         for batch in accepted.filter_map(|(_, digest)| replica.entries.batch(digest)) {
             for item in batch.items() {
-                self.pool.mark_proposed(item);
+                self.pool.mark_proposed(item.key());
             }
         }
     }
@@ -176,6 +200,8 @@ impl Mempool {
     /// Restarts the timers of all items for a new view.
     pub(crate) fn on_enter_view(&mut self, now: Instant) {
         self.pool.restart_timers(now);
+        self.scheduler = Scheduler::default();
+        self.waits = Waits::default();
         self.allowance = Allowance::default();
         self.offers = Offers::due_at(now);
     }
@@ -208,7 +234,7 @@ impl Mempool {
         agreement_time: impl FnOnce() -> Span,
         replica: &Observation<'_>,
     ) -> bool {
-        self.pool.review_holds(|pool, requester| self.shares.hold(requester, pool, replica));
+        self.pool.end_expired_holds(replica.now);
         self.delay.should_delay(seq, &self.pool, agreement_time, replica)
     }
 
@@ -228,20 +254,19 @@ impl Mempool {
     /// Returns the items of the next batch, and marks them as proposed.
     pub(crate) fn take_batch(&mut self, replica: &Observation<'_>) -> Vec<BatchItem> {
         self.delay.end();
-        // A request that has expired while it waited would fill the ledger without a pause (LI-6).
-        let is_stale = |item: &BatchItem| matches!(item, BatchItem::Request(request) if replica.executor.require_open(&request.body).is_err());
+        if self.pool.ready_requesters() == 0 {
+            return Vec::new();
+        }
         // One batch can be agreed on while the next one is sent.
         let half = usize::try_from(self.allowance(&replica.epoch.parameters) / 2);
-        self.pool.pick(
-            batch_limits(&replica.epoch.parameters),
-            half.unwrap_or(usize::MAX),
-            is_stale,
-            |pool, requester, bytes| {
-                self.shares.hold(requester, pool, replica).map_or(Ok(()), Err)?;
-                self.shares.on_proposed(requester, bytes, replica);
-                Ok(())
-            },
-        )
+        let conditions = Conditions {
+            replica,
+            estimates: &self.estimates,
+            agreement_time: self.delay.min_agreement(),
+            usual_bytes: half.unwrap_or(usize::MAX),
+            executed_at: self.executed_at,
+        };
+        self.scheduler.pick(&mut self.pool, &conditions)
     }
 }
 
@@ -254,7 +279,8 @@ mod audit {
     impl Audited for Mempool {
         fn audit(&self, audit: &mut Audit) {
             fields!(audit, self => Mempool {
-                audited: pool, shares, delay, allowance, offers;
+                audited: pool, scheduler, estimates, waits, delay, allowance, offers;
+                fixed: executed_at;
             });
         }
     }

@@ -1,6 +1,6 @@
 //! The requests that this replica knows and has not executed.
 //!
-//! The primary picks batches from the pool, one requester after another (NC-3). A backup watches
+//! The primary's `scheduler` picks batches from the pool. A backup watches
 //! the pool to see that the primary orders them (VC-2). Each signed request has its own entry.
 //!
 //! The requests of all sessions of a client share one queue for each lane, limited in count and in
@@ -8,11 +8,10 @@
 //! primary, each backup has its own room in each queue, as large as the queue at that backup. So no
 //! requester can keep out an item that a backup waits for (NC-2).
 
-use super::shares::Hold;
+use super::estimates::RequestSize;
 use quorate_core::crypto::PublicKey;
 use quorate_core::types::{ClientId, Instant, ReplicaId, RequestNumber, SessionId};
 use quorate_core::wire;
-use quorate_execution::{ExecutedItem, ItemOutcome};
 use quorate_message::BatchItem;
 use quorate_message::batch::{ItemKey, Lane, RequestKey};
 use quorate_message::transport::MAX_OFFERED;
@@ -25,17 +24,11 @@ const MAX_ITEMS_OF_REPLICA: usize = 4;
 /// Above this pool size in bytes, each room holds only one request.
 const MAX_BYTES: usize = 1 << 30;
 
-/// Operations after which a batch is full. This many plain puts stay below its cap of work (NC-9).
-const ENOUGH_OPERATIONS: u64 = 4_096;
-
 /// Only the oldest unproposed items of a queue are offered, up to this many bytes; one larger item
 /// is allowed.
 const MAX_OFFERED_BYTES: usize = 1 << 20;
 
-/// Bytes of ordered requests that count as another operation of a share (LI-6).
-const BYTES_PER_OPERATION: usize = 1 << 10;
-
-/// The replica or client that sent an item. The primary serves requesters in turn.
+/// The replica or client that sent an item. Each has one queue.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Requester {
     /// A replica that announces a voting key. Queued apart from timer reports, so that ordering
@@ -47,21 +40,21 @@ pub enum Requester {
 }
 
 impl Requester {
-    /// The other queue of the same client.
-    pub(super) fn other_lane(self) -> Option<Requester> {
-        let client = self.client()?;
-        Lane::ALL
-            .map(|lane| Requester::Client(client, lane))
-            .into_iter()
-            .find(|other| *other != self)
-    }
-
     pub(super) fn client(self) -> Option<ClientId> {
         match self {
             Requester::Client(client, _) => Some(client),
             Requester::NextKey(_) | Requester::TimerReport(_) => None,
         }
     }
+}
+
+/// Until when the primary proposes nothing from a queue.
+#[derive(Clone, Copy)]
+pub(super) enum Hold {
+    /// Until a batch has been executed, which may make room in a window (SC-2).
+    ForProgress,
+    /// Until its client has repaid enough of its debt (SC-4).
+    Until(Instant),
 }
 
 /// The part of a queue that an item takes up.
@@ -78,8 +71,7 @@ struct RoomUse {
     bytes: usize,
 }
 
-/// Counts the items that arrived at this replica. Each requester is served in this order, so
-/// that none of its items waits forever.
+/// Counts the items that arrived at this replica. A backup offers and watches the oldest ones.
 type Arrival = u64;
 
 pub(super) fn requester_of(key: ItemKey) -> Requester {
@@ -116,10 +108,8 @@ struct Queue {
     bytes: usize,
     unproposed_bytes: usize,
     proposed_operations: u64,
-    /// No timer of an item starts earlier, because the primary may have held the queue back (LI-6).
+    /// No timer of an item starts earlier, because the queue has waited for its turn (SC-5).
     timers_from: Instant,
-    /// The operations that were ordered since the timers last started.
-    ordered_operations: u64,
 }
 
 /// All items that wait for their execution.
@@ -135,8 +125,6 @@ pub struct Pool {
     bytes: usize,
     unproposed_bytes: usize,
     unproposed: usize,
-    /// Where the search for the next requester to serve begins.
-    turn: Bound<Requester>,
     /// Cap on the bytes of the requests in one room.
     max_bytes_each: usize,
 }
@@ -152,7 +140,6 @@ impl Pool {
             bytes: 0,
             unproposed_bytes: 0,
             unproposed: 0,
-            turn: Bound::Unbounded,
             max_bytes_each,
         }
     }
@@ -226,7 +213,7 @@ impl Pool {
     }
 
     /// Returns the number of requesters that have an item, and are not held back.
-    pub(super) fn requesters(&self) -> usize {
+    pub(super) fn unheld_requesters(&self) -> usize {
         self.queues.len() - self.held_back.len()
     }
 
@@ -247,75 +234,77 @@ impl Pool {
         })
     }
 
-    /// Picks the items of a batch: one of each requester in turn, until the batch is full. Drops
-    /// stale items.
-    ///
-    /// The first item that does not fit begins the next batch, and those of other requesters fill
-    /// this one. So large items get their turn, and do not cost small ones theirs.
-    ///
-    /// `admit` gets the requester and the bytes of its next item. A hold stays until
-    /// [`Pool::review_holds`].
-    pub(super) fn pick(
-        &mut self,
-        (max_items, max_bytes): (usize, usize),
-        usual_bytes: usize,
-        is_stale: impl Fn(&BatchItem) -> bool,
-        mut admit: impl FnMut(&Pool, Requester, usize) -> Result<(), Hold>,
-    ) -> Vec<BatchItem> {
-        let mut picked = Vec::new();
-        let mut too_large = Vec::new();
-        let mut bytes = 0;
-        let mut operations = 0;
-        let mut limit = usual_bytes.min(max_bytes);
-        while picked.len() < max_items && operations < ENOUGH_OPERATIONS {
-            let Some(requester) = self.next_requester() else { break };
-            let queue = &self.queues[&requester];
-            let key = *queue.unproposed.values().next().expect("a ready requester has an item");
-            let PendingItem { item, bytes: size, .. } = &queue.items[&key];
-            if is_stale(item) {
-                self.remove(key);
-                continue;
-            }
-            if bytes + size > limit && !picked.is_empty() {
-                self.ready.remove(&requester);
-                too_large.push(requester);
-                continue;
-            }
-            if let Err(hold) = admit(self, requester, *size) {
-                self.held_back.insert(requester, hold);
-                continue;
-            }
-            if picked.is_empty() && *size > limit {
-                limit = max_bytes.min(size + limit);
-            }
-            bytes += size;
-            operations += item.operations();
-            picked.push(item.clone());
-            self.set_proposed(key);
-            self.turn = Bound::Excluded(requester);
+    /// The requesters that have an item.
+    pub(super) fn requesters(&self) -> impl Iterator<Item = Requester> {
+        self.queues.keys().copied()
+    }
+
+    /// Returns an item of the pool with its size.
+    pub(super) fn item(&self, key: ItemKey) -> (&BatchItem, RequestSize) {
+        let PendingItem { item, bytes, .. } = &self.queues[&requester_of(key)].items[&key];
+        (item, RequestSize { operations: item.operations(), bytes: *bytes })
+    }
+
+    pub(super) fn oldest_unproposed(&self, requester: Requester) -> Option<ItemKey> {
+        self.queues.get(&requester)?.unproposed.values().next().copied()
+    }
+
+    /// The oldest request of each queue of a client.
+    pub(super) fn oldest_requests(&self) -> impl Iterator<Item = (Requester, RequestKey)> {
+        self.queues.iter().filter_map(|(requester, queue)| {
+            Some((*requester, as_request(queue.arrived.values().next()?)?))
+        })
+    }
+
+    /// Returns the lowest unproposed request of the next session from this place on, unless the
+    /// queue is held back. After the last session comes the first.
+    pub(super) fn next_in_round(
+        &self,
+        client: ClientId,
+        lane: Lane,
+        place: Bound<SessionId>,
+    ) -> Option<RequestKey> {
+        let requester = Requester::Client(client, lane);
+        if !self.ready.contains(&requester) || self.held_back.contains_key(&requester) {
+            return None;
         }
-        self.turn = too_large.first().map_or(self.turn, |first| Bound::Included(*first));
-        self.ready.extend(too_large);
-        picked
+        let from = match place {
+            Bound::Included(session) => Bound::Included(lowest_key(client, session)),
+            Bound::Excluded(session) => Bound::Excluded(highest_key(client, session)),
+            Bound::Unbounded => Bound::Unbounded,
+        };
+        let items = &self.queues[&requester].items;
+        let mut in_turn = items.range((from, Bound::Unbounded)).chain(items);
+        let (key, _) = in_turn.find(|(_, pending)| !pending.proposed)?;
+        as_request(key)
     }
 
-    fn next_requester(&self) -> Option<Requester> {
-        let mut in_turn = self.ready.range((self.turn, Bound::Unbounded)).chain(&self.ready);
-        in_turn.find(|requester| !self.held_back.contains_key(requester)).copied()
+    /// Returns what a requester has in unexecuted batches.
+    pub(super) fn in_progress(&self, requester: Requester) -> RequestSize {
+        let Some(queue) = self.queues.get(&requester) else { return RequestSize::default() };
+        let bytes = queue.bytes - queue.unproposed_bytes;
+        RequestSize { operations: queue.proposed_operations, bytes }
     }
 
-    /// Returns the operations of a requester in unexecuted batches.
-    pub(super) fn in_progress(&self, requester: Requester) -> u64 {
-        self.queues.get(&requester).map_or(0, |queue| queue.proposed_operations)
+    /// Leaves a queue out of the backlog, so that no batch waits for it or is begun for it. An
+    /// earlier hold stays.
+    pub(super) fn hold_back(&mut self, requester: Requester, hold: Hold) {
+        if self.ready.contains(&requester) {
+            self.held_back.entry(requester).or_insert(hold);
+        }
     }
 
-    /// Renews or ends each hold.
-    pub(super) fn review_holds(&mut self, hold: impl Fn(&Pool, Requester) -> Option<Hold>) {
-        self.held_back = self
-            .held_back
-            .keys()
-            .filter_map(|requester| Some((*requester, hold(self, *requester)?)))
-            .collect();
+    pub(super) fn end_all_holds(&mut self) {
+        self.held_back.clear();
+    }
+
+    pub(super) fn end_expired_holds(&mut self, now: Instant) {
+        self.held_back.retain(|_, hold| !matches!(hold, Hold::Until(end) if *end <= now));
+    }
+
+    /// Whether a queue waits for room in its window.
+    pub(super) fn has_full_window(&self) -> bool {
+        self.held_back.values().any(|hold| matches!(hold, Hold::ForProgress))
     }
 
     /// Returns the ends of the holds that only time ends.
@@ -330,19 +319,6 @@ impl Pool {
     pub(super) fn delay_timers(&mut self, requester: Requester, until: Instant) {
         if let Some(queue) = self.queues.get_mut(&requester) {
             queue.timers_from = queue.timers_from.max(until);
-        }
-    }
-
-    /// Counts an ordered request, and restarts the timers of its queue after each full share.
-    ///
-    /// Repeated requests take up the share, too. But with these alone, a faulty primary cannot stop
-    /// the timers.
-    pub(super) fn count_ordered(&mut self, item: &ExecutedItem, share: u64, now: Instant) {
-        let Some(queue) = self.queues.get_mut(&requester_of(item.key)) else { return };
-        queue.ordered_operations += item.operations + (item.bytes / BYTES_PER_OPERATION) as u64;
-        if queue.ordered_operations >= share && item.outcome == ItemOutcome::Executed {
-            queue.ordered_operations = 0;
-            queue.timers_from = queue.timers_from.max(now);
         }
     }
 
@@ -380,11 +356,7 @@ impl Pool {
     }
 
     /// Marks an item of a proposed batch, so that it is not proposed again.
-    pub(super) fn mark_proposed(&mut self, item: &BatchItem) {
-        self.set_proposed(item.key());
-    }
-
-    fn set_proposed(&mut self, key: ItemKey) {
+    pub(super) fn mark_proposed(&mut self, key: ItemKey) {
         let requester = requester_of(key);
         let Some(queue) = self.queues.get_mut(&requester) else { return };
         let Some(pending) = queue.items.get_mut(&key) else { return };
@@ -403,8 +375,7 @@ impl Pool {
         }
     }
 
-    /// Marks a request that its batch has skipped as unproposed, and gives its client the next
-    /// turn.
+    /// Marks a request that its batch has skipped as unproposed.
     pub(super) fn propose_again(&mut self, key: ItemKey) {
         let requester = requester_of(key);
         let Some(queue) = self.queues.get_mut(&requester) else { return };
@@ -419,7 +390,6 @@ impl Pool {
         self.unproposed += 1;
         queue.unproposed.insert(pending.arrival, key);
         self.ready.insert(requester);
-        self.turn = Bound::Included(requester);
     }
 
     /// Prepares the pool for a new view: no item is proposed, and all timers start again.
@@ -434,6 +404,7 @@ impl Pool {
 
     /// Marks all items as unproposed.
     pub(super) fn forget_proposed(&mut self) {
+        self.end_all_holds();
         self.unproposed = self.arrived.len();
         self.unproposed_bytes = self.queues.values().map(|queue| queue.bytes).sum();
         for (requester, queue) in &mut self.queues {
@@ -583,6 +554,21 @@ impl Pool {
     }
 }
 
+fn as_request(key: &ItemKey) -> Option<RequestKey> {
+    match key {
+        ItemKey::Request(key) => Some(*key),
+        ItemKey::NextKey(..) | ItemKey::TimerReport(..) => None,
+    }
+}
+
+/// Sorts after all requests of a session.
+fn highest_key(client: ClientId, session: SessionId) -> ItemKey {
+    let first = RequestNumber(u64::MAX);
+    let key = PublicKey([u8::MAX; 32]);
+    let lane = Lane::Data;
+    ItemKey::Request(RequestKey { client, session, first, acknowledged: first, key, lane })
+}
+
 /// Sorts before all requests of a session.
 fn lowest_key(client: ClientId, session: SessionId) -> ItemKey {
     let first = RequestNumber(0);
@@ -601,7 +587,7 @@ mod audit {
         fn audit(&self, audit: &mut Audit) {
             fields!(audit, self => Pool {
                 counted: queues, ready, held_back, arrived;
-                fixed: next, bytes, unproposed_bytes, unproposed, turn, max_bytes_each;
+                fixed: next, bytes, unproposed_bytes, unproposed, max_bytes_each;
             });
             let requesters = 2 * audit.scale.replicas + Lane::ALL.len() * audit.scale.clients;
             audit.at_most("queues of requests", queues.len(), requesters);
@@ -635,8 +621,7 @@ mod audit {
         fn audit(&self, audit: &mut Audit) {
             fields!(audit, self => Queue {
                 counted: items, arrived, unproposed, rooms;
-                fixed: bytes, unproposed_bytes, proposed_operations, timers_from,
-                    ordered_operations;
+                fixed: bytes, unproposed_bytes, proposed_operations, timers_from;
             });
             audit.holds("each queue has an item", !items.is_empty());
             audit.at_most("rooms of a queue", rooms.len(), audit.scale.replicas + 1);
@@ -681,17 +666,23 @@ mod tests {
     const ANNA: ClientId = ClientId(0);
     const BERT: ClientId = ClientId(1);
 
+    /// SC-1
     #[test]
-    fn pick_alternates_between_clients_and_keeps_each_clients_arrival_order() {
+    fn round_goes_through_the_sessions_and_takes_the_lowest_number_of_each() {
+        let session = |process| SessionId::first(ProcessId(process));
         let mut pool = Pool::new(usize::MAX);
-        for first in [7, 3, 5] {
-            assert!(add(&mut pool, request(ANNA, first, &[SMALL]), first));
+        for (process, first) in [(1, 7), (1, 3), (2, 9)] {
+            let BatchItem::Request(mut request) = request(ANNA, first, &[SMALL]) else {
+                unreachable!()
+            };
+            request.body.session = session(process);
+            assert!(add(&mut pool, BatchItem::Request(request), 0));
         }
-        assert!(add(&mut pool, request(BERT, 1, &[SMALL]), 9));
-        assert_eq!(pick_all(&mut pool), [(ANNA, 7), (BERT, 1), (ANNA, 3), (ANNA, 5)]);
-        assert_eq!(pick_all(&mut pool), []);
-        pool.restart_timers(Instant(20));
-        assert_eq!(pick_all(&mut pool), [(BERT, 1), (ANNA, 7), (ANNA, 3), (ANNA, 5)]);
+        let next = |place| pool.next_in_round(ANNA, Lane::Data, place).map(|key| key.first.0);
+        assert_eq!(next(Bound::Unbounded), Some(3));
+        assert_eq!(next(Bound::Included(session(2))), Some(9));
+        assert_eq!(next(Bound::Excluded(session(1))), Some(9));
+        assert_eq!(next(Bound::Excluded(session(2))), Some(3));
     }
 
     /// Covers K6.
@@ -706,30 +697,10 @@ mod tests {
         pool.remove(request(ANNA, 1, &[SMALL]).key());
         assert!(add(&mut pool, request(ANNA, 9, &[&large]), 1));
         assert_eq!(pool.held(), 3);
-        assert_eq!(pick_all(&mut pool).len(), 3);
+        assert_eq!(propose_all(&mut pool).len(), 3);
         assert_eq!(pool.backlog(), (0, 0));
         pool.restart_timers(Instant(2));
         assert_eq!(pool.backlog().0, 3);
-    }
-
-    /// NC-3
-    #[test]
-    fn large_requests_get_their_turn_without_delaying_small_ones() {
-        let mut pool = Pool::new(usize::MAX);
-        for first in 1..=2 {
-            add(&mut pool, request(ANNA, first, &[SMALL]), 0);
-            add(&mut pool, request(BERT, first, &[&[7; 5_000]]), 0);
-        }
-        let pick = |pool: &mut Pool| -> Vec<_> {
-            pool.pick((9, usize::MAX), 1_000, |_| false, |_, _, _| Ok(()))
-                .iter()
-                .map(name)
-                .collect()
-        };
-        assert_eq!(pick(&mut pool), [(ANNA, 1), (ANNA, 2)]);
-        add(&mut pool, request(ANNA, 3, &[SMALL]), 0);
-        assert_eq!(pick(&mut pool), [(BERT, 1), (ANNA, 3)]);
-        assert_eq!(pick(&mut pool), [(BERT, 2)]);
     }
 
     /// NC-2, TR-2
@@ -768,7 +739,7 @@ mod tests {
             (MAX_OFFERED, &[(ANNA, 1), (BERT, 1), (ANNA, 2)][..])
         );
         assert_eq!(offer(&mut pool, 0, 2), [(ANNA, MAX_OFFERED as u64)]);
-        pool.mark_proposed(&request(BERT, 1, &[&large]));
+        pool.mark_proposed(request(BERT, 1, &[&large]).key());
         assert_eq!(offer(&mut pool, 0, 3), [(BERT, 2)]);
     }
 
@@ -781,7 +752,7 @@ mod tests {
         pool.remove_settled((ANNA, SESSION), RequestNumber(2), u64::MAX, |number| {
             [5, 8].contains(&number.0)
         });
-        let left: Vec<u64> = pick_all(&mut pool).into_iter().map(|(_, first)| first).collect();
+        let left: Vec<u64> = propose_all(&mut pool).into_iter().map(|(_, first)| first).collect();
         assert_eq!(left, [2, 4, 5, 8]);
     }
 
@@ -836,7 +807,7 @@ mod tests {
         pool.remove(items[0].key());
         assert_eq!(pool.held(), 3);
         pool.remove_settled((ANNA, SESSION), RequestNumber(0), 4, |_| false);
-        assert_eq!(pool.pick((9, usize::MAX), usize::MAX, |_| false, |_, _, _| Ok(())), items[3..]);
+        assert_eq!(Vec::from_iter(pool.arrived.into_values()), [items[3].key()]);
     }
 
     #[test]
@@ -879,20 +850,18 @@ mod tests {
     }
 
     /// The client and the first number of a request.
-    fn name(item: &BatchItem) -> (ClientId, u64) {
-        name_of(item.key())
-    }
-
     fn name_of(key: ItemKey) -> (ClientId, u64) {
         let ItemKey::Request(key) = key else { panic!("not a request") };
         (key.client, key.first.0)
     }
 
-    fn pick_all(pool: &mut Pool) -> Vec<(ClientId, u64)> {
-        pool.pick((100, usize::MAX), usize::MAX, |_| false, |_, _, _| Ok(()))
-            .iter()
-            .map(name)
-            .collect()
+    /// Marks all items as proposed, and returns them in their order of arrival.
+    fn propose_all(pool: &mut Pool) -> Vec<(ClientId, u64)> {
+        let keys = Vec::from_iter(pool.arrived.values().copied());
+        for key in &keys {
+            pool.mark_proposed(*key);
+        }
+        keys.into_iter().map(name_of).collect()
     }
 
     fn offer(pool: &mut Pool, repeats_before: u64, now: u64) -> Vec<(ClientId, u64)> {

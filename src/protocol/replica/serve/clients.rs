@@ -115,7 +115,7 @@ impl Replica {
             Some(backup) if self.views.is_primary() => Room::Of(backup),
             _ => Room::Common,
         };
-        if !self.mempool.add(item.clone(), room, self.now.instant, &self.epoch.parameters) {
+        if !self.mempool.add(item.clone(), room, observe!(self)) {
             return Err(Reject::Duplicate);
         }
         if self.is_awaiting_execution(&item) {

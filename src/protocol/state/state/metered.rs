@@ -1,14 +1,14 @@
 //! Runs the service under the meter, and charges its clients (WK).
 
 use super::{Moment, State, StepCause};
-use crate::accounts::{self, Purchase};
+use crate::accounts::{Debt, Purchase};
 use crate::clients::{ClientRecord, client_in};
 use crate::data::RawData;
 use crate::timers::{self, Timer};
 use crate::work::{Meter, Work};
 use crate::{Denial, RawContext};
 use quorate_core::marked::KnownHashes;
-use quorate_core::types::ClientId;
+use quorate_core::types::{ClientId, Span, Timestamp};
 
 impl State {
     /// The keys of the tree that the service has changed since the last call. Some may be repeated.
@@ -21,10 +21,15 @@ impl State {
         std::mem::take(&mut self.work)
     }
 
-    /// The bytes per second that a correct primary orders for a client, if its rights limit them
-    /// (LI-6).
-    pub fn ledger_rate(&self, client: ClientId) -> Option<u64> {
-        accounts::ledger_rate(&self.client(client)?.rights, self.limits.history_bytes)
+    /// The debt of a client at this time, if it has a maximum rate or a quota.
+    pub fn debt_if_limited(&self, client: ClientId, now: Timestamp) -> Option<Debt> {
+        let rights = &self.client(client)?.rights;
+        self.accounts.debt_if_limited(client, rights, self.limits.history_bytes, now)
+    }
+
+    /// Raises a client's debt, unless it is that high already.
+    pub fn raise_debt(&mut self, at: &Moment, client: ClientId, debt: Span) {
+        self.accounts.raise(&mut self.tree, at, client, debt);
     }
 
     /// Applies an operation of a listed client outside any session, for tests and benchmarks.

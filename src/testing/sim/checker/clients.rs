@@ -3,10 +3,12 @@
 use quorate_core::crypto::PublicKey;
 use quorate_core::name::Name;
 use quorate_core::types::{ClientId, Span, Timestamp};
-use quorate_core::wire::Blob;
+use quorate_core::wire::{self, Blob};
 use quorate_kv::model::{Caller, is_within};
 use quorate_kv::{Action, KvOperation};
 use quorate_message::Genesis;
+use quorate_message::Request;
+use quorate_message::batch::Lane;
 use quorate_state::{ClientKeys, ClientRecord, ClientRefusal, Denial, KeyRange, Owner, Rights};
 use std::collections::BTreeMap;
 
@@ -79,6 +81,27 @@ impl Clients {
             *paid = time.max(*paid) + 1_000_000 / u64::from(rate);
         }
         forbidden(record, operation)
+    }
+
+    /// Returns until when a request's size alone makes its client pay, if it does (WK-2).
+    pub fn paid_for_size(&self, request: &Request, time: u64, history_bytes: u64) -> Option<u64> {
+        let rights = &self.records[request.client.0 as usize].rights;
+        let by_rate = rights.max_rate.map(|rate| 65_536 * u64::from(rate));
+        let by_quota = rights.max_bytes.map(|quota| quota.min(history_bytes / 180));
+        let bytes_per_second = by_rate.into_iter().chain(by_quota).min()?.max(65_536);
+
+        let paid = self.paid.get(&request.client).map_or(time, |paid| time.max(*paid));
+        let max_debt = match Lane::of(&request.operations) {
+            Lane::Control => 121_000_000,
+            Lane::Data => 1_000_000,
+        };
+        let price = (wire::size(request) as u64 + 512) * 1_000_000 / bytes_per_second;
+        (paid <= time + max_debt).then_some(paid + price)
+    }
+
+    pub fn pay_at_least(&mut self, client: ClientId, until: u64) {
+        let paid = self.paid.entry(client).or_default();
+        *paid = until.max(*paid);
     }
 
     pub fn set_time_back(&mut self, step: u64) {

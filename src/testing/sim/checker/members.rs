@@ -391,6 +391,11 @@ impl Members {
         &self.clients
     }
 
+    /// Raises a client's debt, unless it is that high already.
+    pub fn pay_at_least(&mut self, client: ClientId, until: u64) {
+        self.clients.pay_at_least(client, until);
+    }
+
     /// Returns why a client may not execute an operation at this time.
     pub fn refuse(&mut self, client: ClientId, operation: &[u8], time: u64) -> Option<Denial> {
         self.clients.refusal(client, operation, time)

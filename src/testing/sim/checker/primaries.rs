@@ -92,6 +92,14 @@ impl Checker {
         self.primaries.reliable = Some(reliable);
     }
 
+    /// Expects that of the first view, too, in a run in which no replica has any fault.
+    pub fn expect_first_primary_to_stay(&mut self, replicas: BTreeSet<ReplicaId>) {
+        self.expect_stable_primaries(replicas.clone());
+        for id in replicas {
+            self.record_entered_view(id, 0);
+        }
+    }
+
     pub(super) fn record_entered_view(&mut self, id: ReplicaId, view: u64) {
         if self.primaries.reliable.is_some() {
             self.primaries.entered.insert(id, (self.epoch_of(id), view));

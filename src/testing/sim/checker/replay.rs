@@ -334,23 +334,39 @@ impl Replay {
             return;
         }
         self.sessions.resize_with(self.sessions.len().max(index + 1), ClientSessions::default);
+        let history_bytes = self.limits().history_bytes;
+        let paid_for_size = self.members.clients().paid_for_size(request, time.0, history_bytes);
         let mut session = match self.sessions[index].open(request.session, self.executed) {
             Ok(session) => session,
-            Err(event) => return self.events.count(event),
+            Err(event) => {
+                // The numbers of a session that is not born yet are open.
+                if request.session.born.0 > self.executed {
+                    self.pay_at_least(client, paid_for_size);
+                }
+                return self.events.count(event);
+            }
         };
-        if numbers(request).any(|number| session.is_open(number)) {
+        let is_open = numbers(request).any(|number| session.is_open(number));
+        if is_open {
             session.acknowledge(request.acknowledged.0);
         }
         let mut is_used = false;
         for (number, operation) in numbers(request).zip(&request.operations) {
             is_used |= self.operation(&mut session, request, number, operation, time);
         }
+        self.pay_at_least(client, paid_for_size.filter(|_| is_open));
         let limits = *self.limits();
         self.sessions[index].close(session, is_used, &limits, &mut self.events);
         for (index, sessions) in self.sessions.iter_mut().enumerate() {
             if self.members.clients().is_revoked(index) {
                 *sessions = ClientSessions::default();
             }
+        }
+    }
+
+    fn pay_at_least(&mut self, client: ClientId, until: Option<u64>) {
+        if let Some(until) = until {
+            self.members.pay_at_least(client, until);
         }
     }
 

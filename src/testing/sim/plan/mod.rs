@@ -78,6 +78,9 @@ pub enum ClientAttack {
     ReadsNothing,
     /// Sends bursts of requests with bad signatures.
     ForgesSignatures,
+    /// Sends all replicas more requests than its turns allow in several timeouts. Only runs without
+    /// any other fault have it, because they can require that the primary stays.
+    Crowds,
 }
 
 pub const CLIENT_ATTACKS: [ClientAttack; 14] = [

@@ -1,0 +1,362 @@
+//! Chooses the requests of the primary's next batch, so that one party's load does not make the
+//! others slow.
+//!
+//! *Turns* (SC-1) decide whose request is next. Each level has its own round, so more keys or
+//! processes buy nothing:
+//!
+//! ```text
+//! party ── client ── lane ── session ── lowest number
+//! ```
+//!
+//! Turns alone are not enough. A client that writes one value after another has nothing waiting
+//! between two of them. In that moment, a busy party would get all turns and fill the pipeline, and
+//! the next write would be executed behind all of that. So while others are active, a party gets
+//! turns only until it has one *window* of work in progress (SC-2).
+//!
+//! For example, acme floods values of 1 MB, and bolt writes small ones. One of acme's values fills
+//! its window. So bolt's write waits for that one, and not for the eight that acme has sent.
+//!
+//! The cluster never idles for a window: whoever is held back has work in progress. Only a client
+//! beyond its rate or quota waits for time to pass (SC-4).
+//!
+//! Backups must not take any of this for censorship. `waits` is their half of these rules.
+
+use super::batching_delay::batch_limits;
+use super::estimates::{Estimates, RequestSize};
+use super::pool::{Hold, Pool, Requester, requester_of};
+use super::turns::{Activity, Contender, Turn};
+use crate::observation::Observation;
+use quorate_core::types::{ClientId, Instant, SessionId, Span};
+use quorate_execution::{ExecutedItem, ItemOutcome};
+use quorate_message::BatchItem;
+use quorate_message::batch::{ItemKey, Lane, RequestKey};
+use quorate_state::work::Work;
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
+/// The window in a cluster without distance: about 130 small puts, or 650 KB.
+const MIN_WINDOW: Work = Work::of_time(Span::milliseconds(4));
+
+/// At a distance, a window is this part of the time that agreement takes. Work in progress then
+/// mostly waits for the network, and delays nobody.
+const AGREEMENT_PER_WINDOW: u64 = 4;
+
+/// What a party that is alone may have in progress besides its window. It keeps the replicas busy,
+/// and bounds the wait of a client that returns after a silence.
+const EXTRA_WHEN_ALONE: Work = Work::of_time(Span::milliseconds(30));
+
+/// For how long after a request its sender is expected to send another: at least this time, and
+/// this many agreement times.
+const MIN_ACTIVE_TIME: Span = Span::milliseconds(250);
+const ACTIVE_AGREEMENTS: u64 = 4;
+
+/// The work after which a party's turn ends. If that were one request, a party with tiny ones would
+/// get almost nothing beside many busy parties.
+pub(super) const TURN: Work = Work::of_time(Span::milliseconds(1));
+
+/// Operations after which a batch is full. This many plain puts stay below its cap of work (NC-9).
+const ENOUGH_OPERATIONS: u64 = 4_096;
+
+/// What the primary remembers between the batches of its view.
+#[derive(Default)]
+pub(super) struct Scheduler {
+    turn: Turn<Contender>,
+    /// The party that was served last, and the work that it has got in that turn.
+    last_turn: Option<(Contender, Work)>,
+    activity: Activity<Contender>,
+    parties: BTreeMap<Contender, PartyTurns>,
+    clients: BTreeMap<ClientId, ClientTurns>,
+}
+
+#[derive(Default)]
+struct PartyTurns {
+    turn: Turn<ClientId>,
+    activity: Activity<ClientId>,
+}
+
+#[derive(Default)]
+struct ClientTurns {
+    is_data_next: bool,
+    /// One for each lane.
+    sessions: [Turn<SessionId>; Lane::ALL.len()],
+    /// The bytes of its ordered requests that were replays, which no debt pays for.
+    unpaid_bytes: usize,
+}
+
+/// What the choice of one batch depends on, besides the pool.
+pub(super) struct Conditions<'a> {
+    pub(super) replica: &'a Observation<'a>,
+    pub(super) estimates: &'a Estimates,
+    /// The shortest time that agreement has taken.
+    pub(super) agreement_time: Span,
+    /// The bytes at which the batch is full, unless its first request is larger (NC-3).
+    pub(super) usual_bytes: usize,
+    /// When the last batch was executed.
+    pub(super) executed_at: Instant,
+}
+
+/// A party while a batch is chosen.
+#[derive(Default)]
+struct Candidate {
+    in_progress: Work,
+    /// Its clients that may still get a turn in this batch.
+    clients: BTreeMap<ClientId, ()>,
+}
+
+impl Conditions<'_> {
+    fn window(&self) -> Work {
+        Work::of_time(Span(self.agreement_time.0 / AGREEMENT_PER_WINDOW)).max(MIN_WINDOW)
+    }
+
+    fn is_recent(&self, activity: Option<Instant>) -> bool {
+        let active_time = self.agreement_time.times(ACTIVE_AGREEMENTS).max(MIN_ACTIVE_TIME);
+        activity.is_some_and(|at| self.replica.now.since(at) < active_time)
+    }
+
+    fn work_in_progress(&self, requester: Requester, pool: &Pool) -> Work {
+        self.estimates.work(requester, pool.in_progress(requester))
+    }
+}
+
+/// Returns until when a queue is held back for its client's debt, if it is (SC-4).
+///
+/// The debt shrinks with the agreed time, which stands still between batches. We count on from the
+/// last execution by our own monotonic clock, so the primary and its backups get the same result
+/// even if their wall clocks differ.
+pub(super) fn end_of_debt_hold(
+    requester: Requester,
+    executed_at: Instant,
+    replica: &Observation<'_>,
+) -> Option<Instant> {
+    let Requester::Client(client, lane) = requester else { return None };
+    let wait = replica.executor.wait_for_debt(client, lane);
+    Some(executed_at.plus(wait)).filter(|end| *end > replica.now)
+}
+
+impl Scheduler {
+    /// Picks the items of a batch, and marks them as proposed. Marks the queues that must wait as
+    /// held back.
+    pub(super) fn pick(&mut self, pool: &mut Pool, conditions: &Conditions<'_>) -> Vec<BatchItem> {
+        let executor = conditions.replica.executor;
+        let (max_items, max_bytes) = batch_limits(&conditions.replica.epoch.parameters);
+        let mut limit = conditions.usual_bytes.min(max_bytes);
+        let mut picked = Vec::new();
+        let mut total = RequestSize::default();
+        let mut first_without_room = None;
+
+        let mut candidates = self.gather_candidates(pool, conditions);
+        while picked.len() < max_items
+            && total.operations < ENOUGH_OPERATIONS
+            && let Some(party) = self.turn.next(&candidates)
+        {
+            let candidate = candidates.get_mut(&party).expect("it has the turn");
+            let Some(key) = self.next_of_party(&party, candidate, pool, conditions) else {
+                candidates.remove(&party);
+                continue;
+            };
+            let (item, size) = pool.item(key);
+
+            // A request that has expired while it waited would fill the ledger without a debt.
+            if let BatchItem::Request(request) = item
+                && executor.require_open(&request.body).is_err()
+            {
+                pool.remove(key);
+                continue;
+            }
+
+            // The other parties fill this batch, and this one begins the next. So large requests
+            // get their turn, and do not cost small ones theirs.
+            if total.bytes + size.bytes > limit && !picked.is_empty() {
+                candidates.remove(&party);
+                first_without_room.get_or_insert(party);
+                continue;
+            }
+            if size.bytes > limit {
+                limit = max_bytes.min(size.bytes + limit);
+            }
+
+            total.bytes += size.bytes;
+            total.operations += size.operations;
+            picked.push(item.clone());
+            pool.mark_proposed(key);
+            let work = conditions.estimates.work(requester_of(key), size);
+            candidate.in_progress = candidate.in_progress.plus(work);
+            self.note_served(party, key, work);
+        }
+        if let Some(party) = first_without_room {
+            self.turn.give_to(party);
+        }
+        picked
+    }
+
+    /// Groups the queues by party, and notes who is active.
+    fn gather_candidates(
+        &mut self,
+        pool: &mut Pool,
+        conditions: &Conditions<'_>,
+    ) -> BTreeMap<Contender, Candidate> {
+        let replica = conditions.replica;
+        let mut candidates: BTreeMap<Contender, Candidate> = BTreeMap::new();
+        pool.end_all_holds();
+        for requester in Vec::from_iter(pool.requesters()) {
+            let party = Contender::of(requester, replica.executor.state());
+            let candidate = candidates.entry(party.clone()).or_default();
+            let Some(client) = requester.client() else { continue };
+            let work = conditions.work_in_progress(requester, pool);
+            candidate.in_progress = candidate.in_progress.plus(work);
+
+            if let Some(end) = end_of_debt_hold(requester, conditions.executed_at, replica) {
+                pool.hold_back(requester, Hold::Until(end));
+            } else {
+                candidate.clients.insert(client, ());
+                self.note_activity(party, client, replica.now);
+            }
+        }
+        candidates
+    }
+
+    /// Returns the item for a party's turn, unless it has none or must wait.
+    fn next_of_party(
+        &mut self,
+        party: &Contender,
+        candidate: &mut Candidate,
+        pool: &mut Pool,
+        conditions: &Conditions<'_>,
+    ) -> Option<ItemKey> {
+        if let Contender::Replica(requester) = party {
+            return pool.oldest_unproposed(*requester);
+        }
+        let window = conditions.window();
+        let has_rivals = conditions.is_recent(self.activity.of_others(party));
+        let party_window = if has_rivals { window } else { window.plus(EXTRA_WHEN_ALONE) };
+        let is_party_full = candidate.in_progress >= party_window;
+
+        let turns = self.parties.get(party)?;
+        while let Some(client) = turns.turn.next(&candidate.clients) {
+            let queues = Lane::ALL.map(|lane| Requester::Client(client, lane));
+            let [control, data] = queues.map(|queue| conditions.work_in_progress(queue, pool));
+            let has_siblings = conditions.is_recent(turns.activity.of_others(&client));
+            let is_client_full = has_siblings && control.plus(data) >= window;
+
+            let own = self.clients.entry(client).or_default();
+            if !is_party_full
+                && !is_client_full
+                && let Some(request) = own.next_request(client, pool)
+                && own.can_afford(request, pool, conditions)
+            {
+                return Some(ItemKey::Request(request));
+            }
+            // The other lane waits, too. Otherwise a stream of renewals could keep a large request
+            // from ever being alone.
+            for queue in queues {
+                pool.hold_back(queue, Hold::ForProgress);
+            }
+            candidate.clients.remove(&client);
+        }
+        None
+    }
+
+    /// Moves the turns of all levels on.
+    fn note_served(&mut self, party: Contender, served: ItemKey, work: Work) {
+        if let ItemKey::Request(RequestKey { client, lane, session, .. }) = served {
+            self.parties.entry(party.clone()).or_default().turn.pass_beyond(client);
+            let own = self.clients.entry(client).or_default();
+            own.is_data_next = lane == Lane::Control;
+            own.sessions[lane as usize].pass_beyond(session);
+        }
+
+        let in_this_turn = match self.last_turn.take() {
+            Some((last, earlier)) if last == party => earlier.plus(work),
+            _ => work,
+        };
+        if in_this_turn < TURN {
+            self.turn.give_to(party.clone());
+            self.last_turn = Some((party, in_this_turn));
+        } else {
+            self.turn.pass_beyond(party);
+        }
+    }
+
+    /// Notes the items of an executed batch.
+    pub(super) fn on_executed(&mut self, items: &[ExecutedItem], replica: &Observation<'_>) {
+        // In reverse, so that the first skipped request gets the next turn.
+        for item in items.iter().rev() {
+            let ItemKey::Request(RequestKey { client, lane, session, .. }) = item.key else {
+                continue;
+            };
+            // An earlier primary may have made up such a request, and its client.
+            if item.outcome == ItemOutcome::Unsigned && !self.clients.contains_key(&client) {
+                continue;
+            }
+            let party = Contender::of(requester_of(item.key), replica.executor.state());
+            self.note_activity(party.clone(), client, replica.now);
+
+            let own = self.clients.entry(client).or_default();
+            if matches!(item.outcome, ItemOutcome::Repeated | ItemOutcome::Unsigned) {
+                own.unpaid_bytes += item.bytes;
+            }
+            if item.outcome == ItemOutcome::Skipped {
+                own.is_data_next = lane == Lane::Data;
+                own.sessions[lane as usize].give_to(session);
+                self.parties.entry(party.clone()).or_default().turn.give_to(client);
+                self.turn.give_to(party);
+            }
+        }
+    }
+
+    fn note_activity(&mut self, party: Contender, client: ClientId, now: Instant) {
+        self.parties.entry(party.clone()).or_default().activity.note(client, now);
+        self.activity.note(party, now);
+    }
+}
+
+impl ClientTurns {
+    /// Returns the request for this client's turn.
+    fn next_request(&self, client: ClientId, pool: &Pool) -> Option<RequestKey> {
+        let lanes = match self.is_data_next {
+            true => [Lane::Data, Lane::Control],
+            false => [Lane::Control, Lane::Data],
+        };
+        lanes.into_iter().find_map(|lane| {
+            let place: Bound<SessionId> = self.sessions[lane as usize].place();
+            pool.next_in_round(client, lane, place)
+        })
+    }
+
+    /// Whether a request may join those that its client has in progress (SC-4).
+    ///
+    /// Those are not in the debt yet. And a small one among them may use up the numbers of a large
+    /// one, which then passes as a replay and is never paid for. That cannot happen to a request
+    /// that is alone, because the primary knows whether it is open.
+    fn can_afford(&self, request: RequestKey, pool: &Pool, conditions: &Conditions<'_>) -> bool {
+        let queues = Lane::ALL.map(|lane| Requester::Client(request.client, lane));
+        let in_progress: usize = queues.iter().map(|queue| pool.in_progress(*queue).bytes).sum();
+        if in_progress == 0 {
+            return true;
+        }
+        let Some(debt) = conditions.replica.executor.debt_if_limited(request.client) else {
+            return true;
+        };
+        let (_, size) = pool.item(ItemKey::Request(request));
+        debt.has_room_for(self.unpaid_bytes + in_progress + size.bytes)
+    }
+}
+
+#[cfg(feature = "testing")]
+mod audit {
+    use super::*;
+    use quorate_core::audit::{Audit, Audited};
+    use quorate_core::fields;
+
+    impl Audited for Scheduler {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => Scheduler {
+                counted: parties, clients;
+                single: turn, last_turn, activity;
+            });
+            // The clients of a party count on their own once they are revoked.
+            audit.at_most("turns of parties", parties.len(), 2 * audit.scale.clients);
+            audit.at_most("turns of clients", clients.len(), audit.scale.clients);
+        }
+    }
+}

@@ -1,0 +1,227 @@
+//! How a backup tells a request that waits for its turn from one that is censored (SC-5).
+//!
+//! A party can make its own request wait for as long as it likes: behind its other clients, its
+//! other sessions, or its earlier requests. If that ran the backups' timers down, any party could
+//! depose any primary. But if all service to a party restarted them, a faulty primary could censor
+//! one request while it serves the others.
+//!
+//! The turns (SC-1) tell the two apart. A correct primary serves no client, lane or session twice
+//! before another one that waits. So only a request that was *due first* excuses the primary, and a
+//! censor soon runs out of those.
+//!
+//! For example, the clients a, b and c belong to one party, and c's request waits here. The primary
+//! serves a and b: both were due first. If it then serves a again, the timers of c keep running.
+
+use super::estimates::{Estimates, RequestSize};
+use super::pool::{Pool, Requester, requester_of};
+use super::scheduler::TURN;
+use super::turns::Contender;
+use crate::observation::Observation;
+use quorate_core::types::{ClientId, Instant, SessionId};
+use quorate_execution::{ExecutedItem, ItemOutcome};
+use quorate_message::batch::{ItemKey, Lane, RequestKey};
+use quorate_state::work::ALLOWANCE;
+use std::collections::BTreeMap;
+
+/// The operations that were due first after which the timers start again. A correct primary serves
+/// as many in each turn of a party. If one were enough, a faulty primary could take four timeouts for each of a
+/// client's few lease renewals.
+const OPERATIONS_PER_RESTART: u64 = 32;
+const _: () = assert!(ALLOWANCE.times(OPERATIONS_PER_RESTART).0 <= TURN.0);
+
+/// Bytes that count as another operation, because a slow link carries few of them in a round.
+const BYTES_PER_OPERATION: usize = 1 << 10;
+
+/// The sessions of a party of which we remember the last turn. A party that uses more only makes
+/// it harder to notice that it is censored.
+const MAX_SESSIONS: usize = 4_096;
+
+/// The parties that have requests waiting at this backup.
+#[derive(Default)]
+pub(super) struct Waits(BTreeMap<Contender, PartyWaits>);
+
+#[derive(Default)]
+struct PartyWaits {
+    queues: BTreeMap<Requester, Wait>,
+    clients_served: BTreeMap<ClientId, Instant>,
+    lanes_served: BTreeMap<(ClientId, Lane), Instant>,
+    sessions_served: BTreeMap<(ClientId, Lane, SessionId), Instant>,
+}
+
+/// One time for each level at which the requests of a party take turns.
+#[derive(Clone, Copy)]
+struct Levels<T> {
+    client: T,
+    lane: T,
+    session: T,
+}
+
+/// The oldest request of a queue.
+struct Wait {
+    request: RequestKey,
+    /// When the round began at whose end its client, lane or session has its turn. That is a
+    /// timeout later than it seems here: the primary may not have had the request yet, and had
+    /// other batches under way.
+    round: Levels<Instant>,
+    /// The operations that were due first, since the timers last started.
+    operations: u64,
+}
+
+impl Waits {
+    /// Restarts the timers of the queues that an executed batch excuses. The pool still has the
+    /// items of that batch.
+    pub(super) fn on_executed(
+        &mut self,
+        items: &[ExecutedItem],
+        pool: &mut Pool,
+        estimates: &Estimates,
+        replica: &Observation<'_>,
+    ) {
+        let next_round = replica.now.plus(replica.settings.view_change_timeout);
+        self.follow(pool, next_round, replica);
+        if self.0.is_empty() {
+            return;
+        }
+        for item in items {
+            let ItemKey::Request(served) = item.key else { continue };
+            let is_new = match item.outcome {
+                ItemOutcome::Executed => true,
+                ItemOutcome::Repeated => false,
+                ItemOutcome::Unsigned | ItemOutcome::Skipped => continue,
+            };
+            let party = Contender::of(requester_of(item.key), replica.executor.state());
+            let Some(party) = self.0.get_mut(&party) else { continue };
+            let operations = operations_of(item, served.client, estimates, replica);
+            let last_served = party.note_turn(served, replica.now);
+
+            for (requester, wait) in &mut party.queues {
+                if !wait.was_due_first(served, last_served) {
+                    continue;
+                }
+                // A client's replays fill its window, too. But a faulty primary has any number of
+                // them, so they alone must change nothing.
+                wait.operations += operations;
+                if !is_new {
+                    continue;
+                }
+                wait.begin_rounds_after(served, next_round);
+                if wait.operations >= OPERATIONS_PER_RESTART {
+                    wait.operations = 0;
+                    pool.delay_timers(*requester, replica.now);
+                }
+            }
+        }
+    }
+
+    /// Keeps a wait for the oldest request of each queue, and for no other.
+    fn follow(&mut self, pool: &Pool, next_round: Instant, replica: &Observation<'_>) {
+        let mut earlier = std::mem::take(&mut self.0);
+        let mut earlier_waits = BTreeMap::new();
+        for party in earlier.values_mut() {
+            earlier_waits.append(&mut party.queues);
+        }
+        for (requester, request) in pool.oldest_requests() {
+            let round = Levels { client: next_round, lane: next_round, session: next_round };
+            let wait = match earlier_waits.remove(&requester) {
+                Some(wait) if wait.request == request => wait,
+                Some(Wait { operations, .. }) => Wait { request, round, operations },
+                None => Wait { request, round, operations: 0 },
+            };
+            let party = Contender::of(requester, replica.executor.state());
+            let party = self
+                .0
+                .entry(party)
+                .or_insert_with_key(|key| earlier.remove(key).unwrap_or_default());
+            party.queues.insert(requester, wait);
+        }
+    }
+}
+
+/// How much an ordered request counts towards a restart of the timers.
+fn operations_of(
+    item: &ExecutedItem,
+    client: ClientId,
+    estimates: &Estimates,
+    replica: &Observation<'_>,
+) -> u64 {
+    // Such a client may get only one request in each round (SC-4).
+    if replica.executor.debt_if_limited(client).is_some() {
+        return OPERATIONS_PER_RESTART;
+    }
+    let work = estimates.work(requester_of(item.key), RequestSize::of_executed(item));
+    work.max(item.work).0 / ALLOWANCE.0 + (item.bytes / BYTES_PER_OPERATION) as u64
+}
+
+impl PartyWaits {
+    /// Notes a turn. Returns when its client, lane and session had their previous one.
+    fn note_turn(&mut self, served: RequestKey, now: Instant) -> Levels<Option<Instant>> {
+        let RequestKey { client, lane, session, .. } = served;
+        if self.sessions_served.len() >= MAX_SESSIONS {
+            self.sessions_served.clear();
+        }
+        Levels {
+            client: self.clients_served.insert(client, now),
+            lane: self.lanes_served.insert((client, lane), now),
+            session: self.sessions_served.insert((client, lane, session), now),
+        }
+    }
+}
+
+impl Wait {
+    /// Whether a correct primary may have served this request before the waiting one.
+    fn was_due_first(&self, served: RequestKey, last_served: Levels<Option<Instant>>) -> bool {
+        let waiting = &self.request;
+        if served.client != waiting.client {
+            last_served.client < Some(self.round.client)
+        } else if served.lane != waiting.lane {
+            last_served.lane < Some(self.round.lane)
+        } else if served.session != waiting.session {
+            last_served.session < Some(self.round.session)
+        } else {
+            served.first <= waiting.first
+        }
+    }
+
+    /// Begins a new round at each level where the served request has used the waiting one's turn.
+    fn begin_rounds_after(&mut self, served: RequestKey, next_round: Instant) {
+        if served.client != self.request.client {
+            return;
+        }
+        self.round.client = next_round;
+        if served.lane != self.request.lane {
+            return;
+        }
+        self.round.lane = next_round;
+        if served.session == self.request.session {
+            self.round.session = next_round;
+        }
+    }
+}
+
+#[cfg(feature = "testing")]
+mod audit {
+    use super::*;
+    use quorate_core::audit::{Audit, Audited};
+    use quorate_core::fields;
+
+    impl Audited for Waits {
+        fn audit(&self, audit: &mut Audit) {
+            let Waits(parties) = self;
+            audit.at_most("parties that wait", parties.len(), audit.scale.clients);
+            parties.audit(audit);
+        }
+    }
+
+    impl Audited for PartyWaits {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => PartyWaits {
+                counted: queues, clients_served, lanes_served, sessions_served;
+            });
+            let lanes = Lane::ALL.len() * audit.scale.clients;
+            audit.at_most("queues that wait", queues.len(), lanes);
+            audit.at_most("served clients", clients_served.len(), audit.scale.clients);
+            audit.at_most("served lanes", lanes_served.len(), lanes);
+            audit.at_most("served sessions", sessions_served.len(), MAX_SESSIONS);
+        }
+    }
+}
