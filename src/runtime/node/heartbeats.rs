@@ -76,7 +76,7 @@ impl Heartbeats {
     fn has_waited_too_long(&self, status: &NodeStatus, members: Committee) -> bool {
         let primaries = members.weak_quorum() as u64;
         let explained = self.settings.max_view_change_timeout.times(2 * primaries);
-        // A primary may also hold back a waiting request for a moment (LI-6), however short the
+        // A primary may also hold back a waiting request for a moment (SC-4), however short the
         // timeouts are.
         let explained = self.max_silence().max(explained.into());
         Duration::from_millis(status.no_progress_ms) > explained

@@ -136,7 +136,7 @@ async fn commands_that_exit_or_are_killed_do_not_disturb_a_busy_client() {
     assert_eq!(found.version, writes);
 }
 
-/// LI-6: the primary takes one of these puts in eight seconds, and they fill all queues of the
+/// SC-4: the primary takes one of these puts in eight seconds, and they fill all queues of the
 /// process.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lease_renewal_overtakes_data_that_is_held_back() {

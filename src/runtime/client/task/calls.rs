@@ -20,7 +20,7 @@ pub(super) struct Waiting {
 pub(super) struct Calls {
     pub(super) waiting: VecDeque<Waiting>,
     /// One for each lane: a lease renewal must not share a request with data that is held back
-    /// (LI-6).
+    /// (SC-4).
     pub(super) bundlers: [Bundler; Lane::ALL.len()],
     /// The callers of each request that the session has accepted.
     pub(super) in_progress: BTreeMap<Ticket, Pending>,
