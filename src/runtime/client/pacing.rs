@@ -120,15 +120,15 @@ mod tests {
     }
 
     #[test]
-    fn overlapping_bundles_are_spaced_by_queueing_and_not_by_distance() {
+    fn overlapping_bundles_are_spaced_by_queueing_and_more_closely_at_a_distance() {
         let mut pacing = after_bundle(Span::milliseconds(50), 1);
         let mut spacing_after = |milliseconds| {
             pacing.on_done(NOW, Span::milliseconds(milliseconds), 1);
             pacing.on_sent(NOW);
             pacing.due(1).since(NOW)
         };
-        assert_eq!(spacing_after(50), MIN_SPACING);
-        assert_eq!(spacing_after(57), MIN_SPACING.plus(Span::milliseconds(7)));
+        assert_eq!(spacing_after(50), MIN_DISTANT_SPACING);
+        assert_eq!(spacing_after(57), MIN_DISTANT_SPACING.plus(Span::milliseconds(7)));
         assert_eq!(spacing_after(1_000), MAX_SPACING);
         assert_eq!(spacing_after(2), MIN_SPACING);
     }
