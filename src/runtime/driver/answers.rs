@@ -169,8 +169,10 @@ impl Server {
     /// Gives the spare thread, if it is free, an answer for a recipient beyond its budget.
     fn start_spare_answer(&self) -> Option<SpareAnswer> {
         let permit = self.budgets.try_spare_thread()?;
-        let needs_spare_time =
-            |to: Recipient| !self.is_within_budget(to) && self.is_reading(to) && !self.has_left(to);
+        let needs_spare_time = |to: Recipient| {
+            let is_punished = self.budgets.penalty(to.budget()) > Span::ZERO;
+            !self.is_within_budget(to) && !is_punished && self.is_reading(to) && !self.has_left(to)
+        };
         let (to, answer) = self.answers.queues.lock().take(needs_spare_time)?;
         let (done, messages) = oneshot::channel();
         self.platform.spawn_spare(Box::new(move || {

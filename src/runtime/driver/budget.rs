@@ -23,7 +23,7 @@
 //! too, so that they cannot use up the budget for its lease renewals.
 //!
 //! Correct senders never send a bad signature. It ends the connections of its sender and costs
-//! [`PENALTY`], which delays the sender's next connection.
+//! [`PENALTY`], in which no message of its next connection is handled.
 
 use crate::Platform;
 use crate::inbox::Source;
@@ -188,6 +188,12 @@ impl Budgets {
         excess.into()
     }
 
+    /// What is left of a sender's penalty for a bad signature.
+    pub(crate) fn penalty(&self, source: Source) -> Span {
+        let now = self.platform.now().instant;
+        self.with(source, |account| account.silenced_until.since(now))
+    }
+
     /// Waits until a sender may cause short work: within its budget, or in idle time.
     pub(crate) async fn wait_for_turn(&self, source: Source) {
         loop {
@@ -195,8 +201,7 @@ impl Budgets {
             if excess.is_zero() {
                 return;
             }
-            let now = self.platform.now().instant;
-            let penalty = self.with(source, |account| account.silenced_until.since(now));
+            let penalty = self.penalty(source);
             if penalty > Span::ZERO {
                 self.platform.sleep(penalty).await;
                 continue;
