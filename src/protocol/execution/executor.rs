@@ -466,10 +466,9 @@ impl Executor {
             Err(_) => ItemOutcome::Repeated,
             Ok(()) if executed.work >= BATCH_CAP => ItemOutcome::Skipped,
             Ok(()) => {
-                let debt_before = self.debt_if_limited(request.client);
-                self.apply(request, executed);
-                if let Some(debt_before) = debt_before {
-                    self.charge_for_size(request, debt_before);
+                match self.debt_if_limited(request.client) {
+                    Some(debt) => self.apply_and_charge_for_size(request, debt, executed),
+                    None => self.apply(request, executed),
                 }
                 executed.work = executed.work.plus(self.state.take_work());
                 ItemOutcome::Executed
@@ -478,18 +477,25 @@ impl Executor {
     }
 
     /// Makes a limited client pay for the room that its request takes in the ledger (WK-2).
-    fn charge_for_size(&mut self, request: &Request, debt_before: Debt) {
+    fn apply_and_charge_for_size(
+        &mut self,
+        request: &Request,
+        debt: Debt,
+        executed: &mut BatchOutcome,
+    ) {
+        let least_debt = debt.after_request(wire::size(request));
+        if debt.wait() == Span::ZERO {
+            self.state.set_prepaid(least_debt);
+        }
+        self.apply(request, executed);
+        self.state.set_prepaid(Span::ZERO);
+
         // A request that found no room in its session stays open, so a faulty primary can order it
         // again and again. It must not raise a debt that lasts long after its term.
-        if wait_in_lane(debt_before, Lane::of(&request.operations)) > Span::ZERO {
-            return;
+        if wait_in_lane(debt, Lane::of(&request.operations)) == Span::ZERO {
+            let moment = Moment { seq: self.agreed.seq, time: self.agreed.time };
+            self.state.raise_debt(&moment, request.client, least_debt);
         }
-        let moment = Moment { seq: self.agreed.seq, time: self.agreed.time };
-        self.state.raise_debt(
-            &moment,
-            request.client,
-            debt_before.after_request(wire::size(request)),
-        );
     }
 
     /// The debt of a client with a maximum rate or a quota, at the agreed time.

@@ -86,7 +86,11 @@ impl Account {
 
 /// A copy of all accounts in the tree, so that operations without debt need not read the tree.
 #[derive(Clone, Debug)]
-pub(super) struct Accounts(BTreeMap<ClientId, Account>);
+pub(super) struct Accounts {
+    of_clients: BTreeMap<ClientId, Account>,
+    /// While a request is executed: the debt that its size will cause in any case.
+    pub(super) prepaid: Span,
+}
 
 /// What a client pays for.
 #[derive(Clone, Copy)]
@@ -119,7 +123,7 @@ impl Accounts {
             let client = ClientId(u32::from_be_bytes(*key.last_chunk()?));
             Some((client, wire::decode(&entry.value.whole(), MAX_BYTES).ok()?))
         });
-        Accounts(entries.collect())
+        Accounts { of_clients: entries.collect(), prepaid: Span::ZERO }
     }
 
     /// How long the client must wait until its debt allows another operation.
@@ -141,11 +145,17 @@ impl Accounts {
     /// Raises a client's debt, unless it is that high already.
     pub(super) fn raise(&mut self, tree: &mut Tree, at: &Moment, client: ClientId, debt: Span) {
         let paid_until = Timestamp(at.time.0.saturating_add(debt.0));
-        let account = self.0.entry(client).or_default();
+        let account = self.of_clients.entry(client).or_default();
         if paid_until > account.paid_until {
             account.paid_until = paid_until;
             account.store(tree, client, at.seq);
         }
+    }
+
+    /// Whether the client's debt is still below what the current request costs anyway.
+    pub(super) fn is_prepaid(&self, context: &RawContext) -> bool {
+        self.prepaid > Span::ZERO
+            && debt(self.of(context.client).paid_until, context.time) < self.prepaid
     }
 
     /// Requires that the client's debt allows another operation.
@@ -180,7 +190,7 @@ impl Accounts {
         }
         let extended =
             |until: Timestamp| Timestamp(until.max(context.time).0.saturating_add(cost.0));
-        let account = self.0.entry(context.client).or_default();
+        let account = self.of_clients.entry(context.client).or_default();
         account.paid_until = extended(account.paid_until);
         if let Purchase::Expiry = purchase {
             account.timers_paid_until = extended(account.timers_paid_until);
@@ -190,7 +200,7 @@ impl Accounts {
 
     /// Keeps all debts as they are while the agreed time is set back (TM-6).
     pub(super) fn set_time_back(&mut self, tree: &mut Tree, step: Span, seq: Seq) {
-        for (client, account) in &mut self.0 {
+        for (client, account) in &mut self.of_clients {
             account.paid_until = account.paid_until.minus(step);
             account.timers_paid_until = account.timers_paid_until.minus(step);
             account.store(tree, *client, seq);
@@ -198,7 +208,7 @@ impl Accounts {
     }
 
     fn of(&self, client: ClientId) -> Account {
-        self.0.get(&client).copied().unwrap_or_default()
+        self.of_clients.get(&client).copied().unwrap_or_default()
     }
 }
 

@@ -77,7 +77,8 @@ fn backup_keeps_waiting_for_a_skipped_request() {
 #[test]
 fn correct_primary_proposes_skipped_requests_again() {
     // Each party has a window of its own (SC-2), and together they exceed the cap of a batch.
-    let mut world = World::of(Cluster::with_party(1, 31, parameters()), ReplicaSettings::default());
+    let settings = ReplicaSettings { eager_batches: u64::MAX, ..ReplicaSettings::default() };
+    let mut world = World::of(Cluster::with_party(1, 31, parameters()), settings);
     world.submit(&put_value(&world), R0);
     world.deliver_all();
     world.to_clients.clear();

@@ -3,9 +3,10 @@
 use crate::commands::{administer, approved, name, order, set_rights};
 use quorate_core::name::Name;
 use quorate_core::types::{ClientId, ProcessId, Seq, SessionId, Span};
-use quorate_kv::{Action, Delete, KvOperation, LeaseId, LeaseOperation};
+use quorate_kv::{Action, Delete, KvOperation, KvResult, LeaseId, LeaseOperation};
 use quorate_message::{
-    Batch, BatchItem, Change, ClientChange, Command, Parameters, PeerMessage, Request, Signed,
+    Batch, BatchItem, Change, ClientChange, Command, Parameters, PeerMessage, Reply, ReplyOutcome,
+    Request, Signed,
 };
 use quorate_replica::{Notice, ReplicaSettings, ViewChangeReason};
 use quorate_state::Rights;
@@ -269,9 +270,6 @@ fn complaints_while(
     reasons
 }
 
-/// Enough bytes that each request restarts the timers, if it was due first.
-const WEIGHTY: usize = 32 << 10;
-
 /// SC-5: each of these waits takes far longer than four timeouts.
 #[test]
 fn party_cannot_depose_a_primary_by_making_its_own_request_wait() {
@@ -280,15 +278,14 @@ fn party_cannot_depose_a_primary_by_making_its_own_request_wait() {
         let client = 1 + round as u32 / 2;
         // Between them comes something that is never due first.
         let client = if round.is_multiple_of(2) { client } else { BOLT };
-        puts(cluster, (client, 0), round + 1, 1, WEIGHTY)
+        puts(cluster, (client, 0), round + 1, 1, 1)
     };
     assert_eq!(complaints_while(waiting, other_clients), []);
 
-    let other_sessions =
-        |cluster: &Cluster, round| puts(cluster, (0, round as u128), 1, 1, WEIGHTY);
+    let other_sessions = |cluster: &Cluster, round| puts(cluster, (0, round as u128), 1, 1, 1);
     assert_eq!(complaints_while(waiting, other_sessions), []);
 
-    let lower_numbers = |cluster: &Cluster, round| puts(cluster, (0, 99), round + 1, 1, WEIGHTY);
+    let lower_numbers = |cluster: &Cluster, round| puts(cluster, (0, 99), round + 1, 1, 1);
     assert_eq!(complaints_while(waiting, lower_numbers), []);
 }
 
@@ -298,7 +295,7 @@ fn each_turn_of_a_client_begins_a_new_round_of_its_party() {
     let waiting = |cluster: &Cluster| puts(cluster, (0, 99), 100, 1, 1);
     let served = |cluster: &Cluster, round| match round % 4 {
         0 => puts(cluster, (0, 99), round + 1, 1, 1),
-        client => puts(cluster, (client as u32, 0), round + 1, 1, WEIGHTY),
+        client => puts(cluster, (client as u32, 0), round + 1, 1, 1),
     };
     assert_eq!(complaints_while(waiting, served), []);
 }
@@ -312,34 +309,72 @@ fn serving_others_of_the_same_party_does_not_hide_censorship() {
     let other_session = (0, 0);
     let higher_numbers = (0, 99);
     for sender in [other_party, other_client, other_session, higher_numbers] {
-        let served = |cluster: &Cluster, round| puts(cluster, sender, round + 2, 1, WEIGHTY);
+        let served = |cluster: &Cluster, round| puts(cluster, sender, round + 2, 1, 1);
         assert_eq!(complaints_while(waiting, served), [ViewChangeReason::Starvation], "{sender:?}");
     }
 
-    let other_lane = |cluster: &Cluster, round| puts(cluster, (0, round as u128), 2, 1, WEIGHTY);
+    let other_lane = |cluster: &Cluster, round| puts(cluster, (0, round as u128), 2, 1, 1);
     let complaints = complaints_while(|cluster| renewal(cluster, 0, 1), other_lane);
     assert_eq!(complaints, [ViewChangeReason::Starvation]);
 }
 
 /// SC-5, VC-2
 #[test]
-fn neither_a_trickle_nor_replays_excuse_a_primary() {
+fn replays_do_not_excuse_a_primary() {
     let waiting = |cluster: &Cluster| puts(cluster, (0, 0), 100, 1, 1);
-    let trickle = |cluster: &Cluster, round| puts(cluster, (0, 0), round + 1, 1, 1);
-    assert_eq!(complaints_while(waiting, trickle), [ViewChangeReason::Starvation]);
-    let replays = |cluster: &Cluster, _| puts(cluster, (0, 0), 1, 1, WEIGHTY);
+    let replays = |cluster: &Cluster, _| puts(cluster, (0, 0), 1, 1, 1);
     assert_eq!(complaints_while(waiting, replays), [ViewChangeReason::Starvation]);
 }
 
-/// SC-5: the client makes each large request a replay, by a tiny one with the same number.
+/// SC-6: each renewal acknowledges the data request that is proposed right after it. So that is a
+/// replay, and the data lane uses up all its turns without anything that backups may count.
 #[test]
-fn client_cannot_depose_a_primary_by_filling_its_window_with_replays() {
-    let waiting = |cluster: &Cluster| puts(cluster, (0, 0), 100, 1, 1);
-    let pairs = |cluster: &Cluster, round: u64| {
-        let bytes = if round.is_multiple_of(2) { 1 } else { WEIGHTY };
-        puts(cluster, (0, 0), round / 2 + 1, 1, bytes)
-    };
-    assert_eq!(complaints_while(waiting, pairs), []);
+fn client_cannot_depose_a_primary_by_spending_its_turns_on_replays() {
+    let parameters = Parameters { checkpoint_interval: 256, window: 512, ..Parameters::default() };
+    let mut world = World::of(Cluster::new(4, 4, parameters), ReplicaSettings::default());
+    world.hold(|_| true);
+    let renewal = KvOperation::Lease(LeaseOperation::KeepAlive(LeaseId(7))).to_bytes();
+    let data = put("a key for tests", "a value for tests");
+    let window_of_data = [&[&b"x"[..]; 255][..], &[&data]].concat();
+    let last = world.request(GUEST, 100_000_000, 99_999_999, &[&data]);
+
+    let mut first = 0;
+    for step in 0..800 {
+        while world.replica(0).memory_usage().waiting < 100 {
+            first += 1_000;
+            world.submit(&world.request(GUEST, first + 999, first + 998, &[&renewal]), R0);
+            world.submit(&world.request(GUEST, first, first - 1, &window_of_data), R0);
+        }
+        if step == 20 {
+            world.submit_to_all(&last);
+        }
+        for flight in std::mem::take(&mut world.held) {
+            world.arrive(flight);
+        }
+        world.pass(Span::milliseconds(25));
+        world.history.clear();
+        assert!(!has_complaints(&world), "in step {step}");
+        if !world.replies(GUEST, 100_000_000).is_empty() {
+            break;
+        }
+    }
+}
+
+/// SC-5: all the others were served during the hold, and may still come first once more.
+#[test]
+fn round_of_a_party_begins_when_a_hold_for_debt_ends() {
+    let mut backup = among_parties(1);
+    let change = set_rights(&backup, 11, Rights { max_rate: Some(1), ..Rights::default() });
+    administer(&mut backup, change).expect("allowed");
+    let eight_seconds_of_debt = puts(&backup, (11, 0), 1, 1, 600_000);
+    order(&mut backup, &eight_seconds_of_debt);
+    let waiting = puts(&backup, (11, 0), 2, 1, 1);
+    backup.submit(&waiting);
+    for round in 0..27 {
+        let request = puts(&backup, (1 + round % 10, 0), u64::from(round) + 1, 1, 1);
+        order(&mut backup, &request);
+        assert_eq!(backup.pass(Span::milliseconds(500)).complaints(), [], "in round {round}");
+    }
 }
 
 fn world_with_guest(to: Rights) -> World {
@@ -499,4 +534,25 @@ fn faulty_primary_cannot_raise_a_debt_by_ordering_an_open_request_again_and_agai
     let debt = solo.replica().state().debt_if_limited(ClientId(GUEST), solo.wall());
     let wait = debt.expect("it has a rate").wait();
     assert!(wait > Span::ZERO && wait < Span::seconds(2), "{wait:?}");
+}
+
+/// WK-2: the request pays three seconds for its size. If it were refused after one, its sender
+/// would pay for the same bytes again.
+#[test]
+fn operations_are_not_refused_for_a_debt_that_their_request_pays_anyway() {
+    let executed_of = |count: usize, bytes: usize| {
+        let mut solo = Solo::new(1);
+        let change = set_rights(&solo, GUEST, Rights { max_rate: Some(10), ..Rights::default() });
+        administer(&mut solo, change).expect("allowed");
+        let request = puts(&solo, (GUEST, 0), 1, count, bytes);
+        let is_done = |reply: &Reply| match &reply.outcome {
+            ReplyOutcome::Executed(result) => {
+                matches!(KvResult::from_bytes(result), Ok(KvResult::Done { .. }))
+            }
+            ReplyOutcome::Refused(_) => false,
+        };
+        order(&mut solo, &request).replies().into_iter().filter(is_done).count()
+    };
+    assert_eq!(executed_of(20, 100_000), 20);
+    assert_eq!(executed_of(20, 1), 11);
 }

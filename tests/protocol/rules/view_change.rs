@@ -85,14 +85,15 @@ fn complaint_is_repeated_until_the_view_is_entered() {
     assert!(!repeats(&mut solo));
 }
 
-/// VC-2, P10: other clients are served all the time.
+/// VC-2, P10: another client is served all the time. It belongs to the same party, so it may be due
+/// first during one more timeout (SC-5).
 #[test]
 fn backup_complains_if_one_request_waits_for_four_timeouts() {
     let mut solo = with_waiting_request(1);
-    for seq in 1..=8 {
+    for seq in 1..=10 {
         let batch = solo.batch(seq);
         solo.decide(0, seq, &batch);
-        let expected = Vec::from_iter((seq == 8).then_some((1, ViewChangeReason::Starvation)));
+        let expected = Vec::from_iter((seq == 10).then_some((1, ViewChangeReason::Starvation)));
         assert_eq!(solo.pass(Span::milliseconds(500)).complaints(), expected);
     }
     assert_eq!(solo.replica().view_change_timeout(), solo.settings.view_change_timeout);

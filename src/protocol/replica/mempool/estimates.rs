@@ -19,7 +19,7 @@ pub(super) struct RequestSize {
 }
 
 impl RequestSize {
-    pub(super) fn of_executed(request: &ExecutedItem) -> RequestSize {
+    fn of_executed(request: &ExecutedItem) -> RequestSize {
         RequestSize { operations: request.operations, bytes: request.bytes }
     }
 

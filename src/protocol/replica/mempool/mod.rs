@@ -16,7 +16,7 @@
 //! | `offers` | how items get from a backup to the primary (NC-2) |
 //! | `allowance` | how many bytes the primary has in progress (NC-3) |
 //! | `pool` | the queue of each requester |
-//! | `scheduler` | whose requests the primary proposes next (SC-1, SC-2, SC-4) |
+//! | `scheduler` | whose requests the primary proposes next (SC-1, SC-2, SC-4, SC-6) |
 //! | `turns` | the rounds in which it serves them |
 //! | `estimates` | how much work a request will be (SC-3) |
 //! | `waits` | how a backup tells waiting for a turn from censorship (SC-5) |
@@ -124,7 +124,7 @@ impl Mempool {
         if replica.views.is_primary() {
             self.scheduler.on_executed(&executed.items, replica);
         } else {
-            self.waits.on_executed(&executed.items, &mut self.pool, &self.estimates, replica);
+            self.waits.on_executed(&executed.items, &mut self.pool, replica);
         }
 
         let mut sessions = BTreeMap::new();

@@ -315,6 +315,11 @@ impl Pool {
         })
     }
 
+    /// Returns the earliest start of the timers of a requester's items.
+    pub(super) fn timers_from(&self, requester: Requester) -> Instant {
+        self.queues.get(&requester).map(|queue| queue.timers_from).unwrap_or_default()
+    }
+
     /// Starts the timers of a requester's items no earlier than this.
     pub(super) fn delay_timers(&mut self, requester: Requester, until: Instant) {
         if let Some(queue) = self.queues.get_mut(&requester) {

@@ -52,7 +52,10 @@ const ACTIVE_AGREEMENTS: u64 = 4;
 
 /// The work after which a party's turn ends. If that were one request, a party with tiny ones would
 /// get almost nothing beside many busy parties.
-pub(super) const TURN: Work = Work::of_time(Span::milliseconds(1));
+const TURN: Work = Work::of_time(Span::milliseconds(1));
+
+/// For how long after a replay its client has only one request in progress.
+const CAUTION: Span = Span::seconds(2);
 
 /// Operations after which a batch is full. This many plain puts stay below its cap of work (NC-9).
 const ENOUGH_OPERATIONS: u64 = 4_096;
@@ -79,8 +82,8 @@ struct ClientTurns {
     is_data_next: bool,
     /// One for each lane.
     sessions: [Turn<SessionId>; Lane::ALL.len()],
-    /// The bytes of its ordered requests that were replays, which no debt pays for.
-    unpaid_bytes: usize,
+    /// Until when it may have only one request in progress (SC-6).
+    distrusted_until: Instant,
 }
 
 /// What the choice of one batch depends on, besides the pool.
@@ -242,7 +245,7 @@ impl Scheduler {
             if !is_party_full
                 && !is_client_full
                 && let Some(request) = own.next_request(client, pool)
-                && own.can_afford(request, pool, conditions)
+                && own.may_add(request, pool, conditions)
             {
                 return Some(ItemKey::Request(request));
             }
@@ -293,7 +296,7 @@ impl Scheduler {
 
             let own = self.clients.entry(client).or_default();
             if matches!(item.outcome, ItemOutcome::Repeated | ItemOutcome::Unsigned) {
-                own.unpaid_bytes += item.bytes;
+                own.distrusted_until = replica.now.plus(CAUTION);
             }
             if item.outcome == ItemOutcome::Skipped {
                 own.is_data_next = lane == Lane::Data;
@@ -323,22 +326,27 @@ impl ClientTurns {
         })
     }
 
-    /// Whether a request may join those that its client has in progress (SC-4).
-    ///
-    /// Those are not in the debt yet. And a small one among them may use up the numbers of a large
-    /// one, which then passes as a replay and is never paid for. That cannot happen to a request
-    /// that is alone, because the primary knows whether it is open.
-    fn can_afford(&self, request: RequestKey, pool: &Pool, conditions: &Conditions<'_>) -> bool {
+    /// Whether a request may join those that its client has in progress.
+    fn may_add(&self, request: RequestKey, pool: &Pool, conditions: &Conditions<'_>) -> bool {
         let queues = Lane::ALL.map(|lane| Requester::Client(request.client, lane));
         let in_progress: usize = queues.iter().map(|queue| pool.in_progress(*queue).bytes).sum();
         if in_progress == 0 {
             return true;
         }
+
+        // A request in progress may use up the numbers of the next one. That then passes as a
+        // replay: no debt pays for it, and no backup counts its turn. This cannot happen to a
+        // request that is alone, because we know that it is open (SC-6).
+        if conditions.replica.now < self.distrusted_until {
+            return false;
+        }
+
+        // The requests in progress are not in the debt yet (SC-4).
         let Some(debt) = conditions.replica.executor.debt_if_limited(request.client) else {
             return true;
         };
         let (_, size) = pool.item(ItemKey::Request(request));
-        debt.has_room_for(self.unpaid_bytes + in_progress + size.bytes)
+        debt.has_room_for(in_progress + size.bytes)
     }
 }
 

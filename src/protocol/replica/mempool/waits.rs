@@ -12,25 +12,13 @@
 //! For example, the clients a, b and c belong to one party, and c's request waits here. The primary
 //! serves a and b: both were due first. If it then serves a again, the timers of c keep running.
 
-use super::estimates::{Estimates, RequestSize};
 use super::pool::{Pool, Requester, requester_of};
-use super::scheduler::TURN;
 use super::turns::Contender;
 use crate::observation::Observation;
-use quorate_core::types::{ClientId, Instant, SessionId};
+use quorate_core::types::{ClientId, Instant, SessionId, Span};
 use quorate_execution::{ExecutedItem, ItemOutcome};
 use quorate_message::batch::{ItemKey, Lane, RequestKey};
-use quorate_state::work::ALLOWANCE;
 use std::collections::BTreeMap;
-
-/// The operations that were due first after which the timers start again. A correct primary serves
-/// as many in each turn of a party. If one were enough, a faulty primary could take four timeouts for each of a
-/// client's few lease renewals.
-const OPERATIONS_PER_RESTART: u64 = 32;
-const _: () = assert!(ALLOWANCE.times(OPERATIONS_PER_RESTART).0 <= TURN.0);
-
-/// Bytes that count as another operation, because a slow link carries few of them in a round.
-const BYTES_PER_OPERATION: usize = 1 << 10;
 
 /// The sessions of a party of which we remember the last turn. A party that uses more only makes
 /// it harder to notice that it is censored.
@@ -63,8 +51,6 @@ struct Wait {
     /// timeout later than it seems here: the primary may not have had the request yet, and had
     /// other batches under way.
     round: Levels<Instant>,
-    /// The operations that were due first, since the timers last started.
-    operations: u64,
 }
 
 impl Waits {
@@ -74,39 +60,22 @@ impl Waits {
         &mut self,
         items: &[ExecutedItem],
         pool: &mut Pool,
-        estimates: &Estimates,
         replica: &Observation<'_>,
     ) {
-        let next_round = replica.now.plus(replica.settings.view_change_timeout);
-        self.follow(pool, next_round, replica);
+        let timeout = replica.settings.view_change_timeout;
+        self.follow(pool, timeout, replica);
         if self.0.is_empty() {
             return;
         }
-        for item in items {
+        // A faulty primary has any number of replays, so they must excuse nothing.
+        for item in items.iter().filter(|item| item.outcome == ItemOutcome::Executed) {
             let ItemKey::Request(served) = item.key else { continue };
-            let is_new = match item.outcome {
-                ItemOutcome::Executed => true,
-                ItemOutcome::Repeated => false,
-                ItemOutcome::Unsigned | ItemOutcome::Skipped => continue,
-            };
             let party = Contender::of(requester_of(item.key), replica.executor.state());
             let Some(party) = self.0.get_mut(&party) else { continue };
-            let operations = operations_of(item, served.client, estimates, replica);
             let last_served = party.note_turn(served, replica.now);
-
             for (requester, wait) in &mut party.queues {
-                if !wait.was_due_first(served, last_served) {
-                    continue;
-                }
-                // A client's replays fill its window, too. But a faulty primary has any number of
-                // them, so they alone must change nothing.
-                wait.operations += operations;
-                if !is_new {
-                    continue;
-                }
-                wait.begin_rounds_after(served, next_round);
-                if wait.operations >= OPERATIONS_PER_RESTART {
-                    wait.operations = 0;
+                if wait.was_due_first(served, last_served) {
+                    wait.begin_rounds_after(served, replica.now.plus(timeout));
                     pool.delay_timers(*requester, replica.now);
                 }
             }
@@ -114,18 +83,19 @@ impl Waits {
     }
 
     /// Keeps a wait for the oldest request of each queue, and for no other.
-    fn follow(&mut self, pool: &Pool, next_round: Instant, replica: &Observation<'_>) {
+    fn follow(&mut self, pool: &Pool, timeout: Span, replica: &Observation<'_>) {
         let mut earlier = std::mem::take(&mut self.0);
         let mut earlier_waits = BTreeMap::new();
         for party in earlier.values_mut() {
             earlier_waits.append(&mut party.queues);
         }
         for (requester, request) in pool.oldest_requests() {
-            let round = Levels { client: next_round, lane: next_round, session: next_round };
+            // While a queue is held back for its debt, the rounds of its party go on without it.
+            let held_until = Some(pool.timers_from(requester)).filter(|end| *end > replica.now);
+            let begin = held_until.unwrap_or(replica.now).plus(timeout);
             let wait = match earlier_waits.remove(&requester) {
-                Some(wait) if wait.request == request => wait,
-                Some(Wait { operations, .. }) => Wait { request, round, operations },
-                None => Wait { request, round, operations: 0 },
+                Some(wait) if wait.request == request && held_until.is_none() => wait,
+                _ => Wait { request, round: Levels { client: begin, lane: begin, session: begin } },
             };
             let party = Contender::of(requester, replica.executor.state());
             let party = self
@@ -135,21 +105,6 @@ impl Waits {
             party.queues.insert(requester, wait);
         }
     }
-}
-
-/// How much an ordered request counts towards a restart of the timers.
-fn operations_of(
-    item: &ExecutedItem,
-    client: ClientId,
-    estimates: &Estimates,
-    replica: &Observation<'_>,
-) -> u64 {
-    // Such a client may get only one request in each round (SC-4).
-    if replica.executor.debt_if_limited(client).is_some() {
-        return OPERATIONS_PER_RESTART;
-    }
-    let work = estimates.work(requester_of(item.key), RequestSize::of_executed(item));
-    work.max(item.work).0 / ALLOWANCE.0 + (item.bytes / BYTES_PER_OPERATION) as u64
 }
 
 impl PartyWaits {

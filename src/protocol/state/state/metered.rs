@@ -5,7 +5,7 @@ use crate::accounts::{Debt, Purchase};
 use crate::clients::{ClientRecord, client_in};
 use crate::data::RawData;
 use crate::timers::{self, Timer};
-use crate::work::{Meter, Work};
+use crate::work::{CAP, Meter, Work};
 use crate::{Denial, RawContext};
 use quorate_core::marked::KnownHashes;
 use quorate_core::types::{ClientId, Span, Timestamp};
@@ -25,6 +25,12 @@ impl State {
     pub fn debt_if_limited(&self, client: ClientId, now: Timestamp) -> Option<Debt> {
         let rights = &self.client(client)?.rights;
         self.accounts.debt_if_limited(client, rights, self.limits.history_bytes, now)
+    }
+
+    /// Accepts the operations of the next request up to this debt, which its size causes in any
+    /// case. Refusing them would only make their sender pay for the same bytes again (WK-2).
+    pub fn set_prepaid(&mut self, debt: Span) {
+        self.accounts.prepaid = debt;
     }
 
     /// Raises a client's debt, unless it is that high already.
@@ -53,8 +59,12 @@ impl State {
         known_hashes: KnownHashes,
     ) -> (Vec<u8>, Work) {
         let service = &*self.service;
+        // Padding must not buy a long stall, so the size pays for at most one cap of work.
+        let is_prepaid = self.work < CAP && self.accounts.is_prepaid(context);
         // This comes before decoding and rights, because a refusal for debt is free.
-        if let Err(denial) = self.accounts.admit(context, || service.is_renewal(operation)) {
+        if !is_prepaid
+            && let Err(denial) = self.accounts.admit(context, || service.is_renewal(operation))
+        {
             return (service.refusal(denial), Work(0));
         }
         let meter = Meter::with_limits(context.cap, &self.limits);

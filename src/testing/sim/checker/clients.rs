@@ -18,6 +18,8 @@ pub struct Clients {
     records: Vec<ClientRecord>,
     /// Until when the executed operations of clients with a maximum rate are enough.
     paid: BTreeMap<ClientId, u64>,
+    /// Until when the size of the current request pays for its operations.
+    prepaid: u64,
 }
 
 impl Clients {
@@ -33,7 +35,11 @@ impl Clients {
             rights: genesis.client_profiles[id].rights.clone(),
             is_revoked: false,
         };
-        Clients { records: keys.enumerate().map(record).collect(), paid: BTreeMap::new() }
+        Clients {
+            records: keys.enumerate().map(record).collect(),
+            paid: BTreeMap::new(),
+            prepaid: 0,
+        }
     }
 
     /// Returns all clients, by number.
@@ -74,7 +80,7 @@ impl Clients {
         let record = &self.records[client.0 as usize];
         let paid = self.paid.entry(client).or_default();
         let late = (*paid).saturating_sub(time + 1_000_000);
-        if late > 0 {
+        if late > 0 && *paid >= self.prepaid {
             return Some(Denial::RateLimited { retry_after: Span(late) });
         }
         if let Some(rate) = record.rights.max_rate {
@@ -97,6 +103,12 @@ impl Clients {
         };
         let price = (wire::size(request) as u64 + 512) * 1_000_000 / bytes_per_second;
         (paid <= time + max_debt).then_some(paid + price)
+    }
+
+    /// Begins a request, whose size may make its client pay until some time.
+    pub fn prepay(&mut self, client: ClientId, until: Option<u64>, time: u64) {
+        let is_admitted = self.paid.get(&client).is_none_or(|paid| *paid <= time + 1_000_000);
+        self.prepaid = until.filter(|_| is_admitted).unwrap_or(0);
     }
 
     pub fn pay_at_least(&mut self, client: ClientId, until: u64) {

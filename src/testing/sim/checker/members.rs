@@ -391,9 +391,8 @@ impl Members {
         &self.clients
     }
 
-    /// Raises a client's debt, unless it is that high already.
-    pub fn pay_at_least(&mut self, client: ClientId, until: u64) {
-        self.clients.pay_at_least(client, until);
+    pub fn clients_mut(&mut self) -> &mut Clients {
+        &mut self.clients
     }
 
     /// Returns why a client may not execute an operation at this time.

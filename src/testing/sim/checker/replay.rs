@@ -346,6 +346,7 @@ impl Replay {
                 return self.events.count(event);
             }
         };
+        self.members.clients_mut().prepay(client, paid_for_size, time.0);
         let is_open = numbers(request).any(|number| session.is_open(number));
         if is_open {
             session.acknowledge(request.acknowledged.0);
@@ -366,7 +367,7 @@ impl Replay {
 
     fn pay_at_least(&mut self, client: ClientId, until: Option<u64>) {
         if let Some(until) = until {
-            self.members.pay_at_least(client, until);
+            self.members.clients_mut().pay_at_least(client, until);
         }
     }
 
