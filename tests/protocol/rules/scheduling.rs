@@ -360,6 +360,46 @@ fn client_cannot_depose_a_primary_by_spending_its_turns_on_replays() {
     }
 }
 
+/// SC-6: only one session loses its turns to replays, and a round of the others takes seconds.
+#[test]
+fn session_whose_turn_went_to_a_replay_need_not_wait_for_another_round() {
+    let parameters = Parameters { checkpoint_interval: 256, window: 512, ..Parameters::default() };
+    let mut world = World::of(Cluster::new(4, 4, parameters), ReplicaSettings::default());
+    world.hold(|_| true);
+    let renewal = KvOperation::Lease(LeaseOperation::KeepAlive(LeaseId(7))).to_bytes();
+    let data = put("a key for tests", "a value for tests");
+    let window_of_data = [&[&b"x"[..]; 255][..], &[&data]].concat();
+    let submit_filler = |world: &mut World, process: u128, first: u64| {
+        let session = SessionId { process: ProcessId(1_000 + process), born: Seq(u64::MAX) };
+        let body = world.request(GUEST, first, first - 1, &window_of_data).body;
+        world.submit(&world.sign(Request { session, ..body }), R0);
+    };
+
+    for process in 500..508 {
+        submit_filler(&mut world, process, 1);
+    }
+    for first in (1..=400).map(|pair| pair * 1_000) {
+        world.submit(&world.request(GUEST, first + 999, first + 998, &[&renewal]), R0);
+        world.submit(&world.request(GUEST, first, first - 1, &[&data]), R0);
+    }
+    for round in 1..=12 {
+        for process in 0..40 {
+            submit_filler(&mut world, process, round * 1_000);
+        }
+    }
+    for step in 0..480 {
+        if step == 20 {
+            world.submit_to_all(&world.request(GUEST, 100_000_000, 99_999_999, &[&data]));
+        }
+        for flight in std::mem::take(&mut world.held) {
+            world.arrive(flight);
+        }
+        world.pass(Span::milliseconds(25));
+        world.history.clear();
+        assert!(!has_complaints(&world), "in step {step}");
+    }
+}
+
 /// SC-5: all the others were served during the hold, and may still come first once more.
 #[test]
 fn round_of_a_party_begins_when_a_hold_for_debt_ends() {

@@ -122,7 +122,7 @@ impl Mempool {
     pub(crate) fn on_executed(&mut self, executed: &BatchOutcome, replica: &Observation<'_>) {
         let executor = replica.executor;
         if replica.views.is_primary() {
-            self.scheduler.on_executed(&executed.items, replica);
+            self.scheduler.on_executed(&executed.items, &self.pool, replica);
         } else {
             self.waits.on_executed(&executed.items, &mut self.pool, replica);
         }

@@ -31,7 +31,7 @@ use quorate_execution::{ExecutedItem, ItemOutcome};
 use quorate_message::BatchItem;
 use quorate_message::batch::{ItemKey, Lane, RequestKey};
 use quorate_state::work::Work;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 /// The window in a cluster without distance: about 130 small puts, or 650 KB.
@@ -54,7 +54,7 @@ const ACTIVE_AGREEMENTS: u64 = 4;
 /// get almost nothing beside many busy parties.
 const TURN: Work = Work::of_time(Span::milliseconds(1));
 
-/// For how long after a replay its client has only one request in progress.
+/// For how long after a replay a limited client has only one request in progress.
 const CAUTION: Span = Span::seconds(2);
 
 /// Operations after which a batch is full. This many plain puts stay below its cap of work (NC-9).
@@ -80,10 +80,16 @@ struct PartyTurns {
 #[derive(Default)]
 struct ClientTurns {
     is_data_next: bool,
-    /// One for each lane.
-    sessions: [Turn<SessionId>; Lane::ALL.len()],
-    /// Until when it may have only one request in progress (SC-6).
+    lanes: [LaneTurns; Lane::ALL.len()],
+    /// Until when it may have only one request in progress, if it is limited (SC-4).
     distrusted_until: Instant,
+}
+
+#[derive(Default)]
+struct LaneTurns {
+    turn: Turn<SessionId>,
+    /// The sessions whose last turn went to a request without effect. They come first (SC-6).
+    lost_turns: BTreeSet<SessionId>,
 }
 
 /// What the choice of one batch depends on, besides the pool.
@@ -265,7 +271,10 @@ impl Scheduler {
             self.parties.entry(party.clone()).or_default().turn.pass_beyond(client);
             let own = self.clients.entry(client).or_default();
             own.is_data_next = lane == Lane::Control;
-            own.sessions[lane as usize].pass_beyond(session);
+            let lane = &mut own.lanes[lane as usize];
+            if !lane.lost_turns.remove(&session) {
+                lane.turn.pass_beyond(session);
+            }
         }
 
         let in_this_turn = match self.last_turn.take() {
@@ -281,7 +290,12 @@ impl Scheduler {
     }
 
     /// Notes the items of an executed batch.
-    pub(super) fn on_executed(&mut self, items: &[ExecutedItem], replica: &Observation<'_>) {
+    pub(super) fn on_executed(
+        &mut self,
+        items: &[ExecutedItem],
+        pool: &Pool,
+        replica: &Observation<'_>,
+    ) {
         // In reverse, so that the first skipped request gets the next turn.
         for item in items.iter().rev() {
             let ItemKey::Request(RequestKey { client, lane, session, .. }) = item.key else {
@@ -298,9 +312,12 @@ impl Scheduler {
             if matches!(item.outcome, ItemOutcome::Repeated | ItemOutcome::Unsigned) {
                 own.distrusted_until = replica.now.plus(CAUTION);
             }
+            let has_waiting = || pool.waiting_of((client, session)).next().is_some();
+            if item.outcome != ItemOutcome::Executed && has_waiting() {
+                own.lanes[lane as usize].lost_turns.insert(session);
+            }
             if item.outcome == ItemOutcome::Skipped {
                 own.is_data_next = lane == Lane::Data;
-                own.sessions[lane as usize].give_to(session);
                 self.parties.entry(party.clone()).or_default().turn.give_to(client);
                 self.turn.give_to(party);
             }
@@ -315,15 +332,14 @@ impl Scheduler {
 
 impl ClientTurns {
     /// Returns the request for this client's turn.
-    fn next_request(&self, client: ClientId, pool: &Pool) -> Option<RequestKey> {
+    fn next_request(&mut self, client: ClientId, pool: &Pool) -> Option<RequestKey> {
         let lanes = match self.is_data_next {
             true => [Lane::Data, Lane::Control],
             false => [Lane::Control, Lane::Data],
         };
-        lanes.into_iter().find_map(|lane| {
-            let place: Bound<SessionId> = self.sessions[lane as usize].place();
-            pool.next_in_round(client, lane, place)
-        })
+        lanes
+            .into_iter()
+            .find_map(|lane| self.lanes[lane as usize].next_request(client, lane, pool))
     }
 
     /// Whether a request may join those that its client has in progress.
@@ -334,19 +350,35 @@ impl ClientTurns {
             return true;
         }
 
-        // A request in progress may use up the numbers of the next one. That then passes as a
-        // replay: no debt pays for it, and no backup counts its turn. This cannot happen to a
-        // request that is alone, because we know that it is open (SC-6).
-        if conditions.replica.now < self.distrusted_until {
+        // A request in progress may use up the numbers of the next one, which then passes as a
+        // replay. Backups count no replay, so a session must not lose its turn like that again.
+        // That cannot happen to a request that is alone, because we know that it is open (SC-6).
+        if self.lanes[request.lane as usize].lost_turns.contains(&request.session) {
             return false;
         }
 
-        // The requests in progress are not in the debt yet (SC-4).
+        // The requests in progress are not in the debt yet, and replays never will be (SC-4).
         let Some(debt) = conditions.replica.executor.debt_if_limited(request.client) else {
             return true;
         };
+        if conditions.replica.now < self.distrusted_until {
+            return false;
+        }
         let (_, size) = pool.item(ItemKey::Request(request));
         debt.has_room_for(in_progress + size.bytes)
+    }
+}
+
+impl LaneTurns {
+    fn next_request(&mut self, client: ClientId, lane: Lane, pool: &Pool) -> Option<RequestKey> {
+        while let Some(session) = self.lost_turns.first().copied() {
+            let next = pool.next_in_round(client, lane, Bound::Included(session))?;
+            if next.session == session {
+                return Some(next);
+            }
+            self.lost_turns.remove(&session);
+        }
+        pool.next_in_round(client, lane, self.turn.place())
     }
 }
 
@@ -365,6 +397,11 @@ mod audit {
             // The clients of a party count on their own once they are revoked.
             audit.at_most("turns of parties", parties.len(), 2 * audit.scale.clients);
             audit.at_most("turns of clients", clients.len(), audit.scale.clients);
+            let rooms = Lane::ALL.len() * (audit.scale.replicas + 1);
+            for lane in clients.values().flat_map(|client| &client.lanes) {
+                let max_waiting = rooms * 4 * audit.scale.client_window;
+                audit.at_most("lost turns", lane.lost_turns.len(), max_waiting);
+            }
         }
     }
 }
