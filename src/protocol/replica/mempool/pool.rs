@@ -1,7 +1,7 @@
 //! The requests that this replica knows and has not executed.
 //!
-//! The primary's `scheduler` picks batches from the pool. A backup watches
-//! the pool to see that the primary orders them (VC-2). Each signed request has its own entry.
+//! The primary's `scheduler` picks batches from the pool. A backup watches the pool to see that the
+//! primary orders them (VC-2). Each signed request has its own entry.
 //!
 //! The requests of all sessions of a client share one queue for each lane, limited in count and in
 //! bytes (LI-6). Requests that find no room are dropped, and the client repeats them. At the
