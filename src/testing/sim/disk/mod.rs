@@ -252,6 +252,10 @@ impl Disk {
                 .fetch_or(result.as_ref().is_err_and(|error| !error.is_full()), Ordering::Relaxed);
             on_saved(result);
         });
+        if self.is_full {
+            // A start that needs room takes it from the archive, too.
+            self.durable.archive.clear();
+        }
         let (storage, found) = self.open_files(identity, on_saved)?;
         assert!(!self.is_marked_rolled_back, "a start accepts a disk that was rolled back (ST-5)");
         let storage = Some(storage);
