@@ -6,7 +6,7 @@
 use super::{Mempool, Room, max_requests};
 use crate::observation::Observation;
 use crate::watchdog::is_behind;
-use quorate_core::types::{Instant, ReplicaId, Span};
+use quorate_core::types::{Instant, RateLimit, ReplicaId, Span};
 use quorate_message::batch::ItemKey;
 use quorate_message::transport::MAX_OFFERED;
 use quorate_message::{BatchItem, Offer};
@@ -15,6 +15,11 @@ use quorate_state::NumberStatus;
 /// Minimum time between two offers.
 const INTERVAL: Span = Span::milliseconds(10);
 
+/// The primary drops forwarded requests beyond a budget, which allows about one in this time
+/// (LI-2). A backup may get a flood much faster, so it paces its offers, after a burst.
+const TIME_PER_FORWARDED: Span = Span::microseconds(300);
+const FORWARDED_BURST: Span = Span(1_024 * TIME_PER_FORWARDED.0);
+
 #[derive(Default)]
 pub(super) struct Offers {
     /// When this backup makes its next offer.
@@ -22,6 +27,7 @@ pub(super) struct Offers {
     last: Option<Instant>,
     /// Items that were offered before this time are offered again.
     repeats_before: Instant,
+    forwarded: RateLimit,
 }
 
 impl Offers {
@@ -55,6 +61,11 @@ impl Mempool {
     pub(crate) fn take_offer(&mut self, replica: &Observation<'_>) -> Option<Offer> {
         let now = replica.now;
         self.offers.due.take_if(|due| *due <= now).filter(|_| replica.is_active_backup())?;
+        let pause = self.offers.forwarded.excess(now, FORWARDED_BURST);
+        if pause > Span::ZERO {
+            self.offers.due = Some(now.plus(pause));
+            return None;
+        }
         let items = self.pool.offer(self.offers.repeats_before, now);
         if items.is_empty() {
             return None;
@@ -75,7 +86,10 @@ impl Mempool {
         keys: &[ItemKey],
         now: Instant,
     ) -> Vec<BatchItem> {
-        keys.iter().filter_map(|key| self.pool.forward(*key, offered, now)).collect()
+        let items =
+            Vec::from_iter(keys.iter().filter_map(|key| self.pool.forward(*key, offered, now)));
+        self.offers.forwarded.charge(now, TIME_PER_FORWARDED.times(items.len() as u64));
+        items
     }
 
     // As the primary.
@@ -112,7 +126,7 @@ mod audit {
     impl Audited for Offers {
         fn audit(&self, _: &mut Audit) {
             fields!(audit, self => Offers {
-                fixed: due, last, repeats_before;
+                fixed: due, last, repeats_before, forwarded;
             });
         }
     }
