@@ -61,16 +61,10 @@ impl Touched {
 }
 
 impl Rights {
-    /// Whether a client may read and write everything, by one right or by several together.
+    /// Whether a client may read and write everything.
     pub fn are_unlimited(&self) -> bool {
-        // Each operation asks this, so the usual cases come first.
-        let mut from_first_key = self.keys.iter().filter(|right| right.keys.from.is_empty());
-        if !from_first_key.clone().any(|right| right.write) {
-            return false;
-        }
-        let is_all = |right: &Right| right.read && right.write && right.keys.until.is_none();
-        let covers_all = |is_written| self.allow(&Touched { keys: KeyRange::all(), is_written });
-        from_first_key.any(is_all) || (covers_all(true) && covers_all(false))
+        let all = |right: &Right| right.read && right.write && right.keys == KeyRange::all();
+        self.keys.iter().any(all)
     }
 
     /// Whether a client's data counts against the quota of its party (CM-12). A quota of its own
@@ -149,15 +143,5 @@ mod tests {
             let expected = (0..=8).filter(|key| touched.contains(&[*key])).all(is_allowed);
             prop_assert_eq!(rights.allow(&Touched { keys: touched, is_written }), expected);
         }
-    }
-
-    #[test]
-    fn separate_rights_to_read_and_to_write_everything_are_all_rights() {
-        let reading = Right { keys: KeyRange::all(), read: true, write: false };
-        let writing = Right { keys: KeyRange::all(), read: false, write: true };
-        let rights = |keys: Vec<Right>| Rights { keys: keys.into(), ..Rights::default() };
-        assert!(rights(vec![reading.clone(), writing.clone()]).are_unlimited());
-        assert!(!rights(vec![reading]).are_unlimited());
-        assert!(!rights(vec![writing]).are_unlimited());
     }
 }

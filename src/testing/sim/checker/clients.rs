@@ -9,7 +9,9 @@ use quorate_kv::{Action, KvOperation};
 use quorate_message::Genesis;
 use quorate_message::Request;
 use quorate_message::batch::Lane;
-use quorate_state::{ClientKeys, ClientRecord, ClientRefusal, Denial, KeyRange, Owner, Rights};
+use quorate_state::{
+    ClientKeys, ClientRecord, ClientRefusal, Denial, KeyRange, Owner, Right, Rights,
+};
 use std::collections::BTreeMap;
 
 /// All clients that ever existed, by number.
@@ -58,8 +60,9 @@ impl Clients {
     /// Returns a client with the rights that matter for leases.
     pub fn caller(&self, id: ClientId) -> Caller {
         let rights = &self.records[id.0 as usize].rights;
-        let covers_all = |access| is_allowed(rights, &KeyRange::all(), access);
-        let has_all_rights = covers_all(Access::Read) && covers_all(Access::Write);
+        // Separate rights to read and to write everything are not all rights (CM-4).
+        let is_all = |right: &Right| right.read && right.write && right.keys == KeyRange::all();
+        let has_all_rights = rights.keys.iter().any(is_all);
         let may_write = rights.keys.iter().any(|right| right.write);
         Caller { id, has_all_rights, may_write, quota: rights.max_bytes }
     }
