@@ -200,7 +200,8 @@ impl Mempool {
     /// Restarts the timers of all items for a new view.
     pub(crate) fn on_enter_view(&mut self, now: Instant) {
         self.pool.restart_timers(now);
-        self.scheduler = Scheduler::default();
+        // The scheduler keeps its turns. If views are short, the same clients would otherwise come
+        // first in each, and the others never.
         self.waits = Waits::default();
         self.allowance = Allowance::default();
         self.offers = Offers::due_at(now);

@@ -60,7 +60,7 @@ const CAUTION: Span = Span::seconds(2);
 /// Operations after which a batch is full. This many plain puts stay below its cap of work (NC-9).
 const ENOUGH_OPERATIONS: u64 = 4_096;
 
-/// What the primary remembers between the batches of its view.
+/// What the primary remembers between its batches, also across views.
 #[derive(Default)]
 pub(super) struct Scheduler {
     turn: Turn<Contender>,
