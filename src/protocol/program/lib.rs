@@ -1,0 +1,120 @@
+//! Runs a WebAssembly module for one call, so that every replica gets the same result and counts
+//! the same work (PG-4).
+//!
+//! That must still hold when an auditor repeats the call years later, with another release of the
+//! engine. So the engine decides nothing that WebAssembly's specification leaves open:
+//!
+//! | question | who decides | file |
+//! | --- | --- | --- |
+//! | Is the module valid? | our own limits, which lie far below the engine's | `check` |
+//! | How much work was it? How deep may it recurse? May its memory grow? | code that we add to the module | `meter` |
+//! | What does an import do? | ordinary Rust, outside the engine | `imports` |
+//!
+//! The engine's own fuel would not do. It depends on what the engine has compiled before, and it
+//! has changed between releases.
+//!
+//! Each call gets a new instance, so nothing but the keys survives it. A call changes nothing
+//! itself: it returns its changes, and the caller applies them.
+
+mod check;
+mod engine;
+mod failure;
+mod imports;
+pub mod limits;
+mod meter;
+mod prices;
+#[cfg(any(test, feature = "testing"))]
+pub mod samples;
+
+pub use check::InvalidModuleError;
+pub use engine::Program;
+pub use failure::CallFailure;
+
+use quorate_core::name::Name;
+use quorate_core::types::Timestamp;
+use std::collections::BTreeMap;
+
+/// What a program knows about a call.
+#[derive(Clone, Copy, Debug)]
+pub struct Call<'a> {
+    pub input: &'a [u8],
+    /// The party of the client that signed the call.
+    pub caller: &'a Name,
+    /// The agreed time.
+    pub time: Timestamp,
+}
+
+/// The keys of a program as they were before a call, without their prefix.
+///
+/// No method is called while the engine runs. So any of them may unwind, as the replica's meter
+/// does.
+pub trait Host {
+    fn get(&self, key: &[u8]) -> Option<Vec<u8>>;
+
+    /// The first key after this one.
+    fn next(&self, key: &[u8]) -> Option<Vec<u8>>;
+
+    /// Reports further work of the call, in nanoseconds of the nominal core.
+    fn count(&mut self, work: u64);
+
+    /// Reports a line that the program has written for its author.
+    fn log(&mut self, _line: &[u8]) {}
+}
+
+/// The new value of each changed key; none if it is deleted.
+pub type KeyChanges = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
+
+/// How a call has ended.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum CallEnding {
+    Accepted {
+        output: Vec<u8>,
+        changes: KeyChanges,
+    },
+    /// The program's rules forbid the call.
+    Refused {
+        reason: Vec<u8>,
+    },
+    /// The program has a bug, or needs more than a call may use.
+    Failed(CallFailure),
+}
+
+/// A host that keeps everything in memory, for running a program without a cluster.
+#[derive(Clone, Default, Debug)]
+pub struct LocalHost {
+    pub keys: BTreeMap<Vec<u8>, Vec<u8>>,
+    pub work: u64,
+    pub log: Vec<Vec<u8>>,
+}
+
+impl LocalHost {
+    pub fn apply(&mut self, changes: &KeyChanges) {
+        for (key, value) in changes {
+            match value {
+                Some(value) => self.keys.insert(key.clone(), value.clone()),
+                None => self.keys.remove(key),
+            };
+        }
+    }
+}
+
+impl Host for LocalHost {
+    fn get(&self, key: &[u8]) -> Option<Vec<u8>> {
+        self.keys.get(key).cloned()
+    }
+
+    fn next(&self, key: &[u8]) -> Option<Vec<u8>> {
+        imports::first_key_after(&self.keys, key).map(<[u8]>::to_vec)
+    }
+
+    fn count(&mut self, work: u64) {
+        self.work += work;
+    }
+
+    fn log(&mut self, line: &[u8]) {
+        self.log.push(line.to_vec());
+    }
+}
+
+#[cfg(test)]
+mod tests;

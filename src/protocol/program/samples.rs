@@ -1,0 +1,202 @@
+//! Modules for tests. They are written as text, so the tests need no compiler for WebAssembly.
+
+/// All imports, under their own names.
+const IMPORTS: &str = r#"
+    (import "quorate" "input" (func $input (result i32)))
+    (import "quorate" "caller" (func $caller (result i32)))
+    (import "quorate" "time" (func $time (result i64)))
+    (import "quorate" "get" (func $get (param i32 i32) (result i32)))
+    (import "quorate" "next" (func $next (param i32 i32) (result i32)))
+    (import "quorate" "take" (func $take (param i32)))
+    (import "quorate" "put" (func $put (param i32 i32 i32 i32)))
+    (import "quorate" "delete" (func $delete (param i32 i32)))
+    (import "quorate" "log" (func $log (param i32 i32)))
+    (import "quorate" "reply" (func $reply (param i32 i32)))
+    (import "quorate" "refuse" (func $refuse (param i32 i32)))
+    (import "quorate" "panic" (func $panic (param i32 i32)))"#;
+
+/// Translates a whole module.
+pub fn from_text(text: &str) -> Vec<u8> {
+    wat::parse_str(text).unwrap_or_else(|error| panic!("{error}"))
+}
+
+/// A module with all imports, a page of memory and these further definitions. Its function `call`
+/// has this body, and the local variables `$i` and `$n`.
+pub fn module(definitions: &str, body: &str) -> Vec<u8> {
+    from_text(&format!(
+        r#"(module {IMPORTS} (memory (export "memory") 1) {definitions}
+            (func (export "call") (local $i i32) (local $n i32) {body}))"#
+    ))
+}
+
+/// A program that is simple enough to have a model, and uses all that a call can do.
+///
+/// The input is a command of one byte, followed by a key. The program first adds `step` to the
+/// one-byte value of the key `calls`, and writes the caller's name to the given key. Then:
+///
+/// | command | it |
+/// | --- | --- |
+/// | `d` | deletes the given key, and goes on as below |
+/// | `r` | refuses, with the reason `no` |
+/// | `t` | traps |
+/// | any other | replies with the first key after the given one, or with nothing |
+pub fn counter(step: u8) -> Vec<u8> {
+    let body = format!(
+        r#"
+        (local.set $n (i32.sub (call $input) (i32.const 1)))
+        (call $take (i32.const 1000))
+
+        (drop (call $get (i32.const 0) (i32.const 5)))
+        (call $take (i32.const 10))
+        (i32.store8 (i32.const 10) (i32.add (i32.load8_u (i32.const 10)) (i32.const {step})))
+        (call $put (i32.const 0) (i32.const 5) (i32.const 10) (i32.const 1))
+
+        (local.set $i (call $caller))
+        (call $take (i32.const 100))
+        (call $put (i32.const 1001) (local.get $n) (i32.const 100) (local.get $i))
+
+        (local.set $i (i32.load8_u (i32.const 1000)))
+        (if (i32.eq (local.get $i) (i32.const 0x64))
+            (then (call $delete (i32.const 1001) (local.get $n))))
+        (if (i32.eq (local.get $i) (i32.const 0x72))
+            (then (call $refuse (i32.const 5) (i32.const 2))))
+        (if (i32.eq (local.get $i) (i32.const 0x74))
+            (then unreachable))
+
+        (local.set $i (call $next (i32.const 1001) (local.get $n)))
+        (call $take (i32.const 200))
+        (if (i32.ge_s (local.get $i) (i32.const 0))
+            (then (call $reply (i32.const 200) (local.get $i))))"#
+    );
+    module(r#"(data (i32.const 0) "callsno")"#, &body)
+}
+
+/// A module with a name that says what it does.
+pub struct Sample {
+    pub name: &'static str,
+    pub module: Vec<u8>,
+}
+
+fn sample(name: &'static str, definitions: &str, body: &str) -> Sample {
+    Sample { name, module: module(definitions, body) }
+}
+
+fn forever(body: &str) -> String {
+    format!("(loop {body} (br 0))")
+}
+
+/// Repeats a body with `$i` from 1 to `count`, and with `$i` stored at address 0.
+fn counting(count: u32, body: &str) -> String {
+    format!(
+        "(loop (local.set $i (i32.add (local.get $i) (i32.const 1)))
+            (i32.store (i32.const 0) (local.get $i))
+            {body}
+            (br_if 0 (i32.lt_u (local.get $i) (i32.const {count}))))"
+    )
+}
+
+const GROW_TO_LIMIT: &str = "(drop (memory.grow (i32.const 63)))";
+const PUT_COUNTER: &str = "(call $put (i32.const 0) (i32.const 4) (i32.const 0) (i32.const 4))";
+
+/// Modules that end in each possible way.
+pub fn endings() -> Vec<Sample> {
+    let text = r#"(data (i32.const 0) "abc")"#;
+    let reply_number = |number: &str| {
+        format!("(i64.store (i32.const 0) {number}) (call $reply (i32.const 0) (i32.const 8))")
+    };
+    let descend = "(func $descend (param $left i32)
+        (if (local.get $left) (then (call $descend (i32.sub (local.get $left) (i32.const 1))))))";
+    let exits = "(func $branch (result i32) (br 0 (i32.const 1)))
+        (func $return (result i32) (block (return (i32.const 2))) (i32.const 0))
+        (func $table (result i32) (br_table 0 0 (i32.const 3) (i32.const 7)))";
+    let initialize = r#"(func (export "_initialize") (i64.store (i32.const 8) (i64.const 7)))"#;
+    let nan = "(i64.reinterpret_f64 (f64.div (f64.load (i32.const 8)) (f64.load (i32.const 8))))";
+    let put = |key: u32, value: u32| {
+        format!("(call $put (i32.const 0) (i32.const {key}) (i32.const 0) (i32.const {value}))")
+    };
+    vec![
+        sample("nothing", "", ""),
+        Sample { name: "counter", module: counter(1) },
+        sample("time", "", &reply_number("(call $time)")),
+        sample("initialize", initialize, &reply_number("(i64.load (i32.const 8))")),
+        sample("nan", "", &reply_number(nan)),
+        sample("log", text, "(call $log (i32.const 0) (i32.const 3))"),
+        sample("refuse", text, "(call $refuse (i32.const 0) (i32.const 3))"),
+        sample("panic", text, "(call $panic (i32.const 0) (i32.const 3))"),
+        sample("unreachable", "", "unreachable"),
+        sample("divide-by-zero", "", "(drop (i32.div_u (i32.const 1) (local.get $i)))"),
+        sample("bad-load", "", "(drop (i32.load (i32.const 65533)))"),
+        sample("bad-pointer", "", "(drop (call $get (i32.const -1) (i32.const -1)))"),
+        sample("bad-take", "", "(drop (call $caller)) (call $take (i32.const 65535))"),
+        sample("null-function", "(table 1 funcref)", "(call_indirect (i32.const 0))"),
+        sample("deepest", descend, "(call $descend (i32.const 254))"),
+        sample("too-deep", descend, "(call $descend (i32.const 255))"),
+        sample(
+            "all-exits",
+            exits,
+            &counting(300, "(drop (call $branch)) (drop (call $return)) (drop (call $table))"),
+        ),
+        sample("all-memory", "", GROW_TO_LIMIT),
+        sample("too-much-memory", "", "(drop (memory.grow (i32.const 64)))"),
+        sample("huge-fill", "", "(memory.fill (i32.const 0) (i32.const 0) (i32.const -1))"),
+        sample("empty-key", "", &put(0, 1)),
+        sample("longest-key", "", &put(512, 1)),
+        sample("long-key", "", &put(513, 1)),
+        sample("large-value", "", &format!("{GROW_TO_LIMIT} {}", put(1, (1 << 20) + 1))),
+        sample("much-written", "", &format!("{GROW_TO_LIMIT} {}", forever(&put(1, 1 << 20)))),
+        sample(
+            "large-output",
+            "",
+            &format!("{GROW_TO_LIMIT} (call $reply (i32.const 0) (i32.const 65537))"),
+        ),
+        sample("most-keys", "", &counting(1_000, PUT_COUNTER)),
+        sample("too-many-keys", "", &counting(1_001, PUT_COUNTER)),
+    ]
+}
+
+/// Modules that seek the most CPU time for their counted work.
+pub fn expensive() -> Vec<Sample> {
+    let many_locals = format!("(func $f (local {}))", "i64 ".repeat(1_000));
+    let many_operands = format!(
+        "(func $one (result i32) (i32.const 1))
+        (func $f (param i32) (br_if 0 (local.get 0)) {} {})",
+        "call $one ".repeat(1_000),
+        "drop ".repeat(1_000)
+    );
+    // Each cache line holds the address of another one, and all of them form one cycle.
+    let chain = "(loop
+        (i32.store (local.get $i) (i32.and (i32.const 0x3fffc0)
+            (i32.add (i32.mul (local.get $i) (i32.const 1664525)) (i32.const 4000064))))
+        (local.set $i (i32.add (local.get $i) (i32.const 64)))
+        (br_if 0 (i32.lt_u (local.get $i) (i32.const 0x400000))))";
+    let follow_chain = format!("local.get $n {} local.set $n", "i32.load ".repeat(1_000));
+    let subnormal = format!(
+        "(f64.load (i32.const 8)) {} drop",
+        "(f64.mul (f64.const 1.0000001))".repeat(1_000)
+    );
+    let fill =
+        |bytes: u32| format!("(memory.fill (i32.const 0) (i32.const 1) (i32.const {bytes}))");
+    let segments = r#"(data (i32.const 0) "")"#.repeat(100_000);
+    let large_instance = format!("{} (table 10000 funcref)", "(func)".repeat(9_999));
+    vec![
+        sample("loop", "", &forever("")),
+        sample(
+            "calls",
+            "(func $f) (table funcref (elem $f))",
+            &forever("(call_indirect (i32.const 0))"),
+        ),
+        sample("locals", &many_locals, &forever("(call $f)")),
+        sample("operands", &many_operands, &forever("(call $f (i32.const 1))")),
+        sample("large-fills", "", &format!("{GROW_TO_LIMIT} {}", forever(&fill(4_000_000)))),
+        sample("small-fills", "", &forever(&fill(1))),
+        sample("grow", "", &forever("(drop (memory.grow (i32.const 0)))")),
+        sample("grow-by-pages", "", &counting(63, "(drop (memory.grow (i32.const 1)))")),
+        sample("cache-misses", "", &format!("{GROW_TO_LIMIT} {chain} {}", forever(&follow_chain))),
+        sample("subnormals", r#"(data (i32.const 8) "\ff\ff")"#, &forever(&subnormal)),
+        sample("imports", "", &forever("(drop (call $time))")),
+        sample("gets", "", &forever("(drop (call $get (i32.const 0) (i32.const 4)))")),
+        sample("puts", "", &format!("{} {}", counting(1_000, PUT_COUNTER), forever(PUT_COUNTER))),
+        sample("segments", &segments, ""),
+        sample("large-instance", &large_instance, ""),
+    ]
+}
