@@ -13,6 +13,9 @@ use std::fmt;
 /// The protocol version of the files that this binary reads and writes.
 pub const VERSION: u16 = 2;
 
+/// A version that only builds for tests support, so that they can upgrade a cluster.
+pub const TEST_VERSION: u16 = VERSION + 1;
+
 /// The only earlier version. This binary recognises its files in order to refuse them.
 pub const RETIRED_VERSION: u16 = 1;
 

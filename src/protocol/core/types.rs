@@ -375,6 +375,20 @@ impl fmt::Display for Digest {
     }
 }
 
+/// The text is not a SHA-256 in hexadecimal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("a SHA-256 has 64 hexadecimal digits, as 'sha256sum' prints them")]
+pub struct DigestError;
+
+impl std::str::FromStr for Digest {
+    type Err = DigestError;
+
+    fn from_str(text: &str) -> Result<Digest, DigestError> {
+        let bytes = crate::hex::unhex(text).ok_or(DigestError)?;
+        bytes.try_into().map(Digest).map_err(|_| DigestError)
+    }
+}
+
 crate::serialize_as_text!(Digest);
 
 impl fmt::Debug for Digest {

@@ -597,5 +597,7 @@ fn limits(parameters: &Parameters) -> RequestLimits {
         history_bytes: parameters.history_bytes,
         operation_work: parameters.operation_work,
         leases: parameters.leases,
+        protocol_version: parameters.protocol_version,
+        added_parameters: parameters.added,
     }
 }

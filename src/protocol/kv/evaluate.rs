@@ -6,6 +6,7 @@ use super::operation::{
     Action, Block, BlockOutcome, Compare, Content, Delete, Field, Filter, Item, KvOutcome,
     KvRefusal, MAX_PAGE_BYTES, Put, Range, Relation, Sort, Target,
 };
+use super::policy::Authority;
 use super::records::{KeyRecord, StoreSummary};
 use super::{history, lease, policy, usage};
 use crate::{LeaseId, PolicyError, REQUESTS_PREFIX};
@@ -56,8 +57,7 @@ pub(super) struct Evaluation<'a> {
     /// The weight that each lease gains or loses.
     weights: BTreeMap<LeaseId, i64>,
     returned_bytes: usize,
-    /// Whether the changes are those of a request with enough consents.
-    has_consent: bool,
+    authority: Authority,
 }
 
 impl<'a> Evaluation<'a> {
@@ -75,13 +75,13 @@ impl<'a> Evaluation<'a> {
             changed: Default::default(),
             weights: Default::default(),
             returned_bytes: 0,
-            has_consent: false,
+            authority: Authority::Client,
         }
     }
 
-    /// Lets the operation change keys under a consent policy.
-    pub(super) fn with_consent(self) -> Evaluation<'a> {
-        Evaluation { has_consent: true, ..self }
+    /// Lets the operation change keys that its client alone may not change.
+    pub(super) fn with_authority(self, authority: Authority) -> Evaluation<'a> {
+        Evaluation { authority, ..self }
     }
 
     /// Executes an action that is not a nested transaction.
@@ -319,19 +319,30 @@ impl<'a> Evaluation<'a> {
             Some(lease) => *lease,
             None => kept?.lease,
         };
-        let record = KeyRecord {
-            created: before.map_or(self.next, |before| before.created),
-            version: before.map_or(1, |before| before.version + 1),
-            lease,
-            value,
-            ..self.stamp()
-        };
+        let record = KeyRecord { lease, value, ..self.successor_of(before.as_ref()) };
         self.change(key, before.as_ref(), &record);
         let previous = before
             .filter(|_| *returns_previous)
             .map(|before| self.previous(key, &before))
             .transpose()?;
         Ok(KvOutcome::Put { previous })
+    }
+
+    /// Writes a key in the name of another client.
+    pub(super) fn put_as(&mut self, owner: ClientId, key: &Blob, value: &[u8]) {
+        let before = history::latest(self.snapshot, key);
+        let value = StoredValue::uncounted(value);
+        let record = KeyRecord { owner, value, ..self.successor_of(before.as_ref()) };
+        self.change(key, before.as_ref(), &record);
+    }
+
+    /// The record of a key that this operation writes, still without a value and a lease.
+    fn successor_of(&self, before: Option<&KeyRecord<'_>>) -> KeyRecord<'static> {
+        KeyRecord {
+            created: before.map_or(self.next, |before| before.created),
+            version: before.map_or(1, |before| before.version + 1),
+            ..self.stamp()
+        }
     }
 
     fn require_sizes(&self, put: &Put) -> Result<(), LimitError> {
@@ -389,6 +400,11 @@ impl<'a> Evaluation<'a> {
         records.push((key.clone(), record.to_value()));
     }
 
+    /// The changes, whatever the policies and the quotas say.
+    pub(super) fn into_unchecked_changes(self) -> Changes {
+        self.changes
+    }
+
     /// The changes, if the policies allow them and there is room for them. A client that only
     /// deletes needs none.
     pub(super) fn finish(
@@ -404,7 +420,7 @@ impl<'a> Evaluation<'a> {
             .changed
             .iter()
             .map(|(key, place)| (key, KeyRecord::from_value(&records[*place].1)));
-        policy::require_allowed(self.snapshot, context, changed, self.has_consent)?;
+        policy::require_allowed(self.snapshot, context, changed, self.authority)?;
         let data = context.space.data;
         let added: i64 = bytes.values().sum();
         if added > 0 && summary.data_bytes.saturating_add_signed(added) > data {

@@ -10,6 +10,7 @@
 //! | `06`, `0c` | the space that clients and parties use: see `usage` |
 //! | `07` | the [`Marks`] of the history |
 //! | `09`, `0a`, `0b` | change requests: see `consent` |
+//! | `0d`, `0e` | the modules of programs: see `program` |
 //!
 //! Numbers in keys are big-endian. Among the replaced records, each zero byte of a key is followed
 //! by `ff`. So they are in the order of their keys, and then of their revisions: a key at a
@@ -88,6 +89,8 @@ pub fn events_of(cause: &StepCause, writes: &[KeyWrite]) -> Vec<Event> {
         let item = |record: &Blob| KeyRecord::of(StoredValue::uncounted(record)).item(key, true);
         let previous = write.previous.as_ref().map(item);
         let item = write.value.as_ref().map(item);
+        // A reassigned key names its new holder, and not the client that carried the proposal.
+        let writer = item.as_ref().map(|item| item.writer).or(writer);
         Some(Event { revision, key: key.into(), item, previous, writer })
     };
     writes.iter().filter_map(event).collect()

@@ -24,6 +24,7 @@
 //! If the value of a put has at least 1 KiB, its length is [marked](quorate_core::marked): `qval`,
 //! and then the length in 4 bytes.
 
+mod amendments;
 #[cfg(feature = "testing")]
 pub mod audit;
 pub mod capacity;
@@ -36,8 +37,11 @@ mod lease_id;
 mod limits;
 #[cfg(any(test, feature = "testing"))]
 pub mod model;
+#[cfg(feature = "next-version")]
+pub mod next_version;
 mod operation;
 mod policy;
+mod program;
 #[cfg(any(test, feature = "testing"))]
 pub mod random_operations;
 mod records;
@@ -59,6 +63,10 @@ pub use operation::{
     MAX_PAGE_BYTES, MAX_RAISED_REVISION, Put, Range, Relation, Sort, Target, WatchQuery,
 };
 pub use policy::PolicyError;
+#[cfg(any(test, feature = "testing"))]
+pub use program::forget_compiled_programs;
+pub use program::{KEPT_UPLOADS, ProgramError};
+pub use quorate_program::CallFailure;
 pub use records::StoreSummary;
 
 use evaluate::{Changes, Evaluation};
@@ -67,7 +75,10 @@ use quorate_state::rights::Touched;
 use quorate_state::stream::{self, Position, Topic};
 use quorate_state::tree::KeyRange;
 use quorate_state::work::ITEM;
-use quorate_state::{Denial, MAX_RESTORED_REVISION, RawContext, RawData, RawService, RawSnapshot};
+use quorate_state::{
+    Denial, MAX_RESTORED_REVISION, PolicyDecision, PolicyRefusal, RawContext, RawData, RawService,
+    RawSnapshot,
+};
 
 /// Bytes of the operation that renews a lease.
 const RENEWAL_BYTES: usize = 16;
@@ -82,6 +93,14 @@ pub struct KeyValue;
 
 impl RawService for KeyValue {
     fn apply(&self, context: &RawContext, operation: &[u8], data: &mut RawData<'_>) -> Vec<u8> {
+        #[cfg(feature = "next-version")]
+        if let Some(append) = next_version::Append::from_bytes(operation) {
+            let result = change_store(context, data, |summary, data| {
+                let evaluated = append.evaluate(summary, context, &data.snapshot());
+                write_evaluated(evaluated, summary, context, data)
+            });
+            return result.to_bytes();
+        }
         let operation = counted(operation, &data.snapshot());
         let result = operation.map(|operation| apply(&operation, context, data));
         result.unwrap_or_else(KvResult::Refused).to_bytes()
@@ -107,6 +126,10 @@ impl RawService for KeyValue {
     }
 
     fn touches(&self, _: ClientId, operation: &[u8]) -> Vec<Touched> {
+        #[cfg(feature = "next-version")]
+        if let Some(append) = next_version::Append::from_bytes(operation) {
+            return append.touches();
+        }
         checked(operation).map_or_else(|_| Vec::new(), |operation| operation.touches())
     }
 
@@ -134,11 +157,26 @@ impl RawService for KeyValue {
     fn restore(&self, revision: u64, data: &mut RawData<'_>) {
         history::clear(data);
         consent::clear(data, revision);
+        program::clear_uploads(data);
         raise_revision(data, revision).expect("a restore limits the revision");
     }
 
     fn is_unused(&self, prefix: &[u8], data: &RawSnapshot<'_>) -> Option<bool> {
         Some(history::latest_in(data, &KeyRange::prefix(prefix)).next().is_none())
+    }
+
+    fn carry_out(
+        &self,
+        decision: &PolicyDecision<'_>,
+        context: &RawContext,
+        data: &mut RawData<'_>,
+    ) -> Result<(), PolicyRefusal> {
+        match decision {
+            PolicyDecision::Install(code) => program::install(*code, data)?,
+            PolicyDecision::Uninstall(code) => program::uninstall(*code, data),
+            PolicyDecision::Amend(amendments) => amendments::amend(amendments, context, data)?,
+        }
+        Ok(())
     }
 
     fn awaits(&self, operation: &[u8], data: &RawSnapshot<'_>) -> Option<Vec<KeyRange>> {
@@ -258,38 +296,57 @@ fn query(
             let outcome = if is_size { summary.size() } else { KvOutcome::Revision };
             return Ok((summary.revision, outcome));
         }
-        KvOperation::Compact(_) | KvOperation::RaiseRevision(_) | KvOperation::Lease(_) => {
-            Err(KvRefusal::WriteAsQuery)
-        }
+        KvOperation::Compact(_)
+        | KvOperation::RaiseRevision(_)
+        | KvOperation::Lease(_)
+        | KvOperation::Call { .. }
+        | KvOperation::Upload(_) => Err(KvRefusal::WriteAsQuery),
     };
     outcome.map(|outcome| (0, outcome))
 }
 
-/// Executes an operation. A refused one only removes history that is not needed any more.
 fn apply(operation: &KvOperation, context: &RawContext, data: &mut RawData<'_>) -> KvResult {
-    let before = StoreSummary::of(&data.snapshot());
-    let mut summary = before;
-    let outcome = match operation {
+    change_store(context, data, |summary, data| match operation {
         KvOperation::Lease(operation) => {
-            let outcome = lease::execute(operation, &mut summary, context, data);
+            let outcome = lease::execute(operation, summary, context, data);
             if let (LeaseOperation::Revoke(id), Ok(_)) = (operation, &outcome) {
-                end_lease(*id, &mut summary, context, data);
+                end_lease(*id, summary, context, data);
             }
             outcome
         }
-        KvOperation::Consent(operation) => consent::execute(operation, &mut summary, context, data),
+        KvOperation::Consent(operation) => consent::execute(operation, summary, context, data),
         KvOperation::RaiseRevision(revision) => {
-            history::raise(data, &mut summary, *revision);
+            history::raise(data, summary, *revision);
             Ok(KvOutcome::Revision)
         }
+        KvOperation::Upload(module) => program::upload(module, context, data),
         operation => {
-            let evaluated = evaluate(operation, &mut summary, context, &data.snapshot());
-            evaluated.map(|(outcome, changes)| {
-                history::write(data, &mut summary, &changes, context);
-                outcome
-            })
+            let evaluated = evaluate(operation, summary, context, &data.snapshot());
+            write_evaluated(evaluated, summary, context, data)
         }
-    };
+    })
+}
+
+fn write_evaluated(
+    evaluated: Result<(KvOutcome, Changes), KvRefusal>,
+    summary: &mut StoreSummary,
+    context: &RawContext,
+    data: &mut RawData<'_>,
+) -> Result<KvOutcome, KvRefusal> {
+    let (outcome, changes) = evaluated?;
+    history::write(data, summary, &changes, context);
+    Ok(outcome)
+}
+
+/// Executes an operation. A refused one only removes history that is not needed any more.
+fn change_store(
+    context: &RawContext,
+    data: &mut RawData<'_>,
+    operation: impl FnOnce(&mut StoreSummary, &mut RawData<'_>) -> Result<KvOutcome, KvRefusal>,
+) -> KvResult {
+    let before = StoreSummary::of(&data.snapshot());
+    let mut summary = before;
+    let outcome = operation(&mut summary, data);
     // A rollback would restore old changes as written by this batch, and watches rely on their
     // original batch.
     data.lift_cap();
@@ -327,7 +384,11 @@ fn evaluate(
         KvOperation::Revision
         | KvOperation::RaiseRevision(_)
         | KvOperation::Lease(_)
+        | KvOperation::Upload(_)
         | KvOperation::Consent(_) => KvOutcome::Revision,
+        KvOperation::Call { prefix, input } => {
+            return program::call(prefix, input, summary, context, snapshot);
+        }
         KvOperation::Usage => usage::list(snapshot),
         KvOperation::Size | KvOperation::CheckRead(_) => summary.size(),
         KvOperation::Watch(watch) => events::events(snapshot, watch)?,

@@ -4,12 +4,15 @@
 
 mod form;
 mod policies;
+mod programs;
 mod retention;
 mod room;
 
+pub use programs::MODULES;
 pub use room::Room;
 
 use self::policies::Shared;
+use self::programs::Uploads;
 use self::retention::{Retention, present_bytes};
 use crate::{
     Action, Block, BlockOutcome, Compare, Content, Delete, Event, Field, Item, KvOperation,
@@ -37,6 +40,9 @@ pub struct Store {
     changes: BTreeMap<u64, (u64, BTreeSet<Blob>)>,
     leases: BTreeMap<LeaseId, Lease>,
     shared: Shared,
+    uploads: Uploads,
+    /// The client that has got a key by an amendment, by the key and the revision of its creation.
+    reassigned: BTreeMap<(Blob, u64), ClientId>,
     /// The client of the next operation.
     pub caller: Caller,
     pub room: Room,
@@ -111,6 +117,8 @@ impl Store {
             changes: BTreeMap::new(),
             leases: BTreeMap::new(),
             shared: Shared::default(),
+            uploads: Uploads::new(),
+            reassigned: BTreeMap::new(),
             caller: Caller { id: ClientId(0), has_all_rights: true, may_write: true, quota: None },
             room: Room::UNLIMITED,
         }
@@ -170,8 +178,14 @@ impl Store {
             Ok(KvOperation::Consent(operation)) => {
                 self.execute_consent(&operation, &mut after, (time, seq))
             }
+            Ok(KvOperation::Upload(module)) => self.upload(&module, seq),
+            Ok(KvOperation::Call { prefix, input }) => {
+                let outcome = self.call(&prefix, &input, &mut after);
+                outcome
+                    .and_then(|outcome| self.require_room(&before, &after.keys).map(|()| outcome))
+            }
             Ok(operation) => self.run(&operation, &before, &mut after).and_then(|outcome| {
-                self.require_allowed(&before, &after)?;
+                self.require_allowed(&after)?;
                 self.require_room(&before, &after.keys)?;
                 Ok(outcome)
             }),
@@ -377,6 +391,8 @@ impl Store {
             | KvOperation::Revision
             | KvOperation::Size
             | KvOperation::CheckRead(_)
+            | KvOperation::Call { .. }
+            | KvOperation::Upload(_)
             | KvOperation::Lease(_) => Ok(KvOutcome::Revision),
         }
     }
@@ -412,7 +428,7 @@ impl Store {
                 key: key.clone(),
                 item: now.get(key).cloned(),
                 previous: before.get(key).cloned(),
-                writer: made.writer,
+                writer: now.get(key).map(|item| item.writer).or(made.writer),
             }));
         }
         events

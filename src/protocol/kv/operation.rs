@@ -2,13 +2,14 @@
 
 use crate::{
     ChangeRequest, ConsentOperation, Edit, LeaseId, LimitError, MAX_KEY_BYTES, PolicyError,
+    ProgramError,
 };
 use bincode::de::Decoder;
 use bincode::enc::Encoder;
 use bincode::error::{DecodeError, EncodeError};
 use bincode::{Decode, Encode};
 use quorate_core::marked::Marked;
-use quorate_core::types::{ClientId, Span};
+use quorate_core::types::{ClientId, Digest, Span};
 use quorate_core::wire::{self, Blob, List, Malformed};
 use quorate_state::rights::Touched;
 use quorate_state::tree::KeyRange;
@@ -58,6 +59,15 @@ pub enum KvOperation {
     Consent(ConsentOperation),
     /// Asks for the space that each client and party uses. Needs the right to read all keys.
     Usage,
+    /// Runs the program of a prefix. Needs the rights to read and write that prefix.
+    Call {
+        /// The prefix of the program's policy.
+        prefix: Blob,
+        /// Any bytes that the program understands.
+        input: Blob,
+    },
+    /// Stores a WebAssembly module, so that a proposal can make it a policy.
+    Upload(Blob),
 }
 
 /// Asks for changes of keys after a revision.
@@ -378,6 +388,13 @@ pub enum KvOutcome {
         /// The keys of those clients of each owner that share its quota.
         parties: List<(Owner, u64)>,
     },
+    /// A program has accepted a call, and its changes were made.
+    Called {
+        /// The SHA-256 of the module that ran.
+        code: Digest,
+        /// What the program has replied.
+        output: Blob,
+    },
 }
 
 /// The outcome of a part of a transaction.
@@ -493,6 +510,9 @@ pub enum KvRefusal {
         /// The maximum, in bytes.
         limit: u64,
     },
+    /// A program has not accepted a call, or a module was not stored.
+    #[error(transparent)]
+    Program(#[from] ProgramError),
 }
 
 impl Range {
@@ -588,6 +608,11 @@ impl KvOperation {
         KvOperation::Txn(vec![block].into())
     }
 
+    /// Calls the program of a prefix.
+    pub fn call(prefix: &[u8], input: &[u8]) -> KvOperation {
+        KvOperation::Call { prefix: prefix.into(), input: input.into() }
+    }
+
     /// Lists the keys with a prefix; `limit` 0 for as many as fit into an answer.
     pub fn list_prefix(prefix: &[u8], limit: u32) -> KvOperation {
         let keys = KeyRange::prefix(prefix);
@@ -612,7 +637,11 @@ impl KvOperation {
         let is_write = |action: &Action| matches!(action, Action::Put(_) | Action::Delete(_));
         !matches!(
             self,
-            KvOperation::Compact(_) | KvOperation::RaiseRevision(_) | KvOperation::Lease(_)
+            KvOperation::Compact(_)
+                | KvOperation::RaiseRevision(_)
+                | KvOperation::Lease(_)
+                | KvOperation::Call { .. }
+                | KvOperation::Upload(_)
         ) && !self.actions().any(is_write)
     }
 
@@ -629,6 +658,8 @@ impl KvOperation {
             | KvOperation::CheckRead(_)
             | KvOperation::Consent(_)
             | KvOperation::Usage
+            | KvOperation::Call { .. }
+            | KvOperation::Upload(_)
             | KvOperation::Size => (None, &[][..]),
         };
         one.into_iter()
@@ -654,6 +685,11 @@ impl KvOperation {
     pub(super) fn touches(&self) -> Vec<Touched> {
         if let KvOperation::Usage = self {
             return vec![Touched::read(KeyRange::all())];
+        }
+        // The program decides what its output shows, so it may be any of its keys.
+        if let KvOperation::Call { prefix, .. } = self {
+            let keys = KeyRange::prefix(prefix);
+            return vec![Touched::written(keys.clone()), Touched::read(keys)];
         }
         if let KvOperation::Compact(_) = self {
             return vec![Touched::written(KeyRange::all())];
@@ -705,6 +741,7 @@ impl KvOperation {
             KvOperation::Do(Action::Nested(_)) => Err(KvRefusal::Nesting),
             KvOperation::Txn(blocks) => check_blocks(blocks),
             KvOperation::Consent(operation) => operation.check(),
+            KvOperation::Call { prefix, .. } => require_key(prefix),
             KvOperation::RaiseRevision(revision) if *revision > MAX_RAISED_REVISION => {
                 Err(KvRefusal::RevisionTooHigh { limit: MAX_RAISED_REVISION })
             }
@@ -714,6 +751,7 @@ impl KvOperation {
             | KvOperation::Revision
             | KvOperation::Size
             | KvOperation::Usage
+            | KvOperation::Upload(_)
             | KvOperation::Lease(_) => Ok(()),
             KvOperation::Watch(WatchQuery { keys, .. }) | KvOperation::CheckRead(keys) => {
                 require_range(keys)
@@ -749,7 +787,7 @@ impl KvResult {
     }
 }
 
-fn require_key(key: &[u8]) -> Result<(), KvRefusal> {
+pub(super) fn require_key(key: &[u8]) -> Result<(), KvRefusal> {
     if key.is_empty() {
         return Err(KvRefusal::KeyEmpty);
     }

@@ -1,7 +1,7 @@
 //! Enforces the policies on the changes of an operation (PO-2).
 //!
-//! Every write passes through [`require_allowed`], except the expiry of a lease. No protected key
-//! has one.
+//! Every write passes through [`require_allowed`], with two exceptions. The expiry of a lease
+//! cannot concern a protected key, because that has no lease. And administrators may amend keys.
 
 use super::consent::{MAX_EDITS, MAX_REQUEST_BYTES, MAX_REQUESTS, REQUESTS_PREFIX, RequestStatus};
 use super::history;
@@ -67,6 +67,22 @@ pub enum PolicyError {
          send a plain etcd put to a gateway with --consent"
     )]
     Reserved,
+    #[error(
+        "the key \"{}\" belongs to a program, and only that changes it: see 'quorate call --help'",
+        key.escape_ascii()
+    )]
+    NeedsCall { key: Blob },
+}
+
+/// What entitles an operation to its changes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Authority {
+    /// Only the rights of its client.
+    Client,
+    /// They are the edits of a change request with enough consents.
+    Consent,
+    /// The program of their prefix has made them.
+    Program,
 }
 
 /// The records of clients, each read once in an operation.
@@ -87,13 +103,11 @@ impl<'a> Clients<'a> {
 }
 
 /// Requires that the policies allow these new records, which are in the order of their keys.
-///
-/// `has_consent` says that they are those of a request with enough consents.
 pub(super) fn require_allowed<'r>(
     snapshot: &RawSnapshot<'_>,
     context: &RawContext,
     changes: impl Iterator<Item = (&'r Blob, KeyRecord<'r>)>,
-    has_consent: bool,
+    authority: Authority,
 ) -> Result<(), PolicyError> {
     let mut changes = changes.peekable();
     let mut clients = Clients::new(snapshot);
@@ -109,15 +123,18 @@ pub(super) fn require_allowed<'r>(
                 Policy::WriteOnce if record.version == 1 => {}
                 Policy::WriteOnce => return Err(PolicyError::WriteOnce { key }),
                 Policy::Owned => require_owner(&mut clients, context, key)?,
-                Policy::Consent { .. } if has_consent => {}
+                Policy::Consent { .. } if authority == Authority::Consent => {}
                 Policy::Consent { .. } => return Err(PolicyError::NeedsConsent { key }),
+                Policy::Program { .. } if authority == Authority::Program => {}
+                Policy::Program { .. } => return Err(PolicyError::NeedsCall { key }),
             }
         }
     }
     Ok(())
 }
 
-/// Only its creator's party has ever written an owned key. So the last writer tells the owner.
+/// Only its owner can write an owned key, and a reassignment names the new owner as the writer. So
+/// the last writer tells the owner.
 fn require_owner(
     clients: &mut Clients<'_>,
     context: &RawContext,

@@ -2,6 +2,7 @@
 //! store.
 
 use crate::limits::LIMITED_TTL;
+use crate::model::MODULES;
 use crate::{
     Action, Block, Compare, ConsentOperation, Content, Delete, Edit, Field, Filter, KvOperation,
     LIMITED_KEY_BYTES, LeaseId, LeaseOperation, MAX_ACTIONS, MAX_BLOCKS, MAX_EDITS, MAX_KEY_BYTES,
@@ -79,6 +80,26 @@ pub fn draw_shared(random: &mut Random, prefix: &str, latest: u64, number: u64) 
         .clone(),
         _ => return draw(random, prefix, latest),
     })
+}
+
+/// Draws a call of a program in [`MODULES`], which may have this prefix.
+pub fn draw_call(random: &mut Random, prefix: &[u8]) -> KvOperation {
+    let command = *random.pick(b"ppppddrt").expect("there are commands");
+    let key = Draw { random, prefix: "", latest: 0, leases: &[] }.key();
+    let input = [&[command], &key[..]].concat();
+    let length = if random.in_thousand(60) { random.below(2) as usize } else { input.len() };
+    KvOperation::call(prefix, &input[..length])
+}
+
+/// Draws one of [`MODULES`]. Most are among the first few, so that proposals find them uploaded.
+pub fn draw_module(random: &mut Random) -> Blob {
+    let choice = if random.in_thousand(600) { &MODULES[1..3] } else { &MODULES[..] };
+    random.pick(choice).expect("there are modules").clone()
+}
+
+/// Draws a key with a prefix, like those of the other operations.
+pub fn draw_key(random: &mut Random, prefix: &str) -> Blob {
+    Draw { random, prefix, latest: 0, leases: &[] }.key()
 }
 
 /// Draws an operation in which one size or count is at a limit, or next to it.

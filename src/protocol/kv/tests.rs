@@ -1,7 +1,9 @@
 //! Tests of the store alone, against a model, and in a state.
 
+mod amendments;
 mod limits;
 mod policies;
+mod programs;
 mod quotas;
 mod work;
 
@@ -49,6 +51,8 @@ impl Solo {
             may_do_everything,
             may_write: true,
             cap: CAP,
+            protocol_version: quorate_core::format::VERSION,
+            added_parameters: Default::default(),
         };
         Solo { tree: Tree::new(), seq: 0, context }
     }

@@ -55,6 +55,8 @@ pub enum Subject {
     Consent(Name),
     /// Who may write the keys that these rights cover. It changes when they are granted.
     Writers(Rights),
+    /// Who holds this protected key, as far as administrators decide that.
+    Key(Blob),
 }
 
 impl Change {
@@ -94,16 +96,24 @@ impl Change {
                 subjects.extend(parties.cloned().map(Subject::Consent));
                 subjects
             }
+            Change::AmendKeys(amendments) => {
+                amendments.iter().map(|amendment| Subject::Key(amendment.key.clone())).collect()
+            }
         }
     }
 
     /// Whether an approver of this change has relied on a subject.
     fn depends_on(&self, subject: &Subject) -> bool {
         match subject {
-            Subject::Policy(other) => {
-                let Change::SetPolicy { prefix, .. } = self else { return false };
-                prefix.starts_with(other) || other.starts_with(prefix)
-            }
+            Subject::Policy(other) => match self {
+                Change::SetPolicy { prefix, .. } => {
+                    prefix.starts_with(other) || other.starts_with(prefix)
+                }
+                Change::AmendKeys(amendments) => {
+                    amendments.iter().any(|amendment| amendment.key.starts_with(other))
+                }
+                _ => false,
+            },
             // The policy may be all that made it safe to let this client write.
             Subject::Protection(prefix) => {
                 self.granted_rights().is_some_and(|rights| may_write_under(rights, prefix))
@@ -179,6 +189,7 @@ impl fmt::Display for Staleness {
             Subject::Protection(prefix) => {
                 write!(out, "the policy of {} was lifted or replaced", quote(prefix))
             }
+            Subject::Key(key) => write!(out, "the key {} was deleted or reassigned", quote(key)),
             Subject::Writers(_) => write!(out, "a client was allowed to write these keys"),
             Subject::Consent(party) => write!(out, "a consent policy that names {party} was set"),
         }?;

@@ -217,6 +217,12 @@ pub enum CommandRefusal {
          the limit with 'quorate config set result_bytes=SIZE'"
     )]
     ProposalTooLarge { bytes: u64, limit: u64, is_open: bool },
+    /// A parameter belongs to a later protocol version than that of the current epoch.
+    #[error(
+        "a parameter belongs to a later protocol version: switch to that first, and set the parameter \
+         when the next epoch has begun"
+    )]
+    LaterParameter,
 }
 
 /// The result of a command.

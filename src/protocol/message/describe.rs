@@ -9,7 +9,7 @@ use super::requests::{
     AdminRequest, ClientRequest, PartyRequest, ReplicaRequest, replica_fingerprint,
 };
 use quorate_core::name::Name;
-use quorate_state::{KeyRange, Policy, Right, Rights};
+use quorate_state::{Amendment, KeyRange, Policy, Reassignment, Right, Rights};
 use std::fmt;
 
 /// Bytes that others chose, as one word.
@@ -64,12 +64,23 @@ pub fn each_right(granted: &Rights) -> Vec<String> {
     parts
 }
 
-/// A policy: `write-once`, `owned` or `consent of 2 of acme, bolt, cora`.
+/// A policy: `write-once`, `owned`, `consent of 2 of acme, bolt, cora` or `program with SHA-256 ...`.
 pub fn policy(policy: &Policy) -> String {
     match policy {
         Policy::WriteOnce => "write-once".into(),
         Policy::Owned => "owned".into(),
         Policy::Consent { needed, parties } => format!("consent of {needed} of {}", names(parties)),
+        Policy::Program { code } => format!("program with SHA-256 {code}"),
+    }
+}
+
+fn amendment(Amendment { key, holder, reassignment }: &Amendment) -> String {
+    let key = quote(key);
+    match reassignment {
+        None => format!("delete {key} of {holder}"),
+        Some(Reassignment { party, value }) => {
+            format!("give {key} of {holder} to {party}, with the value {}", quote(value))
+        }
     }
 }
 
@@ -183,6 +194,10 @@ impl fmt::Display for Change {
                     [from, to].map(|side| side.as_ref().map_or("no policy".into(), policy));
                 let prefix = quote(prefix);
                 write!(out, "{verb} the policy of keys under {prefix}; before: {from}; after: {to}")
+            }
+            Change::AmendKeys(amendments) => {
+                write!(out, "override the policy of protected keys")?;
+                amendments.iter().try_for_each(|one| write!(out, "; {}", amendment(one)))
             }
         }
     }

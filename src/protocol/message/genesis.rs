@@ -147,6 +147,9 @@ impl Genesis {
             return Err(BadGenesis::Admins);
         }
         self.parameters.check_for(committee)?;
+        if !self.parameters.exist_in(self.parameters.protocol_version) {
+            return Err(BadGenesis::Parameters("a parameter belongs to a later protocol version"));
+        }
         Ok(committee)
     }
 

@@ -15,7 +15,8 @@ use quorate_core::crypto::{Check, ClusterId, PublicKey, Signature, Signer, state
 use quorate_core::name::Name;
 use quorate_core::types::{ClientId, Digest, ReplicaId, Seq, Span, Timestamp};
 use quorate_core::wire::{self, Blob, List};
-use quorate_state::{Owner, Policy, Rights};
+use quorate_state::{Amendment, Owner, Policy, Rights};
+use std::collections::BTreeSet;
 use std::fmt;
 
 /// Maximum changes in a proposal, besides changes of rights. Each may bring signatures that all
@@ -57,6 +58,7 @@ pub struct ReplicaRef {
 
 /// A change that administrators approve.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
+#[allow(clippy::large_enum_variant, reason = "a proposal has only a few")]
 pub enum Change {
     /// A new replica of the proposer may copy the state. It becomes a member when it has done so
     /// (EP-11).
@@ -93,6 +95,18 @@ pub enum Change {
         from: Option<Policy>,
         to: Option<Policy>,
     },
+    /// Deletes or reassigns keys that are owned or write-once (PO-6).
+    AmendKeys(List<Amendment>),
+}
+
+impl Change {
+    /// The parties that get keys by this change. Each must approve it, because it will appear as
+    /// the writer of their values.
+    pub fn new_holders(&self) -> BTreeSet<&Name> {
+        let Change::AmendKeys(amendments) = self else { return BTreeSet::new() };
+        let reassignments = amendments.iter().flat_map(|amendment| &amendment.reassignment);
+        reassignments.map(|reassignment| &reassignment.party).collect()
+    }
 }
 
 /// A change of a client. It takes effect with the next operation.
@@ -183,11 +197,11 @@ impl ChangeProposal {
     }
 
     /// Whether these approvals are enough. A consent policy changes only with its own consent
-    /// (PO-1).
+    /// (PO-1), and a party gets keys only with its own (PO-6).
     pub fn has_enough(&self, approvers: &[Name]) -> bool {
         let has_consent = |change: &Change| match change {
             Change::SetPolicy { from: Some(policy), .. } => policy.is_met_by(approvers),
-            _ => true,
+            _ => change.new_holders().into_iter().all(|party| approvers.contains(party)),
         };
         approvers.len() >= usize::from(self.needed()) && self.changes.iter().all(has_consent)
     }
@@ -307,6 +321,7 @@ impl SignedProposal {
             | Change::SetParameters { .. }
             | Change::RemoveAdmin(_)
             | Change::SetNeeded(_)
+            | Change::AmendKeys(_)
             | Change::SetPolicy { .. } => Vec::new(),
         }));
         Ok(checks)

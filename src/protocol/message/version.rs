@@ -40,12 +40,13 @@ pub fn extend_chain(version: u16, chain: Digest, batch: Digest) -> Digest {
 /// A version that no release has, so that tests can upgrade a cluster.
 ///
 /// It has another hash chain. So all its state digests differ, and a replica or verifier that
-/// applies the rule of the wrong epoch diverges.
+/// applies the rule of the wrong epoch diverges. It also adds an operation to the store, and the
+/// parameter `append_bytes`.
 #[cfg(feature = "testing")]
 pub mod testing {
     use std::sync::atomic::{AtomicBool, Ordering};
 
-    pub const VERSION: u16 = super::DEFAULT + 1;
+    pub const VERSION: u16 = quorate_core::format::TEST_VERSION;
 
     /// If this environment variable is `1`, a binary with the feature `testing` supports
     /// [`VERSION`].

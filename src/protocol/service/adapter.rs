@@ -73,8 +73,9 @@ impl<S: Service> Adapter<S> {
     ) -> Result<Vec<u8>, ServiceError> {
         let time = Duration::from_micros(context.time.0);
         let mut data = Data::new(data, self.0.operation_keys(context.client.0, &operation));
+        let party = context.owner.party().map(ToString::to_string);
         let result =
-            self.0.apply(&Context { client: context.client.0, time }, operation, &mut data);
+            self.0.apply(&Context { client: context.client.0, party, time }, operation, &mut data);
         let encoded = codec::encode_readable(&result).map(|bytes| [&[RESULT], &bytes[..]].concat());
         data.finish(result.is_ok() && encoded.is_ok())?;
         encoded

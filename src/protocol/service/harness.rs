@@ -6,7 +6,9 @@ use quorate_core::crypto::PublicKey;
 use quorate_core::types::{
     ClientId, Epoch, ProcessId, ReplicaId, RequestNumber, Seq, SessionId, Span, Timestamp,
 };
-use quorate_state::{ClientRecord, ExecutionOutcome, Moment, RequestLimits, RequestRef, State};
+use quorate_state::{
+    ClientRecord, ExecutionOutcome, Moment, Owner, RequestLimits, RequestRef, State,
+};
 use serde::de::DeserializeOwned;
 use std::marker::PhantomData;
 use std::time::Duration;
@@ -31,6 +33,15 @@ impl<S: Service> Harness<S> {
     pub fn new(service: S) -> Harness<S> {
         let state = State::genesis(into_raw(service), RequestLimits::default(), []);
         Harness { state, times: vec![Timestamp(0)], now: Timestamp(0), service: PhantomData }
+    }
+
+    /// Makes a client belong to a party. At first, none does.
+    ///
+    /// # Panics
+    /// If the name has anything but lowercase letters, digits and `-`.
+    pub fn set_party(&mut self, client: u32, party: &str) {
+        let owner = Owner::Party(party.parse().unwrap_or_else(|error| panic!("{error}")));
+        self.set_client(ClientId(client), ClientRecord { owner, ..ClientRecord::default() });
     }
 
     /// Executes a client's operation. The inner result is that of [`Service::apply`].
@@ -82,10 +93,14 @@ impl<S: Service> Harness<S> {
     fn admit(&mut self, client: u32) -> ClientId {
         let client = ClientId(client);
         if self.state.client(client).is_none() {
-            let latest = Seq(self.times.len() as u64 - 1);
-            self.state.set_client(client, ClientRecord::default(), latest);
+            self.set_client(client, ClientRecord::default());
         }
         client
+    }
+
+    fn set_client(&mut self, client: ClientId, record: ClientRecord) {
+        let latest = Seq(self.times.len() as u64 - 1);
+        self.state.set_client(client, record, latest);
     }
 
     fn next_batch(&mut self) -> Moment {

@@ -6,11 +6,14 @@ use serde::de::DeserializeOwned;
 use std::time::Duration;
 
 /// The circumstances of an operation. They are the same on every replica.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Context {
     /// The number of the client that signed the operation.
     pub client: u32,
+    /// The name of the party that owns this client, if one does. A party may have many clients, and
+    /// replace them, so rules about organisations should use this.
+    pub party: Option<String>,
     /// The agreed time since the Unix epoch. It decreases only if wrong clocks had moved it into
     /// the future, and were corrected. Timers do not depend on it.
     pub time: Duration,

@@ -256,3 +256,28 @@ fn value_that_could_not_be_read_again_is_not_stored() {
     }
     assert!(results.contains(&Err(ServiceError::Unencodable)));
 }
+
+/// Returns the party of its caller.
+struct Introduction;
+
+impl Service for Introduction {
+    type Operation = ();
+    type Output = Option<String>;
+    type Error = ();
+    type Query = ();
+    type Response = ();
+
+    fn apply(&self, context: &Context, (): (), _: &mut Data<'_>) -> Result<Option<String>, ()> {
+        Ok(context.party.clone())
+    }
+
+    fn query(&self, _: u32, (): (), _: &Snapshot<'_>) {}
+}
+
+#[test]
+fn service_knows_the_party_of_its_caller() {
+    let mut harness = Harness::new(Introduction);
+    harness.set_party(1, "acme");
+    assert_eq!(harness.execute(1, &()), Ok(Ok(Some("acme".into()))));
+    assert_eq!(harness.execute(2, &()), Ok(Ok(None)));
+}

@@ -131,6 +131,12 @@ impl<'a> RawSnapshot<'a> {
         self.entry(&data_key(key)).map(|entry| self.stored(&entry.value))
     }
 
+    /// Like [`RawSnapshot::get`], but only the lookup counts. Use it for a value that is read only
+    /// to fill a cache: the work must be the same whether that happens or not.
+    pub fn unread_value(&self, key: &[u8]) -> Option<&'a TreeValue> {
+        self.entry(&data_key(key)).map(|entry| &entry.value)
+    }
+
     /// The batch that last wrote a key, or restored it in a rollback.
     pub fn written_at(&self, key: &[u8]) -> Option<Seq> {
         self.entry(&data_key(key)).map(|entry| entry.changed)

@@ -59,6 +59,17 @@ pub enum Denial {
         /// The cap, as the time of the nominal core.
         cap: Span,
     },
+    /// The operation belongs to a later protocol version than the cluster's (EP-20).
+    #[error(
+        "the operation needs protocol version {needed}, but the cluster uses version {current}: its \
+         administrators must switch first, with 'quorate config set protocol_version={needed}'"
+    )]
+    NeedsVersion {
+        /// The version that has added the operation.
+        needed: u16,
+        /// The version of the cluster.
+        current: u16,
+    },
 }
 
 fn describe_keys(keys: &KeyRange) -> String {

@@ -25,6 +25,7 @@ pub mod state;
 pub mod stream;
 pub mod timers;
 pub mod tree;
+pub mod versions;
 pub mod work;
 
 pub use accounts::Debt;
@@ -33,7 +34,7 @@ pub use clients::{ClientKeys, ClientRecord, Owner};
 pub use data::{RawData, RawSnapshot, StoredValue};
 pub use denial::Denial;
 pub use limits::party_bytes;
-pub use policy::{Policy, PolicyRefusal, Protection};
+pub use policy::{Amendment, Policy, PolicyDecision, PolicyRefusal, Protection, Reassignment};
 pub use reader::{Reader, Replies};
 pub use registry::{ClientRefusal, Registry};
 pub use rights::{Right, Rights, Touched};
@@ -73,6 +74,10 @@ pub struct RawContext {
     pub may_write: bool,
     /// The work at which the operation is stopped (WK-1).
     pub cap: Work,
+    /// The protocol version of the epoch. A rule that a later version changes must ask for it.
+    pub protocol_version: u16,
+    /// The parameters that later versions have added.
+    pub added_parameters: versions::AddedParameters,
 }
 
 /// How much data a service may store. It refuses operations that would need more.
@@ -198,6 +203,17 @@ pub trait RawService: Send + Sync {
     /// Whether no key has this prefix. None if the service does not enforce policies (PO-2).
     fn is_unused(&self, _prefix: &[u8], _data: &RawSnapshot<'_>) -> Option<bool> {
         None
+    }
+
+    /// Changes the data as a proposal demands, or refuses and changes nothing. The client of the
+    /// context has carried the last approval.
+    fn carry_out(
+        &self,
+        _decision: &PolicyDecision<'_>,
+        _context: &RawContext,
+        _data: &mut RawData<'_>,
+    ) -> Result<(), PolicyRefusal> {
+        Err(PolicyRefusal::Unsupported)
     }
 
     /// Numbers about the service's data, with short names, for operators.

@@ -1,5 +1,6 @@
 //! The limits of clients' requests, and the reasons to refuse an operation.
 
+use super::versions::AddedParameters;
 use super::{Denial, RawService};
 use bincode::{Decode, Encode};
 use quorate_core::types::Span;
@@ -29,6 +30,10 @@ pub struct RequestLimits {
     pub operation_work: Span,
     /// Maximum leases of all clients.
     pub leases: u64,
+    /// The protocol version, which decides what operations exist.
+    pub protocol_version: u16,
+    /// The parameters that later versions have added.
+    pub added_parameters: AddedParameters,
 }
 
 /// The bytes in the quota of each party (CM-12).
@@ -63,6 +68,8 @@ impl Default for RequestLimits {
             history_bytes: 512 << 20,
             operation_work: Span::seconds(2),
             leases: 200_000,
+            protocol_version: quorate_core::format::VERSION,
+            added_parameters: AddedParameters::default(),
         }
     }
 }

@@ -4,10 +4,12 @@
 //! Policies do not overlap, and each is stored under the end of its range. So the first entry after
 //! a key is the only policy that can cover it.
 
+use super::clients::Owner;
 use super::namespace::{SYSTEM, key_in};
 use super::tree::{KeyRange, Tree};
 use bincode::{Decode, Encode};
 use quorate_core::name::Name;
+use quorate_core::types::{ClientId, Digest};
 use quorate_core::wire::{self, Blob, List, MAX_BYTES};
 
 /// Maximum policies of a cluster.
@@ -18,6 +20,9 @@ pub const MAX_PREFIX_BYTES: usize = 256;
 
 /// Maximum parties that a policy names. A cluster has no more.
 pub const MAX_PARTIES: usize = 16;
+
+/// Maximum keys that one proposal deletes or reassigns.
+pub const MAX_AMENDMENTS: usize = 32;
 
 const POLICIES: &[u8] = b"service/policy/";
 
@@ -34,15 +39,23 @@ pub enum Policy {
         /// In ascending order.
         parties: List<Name>,
     },
+    /// Only the WebAssembly module with this SHA-256 changes the keys, when a client calls it.
+    Program { code: Digest },
 }
 
 impl Policy {
     /// The parties that it names.
     pub fn parties(&self) -> &[Name] {
         match self {
-            Policy::WriteOnce | Policy::Owned => &[],
+            Policy::WriteOnce | Policy::Owned | Policy::Program { .. } => &[],
             Policy::Consent { parties, .. } => parties,
         }
+    }
+
+    /// The digest of its module, if it is a program.
+    pub fn code(&self) -> Option<Digest> {
+        let Policy::Program { code } = self else { return None };
+        Some(*code)
     }
 
     /// Whether these parties include enough of the named ones. True for a policy that names none.
@@ -54,7 +67,17 @@ impl Policy {
     /// Whether this policy may replace another on a prefix that has keys. Readers rely on each key
     /// having been written under its kind of policy.
     pub fn may_take_over_from(&self, old: &Policy) -> bool {
-        matches!((self, old), (Policy::Consent { .. }, Policy::Consent { .. }))
+        matches!(
+            (self, old),
+            (Policy::Consent { .. }, Policy::Consent { .. })
+                | (Policy::Program { .. }, Policy::Program { .. })
+        )
+    }
+
+    /// Whether administrators may delete or reassign its keys (PO-6). They cannot override a consent
+    /// policy, and a program relies on having written all its keys.
+    pub fn allows_amendments(&self) -> bool {
+        matches!(self, Policy::Owned | Policy::WriteOnce)
     }
 
     fn is_valid(&self) -> bool {
@@ -81,7 +104,37 @@ impl Protection {
     }
 }
 
-/// Why a policy cannot be set, whoever asks.
+/// The deletion or reassignment of a key that is owned or write-once (PO-6).
+#[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
+pub struct Amendment {
+    pub key: Blob,
+    /// The party from which the key is taken.
+    pub holder: Owner,
+    /// None to delete the key.
+    pub reassignment: Option<Reassignment>,
+}
+
+/// The new holder of a key.
+#[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
+pub struct Reassignment {
+    pub party: Name,
+    /// The value that the key gets. If it kept its value, the old holder could change that at the
+    /// last moment, and the new one would appear to have written it.
+    pub value: Blob,
+}
+
+/// What an executed proposal asks of the service.
+#[derive(Debug)]
+pub enum PolicyDecision<'a> {
+    /// A policy will name this module.
+    Install(Digest),
+    /// No policy names this module any more.
+    Uninstall(Digest),
+    /// Amendments of distinct keys, each with the client that counts as its writer.
+    Amend(Vec<(&'a Amendment, ClientId)>),
+}
+
+/// Why a policy cannot be set, or keys cannot be amended, whoever asks.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode, thiserror::Error)]
 pub enum PolicyRefusal {
     #[error("this cluster's service has no policies; only the key-value store does")]
@@ -103,6 +156,25 @@ pub enum PolicyRefusal {
     NotEmpty,
     #[error("the cluster has {MAX_POLICIES} policies, which is the maximum: lift one first")]
     Full,
+    #[error(
+        "the cluster does not have the module, because it was never uploaded or newer uploads have \
+         displaced it: 'quorate proposal approve ID --code FILE' uploads it again"
+    )]
+    NoModule,
+    #[error("the module is no valid program: 'quorate program check' tells why")]
+    InvalidModule,
+    #[error("a proposal deletes or reassigns 1 to {MAX_AMENDMENTS} distinct keys: split it")]
+    Amendments,
+    #[error(
+        "the key \"{}\" is neither owned nor write-once: see 'quorate policy list'", .0.escape_ascii()
+    )]
+    NotAmendable(Blob),
+    #[error(
+        "the key \"{}\" is now held by {holder}: propose the change again", key.escape_ascii()
+    )]
+    OtherHolder { key: Blob, holder: Owner },
+    #[error("{0} has no client that could hold a key: see 'quorate client list'")]
+    NoClient(Name),
 }
 
 /// Requires a well-formed policy that fits beside the current ones. It may replace that of the same

@@ -6,6 +6,7 @@ use super::limits::RequestLimits;
 use super::session::{Kept, Session};
 use super::stream::{Position, Topic, TopicChanges};
 use super::tree::{KeyRange, Tree};
+use super::versions::require_version;
 use super::work::{ALLOWANCE, CAP, Meter, Work};
 use super::{Denial, QueryOutput, RawService, Touched};
 use quorate_core::types::{ClientId, RequestNumber, Seq};
@@ -117,6 +118,7 @@ impl Reader {
     /// Counts the bytes of a query, and requires the client's rights to read what it reads.
     fn admit(&self, meter: &Meter, client: ClientId, operation: &[u8]) -> Result<(), Denial> {
         meter.count_bytes(operation.len());
+        require_version(operation, self.limits.protocol_version)?;
         self.require(meter, client, || self.service.touches(client, operation))
     }
 

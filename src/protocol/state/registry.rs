@@ -3,13 +3,18 @@
 use super::clients::{
     self, ClientKeys, ClientRecord, MAX_KEYS, Owner, client_in, id_in, put_client,
 };
-use super::policy::{self, Policy, PolicyRefusal, Protection};
+use super::data::{RawData, TreeChange};
+use super::policy::{
+    self, Amendment, MAX_AMENDMENTS, Policy, PolicyDecision, PolicyRefusal, Protection,
+};
 use super::rights::{MAX_RANGES, Rights};
 use super::state::{Moment, protocol_key, system_key};
 use super::tree::{KeyRange, Tree};
-use super::{RawService, RawSnapshot};
+use super::work::Meter;
+use super::{RawContext, RawService, RawSnapshot};
 use bincode::{Decode, Encode};
 use quorate_core::crypto::PublicKey;
+use quorate_core::name::Name;
 use quorate_core::types::{ClientId, MAX_CLIENTS, Span, Timestamp};
 use quorate_core::wire::{self, Blob};
 use std::borrow::Cow;
@@ -43,35 +48,45 @@ pub enum ClientRefusal {
 pub struct Registry<'a> {
     service: &'a dyn RawService,
     tree: Cow<'a, Tree>,
-    at: Moment,
+    context: &'a RawContext,
     changed: BTreeSet<ClientId>,
+    changed_data: Vec<TreeChange>,
     /// How long the sender must wait because of its debt (WK-2).
     retry_after: Span,
     /// Whether the sender pays for the command.
     pub(super) is_charged: bool,
 }
 
+/// What the state adopts from a [`Registry`].
+pub(super) struct RegistryChanges {
+    pub(super) tree: Tree,
+    pub(super) clients: BTreeSet<ClientId>,
+    /// The changes of the service's data, of which watches and auditors must learn.
+    pub(super) data: Vec<TreeChange>,
+}
+
 impl<'a> Registry<'a> {
     pub(super) fn new(
         service: &'a dyn RawService,
         tree: &'a Tree,
-        at: Moment,
+        context: &'a RawContext,
         retry_after: Span,
     ) -> Registry<'a> {
         Registry {
             service,
             tree: Cow::Borrowed(tree),
-            at,
+            context,
             changed: BTreeSet::new(),
+            changed_data: Vec::new(),
             retry_after,
             is_charged: false,
         }
     }
 
-    /// The new tree and the changed clients. None if nothing was written.
-    pub(super) fn finish(self) -> Option<(Tree, BTreeSet<ClientId>)> {
+    /// None if nothing was written.
+    pub(super) fn finish(self) -> Option<RegistryChanges> {
         let Cow::Owned(tree) = self.tree else { return None };
-        Some((tree, self.changed))
+        Some(RegistryChanges { tree, clients: self.changed, data: self.changed_data })
     }
 
     /// Makes the sender pay for the command as for an operation (WK-2). If it is in debt, returns
@@ -83,7 +98,7 @@ impl<'a> Registry<'a> {
 
     /// The batch that executes the command.
     pub fn moment(&self) -> Moment {
-        self.at
+        Moment { seq: self.context.seq, time: self.context.time }
     }
 
     /// Like [`State::system`](crate::State::system).
@@ -93,14 +108,14 @@ impl<'a> Registry<'a> {
 
     /// Like [`State::set_system`](crate::State::set_system).
     pub fn set_system(&mut self, name: &[u8], value: Blob) {
-        self.tree.to_mut().put(&protocol_key(name), value, self.at.seq);
+        self.tree.to_mut().put(&protocol_key(name), value, self.context.seq);
     }
 
     /// Replaces the value of each of the protocol's entries whose name has this prefix.
     pub fn update_system(&mut self, prefix: &[u8], update: impl Fn(&Blob) -> Blob) {
         let before = Tree::clone(&self.tree);
         for (key, entry) in before.range(&KeyRange::prefix(&protocol_key(prefix))) {
-            self.tree.to_mut().put(key, update(&entry.value.to_blob()), self.at.seq);
+            self.tree.to_mut().put(key, update(&entry.value.to_blob()), self.context.seq);
         }
     }
 
@@ -174,7 +189,7 @@ impl<'a> Registry<'a> {
         let mut record = self.client(client)?;
         let keys = self.require_free(keys)?;
         // The agreed time may lag. So keys that must not remain valid are removed.
-        let until = Timestamp(self.at.time.0.saturating_add(overlap.0));
+        let until = Timestamp(self.context.time.0.saturating_add(overlap.0));
         let previous = |keys: &ClientKeys| ClientKeys {
             until: Some(keys.until.map_or(until, |earlier| earlier.min(until))),
             ..*keys
@@ -183,7 +198,7 @@ impl<'a> Registry<'a> {
             .keys
             .iter()
             .map(previous)
-            .filter(|keys| overlap.0 > 0 && keys.are_valid(self.at.time));
+            .filter(|keys| overlap.0 > 0 && keys.are_valid(self.context.time));
         record.keys = std::iter::once(keys).chain(previous).take(MAX_KEYS).collect();
         self.put(client, &record);
         Ok(())
@@ -224,23 +239,68 @@ impl<'a> Registry<'a> {
             .service
             .is_unused(&new.prefix, &RawSnapshot::new(&self.tree))
             .ok_or(PolicyRefusal::Unsupported)?;
-        if !(is_unused || old.is_some_and(|old| new.policy.may_take_over_from(&old))) {
+        if !(is_unused || old.as_ref().is_some_and(|old| new.policy.may_take_over_from(old))) {
             return Err(PolicyRefusal::NotEmpty);
         }
-        self.tree.to_mut().put(&key, wire::encode(new).into(), self.at.seq);
-        Ok(())
+        if let Some(code) = new.policy.code() {
+            self.carry_out(&PolicyDecision::Install(code))?;
+        }
+        self.tree.to_mut().put(&key, wire::encode(new).into(), self.context.seq);
+        self.uninstall_if_unused(old.as_ref())
     }
 
     /// Lifts the policy of exactly this prefix, if it has one.
-    pub fn lift_policy(&mut self, prefix: &[u8]) {
+    pub fn lift_policy(&mut self, prefix: &[u8]) -> Result<(), PolicyRefusal> {
         // Different prefixes can have the same end.
-        if let (Some(_), Ok(key)) = (self.policy(prefix), policy::entry_key(prefix)) {
-            self.tree.to_mut().remove(&key, self.at.seq);
+        let Some(old) = self.policy(prefix) else { return Ok(()) };
+        self.tree.to_mut().remove(&policy::entry_key(prefix)?, self.context.seq);
+        self.uninstall_if_unused(Some(&old))
+    }
+
+    /// Several prefixes may share a module.
+    fn uninstall_if_unused(&mut self, old: Option<&Policy>) -> Result<(), PolicyRefusal> {
+        let Some(code) = old.and_then(Policy::code) else { return Ok(()) };
+        if self.policies().any(|other| other.policy.code() == Some(code)) {
+            return Ok(());
         }
+        self.carry_out(&PolicyDecision::Uninstall(code))
+    }
+
+    /// Deletes or reassigns protected keys (PO-6).
+    pub fn amend(&mut self, amendments: &[Amendment]) -> Result<(), PolicyRefusal> {
+        let keys = BTreeSet::from_iter(amendments.iter().map(|amendment| &amendment.key));
+        if keys.len() != amendments.len() || !(1..=MAX_AMENDMENTS).contains(&keys.len()) {
+            return Err(PolicyRefusal::Amendments);
+        }
+        let mut with_writers = Vec::new();
+        for amendment in amendments {
+            let writer = match &amendment.reassignment {
+                Some(reassignment) => self.first_client_of(&reassignment.party)?,
+                None => self.context.client,
+            };
+            with_writers.push((amendment, writer));
+        }
+        self.carry_out(&PolicyDecision::Amend(with_writers))
+    }
+
+    /// The oldest client of a party that was not revoked. That is usually the one with its name.
+    fn first_client_of(&self, party: &Name) -> Result<ClientId, PolicyRefusal> {
+        let clients = self.owned_by(&Owner::Party(party.clone())).into_iter();
+        let first = clients.filter(|client| self.client(*client).is_ok()).min();
+        first.ok_or_else(|| PolicyRefusal::NoClient(party.clone()))
+    }
+
+    /// Enough administrators have approved this work, and its size is limited. So it has no cap.
+    fn carry_out(&mut self, decision: &PolicyDecision<'_>) -> Result<(), PolicyRefusal> {
+        let RawContext { seq, client, .. } = *self.context;
+        let meter = Meter::without_cap();
+        let mut data =
+            RawData::new(self.tree.to_mut(), &mut self.changed_data, &meter, seq, client);
+        self.service.carry_out(decision, self.context, &mut data)
     }
 
     fn put(&mut self, client: ClientId, record: &ClientRecord) {
-        put_client(self.tree.to_mut(), client, record, self.at.seq);
+        put_client(self.tree.to_mut(), client, record, self.context.seq);
         self.changed.insert(client);
     }
 
@@ -280,33 +340,32 @@ mod tests {
         }
     }
 
+    const NOW: Moment = Moment { seq: Seq(1), time: Timestamp(0) };
+
+    fn state() -> crate::State {
+        crate::State::genesis(std::sync::Arc::new(NoService), Default::default(), [])
+    }
+
     /// PO-2
     #[test]
     fn service_that_would_not_enforce_a_policy_gets_none() {
-        let tree = Tree::new();
-        let at = Moment { seq: Seq(1), time: Timestamp(0) };
         let policy = Protection { prefix: "a/".into(), policy: Policy::WriteOnce, since: 1 };
-        let result = Registry::new(&NoService, &tree, at, Span::ZERO).set_policy(&policy);
-        assert_eq!(result, Err(PolicyRefusal::Unsupported));
+        state().with_registry(NOW, |registry| {
+            assert_eq!(registry.set_policy(&policy), Err(PolicyRefusal::Unsupported));
+        });
     }
 
     /// WK-3
     #[test]
     fn revoked_client_keeps_only_its_quota() {
-        let mut tree = Tree::new();
+        let mut state = state();
         let client = ClientId(0);
         let quota = Rights { max_bytes: Some(9), ..Rights::default() };
         let rights = Rights { max_rate: Some(1), ..quota.clone() };
-        put_client(&mut tree, client, &ClientRecord { rights, ..ClientRecord::default() }, Seq(0));
-        let mut registry = Registry::new(
-            &NoService,
-            &tree,
-            Moment { seq: Seq(1), time: Timestamp(0) },
-            Span::ZERO,
-        );
-        registry.revoke(client);
+        state.set_client(client, ClientRecord { rights, ..ClientRecord::default() }, Seq(0));
+        state.with_registry(NOW, |registry| registry.revoke(client));
         assert_eq!(
-            client_in(&registry.tree, client).map(|record| record.rights),
+            client_in(state.tree(), client).map(|record| record.rights),
             Some(Rights { keys: List::default(), ..quota })
         );
     }

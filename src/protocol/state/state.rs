@@ -40,7 +40,7 @@ use super::clients::{self, ClientRecord, client_in, put_client};
 use super::data::{TreeChange, data_range};
 use super::namespace::{SYSTEM, key_in};
 use super::reader::{Reader, Replies};
-use super::registry::Registry;
+use super::registry::{Registry, RegistryChanges};
 use super::session::{Kept, REPLY_OVERHEAD, Session};
 use super::sessions::{self, SessionSummary, Sessions};
 use super::timers::{self, Timer};
@@ -557,7 +557,18 @@ impl State {
         let cap = if may_do_everything { Work::of_time(operation_work) } else { CAP };
         let owner = record.map(|record| record.owner.clone()).unwrap_or_default();
         let Moment { seq, time } = *at;
-        RawContext { client, owner, time, seq, space, may_do_everything, may_write, cap }
+        RawContext {
+            client,
+            owner,
+            time,
+            seq,
+            space,
+            may_do_everything,
+            may_write,
+            cap,
+            protocol_version: self.limits.protocol_version,
+            added_parameters: self.limits.added_parameters,
+        }
     }
 
     /// Applies an operation, and returns its result. None if the client was revoked.
@@ -569,9 +580,8 @@ impl State {
         protocol: &mut Protocol<'_>,
     ) -> Option<Blob> {
         let client = self.client(context.client)?;
-        let at = Moment { seq: context.seq, time: context.time };
         let mut registry =
-            Registry::new(&*self.service, &self.tree, at, self.accounts.retry_after(context));
+            Registry::new(&*self.service, &self.tree, context, self.accounts.retry_after(context));
         let result = protocol(operation, &mut registry);
         let is_charged = registry.is_charged;
         self.adopt(registry.finish(), context.seq);
@@ -588,10 +598,11 @@ impl State {
     }
 
     /// Adopts the changes of a [`Registry`].
-    fn adopt(&mut self, draft: Option<(Tree, BTreeSet<ClientId>)>, seq: Seq) {
-        if let Some((tree, changed)) = draft {
+    fn adopt(&mut self, draft: Option<RegistryChanges>, seq: Seq) {
+        if let Some(RegistryChanges { tree, clients, data }) = draft {
             self.tree = tree;
-            for client in changed {
+            self.changes.extend(data);
+            for client in clients {
                 self.follow_client(client, seq);
             }
         }
@@ -605,7 +616,8 @@ impl State {
 
     /// Changes the protocol's entries outside of a command.
     pub fn with_registry(&mut self, at: Moment, change: impl FnOnce(&mut Registry<'_>)) {
-        let mut registry = Registry::new(&*self.service, &self.tree, at, Span::ZERO);
+        let context = self.context(&at, ClientId::NONE);
+        let mut registry = Registry::new(&*self.service, &self.tree, &context, Span::ZERO);
         change(&mut registry);
         self.adopt(registry.finish(), at.seq);
     }

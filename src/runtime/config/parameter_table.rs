@@ -11,7 +11,7 @@ pub(crate) struct ParameterTable(pub Parameters);
 
 impl fmt::Display for ParameterTable {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        Parameter::ALL.iter().try_for_each(|parameter| {
+        Parameter::of_version(self.0.protocol_version).try_for_each(|parameter| {
             write!(out, "# {}\n{} = ", parameter.about, parameter.name)?;
             match parameter.get(self.0) {
                 ParameterValue::Number(number) | ParameterValue::Size(Size(number)) => {

@@ -429,6 +429,7 @@ fn genesis() -> impl Strategy<Value = Genesis> {
             operation_work: Span(numbers[17]),
             time_tolerance: Span(numbers[9]),
             recovery_spacing: Span(numbers[10]),
+            added: std::array::from_fn(|index| numbers[index]),
         };
         Genesis {
             name: List(name),

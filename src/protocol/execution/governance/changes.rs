@@ -1,4 +1,4 @@
-//! Who may make each change, and its effect (GV-5, CM-6, CM-11, PO-1).
+//! Who may make each change, and its effect (GV-5, CM-6, CM-11, PO-1, PO-6).
 
 use super::entries::{self, Author};
 use crate::next_epoch::NextEpoch;
@@ -83,6 +83,10 @@ impl<'a, 'tree> Draft<'a, 'tree> {
             Change::Remove(replica) => self.plan.remove(replica.id, self.current),
             Change::Move(replica, address) => self.plan.move_member(replica.id, address),
             Change::SetParameters { to, .. } => {
+                // Only newer releases know what a later parameter means. They must refuse it at the
+                // same point as older ones, or a refusal of a later change could differ (EP-20).
+                let version = self.current.parameters.protocol_version;
+                ensure(to.exist_in(version), CommandRefusal::LaterParameter)?;
                 self.plan.set_parameters(*to);
                 Ok(())
             }
@@ -113,13 +117,13 @@ impl<'a, 'tree> Draft<'a, 'tree> {
             }
             Change::Client(change) => self.change_client(change),
             Change::SetPolicy { prefix, to, .. } => self.set_policy(prefix, to.as_ref()),
+            Change::AmendKeys(amendments) => Ok(self.registry.amend(amendments)?),
         }
     }
 
     fn set_policy(&mut self, prefix: &Blob, policy: Option<&Policy>) -> Outcome {
         let Some(policy) = policy.cloned() else {
-            self.registry.lift_policy(prefix);
-            return Ok(());
+            return Ok(self.registry.lift_policy(prefix)?);
         };
         let are_parties = policy.parties().iter().all(|party| self.admins.names.contains(party));
         ensure(are_parties, PolicyRefusal::Parties)?;

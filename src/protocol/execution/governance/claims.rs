@@ -29,6 +29,8 @@ pub(super) fn require_true(
 fn replace_one_value(first: &Change, second: &Change) -> bool {
     match (first, second) {
         (Change::SetParameters { .. }, Change::SetParameters { .. }) => true,
+        // An operation makes at most one revision of the store.
+        (Change::AmendKeys(_), Change::AmendKeys(_)) => true,
         (Change::SetPolicy { prefix, .. }, Change::SetPolicy { prefix: other, .. }) => {
             prefix == other
         }
@@ -65,6 +67,8 @@ fn is_true(
         Change::Client(ClientChange::Revoke { name, owner }) => {
             find_client(registry, name)?.owner == *owner
         }
+        // Keys change without proposals, so their holders are checked when it is executed.
+        Change::AmendKeys(_) => true,
         Change::Admit { replaces: None, .. }
         | Change::AddParty { replaces: None, .. }
         | Change::SetAdmin(_)

@@ -6,7 +6,7 @@ use super::{
     MAX_REQUESTS, RequestStatus,
 };
 use crate::evaluate::{Changes, Evaluation};
-use crate::policy::Clients;
+use crate::policy::{Authority, Clients};
 use crate::{Action, KvOutcome, KvRefusal, PolicyError, StoreSummary, history};
 use quorate_core::name::Name;
 use quorate_core::types::ClientId;
@@ -245,7 +245,8 @@ impl<'a> Requests<'a> {
             return Ok(effects);
         }
         request.status = RequestStatus::Executed(revision);
-        let mut evaluation = Evaluation::new(self.snapshot, Some(context), revision).with_consent();
+        let mut evaluation = Evaluation::new(self.snapshot, Some(context), revision)
+            .with_authority(Authority::Consent);
         for Edit { key, value, .. } in &effects.edits {
             let put = |value: &[u8]| Action::put(key, value);
             evaluation.act(&value.as_deref().map_or_else(|| Action::delete(key), put))?;

@@ -48,6 +48,7 @@ pub(super) fn check(operation: &KvOperation) -> Outcome {
         KvOperation::RaiseRevision(revision) if *revision > 1 << 50 => {
             Err(KvRefusal::RevisionTooHigh { limit: 1 << 50 })
         }
+        KvOperation::Call { prefix, .. } => check_key(prefix),
         KvOperation::Watch(watch) => check_range(&watch.keys),
         KvOperation::CheckRead(keys) => check_range(keys),
         _ => Ok(()),

@@ -3,7 +3,7 @@
 //! The store closes a request when another one changes its keys. The model looks at the history
 //! instead.
 
-use super::{Draft, Keys, Store};
+use super::{Draft, Store};
 use crate::{
     Action, ChangeRequest, Consent, ConsentOperation, Edit, KvOutcome, KvRefusal, LeaseId,
     PolicyError, RequestStatus,
@@ -55,11 +55,11 @@ impl Store {
         self.shared.last_number
     }
 
-    fn protection(&self, key: &[u8]) -> Option<&Protection> {
+    pub(super) fn protection(&self, key: &[u8]) -> Option<&Protection> {
         self.shared.policies.iter().find(|protection| key.starts_with(&protection.prefix))
     }
 
-    fn owner(&self, client: ClientId) -> &Owner {
+    pub(super) fn owner(&self, client: ClientId) -> &Owner {
         &self.shared.clients[client.0 as usize].0.owner
     }
 
@@ -70,7 +70,7 @@ impl Store {
     }
 
     /// Checks the changes of an operation other than a request.
-    pub(super) fn require_allowed(&self, before: &Keys, after: &Draft) -> Result<(), PolicyError> {
+    pub(super) fn require_allowed(&self, after: &Draft) -> Result<(), PolicyError> {
         let mut changed = after.order.clone();
         changed.sort();
         if changed.iter().any(|key| key.starts_with(b"/quorate/consent/")) {
@@ -82,8 +82,7 @@ impl Store {
                 return Err(PolicyError::Lease { key });
             }
             let party = self.owner(self.caller.id);
-            let creator = before.get(&key).map(|item| self.keys_at(item.created)[&key].writer);
-            match (policy, creator.map(|creator| self.owner(creator))) {
+            match (policy, self.holder_of(&key).map(|holder| self.owner(holder))) {
                 (Policy::WriteOnce, Some(_)) => return Err(PolicyError::WriteOnce { key }),
                 (Policy::Owned, _) if *party == Owner::Nobody => {
                     return Err(PolicyError::NoParty { key });
@@ -92,6 +91,7 @@ impl Store {
                     return Err(PolicyError::Owned { key, owner: owner.clone() });
                 }
                 (Policy::Consent { .. }, _) => return Err(PolicyError::NeedsConsent { key }),
+                (Policy::Program { .. }, _) => return Err(PolicyError::NeedsCall { key }),
                 (Policy::WriteOnce | Policy::Owned, _) => {}
             }
         }

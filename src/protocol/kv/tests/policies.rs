@@ -12,7 +12,7 @@ pub(super) const ACME_TOO: u32 = 1;
 pub(super) const BOLT: u32 = 2;
 const CORA: u32 = 3;
 const DUNE: u32 = 4;
-const NOBODY: u32 = 5;
+pub(super) const NOBODY: u32 = 5;
 
 pub(super) fn name(text: &str) -> Name {
     text.parse().expect("a name")
@@ -52,7 +52,7 @@ impl Parties {
         Parties { state, seq: 0, clients }
     }
 
-    fn with(policy: Policy) -> Parties {
+    pub(super) fn with(policy: Policy) -> Parties {
         let mut store = Parties::new();
         store.protect("p/", policy).expect("an empty prefix");
         store
@@ -64,14 +64,14 @@ impl Parties {
         Moment { seq: Seq(self.seq), time: Timestamp(self.seq * 10_000_000) }
     }
 
-    fn command<T>(&mut self, change: impl FnOnce(&mut Registry<'_>) -> T) -> T {
+    pub(super) fn command<T>(&mut self, change: impl FnOnce(&mut Registry<'_>) -> T) -> T {
         let at = self.next();
         let mut result = None;
         self.state.with_registry(at, |registry| result = Some(change(registry)));
         result.expect("it was called")
     }
 
-    fn protect(&mut self, prefix: &str, policy: Policy) -> Result<(), PolicyRefusal> {
+    pub(super) fn protect(&mut self, prefix: &str, policy: Policy) -> Result<(), PolicyRefusal> {
         let new = Protection { prefix: prefix.into(), policy, since: self.seq + 1 };
         self.command(|registry| registry.set_policy(&new))
     }
@@ -80,6 +80,14 @@ impl Parties {
         self.clients[client as usize].rights = rights.clone();
         self.command(|registry| registry.set_rights(ClientId(client), rights))
             .expect("valid rights");
+    }
+
+    /// Continues as a restored cluster, at revision 1,000.
+    pub(super) fn restore(&mut self) {
+        let base =
+            Base::new(&KeyValue, self.state.tree().clone(), self.clients.clone(), Some(1_000));
+        let base = Base::from_tree(base.into_tree()).expect("a valid base");
+        self.state = State::on_base(Arc::new(KeyValue), RequestLimits::default(), base);
     }
 
     fn result(&mut self, client: u32, operation: &KvOperation) -> KvResult {
@@ -104,7 +112,7 @@ impl Parties {
         self.run(client, &KvOperation::put(key.as_bytes(), value.as_bytes())).map(drop)
     }
 
-    fn value(&mut self, key: &str) -> Option<Blob> {
+    pub(super) fn value(&mut self, key: &str) -> Option<Blob> {
         self.result(NOBODY, &KvOperation::get(key.as_bytes()))
             .items()
             .first()
@@ -353,7 +361,7 @@ fn consent_lapses_with_a_change_of_its_client() {
 fn request_does_not_return_with_its_policy() {
     let mut store = Parties::with(consent(2));
     let number = store.propose(ACME, Edit::put(b"p/a", b""));
-    store.command(|registry| registry.lift_policy(b"p/"));
+    store.command(|registry| registry.lift_policy(b"p/")).expect("lifting is never refused");
     store.protect("p/", consent(2)).expect("an empty prefix");
     assert_eq!(store.approve(BOLT, number), closed(number, RequestStatus::Superseded));
 }
@@ -382,9 +390,7 @@ fn party_displaces_only_its_own_closed_requests() {
 fn restore_keeps_policies_and_drops_requests() {
     let mut store = Parties::with(consent(2));
     let number = store.propose(ACME, Edit::put(b"p/a", b""));
-    let base = Base::new(&KeyValue, store.state.tree().clone(), store.clients.clone(), Some(1_000));
-    let base = Base::from_tree(base.into_tree()).expect("a valid base");
-    store.state = State::on_base(Arc::new(KeyValue), RequestLimits::default(), base);
+    store.restore();
     assert_eq!(store.approve(BOLT, number), Err(PolicyError::NoRequest { number }.into()));
     assert!(store.put(ACME, "p/a", "").is_err());
     assert_eq!(store.propose(ACME, Edit::put(b"p/a", b"")), 1_001);
@@ -404,7 +410,7 @@ proptest! {
             let client = u32::try_from(random.below(6)).expect("a small number");
             match if step == 0 { 0 } else { random.below(70) } {
                 0 => _ = store.protect("b", random.pick(&policies).expect("a policy").clone()),
-                1 if random.in_thousand(300) => store.command(|registry| registry.lift_policy(b"b")),
+                1 if random.in_thousand(300) => _ = store.command(|registry| registry.lift_policy(b"b")),
                 2 => store.set_rights(client, rights(if random.in_thousand(700) { "" } else { "b" }, true)),
                 _ => {}
             }

@@ -3,6 +3,7 @@
 use super::Parameters;
 use quorate_core::size::Size;
 use quorate_core::types::Span;
+use quorate_state::versions::AddedParameters;
 use serde::{Serialize, Serializer};
 use std::fmt;
 use std::str::FromStr;
@@ -19,6 +20,8 @@ pub struct Parameter {
     pub name: &'static str,
     /// Its meaning, in one line.
     pub about: &'static str,
+    /// The first protocol version that has it.
+    pub(super) since: u16,
     pub(super) field: fn(&mut Parameters) -> Field<'_>,
 }
 
@@ -57,7 +60,7 @@ pub enum ParameterError {
     Syntax,
     #[error(
         "unknown parameter {name:?}, expected one of {}",
-        Vec::from_iter(Parameter::ALL.iter().map(|parameter| parameter.name)).join(", ")
+        Vec::from_iter(Parameter::all().map(|parameter| parameter.name)).join(", ")
     )]
     Unknown { name: String },
     #[error("{name} must be {expected}")]
@@ -92,6 +95,14 @@ impl Parameter {
         Ok(())
     }
 
+    fn clear(self, parameters: &mut Parameters) {
+        match (self.field)(parameters) {
+            Field::Version(version) => *version = 0,
+            Field::Count(number) | Field::Size(number) => *number = 0,
+            Field::Duration(span) => *span = Span::ZERO,
+        }
+    }
+
     fn parse<T: FromStr + Ord>(
         self,
         text: &str,
@@ -104,9 +115,20 @@ impl Parameter {
 }
 
 impl Parameters {
-    /// All names and values, in the order of their declaration.
+    /// Whether a protocol version has all parameters that are set. This is also false for one that
+    /// this release does not know.
+    pub fn exist_in(self, version: u16) -> bool {
+        let mut others = self;
+        for parameter in Parameter::of_version(version) {
+            parameter.clear(&mut others);
+        }
+        others.added == AddedParameters::default()
+    }
+
+    /// The names and values of their protocol version, in the order of their declaration.
     pub fn values(self) -> impl Iterator<Item = (&'static str, ParameterValue)> {
-        Parameter::ALL.iter().map(move |parameter| (parameter.name, parameter.get(self)))
+        Parameter::of_version(self.protocol_version)
+            .map(move |parameter| (parameter.name, parameter.get(self)))
     }
 
     pub fn with(mut self, assignments: &[Assignment]) -> Parameters {
@@ -118,8 +140,12 @@ impl Parameters {
 
     /// The parameters that have another value in `next`.
     pub fn diff(self, next: Parameters) -> impl Iterator<Item = ParameterChange> {
-        let pairs = self.values().zip(next.values()).filter(|(from, to)| from != to);
-        pairs.map(|((name, from), (_, to))| ParameterChange { name, from, to })
+        let changes = Parameter::all().map(move |parameter| ParameterChange {
+            name: parameter.name,
+            from: parameter.get(self),
+            to: parameter.get(next),
+        });
+        changes.filter(|change| change.from != change.to)
     }
 }
 
@@ -127,8 +153,8 @@ impl FromStr for Parameter {
     type Err = ParameterError;
 
     fn from_str(name: &str) -> Result<Parameter, ParameterError> {
-        let found = Parameter::ALL.iter().find(|parameter| parameter.name == name);
-        found.copied().ok_or_else(|| ParameterError::Unknown { name: name.to_owned() })
+        let found = Parameter::all().find(|parameter| parameter.name == name);
+        found.ok_or_else(|| ParameterError::Unknown { name: name.to_owned() })
     }
 }
 

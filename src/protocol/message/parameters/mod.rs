@@ -1,5 +1,5 @@
 //! The parameters of a cluster. Each is declared once, here: the cluster file with its comments,
-//! `NAME=VALUE`, proposals and receipts all follow from [`Parameter::ALL`].
+//! `NAME=VALUE`, proposals and receipts all follow from [`Parameter::all`].
 
 mod by_name;
 mod limits;
@@ -11,6 +11,7 @@ use super::version;
 use bincode::{Decode, Encode};
 use by_name::Field;
 use quorate_core::types::Span;
+use quorate_state::versions::AddedParameters;
 
 macro_rules! parameters {
     ($(#[doc = $about:literal] $name:ident: $kind:ident($type:ty) = $default:expr,)*) => {
@@ -20,25 +21,52 @@ macro_rules! parameters {
         #[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, Decode)]
         pub struct Parameters {
             $(#[doc = $about] pub $name: $type,)*
+            /// The parameters that later protocol versions add.
+            pub added: AddedParameters,
         }
 
         impl Default for Parameters {
             fn default() -> Parameters {
-                Parameters { $($name: $default,)* }
+                Parameters { $($name: $default,)* added: AddedParameters::default() }
             }
         }
 
         impl Parameter {
-            pub const ALL: &[Parameter] = &[$(Parameter {
+            const ORIGINAL: &[Parameter] = &[$(Parameter {
                 name: stringify!($name),
                 about: $about.trim_ascii(),
+                since: 0,
                 field: |parameters| Field::$kind(&mut parameters.$name),
             },)*];
         }
     };
 }
 
-// This is the order of the encoding, on which every cluster's id depends.
+impl Parameter {
+    /// The parameters that later protocol versions have added, each in a place of its own (EP-20).
+    const ADDED: &[Parameter] = &[
+        #[cfg(feature = "testing")]
+        Parameter {
+            name: "append_bytes",
+            about: "Maximum bytes of one append; 0 for no limit. Only the version for tests has it.",
+            since: version::testing::VERSION,
+            field: |parameters| Field::Size(&mut parameters.added[0]),
+        },
+    ];
+
+    /// The parameters of all versions that this process supports.
+    pub fn all() -> impl Iterator<Item = Parameter> {
+        Parameter::of_version(version::highest())
+    }
+
+    pub fn of_version(version: u16) -> impl Iterator<Item = Parameter> {
+        let all = Parameter::ORIGINAL.iter().chain(Parameter::ADDED).copied();
+        all.filter(move |parameter| parameter.since <= version)
+    }
+}
+
+// This is the order of the encoding, on which every cluster's id depends. So this list is closed:
+// a new parameter belongs to `Parameter::ADDED`.
 parameters! {
     /// Version of messages, rules and the state. A binary may support several.
     protocol_version: Version(u16) = version::DEFAULT,

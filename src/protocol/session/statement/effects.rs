@@ -4,6 +4,7 @@
 
 use crate::receipt::ProvedOperation;
 use quorate_core::name::Name;
+use quorate_core::types::Digest;
 use quorate_core::wire::{self, Blob};
 use quorate_kv::{
     Action, Block, BlockOutcome, ChangeRequest, Edit, KvOperation, KvOutcome, KvRefusal, KvResult,
@@ -51,7 +52,28 @@ pub(super) enum KeyChange {
     Delete(KeyRange),
 }
 
+/// A call that its program has accepted.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ProvedCall {
+    /// The prefix of the program.
+    pub prefix: Blob,
+    /// The SHA-256 of the module that ran.
+    pub code: Digest,
+    /// The party that called.
+    pub party: Name,
+    pub input: Blob,
+    pub output: Blob,
+}
+
 impl ProvedOperation {
+    /// None unless the operation is a call that its program has accepted.
+    pub fn accepted_call(&self) -> Option<ProvedCall> {
+        let operation = KvOperation::from_bytes(&self.operation).ok()?;
+        let KvOperation::Call { prefix, input } = operation else { return None };
+        let KvOutcome::Called { code, output } = self.store_outcome()? else { return None };
+        Some(ProvedCall { prefix, code, party: self.party.clone()?, input, output })
+    }
+
     pub(super) fn ending(&self) -> Ending {
         if let Some(ending) = ending_of_dropped_result(&self.result) {
             return ending;

@@ -10,6 +10,7 @@ use super::report::Report;
 use super::verification::{ProvedKeys, Statement};
 use crate::receipt::ProvedOperation;
 use quorate_core::name::Name;
+use quorate_core::types::Digest;
 use quorate_core::wire::Blob;
 
 /// What a receipt or a proof must prove.
@@ -33,6 +34,22 @@ pub enum Expectation {
     ///
     /// That is weaker than a change. For example, every key was absent before it was written.
     Content { key: Blob, value: Option<Blob> },
+    /// A receipt: a program has accepted a call.
+    Call(ExpectedCall),
+}
+
+/// The call that a receipt must prove. A field that is `None` may have any value, so the caller must
+/// read it from the statement.
+#[derive(Clone, Default, PartialEq, Eq, Debug)]
+pub struct ExpectedCall {
+    /// The prefix of the program.
+    pub prefix: Blob,
+    /// The SHA-256 of the module that ran.
+    pub code: Option<Digest>,
+    /// The party that called.
+    pub party: Option<Name>,
+    pub input: Option<Blob>,
+    pub output: Option<Blob>,
 }
 
 /// An [`Expectation`] as the command line, the gateway and the console receive it.
@@ -44,6 +61,18 @@ pub struct ExpectationOptions {
     pub is_absent: bool,
     pub is_proof: bool,
     pub is_refusal: bool,
+    pub call: CallOptions,
+}
+
+/// The part of [`ExpectationOptions`] that describes a call.
+#[doc(hidden)]
+#[derive(Default, PartialEq, Eq)]
+pub struct CallOptions {
+    pub prefix: Option<Blob>,
+    pub code: Option<Digest>,
+    pub party: Option<Name>,
+    pub input: Option<Blob>,
+    pub output: Option<Blob>,
 }
 
 /// The options do not describe one expectation.
@@ -59,13 +88,27 @@ pub enum ExpectationOptionsError {
     NoParty,
     #[error("the proof of a read shows no consent: expect either a proof or a consent")]
     ConsentInProof,
+    #[error(
+        "the expected call is incomplete or contradictory: name the prefix of its program, and \
+         expect no key and no refusal"
+    )]
+    UnclearCall,
 }
 
 impl TryFrom<ExpectationOptions> for Expectation {
     type Error = ExpectationOptionsError;
 
     fn try_from(options: ExpectationOptions) -> Result<Expectation, ExpectationOptionsError> {
-        let ExpectationOptions { key, value, consent, is_absent, is_proof, is_refusal } = options;
+        let ExpectationOptions { key, value, consent, is_absent, is_proof, is_refusal, call } =
+            options;
+        if call != CallOptions::default() {
+            let expects_key = key.is_some() || value.is_some() || consent.is_some();
+            let expects_more = expects_key || is_absent || is_proof || is_refusal;
+            let CallOptions { prefix, code, party, input, output } = call;
+            let prefix = prefix.filter(|_| !expects_more);
+            let prefix = prefix.ok_or(ExpectationOptionsError::UnclearCall)?;
+            return Ok(Expectation::Call(ExpectedCall { prefix, code, party, input, output }));
+        }
         let Some(key) = key else {
             if value.is_some() || consent.is_some() || is_absent || is_proof {
                 return Err(ExpectationOptionsError::Unclear);
@@ -119,6 +162,12 @@ pub enum UnexpectedError {
     KeyNotCovered,
     #[error("the proof shows that the key was not as expected")]
     OtherContent,
+    #[error("the receipt is for a call of a program, and shows its input and output, but no keys")]
+    KeysOfCall,
+    #[error("the receipt shows no call that a program has accepted")]
+    NotCall,
+    #[error("the receipt is for a call with another {field} than the expected one")]
+    OtherCall { field: &'static str },
 }
 
 impl Statement {
@@ -136,6 +185,9 @@ impl Statement {
         let report = self.report();
         match (expected, self) {
             (Expectation::Success | Expectation::Refusal, _) => report,
+            (Expectation::Call(_), _) => {
+                report.with_verdict("The receipt is valid, and proves the expected call.")
+            }
             (_, Statement::Executed(receipt)) => report.with_verdict(verdict_on_change(receipt)),
             (_, Statement::Stored(_)) => {
                 report.with_verdict("The proof is valid, and shows the key as expected.")
@@ -167,11 +219,26 @@ fn require_of_receipt(
         (_, Expectation::Refusal) => Err(UnexpectedError::NotRefused),
         (_, Expectation::Success) => Ok(()),
         (_, Expectation::Content { .. }) => Err(UnexpectedError::NotProof),
+        (_, Expectation::Call(expected)) => require_call(receipt, expected),
         (_, Expectation::Change { key, value, consent }) => {
             require_change(receipt, key, value.as_ref())?;
             consent.iter().try_for_each(|party| require_consent(receipt, party))
         }
     }
+}
+
+fn require_call(receipt: &ProvedOperation, expected: &ExpectedCall) -> Result<(), UnexpectedError> {
+    let call = receipt.accepted_call().ok_or(UnexpectedError::NotCall)?;
+    let ExpectedCall { prefix, code, party, input, output } = expected;
+    let comparisons = [
+        ("prefix", *prefix == call.prefix),
+        ("code", code.is_none_or(|code| code == call.code)),
+        ("party", party.as_ref().is_none_or(|party| *party == call.party)),
+        ("input", input.as_ref().is_none_or(|input| *input == call.input)),
+        ("output", output.as_ref().is_none_or(|output| *output == call.output)),
+    ];
+    let difference = comparisons.into_iter().find(|(_, is_equal)| !is_equal);
+    difference.map_or(Ok(()), |(field, _)| Err(UnexpectedError::OtherCall { field }))
 }
 
 fn require_consent(receipt: &ProvedOperation, party: &Name) -> Result<(), UnexpectedError> {
@@ -206,6 +273,8 @@ fn require_change(
 fn explain_missing_change(receipt: &ProvedOperation) -> UnexpectedError {
     if receipt.has_unexecuted_request() {
         UnexpectedError::RequestNotExecuted
+    } else if receipt.accepted_call().is_some() {
+        UnexpectedError::KeysOfCall
     } else if receipt.ending() == Ending::DoneWithoutResult {
         UnexpectedError::ResultDropped
     } else {
@@ -217,7 +286,7 @@ fn require_of_proof(proof: &ProvedKeys, expected: &Expectation) -> Result<(), Un
     match expected {
         Expectation::Success => Ok(()),
         Expectation::Refusal => Err(UnexpectedError::NotRefused),
-        Expectation::Change { .. } => Err(UnexpectedError::NotReceipt),
+        Expectation::Change { .. } | Expectation::Call(_) => Err(UnexpectedError::NotReceipt),
         Expectation::Content { key, value } => require_content(proof, key, value.as_ref()),
     }
 }

@@ -62,10 +62,15 @@ fn report_receipt(receipt: &ProvedOperation) -> Report {
         signed_by_replicas: voters, signed_by: voter_names,
         signed_in_epoch: epoch,
     };
-    let not_proven = fields! {
-        current_state: "Later operations may have changed it.",
-        policy: "Only a change request names the policy that its keys had then.",
-    };
+    let not_proven = fields! { current_state: "Later operations may have changed it." };
+    let not_proven = not_proven.and(match receipt.accepted_call() {
+        Some(_) => {
+            fields! { changed_keys: "They follow from the code, and the ledger shows them." }
+        }
+        None => {
+            fields! { policy: "Only a change request names the policy that its keys had then." }
+        }
+    });
     let report = report_signed("receipt", *epoch_end, proven, not_proven);
     match warning_about(receipt) {
         Some(warning) => report.with_warning(warning),

@@ -34,8 +34,12 @@ mod report;
 mod txn;
 mod verification;
 
+pub use effects::ProvedCall;
 pub use executed::Encoding;
-pub use expectation::{Expectation, ExpectationOptions, ExpectationOptionsError, UnexpectedError};
+pub use expectation::{
+    CallOptions, Expectation, ExpectationOptions, ExpectationOptionsError, ExpectedCall,
+    UnexpectedError,
+};
 pub use facts::report_signed;
 pub use report::{Describe, FieldValue, Fields, Report, or_else};
 pub use txn::{NoTxnError, ProvedTxn};

@@ -7,6 +7,7 @@
 use super::policies::{self, describe_request};
 use super::report::{Describe, FieldValue, Fields, fields, or_else};
 use crate::receipt::ProvedOperation;
+use quorate_core::types::Digest;
 use quorate_core::wire::Blob;
 use quorate_kv::{
     Action, Block, BlockOutcome, Compare, Content, Delete, Event, Field, Filter, Item, KvOperation,
@@ -55,6 +56,10 @@ fn describe_operation(operation: &KvOperation) -> Fields {
         KvOperation::Revision => fields! { type: "get revision" },
         KvOperation::Size => fields! { type: "get size" },
         KvOperation::Usage => fields! { type: "get usage" },
+        KvOperation::Call { prefix, input } => fields! { type: "call", prefix, input },
+        KvOperation::Upload(module) => {
+            fields! { type: "upload module", code: Digest::of(module), bytes: module.len() as u64 }
+        }
         KvOperation::Consent(operation) => policies::describe_operation(operation),
         KvOperation::CheckRead(keys) => fields! { type: "check read access", range: keys },
         KvOperation::Lease(operation) => describe_lease_operation(*operation),
@@ -280,6 +285,10 @@ fn describe_outcome(
                 FieldValue::from_iter(requests.iter().map(describe_request));
             fields! { type: "change requests", first_visible_to_client }
         }
+        KvOutcome::Called { code, output } => {
+            let KvOperation::Call { prefix: _, input: _ } = operation else { return None };
+            fields! { type: "accepted by the program", code, output }
+        }
         KvOutcome::Usage { clients, parties } => {
             let clients = FieldValue::from_iter(
                 clients.iter().map(|(client, bytes)| fields! { client, bytes }),
@@ -399,6 +408,7 @@ fn explain_refusal(refusal: &KvRefusal) -> (&'static str, Fields) {
             ("party's quota exceeded", fields! { limit_bytes: limit })
         }
         KvRefusal::Policy(error) => policies::describe_error(error),
+        KvRefusal::Program(error) => policies::describe_program_error(error),
         KvRefusal::RevisionTooHigh { limit } => ("revision too high", fields! { limit }),
         KvRefusal::Denied(denial) => match denial {
             Denial::Unlisted => ("client not listed", fields! {}),
@@ -408,6 +418,9 @@ fn explain_refusal(refusal: &KvRefusal) -> (&'static str, Fields) {
             }
             Denial::RateLimited { retry_after } => ("rate limit exceeded", fields! { retry_after }),
             Denial::TooMuchWork { cap } => ("operation reads or changes too much", fields! { cap }),
+            Denial::NeedsVersion { needed, current } => {
+                ("operation of a later protocol version", fields! { needed, current })
+            }
             Denial::QueryTooLarge { bytes, limit } => {
                 ("query too large", fields! { bytes, limit_bytes: limit })
             }

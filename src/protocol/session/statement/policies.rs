@@ -1,7 +1,10 @@
-//! Describes policies, change requests, and their refusals.
+//! Describes policies, change requests, programs, and their refusals.
 
 use super::report::{Describe, FieldValue, Fields, fields, or_else};
-use quorate_kv::{ChangeRequest, Consent, ConsentOperation, Edit, PolicyError, RequestStatus};
+use quorate_kv::{
+    CallFailure, ChangeRequest, Consent, ConsentOperation, Edit, PolicyError, ProgramError,
+    RequestStatus,
+};
 use quorate_state::{Owner, Policy, Protection};
 
 pub(super) fn describe_operation(operation: &ConsentOperation) -> Fields {
@@ -70,6 +73,7 @@ impl Describe for Protection {
             Policy::WriteOnce => fields! { type: "write-once" },
             Policy::Owned => fields! { type: "owned" },
             Policy::Consent { needed, parties } => fields! { type: "consent", needed, parties },
+            Policy::Program { code } => fields! { type: "program", code },
         };
         FieldValue::Fields(fields! { prefix }.and(policy).and(fields! { since_change: since }))
     }
@@ -86,6 +90,7 @@ pub(super) fn describe_error(error: &PolicyError) -> (&'static str, Fields) {
         PolicyError::WriteOnce { key } => ("key is write-once", fields! { key }),
         PolicyError::Owned { key, owner } => ("key of another party", fields! { key, owner }),
         PolicyError::NeedsConsent { key } => ("key changes only by consent", fields! { key }),
+        PolicyError::NeedsCall { key } => ("key belongs to a program", fields! { key }),
         PolicyError::Lease { key } => ("protected key with a lease", fields! { key }),
         PolicyError::NoParty { key } => ("client has no party", fields! { key }),
         PolicyError::NoConsentPolicy { key } => ("key outside the consent policy", fields! { key }),
@@ -101,5 +106,24 @@ pub(super) fn describe_error(error: &PolicyError) -> (&'static str, Fields) {
             ("request is closed", fields! { request: number }.and(describe_status(*status)))
         }
         PolicyError::Withdrawn { number } => ("party has withdrawn", fields! { request: number }),
+    }
+}
+
+pub(super) fn describe_program_error(error: &ProgramError) -> (&'static str, Fields) {
+    match error {
+        ProgramError::NoProgram { prefix } => ("no such program", fields! { prefix }),
+        ProgramError::NoParty => ("client has no party", fields! {}),
+        ProgramError::Refused { code, reason } => {
+            ("refused by the program", fields! { code, message: reason })
+        }
+        ProgramError::Failed { code, failure } => {
+            let mut details = fields! { code, failure: failure.name() };
+            if let CallFailure::Panic { message } = failure {
+                details = details.and(fields! { message });
+            }
+            ("the program failed", details)
+        }
+        ProgramError::MayNotUpload => ("client may not upload", fields! {}),
+        ProgramError::ModuleSize { bytes } => ("module too large", fields! { bytes }),
     }
 }

@@ -270,6 +270,8 @@ fn list_proof_must_cover_the_range_up_to_last_key() {
         may_do_everything,
         may_write: true,
         cap: quorate_state::work::CAP,
+        protocol_version: quorate_core::format::VERSION,
+        added_parameters: Default::default(),
     };
     for key in 0..1_000u32 {
         let put = KvOperation::put(&key.to_be_bytes(), b"x").to_bytes();

@@ -5,6 +5,7 @@ use crate::accounts::{Debt, Purchase};
 use crate::clients::{ClientRecord, client_in};
 use crate::data::RawData;
 use crate::timers::{self, Timer};
+use crate::versions::require_version;
 use crate::work::{CAP, Meter, Work};
 use crate::{Denial, RawContext};
 use quorate_core::marked::KnownHashes;
@@ -62,9 +63,11 @@ impl State {
         // Padding must not buy a long stall, so the size pays for at most one cap of work.
         let is_prepaid = self.work < CAP && self.accounts.is_prepaid(context);
         // This comes before decoding and rights, because a refusal for debt is free.
-        if !is_prepaid
-            && let Err(denial) = self.accounts.admit(context, || service.is_renewal(operation))
-        {
+        let is_renewal = || {
+            require_version(operation, context.protocol_version).is_ok()
+                && service.is_renewal(operation)
+        };
+        if !is_prepaid && let Err(denial) = self.accounts.admit(context, is_renewal) {
             return (service.refusal(denial), Work(0));
         }
         let meter = Meter::with_limits(context.cap, &self.limits);
@@ -73,6 +76,7 @@ impl State {
                 .with_known_hashes(known_hashes);
         let result = data.attempt(|data| {
             meter.count_bytes(operation.len());
+            require_version(operation, context.protocol_version)?;
             client.require(&meter, || service.touches(context.client, operation))?;
             Ok(service.apply(context, operation, data))
         });

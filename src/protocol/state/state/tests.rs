@@ -18,6 +18,8 @@ const LIMITS: RequestLimits = RequestLimits {
     history_bytes: 1 << 20,
     operation_work: Span::milliseconds(100),
     leases: 100,
+    protocol_version: quorate_core::format::VERSION,
+    added_parameters: [0; _],
 };
 
 const ALICE: ClientId = ClientId(0);

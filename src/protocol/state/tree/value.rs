@@ -88,7 +88,8 @@ impl TreeValue {
         Some(*digest)
     }
 
-    pub(super) fn digest(&self) -> Digest {
+    /// The digest of the value. That of a large one is computed only once.
+    pub fn digest(&self) -> Digest {
         self.digest_if_large().unwrap_or_else(|| value_digest(&self.bytes))
     }
 
