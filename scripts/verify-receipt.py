@@ -4,6 +4,7 @@
 Only the cluster id is trusted, so get it from the parties. The receipt and the cluster file may
 come from anyone. State the key and the value that you expect: a refused put has a receipt, too.
 If the change needs the approval of several parties, name them with --expect-consent.
+For the call of a program, state its prefix with --expect-call, and its code, party, input or output.
 
 Bytes appear as a string if they are UTF-8, and otherwise as {"hex": "..."}.
 
@@ -543,9 +544,9 @@ def find_outcome(operation, result):
 
 
 def interpret(operation, result):
-    """Returns the outcome, the puts and deletes that were executed, and the change request."""
+    """Returns the outcome, the puts and deletes that were executed, the change request and the call."""
     outcome = find_outcome(operation, result)
-    effects = Record(outcome=outcome, changes=[], request=None, has_failed_condition=False)
+    effects = Record(outcome=outcome, changes=[], request=None, call=None, has_failed_condition=False)
     if effects.outcome in (REFUSED, UNKNOWN):
         return effects
     try:
@@ -563,6 +564,10 @@ def interpret(operation, result):
                 # Until then, the edits are only a proposal.
                 if effects.request.status == "executed":
                     effects.changes = effects.request.edits
+            case 11:
+                call = Reader(operation[4:]).to_end(read_call)
+                call.code, call.output = Reader(result).to_end(read_call_result)
+                effects.call = call
     except NotProvenError:
         # The result was dropped, or has another form. So the receipt proves no change.
         pass
@@ -685,6 +690,15 @@ def read_consent_result(r):
     return request
 
 
+def read_call(r):
+    return Record(prefix=r.bytes(), input=r.bytes())
+
+
+def read_call_result(r):
+    skip_result_head(r, outcome_tag=13)
+    return r.take(32), r.bytes()
+
+
 def read_edit(r):
     key = r.bytes()
     value = r.opt(Reader.bytes)
@@ -698,15 +712,18 @@ def read_edit(r):
 
 
 def require_expected(effects, client, expected):
-    """`expected` has `is_refusal`, `key`, `value` and `consent`. A key without a value is deleted."""
+    """`expected` has `is_refusal`, `key`, `value`, `consent` and `call`. A key without a value is deleted."""
     require(effects.outcome != UNKNOWN, "the result does not show whether the operation was done")
     if expected.is_refusal:
         require(effects.outcome == REFUSED, "the operation was not refused")
         return
     require(effects.outcome != REFUSED, "the operation was REFUSED; see --expect-refusal")
+    if expected.call is not None:
+        require_call(effects.call, expected.call)
     if expected.key is None:
         return
 
+    require(not effects.call, "the receipt is for a call of a program, and shows no keys; see --expect-call")
     if effects.request:
         status = effects.request.status
         require(status == "executed", f"the change request was NOT executed: it is {status}")
@@ -725,12 +742,22 @@ def require_expected(effects, client, expected):
         require(has_consented, f'the change was made WITHOUT the consent of "{party}"')
 
 
+def require_call(call, expected):
+    """A field of `expected` that is None may have any value."""
+    require(call and call.party, "the receipt shows no call that a program has accepted")
+    for field, value in vars(expected).items():
+        is_expected = value is None or value == getattr(call, field)
+        require(is_expected, f"the receipt is for a call with another {field} than the expected one")
+
+
 def find_consenting_parties(request):
     return [consent.party.decode(errors="replace") for consent in request.consents]
 
 
 def find_verdict(effects, client, expected):
     """The first line of the binary's output, for a receipt that meets the expectation."""
+    if expected.call is not None:
+        return "The receipt is valid, and proves the expected call."
     if expected.key is not None:
         proves = "The receipt is valid, and proves the expected change."
         if not effects.request:
@@ -764,6 +791,8 @@ def judge(receipt, cluster_text, cluster_id, expected):
     proven = verify(receipt, parse_cluster_file(cluster_text), cluster_id)
     effects = interpret(proven.operation, proven.result)
     client = unpad_name(proven.claim.client_name)
+    if effects.call:
+        effects.call.party = unpad_name(proven.claim.party)
     require_expected(effects, client, expected)
     verdict = find_verdict(effects, client, expected)
     if proven.epoch_end is not None:
@@ -780,6 +809,7 @@ def judge(receipt, cluster_text, cluster_id, expected):
         "epoch_ended_at_seq": proven.epoch_end,
         "signed_by": [show(signer.name) for signer in proven.signers],
         "change_request": effects.request and show_request(effects.request),
+        "call": effects.call and show_call(effects.call),
         "changes": [show_change(change) for change in effects.changes],
         "warnings": list(find_warnings(proven, expected)),
         "operation_hex": proven.operation.hex(),
@@ -788,7 +818,7 @@ def judge(receipt, cluster_text, cluster_id, expected):
 
 
 def find_warnings(proven, expected):
-    if expected.key is None and not expected.is_refusal:
+    if expected.key is None and expected.call is None and not expected.is_refusal:
         yield "no key was expected: only what is listed in 'changes' is proven to be written"
     if proven.epoch_end is None:
         danger = "a quorum that kept its keys could have signed this receipt later"
@@ -821,6 +851,15 @@ def show_change(change):
     return {"delete_from": show(change.keys.start), "until_excluding": show(change.keys.end)}
 
 
+def show_call(call):
+    return {
+        "prefix": show(call.prefix),
+        "code": call.code.hex(),
+        "input": show(call.input),
+        "output": show(call.output),
+    }
+
+
 def show_request(request):
     return {
         "number": request.number,
@@ -846,9 +885,9 @@ def load(path):
     return data
 
 
-def parse_cluster_id(text):
+def parse_digest(text):
     if not re.fullmatch(r"[0-9a-fA-F]{64}", text):
-        raise argparse.ArgumentTypeError("a cluster id has 64 hexadecimal digits")
+        raise argparse.ArgumentTypeError("expected 64 hexadecimal digits")
     return bytes.fromhex(text)
 
 
@@ -858,11 +897,14 @@ def parse_hex(text):
     return bytes.fromhex(text)
 
 
+def parse_party(text):
+    if not re.fullmatch(r"[a-z][a-z0-9-]{0,31}", text):
+        raise argparse.ArgumentTypeError("the name of a party has lowercase letters, digits and '-'")
+    return text
+
+
 def parse_parties(text):
-    parties = text.split(",")
-    if not all(re.fullmatch(r"[a-z][a-z0-9-]{0,31}", party) for party in parties):
-        raise argparse.ArgumentTypeError("expected the names of parties, e.g. acme,bolt")
-    return parties
+    return [parse_party(party) for party in text.split(",")]
 
 
 def require_unambiguous(parser, arguments):
@@ -892,12 +934,13 @@ def parse_arguments(arguments):
     )
     parser.add_argument("receipt", metavar="RECEIPT")
     parser.add_argument("--cluster", metavar="FILE", required=True, help="a current cluster.toml")
-    parser.add_argument("--cluster-id", metavar="ID", required=True, type=parse_cluster_id)
+    parser.add_argument("--cluster-id", metavar="ID", required=True, type=parse_digest)
 
     subject = parser.add_mutually_exclusive_group()
     subject.add_argument("--expect-key", dest="key", metavar="KEY", type=os.fsencode)
     subject.add_argument("--expect-key-hex", dest="key", metavar="HEX", type=parse_hex)
     subject.add_argument("--expect-refusal", dest="is_refusal", action="store_true")
+    subject.add_argument("--expect-call", dest="prefix", metavar="PREFIX", type=os.fsencode)
 
     change = parser.add_mutually_exclusive_group()
     change.add_argument("--expect-value", dest="value", metavar="VALUE", type=os.fsencode)
@@ -905,6 +948,11 @@ def parse_arguments(arguments):
     change.add_argument("--expect-absent", dest="is_absent", action="store_true")
 
     parser.add_argument("--expect-consent", dest="consent", metavar="PARTIES", type=parse_parties)
+
+    parser.add_argument("--expect-code", dest="code", metavar="SHA256", type=parse_digest)
+    parser.add_argument("--expect-party", dest="party", metavar="PARTY", type=parse_party)
+    parser.add_argument("--expect-input", dest="input", metavar="INPUT", type=os.fsencode)
+    parser.add_argument("--expect-output", dest="output", metavar="OUTPUT", type=os.fsencode)
 
     require_unambiguous(parser, arguments)
     options, unexpected = parser.parse_known_args(arguments)
@@ -914,6 +962,10 @@ def parse_arguments(arguments):
     has_change = options.value is not None or options.is_absent
     if has_key != has_change or (options.consent and not has_key):
         parser.error("expect a key with a value, a key that is absent, or only a refusal")
+    call = {field: getattr(options, field) for field in ["prefix", "code", "party", "input", "output"]}
+    if options.prefix is None and any(value is not None for value in call.values()):
+        parser.error("name the prefix of the expected call with --expect-call")
+    options.call = None if options.prefix is None else Record(**call)
     return options
 
 

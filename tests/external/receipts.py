@@ -340,6 +340,52 @@ def check_change_requests(cluster, before_policy):
     check(cluster, "executed deletion", deleted, [absent("deal/fee")], [fee, absent("deal/fee2")])
 
 
+def assemble_program():
+    """A module that replies "paid", but traps if its input is empty."""
+
+    def sized(content):
+        return bytes([len(content)]) + content
+
+    def section(number, *items):
+        return bytes([number]) + sized(bytes([len(items)]) + b"".join(items))
+
+    def imported(name, signature):
+        return sized(b"quorate") + sized(name) + bytes([0, signature])
+
+    # if input() == 0 { unreachable }; reply(0, 4)
+    body = bytes.fromhex("00 1000 45 0440 00 0b 4100 4104 1001 0b")
+    return b"".join([
+        b"\0asm\1\0\0\0",
+        section(1, bytes.fromhex("60 00 017f"), bytes.fromhex("60 027f7f 00"), bytes.fromhex("60 00 00")),
+        section(2, imported(b"input", 0), imported(b"reply", 1)),
+        section(3, b"\2"),
+        section(5, b"\0\1"),
+        section(7, sized(b"memory") + b"\2\0", sized(b"call") + b"\0\2"),
+        section(10, sized(body)),
+        section(11, bytes.fromhex("00 4100 0b") + sized(b"paid")),
+    ])
+
+
+def check_calls(cluster):
+    module = assemble_program()
+    Path("paying.wasm").write_bytes(module)
+    cluster.run("policy set pay/ program --code paying.wasm --admin-key keys/admin-0.key")
+    code = hashlib.sha256(module).hexdigest()
+
+    accepted = cluster.receipt("call pay/ 70")
+    parts = [f"--expect-code {code}", "--expect-party admin-0", "--expect-input 70", "--expect-output paid"]
+    right = [f"--expect-call pay/ {part}" for part in ["", *parts, " ".join(parts)]]
+    others = [f"--expect-code {'0' * 64}", "--expect-party bolt", "--expect-input 7", "--expect-input ''", "--expect-output ''"]
+    wrong = ["--expect-call pay", "--expect-call ''", *(f"--expect-call pay/ {other}" for other in others)]
+    facts = check(cluster, "accepted call", accepted, right, [*wrong, written("pay/", "70")])
+    assert facts["call"] == {"prefix": "pay/", "code": code, "input": "70", "output": "paid"}, facts
+    for options in [*parts, f"--expect-call pay/ {absent('a')}", "--expect-call pay/ --expect-refusal"]:
+        judge("half a call", USAGE, accepted, cluster.first_file, f"--cluster-id {cluster.id} {options}")
+
+    check(cluster, "failed call", cluster.receipt("call pay/ ''"), [], ["--expect-call pay/"], is_refusal=True)
+    check(cluster, "put that looks like a call", cluster.receipt("put pay 70"), [], ["--expect-call pay"])
+
+
 def check_large_values(cluster):
     """From 1 KiB on, a request is signed with the digest of the value in place of the value."""
     for size in [1023, 1024, 5000]:
@@ -585,6 +631,7 @@ def check_live_cluster(resources):
     check_change_requests(cluster, before_policy)
     check_refusals(cluster)
     check_transactions(cluster)
+    check_calls(cluster)
     check_large_values(cluster)
     check_dropped_result(cluster)
     check_forged_cluster_file(cluster, genuine)

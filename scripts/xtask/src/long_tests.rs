@@ -32,14 +32,18 @@ pub struct Torture {
     seed: Option<u64>,
 }
 
-/// Fuzz decoders, frames, configuration files, the log, ledgers and running replicas
+/// Fuzz decoders, frames, configuration files, the log, ledgers, running replicas and programs
 #[derive(Args)]
 pub struct Fuzz {
     /// Duration per target
     #[arg(long, default_value = "1800")]
     seconds: u64,
     /// Targets in tests/search/fuzz
-    #[arg(long, value_delimiter = ',', default_value = "decode,frames,config,log,ledger,live")]
+    #[arg(
+        long,
+        value_delimiter = ',',
+        default_value = "decode,frames,config,log,ledger,live,program"
+    )]
     targets: Vec<String>,
 }
 

@@ -2,12 +2,13 @@
 
 use super::offline::{OfflineArgs, unverified};
 use crate::globals::Globals;
-use crate::kv::args::{Hex, parse_hex, text_or_hex};
+use crate::kv::args::{Hex, bytes, parse_hex, text_or_hex};
 use crate::{Failure, files};
 use clap::{ArgAction, Args, Subcommand};
 use quorate_client::verify::{Expectation, Name, ReceiptVerifier, UnexpectedError, VerifyError};
+use quorate_core::types::Digest;
 use quorate_core::wire::Blob;
-use quorate_session::statement::ExpectationOptions;
+use quorate_session::statement::{CallOptions, ExpectationOptions};
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
@@ -42,6 +43,8 @@ impl Command {
       --expect-key invoice/7 --expect-value paid
   quorate receipt verify fee.receipt --config client.toml \\
       --expect-key contracts/fee --expect-value 120 --expect-consent acme,bolt
+  quorate receipt verify transfer.receipt --config client.toml \\
+      --expect-call bank/ --expect-code $SHA256 --expect-party bolt --expect-input 'transfer cora 70'
   quorate get invoice/7 --read proved --receipt invoice-7.proof
   quorate receipt verify invoice-7.proof --config client.toml -o json
 
@@ -84,6 +87,21 @@ struct ExpectationArgs {
     /// Require that the operation was refused, whichever it was
     #[arg(long)]
     expect_refusal: bool,
+    /// Require that the program with this prefix has accepted a call
+    #[arg(long, value_name = "PREFIX")]
+    expect_call: Option<OsString>,
+    /// Require that the call ran the module with this SHA-256
+    #[arg(long, value_name = "SHA256")]
+    expect_code: Option<Digest>,
+    /// Require that this party made the call
+    #[arg(long, value_name = "PARTY")]
+    expect_party: Option<Name>,
+    /// Require that the call had exactly this input
+    #[arg(long, value_name = "INPUT")]
+    expect_input: Option<OsString>,
+    /// Require that the call had exactly this output
+    #[arg(long, value_name = "OUTPUT")]
+    expect_output: Option<OsString>,
 }
 
 impl ExpectationArgs {
@@ -92,6 +110,7 @@ impl ExpectationArgs {
             Some(path) => Some(files::read(path)?),
             None => self.expect_value.clone().map(OsString::into_vec),
         };
+        let blob = |argument: &Option<OsString>| argument.as_ref().map(bytes).map(Blob::from);
         let options = ExpectationOptions {
             key: text_or_hex(&self.expect_key, &self.expect_key_hex).map(Blob::from),
             value: value.map(Blob::from),
@@ -99,6 +118,13 @@ impl ExpectationArgs {
             is_absent: self.expect_absent,
             is_proof: self.expect_proof,
             is_refusal: self.expect_refusal,
+            call: CallOptions {
+                prefix: blob(&self.expect_call),
+                code: self.expect_code,
+                party: self.expect_party.clone(),
+                input: blob(&self.expect_input),
+                output: blob(&self.expect_output),
+            },
         };
         Expectation::try_from(options).map_err(Failure::usage)
     }
@@ -124,6 +150,7 @@ impl Verify {
             VerifyError::Unexpected(UnexpectedError::NotReceipt) => {
                 "; ask for a receipt, or pass --expect-proof if any earlier state of the key will do"
             }
+            VerifyError::Unexpected(UnexpectedError::KeysOfCall) => "; pass --expect-call instead",
             VerifyError::Unexpected(_) => "; to see what it proves, omit the --expect options",
             _ => return unverified(&self.file, error),
         };

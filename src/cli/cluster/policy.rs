@@ -1,18 +1,20 @@
 //! `quorate policy`: protects prefixes from any single party.
 
+use super::amend::{DeleteKeys, ReassignKeys};
 use super::proposing::Proposing;
 use crate::Failure;
 use crate::globals::Globals;
 use clap::{Args, Subcommand, ValueEnum};
 use comfy_table::{Table, presets::NOTHING};
-use quorate_admin::governance::policies;
 use quorate_admin::governance::policies::{ListedPolicy, own_client};
+use quorate_admin::governance::{ModuleFile, policies};
 use quorate_client::{Blob, KeyRange, Policy, Protection, Range, ReadMode};
 use quorate_core::name::Name;
 use quorate_kv::Content;
 use quorate_state::PolicyRefusal;
 use serde::Serialize;
 use std::fmt;
+use std::path::PathBuf;
 
 /// List, set or lift the policies that protect prefixes
 ///
@@ -23,15 +25,19 @@ pub enum Command {
     #[command(after_help = "Examples:
   quorate policy list")]
     List,
-    /// Propose a policy for an empty prefix, or other parties for a consent policy
+    /// Propose a policy for an empty prefix, other parties for a consent policy, or other code for a program
     ///
     /// The same proposal lets the own client of each party in --parties read and write the prefix.
     /// Policies cannot overlap, and protected keys cannot have a lease. A consent policy is
     /// replaced only if the approvals include its own consent.
+    ///
+    /// For a program, this command checks the module and uploads it. The last approval installs it,
+    /// or replaces the previous one, in the same step.
     #[command(after_help = "Examples:
   quorate policy set audit/ write-once --admin-key keys/admin.key
   quorate policy set names/ owned --parties acme,bolt --admin-key keys/admin.key
-  quorate policy set contracts/ consent --parties acme,bolt,cora --needed 2 --admin-key keys/admin.key")]
+  quorate policy set contracts/ consent --parties acme,bolt,cora --needed 2 --admin-key keys/admin.key
+  quorate policy set bank/ program --code bank.wasm --parties acme,bolt --admin-key keys/admin.key")]
     Set(Set),
     /// Propose to lift the policy of a prefix
     ///
@@ -40,17 +46,31 @@ pub enum Command {
   quorate policy lift names/ --admin-key keys/admin.key")]
     Lift {
         /// The prefix; \xNN is any byte
-        #[arg(value_parser = parse_prefix)]
+        #[arg(value_parser = parse_escaped)]
         prefix: Blob,
         #[command(flatten)]
         proposing: Proposing,
     },
+    /// Propose to delete keys that are owned or write-once
+    ///
+    /// The policy stays, and so do all other keys. Any client with write access can then create
+    /// these keys again: to keep a name from its squatter, reassign it instead.
+    #[command(after_help = "Examples:
+  quorate policy delete-keys audit/leaked-password --admin-key keys/admin.key")]
+    DeleteKeys(DeleteKeys),
+    /// Propose to give keys that are owned or write-once to another party
+    ///
+    /// The proposal states the value that each key gets. So its holder cannot change that at the
+    /// last moment, and cannot escape by deleting the key.
+    #[command(after_help = "Examples:
+  quorate policy reassign-keys names/acme --to acme --value acme.example --admin-key keys/admin.key")]
+    ReassignKeys(ReassignKeys),
 }
 
 #[derive(Args)]
 pub struct Set {
     /// The prefix; \xNN is any byte
-    #[arg(value_parser = parse_prefix)]
+    #[arg(value_parser = parse_escaped)]
     prefix: Blob,
     /// The kind of policy
     policy: Kind,
@@ -62,6 +82,9 @@ pub struct Set {
         required_if_eq("policy", "consent")
     )]
     parties: Vec<Name>,
+    /// The WebAssembly module of a program
+    #[arg(long, value_name = "FILE", required_if_eq("policy", "program"))]
+    code: Option<PathBuf>,
     /// How many of them must consent [default: all, which gives each of them a veto]
     #[arg(long, value_name = "N", requires = "parties")]
     needed: Option<u16>,
@@ -80,15 +103,17 @@ enum Kind {
     Owned,
     /// Each change needs the consent of several parties; see 'quorate consent'
     Consent,
+    /// Only a WebAssembly program changes the keys; see 'quorate call'
+    Program,
 }
 
-fn parse_prefix(text: &str) -> Result<Blob, &'static str> {
+pub fn parse_escaped(text: &str) -> Result<Blob, &'static str> {
     quorate_config::unescape(text)
         .map(Blob::from)
         .ok_or("a backslash must begin \\xNN; write \\x5c for the backslash itself")
 }
 
-fn query_policies(globals: &Globals) -> Result<Vec<Protection>, Failure> {
+pub(super) fn query_policies(globals: &Globals) -> Result<Vec<Protection>, Failure> {
     globals.with_client(async |client| Ok(policies(client).await?))
 }
 
@@ -100,6 +125,8 @@ impl Command {
                 globals.output().show(&PolicyList { policies })
             }
             Command::Set(command) => command.run(globals),
+            Command::DeleteKeys(command) => command.run(globals),
+            Command::ReassignKeys(command) => command.run(globals),
             Command::Lift { prefix, proposing } => {
                 let current = query_policies(globals)?;
                 proposing.run(globals, |planner| planner.change_policy(&current, prefix, None))
@@ -110,9 +137,13 @@ impl Command {
 
 impl Set {
     fn run(self, globals: &Globals) -> Result<(), Failure> {
-        let Set { prefix, policy, mut parties, needed, no_rights, proposing } = self;
+        let Set { prefix, policy, mut parties, code, needed, no_rights, proposing } = self;
         parties.sort();
         parties.dedup();
+        if code.is_some() && !matches!(policy, Kind::Program) {
+            return Err(Failure::usage("--code is only for the policy 'program': omit it"));
+        }
+        let module = code.as_deref().map(ModuleFile::load).transpose()?;
         let policy = match policy {
             Kind::Consent => Policy::Consent {
                 needed: needed.unwrap_or(parties.len().try_into().unwrap_or(u16::MAX)),
@@ -125,6 +156,9 @@ impl Set {
             }
             Kind::WriteOnce => Policy::WriteOnce,
             Kind::Owned => Policy::Owned,
+            Kind::Program => {
+                Policy::Program { code: module.as_ref().expect("clap requires --code").code }
+            }
         };
         if prefix.ends_with(b"*") {
             note!(
@@ -138,6 +172,9 @@ impl Set {
             .map(|protection| &protection.policy);
         if !old.is_some_and(|old| *old == policy || policy.may_take_over_from(old)) {
             require_empty(globals, &prefix)?;
+        }
+        if let Some(module) = module.filter(|_| proposing.has_admin()) {
+            globals.with_client(async |client| Ok(module.upload(client).await?))?;
         }
         let named_before = old.map_or(&[][..], Policy::parties);
         let dropped = Vec::from_iter(named_before.iter().filter(|party| !parties.contains(party)));

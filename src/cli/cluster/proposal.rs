@@ -8,7 +8,7 @@ use crate::{Failure, files};
 use clap::{Args, Subcommand};
 use comfy_table::{Table, presets::NOTHING};
 use quorate_admin::governance::{
-    AdminKey, OversizedProposal, ProposalReport, PublicFile, Review, fetch_all,
+    AdminKey, ModuleFile, OversizedProposal, ProposalReport, PublicFile, Review, fetch_all,
 };
 use quorate_config::ClusterFile;
 use quorate_message::{AdminVerdict, ProposalId, SignedProposal};
@@ -47,8 +47,12 @@ pub enum Command {
     ///
     /// Shows the proposal and asks before it signs, unless --digest is given. With a file, it
     /// contacts no replica, and adds the approval to the file.
+    ///
+    /// If the proposal installs a program, review its source, build it yourself, and pass your
+    /// module with --code. The command signs only if the proposal names exactly that module.
     #[command(after_help = "Examples:
   quorate proposal approve acme/7 --admin-key keys/admin.key
+  quorate proposal approve acme/8 --code bank.wasm --admin-key keys/admin.key
   quorate proposal approve change --cluster cluster.toml --admin-key keys/admin.key")]
     Approve {
         #[command(flatten)]
@@ -56,6 +60,9 @@ pub enum Command {
         /// The digest that 'quorate proposal show' printed; only that proposal is signed
         #[arg(long)]
         digest: Option<String>,
+        /// Your own build of a program that the proposal installs; may be repeated
+        #[arg(long, value_name = "FILE")]
+        code: Vec<PathBuf>,
         /// Approve the change even if the cluster could lose its quorum
         #[arg(long)]
         force: bool,
@@ -118,10 +125,14 @@ impl Command {
                 }
                 print_proposal(globals, &review.report, &file)
             }
-            Command::Approve { voting, digest, force } => {
-                voting.run(globals, AdminVerdict::Approve, digest.as_deref(), force)
+            Command::Approve { voting, digest, code, force } => {
+                let modules = code.iter().map(|path| ModuleFile::load(path));
+                let modules = modules.collect::<Result<Vec<_>, _>>()?;
+                voting.run(globals, AdminVerdict::Approve, digest.as_deref(), &modules, force)
             }
-            Command::Withdraw(voting) => voting.run(globals, AdminVerdict::Withdraw, None, false),
+            Command::Withdraw(voting) => {
+                voting.run(globals, AdminVerdict::Withdraw, None, &[], false)
+            }
             Command::Submit { file, force } => {
                 let cluster = globals.config()?.cluster;
                 let signed = SignedProposal::load(&file, &cluster.id())?;
@@ -166,16 +177,22 @@ impl Voting {
         globals: &Globals,
         verdict: AdminVerdict,
         digest: Option<&str>,
+        modules: &[ModuleFile],
         force: bool,
     ) -> Result<(), Failure> {
         let (file, mut review) = self.source.load(globals)?;
         let key = AdminKey::load(&self.admin_key)?;
         if verdict == AdminVerdict::Approve {
-            review = review.for_approval(&key, force)?;
+            review = review.for_approval(&key, modules, force)?;
             confirm(&review.report.text(&file), review.signed.proposal.digest(), "digest", digest)?;
         }
         let report = if self.source.id().is_some() {
             with_carrier(globals, async |carrier| {
+                if review.lacks_module() {
+                    for module in modules {
+                        module.upload(carrier.client).await?;
+                    }
+                }
                 Ok(review.vote(carrier, &key, verdict, force).await?)
             })?
         } else {

@@ -3,7 +3,7 @@
 use super::args::{bytes, read_value};
 use crate::Failure;
 use crate::globals::Globals;
-use crate::output::is_confirmed;
+use crate::output::{Reader, is_confirmed};
 use clap::{Args, Subcommand};
 use comfy_table::{Table, presets::NOTHING};
 use quorate_admin::items::{ListedRequest, RequestReport, describe_awaited, quote_truncated};
@@ -29,6 +29,13 @@ pub enum Command {
         #[arg(long)]
         all: bool,
     },
+    /// Print each request that waits for your party, as soon as it does
+    ///
+    /// Begins with those that wait already, and runs until it is stopped.
+    #[command(after_help = "Examples:
+  quorate consent watch
+  quorate consent watch -o json")]
+    Watch,
     /// Show a request as a diff, and who has approved it
     #[command(after_help = "Examples:
   quorate consent show 7")]
@@ -104,6 +111,7 @@ impl Command {
     pub fn run(self, globals: &Globals) -> Result<(), Failure> {
         let (operation, file) = match self {
             Command::List { all } => return list(globals, all),
+            Command::Watch => return watch(globals),
             Command::Show { number } => return globals.output().show(&fetch(globals, number)?),
             Command::Propose(command) => {
                 (ConsentOperation::Propose(command.edits()?.into()), command.receipt)
@@ -179,15 +187,10 @@ fn describe(request: &ChangeRequest) -> String {
 }
 
 fn list(globals: &Globals, all: bool) -> Result<(), Failure> {
-    let id = globals.config()?.id;
-    let (mut requests, clients) = globals.run(async |store| {
-        Ok::<_, Failure>((store.requests().await?, store.client().clients().await?))
-    })?;
-    let own = clients
-        .iter()
-        .find(|(client, _)| *client == id)
-        .and_then(|(_, record)| record.owner.party());
-    requests.retain(|request| all || own.is_some_and(|own| request.awaited().contains(own)));
+    let (mut requests, own) = globals
+        .run(async |store| Ok::<_, Failure>((store.requests().await?, store.party().await?)))?;
+    requests
+        .retain(|request| all || own.as_ref().is_some_and(|own| request.awaited().contains(own)));
     let text = match &requests[..] {
         [] if all => "no requests\n".into(),
         [] => "no request waits for your party; --all lists the others\n".into(),
@@ -196,6 +199,30 @@ fn list(globals: &Globals, all: bool) -> Result<(), Failure> {
     globals
         .output()
         .print(&text, &RequestList { requests: requests.iter().map(ListedRequest::new).collect() })
+}
+
+fn watch(globals: &Globals) -> Result<(), Failure> {
+    globals.run(async |store| {
+        let mut watch = store.watch_requests().await?;
+        loop {
+            for request in watch.next().await? {
+                let ChangeRequest { number, proposer, .. } = &request;
+                let text = format!("Request {number} of {proposer}: {}\n", describe_keys(&request));
+                if globals.output().stream(&text, &ListedRequest::new(&request))? == Reader::Closed
+                {
+                    return Ok::<_, Failure>(());
+                }
+            }
+        }
+    })
+}
+
+fn describe_keys(request: &ChangeRequest) -> String {
+    let first = quote_truncated(&request.first_key);
+    match request.key_count.saturating_sub(1) {
+        0 => first,
+        more => format!("{first} and {more} more"),
+    }
 }
 
 fn table(requests: &[ChangeRequest]) -> Table {
@@ -209,17 +236,13 @@ fn table(requests: &[ChangeRequest]) -> Table {
         "KEYS",
     ]);
     for request in requests {
-        let first = quote_truncated(&request.first_key);
         table.add_row([
             request.number.to_string(),
             request.status.name().into(),
             request.proposer.to_string(),
             names(&request.approvers()),
             names(&request.awaited()),
-            match request.key_count.saturating_sub(1) {
-                0 => first,
-                more => format!("{first} and {more} more"),
-            },
+            describe_keys(request),
         ]);
     }
     table

@@ -1,6 +1,7 @@
 //! Commands that read and write the key-value store.
 
 pub mod args;
+pub mod call;
 pub mod compact;
 pub mod consent;
 pub mod del;

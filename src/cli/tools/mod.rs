@@ -4,5 +4,6 @@ pub mod completions;
 #[cfg(feature = "gateway")]
 pub mod import;
 pub mod manual;
+pub mod program;
 #[cfg(feature = "testing")]
 pub mod testing;

@@ -8,14 +8,28 @@ use super::json::{self, Base64};
 use super::receipts::{Reply, unknown_path, with_receipt};
 use super::{Gateway, convert, errors};
 use quorate_admin::items::{ListedRequest, RequestReport, summarize_request};
-use quorate_client::{Edit, Error, KvRefusal, PolicyError, Replaced, RequestStatus, Requested};
+use quorate_client::{
+    ChangeRequest, Edit, Error, KvRefusal, PolicyError, Replaced, RequestStatus, Requested,
+};
 use quorate_kv::{ConsentOperation, KvOperation, KvOutcome, REQUESTS_PREFIX};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use std::time::Duration;
 use tonic::Status;
 
 /// The prefix of the virtual keys.
 const KEYS: &[u8] = REQUESTS_PREFIX.as_bytes();
+
+/// After this time, `consent/wait` responds without requests. Proxies close idle connections later.
+const MAX_WAIT: Duration = Duration::from_secs(30);
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Wait {
+    /// The numbers of the requests that the caller has seen.
+    #[serde(default)]
+    known: Vec<u64>,
+}
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -75,12 +89,8 @@ pub(super) async fn call(gateway: &Gateway, method: &str, body: &[u8]) -> Result
         ));
     }
     let (operation, has_receipt) = match method {
-        "list" => {
-            let all = patiently(|| gateway.0.client.requests()).await?;
-            return Ok(
-                json!({ "requests": Vec::from_iter(all.iter().map(ListedRequest::new)) }).into()
-            );
-        }
+        "list" => return Ok(list(&patiently(|| gateway.0.client.requests()).await?)),
+        "wait" => return wait(gateway, json::parse(body)?).await,
         "propose" => {
             let Proposal { edits, receipt } = json::parse(body)?;
             let edits = edits.into_iter().map(Edit::try_from).collect::<Result<_, _>>()?;
@@ -103,6 +113,17 @@ pub(super) async fn call(gateway: &Gateway, method: &str, body: &[u8]) -> Result
         return with_receipt(gateway, operation, respond).await;
     }
     respond(gateway.execute(operation).await?).map(Reply::from)
+}
+
+fn list(requests: &[ChangeRequest]) -> Reply {
+    json!({ "requests": Vec::from_iter(requests.iter().map(ListedRequest::new)) }).into()
+}
+
+/// Responds as soon as a request that the caller does not know waits for the gateway's party.
+async fn wait(gateway: &Gateway, Wait { known }: Wait) -> Result<Reply, Status> {
+    let mut watch = patiently(|| gateway.0.client.watch_requests()).await?.skipping(known);
+    let waiting = tokio::time::timeout(MAX_WAIT, watch.next()).await.unwrap_or(Ok(Vec::new()));
+    Ok(list(&waiting.map_err(|error| errors::of(&error))?))
 }
 
 fn requested(outcome: KvOutcome) -> Result<Requested, Status> {

@@ -1,7 +1,7 @@
 //! etcd's errors. Clients compare their texts and codes, so both must be exact.
 
 use quorate_client::Error;
-use quorate_kv::{KvRefusal, LimitError, PolicyError};
+use quorate_kv::{KvRefusal, LimitError, PolicyError, ProgramError};
 use quorate_session::SubmitError;
 use quorate_state::Denial;
 use std::fmt::Display;
@@ -139,6 +139,10 @@ fn of_refusal(refusal: &KvRefusal) -> Status {
         KvRefusal::Quota { .. } => exceeded(no_space(), "client_bytes", refusal),
         KvRefusal::PartyQuota { .. } => exceeded(no_space(), "party_percent", refusal),
         KvRefusal::Policy(error) => of_policy(error),
+        KvRefusal::Program(error) => of_program(error),
+        KvRefusal::Denied(Denial::NeedsVersion { .. }) => {
+            Status::unimplemented(refusal.to_string())
+        }
         KvRefusal::OtherLease { .. } | KvRefusal::ReadOnly => permission_denied(),
         KvRefusal::Denied(Denial::RateLimited { .. }) => {
             exceeded(too_many_requests(), "client_rate", refusal)
@@ -166,6 +170,7 @@ fn of_policy(error: &PolicyError) -> Status {
         PolicyError::WriteOnce { .. }
         | PolicyError::Owned { .. }
         | PolicyError::NeedsConsent { .. }
+        | PolicyError::NeedsCall { .. }
         | PolicyError::Lease { .. }
         | PolicyError::NoParty { .. }
         | PolicyError::NotNamed => Code::PermissionDenied,
@@ -177,6 +182,18 @@ fn of_policy(error: &PolicyError) -> Status {
         PolicyError::Modified { .. }
         | PolicyError::Closed { .. }
         | PolicyError::Withdrawn { .. } => Code::Aborted,
+    };
+    Status::new(code, error.to_string())
+}
+
+/// A caller must tell a refusal by the program's rules from a bug of the program.
+fn of_program(error: &ProgramError) -> Status {
+    let code = match error {
+        ProgramError::NoProgram { .. } => Code::NotFound,
+        ProgramError::NoParty | ProgramError::MayNotUpload => Code::PermissionDenied,
+        ProgramError::Refused { .. } => Code::FailedPrecondition,
+        ProgramError::Failed { .. } => Code::Aborted,
+        ProgramError::ModuleSize { .. } => Code::InvalidArgument,
     };
     Status::new(code, error.to_string())
 }

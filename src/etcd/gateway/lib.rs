@@ -40,6 +40,7 @@ mod metrics;
 mod mirror;
 mod outage;
 mod previous;
+mod programs;
 mod quorum;
 mod receipts;
 mod revisions;
@@ -55,6 +56,7 @@ use feed::Feeds;
 use locks::Queues;
 use metrics::Metrics;
 use mirror::Mirror;
+use quorate_admin::items::Writers;
 use quorate_client::KeyValueClient;
 use quorate_client::internal::current_epoch;
 use quorate_core::crypto::ClusterId;
@@ -156,6 +158,7 @@ struct Inner {
     feeds: Arc<Feeds>,
     mirror: Mirror,
     queues: Queues,
+    writers: tokio::sync::Mutex<Writers>,
     metrics: Metrics,
     /// When the last health probe ended, and what it found.
     last_probe: Arc<tokio::sync::Mutex<Option<(tokio::time::Instant, maintenance::Condition)>>>,
@@ -182,6 +185,7 @@ impl Gateway {
             feeds,
             mirror,
             queues: Queues::default(),
+            writers: Default::default(),
             metrics: Metrics::new(client.client()),
             last_probe: Default::default(),
             client,

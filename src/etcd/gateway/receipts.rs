@@ -1,17 +1,17 @@
-//! Quorate's own HTTP API under `/quorate/v1/`: receipts, policies and change requests.
+//! Quorate's own HTTP API under `/quorate/v1/`: receipts, policies, programs and change requests.
 //! `docs/records.md` lists it.
 
 use super::api::etcdserverpb as pb;
 use super::json::{self, Base64};
-use super::{Gateway, consent, convert, errors};
+use super::{Gateway, consent, convert, errors, programs};
 use http::{Request, Response};
 use quorate_admin::governance::policies::ListedPolicy;
 use quorate_admin::governance::{QueryError, policies};
 use quorate_client::internal::{KnownEpochs, current_epoch, learn_current_epoch};
-use quorate_client::verify::{ClusterId, Expectation, Name, ReceiptVerifier};
+use quorate_client::verify::{ClientId, ClusterId, Expectation, Name, ReceiptVerifier};
 use quorate_client::{Client, Error, Receipted, Written};
 use quorate_kv::{Action, KvOperation, KvOutcome, Range};
-use quorate_session::statement::ExpectationOptions;
+use quorate_session::statement::{CallOptions, ExpectationOptions};
 use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;
@@ -53,6 +53,16 @@ struct ToVerify {
     expect_proof: bool,
     #[serde(default)]
     expect_refusal: bool,
+    #[serde(default, deserialize_with = "not_null")]
+    expect_call: Option<Base64>,
+    #[serde(default, deserialize_with = "not_null")]
+    expect_code: Option<String>,
+    #[serde(default, deserialize_with = "not_null")]
+    expect_party: Option<String>,
+    #[serde(default, deserialize_with = "not_null")]
+    expect_input: Option<Base64>,
+    #[serde(default, deserialize_with = "not_null")]
+    expect_output: Option<Base64>,
 }
 
 /// A null is usually a variable that the caller forgot to set. It must not switch a check off.
@@ -84,6 +94,7 @@ async fn call(gateway: &Gateway, request: Request<Body>) -> Result<Reply, Status
     match path.split_once('/').unwrap_or((path, "")) {
         ("kv", method) => execute(gateway, method, &body).await,
         ("consent", method) => consent::call(gateway, method, &body).await,
+        ("call", "") => programs::call(gateway, &body).await,
         ("verify", "") => verify(gateway, json::parse(&body)?).await.map(Reply::from),
         ("policies", "") => list_policies(gateway).await.map(Reply::from),
         _ => Err(unknown_path()),
@@ -105,7 +116,7 @@ async fn execute(gateway: &Gateway, method: &str, body: &[u8]) -> Result<Reply, 
         "range" => {
             let request: pb::RangeRequest = json::message("RangeRequest", body)?;
             let revision = u64::try_from(request.revision).unwrap_or(0);
-            Action::Range(Range { revision, ..convert::range(&request)? })
+            return read(gateway, Range { revision, ..convert::range(&request)? }).await;
         }
         "txn" => {
             let operation = convert::transaction(&json::message("TxnRequest", body)?)?;
@@ -115,6 +126,29 @@ async fn execute(gateway: &Gateway, method: &str, body: &[u8]) -> Result<Reply, 
         _ => return Err(unknown_path()),
     };
     with_receipt(gateway, KvOperation::Do(action), |done| action_response(gateway, done)).await
+}
+
+/// Adds to each key the client that wrote it last, and that client's party. Under the policy `owned`,
+/// that party is the only one that can change the key.
+async fn read(gateway: &Gateway, range: Range) -> Result<Reply, Status> {
+    let mut clients: Vec<ClientId> = Vec::new();
+    let respond = |done: (u64, KvOutcome)| {
+        if let KvOutcome::Range { items, .. } = &done.1 {
+            clients.extend(items.iter().map(|item| item.writer));
+        }
+        action_response(gateway, done)
+    };
+    let mut reply = with_receipt(gateway, KvOperation::Do(Action::Range(range)), respond).await?;
+
+    let mut writers = gateway.0.writers.lock().await;
+    let learned = writers.learn(&gateway.0.client, clients.iter().copied()).await;
+    learned.map_err(|error| errors::of(&error))?;
+    let items = reply.result.as_mut().ok().and_then(|body| body.get_mut("kvs")?.as_array_mut());
+    for (item, client) in items.into_iter().flatten().zip(clients) {
+        item["writer"] = json!(writers.name(Some(client)));
+        item["owner"] = json!(writers.party(client));
+    }
+    Ok(reply)
 }
 
 fn action_response(
@@ -196,6 +230,13 @@ async fn verify(gateway: &Gateway, request: ToVerify) -> Result<Value, Status> {
         is_absent: request.expect_absent,
         is_proof: request.expect_proof,
         is_refusal: request.expect_refusal,
+        call: CallOptions {
+            prefix: request.expect_call.map(|prefix| prefix.0),
+            code: request.expect_code.map(|code| code.parse()).transpose().map_err(invalid)?,
+            party: request.expect_party.map(|party| party.parse()).transpose().map_err(invalid)?,
+            input: request.expect_input.map(|input| input.0),
+            output: request.expect_output.map(|output| output.0),
+        },
     };
     let expected = Expectation::try_from(options).map_err(invalid)?;
     if let Some(id) = &request.cluster_id {

@@ -29,6 +29,7 @@ const FILES: &[(&str, &str, &str)] = &[
     asset!("dom.js", SCRIPT),
     asset!("faults.js", SCRIPT),
     asset!("governance.js", SCRIPT),
+    asset!("programs.js", SCRIPT),
     asset!("protocol.js", SCRIPT),
 ];
 

@@ -77,6 +77,7 @@ pub(super) fn describe_change(change: &Change) -> Diff {
         }
         Change::Remove(_)
         | Change::RemoveAdmin(_)
+        | Change::AmendKeys(_)
         | Change::Client(ClientChange::Revoke { .. }) => {
             parts.map(|line| (LineKind::Remove, line)).collect()
         }

@@ -77,6 +77,7 @@ impl Expected {
             is_absent: self.expect_absent,
             is_proof: self.expect_proof,
             is_refusal: self.expect_refusal,
+            call: Default::default(),
         };
         Expectation::try_from(options).map_err(wrong_usage)
     }

@@ -32,7 +32,9 @@
 //! | connect | [`ClientBuilder`] |
 //! | read and write keys | [`KeyValueClient`], [`Items`] |
 //! | change several keys atomically | [`Txn`] |
+//! | call a program | [`KeyValueClient::call`] |
 //! | follow changes | [`Watch`] |
+//! | learn of change requests for your party | [`RequestWatch`] |
 //! | consume every executed operation, verified and in order | [`Ledger`] |
 //! | coordinate processes | [`Lease`], [`Lock`], [`Election`] |
 //! | prove a write or a value to others | [`Txn::commit_with_receipt`], [`KeyValueClient::range_with_proof`] |
@@ -78,6 +80,8 @@ mod ledger;
 #[cfg(feature = "metrics")]
 mod metrics;
 mod pacing;
+mod program;
+mod request_watch;
 mod subscriptions;
 mod survey;
 mod task;
@@ -96,12 +100,14 @@ pub use key_value::{
 };
 pub use lease::{Lease, Lock};
 pub use ledger::{Ledger, LedgerError, LedgerEvent};
+pub use program::Called;
 pub use quorate_config::ConfigError;
-pub use quorate_core::types::{Seq, Timestamp};
+pub use quorate_core::types::{Digest, Seq, Timestamp};
 pub use quorate_core::wire::Blob;
 pub use quorate_kv::{
-    Action, ChangeRequest, Compare, Consent, Content, Delete, Edit, Event, Field, Filter, Item,
-    KvOutcome, KvRefusal, LeaseId, PolicyError, Put, Range, Relation, RequestStatus, Sort, Target,
+    Action, CallFailure, ChangeRequest, Compare, Consent, Content, Delete, Edit, Event, Field,
+    Filter, Item, KvOutcome, KvRefusal, LeaseId, PolicyError, ProgramError, Put, Range, Relation,
+    RequestStatus, Sort, Target,
 };
 pub use quorate_ledger::{ExecutedOperation, FileError, ReplayError};
 pub use quorate_session::{
@@ -109,6 +115,7 @@ pub use quorate_session::{
     SubmitError,
 };
 pub use quorate_state::{Denial, KeyRange, KeyWrite, Policy, Protection, Refusal, StepCause};
+pub use request_watch::RequestWatch;
 pub use typed::{CallError, TypedClient};
 pub use watch::Watch;
 

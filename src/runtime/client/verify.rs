@@ -30,7 +30,8 @@ pub use quorate_core::name::Name;
 pub use quorate_core::types::{ClientId, Epoch, ReplicaId};
 pub use quorate_session::receipt::ProvedOperation;
 pub use quorate_session::statement::{
-    Expectation, NoTxnError, ProvedKeys, ProvedTxn, Statement, UnexpectedError, VerifyError,
+    Expectation, ExpectedCall, NoTxnError, ProvedCall, ProvedKeys, ProvedTxn, Statement,
+    UnexpectedError, VerifyError,
 };
 
 /// Verifies the receipts and proofs of one cluster. It needs no key, connection or async runtime.

@@ -81,7 +81,7 @@ impl Benchmark {
     }
 
     fn fills(&self) -> bool {
-        self.fill || self.requests.workload != Workload::Put
+        self.fill || matches!(self.requests.workload, Workload::Get | Workload::Mixed)
     }
 
     async fn measure(
@@ -89,7 +89,7 @@ impl Benchmark {
         target: &mut Target,
         progress: &dyn Fn(String),
     ) -> Result<Vec<Run>, BenchError> {
-        let mut load = Load::new(self.requests);
+        let mut load = Load::new(self.requests.clone());
         let mut runs = Vec::new();
         for count in &self.clients {
             progress(format!("connecting {count} clients"));

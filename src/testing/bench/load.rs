@@ -91,7 +91,7 @@ async fn require_quorum(client: &KeyValueClient) -> Result<(), BenchError> {
 
 impl Load {
     pub(crate) fn new(requests: Requests) -> Load {
-        let work = Work::new(requests);
+        let work = Work::new(requests.clone());
         Load { work, requests, clients: Vec::new(), is_filled: false }
     }
 

@@ -127,7 +127,7 @@ impl Run {
 
 impl Report {
     pub(crate) fn new(benchmark: &Benchmark, replicas: usize, runs: Vec<Run>) -> Report {
-        let Requests { workload, keys, value_bytes } = benchmark.requests;
+        let Requests { workload, keys, value_bytes, .. } = benchmark.requests;
         let (in_flight, rate) = match benchmark.pace {
             Pace::Closed { in_flight } => (in_flight, None),
             Pace::Open { rate } => (1, Some(rate)),
@@ -153,15 +153,16 @@ impl Report {
     /// The workload in one line.
     fn title(&self) -> String {
         let what = match self.workload {
-            Workload::Put => "put",
-            Workload::Get => "get",
-            Workload::Mixed => "put and get",
+            Workload::Put => format!("put of {}", self.value_bytes),
+            Workload::Get => format!("get of {}", self.value_bytes),
+            Workload::Mixed => format!("put and get of {}", self.value_bytes),
+            Workload::Call => "call".to_owned(),
         };
         let pace = match self.rate {
             Some(rate) => format!("{rate} requests/s"),
             None => format!("closed loop, {} in flight per client", self.in_flight),
         };
-        format!("{what} of {}, {pace}", self.value_bytes)
+        format!("{what}, {pace}")
     }
 }
 

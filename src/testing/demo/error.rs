@@ -45,6 +45,8 @@ pub enum DemoError {
     Gateway(SocketAddr, io::Error),
     #[error("cannot open the sample proposal: {0}")]
     SampleProposal(String),
+    #[error("cannot install the program: {0}")]
+    Program(String),
     #[error(transparent)]
     Client(#[from] quorate_client::Error),
     #[error(transparent)]

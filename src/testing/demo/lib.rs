@@ -219,6 +219,19 @@ impl Demo {
         Ok((address, client.client().clone()))
     }
 
+    /// Installs a program with the approval of all administrators, and lets all parties call it.
+    pub async fn install_program(&self, prefix: &str, module: &Path) -> Result<(), DemoError> {
+        let parties = Vec::from_iter(self.parties().map(|party| party.name)).join(",");
+        let mut command = tokio::process::Command::new(&self.binary);
+        command.args(["policy", "set", prefix, "program", "--parties", &parties]);
+        command.arg("--code").arg(module);
+        for party in self.parties() {
+            command.arg("--admin-key").arg(party.admin_key);
+        }
+        // Only a party's client may upload the module.
+        sample::propose(command, self.directory.client(DemoClient::Party(0)), DemoError::Program).await
+    }
+
     /// Restarts a replica with a byzantine behaviour.
     pub async fn corrupt(
         &self,

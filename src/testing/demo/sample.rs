@@ -38,18 +38,24 @@ pub(crate) async fn open_proposal(
     directory: &DemoDirectory,
 ) -> Result<(), DemoError> {
     let mut command = Command::new(binary);
-    command.args(["policy", "set", "contracts/", "consent", "--timeout", "120s"]);
+    command.args(["policy", "set", "contracts/", "consent"]);
     command.args(["--parties", "acme,bolt,cora", "--needed", "2"]);
-    command.arg("--config").arg(directory.client(DemoClient::User));
     command.arg("--admin-key").args(directory.layout.admins.first());
-    let output = command
-        .kill_on_drop(true)
-        .output()
-        .await
-        .map_err(|error| DemoError::Spawn(binary.to_owned(), error))?;
+    propose(command, directory.client(DemoClient::User), DemoError::SampleProposal).await
+}
+
+/// Runs a command that proposes a change, with this client. `failed` gets its error message.
+pub(crate) async fn propose(
+    mut command: Command,
+    config: &Path,
+    failed: fn(String) -> DemoError,
+) -> Result<(), DemoError> {
+    command.args(["--timeout", "120s", "--config"]).arg(config);
+    let binary = command.as_std().get_program().into();
+    let output = command.kill_on_drop(true).output().await;
+    let output = output.map_err(|error| DemoError::Spawn(binary, error))?;
     if output.status.success() {
         return Ok(());
     }
-    let error = String::from_utf8_lossy(&output.stderr);
-    Err(DemoError::SampleProposal(error.trim().to_owned()))
+    Err(failed(String::from_utf8_lossy(&output.stderr).trim().to_owned()))
 }

@@ -4,4 +4,5 @@ mod api;
 mod mirror;
 mod model;
 mod outages;
+mod programs;
 mod records;

@@ -20,12 +20,12 @@ use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 
-const KEY: &str = "--admin-key keys/admin-0.key";
-const BOTH_KEYS: &str = "--admin-key keys/admin-0.key --admin-key bolt/keys/admin.key";
+pub(super) const KEY: &str = "--admin-key keys/admin-0.key";
+pub(super) const BOTH_KEYS: &str = "--admin-key keys/admin-0.key --admin-key bolt/keys/admin.key";
 
 /// `admin-0` has a client with all rights, and `bolt` a limited one. `deal/` needs the consent of
 /// both.
-fn start() -> (Cluster, ReplicaProcesses) {
+pub(super) fn start() -> (Cluster, ReplicaProcesses) {
     let cluster = Cluster::create_files(frequent_checkpoints());
     let processes = start_processes(&cluster, &[0, 1, 2, 3]);
     let bolt = processes.request("admin new bolt --dir bolt");
@@ -44,13 +44,13 @@ fn start() -> (Cluster, ReplicaProcesses) {
     (cluster, processes)
 }
 
-fn as_bolt(cluster: &Cluster, code: i32, line: &str) -> String {
+pub(super) fn as_bolt(cluster: &Cluster, code: i32, line: &str) -> String {
     let line = format!("{line} --config app/config/app.toml --timeout {}s", TEST_TIMEOUT.as_secs());
     expect_exit(&cluster.layout, code, &line)
 }
 
 #[track_caller]
-fn assert_has(text: &str, parts: &[&str]) {
+pub(super) fn assert_has(text: &str, parts: &[&str]) {
     assert!(parts.iter().all(|part| text.contains(part)), "{parts:?} in: {text}");
 }
 
@@ -300,18 +300,22 @@ fn restore_warns_when_a_removed_party_returns() {
     }
 }
 
-fn post(address: SocketAddr, method: &str, body: &Value) -> (u16, Value) {
+pub(super) fn post(address: SocketAddr, method: &str, body: &Value) -> (u16, Value) {
     let line = format!("POST /quorate/v1/{method}");
     let response = send_http(address, &line, "Host: localhost", body.to_string().as_bytes());
     (response.code, response.json())
 }
 
-fn base64(text: &str) -> String {
+pub(super) fn base64(text: &str) -> String {
     BASE64_STANDARD.encode(text)
 }
 
 /// Serves client 0.
-fn serve(runtime: &Runtime, cluster: &Cluster, has_consent: bool) -> (Gateway, SocketAddr) {
+pub(super) fn serve(
+    runtime: &Runtime,
+    cluster: &Cluster,
+    has_consent: bool,
+) -> (Gateway, SocketAddr) {
     runtime.block_on(async {
         let options = GatewayOptions { has_consent, ..GatewayOptions::default() };
         let gateway = Gateway::new(cluster.client(0).await, cluster.layout.id, options);

@@ -5,11 +5,17 @@ use crate::support::{
     Cluster, ReplicaProcesses, TEST_TIMEOUT, frequent_checkpoints, quorate, start_processes,
     until_found,
 };
-use quorate_client::KeyValueClient;
-use quorate_core::types::Digest;
-use quorate_kv::KeyValue;
+use quorate_admin::governance::overview;
+use quorate_client::{Denial, KeyValueClient};
+use quorate_core::types::{Digest, Span, Timestamp};
+use quorate_kv::next_version::Append;
+use quorate_kv::{KeyValue, KvRefusal, KvResult, LimitError};
 use quorate_ledger::{LedgerAudit, ReplayEvent};
 use quorate_message::version::{self, testing};
+use quorate_message::{
+    AdminVerdict, Change, ChangeProposal, Command, CommandRefusal, Parameters, ProposalId,
+    ProposalStatus, Response, SignedProposal,
+};
 use quorate_testkit::internal::{ProcessError, admin};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -105,6 +111,49 @@ impl Load {
     }
 }
 
+/// Sends the operation that the new version adds.
+fn append(runtime: &Runtime, client: &KeyValueClient, bytes: &str) -> Result<(), KvRefusal> {
+    let operation = Append { key: "appended".into(), bytes: bytes.into() }.to_bytes();
+    let done = runtime.block_on(client.client().submit_one(operation.into())).expect("a result");
+    match KvResult::from_bytes(&done.result).expect("a result of the store") {
+        KvResult::Done { .. } => Ok(()),
+        KvResult::Refused(refusal) => Err(refusal),
+    }
+}
+
+/// A careless or faulty party uses the new operation and the new parameter before the switch. Old
+/// and new releases must refuse them alike, or their states would differ (EP-20).
+fn use_new_version_too_early(runtime: &Runtime, cluster: &Cluster, client: &KeyValueClient) {
+    let denial = Denial::NeedsVersion { needed: NEW, current: OLD };
+    assert_eq!(append(runtime, client, "early"), Err(KvRefusal::Denied(denial)));
+
+    let overview = runtime.block_on(overview(client.client())).expect("an overview");
+    let from = overview.next_parameters;
+    let mut to = Parameters { protocol_version: NEW, ..from };
+    to.added[0] = 3;
+    let proposer = overview.admins.names[0].clone();
+    let mut signed = SignedProposal::new(ChangeProposal {
+        id: ProposalId { proposer, serial: overview.next_serials[0] },
+        expires: Timestamp(overview.time.0 + Span::seconds(3_600).0),
+        admins: overview.admins,
+        basis: overview.basis,
+        changes: vec![Change::SetParameters { from, to }].into(),
+    });
+    let key = quorate_config::keys::load(&cluster.layout.admins[0], false).expect("the admin key");
+    signed.vote(AdminVerdict::Approve, &cluster.layout.id, &key);
+    let response = runtime.block_on(client.client().command(&Command::Vote(signed)));
+    let Ok(Ok(Response::Voted(standing))) = response else { panic!("{response:?}") };
+    assert_eq!(standing.status, ProposalStatus::Refused(CommandRefusal::LaterParameter));
+}
+
+fn wait_for_epoch(processes: &ReplicaProcesses, epoch: u64) {
+    let votes = |id| {
+        let status = admin::status(processes.admin(id));
+        status.is_ok_and(|status| status.epoch == epoch && status.is_voting())
+    };
+    until_found("all replicas vote in the next epoch", || (0..4).all(votes).then_some(()));
+}
+
 /// Waits until `status` says that the next replica may stop. Returns the highest version of each
 /// replica.
 fn wait_until_healthy(processes: &ReplicaProcesses, release: Release) -> Value {
@@ -174,6 +223,7 @@ fn loaded_cluster_is_upgraded_and_switches_to_the_next_protocol_version() {
 
     let old_load = Load::start(&runtime, runtime.block_on(cluster.client(1)), "old/");
     old_load.wait_for_writes(10);
+    let early_client = runtime.block_on(cluster.client(0));
     // Before the switch, a replica can return to the old release.
     for release in [Release::New, Release::Old] {
         release.restart(&mut processes, 3);
@@ -188,9 +238,15 @@ fn loaded_cluster_is_upgraded_and_switches_to_the_next_protocol_version() {
         Release::New.restart(&mut processes, id);
         let versions: Vec<_> = (0..4).map(|other| if other <= id { NEW } else { OLD }).collect();
         assert_eq!(wait_until_healthy(&processes, Release::Old), json!(versions));
+        use_new_version_too_early(&runtime, &cluster, &early_client);
         old_load.wait_for_writes(3);
     }
     assert!(Release::Old.expect(&processes, 1, &switch).contains("upgrade all clients"));
+
+    let limit = format!("config set append_bytes=3 --admin-key keys/admin-0.key {timeout}");
+    assert!(Release::Old.expect(&processes, 2, &limit).contains("unknown parameter"));
+    assert!(Release::New.expect(&processes, 1, &limit).contains("later protocol version"));
+    runtime.block_on(early_client.close());
 
     // Other tests in this process then offer the version, too. Their clusters never use it.
     testing::enable();
@@ -198,12 +254,9 @@ fn loaded_cluster_is_upgraded_and_switches_to_the_next_protocol_version() {
     new_load.wait_for_writes(3);
     let old_writes = old_load.stop(&runtime);
     Release::New.expect(&processes, 0, &switch);
-    until_found("all replicas vote in the next epoch", || {
-        let status = |id| admin::status(processes.admin(id)).ok();
-        (0..4)
-            .all(|id| status(id).is_some_and(|status| status.epoch == 1 && status.is_voting()))
-            .then_some(())
-    });
+    wait_for_epoch(&processes, 1);
+    let new_client = runtime.block_on(cluster.client(0));
+    assert_eq!(append(&runtime, &new_client, "long"), Ok(()));
     new_load.wait_for_writes(24);
     Release::New.expect(&processes, 0, &format!("ledger follow ledger --once {timeout}"));
     Release::New.expect(&processes, 0, "ledger verify ledger --require-from 1");
@@ -213,6 +266,16 @@ fn loaded_cluster_is_upgraded_and_switches_to_the_next_protocol_version() {
     Release::Old.expect(&processes, 7, "snapshot verify new.snapshot");
 
     check_old_release_is_refused(&mut processes);
+
+    Release::New.expect(&processes, 0, &limit);
+    wait_for_epoch(&processes, 2);
+    let too_long = LimitError::Value { bytes: 4, max: 3 };
+    assert_eq!(append(&runtime, &new_client, "more"), Err(too_long.into()));
+    assert_eq!(append(&runtime, &new_client, "er"), Ok(()));
+    assert_eq!(Release::New.expect(&processes, 0, &format!("get appended {timeout}")), "longer");
+    Release::New.expect(&processes, 0, &format!("ledger follow ledger --once {timeout}"));
+    Release::New.expect(&processes, 0, "ledger verify ledger --require-from 1");
+
     new_load.wait_for_writes(3);
     for (prefix, writes) in [("old/", old_writes), ("new/", new_load.stop(&runtime))] {
         let list = format!("list {prefix} --keys-only --limit 1000000 {timeout}");

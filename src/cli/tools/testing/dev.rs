@@ -8,6 +8,7 @@ use crate::serve::listening::resolve;
 use crate::serve::replica::{raise_file_limit, stdin_closed};
 use crate::signals::Stops;
 use clap::Args;
+use quorate_admin::governance::ModuleFile;
 use quorate_core::types::MIN_REPLICAS;
 use quorate_demo::{Addresses, Demo, Purpose};
 use serde::Serialize;
@@ -27,6 +28,7 @@ use std::sync::Arc;
   quorate dev
   quorate dev --byzantine 2=client-liar --until-stdin-closes
   quorate dev --party-gateway acme --party-gateway bolt
+  quorate dev --program bank/=bank.wasm
   quorate dev --gateway 0.0.0.0:2379 --console 0.0.0.0:7080
 
 The printed 'api' is a base URL. Send the header 'Authorization: Bearer TOKEN' to these paths below it:
@@ -41,6 +43,10 @@ pub struct Dev {
     /// Start this replica with a byzantine behaviour, e.g. 2=client-liar
     #[arg(long, value_name = "ID=BEHAVIOUR", value_parser = super::parse_behaviour)]
     byzantine: Vec<(u16, String)>,
+    /// Install this WebAssembly module as the program of a prefix, which all parties may call; may
+    /// be repeated
+    #[arg(long, value_name = "PREFIX=FILE", value_parser = parse_program)]
+    program: Vec<(String, PathBuf)>,
     /// Address of the gateway; anyone who reaches it can read and write all keys
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:0", value_parser = resolve)]
     gateway: SocketAddr,
@@ -85,9 +91,18 @@ fn parse_party_gateway(text: &str) -> Result<(String, SocketAddr), String> {
     Ok((party.to_owned(), resolve(address)?))
 }
 
+fn parse_program(text: &str) -> Result<(String, PathBuf), &'static str> {
+    let (prefix, file) =
+        text.split_once('=').ok_or("expected PREFIX=FILE, e.g. bank/=bank.wasm")?;
+    Ok((prefix.to_owned(), file.into()))
+}
+
 impl Dev {
     pub fn run(&self) -> Result<(), Failure> {
         require_replicas(&self.byzantine, self.replicas)?;
+        for (_, file) in &self.program {
+            ModuleFile::load(file)?;
+        }
         let binary = super::own_binary()?;
         let directory = self.dir.as_deref();
         let narrator = Arc::new(|line: &str| note!("{line}"));
@@ -118,6 +133,9 @@ impl Dev {
             hosts: self.allow_host.clone(),
         };
         let servers = demo.start_empty(&self.byzantine, addresses).await?;
+        for (prefix, file) in &self.program {
+            demo.install_program(prefix, file).await?;
+        }
         let console = servers.console.url();
         let (site, token) = console.split_once("/#token=").expect("the URL has the token");
         let parties = demo.parties().map(|party| {

@@ -38,6 +38,7 @@ pub(super) fn admins_after(admins: &Admins, changes: &[Change]) -> (usize, u16) 
             | Change::Move(..)
             | Change::SetParameters { .. }
             | Change::Client(_)
+            | Change::AmendKeys(_)
             | Change::SetPolicy { .. } => {}
         }
     }
@@ -119,11 +120,9 @@ pub(super) async fn online(
     force: bool,
 ) -> Result<(), GovernanceError> {
     offline(proposal, force)?;
-    if proposal
-        .changes
-        .iter()
-        .all(|change| matches!(change, Change::Client(_) | Change::SetPolicy { .. }))
-    {
+    if proposal.changes.iter().all(|change| {
+        matches!(change, Change::Client(_) | Change::SetPolicy { .. } | Change::AmendKeys(_))
+    }) {
         return Ok(());
     }
     let survey = carrier.survey()?;

@@ -164,6 +164,7 @@ impl Powers {
             Change::SetParameters { to, .. } => self.parameters = *to,
             Change::Move(..)
             | Change::SetNeeded(_)
+            | Change::AmendKeys(_)
             | Change::Client(ClientChange::Rotate { .. }) => {}
         }
     }

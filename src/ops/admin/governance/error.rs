@@ -1,6 +1,6 @@
 //! Why a change was not proposed, approved or executed.
 
-use super::{AdminKeyError, ProposalReport, QueryError};
+use super::{AdminKeyError, CodeError, ProposalReport, QueryError};
 use quorate_client::{ConnectError, Error};
 use quorate_config::{ConfigError, InitError};
 use quorate_core::name::Name;
@@ -85,6 +85,8 @@ pub enum KeyLossError {
 pub enum RefusedError {
     #[error(transparent)]
     Cluster(CommandRefusal),
+    #[error(transparent)]
+    Code(#[from] CodeError),
     #[error("{}", .0.outcome())]
     NotExecuted(Box<ProposalReport>),
     #[error("{0} is no administrator's key: 'quorate admin list' shows the current administrators")]
@@ -182,6 +184,13 @@ pub enum ArgumentError {
          the rights in separate proposals, e.g. after 'quorate policy set --no-rights'"
     )]
     TooLarge,
+    #[error(
+        "the keys and values have more than {0} bytes, which is too much for a proposal: name fewer \
+         keys, or pass a shorter --value"
+    )]
+    AmendmentsTooLarge(usize),
+    #[error("{0} is no party: see 'quorate admin list'")]
+    UnknownParty(Name),
     #[error("the client already has these rights and limits")]
     SameRights,
     #[error(

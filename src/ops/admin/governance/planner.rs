@@ -59,6 +59,9 @@ impl Planner<'_> {
         if to == from {
             return Err(ArgumentError::SameParameters.into());
         }
+        if !to.exist_in(self.overview.configuration.parameters.protocol_version) {
+            return Err(CommandRefusal::LaterParameter.into());
+        }
         if let Some(committee) = self.overview.configuration.committee() {
             to.check_for(committee).map_err(ArgumentError::Parameters)?;
         }

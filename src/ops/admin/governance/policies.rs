@@ -2,16 +2,21 @@
 
 use super::planner::Planned;
 use super::rights::with_right;
-use super::{ArgumentError, Planner, RefusedError};
+use super::{ArgumentError, GovernanceError, Planner, RefusedError};
 use quorate_core::hex::hex;
 use quorate_core::name::Name;
-use quorate_core::wire::Blob;
+use quorate_core::types::Digest;
+use quorate_core::wire::{self, Blob, List};
 use quorate_message::{Change, ClientChange, CommandRefusal, describe};
-use quorate_state::policy::require_settable;
+use quorate_state::policy::{MAX_AMENDMENTS, require_settable};
 use quorate_state::{
-    ClientRecord, ClientRefusal, KeyRange, Policy, PolicyRefusal, Protection, Right,
+    Amendment, ClientRecord, ClientRefusal, KeyRange, Policy, PolicyRefusal, Protection, Right,
 };
 use serde::Serialize;
+use std::collections::BTreeSet;
+
+/// Leaves room in a command for the administrators and their votes.
+const MAX_AMENDMENTS_BYTES: usize = 32 << 10;
 
 /// A policy, for the command line, the console and the gateway.
 #[derive(Clone, Serialize)]
@@ -23,6 +28,8 @@ pub struct ListedPolicy {
     /// Only a consent policy has these.
     needed: Option<u16>,
     parties: Vec<Name>,
+    /// Only a program has this: the SHA-256 of its module.
+    code: Option<Digest>,
     since_change: u64,
     /// The prefix and the policy, safe to print.
     #[serde(skip)]
@@ -35,6 +42,7 @@ impl ListedPolicy {
             Policy::WriteOnce => ("write-once", None),
             Policy::Owned => ("owned", None),
             Policy::Consent { needed, .. } => ("consent", Some(*needed)),
+            Policy::Program { .. } => ("program", None),
         };
         ListedPolicy {
             prefix: str::from_utf8(prefix).ok().map(str::to_owned),
@@ -42,6 +50,7 @@ impl ListedPolicy {
             policy: kind,
             needed,
             parties: policy.parties().to_vec(),
+            code: policy.code(),
             since_change: *since,
             text: [describe::quote(prefix), describe::policy(policy)],
         }
@@ -55,7 +64,36 @@ pub fn own_client<'a>(party: &Name, clients: &'a [ClientRecord]) -> Option<&'a C
     })
 }
 
+/// Refuses keys that the cluster would not amend, before a proposal gathers approvals in vain.
+pub fn require_amendable(current: &[Protection], keys: &[Blob]) -> Result<(), GovernanceError> {
+    if keys.len() > MAX_AMENDMENTS || BTreeSet::from_iter(keys).len() < keys.len() {
+        return Err(CommandRefusal::from(PolicyRefusal::Amendments).into());
+    }
+    let is_amendable = |key: &Blob| {
+        let protection = current.iter().find(|protection| key.starts_with(&protection.prefix));
+        protection.is_some_and(|protection| protection.policy.allows_amendments())
+    };
+    match keys.iter().find(|key| !is_amendable(key)) {
+        Some(key) => Err(CommandRefusal::from(PolicyRefusal::NotAmendable(key.clone())).into()),
+        None => Ok(()),
+    }
+}
+
 impl Planner<'_> {
+    /// Deletes or reassigns protected keys.
+    pub fn amend_keys(&self, amendments: List<Amendment>) -> Planned {
+        if wire::size(&amendments) > MAX_AMENDMENTS_BYTES {
+            return Err(ArgumentError::AmendmentsTooLarge(MAX_AMENDMENTS_BYTES).into());
+        }
+        let change = Change::AmendKeys(amendments);
+        let parties = &self.overview.admins.names;
+        if let Some(unknown) = change.new_holders().into_iter().find(|name| !parties.contains(name))
+        {
+            return Err(ArgumentError::UnknownParty(unknown.clone()).into());
+        }
+        Ok(vec![change])
+    }
+
     /// Sets a policy, and lets the own client of each of these parties read and write its keys.
     ///
     /// Both take effect together. With the rights first, a party could put a key alone before the

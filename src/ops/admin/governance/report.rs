@@ -3,7 +3,7 @@
 
 use super::checks::admins_after;
 use super::rights::{self, RightsChange};
-use super::{Consequences, Powers, RefusedError, warnings};
+use super::{Consequences, Powers, RefusedError, programs, warnings};
 use quorate_config::ClusterFile;
 use quorate_core::name::Name;
 use quorate_core::types::Timestamp;
@@ -123,6 +123,9 @@ impl ProposalReport {
                 text +=
                     &format!("    the approvals must include the {}\n", describe::policy(policy));
             }
+            for party in change.new_holders() {
+                text += &format!("    the approvals must include that of {party}\n");
+            }
             if let Change::SetAdmin(request) = change
                 && admins.names.contains(&request.name)
             {
@@ -185,7 +188,12 @@ impl ProposalReport {
     pub fn approve_command(&self) -> String {
         let id = &self.proposal.id;
         let digest = self.proposal.digest();
-        format!("quorate proposal approve {id} --digest {digest} --admin-key FILE")
+        let code = self.code_options();
+        format!("quorate proposal approve {id} --digest {digest}{code} --admin-key FILE")
+    }
+
+    fn code_options(&self) -> String {
+        " --code MODULE".repeat(programs::installed_by(&self.proposal).len())
     }
 
     /// What has become of the proposal, and what to do next.
@@ -194,8 +202,9 @@ impl ProposalReport {
         let digest = self.proposal.digest();
         match &self.status {
             None => format!(
-                "Next: sign the file with 'quorate proposal approve FILE --digest {digest} --admin-key KEY', \
-                 or send its votes with 'quorate proposal submit FILE'."
+                "Next: sign the file with 'quorate proposal approve FILE --digest {digest}{code} --admin-key KEY', \
+                 or send its votes with 'quorate proposal submit FILE'.",
+                code = self.code_options()
             ),
             Some(ProposalStatus::Open) => {
                 format!("Open. To approve it: {}", self.approve_command())
@@ -363,6 +372,7 @@ fn next_step(change: &Change, applied: &Applied, binary: &str) -> Option<String>
         | Change::RemoveAdmin(_)
         | Change::SetNeeded(_)
         | Change::Client(_)
+        | Change::AmendKeys(_)
         | Change::SetPolicy { .. } => {
             return None;
         }

@@ -1,11 +1,13 @@
 //! An administrator reads an existing proposal, and votes on it.
 
 use super::{
-    AdminKey, Carrier, GovernanceError, Powers, ProposalReport, RefusedError, checks, queries,
+    AdminKey, Carrier, GovernanceError, ModuleFile, Powers, ProposalReport, RefusedError, checks,
+    programs, queries,
 };
 use quorate_config::ClusterFile;
 use quorate_core::crypto::ClusterId;
-use quorate_message::{AdminVerdict, ProposalId, ProposalStatus, SignedProposal};
+use quorate_message::{AdminVerdict, CommandRefusal, ProposalId, ProposalStatus, SignedProposal};
+use quorate_state::PolicyRefusal;
 
 /// A proposal from the cluster or from a file, with all warnings for its reader.
 pub struct Review {
@@ -48,7 +50,13 @@ impl Review {
     }
 
     /// Refuses a proposal that this key should not approve, and adds the warnings for its owner.
-    pub fn for_approval(mut self, key: &AdminKey, force: bool) -> Result<Review, GovernanceError> {
+    /// `modules` are those that the approver has built.
+    pub fn for_approval(
+        mut self,
+        key: &AdminKey,
+        modules: &[ModuleFile],
+        force: bool,
+    ) -> Result<Review, GovernanceError> {
         let proposal = &self.signed.proposal;
         let voter = key.name_in(&proposal.admins)?;
         let id = &proposal.id;
@@ -69,7 +77,14 @@ impl Review {
             ));
         }
         checks::offline(proposal, force)?;
+        programs::require_same(proposal, modules)?;
         Ok(self)
+    }
+
+    /// Whether the proposal has enough approvals, but the cluster no longer has its module.
+    pub fn lacks_module(&self) -> bool {
+        let refusal = CommandRefusal::Policy(PolicyRefusal::NoModule);
+        self.report.status == Some(ProposalStatus::Blocked(refusal))
     }
 
     /// Adds a vote without sending it.

@@ -44,6 +44,11 @@ pub(super) fn of(
             }
             warnings
         }
+        Change::AmendKeys(amendments) => vec![format!(
+            "this OVERRIDES the policy of protected keys (keys: {}): their holders lose them, and \
+             readers may rely on a write-once key never changing",
+            amendments.len()
+        )],
         _ => Vec::new(),
     };
     proposal.changes.iter().flat_map(of_change).collect()
@@ -51,22 +56,27 @@ pub(super) fn of(
 
 /// The part of new rights that gives a client power. A warning with every ordinary change would
 /// teach approvers to ignore warnings. So this leaves out the rights that it had before, and those
-/// that a party's own client gets together with a consent policy that names it. That policy has
-/// warnings of its own.
+/// that a party's own client gets together with a consent policy that names it, or with a program.
+/// The client cannot write those keys as it likes.
 fn new_power(client: &Name, from: &Rights, to: &Rights, proposal: &ChangeProposal) -> Rights {
     // Whether such a client can fill the store also depends on its quota, which may be all that
     // changes.
     if to.are_unlimited() {
         return to.clone();
     }
-    let needs_consent = |right: &Right| {
+    let restrains_client = |policy: &Policy| match policy {
+        Policy::Consent { parties, .. } => parties.contains(client),
+        Policy::Program { .. } => proposal.admins.names.contains(client),
+        Policy::WriteOnce | Policy::Owned => false,
+    };
+    let is_restrained = |right: &Right| {
         proposal.changes.iter().any(|change| {
-            matches!(change, Change::SetPolicy { prefix, to: Some(Policy::Consent { parties, .. }), .. }
-                if right.keys == KeyRange::prefix(prefix) && parties.contains(client))
+            matches!(change, Change::SetPolicy { prefix, to: Some(policy), .. }
+                if right.keys == KeyRange::prefix(prefix) && restrains_client(policy))
         })
     };
     let mut gained = to.clone();
-    gained.keys.0.retain(|right| !from.keys.contains(right) && !needs_consent(right));
+    gained.keys.0.retain(|right| !from.keys.contains(right) && !is_restrained(right));
     gained
 }
 
@@ -127,6 +137,11 @@ fn of_policy(prefix: &Blob, from: &Policy, to: Option<&Policy>) -> Option<String
              delete these keys alone, and the prefix cannot get a policy again while it has keys"
         ));
     };
+    if from.code().is_some() && to.code().is_some() {
+        return Some(format!(
+            "this REPLACES the program of {prefix}: the new code can change all its keys"
+        ));
+    }
     is_weaker(to, from).then(|| {
         format!(
             "this WEAKENS the policy of {prefix}: changes become possible without the {before}",
@@ -139,7 +154,7 @@ fn requirement(policy: &Policy) -> String {
     match policy {
         Policy::WriteOnce => "rule that keys are write-once".into(),
         Policy::Owned => "owner of a key".into(),
-        Policy::Consent { .. } => describe::policy(policy),
+        Policy::Consent { .. } | Policy::Program { .. } => describe::policy(policy),
     }
 }
 

@@ -84,7 +84,7 @@ pub fn describe_awaited(request: &ChangeRequest) -> String {
     let awaited = request.awaited();
     let needed = match &request.protection.policy {
         Policy::Consent { needed, .. } => usize::from(*needed),
-        Policy::WriteOnce | Policy::Owned => 0,
+        Policy::WriteOnce | Policy::Owned | Policy::Program { .. } => 0,
     };
     let missing = needed.saturating_sub(request.approvers().len());
     if (1..awaited.len()).contains(&missing) {

@@ -1,12 +1,19 @@
 //! The names of the clients that wrote keys.
 
 use quorate_client::{Error, KeyValueClient};
+use quorate_core::name::Name;
 use quorate_core::types::ClientId;
 use std::collections::BTreeMap;
 
-/// The names of clients. They never change, and revoked clients keep theirs.
+/// The names and parties of clients. They never change, and revoked clients keep theirs.
 #[derive(Clone, Default)]
-pub struct Writers(BTreeMap<ClientId, String>);
+pub struct Writers(BTreeMap<ClientId, Writer>);
+
+#[derive(Clone)]
+struct Writer {
+    name: String,
+    party: Option<Name>,
+}
 
 impl Writers {
     /// Asks the cluster for the names, unless those of these clients are known.
@@ -17,8 +24,11 @@ impl Writers {
     ) -> Result<(), Error> {
         if writers.into_iter().any(|writer| !self.0.contains_key(&writer)) {
             let clients = client.client().clients().await?.into_iter();
-            self.0 =
-                clients.map(|(id, record)| (id, record.name.escape_ascii().to_string())).collect();
+            let writers = clients.map(|(id, record)| {
+                let name = record.name.escape_ascii().to_string();
+                (id, Writer { name, party: record.owner.party().cloned() })
+            });
+            self.0 = writers.collect();
         }
         Ok(())
     }
@@ -26,7 +36,12 @@ impl Writers {
     /// The name of a client, or its number if it has none. No client means that a lease expired.
     pub fn name(&self, writer: Option<ClientId>) -> String {
         let Some(writer) = writer else { return "(expired)".to_owned() };
-        let name = self.0.get(&writer).filter(|name| !name.is_empty());
+        let name = self.0.get(&writer).map(|known| &known.name).filter(|name| !name.is_empty());
         name.cloned().unwrap_or_else(|| format!("#{}", writer.0))
+    }
+
+    /// The party of a client, if it has one.
+    pub fn party(&self, writer: ClientId) -> Option<&Name> {
+        self.0.get(&writer)?.party.as_ref()
     }
 }

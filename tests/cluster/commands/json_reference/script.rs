@@ -14,7 +14,8 @@
 //! | `opaque FIELD` | omits the fields of this object |
 //! | `## TITLE`, `> TEXT`, `// COMMENT` | a heading, a remark on the page, a comment |
 //!
-//! `$NAME` is the latest printed field of that name. `$address0` and `$port0` are free, up to 5.
+//! `$NAME` is the latest printed field of that name. `$address0` and `$port0` are free, up to 5. The
+//! file `counter.wasm` is a program.
 
 use super::shape::Shape;
 use crate::support::{Cluster, TEST_TIMEOUT, frequent_checkpoints, quorate, until_found};
@@ -117,6 +118,8 @@ impl Shell {
             variables.insert(format!("port{index}"), second.to_string());
         }
         let cluster = Cluster::create_files(frequent_checkpoints());
+        let program = cluster.layout.directory.join("counter.wasm");
+        std::fs::write(program, quorate_program::samples::counter(1)).expect("a writable disk");
         Shell { cluster, config: "config/client-0.toml".to_owned(), variables, running: Vec::new() }
     }
 

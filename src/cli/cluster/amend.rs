@@ -1,0 +1,85 @@
+//! `quorate policy delete-keys` and `reassign-keys`: overrides a policy for named keys.
+
+use super::policy::{parse_escaped, query_policies};
+use super::proposing::Proposing;
+use crate::Failure;
+use crate::globals::Globals;
+use crate::kv::args::read_value;
+use clap::Args;
+use quorate_admin::governance::policies::require_amendable;
+use quorate_client::{Blob, Item, KeyValueClient};
+use quorate_core::name::Name;
+use quorate_message::describe::quote;
+use quorate_state::{Amendment, Owner, Reassignment};
+use std::ffi::OsString;
+
+#[derive(Args)]
+pub struct DeleteKeys {
+    /// Up to 32 keys; \xNN is any byte
+    #[arg(value_name = "KEY", required = true, value_parser = parse_escaped)]
+    keys: Vec<Blob>,
+    #[command(flatten)]
+    proposing: Proposing,
+}
+
+#[derive(Args)]
+pub struct ReassignKeys {
+    #[command(flatten)]
+    target: DeleteKeys,
+    /// The party that gets the keys; it must be among the approvers
+    #[arg(long, value_name = "PARTY")]
+    to: Name,
+    /// The value that each key gets, or - to read it from standard input [default: its value now]
+    #[arg(long, allow_hyphen_values = true)]
+    value: Option<OsString>,
+}
+
+impl DeleteKeys {
+    pub fn run(self, globals: &Globals) -> Result<(), Failure> {
+        self.propose(globals, |_| None)
+    }
+
+    fn propose(
+        self,
+        globals: &Globals,
+        reassign: impl Fn(&Item) -> Option<Reassignment>,
+    ) -> Result<(), Failure> {
+        require_amendable(&query_policies(globals)?, &self.keys)?;
+        let held = globals.run(async |store| find_holders(store, &self.keys).await)?;
+        let amendments = held.into_iter().map(|(item, holder)| Amendment {
+            reassignment: reassign(&item),
+            key: item.key,
+            holder,
+        });
+        let amendments = amendments.collect();
+        self.proposing.run(globals, |planner| planner.amend_keys(amendments))
+    }
+}
+
+impl ReassignKeys {
+    pub fn run(self, globals: &Globals) -> Result<(), Failure> {
+        let value = self.value.as_deref().map(read_value).transpose()?.map(Blob::from);
+        self.target.propose(globals, |item| {
+            let value = value.clone().unwrap_or_else(|| item.value.clone());
+            Some(Reassignment { party: self.to.clone(), value })
+        })
+    }
+}
+
+async fn find_holders(
+    store: &KeyValueClient,
+    keys: &[Blob],
+) -> Result<Vec<(Item, Owner)>, Failure> {
+    let mut items = Vec::new();
+    for key in keys {
+        let missing = || Failure::refused(format!("the key {} does not exist", quote(key)));
+        items.push(store.get(key).await?.found.ok_or_else(missing)?);
+    }
+    // This comes second, so the list has all writers.
+    let clients = store.client().clients().await?;
+    let with_holder = |item: Item| {
+        let writer = clients.iter().find(|(id, _)| *id == item.writer);
+        (item, writer.map(|(_, record)| record.owner.clone()).unwrap_or_default())
+    };
+    Ok(items.into_iter().map(with_holder).collect())
+}
