@@ -273,7 +273,11 @@ fn accesses(operation: &KvOperation) -> Vec<(KeyRange, Access)> {
             vec![(KeyRange::all(), Access::Write), (KeyRange::all(), Access::Read)]
         }
         KvOperation::Usage => vec![(KeyRange::all(), Access::Read)],
+        KvOperation::Call { prefix, .. } => {
+            [Access::Write, Access::Read].map(|access| (KeyRange::prefix(prefix), access)).into()
+        }
         KvOperation::Revision
+        | KvOperation::Upload(_)
         | KvOperation::Size
         | KvOperation::Lease(_)
         | KvOperation::Consent(_) => Vec::new(),

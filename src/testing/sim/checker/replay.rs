@@ -401,6 +401,10 @@ impl Replay {
                 let store = &self.store;
                 let at = Occasion { client, key, seq, time: time.0, store };
                 let result = self.members.execute(&command, at);
+                if let Some(store) = self.members.take_amended_store() {
+                    self.events.count("keys amended");
+                    self.store = store;
+                }
                 self.count_command(&result);
                 self.inform_store();
                 wire::encode(&result).into()
@@ -424,6 +428,9 @@ impl Replay {
     }
 
     fn inform_store(&mut self) {
+        if self.members.policies().iter().any(|new| self.store.is_upgrade(new)) {
+            self.events.count("program upgraded");
+        }
         self.store.follow(self.members.policies(), self.members.clients().records(), self.executed);
     }
 
@@ -455,6 +462,10 @@ impl Replay {
             KvResult::Done { outcome: KvOutcome::Request(request, _), .. } => {
                 self.events.count(&format!("change request {}", request.status.name()));
             }
+            KvResult::Done { outcome: KvOutcome::Called { .. }, .. } => {
+                self.events.count("call accepted");
+            }
+            KvResult::Refused(KvRefusal::Program(_)) => self.events.count("call refused"),
             KvResult::Refused(KvRefusal::Policy(_)) => self.events.count("refused by a policy"),
             KvResult::Done { .. } | KvResult::Refused(_) => {}
         }

@@ -6,11 +6,12 @@ use quorate_core::crypto::PublicKey;
 use quorate_core::name::Name;
 use quorate_core::types::{ClientId, ReplicaId, Seq};
 use quorate_core::wire::Blob;
+use quorate_kv::model::Store;
 use quorate_message::{
     AdminRequest, Admins, Applied, Change, ChangeProposal, ClientChange, ClientRequest,
     CommandRefusal, Configuration, Learner, PartyRequest, ReplicaRef,
 };
-use quorate_state::{ClientRefusal, Owner, Policy, PolicyRefusal, Protection};
+use quorate_state::{Amendment, ClientRefusal, Owner, Policy, PolicyRefusal, Protection};
 use std::collections::BTreeSet;
 
 type Outcome = Result<(), CommandRefusal>;
@@ -32,6 +33,8 @@ struct Attempt<'a> {
     admins: Admins,
     ever_admins: BTreeSet<Name>,
     policies: Vec<Protection>,
+    /// The store, if keys were amended.
+    amended: Option<Store>,
     /// The clients that got keys.
     keyed: Vec<ClientId>,
 }
@@ -54,11 +57,20 @@ impl Members {
             admins: self.governance.admins.clone(),
             ever_admins: self.governance.ever_admins.clone(),
             policies: self.governance.policies.clone(),
+            amended: None,
             keyed: Vec::new(),
         };
         changes.iter().try_for_each(|change| attempt.change(change))?;
         let Attempt {
-            number, mut draft, mut clients, admins, ever_admins, policies, keyed, ..
+            number,
+            mut draft,
+            mut clients,
+            admins,
+            ever_admins,
+            policies,
+            amended,
+            keyed,
+            ..
         } = attempt;
 
         refuse_if(admins != self.governance.admins && !are_valid(&admins), CommandRefusal::Admins)?;
@@ -80,6 +92,7 @@ impl Members {
         self.governance.admins = admins;
         self.governance.ever_admins = ever_admins;
         self.governance.policies = policies;
+        self.governance.amended = amended;
         self.governance.executed = number;
         Ok(Applied { number, seq: Seq(at.seq), clients: keyed.into(), also_revoked })
     }
@@ -111,6 +124,8 @@ impl Attempt<'_> {
             Change::Remove(replica) => self.draft.remove(replica.id, self.present),
             Change::Move(replica, address) => self.draft.move_member(replica.id, address),
             Change::SetParameters { to, .. } => {
+                // No simulated version adds a parameter.
+                refuse_if(to.added.iter().any(|value| *value > 0), CommandRefusal::LaterParameter)?;
                 self.draft.parameters = *to;
                 Ok(())
             }
@@ -135,6 +150,7 @@ impl Attempt<'_> {
                 Ok(())
             }
             Change::Client(change) => self.change_client(change),
+            Change::AmendKeys(amendments) => self.amend(amendments),
             Change::SetPolicy { prefix, to: Some(policy), .. } => self.set_policy(prefix, policy),
             Change::SetPolicy { prefix, to: None, .. } => {
                 self.policies.retain(|current| current.prefix != *prefix);
@@ -219,6 +235,43 @@ impl Attempt<'_> {
         Ok(())
     }
 
+    fn amend(&mut self, amendments: &[Amendment]) -> Outcome {
+        let keys = BTreeSet::from_iter(amendments.iter().map(|amendment| &amendment.key));
+        let are_distinct = keys.len() == amendments.len();
+        refuse_if(!are_distinct || keys.is_empty() || keys.len() > 32, PolicyRefusal::Amendments)?;
+
+        let mut with_clients = Vec::new();
+        for amendment in amendments {
+            let party = amendment.reassignment.as_ref().map(|reassignment| &reassignment.party);
+            with_clients
+                .push((amendment, party.map(|party| self.first_client(party)).transpose()?));
+        }
+
+        for Amendment { key, holder, .. } in amendments {
+            let is_amendable = self.policies.iter().any(|Protection { prefix, policy, .. }| {
+                key.starts_with(prefix) && matches!(policy, Policy::Owned | Policy::WriteOnce)
+            });
+            refuse_if(!is_amendable, PolicyRefusal::NotAmendable(key.clone()))?;
+            if let Some(client) = self.at.store.holder_of(key) {
+                let current = self.clients.records()[client.0 as usize].owner.clone();
+                let is_other = current != *holder;
+                refuse_if(
+                    is_other,
+                    PolicyRefusal::OtherHolder { key: key.clone(), holder: current },
+                )?;
+            }
+        }
+        self.amended.insert(self.at.store.clone()).amend(&with_clients, self.at.seq);
+        Ok(())
+    }
+
+    fn first_client(&self, party: &Name) -> Result<ClientId, PolicyRefusal> {
+        let mut records = (0..).map(ClientId).zip(self.clients.records());
+        let first =
+            records.find(|(_, record)| !record.is_revoked && record.owner.party() == Some(party));
+        first.map(|(client, _)| client).ok_or_else(|| PolicyRefusal::NoClient(party.clone()))
+    }
+
     fn set_policy(&mut self, prefix: &Blob, policy: &Policy) -> Outcome {
         let are_parties = policy.parties().iter().all(|party| self.admins.names.contains(party));
         refuse_if(!are_parties, PolicyRefusal::Parties)?;
@@ -229,6 +282,7 @@ impl Attempt<'_> {
             let can_be_met = (1..=parties.len()).contains(&usize::from(*needed));
             refuse_if(!is_ascending || !can_be_met, PolicyRefusal::Parties)?;
         }
+        let is_installed = self.policies.iter().any(|current| current.policy == *policy);
         let index = self.policies.iter().position(|current| current.prefix == *prefix);
         let replaced = index.map(|index| self.policies.remove(index).policy);
         let overlaps = |other: &&Protection| {
@@ -237,9 +291,16 @@ impl Attempt<'_> {
         if let Some(other) = self.policies.iter().find(overlaps) {
             return Err(PolicyRefusal::Overlap(other.prefix.clone()).into());
         }
-        let stays_consent =
-            matches!((replaced, policy), (Some(Policy::Consent { .. }), Policy::Consent { .. }));
-        refuse_if(self.at.store.has_keys_under(prefix) && !stays_consent, PolicyRefusal::NotEmpty)?;
+        let keeps_kind = matches!(
+            (replaced, policy),
+            (Some(Policy::Consent { .. }), Policy::Consent { .. })
+                | (Some(Policy::Program { .. }), Policy::Program { .. })
+        );
+        let store = self.amended.as_ref().unwrap_or(self.at.store);
+        refuse_if(store.has_keys_under(prefix) && !keeps_kind, PolicyRefusal::NotEmpty)?;
+        if let (Policy::Program { code }, false) = (policy, is_installed) {
+            store.require_module(*code)?;
+        }
         let since = self.number;
         self.policies.push(Protection { prefix: prefix.clone(), policy: policy.clone(), since });
         self.policies.sort_by(|one, other| one.prefix.cmp(&other.prefix));

@@ -75,6 +75,10 @@ fn are_enough(proposal: &ChangeProposal, approvers: &[Name]) -> bool {
         Change::SetPolicy { from: Some(Policy::Consent { needed, parties }), .. } => {
             approvers.iter().filter(|name| parties.contains(name)).count() < usize::from(*needed)
         }
+        Change::AmendKeys(amendments) => {
+            let mut reassignments = amendments.iter().flat_map(|amendment| &amendment.reassignment);
+            reassignments.any(|reassignment| !approvers.contains(&reassignment.party))
+        }
         _ => false,
     };
     approvers.len() >= needed(proposal) && !proposal.changes.iter().any(lacks_consent)
@@ -93,6 +97,8 @@ pub(super) struct Governance {
     pub(super) policies: Vec<Protection>,
     /// The number of executed changes.
     pub(super) executed: u64,
+    /// The store after the latest command, if that has amended keys.
+    pub(super) amended: Option<Store>,
     /// The proposals of each administrator, by their serial numbers.
     opened: BTreeMap<Name, BTreeMap<u64, Opened>>,
     /// The time that the changes of each administrator have used up (GV-6).
@@ -106,6 +112,7 @@ impl Governance {
             ever_admins: admins.names.iter().cloned().collect(),
             policies: Vec::new(),
             executed: 0,
+            amended: None,
             opened: BTreeMap::new(),
             paid: BTreeMap::new(),
         }
@@ -137,6 +144,11 @@ impl Governance {
 impl Members {
     pub fn basis(&self) -> Basis {
         self.history.latest()
+    }
+
+    /// The store after the latest command, if that has changed it.
+    pub fn take_amended_store(&mut self) -> Option<Store> {
+        self.governance.amended.take()
     }
 
     pub fn policies(&self) -> &[Protection] {
@@ -268,6 +280,7 @@ impl Members {
         for change in changes {
             let value = match change {
                 Change::SetParameters { .. } => Some(("parameters", Default::default())),
+                Change::AmendKeys(_) => Some(("keys", Default::default())),
                 Change::SetPolicy { prefix, .. } => Some(("policy", prefix.clone())),
                 Change::Client(ClientChange::SetRights { name, .. }) => {
                     Some(("rights", name.to_blob()))

@@ -92,7 +92,18 @@ fn conflict(done: &Change, waiting: &[Change]) -> Option<Subject> {
         Change::SetPolicy { prefix, from, to } => {
             conflict_of_policy(prefix, from.is_some(), to.as_ref(), waiting)
         }
+        Change::AmendKeys(_) => {
+            let is_waiting =
+                |key: &&Blob| waiting.iter().flat_map(keys_in).any(|other| other == *key);
+            keys_in(done).into_iter().find(is_waiting).cloned().map(Subject::Key)
+        }
     }
+}
+
+/// The keys that a change deletes or reassigns.
+fn keys_in(change: &Change) -> Vec<&Blob> {
+    let Change::AmendKeys(amendments) = change else { return Vec::new() };
+    amendments.iter().map(|amendment| &amendment.key).collect()
 }
 
 fn conflict_of_client(done: &Change, name: &Name, waiting: &[Change]) -> Option<Subject> {
@@ -121,7 +132,7 @@ fn conflict_of_policy(
         Change::SetPolicy { prefix: other, .. } => {
             prefix.starts_with(other) || other.starts_with(prefix)
         }
-        _ => false,
+        _ => keys_in(change).iter().any(|key| key.starts_with(prefix)),
     };
     if waiting.iter().any(overlaps) {
         return Some(Subject::Policy(prefix.clone()));

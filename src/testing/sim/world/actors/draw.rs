@@ -2,19 +2,22 @@
 //!
 //! So many commands are wrong in exactly one respect, and only one check stands in their way.
 
-use super::Keyring;
+use super::{Keyring, SHARED_KEYS};
 use crate::checker::WEAK_KEY;
 use crate::plan::Theme;
 use quorate_core::crypto::{ClusterId, PublicKey, Signer};
 use quorate_core::name::Name;
 use quorate_core::random::Random;
-use quorate_core::types::{ClientId, ReplicaId, Span, Timestamp};
+use quorate_core::types::{ClientId, Digest, ReplicaId, Span, Timestamp};
 use quorate_core::wire::Blob;
+use quorate_kv::random_operations::{draw_key, draw_module};
 use quorate_message::{
     AdminRequest, AdminVerdict, Change, ChangeProposal, ClientChange, ClientRequest, Command,
     Overview, Parameters, PartyKeys, PartyRequest, ProposalId, ReplicaRef, SignedProposal,
 };
-use quorate_state::{ClientRecord, KeyRange, Owner, Policy, Protection, Right, Rights};
+use quorate_state::{
+    Amendment, ClientRecord, KeyRange, Owner, Policy, Protection, Reassignment, Right, Rights,
+};
 use std::collections::BTreeSet;
 
 /// Prefixes for rights and policies. Some overlap, and correct clients work on `key` and `t/`.
@@ -147,6 +150,10 @@ impl Draw<'_> {
             Theme::SharedRecords => 21,
             Theme::Governance => 40,
         };
+        let is_amendable = self.policies.iter().any(|set| set.policy.allows_amendments());
+        if self.random.in_thousand(if is_amendable { 400 } else { 10 }) {
+            return self.amend_keys();
+        }
         match self.random.below(kinds) {
             0..=6 => self.set_policy(),
             7..=19 => Change::Client(self.change_client(proposer)),
@@ -259,14 +266,37 @@ impl Draw<'_> {
         } else {
             current.map(|current| current.policy.clone())
         };
-        Change::SetPolicy { prefix, from, to: self.policy() }
+        let is_upgrade =
+            matches!(from, Some(Policy::Program { .. })) && self.random.in_thousand(700);
+        let to = if is_upgrade { Some(self.program()) } else { self.policy() };
+        Change::SetPolicy { prefix, from, to }
+    }
+
+    fn program(&mut self) -> Policy {
+        Policy::Program { code: Digest::of(&draw_module(self.random)) }
+    }
+
+    /// It guesses the holders, so many of these proposals are blocked.
+    fn amend_keys(&mut self) -> Change {
+        let count = if self.is_wrong() { 0 } else { pick(self.random, &[1, 1, 2]) };
+        let parties = self.overview.admins.names.to_vec();
+        let amendment = |_| {
+            let reassignment = self.random.in_thousand(500).then(|| Reassignment {
+                party: self.mostly(parties.clone()),
+                value: "amended".into(),
+            });
+            let holder = pick(self.random, self.clients).owner;
+            Amendment { key: draw_key(self.random, SHARED_KEYS), holder, reassignment }
+        };
+        Change::AmendKeys((0..count).map(amendment).collect())
     }
 
     fn policy(&mut self) -> Option<Policy> {
-        match self.random.below(10) {
+        match self.random.below(16) {
             0 => return None,
             1 => return Some(Policy::WriteOnce),
-            2 => return Some(Policy::Owned),
+            2..=3 => return Some(Policy::Owned),
+            4..=8 => return Some(self.program()),
             _ => {}
         }
         let mut parties = self.overview.admins.names.to_vec();
@@ -347,8 +377,12 @@ impl Draw<'_> {
         let more = Parameters { client_sessions: current.client_sessions + 1, ..current };
         let fewer = Parameters { client_sessions: current.client_sessions - 1, ..current };
         let invalid = Parameters { window: current.checkpoint_interval, ..current };
+        let later = Parameters { added: [1; _], ..current };
         let from = if self.is_wrong() { more } else { current };
-        Change::SetParameters { from, to: pick(self.random, &[current, more, fewer, invalid]) }
+        Change::SetParameters {
+            from,
+            to: pick(self.random, &[current, more, fewer, invalid, later]),
+        }
     }
 }
 

@@ -20,11 +20,12 @@ use quorate_core::types::{
     ClientId, ClientProcess, Digest, Instant, ProcessId, RequestNumber, SessionId, Span,
 };
 use quorate_core::wire::Blob;
-use quorate_kv::random_operations::draw_shared;
+use quorate_kv::random_operations::{draw_call, draw_module, draw_shared};
 use quorate_kv::{ConsentOperation, KvOperation};
 use quorate_message::{
     Admins, ChangeProposal, ClientMessage, ClientProfile, Genesis, Request, Signed,
 };
+use quorate_state::Protection;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
@@ -150,6 +151,11 @@ impl World {
     fn act(&mut self) {
         let (client, signer) = self.draw_actor();
         let operations = self.draw_actions(client);
+        // All simulated replicas share one cache. The first to execute the next call then compiles
+        // its program as after a restart, and the others do not (PG-4).
+        if self.actors.random.in_thousand(100) {
+            quorate_kv::forget_compiled_programs();
+        }
         let used = self.actors.numbers.entry(client).or_default();
         let acknowledged = *used;
         *used += operations.len() as u64;
@@ -222,10 +228,21 @@ impl World {
         };
         let revision = self.checker.revision();
         let request = self.checker.last_request();
-        let mut operations: Vec<Blob> = (0..random.between(0, max_operations))
-            .map(|_| draw_shared(random, SHARED_KEYS, revision, request).to_bytes().into())
-            .collect();
-        if operations.is_empty() || random.in_thousand(with_command) {
+        let mut operations = Vec::new();
+        for _ in 0..random.between(0, max_operations) {
+            let is_call = |set: &&Protection| set.policy.code().is_some();
+            let operation = match random.pick(policies).filter(is_call) {
+                Some(program) if random.in_thousand(700) => draw_call(random, &program.prefix),
+                _ if random.in_thousand(20) => draw_call(random, SHARED_KEYS.as_bytes()),
+                _ => draw_shared(random, SHARED_KEYS, revision, request),
+            };
+            operations.push(Blob::from(operation.to_bytes()));
+        }
+        let has_only_command = operations.is_empty();
+        if random.in_thousand(400) {
+            operations.insert(0, KvOperation::Upload(draw_module(random)).to_bytes().into());
+        }
+        if has_only_command || random.in_thousand(with_command) {
             let place = random.below(operations.len() as u64 + 1) as usize;
             let mut draw = Draw {
                 random,
