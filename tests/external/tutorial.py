@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
-"""Runs the commands of the README, the tutorial and the release guide, each page in one shell, and checks their output.
+"""Runs the commands of the README and of the guides, each page in one shell, and checks their output.
 
-Usage: tests/external/tutorial.py [BINARY]      the two guides, in temporary directories; target/debug/quorate by default
+Usage: tests/external/tutorial.py [BINARY]      the guides, in temporary directories; target/debug/quorate by default
        tests/external/tutorial.py --readme      the README, in this checkout; its commands build what they need
 
 The pages have these kinds of fenced blocks:
@@ -14,7 +14,7 @@ The pages have these kinds of fenced blocks:
   rust file NAME   a quotation from that file
   text             lines that the previous block must print in this order, among others; `...` matches any text
 
-Only the ports are changed, to free ones. The guides need etcdctl.
+Only the ports are changed, to free ones. The guides need etcdctl, jq, and Rust's target wasm32-unknown-unknown.
 """
 
 import contextlib
@@ -34,7 +34,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-GUIDES = ["docs/tutorial.md", "docs/release-guide.md"]
+GUIDES = ["docs/tutorial.md", "docs/release-guide.md", "docs/registry-guide.md", "docs/choosing.md"]
 BLOCK = re.compile(r"^```([^\n]*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 PORT = re.compile(r"(?:(?<=127\.0\.0\.1:)|(?<=--admin-port ))\d+")
 # A slow machine may change the primary at any time.
@@ -179,7 +179,8 @@ def run_guide(name, binary, resources):
     directory = Path(resources.enter_context(tempfile.TemporaryDirectory()))
     (directory / "home").mkdir()
     (directory / "quorate").symlink_to(binary)
-    shell = Shell(directory, directory / "home", {"PATH": f"{directory}:{ROOT}/scripts:{os.environ['PATH']}"})
+    variables = {"PATH": f"{directory}:{ROOT}/scripts:{os.environ['PATH']}", "GUEST": f"{ROOT}/src/guest/rust"}
+    shell = Shell(directory, directory / "home", variables)
     resources.callback(shell.kill)
     for step in steps:
         check(shell, step)
