@@ -44,7 +44,7 @@ impl Command {
   quorate receipt verify fee.receipt --config client.toml \\
       --expect-key contracts/fee --expect-value 120 --expect-consent acme,bolt
   quorate receipt verify transfer.receipt --config client.toml \\
-      --expect-call bank/ --expect-code $SHA256 --expect-party bolt --expect-input 'transfer cora 70'
+      --expect-call bank/ --expect-code $CODE --expect-party bolt --expect-input 'transfer cora 70'
   quorate get invoice/7 --read proved --receipt invoice-7.proof
   quorate receipt verify invoice-7.proof --config client.toml -o json
 

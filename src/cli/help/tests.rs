@@ -92,7 +92,8 @@ fn each_command_has_valid_examples() {
             problems.push(format!("{} has no example", full_name(command)));
         }
         // A whole cluster id would make the examples hard to read.
-        let help = help.replace("$ID", &"0".repeat(64));
+        let digest = "0".repeat(64);
+        let help = help.replace("$ID", &digest).replace("$CODE", &digest);
         for line in help.replace("\\\n", "").lines().filter(|line| line.starts_with("  quorate ")) {
             let words = shlex::split(line)
                 .expect("a line for a shell")

@@ -42,10 +42,10 @@ Exits with 1 if the module is invalid.")]
     ///
     /// The call has the same result and the same work as in a cluster.
     #[command(after_help = r#"Examples:
-  quorate program run bank.wasm 'issue bolt 100' --data bank.json
-  quorate program run bank.wasm 'transfer cora 70' --party bolt --data bank.json
+  quorate program run bank.wasm 'issue bolt 100' --state bank.json
+  quorate program run bank.wasm 'transfer cora 70' --caller bolt --state bank.json
 
-The data is a JSON object of keys without their prefix, and their values: {"balance/bolt": "100"}.
+The state is a JSON object of keys without their prefix, and their values: {"balance/bolt": "100"}.
 In both, \xNN is any byte.
 
 Exits with 1 if the program refuses the call, or fails."#)]
@@ -61,10 +61,10 @@ pub struct Run {
     input: OsString,
     /// The party that calls
     #[arg(long, value_name = "NAME", default_value = "acme")]
-    party: Name,
+    caller: Name,
     /// Read the keys from this file, and save the changes in it; it need not exist
     #[arg(long, value_name = "FILE")]
-    data: Option<PathBuf>,
+    state: Option<PathBuf>,
     /// The agreed time, e.g. 2027-01-31T12:00:00Z [default: now]
     #[arg(long)]
     time: Option<Timestamp>,
@@ -78,7 +78,7 @@ struct ModuleReport {
     instance_work_ns: u64,
 }
 
-/// All bytes are escaped as in the data file.
+/// All bytes are escaped as in the state file.
 #[derive(Serialize)]
 struct RunReport {
     is_accepted: bool,
@@ -112,9 +112,9 @@ impl Run {
     fn run(&self, globals: &Globals) -> Result<(), Failure> {
         let ModuleFile { code, program, .. } = ModuleFile::load(&self.module)?;
         let input = read_value(&self.input)?;
-        let keys = self.data.as_deref().map(load_keys).transpose()?.unwrap_or_default();
+        let keys = self.state.as_deref().map(load_keys).transpose()?.unwrap_or_default();
         let mut host = LocalHost { keys, ..LocalHost::default() };
-        let call = Call { input: &input, caller: &self.party, time: self.time.unwrap_or_else(now) };
+        let call = Call { input: &input, caller: &self.caller, time: self.time.unwrap_or_else(now) };
         let (result, changes) = match program.call(call, &mut host) {
             CallEnding::Accepted { output, changes } => (Ok(output), changes),
             CallEnding::Refused { reason } => {
@@ -125,7 +125,7 @@ impl Run {
             }
         };
 
-        if let Some(path) = self.data.as_deref().filter(|_| !changes.is_empty()) {
+        if let Some(path) = self.state.as_deref().filter(|_| !changes.is_empty()) {
             host.apply(&changes);
             save_keys(path, &host.keys)?;
         }
@@ -159,7 +159,7 @@ fn load_keys(path: &Path) -> Result<BTreeMap<Vec<u8>, Vec<u8>>, Failure> {
     }
     let invalid = |problem: &str| {
         Failure::local(format!(
-            "{} is no data file ({}): see 'quorate program run --help'",
+            "{} is no state file ({}): see 'quorate program run --help'",
             files::printable(path),
             escape_controls(problem)
         ))

@@ -131,15 +131,15 @@ fn program_runs_without_a_cluster() {
     let run = |code, line: &str| expect_exit(&cluster.layout, code, &format!("program {line}"));
     let code = save(&cluster, "counter.wasm", &counter(1));
     assert_has(&run(0, "check counter.wasm"), &["valid", &code]);
-    run(0, "run counter.wasm pa --data data.json");
-    assert_has(&run(1, "run counter.wasm ra --data data.json"), &["refuses"]);
-    let shown = run(0, "run counter.wasm da --data data.json --party bolt");
+    run(0, "run counter.wasm pa --state data.json");
+    assert_has(&run(1, "run counter.wasm ra --state data.json"), &["refuses"]);
+    let shown = run(0, "run counter.wasm da --state data.json --caller bolt");
     assert_has(&shown, &["delete  a\n", "put     calls = \\x02\n", "output  calls\n"]);
 
     let log = "(call $log (i32.const 0) (i32.const 3))";
     save(&cluster, "log.wasm", &samples::module(r#"(data (i32.const 0) "hi\1b")"#, log));
     assert_has(&run(0, "run log.wasm -"), &["log     hi\\x1b\n"]);
-    assert_has(&run(7, "run counter.wasm pa --data log.wasm"), &["is no data file"]);
+    assert_has(&run(7, "run counter.wasm pa --state log.wasm"), &["is no state file"]);
 }
 
 #[test]

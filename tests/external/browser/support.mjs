@@ -86,9 +86,11 @@ export async function checkLayout(page, name) {
   assert.ok(narrowOverflow <= 0, `${name} is ${narrowOverflow} px wider than ${NARROW.width} px`);
 }
 
-/** Runs a command in the directory of a demo, by default as its first client. */
-export const runQuorate = (cwd, line, config = 'config/client-acme.toml') =>
-  promisify(execFile)(resolvePath(QUORATE), [...line.split(' '), '--config', config, '--timeout', `${TIMEOUT_MS}ms`], { cwd });
+/** Runs a command in the directory of a demo, by default as its first client. An array may have arguments with spaces. */
+export function runQuorate(cwd, command, config = 'config/client-acme.toml') {
+  const words = Array.isArray(command) ? command : command.split(' ');
+  return promisify(execFile)(resolvePath(QUORATE), [...words, '--config', config, '--timeout', `${TIMEOUT_MS}ms`], { cwd });
+}
 
 /** Starts `quorate demo`. `ready` resolves to the addresses that it prints. */
 export function startDemo(directory) {

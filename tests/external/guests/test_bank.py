@@ -92,7 +92,7 @@ def test_money_is_conserved_beside_a_liar_and_a_killed_replica(first, second, tm
 @pytest.mark.parametrize("bank", BANKS.values(), ids=BANKS.keys())
 def test_bank_refuses_what_would_create_money(bank, tmp_path):
     def call(text, code=0):
-        return run("program", "run", bank, text, "--data", tmp_path / "data.json", code=code)
+        return run("program", "run", bank, text, "--state", tmp_path / "data.json", code=code)
 
     call("issue acme 5")
     assert "log     acme has 5\n" in call("transfer acme 5")
@@ -107,4 +107,4 @@ def test_panic_tells_its_place(bank, tmp_path):
     data = tmp_path / "data.json"
     # Rust cannot parse the first, and the sum of the others overflows in both languages.
     data.write_text(json.dumps({"balance/a": "x", "balance/b": str(LARGEST), "balance/c": "1"}))
-    assert "examples/bank." in run("program", "run", bank, "total", "--data", data, code=1)
+    assert "examples/bank." in run("program", "run", bank, "total", "--state", data, code=1)
