@@ -12,7 +12,7 @@
 
 use crate::evaluate::{Changes, Evaluation};
 use crate::policy::Authority;
-use crate::{Action, KvOutcome, KvRefusal, StoreSummary, history};
+use crate::{Action, KvOutcome, KvRefusal, LimitError, StoreSummary, history};
 use bincode::{Decode, Encode};
 use quorate_core::sync::Mutex;
 use quorate_core::types::Digest;
@@ -26,6 +26,7 @@ use quorate_state::work::CAP;
 use quorate_state::{KeyRange, PolicyRefusal, RawContext, RawData, RawSnapshot, Work};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 const UPLOADS: u8 = 0x0d;
 const INSTALLED: u8 = 0x0e;
@@ -35,6 +36,9 @@ pub const KEPT_UPLOADS: usize = 8;
 
 /// The price of hashing a byte of an upload, on a processor without instructions for that.
 const HASHED_BYTE: Work = Work(4);
+
+/// Maximum bytes of a call's result besides its output.
+pub(super) const RESULT_OVERHEAD_BYTES: u64 = 64;
 
 // The limits of a call must not depend on who calls.
 const _: () = assert!(MAX_PREFIX_BYTES + MAX_KEY_BYTES <= crate::LIMITED_KEY_BYTES);
@@ -83,6 +87,12 @@ pub(super) fn call(
         }
         CallEnding::Failed(failure) => return Err(ProgramError::Failed { code, failure }.into()),
     };
+
+    // Replicas would drop a larger result, and the caller could not tell whether its call was made.
+    let max = snapshot.max_result_bytes();
+    if output.len() as u64 + RESULT_OVERHEAD_BYTES > max {
+        return Err(LimitError::Result { max }.into());
+    }
 
     // The changes take the path of a transaction, so quotas, history and watches all apply.
     let mut evaluation = Evaluation::new(snapshot, Some(context), summary.revision + 1)
@@ -138,19 +148,31 @@ impl Host for KeysOfProgram<'_> {
 /// is right for any state, even for a restored one that somebody has made by hand.
 type CacheKey = (Digest, Digest);
 
-/// The modules that this process has compiled; none for an invalid one.
+/// The modules that this process has compiled.
 ///
 /// A replica that has just restarted has none. So neither results nor work may depend on this, and
 /// compiling is not counted (PG-4).
-static COMPILED: Mutex<BTreeMap<CacheKey, Option<Arc<Program>>>> = Mutex::new(BTreeMap::new());
+static COMPILED: Mutex<BTreeMap<CacheKey, Compiled>> = Mutex::new(BTreeMap::new());
 
-/// A replaced module leaves the cache at once, unless a state transfer skips its replacement.
-const MAX_COMPILED: usize = 2 * MAX_POLICIES;
+/// Counts the uses of the cache.
+static USES: AtomicU64 = AtomicU64::new(0);
+
+struct Compiled {
+    /// None for an invalid module.
+    program: Option<Arc<Program>>,
+    last_use: u64,
+}
+
+/// A full cache drops the module that was unused for longest. Dropping a module when it is replaced
+/// would not do: a blocked proposal replaces it on trial at each retry.
+const MAX_COMPILED: usize = MAX_POLICIES + 16;
 
 fn compiled(code: Digest, module: &TreeValue) -> Option<Arc<Program>> {
     let key = (code, module.digest());
-    if let Some(known) = COMPILED.lock().get(&key) {
-        return known.clone();
+    let last_use = USES.fetch_add(1, Ordering::Relaxed);
+    if let Some(known) = COMPILED.lock().get_mut(&key) {
+        known.last_use = last_use;
+        return known.program.clone();
     }
     let module = module.whole();
     let is_genuine = Digest::of(&module) == code;
@@ -158,9 +180,10 @@ fn compiled(code: Digest, module: &TreeValue) -> Option<Arc<Program>> {
 
     let mut all = COMPILED.lock();
     if all.len() >= MAX_COMPILED {
-        all.clear();
+        let oldest = all.values().map(|known| known.last_use).min();
+        all.retain(|_, known| Some(known.last_use) != oldest);
     }
-    all.insert(key, program.clone());
+    all.insert(key, Compiled { program: program.clone(), last_use });
     program
 }
 
@@ -218,9 +241,7 @@ pub(super) fn install(code: Digest, data: &mut RawData<'_>) -> Result<(), Policy
 
 /// Deletes a module that no policy names any more.
 pub(super) fn uninstall(code: Digest, data: &mut RawData<'_>) {
-    if let Some(module) = data.remove(&installed_key(code)) {
-        COMPILED.lock().remove(&(code, module.digest()));
-    }
+    data.remove(&installed_key(code));
 }
 
 /// Drops all uploads, for a restore. No proposal survives it.

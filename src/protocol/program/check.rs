@@ -5,14 +5,15 @@
 
 use crate::imports::{IMPORT_MODULE, Import};
 use crate::limits::{
-    MAX_FUNCTION_BYTES, MAX_FUNCTIONS, MAX_GLOBALS, MAX_LOCALS, MAX_MODULE_BYTES, MAX_OPERANDS,
-    MAX_PAGES, MAX_TABLE_ELEMENTS, PAGE_BYTES,
+    MAX_FUNCTION_BYTES, MAX_FUNCTIONS, MAX_GLOBALS, MAX_LOCALS, MAX_METERED_INSTRUCTIONS,
+    MAX_MODULE_BYTES, MAX_OPERANDS, MAX_PAGES, MAX_PARAMETERS, MAX_TABLE_ELEMENTS, MAX_TYPES,
+    PAGE_BYTES,
 };
-use crate::prices;
+use crate::{meter, prices};
 use wasmparser::{
-    BinaryReaderError, ElementItems, Export, ExternalKind, FuncType, FuncValidator, FunctionBody,
-    MemoryType, Operator, Parser, Payload, TypeRef, ValType, ValidPayload, Validator,
-    ValidatorResources, WasmFeatures,
+    BinaryReaderError, ConstExpr, DataKind, ElementItems, ElementKind, Export, ExternalKind,
+    FuncType, FuncValidator, FunctionBody, MemoryType, Operator, Parser, Payload, TypeRef, ValType,
+    ValidPayload, Validator, ValidatorResources, WasmFeatures,
 };
 
 pub(crate) const MEMORY_EXPORT: &str = "memory";
@@ -57,7 +58,9 @@ pub enum InvalidModuleError {
     StartFunction,
     #[error("it has several tables, or an instruction for tables or references at byte {0}")]
     Tables(usize),
-    #[error("it cannot be instantiated ({})", .0.escape_debug())]
+    #[error("it has a segment outside its initial memory or its table: make that larger")]
+    SegmentOutside,
+    #[error("the engine cannot compile it ({})", .0.escape_debug())]
     Unusable(String),
 }
 
@@ -98,6 +101,8 @@ struct Checker {
     /// The type of each function that the module defines.
     function_types: Vec<u32>,
     exports_memory: bool,
+    table_elements: u64,
+    metered_instructions: u64,
 }
 
 pub(crate) fn check(module: &[u8]) -> Checked<Outline> {
@@ -132,13 +137,27 @@ fn require_at_most(found: u64, max: u64, what: &'static str, advice: &'static st
     }
 }
 
+/// A segment that does not fit would fail every call. A trial instance could not tell that from a
+/// host that is short of memory.
+fn require_inside(offset: &ConstExpr<'_>, length: u64, size: u64) -> Checked {
+    match offset.get_operators_reader().read()? {
+        Operator::I32Const { value } if u64::from(value.cast_unsigned()) + length <= size => Ok(()),
+        _ => Err(InvalidModuleError::SegmentOutside),
+    }
+}
+
 const OPTIMIZE: &str = "build it for release, optimized for size";
 
 impl Checker {
     fn check_section(&mut self, section: Payload<'_>) -> Checked {
         match section {
             Payload::TypeSection(types) => {
+                require_at_most(types.count().into(), MAX_TYPES.into(), "types", OPTIMIZE)?;
                 self.types = types.into_iter_err_on_gc_types().collect::<Result<_, _>>()?;
+                let most = self.types.iter().map(|signature| signature.params().len()).max();
+                let most = most.unwrap_or(0) as u64;
+                let advice = "pass a pointer to a structure";
+                require_at_most(most, MAX_PARAMETERS as u64, "parameters in one function", advice)?;
             }
             Payload::ImportSection(imports) => {
                 imports.into_iter().try_for_each(|import| self.check_import(&import?))?;
@@ -156,6 +175,7 @@ impl Checker {
                 for table in tables {
                     let elements = table?.ty.initial;
                     require_at_most(elements, MAX_TABLE_ELEMENTS, "table elements", OPTIMIZE)?;
+                    self.table_elements = elements;
                     self.add_items(elements);
                 }
             }
@@ -175,17 +195,27 @@ impl Checker {
             Payload::StartSection { .. } => return Err(InvalidModuleError::StartFunction),
             Payload::ElementSection(segments) => {
                 for segment in segments {
-                    let elements = match segment?.items {
+                    let segment = segment?;
+                    let elements = match segment.items {
                         ElementItems::Functions(functions) => functions.count(),
                         ElementItems::Expressions(_, expressions) => expressions.count(),
                     };
+                    if let ElementKind::Active { offset_expr, .. } = &segment.kind {
+                        require_inside(offset_expr, elements.into(), self.table_elements)?;
+                    }
                     self.add_items(1 + u64::from(elements));
                 }
             }
             Payload::DataSection(segments) => {
                 for segment in segments {
+                    let segment = segment?;
+                    let bytes = segment.data.len() as u64;
+                    if let DataKind::Active { offset_expr, .. } = &segment.kind {
+                        let memory_bytes = self.outline.initial_pages * PAGE_BYTES;
+                        require_inside(offset_expr, bytes, memory_bytes)?;
+                    }
                     self.add_items(1);
-                    self.outline.instance_work += segment?.data.len() as u64 * prices::BYTE;
+                    self.outline.instance_work += bytes * prices::BYTE;
                 }
             }
             _ => {}
@@ -275,6 +305,7 @@ impl Checker {
             if concerns_tables(&instruction) {
                 return Err(InvalidModuleError::Tables(offset));
             }
+            self.metered_instructions += u64::from(meter::adds_code_for(&instruction));
             let operands = validator.operand_stack_height().into();
             require_at_most(operands, MAX_OPERANDS.into(), "operands in one function", advice)?;
         }
@@ -292,6 +323,8 @@ impl Checker {
         if self.outline.call.is_none() {
             return Err(InvalidModuleError::BadEntry(CALL_EXPORT));
         }
+        let what = "branches and bulk instructions";
+        require_at_most(self.metered_instructions, MAX_METERED_INSTRUCTIONS, what, OPTIMIZE)?;
         self.outline.instance_work += prices::INSTANCE + self.outline.initial_pages * prices::PAGE;
         Ok(self.outline)
     }

@@ -32,18 +32,22 @@ impl Program {
         let compiled = panic::catch_unwind(|| {
             // An engine never frees the code that it has compiled, so each program has its own.
             let engine = Engine::new(&configuration());
-            let program = Program {
+            Ok::<_, Error>(Program {
                 module: Module::new(&engine, &metered)?,
                 linker: linker(&engine)?,
                 instance_work: outline.instance_work,
                 initial_pages: outline.initial_pages,
-            };
-            // A segment outside the memory or the table would fail every call.
-            program.instantiate()?;
-            Ok::<_, Error>(program)
+            })
         });
         let compiled = compiled.unwrap_or_else(|_| Err(Error::new("the engine has panicked")));
-        compiled.map_err(|error| InvalidModuleError::Unusable(error.to_string()))
+        compiled.map_err(|error| {
+            // The engine does not export the type of this error.
+            let reason = error.to_string();
+            if reason.contains("out of system memory") {
+                lacks_memory();
+            }
+            InvalidModuleError::Unusable(reason)
+        })
     }
 
     /// The module with the code that counts its work, for running it in another engine.
@@ -67,7 +71,7 @@ impl Program {
 
     fn try_call(&self, environment: &mut Environment<'_>) -> Result<CallEnding, CallFailure> {
         environment.pay(self.instance_work)?;
-        let mut instance = self.instantiate().expect("it succeeded before, unless memory is short");
+        let mut instance = self.instantiate().unwrap_or_else(|_| lacks_memory());
         for function in [instance.initialize, Some(instance.call)].into_iter().flatten() {
             if let Some(ending) = instance.run(function, environment)? {
                 return Ok(ending);
@@ -76,6 +80,7 @@ impl Program {
         Ok(environment.accept(Vec::new()))
     }
 
+    /// The checks leave only one cause of failure: a lack of memory.
     fn instantiate(&self) -> Result<Instance, Error> {
         // The module limits its own memory. So growth can fail only on this host, and the program
         // must not see that.
@@ -93,6 +98,12 @@ impl Program {
             store,
         })
     }
+}
+
+/// Stops this replica. The others have the memory, so any result that we gave would differ from
+/// theirs.
+fn lacks_memory() -> ! {
+    panic!("this host has no memory left for a program")
 }
 
 fn configuration() -> Config {
@@ -196,10 +207,7 @@ impl Instance {
             TrapCode::TableOutOfBounds | TrapCode::IndirectCallToNull | TrapCode::BadSignature => {
                 CallFailure::BadFunctionPointer
             }
-            // Other replicas have the memory, so any result that we gave would differ from theirs.
-            TrapCode::OutOfSystemMemory | TrapCode::GrowthOperationLimited => {
-                panic!("this host has no memory left for a program")
-            }
+            TrapCode::OutOfSystemMemory | TrapCode::GrowthOperationLimited => lacks_memory(),
             TrapCode::StackOverflow | TrapCode::OutOfFuel => CallFailure::Engine,
         }
     }

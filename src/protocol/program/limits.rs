@@ -11,6 +11,16 @@ pub const MAX_FUNCTIONS: u32 = 10_000;
 /// accept.
 pub const MAX_FUNCTION_BYTES: usize = 128 << 10;
 
+/// Maximum function types of a module.
+pub const MAX_TYPES: u32 = 10_000;
+
+/// Maximum parameters of a function type. A call has two bytes, and validating it checks them all.
+pub const MAX_PARAMETERS: usize = 64;
+
+/// Maximum instructions of a module for which the meter adds code. Each grows by up to 50 bytes, and
+/// the engine needs ten times that to compile it.
+pub const MAX_METERED_INSTRUCTIONS: u64 = 100_000;
+
 /// Maximum parameters and local variables of a function.
 pub const MAX_LOCALS: u32 = 1_000;
 

@@ -11,6 +11,7 @@
 //!                               work -= 12 + 4 + 4; if work < 0 { trap }
 //!   local.get 0       =>        local.get 0
 //!   br_if 0                     br_if 0
+//!                               work -= 12 + 4; if work < 0 { trap }
 //! end                         end
 //! ```
 
@@ -150,9 +151,7 @@ impl Meter {
             run.extend(&module[start..instructions.original_position()]);
             price += prices::of_instruction(&instruction);
             if ends_run(&instruction) {
-                if price > 0 {
-                    self.pay(prices::RUN + price, &mut out);
-                }
+                self.pay(prices::RUN + price, &mut out);
                 out.append(&mut run);
                 price = 0;
             }
@@ -235,6 +234,13 @@ impl Meter {
         code.i32_const(stop as i32).global_set(self.stop).unreachable();
         code.end();
     }
+}
+
+/// Whether the meter adds code for an instruction.
+pub(crate) fn adds_code_for(instruction: &Operator<'_>) -> bool {
+    use Operator::*;
+    let is_bulk = matches!(instruction, MemoryFill { .. } | MemoryCopy { .. } | MemoryInit { .. });
+    is_bulk || matches!(instruction, Return | MemoryGrow { .. }) || ends_run(instruction)
 }
 
 /// Whether the next instruction may be reached or skipped by a branch.

@@ -36,8 +36,6 @@ pub(crate) const LOOKUP: u64 = 1_500;
 pub(crate) fn of_instruction(instruction: &Operator<'_>) -> u64 {
     use Operator::*;
     match instruction {
-        // They only mark the targets of branches.
-        Block { .. } | Loop { .. } | Else | End => 0,
         // They may miss the caches.
         I32Load { .. } | I64Load { .. } | F32Load { .. } | F64Load { .. } => 12,
         I32Load8S { .. } | I32Load8U { .. } | I32Load16S { .. } | I32Load16U { .. } => 12,
@@ -49,6 +47,7 @@ pub(crate) fn of_instruction(instruction: &Operator<'_>) -> u64 {
         BrTable { .. } | CallIndirect { .. } => 24,
         // Their pages and bytes are paid for separately.
         MemoryGrow { .. } | MemoryFill { .. } | MemoryCopy { .. } | MemoryInit { .. } => 60,
+        // Not even `block` and `end` are free. The engine may move values at them.
         _ => 4,
     }
 }

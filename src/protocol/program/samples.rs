@@ -176,6 +176,21 @@ pub fn expensive() -> Vec<Sample> {
     );
     let fill =
         |bytes: u32| format!("(memory.fill (i32.const 0) (i32.const 1) (i32.const {bytes}))");
+    // The engine moves the blocks' result at each `end`, because a branch leads there.
+    let labels = Vec::from_iter((0..1_000).map(|label| label.to_string())).join(" ");
+    let ends = format!(
+        "{} i32.const 1 local.get $i br_table {labels} {} drop",
+        "block (result i32) ".repeat(1_000),
+        "end block end ".repeat(1_000)
+    );
+    // These two seek the most time for compiling.
+    let dead_calls = format!(
+        "(func $wide (param {})) {}",
+        "i32 ".repeat(64),
+        format!("(func unreachable {})", "call $wide ".repeat(65_000)).repeat(8)
+    );
+    let most_metered =
+        format!("(func i32.const 0 {} drop)", "memory.grow ".repeat(49_000)).repeat(2);
     let segments = r#"(data (i32.const 0) "")"#.repeat(100_000);
     let large_instance = format!("{} (table 10000 funcref)", "(func)".repeat(9_999));
     vec![
@@ -185,6 +200,7 @@ pub fn expensive() -> Vec<Sample> {
             "(func $f) (table funcref (elem $f))",
             &forever("(call_indirect (i32.const 0))"),
         ),
+        sample("ends", "", &forever(&ends)),
         sample("locals", &many_locals, &forever("(call $f)")),
         sample("operands", &many_operands, &forever("(call $f (i32.const 1))")),
         sample("large-fills", "", &format!("{GROW_TO_LIMIT} {}", forever(&fill(4_000_000)))),
@@ -196,6 +212,8 @@ pub fn expensive() -> Vec<Sample> {
         sample("imports", "", &forever("(drop (call $time))")),
         sample("gets", "", &forever("(drop (call $get (i32.const 0) (i32.const 4)))")),
         sample("puts", "", &format!("{} {}", counting(1_000, PUT_COUNTER), forever(PUT_COUNTER))),
+        sample("slow-to-validate", &dead_calls, ""),
+        sample("most-metered", &most_metered, ""),
         sample("segments", &segments, ""),
         sample("large-instance", &large_instance, ""),
     ]

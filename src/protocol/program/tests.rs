@@ -171,7 +171,12 @@ fn invalid_module_is_refused_with_the_reason() {
         (with(&format!("(func (local {}))", "i32 ".repeat(1_001))), "locals"),
         (with(&format!("(func {} unreachable)", "i32.const 0 ".repeat(1_001))), "operands"),
         (with(&format!("(func {})", "nop ".repeat(128 << 10))), "bytes in one function"),
-        (with(r#"(data (i32.const 65536) "x")"#), "cannot be instantiated"),
+        (with(r#"(data (i32.const 65536) "x")"#), "segment outside"),
+        (with(r#"(data (i32.const -1) "")"#), "segment outside"),
+        (with("(table 1 funcref) (elem (i32.const 1) $call)"), "segment outside"),
+        (with(&format!("(type (func (param {})))", "i32 ".repeat(65))), "parameters"),
+        (with(&"(type (func))".repeat(10_001)), "types"),
+        (with(&format!("(func {})", "loop end ".repeat(30_000)).repeat(2)), "branches"),
         // This index exists only after the meter has added its counter.
         (with("(func (global.set 0 (i64.const 1)))"), "unknown global"),
     ] {
@@ -186,6 +191,19 @@ fn invalid_module_is_refused_with_the_reason() {
 fn largest_function_still_compiles_with_the_meter() {
     let grows = "memory.grow ".repeat((64 << 10) - 10);
     assert!(Program::compile(&module("", &format!("i32.const 0 {grows} drop"))).is_ok());
+}
+
+/// An engine may emit code even for the instructions that only mark the targets of branches.
+#[test]
+fn no_instruction_is_free() {
+    let work_of = |body: &str| {
+        let mut host = LocalHost::default();
+        call(&module("", body), "", &mut host);
+        host.work
+    };
+    for marker in ["block end ", "loop end "] {
+        assert!(work_of(&marker.repeat(1_000)) >= work_of("") + 2_000, "{marker}");
+    }
 }
 
 #[test]

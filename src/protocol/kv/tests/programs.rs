@@ -64,6 +64,24 @@ fn call_that_is_refused_or_fails_changes_nothing() {
     assert_eq!(store.revision(), 1);
 }
 
+/// Replicas drop a result that is too large. The caller would take that for a refusal, and repeat
+/// its call (PG-3).
+#[test]
+fn call_whose_output_fits_no_result_changes_nothing() {
+    let body = "(call $put (i32.const 0) (i32.const 1) (i32.const 0) (i32.const 1))
+        (call $reply (i32.const 0) (i32.const 5000))";
+    let mut store = Parties::with_program(&samples::module("", body));
+    let limits = RequestLimits { result_bytes: 4_096, ..RequestLimits::default() };
+    store.state.set_limits(limits, Seq(0));
+    let refusal = crate::LimitError::Result { max: 4_096 };
+    assert_eq!(store.call(BOLT, "p/", ""), Err(refusal.into()));
+    assert_eq!(store.revision(), 1);
+
+    let outcome = KvOutcome::Called { code: Digest::default(), output: vec![0; 1 << 16].into() };
+    let largest = KvResult::Done { revision: u64::MAX, outcome }.to_bytes().len();
+    assert!(largest as u64 <= (1 << 16) + crate::program::RESULT_OVERHEAD_BYTES);
+}
+
 /// PO-2
 #[test]
 fn client_with_all_rights_cannot_change_the_keys_of_a_program() {

@@ -81,14 +81,10 @@ fn export_state(module: &[u8]) -> Vec<u8> {
     out.finish()
 }
 
-/// Our own checks must refuse all that the engine would, except for a segment out of bounds.
+/// Our own checks must refuse all that the engine would.
 fn compile(module: &[u8]) -> Option<Program> {
     match Program::compile(module) {
-        Err(InvalidModuleError::Unusable(reason)) => {
-            let is_segment = reason.contains("out of bounds") || reason.contains("does not fit");
-            assert!(is_segment, "{reason}");
-            None
-        }
+        Err(InvalidModuleError::Unusable(reason)) => panic!("{reason}"),
         compiled => compiled.ok(),
     }
 }
