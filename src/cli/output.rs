@@ -107,13 +107,21 @@ pub fn escape_controls(text: &str) -> String {
     escaped
 }
 
-/// Prints raw bytes; on a terminal, adds a missing newline.
+/// Prints raw bytes. Another party may have chosen them, so a terminal gets its control characters
+/// escaped, except for line breaks and tabs. It also gets a missing newline.
 pub fn print_value(value: &[u8]) -> Result<(), Failure> {
-    print(value)?;
-    if std::io::stdout().is_terminal() && !value.ends_with(b"\n") {
-        print(b"\n")?;
+    if std::io::stdout().is_terminal() {
+        print(for_terminal(value).as_bytes())
+    } else {
+        print(value)
     }
-    Ok(())
+}
+
+fn for_terminal(value: &[u8]) -> String {
+    let text = String::from_utf8_lossy(value);
+    let escape_line = |line: &str| Vec::from_iter(line.split('\t').map(escape_controls)).join("\t");
+    let lines = text.strip_suffix('\n').unwrap_or(&text).split('\n');
+    lines.map(|line| escape_line(line) + "\n").collect()
 }
 
 /// Writes to standard output. A reader that closed the pipe is not an error.
@@ -149,4 +157,15 @@ pub fn is_confirmed(question: &str) -> bool {
 pub fn now() -> Timestamp {
     let elapsed = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
     Timestamp(Span::from(elapsed).0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn terminal_gets_the_lines_of_a_value_but_no_commands() {
+        assert_eq!(for_terminal(b"a\tb\n\x1b[2Jc\r"), "a\tb\n\\u{1b}[2Jc\\r\n");
+        assert_eq!(for_terminal(b"a\n"), "a\n");
+    }
 }

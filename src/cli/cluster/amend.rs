@@ -29,27 +29,24 @@ pub struct ReassignKeys {
     /// The party that gets the keys; it must be among the approvers
     #[arg(long, value_name = "PARTY")]
     to: Name,
-    /// The value that each key gets, or - to read it from standard input [default: its value now]
+    /// The value that each key gets, or - to read it from standard input; every client can read it
+    /// in the proposal
     #[arg(long, allow_hyphen_values = true)]
-    value: Option<OsString>,
+    value: OsString,
 }
 
 impl DeleteKeys {
     pub fn run(self, globals: &Globals) -> Result<(), Failure> {
-        self.propose(globals, |_| None)
+        self.propose(globals, None)
     }
 
-    fn propose(
-        self,
-        globals: &Globals,
-        reassign: impl Fn(&Item) -> Option<Reassignment>,
-    ) -> Result<(), Failure> {
+    fn propose(self, globals: &Globals, reassignment: Option<Reassignment>) -> Result<(), Failure> {
         require_amendable(&query_policies(globals)?, &self.keys)?;
         let held = globals.run(async |store| find_holders(store, &self.keys).await)?;
         let amendments = held.into_iter().map(|(item, holder)| Amendment {
-            reassignment: reassign(&item),
             key: item.key,
             holder,
+            reassignment: reassignment.clone(),
         });
         let amendments = amendments.collect();
         self.proposing.run(globals, |planner| planner.amend_keys(amendments))
@@ -58,11 +55,8 @@ impl DeleteKeys {
 
 impl ReassignKeys {
     pub fn run(self, globals: &Globals) -> Result<(), Failure> {
-        let value = self.value.as_deref().map(read_value).transpose()?.map(Blob::from);
-        self.target.propose(globals, |item| {
-            let value = value.clone().unwrap_or_else(|| item.value.clone());
-            Some(Reassignment { party: self.to.clone(), value })
-        })
+        let value = read_value(&self.value)?.into();
+        self.target.propose(globals, Some(Reassignment { party: self.to, value }))
     }
 }
 

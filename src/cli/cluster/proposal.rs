@@ -188,10 +188,8 @@ impl Voting {
         }
         let report = if self.source.id().is_some() {
             with_carrier(globals, async |carrier| {
-                if review.lacks_module() {
-                    for module in modules {
-                        module.upload(carrier.client).await?;
-                    }
+                for module in modules {
+                    module.upload_if_allowed(carrier.client).await?;
                 }
                 Ok(review.vote(carrier, &key, verdict, force).await?)
             })?

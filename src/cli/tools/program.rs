@@ -114,7 +114,8 @@ impl Run {
         let input = read_value(&self.input)?;
         let keys = self.state.as_deref().map(load_keys).transpose()?.unwrap_or_default();
         let mut host = LocalHost { keys, ..LocalHost::default() };
-        let call = Call { input: &input, caller: &self.caller, time: self.time.unwrap_or_else(now) };
+        let call =
+            Call { input: &input, caller: &self.caller, time: self.time.unwrap_or_else(now) };
         let (result, changes) = match program.call(call, &mut host) {
             CallEnding::Accepted { output, changes } => (Ok(output), changes),
             CallEnding::Refused { reason } => {

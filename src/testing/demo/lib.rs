@@ -229,7 +229,8 @@ impl Demo {
             command.arg("--admin-key").arg(party.admin_key);
         }
         // Only a party's client may upload the module.
-        sample::propose(command, self.directory.client(DemoClient::Party(0)), DemoError::Program).await
+        sample::propose(command, self.directory.client(DemoClient::Party(0)), DemoError::Program)
+            .await
     }
 
     /// Restarts a replica with a byzantine behaviour.

@@ -85,7 +85,6 @@ fn approver_uploads_a_module_that_was_displaced() {
         proposals.push(processes.json(&format!("policy set p/ program --code {step}.wasm {KEY}")));
     }
     let approve = format!("proposal approve {} --code 1.wasm", approval(&proposals[0]));
-    assert_has(&processes.expect(1, &approve), &["does not have the module"]);
     processes.expect(0, &approve);
     as_bolt(&cluster, 0, "call p/ pa");
 }

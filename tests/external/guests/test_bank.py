@@ -56,9 +56,16 @@ class Cluster:
         status, response = post(f"{self.printed['api']}/faults", {"replica": replica, "action": "kill"}, headers)
         assert status == 200, response
 
-    def upgrade(self, module):
+    def install(self, module, *options):
         keys = [f"--admin-key={party['admin_key']}" for party in self.printed["parties"].values()]
-        self.run("acme", "policy", "set", "bank/", "program", "--code", module, *keys)
+        return self.run("acme", "policy", "set", "bank/", "program", "--code", module, *keys, *options)
+
+
+def test_upgrade_warns_of_a_new_caller():
+    with subprocess.Popen([QUORATE, "dev", "--until-stdin-closes"], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+        cluster = Cluster(json.loads(process.stdout.readline()))
+        assert "may write" not in cluster.install(BANKS["rust"], "--parties", "acme")
+        assert "cora may write" in cluster.install(BANKS["assemblyscript"], "--parties", "cora")
 
 
 @pytest.mark.parametrize("first, second", [("rust", "assemblyscript"), ("assemblyscript", "rust")])
@@ -81,7 +88,7 @@ def test_money_is_conserved_beside_a_liar_and_a_killed_replica(first, second, tm
         assert len(set(outputs)) == len(outputs) and 86 - unknown <= len(outputs) <= 86, answers
         assert cluster.run("acme", "call", "bank/", "total") == "86"
 
-        cluster.upgrade(BANKS[second])
+        cluster.install(BANKS[second])
         assert cluster.run("cora", "call", "bank/", "transfer dune 6") == "6"
         assert "insufficient funds" in cluster.run("dune", "call", "bank/", "transfer cora 7", code=1)
         assert cluster.run("acme", "call", "bank/", "total") == "86"

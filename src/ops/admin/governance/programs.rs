@@ -4,7 +4,7 @@
 //! it has reviewed, and approves only if the digests are equal.
 
 use super::{GovernanceError, RefusedError};
-use quorate_client::{Client, KeyValueClient};
+use quorate_client::{Client, Error, KeyValueClient};
 use quorate_config::regular;
 use quorate_core::types::Digest;
 use quorate_core::wire::Blob;
@@ -63,6 +63,15 @@ impl ModuleFile {
         let store = KeyValueClient::new(client.clone());
         store.execute(KvOperation::Upload(self.bytes.clone())).await?;
         Ok(())
+    }
+
+    /// Adds an approver's copy, in case the proposer's later uploads have displaced the module. That
+    /// is rare, so a client that may not upload can still approve.
+    pub async fn upload_if_allowed(&self, client: &Client) -> Result<(), GovernanceError> {
+        match self.upload(client).await {
+            Err(GovernanceError::Client(Error::Service(_))) => Ok(()),
+            uploaded => uploaded,
+        }
     }
 }
 

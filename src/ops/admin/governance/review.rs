@@ -6,8 +6,7 @@ use super::{
 };
 use quorate_config::ClusterFile;
 use quorate_core::crypto::ClusterId;
-use quorate_message::{AdminVerdict, CommandRefusal, ProposalId, ProposalStatus, SignedProposal};
-use quorate_state::PolicyRefusal;
+use quorate_message::{AdminVerdict, ProposalId, ProposalStatus, SignedProposal};
 
 /// A proposal from the cluster or from a file, with all warnings for its reader.
 pub struct Review {
@@ -79,12 +78,6 @@ impl Review {
         checks::offline(proposal, force)?;
         programs::require_same(proposal, modules)?;
         Ok(self)
-    }
-
-    /// Whether the proposal has enough approvals, but the cluster no longer has its module.
-    pub fn lacks_module(&self) -> bool {
-        let refusal = CommandRefusal::Policy(PolicyRefusal::NoModule);
-        self.report.status == Some(ProposalStatus::Blocked(refusal))
     }
 
     /// Adds a vote without sending it.

@@ -56,23 +56,24 @@ pub(super) fn of(
 
 /// The part of new rights that gives a client power. A warning with every ordinary change would
 /// teach approvers to ignore warnings. So this leaves out the rights that it had before, and those
-/// that a party's own client gets together with a consent policy that names it, or with a program.
-/// The client cannot write those keys as it likes.
+/// that a party's own client gets together with a consent policy that names it, or with a new program.
+/// The client cannot write those keys as it likes. A program names no parties, so a right that comes
+/// with an upgrade admits a new caller, and counts.
 fn new_power(client: &Name, from: &Rights, to: &Rights, proposal: &ChangeProposal) -> Rights {
     // Whether such a client can fill the store also depends on its quota, which may be all that
     // changes.
     if to.are_unlimited() {
         return to.clone();
     }
-    let restrains_client = |policy: &Policy| match policy {
+    let restrains_client = |policy: &Policy, is_new: bool| match policy {
         Policy::Consent { parties, .. } => parties.contains(client),
-        Policy::Program { .. } => proposal.admins.names.contains(client),
+        Policy::Program { .. } => is_new && proposal.admins.names.contains(client),
         Policy::WriteOnce | Policy::Owned => false,
     };
     let is_restrained = |right: &Right| {
         proposal.changes.iter().any(|change| {
-            matches!(change, Change::SetPolicy { prefix, to: Some(policy), .. }
-                if right.keys == KeyRange::prefix(prefix) && restrains_client(policy))
+            matches!(change, Change::SetPolicy { prefix, from, to: Some(policy), .. }
+                if right.keys == KeyRange::prefix(prefix) && restrains_client(policy, from.is_none()))
         })
     };
     let mut gained = to.clone();

@@ -1,7 +1,7 @@
 // The card of the programs, with the latest calls of the selected one.
 //
 // Only its calls change the keys of a program, and each call makes one revision. So the history of the prefix is the list
-// of those calls that changed something.
+// of those calls that changed something. It may begin with writes from before the program, which the caption points out.
 
 import { get, poll } from './api.js';
 import { button, bytes, card, columns, h, notice, number, patch, pill, table } from './dom.js';
@@ -77,6 +77,6 @@ function callsTable({ calls, problem }) {
       changes.length > MAX_KEYS_OF_CALL && h('div.muted', `and ${changes.length - MAX_KEYS_OF_CALL} more`)));
   return h('div.stack',
     problem && notice('bad', 'Cannot read the calls.', problem),
-    calls.length > 0 ? table('Latest calls', columns('Revision', 'Client', 'Changes'), calls.map(row)) : h('p.muted', 'No recent call has changed a key.'),
-    h('p.caption', 'For the input and the output of each call, and for refused calls, see ', h('code', 'quorate ledger show'), '.'));
+    calls.length > 0 ? table('Latest changes', columns('Revision', 'Client', 'Changes'), calls.map(row)) : h('p.muted', 'No recent call has changed a key.'),
+    h('p.caption', 'Each change since the program was installed is one call. For the input and the output of each call, and for refused calls, see ', h('code', 'quorate ledger show'), '.'));
 }
