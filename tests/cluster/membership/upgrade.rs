@@ -272,7 +272,11 @@ fn loaded_cluster_is_upgraded_and_switches_to_the_next_protocol_version() {
     let too_long = LimitError::Value { bytes: 4, max: 3 };
     assert_eq!(append(&runtime, &new_client, "more"), Err(too_long.into()));
     assert_eq!(append(&runtime, &new_client, "er"), Ok(()));
-    assert!(Release::New.expect(&processes, 0, &format!("get appended {timeout}")).starts_with("longer"));
+    assert!(
+        Release::New
+            .expect(&processes, 0, &format!("get appended {timeout}"))
+            .starts_with("longer")
+    );
     Release::New.expect(&processes, 0, &format!("ledger follow ledger --once {timeout}"));
     Release::New.expect(&processes, 0, "ledger verify ledger --require-from 1");
 
