@@ -89,7 +89,8 @@ pub(crate) struct Outline {
 }
 
 pub(crate) struct FunctionOutline {
-    pub(crate) locals: u32,
+    /// Its local variables, and the most operands that it has at once.
+    pub(crate) slots: u32,
     pub(crate) result: Option<ValType>,
 }
 
@@ -298,6 +299,7 @@ impl Checker {
         let locals = validator.len_locals();
         require_at_most(locals.into(), MAX_LOCALS.into(), "locals in one function", advice)?;
 
+        let mut most_operands = 0;
         let mut instructions = body.get_operators_reader()?;
         while !instructions.eof() {
             let (instruction, offset) = instructions.read_with_offset()?;
@@ -306,13 +308,14 @@ impl Checker {
                 return Err(InvalidModuleError::Tables(offset));
             }
             self.metered_instructions += u64::from(meter::adds_code_for(&instruction));
-            let operands = validator.operand_stack_height().into();
-            require_at_most(operands, MAX_OPERANDS.into(), "operands in one function", advice)?;
+            most_operands = most_operands.max(validator.operand_stack_height());
         }
+        let what = "operands in one function";
+        require_at_most(most_operands.into(), MAX_OPERANDS.into(), what, advice)?;
         validator.finish(instructions.original_position())?;
 
         let result = self.signature(self.outline.functions.len()).results().first().copied();
-        self.outline.functions.push(FunctionOutline { locals, result });
+        self.outline.functions.push(FunctionOutline { slots: locals + most_operands, result });
         Ok(())
     }
 

@@ -29,7 +29,7 @@ impl Program {
     pub fn compile(module: &[u8]) -> Result<Program, InvalidModuleError> {
         let outline = check::check(module)?;
         let metered = meter::add_meter(module, &outline)?;
-        let compiled = panic::catch_unwind(|| {
+        let compiled = catch_panic(|| {
             // An engine never frees the code that it has compiled, so each program has its own.
             let engine = Engine::new(&configuration());
             Ok::<_, Error>(Program {
@@ -39,13 +39,10 @@ impl Program {
                 initial_pages: outline.initial_pages,
             })
         });
-        let compiled = compiled.unwrap_or_else(|_| Err(Error::new("the engine has panicked")));
+        let compiled = compiled.unwrap_or_else(|| Err(Error::new("the engine has panicked")));
         compiled.map_err(|error| {
-            // The engine does not export the type of this error.
             let reason = error.to_string();
-            if reason.contains("out of system memory") {
-                lacks_memory();
-            }
+            stop_if_out_of_memory(&reason);
             InvalidModuleError::Unusable(reason)
         })
     }
@@ -104,6 +101,23 @@ impl Program {
 /// theirs.
 fn lacks_memory() -> ! {
     panic!("this host has no memory left for a program")
+}
+
+/// The engine reports some failed allocations only in words.
+fn stop_if_out_of_memory(reason: &str) {
+    if reason.contains("out of system memory") {
+        lacks_memory();
+    }
+}
+
+/// Returns none if the engine panics. A bug of the engine would be the same on all replicas, and at
+/// each of their restarts. The caller drops what the engine has worked on.
+pub(crate) fn catch_panic<T>(engine: impl FnOnce() -> T) -> Option<T> {
+    let outcome = panic::catch_unwind(AssertUnwindSafe(engine));
+    if let Some(message) = outcome.as_ref().err().and_then(|panic| panic.downcast_ref::<String>()) {
+        stop_if_out_of_memory(message);
+    }
+    outcome.ok()
 }
 
 fn configuration() -> Config {
@@ -183,13 +197,11 @@ impl Instance {
         let before = environment.work_left().cast_signed();
         self.work.set(&mut self.store, Val::I64(before)).expect("the counter is a mutable i64");
 
-        // A panic in the engine would be the same on all replicas, and at each of their restarts.
-        // The instance is dropped after it, so nothing sees a broken state.
-        let outcome = panic::catch_unwind(AssertUnwindSafe(|| engine(&mut self.store)));
+        let outcome = catch_panic(|| engine(&mut self.store));
 
         let after = self.work.get(&self.store).i64().expect("the counter is an i64");
         environment.pay(before.abs_diff(after))?;
-        outcome.map_err(|_| CallFailure::Engine)?.map_err(|error| self.explain(&error))
+        outcome.ok_or(CallFailure::Engine)?.map_err(|error| self.explain(&error))
     }
 
     /// Related traps share a failure, because engines differ in which of them they check first.

@@ -144,7 +144,7 @@ impl Meter {
         InstructionSink::new(&mut out).block(block_type(function.result));
 
         let mut run = Vec::new();
-        let mut price = prices::FUNCTION + u64::from(function.locals) * prices::LOCAL;
+        let mut price = prices::FUNCTION + u64::from(function.slots) * prices::SLOT;
         while !instructions.eof() {
             let (instruction, start) = instructions.read_with_offset()?;
             self.prepare_for(&instruction, &mut run);
@@ -175,7 +175,7 @@ impl Meter {
             Operator::MemoryGrow { .. } => {
                 InstructionSink::new(out).global_set(self.operand);
                 self.require_room_to_grow(out);
-                self.pay_for_operand(prices::PAGE, out);
+                self.pay_for_operand(prices::GROWN_PAGE, out);
             }
             _ => {}
         }

@@ -14,6 +14,9 @@ pub(crate) const INSTANCE_ITEM: u64 = 40;
 /// Allocating and clearing a page of memory.
 pub(crate) const PAGE: u64 = 16_000;
 
+/// A page that is added later. The engine may move the whole memory for it.
+pub(crate) const GROWN_PAGE: u64 = 3 * PAGE;
+
 /// Copying or filling a byte.
 pub(crate) const BYTE: u64 = 1;
 
@@ -23,8 +26,8 @@ pub(crate) const RUN: u64 = 12;
 /// Entering and leaving a function.
 pub(crate) const FUNCTION: u64 = 40;
 
-/// Clearing a local variable when a function is entered.
-pub(crate) const LOCAL: u64 = 1;
+/// Room on the stack for a local variable or an operand, when a function is entered.
+pub(crate) const SLOT: u64 = 1;
 
 /// Leaving the engine for an import, and entering it again.
 pub(crate) const IMPORT: u64 = 500;

@@ -163,6 +163,8 @@ pub fn expensive() -> Vec<Sample> {
         "call $one ".repeat(1_000),
         "drop ".repeat(1_000)
     );
+    let deep_frames =
+        format!("(func $f (block (call $f)) {} {})", "call $time ".repeat(1_000), "drop ".repeat(1_000));
     // Each cache line holds the address of another one, and all of them form one cycle.
     let chain = "(loop
         (i32.store (local.get $i) (i32.and (i32.const 0x3fffc0)
@@ -203,6 +205,7 @@ pub fn expensive() -> Vec<Sample> {
         sample("ends", "", &forever(&ends)),
         sample("locals", &many_locals, &forever("(call $f)")),
         sample("operands", &many_operands, &forever("(call $f (i32.const 1))")),
+        sample("deep-frames", &deep_frames, "(call $f)"),
         sample("large-fills", "", &format!("{GROW_TO_LIMIT} {}", forever(&fill(4_000_000)))),
         sample("small-fills", "", &forever(&fill(1))),
         sample("grow", "", &forever("(drop (memory.grow (i32.const 0)))")),

@@ -206,6 +206,15 @@ fn no_instruction_is_free() {
     }
 }
 
+/// Only this host lacks memory, so that must not become a verdict on the module.
+#[test]
+#[should_panic = "this host has no memory left"]
+fn engine_that_panics_for_lack_of_memory_stops_the_replica() {
+    assert_eq!(engine::catch_panic(|| -> u8 { panic!("a bug") }), None);
+    let cause = String::from("ran out of system memory");
+    engine::catch_panic(|| panic!("failed to alloc func type: {cause}"));
+}
+
 #[test]
 fn module_cannot_pose_as_the_meter() {
     let own = r#"(global (export "work") (export "stop") (mut i64) (i64.const 0))"#;

@@ -71,6 +71,8 @@ fn programs_match_the_fixture_with_a_cold_and_a_warm_cache() {
 fn another_engine_counts_the_same_work() {
     let directory = tempfile::tempdir().expect("a directory");
     let mut node = Command::new("node");
+    // The deepest module needs more than the default stack.
+    node.arg("--stack-size=6000");
     node.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/execution/count.mjs"));
     let mut expected = Vec::new();
     for Sample { name, module } in all_samples() {

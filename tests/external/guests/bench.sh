@@ -1,0 +1,33 @@
+#!/usr/bin/env bash
+# Compares 64 clients that transfer from one account of the bank with 64 that put keys, in alternating rounds.
+#
+# Usage: tests/external/guests/bench.sh [ROUNDS]    after build.sh and `cargo build --release`; uses ports 7400 to 7503
+set -euo pipefail
+root=$(realpath "$(dirname "$0")/../../..")
+quorate=${QUORATE:-$root/target/release/quorate}
+work=$(mktemp -d)
+trap 'kill $(jobs -p); wait; rm -r "$work"' EXIT
+
+"$quorate" init --dir "$work/cluster" --clients 64 --base-port 7400 >/dev/null
+cd "$work/cluster"
+for config in config/replica-*.toml; do
+    "$quorate" node --config "$config" 2>/dev/null &
+done
+export QUORATE_CONFIG=config/client-0.toml
+admin=(--admin-key keys/admin-0.key)
+
+# The 64 clients belong to the party admin-0, and only acme can give it money.
+{
+    "$quorate" policy set bank/ program --code "$root/target/guests/bank-rust.wasm" "${admin[@]}"
+    read -r request fingerprint < <("$quorate" admin new acme --dir acme -o json | jq -r '"\(.file) \(.fingerprint)"')
+    "$quorate" admin add "$request" --fingerprint "$fingerprint" --approvals 1 --force "${admin[@]}"
+    "$quorate" client add issuer --dir issuer --allow rw:bank/ --admin-key acme/keys/admin.key
+    sleep 1
+    "$quorate" call bank/ 'issue admin-0 1000000000' --config issuer/config/issuer.toml
+} >/dev/null
+
+measure() { "$quorate" bench --dir . --clients 64 --duration 5s --warm-up 1s "$@"; }
+for _ in $(seq "${1:-3}"); do
+    measure --workload put
+    measure --workload call --prefix bank/ --input 'transfer bolt 1'
+done
