@@ -222,8 +222,11 @@ impl Checker {
         let batches = on_disk.decided.range(saved.next()..).take_while(|(seq, _)| **seq <= stable);
 
         // The checkpoints within the window may have been durable before the limit was reached.
+        // Saving the last state of an epoch ends the wait, too, and frees the window up to there.
+        let has_later_state = on_disk.states.range(stable.next()..).next().is_some();
+        let windows = 1 + u64::from(has_later_state);
         let limit = 2 * self.primaries.settings.replay_bytes / MIN_BATCH_BYTES
-            + replica.epoch().parameters.window;
+            + windows * replica.epoch().parameters.window;
         if on_disk.reproduces(stable) {
             self.check_bound(
                 id,
