@@ -1,5 +1,5 @@
 //! The operation that the protocol version for tests adds. It shows how a real version would add
-//! one (EP-20).
+//! one (EP-21).
 
 use crate::evaluate::{Changes, Evaluation};
 use crate::{Action, KvOutcome, KvRefusal, LimitError, StoreSummary, history, operation};

@@ -59,7 +59,7 @@ pub enum Denial {
         /// The cap, as the time of the nominal core.
         cap: Span,
     },
-    /// The operation belongs to a later protocol version than the cluster's (EP-20).
+    /// The operation belongs to a later protocol version than the cluster's (EP-21).
     #[error(
         "the operation needs protocol version {needed}, but the cluster uses version {current}: its \
          administrators must switch first, with 'quorate config set protocol_version={needed}'"

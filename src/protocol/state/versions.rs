@@ -1,5 +1,5 @@
 //! How later protocol versions add operations and parameters, without changing what earlier
-//! releases do (EP-20).
+//! releases do (EP-21).
 //!
 //! During an upgrade, old and new releases execute the same batches. An old release cannot decode a
 //! new operation, while a new one would check its rights, count its work and execute it. So that

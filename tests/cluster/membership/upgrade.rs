@@ -122,7 +122,7 @@ fn append(runtime: &Runtime, client: &KeyValueClient, bytes: &str) -> Result<(),
 }
 
 /// A careless or faulty party uses the new operation and the new parameter before the switch. Old
-/// and new releases must refuse them alike, or their states would differ (EP-20).
+/// and new releases must refuse them alike, or their states would differ (EP-21).
 fn use_new_version_too_early(runtime: &Runtime, cluster: &Cluster, client: &KeyValueClient) {
     let denial = Denial::NeedsVersion { needed: NEW, current: OLD };
     assert_eq!(append(runtime, client, "early"), Err(KvRefusal::Denied(denial)));

@@ -84,7 +84,7 @@ impl<'a, 'tree> Draft<'a, 'tree> {
             Change::Move(replica, address) => self.plan.move_member(replica.id, address),
             Change::SetParameters { to, .. } => {
                 // Only newer releases know what a later parameter means. They must refuse it at the
-                // same point as older ones, or a refusal of a later change could differ (EP-20).
+                // same point as older ones, or a refusal of a later change could differ (EP-21).
                 let version = self.current.parameters.protocol_version;
                 ensure(to.exist_in(version), CommandRefusal::LaterParameter)?;
                 self.plan.set_parameters(*to);

@@ -43,7 +43,7 @@ macro_rules! parameters {
 }
 
 impl Parameter {
-    /// The parameters that later protocol versions have added, each in a place of its own (EP-20).
+    /// The parameters that later protocol versions have added, each in a place of its own (EP-21).
     const ADDED: &[Parameter] = &[
         #[cfg(feature = "testing")]
         Parameter {
