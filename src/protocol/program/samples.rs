@@ -163,8 +163,11 @@ pub fn expensive() -> Vec<Sample> {
         "call $one ".repeat(1_000),
         "drop ".repeat(1_000)
     );
-    let deep_frames =
-        format!("(func $f (block (call $f)) {} {})", "call $time ".repeat(1_000), "drop ".repeat(1_000));
+    let deep_frames = format!(
+        "(func $f (block (call $f)) {} {})",
+        "call $time ".repeat(1_000),
+        "drop ".repeat(1_000)
+    );
     // Each cache line holds the address of another one, and all of them form one cycle.
     let chain = "(loop
         (i32.store (local.get $i) (i32.and (i32.const 0x3fffc0)
