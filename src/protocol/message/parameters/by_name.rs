@@ -1,6 +1,7 @@
 //! Reads, changes and compares parameters by name.
 
 use super::Parameters;
+use crate::version;
 use quorate_core::size::Size;
 use quorate_core::types::Span;
 use quorate_state::versions::AddedParameters;
@@ -45,6 +46,9 @@ pub struct Assignment {
     parameter: Parameter,
     value: String,
 }
+
+/// Stands for the name of a parameter that a later release has added.
+const UNKNOWN_PARAMETER: &str = "a parameter that only a newer release of Quorate knows";
 
 /// A parameter that has changed: `window: 512 -> 1024`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -118,11 +122,16 @@ impl Parameters {
     /// Whether a protocol version has all parameters that are set. This is also false for one that
     /// this release does not know.
     pub fn exist_in(self, version: u16) -> bool {
+        self.added_after(version) == AddedParameters::default()
+    }
+
+    /// The added parameters, with 0 for those that this release knows in a protocol version.
+    fn added_after(self, version: u16) -> AddedParameters {
         let mut others = self;
         for parameter in Parameter::of_version(version) {
             parameter.clear(&mut others);
         }
-        others.added == AddedParameters::default()
+        others.added
     }
 
     /// The names and values of their protocol version, in the order of their declaration.
@@ -145,7 +154,15 @@ impl Parameters {
             from: parameter.get(self),
             to: parameter.get(next),
         });
-        changes.filter(|change| change.from != change.to)
+        // An approver with an older release must not sign a change that it cannot see.
+        let unknown = |parameters: Parameters| parameters.added_after(version::highest());
+        let unknown =
+            unknown(self).into_iter().zip(unknown(next)).map(|(from, to)| ParameterChange {
+                name: UNKNOWN_PARAMETER,
+                from: ParameterValue::Number(from),
+                to: ParameterValue::Number(to),
+            });
+        changes.chain(unknown).filter(|change| change.from != change.to)
     }
 }
 
@@ -207,6 +224,14 @@ mod tests {
             .diff(defaults.with(&[text.parse()?]))
             .map(|difference| difference.to_string())
             .collect())
+    }
+
+    #[test]
+    fn change_of_a_parameter_from_a_later_release_is_shown() {
+        let mut next = Parameters::default();
+        next.added[15] = 7;
+        let shown = Vec::from_iter(Parameters::default().diff(next).map(|one| one.to_string()));
+        assert_eq!(shown, [format!("{UNKNOWN_PARAMETER}: 0 -> 7")]);
     }
 
     #[test]
