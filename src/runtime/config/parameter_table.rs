@@ -11,7 +11,10 @@ pub(crate) struct ParameterTable(pub Parameters);
 
 impl fmt::Display for ParameterTable {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        Parameter::of_version(self.0.protocol_version).try_for_each(|parameter| {
+        // A parameter of a later version must not vanish. It is written, so that loading refuses it.
+        let own = self.0.protocol_version;
+        let version = if self.0.exist_in(own) { own } else { quorate_message::version::highest() };
+        Parameter::of_version(version).try_for_each(|parameter| {
             write!(out, "# {}\n{} = ", parameter.about, parameter.name)?;
             match parameter.get(self.0) {
                 ParameterValue::Number(number) | ParameterValue::Size(Size(number)) => {
