@@ -158,6 +158,9 @@ impl Server {
                 biased;
                 messages = made => {
                     *spare = None;
+                    // Other answers may have become too old while we waited for this one.
+                    let old = queues.lock().take_old(self.platform.now().instant);
+                    drop(old);
                     return Job::Send(messages);
                 }
                 () = filled.notified() => {}
