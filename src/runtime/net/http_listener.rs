@@ -4,12 +4,13 @@
 //! A connection is anonymous until its server [trusts](Trust) it.
 //!
 //! - An anonymous connection is closed at a deadline, however slowly it sends or reads (X1, X6).
-//! - At the limit, a new connection closes the oldest anonymous one, so idle ones keep nobody out.
+//! - At either limit, a new connection closes the oldest anonymous one, so idle ones keep nobody out.
 //! - A trusted connection is never closed here, because it may carry a watch. If all connections
 //!   are trusted, new ones wait.
 //!
 //! The servers speak HTTP themselves, so that a client does not compile an HTTP server.
 
+use crate::refusal::Counters;
 use std::collections::VecDeque;
 use std::pin::pin;
 use std::sync::Arc;
@@ -30,6 +31,8 @@ const MAX_BACKOFF: Duration = Duration::from_secs(1);
 pub struct HttpLimits {
     /// Maximum connections that are served. One more socket is open while it waits for its place.
     pub connections: usize,
+    /// Maximum anonymous connections among those.
+    pub anonymous: usize,
     /// Maximum duration of an anonymous connection.
     pub deadline: Duration,
 }
@@ -37,7 +40,7 @@ pub struct HttpLimits {
 impl HttpLimits {
     /// Operators and their tools need far less.
     pub const DEFAULT: HttpLimits =
-        HttpLimits { connections: 64, deadline: Duration::from_secs(10) };
+        HttpLimits { connections: 64, anonymous: usize::MAX, deadline: Duration::from_secs(10) };
 }
 
 /// Whether the peer of one connection has shown that it may use the server.
@@ -50,7 +53,8 @@ impl Trust {
         self.0.store(true, Ordering::Relaxed);
     }
 
-    fn is_granted(&self) -> bool {
+    /// Whether [`Trust::grant`] was called.
+    pub fn is_granted(&self) -> bool {
         self.0.load(Ordering::Relaxed)
     }
 }
@@ -64,6 +68,7 @@ pub async fn serve<F: Future + Send + 'static>(
     let mut tasks = JoinSet::new();
     // The oldest first.
     let mut anonymous: VecDeque<(AbortHandle, Trust)> = VecDeque::new();
+    let waits = Counters::default();
     loop {
         let stream = accept(&listener).await;
         while tasks.try_join_next().is_some() {}
@@ -71,9 +76,20 @@ pub async fn serve<F: Future + Send + 'static>(
         if tasks.len() >= limits.connections {
             if let Some((oldest, _)) = anonymous.pop_front() {
                 oldest.abort();
+            } else if let Some(suppressed) = waits.count("connections") {
+                tracing::warn!(
+                    suppressed,
+                    "a new connection waits, because {} are open: close unused ones, or raise the \
+                     limit of open files",
+                    limits.connections
+                );
             }
             // An aborted task keeps its socket until it has ended.
             tasks.join_next().await;
+        } else if anonymous.len() >= limits.anonymous
+            && let Some((oldest, _)) = anonymous.pop_front()
+        {
+            oldest.abort();
         }
         let trust = Trust::default();
         let connection = serve_connection(stream, trust.clone());
@@ -113,8 +129,9 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     const PASSWORD: u8 = 1;
+    const PATIENT: HttpLimits = HttpLimits { deadline: Duration::MAX, ..HttpLimits::DEFAULT };
 
-    async fn start_echo(connections: usize, deadline: Duration) -> SocketAddr {
+    async fn start_echo(limits: HttpLimits) -> SocketAddr {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("it has one");
         let echo = |mut stream: TcpStream, trust: Trust| async move {
@@ -125,7 +142,7 @@ mod tests {
                 let _ = stream.write_u8(byte).await;
             }
         };
-        tokio::spawn(serve(listener, HttpLimits { connections, deadline }, echo));
+        tokio::spawn(serve(listener, limits, echo));
         address
     }
 
@@ -141,15 +158,25 @@ mod tests {
 
     #[tokio::test]
     async fn trusted_connection_outlives_the_deadline() {
-        let address = start_echo(2, Duration::from_secs(1)).await;
+        let address = start_echo(HttpLimits { deadline: Duration::from_secs(1), ..PATIENT }).await;
         let mut trusted = connect(address, PASSWORD).await;
         assert!(connect(address, 0).await.read_u8().await.is_err());
         assert!(echoes(&mut trusted, 0).await);
     }
 
     #[tokio::test]
+    async fn anonymous_connections_have_a_limit_of_their_own() {
+        let address = start_echo(HttpLimits { anonymous: 1, ..PATIENT }).await;
+        let mut trusted = connect(address, PASSWORD).await;
+        let mut older = connect(address, 0).await;
+        let mut newer = connect(address, 0).await;
+        assert!(older.read_u8().await.is_err());
+        assert!(echoes(&mut trusted, 0).await && echoes(&mut newer, 0).await);
+    }
+
+    #[tokio::test]
     async fn new_connection_evicts_only_anonymous_ones_and_otherwise_waits() {
-        let address = start_echo(2, Duration::MAX).await;
+        let address = start_echo(HttpLimits { connections: 2, ..PATIENT }).await;
         let mut oldest = connect(address, PASSWORD).await;
         let mut anonymous = connect(address, 0).await;
         let newest = connect(address, PASSWORD).await;

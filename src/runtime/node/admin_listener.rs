@@ -95,7 +95,9 @@ mod tests {
 
     #[tokio::test]
     async fn closes_connection_after_one_response() {
-        let address = start(HttpLimits { connections: 1, deadline: NO_DEADLINE }).await;
+        let address =
+            start(HttpLimits { connections: 1, deadline: NO_DEADLINE, ..HttpLimits::DEFAULT })
+                .await;
         let mut stream = connect(address).await;
         request(&mut stream, "/small").await;
         let response = String::from_utf8(response(&mut stream).await).expect("text");
@@ -106,7 +108,7 @@ mod tests {
     #[tokio::test]
     async fn closes_connection_with_unfinished_request_at_the_deadline() {
         let deadline = Duration::from_millis(50);
-        let address = start(HttpLimits { connections: 1, deadline }).await;
+        let address = start(HttpLimits { connections: 1, deadline, ..HttpLimits::DEFAULT }).await;
         let mut stream = connect(address).await;
         stream.write_all(b"GET /small HTT").await.expect("the server reads");
         assert!(response(&mut stream).await.is_empty());
@@ -115,7 +117,9 @@ mod tests {
     /// X6
     #[tokio::test]
     async fn client_that_never_reads_cannot_keep_others_out() {
-        let address = start(HttpLimits { connections: 1, deadline: NO_DEADLINE }).await;
+        let address =
+            start(HttpLimits { connections: 1, deadline: NO_DEADLINE, ..HttpLimits::DEFAULT })
+                .await;
         let mut idle = connect(address).await;
         request(&mut idle, "/large").await;
         idle.peek(&mut [0]).await.expect("the response has begun");
@@ -128,7 +132,9 @@ mod tests {
     /// X1
     #[tokio::test]
     async fn new_connection_above_the_limit_closes_the_oldest() {
-        let address = start(HttpLimits { connections: 3, deadline: NO_DEADLINE }).await;
+        let address =
+            start(HttpLimits { connections: 3, deadline: NO_DEADLINE, ..HttpLimits::DEFAULT })
+                .await;
         let mut waiting = Vec::new();
         for _ in 0..3 {
             let mut stream = connect(address).await;
