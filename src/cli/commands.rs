@@ -39,6 +39,9 @@ enum StoreCommand {
     #[cfg(feature = "gateway")]
     Gateway(serve::gateway::Serve),
     #[cfg(feature = "gateway")]
+    #[command(subcommand)]
+    User(serve::users::Command),
+    #[cfg(feature = "gateway")]
     Import(tools::import::Command),
     #[command(subcommand)]
     Receipt(audit::receipt::Command),
@@ -227,6 +230,8 @@ pub fn run_store() -> ExitCode {
         StoreCommand::Console(command) => command.run(&globals),
         #[cfg(feature = "gateway")]
         StoreCommand::Gateway(command) => command.run(&globals),
+        #[cfg(feature = "gateway")]
+        StoreCommand::User(command) => command.run(&globals),
         #[cfg(feature = "gateway")]
         StoreCommand::Import(command) => command.run(&globals),
         StoreCommand::Volume(command) => command.run(&globals),

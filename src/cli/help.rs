@@ -12,7 +12,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Read and write", &["put", "get", "del", "list", "txn", "watch", "compact", "import"]),
     ("Coordinate", &["lease", "lock", "elect"]),
     ("Share records", &["policy", "consent", "call", "program"]),
-    ("Run and monitor", &["node", "gateway", "console", "status"]),
+    ("Run and monitor", &["node", "gateway", "user", "console", "status"]),
     ("Found and change a cluster", &["party", "member", "client", "admin", "config", "proposal"]),
     ("Back up and audit", &["snapshot", "ledger", "receipt", "evidence"]),
     ("Shell", &["completions"]),

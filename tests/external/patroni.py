@@ -32,7 +32,7 @@ CONFIG = """
 scope: orders
 name: {name}
 restapi: {{listen: '127.0.0.1:{rest}', connect_address: '127.0.0.1:{rest}'}}
-etcd3: {{host: '127.0.0.1:{gateway}'}}
+etcd3: {{host: '127.0.0.1:{gateway}', username: patroni, password: secret}}
 bootstrap:
   dcs: {{ttl: 20, loop_wait: 3, retry_timeout: 5, synchronous_mode: true,
         postgresql: {{use_pg_rewind: true, parameters: {{wal_log_hints: 'on'}}}}}}
@@ -65,11 +65,13 @@ class Cluster:
         subprocess.run(init, check=True, stdout=subprocess.DEVNULL)
         for replica in range(4):
             self.start_replica(replica, is_correct=replica != 2)
+        users = ["--users", f"{directory}/users"]
+        subprocess.run([quorate, "user", "add", "patroni", *users], input=b"secret", check=True)
         for index, name in enumerate(NAMES):
             ports = {"rest": self.rest(name), "port": self.port(name), "gateway": BASE_PORT + 20 + index}
             config = ["--config", f"{directory}/cluster/config/client-{index}.toml"]
             listen = ["--listen", f"127.0.0.1:{ports['gateway']}"]
-            self.start(f"gateway {name}", [quorate, "gateway", *config, *listen])
+            self.start(f"gateway {name}", [quorate, "gateway", *config, *listen, *users])
             with open(f"{directory}/{name}.yml", "w") as file:
                 file.write(CONFIG.format(name=name, directory=directory, bin=programs(), **ports))
 

@@ -13,9 +13,9 @@ QUORATE=${QUORATE:+$(realpath "$QUORATE")}
 cd "$(dirname "$0")/../.."
 . tests/go/tools.sh
 
-selection=(./example ./linearizability ./locks ./kubernetes ./limits)
+selection=(./example ./linearizability ./locks ./installation ./kubernetes ./limits)
 if [[ ${1:-} == --short ]]; then
-    selection=(./example ./linearizability ./locks -short)
+    selection=(./example ./linearizability ./locks ./installation -short)
     shift
 fi
 if [[ -z $QUORATE ]]; then

@@ -3,14 +3,15 @@
 use super::directories::Directories;
 use super::listening::{Listening, resolve};
 use super::replica::{raise_file_limit, start_logging};
-use crate::Failure;
 use crate::globals::Globals;
 use crate::signals::Stops;
+use crate::{Exit, Failure};
 use clap::Args;
+use http::Uri;
 use quorate_client::{ClientBuilder, KeyValueClient};
 use quorate_core::size::Size;
 use quorate_core::types::Span;
-use quorate_gateway::{Gateway, GatewayOptions, Security, ServeError};
+use quorate_gateway::{Gateway, GatewayOptions, Security, ServeError, TlsFiles};
 use quorate_node::internal::LogSettings;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -18,21 +19,30 @@ use tokio::net::TcpListener;
 
 /// Run a gateway that serves the etcd v3 API
 ///
-/// Run the gateway next to your application; existing etcd clients work unchanged. The application
+/// Run the gateway next to your application, and point its etcd client there. The application
 /// trusts only the gateway, which accepts a response only if enough replicas agree on it. Several
 /// gateways may use the same client configuration.
+///
+/// Whoever may connect acts with the gateway's key. An address other than loopback therefore needs
+/// TLS, and --users or --tls-client-ca. Changes of their files apply within two seconds.
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate gateway
-  quorate gateway --listen 127.0.0.1:12379")]
+  quorate gateway --listen 127.0.0.1:12379
+  quorate gateway --listen 0.0.0.0:2379 --tls-cert gateway.crt --tls-key gateway.key --users users")]
 pub struct Serve {
     /// Address to listen on
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:2379", value_parser = resolve)]
     listen: SocketAddr,
-    /// URL to advertise to clients, e.g. https://10.0.0.7:2379 [default: the address they connected
-    /// to]
-    #[arg(long, value_name = "URL")]
+    /// URLs of all gateways that clients may use, e.g. https://a:2379,https://b:2379
+    ///
+    /// Clients that ask for the members replace their endpoints with these. By default, they learn
+    /// only the URL at which they have asked, and forget all other gateways.
+    #[arg(long, value_name = "URL", value_delimiter = ',', value_parser = parse_url)]
     advertise: Vec<String>,
+    /// Also serve the metrics and health checks at this address, without TLS
+    #[arg(long, value_name = "HOST:PORT", value_parser = resolve)]
+    metrics: Option<SocketAddr>,
     /// Let applications propose and approve changes in the name of this client's party
     #[arg(long)]
     consent: bool,
@@ -43,17 +53,85 @@ pub struct Serve {
     /// [default: they are linearizable]
     #[arg(long, value_name = "DURATION")]
     serializable_age: Option<Span>,
-    /// TLS server certificate, in PEM format
-    #[arg(long, value_name = "FILE", requires = "tls_key")]
-    tls_cert: Option<PathBuf>,
-    /// Private key of the TLS server certificate
-    #[arg(long, value_name = "FILE", requires = "tls_client_ca")]
-    tls_key: Option<PathBuf>,
-    /// CA certificate used to verify client certificates
-    #[arg(long, value_name = "FILE", requires = "tls_cert")]
-    tls_client_ca: Option<PathBuf>,
+    #[command(flatten)]
+    access: AccessOptions,
     #[command(flatten)]
     directories: Directories,
+}
+
+const ACCESS: &str = "Access options";
+
+#[derive(Args)]
+struct AccessOptions {
+    /// Require the password of a user in this file, which 'quorate user' maintains
+    #[arg(long, value_name = "FILE", help_heading = ACCESS)]
+    users: Option<PathBuf>,
+    /// Accept a token on new connections only for this long after its login, e.g. 1h [default: until
+    /// the password changes]
+    #[arg(long, value_name = "DURATION", requires = "users", help_heading = ACCESS)]
+    token_lifetime: Option<Span>,
+    /// TLS server certificate, in PEM format
+    #[arg(long, value_name = "FILE", requires = "tls_key", help_heading = ACCESS)]
+    tls_cert: Option<PathBuf>,
+    /// Private key of the TLS server certificate
+    #[arg(long, value_name = "FILE", requires = "tls_cert", help_heading = ACCESS)]
+    tls_key: Option<PathBuf>,
+    /// Require a client certificate from one of the CAs in this file
+    #[arg(long, value_name = "FILE", requires = "tls_cert", help_heading = ACCESS)]
+    tls_client_ca: Option<PathBuf>,
+    /// Refuse the client certificates in this revocation list, in PEM or DER format
+    #[arg(long, value_name = "FILE", requires = "tls_client_ca", help_heading = ACCESS)]
+    tls_client_crl: Option<PathBuf>,
+}
+
+impl AccessOptions {
+    fn load(&self) -> Result<Security, Failure> {
+        let mut security = Security::NONE;
+        if let (Some(certificate), Some(key)) = (&self.tls_cert, &self.tls_key) {
+            security = security.with_tls(TlsFiles {
+                certificate: certificate.clone(),
+                key: key.clone(),
+                client_ca: self.tls_client_ca.clone(),
+                client_crl: self.tls_client_crl.clone(),
+            })?;
+        }
+        if let Some(users) = &self.users {
+            if self.token_lifetime.is_some_and(|lifetime| lifetime < Span::seconds(1)) {
+                return Err(Failure::usage("--token-lifetime must be at least 1s"));
+            }
+            security = security.with_users(users, self.token_lifetime.map(Into::into))?;
+        }
+        Ok(security)
+    }
+}
+
+/// A client that is told an unusable URL loses all its endpoints.
+fn parse_url(text: &str) -> Result<String, String> {
+    let is_usable = text.parse::<Uri>().is_ok_and(|url| {
+        let has_scheme = matches!(url.scheme_str(), Some("http" | "https"));
+        let has_host = !matches!(url.host(), None | Some("" | "0.0.0.0" | "[::]"));
+        has_scheme && has_host && url.port().is_some() && url.path() == "/"
+    });
+    if !is_usable {
+        return Err("write the URL that clients connect to, e.g. https://10.0.0.7:2379".to_owned());
+    }
+    Ok(text.trim_end_matches('/').to_owned())
+}
+
+async fn bind(address: SocketAddr, option: &str) -> Result<TcpListener, Failure> {
+    TcpListener::bind(address).await.map_err(|error| {
+        let problem =
+            format!("cannot listen at {address} ({error}): choose another address with {option}");
+        // After a boot, the address may not be configured yet.
+        Failure::new(Exit::Temporary, problem)
+    })
+}
+
+async fn serve_pages(gateway: &Gateway, listener: Option<TcpListener>) {
+    match listener {
+        Some(listener) => gateway.serve_pages(listener).await,
+        None => std::future::pending().await,
+    }
 }
 
 impl Serve {
@@ -65,26 +143,16 @@ impl Serve {
         if let Some(timeout) = globals.timeout() {
             builder = builder.timeout(timeout);
         }
-        let security = match (&self.tls_cert, &self.tls_key, &self.tls_client_ca) {
-            (Some(cert), Some(key), Some(authority)) => {
-                Security::load(cert, key, authority).map_err(Failure::local)?
-            }
-            _ => Security::Plain,
-        };
+        let security = self.access.load()?;
         security.require_for(self.listen)?;
         let runtime = crate::globals::runtime(None)?;
         let served = runtime.block_on(async {
             let mut stops = Stops::new()?;
-            let listener = TcpListener::bind(self.listen).await.map_err(|error| {
-                let address = self.listen;
-                // After a boot, the address may not be configured yet.
-                Failure::new(
-                    crate::Exit::Temporary,
-                    format!(
-                        "cannot listen at {address} ({error}): choose another address with --listen"
-                    ),
-                )
-            })?;
+            let listener = bind(self.listen, "--listen").await?;
+            let pages = match self.metrics {
+                Some(address) => Some(bind(address, "--metrics").await?),
+                None => None,
+            };
             let address = listener.local_addr().map_err(Failure::local)?;
             let cluster = builder.directory().cluster();
             let client = builder.connect().await?;
@@ -100,6 +168,7 @@ impl Serve {
             globals.output().announce(&format!("Serving etcd clients at {address}."), &listening);
             let served = tokio::select! {
                 served = gateway.serve(listener, security) => served.map_err(Failure::from),
+                () = serve_pages(&gateway, pages) => Ok(()),
                 () = stops.next() => Ok(()),
             };
             client.close().await;
@@ -114,7 +183,10 @@ impl From<ServeError> for Failure {
     fn from(error: ServeError) -> Failure {
         match error {
             ServeError::Exposed(_) => Failure::usage(error),
-            ServeError::Listen(_) | ServeError::Certificate { .. } => Failure::local(error),
+            ServeError::Listen(_) | ServeError::Certificate { .. } | ServeError::Users(_) => {
+                Failure::local(error)
+            }
+            ServeError::Thread(_) => Failure::new(Exit::Temporary, error),
         }
     }
 }

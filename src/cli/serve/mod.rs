@@ -8,4 +8,6 @@ pub mod gateway;
 pub mod listening;
 pub mod node;
 pub mod replica;
+#[cfg(feature = "gateway")]
+pub mod users;
 pub mod volume;

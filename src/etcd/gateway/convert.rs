@@ -60,14 +60,16 @@ pub(super) fn range(request: &pb::RangeRequest) -> Result<Range, Status> {
         modified: (unsigned(request.min_mod_revision), highest(request.max_mod_revision)),
         created: (unsigned(request.min_create_revision), highest(request.max_create_revision)),
     };
-    let by = match request.sort_target() {
+    let target = SortTarget::try_from(request.sort_target).map_err(|_| errors::invalid_sort())?;
+    let order = SortOrder::try_from(request.sort_order).map_err(|_| errors::invalid_sort())?;
+    let by = match target {
         SortTarget::Key => Field::Key,
         SortTarget::Version => Field::Version,
         SortTarget::Create => Field::Created,
         SortTarget::Mod => Field::Modified,
         SortTarget::Value => Field::Value,
     };
-    let sort = Sort { by, is_descending: request.sort_order() == SortOrder::Descend };
+    let sort = Sort { by, is_descending: order == SortOrder::Descend };
     let content = match (request.count_only, request.keys_only) {
         (true, _) => Content::Count,
         (false, true) => Content::Keys,

@@ -2,9 +2,11 @@
 
 use quorate_client::Error;
 use quorate_kv::{KvRefusal, LimitError, PolicyError, ProgramError};
+use quorate_net::refusal::Counters;
 use quorate_session::SubmitError;
 use quorate_state::Denial;
 use std::fmt::Display;
+use std::sync::LazyLock;
 use std::time::Duration;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
@@ -22,6 +24,7 @@ errors! {
     key_not_found InvalidArgument "key not found";
     value_provided InvalidArgument "value is provided";
     lease_provided InvalidArgument "lease is provided";
+    invalid_sort InvalidArgument "invalid sort option";
     too_many_operations InvalidArgument "too many operations in txn request";
     duplicate_key InvalidArgument "duplicate key given in txn request";
     request_too_large InvalidArgument "request is too large";
@@ -34,6 +37,9 @@ errors! {
     lease_ttl_too_large OutOfRange "too large lease TTL";
     permission_denied PermissionDenied "permission denied";
     auth_not_enabled FailedPrecondition "authentication is not enabled";
+    authentication_failed InvalidArgument "authentication failed, invalid user ID or password";
+    user_empty InvalidArgument "user name is empty";
+    invalid_token Unauthenticated "invalid auth token";
     no_leader Unavailable "no leader";
     timeout Unavailable "request timed out";
 }
@@ -41,9 +47,18 @@ errors! {
 /// The metadata of a refusal that names its limit.
 pub(super) const LIMIT_HEADER: &str = "quorate-limit";
 
+/// Limits the log to one line a second for each cause. A client may repeat a request in a loop.
+static LOGGED: LazyLock<Counters> = LazyLock::new(Counters::default);
+
+fn warn(cause: &'static str, problem: &str, why: &impl Display) {
+    if let Some(suppressed) = LOGGED.count(cause) {
+        tracing::warn!(cause, suppressed, "{problem}: {why}");
+    }
+}
+
 /// Logs that a request exceeds a limit, and names that in the metadata of etcd's error.
 fn exceeded(mut status: Status, limit: &'static str, why: &impl Display) -> Status {
-    tracing::warn!(limit, "refused a request: {why}");
+    warn(limit, "refused a request", why);
     status.metadata_mut().insert(LIMIT_HEADER, MetadataValue::from_static(limit));
     status
 }
@@ -61,7 +76,7 @@ pub(super) fn of(error: &Error) -> Status {
     match error {
         Error::Service(refusal) => of_refusal(refusal),
         Error::NotAuthorised(_) => {
-            tracing::warn!(%error, "the cluster refuses this gateway");
+            warn("not_authorised", "the cluster refuses this gateway", error);
             permission_denied()
         }
         Error::InvalidRequest(
@@ -78,7 +93,7 @@ pub(super) fn of(error: &Error) -> Status {
         | Error::ReadFailure(_)
         | Error::Unreadable
         | Error::Closed => {
-            tracing::warn!(%error, "a request failed");
+            warn("no_answer", "a request failed", error);
             timeout()
         }
     }
@@ -155,7 +170,7 @@ fn of_refusal(refusal: &KvRefusal) -> Status {
             exceeded(Status::internal(refusal.to_string()), "result_bytes", refusal)
         }
         KvRefusal::Denied(Denial::Unlisted | Denial::Forbidden { .. }) => {
-            tracing::warn!(%refusal, "the cluster refused a request");
+            warn("rights", "the cluster refused a request", refusal);
             permission_denied()
         }
         KvRefusal::Unreadable | KvRefusal::WriteAsQuery | KvRefusal::Nesting => {

@@ -33,35 +33,35 @@ const PREFIXES: [&str; 2] = ["/v3/", "/v3beta/"];
 /// The header that stands for the metadata with which a client of gRPC requires a leader.
 const REQUIRE_LEADER_HEADER: &str = "grpc-metadata-hasleader";
 
-/// Paths after their prefix, with the services and methods that they stand for.
-const PATHS: [(&str, &str, &str); 27] = [
-    ("kv/range", "etcdserverpb.KV", "Range"),
-    ("kv/put", "etcdserverpb.KV", "Put"),
-    ("kv/deleterange", "etcdserverpb.KV", "DeleteRange"),
-    ("kv/txn", "etcdserverpb.KV", "Txn"),
-    ("kv/compaction", "etcdserverpb.KV", "Compact"),
-    ("watch", "etcdserverpb.Watch", "Watch"),
-    ("lease/grant", "etcdserverpb.Lease", "LeaseGrant"),
-    ("lease/revoke", "etcdserverpb.Lease", "LeaseRevoke"),
-    ("kv/lease/revoke", "etcdserverpb.Lease", "LeaseRevoke"),
-    ("lease/keepalive", "etcdserverpb.Lease", "LeaseKeepAlive"),
-    ("lease/timetolive", "etcdserverpb.Lease", "LeaseTimeToLive"),
-    ("kv/lease/timetolive", "etcdserverpb.Lease", "LeaseTimeToLive"),
-    ("lease/leases", "etcdserverpb.Lease", "LeaseLeases"),
-    ("kv/lease/leases", "etcdserverpb.Lease", "LeaseLeases"),
-    ("cluster/member/list", "etcdserverpb.Cluster", "MemberList"),
-    ("maintenance/alarm", "etcdserverpb.Maintenance", "Alarm"),
-    ("maintenance/status", "etcdserverpb.Maintenance", "Status"),
-    ("maintenance/defragment", "etcdserverpb.Maintenance", "Defragment"),
-    ("auth/status", "etcdserverpb.Auth", "AuthStatus"),
-    ("auth/authenticate", "etcdserverpb.Auth", "Authenticate"),
-    ("lock/lock", "v3lockpb.Lock", "Lock"),
-    ("lock/unlock", "v3lockpb.Lock", "Unlock"),
-    ("election/campaign", "v3electionpb.Election", "Campaign"),
-    ("election/proclaim", "v3electionpb.Election", "Proclaim"),
-    ("election/leader", "v3electionpb.Election", "Leader"),
-    ("election/observe", "v3electionpb.Election", "Observe"),
-    ("election/resign", "v3electionpb.Election", "Resign"),
+/// Paths after their prefix, with those of gRPC that they stand for.
+const PATHS: [(&str, &str); 27] = [
+    ("kv/range", "/etcdserverpb.KV/Range"),
+    ("kv/put", "/etcdserverpb.KV/Put"),
+    ("kv/deleterange", "/etcdserverpb.KV/DeleteRange"),
+    ("kv/txn", "/etcdserverpb.KV/Txn"),
+    ("kv/compaction", "/etcdserverpb.KV/Compact"),
+    ("watch", "/etcdserverpb.Watch/Watch"),
+    ("lease/grant", "/etcdserverpb.Lease/LeaseGrant"),
+    ("lease/revoke", "/etcdserverpb.Lease/LeaseRevoke"),
+    ("kv/lease/revoke", "/etcdserverpb.Lease/LeaseRevoke"),
+    ("lease/keepalive", "/etcdserverpb.Lease/LeaseKeepAlive"),
+    ("lease/timetolive", "/etcdserverpb.Lease/LeaseTimeToLive"),
+    ("kv/lease/timetolive", "/etcdserverpb.Lease/LeaseTimeToLive"),
+    ("lease/leases", "/etcdserverpb.Lease/LeaseLeases"),
+    ("kv/lease/leases", "/etcdserverpb.Lease/LeaseLeases"),
+    ("cluster/member/list", "/etcdserverpb.Cluster/MemberList"),
+    ("maintenance/alarm", "/etcdserverpb.Maintenance/Alarm"),
+    ("maintenance/status", "/etcdserverpb.Maintenance/Status"),
+    ("maintenance/defragment", "/etcdserverpb.Maintenance/Defragment"),
+    ("auth/status", "/etcdserverpb.Auth/AuthStatus"),
+    ("auth/authenticate", "/etcdserverpb.Auth/Authenticate"),
+    ("lock/lock", "/v3lockpb.Lock/Lock"),
+    ("lock/unlock", "/v3lockpb.Lock/Unlock"),
+    ("election/campaign", "/v3electionpb.Election/Campaign"),
+    ("election/proclaim", "/v3electionpb.Election/Proclaim"),
+    ("election/leader", "/v3electionpb.Election/Leader"),
+    ("election/observe", "/v3electionpb.Election/Observe"),
+    ("election/resign", "/v3electionpb.Election/Resign"),
 ];
 
 /// Lines of a stream that wait for the client.
@@ -75,10 +75,20 @@ pub(super) fn is_etcd_path(path: &str) -> bool {
     PREFIXES.iter().any(|prefix| path.starts_with(prefix))
 }
 
-/// Whether a path of gRPC names one of the methods in [`DEFINITIONS`].
-pub(super) fn is_method(path: &str) -> bool {
-    let names = path.strip_prefix('/').and_then(|names| names.split_once('/'));
-    names.is_some_and(|(service, name)| find_method(service, name).is_some())
+/// The path of gRPC that a path of the JSON API stands for.
+pub(super) fn grpc_path(path: &str) -> Option<&'static str> {
+    let path = PREFIXES.iter().find_map(|prefix| path.strip_prefix(prefix))?;
+    PATHS.iter().find(|(known, _)| *known == path).map(|(_, grpc_path)| *grpc_path)
+}
+
+/// The methods in [`DEFINITIONS`].
+pub(super) fn all_methods() -> impl Iterator<Item = MethodDescriptor> {
+    POOL.services().flat_map(|service| Vec::from_iter(service.methods()))
+}
+
+/// The path of a method in gRPC.
+pub(super) fn path_of(method: &MethodDescriptor) -> String {
+    format!("/{}/{}", method.parent_service().full_name(), method.name())
 }
 
 /// Answers a request with JSON.
@@ -150,7 +160,7 @@ pub(super) fn value_of(name: &str, message: &impl Message) -> Result<Value, Stat
     to_json(&descriptor(name), message.encode_to_vec().into())
 }
 
-fn response(status: StatusCode, body: Body) -> Response<Body> {
+pub(super) fn response(status: StatusCode, body: Body) -> Response<Body> {
     let mut response = Response::new(body);
     *response.status_mut() = status;
     let json = HeaderValue::from_static("application/json");
@@ -159,12 +169,7 @@ fn response(status: StatusCode, body: Body) -> Response<Body> {
 }
 
 fn method(path: &str) -> Option<MethodDescriptor> {
-    let path = PREFIXES.iter().find_map(|prefix| path.strip_prefix(prefix))?;
-    let (_, service, name) = PATHS.iter().find(|(known, ..)| *known == path)?;
-    find_method(service, name)
-}
-
-fn find_method(service: &str, name: &str) -> Option<MethodDescriptor> {
+    let (service, name) = grpc_path(path)?.strip_prefix('/')?.split_once('/')?;
     POOL.get_service_by_name(service)?.methods().find(|method| method.name() == name)
 }
 
@@ -172,10 +177,9 @@ async fn call(gateway: &Gateway, request: Request<Body>) -> Result<Response<Body
     let method = method(request.uri().path()).ok_or_else(|| Status::not_found("Not Found"))?;
     let (parts, body) = request.into_parts();
     let frames = frames_of(&method, &read_body(gateway, body).await?)?;
-    let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
     let mut inner = Request::new(Body::new(Full::new(frames)));
     *inner.method_mut() = http::Method::POST;
-    *inner.uri_mut() = path.parse().map_err(|_| Status::internal("invalid path"))?;
+    *inner.uri_mut() = path_of(&method).parse().map_err(|_| Status::internal("invalid path"))?;
     *inner.extensions_mut() = parts.extensions;
     let grpc = HeaderValue::from_static("application/grpc");
     inner.headers_mut().insert(header::CONTENT_TYPE, grpc);

@@ -1,4 +1,4 @@
-//! Members, status, health, and the answers of a cluster without users and passwords.
+//! Members, status, health and logins.
 
 use super::api::etcdserverpb as pb;
 use super::api::etcdserverpb::auth_server::Auth;
@@ -7,9 +7,11 @@ use super::api::etcdserverpb::maintenance_server::Maintenance;
 use super::api::health as hc;
 use super::api::health::health_check_response::ServingStatus;
 use super::api::health::health_server::Health;
+use super::connection::Connection;
 use super::convert::signed;
+use super::denial::Denial;
 use super::kv::AnswerStream;
-use super::server::Authority;
+use super::server::ReachedAt;
 use super::{ETCD_VERSION, Gateway, errors, stalls};
 use quorate_client::internal::{current_epoch, probe};
 use quorate_kv::{KvOperation, KvOutcome, KvResult};
@@ -23,6 +25,9 @@ use tonic::{Request, Response, Status};
 /// Time for which the result of a probe answers further health checks. It limits the load that they
 /// cause.
 const PROBE_VALIDITY: Duration = Duration::from_secs(1);
+
+/// How long a page waits for the size. Kubernetes gives a probe one second by default.
+const MAX_SIZE_WAIT: Duration = Duration::from_millis(750);
 
 /// The key that `etcdctl endpoint health` reads.
 const HEALTH_KEY: &[u8] = b"health";
@@ -39,11 +44,21 @@ pub(super) enum Condition {
 }
 
 /// Numbers that a correct replica has reached.
-struct Size {
-    revision: u64,
-    data_bytes: u64,
-    history_bytes: u64,
-    is_full: bool,
+#[derive(Clone, Copy)]
+pub(super) struct Size {
+    pub(super) revision: u64,
+    /// This leaves the history out, which has a limit of its own and never fills the store. So the
+    /// store is full when this reaches the quota, as etcd's alerts assume.
+    pub(super) data_bytes: u64,
+    pub(super) quota_bytes: u64,
+    pub(super) is_full: bool,
+}
+
+/// The last size that the cluster has told, and when it was last asked.
+#[derive(Default)]
+pub(super) struct RecentSize {
+    size: Option<Size>,
+    asked: Option<Instant>,
 }
 
 impl Gateway {
@@ -102,31 +117,49 @@ impl Gateway {
         matches!(self.condition().await, Condition::Healthy | Condition::Full)
     }
 
+    /// The size for pages, which anybody may ask for, and which must also answer in an outage.
+    pub(super) async fn recent_size(&self) -> Option<Size> {
+        let recent = &self.0.recent_size;
+        let is_due = {
+            let mut recent = recent.lock();
+            let is_due = recent.asked.is_none_or(|asked| asked.elapsed() >= PROBE_VALIDITY);
+            if is_due {
+                recent.asked = Some(Instant::now());
+            }
+            is_due
+        };
+        if is_due && self.0.quorum.is_present() {
+            let gateway = self.clone();
+            // On a slow link, the answer serves the next page.
+            let asking = tokio::spawn(async move {
+                if let Ok(Ok(size)) = timeout(MAX_REQUEST_WAIT, gateway.size()).await {
+                    gateway.0.recent_size.lock().size = Some(size);
+                }
+            });
+            let _ = timeout(MAX_SIZE_WAIT, asking).await;
+        }
+        recent.lock().size
+    }
+
     async fn size(&self) -> Result<Size, Status> {
         let query = KvOperation::Size.to_bytes().into();
         let answers =
             self.0.client.client().read_each(query).await.map_err(|error| errors::of(&error))?;
-        let sizes: Vec<(u64, u64, u64)> = answers
-            .results
-            .iter()
-            .filter_map(|result| {
-                let Ok(KvResult::Done { revision, outcome }) = KvResult::from_bytes(result) else {
-                    return None;
-                };
-                let KvOutcome::Size { data_bytes, history_bytes, .. } = outcome else {
-                    return None;
-                };
-                Some((revision, data_bytes, history_bytes))
-            })
-            .collect();
-        let reached = |of: fn(&(u64, u64, u64)) -> u64| {
-            answers.reached(sizes.iter().map(of).collect()).unwrap_or(0)
-        };
-        let data_bytes = reached(|size| size.1);
-        let history_bytes = reached(|size| size.2);
-        let limit = current_epoch(self.0.client.client()).parameters.data_bytes;
-        let is_full = is_data_full(data_bytes, limit);
-        Ok(Size { revision: reached(|size| size.0), data_bytes, history_bytes, is_full })
+        let mut revisions = Vec::new();
+        let mut sizes = Vec::new();
+        for result in &answers.results {
+            if let Ok(KvResult::Done { revision, outcome: KvOutcome::Size { data_bytes, .. } }) =
+                KvResult::from_bytes(result)
+            {
+                revisions.push(revision);
+                sizes.push(data_bytes);
+            }
+        }
+        let revision = answers.reached(revisions).unwrap_or(0);
+        let data_bytes = answers.reached(sizes).unwrap_or(0);
+        let quota_bytes = current_epoch(self.0.client.client()).parameters.data_bytes;
+        let is_full = is_data_full(data_bytes, quota_bytes);
+        Ok(Size { revision, data_bytes, quota_bytes, is_full })
     }
 
     fn serving_status(is_healthy: bool) -> hc::HealthCheckResponse {
@@ -144,8 +177,14 @@ impl Cluster for Gateway {
     ) -> Result<Response<pb::MemberListResponse>, Status> {
         let mut addresses = self.0.options.advertise.clone();
         if addresses.is_empty() {
-            let authority = request.extensions().get::<Authority>();
-            addresses.extend(authority.map(|Authority(url)| url.clone()));
+            self.0.advertise_warning.call_once(|| {
+                tracing::warn!(
+                    "a client has asked for the members, and may now forget all gateways but this \
+                     one: pass --advertise with the URLs of all its gateways, even if there is only one"
+                );
+            });
+            let reached_at = request.extensions().get::<ReachedAt>();
+            addresses.extend(reached_at.map(|ReachedAt(url)| url.clone()));
         }
         let member = pb::Member {
             id: 1,
@@ -154,7 +193,8 @@ impl Cluster for Gateway {
             client_ur_ls: addresses,
             is_learner: false,
         };
-        let header = self.header(self.highest_revision());
+        // As in etcd, there is no revision. This method needs no token.
+        let header = self.header(0);
         Ok(Response::new(pb::MemberListResponse { header, members: vec![member] }))
     }
 }
@@ -188,15 +228,15 @@ impl Maintenance for Gateway {
         &self,
         _: Request<pb::StatusRequest>,
     ) -> Result<Response<pb::StatusResponse>, Status> {
-        let Size { revision, data_bytes: data, history_bytes, is_full } = self.size().await?;
-        let total = data.saturating_add(history_bytes);
+        let Size { revision, data_bytes, quota_bytes, is_full } = self.size().await?;
         let alarm = is_full.then_some("memberID:1 alarm:NOSPACE");
         let stall = self.0.feeds.stalls.is_stalled().then_some(stalls::ADVICE);
         Ok(Response::new(pb::StatusResponse {
             header: self.header(revision),
             version: ETCD_VERSION.to_owned(),
-            db_size: signed(total),
-            db_size_in_use: signed(data),
+            db_size: signed(data_bytes),
+            db_size_in_use: signed(data_bytes),
+            db_size_quota: signed(quota_bytes),
             errors: alarm.into_iter().chain(stall).map(str::to_owned).collect(),
             leader: 1,
             raft_index: revision,
@@ -221,17 +261,27 @@ impl Maintenance for Gateway {
 impl Auth for Gateway {
     async fn auth_status(
         &self,
-        _: Request<pb::AuthStatusRequest>,
+        request: Request<pb::AuthStatusRequest>,
     ) -> Result<Response<pb::AuthStatusResponse>, Status> {
         let header = self.header(self.highest_revision());
-        Ok(Response::new(pb::AuthStatusResponse { header, enabled: false, auth_revision: 1 }))
+        let connection = request.extensions().get::<Arc<Connection>>();
+        let enabled = connection.is_some_and(|connection| connection.caller.needs_password());
+        Ok(Response::new(pb::AuthStatusResponse { header, enabled, auth_revision: 1 }))
     }
 
     async fn authenticate(
         &self,
-        _: Request<pb::AuthenticateRequest>,
+        mut request: Request<pb::AuthenticateRequest>,
     ) -> Result<Response<pb::AuthenticateResponse>, Status> {
-        Err(errors::auth_not_enabled())
+        let connection = request.extensions_mut().remove::<Arc<Connection>>();
+        let caller = &connection.as_ref().ok_or_else(errors::auth_not_enabled)?.caller;
+        let pb::AuthenticateRequest { name, password } = request.into_inner();
+        let gateway = self.clone();
+        let peer = caller.address;
+        let log = move |denial: &Denial| gateway.log_denial(peer, denial);
+        let token = caller.log_in(&name, password, log).await.map_err(|denial| denial.status())?;
+        let header = self.header(self.highest_revision());
+        Ok(Response::new(pb::AuthenticateResponse { header, token }))
     }
 }
 

@@ -1,5 +1,7 @@
-//! Connections, and the way from a request to its method.
+//! The way from a request to its method. Every request from the network passes
+//! [`Gateway::respond`], which is the only place that checks tokens.
 
+use super::access::Caller;
 use super::api::etcdserverpb::auth_server::{self, AuthServer};
 use super::api::etcdserverpb::cluster_server::{self, ClusterServer};
 use super::api::etcdserverpb::kv_server::{self, KvServer};
@@ -9,283 +11,186 @@ use super::api::etcdserverpb::watch_server::{self, WatchServer};
 use super::api::health::health_server::{self, HealthServer};
 use super::api::v3electionpb::election_server::{self, ElectionServer};
 use super::api::v3lockpb::lock_server::{self, LockServer};
-use super::maintenance::Condition;
-use super::{ETCD_VERSION, Gateway, api, json, receipts, stalls};
-use http::{Method, Request, Response, StatusCode, Uri, Version, header};
-use hyper::body::Incoming;
-use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use hyper_util::server::conn::auto;
+use super::connection::Connection;
+use super::denial::Denial;
+use super::{Gateway, api, http2, json, receipts};
+use futures_util::FutureExt;
+use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, Version, header};
+use http_body_util::BodyExt;
+use hyper::body::{Body as _, Incoming};
 use quorate_net::host::is_allowed_host;
-use quorate_net::http_listener::{self, HttpLimits, MAX_HEAD_BYTES, Trust};
-use rustix::process::{Resource, getrlimit};
-use rustls::RootCertStore;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::server::WebPkiClientVerifier;
-use serde::Serialize;
 use std::convert::Infallible;
-use std::net::SocketAddr;
-use std::path::Path;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::time::Instant;
-use tokio_rustls::TlsAcceptor;
 use tonic::body::Body;
 use tonic::codegen::{BoxFuture, Service};
 use tonic::{Code, Status};
 
-/// Many applications may share a gateway, and each watch over HTTP/1 takes a connection.
-const MAX_CONNECTIONS: u64 = 1 << 14;
+/// The methods that need no token. They tell nothing about the data. Patroni asks for the members
+/// before it logs in.
+const OPEN_METHODS: [&str; 4] = [
+    "/etcdserverpb.Auth/Authenticate",
+    "/etcdserverpb.Cluster/MemberList",
+    "/grpc.health.v1.Health/Check",
+    "/grpc.health.v1.Health/Watch",
+];
 
-/// File descriptors that are left for everything else, such as the connections to the replicas.
-const OTHER_FILES: u64 = 128;
+/// Maximum message of those methods. Its buffer is reserved as soon as its length has arrived.
+const MAX_OPEN_BYTES: usize = 4 << 10;
 
-/// Maximum time until the head of the next HTTP/1 request is complete. Patroni sends one every 10
-/// seconds.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// With HTTP/2, one byte can stand for a header that takes a hundred in memory. hyper has this
+/// limit only for HTTP/1.
+const MAX_HEADERS: usize = 100;
 
-/// Time between two checks whether a client still exists.
-const PING_INTERVAL: Duration = Duration::from_secs(30);
+/// A refused request with a body up to this size is read to its end.
+const MAX_DRAINED_BYTES: u64 = 4 << 10;
 
-/// Bytes that a client may send or receive in a stream before the other side has confirmed any.
-const STREAM_WINDOW: u32 = 1 << 20;
+type Responding = Pin<Box<dyn Future<Output = Response<Body>> + Send>>;
 
-/// Maximum streams of a connection. Clients of etcd open one for each request.
-const MAX_STREAMS: u32 = 1 << 16;
-
-/// How connections are protected.
+/// The URL at which a client has reached the gateway.
 #[derive(Clone)]
-pub enum Security {
-    /// Not at all. Every local user acts with the gateway's key.
-    Plain,
-    /// With TLS: each client needs a certificate.
-    Tls(TlsAcceptor),
-}
+pub(super) struct ReachedAt(pub(super) String);
 
-/// Why a gateway cannot serve.
-#[derive(Debug, thiserror::Error)]
-pub enum ServeError {
-    /// The address is open to other hosts.
-    #[error(
-        "{0} can be reached from other hosts, and each could act with the gateway's key: listen on \
-         127.0.0.1, or require certificates of clients with --tls-cert, --tls-key and --tls-client-ca"
-    )]
-    Exposed(SocketAddr),
-    /// The address of the listener is unknown.
-    #[error("cannot listen: {0}")]
-    Listen(#[from] std::io::Error),
-    /// A key or certificate cannot be used.
-    #[error("cannot use the certificate or key in {file}: {reason}")]
-    Certificate { file: String, reason: String },
-}
-
-/// The address that a client has used, with its scheme.
-#[derive(Clone)]
-pub(super) struct Authority(pub(super) String);
-
-impl Security {
-    /// Reads the gateway's certificate and key, and the authority that signs the certificates of
-    /// clients. All files are in PEM format.
-    pub fn load(certificate: &Path, key: &Path, client_ca: &Path) -> Result<Security, ServeError> {
-        let invalid = |file: &Path, reason: &dyn std::fmt::Display| {
-            let file = file.display().to_string();
-            let reason = reason.to_string();
-            ServeError::Certificate { file, reason }
-        };
-        let certificates = |file: &Path| {
-            let read: Vec<CertificateDer<'static>> = CertificateDer::pem_file_iter(file)
-                .and_then(Iterator::collect)
-                .map_err(|error| invalid(file, &error))?;
-            if read.is_empty() { Err(invalid(file, &"no certificate")) } else { Ok(read) }
-        };
-        let mut authorities = RootCertStore::empty();
-        for authority in certificates(client_ca)? {
-            authorities.add(authority).map_err(|error| invalid(client_ca, &error))?;
-        }
-        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-        let verifier =
-            WebPkiClientVerifier::builder_with_provider(authorities.into(), Arc::clone(&provider))
-                .build()
-                .map_err(|error| invalid(client_ca, &error))?;
-        let secret = PrivateKeyDer::from_pem_file(key).map_err(|error| invalid(key, &error))?;
-        let chain = certificates(certificate)?;
-        let mut config = rustls::ServerConfig::builder_with_provider(provider)
-            .with_protocol_versions(&[&rustls::version::TLS13])
-            .map_err(|error| invalid(certificate, &error))?
-            .with_client_cert_verifier(verifier)
-            .with_single_cert(chain, secret)
-            .map_err(|error| invalid(certificate, &error))?;
-        config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-        Ok(Security::Tls(TlsAcceptor::from(Arc::new(config))))
-    }
-
-    /// Refuses an address that is open to other hosts without TLS.
-    pub fn require_for(&self, address: SocketAddr) -> Result<(), ServeError> {
-        match self {
-            Security::Plain if !address.ip().is_loopback() => Err(ServeError::Exposed(address)),
-            Security::Plain | Security::Tls(_) => Ok(()),
-        }
-    }
-
-    fn scheme(&self) -> &'static str {
-        match self {
-            Security::Plain => "http",
-            Security::Tls(_) => "https",
+impl ReachedAt {
+    fn of<B>(request: &Request<B>, connection: &Connection) -> ReachedAt {
+        let host = request.headers().get(header::HOST).and_then(|host| host.to_str().ok());
+        let authority = request.uri().authority().map(|authority| authority.as_str()).or(host);
+        let scheme = connection.caller.scheme();
+        let names_one_host =
+            |authority: &&str| !http2::is_placeholder(authority) && !authority.contains(',');
+        match authority.filter(names_one_host) {
+            Some(authority) => ReachedAt(format!("{scheme}://{authority}")),
+            None => ReachedAt(format!("{scheme}://{}", connection.local)),
         }
     }
 }
 
-/// Accounts for a connection even if the listener cancels its task.
-struct OpenConnection<'a> {
-    gateway: &'a Gateway,
-    is_in_handshake: bool,
+/// The interfaces that share the gateway's port.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Interface {
+    /// Health, version and metrics.
+    Pages,
+    Grpc,
+    /// etcd's methods with JSON.
+    Json,
+    /// Quorate's own methods.
+    Records,
 }
 
-impl OpenConnection<'_> {
-    fn new(gateway: &Gateway) -> OpenConnection<'_> {
-        gateway.0.metrics.connections.inc();
-        OpenConnection { gateway, is_in_handshake: false }
-    }
-}
-
-impl Drop for OpenConnection<'_> {
-    fn drop(&mut self) {
-        self.gateway.0.metrics.connections.dec();
-        if self.is_in_handshake {
-            tracing::warn!("refused a connection: the TLS handshake took too long");
-        }
-    }
-}
-
-#[derive(Serialize)]
-struct HealthPage<'a> {
-    /// As in etcd, the string `true` or `false`.
-    health: String,
-    reason: &'a str,
-}
-
-#[derive(Serialize)]
-struct VersionPage {
-    etcdserver: &'static str,
-    etcdcluster: &'static str,
-    storage: &'static str,
-}
-
-/// Without a free descriptor, a new connection could not evict a silent one.
-fn limits() -> HttpLimits {
-    let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-    let connections = (files - OTHER_FILES.min(files / 2)).min(MAX_CONNECTIONS) as usize;
-    HttpLimits { connections, ..HttpLimits::DEFAULT }
+/// Why a request reaches no interface.
+struct Misdirected {
+    status: StatusCode,
+    why: &'static str,
 }
 
 impl Gateway {
-    /// Serves clients until the future is dropped. Without TLS, the listener must be on loopback.
-    pub async fn serve(&self, listener: TcpListener, security: Security) -> Result<(), ServeError> {
-        security.require_for(listener.local_addr()?)?;
-        let serve_connection = |stream, trust| self.box_connection(stream, trust, security.clone());
-        http_listener::serve(listener, limits(), serve_connection).await;
-        Ok(())
-    }
-
-    /// This is not `async` and never inlined, so HTTP/2 is compiled in this crate, and not in the
-    /// unoptimised crate that polls [`Gateway::serve`].
-    #[inline(never)]
-    fn box_connection(
+    /// Answers a request from the network.
+    ///
+    /// It is admitted or refused at once. Only an admitted one gets a large future, so a burst of
+    /// requests without tokens takes little memory.
+    pub(super) fn respond(
         &self,
-        stream: TcpStream,
-        trust: Trust,
-        security: Security,
-    ) -> Pin<Box<dyn Future<Output = ()> + Send>> {
-        Box::pin(self.clone().serve_connection(stream, trust, security))
-    }
-
-    async fn serve_connection(self, stream: TcpStream, trust: Trust, security: Security) {
-        let scheme = security.scheme();
-        let mut open = OpenConnection::new(&self);
-        let Security::Tls(acceptor) = security else {
-            // Every local user may use the gateway, so only a silent connection stays anonymous.
-            if stream.peek(&mut [0]).await.is_ok() {
-                trust.grant();
-                self.serve_http(stream, scheme).await;
+        connection: &Arc<Connection>,
+        request: Request<Incoming>,
+    ) -> Responding {
+        let caller = &connection.caller;
+        let version = request.version();
+        let mut refusal = match self.interface_of(caller.scheme(), &request) {
+            Ok(interface) => match admit(caller, interface, &request) {
+                Ok(()) => {
+                    return self.clone().answer(Arc::clone(connection), interface, request).boxed();
+                }
+                Err(denial) => self.deny(caller, interface, &request, &denial),
+            },
+            Err(Misdirected { status, why }) => {
+                self.log_denial(caller.address, &Denial::Request(why));
+                plain_text(status, format!("{why}\n"))
             }
-            return;
         };
-        open.is_in_handshake = true;
-        let handshake = acceptor.accept(stream).await;
-        open.is_in_handshake = false;
-        match handshake {
-            Ok(stream) => {
-                trust.grant();
-                self.serve_http(stream, scheme).await;
-            }
-            Err(error) => tracing::warn!(%error, "refused a connection"),
+        announce_closing(caller, version, &mut refusal);
+        // If HTTP/1 closes a connection with unread bytes, the client may lose the refusal.
+        let body = request.into_body();
+        let is_short = body.size_hint().upper().is_some_and(|bytes| bytes <= MAX_DRAINED_BYTES);
+        if version < Version::HTTP_2 && is_short {
+            return body.collect().map(|_| refusal).boxed();
         }
+        std::future::ready(refusal).boxed()
     }
 
-    async fn serve_http(
-        &self,
-        stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
-        scheme: &'static str,
-    ) {
-        let gateway = self.clone();
-        let service = service_fn(move |request| {
-            let gateway = gateway.clone();
-            async move { Ok::<_, Infallible>(gateway.respond(scheme, request).await) }
-        });
-        let mut http = auto::Builder::new(TokioExecutor::new());
-        http.http1()
-            .timer(TokioTimer::new())
-            .header_read_timeout(IDLE_TIMEOUT)
-            .max_buf_size(MAX_HEAD_BYTES);
-        http.http2()
-            .timer(TokioTimer::new())
-            .keep_alive_interval(PING_INTERVAL)
-            .initial_stream_window_size(STREAM_WINDOW)
-            .initial_connection_window_size(4 * STREAM_WINDOW)
-            .max_concurrent_streams(MAX_STREAMS)
-            // A client may cancel all its calls at once.
-            .max_pending_accept_reset_streams(Some(MAX_STREAMS as usize));
-        if let Err(error) = http.serve_connection(TokioIo::new(stream), service).await {
-            tracing::debug!(%error, "a connection failed");
-        }
-    }
-
-    /// Answers a request of HTTP: a method of gRPC, the same with JSON, or a page for operators.
-    async fn respond(&self, scheme: &str, request: Request<Incoming>) -> Response<Body> {
-        let path = request.uri().path().to_owned();
-        if self.may_be_from_web_page(scheme, &request) {
-            let why = "requests of web pages are refused: send no Origin header, and use an IP \
-                       address, localhost, or a host name given with --advertise\n";
-            return refusal(StatusCode::FORBIDDEN, why);
-        }
-        match *request.method() {
-            Method::GET | Method::HEAD => return self.page(request.uri().clone()).await,
-            // The only method that may have an effect: browsers always send its origin.
-            Method::POST => {}
-            _ => return refusal(StatusCode::METHOD_NOT_ALLOWED, "method not allowed: use POST\n"),
-        }
-        let host = request.headers().get(header::HOST).and_then(|host| host.to_str().ok());
-        let authority = request.uri().authority().map(|authority| authority.as_str()).or(host);
-        let authority = authority.map(|authority| Authority(format!("{scheme}://{authority}")));
+    async fn answer(
+        self,
+        connection: Arc<Connection>,
+        interface: Interface,
+        request: Request<Incoming>,
+    ) -> Response<Body> {
+        let version = request.version();
+        let uri = request.uri().clone();
+        let reached_at = ReachedAt::of(&request, &connection);
         let mut request = request.map(Body::new);
-        if let Some(authority) = authority {
-            request.extensions_mut().insert(authority);
+        request.extensions_mut().insert(reached_at);
+        request.extensions_mut().insert(Arc::clone(&connection));
+        let mut response = match interface {
+            Interface::Pages => Box::pin(self.page(uri.clone())).await,
+            Interface::Grpc => self.dispatch(request).await,
+            Interface::Json => json::respond(&self, request).await,
+            Interface::Records => Box::pin(receipts::respond(&self, request)).await,
+        };
+        // A method that exists answers with 404, too, if it misses a lease.
+        let is_unknown_path = response.status() == StatusCode::NOT_FOUND
+            && interface != Interface::Records
+            && grpc_path(interface, &uri).is_none();
+        if is_unknown_path {
+            self.log_denial(connection.caller.address, &Denial::NotFound(shortened(uri.path())));
         }
-        if json::is_etcd_path(&path) {
-            return json::respond(self, request).await;
+        announce_closing(&connection.caller, version, &mut response);
+        response
+    }
+
+    fn interface_of(
+        &self,
+        scheme: &str,
+        request: &Request<Incoming>,
+    ) -> Result<Interface, Misdirected> {
+        if self.may_be_from_web_page(scheme, request) {
+            let why = "requests of web pages are refused: send no Origin header, and use an IP \
+                       address, localhost, or a host name given with --advertise";
+            return Err(Misdirected { status: StatusCode::FORBIDDEN, why });
         }
-        if path.starts_with(receipts::PREFIX) {
-            return Box::pin(receipts::respond(self, request)).await;
+        if request.headers().len() > MAX_HEADERS {
+            let why = "too many headers: send at most 100";
+            return Err(Misdirected { status: StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, why });
         }
-        match refusal_unless_grpc(&request) {
-            Some(refusal) => refusal,
-            None => self.dispatch(request).await,
+        let path = request.uri().path();
+        match *request.method() {
+            Method::GET | Method::HEAD => Ok(Interface::Pages),
+            // The only method that may have an effect: browsers always send its origin.
+            Method::POST if json::is_etcd_path(path) => Ok(Interface::Json),
+            Method::POST if path.starts_with(receipts::PREFIX) => Ok(Interface::Records),
+            Method::POST => require_grpc(request).map(|()| Interface::Grpc),
+            _ => {
+                let why = "method not allowed: use POST";
+                Err(Misdirected { status: StatusCode::METHOD_NOT_ALLOWED, why })
+            }
         }
+    }
+
+    fn deny(
+        &self,
+        caller: &Caller,
+        interface: Interface,
+        request: &Request<Incoming>,
+        denial: &Denial,
+    ) -> Response<Body> {
+        self.log_denial(caller.address, denial);
+        let status = denial.status();
+        if let Some(path) = grpc_path(interface, request.uri()) {
+            self.0.metrics.calls.begin(path, request.headers()).end(status.code());
+        }
+        if interface == Interface::Grpc {
+            return status.into_http();
+        }
+        json::respond_with(Err(status), None)
     }
 
     /// Whether a browser names the page that sends a request, or a page may have pointed its own
@@ -301,71 +206,18 @@ impl Gateway {
         request.headers().contains_key(header::ORIGIN) || (can_be_rebound && !has_known_host())
     }
 
-    /// Why a health check fails; empty if it succeeds. As in etcd, only `/health` reports a full
-    /// store.
-    async fn health_problem(&self, uri: &Uri) -> &'static str {
-        // Restarting the gateway does not repair the cluster.
-        if uri.path() == "/livez" {
-            return "";
-        }
-        let is_excluded =
-            uri.query().unwrap_or("").split('&').any(|part| part == "exclude=NOSPACE");
-        match self.condition().await {
-            Condition::Unavailable => {
-                "the cluster executes no requests: 'quorate status' names the cause"
-            }
-            Condition::Stalled => stalls::ADVICE,
-            Condition::Full if uri.path() == "/health" && !is_excluded => "ALARM NOSPACE",
-            Condition::Full | Condition::Healthy => "",
-        }
-    }
-
-    async fn page(&self, uri: Uri) -> Response<Body> {
-        let (status, content, text) = match uri.path() {
-            "/health" | "/livez" | "/readyz" => {
-                let reason = self.health_problem(&uri).await;
-                let is_healthy = reason.is_empty();
-                let health = HealthPage { health: is_healthy.to_string(), reason };
-                let status =
-                    if is_healthy { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-                (status, "application/json", json::to_text(&health))
-            }
-            "/version" => {
-                let version = VersionPage {
-                    etcdserver: ETCD_VERSION,
-                    etcdcluster: "3.7.0",
-                    storage: "3.7.0",
-                };
-                (StatusCode::OK, "application/json", json::to_text(&version))
-            }
-            "/metrics" => {
-                self.0.metrics.mirror_bytes.set(self.0.mirror.bytes() as i64);
-                self.0.metrics.has_quorum.set(self.0.quorum.is_present().into());
-                self.0.metrics.watches_stalled.set(self.0.feeds.stalls.is_stalled().into());
-                let text = self.0.metrics.text();
-                (StatusCode::OK, "text/plain; version=0.0.4", text)
-            }
-            _ => (StatusCode::NOT_FOUND, "text/plain", "not found\n".to_owned()),
-        };
-        let mut response = Response::new(Body::new(text));
-        *response.status_mut() = status;
-        let content = header::HeaderValue::from_static(content);
-        response.headers_mut().insert(header::CONTENT_TYPE, content);
-        response
-    }
-
     /// Answers a call of gRPC, and counts it.
     pub(super) async fn dispatch(&self, request: Request<Body>) -> Response<Body> {
-        let path = request.uri().path().to_owned();
-        let began = Instant::now();
+        let call = self.0.metrics.calls.begin(request.uri().path(), request.headers());
         let answer = self.call_until_outage(request).await;
-        self.0.metrics.count(&path, answer.headers(), began.elapsed());
-        answer
+        self.0.metrics.count_refusal(answer.headers());
+        call.end_with(answer)
     }
 
     /// Passes a call of gRPC to its method.
     pub(super) async fn call_method(&self, request: Request<Body>) -> Response<Body> {
         let path = request.uri().path().to_owned();
+        let peer = request.extensions().get::<Arc<Connection>>().map(|from| from.caller.address);
         let gateway = self.clone();
         let answer = match path.split('/').nth(1).unwrap_or_default() {
             kv_server::SERVICE_NAME => {
@@ -376,12 +228,27 @@ impl Gateway {
             }
             watch_server::SERVICE_NAME => WatchServer::new(gateway).call(request).await,
             lease_server::SERVICE_NAME => LeaseServer::new(gateway).call(request).await,
-            cluster_server::SERVICE_NAME => ClusterServer::new(gateway).call(request).await,
+            cluster_server::SERVICE_NAME => {
+                ClusterServer::new(gateway)
+                    .max_decoding_message_size(MAX_OPEN_BYTES)
+                    .call(request)
+                    .await
+            }
             maintenance_server::SERVICE_NAME => MaintenanceServer::new(gateway).call(request).await,
-            auth_server::SERVICE_NAME => AuthServer::new(gateway).call(request).await,
+            auth_server::SERVICE_NAME => {
+                AuthServer::new(gateway)
+                    .max_decoding_message_size(MAX_OPEN_BYTES)
+                    .call(request)
+                    .await
+            }
             lock_server::SERVICE_NAME => LockServer::new(gateway).call(request).await,
             election_server::SERVICE_NAME => ElectionServer::new(gateway).call(request).await,
-            health_server::SERVICE_NAME => HealthServer::new(gateway).call(request).await,
+            health_server::SERVICE_NAME => {
+                HealthServer::new(gateway)
+                    .max_decoding_message_size(MAX_OPEN_BYTES)
+                    .call(request)
+                    .await
+            }
             "grpc.reflection.v1.ServerReflection" => match reflection().build_v1() {
                 Ok(mut reflection) => reflection.call(request).await,
                 Err(error) => Ok(Status::internal(error.to_string()).into_http()),
@@ -390,17 +257,18 @@ impl Gateway {
                 Ok(mut reflection) => reflection.call(request).await,
                 Err(error) => Ok(Status::internal(error.to_string()).into_http()),
             },
-            _ => Ok(unimplemented(&path)),
+            _ => Ok(Status::unimplemented("").into_http()),
         };
-        let Ok(mut answer) = answer;
-        // The generated servers give no reason for a method that they lack.
-        let status = Status::from_header_map(answer.headers());
-        if status.is_some_and(|status| {
-            status.code() == Code::Unimplemented && status.message().is_empty()
-        }) {
-            answer = unimplemented(&path);
+        let Ok(answer) = answer;
+        let Some(denial) = denial_in(answer.headers(), &path) else { return answer };
+        if let Some(peer) = peer {
+            self.log_denial(peer, &denial);
         }
-        answer
+        // The generated servers give no reason for a method that they lack.
+        match denial {
+            Denial::Unsupported { .. } => denial.status().into_http(),
+            _ => answer,
+        }
     }
 }
 
@@ -420,9 +288,53 @@ impl Service<Request<Body>> for Gateway {
     }
 }
 
+/// The method of gRPC that a request stands for, if any.
+fn grpc_path(interface: Interface, uri: &Uri) -> Option<&str> {
+    match interface {
+        Interface::Grpc => Some(uri.path()),
+        Interface::Json => json::grpc_path(uri.path()),
+        Interface::Pages | Interface::Records => None,
+    }
+}
+
+fn admit(caller: &Caller, interface: Interface, request: &Request<Incoming>) -> Result<(), Denial> {
+    let Err(denial) = caller.check_token(request.headers()) else { return Ok(()) };
+    let is_open = interface == Interface::Pages
+        || grpc_path(interface, request.uri()).is_some_and(|path| OPEN_METHODS.contains(&path));
+    if is_open { Ok(()) } else { Err(denial) }
+}
+
+/// A stranger's connection is soon closed. HTTP/1 can announce that only in a response, and a client
+/// that has not heard it would lose its next request.
+fn announce_closing(caller: &Caller, version: Version, response: &mut Response<Body>) {
+    if version < Version::HTTP_2 && !caller.allowance.is_lifted() {
+        response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+    }
+}
+
+/// Why the generated servers have not passed a call on to its method, if that is so.
+fn denial_in(answer: &HeaderMap, path: &str) -> Option<Denial> {
+    let status = Status::from_header_map(answer)?;
+    match status.code() {
+        Code::Unimplemented if status.message().is_empty() => Some(unsupported(path)),
+        Code::Unimplemented if answer.contains_key("grpc-accept-encoding") => {
+            Some(Denial::Call(shortened(status.message())))
+        }
+        Code::OutOfRange if !status.message().starts_with("etcdserver:") => {
+            Some(Denial::Call(shortened(status.message())))
+        }
+        _ => None,
+    }
+}
+
+/// Clients choose their paths and headers, so the log has only the beginning of one.
+fn shortened(text: &str) -> String {
+    text.chars().take(120).collect()
+}
+
 /// gRPC reports its errors with the HTTP status 200, which any other client would take for a
 /// success. So only clients of gRPC may get its responses.
-fn refusal_unless_grpc(request: &Request<Body>) -> Option<Response<Body>> {
+fn require_grpc(request: &Request<Incoming>) -> Result<(), Misdirected> {
     let content_type = request
         .headers()
         .get(header::CONTENT_TYPE)
@@ -430,26 +342,25 @@ fn refusal_unless_grpc(request: &Request<Body>) -> Option<Response<Body>> {
         .unwrap_or_default();
     let media_type = content_type.split(';').next().unwrap_or_default().trim();
     if !media_type.starts_with("application/grpc") {
-        let why =
-            "not found: send JSON to a path under /v3/ or /quorate/v1/, or use a gRPC client\n";
-        return Some(refusal(StatusCode::NOT_FOUND, why));
+        let why = "not found: send JSON to a path under /v3/ or /quorate/v1/, or use a gRPC client";
+        return Err(Misdirected { status: StatusCode::NOT_FOUND, why });
     }
     if !matches!(media_type, "application/grpc" | "application/grpc+proto") {
         let why =
-            "unsupported content type: use application/grpc, or send JSON to a path under /v3/\n";
-        return Some(refusal(StatusCode::UNSUPPORTED_MEDIA_TYPE, why));
+            "unsupported content type: use application/grpc, or send JSON to a path under /v3/";
+        return Err(Misdirected { status: StatusCode::UNSUPPORTED_MEDIA_TYPE, why });
     }
     if request.version() != Version::HTTP_2 {
-        let why = "gRPC needs HTTP/2: check that no proxy on the way uses HTTP/1\n";
-        return Some(refusal(StatusCode::HTTP_VERSION_NOT_SUPPORTED, why));
+        let why = "gRPC needs HTTP/2: check that no proxy on the way uses HTTP/1";
+        return Err(Misdirected { status: StatusCode::HTTP_VERSION_NOT_SUPPORTED, why });
     }
-    None
+    Ok(())
 }
 
-/// Refuses a method that the gateway lacks, and names the alternative.
-fn unimplemented(path: &str) -> Response<Body> {
+/// Names the alternative to a method that the gateway lacks.
+fn unsupported(path: &str) -> Denial {
     let advice = match path.trim_start_matches("/etcdserverpb.").split_once('/') {
-        Some(("Auth", _)) => "clients have keys instead of passwords: use 'quorate client'",
+        Some(("Auth", _)) => "for passwords, use 'quorate user'; for rights, use 'quorate client'",
         Some(("Cluster", _)) => "to change the replicas, use 'quorate member'",
         Some((_, "Snapshot")) => "to export the data, see \"Back up\" in docs/backup.md",
         Some((_, "Hash" | "HashKV")) => {
@@ -458,12 +369,14 @@ fn unimplemented(path: &str) -> Response<Body> {
         Some((_, "MoveLeader")) => "the primary hands over by itself, also when it is stopped",
         _ => "docs/etcd.md lists the supported methods",
     };
-    Status::unimplemented(format!("not supported by this Quorate gateway; {advice}")).into_http()
+    Denial::Unsupported { path: shortened(path), advice }
 }
 
-fn refusal(status: StatusCode, why: &str) -> Response<Body> {
-    let mut response = Response::new(Body::new(why.to_owned()));
+pub(super) fn plain_text(status: StatusCode, text: String) -> Response<Body> {
+    let mut response = Response::new(Body::new(text));
     *response.status_mut() = status;
+    let content = HeaderValue::from_static("text/plain; charset=utf-8");
+    response.headers_mut().insert(header::CONTENT_TYPE, content);
     response
 }
 

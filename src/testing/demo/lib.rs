@@ -212,7 +212,7 @@ impl Demo {
         let gateway = Gateway::new(client.clone(), self.directory.layout.id, options);
         let narrator = Arc::clone(&self.narrator);
         tokio::spawn(async move {
-            if let Err(error) = gateway.serve(listener, Security::Plain).await {
+            if let Err(error) = gateway.serve(listener, Security::NONE).await {
                 narrator(&format!("The etcd gateway has stopped: {error}"));
             }
         });

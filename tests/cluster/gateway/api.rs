@@ -238,7 +238,7 @@ async fn limited_gateway_is_told_the_limits_that_all_rights_would_raise() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("it has one");
     let server = limited.clone();
-    tokio::spawn(async move { server.serve(listener, Security::Plain).await });
+    tokio::spawn(async move { server.serve(listener, Security::NONE).await });
     let long = put(&"a".repeat(4_096), "");
     let large = put("a", &"x".repeat(1_536 << 10));
     let week = pb::LeaseGrantRequest { id: 1, ttl: 7 * 86_400 };
@@ -525,7 +525,7 @@ async fn json_has_the_form_that_patroni_reads_and_is_closed_to_web_pages() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("it has one");
     let server = gateway.clone();
-    tokio::spawn(async move { server.serve(listener, Security::Plain).await });
+    tokio::spawn(async move { server.serve(listener, Security::NONE).await });
 
     let post = |path: &str, body: &str| {
         send_http(address, &format!("POST {path}"), "Host: localhost", body.as_bytes())
@@ -620,7 +620,7 @@ async fn http_request_succeeds_only_if_all_of_it_was_carried_out() {
 async fn address_for_other_hosts_requires_certificates() {
     let (cluster, gateway) = start("client-denier").await;
     let listener = TcpListener::bind("0.0.0.0:0").await.expect("a port");
-    let refused = gateway.serve(listener, Security::Plain).await.expect_err("exposed");
+    let refused = gateway.serve(listener, Security::NONE).await.expect_err("exposed");
     assert!(refused.to_string().contains("--tls-client-ca"), "{refused}");
     cluster.shutdown().await.expect("a regular end");
 }

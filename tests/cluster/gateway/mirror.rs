@@ -35,7 +35,7 @@ impl Served {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("it has one");
         let server = gateway.clone();
-        tokio::spawn(async move { server.serve(listener, Security::Plain).await });
+        tokio::spawn(async move { server.serve(listener, Security::NONE).await });
         Served { gateway, address }
     }
 

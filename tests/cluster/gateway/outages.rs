@@ -49,7 +49,7 @@ impl Served {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let address = listener.local_addr().expect("an address");
         let server = gateway.clone();
-        tokio::spawn(async move { server.serve(listener, Security::Plain).await });
+        tokio::spawn(async move { server.serve(listener, Security::NONE).await });
         Served { gateway, address }
     }
 
@@ -411,7 +411,7 @@ async fn all_health_checks_fail_while_watches_are_stalled() {
         for path in ["/health", "/readyz"] {
             wait_for_page(stalled.address, path, 503, "watches of this gateway have stalled").await;
         }
-        wait_for_page(stalled.address, "/livez", 200, "true").await;
+        wait_for_page(stalled.address, "/livez", 200, "ok").await;
         assert_eq!(stalled.grpc_health().await, ServingStatus::NotServing);
         let etcdctl = stalled.kv().range(get("health")).await.expect_err("unhealthy");
         assert!(etcdctl.message().contains("stalled"), "{etcdctl}");

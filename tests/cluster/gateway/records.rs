@@ -322,7 +322,7 @@ pub(super) fn serve(
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let address = listener.local_addr().expect("an address");
         let served = gateway.clone();
-        tokio::spawn(async move { served.serve(listener, Security::Plain).await });
+        tokio::spawn(async move { served.serve(listener, Security::NONE).await });
         (gateway, address)
     })
 }

@@ -54,7 +54,7 @@ pub async fn start_gateway(
     let gateway = Gateway::new(client.clone(), cluster, GatewayOptions::default());
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = listener.local_addr().expect("an address");
-    tokio::spawn(async move { gateway.serve(listener, Security::Plain).await });
+    tokio::spawn(async move { gateway.serve(listener, Security::NONE).await });
     (address, client)
 }
 
@@ -94,7 +94,7 @@ async fn all_health_checks_fail_if_clocks_stop_the_writes() {
     {
         let (gateway, _) = start_gateway(cluster.client_builder(1)).await;
         wait_for_page(gateway, "/health", 503, "executes no requests").await;
-        wait_for_page(gateway, "/livez", 200, "true").await;
+        wait_for_page(gateway, "/livez", 200, "ok").await;
     }
 }
 
@@ -160,7 +160,7 @@ async fn health_checks_agree_at_the_data_limit_and_deletes_still_work() {
         let (gateway, _) = start_gateway(cluster.client_builder(1)).await;
         wait_for_page(gateway, "/health", 503, "NOSPACE").await;
         wait_for_page(gateway, "/health?exclude=NOSPACE", 200, "true").await;
-        wait_for_page(gateway, "/readyz", 200, "true").await;
+        wait_for_page(gateway, "/readyz", 200, "ok").await;
         let disarm = br#"{"action":"DEACTIVATE","alarm":"NOSPACE"}"#;
         let line = "POST /v3/maintenance/alarm";
         let refused = crate::support::send_http(gateway, line, "Host: localhost", disarm);

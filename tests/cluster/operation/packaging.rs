@@ -28,15 +28,23 @@ mod metrics {
     /// The metrics of other services than the replica begin with their names.
     const SERVICES: [&str; 3] = ["gateway", "ledger", "snapshot"];
 
+    /// The gateway has these under etcd's names.
+    const OF_GRPC: &str = "grpc_server_";
+
+    fn service_of(metric: &str) -> Option<&str> {
+        if metric.starts_with(OF_GRPC) {
+            return Some("gateway");
+        }
+        metric.split('_').nth(1).filter(|service| SERVICES.contains(service))
+    }
+
     /// The metrics of a service, or else of a replica, that the alerts and the dashboard name.
     fn named(service: Option<&str>) -> BTreeSet<String> {
         let text = read(ALERTS) + &read("config/grafana/quorate.json");
         let words = text.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
         let names: BTreeSet<_> = words
-            .filter(|word| word.starts_with("quorate_"))
-            .filter(|name| {
-                name.split('_').nth(1).filter(|service| SERVICES.contains(service)) == service
-            })
+            .filter(|word| word.starts_with("quorate_") || word.starts_with(OF_GRPC))
+            .filter(|name| service_of(name) == service)
             .map(str::to_owned)
             .collect();
         assert!(!names.is_empty());

@@ -2,7 +2,8 @@
 # Compares a gateway in front of a new cluster with a real etcd: etcdctl, random requests, and programs with
 # the clients for Go, Node.js and Python must have the same answers, errors and events.
 #
-# Then sends the gateway malformed and excessive requests, tries its TLS, and tests the import with import.sh.
+# Then sends the gateway malformed and excessive requests, tries its TLS, logs in with the clients for Go, Python,
+# Node.js and Java, and tests the import with import.sh.
 #
 # Usage: tests/external/etcd/run.sh [--without-import] [requests [seed]]
 #        tests/external/etcd/run.sh --install      only builds etcd, and installs the clients
@@ -11,7 +12,7 @@
 # that a client tries to delete at once, RUST_CLIENT=0.21.1 to run the tests of this version of the crate
 # etcd-client, too; ETCD_CLIENTS, an absolute path in which the clients are kept for later runs.
 #
-# Needs Go, and builds etcd and etcdctl in the version of tests/go/go.mod. Installs openssl and curl where they are
+# Needs Go, and builds etcd and etcdctl in the version of tests/go/go.mod. Installs openssl, curl and Maven where they are
 # missing, which takes root, and the other clients into a temporary directory. Ends only what it started.
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
@@ -30,18 +31,25 @@ trap 'end_all; rm -rf "$directory"' EXIT
 trap 'exit 130' INT TERM
 
 install() {
-    if ! command -v openssl >/dev/null || ! command -v curl >/dev/null; then
+    local packages=()
+    command -v openssl >/dev/null || packages+=(openssl)
+    command -v curl >/dev/null || packages+=(curl)
+    command -v mvn >/dev/null || packages+=(maven default-jdk-headless)
+    if ((${#packages[@]})); then
         apt-get update -qq &&
-            DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends openssl curl >/dev/null ||
+            DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${packages[@]}" >/dev/null ||
             return
     fi
-    mkdir -p "$clients/js" && cp tests/external/etcd/clients/client.mjs "$clients/js" || return
+    mkdir -p "$clients/js" && cp tests/external/etcd/clients/*.mjs "$clients/js" || return
     [[ ! -e $clients/installed ]] || return 0
+    # The generated code of the Python package etcd3 needs an old protobuf.
     (cd "$clients/js" && npm install --prefix . --silent --no-audit --no-fund etcd3 >/dev/null) &&
-        pip install --quiet --root-user-action ignore --upgrade --target "$clients/py" etcd3gw &&
+        pip install --quiet --root-user-action ignore --upgrade --target "$clients/py" etcd3gw etcd3 'protobuf<3.21' &&
+        mvn --quiet --batch-mode --file tests/external/etcd/clients/java/pom.xml dependency:copy-dependencies \
+            -DoutputDirectory="$clients/java" &&
         touch "$clients/installed"
 }
-install || { echo "cannot install openssl, curl or the clients for Node.js and Python" >&2; exit 1; }
+install || { echo "cannot install openssl, curl or the clients for Node.js, Python and Java" >&2; exit 1; }
 provide_etcd
 provide_etcdctl
 run_go build -o "$go_binaries/" ./same ./client
@@ -83,6 +91,7 @@ say "random requests with seed $seed"
 compare go "$go_binaries/client"
 compare node node "$clients/js/client.mjs"
 PYTHONPATH=$clients/py compare python python3 tests/external/etcd/clients/client.py
+PYTHONPATH=$clients/py compare endpoints python3 tests/external/etcd/clients/endpoints.py
 
 python3 tests/external/etcd/clients/hostile.py "$gateway" "${pids[11]}" "${KEYS:-20000}"
 
@@ -90,7 +99,7 @@ python3 tests/external/etcd/clients/hostile.py "$gateway" "${pids[11]}" "${KEYS:
 for authority in ca other; do
     certify "$authority"
     certify "of-$authority" -CA "$directory/$authority.crt" -CAkey "$directory/$authority.key" \
-        -addext basicConstraints=CA:FALSE -addext subjectAltName=IP:127.0.0.1
+        -addext basicConstraints=CA:FALSE -addext subjectAltName=IP:127.0.0.1,DNS:localhost
 done
 secure="127.0.0.1:$((base_port + 13))"
 "$QUORATE" gateway --config "$directory/cluster/config/client-0.toml" --listen "$secure" --tls-client-ca "$directory/ca.crt" \
@@ -103,7 +112,33 @@ await "the gateway serves HTTP with TLS" 30 health https "${tls[@]}"
 ! health https --cacert "$directory/ca.crt" || fail "a client without a certificate is served"
 ! health https "${tls[@]/of-ca/of-other}" || fail "a client of another authority is served"
 ! health http || fail "a client without TLS is served"
+health https "${tls[@]}" --tls-max 1.2 || fail "a client with TLS 1.2 is not served"
 say "TLS: only certified clients are served"
+
+# Before version 3.2, OpenSSL issues X.509 v1 unless it is given an extension. Many guides for etcd give none.
+openssl req -new -key "$directory/of-ca.key" -subj /CN=old |
+    openssl x509 -req -CA "$directory/ca.crt" -CAkey "$directory/ca.key" -out "$directory/old.crt" 2>/dev/null
+if [[ $(openssl x509 -in "$directory/old.crt" -noout -text) == *"Version: 1 "* ]]; then
+    ! health https "${tls[@]/of-ca.crt/old.crt}" || fail "an X.509 v1 certificate is accepted, and the docs say otherwise"
+    await "the gateway explains X.509 v1" 30 grep -q "not X.509 v3" "$directory/log-secure"
+    say "TLS: the log explains an X.509 v1 certificate"
+fi
+
+# With passwords, the gateway's own certificate is enough.
+guarded="localhost:$((base_port + 14))"
+"$QUORATE" user add app --users "$directory/users" <<<"correct horse" >/dev/null
+"$QUORATE" gateway --config "$directory/cluster/config/client-0.toml" --listen "$guarded" --users "$directory/users" \
+    --tls-cert "$directory/of-ca.crt" --tls-key "$directory/of-ca.key" >"$directory/log-guarded" 2>&1 &
+pids[14]=$!
+await "the gateway serves with passwords" 30 grep -q "^Serving" "$directory/log-guarded"
+log_in() { timeout 120 tests/external/etcd/clients/login.sh "$clients" "$1" "$guarded" "$directory/ca.crt" "$2"; }
+for language in go python node java; do
+    [[ $(log_in "$language" "correct horse" 2>"$directory/log-login") == works ]] ||
+        fail "$language cannot log in: $(cat "$directory/log-login")"
+    ! log_in "$language" wrong >"$directory/log-login" 2>&1 || fail "$language is served with a wrong password"
+    grep -q "authentication failed" "$directory/log-login" || fail "$language: $(cat "$directory/log-login")"
+    say "$language logs in over TLS, and is refused with a wrong password"
+done
 
 if $with_import; then
     QUORATE=$QUORATE BASE_PORT=$((base_port + 30)) tests/external/etcd/import.sh

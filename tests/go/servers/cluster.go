@@ -7,6 +7,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -18,7 +19,7 @@ const Replicas = 4
 
 const (
 	basePort      = 21000
-	adminBasePort = 21100
+	adminBasePort = 21500
 	proxyBasePort = 21200
 	// For replicas that join, by their ID.
 	joinedBasePort = 21300
@@ -43,6 +44,8 @@ func (n Node) String() string {
 type Options struct {
 	// Each gateway has a client of its own, with all rights.
 	Gateways int
+	// Further arguments of each gateway. It is called when the addresses are known, and before any node starts.
+	GatewayArguments func(*Cluster) []string
 	// The behaviours of byzantine replicas; see `quorate byzantine-node --list`.
 	Byzantine map[Node]string
 	// Whether all connections to replicas pass through Cluster.Network.
@@ -63,6 +66,8 @@ type Cluster struct {
 	processes []*process
 	settings  string
 	storage   string
+	// What Options.GatewayArguments has returned.
+	gatewayArguments []string
 	// The configuration file of each node, and the ID of each replica.
 	configs []string
 	ids     [Replicas]int
@@ -79,6 +84,9 @@ func StartCluster(t testing.TB, options Options) *Cluster {
 		arguments = append(arguments, "--set", parameter)
 	}
 	c.Run(arguments...)
+	if options.GatewayArguments != nil {
+		c.gatewayArguments = options.GatewayArguments(c)
+	}
 	if options.Partitionable {
 		c.Network = newNetwork(t)
 	}
@@ -110,19 +118,33 @@ func (c *Cluster) Address(node Node) string { return c.address(basePort + int(no
 
 func (c *Cluster) address(port int) string { return fmt.Sprintf("%s:%d", c.host, port) }
 
-func (c *Cluster) adminAddress(node Node) string {
-	if node.isReplica() {
-		return c.address(adminBasePort + int(node))
-	}
-	return c.Address(node)
-}
+func (c *Cluster) adminAddress(node Node) string { return c.address(adminBasePort + int(node)) }
+
+// Host returns the IP address of all nodes.
+func (c *Cluster) Host() string { return c.host }
+
+// Path returns the path of a file in the cluster's directory.
+func (c *Cluster) Path(name string) string { return filepath.Join(c.directory, name) }
+
+// Log returns all that a node has logged.
+func (c *Cluster) Log(node Node) string { return c.read(c.processes[node].log.Name()) }
+
+// Pid returns the ID of a node's process.
+func (c *Cluster) Pid(node Node) int { return int(c.processes[node].pid.Load()) }
 
 // Run runs a command in the cluster's directory, and returns its standard output.
 func (c *Cluster) Run(arguments ...string) []byte {
 	c.t.Helper()
+	return c.RunWithInput("", arguments...)
+}
+
+// RunWithInput is like Run, with this standard input.
+func (c *Cluster) RunWithInput(input string, arguments ...string) []byte {
+	c.t.Helper()
 	var errors strings.Builder
 	command := exec.Command(c.binary, arguments...)
 	command.Dir, command.Stderr = c.directory, &errors
+	command.Stdin = strings.NewReader(input)
 	output, err := command.Output()
 	if err != nil {
 		c.t.Fatalf("quorate %v: %v\n%s%s", arguments, err, output, errors.String())
@@ -175,7 +197,8 @@ func replaceSetting(config, name, value string) string {
 func (c *Cluster) Launch(node Node, behaviour string) {
 	arguments := []string{"node"}
 	if !node.isReplica() {
-		arguments = []string{"gateway", "--listen", c.Address(node)}
+		arguments = []string{"gateway", "--listen", c.Address(node), "--metrics", c.adminAddress(node)}
+		arguments = append(arguments, c.gatewayArguments...)
 	} else if behaviour != "" {
 		arguments = []string{"byzantine-node", "--behaviour", behaviour}
 	}
@@ -209,11 +232,21 @@ func (c *Cluster) Resume(node Node) {
 	Check(c.t, c.processes[node].command.Process.Signal(syscall.SIGCONT))
 }
 
-// Metric returns the sum of a node's metric over all labels, or 0 if the node does not respond.
-func (c *Cluster) Metric(node Node, name string) (sum float64) {
-	text, _ := fetch("http://" + c.adminAddress(node) + "/metrics")
-	for _, sample := range regexp.MustCompile(`(?m)^`+name+`(?:\{.*\})? (\S+)$`).FindAllStringSubmatch(text, -1) {
-		value, err := strconv.ParseFloat(sample[1], 64)
+// Page returns a page at a node's admin address, and whether its status is 200.
+func (c *Cluster) Page(node Node, path string) (text string, ok bool) {
+	return fetch("http://" + c.adminAddress(node) + path)
+}
+
+// Metric returns the sum of a node's samples that have all these labels, e.g. `cause="no_token"`. It is 0 if the node
+// does not respond.
+func (c *Cluster) Metric(node Node, name string, labels ...string) (sum float64) {
+	text, _ := c.Page(node, "/metrics")
+	for _, sample := range regexp.MustCompile(`(?m)^`+name+`(\{.*\})? (\S+)$`).FindAllStringSubmatch(text, -1) {
+		isMissing := func(label string) bool { return !strings.Contains(sample[1], label) }
+		if slices.ContainsFunc(labels, isMissing) {
+			continue
+		}
+		value, err := strconv.ParseFloat(sample[2], 64)
 		Check(c.t, err)
 		sum += value
 	}
@@ -230,7 +263,7 @@ func (c *Cluster) WrongAnswers() (sum int) {
 
 // Deviations returns how many dropped, changed or added messages a byzantine replica has logged, in all its runs.
 func (c *Cluster) Deviations(replica Node) int {
-	return strings.Count(c.read(c.processes[replica].log.Name()), "deviated from the protocol")
+	return strings.Count(c.Log(replica), "deviated from the protocol")
 }
 
 // Primary waits until a replica reports that it is the primary of the highest view, and returns it.

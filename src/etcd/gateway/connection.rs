@@ -1,0 +1,228 @@
+//! One connection, from its first byte until it is closed.
+
+use super::access::{Caller, Security, ServeError};
+use super::denial::Denial;
+use super::{Gateway, http2};
+use futures_util::FutureExt;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::server::conn::auto;
+use quorate_net::http_listener::{self, HttpLimits, MAX_HEAD_BYTES, Trust};
+use rustix::process::{Resource, getrlimit};
+use std::convert::Infallible;
+use std::error::Error;
+use std::net::SocketAddr;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::{Instant, sleep_until};
+
+/// Many applications may share a gateway, and each watch over HTTP/1 takes a connection.
+const MAX_CONNECTIONS: u64 = 1 << 14;
+
+/// Connections that have proved nothing yet. Each can hold half a megabyte. With fewer, a flood
+/// could evict an honest client in the middle of its login.
+const MAX_STRANGERS: usize = 2_048;
+
+/// File descriptors that are left for everything else, such as the connections to the replicas.
+const OTHER_FILES: u64 = 128;
+
+/// Maximum time until the head of the next HTTP/1 request is complete. Patroni sends one every 10
+/// seconds.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The listener cuts an untrusted connection off after 10 seconds. An idle client or Prometheus
+/// must not lose a request to that, so we ask them to leave before. A health check takes up to 5.
+const STAY_OF_STRANGERS: Duration = Duration::from_millis(4_500);
+
+/// Time between two checks whether a client still exists.
+const PING_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Bytes that a client may send or receive in a stream before the other side has confirmed any.
+const STREAM_WINDOW: u32 = 1 << 20;
+
+/// Maximum streams of a connection. Clients of etcd open one for each request.
+const MAX_STREAMS: u32 = 1 << 16;
+
+/// The first byte of a TLS handshake. No HTTP request begins with it.
+const TLS_HANDSHAKE: u8 = 0x16;
+
+/// What a request needs to know about its connection.
+pub(super) struct Connection {
+    pub(super) caller: Caller,
+    /// The address at which the caller has reached the gateway.
+    pub(super) local: SocketAddr,
+}
+
+/// Without a free descriptor, a new connection could not evict a silent one.
+fn limits() -> HttpLimits {
+    let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    let connections = (files - OTHER_FILES.min(files / 2)).min(MAX_CONNECTIONS) as usize;
+    HttpLimits { connections, anonymous: MAX_STRANGERS, ..HttpLimits::DEFAULT }
+}
+
+/// Accounts for a connection even if the listener cancels its task.
+struct OpenConnection<'a> {
+    gateway: &'a Gateway,
+    caller: &'a Caller,
+    has_ended: bool,
+}
+
+impl<'a> OpenConnection<'a> {
+    fn new(gateway: &'a Gateway, caller: &'a Caller) -> OpenConnection<'a> {
+        gateway.0.metrics.connections.inc();
+        OpenConnection { gateway, caller, has_ended: false }
+    }
+
+    fn end(mut self, outcome: Result<(), Denial>) {
+        self.has_ended = true;
+        if let Err(denial) = outcome {
+            self.gateway.log_denial(self.caller.address, &denial);
+        }
+    }
+}
+
+impl Drop for OpenConnection<'_> {
+    fn drop(&mut self) {
+        self.gateway.0.metrics.connections.dec();
+        let allowance = &self.caller.allowance;
+        if !self.has_ended && !allowance.is_lifted() {
+            let denial =
+                if allowance.is_used_up() { Denial::TooManyRequests } else { Denial::TooSlow };
+            self.gateway.log_denial(self.caller.address, &denial);
+        }
+    }
+}
+
+impl Gateway {
+    /// Serves clients until the future is dropped. Fails if the listener is open to other hosts,
+    /// and `security` would let them in.
+    pub async fn serve(&self, listener: TcpListener, security: Security) -> Result<(), ServeError> {
+        security.require_for(listener.local_addr()?)?;
+        let serve_connection = |stream, trust| self.box_connection(stream, trust, security.clone());
+        http_listener::serve(listener, limits(), serve_connection).await;
+        Ok(())
+    }
+
+    /// This is not `async` and never inlined, so HTTP/2 is compiled in this crate, and not in the
+    /// unoptimised crate that polls [`Gateway::serve`].
+    #[inline(never)]
+    fn box_connection(
+        &self,
+        stream: TcpStream,
+        trust: Trust,
+        security: Security,
+    ) -> Pin<Box<dyn Future<Output = ()> + Send>> {
+        Box::pin(self.clone().serve_connection(stream, trust, security))
+    }
+
+    async fn serve_connection(self, stream: TcpStream, trust: Trust, security: Security) {
+        // An error means that the client is gone already.
+        let (Ok(peer), Ok(local)) = (stream.peer_addr(), stream.local_addr()) else { return };
+        let caller = Caller::new(peer, security, self.0.cluster, trust);
+        let connection = Arc::new(Connection { caller, local });
+        let open = OpenConnection::new(&self, &connection.caller);
+        open.end(self.serve_stream(stream, &connection).await);
+    }
+
+    async fn serve_stream(
+        &self,
+        stream: TcpStream,
+        connection: &Arc<Connection>,
+    ) -> Result<(), Denial> {
+        let caller = &connection.caller;
+        let leave_at = Instant::now() + STAY_OF_STRANGERS;
+        let mut first = [0];
+        // Load balancers and probes connect and hang up. That is not worth a line in the log.
+        let Ok(1) = stream.peek(&mut first).await else { return Ok(()) };
+        match (caller.needs_tls(), first == [TLS_HANDSHAKE]) {
+            (false, false) => self.serve_http(stream, connection, leave_at).await,
+            (false, true) => Err(Denial::UnexpectedTls),
+            (true, false) => Err(Denial::MissingTls),
+            (true, true) => {
+                let stream = caller.accept_tls(stream).await.map_err(Denial::of_handshake)?;
+                self.serve_http(stream, connection, leave_at).await
+            }
+        }
+    }
+
+    async fn serve_http(
+        &self,
+        stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+        connection: &Arc<Connection>,
+        leave_at: Instant,
+    ) -> Result<(), Denial> {
+        let caller = &connection.caller;
+        caller.on_connected();
+
+        let gateway = self.clone();
+        let peer = caller.address;
+        let on_reset = move |code| gateway.log_denial(peer, &Denial::StreamReset(code));
+        let stream =
+            TokioIo::new(http2::Inspected::new(stream, Arc::clone(&caller.allowance), on_reset));
+
+        let service =
+            service_fn(|request| self.respond(connection, request).map(Ok::<_, Infallible>));
+        let protocols = protocols();
+        let mut serving = pin!(protocols.serve_connection(stream, service));
+        let mut revocation = pin!(caller.revocation());
+        let mut should_leave = pin!(should_leave(caller, leave_at));
+        let mut is_leaving = false;
+        loop {
+            tokio::select! {
+                biased;
+                denial = &mut revocation => return Err(denial),
+                () = &mut should_leave, if !is_leaving => {
+                    is_leaving = true;
+                    serving.as_mut().graceful_shutdown();
+                }
+                served = &mut serving => return served.or_else(|error| blame(&*error)),
+            }
+        }
+    }
+}
+
+/// Waits until a caller that has proved nothing should move to a new connection.
+async fn should_leave(caller: &Caller, leave_at: Instant) {
+    tokio::select! {
+        () = sleep_until(leave_at) => {}
+        () = caller.allowance.half_spent() => {}
+    }
+    if caller.allowance.is_lifted() {
+        std::future::pending().await
+    }
+}
+
+fn protocols() -> auto::Builder<TokioExecutor> {
+    let mut http = auto::Builder::new(TokioExecutor::new());
+    http.http1()
+        .timer(TokioTimer::new())
+        .header_read_timeout(IDLE_TIMEOUT)
+        .max_buf_size(MAX_HEAD_BYTES);
+    http.http2()
+        .timer(TokioTimer::new())
+        .keep_alive_interval(PING_INTERVAL)
+        .initial_stream_window_size(STREAM_WINDOW)
+        .initial_connection_window_size(4 * STREAM_WINDOW)
+        .max_concurrent_streams(MAX_STREAMS)
+        // A client may cancel all its calls at once.
+        .max_pending_accept_reset_streams(Some(MAX_STREAMS as usize));
+    http
+}
+
+/// Tells a connection that we have closed for what the client sent from one that was idle, or that
+/// the client or the network has ended.
+fn blame(error: &(dyn Error + 'static)) -> Result<(), Denial> {
+    let of_http = error.downcast_ref::<hyper::Error>();
+    let of_http2 = error.source().and_then(|source| source.downcast_ref::<h2::Error>());
+    match (of_http, of_http2) {
+        (_, Some(error)) if error.is_library() => Err(Denial::Http(error.to_string())),
+        (Some(error), _) if error.is_parse() => Err(Denial::Http(error.to_string())),
+        _ => {
+            tracing::debug!(%error, "a connection failed");
+            Ok(())
+        }
+    }
+}
