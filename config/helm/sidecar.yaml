@@ -40,7 +40,11 @@ spec:
         - name: gateway
           restartPolicy: Always
           image: localhost/quorate:0.3.0
-          args: [gateway, --config, /etc/quorate/config/client.toml, --state-dir, /var/lib/quorate]
+          args:
+            - gateway
+            - --config=/etc/quorate/config/client.toml
+            - --state-dir=/var/lib/quorate
+            - --advertise=http://127.0.0.1:2379
           resources:
             requests: { cpu: 100m, memory: 384Mi }
           securityContext:

@@ -67,7 +67,14 @@ gateway:
   # An existing Secret with tls.crt, tls.key and ca.crt. With it, the gateway gets a Service, and requires client
   # certificates from that CA. Without it, the gateway listens on loopback, for `kubectl port-forward`.
   tlsSecret: ""
-  # Further options, e.g. [--consent].
+  # An existing Secret whose key `users` is a file of `quorate user`. With it, clients need a password.
+  usersSecret: ""
+  # With `usersSecret`: clients need no certificate, and `tlsSecret` needs no ca.crt.
+  passwordsOnly: false
+  # The URLs that clients keep when they ask for the members. The certificate must be valid for them.
+  # Default: the Service, https://RELEASE-gateway.NAMESPACE.svc:2379. Set this for clients outside Kubernetes.
+  advertise: []
+  # Further options, e.g. [--consent], or [--tls-client-crl=/etc/quorate/tls/ca.crl] for a key of `tlsSecret`.
   args: []
   resources:
     requests: { cpu: 100m, memory: 384Mi }

@@ -83,7 +83,7 @@ lint() {
     helm lint --strict --quiet "${chart[@]}"
     helm lint --strict --quiet "${chart[@]}" --set recover=true,podDisruptionBudget.enabled=true,podDisruptionBudget.minAvailable=3 \
         --set ledger.enabled=true,ledger.clientId=0,ledger.secret=keys,snapshots.enabled=true,snapshots.clientId=0,snapshots.secret=keys \
-        --set gateway.enabled=true,gateway.clientId=0,gateway.secret=keys,gateway.tlsSecret=tls
+        --set gateway.enabled=true,gateway.clientId=0,gateway.secret=keys,gateway.tlsSecret=tls,gateway.usersSecret=users
     for unit in config/systemd/*.service; do
         systemd-analyze security --offline=true --threshold=29 "$unit" | tail -n 1
     done

@@ -72,7 +72,16 @@ spec:
             - {{ printf "--listen=%s:2379" $.Values.listenHost | quote }}
             - --tls-cert=/etc/quorate/tls/tls.crt
             - --tls-key=/etc/quorate/tls/tls.key
+            {{- if not $own.passwordsOnly }}
             - --tls-client-ca=/etc/quorate/tls/ca.crt
+            {{- end }}
+            {{- /* Clients that ask for the members keep only these URLs. The Service leads to all pods. */}}
+            {{- range $own.advertise | default (list (printf "https://%s.%s.svc:2379" $name $.Release.Namespace)) }}
+            - {{ printf "--advertise=%s" . | quote }}
+            {{- end }}
+            {{- end }}
+            {{- if $own.usersSecret }}
+            - --users=/etc/quorate/users/users
             {{- end }}
             {{- else }}
             {{- if eq $component "ledger" }}
@@ -85,8 +94,8 @@ spec:
             - {{ printf "--keep=%d" (int $own.keep) | quote }}
             {{- end }}
             - /var/lib/quorate/{{ $component }}
-            - {{ printf "--metrics=%s:7400" $.Values.listenHost | quote }}
             {{- end }}
+            - {{ printf "--metrics=%s:7400" $.Values.listenHost | quote }}
             - --state-dir=/var/lib/quorate
             {{- range $own.args }}
             - {{ quote . }}
@@ -94,7 +103,10 @@ spec:
           env:
             - { name: QUORATE_CONFIG, value: /etc/quorate/config/client.toml }
           ports:
-            - {{ ternary "{ name: etcd, containerPort: 2379 }" "{ name: metrics, containerPort: 7400 }" $isGateway }}
+            - { name: metrics, containerPort: 7400 }
+            {{- if $isGateway }}
+            - { name: etcd, containerPort: 2379 }
+            {{- end }}
           {{- if $own.tlsSecret }}
           readinessProbe:
             tcpSocket: { port: etcd }
@@ -108,6 +120,9 @@ spec:
             {{- if $own.tlsSecret }}
             - { name: tls, mountPath: /etc/quorate/tls, readOnly: true }
             {{- end }}
+            {{- if $own.usersSecret }}
+            - { name: users, mountPath: /etc/quorate/users, readOnly: true }
+            {{- end }}
       volumes:
         - name: config
           configMap: { name: {{ $name }} }
@@ -118,6 +133,10 @@ spec:
             items: [{ key: client.key, path: client.key }, { key: client-tls.key, path: client-tls.key }]
         {{- with $own.tlsSecret }}
         - name: tls
+          secret: { secretName: {{ quote . }}, defaultMode: 288 }
+        {{- end }}
+        {{- with $own.usersSecret }}
+        - name: users
           secret: { secretName: {{ quote . }}, defaultMode: 288 }
         {{- end }}
   {{- if $isGateway }}
