@@ -10,6 +10,10 @@
 #            Starts the control plane on a real etcd, and moves it to the cluster with `quorate import --follow`.
 #            All objects must survive unchanged, and the running controllers must continue. Needs Go.
 #
+#        tests/external/kubernetes/run.sh split PROGRAMS
+#            Keeps the events in a second cluster, as docs/growth.md describes, and stops that cluster.
+#            The API server must stay live and ready, and the control plane must go on working.
+#
 # By environment: QUORATE (the program; built if not given), ETCD (another etcd), BASE_PORT (24100).
 # Ends only what it started.
 set -euo pipefail
@@ -47,11 +51,13 @@ pods_end() {
 }
 
 # Starts the API server: the port of its etcd, relative to BASE_PORT.
+api_options=()
 start_api_server() {
     part 20 kube-apiserver --etcd-servers "http://127.0.0.1:$((base_port + $1))" \
         --authorization-mode RBAC --token-auth-file "$directory/tokens" --service-cluster-ip-range 10.0.0.0/24 \
         --service-account-issuer https://kubernetes.default.svc --service-account-key-file "$directory/accounts.key" \
-        --service-account-signing-key-file "$directory/accounts.key" --disable-admission-plugins ServiceAccount
+        --service-account-signing-key-file "$directory/accounts.key" --disable-admission-plugins ServiceAccount \
+        "${api_options[@]}"
     await "the API server serves" 120 api_is_ready
 }
 
@@ -153,8 +159,59 @@ migrate() {
     say "Kubernetes has moved with $(wc -l <"$directory/before") compared objects"
 }
 
+# Starts a second cluster as the processes 30 to 33, with a gateway at BASE_PORT + 42.
+start_cluster_for_events() {
+    local files=$directory/events id
+    "$QUORATE" init --dir "$files" --name events --base-port "$((base_port + 30))" >/dev/null
+    for id in 0 1 2 3; do
+        "$QUORATE" node --config "$files/config/replica-$id.toml" >"$directory/log-events-$id" 2>&1 &
+        pids[30 + id]=$!
+    done
+    "$QUORATE" gateway --config "$files/config/client-0.toml" --listen "127.0.0.1:$((base_port + 42))" \
+        >"$directory/log-events-gateway" 2>&1 &
+    pids[42]=$!
+    await "the second gateway serves" 60 curl --fail --silent --noproxy '*' "127.0.0.1:$((base_port + 42))/readyz"
+}
+
+# Whether a cluster has objects of a kind: its directory, the kind.
+has_objects() { [[ $("$QUORATE" list "/registry/$2/" --config "$directory/$1/config/client-0.toml" 2>&1) == *"/registry/$2/default/"* ]]; }
+
+default_probe_fails() { ! kubectl get --raw "$1"; }
+
+split() {
+    local probe probes=('/livez?exclude=etcd-override-0' '/readyz?exclude=etcd-override-0&exclude=etcd-override-readiness-0')
+    make_cluster 1
+    start_all
+    start_gateway
+    start_cluster_for_events
+    api_options=(--etcd-servers-overrides "/events#http://127.0.0.1:$((base_port + 42))")
+    start_control_plane 12
+    create_node
+    kubectl create deployment web --image none --replicas 20
+    await "20 pods are bound" 120 pods_are 20
+    await "the second cluster has events" 60 has_objects events events
+    has_objects cluster pods || fail "the first cluster has no pods"
+    ! has_objects cluster events || fail "the first cluster has events"
+    ! has_objects events pods || fail "the second cluster has pods"
+
+    end 30 KILL
+    end 31 KILL
+    say "the cluster of the events has no quorum"
+    await "the default liveness probe fails" 60 default_probe_fails /livez
+    await "the default readiness probe fails" 60 default_probe_fails /readyz
+    for probe in "${probes[@]}"; do kubectl get --raw "$probe" >/dev/null || fail "$probe fails"; done
+    kubectl scale deployment web --replicas 40
+    await "40 pods are bound" 120 pods_are 40
+
+    "$QUORATE" node --config "$directory/events/config/replica-0.toml" >"$directory/log-events-0" 2>&1 &
+    pids[30]=$!
+    await "the default probe succeeds again" 120 api_is_ready
+    await "the events can be read again" 60 kubectl get events
+    say "Kubernetes has outlived the cluster of its events"
+}
+
 case $mode in
-    run | migrate)
+    run | migrate | split)
         [[ -n $given ]] || fail "name the directory with Kubernetes' programs"
         provide_quorate
         "$mode"

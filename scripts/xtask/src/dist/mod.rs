@@ -36,9 +36,11 @@ const TOOLS: [&str; 5] = ["dpkg-deb", "gzip", "helm", "podman", "tar"];
 const UNITS: [&str; 4] = ["quorate", "quorate-gateway", "quorate-ledger", "quorate-snapshots"];
 
 /// The pages that an operator may need without a network.
-const OPERATOR_PAGES: [&str; 8] = [
+const OPERATOR_PAGES: [&str; 10] = [
     "install",
     "founding",
+    "growth",
+    "access",
     "operations",
     "governance",
     "monitoring",
