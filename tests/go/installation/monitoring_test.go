@@ -34,9 +34,8 @@ func TestHealthyGatewayAnswersLikeEtcd(t *testing.T) {
 		"/readyz/linearizable_read?verbose", "/readyz/data_corruption", "/readyz/non_learner",
 		"/readyz?verbose&exclude=data_corruption&exclude=non_learner&exclude=serializable_read",
 	} {
-		if got, want := page(ours, path), page(etcd, path); got != want {
-			t.Errorf("%s: got %q, but etcd has %q", path, got, want)
-		}
+		// On a slow machine, either may be unhealthy for a moment.
+		servers.Await(t, path+" is the same as in etcd", func() bool { return page(ours, path) == page(etcd, path) })
 	}
 
 	for _, address := range []string{etcd, ours} {
@@ -67,9 +66,10 @@ func TestAlertsOfEtcdNoticeAFullStoreAndAnOutage(t *testing.T) {
 	client := connect(t, clientv3.Config{Endpoints: []string{address}})
 	ctx := patient(t)
 	metric := func(name string, labels ...string) float64 { return cluster.Metric(gateway, name, labels...) }
-	awaitCall := func(method, code string) {
+	awaitCall := func(method, code string, call func()) {
 		t.Helper()
 		servers.Await(t, method+" is counted with "+code, func() bool {
+			call()
 			return metric("grpc_server_handled_total", `grpc_method="`+method+`"`, `grpc_code="`+code+`"`) > 0
 		})
 	}
@@ -83,7 +83,7 @@ func TestAlertsOfEtcdNoticeAFullStoreAndAnOutage(t *testing.T) {
 			break
 		}
 	}
-	awaitCall("Put", "ResourceExhausted")
+	awaitCall("Put", "ResourceExhausted", func() {})
 	servers.Await(t, "the metrics show a full store", func() bool {
 		return metric("etcd_mvcc_db_total_size_in_bytes") > 0.95*quota && metric("etcd_server_quota_backend_bytes") == quota
 	})
@@ -95,14 +95,17 @@ func TestAlertsOfEtcdNoticeAFullStoreAndAnOutage(t *testing.T) {
 	cluster.Kill(2)
 	cluster.Kill(3)
 	servers.Await(t, "there is no leader", func() bool { return strings.Contains(page(address, "/metrics"), "\netcd_server_has_leader 0\n") })
-	awaitCall("Watch", "Unavailable")
-	impatient, cancel := context.WithTimeout(ctx, time.Second)
-	defer cancel()
-	client.Delete(impatient, "a")
-	awaitCall("DeleteRange", "DeadlineExceeded")
+	awaitCall("Watch", "Unavailable", func() {})
+	awaitCall("DeleteRange", "DeadlineExceeded", func() {
+		impatient, cancel := context.WithTimeout(ctx, time.Second)
+		defer cancel()
+		client.Delete(impatient, "a")
+	})
 	// A client of JSON does not tell its timeout.
-	(&http.Client{Timeout: time.Second, Transport: new(http.Transport)}).Post("http://"+address+"/v3/lease/leases", "", nil)
-	awaitCall("LeaseLeases", "Unavailable")
+	awaitCall("LeaseLeases", "Unavailable", func() {
+		impatient := http.Client{Timeout: time.Second, Transport: new(http.Transport)}
+		impatient.Post("http://"+address+"/v3/lease/leases", "", nil)
+	})
 	for path, want := range map[string]string{
 		"/health?exclude=NOSPACE":                   "503",
 		"/readyz":                                   "503",

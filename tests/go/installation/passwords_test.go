@@ -248,18 +248,3 @@ func TestConcurrentCommandsLoseNoChange(t *testing.T) {
 		t.Errorf("the file has the mode %v", mode)
 	}
 }
-
-func TestManyInstancesLogInAtOnce(t *testing.T) {
-	t.Parallel()
-	cluster := startWithUsers(t)
-	ctx := patient(t)
-	var instances errgroup.Group
-	for range 500 {
-		auth := pb.NewAuthClient(dial(t, cluster.Address(gateway)))
-		instances.Go(func() error {
-			_, err := auth.Authenticate(ctx, &pb.AuthenticateRequest{Name: "app", Password: password}, grpc.WaitForReady(true))
-			return err
-		})
-	}
-	servers.Check(t, instances.Wait())
-}

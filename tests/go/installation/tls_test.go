@@ -6,7 +6,6 @@ import (
 	"io"
 	"net/http"
 	"slices"
-	"strings"
 	"testing"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -139,7 +138,10 @@ func TestRevokedIntermediateAdmitsNobody(t *testing.T) {
 	must(fetchVersion(t, url, root.client(root.issue("10.0.0.3"))))
 
 	writePEM(cluster.Path("ca.crt"), "CERTIFICATE", listed.own.Leaf.Raw)
-	servers.Await(t, "the file with only a revoked CA is loaded", func() bool { return strings.Count(cluster.Log(gateway), "reloaded") == 2 })
+	servers.Await(t, "a file with only a revoked CA replaces the earlier one", func() bool {
+		_, err := fetchVersion(t, url, root.client(root.issue("10.0.0.3")))
+		return err != nil
+	})
 	if _, err := fetchVersion(t, url, root.client(clients[0])); err == nil {
 		t.Error("a client of the only CA is served")
 	}

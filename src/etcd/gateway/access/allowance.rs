@@ -57,8 +57,8 @@ impl Allowance {
 
     /// How many bytes may be read now; none for any number.
     ///
-    /// When the allowance is used up, reading pauses instead of failing. An honest client may have sent a
-    /// large value right behind its token, which we have not looked at yet.
+    /// When the allowance is used up, reading pauses instead of failing. An honest client may have
+    /// sent a large value right behind its token, which we have not looked at yet.
     pub(crate) fn poll_readable(&self, context: &Context<'_>) -> Poll<Option<usize>> {
         if self.is_lifted() {
             return Poll::Ready(None);
