@@ -178,6 +178,7 @@ impl Running {
     /// Stops sending new requests.
     pub(crate) fn stop(&self) {
         self.state.enter(Stage::Ended);
+        self.state.tally.lock().record_end(Instant::now());
     }
 
     /// Waits for the last requests and returns the results.

@@ -16,7 +16,7 @@ const SIGNIFICANT_DIGITS: u8 = 3;
 pub(crate) struct Tally {
     pub(crate) times: Histogram<u64>,
     last_answer: Option<Instant>,
-    /// Longest time between two answers to any clients.
+    /// Longest time after an answer in which no client got another one.
     pub(crate) longest_pause: Duration,
     /// Count and first message of each kind of error.
     pub(crate) errors: BTreeMap<&'static str, (u64, String)>,
@@ -37,6 +37,12 @@ impl Tally {
     pub(crate) fn record_answer(&mut self, since: Instant, now: Instant) {
         self.times.saturating_record(micros(now.saturating_duration_since(since)).max(1));
         let last = self.last_answer.replace(now).unwrap_or(now);
+        self.longest_pause = self.longest_pause.max(now.saturating_duration_since(last));
+    }
+
+    /// Ends the measurement. A pause that still lasts then counts, too.
+    pub(crate) fn record_end(&mut self, now: Instant) {
+        let last = self.last_answer.unwrap_or(now);
         self.longest_pause = self.longest_pause.max(now.saturating_duration_since(last));
     }
 
@@ -91,5 +97,14 @@ mod tests {
         }
         assert_eq!(tally.longest_pause, Duration::from_millis(30));
         assert_eq!((tally.times.len(), tally.times.max()), (4, 43_007));
+    }
+
+    #[test]
+    fn pause_that_outlasts_the_measurement_counts() {
+        let start = Instant::now();
+        let mut tally = Tally::new();
+        tally.record_answer(start, start);
+        tally.record_end(start + Duration::from_secs(2));
+        assert_eq!(tally.longest_pause, Duration::from_secs(2));
     }
 }
