@@ -107,8 +107,12 @@ impl Server {
 
     /// Sends SIGTERM, and waits for the exit.
     pub fn stop(mut self) -> Result {
-        Command::new("sh").arg("-c").arg(format!("kill {}", self.pid())).run()?;
+        self.signal("TERM")?;
         Ok(self.0.wait().map(drop)?)
+    }
+
+    pub fn signal(&self, name: &str) -> Result {
+        Command::new("sh").arg("-c").arg(format!("kill -{name} {}", self.pid())).run()
     }
 
     /// `None` while it runs.

@@ -1,5 +1,5 @@
-// A closed-loop load for etcd and ZooKeeper: each client has its own connection, and sends its next
-// request as soon as it has a response. Prints one JSON object. `cargo xtask compare` runs it.
+// A closed-loop load for etcd, ZooKeeper and CometBFT: each client has its own connections, and sends
+// its next request as soon as it has a response. Prints one JSON object. `cargo xtask compare` runs it.
 package main
 
 import (
@@ -14,9 +14,9 @@ import (
 )
 
 var (
-	system       = flag.String("system", "etcd", "etcd or zookeeper")
+	system       = flag.String("system", "etcd", "etcd, zookeeper or cometbft")
 	operation    = flag.String("operation", "put", "put; for etcd also get, mixed, list, sort, update, contended-update, renew, txn, watch or fan-out")
-	server       = flag.String("server", "127.0.0.1:2379", "host:port")
+	server       = flag.String("server", "127.0.0.1:2379", "host:port; for cometbft, those of all validators, separated by commas")
 	clients      = flag.Int("clients", 16, "number of clients")
 	keys         = flag.Int("keys", 10000, "number of keys")
 	prefix       = flag.String("prefix", "bench/", "for etcd: the beginning of all keys")
@@ -43,12 +43,7 @@ type client interface {
 func main() {
 	flag.Parse()
 	time.AfterFunc(setupTimeout+*warmUp+*duration, func() { fail("%s does not respond", *server) })
-	connect, createKeys := connectEtcd, createEtcdKeys
-	if *system == "zookeeper" {
-		connect, createKeys = connectZooKeeper, createZooKeeperNodes
-	} else if *system != "etcd" {
-		fail("unknown system %q; -help lists the systems", *system)
-	}
+	connect, createKeys := chooseSystem()
 	if *fill {
 		if err := createKeys(); err != nil {
 			fail("cannot create the keys: %v", err)
@@ -64,6 +59,20 @@ func main() {
 	if err := json.NewEncoder(os.Stdout).Encode(measure(connections)); err != nil {
 		fail("cannot print the report: %v", err)
 	}
+}
+
+func chooseSystem() (connect func(number int) (client, error), createKeys func() error) {
+	switch *system {
+	case "etcd":
+		return connectEtcd, createEtcdKeys
+	case "zookeeper":
+		return connectZooKeeper, createZooKeeperNodes
+	case "cometbft":
+		// Its puts create their keys.
+		return connectCometBFT, func() error { return nil }
+	}
+	fail("unknown system %q; -help lists the systems", *system)
+	return nil, nil
 }
 
 func measure(connections []client) report {

@@ -1,7 +1,7 @@
 package main
 
 import (
-	"sort"
+	"slices"
 	"time"
 )
 
@@ -24,6 +24,10 @@ type report struct {
 	P50        int64   `json:"p50_us"`
 	P99        int64   `json:"p99_us"`
 	Errors     int     `json:"errors"`
+	// The longest time in which no client got a response.
+	LongestPause int64 `json:"longest_pause_us"`
+	// Of each process in -pids.
+	ServerCPU []float64 `json:"server_cpu_us_per_operation"`
 	// Of all servers and the clients together.
 	CPU     float64 `json:"cpu_us_per_operation"`
 	Written float64 `json:"written_bytes_per_operation"`
@@ -46,13 +50,38 @@ func summarise(histories []history, window interval, before, after usage) report
 	if len(latencies) == 0 {
 		fail("no operation succeeded; %d failed", errors)
 	}
-	sort.Slice(latencies, func(a, b int) bool { return latencies[a] < latencies[b] })
-	return report{
-		Throughput: count / (window.end - window.start).Seconds(),
-		P50:        latencies[len(latencies)/2].Microseconds(),
-		P99:        latencies[len(latencies)*99/100].Microseconds(),
-		Errors:     errors,
-		CPU:        float64((after.cpu - before.cpu).Microseconds()) / count,
-		Written:    float64(after.written-before.written) / count,
+	slices.Sort(latencies)
+	var cpu []float64
+	allCPU := 0.0
+	for process := range after.cpu {
+		used := float64((after.cpu[process] - before.cpu[process]).Microseconds()) / count
+		cpu = append(cpu, used)
+		allCPU += used
 	}
+	return report{
+		Throughput:   count / (window.end - window.start).Seconds(),
+		P50:          latencies[len(latencies)/2].Microseconds(),
+		P99:          latencies[len(latencies)*99/100].Microseconds(),
+		Errors:       errors,
+		LongestPause: longestPause(histories, window).Microseconds(),
+		ServerCPU:    cpu[1:],
+		CPU:          allCPU,
+		Written:      float64(after.written-before.written) / count,
+	}
+}
+
+func longestPause(histories []history, window interval) (longest time.Duration) {
+	responses := []time.Duration{window.start, window.end}
+	for _, seen := range histories {
+		for _, one := range seen.operations {
+			if window.start < one.end && one.end < window.end {
+				responses = append(responses, one.end)
+			}
+		}
+	}
+	slices.Sort(responses)
+	for i := 1; i < len(responses); i++ {
+		longest = max(longest, responses[i]-responses[i-1])
+	}
+	return longest
 }

@@ -11,13 +11,13 @@ import (
 )
 
 type usage struct {
-	// In user and kernel mode.
-	cpu time.Duration
+	// Of each process, in user and kernel mode.
+	cpu []time.Duration
 	// Bytes sent to the disk.
 	written int64
 }
 
-// The servers' processes and this one.
+// This process, and then the servers'.
 func measuredProcesses() []int {
 	processes := []int{os.Getpid()}
 	for _, text := range strings.Fields(strings.ReplaceAll(*pids, ",", " ")) {
@@ -30,10 +30,10 @@ func measuredProcesses() []int {
 	return processes
 }
 
-// The sum over these processes, since they started.
+// What these processes have used since they started.
 func readUsage(processes []int) (sum usage) {
 	for _, pid := range processes {
-		sum.cpu += cpuTime(pid)
+		sum.cpu = append(sum.cpu, cpuTime(pid))
 		sum.written += writtenBytes(pid)
 	}
 	return sum

@@ -1,9 +1,10 @@
 //! The running servers of one system. Dropping it kills them.
 
+use super::cometbft::Tuning;
 use super::network::{Links, Service};
 use super::rows::{Case, System};
 use super::tools::Tools;
-use super::{etcd, quorate, zookeeper};
+use super::{cometbft, etcd, quorate, zookeeper};
 use crate::Result;
 use crate::cluster::Cluster;
 use crate::process::{Server, supervised};
@@ -27,10 +28,11 @@ pub struct Deployment {
 }
 
 impl Deployment {
-    /// Does not wait, so that several systems can start together.
+    /// Does not wait, so that several systems can start together. Only CometBFT needs a tuning.
     pub fn start(
         tools: &Tools,
         system: System,
+        tuning: Option<Tuning>,
         case: Case,
         links: Links,
         directory: PathBuf,
@@ -39,6 +41,9 @@ impl Deployment {
         let mut new =
             Self { system, links, directory, servers: Vec::new(), cluster: None, proxy: None };
         match system {
+            System::CometBft => {
+                cometbft::start(&mut new, tools, tuning.ok_or("CometBFT needs a tuning")?)?
+            }
             System::Etcd => etcd::start(&mut new, tools)?,
             System::ZooKeeper => zookeeper::start(&mut new, tools)?,
             System::Native => quorate::start_for_bench(&mut new, tools, case)?,
@@ -76,6 +81,7 @@ impl Deployment {
         loop {
             self.require_running()?;
             let port = match self.system {
+                System::CometBft => cometbft::ready_port(self.links),
                 System::Etcd => etcd::leader_port(self.links),
                 System::ZooKeeper => zookeeper::leader_port(self.links),
                 System::Gateway(_) | System::ColdGateway | System::Native => {

@@ -2,11 +2,12 @@
 //! load, round after round, so that other load on the machine affects all of them alike.
 
 use super::Options;
+use super::cometbft::{self, Tuning};
 use super::deployment::Deployment;
-use super::network::{Links, Ports};
+use super::network::{Links, Ports, Service};
 use super::quorate;
 use super::results::Results;
-use super::rows::{Case, Row, Selection, System};
+use super::rows::{Case, Failure, Row, Selection, System};
 use super::scenarios::Run;
 use super::tools::{Tools, describe_machine};
 use crate::Result;
@@ -15,10 +16,25 @@ use crate::process::{CommandExt, scratch_directory, supervised, target_directory
 use serde_json::{Value, json};
 use std::num::NonZeroU32;
 use std::path::PathBuf;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::process::Command;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// Before its first round, the JVM needs this many warm-ups to compile ZooKeeper.
 const JVM_WARM_UPS: u32 = 6;
+
+/// How long CometBFT runs with each tuning, before the best one is measured.
+const TUNING_DURATION: Duration = Duration::from_secs(3);
+
+/// A measurement in which a node fails lasts at least this long. The failure comes in the middle.
+const FAILURE_DURATION: Duration = Duration::from_secs(6);
+
+/// A system that takes part in a case.
+struct Contender {
+    system: System,
+    /// `None` between the rounds of a system that [is new in each](System::is_new_in_each_round).
+    deployment: Option<Deployment>,
+    tuning: Option<Tuning>,
+}
 
 pub struct Comparison {
     tools: Tools,
@@ -58,7 +74,7 @@ impl Comparison {
         );
         if let Some(duration) = write_duration {
             setup += &format!(
-                "\nLoads that write run for {rounds} × {duration:?}. Before that, Quorate's history is filled, and etcd gets the same writes.\n\
+                "\nLoads that write run for {rounds} × {duration:?}. Before one through the gateway, Quorate's history is filled, and etcd gets the same writes.\n\
                  The history has its default size, but 32 MiB for values of 100 B. Larger values also fill the log, so that it reuses its files."
             );
         }
@@ -124,29 +140,40 @@ impl Comparison {
     }
 
     fn measure_case(&mut self, case: Case, systems: &[System]) -> Result {
-        let mut deployments =
-            systems.iter().map(|&system| self.start(case, system)).collect::<Result<Vec<_>>>()?;
+        let contender = |&system| Contender { system, deployment: None, tuning: None };
+        let mut contenders: Vec<_> = systems.iter().map(contender).collect();
+        self.for_each(case, &mut contenders, |this, contender| this.tune(case, contender));
+        self.for_each(case, &mut contenders, |this, contender| {
+            if !contender.system.is_new_in_each_round() {
+                contender.deployment = Some(this.start(case, contender.system, None)?);
+            }
+            Ok(())
+        });
         // No system is measured while another one starts.
-        self.for_each(case, &mut deployments, |_, deployment| deployment.await_ready().map(drop));
+        self.for_each(case, &mut contenders, |_, contender| {
+            contender.deployment.iter_mut().try_for_each(|running| running.await_ready().map(drop))
+        });
         for round in 0..self.rounds.get() {
-            self.for_each(case, &mut deployments, |this, deployment| {
-                this.measure_round(case, deployment, round)
+            self.for_each(case, &mut contenders, |this, contender| {
+                this.measure_round(case, contender, round)
             });
         }
-        deployments.into_iter().try_for_each(Deployment::remove)
+        let mut deployments = contenders.into_iter().filter_map(|contender| contender.deployment);
+        deployments.try_for_each(Deployment::remove)
     }
 
     /// Stops each system for which the step fails, and keeps its logs.
     fn for_each(
         &mut self,
         case: Case,
-        deployments: &mut Vec<Deployment>,
-        step: impl Fn(&mut Self, &mut Deployment) -> Result,
+        contenders: &mut Vec<Contender>,
+        step: impl Fn(&mut Self, &mut Contender) -> Result,
     ) {
-        deployments.retain_mut(|deployment| {
-            let Err(error) = step(self, deployment) else { return true };
-            let system = deployment.system.name();
-            let logs = deployment.directory.display();
+        contenders.retain_mut(|contender| {
+            let Err(error) = step(self, contender) else { return true };
+            let system = contender.system.name();
+            let logs = self.directory_of(case, contender.system);
+            let logs = logs.display();
             let failure = format!("{}, {system}: {error}; see the logs in {logs}", case.name());
             eprintln!("  {failure}");
             self.failures.push(failure);
@@ -154,53 +181,119 @@ impl Comparison {
         });
     }
 
-    fn start(&mut self, case: Case, system: System) -> Result<Deployment> {
+    fn directory_of(&self, case: Case, system: System) -> PathBuf {
+        self.directory.join(case.name()).join(system.name())
+    }
+
+    fn start(&mut self, case: Case, system: System, tuning: Option<Tuning>) -> Result<Deployment> {
         let first_port = self.ports.next_block()?;
         let links =
             Links { network: case.network, extra_delay_us: self.extra_delay_us, first_port };
-        let directory = self.directory.join(case.name()).join(system.name());
-        Deployment::start(&self.tools, system, case, links, directory)
+        Deployment::start(&self.tools, system, tuning, case, links, self.directory_of(case, system))
     }
 
-    fn measure_round(&mut self, case: Case, deployment: &mut Deployment, round: u32) -> Result {
-        let system = deployment.system;
-        let port = deployment.await_ready()?;
-        let mut sample = match system {
-            System::Native => self.run_bench(case, deployment)?,
-            _ => self.run_load(case, deployment, port, round == 0)?,
+    /// Finds CometBFT's best tuning for this case.
+    fn tune(&mut self, case: Case, contender: &mut Contender) -> Result {
+        if contender.system != System::CometBft {
+            return Ok(());
+        }
+        let mut best_score = f64::NEG_INFINITY;
+        for tuning in Tuning::candidates(case) {
+            let mut deployment = self.start(case, System::CometBft, Some(tuning))?;
+            let report = self.run(case, &mut deployment, TUNING_DURATION, true);
+            deployment.remove()?;
+            // A timeout that is too short for this machine can stop CometBFT.
+            let score = report.ok().and_then(|report| Tuning::score(case, &report));
+            let score = score.unwrap_or(f64::NEG_INFINITY);
+            eprintln!("  trying {}: {:.0}", tuning.describe(), score.abs());
+            if score > best_score {
+                best_score = score;
+                contender.tuning = Some(tuning);
+            }
+        }
+        contender.tuning.map(drop).ok_or("no tuning has worked".into())
+    }
+
+    fn measure_round(&mut self, case: Case, contender: &mut Contender, round: u32) -> Result {
+        let system = contender.system;
+        let mut deployment = match contender.deployment.take() {
+            Some(running) => running,
+            None => self.start(case, system, contender.tuning)?,
         };
-        deployment.require_running()?;
-        sample["primary"] = quorate::primary(deployment).into();
+        let mut sample = self.run(case, &mut deployment, self.duration_of(case), round == 0)?;
+        sample["primary"] = quorate::primary(&deployment).into();
+        sample["tuning"] = contender.tuning.map(Tuning::describe).into();
+        sample["busiest_cpu_us_per_operation"] = busiest_node(&sample, system).into();
+        if system.is_new_in_each_round() {
+            deployment.remove()?;
+        } else {
+            contender.deployment = Some(deployment);
+        }
+
         let throughput = sample["throughput"].as_f64().ok_or("the report has no throughput")?;
         eprintln!("  {:<13}{throughput:>9.1}/s, {} errors", system.name(), sample["errors"]);
         self.results.add(case, system, sample);
         self.results.save(&self.results_file)
     }
 
-    fn run_load(
+    /// Runs the load with the failure of the case, and returns its report.
+    fn run(
+        &self,
+        case: Case,
+        deployment: &mut Deployment,
+        duration: Duration,
+        is_first: bool,
+    ) -> Result<Value> {
+        let port = deployment.await_ready()?;
+        if case.failure == Some(Failure::Down) {
+            deployment.servers.remove(0);
+        }
+        let duration =
+            if case.signal().is_some() { duration.max(FAILURE_DURATION) } else { duration };
+        let mut load = match deployment.system {
+            System::Native => self.bench(case, deployment, duration),
+            _ => self.load(case, deployment, port, duration, is_first),
+        };
+        let output = match case.signal() {
+            None => load.read()?,
+            Some(signal) => run_with_failure(load, deployment, signal, duration)?,
+        };
+        deployment.require_running()?;
+
+        let report = serde_json::from_str(&output)?;
+        if deployment.system == System::Native { like_load_report(&report) } else { Ok(report) }
+    }
+
+    fn load(
         &self,
         case: Case,
         deployment: &Deployment,
         port: u16,
+        duration: Duration,
         is_first: bool,
-    ) -> Result<Value> {
+    ) -> Command {
         let (protocol, warm_up) = match deployment.system {
+            System::CometBft => ("cometbft", self.warm_up),
             System::ZooKeeper if is_first => ("zookeeper", self.warm_up * JVM_WARM_UPS),
             System::ZooKeeper => ("zookeeper", self.warm_up),
             _ => ("etcd", self.warm_up),
         };
-        let pids: Vec<_> = deployment.pids().iter().map(u32::to_string).collect();
-        let report = supervised(&self.tools.load)
-            .words(&format!("-system {protocol} -server 127.0.0.1:{port} -pids {}", pids.join(",")))
+        let server = match deployment.system {
+            System::CometBft => cometbft::addresses(deployment.links, Service::Clients),
+            _ => format!("127.0.0.1:{port}"),
+        };
+        let mut load = supervised(&self.tools.load);
+        load.words(&format!("-system {protocol} -server {server}"))
             .words(&format!("-operation {} -clients {}", case.operation.kind, case.clients))
             .words(&format!("-value-bytes {} -keys {}", case.operation.value_bytes, case.keys()))
-            .words(&format!(
-                "-fill={is_first} -warm-up {warm_up:?} -duration {:?}",
-                self.duration_of(case)
-            ))
-            .words(&format!("-history-bytes {}", self.history_bytes(case)))
-            .read()?;
-        Ok(serde_json::from_str(&report)?)
+            .words(&format!("-fill={is_first} -warm-up {warm_up:?} -duration {duration:?}"))
+            .words(&format!("-history-bytes {}", self.history_bytes(case)));
+        // A process that has died has no CPU time to read.
+        if case.signal().is_none() {
+            let pids: Vec<_> = deployment.pids().iter().map(u32::to_string).collect();
+            load.args(["-pids", &pids.join(",")]);
+        }
+        load
     }
 
     fn duration_of(&self, case: Case) -> Duration {
@@ -212,30 +305,67 @@ impl Comparison {
         if self.write_duration.is_some() && case.is_writing() { case.bytes_to_fill() } else { 0 }
     }
 
-    /// Returns the same fields as the load.
-    fn run_bench(&self, case: Case, deployment: &Deployment) -> Result<Value> {
+    fn bench(&self, case: Case, deployment: &Deployment, duration: Duration) -> Command {
         let mut bench = supervised(&self.tools.quorate);
         bench
             .words(&format!("bench -o json --clients {} --keys {}", case.clients, case.keys()))
             .words(&format!("--value-bytes {}", case.operation.value_bytes))
             .words(&format!("--warm-up {}ms", self.warm_up.as_millis()))
-            .words(&format!("--duration {}ms", self.duration_of(case).as_millis()))
+            .words(&format!("--duration {}ms", duration.as_millis()))
             .env("TMPDIR", &deployment.directory);
         if let Some(cluster) = &deployment.cluster {
             bench.arg("--dir").arg(&cluster.directory);
         }
-        let report: Value = serde_json::from_str(&bench.read()?)?;
-        let run = &report["runs"][0];
-        let latency_us = |name: &str| run["latency_ms"][name].as_f64().map(|ms| 1e3 * ms);
-        let errors = run["errors"].as_object().ok_or("the report has no count of errors")?;
-        Ok(json!({
-            "throughput": run["throughput"],
-            "p50_us": latency_us("p50"),
-            "p99_us": latency_us("p99"),
-            "errors": errors.values().filter_map(Value::as_u64).sum::<u64>(),
-            "cpu_us_per_operation": run["cpu_us_per_operation"],
-        }))
+        bench
     }
+}
+
+/// Runs a load that measures for `duration`, and sends node 0 a signal in the middle of that.
+fn run_with_failure(
+    mut load: Command,
+    deployment: &mut Deployment,
+    signal: &str,
+    duration: Duration,
+) -> Result<String> {
+    let running = std::thread::spawn(move || load.read().map_err(|error| error.to_string()));
+    std::thread::sleep(duration / 2);
+    let victim = deployment.servers.remove(0);
+    victim.signal(signal)?;
+    let failed_at = Instant::now();
+    let output = running.join().map_err(|_| "the load has panicked")??;
+
+    // The measurement has just ended. If the load was slow to start, it may have begun only after
+    // the failure, and would report no pause.
+    if failed_at.elapsed() >= duration {
+        return Err("the node failed before the measurement began; raise --write-seconds".into());
+    }
+    Ok(output)
+}
+
+/// Gives the report of `quorate bench` the fields of `tests/go/load`.
+fn like_load_report(report: &Value) -> Result<Value> {
+    let run = &report["runs"][0];
+    let in_us = |ms: &Value| ms.as_f64().map(|ms| 1e3 * ms);
+    let errors = run["errors"].as_object().ok_or("the report has no count of errors")?;
+    let replicas = run["replicas"].as_array().ok_or("the report has no replicas")?;
+    let replica_cpu: Vec<_> =
+        replicas.iter().map(|replica| &replica["cpu_us_per_operation"]).collect();
+    Ok(json!({
+        "throughput": run["throughput"],
+        "p50_us": in_us(&run["latency_ms"]["p50"]),
+        "p99_us": in_us(&run["latency_ms"]["p99"]),
+        "longest_pause_us": in_us(&run["longest_pause_ms"]),
+        "errors": errors.values().filter_map(Value::as_u64).sum::<u64>(),
+        "cpu_us_per_operation": run["cpu_us_per_operation"],
+        "server_cpu_us_per_operation": replica_cpu,
+    }))
+}
+
+/// The highest CPU time per operation among the nodes. On hosts of their own, that node limits the
+/// throughput. The gateway, which follows the nodes in the report, belongs to the application.
+fn busiest_node(report: &Value, system: System) -> Option<f64> {
+    let servers = report["server_cpu_us_per_operation"].as_array()?;
+    servers.iter().take(system.nodes().into()).filter_map(Value::as_f64).reduce(f64::max)
 }
 
 /// The systems that run together, for each case. A large cluster runs alone, because even its idle

@@ -1,8 +1,10 @@
-//! Compares Quorate with three nodes of etcd and of ZooKeeper: on one machine, with syncs, under
-//! the same closed-loop load. `tests/go/load` generates the load, and `tests/go/delay` simulates
-//! distances. [`scenarios`] has the cases that need separate hosts.
+//! Compares Quorate with four validators of CometBFT, and with three nodes of etcd and of
+//! ZooKeeper: on one machine, with syncs, under the same closed-loop load. `tests/go/load`
+//! generates the load, and `tests/go/delay` simulates distances. [`scenarios`] has the cases that
+//! need separate hosts.
 
 mod chart;
+mod cometbft;
 mod deployment;
 mod etcd;
 mod measure;
@@ -28,14 +30,14 @@ use scenarios::Table;
 use std::num::NonZeroU32;
 use std::path::PathBuf;
 
-/// Compare throughput and latency with etcd and ZooKeeper
+/// Compare throughput and latency with CometBFT, etcd and ZooKeeper
 #[derive(Args)]
 pub struct Options {
     /// Sections (also extra), operations or rows, e.g. list,put-16,20ms/cold-get,catch-up
     #[arg(
         long,
         value_delimiter = ',',
-        default_value = "loopback,20ms,native,scaling,regions,links,primaries,neighbours"
+        default_value = "cometbft,loopback,20ms,native,scaling,regions,links,primaries,neighbours"
     )]
     only: Vec<String>,
     /// Repetitions of each measurement

@@ -31,6 +31,10 @@ impl Network {
         }
     }
 
+    pub fn is_distant(self) -> bool {
+        self != Self::Loopback
+    }
+
     fn round_trip_ms(self, from: u16, to: u16) -> u32 {
         match self {
             Self::Loopback => 0,
@@ -91,7 +95,7 @@ pub struct Links {
 
 impl Links {
     pub fn are_delayed(self) -> bool {
-        self.network != Network::Loopback || self.extra_delay_us > 0
+        self.network.is_distant() || self.extra_delay_us > 0
     }
 
     /// The port that other hosts dial.

@@ -9,7 +9,7 @@ use std::fs;
 
 const PAGE: &str = "docs/benchmarks.md";
 const IMAGES: &str = "docs/images";
-const CHART: &str = "docs/images/versus-etcd.svg";
+const CHART: &str = "docs/images/throughput.svg";
 
 pub const EXTRA_DELAY: &str =
     "results with --delay do not fit the headings in the docs; leave out --write";
@@ -49,7 +49,7 @@ pub fn update(results: &Results, selection: &Selection) -> Result {
     for name in incomplete.chain(incomplete_tables.into_iter().map(scenarios::name)) {
         eprintln!("  except the section {name}, which lacks results");
     }
-    if chart::SECTIONS.iter().all(is_complete) {
+    if chart::sections().all(is_complete) {
         fs::create_dir_all(IMAGES)?;
         fs::write(CHART, chart::draw(results))?;
         eprintln!("Updated {CHART}");

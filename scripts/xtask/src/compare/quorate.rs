@@ -22,9 +22,9 @@ pub fn start_with_gateway(
     Ok(())
 }
 
-/// Without delays, `quorate bench` starts its own replicas: only then does it know their CPU time.
+/// If possible, `quorate bench` starts its own replicas: only then does it know their CPU time.
 pub fn start_for_bench(deployment: &mut Deployment, tools: &Tools, case: Case) -> Result {
-    if deployment.links.are_delayed() {
+    if deployment.links.are_delayed() || case.failure.is_some() {
         deployment.cluster = Some(start_replicas(deployment, tools, case, case.clients)?);
     }
     Ok(())

@@ -101,6 +101,11 @@ impl Results {
             .collect()
     }
 
+    /// A text that all rounds have in common.
+    pub fn text(&self, case: Case, system: System, field: &str) -> Option<&str> {
+        self.samples.get(&key(case, system))?.first()?[field].as_str()
+    }
+
     pub fn median(&self, case: Case, system: System, field: &str) -> Option<f64> {
         median(self.values(case, system, field))
     }

@@ -7,6 +7,9 @@ use crate::cluster::REPLICAS;
 
 #[derive(Clone, Copy, PartialEq)]
 pub enum Section {
+    CometBft,
+    CometBftDelayed,
+    CometBftFailures,
     Loopback,
     Delayed,
     Native,
@@ -17,11 +20,23 @@ pub enum Section {
 }
 
 impl Section {
-    pub const ALL: [Self; 6] =
-        [Self::Loopback, Self::Delayed, Self::Native, Self::Scaling, Self::Regions, Self::Extra];
+    pub const ALL: [Self; 9] = [
+        Self::CometBft,
+        Self::CometBftDelayed,
+        Self::CometBftFailures,
+        Self::Loopback,
+        Self::Delayed,
+        Self::Native,
+        Self::Scaling,
+        Self::Regions,
+        Self::Extra,
+    ];
 
     pub fn name(self) -> &'static str {
         match self {
+            Self::CometBft => "cometbft-loopback",
+            Self::CometBftDelayed => "cometbft-20ms",
+            Self::CometBftFailures => "cometbft-failures",
             Self::Loopback => "loopback",
             Self::Delayed => "20ms",
             Self::Native => "native",
@@ -33,6 +48,9 @@ impl Section {
 
     pub fn title(self) -> &'static str {
         match self {
+            Self::CometBft => "CometBFT on loopback",
+            Self::CometBftDelayed => "CometBFT with 20 ms round trips",
+            Self::CometBftFailures => "CometBFT with a failed node",
             Self::Loopback => "On loopback",
             Self::Delayed => "With 20 ms round trips",
             Self::Native => "The native client",
@@ -45,15 +63,22 @@ impl Section {
     /// The systems that Quorate is compared with.
     pub fn baselines(self) -> &'static [System] {
         match self {
+            Self::CometBft | Self::CometBftDelayed | Self::CometBftFailures => &[System::CometBft],
             Self::Scaling => &[],
             Self::Native => &[System::Etcd, System::ZooKeeper],
             _ => &[System::Etcd],
         }
     }
 
+    /// `quorate bench` knows the CPU time of replicas only if it has started them. It cannot start
+    /// them behind a delay, or let one fail.
+    pub fn has_cpu_times(self) -> bool {
+        !matches!(self, Self::CometBftDelayed | Self::CometBftFailures)
+    }
+
     fn network(self) -> Network {
         match self {
-            Self::Delayed => Network::Delayed,
+            Self::Delayed | Self::CometBftDelayed => Network::Delayed,
             Self::Regions => Network::Regions,
             _ => Network::Loopback,
         }
@@ -61,12 +86,21 @@ impl Section {
 
     pub fn rows(self) -> Vec<Row> {
         let rows = |system, operation: Operation, clients: &[u32]| -> Vec<Row> {
-            let case = |clients| Case { network: self.network(), operation, clients };
+            let case =
+                |clients| Case { network: self.network(), operation, clients, failure: None };
             clients.iter().map(|&count| Row { section: self, case: case(count), system }).collect()
         };
         let gateway = |operation, clients| rows(System::Gateway(REPLICAS), operation, clients);
         let cold = |operation, clients| rows(System::ColdGateway, operation, clients);
+        let native = |operation, clients| rows(System::Native, operation, clients);
         match self {
+            Self::CometBft => [native(PUT, &[1, 16, 256]), native(MEDIUM_PUT, &[64])].concat(),
+            Self::CometBftDelayed | Self::Native => native(PUT, &[1, 16, 256]),
+            Self::CometBftFailures => {
+                let healthy = native(PUT, &[16])[0];
+                let with = |failure| Case { failure: Some(failure), ..healthy.case };
+                Failure::ALL.map(|failure| Row { case: with(failure), ..healthy }).into()
+            }
             Self::Loopback => [
                 gateway(PUT, &[1, 16, 256]),
                 gateway(LARGE_PUT, &[16]),
@@ -88,7 +122,6 @@ impl Section {
                 cold(GET, &[1, 64]),
             ]
             .concat(),
-            Self::Native => rows(System::Native, PUT, &[1, 16, 256]),
             Self::Scaling => [1, 256]
                 .map(|clients| {
                     [4, 7, 10, 16].map(|replicas| rows(System::Gateway(replicas), PUT, &[clients]))
@@ -111,6 +144,7 @@ pub enum System {
     ColdGateway,
     /// Quorate's own client.
     Native,
+    CometBft,
     Etcd,
     ZooKeeper,
 }
@@ -121,6 +155,7 @@ impl System {
             Self::Gateway(replicas) => format!("gateway-{replicas}"),
             Self::ColdGateway => "cold-gateway".into(),
             Self::Native => "native".into(),
+            Self::CometBft => "cometbft".into(),
             Self::Etcd => "etcd".into(),
             Self::ZooKeeper => "zookeeper".into(),
         }
@@ -129,6 +164,7 @@ impl System {
     pub fn product(self) -> &'static str {
         match self {
             Self::Gateway(_) | Self::ColdGateway | Self::Native => "Quorate",
+            Self::CometBft => "CometBFT",
             Self::Etcd => "etcd",
             Self::ZooKeeper => "ZooKeeper",
         }
@@ -138,9 +174,16 @@ impl System {
     pub fn nodes(self) -> u16 {
         match self {
             Self::Gateway(replicas) => replicas,
-            Self::ColdGateway | Self::Native => REPLICAS,
+            Self::ColdGateway | Self::Native | Self::CometBft => REPLICAS,
             Self::Etcd | Self::ZooKeeper => 3,
         }
+    }
+
+    /// Whether each round gets a new cluster, which runs only during that round. These two meet
+    /// failures, which no cluster should carry into its next round. An idle CometBFT also polls,
+    /// and would take CPU time from the others.
+    pub fn is_new_in_each_round(self) -> bool {
+        matches!(self, Self::Native | Self::CometBft)
     }
 }
 
@@ -164,6 +207,8 @@ const fn operation(
 }
 
 const PUT: Operation = operation("put", "put, 100 B", 100, 10_000);
+const MEDIUM_PUT: Operation =
+    Operation { kind: "put", ..operation("medium-put", "put, 4 KiB", 4 << 10, 10_000) };
 pub const LARGE_PUT: Operation =
     Operation { kind: "put", ..operation("large-put", "put, 64 KiB", 64 << 10, 1000) };
 pub const UPDATE: Operation = operation("update", "update, 4 KiB", 4 << 10, 1000);
@@ -177,17 +222,63 @@ const TXN: Operation = operation("txn", "transaction of 8 operations", 100, 10_0
 const WATCH: Operation = operation("watch", "put that all clients watch", 100, 10_000);
 const FAN_OUT: Operation = operation("fan-out", "put that reaches 1,000 watches", 100, 10_000);
 
+/// What happens to node 0. That is Quorate's primary; in CometBFT, it proposes every fourth block.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Failure {
+    /// It is killed before the load begins.
+    Down,
+    /// It is killed during the measurement, so its connections close.
+    Killed,
+    /// It is stopped during the measurement, and its connections stay open.
+    Frozen,
+}
+
+impl Failure {
+    const ALL: [Self; 3] = [Self::Down, Self::Killed, Self::Frozen];
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::Down => "down",
+            Self::Killed => "killed",
+            Self::Frozen => "frozen",
+        }
+    }
+
+    fn label(self) -> &'static str {
+        match self {
+            Self::Down => "one node down",
+            Self::Killed => "the leader is killed",
+            Self::Frozen => "the leader freezes",
+        }
+    }
+}
+
 /// A load in a network. Rows with the same case share their measurements.
 #[derive(Clone, Copy, PartialEq)]
 pub struct Case {
     pub network: Network,
     pub operation: Operation,
     pub clients: u32,
+    pub failure: Option<Failure>,
 }
 
 impl Case {
     pub fn name(self) -> String {
-        format!("{}/{}-{}", self.network.name(), self.operation.name, self.clients)
+        format!("{}/{}", self.network.name(), self.load())
+    }
+
+    fn load(self) -> String {
+        let failure = self.failure.map(|failure| format!("-{}", failure.name()));
+        format!("{}-{}{}", self.operation.name, self.clients, failure.unwrap_or_default())
+    }
+
+    /// The signal that node 0 gets during the measurement.
+    pub fn signal(self) -> Option<&'static str> {
+        match self.failure? {
+            Failure::Down => None,
+            Failure::Killed => Some("KILL"),
+            Failure::Frozen => Some("STOP"),
+        }
     }
 
     /// Whether the load changes keys, so that checkpoints and the history matter.
@@ -229,24 +320,33 @@ impl Row {
     }
 
     pub fn label(self) -> String {
-        let Case { operation, clients, .. } = self.case;
+        let Case { operation, clients, failure, .. } = self.case;
         let plural = if clients == 1 { "" } else { "s" };
         let variant = match (self.section, self.system) {
             (Section::Scaling, system) => format!(", {} replicas", system.nodes()),
             (_, System::ColdGateway) => ", cold mirror".into(),
-            _ => String::new(),
+            _ => failure.map(|failure| format!(", {}", failure.label())).unwrap_or_default(),
         };
         format!("{}, {clients} client{plural}{variant}", operation.label)
     }
 
     /// The values of `--only` that select this row. The last one is the most specific.
-    fn selectors(self) -> [String; 5] {
+    fn selectors(self) -> [String; 6] {
         let section = self.section.name();
+        // `cometbft` selects all three of its sections.
+        let group = section.split('-').next().unwrap_or(section);
         let cold = if self.system == System::ColdGateway { "cold-" } else { "" };
         let operation = format!("{cold}{}", self.case.operation.name);
-        let load = format!("{operation}-{}", self.case.clients);
+        let load = format!("{cold}{}", self.case.load());
         let qualified = |name| format!("{section}/{name}");
-        [section.into(), operation.clone(), load.clone(), qualified(operation), qualified(load)]
+        [
+            group.into(),
+            section.into(),
+            operation.clone(),
+            load.clone(),
+            qualified(operation),
+            qualified(load),
+        ]
     }
 }
 

@@ -4,8 +4,6 @@ use super::network::{REGION_ROUND_TRIPS, REGIONS};
 use super::results::Results;
 use super::rows::{LARGE_PUT, Row, Section, System, UPDATE};
 
-const CPU: &str = "cpu_us_per_operation";
-
 /// `rows` belong to the section, and are not empty.
 pub fn render(results: &Results, section: Section, rows: &[Row]) -> String {
     let mut paragraphs = Vec::new();
@@ -19,15 +17,30 @@ pub fn render(results: &Results, section: Section, rows: &[Row]) -> String {
     paragraphs.push(table(header(section), rows.iter().map(|&row| cells(results, row))));
     let large_puts = rows.iter().filter(|row| [LARGE_PUT, UPDATE].contains(&row.case.operation));
     paragraphs.extend(large_puts.map(|&row| write_amplification(results, row)));
+    if section.baselines().contains(&System::CometBft) {
+        paragraphs.push(tunings(results, rows));
+    }
     paragraphs.join("\n\n")
+}
+
+/// The columns with a figure for each system: the title, the field of the report, and its divisor.
+fn columns(section: Section) -> Vec<(&'static str, &'static str, f64)> {
+    let mut columns = vec![("p50 ms", "p50_us", 1e3), ("p99 ms", "p99_us", 1e3)];
+    if section == Section::CometBftFailures {
+        columns.push(("longest pause, ms", "longest_pause_us", 1e3));
+    }
+    if section.has_cpu_times() {
+        columns.push(("CPU µs: all", "cpu_us_per_operation", 1.0));
+        columns.push(("CPU µs: busiest server", "busiest_cpu_us_per_operation", 1.0));
+    }
+    columns
 }
 
 fn header(section: Section) -> Vec<String> {
     let baselines = section.baselines();
     let mut header = vec!["load".into(), "operations/s".into()];
     header.extend(baselines.iter().map(|system| format!("ratio to {}", system.product())));
-    header.extend(["p50 ms", "p99 ms", "CPU µs per operation"].map(String::from));
-    header.extend(baselines.first().map(|system| format!("CPU ratio to {}", system.product())));
+    header.extend(columns(section).into_iter().map(|(title, ..)| title.into()));
     header.push("errors".into());
     header
 }
@@ -39,14 +52,20 @@ fn cells(results: &Results, row: Row) -> Vec<String> {
             or_dash(results.median(row.case, system, field), |value| number(value / unit))
         })
     };
-    let cpu_ratio =
-        |&baseline| or_dash(results.ratio(row, baseline, CPU), |ratio| format!("{ratio:.2}"));
     let mut cells = vec![row.label(), medians("throughput", 1.0)];
     cells.extend(baselines.iter().map(|&baseline| throughput_ratio(results, row, baseline)));
-    cells.extend([medians("p50_us", 1e3), medians("p99_us", 1e3), medians(CPU, 1.0)]);
-    cells.extend(baselines.first().map(cpu_ratio));
+    cells.extend(columns(row.section).into_iter().map(|(_, field, unit)| medians(field, unit)));
     cells.push(each_system(row, |system| error_count(results.errors(row.case, system))));
     cells
+}
+
+fn tunings(results: &Results, rows: &[Row]) -> String {
+    let lines = rows.iter().map(|row| {
+        let tuning = results.text(row.case, System::CometBft, "tuning");
+        format!("- {}: {}", row.label(), tuning.unwrap_or("none"))
+    });
+    let list = lines.collect::<Vec<_>>().join("\n");
+    format!("<details><summary>CometBFT's best settings</summary>\n\n{list}\n\n</details>")
 }
 
 /// The ratio of the medians, and the lowest and highest ratio of a round.

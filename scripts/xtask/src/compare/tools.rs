@@ -2,7 +2,7 @@
 
 use super::Options;
 use super::rows::{Selection, System};
-use super::{scenarios, zookeeper};
+use super::{cometbft, scenarios, zookeeper};
 use crate::Result;
 use crate::process::{CommandExt, is_installed};
 use std::fs;
@@ -18,6 +18,7 @@ const HOW_TO_GET_ETCD: &str = "leave out --etcd to build etcd from source";
 
 pub struct Tools {
     pub quorate: PathBuf,
+    pub cometbft: PathBuf,
     pub etcd: PathBuf,
     pub load: PathBuf,
     pub delay: PathBuf,
@@ -38,10 +39,15 @@ impl Tools {
             return Err("Go is missing; install Go 1.26 or later".into());
         }
         let etcd = options.etcd.clone().unwrap_or(directory.join("etcd"));
+        let cometbft = directory.join("cometbft");
         let mut versions = Vec::new();
+        if needs(System::CometBft) {
+            build_go(cometbft::MODULE, ".", &cometbft)?;
+            versions.push(format!("CometBFT {}", cometbft_version()?));
+        }
         if !options.no_etcd && (needs(System::Etcd) || has_scenarios) {
             if options.etcd.is_none() {
-                build_go(ETCD_PACKAGE, &etcd)?;
+                build_go(GO_MODULE, ETCD_PACKAGE, &etcd)?;
             }
             versions.push(format!("etcd {}", etcd_version(&etcd, &options.min_etcd)?));
         }
@@ -51,16 +57,22 @@ impl Tools {
         let quorate = options.binary.or_build("quorate", "dist")?;
         let version = Command::new(&quorate).arg("--version").read()?;
         versions.insert(0, format!("Quorate {}", version.split_whitespace().nth(1).unwrap_or("?")));
-        build_go("./load ./delay ./scenario", directory)?;
+        build_go(GO_MODULE, "./load ./delay ./scenario", directory)?;
         let [load, delay, scenario] =
             ["load", "delay", "scenario"].map(|tool| directory.join(tool));
-        Ok(Self { quorate, etcd, load, delay, scenario, versions })
+        Ok(Self { quorate, cometbft, etcd, load, delay, scenario, versions })
     }
 
     /// The real round trip through the delay proxy when 20 ms are configured, in milliseconds.
     pub fn probe_proxy(&self) -> Result<f64> {
         Ok(Command::new(&self.delay).words("-probe 10ms").read()?.trim().parse()?)
     }
+}
+
+fn cometbft_version() -> Result<String> {
+    let mut list = Command::new("go");
+    list.words("list -m -f {{.Version}} github.com/cometbft/cometbft");
+    Ok(list.current_dir(cometbft::MODULE).read()?.trim().trim_start_matches('v').to_owned())
 }
 
 fn etcd_version(etcd: &Path, minimum: &str) -> Result<String> {
@@ -98,8 +110,8 @@ fn zookeeper_version() -> Result<String> {
 }
 
 /// `output` is a directory if there are several packages.
-fn build_go(packages: &str, output: &Path) -> Result {
-    Command::new("go").words("build -o").arg(output).words(packages).current_dir(GO_MODULE).run()
+fn build_go(module: &str, packages: &str, output: &Path) -> Result {
+    Command::new("go").words("build -o").arg(output).words(packages).current_dir(module).run()
 }
 
 /// Fails if `directory` is in memory.
@@ -117,5 +129,9 @@ pub fn describe_machine(directory: &Path) -> Result<String> {
     let model = cpus.lines().find_map(|line| line.strip_prefix("model name")?.split_once(": "));
     let model = model.map_or(std::env::consts::ARCH, |(_, model)| model);
     let cores = std::thread::available_parallelism()?;
-    Ok(format!("{cores} cores ({model}) and one disk ({file_system})"))
+    // Quorate hashes every value, so these instructions matter more to it than to the others.
+    let has_sha = cpus.split_whitespace().any(|flag| matches!(flag, "sha_ni" | "sha2"));
+    let sha = if has_sha { "with" } else { "without" };
+    let model = model.replace("(R)", "");
+    Ok(format!("{cores} cores ({model}, {sha} SHA instructions) and one disk ({file_system})"))
 }
