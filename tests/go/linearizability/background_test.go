@@ -24,23 +24,29 @@ const (
 	bulkBytes     = 4 << 10
 )
 
-// A background is the rest of a mixed load: large values, lists, leases and a watch. It fills the history.
+// A background is the rest of a mixed load: large values, lists, leases, watches and calls of a program.
+// It fills the history.
 type background struct {
 	t *testing.T
 	// For each key, the revision of its latest acknowledged write.
 	written      [bulkWriters * keysPerWriter]atomic.Int64
 	acknowledged atomic.Int64
-	stop         func()
-	running      sync.WaitGroup
+	// For each gateway, the latest revision that its watch has delivered.
+	watched [gateways]atomic.Int64
+	// The longest time that awaitWatches has waited.
+	longestLag time.Duration
+	bank       *bank
+	stop       func()
+	running    sync.WaitGroup
 }
 
 var allBulk = &pb.RangeRequest{Key: []byte("bulk/"), RangeEnd: []byte("bulk0")}
 
 func bulkKey(key int) []byte { return binary.BigEndian.AppendUint16([]byte("bulk/"), uint16(key)) }
 
-func startBackground(t *testing.T, cluster *servers.Cluster) *background {
+func startBackground(t *testing.T, cluster *servers.Cluster, bank *bank) *background {
 	ctx, stop := context.WithCancel(t.Context())
-	b := &background{t: t, stop: stop}
+	b := &background{t: t, bank: bank, stop: stop}
 	t.Cleanup(b.running.Wait)
 	repeat := func(pause, timeout time.Duration, gateway int, call func(context.Context, *grpc.ClientConn)) {
 		connection := connect(t, cluster.Address(servers.Gateway(gateway)))
@@ -60,7 +66,13 @@ func startBackground(t *testing.T, cluster *servers.Cluster) *background {
 	for gateway := range gateways {
 		repeat(5*time.Second, servers.Patience, gateway, func(ctx context.Context, connection *grpc.ClientConn) { b.list(ctx, pb.NewKVClient(connection)) })
 		repeat(time.Second, requestTimeout, gateway, holdLease)
-		repeat(time.Second, time.Minute, gateway, b.watch)
+		repeat(100*time.Millisecond, requestTimeout, gateway, func(ctx context.Context, _ *grpc.ClientConn) {
+			bank.transfer(ctx, cluster.Address(servers.Gateway(gateway)))
+		})
+		versions := map[string]int64{}
+		repeat(100*time.Millisecond, 10*time.Minute, gateway, func(ctx context.Context, connection *grpc.ClientConn) {
+			b.watch(ctx, connection, &b.watched[gateway], versions)
+		})
 	}
 	return b
 }
@@ -106,22 +118,41 @@ func holdLease(ctx context.Context, connection *grpc.ClientConn) {
 	}
 }
 
-// Requires that a watch skips and repeats no version of a key, until it ends.
-func (b *background) watch(ctx context.Context, connection *grpc.ClientConn) {
+// Continues a watch after the revision that it has delivered, until its stream ends. It must skip and repeat no version
+// of a key, and never fall behind the history.
+func (b *background) watch(ctx context.Context, connection *grpc.ClientConn, delivered *atomic.Int64, versions map[string]int64) {
 	stream, err := pb.NewWatchClient(connection).Watch(ctx)
-	create := &pb.WatchCreateRequest{Key: allBulk.Key, RangeEnd: allBulk.RangeEnd}
+	create := &pb.WatchCreateRequest{Key: allBulk.Key, RangeEnd: allBulk.RangeEnd, StartRevision: delivered.Load() + 1}
 	if err != nil || stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: create}}) != nil {
 		return
 	}
-	versions := map[string]int64{}
-	for received, err := stream.Recv(); err == nil && !received.Canceled; received, err = stream.Recv() {
+	for received, err := stream.Recv(); err == nil; received, err = stream.Recv() {
+		if received.Canceled {
+			b.t.Errorf("a watch is cancelled after revision %d: %v", delivered.Load(), received)
+			return
+		}
 		for _, event := range received.Events {
-			if last := versions[string(event.Kv.Key)]; last > 0 && event.Kv.Version != last+1 {
-				b.t.Errorf("a watch has version %d of %q after version %d", event.Kv.Version, event.Kv.Key, last)
+			key := string(event.Kv.Key)
+			if event.Kv.Version != versions[key]+1 {
+				b.t.Errorf("a watch has version %d of %q after version %d", event.Kv.Version, key, versions[key])
 			}
-			versions[string(event.Kv.Key)] = event.Kv.Version
+			versions[key] = event.Kv.Version
+			delivered.Store(event.Kv.ModRevision)
 		}
 	}
+}
+
+// Waits until each watch has delivered all writes that are acknowledged now.
+func (b *background) awaitWatches() {
+	var latest int64
+	for key := range b.written {
+		latest = max(latest, b.written[key].Load())
+	}
+	began := time.Now()
+	for gateway := range gateways {
+		servers.Await(b.t, "a watch has caught up", func() bool { return b.watched[gateway].Load() >= latest })
+	}
+	b.longestLag = max(b.longestLag, time.Since(began))
 }
 
 // Stops the load, and requires that each gateway has all its acknowledged writes.
@@ -131,6 +162,8 @@ func (b *background) finish(cluster *servers.Cluster) {
 	for gateway := range gateways {
 		kv := pb.NewKVClient(connect(b.t, cluster.Address(servers.Gateway(gateway))))
 		servers.Await(b.t, "the last list succeeds", func() bool { return b.list(b.t.Context(), kv) })
+		b.bank.audit(kv)
 	}
 	b.t.Logf("%d writes of %d bytes were acknowledged", b.acknowledged.Load(), bulkBytes)
+	b.t.Logf("the watches were at most %v behind", b.longestLag.Round(time.Millisecond))
 }

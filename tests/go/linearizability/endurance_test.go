@@ -13,19 +13,35 @@ import (
 	"quorate/tests/servers"
 )
 
-var endurance = flag.Duration("endurance", 0, "duration of TestEndurance")
+var (
+	endurance  = flag.Duration("endurance", 0, "duration of TestEndurance")
+	bankModule = flag.String("bank", "", "for TestEndurance: the bank that tests/external/guests/build.sh builds")
+)
 
 const (
 	// Porcupine's memory grows with the square of a history. So each round has its own keys, and is checked alone.
 	faultsPerRound = 4
-	roundsPerLiar  = 12
+	roundsPerLiar  = 4
+	// In each direction. That is far enough for tentative replies.
+	distance = 10 * time.Millisecond
 	// The history and the archive are full well before a quarter of this.
 	timeToLevelOff = 40 * time.Minute
 	witness        = servers.Node(3)
 )
 
-// Behaviours of a replica that is replaced afterwards.
-var lastBehaviours = slices.Concat(behaviours, []string{"double-voter", "garbler", "checkpoint-liar", "view-spammer"})
+// The behaviours of a replica that is replaced afterwards. The two kinds alternate.
+var (
+	attacksOnReplicas = slices.Concat(behaviours, []string{"double-voter", "garbler", "checkpoint-liar", "view-spammer"})
+	attacksOnGateways = []string{"exaggerator", "stuffer", "client-deceiver", "signature-forger", "client-denier", "client-refuser"}
+)
+
+// Counts from 0. The attacks on gateways come in order, so that a long run has them all.
+func behaviourOfLiar(number int) string {
+	if number%2 == 0 {
+		return attacksOnGateways[number/2%len(attacksOnGateways)]
+	}
+	return attacksOnReplicas[rand.N(len(attacksOnReplicas))]
+}
 
 // Runs a mixed load under all faults for a long time. Now and then, one replica turns byzantine and is replaced.
 func TestEndurance(t *testing.T) {
@@ -33,22 +49,25 @@ func TestEndurance(t *testing.T) {
 		t.Skip("needs -endurance; see .ci/long")
 	}
 	cluster := servers.StartCluster(t, servers.Options{
-		Gateways: gateways, Partitionable: true, Parameters: []string{"history_bytes=64MiB"},
+		Gateways: gateways, Partitionable: true, Distance: distance, Parameters: []string{"history_bytes=64MiB"},
 		Settings: `replay_bytes = "16MiB"`, Storage: `ledger_bytes = "64MiB"`,
 	})
-	verifyLedger, rest := cluster.FollowLedger(), startBackground(t, cluster)
-	faults, usage := slices.Concat(replicaFaults, otherFaults), map[string][]int{}
+	verifyLedger := cluster.FollowLedger()
+	rest := startBackground(t, cluster, openBank(t, cluster, *bankModule))
+	faults := slices.Concat(replicaFaults, otherFaults)
+	usage := map[string][]int{}
 	var history []porcupine.Operation
 	operations := 0
 	for round, began := 1, time.Now(); time.Since(began) < *endurance && !t.Failed(); round++ {
 		t.Logf("round %d, after %v", round, time.Since(began).Round(time.Second))
 		n := nemesis{t: t, cluster: cluster, spared: nodes{witness, servers.Gateway(0)}}.withNewLoad(fmt.Sprintf("round/%d/", round))
 		if round%roundsPerLiar == 2 {
-			n.replaceLiar(lastBehaviours[rand.N(len(lastBehaviours))])
+			n.replaceLiar(behaviourOfLiar(round/roundsPerLiar), rest)
 		} else {
 			rand.Shuffle(len(faults), func(a, b int) { faults[a], faults[b] = faults[b], faults[a] })
 			n.injectAll(faults[:faultsPerRound])
 		}
+		rest.awaitWatches()
 		history = n.load.finish()
 		requireLinearizable(t, sharedModel(), history)
 		operations += len(history)
@@ -68,7 +87,7 @@ func TestEndurance(t *testing.T) {
 }
 
 // The liar gets its turn as the primary, and stays while gateways and links fail.
-func (n nemesis) replaceLiar(behaviour string) {
+func (n nemesis) replaceLiar(behaviour string, rest *background) {
 	n.t.Logf("a replica becomes %s, and is replaced", behaviour)
 	n.cluster.Kill(liar)
 	before := n.cluster.Deviations(liar)
@@ -85,7 +104,10 @@ func (n nemesis) replaceLiar(behaviour string) {
 		}
 	}
 	servers.Await(n.t, "the liar deviates", hasDeviated)
+	n.awaitProgress()
+	rest.awaitWatches()
 	n.injectAll(otherFaults)
+	rest.awaitWatches()
 	n.cluster.Kill(liar)
 	n.cluster.Replace(liar)
 	n.awaitProgress()

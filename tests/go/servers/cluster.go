@@ -12,6 +12,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 )
 
 // Replicas is the size of every cluster. It tolerates one faulty replica.
@@ -50,6 +51,8 @@ type Options struct {
 	Byzantine map[Node]string
 	// Whether all connections to replicas pass through Cluster.Network.
 	Partitionable bool
+	// The delay of each of those connections, in each direction.
+	Distance time.Duration
 	// Parameters of the cluster, as NAME=VALUE, and lines for the tables [settings] and [storage] of each replica.
 	Parameters []string
 	Settings   string
@@ -88,7 +91,7 @@ func StartCluster(t testing.TB, options Options) *Cluster {
 		c.gatewayArguments = options.GatewayArguments(c)
 	}
 	if options.Partitionable {
-		c.Network = newNetwork(t)
+		c.Network = newNetwork(t, options.Distance)
 	}
 	nodes := Gateway(options.Gateways)
 	for node := range nodes {
@@ -136,6 +139,12 @@ func (c *Cluster) Pid(node Node) int { return int(c.processes[node].pid.Load()) 
 func (c *Cluster) Run(arguments ...string) []byte {
 	c.t.Helper()
 	return c.RunWithInput("", arguments...)
+}
+
+// RunAsAdmin is like Run, for a command that proposes a change. The first administrator's approval is enough.
+func (c *Cluster) RunAsAdmin(arguments ...string) []byte {
+	c.t.Helper()
+	return c.Run(append(arguments, "--admin-key", "keys/admin-0.key", "--config", c.configs[Gateway(0)])...)
 }
 
 // RunWithInput is like Run, with this standard input.

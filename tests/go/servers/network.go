@@ -2,6 +2,7 @@ package servers
 
 import (
 	"net"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -14,16 +15,17 @@ type link struct{ from, to Node }
 // A Network has a TCP proxy for each link. A cut link stalls, as TCP does in a real partition: nobody sees an error,
 // and the bytes arrive late when the link heals.
 type Network struct {
-	t       testing.TB
-	mutex   sync.Mutex
-	healed  *sync.Cond
-	isCut   map[link]bool
-	stalled int
-	isSlow  atomic.Bool
+	t        testing.TB
+	mutex    sync.Mutex
+	healed   *sync.Cond
+	isCut    map[link]bool
+	stalled  int
+	isSlow   atomic.Bool
+	distance time.Duration
 }
 
-func newNetwork(t testing.TB) *Network {
-	n := &Network{t: t, isCut: map[link]bool{}}
+func newNetwork(t testing.TB, distance time.Duration) *Network {
+	n := &Network{t: t, isCut: map[link]bool{}, distance: distance}
 	n.healed = sync.NewCond(&n.mutex)
 	t.Cleanup(n.Heal)
 	return n
@@ -95,17 +97,39 @@ func (n *Network) connect(l link, incoming net.Conn, target string) {
 	n.forward(l, outgoing, incoming)
 }
 
+// Bytes on their way, and when they arrive.
+type packet struct {
+	bytes []byte
+	due   time.Time
+}
+
 func (n *Network) forward(l link, from, to net.Conn) {
-	defer to.Close()
+	// Packets travel together, so that distance does not limit the throughput. Without a distance, none waits.
+	packets := make(chan packet, 4*n.distance.Milliseconds())
+	defer close(packets)
+	go n.deliver(l, packets, to)
+
 	buffer := make([]byte, 32<<10)
 	for {
-		count, readError := from.Read(buffer)
+		count, err := from.Read(buffer)
 		if n.isSlow.Load() {
 			time.Sleep(10*time.Millisecond + time.Duration(count)*800*time.Nanosecond)
 		}
-		n.awaitLink(l)
-		if _, writeError := to.Write(buffer[:count]); readError != nil || writeError != nil {
+		packets <- packet{slices.Clone(buffer[:count]), time.Now().Add(n.distance)}
+		if err != nil {
 			return
+		}
+	}
+}
+
+func (n *Network) deliver(l link, packets <-chan packet, to net.Conn) {
+	defer to.Close()
+	for next := range packets {
+		time.Sleep(time.Until(next.due))
+		n.awaitLink(l)
+		if _, err := to.Write(next.bytes); err != nil {
+			// This ends the other direction, which then closes the sender's connection.
+			to.Close()
 		}
 	}
 }

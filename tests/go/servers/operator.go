@@ -26,8 +26,8 @@ func (c *Cluster) Replace(replica Node) {
 	var request struct{ Fingerprint string }
 	Check(c.t, json.Unmarshal(c.Run("member", "new", "--dir", directory, "--cluster", c.clusterFile(replica),
 		"--id", strconv.Itoa(id), "--address", address, "-o", "json"), &request))
-	c.Run("member", "replace", strconv.Itoa(c.ids[replica]), fmt.Sprintf("replica-%d.member", id), "--force",
-		"--fingerprint", request.Fingerprint, "--admin-key", "keys/admin-0.key", "--config", c.configs[Gateway(0)])
+	c.RunAsAdmin("member", "replace", strconv.Itoa(c.ids[replica]), fmt.Sprintf("replica-%d.member", id), "--force",
+		"--fingerprint", request.Fingerprint)
 	c.ids[replica], c.configs[replica] = id, filepath.Join(c.directory, directory, "config", "replica.toml")
 	c.editConfig(replica)
 	c.Launch(replica, "")
