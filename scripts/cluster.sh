@@ -2,7 +2,7 @@
 # Runs a cluster of four replicas from this checkout, each in a process of its own.
 #
 # This script only calls the real commands, and prints them. On real hosts, each party creates its own keys and runs
-# one of these replicas: see docs/founding.md.
+# one of these replicas: see docs/guides/founding.md.
 set -euo pipefail
 
 usage() {

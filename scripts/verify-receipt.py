@@ -15,7 +15,7 @@ Exit status:
   7  a file is unreadable or of another protocol version, or the cluster file is malformed
 """
 
-# This script shares no code with Quorate. It follows docs/receipts.md, and has the same parts:
+# This script shares no code with Quorate. It follows docs/reference/receipt-format.md, and has the same parts:
 #
 #   1. Signatures   Ed25519
 #   2. Format       turns bytes into records, and believes none of them

@@ -14,7 +14,7 @@ tests:
           - exp_labels: { severity: warning, job: quorate, instance: bad }
             exp_annotations:
               summary: Replica bad does not answer.
-              runbook_url: docs/runbooks.md#replica-down
+              runbook_url: docs/guides/runbooks.md#replica-down
   - interval: 1m
     input_series:
       - { series: 'quorate_is_voting{job="quorate",instance="bad"}', values: 0x30 }
@@ -27,7 +27,7 @@ tests:
           - exp_labels: { severity: warning, job: quorate, instance: bad }
             exp_annotations:
               summary: Replica bad runs, but does not vote.
-              runbook_url: docs/runbooks.md#replica-down
+              runbook_url: docs/guides/runbooks.md#replica-down
   - interval: 1m
     input_series:
       - { series: 'quorate_connected_peers{job="quorate",instance="bad"}', values: 1x30 }
@@ -44,7 +44,7 @@ tests:
           - exp_labels: { severity: warning, job: quorate, instance: bad }
             exp_annotations:
               summary: Replica bad is not connected to all other replicas.
-              runbook_url: docs/runbooks.md#replica-down
+              runbook_url: docs/guides/runbooks.md#replica-down
   - interval: 1m
     input_series:
       - { series: 'quorate_is_ready{job="quorate",instance="bad"}', values: 0x30 }
@@ -57,7 +57,7 @@ tests:
           - exp_labels: { severity: critical, job: quorate, instance: bad }
             exp_annotations:
               summary: Replica bad does not serve clients.
-              runbook_url: docs/runbooks.md#no-progress
+              runbook_url: docs/guides/runbooks.md#no-progress
   - interval: 1m
     input_series:
       - { series: 'quorate_execution_lag{job="quorate",instance="bad"}', values: 1001x30 }
@@ -70,7 +70,7 @@ tests:
           - exp_labels: { severity: warning, job: quorate, instance: bad }
             exp_annotations:
               summary: Replica bad is more than 1000 batches behind.
-              runbook_url: docs/runbooks.md#replica-behind
+              runbook_url: docs/guides/runbooks.md#replica-behind
   - interval: 1m
     input_series:
       - { series: 'quorate_view_changes_requested_total{job="quorate",instance="bad",cause="no_progress"}', values: 0+1x30 }
@@ -84,7 +84,7 @@ tests:
           - exp_labels: { severity: warning, job: quorate, instance: bad }
             exp_annotations:
               summary: Timeouts at bad keep replacing the primary.
-              runbook_url: docs/runbooks.md#frequent-view-changes
+              runbook_url: docs/guides/runbooks.md#frequent-view-changes
   - interval: 1m
     input_series:
       - { series: 'quorate_clock_seconds{job="quorate",instance="bad"}', values: -3+60x30 }
@@ -99,7 +99,7 @@ tests:
           - exp_labels: { severity: warning, job: quorate, instance: bad }
             exp_annotations:
               summary: The clock of bad differs from that of Prometheus.
-              runbook_url: docs/runbooks.md#clock-skew
+              runbook_url: docs/guides/runbooks.md#clock-skew
   - interval: 1m
     input_series:
       - { series: 'quorate_change_in_progress{job="quorate",instance="bad"}', values: 1x30 }
@@ -112,7 +112,7 @@ tests:
           - exp_labels: { severity: warning, job: quorate, instance: bad }
             exp_annotations:
               summary: A change of the members or parameters is stuck at bad.
-              runbook_url: docs/runbooks.md#unfinished-change
+              runbook_url: docs/guides/runbooks.md#unfinished-change
   - interval: 1m
     input_series:
       - { series: 'quorate_service{job="quorate",instance="bad",name="data_bytes"}', values: 91x30 }
@@ -129,7 +129,7 @@ tests:
           - exp_labels: { severity: warning, job: quorate, instance: bad }
             exp_annotations:
               summary: The data at bad is above 90% of data_bytes.
-              runbook_url: docs/runbooks.md#full-store
+              runbook_url: docs/guides/runbooks.md#full-store
   - interval: 1m
     input_series:
       - { series: 'quorate_is_data_full{job="quorate",instance="bad"}', values: 1x30 }
@@ -141,7 +141,7 @@ tests:
           - exp_labels: { severity: critical, job: quorate, instance: bad }
             exp_annotations:
               summary: The store at bad refuses writes.
-              runbook_url: docs/runbooks.md#full-store
+              runbook_url: docs/guides/runbooks.md#full-store
   - interval: 1m
     input_series:
       - { series: 'quorate_disk_free_bytes{job="quorate",instance="bad"}', values: 1000000000x30 }
@@ -154,7 +154,7 @@ tests:
           - exp_labels: { severity: warning, job: quorate, instance: bad }
             exp_annotations:
               summary: Replica bad has less than 1 GiB of free disk space.
-              runbook_url: docs/runbooks.md#full-or-read-only-disk
+              runbook_url: docs/guides/runbooks.md#full-or-read-only-disk
   - interval: 1m
     input_series:
       - { series: 'quorate_is_running{job="quorate",instance="bad"}', values: 1x30 }
@@ -169,7 +169,7 @@ tests:
           - exp_labels: { severity: critical, job: quorate, instance: bad }
             exp_annotations:
               summary: Replica bad cannot write to its disk.
-              runbook_url: docs/runbooks.md#full-or-read-only-disk
+              runbook_url: docs/guides/runbooks.md#full-or-read-only-disk
   - interval: 1m
     input_series:
       - { series: 'quorate_evidence_records{job="quorate",instance="bad"}', values: 0 1x30 }
@@ -181,7 +181,7 @@ tests:
           - exp_labels: { severity: critical, job: quorate, instance: bad }
             exp_annotations:
               summary: bad has proof that a replica signed conflicting messages.
-              runbook_url: docs/runbooks.md#faulty-replica
+              runbook_url: docs/guides/runbooks.md#faulty-replica
   - interval: 1m
     input_series:
       - { series: 'quorate_rejected_messages_total{job="quorate",instance="bad",kind="hostile"}', values: _x15 1x15 }
@@ -195,7 +195,7 @@ tests:
           - exp_labels: { severity: warning, job: quorate, instance: bad, kind: hostile }
             exp_annotations:
               summary: bad has rejected messages that no correct sender creates.
-              runbook_url: docs/runbooks.md#faulty-replica
+              runbook_url: docs/guides/runbooks.md#faulty-replica
   - interval: 1m
     input_series:
       - { series: 'quorate_is_impersonated{job="quorate",instance="bad"}', values: 1x30 }
@@ -207,7 +207,7 @@ tests:
           - exp_labels: { severity: critical, job: quorate, instance: bad }
             exp_annotations:
               summary: Someone else has announced a voting key in the name of bad.
-              runbook_url: docs/runbooks.md#impersonated-replica
+              runbook_url: docs/guides/runbooks.md#impersonated-replica
   - interval: 1m
     input_series:
       - { series: 'quorate_has_diverged{job="quorate",instance="bad"}', values: 1x30 }
@@ -219,7 +219,7 @@ tests:
           - exp_labels: { severity: critical, job: quorate, instance: bad }
             exp_annotations:
               summary: The state of bad has differed from the certified one.
-              runbook_url: docs/runbooks.md#diverged-replica
+              runbook_url: docs/guides/runbooks.md#diverged-replica
   - interval: 1m
     input_series:
       - { series: 'quorate_gateway_wrong_answers_total{job="quorate-gateway",instance="bad",name="cora"}', values: _x15 1x15 }
@@ -231,7 +231,7 @@ tests:
           - exp_labels: { severity: critical, job: quorate-gateway, instance: bad, name: cora }
             exp_annotations:
               summary: Replica cora gave wrong answers to the gateway bad.
-              runbook_url: docs/runbooks.md#wrong-answers
+              runbook_url: docs/guides/runbooks.md#wrong-answers
   - interval: 1m
     input_series:
       - { series: 'quorate_gateway_replica_offences_total{job="quorate-gateway",instance="bad",name="cora",cause="flood"}', values: 0x15 1+1x15 }
@@ -243,7 +243,7 @@ tests:
           - exp_labels: { severity: critical, job: quorate-gateway, instance: bad, name: cora, cause: flood }
             exp_annotations:
               summary: "The gateway bad keeps disconnecting replica cora: flood."
-              runbook_url: docs/runbooks.md#suspended-replica
+              runbook_url: docs/guides/runbooks.md#suspended-replica
   - interval: 1m
     input_series:
       - { series: 'up{job="quorate-gateway",instance="bad"}', values: 0x30 }
@@ -256,7 +256,7 @@ tests:
           - exp_labels: { severity: critical, job: quorate-gateway, instance: bad }
             exp_annotations:
               summary: The gateway bad does not answer.
-              runbook_url: docs/runbooks.md#gateway-down
+              runbook_url: docs/guides/runbooks.md#gateway-down
   - interval: 1m
     input_series:
       - { series: 'quorate_gateway_has_quorum{job="quorate-gateway",instance="cut-off"}', values: 0x30 }
@@ -271,11 +271,11 @@ tests:
           - exp_labels: { severity: critical, job: quorate-gateway, instance: cut-off }
             exp_annotations:
               summary: The gateway cut-off has no quorum, or its watches have stalled.
-              runbook_url: docs/runbooks.md#gateway-cannot-serve
+              runbook_url: docs/guides/runbooks.md#gateway-cannot-serve
           - exp_labels: { severity: critical, job: quorate-gateway, instance: stalled }
             exp_annotations:
               summary: The gateway stalled has no quorum, or its watches have stalled.
-              runbook_url: docs/runbooks.md#gateway-cannot-serve
+              runbook_url: docs/guides/runbooks.md#gateway-cannot-serve
   - interval: 1m
     input_series:
       - { series: 'quorate_ledger_time_seconds{job="quorate-ledger",instance="bad"}', values: 0x30 }
@@ -290,11 +290,11 @@ tests:
           - exp_labels: { severity: warning, job: quorate-ledger, instance: bad }
             exp_annotations:
               summary: The ledger at bad lacks the latest batches.
-              runbook_url: docs/runbooks.md#ledger-behind
+              runbook_url: docs/guides/runbooks.md#ledger-behind
           - exp_labels: { severity: warning, job: quorate-ledger, instance: down }
             exp_annotations:
               summary: The ledger at down lacks the latest batches.
-              runbook_url: docs/runbooks.md#ledger-behind
+              runbook_url: docs/guides/runbooks.md#ledger-behind
   - interval: 1m
     input_series:
       - { series: 'quorate_snapshot_time_seconds{job="quorate-snapshots",instance="bad"}', values: 0x130 }
@@ -310,8 +310,8 @@ tests:
           - exp_labels: { severity: warning, job: quorate-snapshots, instance: bad }
             exp_annotations:
               summary: The next snapshot at bad is an hour late.
-              runbook_url: docs/runbooks.md#snapshot-overdue
+              runbook_url: docs/guides/runbooks.md#snapshot-overdue
           - exp_labels: { severity: warning, job: quorate-snapshots, instance: down }
             exp_annotations:
               summary: The next snapshot at down is an hour late.
-              runbook_url: docs/runbooks.md#snapshot-overdue
+              runbook_url: docs/guides/runbooks.md#snapshot-overdue

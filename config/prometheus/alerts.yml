@@ -9,14 +9,14 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Replica {{ $labels.instance }} does not answer."
-          runbook_url: docs/runbooks.md#replica-down
+          runbook_url: docs/guides/runbooks.md#replica-down
       - alert: QuorateReplicaNotVoting
         expr: quorate_is_voting == 0
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: "Replica {{ $labels.instance }} runs, but does not vote."
-          runbook_url: docs/runbooks.md#replica-down
+          runbook_url: docs/guides/runbooks.md#replica-down
       # A party may scrape only its own replica. That has an outbox for each peer.
       - alert: QuoratePeerMissing
         expr: quorate_connected_peers < count without (peer, name) (quorate_outbox_bytes)
@@ -24,81 +24,81 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Replica {{ $labels.instance }} is not connected to all other replicas."
-          runbook_url: docs/runbooks.md#replica-down
+          runbook_url: docs/guides/runbooks.md#replica-down
       - alert: QuorateNoProgress
         expr: quorate_is_ready == 0
         for: 1m
         labels: { severity: critical }
         annotations:
           summary: "Replica {{ $labels.instance }} does not serve clients."
-          runbook_url: docs/runbooks.md#no-progress
+          runbook_url: docs/guides/runbooks.md#no-progress
       - alert: QuorateReplicaBehind
         expr: quorate_execution_lag > 1000
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: "Replica {{ $labels.instance }} is more than 1000 batches behind."
-          runbook_url: docs/runbooks.md#replica-behind
+          runbook_url: docs/guides/runbooks.md#replica-behind
       # Planned hand-overs have other causes.
       - alert: QuorateFrequentViewChanges
         expr: sum without (cause) (increase(quorate_view_changes_requested_total{cause=~"no_progress|starvation|new_view_timeout"}[1h])) > 5
         labels: { severity: warning }
         annotations:
           summary: "Timeouts at {{ $labels.instance }} keep replacing the primary."
-          runbook_url: docs/runbooks.md#frequent-view-changes
+          runbook_url: docs/guides/runbooks.md#frequent-view-changes
       - alert: QuorateClockSkew
         expr: abs(quorate_clock_seconds - timestamp(quorate_clock_seconds)) > quorate_time_tolerance_seconds / 4
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: "The clock of {{ $labels.instance }} differs from that of Prometheus."
-          runbook_url: docs/runbooks.md#clock-skew
+          runbook_url: docs/guides/runbooks.md#clock-skew
       - alert: QuorateChangeUnfinished
         expr: quorate_change_in_progress == 1
         for: 15m
         labels: { severity: warning }
         annotations:
           summary: "A change of the members or parameters is stuck at {{ $labels.instance }}."
-          runbook_url: docs/runbooks.md#unfinished-change
+          runbook_url: docs/guides/runbooks.md#unfinished-change
       - alert: QuorateStoreNearlyFull
         expr: quorate_service{name="data_bytes"} > ignoring (name) 0.9 * quorate_data_limit_bytes
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: "The data at {{ $labels.instance }} is above 90% of data_bytes."
-          runbook_url: docs/runbooks.md#full-store
+          runbook_url: docs/guides/runbooks.md#full-store
       - alert: QuorateStoreFull
         expr: quorate_is_data_full == 1
         labels: { severity: critical }
         annotations:
           summary: "The store at {{ $labels.instance }} refuses writes."
-          runbook_url: docs/runbooks.md#full-store
+          runbook_url: docs/guides/runbooks.md#full-store
       - alert: QuorateDiskNearlyFull
         expr: quorate_disk_free_bytes < 2 ^ 30
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: "Replica {{ $labels.instance }} has less than 1 GiB of free disk space."
-          runbook_url: docs/runbooks.md#full-or-read-only-disk
+          runbook_url: docs/guides/runbooks.md#full-or-read-only-disk
       - alert: QuorateDiskUnwritable
         expr: quorate_is_running == 0 or quorate_can_write_checkpoints == 0
         for: 1m
         labels: { severity: critical }
         annotations:
           summary: "Replica {{ $labels.instance }} cannot write to its disk."
-          runbook_url: docs/runbooks.md#full-or-read-only-disk
+          runbook_url: docs/guides/runbooks.md#full-or-read-only-disk
       - alert: QuorateFaultyReplica
         expr: quorate_evidence_records > 0
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} has proof that a replica signed conflicting messages."
-          runbook_url: docs/runbooks.md#faulty-replica
+          runbook_url: docs/guides/runbooks.md#faulty-replica
       - alert: QuorateDivergedReplica
         expr: quorate_has_diverged == 1
         labels: { severity: critical }
         annotations:
           summary: "The state of {{ $labels.instance }} has differed from the certified one."
-          runbook_url: docs/runbooks.md#diverged-replica
+          runbook_url: docs/guides/runbooks.md#diverged-replica
       # The counter appears with its first message, which `increase` would miss.
       - alert: QuorateHostileMessages
         expr: |
@@ -107,39 +107,39 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} has rejected messages that no correct sender creates."
-          runbook_url: docs/runbooks.md#faulty-replica
+          runbook_url: docs/guides/runbooks.md#faulty-replica
       - alert: QuorateImpersonatedReplica
         expr: quorate_is_impersonated == 1
         labels: { severity: critical }
         annotations:
           summary: "Someone else has announced a voting key in the name of {{ $labels.instance }}."
-          runbook_url: docs/runbooks.md#impersonated-replica
+          runbook_url: docs/guides/runbooks.md#impersonated-replica
       - alert: QuorateWrongAnswers
         expr: quorate_gateway_wrong_answers_total > 0
         labels: { severity: critical }
         annotations:
           summary: "Replica {{ $labels.name }} gave wrong answers to the gateway {{ $labels.instance }}."
-          runbook_url: docs/runbooks.md#wrong-answers
+          runbook_url: docs/guides/runbooks.md#wrong-answers
       - alert: QuorateReplicaSuspended
         expr: increase(quorate_gateway_replica_offences_total[15m]) > 2
         labels: { severity: critical }
         annotations:
           summary: "The gateway {{ $labels.instance }} keeps disconnecting replica {{ $labels.name }}: {{ $labels.cause }}."
-          runbook_url: docs/runbooks.md#suspended-replica
+          runbook_url: docs/guides/runbooks.md#suspended-replica
       - alert: QuorateGatewayDown
         expr: up{job="quorate-gateway"} == 0
         for: 2m
         labels: { severity: critical }
         annotations:
           summary: "The gateway {{ $labels.instance }} does not answer."
-          runbook_url: docs/runbooks.md#gateway-down
+          runbook_url: docs/guides/runbooks.md#gateway-down
       - alert: QuorateGatewayCannotServe
         expr: quorate_gateway_has_quorum == 0 or quorate_gateway_watches_stalled == 1
         for: 1m
         labels: { severity: critical }
         annotations:
           summary: "The gateway {{ $labels.instance }} has no quorum, or its watches have stalled."
-          runbook_url: docs/runbooks.md#gateway-cannot-serve
+          runbook_url: docs/guides/runbooks.md#gateway-cannot-serve
       # The follower orders a request each minute, so the time also advances in an idle cluster.
       - alert: QuorateLedgerBehind
         expr: time() - quorate_ledger_time_seconds > 300 or up{job="quorate-ledger"} == 0
@@ -147,11 +147,11 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The ledger at {{ $labels.instance }} lacks the latest batches."
-          runbook_url: docs/runbooks.md#ledger-behind
+          runbook_url: docs/guides/runbooks.md#ledger-behind
       - alert: QuorateSnapshotOverdue
         expr: time() - quorate_snapshot_time_seconds > quorate_snapshot_interval_seconds or up{job="quorate-snapshots"} == 0
         for: 1h
         labels: { severity: warning }
         annotations:
           summary: "The next snapshot at {{ $labels.instance }} is an hour late."
-          runbook_url: docs/runbooks.md#snapshot-overdue
+          runbook_url: docs/guides/runbooks.md#snapshot-overdue

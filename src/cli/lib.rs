@@ -64,8 +64,9 @@ pub mod internal {
 /// Runs the examples of the guides as documentation tests.
 #[cfg(doctest)]
 mod guides {
-    #[doc = include_str!("../../docs/store.md")]
+    #[doc = include_str!("../../docs/reference/store.md")]
+    #[doc = include_str!("../../docs/guides/receipts.md")]
     struct Store;
-    #[doc = include_str!("../../docs/service.md")]
+    #[doc = include_str!("../../docs/guides/service.md")]
     struct Service;
 }

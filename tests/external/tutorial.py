@@ -14,7 +14,7 @@ The pages have these kinds of fenced blocks:
   rust file NAME   a quotation from that file
   text             lines that the previous block must print in this order, among others; `...` matches any text
 
-Only the ports are changed, to free ones. The guides need etcdctl, jq, and Rust's target wasm32-unknown-unknown.
+Only the ports are changed, to free ones. The guides need curl, etcdctl, jq, and Rust's target wasm32-unknown-unknown.
 """
 
 import contextlib
@@ -34,9 +34,16 @@ from dataclasses import dataclass
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-GUIDES = ["docs/tutorial.md", "docs/release-guide.md", "docs/registry-guide.md", "docs/choosing.md"]
+GUIDES = [
+    "docs/start/three-uses.md",
+    "docs/start/tutorial.md",
+    "docs/start/release.md",
+    "docs/start/registry.md",
+    "docs/guides/log.md",
+]
 BLOCK = re.compile(r"^```([^\n]*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 PORT = re.compile(r"(?:(?<=127\.0\.0\.1:)|(?<=--admin-port ))\d+")
+BASE_PORT = re.compile(r"(?<=--base-port )\d+")
 # A slow machine may change the primary at any time.
 ROLE_AND_VIEW = re.compile(r"\b(primary|backup) \d+\b")
 # Only a broken block takes this long, unless it has to compile Quorate.
@@ -175,7 +182,9 @@ def check(shell, step):
 def run_guide(name, binary, resources):
     page = (ROOT / name).read_text()
     ports = {port: reserve_port(resources) for port in set(PORT.findall(page))}
-    steps = parse(PORT.sub(lambda port: ports[port[0]], page))
+    page = PORT.sub(lambda port: ports[port[0]], page)
+    page = BASE_PORT.sub(lambda _: reserve_cluster_ports(resources), page)
+    steps = parse(page)
     directory = Path(resources.enter_context(tempfile.TemporaryDirectory()))
     (directory / "home").mkdir()
     (directory / "quorate").symlink_to(binary)
@@ -191,7 +200,7 @@ def run_guide(name, binary, resources):
 
 
 def reserve_cluster_ports(resources):
-    """Returns a value for QUORATE_PORT. Four replicas use the four ports from it on, and those 100 higher."""
+    """Returns a value for --base-port. Four replicas use the four ports from it on, and those 100 higher."""
     for first in range(7100, 9900, 200):
         with contextlib.ExitStack() as holders, contextlib.suppress(OSError):
             for port in [*range(first, first + 4), *range(first + 100, first + 104)]:

@@ -1,11 +1,12 @@
 //! Everything that CI checks before it runs the tests.
 
 use crate::process::{CommandExt, cargo, is_installed};
-use crate::{Result, crates, dist, layers, links};
+use crate::{Result, book, crates, dist, layers, links};
 use clap::Args;
 use std::process::Command;
 
-/// Check format, links, layers, seeded bugs, fixtures, lints, API docs, packages and dependencies
+/// Check format, links, the book, layers, seeded bugs, fixtures, lints, API docs, packages and
+/// dependencies
 #[derive(Args)]
 pub struct Options {
     /// Also check for known vulnerabilities; needs a network
@@ -20,6 +21,8 @@ pub fn run(options: &Options) -> Result {
     cargo("fmt --all --check").run()?;
     println!("== links");
     links::check()?;
+    println!("== book");
+    book::build(None)?;
     println!("== layers");
     layers::check()?;
     println!("== seeded bugs");

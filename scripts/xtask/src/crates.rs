@@ -1,5 +1,5 @@
 //! Checks that the crates can be published, and that released fixtures are unchanged. See
-//! docs/releasing.md.
+//! docs/contributing/releasing.md.
 
 use crate::Result;
 use crate::process::{CommandExt, cargo};
@@ -47,7 +47,7 @@ const FIXTURE_SUMS: &str = "tests/fixtures/SHA256SUMS";
 
 /// Refuses changes to released fixtures. It needs no Git tag, and no history.
 pub fn check_fixtures() -> Result {
-    let fix = "restore them; see docs/compatibility.md";
+    let fix = "restore them; see docs/reference/compatibility.md";
     let mut check = Command::new("sha256sum");
     check.words("--check --strict --quiet").arg(FIXTURE_SUMS);
     check.run().map_err(|_| format!("these released fixtures have changed; {fix}"))?;

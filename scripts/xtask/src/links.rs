@@ -1,8 +1,9 @@
 //! Checks that the files and headings exist that Markdown files link to, and that code and
-//! configuration name.
+//! configuration name. Also checks that the rules exist that any of them cite.
 
 use crate::Result;
 use crate::process::CommandExt;
+use crate::rules::{self, Rules};
 use std::fs;
 use std::path::Path;
 use std::process::Command;
@@ -10,18 +11,21 @@ use std::process::Command;
 /// Inline code that starts with one of these is a path in the repository.
 const DIRECTORIES: [&str; 6] = [".ci/", ".github/", "docs/", "scripts/", "src/", "tests/"];
 
-/// Must link to every other page in its directory.
-const INDEX: &str = "docs/README.md";
+/// Must link to every other page of the book, which has only the pages that it lists.
+const INDEX: &str = "docs/SUMMARY.md";
 
 pub fn check() -> Result {
     let files =
         Command::new("git").words("ls-files --cached --others --exclude-standard").read()?;
     let index = fs::read_to_string(INDEX)?;
-    let mut problems = Vec::new();
+    let rules = Rules::read()?;
+    let mut problems = unlisted_rules(&rules)?;
     for file in files.lines() {
         // Binary files name no docs.
         let Ok(text) = fs::read_to_string(file) else { continue };
         let mut broken = broken_mentions(&text);
+        let cited = rules.citations(&text).into_iter().map(|(_, number)| number);
+        broken.extend(cited.filter(|number| rules.get(number).is_none()).map(str::to_owned));
         if file.ends_with(".md") {
             broken.extend(broken_links(Path::new(file), &text));
         }
@@ -35,6 +39,12 @@ pub fn check() -> Result {
         return Ok(());
     }
     Err(format!("correct these links:{}", problems.concat()).into())
+}
+
+fn unlisted_rules(rules: &Rules) -> Result<Vec<String>> {
+    let index = fs::read_to_string(rules::INDEX)?;
+    let unlisted = rules.all().filter(|rule| !links(&index).any(|link| link == rule.link));
+    Ok(unlisted.map(|rule| format!("\n  {}: add a link to {}", rules::INDEX, rule.link)).collect())
 }
 
 fn broken_links(page: &Path, text: &str) -> Vec<String> {
@@ -78,7 +88,7 @@ fn paths(text: &str) -> impl Iterator<Item = &str> {
 }
 
 /// The pages that any text names, as links from the root. A section is named by its anchor, or as
-/// in "Lost quorum" in docs/backup.md.
+/// in "Lost quorum" in docs/guides/restore.md.
 fn mentions(text: &str) -> impl Iterator<Item = String> {
     text.match_indices("docs/").filter_map(|(start, _)| {
         let (before, rest) = text.split_at(start);
@@ -108,7 +118,7 @@ fn resolves(page: &Path, link: &str) -> bool {
 }
 
 /// The anchor that GitHub gives to a heading.
-fn anchor(heading: &str) -> String {
+pub fn anchor(heading: &str) -> String {
     let title = heading.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
     title.chars().filter(|c| c.is_alphanumeric() || matches!(c, '-' | '_')).collect()
 }
@@ -126,10 +136,13 @@ mod tests {
 
     #[test]
     fn pages_and_sections_are_found_in_code() {
-        let text = r#"See docs/etcd.md. "follow \"Lost quorum\" in docs/backup.md", docs/images
-            runbook_url: https://forge.example/docs/runbooks.md#replica-down"#;
-        let expected =
-            ["docs/etcd.md", "docs/backup.md#lost-quorum", "docs/runbooks.md#replica-down"];
+        let text = r#"See docs/guides/gateway.md. "follow \"Lost quorum\" in docs/guides/restore.md", docs/images
+            runbook_url: https://forge.example/docs/guides/runbooks.md#replica-down"#;
+        let expected = [
+            "docs/guides/gateway.md",
+            "docs/guides/restore.md#lost-quorum",
+            "docs/guides/runbooks.md#replica-down",
+        ];
         assert_eq!(mentions(text).collect::<Vec<_>>(), expected);
     }
 }

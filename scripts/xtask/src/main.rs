@@ -1,6 +1,7 @@
 //! Checks, long tests and benchmarks of this repository. `cargo xtask` lists them.
 
 mod backup;
+mod book;
 mod check;
 mod cluster;
 mod compare;
@@ -14,6 +15,7 @@ mod long_tests;
 mod mutants;
 mod process;
 mod recovery;
+mod rules;
 
 use clap::Parser;
 use std::process::ExitCode;
@@ -25,8 +27,11 @@ type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error>>;
 #[command(bin_name = "cargo xtask")]
 enum Task {
     Check(check::Options),
-    /// Check only the links in Markdown files, and the docs that other files name
+    /// Check only the links in Markdown files, and the docs and rules that other files name
     Links,
+    Book(book::Options),
+    #[command(hide = true)]
+    BookPreprocessor(book::preprocessor::Preprocessor),
     /// Check only which crates depend on which
     Layers,
     Dist(dist::Options),
@@ -58,6 +63,8 @@ fn run(task: &Task) -> Result {
     match task {
         Task::Check(options) => check::run(options),
         Task::Links => links::check(),
+        Task::Book(options) => book::run(options),
+        Task::BookPreprocessor(preprocessor) => preprocessor.run(),
         Task::Layers => layers::check(),
         Task::Dist(options) => dist::run(options),
         Task::Soak(options) => long_tests::soak(options),

@@ -1,4 +1,4 @@
-//! Checks the whole command line. `docs/commands.md` is the snapshot of all help texts.
+//! Checks the whole command line. `docs/reference/commands.md` is the snapshot of all help texts.
 
 use super::groups;
 use crate::commands::store_definition;
@@ -13,7 +13,7 @@ const INTRODUCTION: &str = "# Commands
 
 This page has the `--help` of every command. The global options work before and after any command, and are listed only once.
 An option after the command overrides the same option before it.
-See [values](operations.md#values) for the forms of times, sizes and rights, and [JSON output](json.md) for the fields of `-o json`.
+See [values](scripts.md#values) for the forms of times, sizes and rights, and [JSON output](json.md) for the fields of `-o json`.
 ";
 
 fn root() -> Command {
@@ -50,7 +50,7 @@ fn reference_has_the_current_help() {
             }));
         }
     }
-    snapbox::assert_data_eq!(page, snapbox::file!["../../../docs/commands.md"].raw());
+    snapbox::assert_data_eq!(page, snapbox::file!["../../../docs/reference/commands.md"].raw());
 }
 
 #[test]

@@ -95,10 +95,12 @@ pub(super) enum Denial {
     #[error("{0}")]
     Request(&'static str),
     #[error(
-        "{0:?} does not exist: use etcd's v3 API without WebSockets, as docs/etcd.md describes"
+        "{0:?} does not exist: use etcd's v3 API without WebSockets, as docs/guides/gateway.md describes"
     )]
     NotFound(String),
-    #[error("{0:?}: send uncompressed messages within the limits in docs/store.md")]
+    #[error(
+        "{0:?}: send uncompressed messages within the limits in docs/reference/store-limits.md"
+    )]
     Call(String),
     #[error("{path:?} is not supported; {advice}")]
     Unsupported { path: String, advice: &'static str },

@@ -2,8 +2,8 @@
 //!
 //! It runs beside an application, with a client key of its own. It believes only what enough
 //! replicas confirm, so the application need not trust any server of the cluster. The page at the
-//! top of `mirror` explains how it reads. `docs/etcd.md` lists its calls, and the differences from
-//! etcd.
+//! top of `mirror` explains how it reads. `docs/reference/etcd.md` lists its calls, and the
+//! differences from etcd.
 //!
 //! | file | contains |
 //! | --- | --- |

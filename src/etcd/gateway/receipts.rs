@@ -1,5 +1,5 @@
 //! Quorate's own HTTP API under `/quorate/v1/`: receipts, policies, programs and change requests.
-//! `docs/records.md` lists it.
+//! `docs/reference/http.md` lists it.
 
 use super::api::etcdserverpb as pb;
 use super::json::{self, Base64};
@@ -102,7 +102,7 @@ async fn call(gateway: &Gateway, request: Request<Body>) -> Result<Reply, Status
 }
 
 pub(super) fn unknown_path() -> Status {
-    Status::not_found("no such method: docs/records.md lists them")
+    Status::not_found("no such method: docs/reference/http.md lists them")
 }
 
 /// Takes the request of `/v3/kv/METHOD`, and adds a receipt to its response. Reads are ordered like

@@ -362,12 +362,12 @@ fn unsupported(path: &str) -> Denial {
     let advice = match path.trim_start_matches("/etcdserverpb.").split_once('/') {
         Some(("Auth", _)) => "for passwords, use 'quorate user'; for rights, use 'quorate client'",
         Some(("Cluster", _)) => "to change the replicas, use 'quorate member'",
-        Some((_, "Snapshot")) => "to export the data, see \"Back up\" in docs/backup.md",
+        Some((_, "Snapshot")) => "to export the data, see \"Back up\" in docs/guides/backup.md",
         Some((_, "Hash" | "HashKV")) => {
             "replicas compare their states at each checkpoint: 'quorate status' verifies the result"
         }
         Some((_, "MoveLeader")) => "the primary hands over by itself, also when it is stopped",
-        _ => "docs/etcd.md lists the supported methods",
+        _ => "docs/reference/etcd.md lists the supported methods",
     };
     Denial::Unsupported { path: shortened(path), advice }
 }

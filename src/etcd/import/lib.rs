@@ -2,8 +2,8 @@
 //!
 //! Planning, copying and comparing are the same pass: it walks through both stores in the order of
 //! their keys, with etcd at one revision, and finds the differences. So an import keeps no state,
-//! and a repeated one writes only what is still missing. `docs/etcd.md` has the procedure.
-//! `tests/external/etcd/import.sh` tests it with a real etcd.
+//! and a repeated one writes only what is still missing. `docs/guides/migrate.md` has the
+//! procedure. `tests/external/etcd/import.sh` tests it with a real etcd.
 //!
 //! | file | contains |
 //! | --- | --- |

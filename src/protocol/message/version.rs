@@ -1,5 +1,5 @@
-//! The protocol versions that this binary supports (EP-15). `docs/compatibility.md` says what a
-//! version covers.
+//! The protocol versions that this binary supports (EP-15). `docs/reference/compatibility.md` says
+//! what a version covers.
 
 use quorate_core::format;
 use quorate_core::types::Digest;

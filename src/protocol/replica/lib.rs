@@ -6,7 +6,7 @@
 //! files, clocks, threads or random numbers, and no iteration order that may vary.
 //!
 //! **Begin with the page at the top of `agreement/mod.rs`**, which explains PBFT. Comments cite the
-//! rules of `docs/protocol.md` by numbers such as `VC-8`, and use the letters below. If `n` is not
+//! rules of `docs/spec` by numbers such as `VC-8`, and use the letters below. If `n` is not
 //! exactly `3f + 1`, a quorum is the smallest size above `(n + f) / 2`, e.g. four of five.
 //!
 //! | letter | meaning | with four replicas |
@@ -36,7 +36,8 @@
 //!   of writes and sends. In `sync/`, read how `transfer.rs` installs a state. The rules that need
 //!   no state are in [`quorate_message`]: a replica receives only [`Verified`] votes and
 //!   certificates. [`quorate_execution`] counts approvals and admits members.
-//!   `docs/architecture.md` has the complete list, including the code outside the protocol.
+//!   `docs/contributing/architecture.md` has the complete list, including the code outside the
+//!   protocol.
 //! - **A safety audit can skip** `watchdog/` and `mempool/`. They never get the [`Replica`], only
 //!   events and the read-only view in `observation.rs`, and they return decisions. `liveness.rs`
 //!   shows what these can cause. Safety only needs the mempool to return items unchanged.

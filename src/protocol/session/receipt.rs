@@ -6,8 +6,8 @@
 //!
 //! It proves that the operation was executed as this client, under its session and number, at this
 //! place in the order and this agreed time, with this result. It does not prove that nothing
-//! changed later. The result may say that the service refused the operation. `docs/receipts.md`
-//! specifies the format.
+//! changed later. The result may say that the service refused the operation.
+//! `docs/reference/receipt-format.md` specifies the format.
 
 use super::epoch_proofs::{explain, verifier_after};
 use bincode::{Decode, Encode};

@@ -6,7 +6,8 @@ use quorate_core::types::Principal;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// Why a connection was refused or failed. The codes in brackets are faults in `docs/faults.md`.
+/// Why a connection was refused or failed. The codes in brackets are faults in
+/// `docs/spec/faults.md`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConnectionRefusal {
     /// The peer presented no key (X4).

@@ -1,5 +1,5 @@
-//! The routes that are added to the console: faults, liars and the load. `docs/dev.md` describes
-//! them.
+//! The routes that are added to the console: faults, liars and the load. `docs/guides/dev.md`
+//! describes them.
 
 use crate::DemoError;
 use crate::cluster::{Action, Cluster, ReplicaReport};

@@ -1,4 +1,4 @@
-//! Runs the examples of docs/store.md and of the client crate.
+//! Runs the examples of docs/reference/store.md and of the client crate.
 
 mod configuration;
 mod discovery;
@@ -103,12 +103,15 @@ async fn job_queue_example_hands_the_job_of_a_stalled_worker_to_another() {
 
 #[test]
 fn store_guide_shows_the_tested_examples() {
-    let page = include_str!("../../../docs/store.md");
+    let page = include_str!("../../../docs/reference/store.md");
     for (file, code) in [
         ("configuration.rs", include_str!("recipes/configuration.rs")),
         ("discovery.rs", include_str!("recipes/discovery.rs")),
         ("election.rs", include_str!("recipes/election.rs")),
     ] {
-        assert!(page.contains(&format!("```rust\n{code}```")), "copy {file} to docs/store.md");
+        assert!(
+            page.contains(&format!("```rust\n{code}```")),
+            "copy {file} to docs/reference/store.md"
+        );
     }
 }

@@ -349,7 +349,7 @@ fn rejects_options_that_do_not_apply() {
     }
 }
 
-/// The commands of "Change the replicas" in docs/governance.md.
+/// The commands of docs/guides/replicas.md.
 #[test]
 #[ignore = "slow: CI runs it in a release build"]
 fn dead_machine_is_replaced_in_three_commands() {
@@ -411,7 +411,7 @@ fn dead_machine_is_replaced_in_three_commands() {
     added.wait().expect("it has ended");
 }
 
-/// The commands of "Administrators" in docs/governance.md.
+/// The commands of "Administrators" in docs/guides/parties.md.
 #[test]
 #[ignore = "slow: CI runs it in a release build"]
 fn change_needs_both_of_two_administrators() {
@@ -491,7 +491,7 @@ fn change_needs_both_of_two_administrators() {
     );
 }
 
-/// The commands of "Clients" in docs/governance.md.
+/// The commands of docs/guides/clients.md.
 #[test]
 #[ignore = "slow: CI runs it in a release build"]
 fn client_is_added_gets_new_keys_and_is_revoked() {
@@ -562,7 +562,7 @@ fn client_is_added_gets_new_keys_and_is_revoked() {
     wait_for_status("own/config/client-0.toml", "this one is client-0");
 }
 
-/// The commands of "Clients" in docs/governance.md.
+/// The commands of docs/guides/clients.md.
 #[test]
 fn added_client_revokes_itself_and_no_other() {
     let cluster = Cluster::create_files(frequent_checkpoints());

@@ -1,4 +1,5 @@
-//! Generates `docs/json.md` from the output of real commands, and requires that it is current.
+//! Generates `docs/reference/json.md` from the output of real commands, and requires that it is
+//! current.
 //!
 //! To rewrite the page: `SNAPSHOTS=overwrite cargo test --lib --test cluster reference --
 //! --include-ignored`.
@@ -62,6 +63,6 @@ fn page_shows_what_every_command_prints() {
     }
     snapbox::assert_data_eq!(
         page,
-        snapbox::Data::read_from(&root.join("docs/json.md"), None).raw()
+        snapbox::Data::read_from(&root.join("docs/reference/json.md"), None).raw()
     );
 }

@@ -1,5 +1,5 @@
 //! An operator changes a cluster of processes. These tests run only on request: see
-//! `docs/testing.md`.
+//! `docs/contributing/testing.md`.
 //!
 //! `QUORATE_KEYS` is the number of values of 1,000 bytes that are written before the load (default
 //! 1,000).

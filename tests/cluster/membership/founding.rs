@@ -275,7 +275,7 @@ fn private_keys(hosts: &Hosts) -> Vec<(PathBuf, [Vec<u8>; 3])> {
     found
 }
 
-/// The commands of docs/founding.md, and of "Make a change" in docs/governance.md (ID-7, GV).
+/// The commands of docs/guides/founding.md, and of docs/guides/proposals.md (ID-7, GV).
 #[test]
 fn four_parties_found_and_govern_a_cluster_and_no_private_key_leaves_its_host() {
     let hosts = Hosts::with_parties();

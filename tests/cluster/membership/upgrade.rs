@@ -1,4 +1,4 @@
-//! "Upgrade, or change settings" in docs/operations.md, with the protocol version for tests
+//! "Upgrade, or change settings" in docs/guides/upgrade.md, with the protocol version for tests
 //! (EP-15).
 
 use crate::support::{

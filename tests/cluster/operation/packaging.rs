@@ -118,14 +118,14 @@ mod metrics {
 #[test]
 fn each_alert_is_documented_and_links_to_a_runbook() {
     let alerts = read(ALERTS);
-    let listed = read("docs/monitoring.md");
+    let listed = read("docs/guides/monitoring.md");
     let rules: Vec<_> = alerts.split("- alert: ").skip(1).collect();
     assert!(!rules.is_empty());
     for rule in rules {
         // `cargo xtask links` checks the anchor.
-        assert!(rule.contains("runbook_url: docs/runbooks.md#"), "{rule}");
+        assert!(rule.contains("runbook_url: docs/guides/runbooks.md#"), "{rule}");
         let name = rule.lines().next().expect("a name");
-        assert!(listed.contains(&format!("`{name}`")), "docs/monitoring.md lacks {name}");
+        assert!(listed.contains(&format!("`{name}`")), "docs/guides/monitoring.md lacks {name}");
     }
 }
 

@@ -26,7 +26,7 @@ await "systemd has booted" 60 as_root systemctl is-active basic.target
 # Credentials need this. Outside a container, systemd does it by itself.
 as_root mount --make-rshared /
 
-say "installing the package, and founding a cluster as docs/founding.md says"
+say "installing the package, and founding a cluster as docs/guides/founding.md says"
 as_root dpkg --install /srv/quorate.deb
 as_root systemd-analyze verify --man=no quorate{,-gateway,-ledger,-snapshots}.service
 # The other parties run outside the container.
@@ -107,7 +107,7 @@ as_root systemctl kill --signal KILL quorate
 await "systemd restarts the replica" 60 prints 1 property NRestarts quorate
 await "the replica serves again" 120 is_ready
 
-say "the gateway runs with a client of its own, as docs/etcd.md and docs/install.md say"
+say "the gateway runs with a client of its own, as docs/guides/gateway.md and docs/guides/install.md say"
 fingerprint=$(as_operator "quorate client new app --owner acme --cluster config/cluster.toml --dir /etc/quorate/app" |
     sed -n 's/^Fingerprint: //p')
 as_operator "quorate client add app app.request --fingerprint $fingerprint --allow rw: --admin-key keys/admin.key \
@@ -117,7 +117,7 @@ for party in bolt cora; do
     as_party "$party" proposal approve acme/1 --digest "$digest" --admin-key "$directory/$party/keys/admin.key" >/dev/null
 done
 as_operator "quorate client join app --id 4 --dir /etc/quorate/app" >/dev/null
-sed -n '/^# systemctl edit quorate-gateway/,/^Environment=.OPTIONS/p' docs/install.md |
+sed -n '/^# systemctl edit quorate-gateway/,/^Environment=.OPTIONS/p' docs/guides/install.md |
     install -D /dev/stdin "$root/etc/systemd/system/quorate-gateway.service.d/override.conf"
 as_root systemctl daemon-reload
 as_root systemctl start quorate-gateway
@@ -134,12 +134,12 @@ prints 7 property ExecMainStatus quorate
 sed -i '$d' "$root/etc/quorate/config/replica.toml"
 as_root systemctl start quorate
 
-say "a restore, as docs/backup.md says"
+say "a restore, as docs/guides/restore.md says"
 await "the ledger has the last write" 60 prints '"any"' as_operator \
     "quorate ledger show /var/lib/quorate-ledger/ledger --key any --config config/client.toml"
 end_all
 # shellcheck disable=SC2016
-as_root bash -ec "$(sed -n '/^   systemctl disable --now quorate quorate-gateway/,/^   ```/{/```/!p}' docs/backup.md)"
+as_root bash -ec "$(sed -n '/^   systemctl disable --now quorate quorate-gateway/,/^   ```/{/```/!p}' docs/guides/restore.md)"
 rm -r "$root/etc/systemd/system/quorate-gateway.service.d"
 as_root systemctl daemon-reload
 create_parties

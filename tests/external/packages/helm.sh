@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Follows "Kubernetes" in docs/install.md.
+# Follows docs/guides/helm.md.
 : "${packages:?run tests/external/packages/run.sh}"
 . tests/external/local-cluster.sh
 . tests/external/packages/kubelet.sh

@@ -1,4 +1,4 @@
-// Package growth measures the cases of docs/growth.md. It compares CPU times, so no other test may run beside it.
+// Package growth measures the cases of docs/guides/growth.md. It compares CPU times, so no other test may run beside it.
 package growth
 
 import (

@@ -17,7 +17,7 @@ use std::fs;
 const TABLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/performance/counts.txt");
 
 const HEADER: &str = "\
-# Work per operation, summed over four replicas and their client. See \"Counted work\" in docs/testing.md.
+# Work per operation, summed over four replicas and their client. See \"Counted work\" in docs/contributing/testing.md.
 ";
 
 /// Allocations vary a little with the versions of Rust and of dependencies, and with optimization.

@@ -9,7 +9,7 @@ use quorate_message::{
 use quorate_replica::{Input, Notice, ReplicaSettings};
 use world::{Flight, R0, R1, R2, R3, World, client_key, parameters, put};
 
-/// `docs/testing.md` shows this test as an example.
+/// `docs/contributing/add-a-test.md` shows this test as an example.
 #[test]
 fn stopped_primary_is_replaced() {
     let mut world = World::new(4);

@@ -1,5 +1,5 @@
-//! Tests of the protocol's rules, by the sections of `docs/protocol.md`. Comments cite the rules,
-//! and the faults that `docs/faults.md` lists.
+//! Tests of the protocol's rules, by the chapters of `docs/spec`. Comments cite the rules,
+//! and the faults that `docs/spec/faults.md` lists.
 //!
 //! Most tests have one replica and play all others: see `world::solo`. Those in
 //! `liveness` and `safety` have a cluster: see `world`. Replicas and signatures are real, and a
@@ -35,7 +35,6 @@ mod saved_states;
 mod scheduling;
 mod sessions;
 mod shared_checks;
-mod specification;
 mod start_queries;
 mod synchronisation;
 mod tentative;

@@ -32,7 +32,7 @@ class Action:
 
     name: str
     parameters: list
-    # By name. Each name begins with the number of its rule in docs/protocol.md.
+    # By name. Each name begins with the number of its rule in docs/spec.
     guards: dict
     # Simultaneous assignments, at most one for each relation.
     effects: list

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Checks the proof of agreement, and its guards on traces of the simulator. See docs/proof.md."""
+"""Checks the proof of agreement, and its guards on traces of the simulator. See docs/spec/proof.md."""
 
 import argparse
 import os

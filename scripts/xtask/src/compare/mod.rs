@@ -70,7 +70,7 @@ pub struct Options {
     /// Refuse older versions of etcd
     #[arg(long, default_value = "3.5")]
     min_etcd: String,
-    /// Update docs/benchmarks.md and the chart
+    /// Update docs/reference/benchmarks.md and the chart
     #[arg(long)]
     write: bool,
     /// Use these result files instead of measuring; later ones take precedence

@@ -7,7 +7,7 @@ use super::{chart, tables};
 use crate::Result;
 use std::fs;
 
-const PAGE: &str = "docs/benchmarks.md";
+const PAGE: &str = "docs/reference/benchmarks.md";
 const IMAGES: &str = "docs/images";
 const CHART: &str = "docs/images/throughput.svg";
 
@@ -72,7 +72,7 @@ mod tests {
 
     #[test]
     fn page_has_a_block_for_each_published_section() {
-        let page = include_str!("../../../../docs/benchmarks.md");
+        let page = include_str!("../../../../docs/reference/benchmarks.md");
         let published = Section::ALL.into_iter().filter(|&section| section != Section::Extra);
         let tables = Table::ALL.map(scenarios::name);
         let tables = tables.iter().map(String::as_str);

@@ -1,5 +1,5 @@
-//! Builds the files of a release. `tests/external/packages/run.sh` tests them, and docs/install.md
-//! describes them.
+//! Builds the files of a release. `tests/external/packages/run.sh` tests them, and
+//! docs/guides/build.md describes them.
 
 mod binary;
 mod debian;
@@ -34,20 +34,6 @@ pub const PRODUCTION: &str = "--package quorate --no-default-features --features
 const TOOLS: [&str; 5] = ["dpkg-deb", "gzip", "helm", "podman", "tar"];
 
 const UNITS: [&str; 4] = ["quorate", "quorate-gateway", "quorate-ledger", "quorate-snapshots"];
-
-/// The pages that an operator may need without a network.
-const OPERATOR_PAGES: [&str; 10] = [
-    "install",
-    "founding",
-    "growth",
-    "access",
-    "operations",
-    "governance",
-    "monitoring",
-    "runbooks",
-    "backup",
-    "configuration",
-];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Edition {
@@ -169,21 +155,22 @@ impl Release {
         write(&self.tree.join("share/doc/quorate/THIRD-PARTY"), texts)?;
         let bill = self.output.join(format!("{}-{VERSION}.cdx.json", self.edition.name()));
         write(&bill, dependencies::bill_of_materials(&linked, &sha256(built)?))?;
-        for (from, to) in self.files() {
+        for (from, to) in self.files()? {
             write(&self.tree.join(to), read(&from)?)?;
         }
         normalize_modes(&self.tree)
     }
 
     /// Files of the repository, and where they are installed. The edition for tests has no units.
-    fn files(&self) -> Vec<(String, String)> {
-        let page = |name| (format!("docs/{name}.md"), format!("share/doc/quorate/{name}.md"));
+    fn files(&self) -> Result<Vec<(String, String)>> {
         let mut files = vec![("LICENSE".into(), "share/doc/quorate/LICENSE".into())];
+        // An operator may need any page without a network. Messages name some of them.
+        let pages = Command::new("git").words("ls-files docs/*.md docs/*.svg").read()?;
+        let installed = |page: &str| page.replacen("docs/", "share/doc/quorate/", 1);
+        files.extend(pages.lines().map(|page| (page.to_owned(), installed(page))));
         if self.edition == Edition::Dev {
-            files.push(page("dev"));
-            return files;
+            return Ok(files);
         }
-        files.extend(OPERATOR_PAGES.map(page));
         files.extend(UNITS.map(|unit| {
             (format!("config/systemd/{unit}.service"), format!("lib/systemd/system/{unit}.service"))
         }));
@@ -195,7 +182,7 @@ impl Release {
             ("container/compose.yaml", "share/quorate/compose.yaml"),
         ];
         files.extend(others.map(|(from, to)| (format!("config/{from}"), to.into())));
-        files
+        Ok(files)
     }
 
     fn tarball(&self) -> Result {

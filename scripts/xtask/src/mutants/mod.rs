@@ -38,7 +38,7 @@ use trials::{Judge, Runner, Surveyed, Trial};
   cargo xtask mutants --only report.txt    the survivors of an earlier run, again
   cargo xtask mutants src/protocol/kv --judges simulator
 
-Survivors do not change the exit code, because many are harmless. See docs/testing.md.")]
+Survivors do not change the exit code, because many are harmless. See docs/contributing/mistakes.md.")]
 pub struct Options {
     #[command(flatten)]
     selection: Selection,

@@ -24,7 +24,7 @@ use std::sync::Arc;
 ///
 /// The new cluster starts with the keys, clients, leases and parameters of the old one. The command
 /// verifies all inputs, and writes base.state, which has all data. Stop the old cluster and its
-/// lock holders first: see "Backup and restore" in docs/backup.md.
+/// lock holders first: see docs/guides/restore.md.
 ///
 /// With --party, it writes the cluster file for these parties. Otherwise, it creates a trial
 /// cluster.

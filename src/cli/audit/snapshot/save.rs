@@ -20,7 +20,7 @@ use std::sync::Arc;
 /// --from-data.
 ///
 /// After the loss of a quorum, --from-data saves what one surviving disk has: see "Lost quorum" in
-/// docs/backup.md.
+/// docs/guides/restore.md.
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate snapshot save backup.snapshot

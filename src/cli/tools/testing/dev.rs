@@ -22,7 +22,7 @@ use std::sync::Arc;
 /// The cluster belongs to the parties acme, bolt, cora and dune, each with a replica, a client and
 /// an admin key. Starts the replicas, an etcd gateway and the console, on free ports. Prints one
 /// line when all have started, and runs until it is stopped. An HTTP API injects and heals faults,
-/// and tells which replica was caught lying: see docs/dev.md.
+/// and tells which replica was caught lying: see docs/guides/dev.md.
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate dev

@@ -49,7 +49,7 @@ impl Advice {
             }
             Advice::LostQuorum => {
                 "if the data of these replicas is gone for good, do not touch the other disks, and \
-                 follow \"Lost quorum\" in docs/backup.md"
+                 follow \"Lost quorum\" in docs/guides/restore.md"
             }
         })
     }

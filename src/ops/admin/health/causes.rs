@@ -79,7 +79,7 @@ impl HealthCause {
             HealthCause::KeysLost(lost) => format!(
                 "replicas {} report that they have lost their voting keys, and the rest is no \
                  quorum. This does not end by itself: stop them and put their data back, or \
-                 follow \"Lost quorum\" in docs/backup.md",
+                 follow \"Lost quorum\" in docs/guides/restore.md",
                 replicas.names(lost.iter().copied())
             ),
             HealthCause::Partition(sides) => {
@@ -108,7 +108,7 @@ impl HealthCause {
                 });
                 format!(
                     "the link from replica {} is saturated, to {}: add bandwidth or write less; see \
-                     \"Saturated link\" in docs/runbooks.md",
+                     \"Saturated link\" in docs/guides/runbooks.md",
                     replicas.name(*replica),
                     links.collect::<Vec<_>>().join(", to ")
                 )
@@ -140,7 +140,7 @@ impl HealthCause {
             HealthCause::PastDivergence { replica, seq } => format!(
                 "replica {} reports that its state differed from the certified one at checkpoint \
                  {seq}, so it may have given wrong results: follow \"Diverged replica\" in \
-                 docs/runbooks.md",
+                 docs/guides/runbooks.md",
                 replicas.name(*replica)
             ),
             HealthCause::PastEvidence { accused, holders } => format!(

@@ -1,4 +1,4 @@
-// What the diagram says about each message and mark. The rules are those of docs/protocol.md.
+// What the diagram says about each message and mark. The rules are those of docs/spec.
 
 /** `what` and `why` get the names of the lanes, the batch and the view, and the sizes `quorum` and `weak` (f + 1). */
 const LESSONS = {
@@ -201,7 +201,7 @@ function explain(item, quorum, { timeline, sizes, isLive, formatTime }) {
   const voters = [...new Set(arrived.sort((a, b) => a.right - b.right).map((arrow) => timeline.nameOf(arrow.data.from)))];
   return [
     h('header', { class: `kind-${kind}` }, h('h3', lesson.title), h('span', item.isArrow ? `${names.from} → ${names.to}` : names.lane),
-      h('span.caption', `docs/protocol.md: ${lesson.rule}`)),
+      h('span.caption', `Specification: ${lesson.rule}`)),
     h('div.lesson',
       h('div', h('h4', 'What happens'), h('p', lesson.what(names)), data.text && h('p.quote', data.text)),
       h('div', h('h4', 'Why it matters'), h('p', lesson.why(names))),

@@ -1,6 +1,7 @@
 //! What a proved operation did: whether it was refused, and which keys it changed.
 //!
-//! `docs/receipts.md` specifies these rules, and `scripts/verify-receipt.py` implements them, too.
+//! `docs/reference/receipt-format.md` specifies these rules, and `scripts/verify-receipt.py`
+//! implements them, too.
 
 use crate::receipt::ProvedOperation;
 use quorate_core::name::Name;

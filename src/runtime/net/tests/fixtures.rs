@@ -61,6 +61,6 @@ async fn handshake_matches_its_fixture() {
     assert_eq!(
         text,
         fs::read_to_string(path).expect("the fixture"),
-        "the handshake has changed, so other releases cannot connect: undo the change; see docs/compatibility.md"
+        "the handshake has changed, so other releases cannot connect: undo the change; see docs/reference/compatibility.md"
     );
 }

@@ -1,5 +1,5 @@
 //! Checks that a replica, its queues and its results stay within the limits in
-//! `docs/threat-model.md` (LI-1).
+//! `docs/spec/costs.md` (LI-1).
 
 use super::{Checker, Invariant};
 use quorate_core::audit::{Audit, Audited};
