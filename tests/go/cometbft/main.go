@@ -1,7 +1,7 @@
 // One of four validators of a key-value store on CometBFT, which `cargo xtask compare` measures.
 // ../load/cometbft.go is its client.
 //
-// It does as little as a durable store for signed requests can, so that the comparison favours
+// It does as little as a durable store for signed requests can, so that its cost is that of
 // CometBFT. It is a module of its own, because no other test should depend on CometBFT's packages.
 package main
 
@@ -112,6 +112,10 @@ func tunedConfig() *config.Config {
 	settings.Consensus.TimeoutPropose = *timeoutPropose
 	settings.Consensus.TimeoutPrevote = 10 * time.Millisecond
 	settings.Consensus.TimeoutPrecommit = 10 * time.Millisecond
+	// Each failed round would add half a second to these three.
+	settings.Consensus.TimeoutProposeDelta = 10 * time.Millisecond
+	settings.Consensus.TimeoutPrevoteDelta = 10 * time.Millisecond
+	settings.Consensus.TimeoutPrecommitDelta = 10 * time.Millisecond
 	settings.Consensus.TimeoutCommit = *timeoutCommit
 	settings.Consensus.SkipTimeoutCommit = *timeoutCommit == 0
 	return settings

@@ -30,8 +30,10 @@ func (s *store) serveClient(connection net.Conn, submit func(request)) {
 	if err != nil {
 		return
 	}
+	replies := make(chan []byte, 256)
+	go sendReplies(connection, replies)
 	s.lock.Lock()
-	s.connections[string(client)] = connection
+	s.replies[string(client)] = replies
 	s.lock.Unlock()
 
 	for {
@@ -42,6 +44,14 @@ func (s *store) serveClient(connection net.Conn, submit func(request)) {
 		// The mempool would check one signature at a time. Here, all clients' are checked in parallel.
 		if s.admits(put) {
 			submit(put)
+		}
+	}
+}
+
+func sendReplies(connection net.Conn, replies <-chan []byte) {
+	for reply := range replies {
+		if _, err := connection.Write(reply); err != nil {
+			return
 		}
 	}
 }

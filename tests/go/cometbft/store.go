@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/binary"
-	"net"
 	"slices"
 	"sync"
 
@@ -22,8 +21,9 @@ const (
 	valueAt  = keyAt + len("bench/00000000")
 )
 
-func (r request) client() string { return string(r[clientAt:numberAt]) }
-func (r request) number() uint64 { return binary.BigEndian.Uint64(r[numberAt:]) }
+func (r request) signature() string { return string(r[:clientAt]) }
+func (r request) client() string    { return string(r[clientAt:numberAt]) }
+func (r request) number() uint64    { return binary.BigEndian.Uint64(r[numberAt:]) }
 
 func (r request) isSigned() bool {
 	digest := sha256.Sum256(r[clientAt:])
@@ -37,19 +37,19 @@ type store struct {
 
 	lock   sync.Mutex
 	values map[string][]byte
-	// The following are for each client.
+	// The unexecuted requests with a valid signature, by that signature. So a validator checks none twice.
+	verified map[string]request
+	// For each client, its highest executed number, and where its replies go.
 	executed map[string]uint64
-	// The latest request with a valid signature, so that a validator checks none twice.
-	verified    map[string]request
-	connections map[string]net.Conn
+	replies  map[string]chan<- []byte
 }
 
 func newStore() *store {
 	return &store{
-		values:      map[string][]byte{},
-		executed:    map[string]uint64{},
-		verified:    map[string]request{},
-		connections: map[string]net.Conn{},
+		values:   map[string][]byte{},
+		executed: map[string]uint64{},
+		verified: map[string]request{},
+		replies:  map[string]chan<- []byte{},
 	}
 }
 
@@ -80,7 +80,7 @@ func (s *store) admits(put request) bool {
 	}
 	s.lock.Lock()
 	isOld := put.number() <= s.executed[put.client()]
-	isVerified := slices.Equal(put, s.verified[put.client()])
+	isVerified := slices.Equal(put, s.verified[put.signature()])
 	s.lock.Unlock()
 
 	if isOld {
@@ -95,7 +95,7 @@ func (s *store) admits(put request) bool {
 	}
 	s.lock.Lock()
 	defer s.lock.Unlock()
-	s.verified[put.client()] = put
+	s.verified[put.signature()] = put
 	return true
 }
 
@@ -104,11 +104,13 @@ func (s *store) execute(put request) {
 	s.lock.Lock()
 	s.values[string(put[keyAt:valueAt])] = put[valueAt:]
 	s.executed[put.client()] = put.number()
-	connection := s.connections[put.client()]
+	delete(s.verified, put.signature())
+	replies := s.replies[put.client()]
 	s.lock.Unlock()
 
-	if connection != nil {
-		// It fails only if the client has left.
-		_, _ = connection.Write(put[numberAt:keyAt])
+	// Consensus never waits for a socket. The channel is full only if the client has left.
+	select {
+	case replies <- put[numberAt:keyAt]:
+	default:
 	}
 }

@@ -2,6 +2,7 @@ package main
 
 import (
 	"bufio"
+	"bytes"
 	"crypto/ed25519"
 	"crypto/sha256"
 	"encoding/binary"
@@ -55,6 +56,8 @@ func (c *cometBFTClient) readReplies(connection net.Conn) {
 }
 
 func (c *cometBFTClient) run(key int, value []byte) error {
+	// The same values as in `quorate bench`. CometBFT's database compresses them.
+	value = bytes.Repeat([]byte("v"), len(value))
 	c.number++
 	body := slices.Concat(c.public, binary.BigEndian.AppendUint64(nil, c.number), []byte(keyName("bench/", key)), value)
 	digest := sha256.Sum256(body)

@@ -38,7 +38,7 @@ impl Tuning {
             // The validators propose in turn, so the others wait for a dead one at every fourth block.
             return vec![
                 Self::threads("-timeout-propose 25ms"),
-                Self::threads("-timeout-propose 50ms"),
+                Self::threads("-timeout-propose 25ms -flush-throttle 100us"),
                 Self::one_thread("-timeout-propose 25ms -gossip-sleep 100us"),
                 Self::one_thread("-timeout-propose 50ms -gossip-sleep 100us"),
             ];
@@ -46,7 +46,7 @@ impl Tuning {
         vec![
             Self::threads("-gossip-sleep 1ms"),
             Self::threads("-gossip-sleep 100us"),
-            Self::one_thread("-gossip-sleep 1ms"),
+            Self::one_thread("-gossip-sleep 1ms -flush-throttle 100us"),
             Self::one_thread("-gossip-sleep 100us"),
             // A wait after each block makes the next one larger.
             Self::threads("-timeout-commit 10ms -flush-throttle 1ms"),
