@@ -325,6 +325,8 @@ async fn failed_sync_ends_node_until_restart() {
     let cluster = Cluster::create_files(frequent_checkpoints());
     for replica in &cluster.layout.replicas {
         replace_in_file(replica, "[storage]", "[storage]\nsegment_bytes = 65536");
+        // By default, the state is saved only after more than 100 MiB of writes.
+        replace_in_file(replica, "[settings]", "[settings]\nreplay_bytes = \"1MiB\"");
     }
     let directory = cluster.layout.directory.clone();
     let in_directory = |text: &str| text.replace("DIRECTORY", &directory.display().to_string());
