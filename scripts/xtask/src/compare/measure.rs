@@ -332,6 +332,10 @@ fn run_with_failure(
     let victim = deployment.servers.remove(0);
     victim.signal(signal)?;
     let failed_at = Instant::now();
+    // At its end, `quorate bench` asks all replicas for their metrics, and would wait for a frozen
+    // one.
+    std::thread::sleep(duration / 2);
+    drop(victim);
     let output = running.join().map_err(|_| "the load has panicked")??;
 
     // The measurement has just ended. If the load was slow to start, it may have begun only after

@@ -31,13 +31,14 @@ pub fn update(results: &Results, selection: &Selection) -> Result {
     }
     let mut page = fs::read_to_string(PAGE)?;
     if !complete.is_empty() {
-        page = replace_block(&page, "setup", &results.setup)?;
+        page = replace_block(&page, "setup", results.method())?;
     }
+    // Each table names its versions and its machine, because they can be measured separately.
     for section in complete {
         let table = tables::render(results, section, &section.rows());
-        page = replace_block(&page, section.name(), &table)?;
+        let text = format!("{}\n\n{table}", results.environment());
+        page = replace_block(&page, section.name(), &text)?;
     }
-    // These tables name their own versions, because they are often measured separately.
     for table in complete_tables {
         let text = scenarios::render(results, table, &table.scenarios());
         let text = format!("{}\n{text}", results.environment());

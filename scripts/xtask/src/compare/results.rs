@@ -74,6 +74,11 @@ impl Results {
         self.setup.lines().next().unwrap_or_default()
     }
 
+    /// The rest of the setup: the durations and the state of the stores.
+    pub fn method(&self) -> &str {
+        self.setup.split_once('\n').unwrap_or_default().1
+    }
+
     /// Those rows of a section that have results for all their systems.
     pub fn measured(&self, section: Section, rows: &[Row]) -> Vec<Row> {
         let has = |row: &Row, system| self.median(row.case, system, "throughput").is_some();
