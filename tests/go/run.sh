@@ -14,7 +14,7 @@ QUORATE=${QUORATE:+$(realpath "$QUORATE")}
 cd "$(dirname "$0")/../.."
 . tests/go/tools.sh
 
-selection=(./example ./linearizability ./locks ./installation ./kubernetes ./limits)
+selection=(./example ./linearizability ./locks ./installation ./limits)
 is_short=false
 if [[ ${1:-} == --short ]]; then
     is_short=true
@@ -29,5 +29,8 @@ export QUORATE
 provide_etcd
 # Go's cache of results does not know the binaries. The parallel tests mostly wait.
 run_go test -vet=off -count=1 -parallel=32 -timeout=1h "${selection[@]}" "$@"
-# It compares CPU times, so it runs alone.
-$is_short || run_go test -vet=off -count=1 -timeout=1h ./growth "$@"
+if ! $is_short; then
+    # These run alone. Kubernetes' tests wait only 150 ms for an event, and those of growth compare CPU times.
+    run_go test -vet=off -count=1 -parallel=32 -timeout=1h ./kubernetes "$@"
+    run_go test -vet=off -count=1 -timeout=1h ./growth "$@"
+fi
