@@ -46,7 +46,7 @@ fn history_is_linearizable_through_all_changes() {
     // Only seven replicas tolerate a lost disk beside the byzantine replica.
     run.step("lose a disk", 4..11, |processes| {
         processes.kill(5);
-        let data = cluster.layout.directory.join("new-5/data/replica-5");
+        let data = cluster.layout.directory.join("new-5/data/replica");
         std::fs::remove_dir_all(data).expect("the directory exists");
         processes.start_with(5, &["--recover"]).expect("the replica starts");
     });
@@ -67,7 +67,7 @@ fn history_is_linearizable_through_plain_hand_overs() {
     let cluster = Cluster::create_files(Parameters::default());
     let mut run = Run::start(&cluster, start_processes(&cluster, &[0, 1, 2, 3]));
     for items in 501..=505 {
-        let set = format!("set batch_items={items}");
+        let set = format!("config set batch_items={items}");
         run.step(&set, 0..4, |processes| change(processes, &set));
     }
     run.finish();
@@ -82,7 +82,7 @@ fn replica_votes_after_five_missed_epochs() {
     processes.expect(0, "put epoch 0");
     processes.kill(3);
     for epoch in 1..=5 {
-        change(&processes, &format!("set batch_items={}", 500 + epoch));
+        change(&processes, &format!("config set batch_items={}", 500 + epoch));
         wait_for_epoch(&processes, 0..3, epoch);
         processes.expect(0, &format!("put epoch {epoch}"));
     }
