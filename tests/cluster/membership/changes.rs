@@ -1,5 +1,5 @@
-//! An operator changes a cluster of processes. These tests run only on request: see
-//! `docs/contributing/testing.md`.
+//! An operator changes a cluster of processes. CI runs only the shortest of these tests; see
+//! `docs/contributing/testing.md` for the others.
 //!
 //! `QUORATE_KEYS` is the number of values of 1,000 bytes that are written before the load (default
 //! 1,000).
@@ -62,7 +62,7 @@ fn history_is_linearizable_through_all_changes() {
 
 /// Measures the pause between two epochs of the same correct replicas.
 #[test]
-#[ignore = "a measurement"]
+#[ignore = "slow: CI runs it in a release build"]
 fn history_is_linearizable_through_plain_hand_overs() {
     let cluster = Cluster::create_files(Parameters::default());
     let mut run = Run::start(&cluster, start_processes(&cluster, &[0, 1, 2, 3]));
