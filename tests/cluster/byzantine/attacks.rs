@@ -12,7 +12,7 @@ use quorate_config::keys::Keys;
 use quorate_core::crypto::SecretKey;
 use quorate_core::types::{ClientId, Digest, ReplicaId, RequestNumber, Seq, SessionId, View};
 use quorate_core::wire::{self, Blob};
-use quorate_kv::{Action, Content, Field, KvOperation, Range, Sort};
+use quorate_kv::{Action, Content, Field, KvOperation, KvResult, Range, Sort};
 use quorate_message::{
     ClientMessage, Evidence, Fetch, Parameters, PeerMessage, PrePrepare, Prepare,
     PreparedCertificate, Request, Signed, Verified, ViewChange,
@@ -201,6 +201,9 @@ async fn writes_stay_fast_under_proofs_and_large_reads() {
 }
 
 /// WK-2, X6: each operation sorts all keys, in the event loop of every replica.
+///
+/// The attacker is an ordinary client, which may have an eighth of the replicas' time. With all
+/// rights it may have half, which is all that a slow machine has if four replicas share two cores.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs a release build, for which the prices of work are set"]
 async fn writes_stay_fast_under_ordered_scans() {
@@ -209,7 +212,12 @@ async fn writes_stay_fast_under_ordered_scans() {
     let cluster = Cluster::create_files_for_clients(3);
     let mut processes = start_processes(&cluster, &[0, 1, 2, 3]);
     write_many_keys(&cluster).await;
+    let rights = "--allow r: --allow rw:own/";
+    processes.expect(0, &format!("client rights client-1 {rights} --admin-key keys/admin-0.key"));
     let attacker = cluster.client_builder(1).connect().await.expect("a valid configuration");
+    let first = within("a scan", attacker.submit_one(sort_all_keys())).await.expect("ordered");
+    let first = KvResult::from_bytes(&first.result).expect("a result of the store");
+    assert!(matches!(first, KvResult::Done { .. }), "a refused scan is no attack: {first:?}");
     require_speed(&cluster.client(0).await, &mut processes, |sent| {
         let attacker = attacker.clone();
         async move {
