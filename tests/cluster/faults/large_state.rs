@@ -4,14 +4,17 @@
 //! it in the data directory of one replica.
 
 use crate::support::{Cluster, SESSION, peak_memory, replica_processes, status_of};
+use quorate_client::internal::ClientConfig;
 use quorate_config::{InitOptions, Ports, ports};
 use quorate_core::types::{ClientId, ReplicaId, RequestNumber, Timestamp};
 use quorate_core::wire::Blob;
 use quorate_execution::Executor;
 use quorate_kv::{KeyValue, KvOperation};
 use quorate_message::{Batch, BatchItem, Parameters, Request, Signed};
+use quorate_node::internal::ReplicaConfig;
 use quorate_replica::Save;
 use quorate_storage::{DiskOwner, Storage, StorageOptions};
+use std::process::Command;
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
@@ -22,9 +25,16 @@ const MAX_MEMORY: u64 = 14 * GIB;
 const VALUE_BYTES: u64 = 4 << 10;
 const PUTS_PER_BATCH: u64 = 64;
 
+/// The variables that name the configuration files to the process that computes the state.
+const REPLICA_FILE: &str = "QUORATE_FILL_REPLICA";
+const CLIENT_FILE: &str = "QUORATE_FILL_CLIENT";
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "a measurement: needs 14 GiB of memory and of disk"]
 async fn replica_starts_with_8_gib_of_data() {
+    if let Some((replica, client)) = files_to_fill() {
+        return save(&replica, fill_state(&replica, &client));
+    }
     let cluster = Cluster::create_files_with(InitOptions {
         ports: Ports::Given(ports::free(4)),
         parameters: Parameters { data_bytes: DATA_BYTES + GIB, ..Parameters::default() },
@@ -37,9 +47,7 @@ async fn replica_starts_with_8_gib_of_data() {
     processes.start(0).expect("the replica starts");
     processes.wait_alive(0, patience).expect("the replica runs");
     processes.terminate(0);
-    let state = fill_state(&cluster);
-    let seq = state.seq;
-    save(&cluster, state);
+    fill_in_another_process(&cluster);
 
     let began = Instant::now();
     processes.start(0).expect("the replica starts");
@@ -50,15 +58,36 @@ async fn replica_starts_with_8_gib_of_data() {
     let data = status.service["data_bytes"];
     println!("{} MiB of data: {took:.1?}, peak memory {} MiB", data >> 20, memory >> 20);
 
-    assert_eq!(status.executed, seq.0);
+    assert!(status.executed >= DATA_BYTES / VALUE_BYTES / PUTS_PER_BATCH);
     assert!(data >= DATA_BYTES);
     assert!(memory <= MAX_MEMORY);
 }
 
+/// Runs this test once more, only to compute and save the state.
+///
+/// The allocator keeps the memory of a dropped state until its process ends. In this process, that
+/// would double the memory that the test needs.
+fn fill_in_another_process(cluster: &Cluster) {
+    let output = Command::new(std::env::current_exe().expect("the path of this test"))
+        .args(["--ignored", "replica_starts_with_8_gib_of_data"])
+        .env(REPLICA_FILE, &cluster.layout.replicas[0])
+        .env(CLIENT_FILE, &cluster.layout.clients[0])
+        .output()
+        .expect("the test starts");
+    assert!(output.status.success(), "the state was not saved: {output:?}");
+}
+
+/// The configurations of the replica and the client, if this process is to compute the state.
+fn files_to_fill() -> Option<(ReplicaConfig, ClientConfig)> {
+    let replica = ReplicaConfig::load(std::env::var_os(REPLICA_FILE)?.as_ref());
+    let client = ClientConfig::load(std::env::var_os(CLIENT_FILE)?.as_ref());
+    Some((replica.expect("a valid configuration"), client.expect("a valid configuration")))
+}
+
 /// Executes puts of new keys, up to the first checkpoint that has enough data.
-fn fill_state(cluster: &Cluster) -> Save {
-    let directory = cluster.config(0).directory;
-    let key = cluster.client_config(0).keys().expect("valid keys").signer;
+fn fill_state(replica: &ReplicaConfig, client: &ClientConfig) -> Save {
+    let directory = &replica.directory;
+    let key = client.keys().expect("valid keys").signer;
     let mut executor = Executor::genesis(directory.genesis(), Arc::new(KeyValue));
     let mut written = 0;
     loop {
@@ -90,8 +119,7 @@ fn put(number: u64) -> Blob {
     Blob::from(KvOperation::put(format!("key/{number:08}").as_bytes(), &value[..]).to_bytes())
 }
 
-fn save(cluster: &Cluster, state: Save) {
-    let config = cluster.config(0);
+fn save(config: &ReplicaConfig, state: Save) {
     let owner = DiskOwner { cluster: config.directory.cluster(), replica: ReplicaId(0) };
     let (sender, reports) = mpsc::channel();
     let on_saved = move |report| drop(sender.send(report));
