@@ -119,6 +119,12 @@ impl Clients {
         *paid = until.max(*paid);
     }
 
+    /// The longest time for which a correct primary holds back any client for its debt (SC-4).
+    pub fn longest_hold(&self, time: Timestamp) -> Span {
+        let latest = self.paid.values().copied().max().unwrap_or(0);
+        Span(latest.saturating_sub(time.0 + 1_000_000))
+    }
+
     pub fn set_time_back(&mut self, step: u64) {
         let keys = self.records.iter_mut().flat_map(|record| &mut record.keys.0);
         let ends = keys.filter_map(|keys| keys.until.as_mut()).map(|until| &mut until.0);

@@ -59,7 +59,9 @@ impl Checker {
     /// Checks that a backup complains about a view in which nothing is executed for its timeout
     /// (VC-1), with the longest extension (TR-3).
     ///
-    /// This applies only if the backup holds a request and no replica has executed more.
+    /// This applies only if the backup holds a request and no replica has executed more. The
+    /// request may be one that the primary rightly holds back, so the timeout begins after the
+    /// longest such hold (SC-5).
     pub(super) fn check_wait(&mut self, id: ReplicaId, seen: &Observation) {
         let ahead = self.decisions.highest_executed.values().any(|other| *other > seen.executed);
         if !seen.waits || ahead || self.primary(self.epoch_of(id), seen.view) == id {
@@ -75,7 +77,8 @@ impl Checker {
             *wait = new;
         }
         let since = wait.since;
-        if now <= since.plus(seen.view_change_timeout).plus(seen.max_extension) {
+        let timed_from = since.plus(self.replay.longest_hold());
+        if now <= timed_from.plus(seen.view_change_timeout).plus(seen.max_extension) {
             return;
         }
         let (first, steps) = wait.late.get_or_insert((now, 0));

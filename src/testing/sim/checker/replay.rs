@@ -8,7 +8,9 @@ use super::members::{Members, Occasion, max_faulty, quorum};
 use super::sessions::{ClientSessions, Session};
 use crate::Coverage;
 use quorate_core::crypto::PublicKey;
-use quorate_core::types::{ClientId, ClientProcess, Digest, Epoch, ReplicaId, Seq, Timestamp};
+use quorate_core::types::{
+    ClientId, ClientProcess, Digest, Epoch, ReplicaId, Seq, Span, Timestamp,
+};
 use quorate_core::wire::{self, Blob};
 use quorate_kv::model::Store;
 use quorate_kv::{Action, KvOperation, KvOutcome, KvRefusal, KvResult, LeaseId};
@@ -128,6 +130,12 @@ impl Replay {
     /// Returns the last executed number.
     pub fn executed(&self) -> u64 {
         self.executed
+    }
+
+    /// For how long after the last batch a correct primary may hold back a client (SC-4).
+    pub fn longest_hold(&self) -> Span {
+        let time = self.summaries[self.summaries.len() - 1].time;
+        self.members.clients().longest_hold(time)
     }
 
     /// Executes the batch of the next number. The null batch has no body.

@@ -422,6 +422,23 @@ fn reports_nothing_for_correct_behaviour() {
     assert_eq!(checker.violation, None);
 }
 
+/// SC-5: a backup does not time a request whose client is in debt.
+#[test]
+fn expects_a_complaint_only_after_the_hold_of_a_client() {
+    let mut checker = checker();
+    checker.replay.members.clients_mut().pay_at_least(ClientId(0), Span::seconds(21).0);
+
+    for seconds in 0..=20 {
+        checker.check_wait(r(1), &waiting(seconds));
+    }
+    assert_eq!(checker.violation, None);
+
+    for seconds in 21..40 {
+        checker.check_wait(r(1), &waiting(seconds));
+    }
+    assert_eq!(checker.violation.map(|seen| seen.invariant), Some(Invariant::Progress));
+}
+
 /// VC-4 forbids signing, not sending. The sync of the new-view fails, but its record survives.
 #[test]
 fn accepts_new_view_that_is_first_sent_after_a_later_view_change() {
