@@ -29,11 +29,16 @@ const PUTS_PER_BATCH: u64 = 64;
 const REPLICA_FILE: &str = "QUORATE_FILL_REPLICA";
 const CLIENT_FILE: &str = "QUORATE_FILL_CLIENT";
 
+/// That process reports the sequence number of its state in a line that begins like this.
+const SAVED: &str = "the state has the number ";
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "a measurement: needs 14 GiB of memory and of disk"]
 async fn replica_starts_with_8_gib_of_data() {
     if let Some((replica, client)) = files_to_fill() {
-        return save(&replica, fill_state(&replica, &client));
+        let state = fill_state(&replica, &client);
+        eprintln!("{SAVED}{}", state.seq.0);
+        return save(&replica, state);
     }
     let cluster = Cluster::create_files_with(InitOptions {
         ports: Ports::Given(ports::free(4)),
@@ -47,7 +52,7 @@ async fn replica_starts_with_8_gib_of_data() {
     processes.start(0).expect("the replica starts");
     processes.wait_alive(0, patience).expect("the replica runs");
     processes.terminate(0);
-    fill_in_another_process(&cluster);
+    let seq = fill_in_another_process(&cluster);
 
     let began = Instant::now();
     processes.start(0).expect("the replica starts");
@@ -58,23 +63,27 @@ async fn replica_starts_with_8_gib_of_data() {
     let data = status.service["data_bytes"];
     println!("{} MiB of data: {took:.1?}, peak memory {} MiB", data >> 20, memory >> 20);
 
-    assert!(status.executed >= DATA_BYTES / VALUE_BYTES / PUTS_PER_BATCH);
+    assert_eq!(status.executed, seq);
     assert!(data >= DATA_BYTES);
     assert!(memory <= MAX_MEMORY);
 }
 
-/// Runs this test once more, only to compute and save the state.
+/// Runs this test once more, only to compute and save the state. Returns its sequence number.
 ///
 /// The allocator keeps the memory of a dropped state until its process ends. In this process, that
 /// would double the memory that the test needs.
-fn fill_in_another_process(cluster: &Cluster) {
+fn fill_in_another_process(cluster: &Cluster) -> u64 {
     let output = Command::new(std::env::current_exe().expect("the path of this test"))
-        .args(["--ignored", "replica_starts_with_8_gib_of_data"])
+        .args(["--ignored", "--nocapture", "replica_starts_with_8_gib_of_data"])
         .env(REPLICA_FILE, &cluster.layout.replicas[0])
         .env(CLIENT_FILE, &cluster.layout.clients[0])
         .output()
         .expect("the test starts");
     assert!(output.status.success(), "the state was not saved: {output:?}");
+
+    let report = String::from_utf8_lossy(&output.stderr);
+    let seq = report.lines().find_map(|line| line.strip_prefix(SAVED)?.parse().ok());
+    seq.expect("the process reports its number")
 }
 
 /// The configurations of the replica and the client, if this process is to compute the state.
