@@ -185,16 +185,15 @@ def build(*arguments):
 
 
 def simulate(number, limit, *arguments):
-    """Simulates until a run violates an invariant. Returns its description, or None."""
+    """Simulates until a run violates an invariant. Returns its description, or None.
+
+    Raises TimeoutExpired after `limit` seconds.
+    """
     command = [WORK / "target/release/quorate-sim", *arguments]
     environment = os.environ | {"SEEDED_BUG": str(number)}
-    try:
-        result = subprocess.run(
-            command, env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, timeout=limit, check=False
-        )
-    except subprocess.TimeoutExpired:
-        # The control without a bug has to finish.
-        return None if number else f"no result within {limit} s"
+    result = subprocess.run(
+        command, env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, timeout=limit, check=False
+    )
     output = result.stdout.decode(errors="replace")
     found = re.findall(r"^(?:seed|schedule) [\d.]+(?: violates |: a replica panicked).*", output, re.MULTILINE)
     if result.returncode == 0:
@@ -203,6 +202,31 @@ def simulate(number, limit, *arguments):
         print(f"{output}\nthe simulator refuses the arguments {arguments}", file=sys.stderr)
         sys.exit(2)
     return found[-1][:100] if found else f"exit code {result.returncode}: {output[-200:]}"
+
+
+def require_no_violation_without_a_bug(limit):
+    """The control: without it, a broken simulator would seem to find every bug."""
+    try:
+        failure = simulate(0, limit, "--seeds", "0..20")
+    except subprocess.TimeoutExpired:
+        failure = f"no result within {limit} s"
+    if failure:
+        print(f"the simulator fails without a seeded bug: {failure}", file=sys.stderr)
+        sys.exit(2)
+
+
+def search(name, number, options):
+    """Simulates a bug with random seeds, then with directed schedules. Returns whether it was found, and a line about it."""
+    random_seeds = ["--seeds", f"0..{options.seeds}", *simulator_options(name)]
+    directed_schedules = ["--seeds", "0..2", "--search", str(options.search)]
+    miss = "NOT FOUND"
+    for arguments in [random_seeds, directed_schedules]:
+        try:
+            if violation := simulate(number, options.seconds, *arguments):
+                return True, violation
+        except subprocess.TimeoutExpired:
+            miss = f"NOT FOUND before the time ran out; allow more than --seconds {options.seconds}"
+    return False, miss
 
 
 def failed_test(number):
@@ -235,18 +259,15 @@ def main():
         print(f"{name:<52} {error}", flush=True)
     build("build", "--quiet", "--release", "--package", "quorate-sim")
 
-    if failure := simulate(0, options.seconds, "--seeds", "0..20"):
-        print(f"the simulator fails without a seeded bug: {failure}", file=sys.stderr)
-        sys.exit(2)
+    require_no_violation_without_a_bug(options.seconds)
 
     missed = []
     for name, number in numbers.items():
         began = time.monotonic()
-        result = simulate(number, options.seconds, "--seeds", f"0..{options.seeds}", *simulator_options(name))
-        result = result or simulate(number, options.seconds, "--seeds", "0..2", "--search", str(options.search))
-        if not result:
+        is_found, line = search(name, number, options)
+        if not is_found:
             missed.append(name)
-        print(f"{name:<52} {time.monotonic() - began:4.0f} s  {result or 'NOT FOUND'}", flush=True)
+        print(f"{name:<52} {time.monotonic() - began:4.0f} s  {line}", flush=True)
     if missed and not options.no_tests:
         build("test", "--no-run", "--tests")
     unseen = len(missed) if options.no_tests else 0
