@@ -204,6 +204,7 @@ async fn writes_stay_fast_under_proofs_and_large_reads() {
 ///
 /// The attacker is an ordinary client, which may have an eighth of the replicas' time. With all
 /// rights it may have half, which is all that a slow machine has if four replicas share two cores.
+/// So that half is tested in counted time, in `tests/protocol/rules/client_changes.rs`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs a release build, for which the prices of work are set"]
 async fn writes_stay_fast_under_ordered_scans() {
