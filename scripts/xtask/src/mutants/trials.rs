@@ -42,8 +42,13 @@ pub struct Surveyed {
 }
 
 /// Ignored tests that are too long to run for each mistake, or need an idle machine.
-const LEFT_OUT: [&str; 3] =
-    ["membership::changes::", "faults::torture::", "byzantine::attacks::writes_stay_fast"];
+const LEFT_OUT: [&str; 5] = [
+    "membership::changes::",
+    "faults::large_state::",
+    "faults::torture::",
+    "byzantine::attacks::primary_keeps_its_view_under_a_flood",
+    "byzantine::attacks::writes_stay_fast",
+];
 
 /// A mistake may allocate without end.
 const MEMORY_LIMIT: u64 = 8 << 30;
