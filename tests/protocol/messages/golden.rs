@@ -7,7 +7,8 @@ use crate::samples::{self, Samples};
 use quorate_core::types::Span;
 use quorate_core::types::{Epoch, Timestamp};
 use quorate_core::wire::{self, Wire};
-use quorate_message::{Batch, Body, version};
+use quorate_message::{Batch, Body, Reject, version};
+use quorate_replica::{Record, VerifiedRecord};
 use quorate_state::{Denial, KeyRange};
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -160,9 +161,29 @@ fn verifier_accepts_all_golden_messages() {
     }
     for record in samples.records() {
         let name = samples::name_of_record(&record);
-        let recalled = quorate_replica::VerifiedRecord::verify(verifier, record);
+        let recalled = VerifiedRecord::verify(verifier, record);
         assert!(recalled.is_ok(), "{name}: {recalled:?}");
     }
+}
+
+/// No signature covers the batch of a record. Only its digest ties it to the votes beside it.
+#[test]
+fn record_from_the_log_is_refused_with_another_batch() {
+    let samples = Samples::new();
+    let other = || Some(Batch::new(Timestamp(1), Vec::new()));
+    let swap_batch = |record| match record {
+        Record::PrePrepare(proposal, _) => Some(Record::PrePrepare(proposal, other())),
+        Record::Prepared(certificate, _) => Some(Record::Prepared(certificate, other())),
+        Record::Decided(certificate, _) => Some(Record::Decided(certificate, other())),
+        _ => None,
+    };
+
+    let damaged = samples.records().into_iter().filter_map(swap_batch);
+    let refusals: Vec<_> = damaged
+        .map(|record| VerifiedRecord::verify(&samples.cluster.verifier, record).err())
+        .collect();
+
+    assert_eq!(refusals, [Some(Reject::WrongDigest); 3]);
 }
 
 /// The tags are part of each signed statement.
