@@ -148,6 +148,8 @@ const READS: &[&str] = &[
     "part of a revision watched",
     "watch refused",
     "read from the mirror",
+    "result accepted tentatively",
+    "batch decided by a client first",
     "read by quorum",
     "transaction or read of a range",
     "read ordered",

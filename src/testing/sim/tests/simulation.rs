@@ -164,7 +164,7 @@ fn run_on_slow_links(faults: &[(u64, Fault)], megabytes: u64, limit: u64, tolera
 /// TR-2, TR-3, NC-1
 #[test]
 fn large_value_crosses_each_link_once_and_causes_no_view_change() {
-    assert_eq!(run_on_slow_links(&[(5_000, Fault::LargePut(1_000_000))], 4, 12, 0.02), 0);
+    assert_eq!(run_on_slow_links(&[(5_000, Fault::LargePut(1_000_000))], 4, 8, 0.02), 0);
 }
 
 /// NC-3, NC-11
