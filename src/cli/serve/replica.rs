@@ -104,6 +104,7 @@ impl From<NodeError> for Failure {
             | NodeError::Storage(StorageError::RolledBack { .. }) => Exit::NotVerified,
             NodeError::Storage(_)
             | NodeError::PermanentFirstKey(_)
+            | NodeError::FirstKeyRemains { .. }
             | NodeError::FileLimit { .. }
             | NodeError::Version(_)
             | NodeError::Removed(_)

@@ -79,9 +79,23 @@ pub enum NodeError {
     #[error(
         "{0} cannot be deleted or has come back, so a lost disk would look like a first start, and \
          the replica could vote twice. If this replica ran before, remove that file and whatever \
-         restores it; otherwise start it once without --recover, and then remove the file"
+         restores it; otherwise start it once without --recover, which copies the key, and then \
+         remove the file"
     )]
     PermanentFirstKey(std::path::PathBuf),
+    /// The data directory has the first voting key, but its file cannot be deleted.
+    #[error(
+        "cannot delete the first voting key {path} ({error}), so this replica does not vote: after \
+         a lost disk, it could vote twice. The data directory has the key now. Remove the file and \
+         whatever restores it, such as a mounted secret, and start the replica again. If it has \
+         ever voted with another data directory, also empty this one, and pass --recover"
+    )]
+    FirstKeyRemains {
+        /// The key file.
+        path: std::path::PathBuf,
+        /// The system's error.
+        error: std::io::Error,
+    },
     /// The replica is no member any more, and the others do not need it.
     #[error("this replica was removed, and epoch {0} has begun without it: delete its data")]
     Removed(Epoch),

@@ -1,12 +1,12 @@
 //! The file of a replica's first voting key.
 //!
 //! The first start copies the key into the data directory, and deletes the file. So a replica that
-//! lost its disk cannot vote with that key again (EP-2).
+//! lost its disk cannot vote with that key again (EP-2). While the file remains, the replica does
+//! not vote at all.
 
 use crate::NodeError;
 use quorate_replica::RawDisk;
 use std::fs;
-use std::io::ErrorKind;
 use std::path::PathBuf;
 
 /// The path of the key file.
@@ -56,23 +56,23 @@ impl FirstKey {
         self.0.with_extension("probe")
     }
 
-    /// Deletes the file. Call this when the data directory has the key.
-    pub(super) fn erase(&self) {
+    /// Deletes the file. Call this when the data directory has the key, and before the first vote.
+    pub(super) fn erase(self) -> Result<(), NodeError> {
         // A crash may have left the secret under its other name.
         drop(fs::remove_file(self.probe()));
 
-        match quorate_durable::remove(&self.0) {
-            Ok(()) => tracing::info!(
-                path = %self.0.display(),
-                "deleted the key file of the first start: the data directory has the voting key"
-            ),
-            Err(error) if error.kind() == ErrorKind::NotFound => {}
-            Err(error) => tracing::warn!(
-                path = %self.0.display(), %error,
-                "cannot delete the first voting key: delete it yourself, also from backups. A replica \
-                 that lost its disk could vote with it again"
-            ),
+        // On a read-only file system, even the deletion of a missing file fails.
+        if let Ok(false) = self.0.try_exists() {
+            return Ok(());
         }
+        if let Err(error) = quorate_durable::remove(&self.0) {
+            return Err(NodeError::FirstKeyRemains { path: self.0, error });
+        }
+        tracing::info!(
+            path = %self.0.display(),
+            "deleted the key file of the first start: the data directory has the voting key"
+        );
+        Ok(())
     }
 }
 
@@ -84,7 +84,7 @@ mod tests {
     use quorate_replica::{Record, StoredKeys};
 
     #[test]
-    fn key_that_cannot_be_deleted_is_refused_only_with_recover() {
+    fn key_that_cannot_be_deleted_is_not_even_copied_with_recover() {
         let key = FirstKey("/dev/null/keys/replica.key".into());
         assert!(key.check(&RawDisk::default(), true, false).is_ok());
         assert!(matches!(

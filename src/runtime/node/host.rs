@@ -101,7 +101,6 @@ impl Host for NodeHost {
         if take(&mut self.is_disk_full) {
             tracing::info!("there is room on the disk again: the replica continues");
         }
-        self.first_key.take().inspect(FirstKey::erase);
         if take(&mut self.is_cluster_file_stale) {
             self.update_cluster_file(replica);
         }
@@ -170,6 +169,11 @@ impl NodeHost {
                     sync_began.inspect(|began| self.monitor.on_sync(began.elapsed().into()));
                 }
                 LoopProgress::Reached(Stage::Released) => {
+                    // The first step has stored the key. It has no new vote, because a replica
+                    // queries its peers before it votes.
+                    if let Some(first_key) = self.first_key.take() {
+                        first_key.erase()?;
+                    }
                     self.send_delayed();
                     // Lets the connections write this step's messages and read input for the next
                     // step.

@@ -70,6 +70,33 @@ async fn node_refuses_its_keys_without_the_current_log() {
     assert!(code == LOCAL && message.contains("is an old copy"), "{message}");
 }
 
+/// EP-2: beside such a file, a lost disk would look like a first start.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs a mount namespace"]
+async fn replica_votes_only_after_its_first_key_is_gone() {
+    let cluster = Cluster::create_files(frequent_checkpoints());
+    let key = cluster.config(usize::from(FAULTY)).key_files.key;
+    let keys = key.parent().expect("a directory").display().to_string();
+    let processes = started_by(&cluster, "read-only", &WITH_READ_ONLY_KEYS.replace("KEYS", &keys));
+    let client = cluster.client(0).await;
+    let mut scenario = Scenario { cluster, processes, client };
+    for id in 0..FAULTY {
+        scenario.processes.start(id).expect("the replica starts");
+    }
+    scenario.write(1).await;
+
+    // A restart changes nothing, although the data directory has the key by then.
+    for _ in 0..2 {
+        let (code, message) = scenario.start_and_fail().await;
+        assert!(code == LOCAL && message.contains("Remove the file"), "{message}");
+    }
+
+    fs::remove_file(key).expect("it is read-only only for the replica");
+    scenario.processes.start(FAULTY).expect("the replica starts");
+    scenario.wait_until_caught_up().await;
+    assert_eq!(status_of(&scenario.processes, FAULTY).await.epoch, 0, "it has kept its key");
+}
+
 /// S2.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: CI runs it in a release build"]
@@ -561,6 +588,14 @@ case "$*" in
     exec unshare -rm sh -c '
         mkdir -p "$0" && mount -t tmpfs -o size=24m,mode=700 none "$0" && exec "$@"
     ' DATA PROGRAM "$@" ;;
+*) exec PROGRAM "$@" ;;
+esac
+"#;
+
+/// Runs replica 3 with its keys on a read-only mount, like a container's secret.
+const WITH_READ_ONLY_KEYS: &str = r#"#!/bin/sh
+case "$*" in
+*replica-3.toml*) exec unshare -rm sh -c 'mount --bind -o ro "$0" "$0" && exec "$@"' KEYS PROGRAM "$@" ;;
 *) exec PROGRAM "$@" ;;
 esac
 "#;
