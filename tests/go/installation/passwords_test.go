@@ -212,6 +212,28 @@ func TestExpiredTokenLastsOnlyOnItsConnection(t *testing.T) {
 	servers.Check(t, puts.Wait())
 }
 
+func TestLifetimeBindsTokensThatWereIssuedWithoutOne(t *testing.T) {
+	t.Parallel()
+	cluster := servers.StartCluster(t, servers.Options{Gateways: 2, GatewayArguments: func(cluster *servers.Cluster) []string {
+		return withUsers(cluster, "app")
+	}})
+	lenient := servers.Gateway(1)
+	login := &pb.AuthenticateRequest{Name: "app", Password: password}
+	ofOtherGateway := must(pb.NewAuthClient(dial(t, cluster.Address(lenient))).Authenticate(patient(t), login)).Token
+	earlier := logIn(t, cluster, "app", password)
+
+	cluster.Kill(gateway)
+	cluster.AddGatewayArguments("--token-lifetime", "1s")
+	cluster.Start(gateway)
+	for _, token := range []string{ofOtherGateway, earlier} {
+		servers.Await(t, "the token has expired", func() bool {
+			return post(t, cluster, "/v3/lease/leases", token, "").StatusCode == http.StatusUnauthorized
+		})
+		ctx := metadata.AppendToOutgoingContext(patient(t), "token", token)
+		must(pb.NewLeaseClient(dial(t, cluster.Address(lenient))).LeaseLeases(ctx, &pb.LeaseLeasesRequest{}))
+	}
+}
+
 func TestFirstCallsOfAConnectionMayBeManyAndLarge(t *testing.T) {
 	t.Parallel()
 	cluster := startWithUsers(t)

@@ -228,6 +228,11 @@ func (c *Cluster) StartByzantine(replica Node, behaviour string) {
 	c.awaitReady(replica)
 }
 
+// AddGatewayArguments changes the command line of the gateways that start from now on.
+func (c *Cluster) AddGatewayArguments(arguments ...string) {
+	c.gatewayArguments = append(c.gatewayArguments, arguments...)
+}
+
 // Kill sends SIGKILL, and waits until the process is gone.
 func (c *Cluster) Kill(node Node) { c.processes[node].kill() }
 

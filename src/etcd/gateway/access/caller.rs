@@ -113,7 +113,9 @@ impl Caller {
         // An expired token comes from no stranger. Its client may have sent many calls, and must
         // hear all their refusals to log in again.
         self.allowance.lift();
-        if claims.expiry.as_secs() < now().as_secs() {
+        // A token from the future counts as old, or a wrong clock at its issuer would prolong it.
+        let age = Duration::from_secs(now().as_secs().abs_diff(claims.issued.as_secs()));
+        if passwords.token_lifetime.is_some_and(|lifetime| age > lifetime) {
             return Err(Denial::InvalidToken);
         }
         tokens.latest = Some(token.to_vec());
@@ -151,8 +153,7 @@ impl Caller {
         let attempt = Attempt { name: name.clone(), password, verifier };
         let key = passwords.logins.check(self.source(), attempt, deny).await?;
 
-        let expiry = passwords.token_lifetime.and_then(|lifetime| now().checked_add(lifetime));
-        let token = token::issue(&key, self.cluster, &name, expiry.unwrap_or(Duration::MAX));
+        let token = token::issue(&key, self.cluster, &name, now());
         // This fails if the user was removed while the login waited.
         self.admit(passwords, token.as_bytes())
             .map_err(|_| Denial::UnknownUser)

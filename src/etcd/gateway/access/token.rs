@@ -1,5 +1,6 @@
-//! The proof of a login: a name and a time of expiry, signed with the key of that user's password.
+//! The proof of a login: a name and the time of the login, signed with the key of that user's password.
 //! No gateway stores a token, so each is valid at all gateways of the cluster that have the user.
+//! Each gateway applies its own lifetime.
 
 use super::users::{UserName, Users, Verifier};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
@@ -8,7 +9,7 @@ use quorate_core::crypto::ClusterId;
 use std::sync::LazyLock;
 use std::time::Duration;
 
-const DOMAIN: &[u8] = b"quorate gateway token 1\0";
+const DOMAIN: &[u8] = b"quorate gateway token 2\0";
 
 /// Checks the tokens of unknown names, so that the time does not tell which names exist.
 static KEY_OF_NOBODY: LazyLock<VerifyingKey> =
@@ -19,9 +20,9 @@ pub(super) fn issue(
     key: &SigningKey,
     cluster: ClusterId,
     name: &UserName,
-    expiry: Duration,
+    issued: Duration,
 ) -> String {
-    let claims = [&expiry.as_secs().to_be_bytes(), name.as_str().as_bytes()].concat();
+    let claims = [&issued.as_secs().to_be_bytes(), name.as_str().as_bytes()].concat();
     let signature = key.sign(&signed_bytes(cluster, &claims));
     BASE64_URL_SAFE_NO_PAD.encode([&signature.to_bytes()[..], &claims].concat())
 }
@@ -30,20 +31,20 @@ pub(super) fn issue(
 pub(super) struct Claims {
     pub(super) name: UserName,
     pub(super) verifier: Verifier,
-    pub(super) expiry: Duration,
+    pub(super) issued: Duration,
 }
 
 /// None if the token is malformed or forged, or if its user's password has changed.
 pub(super) fn verify(token: &[u8], cluster: ClusterId, users: &Users) -> Option<Claims> {
     let bytes = BASE64_URL_SAFE_NO_PAD.decode(token).ok()?;
     let (signature, claims) = bytes.split_first_chunk()?;
-    let (expiry, name) = claims.split_first_chunk()?;
+    let (issued, name) = claims.split_first_chunk()?;
     let name = str::from_utf8(name).ok()?.parse().ok()?;
     let verifier = users.verifier(&name);
     let key = verifier.map_or(*KEY_OF_NOBODY, |verifier| verifier.key);
     key.verify_strict(&signed_bytes(cluster, claims), &Signature::from_bytes(signature)).ok()?;
-    let expiry = Duration::from_secs(u64::from_be_bytes(*expiry));
-    Some(Claims { name, verifier: verifier?, expiry })
+    let issued = Duration::from_secs(u64::from_be_bytes(*issued));
+    Some(Claims { name, verifier: verifier?, issued })
 }
 
 /// Includes the cluster, so that a token from a test cluster is worthless in production.
@@ -65,10 +66,10 @@ mod tests {
         let mut users = Users::default();
         users.add(&name, &password).expect("a new user");
         let key = password.derive_key(&users.verifier(&name).expect("the user").salt);
-        let expiry = Duration::from_secs(1_000);
-        let token = issue(&key, cluster, &name, expiry).into_bytes();
+        let issued = Duration::from_secs(1_000);
+        let token = issue(&key, cluster, &name, issued).into_bytes();
 
-        assert_eq!(verify(&token, cluster, &users).map(|claims| claims.expiry), Some(expiry));
+        assert_eq!(verify(&token, cluster, &users).map(|claims| claims.issued), Some(issued));
         assert!(verify(&token, ClusterId(Digest([2; 32])), &users).is_none());
         for index in 0..token.len() {
             let mut changed = token.clone();
@@ -78,7 +79,7 @@ mod tests {
         }
 
         users.remove(&name).expect("the user");
-        let of_nobody = issue(&SigningKey::from_bytes(&[0; 32]), cluster, &name, expiry);
+        let of_nobody = issue(&SigningKey::from_bytes(&[0; 32]), cluster, &name, issued);
         assert!(verify(of_nobody.as_bytes(), cluster, &users).is_none());
         assert!(verify(&token, cluster, &users).is_none());
         users.add(&name, &password).expect("a new user");
