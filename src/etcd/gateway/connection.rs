@@ -7,7 +7,9 @@ use futures_util::FutureExt;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
-use quorate_net::http_listener::{self, HttpLimits, MAX_HEAD_BYTES, Trust};
+use quorate_net::http_listener::{self, HttpLimits, MAX_HEAD_BYTES};
+use quorate_net::meter::{self, Account};
+use quorate_net::strangers::{Stranger, Strangers};
 use rustix::process::{Resource, getrlimit};
 use std::convert::Infallible;
 use std::error::Error;
@@ -101,8 +103,11 @@ impl Gateway {
     /// and `security` would let them in.
     pub async fn serve(&self, listener: TcpListener, security: Security) -> Result<(), ServeError> {
         security.require_for(listener.local_addr()?)?;
-        let serve_connection = |stream, trust| self.box_connection(stream, trust, security.clone());
-        http_listener::serve(listener, limits(), serve_connection).await;
+        let serve_connection =
+            |stream, stranger| self.box_connection(stream, stranger, security.clone());
+        let gateway = self.clone();
+        let strangers = Strangers::new(move |_| gateway.0.metrics.count_denial("throttled"));
+        http_listener::serve(listener, limits(), strangers, serve_connection).await;
         Ok(())
     }
 
@@ -112,16 +117,16 @@ impl Gateway {
     fn box_connection(
         &self,
         stream: TcpStream,
-        trust: Trust,
+        stranger: Stranger,
         security: Security,
     ) -> Pin<Box<dyn Future<Output = ()> + Send>> {
-        Box::pin(self.clone().serve_connection(stream, trust, security))
+        Box::pin(self.clone().serve_connection(stream, stranger, security))
     }
 
-    async fn serve_connection(self, stream: TcpStream, trust: Trust, security: Security) {
+    async fn serve_connection(self, stream: TcpStream, stranger: Stranger, security: Security) {
         // An error means that the client is gone already.
         let (Ok(peer), Ok(local)) = (stream.peer_addr(), stream.local_addr()) else { return };
-        let caller = Caller::new(peer, security, self.0.cluster, trust);
+        let caller = Caller::new(peer, security, self.0.cluster, stranger);
         let connection = Arc::new(Connection { caller, local });
         let open = OpenConnection::new(&self, &connection.caller);
         open.end(self.serve_stream(stream, &connection).await);
@@ -142,10 +147,26 @@ impl Gateway {
             (false, true) => Err(Denial::UnexpectedTls),
             (true, false) => Err(Denial::MissingTls),
             (true, true) => {
-                let stream = caller.accept_tls(stream).await.map_err(Denial::of_handshake)?;
+                let mut stream = caller.accept_tls(stream).await.map_err(Denial::of_handshake)?;
+                stream.charge_to(self.account_of(caller));
                 self.serve_http(stream, connection, leave_at).await
             }
         }
+    }
+
+    /// Each connection has an account of its own, because honest callers may share an attacker's
+    /// address.
+    fn account_of(&self, caller: &Caller) -> Account {
+        let gateway = self.clone();
+        let address = caller.address;
+        let stranger = caller.allowance.stranger().clone();
+        Account::new(move || {
+            gateway.log_denial(address, &Denial::Flood);
+            // Otherwise a trusted caller could waste a new reserve with each new connection.
+            if stranger.is_trusted() {
+                stranger.charge(meter::RESERVE);
+            }
+        })
     }
 
     async fn serve_http(

@@ -5,6 +5,7 @@
 
 use super::access::UserName;
 use super::{Gateway, errors};
+use quorate_net::meter::FloodError;
 use rustls::{AlertDescription, CertificateError};
 use std::io;
 use std::net::SocketAddr;
@@ -48,6 +49,11 @@ pub(super) enum Denial {
     HungUp,
     #[error("the client's certificate has been revoked, or its CA removed: issue a new one")]
     CertificateWithdrawn,
+    #[error(
+        "the client has sent a flood of TLS records with little or no data: block its address, or \
+         turn off the padding of records in its TLS library"
+    )]
+    Flood,
 
     #[error("the request has no token: configure the client with a user and a password")]
     NoToken,
@@ -116,6 +122,7 @@ impl Denial {
                 alert @ (BadCertificate | CertificateExpired | CertificateUnknown | UnknownCA),
             )) => Denial::Distrusted(*alert),
             Some(_) => Denial::Handshake(error),
+            None if FloodError::is_cause_of(&error) => Denial::Flood,
             None => Denial::HungUp,
         }
     }
@@ -143,6 +150,7 @@ impl Denial {
             Denial::Distrusted(_) => "distrusted",
             Denial::Handshake(_) => "handshake",
             Denial::HungUp => "hung_up",
+            Denial::Flood => "flood",
             Denial::TooManyLogins(_) => "too_many_logins",
             Denial::Call(_) => "call",
             Denial::NotFound(_) => "not_found",

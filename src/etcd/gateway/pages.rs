@@ -9,6 +9,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use quorate_net::http_listener::{self, HttpLimits, MAX_HEAD_BYTES};
+use quorate_net::strangers::Strangers;
 use serde::Serialize;
 use std::convert::Infallible;
 use tokio::net::{TcpListener, TcpStream};
@@ -76,7 +77,8 @@ impl Gateway {
     /// probes that have no client certificate.
     pub async fn serve_pages(&self, listener: TcpListener) {
         let serve_connection = |stream, _| self.clone().serve_one_page(stream);
-        http_listener::serve(listener, HttpLimits::DEFAULT, serve_connection).await;
+        http_listener::serve(listener, HttpLimits::DEFAULT, Strangers::default(), serve_connection)
+            .await;
     }
 
     async fn serve_one_page(self, stream: TcpStream) {

@@ -99,7 +99,8 @@ impl Gateway {
         let mut refusal = match self.interface_of(caller.scheme(), &request) {
             Ok(interface) => match admit(caller, interface, &request) {
                 Ok(()) => {
-                    return self.clone().answer(Arc::clone(connection), interface, request).boxed();
+                    let answer = self.clone().answer(Arc::clone(connection), interface, request);
+                    return throttle_stream(caller, version, answer.boxed());
                 }
                 Err(denial) => self.deny(caller, interface, &request, &denial),
             },
@@ -302,6 +303,16 @@ fn admit(caller: &Caller, interface: Interface, request: &Request<Incoming>) -> 
     let is_open = interface == Interface::Pages
         || grpc_path(interface, request.uri()).is_some_and(|path| OPEN_METHODS.contains(&path));
     if is_open { Ok(()) } else { Err(denial) }
+}
+
+/// Makes a stranger pay for a stream of HTTP/2, which runs in a task of its own. The listener
+/// measures only the task of the connection.
+fn throttle_stream(caller: &Caller, version: Version, answer: Responding) -> Responding {
+    if version < Version::HTTP_2 || caller.allowance.is_lifted() {
+        return answer;
+    }
+    let stranger = caller.allowance.stranger().clone();
+    async move { stranger.throttle(answer).await }.boxed()
 }
 
 /// A stranger's connection is soon closed. HTTP/1 can announce that only in a response, and a client

@@ -8,6 +8,7 @@ use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use quorate_gateway::api::etcdserverpb::AuthenticateRequest;
 use quorate_gateway::api::etcdserverpb::auth_client::AuthClient;
+use quorate_net::meter::{Account, FloodError, MeteredTls};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
@@ -19,7 +20,6 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
-use tokio_rustls::TlsConnector;
 use tonic::body::Body;
 use tonic::codegen::{BoxFuture, Service};
 use tonic::{Code, Status};
@@ -52,7 +52,9 @@ pub struct TlsFiles {
 pub(crate) struct Connector {
     pub(crate) url: String,
     authority: Authority,
-    tls: Option<(TlsConnector, ServerName<'static>)>,
+    tls: Option<(Arc<ClientConfig>, ServerName<'static>)>,
+    /// Pays for the TLS records without data, on all connections.
+    account: Account,
     user: Option<(String, String)>,
 }
 
@@ -93,7 +95,7 @@ impl Connector {
             (Some("http"), Some(_)) => return Err(ImportError::UnusedCertificates),
             (Some(_), _) => return Err(invalid()),
         };
-        Ok(Connector { url, authority, tls, user })
+        Ok(Connector { url, authority, tls, account: Account::default(), user })
     }
 
     /// Connects, and authenticates as the user.
@@ -116,13 +118,16 @@ impl Connector {
     }
 
     async fn dial(&self) -> Result<SendRequest<Body>, Box<dyn Error + Send + Sync>> {
+        if self.account.suspension().is_some() {
+            return Err(FloodError.into());
+        }
         let port = self.authority.port_u16().unwrap_or(DEFAULT_PORT);
         let stream = TcpStream::connect((host_of(&self.authority), port)).await?;
         stream.set_nodelay(true)?;
-        Ok(match &self.tls {
-            Some((tls, name)) => handshake(tls.connect(name.clone(), stream).await?).await?,
-            None => handshake(stream).await?,
-        })
+        let Some((config, name)) = self.tls.clone() else { return Ok(handshake(stream).await?) };
+        let mut stream = MeteredTls::connect(config, name, stream).await?;
+        stream.charge_to(self.account.clone());
+        Ok(handshake(stream).await?)
     }
 }
 
@@ -149,7 +154,7 @@ fn read_certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, Import
 }
 
 impl TlsFiles {
-    fn load(&self) -> Result<TlsConnector, ImportError> {
+    fn load(&self) -> Result<Arc<ClientConfig>, ImportError> {
         let mut authorities = RootCertStore::empty();
         for authority in read_certificates(&self.authority)? {
             authorities.add(authority).map_err(|error| unusable(&self.authority, error))?;
@@ -170,7 +175,7 @@ impl TlsFiles {
             }
         };
         config.alpn_protocols = vec![b"h2".to_vec()];
-        Ok(TlsConnector::from(Arc::new(config)))
+        Ok(Arc::new(config))
     }
 }
 

@@ -12,7 +12,7 @@ use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use quorate_core::types::Digest;
-use quorate_net::http_listener::Trust;
+use quorate_net::strangers::Stranger;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -86,14 +86,14 @@ fn without_port(host: &str) -> Option<String> {
 
 async fn require_token(
     State(guard): State<Arc<Guard>>,
-    Extension(trust): Extension<Trust>,
+    Extension(stranger): Extension<Stranger>,
     request: Request,
     next: Next,
 ) -> Response {
     let header = request.headers().get(AUTHORIZATION);
     let token = header.and_then(|header| header.as_bytes().strip_prefix(b"Bearer "));
     if token.is_some_and(|token| Digest::of(token).0.ct_eq(&guard.token.0).into()) {
-        trust.grant();
+        stranger.trust();
         return next.run(request).await;
     }
     let message = "the token is missing or wrong: open the whole URL that the console printed";

@@ -314,6 +314,11 @@ impl RateLimit {
         is_allowed
     }
 
+    /// Takes back an earlier charge.
+    pub fn refund(&mut self, cost: Span) {
+        self.paid_at = Instant(self.paid_at.0.saturating_sub(cost.0));
+    }
+
     /// The time until the charges are within the reserve again.
     pub fn excess(&self, now: Instant, reserve: Span) -> Span {
         self.paid_at.since(now.plus(reserve))

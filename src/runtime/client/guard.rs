@@ -51,12 +51,19 @@ pub enum Offence {
     BadSignature,
     /// Much more traffic than the other replicas send.
     Flood,
+    /// Too many TLS records with little or no data (LI-8).
+    TlsFlood,
 }
 
 impl Offence {
     /// All offences.
-    pub const ALL: [Offence; 4] =
-        [Offence::Oversized, Offence::Malformed, Offence::BadSignature, Offence::Flood];
+    pub const ALL: [Offence; 5] = [
+        Offence::Oversized,
+        Offence::Malformed,
+        Offence::BadSignature,
+        Offence::Flood,
+        Offence::TlsFlood,
+    ];
 
     /// The value of the label `cause` in metrics.
     pub fn name(self) -> &'static str {
@@ -65,6 +72,7 @@ impl Offence {
             Offence::Malformed => "malformed",
             Offence::BadSignature => "bad_signature",
             Offence::Flood => "flood",
+            Offence::TlsFlood => "tls_flood",
         }
     }
 }
@@ -76,6 +84,9 @@ impl fmt::Display for Offence {
             Offence::Malformed => "it sent an invalid message, so it is faulty",
             Offence::BadSignature => "it sent a bad signature or a false proof, so it is faulty",
             Offence::Flood => "it sent far more than the other replicas, so it is probably faulty",
+            Offence::TlsFlood => {
+                "it sent a flood of TLS records with little or no data, so it is faulty"
+            }
         })
     }
 }

@@ -216,6 +216,7 @@ impl Budgets {
                     self.with(source, |account| account.granted = IDLE_GRANT);
                 }
             }
+            self.platform.count_throttled(source.principal());
         }
     }
 

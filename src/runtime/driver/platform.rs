@@ -32,6 +32,9 @@ pub trait Platform: Send + Sync {
     /// Counts a message that was rejected before it reached the replica.
     fn count_rejected(&self, _from: Principal, _reject: Reject) {}
 
+    /// Counts a message that has waited, because its sender was beyond its budget.
+    fn count_throttled(&self, _from: Principal) {}
+
     /// Counts a relayed request that exceeded its budget or queue.
     fn count_dropped_relay(&self) {}
 }

@@ -1,22 +1,24 @@
 //! Accepts connections. Handshakes run concurrently, each with a deadline.
 //!
-//! Handshakes that never end cannot block new ones: the oldest are evicted. After too many failed
-//! handshakes, an address is refused for a while.
+//! Handshakes that never end cannot block new ones: the oldest are evicted. Each address pays for
+//! the CPU time of its handshakes: see [`crate::strangers`].
 
-use crate::admission::{Permit, rate_limit_time};
+use crate::admission::Permit;
 use crate::directory::Directory;
 use crate::endpoint::{Connection, Endpoint, Shared, first_message, prepare, require_protocol};
 use crate::frame::{FrameReader, FrameWriter};
 use crate::hello::{Hello, HelloResponse};
+use crate::meter::{Account, MeteredTls};
 use crate::refusal::ConnectionRefusal;
+use crate::strangers::{Strangers, network_of};
 use crate::verifier::refusal_of;
 use bytes::Bytes;
-use quorate_core::types::{Principal, ProcessId, RateLimit, Span};
+use quorate_core::types::{Principal, ProcessId};
 use quorate_core::wire;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -36,16 +38,6 @@ const MAX_REPLICA_ADDRESSES: usize = 4096;
 
 /// Number of handshakes from a replica's address that are not evicted for strangers.
 const PROTECTED_HANDSHAKES: usize = 4;
-
-/// Number of failed handshakes that an address may have at once.
-const MAX_FAILED: u64 = 64;
-/// Interval after which an address may have one more failed handshake.
-const FAILURE_INTERVAL: Span = Span::milliseconds(50);
-/// The same for the address of a replica, so that failures of others behind it hardly keep it out.
-const REPLICA_FAILURE_INTERVAL: Span = Span::milliseconds(2);
-
-/// Maximum number of remembered addresses with failed handshakes.
-const MAX_FAILING_ADDRESSES: usize = 4096;
 
 /// Maximum bytes that are read and discarded from a refused peer.
 const LINGER_BYTES: u64 = 64 << 10;
@@ -122,9 +114,6 @@ struct Handshakes {
     running: Vec<(IpAddr, AbortHandle)>,
     /// Addresses of replicas: listed numeric ones, and those from which a replica connected.
     replica_addresses: BTreeSet<IpAddr>,
-    /// Addresses with failed handshakes.
-    failing: BTreeMap<IpAddr, RateLimit>,
-    start: Instant,
 }
 
 /// Result of a handshake.
@@ -142,32 +131,7 @@ impl Handshakes {
             .into_iter()
             .filter_map(|address| address.parse::<SocketAddr>().ok());
         let replica_addresses = listed.map(|address| network_of(address.ip())).collect();
-        Handshakes {
-            tasks: Default::default(),
-            running: Default::default(),
-            replica_addresses,
-            failing: Default::default(),
-            start: Instant::now(),
-        }
-    }
-
-    /// Whether this address may begin a handshake.
-    fn may_begin(&self, address: IpAddr) -> bool {
-        let now = rate_limit_time(self.start, Instant::now());
-        let allowance = FAILURE_INTERVAL.times(MAX_FAILED);
-        self.failing.get(&address).is_none_or(|failed| failed.excess(now, allowance) == Span::ZERO)
-    }
-
-    fn record_failure(&mut self, address: IpAddr) {
-        let now = rate_limit_time(self.start, Instant::now());
-        if self.failing.len() >= MAX_FAILING_ADDRESSES {
-            self.failing.retain(|_, failed| failed.excess(now, Span::ZERO) > Span::ZERO);
-        }
-        if self.failing.len() < MAX_FAILING_ADDRESSES || self.failing.contains_key(&address) {
-            let is_replica = self.replica_addresses.contains(&address);
-            let interval = if is_replica { REPLICA_FAILURE_INTERVAL } else { FAILURE_INTERVAL };
-            self.failing.entry(address).or_default().charge(now, interval);
-        }
+        Handshakes { tasks: Default::default(), running: Default::default(), replica_addresses }
     }
 
     /// Makes room for one more handshake from this address.
@@ -178,13 +142,9 @@ impl Handshakes {
         let limits = &shared.limits;
         let own = self.running.iter().filter(|(from, _)| *from == address).count();
         let evicted = if own >= limits.max_handshakes_per_address.max(1) {
-            // Each handshake costs a signature, so one too many counts as a failure.
-            self.record_failure(address);
             address
         } else if self.running.len() >= limits.max_handshakes.max(1) {
-            let evicted = self.address_to_evict()?;
-            self.record_failure(evicted);
-            evicted
+            self.address_to_evict()?
         } else {
             return None;
         };
@@ -216,23 +176,10 @@ impl Handshakes {
             return;
         };
         let (address, _) = self.running.remove(index);
-        match outcome {
-            HandshakeResult::Replica if self.replica_addresses.len() < MAX_REPLICA_ADDRESSES => {
-                self.replica_addresses.insert(address);
-            }
-            HandshakeResult::Replica | HandshakeResult::Client => {}
-            HandshakeResult::Failed => self.record_failure(address),
-        }
-    }
-}
-
-/// The unit that limits count: an IPv4 address, or a /64 network of IPv6, which one customer has.
-fn network_of(address: IpAddr) -> IpAddr {
-    match address.to_canonical() {
-        IpAddr::V4(address) => IpAddr::V4(address),
-        IpAddr::V6(address) => {
-            let network = u128::from(address) & !u128::from(u64::MAX);
-            IpAddr::V6(Ipv6Addr::from(network))
+        if outcome == HandshakeResult::Replica
+            && self.replica_addresses.len() < MAX_REPLICA_ADDRESSES
+        {
+            self.replica_addresses.insert(address);
         }
     }
 }
@@ -248,6 +195,10 @@ async fn accept_all(
     runtime: Handle,
 ) {
     let mut handshakes = Handshakes::new(&shared.directory);
+    let mut strangers = {
+        let shared = Arc::clone(&shared);
+        Strangers::new(move |address| shared.floods.note_address(address))
+    };
     // An evicted handshake keeps its socket until its task has ended.
     let max_sockets = shared.limits.max_handshakes.saturating_add(shared.limits.max_handshakes / 4);
     loop {
@@ -259,15 +210,13 @@ async fn accept_all(
             accepted = listener.accept(), if handshakes.tasks.len() <= max_sockets => match accepted {
                 Ok((stream, from)) => {
                     let address = network_of(from.ip());
-                    if !handshakes.may_begin(address) {
-                        shared.count(&ConnectionRefusal::TooManyFailures, &address);
-                        continue;
-                    }
                     if let Some(ended) = handshakes.make_room(address, &shared) {
                         shared.count(&ConnectionRefusal::HandshakeEvicted, &ended);
                     }
                     let handshake = handshake(Arc::clone(&shared), stream, from, ready.clone());
-                    let task = handshakes.tasks.spawn_on(handshake, &runtime);
+                    let stranger = strangers.arrive(address);
+                    let throttled = async move { stranger.throttle(handshake).await };
+                    let task = handshakes.tasks.spawn_on(throttled, &runtime);
                     handshakes.running.push((address, task));
                 }
                 Err(error) => {
@@ -342,16 +291,19 @@ async fn admit(
 ) -> Result<Connection, RefusedConnection> {
     let failed = |error: io::Error| refusal_of(&error);
     prepare(&stream, shared.limits.client_keepalive).map_err(failed)?;
-    let acceptor = tokio_rustls::TlsAcceptor::from(Arc::clone(&shared.server));
-    let stream = acceptor.accept(stream).into_fallible().await.map_err(|(error, stream)| {
-        RefusedConnection { refusal: refusal_of(&error), notification: Notification::Alert(stream) }
+    let accepted = MeteredTls::accept(Arc::clone(&shared.server), stream).await;
+    let mut stream = accepted.map_err(|(error, stream)| RefusedConnection {
+        refusal: shared.on_failed_handshake(&error, address),
+        notification: Notification::Alert(stream),
     })?;
-    let session = stream.get_ref().1;
+    let session = stream.session();
     let (principal, tls_key) = shared.principal_of(session.peer_certificates())?;
     let protocol = require_protocol(session.alpn_protocol());
-    let (mut reader, mut writer) = shared.halves(stream.into());
+    let account = shared.floods.account(principal, tls_key);
+    stream.charge_to(account.clone());
+    let (mut reader, mut writer) = shared.halves(stream);
     let admitted = match protocol {
-        Ok(()) => check_hello(shared, &mut reader, principal).await,
+        Ok(()) => check_hello(shared, &mut reader, principal, &account).await,
         Err(refusal) => Err(refusal),
     };
     let (permit, process) = match admitted {
@@ -376,10 +328,23 @@ async fn check_hello(
     shared: &Shared,
     reader: &mut FrameReader,
     principal: Principal,
+    account: &Account,
 ) -> Result<(Permit, ProcessId), ConnectionRefusal> {
+    if account.suspension().is_some() {
+        return Err(ConnectionRefusal::Suspended);
+    }
     let hello: Hello = first_message(reader).await?;
     shared.hello.check(&hello, principal, shared.directory.protocol_version())?;
-    Ok((shared.admission.admit(principal, Instant::now())?, hello.process))
+    let admitted = shared.admission.admit(principal, Instant::now());
+    if let Err(ConnectionRefusal::TooManyReconnects) = admitted {
+        shared.floods.note_member(principal);
+        // A correct replica waits between attempts, whatever an outsider does to its connections.
+        // A client may just be a script that runs many commands, so it keeps its rate.
+        if let Principal::Replica(_) = principal {
+            account.suspend();
+        }
+    }
+    Ok((admitted?, hello.process))
 }
 
 impl Notification {
@@ -400,7 +365,10 @@ impl Notification {
                 let answer = wire::encode(&HelloResponse::refused(&shared.hello, refusal));
                 let written = writer.write(&[Bytes::from(answer)]).await;
                 if written.is_ok() && writer.close().await.is_ok() {
-                    while let Ok(Some(_)) = reader.next().await {}
+                    // A correct peer sends no more than its hello, which we may not have read.
+                    if let Ok(Some(_)) = reader.next().await {
+                        let _ = reader.closed().await;
+                    }
                 }
             }
         }

@@ -31,7 +31,7 @@ pub enum DisconnectCause {
     Refused(Box<ConnectionRefusal>),
     /// An established connection ended.
     Ended,
-    /// This client has ended the connection for a while, because of what the replica sent.
+    /// This node has ended the connection for a while, because of what the replica sent.
     Suspended,
 }
 

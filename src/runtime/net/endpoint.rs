@@ -2,11 +2,14 @@
 
 use crate::admission::Admission;
 use crate::directory::Directory;
-use crate::frame::{FrameError, FrameReader, FrameWriter, Stream};
+use crate::floods::Floods;
+use crate::frame::{FrameError, FrameReader, FrameWriter};
 use crate::hello::{Hello, HelloResponse, MAX_HELLO_BYTES, sanitize};
 use crate::identity::Identity;
 use crate::limits::ConnectionLimits;
+use crate::meter::{FloodError, MeteredTls};
 use crate::refusal::{ConnectionRefusal, Counters};
+use crate::strangers::network_of;
 use crate::tls::{Materials, PROTOCOL};
 use crate::verifier::{decode_key, refusal_of};
 use bytes::Bytes;
@@ -80,9 +83,10 @@ pub(crate) struct Shared {
     pub hello: Hello,
     pub limits: ConnectionLimits,
     pub counters: Counters,
+    pub floods: Floods,
     pub admission: Arc<Admission>,
     pub server: Arc<ServerConfig>,
-    materials: Materials,
+    pub materials: Materials,
 }
 
 /// An established connection; both sides have verified the other.
@@ -133,6 +137,7 @@ impl Endpoint {
             hello: Hello::of(&directory, local, ProcessId(u128::from_le_bytes(random))),
             limits,
             counters: Counters::default(),
+            floods: Floods::new(Arc::clone(&directory)),
             admission: Arc::new(Admission::new(limits)),
             server: Arc::new(materials.server()?),
             materials,
@@ -166,6 +171,17 @@ impl Endpoint {
         self.shared.counters.read()
     }
 
+    /// Who has flooded this endpoint.
+    pub fn floods(&self) -> &Floods {
+        &self.shared.floods
+    }
+
+    /// For how much longer a replica is not dialled, because it has flooded this endpoint.
+    pub fn suspension_of(&self, replica: ReplicaId) -> Option<Duration> {
+        let tls_key = self.shared.directory.key_of(replica)?;
+        self.shared.floods.account(Principal::Replica(replica), tls_key).suspension()
+    }
+
     /// Number of open incoming connections.
     pub fn accepted_connections(&self) -> usize {
         self.shared.admission.open_connections()
@@ -179,6 +195,9 @@ impl Endpoint {
     /// Connects to a replica and verifies its identity.
     pub async fn dial(&self, to: ReplicaId) -> Result<Connection, DialError> {
         let address = self.shared.directory.address_of(to).ok_or(DialError::Unknown(to))?;
+        if self.suspension_of(to).is_some() {
+            return Err(refused(self.label(to), &address, ConnectionRefusal::Suspended));
+        }
         let dialed =
             tokio::time::timeout(self.shared.limits.handshake_timeout, self.dial_at(to, &address));
         let error = match dialed.await {
@@ -187,7 +206,11 @@ impl Endpoint {
             Err(_) => refused(self.label(to), &address, ConnectionRefusal::HandshakeTimeout),
         };
         if let DialError::Refused { refusal, .. } = &error {
-            self.shared.count(refusal, &format_args!("{} at {address}", self.label(to)));
+            let peer = match refusal {
+                ConnectionRefusal::HandshakeFlood => address,
+                _ => format!("{} at {address}", self.label(to)),
+            };
+            self.shared.count(refusal, &peer);
         }
         Err(error)
     }
@@ -241,17 +264,18 @@ impl Endpoint {
             .client(principal)
             .map_err(|error| ConnectionRefusal::HandshakeFailed(error.to_string()))?;
         let name = ServerName::try_from("quorate").expect("a valid host name");
-        let connector = tokio_rustls::TlsConnector::from(Arc::new(config));
-        let stream =
-            connector.connect(name, stream).await.map_err(|error| match failed(error) {
+        let connected = MeteredTls::connect(Arc::new(config), name, stream).await;
+        let mut stream =
+            connected.map_err(|error| match self.shared.on_failed_handshake(&error, address) {
                 // An outsider can send an alert before the peer has proved its key.
                 ConnectionRefusal::KeyRefused(reason) => ConnectionRefusal::RefusedByPeer(reason),
                 other => other,
             })?;
-        let tls = stream.get_ref().1;
+        let tls = stream.session();
         require_protocol(tls.alpn_protocol())?;
         let (_, tls_key) = self.shared.principal_of(tls.peer_certificates())?;
-        let (mut reader, mut writer) = self.shared.halves(stream.into());
+        stream.charge_to(self.shared.floods.account(principal, tls_key));
+        let (mut reader, mut writer) = self.shared.halves(stream);
         let hello = Bytes::from(wire::encode(&self.shared.hello));
         // A peer that refuses our key sends the reason before it closes the connection.
         // Read it before reporting a failed write.
@@ -337,10 +361,20 @@ pub(crate) async fn first_message<T: wire::Wire>(
 
 impl Shared {
     /// Splits a new stream into a reader and a writer of frames.
-    pub fn halves(&self, stream: Stream) -> (FrameReader, FrameWriter) {
+    pub fn halves(&self, stream: MeteredTls) -> (FrameReader, FrameWriter) {
         let (reader, writer) = tokio::io::split(stream);
         let reader = FrameReader::new(reader, MAX_HELLO_BYTES, self.limits);
         (reader, FrameWriter::new(writer, self.limits))
+    }
+
+    /// Returns why a TLS handshake has failed. The peer has proved no key, so a flood counts
+    /// against its address.
+    pub fn on_failed_handshake(&self, error: &io::Error, peer: SocketAddr) -> ConnectionRefusal {
+        if !FloodError::is_cause_of(error) {
+            return refusal_of(error);
+        }
+        self.floods.note_address(network_of(peer.ip()));
+        ConnectionRefusal::HandshakeFlood
     }
 
     /// The member whose TLS key the peer has shown.

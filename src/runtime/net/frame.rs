@@ -9,6 +9,7 @@
 use crate::admission::Permit;
 use crate::alarm::Alarm;
 use crate::limits::ConnectionLimits;
+use crate::meter::MeteredTls;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quorate_link::Piece;
 use quorate_link::limits::SENDING_INTERVAL;
@@ -18,9 +19,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::time::Instant;
-
-/// The encrypted stream below the frames.
-pub type Stream = tokio_rustls::TlsStream<tokio::net::TcpStream>;
 
 /// Size of the length field, in bytes.
 const LENGTH_BYTES: usize = 4;
@@ -71,7 +69,7 @@ pub enum FrameError {
 }
 
 /// Reads frames from a stream.
-pub struct FrameReader<R = ReadHalf<Stream>> {
+pub struct FrameReader<R = ReadHalf<MeteredTls>> {
     stream: R,
     buffer: BytesMut,
     /// The pieces of an incomplete bulk frame.
@@ -277,7 +275,7 @@ impl Observer {
 }
 
 /// Writes frames to a stream.
-pub struct FrameWriter<W = WriteHalf<Stream>> {
+pub struct FrameWriter<W = WriteHalf<MeteredTls>> {
     stream: W,
     limits: ConnectionLimits,
     is_broken: bool,

@@ -1,8 +1,9 @@
 //! Accepts the connections of every HTTP server: a node's admin address, the gateway and the
 //! console.
 //!
-//! A connection is anonymous until its server [trusts](Trust) it.
+//! A connection is anonymous until its server [trusts](Stranger::trust) it.
 //!
+//! - The address of an anonymous connection pays for its CPU time: see [`crate::strangers`].
 //! - An anonymous connection is closed at a deadline, however slowly it sends or reads (X1, X6).
 //! - At either limit, a new connection closes the oldest anonymous one, so idle ones keep nobody out.
 //! - A trusted connection is never closed here, because it may carry a watch. If all connections
@@ -11,10 +12,10 @@
 //! The servers speak HTTP themselves, so that a client does not compile an HTTP server.
 
 use crate::refusal::Counters;
+use crate::strangers::{Stranger, Strangers};
 use std::collections::VecDeque;
+use std::net::SocketAddr;
 use std::pin::pin;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{AbortHandle, JoinSet};
@@ -43,36 +44,21 @@ impl HttpLimits {
         HttpLimits { connections: 64, anonymous: usize::MAX, deadline: Duration::from_secs(10) };
 }
 
-/// Whether the peer of one connection has shown that it may use the server.
-#[derive(Clone, Default)]
-pub struct Trust(Arc<AtomicBool>);
-
-impl Trust {
-    /// Exempts the connection from the deadline and from eviction.
-    pub fn grant(&self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
-
-    /// Whether [`Trust::grant`] was called.
-    pub fn is_granted(&self) -> bool {
-        self.0.load(Ordering::Relaxed)
-    }
-}
-
 /// Serves each connection in its own task. Dropping the future closes all connections.
 pub async fn serve<F: Future + Send + 'static>(
     listener: TcpListener,
     limits: HttpLimits,
-    serve_connection: impl Fn(TcpStream, Trust) -> F,
+    mut strangers: Strangers,
+    serve_connection: impl Fn(TcpStream, Stranger) -> F,
 ) {
     let mut tasks = JoinSet::new();
     // The oldest first.
-    let mut anonymous: VecDeque<(AbortHandle, Trust)> = VecDeque::new();
+    let mut anonymous: VecDeque<(AbortHandle, Stranger)> = VecDeque::new();
     let waits = Counters::default();
     loop {
-        let stream = accept(&listener).await;
+        let (stream, from) = accept(&listener).await;
         while tasks.try_join_next().is_some() {}
-        anonymous.retain(|(task, trust)| !task.is_finished() && !trust.is_granted());
+        anonymous.retain(|(task, stranger)| !task.is_finished() && !stranger.is_trusted());
         if tasks.len() >= limits.connections {
             if let Some((oldest, _)) = anonymous.pop_front() {
                 oldest.abort();
@@ -91,21 +77,21 @@ pub async fn serve<F: Future + Send + 'static>(
         {
             oldest.abort();
         }
-        let trust = Trust::default();
-        let connection = serve_connection(stream, trust.clone());
-        let task = tasks.spawn(enforce_deadline(connection, limits.deadline, trust.clone()));
-        anonymous.push_back((task, trust));
+        let stranger = strangers.arrive(from.ip());
+        let connection = serve_connection(stream, stranger.clone());
+        let task = tasks.spawn(enforce_deadline(connection, limits.deadline, stranger.clone()));
+        anonymous.push_back((task, stranger));
     }
 }
 
-async fn accept(listener: &TcpListener) -> TcpStream {
+async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
     let mut backoff = MIN_BACKOFF;
     loop {
         match listener.accept().await {
-            Ok((stream, _)) => {
+            Ok((stream, from)) => {
                 // Failure costs only speed.
                 let _ = stream.set_nodelay(true);
-                return stream;
+                return (stream, from);
             }
             Err(error) => tracing::warn!(%error, "cannot accept an HTTP connection"),
         }
@@ -114,9 +100,9 @@ async fn accept(listener: &TcpListener) -> TcpStream {
     }
 }
 
-async fn enforce_deadline(connection: impl Future, deadline: Duration, trust: Trust) {
-    let mut connection = pin!(connection);
-    if timeout(deadline, &mut connection).await.is_err() && trust.is_granted() {
+async fn enforce_deadline(connection: impl Future, deadline: Duration, stranger: Stranger) {
+    let mut connection = pin!(stranger.throttle(connection));
+    if timeout(deadline, &mut connection).await.is_err() && stranger.is_trusted() {
         connection.await;
     }
 }
@@ -125,7 +111,6 @@ async fn enforce_deadline(connection: impl Future, deadline: Duration, trust: Tr
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::net::SocketAddr;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     const PASSWORD: u8 = 1;
@@ -134,15 +119,15 @@ mod tests {
     async fn start_echo(limits: HttpLimits) -> SocketAddr {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("it has one");
-        let echo = |mut stream: TcpStream, trust: Trust| async move {
+        let echo = |mut stream: TcpStream, stranger: Stranger| async move {
             while let Ok(byte) = stream.read_u8().await {
                 if byte == PASSWORD {
-                    trust.grant();
+                    stranger.trust();
                 }
                 let _ = stream.write_u8(byte).await;
             }
         };
-        tokio::spawn(serve(listener, limits, echo));
+        tokio::spawn(serve(listener, limits, Strangers::default(), echo));
         address
     }
 

@@ -11,6 +11,9 @@
 //! | [`verifier`] | verification of a peer's key |
 //! | [`hello`] | the first message of each side |
 //! | [`frame`] | reading and writing frames |
+//! | [`meter`] | TLS on which a sender pays for records without data |
+//! | [`strangers`] | the CPU time for peers that have not authenticated yet |
+//! | [`floods`] | who has exceeded either limit |
 //! | [`admission`] | limits on the number and rate of connections |
 //! | [`acceptor`], [`endpoint`] | incoming and outgoing connections |
 //! | [`refusal`] | reasons to refuse a connection |
@@ -29,18 +32,23 @@ pub mod client_query;
 pub mod directory;
 mod disconnection;
 pub mod endpoint;
+pub mod floods;
 pub mod frame;
 pub mod heartbeat;
 pub mod hello;
 pub mod host;
+#[cfg(any(test, feature = "testing"))]
+pub mod hostile;
 pub mod http_listener;
 pub mod identity;
+pub mod meter;
 pub mod peer_connection;
 mod peer_connections;
 
 pub mod refusal;
 mod saturation;
 pub mod status;
+pub mod strangers;
 mod tls;
 pub mod trace;
 pub mod verifier;

@@ -49,17 +49,22 @@ pub struct ReceivedFrame {
     pub from: ReplicaId,
     /// The sender's TLS key. Later, another replica may have the same number.
     pub tls_key: PublicKey,
-    pub frame: Result<Bytes, OversizedFrameError>,
-    /// The number of reads from the socket that the frame took.
+    pub frame: Result<Bytes, AbuseError>,
+    /// The number of reads that the frame took: one for each TLS record.
     pub reads: usize,
     _permit: OwnedSemaphorePermit,
 }
 
-/// A frame exceeded the recipient's limit. It was not read, and its connection has ended.
+/// What a replica has sent instead of a frame. Its connection has ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct OversizedFrameError {
-    /// Its bytes, as far as they were announced.
-    pub claimed: usize,
+pub enum AbuseError {
+    /// A frame above the recipient's limit, which was not read.
+    Oversized {
+        /// Its bytes, as far as they were announced.
+        claimed: usize,
+    },
+    /// Too many TLS records with little or no data. The replica is suspended already (LI-8).
+    TlsFlood,
 }
 
 /// A pause in which there is no connection, and its reason.
@@ -202,9 +207,27 @@ impl PeerConnection {
                 }
                 Err(error) => self.report_disconnected(endpoint, state_after(&error)),
             }
+            self.wait_while_suspended(endpoint, recipient).await;
             let pause = backoff.next_pause(lasted, getrandom::u64().unwrap_or(0));
             tokio::time::sleep(pause.into()).await;
         }
+    }
+
+    /// If the replica has flooded this node, tells the recipient, and waits until the endpoint would
+    /// dial it again.
+    async fn wait_while_suspended(&self, endpoint: &Endpoint, recipient: Option<&FrameSink>) {
+        let Some(length) = endpoint.suspension_of(self.to) else { return };
+        let why = "it is suspended for some seconds, because it has sent a flood";
+        let why = Disconnection::new(DisconnectCause::Suspended, why);
+        self.set_disconnected(ConnectionState::Unreachable(why));
+        if let Some(recipient) = recipient
+            && let Some(tls_key) = endpoint.directory().key_of(self.to)
+        {
+            let flood = self.received(tls_key, Err(AbuseError::TlsFlood), 0).await;
+            // An error means that this node is stopping.
+            let _ = recipient.frames.send(flood).await;
+        }
+        tokio::time::sleep(length).await;
     }
 
     /// Transfers frames in both directions until the connection ends, and returns the reason.
@@ -259,7 +282,7 @@ impl PeerConnection {
                 }
                 Err(error @ FrameError::TooLarge { claimed, .. }) => {
                     let oversized =
-                        self.received(tls_key, Err(OversizedFrameError { claimed }), 0).await;
+                        self.received(tls_key, Err(AbuseError::Oversized { claimed }), 0).await;
                     // An error means that this node is stopping.
                     let _ = recipient.frames.send(oversized).await;
                     return error.to_string();
@@ -278,7 +301,7 @@ impl PeerConnection {
     async fn received(
         &self,
         tls_key: PublicKey,
-        frame: Result<Bytes, OversizedFrameError>,
+        frame: Result<Bytes, AbuseError>,
         reads: usize,
     ) -> ReceivedFrame {
         let bytes = frame.as_ref().map_or(0, Bytes::len).min(MAX_RECEIVED_BYTES);
@@ -333,7 +356,8 @@ pub fn state_after(error: &DialError) -> ConnectionState {
             | ConnectionRefusal::NotListedYet
             | ConnectionRefusal::HandshakeTimeout
             | ConnectionRefusal::HandshakeEvicted
-            | ConnectionRefusal::TooManyFailures
+            | ConnectionRefusal::HandshakeFlood
+            | ConnectionRefusal::Suspended
             | ConnectionRefusal::TooManyConnectionsOfClient(..)
             | ConnectionRefusal::TooManyConnections(_)
             | ConnectionRefusal::TooManyReconnects => ConnectionState::Unreachable(reason),

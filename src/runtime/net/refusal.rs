@@ -72,9 +72,12 @@ pub enum ConnectionRefusal {
     /// A newer handshake took the place of this one (X1).
     #[error("its handshake was cancelled: too many handshakes are in progress")]
     HandshakeEvicted,
-    /// The address had too many failed handshakes (X1).
-    #[error("too many handshakes from its address failed: retry later")]
-    TooManyFailures,
+    /// The handshake has exceeded its account, before the peer has proved any key (X7).
+    #[error("whoever has this address sent a flood of TLS records in the handshake")]
+    HandshakeFlood,
+    /// The member has flooded this node lately (X7).
+    #[error("this key is suspended for some seconds, because it was used for a flood")]
+    Suspended,
     /// The cluster files of both sides differ.
     #[error("{0}")]
     ClusterMismatch(String),
@@ -135,7 +138,8 @@ impl ConnectionRefusal {
             }
             ConnectionRefusal::HandshakeTimeout => "handshake_timeout",
             ConnectionRefusal::HandshakeEvicted => "handshake_evicted",
-            ConnectionRefusal::TooManyFailures => "too_many_failures",
+            ConnectionRefusal::HandshakeFlood => "handshake_flood",
+            ConnectionRefusal::Suspended => "suspended",
             ConnectionRefusal::ClusterMismatch(_) => "cluster_mismatch",
             ConnectionRefusal::VersionMismatch { .. } => "version_mismatch",
             ConnectionRefusal::IdentityMismatch { .. } => "identity_mismatch",

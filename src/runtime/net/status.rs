@@ -3,11 +3,13 @@
 //! The names of the fields are part of the interface: they are the names in the JSON.
 
 use quorate_core::hex::unhex;
+use quorate_core::types::Principal;
 use quorate_core::wire::{self, List};
 use quorate_message::{EpochProof, Evidence};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
+use std::net::IpAddr;
 use std::time::Duration;
 
 /// The time within which a healthy cluster executes a request. It allows for a view change. All
@@ -103,6 +105,10 @@ pub struct NodeStatus {
     pub evidence: Vec<EvidenceSummary>,
     /// The other replicas, as seen by this one.
     pub peers: Vec<PeerStatus>,
+    /// Who has flooded this replica with TLS records or connections in the last minute. Absent if
+    /// nobody has.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub floods: Vec<FloodStatus>,
     /// Number of items in memory, by kind.
     pub memory: MemoryStatus,
     /// Numbers about the service's data, by name, and the number of waiting `watches`.
@@ -267,6 +273,39 @@ pub struct PeerStatus {
     pub stable: Option<u64>,
 }
 
+/// Maximum length of [`NodeStatus::floods`].
+pub const MAX_REPORTED_FLOODS: usize = 16;
+
+/// A flood of TLS records or connections, as seen by one replica.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct FloodStatus {
+    /// Who has sent it.
+    pub from: FloodSender,
+    /// Time since it was last counted, in milliseconds.
+    pub ago_ms: u64,
+}
+
+/// The sender of a flood.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum FloodSender {
+    /// The key of this replica has authenticated it.
+    Replica(u16),
+    /// A key of this client has authenticated it.
+    Client(u32),
+    /// No key has authenticated it. For IPv6, this is a /64 network.
+    Address(IpAddr),
+}
+
+impl From<Principal> for FloodSender {
+    fn from(member: Principal) -> FloodSender {
+        match member {
+            Principal::Replica(id) => FloodSender::Replica(id.0),
+            Principal::Client(id) => FloodSender::Client(id.0),
+        }
+    }
+}
+
 /// Number of items that a replica holds in memory.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct MemoryStatus {
@@ -308,6 +347,9 @@ impl NodeStatus {
         }
         for ms in later.peers.iter_mut().filter_map(|peer| peer.last_seen_ago_ms.as_mut()) {
             *ms += elapsed_ms;
+        }
+        for flood in &mut later.floods {
+            flood.ago_ms += elapsed_ms;
         }
         later
     }

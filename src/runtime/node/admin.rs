@@ -22,9 +22,8 @@ use hyper::{Method, Response, StatusCode, Uri};
 use quorate_driver::Server;
 use quorate_net::host::is_allowed_host;
 use quorate_net::http_listener::HttpLimits;
-use quorate_net::{ConnectionState, PeerConnections};
+use quorate_net::{ConnectionState, Endpoint, PeerConnections};
 use serde::Serialize;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::net::TcpListener;
 
@@ -44,7 +43,7 @@ pub(super) struct Sources {
     pub(super) data: std::path::PathBuf,
     pub(super) server: Arc<Server>,
     pub(super) peers: Arc<PeerConnections>,
-    pub(super) refused: Box<dyn Fn() -> BTreeMap<&'static str, u64> + Send + Sync>,
+    pub(super) endpoint: Endpoint,
 }
 
 /// Serves requests until the node stops. `allowed_hosts` are accepted as host names, besides IP
@@ -137,7 +136,8 @@ impl Sources {
             clients: self.server.outboxes().connected_clients(),
             peers: peers.collect(),
             sent_bytes: self.server.outboxes().sent_bytes(),
-            refused: (self.refused)().into_iter().collect(),
+            refused: self.endpoint.refusals().into_iter().collect(),
+            floods: self.endpoint.floods().totals(),
         }
     }
 }

@@ -9,6 +9,7 @@ use hyper::service::service_fn;
 use hyper::{Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use quorate_net::http_listener::{self, HttpLimits, MAX_HEAD_BYTES};
+use quorate_net::strangers::Strangers;
 use std::convert::Infallible;
 use std::sync::Arc;
 use tokio::net::TcpListener;
@@ -33,7 +34,7 @@ pub(super) async fn serve(
         http.keep_alive(false).max_buf_size(MAX_HEAD_BYTES);
         http.serve_connection(TokioIo::new(stream), service)
     };
-    http_listener::serve(listener, limits, serve_connection).await;
+    http_listener::serve(listener, limits, Strangers::default(), serve_connection).await;
 }
 
 /// Serves only `/metrics`, for a process that is no replica.

@@ -297,6 +297,7 @@ impl NodeHost {
             }),
             last_view_change: self.monitor.last_view_change(now),
             peers: self.peers(now),
+            floods: self.endpoint.floods().recent(),
             sync_ms: self.monitor.median_sync().map(milliseconds),
             diverged_at: self.incidents.diverged_at(),
             ..report::status_of(replica, self.published.cluster(), primary, clocks)

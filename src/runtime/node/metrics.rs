@@ -17,6 +17,7 @@ use quorate_message::{ActiveEpoch, Reject};
 use quorate_net::status::{NodeStatus, RunState};
 use quorate_net::{Directory, Principal};
 use quorate_replica::ViewChangeReason;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
@@ -36,6 +37,11 @@ struct CauseLabel {
 struct PeerLabel {
     peer: u64,
     name: String,
+}
+
+#[derive(Clone, PartialEq, Eq, Hash, Debug, EncodeLabelSet)]
+struct FromLabel {
+    from: String,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug, EncodeLabelSet)]
@@ -83,7 +89,7 @@ impl Phase {
     }
 }
 
-/// The sender of a rejected message.
+/// The sender of a message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Sender {
     /// This peer.
@@ -164,6 +170,8 @@ metrics! {
     pub(super) state_transfer_received_bytes: Counter,
     /// Rejected messages, by sender and cause; no correct sender causes those of kind hostile
     rejected_messages: Family<RejectLabels, Counter>,
+    /// Times that a sender's next message had to wait, because its budget of CPU time was used up
+    throttled: Family<FromLabel, Counter>,
     /// Bytes of messages sent, before encryption
     sent_bytes: Family<ToLabel, Counter>,
     /// Messages to a peer dropped because its outbox was full
@@ -174,6 +182,8 @@ metrics! {
     closed_connections: Family<CauseLabel, Counter>,
     /// Connections refused before they were established, by cause
     refused_connections: Family<CauseLabel, Counter>,
+    /// Floods of TLS records or connections, by sender; one that goes on counts every few seconds
+    floods: Family<FromLabel, Counter>,
     /// Always 1; the label has the version of the binary
     build_info: Family<VersionLabel, Gauge>,
     /// Space that the replica can still use on the file system of its data directory
@@ -253,6 +263,8 @@ pub(super) struct Traffic {
     pub(super) sent_bytes: [(&'static str, u64); 2],
     /// Refused connections since the start, by cause.
     pub(super) refused: Vec<(&'static str, u64)>,
+    /// Floods since the start, by member, and under `None` those of strangers.
+    pub(super) floods: BTreeMap<Option<Principal>, u64>,
 }
 
 /// State of the connection to one peer.
@@ -266,12 +278,20 @@ pub(super) struct PeerTraffic {
 }
 
 impl Metrics {
-    /// Counts a rejected message.
-    pub(super) fn count_rejected(&self, sender: Sender, reject: Reject) {
-        let from = match sender {
+    fn label_of(&self, sender: Sender) -> String {
+        match sender {
             Sender::Peer(id) => self.directory.label(Principal::Replica(id)),
             Sender::Clients => "clients".to_owned(),
-        };
+        }
+    }
+
+    pub(super) fn count_throttled(&self, sender: Sender) {
+        self.throttled.get_or_create(&FromLabel { from: self.label_of(sender) }).inc();
+    }
+
+    /// Counts a rejected message.
+    pub(super) fn count_rejected(&self, sender: Sender, reject: Reject) {
+        let from = self.label_of(sender);
         let (kind, cause) = describe_reject(reject);
         let labels = RejectLabels { from, kind: kind.name(), cause };
         self.rejected_messages.get_or_create(&labels).inc();
@@ -348,6 +368,11 @@ impl Metrics {
         }
         for (to, bytes) in traffic.sent_bytes {
             raise(&self.sent_bytes.get_or_create(&ToLabel { to }), bytes);
+        }
+        for (member, count) in &traffic.floods {
+            // A label for each address would let outsiders make any number of time series.
+            let from = member.map_or("strangers".to_owned(), |member| self.directory.label(member));
+            raise(&self.floods.get_or_create(&FromLabel { from }), *count);
         }
         for (cause, count) in &traffic.refused {
             raise(&self.refused_connections.get_or_create(&CauseLabel { cause }), *count);

@@ -7,11 +7,10 @@ use super::start::thread_error;
 use quorate_core::types::{Principal, Span};
 use quorate_driver::{Platform, Sleep};
 use quorate_message::Reject;
+use quorate_net::strangers::thread_cpu_time;
 use quorate_replica::Now;
-use rustix::time::{ClockId, clock_gettime};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, mpsc};
-use std::time::Duration;
 use tokio::sync::oneshot;
 
 pub(super) struct System {
@@ -51,7 +50,7 @@ impl Platform for System {
     }
 
     fn cpu_time(&self) -> Span {
-        cpu_time()
+        thread_cpu_time()
     }
 
     fn sleep(&self, span: Span) -> Sleep {
@@ -75,13 +74,13 @@ impl Platform for System {
         self.metrics.count_rejected(from.into(), reject);
     }
 
+    fn count_throttled(&self, from: Principal) {
+        self.metrics.count_throttled(from.into());
+    }
+
     fn count_dropped_relay(&self) {
         self.metrics.dropped_relayed_requests.inc();
     }
-}
-
-fn cpu_time() -> Span {
-    Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default().into()
 }
 
 /// Runs a worker on a thread of its own. The returned future ends if the worker panics, and stops
@@ -107,6 +106,7 @@ pub(super) fn start_worker(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::time::Duration;
 
     /// The node fails when this future ends.
     #[tokio::test]
@@ -122,9 +122,9 @@ mod tests {
     /// A sender pays nothing while the machine is paused or runs other processes.
     #[test]
     fn pause_takes_no_cpu_time() {
-        let before = cpu_time();
+        let before = thread_cpu_time();
         let pause = Span::milliseconds(200);
         std::thread::sleep(pause.into());
-        assert!(cpu_time().minus(before) < pause);
+        assert!(thread_cpu_time().minus(before) < pause);
     }
 }

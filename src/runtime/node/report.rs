@@ -78,6 +78,7 @@ pub(super) fn status_of(replica: &Replica, cluster: String, primary: u16, now: N
         last_view_change: None,
         evidence: Vec::new(),
         peers: Vec::new(),
+        floods: Vec::new(),
         memory: MemoryStatus {
             slots: held.slots,
             prepared_certificates: held.prepared,

@@ -235,7 +235,7 @@ async fn assemble(
         data: config.data,
         server: Arc::clone(&server),
         peers: Arc::clone(&host.peers),
-        refused: Box::new(move || endpoint.refusals()),
+        endpoint,
     };
     let mut allowed_hosts = config.admin_allowed_hosts;
     allowed_hosts.push(config.address.rsplit_once(':').map_or("", |(host, _)| host).to_owned());

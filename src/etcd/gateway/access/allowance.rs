@@ -4,7 +4,7 @@
 //! reading the answers. Limiting each such trick would be endless, so we limit what we read at all.
 
 use futures_util::task::AtomicWaker;
-use quorate_net::http_listener::Trust;
+use quorate_net::strangers::Stranger;
 use std::task::{Context, Poll};
 use tokio::sync::watch;
 
@@ -34,25 +34,29 @@ impl Spent {
 }
 
 pub(crate) struct Allowance {
-    trust: Trust,
+    stranger: Stranger,
     spent: watch::Sender<Spent>,
     /// Waits while the allowance is used up.
     reader: AtomicWaker,
 }
 
 impl Allowance {
-    pub(crate) fn new(trust: Trust) -> Allowance {
-        Allowance { trust, spent: watch::Sender::default(), reader: AtomicWaker::new() }
+    pub(crate) fn new(stranger: Stranger) -> Allowance {
+        Allowance { stranger, spent: watch::Sender::default(), reader: AtomicWaker::new() }
+    }
+
+    pub(crate) fn stranger(&self) -> &Stranger {
+        &self.stranger
     }
 
     /// Lets the caller stay for as long as it likes, and ask as much.
     pub(super) fn lift(&self) {
-        self.trust.grant();
+        self.stranger.trust();
         self.reader.wake();
     }
 
     pub(crate) fn is_lifted(&self) -> bool {
-        self.trust.is_granted()
+        self.stranger.is_trusted()
     }
 
     /// How many bytes may be read now; none for any number.

@@ -7,7 +7,8 @@ use crate::denial::Denial;
 use http::{HeaderMap, header};
 use quorate_core::crypto::ClusterId;
 use quorate_core::sync::Mutex;
-use quorate_net::http_listener::Trust;
+use quorate_net::meter::MeteredTls;
+use quorate_net::strangers::Stranger;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -16,7 +17,6 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 use subtle::ConstantTimeEq;
 use tokio::net::TcpStream;
-use tokio_rustls::server::TlsStream;
 
 /// The metadata with which clients of gRPC send their token. Others use `Authorization`.
 const TOKEN: &str = "token";
@@ -45,13 +45,13 @@ impl Caller {
         address: SocketAddr,
         security: Security,
         cluster: ClusterId,
-        trust: Trust,
+        stranger: Stranger,
     ) -> Caller {
         Caller {
             address,
             security,
             cluster,
-            allowance: Arc::new(Allowance::new(trust)),
+            allowance: Arc::new(Allowance::new(stranger)),
             certified: OnceLock::new(),
             tokens: Mutex::new(Tokens::default()),
         }
@@ -70,13 +70,11 @@ impl Caller {
     }
 
     /// Performs the handshake, if the caller [needs TLS](Caller::needs_tls).
-    pub(crate) async fn accept_tls(
-        &self,
-        stream: TcpStream,
-    ) -> std::io::Result<TlsStream<TcpStream>> {
+    pub(crate) async fn accept_tls(&self, stream: TcpStream) -> std::io::Result<MeteredTls> {
         let tls = self.security.tls.as_ref().expect("the caller needs TLS").current();
-        let stream = tls.acceptor.accept(stream).await?;
-        if let Some(chain) = stream.get_ref().1.peer_certificates() {
+        let accepted = MeteredTls::accept(Arc::clone(&tls.config), stream).await;
+        let stream = accepted.map_err(|(error, _)| error)?;
+        if let Some(chain) = stream.session().peer_certificates() {
             self.certified.get_or_init(|| (chain.to_vec(), UnixTime::now()));
         }
         Ok(stream)

@@ -11,7 +11,6 @@ use rustls::{RootCertStore, ServerConfig};
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use tokio_rustls::TlsAcceptor;
 
 /// A revocation list of this size has about a million entries.
 const MAX_FILE_BYTES: u64 = 64 << 20;
@@ -39,7 +38,7 @@ impl TlsFiles {
 /// One version of the files. Each has its own cache of sessions, so a client cannot resume a
 /// session to get around a new revocation list.
 pub(super) struct Tls {
-    pub(super) acceptor: TlsAcceptor,
+    pub(super) config: Arc<ServerConfig>,
     clients: Option<Arc<dyn ClientCertVerifier>>,
 }
 
@@ -64,7 +63,7 @@ impl Tls {
             .with_single_cert(chain, key)
             .map_err(|error| unusable_pair(files, &error))?;
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-        Ok(Tls { acceptor: TlsAcceptor::from(Arc::new(config)), clients })
+        Ok(Tls { config: Arc::new(config), clients })
     }
 
     pub(super) fn requires_certificates(&self) -> bool {

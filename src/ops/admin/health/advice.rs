@@ -130,6 +130,9 @@ fn describe_repair(id: ReplicaId, problem: ReplicaProblem, health: &Health) -> S
             let error = row.verified.as_ref().err().map(ToString::to_string).unwrap_or_default();
             format!("replica {name} reports an invalid checkpoint certificate ({error}): {inspect}")
         }
+        ReplicaProblem::Flooding => {
+            format!("replica {name} floods the others, which have suspended it: {inspect}")
+        }
         ReplicaProblem::WrongId => {
             format!("replica {name} claims to be another replica: {inspect}")
         }

@@ -4,7 +4,9 @@ use super::{ReplicaProblem, Replicas, Row, rounded_span};
 use quorate_client::internal::ClockOffset;
 use quorate_core::types::{Committee, ReplicaId};
 use quorate_message::Parameters;
-use quorate_net::status::{NotReady, ReportedParticipation, highest_credible, is_data_full};
+use quorate_net::status::{
+    FloodSender, NotReady, ReportedParticipation, highest_credible, is_data_full,
+};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A clock is reported if it is off by the time tolerance divided by this.
@@ -21,6 +23,8 @@ const NEARLY_FULL_PERCENT: u128 = 90;
 pub enum HealthCause {
     /// So many replicas report that they have no voting key that the rest is no quorum.
     KeysLost(Vec<ReplicaId>),
+    /// Replicas report a flood of TLS records or connections. Fewer than `W` may all be lying.
+    Flood { from: FloodSender, reported_by: BTreeSet<ReplicaId> },
     /// The replicas that respond form groups without connections between them.
     Partition(Vec<BTreeSet<ReplicaId>>),
     /// Pairs of running replicas of which at least one does not confirm their link.
@@ -51,6 +55,7 @@ impl HealthCause {
     pub fn name(&self) -> &'static str {
         match self {
             HealthCause::KeysLost(_) => "keys_lost",
+            HealthCause::Flood { .. } => "flood",
             HealthCause::Partition(_) => "partition",
             HealthCause::CutLinks(_) => "cut_links",
             HealthCause::SaturatedLinks { .. } => "saturated_links",
@@ -65,10 +70,20 @@ impl HealthCause {
         }
     }
 
+    /// Whether the cluster counts as degraded. The flood of a client or an outsider costs it no
+    /// tolerance, and must not let them fail the operators' health checks.
+    pub(super) fn degrades(&self) -> bool {
+        !matches!(
+            self,
+            HealthCause::Flood { from: FloodSender::Client(_) | FloodSender::Address(_), .. }
+        )
+    }
+
     pub fn may_explain_stall(&self) -> bool {
         !matches!(
             self,
             HealthCause::NoProgress(_)
+                | HealthCause::Flood { .. }
                 | HealthCause::PastDivergence { .. }
                 | HealthCause::PastEvidence { .. }
         )
@@ -82,6 +97,18 @@ impl HealthCause {
                  follow \"Lost quorum\" in docs/guides/restore.md",
                 replicas.names(lost.iter().copied())
             ),
+            HealthCause::Flood { from, reported_by } => {
+                let sender = match *from {
+                    FloodSender::Replica(id) => format!("replica {}", replicas.name(ReplicaId(id))),
+                    FloodSender::Client(id) => format!("client {id}"),
+                    FloodSender::Address(address) => format!("the address {address}"),
+                };
+                format!(
+                    "{sender} has sent a flood of TLS records or connections, according to replica \
+                     {}: see \"Flood\" in docs/guides/runbooks.md",
+                    replicas.names(reported_by.iter().copied())
+                )
+            }
             HealthCause::Partition(sides) => {
                 let sides = sides
                     .iter()
@@ -176,6 +203,7 @@ pub fn find_causes(
     if !is_available && lost.len() + committee.quorum() > committee.size() {
         causes.push(HealthCause::KeysLost(lost));
     }
+    causes.extend(find_floods(rows));
     let sides = find_sides(rows);
     let links: Vec<_> = sides.iter().flat_map(|side| find_cut_links(rows, side)).collect();
     if sides.len() > 1 {
@@ -221,6 +249,16 @@ pub fn find_causes(
         Some(HealthCause::PastDivergence { replica, seq: status.diverged_at? })
     }));
     causes
+}
+
+fn find_floods(rows: &[Row]) -> impl Iterator<Item = HealthCause> {
+    let mut reports: BTreeMap<FloodSender, BTreeSet<ReplicaId>> = BTreeMap::new();
+    for row in rows {
+        for from in row.flooded_by() {
+            reports.entry(from).or_default().insert(row.id);
+        }
+    }
+    reports.into_iter().map(|(from, reported_by)| HealthCause::Flood { from, reported_by })
 }
 
 /// The cut links within one side. A replica that hangs or does not vote is silent for another

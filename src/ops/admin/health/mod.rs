@@ -114,7 +114,9 @@ impl Health {
                 HealthVerdict::Full
             }
             _ if is_starting && byzantine == 0 => HealthVerdict::Starting,
-            true if participating == committee.size() && causes.is_empty() => {
+            true if participating == committee.size()
+                && !causes.iter().any(HealthCause::degrades) =>
+            {
                 HealthVerdict::Healthy
             }
             true => HealthVerdict::Degraded,

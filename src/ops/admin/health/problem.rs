@@ -26,6 +26,8 @@ pub enum ReplicaProblem {
     Impersonated,
     /// It is ready by its own report, but `W` peers report that they cannot connect to it.
     UnreachableForPeers,
+    /// `W` peers report that it has flooded them, so a correct one has suspended it.
+    Flooding,
     /// `W` peers report that it is at least this many milliseconds behind them.
     Behind(u64),
     /// The first reason that its `/readyz` gives.
@@ -66,6 +68,7 @@ impl fmt::Display for ReplicaProblem {
             ReplicaProblem::Starting => "starting",
             ReplicaProblem::Unreachable => "unreachable",
             ReplicaProblem::Unresponsive => "unresponsive",
+            ReplicaProblem::Flooding => "flooding",
             ReplicaProblem::Behind(_) => "behind",
             ReplicaProblem::Refused => "connection refused",
             ReplicaProblem::ProvenFaulty => "proven faulty",

@@ -8,7 +8,10 @@ use quorate_core::hex::unhex;
 use quorate_core::types::{Committee, ReplicaId};
 use quorate_core::wire::{self, List, Malformed, Wire};
 use quorate_message::{CheckpointCertificate, EpochProof, Reject, Verifier};
-use quorate_net::status::{MAX_REQUEST_WAIT, NodeStatus, NotReady, PeerStatus, highest_credible};
+use quorate_net::status::{
+    FloodSender, MAX_REPORTED_FLOODS, MAX_REQUEST_WAIT, NodeStatus, NotReady, PeerStatus,
+    highest_credible,
+};
 use quorate_session::epoch_proofs::verifier_after;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -65,6 +68,12 @@ impl Row {
         // The report says nothing about the time after it was made.
         let age_ms = self.answer.as_ref().map_or(0, |status| status.age_ms);
         seen.is_some_and(|ms| Duration::from_millis(ms.saturating_sub(age_ms)) < MAX_REQUEST_WAIT)
+    }
+
+    /// Who has flooded this replica, as it reports. A faulty one may list any number.
+    pub fn flooded_by(&self) -> impl Iterator<Item = FloodSender> {
+        let floods = self.answer.iter().flat_map(|status| &status.floods);
+        floods.take(MAX_REPORTED_FLOODS).map(|flood| flood.from)
     }
 
     pub fn sync_ms(&self) -> Option<u64> {
@@ -126,6 +135,13 @@ fn cross_check(
     committee: Committee,
 ) -> Option<ReplicaProblem> {
     let others = || rows.iter().filter(|other| other.id != row.id && other.answer.is_ok());
+    // A flood explains why its sender is unreachable or cut off, so it comes first.
+    let sender = FloodSender::Replica(row.id.0);
+    let flooded = others().filter(|other| other.flooded_by().any(|from| from == sender)).count();
+    if flooded >= committee.weak_quorum() && !row.problem.is_some_and(ReplicaProblem::is_byzantine)
+    {
+        return Some(ReplicaProblem::Flooding);
+    }
     let problem = row.problem.filter(|problem| match problem {
         ReplicaProblem::NotReady(NotReady::NoProgress(_)) => is_probe_executed,
         ReplicaProblem::NotReady(NotReady::CutOff { .. }) => {

@@ -299,3 +299,25 @@ fn lag_ignores_single_replica_that_claims_to_be_far_ahead() {
     let lags: Vec<Option<u64>> = health.rows.iter().map(|row| row.lag).collect();
     assert_eq!(lags, [Some(3), Some(0), Some(0), Some(0)]);
 }
+
+fn flooded_by(sender: Value) -> Value {
+    json!({ "floods": [{ "from": sender, "ago_ms": 0 }] })
+}
+
+#[test]
+fn replica_counts_as_flooding_only_if_a_correct_one_says_so() {
+    let report = || flooded_by(json!({ "replica": 3 }));
+    let accused = health([report(), json!({}), json!({}), json!({})]);
+    assert_eq!(accused.rows[3].problem, None);
+    assert_degraded(&accused, 1, "according to replica 0:");
+
+    let confirmed = health([report(), report(), json!({}), json!({})]);
+    assert_degraded(&confirmed, 0, "replica 3 floods the others");
+}
+
+#[test]
+fn flood_of_an_outsider_is_named_and_leaves_the_cluster_healthy() {
+    let health = health(all(flooded_by(json!({ "address": "192.0.2.1" }))));
+    assert_eq!(health.verdict, HealthVerdict::Healthy);
+    assert!(health.causes[0].describe(&Replicas::default()).contains("the address 192.0.2.1"));
+}

@@ -18,6 +18,7 @@ use quorate_core::wire;
 use quorate_message::{ResponseHead, ToClient};
 use quorate_net::ReceivedFrame;
 use quorate_net::heartbeat::ReplicaStanding;
+use quorate_net::peer_connection::AbuseError;
 use quorate_session::{Ticket, TicketOutcome};
 use std::time::Duration;
 
@@ -45,7 +46,8 @@ impl ClientTask {
         }
         let frame = match frame {
             Ok(frame) => frame,
-            Err(error) => return self.check_limit(now, from, error.claimed),
+            Err(AbuseError::Oversized { claimed }) => return self.check_limit(now, from, claimed),
+            Err(AbuseError::TlsFlood) => return self.count_offence(from, Offence::TlsFlood),
         };
         match self.take_frame(now, from, &frame) {
             Ok(bytes) => self.conduct.guard.charge(from, cost_of(bytes, reads)),
@@ -129,6 +131,12 @@ impl ClientTask {
         }
     }
 
+    fn count_offence(&self, replica: ReplicaId, offence: Offence) {
+        self.conduct
+            .offences
+            .send_modify(|offences| *offences.entry((replica, offence)).or_default() += 1);
+    }
+
     /// Disconnects a member for a while, and names it in the log and the metrics.
     pub(super) fn suspend(&mut self, replica: ReplicaId, offence: Offence) {
         let now = self.clock.now();
@@ -137,9 +145,7 @@ impl ClientTask {
         if let Some(peer) = self.connections.peers.to(replica) {
             peer.suspend(Duration::from(length), offence);
         }
-        self.conduct
-            .offences
-            .send_modify(|offences| *offences.entry((replica, offence)).or_default() += 1);
+        self.count_offence(replica, offence);
         tracing::warn!(
             %replica,
             name = member.name.as_str(),

@@ -10,3 +10,4 @@ mod frames;
 mod keys;
 mod support;
 mod unauthorised;
+mod waste;

@@ -156,26 +156,6 @@ async fn only_few_handshakes_from_replica_address_are_protected() {
     }
 }
 
-/// Fault X1: failed handshakes block only their own address.
-#[cfg(target_os = "linux")]
-#[tokio::test]
-async fn address_with_many_failed_handshakes_is_refused() {
-    let mut cluster = TestCluster::default();
-    let (listening, mut acceptor) = cluster.listen().await;
-    let failing = async {
-        while !listening.refusals().contains_key("too_many_failures") {
-            let mut stream = connect_from(2, &acceptor).await;
-            // The acceptor may close the connection before the write.
-            let _ = stream.write_all(b"GET / HTTP/1.1\r\n\r\n").await;
-            let _ = stream.shutdown().await;
-            let _ = stream.read_to_end(&mut Vec::new()).await;
-        }
-    };
-    tokio::time::timeout(TEST_TIMEOUT, failing).await.expect("the address is refused");
-    assert!(is_open(&mut connect_from(3, &acceptor).await).await);
-    connect(&cluster.endpoint(replica(1)), &mut acceptor).await;
-}
-
 /// Connects from a loopback address and sends nothing.
 #[cfg(target_os = "linux")]
 async fn connect_from(host: u8, acceptor: &Acceptor) -> TcpStream {
