@@ -8,7 +8,7 @@ use quorate_config as config;
 use quorate_config::ports;
 use quorate_config::{InitOptions, Layout, Ports};
 use quorate_core::crypto::SecretKey;
-use quorate_core::types::{Digest, Epoch, ProcessId, ReplicaId, Seq, SessionId, Span};
+use quorate_core::types::{ClientId, Digest, Epoch, ProcessId, ReplicaId, Seq, SessionId, Span};
 use quorate_message::{Parameters, PeerMessage};
 use quorate_net::status::NodeStatus;
 use quorate_net::{ConnectionLimits, Endpoint};
@@ -263,8 +263,12 @@ impl Drop for ReplicaProcesses {
 impl ReplicaProcesses {
     /// A command of client 0.
     pub fn command(&self, arguments: &[&str]) -> Command {
+        self.command_of(ClientId(0), arguments)
+    }
+
+    pub fn command_of(&self, client: ClientId, arguments: &[&str]) -> Command {
         let mut command = quorate();
-        command.args(arguments).arg("--config").arg(&self.layout().clients[0]);
+        command.args(arguments).arg("--config").arg(&self.layout().clients[client.0 as usize]);
         command.arg("--timeout").arg(format!("{}s", TEST_TIMEOUT.as_secs()));
         command
     }

@@ -1,6 +1,10 @@
-//! A faulty replica, a faulty client or a stranger sends the most expensive messages. Writes of
-//! others must keep a third of their speed, and the view must not change.
+//! A faulty replica or client sends the most expensive messages.
+//!
+//! Each test names the [`Defence`] that must act, because a fast machine could also absorb the
+//! attack without any. While it acts, the writes of others must keep a third of their speed, and
+//! the view must not change.
 
+use super::usage::{ONE_ATTACK, cpu_time, median, metric, spare_time};
 use crate::operation::connections::as_replica;
 use crate::support::{
     Cluster, ReplicaProcesses, SESSION, peer_frame, start_processes, status_of, until, within,
@@ -12,23 +16,20 @@ use quorate_config::keys::Keys;
 use quorate_core::crypto::SecretKey;
 use quorate_core::types::{ClientId, Digest, ReplicaId, RequestNumber, Seq, SessionId, View};
 use quorate_core::wire::{self, Blob};
-use quorate_kv::{Action, Content, Field, KvOperation, KvResult, Range, Sort};
+use quorate_kv::{Action, Content, Field, KvOperation, KvRefusal, KvResult, Range, Sort};
 use quorate_message::{
     ClientMessage, Evidence, Fetch, Parameters, PeerMessage, PrePrepare, Prepare,
     PreparedCertificate, Request, Signed, Verified, ViewChange,
 };
 use quorate_net::client_query::ClientQuery;
 use quorate_net::{ConnectionLimits, Endpoint};
-use quorate_state::KeyRange;
 use quorate_state::tree::Path;
+use quorate_state::{Denial, KeyRange};
 use quorate_testkit::internal::admin;
-use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpSocket};
 use tokio::task::JoinSet;
 
 /// The faulty replica does not run. The test connects in its name.
@@ -41,23 +42,18 @@ const VICTIM: u16 = 0;
 /// Writes in one measurement, one after the other.
 const WRITES: u8 = 50;
 
-/// Pairs of measurements, without and with the attack. The median counts, unless the first one is
-/// clear.
+/// Pairs of measurements, without and with the attack. The median counts.
 const ROUNDS: usize = 3;
-
-/// Maximum pairs of measurements that are repeated because the machine was overloaded.
-const MAX_REPEATS: usize = 20;
 
 /// Maximum ratio of the duration of writes with the attack to that without.
 const MAX_SLOWDOWN: f64 = 3.0;
 
-/// Maximum duration of writes without an attack on a machine that is not overloaded.
-const MAX_CALM: Duration = Duration::from_secs(2);
-
-/// Maximum share of a processor that an attacker may take from the victim: its budget (LI-2) and a
-/// margin. On an overloaded machine, even this share slows the writes. So there, a slowdown with a
-/// smaller share is measured again.
+/// Maximum share of a core that an attacker may take from the victim at the usual priority: its
+/// budget (LI-2) and a margin. Beside other tests, a slowdown with a smaller share is theirs.
 const MAX_SHARE: f64 = 0.3;
+
+/// If this variable is set, the test has the machine to itself, so every slowdown counts.
+const IDLE_MACHINE: &str = "QUORATE_IDLE_MACHINE";
 
 /// Frames that must be sent before the measurement begins.
 const FIRST_FRAMES: u32 = 6;
@@ -65,15 +61,45 @@ const FIRST_FRAMES: u32 = 6;
 /// Duration of a flood whose effect is checked afterwards.
 const FLOOD_TIME: Duration = Duration::from_secs(4);
 
-/// Held by the test that runs. Several attacks at once would starve each other's replicas on a
-/// small machine.
-static ONE_ATTACK: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+/// For how long a replica reads no message of a sender after a bad signature (LI-4).
+const PENALTY: Duration = Duration::from_secs(2);
+
+/// What the victim must do about an attack.
+#[derive(Clone, Copy, Debug)]
+enum Defence {
+    /// The next message of this sender waits, because it is beyond its budget (LI-2).
+    Throttling(&'static str),
+    /// The sender's work runs on the thread of low priority (LI-2).
+    SpareThread,
+    /// Forwarded requests are dropped before they are decoded (LI-2).
+    DroppedRelays,
+    /// A bad signature closes the connection, and no other one is checked for a while (LI-4).
+    Penalty,
+    /// Operations are refused for their client's debt (WK-2). The attacker counts these.
+    Debt,
+}
+
+impl Defence {
+    /// A number that grows whenever the defence acts.
+    async fn count(self, processes: &ReplicaProcesses, by_attacker: &AtomicU32) -> u64 {
+        let series = match self {
+            Defence::Throttling(sender) => &format!("quorate_throttled_total{{from=\"{sender}\"}}"),
+            Defence::SpareThread => return spare_time(processes, VICTIM).as_millis() as u64,
+            Defence::DroppedRelays => DROPPED_RELAYS,
+            Defence::Penalty => "quorate_closed_connections_total{cause=\"bad_signature\"}",
+            Defence::Debt => return by_attacker.load(Ordering::Relaxed).into(),
+        };
+        metric(processes, VICTIM, series).await
+    }
+}
+
+const DROPPED_RELAYS: &str = "quorate_dropped_relayed_requests_total";
 
 /// T6, X6
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: CI runs it in a release build"]
 async fn writes_stay_fast_under_forged_certificates() {
-    attack_by_replica(40, |cluster| {
+    attack_by_replica(Defence::Penalty, 40, |cluster| {
         vec![peer_frame(&PeerMessage::ViewChange(view_change(cluster, 230, [FAULTY; 3])))]
     })
     .await;
@@ -83,7 +109,7 @@ async fn writes_stay_fast_under_forged_certificates() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: CI runs it in a release build"]
 async fn writes_stay_fast_under_repeated_view_changes() {
-    attack_by_replica(100, |cluster| {
+    attack_by_replica(Defence::SpareThread, 100, |cluster| {
         vec![peer_frame(&PeerMessage::ViewChange(view_change(cluster, 512, [0, 1, 2])))]
     })
     .await;
@@ -93,7 +119,7 @@ async fn writes_stay_fast_under_repeated_view_changes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: CI runs it in a release build"]
 async fn writes_stay_fast_under_requests_of_many_empty_operations() {
-    attack_by_replica(60, |cluster| {
+    attack_by_replica(Defence::DroppedRelays, 60, |cluster| {
         let request = Request {
             client: ClientId(1),
             key: signer(cluster, FAULTY).public(),
@@ -134,21 +160,7 @@ async fn writes_stay_fast_under_fetches() {
     });
     let frames = fetches.map(|fetch| peer_frame(&PeerMessage::Fetch(fetch))).collect();
     let attack = Attack::of_replica(&cluster, 5_000, frames);
-    attack.run(&client, &mut processes).await;
-}
-
-/// K6, X6: the client asks for receipts of large results, and repeats a request.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow: CI runs it in a release build"]
-async fn writes_stay_fast_under_requests_for_stored_results() {
-    let _alone = ONE_ATTACK.lock().await;
-    let cluster = Cluster::create_files(Parameters::default());
-    let mut processes = start_processes(&cluster, &[0, 1, 2, 3]);
-    let large = LargeValue::of(&cluster);
-    let mut frames = vec![bytes(&ClientMessage::Receipt(SESSION, RequestNumber(2))); 7];
-    frames.push(bytes(&ClientMessage::Request(large.gets.clone())));
-    let attack = Attack { first: large.first(), ..Attack::of_client(&cluster, 500, frames) };
-    attack.run(&cluster.client(0).await, &mut processes).await;
+    attack.run(Defence::Throttling("replica 3"), &client, &mut processes).await;
 }
 
 /// K2, X6
@@ -161,27 +173,14 @@ async fn writes_stay_fast_under_forged_requests() {
     let large = LargeValue::of(&cluster);
     let forged = Signed { signature: large.put.signature, ..large.gets };
     let attack = Attack::of_client(&cluster, 5_000, vec![bytes(&ClientMessage::Request(forged))]);
-    attack.run(&cluster.client(0).await, &mut processes).await;
+    attack.run(Defence::Penalty, &cluster.client(0).await, &mut processes).await;
 }
 
-/// CM-2, X6: the signature is valid, but no client has the key.
+/// K6, X6: the client reads a large value, sorts all keys, and asks for a proof of a long list. It
+/// also asks for the receipt of a large result, and repeats the request that has stored it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: CI runs it in a release build"]
-async fn writes_stay_fast_under_requests_of_unlisted_key() {
-    let _alone = ONE_ATTACK.lock().await;
-    let cluster = Cluster::create_files(Parameters::default());
-    let mut processes = start_processes(&cluster, &[0, 1, 2, 3]);
-    let unlisted = SecretKey::from_seed(&[77; 32]);
-    let body = Request { key: unlisted.public(), ..LargeValue::of(&cluster).gets.body };
-    let request = Signed::sign(body, &cluster.config(0).directory.cluster(), &unlisted);
-    let attack = Attack::of_client(&cluster, 5_000, vec![bytes(&ClientMessage::Request(request))]);
-    attack.run(&cluster.client(0).await, &mut processes).await;
-}
-
-/// K6, X6: the client reads a large value, and sorts all keys, and asks for a proof of a long list.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow: CI runs it in a release build"]
-async fn writes_stay_fast_under_proofs_and_large_reads() {
+async fn writes_stay_fast_under_requests_for_large_answers() {
     let _alone = ONE_ATTACK.lock().await;
     let cluster = Cluster::create_files_for_clients(3);
     let mut processes = start_processes(&cluster, &[0, 1, 2, 3]);
@@ -195,9 +194,11 @@ async fn writes_stay_fast_under_proofs_and_large_reads() {
         )),
         bytes(&ClientMessage::Read(number, sort_all_keys())),
         bytes(&ClientMessage::Read(number, large.get.to_bytes().into())),
+        bytes(&ClientMessage::Receipt(SESSION, RequestNumber(2))),
+        bytes(&ClientMessage::Request(large.gets.clone())),
     ];
-    let attack = Attack { first: large.first(), ..Attack::of_client(&cluster, 200, frames) };
-    attack.run(&cluster.client(0).await, &mut processes).await;
+    let attack = Attack { first: large.first(), ..Attack::of_client(&cluster, 1_000, frames) };
+    attack.run(Defence::SpareThread, &cluster.client(0).await, &mut processes).await;
 }
 
 /// WK-2, X6: each operation sorts all keys, in the event loop of every replica.
@@ -219,28 +220,41 @@ async fn writes_stay_fast_under_ordered_scans() {
     let first = within("a scan", attacker.submit_one(sort_all_keys())).await.expect("ordered");
     let first = KvResult::from_bytes(&first.result).expect("a result of the store");
     assert!(matches!(first, KvResult::Done { .. }), "a refused scan is no attack: {first:?}");
-    require_speed(&cluster.client(0).await, &mut processes, |sent| {
+    require_defence(Defence::Debt, &cluster.client(0).await, &mut processes, |refusals| {
         let attacker = attacker.clone();
         async move {
             loop {
-                // Most operations are refused, because the client exceeds its rate.
-                drop(attacker.submit(vec![sort_all_keys(); 256]).await);
-                sent.fetch_add(1, Ordering::Relaxed);
+                let answers = attacker.submit(vec![sort_all_keys(); 256]).await;
+                if answers.iter().flatten().any(|done| is_refused_for_debt(&done.result)) {
+                    refusals.fetch_add(1, Ordering::Relaxed);
+                }
             }
         }
     })
     .await;
 }
 
-/// LI-2, X6: each request has 256 operations. It is ordered without effect, and can be sent again.
+fn is_refused_for_debt(result: &[u8]) -> bool {
+    let result = KvResult::from_bytes(result);
+    matches!(result, Ok(KvResult::Refused(KvRefusal::Denied(Denial::RateLimited { .. }))))
+}
+
+/// LI-2, CM-2, X6: small requests with valid signatures, which can be sent again and again. Every
+/// other one has 256 operations, and is ordered without effect. No client has the key of the rest.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: CI runs it in a release build"]
-async fn writes_stay_fast_under_refused_bundles() {
+async fn writes_stay_fast_under_refused_requests() {
     let _alone = ONE_ATTACK.lock().await;
     let cluster = Cluster::create_files(Parameters::default());
     let mut processes = start_processes(&cluster, &[0, 1, 2, 3]);
-    let attack = Attack::of_client(&cluster, 5_000, requests(&cluster, 1..=257, 256));
-    attack.run(&cluster.client(0).await, &mut processes).await;
+    let unlisted = SecretKey::from_seed(&[77; 32]);
+    let body = Request { key: unlisted.public(), ..LargeValue::of(&cluster).gets.body };
+    let request = Signed::sign(body, &cluster.config(0).directory.cluster(), &unlisted);
+    let of_unlisted = bytes(&ClientMessage::Request(request));
+    let bundles = requests(&cluster, 1..=257, 256).into_iter();
+    let frames = bundles.flat_map(|bundle| [bundle, of_unlisted.clone()]).collect();
+    let attack = Attack::of_client(&cluster, 10_000, frames);
+    attack.run(Defence::Throttling("clients"), &cluster.client(0).await, &mut processes).await;
 }
 
 /// NC-2, X6: the primary learns these requests only from the backups, which suspect it if it drops
@@ -283,7 +297,10 @@ async fn flood_backups_until(is_acceptable: fn(u64, u64) -> bool) {
         until("the attack begins", async || sent.load(Ordering::Relaxed) >= FIRST_FRAMES).await;
         tokio::time::sleep(FLOOD_TIME).await;
         senders.shutdown().await;
-        let dropped: u64 = (0..4).map(|id| dropped_relays(&processes, id)).sum();
+        let mut dropped = 0;
+        for id in 0..4 {
+            dropped += metric(&processes, id, DROPPED_RELAYS).await;
+        }
         let view = status_of(&processes, 1).await.view;
         println!("{dropped} requests were dropped; from view {first} to {view}");
         if is_acceptable(dropped, view - first) {
@@ -313,46 +330,8 @@ async fn writes_stay_fast_under_requests_for_status_and_evidence() {
     let frames = [ClientQuery::Status, ClientQuery::Evidence, ClientQuery::Trace]
         .map(ClientQuery::frame)
         .to_vec();
-    let attack = Attack::of_client(&cluster, 2_000, frames);
-    attack.run(&cluster.client(0).await, &mut processes).await;
-}
-
-/// K6, X1: a stranger repeats the first bytes of a client's handshake, and cannot finish it.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow: CI runs it in a release build"]
-async fn writes_stay_fast_under_replayed_handshakes() {
-    let _alone = ONE_ATTACK.lock().await;
-    let cluster = Cluster::create_files(Parameters::default());
-    let mut processes = start_processes(&cluster, &[0, 1, 2, 3]);
-    let client = cluster.client(0).await;
-    let hello = Arc::new(client_hello(&cluster).await);
-    let to = cluster.config(usize::from(VICTIM)).listen_address().expect("an address");
-    require_speed(&client, &mut processes, |sent| {
-        let hello = Arc::clone(&hello);
-        async move {
-            let mut pace = tokio::time::interval(Duration::from_micros(250));
-            // No replica has these addresses. Together, they may begin as many handshakes as all.
-            for host in (1..=8).cycle() {
-                pace.tick().await;
-                let socket = TcpSocket::new_v4().expect("a socket");
-                socket.bind(SocketAddr::from(([127, 1, 0, host], 0))).expect("a loopback address");
-                let Ok(mut stream) = socket.connect(to).await else { continue };
-                if stream.write_all(&hello).await.is_ok() {
-                    sent.fetch_add(1, Ordering::Relaxed);
-                }
-            }
-        }
-    })
-    .await;
-}
-
-/// The number of forwarded requests that a replica has dropped.
-fn dropped_relays(processes: &ReplicaProcesses, id: u16) -> u64 {
-    let metrics = tokio::task::block_in_place(|| admin::get(processes.admin(id), "/metrics"));
-    let (_, text) = metrics.expect("the replica runs");
-    let name = "quorate_dropped_relayed_requests_total ";
-    let count = text.lines().find_map(|line| line.strip_prefix(name)?.parse().ok());
-    count.expect("a counter")
+    let attack = Attack::of_client(&cluster, 10_000, frames);
+    attack.run(Defence::SpareThread, &cluster.client(0).await, &mut processes).await;
 }
 
 /// Writes 10,000 keys as client 2.
@@ -384,70 +363,67 @@ async fn write(client: &KeyValueClient) -> Duration {
     began.elapsed()
 }
 
-/// Writes [`WRITES`] times, and returns the duration and the victim's CPU time.
+/// Writes [`WRITES`] times, and returns the duration and the victim's CPU time at the usual
+/// priority.
 async fn measure(client: &KeyValueClient, processes: &ReplicaProcesses) -> (Duration, Duration) {
-    let path = format!("/proc/{}/stat", processes.process(VICTIM).expect("the replica runs"));
-    let processor_time = || {
-        let stat = std::fs::read_to_string(&path).expect("Linux");
-        let ticks = stat
-            .rsplit_once(')')
-            .expect("a name")
-            .1
-            .split_whitespace()
-            .skip(11)
-            .take(2)
-            .map(|ticks| ticks.parse::<u64>().expect("a number"));
-        Duration::from_millis(10 * ticks.sum::<u64>())
-    };
-    let before = processor_time();
-    (write(client).await, processor_time() - before)
+    let used = || cpu_time(processes, VICTIM).saturating_sub(spare_time(processes, VICTIM));
+    let before = used();
+    (write(client).await, used().saturating_sub(before))
 }
 
-/// Measures a client's writes without and with the attack, and compares the median of some rounds.
-async fn require_speed<A: Future<Output = ()> + Send + 'static>(
+/// A client's writes without an attack, and then with it.
+struct Round {
+    slowdown: f64,
+    /// How much of a core the attack has taken from the victim.
+    share: f64,
+    has_lost_view: bool,
+}
+
+/// Requires that the defence acts in each round, and that the median round is fast enough.
+async fn require_defence<A: Future<Output = ()> + Send + 'static>(
+    defence: Defence,
     client: &KeyValueClient,
     processes: &mut ReplicaProcesses,
     attack: impl Fn(Arc<AtomicU32>) -> A,
 ) {
     write(client).await;
-    let mut slowdowns = Vec::new();
-    let mut lost_views = 0;
-    let mut repeats = 0;
-    while slowdowns.len() < ROUNDS {
-        let first = status_of(processes, VICTIM).await.view;
+    let began = Instant::now();
+    let by_attacker = Arc::new(AtomicU32::new(0));
+    let count = async || defence.count(processes, &by_attacker).await;
+    let view = async || status_of(processes, VICTIM).await.view;
+    let mut rounds = Vec::new();
+    for _ in 0..ROUNDS {
+        let first_view = view().await;
         let (calm, calm_work) = measure(client, processes).await;
-        let second = status_of(processes, VICTIM).await.view;
-        let sent = Arc::new(AtomicU32::new(0));
-        let sender = tokio::spawn(attack(Arc::clone(&sent)));
-        until("the attack begins", async || sent.load(Ordering::Relaxed) >= FIRST_FRAMES).await;
+        let second_view = view().await;
+
+        let before = count().await;
+        let attacker = tokio::spawn(attack(Arc::clone(&by_attacker)));
+        until(&format!("{defence:?} acts"), async || count().await > before).await;
         let (attacked, work) = measure(client, processes).await;
-        sender.abort();
-        let share = work.saturating_sub(calm_work).div_duration_f64(attacked);
-        let sent = sent.load(Ordering::Relaxed);
-        println!("{calm:?}, attacked {attacked:?}, {share:.2} of a processor, {sent} sent");
-        let slowdown = attacked.div_duration_f64(calm);
-        if slowdown >= MAX_SLOWDOWN && calm > MAX_CALM && share <= MAX_SHARE {
-            repeats += 1;
-            assert!(
-                repeats <= MAX_REPEATS,
-                "the attack slows writes, or the machine is too busy to tell"
-            );
-            continue;
-        }
-        slowdowns.push(slowdown);
-        // On a busy machine, views change without an attack, too.
-        let has_lost_view = status_of(processes, VICTIM).await.view - second > second - first;
-        lost_views += usize::from(has_lost_view);
-        if slowdowns[0] < MAX_SLOWDOWN / 2.0 && lost_views == 0 {
-            break;
-        }
+        attacker.abort();
+        rounds.push(Round {
+            slowdown: attacked.div_duration_f64(calm),
+            share: work.saturating_sub(calm_work).div_duration_f64(attacked),
+            // On a busy machine, views change without an attack, too.
+            has_lost_view: view().await - second_view > second_view - first_view,
+        });
     }
-    slowdowns.sort_by(f64::total_cmp);
-    assert!(
-        slowdowns[slowdowns.len() / 2] < MAX_SLOWDOWN,
-        "writes take longer: {slowdowns:.1?} times"
-    );
-    assert!(lost_views <= slowdowns.len() / 2, "the attack changed views in {lost_views} rounds");
+    for Round { slowdown, share, .. } in &rounds {
+        println!("writes take {slowdown:.2} times as long, and the attack {share:.2} cores");
+    }
+
+    if let Defence::Penalty = defence {
+        let penalties = count().await;
+        // A penalty also closes the connection that an earlier round has left waiting.
+        let allowed = (1 + ROUNDS) as f64 + began.elapsed().div_duration_f64(PENALTY);
+        assert!(penalties as f64 <= allowed, "{penalties} penalties in {:?}", began.elapsed());
+    }
+    let is_idle = std::env::var_os(IDLE_MACHINE).is_some();
+    let is_too_slow =
+        |round: &Round| round.slowdown >= MAX_SLOWDOWN && (is_idle || round.share > MAX_SHARE);
+    assert!(!median(rounds.iter().map(is_too_slow)), "the attack slows the writes down");
+    assert!(!median(rounds.iter().map(|round| round.has_lost_view)), "the attack changes views");
     processes.require_alive(VICTIM).expect("the replica runs");
 }
 
@@ -502,10 +478,17 @@ impl Attack {
     }
 
     /// Runs this attack while the client writes.
-    async fn run(self, client: &KeyValueClient, processes: &mut ReplicaProcesses) {
+    async fn run(
+        self,
+        defence: Defence,
+        client: &KeyValueClient,
+        processes: &mut ReplicaProcesses,
+    ) {
         let attack = Arc::new(self);
-        require_speed(client, processes, |sent| Arc::clone(&attack).send(ReplicaId(VICTIM), sent))
-            .await;
+        require_defence(defence, client, processes, |sent| {
+            Arc::clone(&attack).send(ReplicaId(VICTIM), sent)
+        })
+        .await;
     }
 }
 
@@ -539,13 +522,17 @@ fn sign_request(
 }
 
 /// The faulty replica sends these frames to a cluster of the other three.
-async fn attack_by_replica(rate: u32, frames: impl FnOnce(&Cluster) -> Vec<Bytes>) {
+async fn attack_by_replica(
+    defence: Defence,
+    rate: u32,
+    frames: impl FnOnce(&Cluster) -> Vec<Bytes>,
+) {
     let _alone = ONE_ATTACK.lock().await;
     let cluster = Cluster::create_files(Parameters::default());
     let mut processes = start_processes(&cluster, &[0, 1, 2]);
     let client = cluster.client(0).await;
     let attack = Attack::of_replica(&cluster, rate, frames(&cluster));
-    attack.run(&client, &mut processes).await;
+    attack.run(defence, &client, &mut processes).await;
 }
 
 fn bytes(message: &impl bincode::Encode) -> Bytes {
@@ -608,31 +595,5 @@ impl LargeValue {
     fn first(&self) -> Vec<Bytes> {
         let requests = [self.put.clone(), self.gets.clone()];
         requests.map(|request| bytes(&ClientMessage::Request(request))).into()
-    }
-}
-
-/// The first bytes of a TLS handshake of client 1.
-async fn client_hello(cluster: &Cluster) -> Vec<u8> {
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-    let address = listener.local_addr().expect("an address").to_string();
-    let mut config = cluster.config(0).cluster;
-    config.replicas[0].address = address;
-    let directory = config.directory().expect("only an address differs");
-    let endpoint = Endpoint::new(
-        directory,
-        cluster.client_config(1).keys().expect("valid keys").identity,
-        ConnectionLimits::default(),
-    )
-    .expect("a listed identity");
-    let seen = async {
-        let (mut stream, _) = listener.accept().await.expect("a connection");
-        let mut hello = vec![0; 4096];
-        let length = stream.read(&mut hello).await.expect("the client speaks first");
-        hello.truncate(length);
-        hello
-    };
-    tokio::select! {
-        hello = seen => hello,
-        _ = endpoint.dial(ReplicaId(0)) => panic!("the handshake cannot end"),
     }
 }

@@ -4,6 +4,7 @@
 //! Replicas 0 to 2 and the victim are processes of the real binary. The attacker has only the keys
 //! of replica 3.
 
+use super::usage::{median, sum_of};
 use crate::support::{
     Cluster, ReplicaProcesses, TEST_TIMEOUT, connect, peak_memory, send_http, start_processes,
     until, within,
@@ -45,16 +46,18 @@ const MIB: usize = 1 << 20;
 /// No attack may make the gateway's peak memory grow by more than this.
 const MAX_MEMORY_GROWTH: u64 = 96 << 20;
 
-/// Nor may it make writes take more than this many times as long.
+/// Nor may its writes take more than this many times as long as those of a gateway that is spared.
 const MAX_SLOWDOWN: f64 = 2.0;
 
 /// Nor may an event reach a watch later than this after its write has returned.
 const MAX_WATCH_LAG: Duration = Duration::from_secs(2);
 
-/// A busy machine can spoil any round, but a successful attack spoils all of them.
-const MAX_ROUNDS: usize = 12;
+/// A measurement lasts until the attacker has been suspended this often. So it covers the attacks, and
+/// not only the pauses between them.
+const SUSPENSIONS: u64 = 3;
 
-const WRITES_PER_ROUND: usize = 50;
+/// The only client that replica 3 attacks. To all others, it is silent.
+const VICTIM: ClientId = ClientId(0);
 
 /// The size of the watched values. Only carriers send such events in full.
 const VALUE_BYTES: usize = 1_000;
@@ -192,7 +195,7 @@ async fn false_length_does_not_stop_the_watches_of_a_gateway() {
     let liar = Arc::new(FalseLength::default());
     let battle = Battle::start(|_| Arc::clone(&liar)).await;
     battle.is_attacking.store(true, Ordering::Relaxed);
-    let gateway = GatewayProcess::start(&battle).await;
+    let gateway = GatewayProcess::start(&battle, VICTIM).await;
     let mut watch = gateway.watch();
     until("the liar has a stream", async || liar.stream.lock().expect("no panic").is_some()).await;
 
@@ -214,8 +217,8 @@ async fn false_length_does_not_stop_the_watches_of_a_gateway() {
     until("the lie is sent", async || liar.next_event.lock().expect("no panic").is_none()).await;
     assert_eq!(gateway.put("watched/first", &value), revision);
 
-    let is_prompt = |round| gateway.watch_lag(&mut watch, round) <= MAX_WATCH_LAG;
-    assert!((0..MAX_ROUNDS).any(is_prompt), "the watch has stalled");
+    let lag = median((0..5).map(|round| gateway.watch_lag(&mut watch, round)));
+    assert!(lag <= MAX_WATCH_LAG, "the watch lags by {lag:?}");
 }
 
 /// Sends large events of the far future. The client cannot refute them, so it could keep them for
@@ -277,7 +280,7 @@ async fn ledger_follower_disconnects_and_names_a_replica_whose_response_inflates
     let battle = Battle::start(|_| InflatingLedger).await;
     let address = free_address();
     let arguments = ["ledger", "follow", "ledger", "--metrics", &address.to_string()];
-    let follower = Victim::start(&battle, &arguments, address).await;
+    let follower = Victim::start(&battle, VICTIM, &arguments, address).await;
     battle.is_attacking.store(true, Ordering::Relaxed);
     follower.wait_until_named("quorate_ledger", "malformed").await;
 }
@@ -378,25 +381,38 @@ async fn client_with_an_old_cluster_file_blames_nobody_for_a_value_above_its_lim
 /// this cause.
 async fn attack_gateway<A: Attack>(attack: impl FnOnce(&Cluster) -> A, cause: &str) {
     let battle = Battle::start(attack).await;
-    let gateway = GatewayProcess::start(&battle).await;
+    let gateway = GatewayProcess::start(&battle, VICTIM).await;
+    let spared = GatewayProcess::start(&battle, ClientId(1)).await;
     let mut watch = gateway.watch();
-    gateway.time_writes();
+    gateway.time_write();
+    spared.time_write();
 
-    let mut is_within_bounds = false;
-    for round in 0..MAX_ROUNDS {
-        battle.is_attacking.store(false, Ordering::Relaxed);
-        let calm = gateway.time_writes();
-        battle.is_attacking.store(true, Ordering::Relaxed);
-        let slowdown = gateway.time_writes().div_duration_f64(calm);
-        let lag = gateway.watch_lag(&mut watch, round);
-        println!("writes take {slowdown:.2} times as long, and the watch lags by {lag:.0?}");
-        gateway.0.require_bounded_memory();
-        is_within_bounds = slowdown <= MAX_SLOWDOWN && lag <= MAX_WATCH_LAG;
-        if is_within_bounds {
-            break;
+    // The gateways write in turn, so a busy machine slows both down alike.
+    let mut attacked = Vec::new();
+    let mut control = Vec::new();
+    let mut lags = Vec::new();
+    let connections = || battle.connections.load(Ordering::Relaxed);
+    let connections_before = connections();
+    battle.is_attacking.store(true, Ordering::Relaxed);
+    until("the attacker is suspended again and again", async || {
+        for _ in 0..10 {
+            attacked.push(gateway.time_write());
+            control.push(spared.time_write());
         }
-    }
-    assert!(is_within_bounds, "the attack slows the gateway down");
+        lags.push(gateway.watch_lag(&mut watch, lags.len()));
+        gateway.0.require_bounded_memory();
+        let offences = sum_of(&gateway.0.metrics(), "quorate_gateway_replica_offences_total");
+        // It has also lost its connection each time, and was dialled again in between.
+        offences >= SUSPENSIONS && connections() - connections_before >= SUSPENSIONS - 1
+    })
+    .await;
+
+    let slowdown = attacked.iter().sum::<Duration>().div_duration_f64(control.iter().sum());
+    let lag = lags.into_iter().max().expect("one round");
+    let pause_of_machine = control.into_iter().max().expect("one round");
+    println!("writes take {slowdown:.2} times as long, and the watch lags by up to {lag:.0?}");
+    assert!(slowdown <= MAX_SLOWDOWN, "the attack slows the gateway down");
+    assert!(lag <= MAX_WATCH_LAG + pause_of_machine, "the attack delays the watch");
     gateway.0.wait_until_named("quorate_gateway", cause).await;
     println!(
         "memory: {} MiB, at first {}",
@@ -409,6 +425,8 @@ async fn attack_gateway<A: Attack>(attack: impl FnOnce(&Cluster) -> A, cause: &s
 struct Battle {
     /// While this is false, the attacker only reads.
     is_attacking: Arc<AtomicBool>,
+    /// How often the victim has connected to the attacker.
+    connections: Arc<AtomicU64>,
     _attacker: JoinSet<()>,
     processes: ReplicaProcesses,
     cluster: Cluster,
@@ -429,18 +447,27 @@ impl Battle {
 
         let is_attacking = Arc::new(AtomicBool::new(false));
         let switch = Arc::clone(&is_attacking);
+        let connections = Arc::new(AtomicU64::new(0));
+        let counter = Arc::clone(&connections);
         let mut attacker = JoinSet::new();
         attacker.spawn(async move {
-            let mut connections = JoinSet::new();
+            let mut tasks = JoinSet::new();
             loop {
                 let connection = acceptor.accept().await;
-                if matches!(connection.principal, Principal::Client(_)) {
-                    connections.spawn(serve(connection, Arc::clone(&attack), Arc::clone(&switch)));
+                match connection.principal {
+                    Principal::Client(VICTIM) => {
+                        counter.fetch_add(1, Ordering::Relaxed);
+                        tasks.spawn(serve(connection, Arc::clone(&attack), Arc::clone(&switch)));
+                    }
+                    Principal::Client(_) => {
+                        tasks.spawn(serve(connection, Arc::new(Flood(Vec::new())), Arc::default()));
+                    }
+                    Principal::Replica(_) => {}
                 }
             }
         });
         let processes = start_processes(&cluster, &[0, 1, 2]);
-        Battle { is_attacking, _attacker: attacker, processes, cluster }
+        Battle { is_attacking, connections, _attacker: attacker, processes, cluster }
     }
 }
 
@@ -474,7 +501,7 @@ fn free_address() -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], port))
 }
 
-/// A process of client 0 that serves metrics.
+/// A process of a client that serves metrics.
 struct Victim {
     process: Child,
     address: SocketAddr,
@@ -484,11 +511,16 @@ struct Victim {
 }
 
 impl Victim {
-    async fn start(battle: &Battle, arguments: &[&str], address: SocketAddr) -> Victim {
+    async fn start(
+        battle: &Battle,
+        client: ClientId,
+        arguments: &[&str],
+        address: SocketAddr,
+    ) -> Victim {
         let directory = &battle.cluster.layout.directory;
-        let log = directory.join("victim.log");
+        let log = directory.join(format!("client-{client}.log"));
         let file = File::create(&log).expect("a writable disk");
-        let mut command = battle.processes.command(arguments);
+        let mut command = battle.processes.command_of(client, arguments);
         command.current_dir(directory);
         command.stdout(file.try_clone().expect("an open file")).stderr(file);
         let process = command.spawn().expect("the binary starts");
@@ -555,11 +587,11 @@ impl Drop for Victim {
 struct GatewayProcess(Victim);
 
 impl GatewayProcess {
-    async fn start(battle: &Battle) -> GatewayProcess {
+    async fn start(battle: &Battle, client: ClientId) -> GatewayProcess {
         let address = free_address();
         let arguments = ["gateway", "--listen", &address.to_string()];
         GatewayProcess(
-            within("the gateway starts", Victim::start(battle, &arguments, address)).await,
+            within("the gateway starts", Victim::start(battle, client, &arguments, address)).await,
         )
     }
 
@@ -582,11 +614,9 @@ impl GatewayProcess {
             .expect("a number")
     }
 
-    fn time_writes(&self) -> Duration {
+    fn time_write(&self) -> Duration {
         let began = Instant::now();
-        for _ in 0..WRITES_PER_ROUND {
-            self.put("busy", &[b'x'; VALUE_BYTES]);
-        }
+        self.put("busy", &[b'x'; VALUE_BYTES]);
         began.elapsed()
     }
 
@@ -603,14 +633,14 @@ impl GatewayProcess {
         stream
     }
 
-    /// Writes a watched key, and returns how much later its event arrives. Gives up soon after
-    /// [`MAX_WATCH_LAG`].
+    /// Writes a watched key, and returns how much later its event arrives.
     fn watch_lag(&self, watch: &mut TcpStream, round: usize) -> Duration {
         let key = format!("watched/{round}");
         self.put(&key, &[b'x'; VALUE_BYTES]);
         let began = Instant::now();
-        let has_arrived = read_until(watch, &BASE64_STANDARD.encode(key), 2 * MAX_WATCH_LAG);
-        if has_arrived { began.elapsed() } else { Duration::MAX }
+        let has_arrived = read_until(watch, &BASE64_STANDARD.encode(key), TEST_TIMEOUT);
+        assert!(has_arrived, "the watch has stalled");
+        began.elapsed()
     }
 }
 

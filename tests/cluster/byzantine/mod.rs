@@ -8,4 +8,7 @@ mod floods;
 mod hostile_replica;
 #[cfg(feature = "testing")]
 mod malicious_replica;
+#[cfg(target_os = "linux")]
+mod tls_floods;
 mod twins;
+mod usage;

@@ -26,9 +26,7 @@ func fetchVersion(t *testing.T, url string, config *tls.Config) (*http.Response,
 func TestRenewedCertificateNeedsNoRestart(t *testing.T) {
 	t.Parallel()
 	ca := newAuthority("ca")
-	cluster := servers.StartCluster(t, servers.Options{Gateways: 1, GatewayArguments: func(cluster *servers.Cluster) []string {
-		return append(withUsers(cluster, "app"), withCertificate(cluster, ca.issue(cluster.Host()))...)
-	}})
+	cluster := startWithTLSAndUsers(t, ca)
 	url := "https://" + cluster.Address(gateway)
 	old := ca.client()
 	old.MaxVersion = tls.VersionTLS12

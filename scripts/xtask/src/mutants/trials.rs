@@ -42,12 +42,13 @@ pub struct Surveyed {
 }
 
 /// Ignored tests that are too long to run for each mistake, or need an idle machine.
-const LEFT_OUT: [&str; 5] = [
+const LEFT_OUT: [&str; 6] = [
     "membership::changes::",
     "faults::large_state::",
     "faults::torture::",
     "byzantine::attacks::primary_keeps_its_view_under_a_flood",
     "byzantine::attacks::writes_stay_fast",
+    "byzantine::tls_floods::writer_keeps_half",
 ];
 
 /// A mistake may allocate without end.
