@@ -3,7 +3,7 @@
 //! Clients often show no more than "connection closed" or a timeout, so the gateway's log is the
 //! only place with the cause. Each message ends with the fix.
 
-use super::access::UserName;
+use super::access::{ComplexChainError, UserName};
 use super::{Gateway, errors};
 use quorate_net::meter::FloodError;
 use rustls::{AlertDescription, CertificateError};
@@ -26,6 +26,8 @@ pub(super) enum Denial {
     CertificateVersion,
     #[error("the client's certificate is revoked in --tls-client-crl: issue a new one")]
     CertificateRevoked,
+    #[error("{}", ComplexChainError)]
+    ComplexChain,
     #[error(
         "the client's certificate is invalid ({0}): it needs a current one from the CA in \
          --tls-client-ca that allows clientAuth, and has no CA:TRUE, no unusual critical extension, \
@@ -130,6 +132,9 @@ impl Denial {
     fn of_certificate(problem: &CertificateError) -> Denial {
         match problem {
             CertificateError::Revoked => Denial::CertificateRevoked,
+            CertificateError::Other(other) if other.0.is::<ComplexChainError>() => {
+                Denial::ComplexChain
+            }
             // rustls has no variant for this, and passes on the error of its parser.
             CertificateError::Other(other) if other.to_string() == "UnsupportedCertVersion" => {
                 Denial::CertificateVersion
@@ -146,6 +151,7 @@ impl Denial {
             Denial::NoCertificate => "no_certificate",
             Denial::CertificateVersion => "certificate_version",
             Denial::CertificateRevoked => "certificate_revoked",
+            Denial::ComplexChain => "complex_chain",
             Denial::InvalidCertificate(_) => "invalid_certificate",
             Denial::Distrusted(_) => "distrusted",
             Denial::Handshake(_) => "handshake",

@@ -8,11 +8,11 @@ import (
 	"crypto/x509/pkix"
 	"io"
 	"net"
+	"net/http"
 	"os"
 	"os/exec"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -21,7 +21,9 @@ import (
 	"golang.org/x/net/http2"
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/metadata"
 
 	"quorate/tests/servers"
 )
@@ -115,31 +117,24 @@ func TestStrangerThatKeepsReconnectingGetsASmallShare(t *testing.T) {
 	must(client.Put(patient(t), "a", "1"))
 }
 
-func TestImportDoesNotDialASourceThatFloodsIt(t *testing.T) {
+func TestImportDisconnectsASourceThatFloodsIt(t *testing.T) {
 	ca := newAuthority("ca")
 	cluster := servers.StartCluster(t, servers.Options{Gateways: 1})
 	config := &tls.Config{Certificates: []tls.Certificate{ca.issue("127.0.0.1")}, NextProtos: []string{"h2"}}
 	source := must(tls.Listen("tcp", "127.0.0.1:0", config))
 	defer source.Close()
-	var connections atomic.Int32
 	go func() {
 		for connection, err := source.Accept(); err == nil; connection, err = source.Accept() {
-			connections.Add(1)
 			go floodWithTinyRecords(connection)
 		}
 	}()
 
-	began := time.Now()
 	output, err := exec.CommandContext(patient(t), os.Getenv("QUORATE"), "import",
 		"--config", cluster.Path("config/client-0.toml"),
 		"--from-etcd", source.Addr().String(),
 		"--etcd-cacert", writePEM(cluster.Path("ca.crt"), "CERTIFICATE", ca.own.Leaf.Raw)).CombinedOutput()
 	if err == nil || !strings.Contains(string(output), "flood of TLS records") {
 		t.Errorf("%v: %s", err, output)
-	}
-	const suspension = 10 * time.Second
-	if count := connections.Load(); count > 1+int32(time.Since(began)/suspension) {
-		t.Errorf("%d connections in %v", count, time.Since(began))
 	}
 }
 
@@ -162,6 +157,37 @@ func TestLongCertificateChainIsNoFlood(t *testing.T) {
 		config := root.client(client)
 		config.MaxVersion = version
 		must(fetchVersion(t, "https://"+cluster.Address(gateway), config))
+	}
+}
+
+func TestChainWithCountlessPathsIsRefusedUnchecked(t *testing.T) {
+	t.Parallel()
+	ca := newAuthority("ca")
+	cluster := startWithClientCertificates(t, ca)
+	client := newAuthority("loop").issue("10.0.0.1")
+	for range 10 {
+		client.Certificate = append(client.Certificate, newAuthority("loop").own.Leaf.Raw)
+	}
+	if _, err := fetchVersion(t, "https://"+cluster.Address(gateway), ca.client(client)); err == nil {
+		t.Error("served")
+	}
+	awaitLog(t, cluster, `cause="complex_chain"`)
+}
+
+func TestExpiredTokenDoesNotKeepAConnection(t *testing.T) {
+	t.Parallel()
+	cluster := startWithUsers(t, "--token-lifetime", "2s")
+	token := logIn(t, cluster, "app", password)
+	servers.Await(t, "the token has expired", func() bool {
+		return post(t, cluster, "/v3/lease/leases", token, "").StatusCode == http.StatusUnauthorized
+	})
+	connection := dial(t, cluster.Address(gateway))
+	ctx := metadata.AppendToOutgoingContext(patient(t), "token", token)
+	if _, err := pb.NewLeaseClient(connection).LeaseLeases(ctx, &pb.LeaseLeasesRequest{}); err == nil {
+		t.Error("served")
+	}
+	if !connection.WaitForStateChange(ctx, connectivity.Ready) {
+		t.Error("the gateway trusts the connection")
 	}
 }
 

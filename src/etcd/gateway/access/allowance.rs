@@ -8,28 +8,39 @@ use quorate_net::strangers::Stranger;
 use std::task::{Context, Poll};
 use tokio::sync::watch;
 
+struct Limits {
+    bytes: usize,
+    /// Of HTTP/2. With HTTP/1, a stranger's first response ends the connection.
+    streams: usize,
+    /// Streams are counted after they were read, so one read must not bring many.
+    read_bytes: usize,
+}
+
 /// The longest login fits, also in JSON.
-const MAX_BYTES: usize = 16 << 10;
+const WITHOUT_TOKEN: Limits = Limits { bytes: 16 << 10, streams: 32, read_bytes: 128 };
 
-/// Counts the streams of HTTP/2. With HTTP/1, a stranger's first response ends the connection.
-const MAX_STREAMS: usize = 32;
-
-/// Streams are counted after they were read, so one read must not bring many.
-const MAX_READ_BYTES: usize = 128;
+/// A client may have sent many calls before it hears that it must log in again. The bytes are twice
+/// the window of a connection.
+const WITH_EXPIRED_TOKEN: Limits = Limits { bytes: 8 << 20, streams: 1_024, read_bytes: 4_096 };
 
 #[derive(Default)]
 struct Spent {
     bytes: usize,
     streams: usize,
+    has_expired_token: bool,
 }
 
 impl Spent {
+    fn limits(&self) -> Limits {
+        if self.has_expired_token { WITH_EXPIRED_TOKEN } else { WITHOUT_TOKEN }
+    }
+
     fn is_half(&self) -> bool {
-        self.bytes > MAX_BYTES / 2 || self.streams > MAX_STREAMS / 2
+        self.bytes > self.limits().bytes / 2 || self.streams > self.limits().streams / 2
     }
 
     fn is_all(&self) -> bool {
-        self.bytes >= MAX_BYTES || self.streams > MAX_STREAMS
+        self.bytes >= self.limits().bytes || self.streams > self.limits().streams
     }
 }
 
@@ -55,6 +66,12 @@ impl Allowance {
         self.reader.wake();
     }
 
+    /// Notes an expired token. Its holder stays a stranger, because it may have been stolen.
+    pub(super) fn extend(&self) {
+        self.spent.send_modify(|spent| spent.has_expired_token = true);
+        self.reader.wake();
+    }
+
     pub(crate) fn is_lifted(&self) -> bool {
         self.stranger.is_trusted()
     }
@@ -67,12 +84,12 @@ impl Allowance {
         if self.is_lifted() {
             return Poll::Ready(None);
         }
-        if !self.is_used_up() {
-            return Poll::Ready(Some(MAX_READ_BYTES));
-        }
+        // The waker comes before the checks, because another thread may change their outcome.
         self.reader.register(context.waker());
-        // Another thread may have lifted it before the waker was there.
-        if self.is_lifted() { Poll::Ready(None) } else { Poll::Pending }
+        if self.is_used_up() && !self.is_lifted() {
+            return Poll::Pending;
+        }
+        Poll::Ready(Some(self.spent.borrow().limits().read_bytes))
     }
 
     pub(crate) fn spend(&self, bytes: usize, streams: usize) {

@@ -108,14 +108,13 @@ impl Caller {
         let claims = token::verify(token, self.cluster, &users).ok_or(Denial::InvalidToken)?;
         // If the connection has used an earlier password of this user, it must still be closed.
         tokens.users.entry(claims.name).or_insert(claims.verifier);
-        // An expired token comes from no stranger. Its client may have sent many calls, and must
-        // hear all their refusals to log in again.
-        self.allowance.lift();
         // A token from the future counts as old, or a wrong clock at its issuer would prolong it.
         let age = Duration::from_secs(now().as_secs().abs_diff(claims.issued.as_secs()));
         if passwords.token_lifetime.is_some_and(|lifetime| age > lifetime) {
+            self.allowance.extend();
             return Err(Denial::InvalidToken);
         }
+        self.allowance.lift();
         tokens.latest = Some(token.to_vec());
         Ok(())
     }

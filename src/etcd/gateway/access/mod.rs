@@ -17,7 +17,7 @@
 //!
 //! | file | contains |
 //! | --- | --- |
-//! | `tls`, `revocation` | certificates and revocation lists |
+//! | `tls`, `chain`, `revocation` | certificates and revocation lists |
 //! | `users` | the file of users, and what it stores of a password |
 //! | `token` | the proof of a login |
 //! | `login` | checks passwords, at a pace that makes guessing slow |
@@ -27,6 +27,7 @@
 
 mod allowance;
 mod caller;
+mod chain;
 mod login;
 mod reload;
 mod revocation;
@@ -36,6 +37,7 @@ mod users;
 
 pub(super) use allowance::Allowance;
 pub(super) use caller::Caller;
+pub(super) use chain::ComplexChainError;
 pub use tls::TlsFiles;
 pub use users::{Password, UserName, Users, UsersError};
 

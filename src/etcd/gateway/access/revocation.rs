@@ -5,6 +5,7 @@
 //! that works in etcd would then silently have no effect. The operator has chosen the file, so we
 //! need not check who has signed a list.
 
+use super::chain::require_few_paths;
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -78,6 +79,7 @@ impl ClientCertVerifier for UnlessRevoked {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
+        require_few_paths(intermediates)?;
         let verified = self.verifier.verify_client_cert(own, intermediates, now)?;
         let mut chain = std::iter::once(own).chain(intermediates);
         if self.are_all_revoked || chain.any(|certificate| self.revocations.may_have(certificate)) {

@@ -1,0 +1,39 @@
+//! Bounds the work for a client's chain of certificates, before any of it is done.
+//!
+//! The verifier tries every path through the presented certificates. Ten with the same name make
+//! hundreds of thousands of paths, and keep a thread for many seconds. No signature is checked
+//! meanwhile, so any stranger could send them.
+
+use rustls::pki_types::CertificateDer;
+use rustls::{CertificateError, OtherError};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use webpki::EndEntityCert;
+
+/// The verifier follows six. Clients may add their root, and other paths.
+const MAX_INTERMEDIATES: usize = 10;
+
+/// A name repeats if its CA is cross-signed, or has a new key.
+const MAX_REPEATED_NAMES: usize = 2;
+
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the client has sent more than {MAX_INTERMEDIATES} certificates of CAs, or more than \
+     {MAX_REPEATED_NAMES} that repeat a name: let it send only its own chain"
+)]
+pub(crate) struct ComplexChainError;
+
+pub(super) fn require_few_paths(
+    intermediates: &[CertificateDer<'_>],
+) -> Result<(), CertificateError> {
+    let count = intermediates.len();
+    if count > MAX_INTERMEDIATES || count > count_names(intermediates) + MAX_REPEATED_NAMES {
+        return Err(CertificateError::Other(OtherError(Arc::new(ComplexChainError))));
+    }
+    Ok(())
+}
+
+fn count_names(certificates: &[CertificateDer<'_>]) -> usize {
+    let parsed = certificates.iter().flat_map(EndEntityCert::try_from);
+    BTreeSet::from_iter(parsed.map(|certificate| certificate.subject().to_vec())).len()
+}
