@@ -25,6 +25,9 @@ use tokio::sync::oneshot;
 /// Estimated cost of answering a peer's query in the event loop, which may search a whole window.
 const QUERY_COST: Span = Span::microseconds(100);
 
+/// Estimated cost of reading one TLS record of a longer frame. Its bytes are paid for at the end.
+const PART_COST: Span = Span::microseconds(2);
+
 /// Why the server ends a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ReceiveError {
@@ -66,15 +69,22 @@ impl Server {
         reason
     }
 
-    /// Charges for the system calls that read a frame, and waits for the sender's turn.
-    pub async fn admit(&self, from: Principal, reads: usize) {
-        self.budgets.charge(from.into(), Span(reads as u64));
+    /// Charges for a read that has completed no frame, and waits for the sender's turn. Otherwise
+    /// a sender could keep this thread busy with frames that never end.
+    pub async fn admit_part(&self, from: Principal) {
+        self.budgets.charge(from.into(), PART_COST);
         self.budgets.wait_for_turn(from.into()).await;
     }
 
-    /// Charges a client for a frame that the node handles itself.
-    pub fn charge_for_frame(&self, from: ClientId, bytes: usize) {
-        self.budgets.charge(Source::Client(from), cost_of_message(bytes));
+    /// Charges for the read that has completed a frame, and waits for the sender's turn.
+    pub async fn admit(&self, from: Principal) {
+        self.budgets.charge(from.into(), cost_of_reading(0));
+        self.budgets.wait_for_turn(from.into()).await;
+    }
+
+    /// Charges for a frame that the node handles itself, or that was never completed.
+    pub fn charge_for_frame(&self, from: Principal, bytes: usize) {
+        self.budgets.charge(from.into(), cost_of_message(bytes));
     }
 
     /// Tells the replica that a part of a large frame has arrived (TR-3), unless the peer's queue

@@ -150,14 +150,25 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             if let Some(frame) = self.buffered()? {
                 return Ok(Some(frame));
             }
-            if self.read().await? == 0 {
-                return if self.is_between_frames() {
-                    Ok(None)
-                } else {
-                    Err(FrameError::Truncated)
-                };
+            if !self.read_more().await? {
+                return Ok(None);
             }
         }
+    }
+
+    /// Reads once, for a caller that has found nothing [buffered](FrameReader::buffered). Returns
+    /// false if the peer closed the connection. Cancel-safe.
+    pub async fn read_more(&mut self) -> Result<bool, FrameError> {
+        match self.read().await? {
+            0 if self.is_between_frames() => Ok(false),
+            0 => Err(FrameError::Truncated),
+            _ => Ok(true),
+        }
+    }
+
+    /// The bytes that were read, and not returned in a frame yet.
+    pub fn pending_bytes(&self) -> usize {
+        self.buffer.len() + self.pieces.len()
     }
 
     /// Returns a frame that is already complete, without waiting.
@@ -250,7 +261,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
                     other => other?,
                 };
                 self.reads += 1;
-                let incomplete = self.buffer.len() + self.pieces.len();
+                let incomplete = self.pending_bytes();
                 if self.reads > MAX_SMALL_READS + incomplete / MIN_READ_BYTES {
                     return Err(FrameError::TooManyPieces);
                 }

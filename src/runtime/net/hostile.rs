@@ -166,6 +166,12 @@ impl RawTls {
         self.seal(DATA, &with_length(frame), 0);
     }
 
+    /// Adds a megabyte of a frame that is one byte longer, in the smallest parts that are allowed.
+    pub fn add_incomplete_frame(&mut self) {
+        let frame = with_length(&vec![0; 1 << 20]);
+        frame[..frame.len() - 1].chunks(256).for_each(|part| self.seal(DATA, part, 0));
+    }
+
     pub fn add_key_update(&mut self) {
         self.seal(HANDSHAKE, &KEY_UPDATE, 0);
         self.key = TrafficKey::new(expand(&self.key.secret, "traffic upd", 48));

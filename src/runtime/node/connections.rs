@@ -111,6 +111,7 @@ async fn serve(connection: Connection, context: ConnectionContext) {
         }
     };
     let reason = context.server.supervise(principal, serving).await;
+    context.server.charge_for_frame(principal, incoming.reader.pending_bytes());
     tracing::debug!(%principal, %address, %reason, "closed a connection");
     context.metrics.count_closed_connection(reason.name());
     if let CloseReason::Receive(ReceiveError::Malformed | ReceiveError::BadSignature) = reason
@@ -172,7 +173,7 @@ impl Incoming<'_> {
     ) -> Served {
         loop {
             if frame == heartbeat::REQUEST {
-                self.context.server.charge_for_frame(from.client, frame.len());
+                self.context.server.charge_for_frame(self.principal, frame.len());
                 wants_heartbeats.notify_one();
             } else {
                 self.context.server.receive(Remote::Client(from), frame).await?;
@@ -216,15 +217,25 @@ impl Incoming<'_> {
         tokio::task::consume_budget().await;
         let frame = match self.reader.buffered()? {
             Some(frame) => frame,
-            None => self.reader.next().await?.ok_or(CloseReason::ClosedByPeer)?,
+            None => self.read_frame().await?,
         };
-        server.admit(self.principal, self.reader.reads_of_last()).await;
+        server.admit(self.principal).await;
         // A client may have been revoked, and another replica may have the same number now.
         let is_listed = match self.principal {
             Principal::Replica(id) => directory.key_of(id) == Some(self.tls_key),
             Principal::Client(_) => directory.principal_of(&self.tls_key) == Some(self.principal),
         };
         is_listed.then_some(frame).ok_or(CloseReason::Removed)
+    }
+
+    async fn read_frame(&mut self) -> Result<Bytes, CloseReason> {
+        while self.reader.read_more().await? {
+            if let Some(frame) = self.reader.buffered()? {
+                return Ok(frame);
+            }
+            self.context.server.admit_part(self.principal).await;
+        }
+        Err(CloseReason::ClosedByPeer)
     }
 }
 

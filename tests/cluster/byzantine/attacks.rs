@@ -43,7 +43,7 @@ const VICTIM: u16 = 0;
 const WRITES: u8 = 50;
 
 /// Pairs of measurements, without and with the attack. The median counts.
-const ROUNDS: usize = 3;
+const ROUNDS: usize = 5;
 
 /// Maximum ratio of the duration of writes with the attack to that without.
 const MAX_SLOWDOWN: f64 = 3.0;
@@ -281,8 +281,9 @@ fn require_release_build() {
 /// Requires a round whose numbers of dropped requests and view changes are acceptable.
 async fn flood_backups_until(is_acceptable: fn(u64, u64) -> bool) {
     let _alone = ONE_ATTACK.lock().await;
-    // A primary that the machine has paused receives too many requests at once.
-    for _ in 0..ROUNDS {
+    // A primary that the machine has paused receives too many requests at once. That is a known
+    // gap, so one round of three is enough.
+    for _ in 0..3 {
         let cluster = Cluster::create_files(Parameters::default());
         let processes = start_processes(&cluster, &[0, 1, 2, 3]);
         write(&cluster.client(0).await).await;

@@ -63,6 +63,10 @@ enum Flood {
     /// Makes the victim sign a handshake, and hangs up.
     AbandonsHandshakes,
     NeverEndsHandshakes,
+    /// Connects, and sends nothing.
+    HangsUp,
+    /// A client sends nearly all of a large frame, and hangs up.
+    AbandonsFrames,
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -96,6 +100,17 @@ async fn floods_at_the_listener_get_a_small_share_and_name_their_sender() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
+async fn client_is_throttled_for_frames_that_it_never_completes() {
+    let _alone = ONE_ATTACK.lock().await;
+    let target = Target::start().await;
+    let _attacker = target.attack(Flood::AbandonsFrames);
+    let series = "quorate_throttled_total{from=\"clients\"}";
+    until("it is throttled", async || metric(&target.processes, VICTIM, series).await > 0).await;
+    target.write().await;
+}
+
 /// The control is a silent peer that uses as much CPU time as the attacker did, because both share
 /// this machine with the cluster.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -125,7 +140,12 @@ async fn writer_keeps_half_of_its_throughput_beside_each_flood() {
 
 fn all_floods() -> Vec<Flood> {
     let members = [Member::Replica, Member::Client];
-    let mut floods = vec![Flood::AbandonsHandshakes, Flood::NeverEndsHandshakes];
+    let mut floods = vec![
+        Flood::AbandonsHandshakes,
+        Flood::NeverEndsHandshakes,
+        Flood::HangsUp,
+        Flood::AbandonsFrames,
+    ];
     floods.extend(members.map(Flood::Reconnects));
     for waste in Waste::ALL {
         for has_trickle in [false, true] {
@@ -320,6 +340,16 @@ impl Attacker {
                 raw.add_hello();
                 raw.flush().await?;
                 stream = raw.stream;
+            }
+            // A reset leaves no port in use.
+            Flood::HangsUp => return stream.set_zero_linger(),
+            Flood::AbandonsFrames => {
+                let mut raw = self.handshake(Member::Client, stream).await?;
+                raw.add_hello();
+                raw.add_incomplete_frame();
+                raw.flush().await?;
+                raw.stream.shutdown().await?;
+                return raw.stream.read_to_end(&mut Vec::new()).await.map(drop);
             }
             Flood::AbandonsHandshakes => stream.write_all(&client_hello(&self.client)).await?,
             Flood::NeverEndsHandshakes => stream.write_all(&endless_handshake()).await?,

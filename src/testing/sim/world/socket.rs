@@ -75,7 +75,7 @@ async fn serve(
     let receive_all = async |principal| -> Result<Infallible, ReceiveError> {
         loop {
             let frame = read(&socket).await?;
-            server.admit(principal, 1).await;
+            server.admit(principal).await;
             assert!(!penalties.is_silenced(principal), "{principal} pays no penalty (LI-4)");
             server.receive(from, frame).await?;
         }
