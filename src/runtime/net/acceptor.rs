@@ -10,10 +10,10 @@ use crate::frame::{FrameReader, FrameWriter};
 use crate::hello::{Hello, HelloResponse};
 use crate::meter::{Account, MeteredTls};
 use crate::refusal::ConnectionRefusal;
-use crate::strangers::{Strangers, network_of};
+use crate::strangers::{Stranger, Strangers, network_of};
 use crate::verifier::refusal_of;
 use bytes::Bytes;
-use quorate_core::types::{Principal, ProcessId};
+use quorate_core::types::{Principal, ProcessId, Span};
 use quorate_core::wire;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,6 +38,10 @@ const MAX_REPLICA_ADDRESSES: usize = 4096;
 
 /// Number of handshakes from a replica's address that are not evicted for strangers.
 const PROTECTED_HANDSHAKES: usize = 4;
+
+/// The most that a member's address gets back for a handshake. A faulty member can make one cost
+/// much more.
+const MAX_REFUND: Span = Span::milliseconds(1);
 
 /// Maximum bytes that are read and discarded from a refused peer.
 const LINGER_BYTES: u64 = 64 << 10;
@@ -111,9 +115,15 @@ impl Drop for Acceptor {
 /// Running handshakes, the oldest first.
 struct Handshakes {
     tasks: JoinSet<HandshakeResult>,
-    running: Vec<(IpAddr, AbortHandle)>,
+    running: Vec<Handshake>,
     /// Addresses of replicas: listed numeric ones, and those from which a replica connected.
     replica_addresses: BTreeSet<IpAddr>,
+}
+
+struct Handshake {
+    address: IpAddr,
+    stranger: Stranger,
+    task: AbortHandle,
 }
 
 /// Result of a handshake.
@@ -134,48 +144,58 @@ impl Handshakes {
         Handshakes { tasks: Default::default(), running: Default::default(), replica_addresses }
     }
 
-    /// Makes room for one more handshake from this address.
+    /// Makes room for one more handshake from this address, or returns false.
     ///
-    /// If a limit is reached, evicts the oldest handshake of the address that has too many. Returns
-    /// the address of the evicted one.
-    fn make_room(&mut self, address: IpAddr, shared: &Shared) -> Option<IpAddr> {
+    /// If a limit is reached, evicts the oldest handshake of the address that has too many.
+    fn make_room(&mut self, address: IpAddr, stranger: &Stranger, shared: &Shared) -> bool {
         let limits = &shared.limits;
-        let own = self.running.iter().filter(|(from, _)| *from == address).count();
-        let evicted = if own >= limits.max_handshakes_per_address.max(1) {
-            address
-        } else if self.running.len() >= limits.max_handshakes.max(1) {
-            self.address_to_evict()?
-        } else {
-            return None;
-        };
-        let oldest = self.running.iter().position(|(from, _)| *from == evicted)?;
-        let (_, task) = self.running.remove(oldest);
-        task.abort();
-        Some(evicted)
+        let own = self.running.iter().filter(|running| running.address == address).count();
+        let has_too_many = own >= limits.max_handshakes_per_address.max(1);
+        if !has_too_many && self.running.len() < limits.max_handshakes.max(1) {
+            return true;
+        }
+        if stranger.has_backlog() && !self.is_protected(address, own + 1) {
+            shared.count(&ConnectionRefusal::HandshakeEvicted, &address);
+            return false;
+        }
+        let evicted = if has_too_many { Some(address) } else { self.address_to_evict() };
+        let oldest = self.running.iter().position(|running| Some(running.address) == evicted);
+        let oldest = self.running.remove(oldest.expect("a limit is reached"));
+        oldest.task.abort();
+        shared.count(&ConnectionRefusal::HandshakeEvicted, &oldest.address);
+        true
     }
 
-    /// The address with the most handshakes. Among equals, the one with the oldest handshake.
+    /// Attackers may have any number of addresses, so a few handshakes from each replica's address
+    /// never give way to theirs.
+    fn is_protected(&self, address: IpAddr, handshakes: usize) -> bool {
+        handshakes <= PROTECTED_HANDSHAKES && self.replica_addresses.contains(&address)
+    }
+
+    /// The address with the most handshakes, a busy one if possible. Among equals, the one with the
+    /// oldest handshake.
     ///
-    /// Attackers may have any number of addresses, so a few handshakes from replica addresses are
-    /// protected. A flood causes one call for each connection. So this function must stay cheap.
+    /// A flood causes one call for each connection. So this function must stay cheap.
     fn address_to_evict(&self) -> Option<IpAddr> {
         let mut by_address = BTreeMap::new();
-        for (index, (from, _)) in self.running.iter().enumerate() {
-            by_address.entry(*from).or_insert((0, Reverse(index))).0 += 1;
+        for (index, running) in self.running.iter().enumerate() {
+            by_address.entry(running.address).or_insert((0, index)).0 += 1;
         }
-        let evicted = by_address.into_iter().max_by_key(|(from, (count, oldest))| {
-            let is_protected =
-                *count <= PROTECTED_HANDSHAKES && self.replica_addresses.contains(from);
-            (!is_protected, *count, *oldest)
+        let evicted = by_address.into_iter().max_by_key(|&(from, (count, oldest))| {
+            let is_busy = self.running[oldest].stranger.is_busy();
+            (!self.is_protected(from, count), is_busy, count, Reverse(oldest))
         });
         evicted.map(|(from, _)| from)
     }
 
     fn remove(&mut self, task: tokio::task::Id, outcome: HandshakeResult) {
-        let Some(index) = self.running.iter().position(|(_, handle)| handle.id() == task) else {
+        let Some(index) = self.running.iter().position(|running| running.task.id() == task) else {
             return;
         };
-        let (address, _) = self.running.remove(index);
+        let Handshake { address, stranger, .. } = self.running.remove(index);
+        if outcome != HandshakeResult::Failed {
+            stranger.trust_and_refund(MAX_REFUND);
+        }
         if outcome == HandshakeResult::Replica
             && self.replica_addresses.len() < MAX_REPLICA_ADDRESSES
         {
@@ -207,17 +227,17 @@ async fn accept_all(
                 let (task, outcome) = ended.unwrap_or_else(|error| (error.id(), HandshakeResult::Failed));
                 handshakes.remove(task, outcome);
             }
-            accepted = listener.accept(), if handshakes.tasks.len() <= max_sockets => match accepted {
-                Ok((stream, from)) => {
+            accepted = strangers.accept(&listener), if handshakes.tasks.len() <= max_sockets => match accepted {
+                Ok((stream, from, stranger)) => {
                     let address = network_of(from.ip());
-                    if let Some(ended) = handshakes.make_room(address, &shared) {
-                        shared.count(&ConnectionRefusal::HandshakeEvicted, &ended);
+                    if !handshakes.make_room(address, &stranger, &shared) {
+                        continue;
                     }
                     let handshake = handshake(Arc::clone(&shared), stream, from, ready.clone());
-                    let stranger = strangers.arrive(address);
-                    let throttled = async move { stranger.throttle(handshake).await };
+                    let payer = stranger.clone();
+                    let throttled = async move { payer.throttle(handshake).await };
                     let task = handshakes.tasks.spawn_on(throttled, &runtime);
-                    handshakes.running.push((address, task));
+                    handshakes.running.push(Handshake { address, stranger, task });
                 }
                 Err(error) => {
                     shared.count(&ConnectionRefusal::HandshakeFailed(error.to_string()), &"unknown peer");

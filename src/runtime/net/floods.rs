@@ -37,6 +37,8 @@ struct History {
     members: BTreeMap<Principal, Instant>,
     /// Only the latest ones, because an attacker may have any number.
     addresses: VecDeque<(IpAddr, Instant)>,
+    /// When a flood of any address was last counted.
+    addresses_counted: Option<Instant>,
 }
 
 impl History {
@@ -78,15 +80,14 @@ impl Floods {
     }
 
     pub(crate) fn note_address(&self, address: IpAddr) {
-        let History { totals, addresses, .. } = &mut *self.history.lock();
-        let mut recent = addresses.iter().filter(|(_, noted)| noted.elapsed() < REPORT_INTERVAL);
-        if recent.any(|(known, _)| *known == address) {
-            return;
-        }
+        let History { totals, addresses, addresses_counted, .. } = &mut *self.history.lock();
         addresses.retain(|(known, _)| *known != address);
         addresses.push_front((address, Instant::now()));
         addresses.truncate(MAX_REPORTED_FLOODS);
-        *totals.entry(None).or_default() += 1;
+        if addresses_counted.is_none_or(|counted| counted.elapsed() >= REPORT_INTERVAL) {
+            *addresses_counted = Some(Instant::now());
+            *totals.entry(None).or_default() += 1;
+        }
     }
 
     /// The number of floods of each member, and under `None` of all addresses.

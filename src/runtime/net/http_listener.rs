@@ -6,6 +6,7 @@
 //! - The address of an anonymous connection pays for its CPU time: see [`crate::strangers`].
 //! - An anonymous connection is closed at a deadline, however slowly it sends or reads (X1, X6).
 //! - At either limit, a new connection closes the oldest anonymous one, so idle ones keep nobody out.
+//!   Those of addresses that flood the listener go first.
 //! - A trusted connection is never closed here, because it may carry a watch. If all connections
 //!   are trusted, new ones wait.
 //!
@@ -14,7 +15,6 @@
 use crate::refusal::Counters;
 use crate::strangers::{Stranger, Strangers};
 use std::collections::VecDeque;
-use std::net::SocketAddr;
 use std::pin::pin;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
@@ -56,12 +56,18 @@ pub async fn serve<F: Future + Send + 'static>(
     let mut anonymous: VecDeque<(AbortHandle, Stranger)> = VecDeque::new();
     let waits = Counters::default();
     loop {
-        let (stream, from) = accept(&listener).await;
+        let (stream, stranger) = accept(&listener, &mut strangers).await;
         while tasks.try_join_next().is_some() {}
         anonymous.retain(|(task, stranger)| !task.is_finished() && !stranger.is_trusted());
-        if tasks.len() >= limits.connections {
-            if let Some((oldest, _)) = anonymous.pop_front() {
-                oldest.abort();
+        let is_full = tasks.len() >= limits.connections;
+        let needs_place = is_full || anonymous.len() >= limits.anonymous;
+        if needs_place && stranger.has_backlog() {
+            continue;
+        }
+        if needs_place {
+            let oldest_busy = anonymous.iter().position(|(_, other)| other.is_busy());
+            if let Some((evicted, _)) = anonymous.remove(oldest_busy.unwrap_or(0)) {
+                evicted.abort();
             } else if let Some(suppressed) = waits.count("connections") {
                 tracing::warn!(
                     suppressed,
@@ -70,28 +76,25 @@ pub async fn serve<F: Future + Send + 'static>(
                     limits.connections
                 );
             }
+        }
+        if is_full {
             // An aborted task keeps its socket until it has ended.
             tasks.join_next().await;
-        } else if anonymous.len() >= limits.anonymous
-            && let Some((oldest, _)) = anonymous.pop_front()
-        {
-            oldest.abort();
         }
-        let stranger = strangers.arrive(from.ip());
         let connection = serve_connection(stream, stranger.clone());
         let task = tasks.spawn(enforce_deadline(connection, limits.deadline, stranger.clone()));
         anonymous.push_back((task, stranger));
     }
 }
 
-async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
+async fn accept(listener: &TcpListener, strangers: &mut Strangers) -> (TcpStream, Stranger) {
     let mut backoff = MIN_BACKOFF;
     loop {
-        match listener.accept().await {
-            Ok((stream, from)) => {
+        match strangers.accept(listener).await {
+            Ok((stream, _, stranger)) => {
                 // Failure costs only speed.
                 let _ = stream.set_nodelay(true);
-                return (stream, from);
+                return (stream, stranger);
             }
             Err(error) => tracing::warn!(%error, "cannot accept an HTTP connection"),
         }
@@ -111,9 +114,13 @@ async fn enforce_deadline(connection: impl Future, deadline: Duration, stranger:
 #[cfg(test)]
 mod tests {
     use super::*;
+    use quorate_core::types::Span;
+    use std::net::SocketAddr;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     const PASSWORD: u8 = 1;
+    /// Makes the address of its sender busy.
+    const EXPENSIVE: u8 = 2;
     const PATIENT: HttpLimits = HttpLimits { deadline: Duration::MAX, ..HttpLimits::DEFAULT };
 
     async fn start_echo(limits: HttpLimits) -> SocketAddr {
@@ -123,6 +130,9 @@ mod tests {
             while let Ok(byte) = stream.read_u8().await {
                 if byte == PASSWORD {
                     stranger.trust();
+                }
+                if byte == EXPENSIVE {
+                    stranger.charge(Span::milliseconds(100));
                 }
                 let _ = stream.write_u8(byte).await;
             }
@@ -157,6 +167,20 @@ mod tests {
         let mut newer = connect(address, 0).await;
         assert!(older.read_u8().await.is_err());
         assert!(echoes(&mut trusted, 0).await && echoes(&mut newer, 0).await);
+    }
+
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn connection_of_a_busy_address_is_evicted_before_an_older_one() {
+        let address = start_echo(HttpLimits { anonymous: 2, ..PATIENT }).await;
+        let mut older = connect(address, 0).await;
+        let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
+        socket.bind(([127, 0, 0, 2], 0).into()).expect("a loopback address");
+        let mut busy = socket.connect(address).await.expect("the server listens");
+        assert!(echoes(&mut busy, EXPENSIVE).await);
+        connect(address, 0).await;
+        assert!(echoes(&mut older, 0).await);
+        assert!(!echoes(&mut busy, 0).await);
     }
 
     #[tokio::test]

@@ -4,11 +4,14 @@
 //! or parse HTTP, and then connect again. We put no price on each of these. We measure the CPU time
 //! of the connection's task, and charge the only thing that we know about the peer: its address.
 //!
-//! - Each address has a small budget of its own, so a flood from elsewhere does not delay it.
-//! - Beyond that, all addresses share one budget, in which they take turns.
+//! | an address that has lately used | waits in | which regains |
+//! | --- | --- | --- |
+//! | little | the lane of quiet addresses | an eighth of a core |
+//! | more than its share | the lane of busy addresses | another eighth |
 //!
-//! Nobody is refused for this, because honest peers may have an attacker's address, for example
-//! behind a load balancer.
+//! So a flood from a few addresses does not delay the others, and one from any number of them takes
+//! a bounded share. In each lane, the addresses take turns. None is banned, because honest peers may
+//! have an attacker's address, for example behind a load balancer.
 
 mod queue;
 
@@ -20,21 +23,31 @@ use quorate_core::types::{self, RateLimit, Span};
 use rustix::time::{ClockId, clock_gettime};
 use std::collections::BTreeMap;
 use std::future::poll_fn;
-use std::net::{IpAddr, Ipv6Addr};
+use std::io;
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 use std::time::{Duration, Instant};
+use tokio::net::{TcpListener, TcpStream};
 
-/// An address regains a two-hundredth of a core: about twenty handshakes a second.
+/// A quiet address uses at most a two-hundredth of a core: about twenty handshakes a second.
 const ADDRESS_SHARE: u64 = 200;
 
-/// The common budget regains an eighth of a core, like that of a client.
-const COMMON_SHARE: u64 = 8;
+/// Each lane regains an eighth of a core, like that of a client.
+const LANE_SHARE: u64 = 8;
 
 /// Each budget holds what it regains in this time.
 const BURST: Span = Span::seconds(4);
+
+/// Estimated CPU time to accept and close a connection, which happens outside its task.
+const ARRIVAL_COST: Span = Span::microseconds(30);
+
+/// A listener accepts 4,000 strangers a second. Further ones wait in the kernel, or are dropped
+/// there: we cannot learn their addresses without paying for them.
+const ARRIVAL_INTERVAL: Span = Span::microseconds(250);
+const ARRIVAL_BURST: Span = Span::milliseconds(500);
 
 /// Maximum number of remembered addresses.
 const MAX_ADDRESSES: usize = 4_096;
@@ -61,7 +74,11 @@ struct Budget<const SHARE: u64>(Mutex<RateLimit>);
 
 impl<const SHARE: u64> Budget<SHARE> {
     fn charge(&self, now: types::Instant, cost: Span) {
-        self.0.lock().charge(now, cost.times(SHARE));
+        let mut used = self.0.lock();
+        used.charge(now, cost.times(SHARE));
+        // Otherwise the debt of a flood would outlast it by hours.
+        let forgiven = used.excess(now, BURST.times(2));
+        used.refund(forgiven);
     }
 
     fn refund(&self, cost: Span) {
@@ -83,15 +100,22 @@ pub struct Strangers {
 struct Address {
     network: IpAddr,
     budget: Budget<ADDRESS_SHARE>,
-    /// Lets one connection at a time wait for the common budget, so that more gain nothing.
+    /// Lets one connection at a time wait in a lane, so that more gain nothing.
     queue: Queue,
+}
+
+#[derive(Default)]
+struct Lane {
+    budget: Budget<LANE_SHARE>,
+    /// Held by the address that is next. The others get it in the order in which they came.
+    turn: tokio::sync::Mutex<()>,
 }
 
 struct Common {
     start: Instant,
-    budget: Budget<COMMON_SHARE>,
-    /// Held by the address that is next. The others get it in the order in which they came.
-    turn: tokio::sync::Mutex<()>,
+    arrivals: Mutex<RateLimit>,
+    quiet: Lane,
+    busy: Lane,
     on_throttled: Box<dyn Fn(IpAddr) + Send + Sync>,
     warnings: Counters,
 }
@@ -108,7 +132,7 @@ impl Common {
                 %address,
                 suppressed,
                 "throttling an address, because its connections take too much CPU time before \
-                 they authenticate: block it, or let its applications reuse their connections"
+                 they authenticate: if this goes on and they are not your own clients, block it"
             );
         }
     }
@@ -121,24 +145,44 @@ impl Default for Strangers {
 }
 
 impl Strangers {
-    /// `on_throttled` is called whenever a connection has to wait. The log tells of that anyway.
+    /// `on_throttled` is called whenever a busy address is held up. The log tells of that anyway.
     pub fn new(on_throttled: impl Fn(IpAddr) + Send + Sync + 'static) -> Strangers {
         let common = Common {
             start: Instant::now(),
-            budget: Budget::default(),
-            turn: tokio::sync::Mutex::default(),
+            arrivals: Mutex::default(),
+            quiet: Lane::default(),
+            busy: Lane::default(),
             on_throttled: Box::new(on_throttled),
             warnings: Counters::default(),
         };
         Strangers { addresses: BTreeMap::new(), common: Arc::new(common) }
     }
 
-    /// Notes a new connection.
-    pub(crate) fn arrive(&mut self, from: IpAddr) -> Stranger {
+    /// Accepts the next connection, at a limited rate. Cancel-safe.
+    pub(crate) async fn accept(
+        &mut self,
+        listener: &TcpListener,
+    ) -> io::Result<(TcpStream, SocketAddr, Stranger)> {
+        let pause = self.common.arrivals.lock().excess(self.common.now(), ARRIVAL_BURST);
+        if pause > Span::ZERO {
+            tokio::time::sleep(pause.into()).await;
+        }
+        let (stream, from) = listener.accept().await?;
+        self.common.arrivals.lock().charge(self.common.now(), ARRIVAL_INTERVAL);
+        let stranger = self.arrive(from.ip());
+        // The lanes do not pay for this, or arrivals alone could use them up.
+        stranger.0.address.budget.charge(self.common.now(), ARRIVAL_COST);
+        if pause > Span::ZERO && stranger.is_busy() {
+            self.common.report(stranger.0.address.network);
+        }
+        Ok((stream, from, stranger))
+    }
+
+    fn arrive(&mut self, from: IpAddr) -> Stranger {
         let network = network_of(from);
-        // Whoever has this many addresses gains little if we forget one of them.
-        if self.addresses.len() >= MAX_ADDRESSES && !self.addresses.contains_key(&network) {
-            self.addresses.pop_first();
+        // If we forgot only one, two addresses could keep each other out of the table.
+        if self.addresses.len() >= MAX_ADDRESSES {
+            self.addresses.clear();
         }
         let address = self.addresses.entry(network).or_insert_with(|| {
             Arc::new(Address { network, budget: Budget::default(), queue: Queue::default() })
@@ -165,23 +209,45 @@ struct Visit {
     is_trusted: AtomicBool,
 }
 
-/// What each budget has paid for a connection.
+/// What a connection has paid in each lane.
 #[derive(Default)]
 struct Paid {
-    by_address: Span,
-    by_common: Span,
+    quiet: Span,
+    busy: Span,
 }
 
 impl Stranger {
     /// Notes that the peer has shown that it may use the server. Its costs are refunded, so that
     /// any number of honest peers can connect from one address.
     pub fn trust(&self) {
+        self.trust_and_refund(Span(u64::MAX));
+    }
+
+    /// Like [`Stranger::trust`], for a peer that may still be hostile.
+    pub(crate) fn trust_and_refund(&self, at_most: Span) {
         let Visit { address, common, paid, is_trusted, .. } = &*self.0;
-        if !is_trusted.swap(true, Ordering::Relaxed) {
-            let paid = paid.lock();
-            address.budget.refund(paid.by_address);
-            common.budget.refund(paid.by_common);
+        if is_trusted.swap(true, Ordering::Relaxed) {
+            return;
         }
+        let paid = paid.lock();
+        let quiet = paid.quiet.min(at_most);
+        let busy = paid.busy.min(at_most.minus(quiet));
+        address.budget.refund(ARRIVAL_COST.plus(quiet).plus(busy));
+        common.quiet.budget.refund(quiet);
+        common.busy.budget.refund(busy);
+        common.arrivals.lock().refund(ARRIVAL_INTERVAL);
+    }
+
+    /// Whether the peer's address has lately used more than its share. Its connections wait, and so
+    /// fill a listener. They must be evicted first, or they would push out those of others.
+    pub(crate) fn is_busy(&self) -> bool {
+        self.0.address.budget.wait(self.0.common.now()).is_some()
+    }
+
+    /// Whether other connections of the peer's address wait for their turn. A full listener must
+    /// then drop the new one. If it evicted the oldest, which is being served, none would finish.
+    pub(crate) fn has_backlog(&self) -> bool {
+        self.0.address.queue.is_taken()
     }
 
     /// Whether [`Stranger::trust`] was called.
@@ -215,28 +281,32 @@ impl Stranger {
         let Visit { address, common, paid, .. } = &*self.0;
         let now = common.now();
         let mut paid = paid.lock();
-        if address.budget.wait(now).is_none() {
-            address.budget.charge(now, cost);
-            paid.by_address = paid.by_address.plus(cost);
+        if self.is_busy() {
+            common.busy.budget.charge(now, cost);
+            paid.busy = paid.busy.plus(cost);
         } else {
-            common.budget.charge(now, cost);
-            paid.by_common = paid.by_common.plus(cost);
+            common.quiet.budget.charge(now, cost);
+            paid.quiet = paid.quiet.plus(cost);
         }
+        address.budget.charge(now, cost);
     }
 
     async fn in_turn<T>(&self, step: impl Future<Output = T>) -> T {
         let Visit { address, common, arrived, .. } = &*self.0;
-        let now = common.now();
-        if address.budget.wait(now).is_none() || common.budget.wait(now).is_none() {
+        let lane = || if self.is_busy() { &common.busy } else { &common.quiet };
+        if lane().budget.wait(common.now()).is_none() {
             return step.await;
         }
-        common.report(address.network);
+        if self.is_busy() {
+            common.report(address.network);
+        }
 
         // The oldest connection goes first. If thousands of honest ones took turns, all of them
         // would miss their deadlines, and none would earn its refund.
         let _first_of_address = address.queue.wait(*arrived).await;
-        let _turn = common.turn.lock().await;
-        if let Some(wait) = common.budget.wait(common.now()) {
+        let lane = lane();
+        let _turn = lane.turn.lock().await;
+        if let Some(wait) = lane.budget.wait(common.now()) {
             tokio::time::sleep(wait.into()).await;
         }
         step.await
@@ -265,9 +335,19 @@ mod tests {
         served.poll(&mut Context::from_waker(Waker::noop())).is_ready()
     }
 
-    fn use_up_both_budgets(stranger: &Stranger) {
+    /// Makes the address busy, and uses up the budget of that lane.
+    fn flood(stranger: &Stranger) {
+        stranger.charge(Span::milliseconds(100));
         stranger.charge(Span::seconds(1_000));
-        stranger.charge(Span::seconds(1_000));
+    }
+
+    #[tokio::test]
+    async fn many_quiet_addresses_share_one_budget_and_are_not_named() {
+        let mut strangers = Strangers::new(|address| panic!("{address} is named"));
+        for host in 0..=u8::MAX {
+            strangers.arrive([198, 51, 100, host].into()).charge(Span::milliseconds(10));
+        }
+        assert!(!is_served_immediately(&strangers.arrive(OTHER.into())));
     }
 
     #[tokio::test]
@@ -275,7 +355,7 @@ mod tests {
         let mut strangers = Strangers::default();
         let trusted = strangers.arrive(ATTACKER.into());
         trusted.trust();
-        use_up_both_budgets(&strangers.arrive(ATTACKER.into()));
+        flood(&strangers.arrive(ATTACKER.into()));
 
         assert!(!is_served_immediately(&strangers.arrive(ATTACKER.into())));
         assert!(is_served_immediately(&strangers.arrive(OTHER.into())));
@@ -283,10 +363,22 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn listener_pauses_after_a_burst_of_arrivals() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let _waiting = TcpStream::connect(listener.local_addr().expect("it has one")).await;
+        let mut strangers = Strangers::default();
+        let common = Arc::clone(&strangers.common);
+        let pause = ARRIVAL_INTERVAL.times(400);
+        common.arrivals.lock().charge(common.now(), ARRIVAL_BURST.plus(pause));
+        strangers.accept(&listener).await.expect("a connection");
+        assert!(common.start.elapsed() >= pause.into());
+    }
+
+    #[tokio::test]
     async fn peer_that_authenticates_has_cost_its_address_nothing() {
         let mut strangers = Strangers::default();
         let honest = strangers.arrive(OTHER.into());
-        use_up_both_budgets(&honest);
+        flood(&honest);
         honest.trust();
         assert!(is_served_immediately(&strangers.arrive(OTHER.into())));
     }

@@ -41,6 +41,10 @@ impl Queue {
         place
     }
 
+    pub(super) fn is_taken(&self) -> bool {
+        self.0.lock().holder.is_some()
+    }
+
     fn new_place(&self, arrived: Instant) -> Place<'_> {
         let mut state = self.0.lock();
         state.next_number += 1;

@@ -142,7 +142,7 @@ async fn waste_right_behind_the_handshake_counts_against_the_member() {
     let attacker = cluster.endpoint(replica(1));
     let mut raw = RawTls::connect(&attacker, ReplicaId(0), stream).await.expect("a listed key");
     for _ in 0..FLOOD {
-        raw.add_waste(Waste::KeyUpdates, FRAME);
+        raw.add_waste(Waste::Alerts, FRAME);
     }
     let _ = raw.flush().await;
     close(raw.stream).await;
