@@ -16,10 +16,13 @@ const MAX_INTERMEDIATES: usize = 10;
 /// A name repeats if its CA is cross-signed, or has a new key.
 const MAX_REPEATED_NAMES: usize = 2;
 
+/// Each path parses all certificates again, so a chain with several paths must be short.
+const MAX_BYTES_WITH_REPEATS: usize = 16 << 10;
+
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the client has sent more than {MAX_INTERMEDIATES} certificates of CAs, or more than \
-     {MAX_REPEATED_NAMES} that repeat a name: let it send only its own chain"
+    "the client has sent more than {MAX_INTERMEDIATES} certificates of CAs, or too many or too \
+     large ones that repeat a name: let it send only its own chain"
 )]
 pub(crate) struct ComplexChainError;
 
@@ -27,7 +30,9 @@ pub(super) fn require_few_paths(
     intermediates: &[CertificateDer<'_>],
 ) -> Result<(), CertificateError> {
     let count = intermediates.len();
-    if count > MAX_INTERMEDIATES || count > count_names(intermediates) + MAX_REPEATED_NAMES {
+    let bytes: usize = intermediates.iter().map(|certificate| certificate.len()).sum();
+    let repeats = if bytes <= MAX_BYTES_WITH_REPEATS { MAX_REPEATED_NAMES } else { 0 };
+    if count > MAX_INTERMEDIATES || count > count_names(intermediates) + repeats {
         return Err(CertificateError::Other(OtherError(Arc::new(ComplexChainError))));
     }
     Ok(())

@@ -281,6 +281,8 @@ impl Stranger {
         let Visit { address, common, paid, .. } = &*self.0;
         let now = common.now();
         let mut paid = paid.lock();
+        // This comes first, so that the quiet addresses do not pay for one long step.
+        address.budget.charge(now, cost);
         if self.is_busy() {
             common.busy.budget.charge(now, cost);
             paid.busy = paid.busy.plus(cost);
@@ -288,7 +290,6 @@ impl Stranger {
             common.quiet.budget.charge(now, cost);
             paid.quiet = paid.quiet.plus(cost);
         }
-        address.budget.charge(now, cost);
     }
 
     async fn in_turn<T>(&self, step: impl Future<Output = T>) -> T {
@@ -337,7 +338,6 @@ mod tests {
 
     /// Makes the address busy, and uses up the budget of that lane.
     fn flood(stranger: &Stranger) {
-        stranger.charge(Span::milliseconds(100));
         stranger.charge(Span::seconds(1_000));
     }
 
