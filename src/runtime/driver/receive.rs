@@ -9,7 +9,7 @@
 //! that cannot be decoded, or has a bad signature, ends the connection. Other rejected messages are
 //! only counted.
 
-use crate::budget::{cost_of_message, cost_of_reading, cost_of_signatures};
+use crate::budget::{cost_of_bytes, cost_of_message, cost_of_reading, cost_of_signatures};
 use crate::event::{Event, input_of, principal_of};
 use crate::inbox::{Closed, Weight};
 use crate::{Server, Source};
@@ -25,7 +25,7 @@ use tokio::sync::oneshot;
 /// Estimated cost of answering a peer's query in the event loop, which may search a whole window.
 const QUERY_COST: Span = Span::microseconds(100);
 
-/// Estimated cost of reading one TLS record of a longer frame. Its bytes are paid for at the end.
+/// Estimated cost of reading one TLS record of a longer frame, without its bytes.
 const PART_COST: Span = Span::microseconds(2);
 
 /// Why the server ends a connection.
@@ -71,8 +71,14 @@ impl Server {
 
     /// Charges for a read that has completed no frame, and waits for the sender's turn. Otherwise
     /// a sender could keep this thread busy with frames that never end.
-    pub async fn admit_part(&self, from: Principal) {
-        self.budgets.charge(from.into(), PART_COST);
+    pub async fn admit_part(&self, from: Principal, bytes: usize) {
+        // A replica pays for its bytes at the end, when we know whether they are relayed. It can
+        // abandon few frames, because it has one connection, and opens few new ones.
+        let cost = match from {
+            Principal::Replica(_) => PART_COST,
+            Principal::Client(_) => PART_COST.plus(cost_of_bytes(bytes)),
+        };
+        self.budgets.charge(from.into(), cost);
         self.budgets.wait_for_turn(from.into()).await;
     }
 
@@ -82,9 +88,9 @@ impl Server {
         self.budgets.wait_for_turn(from.into()).await;
     }
 
-    /// Charges for a frame that the node handles itself, or that was never completed.
-    pub fn charge_for_frame(&self, from: Principal, bytes: usize) {
-        self.budgets.charge(from.into(), cost_of_message(bytes));
+    /// Charges a client for a frame that the node handles itself.
+    pub fn charge_for_frame(&self, from: ClientId, bytes: usize) {
+        self.budgets.charge(Source::Client(from), cost_of_message(bytes));
     }
 
     /// Tells the replica that a part of a large frame has arrived (TR-3), unless the peer's queue
@@ -97,13 +103,23 @@ impl Server {
 
     /// Puts the message of a frame into the inbox, and waits while the sender's queue is full.
     pub async fn receive(&self, from: Remote, frame: Bytes) -> Result<(), ReceiveError> {
+        self.receive_prepaid(from, frame, 0).await
+    }
+
+    /// Like [`Server::receive`], for a client that has paid for some bytes in [`Server::admit_part`].
+    pub async fn receive_prepaid(
+        &self,
+        from: Remote,
+        frame: Bytes,
+        prepaid_bytes: usize,
+    ) -> Result<(), ReceiveError> {
         if let Remote::Replica(id) = from
             && PeerMessage::is_relay(&frame)
         {
             return self.receive_relayed(id, frame).await;
         }
         let source = principal_of(from).into();
-        match self.check(source, from, frame).await {
+        match self.check(source, from, frame, prepaid_bytes).await {
             Ok((event, weight)) => Ok(self.inbox.put(source, event, weight).await?),
             Err(reject) => self.reject(source, reject),
         }
@@ -126,7 +142,7 @@ impl Server {
         self.budgets.charge(Source::Peer(from), cost_of_reading(frame.len()));
         let source = Source::Relayed(from);
         let is_accepted = self.budgets.excess(source).is_zero()
-            && match self.check(source, Remote::Replica(from), frame).await {
+            && match self.check(source, Remote::Replica(from), frame, 0).await {
                 Ok((event, weight)) => self.inbox.try_put(source, event, weight)?,
                 Err(reject) => return self.reject(source, reject),
             };
@@ -152,10 +168,11 @@ impl Server {
         from: Source,
         sender: Remote,
         frame: Bytes,
+        prepaid_bytes: usize,
     ) -> Result<(Event, Weight), Reject> {
         let bytes = frame.len();
         let principal = from.principal();
-        self.budgets.charge(from, cost_of_message(bytes));
+        self.budgets.charge(from, cost_of_message(bytes.saturating_sub(prepaid_bytes)));
         let verifier = self.verifier();
         let decode = move || {
             with_lent_buffer(frame, |frame| match principal {

@@ -150,25 +150,25 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             if let Some(frame) = self.buffered()? {
                 return Ok(Some(frame));
             }
-            if !self.read_more().await? {
+            if self.read_more().await?.is_none() {
                 return Ok(None);
             }
         }
     }
 
     /// Reads once, for a caller that has found nothing [buffered](FrameReader::buffered). Returns
-    /// false if the peer closed the connection. Cancel-safe.
-    pub async fn read_more(&mut self) -> Result<bool, FrameError> {
+    /// the number of bytes, or `None` if the peer closed the connection. Cancel-safe.
+    pub async fn read_more(&mut self) -> Result<Option<usize>, FrameError> {
         match self.read().await? {
-            0 if self.is_between_frames() => Ok(false),
+            0 if self.is_between_frames() => Ok(None),
             0 => Err(FrameError::Truncated),
-            _ => Ok(true),
+            bytes => Ok(Some(bytes)),
         }
     }
 
-    /// The bytes that were read, and not returned in a frame yet.
-    pub fn pending_bytes(&self) -> usize {
-        self.buffer.len() + self.pieces.len()
+    /// Gives the incomplete frame more time, after a pause in which the caller did not read.
+    pub fn extend_deadline(&mut self, pause: Duration) {
+        self.frame_start = self.frame_start.map(|start| start + pause);
     }
 
     /// Returns a frame that is already complete, without waiting.
@@ -261,7 +261,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
                     other => other?,
                 };
                 self.reads += 1;
-                let incomplete = self.pending_bytes();
+                let incomplete = self.buffer.len() + self.pieces.len();
                 if self.reads > MAX_SMALL_READS + incomplete / MIN_READ_BYTES {
                     return Err(FrameError::TooManyPieces);
                 }

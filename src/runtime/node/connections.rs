@@ -23,6 +23,7 @@ use quorate_replica::Remote;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::time::Instant;
 use tokio::sync::Notify;
 use tokio::task::{AbortHandle, JoinSet};
 
@@ -100,7 +101,8 @@ async fn serve(connection: Connection, context: ConnectionContext) {
         let server = Arc::clone(&context.server);
         reader.observe_arrivals(move || server.note_sending(id));
     }
-    let mut incoming = Incoming { context: &context, principal, tls_key, reader };
+    let mut incoming =
+        Incoming { context: &context, principal, tls_key, reader, bytes_in_parts: 0 };
     let serving = async {
         let first = incoming.next_frame().await?;
         match principal {
@@ -111,7 +113,6 @@ async fn serve(connection: Connection, context: ConnectionContext) {
         }
     };
     let reason = context.server.supervise(principal, serving).await;
-    context.server.charge_for_frame(principal, incoming.reader.pending_bytes());
     tracing::debug!(%principal, %address, %reason, "closed a connection");
     context.metrics.count_closed_connection(reason.name());
     if let CloseReason::Receive(ReceiveError::Malformed | ReceiveError::BadSignature) = reason
@@ -131,6 +132,8 @@ struct Incoming<'a> {
     principal: Principal,
     tls_key: PublicKey,
     reader: FrameReader,
+    /// Bytes of reads that completed no frame. A client has paid for these already.
+    bytes_in_parts: usize,
 }
 
 impl Incoming<'_> {
@@ -173,10 +176,13 @@ impl Incoming<'_> {
     ) -> Served {
         loop {
             if frame == heartbeat::REQUEST {
-                self.context.server.charge_for_frame(self.principal, frame.len());
+                self.context.server.charge_for_frame(from.client, frame.len());
                 wants_heartbeats.notify_one();
             } else {
-                self.context.server.receive(Remote::Client(from), frame).await?;
+                // Small frames may come between the parts of a large one.
+                let prepaid = self.bytes_in_parts.min(frame.len());
+                self.bytes_in_parts -= prepaid;
+                self.context.server.receive_prepaid(Remote::Client(from), frame, prepaid).await?;
             }
             frame = self.next_frame().await?;
         }
@@ -229,11 +235,14 @@ impl Incoming<'_> {
     }
 
     async fn read_frame(&mut self) -> Result<Bytes, CloseReason> {
-        while self.reader.read_more().await? {
+        while let Some(bytes) = self.reader.read_more().await? {
             if let Some(frame) = self.reader.buffered()? {
                 return Ok(frame);
             }
-            self.context.server.admit_part(self.principal).await;
+            self.bytes_in_parts = self.bytes_in_parts.saturating_add(bytes);
+            let began = Instant::now();
+            self.context.server.admit_part(self.principal, bytes).await;
+            self.reader.extend_deadline(began.elapsed());
         }
         Err(CloseReason::ClosedByPeer)
     }

@@ -93,6 +93,17 @@ async fn frame_that_arrives_byte_by_byte_times_out() {
     assert!(matches!(next, Err(FrameError::TimedOut)), "{next:?}");
 }
 
+#[tokio::test(start_paused = true)]
+async fn throttled_sender_keeps_the_time_for_its_frame() {
+    let (mut near, mut reader) = reader(1000);
+    let timeout = ConnectionLimits::default().message_timeout;
+    near.write_all(&[9, 0]).await.expect("room");
+    assert!(tokio::time::timeout(timeout / 4, reader.next()).await.is_err());
+    tokio::time::sleep(timeout).await;
+    reader.extend_deadline(timeout);
+    assert!(tokio::time::timeout(timeout / 4, reader.next()).await.is_err(), "it still waits");
+}
+
 /// Cancelled calls do not extend the deadline of a frame.
 #[tokio::test]
 async fn cancelled_read_does_not_extend_frame_deadline() {
