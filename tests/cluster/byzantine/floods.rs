@@ -1,6 +1,7 @@
 //! Floods from strangers, clients and a replica. Others must be served meanwhile, and the node's
 //! memory must stay below the limits stated here.
 
+use super::usage::metric;
 use crate::operation::connections::{as_client, as_replica};
 use crate::support::{
     self, Cluster, POLL_INTERVAL, SESSION, peer_frame, start_processes, until, within,
@@ -46,6 +47,8 @@ async fn flood_of_strangers_needs_little_memory_and_blocks_no_party() {
     let is_over = Arc::new(AtomicBool::new(false));
     let min = count("FLOOD_CONNECTIONS", 1_000);
     let mut flood = tokio::spawn(connect_strangers(address, min, Arc::clone(&is_over)));
+    let evicted = "quorate_refused_connections_total{cause=\"handshake_evicted\"}";
+    until("handshakes are evicted", async || metric(&processes, VICTIM, evicted).await > 0).await;
     for replica in [0, 2, 3] {
         write(&client).await;
         // A restarted replica can connect despite the flood, and so can a new client.
