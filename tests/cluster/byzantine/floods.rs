@@ -94,7 +94,8 @@ async fn clients_that_read_no_answers_need_limited_memory() {
         .collect();
     let mut connections = Vec::new();
     for number in 0..clients {
-        for _ in 0..32 {
+        // With fewer, the limit of each connection alone would keep the memory low enough.
+        for _ in 0..100 {
             let id = usize::try_from(1 + number).expect("a few");
             let mut connection = as_client(&cluster, id, VICTIM).await;
             // The replica may close this connection because the client's outboxes are full.

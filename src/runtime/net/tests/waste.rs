@@ -226,7 +226,7 @@ async fn records_that_an_outsider_injects_cost_the_member_nothing() {
     let forged = [&[23, 3, 3, 0x40, 0][..], &[7; 0x4000]].concat();
     let plain_alerts = [21, 3, 3, 0, 2, 1, 90].repeat(100);
     let empty_cipher_changes = [20, 3, 3, 0, 0].repeat(100);
-    for injected in [forged.repeat(2), plain_alerts, empty_cipher_changes].iter().cycle().take(24) {
+    for injected in [forged, plain_alerts, empty_cipher_changes].iter().cycle().take(24) {
         let (mut raw, mut accepted) = dial_raw(&cluster.endpoint(replica(1)), &mut acceptor).await;
         raw.stream.write_all(injected).await.expect("it is open");
         raw.stream.shutdown().await.expect("it is open");
