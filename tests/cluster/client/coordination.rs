@@ -89,6 +89,7 @@ async fn long_range_is_read_at_one_revision() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn keys_of_lease_live_as_long_as_their_client() {
     let cluster = Cluster::start(frequent_checkpoints()).await;
     let owner = cluster.client(0).await;

@@ -175,6 +175,7 @@ fn get_list_and_watch_name_the_writer() {
 }
 
 #[test]
+#[ignore = "slow: CI runs it in a release build"]
 fn changes_are_watched_and_locks_and_leases_end() {
     let cluster = Cluster::create_files_for_clients(3);
     let processes = start_processes(&cluster, &[0, 1, 2, 3]);
@@ -264,6 +265,7 @@ fn changes_are_watched_and_locks_and_leases_end() {
 }
 
 #[test]
+#[ignore = "slow: CI runs it in a release build"]
 fn leader_resigns_on_signal_and_commands_end_with_their_lease() {
     let cluster = Cluster::create_files(Parameters::default());
     let processes = start_processes(&cluster, &[0, 1, 2, 3]);
@@ -564,6 +566,7 @@ fn client_is_added_gets_new_keys_and_is_revoked() {
 
 /// The commands of docs/guides/clients.md.
 #[test]
+#[ignore = "slow: CI runs it in a release build"]
 fn added_client_revokes_itself_and_no_other() {
     let cluster = Cluster::create_files(frequent_checkpoints());
     let processes = start_processes(&cluster, &[0, 1, 2, 3]);
@@ -590,6 +593,7 @@ fn added_client_revokes_itself_and_no_other() {
 
 /// CM-7: no checkpoint has the new client, and two replicas cannot execute their logs again.
 #[test]
+#[ignore = "slow: CI runs it in a release build"]
 fn new_client_is_not_told_that_it_is_unlisted_after_restart() {
     let cluster = Cluster::create_files(Parameters::default());
     let mut processes = start_processes(&cluster, &[0, 1, 2, 3]);

@@ -20,6 +20,7 @@ const PROGRAM: &str = env!("CARGO_BIN_EXE_quorate");
 
 /// One replica signs two votes. With it, and another one that is killed, no quorum is left.
 #[test]
+#[ignore = "slow: CI runs it in a release build"]
 fn status_and_evidence_name_faulty_and_missing_replicas() {
     let directory = directory();
     let mut processes = processes(&directory, &[(1, "double-voter")]);
@@ -69,6 +70,7 @@ fn status_and_evidence_name_faulty_and_missing_replicas() {
 }
 
 #[test]
+#[ignore = "slow: CI runs it in a release build"]
 fn receipts_and_proofs_are_verified_without_running_cluster() {
     let directory = directory();
     let processes = processes(&directory, &[]);
@@ -168,6 +170,7 @@ fn command_keeps_exit_code_if_error_cannot_be_written() {
 }
 
 #[test]
+#[ignore = "slow: CI runs it in a release build"]
 fn commands_end_without_error_if_output_is_closed() {
     let directory = directory();
     let _processes = processes(&directory, &[]);

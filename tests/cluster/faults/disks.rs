@@ -49,6 +49,7 @@ async fn torn_end_of_log_is_cut_off_and_reported() {
 
 /// ST-8
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn node_refuses_its_keys_without_the_current_log() {
     let mut scenario = Scenario::begin().await;
     scenario.processes.terminate(FAULTY);
@@ -139,6 +140,7 @@ async fn node_refuses_damaged_or_missing_log_and_recovers() {
 /// S3: each sixth of the file is damaged in turn. The replica votes, or ends and names the
 /// remedy.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn damaged_state_is_replaced_or_refused_with_advice() {
     let mut scenario = Scenario::begin().await;
     scenario.processes.terminate(FAULTY);
@@ -225,6 +227,7 @@ async fn node_refuses_empty_disk_after_all_replicas_have_stopped() {
 
 /// S12.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn node_refuses_data_of_other_replica_or_cluster() {
     let mut scenario = Scenario::begin().await;
     scenario.processes.terminate(FAULTY);
@@ -407,6 +410,7 @@ async fn failed_sync_ends_node_until_restart() {
 
 /// K6: clients, strangers and admin connections each try to take more files than the replica has.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn connections_leave_files_for_the_log() {
     let cluster = Cluster::create_files(frequent_checkpoints());
     let config = &cluster.layout.replicas[usize::from(FAULTY)];

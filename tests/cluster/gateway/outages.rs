@@ -249,6 +249,7 @@ async fn calls_that_require_a_leader_are_refused_while_two_replicas_hang() {
 
 /// TR-4. The gateway reaches all replicas, and each of them answers it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn write_that_was_sent_into_a_partition_times_out_and_is_executed_later() {
     let mut cluster = Cluster::create_files(Parameters::default());
     let partition = start_lossy(&mut cluster, |sender, message| {

@@ -29,6 +29,7 @@ fn start_with_rights() -> (Cluster, ReplicaProcesses) {
 }
 
 #[test]
+#[ignore = "slow: CI runs it in a release build"]
 fn parties_approve_call_and_upgrade_a_program() {
     let (cluster, processes) = start_with_rights();
     let first = save(&cluster, "first.wasm", &counter(1));
@@ -90,6 +91,7 @@ fn approver_uploads_a_module_that_was_displaced() {
 }
 
 #[test]
+#[ignore = "slow: CI runs it in a release build"]
 fn program_is_called_from_rust_and_over_http() {
     let (cluster, processes) = start_with_rights();
     let code = save(&cluster, "counter.wasm", &counter(1));
@@ -142,6 +144,7 @@ fn program_runs_without_a_cluster() {
 }
 
 #[test]
+#[ignore = "slow: CI runs it in a release build"]
 fn squatted_name_is_reassigned_and_the_prefix_stays_protected() {
     let (cluster, processes) = start_with_rights();
     processes.expect(0, &format!("policy set p/ owned {BOTH_KEYS}"));
@@ -187,6 +190,7 @@ fn squatted_name_is_reassigned_and_the_prefix_stays_protected() {
 }
 
 #[test]
+#[ignore = "slow: CI runs it in a release build"]
 fn party_waits_for_the_requests_that_need_its_consent() {
     let (cluster, processes) = start();
     let runtime = Runtime::new().expect("threads");

@@ -55,6 +55,7 @@ pub(super) fn assert_has(text: &str, parts: &[&str]) {
 }
 
 #[test]
+#[ignore = "slow: CI runs it in a release build"]
 fn parties_change_a_record_only_together() {
     let (cluster, processes) = start();
     assert_has(&processes.expect(1, "put deal/fee 1"), &["changes only by consent"]);
@@ -168,6 +169,7 @@ fn long_prefix_does_not_scroll_the_change_away() {
 }
 
 #[test]
+#[ignore = "slow: CI runs it in a release build"]
 fn proposal_above_the_limit_of_results_hides_no_other() {
     let cluster =
         Cluster::create_files(Parameters { result_bytes: 8 << 10, ..frequent_checkpoints() });
@@ -281,6 +283,7 @@ fn list_of_requests_does_not_chase_a_party_that_keeps_proposing() {
 }
 
 #[test]
+#[ignore = "slow: CI runs it in a release build"]
 fn restore_warns_when_a_removed_party_returns() {
     let (cluster, processes) = start();
     processes.expect(0, &format!("admin remove bolt --approvals 1 --force {KEY}"));
@@ -328,6 +331,7 @@ pub(super) fn serve(
 }
 
 #[test]
+#[ignore = "slow: CI runs it in a release build"]
 fn gateway_returns_and_verifies_receipts() {
     let (cluster, processes) = start();
     let runtime = Runtime::new().expect("threads");
@@ -433,6 +437,7 @@ fn idle_gateway_refuses_forgery_of_an_ended_epoch() {
 }
 
 #[test]
+#[ignore = "slow: CI runs it in a release build"]
 fn program_consents_through_its_gateway() {
     let (cluster, _processes) = start();
     let runtime = Runtime::new().expect("threads");

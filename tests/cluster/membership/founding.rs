@@ -277,6 +277,7 @@ fn private_keys(hosts: &Hosts) -> Vec<(PathBuf, [Vec<u8>; 3])> {
 
 /// The commands of docs/guides/founding.md, and of docs/guides/proposals.md (ID-7, GV).
 #[test]
+#[ignore = "slow: CI runs it in a release build"]
 fn four_parties_found_and_govern_a_cluster_and_no_private_key_leaves_its_host() {
     let hosts = Hosts::with_parties();
     let mut secrets = private_keys(&hosts);

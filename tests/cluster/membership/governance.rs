@@ -50,6 +50,7 @@ fn member_request_is_refused_if_tampered_swapped_or_for_another_cluster() {
 }
 
 #[test]
+#[ignore = "slow: CI runs it in a release build"]
 fn administrators_are_rotated_added_replaced_and_removed() {
     let cluster = Cluster::create_files(frequent_checkpoints());
     let processes = start_processes(&cluster, &[0, 1, 2, 3]);

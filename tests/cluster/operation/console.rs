@@ -131,6 +131,7 @@ fn refuses_other_users_hosts_and_sites() {
 }
 
 #[test]
+#[ignore = "slow: CI runs it in a release build"]
 fn shows_a_cluster_with_a_liar() {
     let ports = Ports::Given(ports::free(4));
     let parameters = frequent_checkpoints();
@@ -283,6 +284,7 @@ fn running_console_refuses_forgery_of_an_ended_epoch() {
 }
 
 #[test]
+#[ignore = "slow: CI runs it in a release build"]
 fn client_with_narrow_rights_sees_its_keys_and_a_view_change() {
     let cluster = Cluster::create_files(frequent_checkpoints());
     let mut processes = start_processes(&cluster, &[0, 1, 2, 3]);

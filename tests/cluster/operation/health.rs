@@ -208,6 +208,7 @@ async fn too_many_lost_keys_are_no_reason_to_wait_and_the_old_disks_still_work()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn second_recovery_shows_its_remaining_wait() {
     let recovery_spacing = quorate_core::types::Span::seconds(3_000);
     let mut cluster =

@@ -49,6 +49,7 @@ async fn start_with_evidence() -> Cluster {
 
 /// EV-1
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn large_evidence_survives_a_restart_and_cannot_be_dismissed_in_its_epoch() {
     let mut cluster = start_with_evidence().await;
     write_until_checkpoint(&cluster, 1).await;

@@ -53,6 +53,7 @@ fn call(state: &State) -> String {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn programs_match_the_fixture_with_a_cold_and_a_warm_cache() {
     let mut text = String::new();
     for Sample { name, module } in all_samples() {

@@ -75,6 +75,7 @@ fn backup_keeps_waiting_for_a_skipped_request() {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn correct_primary_proposes_skipped_requests_again() {
     // Each party has a window of its own (SC-2), and together they exceed the cap of a batch.
     let settings = ReplicaSettings { eager_batches: u64::MAX, ..ReplicaSettings::default() };

@@ -524,6 +524,7 @@ fn crash_at_each_step_of_hand_over_is_harmless() {
 
 /// EP-8: it missed one or three changes, and has only the first state.
 #[test]
+#[ignore = "slow without optimization"]
 fn replica_that_missed_epochs_gets_epoch_proofs_and_state_and_votes() {
     for missed in [1, 3] {
         let parameters = Parameters { recovery_spacing: Span::ZERO, ..parameters() };

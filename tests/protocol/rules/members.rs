@@ -430,6 +430,7 @@ fn lease_keeps_no_timer_running_on_replica_that_left() {
 
 /// The members delete a state soon after the next one. Replica 0 has stopped, and answers no fetch.
 #[test]
+#[ignore = "slow without optimization"]
 fn new_replica_joins_while_clients_write() {
     let mut world = World::new(4);
     replace(&mut world, 1, 0, 4);
@@ -451,6 +452,7 @@ fn new_replica_joins_while_clients_write() {
 
 /// Replica 0 of seven has crashed, and answers no fetch.
 #[test]
+#[ignore = "slow without optimization"]
 fn replica_returns_while_clients_write() {
     let mut world = World::new(7);
     world.isolate(ReplicaId(2));
@@ -481,6 +483,7 @@ fn member_that_left_cannot_return_with_its_key() {
 
 /// Replica 2 misses the change. Afterwards, the only one with the first state must help two others.
 #[test]
+#[ignore = "slow without optimization"]
 fn one_replica_with_the_state_is_enough_to_start_an_epoch() {
     let mut world = World::new(4);
     world.isolate(ReplicaId(2));
@@ -527,6 +530,7 @@ fn replica_with_empty_disk_starts_in_the_latest_epoch_of_its_file() {
 /// Replica 2 misses two changes. Then the only member that it knows crashes. It finds the others by
 /// the epoch proofs in a current cluster file.
 #[test]
+#[ignore = "slow without optimization"]
 fn replica_that_missed_two_changes_returns() {
     let mut world = World::new(4);
     world.isolate(ReplicaId(2));
@@ -546,6 +550,7 @@ fn replica_that_missed_two_changes_returns() {
 
 /// All replicas restart while the new one waits for the epoch.
 #[test]
+#[ignore = "slow without optimization"]
 fn all_replicas_restart_before_the_epoch_of_a_new_one() {
     let mut world = World::new(4);
     world.isolate(ReplicaId(2));

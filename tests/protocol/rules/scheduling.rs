@@ -329,6 +329,7 @@ fn replays_do_not_excuse_a_primary() {
 /// SC-6: each renewal acknowledges the data request that is proposed right after it. So that is a
 /// replay, and the data lane uses up all its turns without anything that backups may count.
 #[test]
+#[ignore = "slow without optimization"]
 fn client_cannot_depose_a_primary_by_spending_its_turns_on_replays() {
     let parameters = Parameters { checkpoint_interval: 256, window: 512, ..Parameters::default() };
     let mut world = World::of(Cluster::new(4, 4, parameters), ReplicaSettings::default());

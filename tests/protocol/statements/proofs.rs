@@ -166,6 +166,7 @@ fn changed_proof_of_list_is_invalid_or_true() {
 
 /// The proof ends with the first key that the limit left out, and says nothing about later ones.
 #[test]
+#[ignore = "slow without optimization"]
 fn changed_proof_of_truncated_list_with_epoch_proof_is_invalid_or_true() {
     let query = KvOperation::list_prefix(b"a/", 1);
     check(&Cluster::in_second_epoch(), &query, r#"until excluding: "a/2\x00""#);

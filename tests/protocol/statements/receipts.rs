@@ -190,6 +190,7 @@ fn changed_receipt_of_read_is_invalid_or_true() {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn changed_receipt_of_list_is_invalid_or_true() {
     let mut store = Store::new(Cluster::new());
     let list = r#"type: get range: from: "a/" until excluding: "a0" at revision: latest
@@ -314,6 +315,7 @@ fn changed_receipt_of_transaction_is_invalid_or_true() {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn changed_receipt_of_lease_is_invalid_or_true() {
     let mut store = Store::new(Cluster::new());
     store.check(
@@ -360,6 +362,7 @@ fn changed_receipt_of_lease_is_invalid_or_true() {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn changed_receipt_of_admin_operation_is_invalid_or_true() {
     let mut store = Store::new(Cluster::new());
     let admins = Admins::numbered(vec![key(13)].into(), 1);

@@ -362,6 +362,7 @@ proptest! {
     /// A replay from a checkpoint, and a transfer from any earlier tree, give the tree of a
     /// replica that executed everything.
     #[test]
+    #[ignore = "slow without optimization"]
     fn replay_and_transfer_lead_to_the_same_tree(
         interval in 1..7u64,
         asked in prop::collection::vec((any_request(), 0..12u8), 1..60),

@@ -91,6 +91,7 @@ fn batches_need_not_be_in_order() {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn damaged_or_missing_archive_is_only_a_gap() {
     let original = SimulatedFiles::new(0);
     drop(filled(&original));

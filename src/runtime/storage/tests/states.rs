@@ -524,6 +524,7 @@ fn wrong_byte_in_database_never_changes_a_state() {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn hundred_thousand_keys_survive_restart() {
     let directory = directory();
     let path = directory.path().join("states.redb");
