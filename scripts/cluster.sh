@@ -17,7 +17,8 @@ Usage: scripts/cluster.sh COMMAND
   reset                    stop all replicas, and DELETE their keys, configuration and data
 
 Variables:
-  QUORATE        the binary to run [default: target/release/quorate, which is built if needed]
+  QUORATE        the binary to run [default: target/debug/quorate, which is built if needed];
+                 the README's production build is target/release/quorate
   QUORATE_PORT   for a new cluster: replica N listens on this port + N, and its admin port is 100 higher [default: 7100]
 END
 }
@@ -37,7 +38,7 @@ build() {
     [[ -z ${QUORATE:-} ]] || return 0
     command -v cargo >/dev/null || fail "cargo is not installed: get Rust from https://rustup.rs"
     [[ -x $quorate ]] || echo "Building Quorate. The first time, that takes a few minutes."
-    cargo build --release --bin quorate
+    cargo build --bin quorate
 }
 
 create_cluster() {
@@ -177,6 +178,8 @@ restart() {
 
 byzantine() {
     local id=$1 behaviour=$2 other about
+    "$quorate" byzantine-node --list >/dev/null 2>&1 ||
+        fail "$quorate is a production build, which cannot misbehave: unset QUORATE for this command" 2
     about=$("$quorate" byzantine-node --list | awk -v name="$behaviour" 'NR > 1 && $1 == name { $1 = ""; print }')
     [[ -n $about ]] || fail "there is no behaviour '$behaviour': see 'quorate byzantine-node --list'" 2
     for other in "${IDS[@]}"; do
@@ -238,7 +241,7 @@ if [[ -n ${QUORATE:-} ]]; then
     quorate=$(realpath --no-symlinks "$quorate")
 fi
 cd -P "$(dirname "$(realpath "$0")")/.."
-: "${quorate:=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}/release/quorate")}"
+: "${quorate:=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}/debug/quorate")}"
 
 if [[ -e config/cluster.toml ]] && ! grep -qx "name = \"$NAME\"" config/cluster.toml; then
     fail "this script did not create config/cluster.toml, and leaves it alone: move that cluster's files away first"

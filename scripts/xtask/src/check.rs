@@ -1,12 +1,12 @@
 //! Everything that CI checks before it runs the tests.
 
 use crate::process::{CommandExt, cargo, is_installed};
-use crate::{Result, book, crates, dist, layers, links};
+use crate::{Result, book, crates, dist, features, layers, links};
 use clap::Args;
 use std::process::Command;
 
-/// Check format, links, the book, layers, seeded bugs, fixtures, lints, API docs, packages and
-/// dependencies
+/// Check format, links, the book, layers, seeded bugs, fixtures, features, lints, API docs,
+/// packages and dependencies
 #[derive(Args)]
 pub struct Options {
     /// Also check for known vulnerabilities; needs a network
@@ -29,6 +29,8 @@ pub fn run(options: &Options) -> Result {
     check_seeded_bugs()?;
     println!("== fixtures");
     crates::check_fixtures()?;
+    println!("== features");
+    features::check()?;
     println!("== lints");
     cargo("clippy --quiet --workspace --all-targets -- --deny warnings").run()?;
     println!("== lints of the production build");

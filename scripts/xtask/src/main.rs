@@ -8,6 +8,7 @@ mod compare;
 mod crates;
 mod dist;
 mod failover;
+mod features;
 mod http;
 mod layers;
 mod links;

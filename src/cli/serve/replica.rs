@@ -36,6 +36,11 @@ impl ServeArgs {
         customize: impl FnOnce(NodeBuilder) -> NodeBuilder,
     ) -> Result<(), Failure> {
         start_logging(&config.log)?;
+        if !quorate_node::internal::is_optimised() {
+            tracing::warn!(
+                "this build is unoptimised, and slow: for production, build with --release"
+            );
+        }
         // The name server may start later than this host.
         let exit = if config.awaits_name() { Exit::Temporary } else { Exit::Local };
         let node = NodeBuilder::from_config(config).map_err(|error| Failure::new(exit, error))?;

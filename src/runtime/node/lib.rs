@@ -98,6 +98,11 @@ pub mod internal {
     pub use crate::interceptor::Interceptor;
     pub use crate::salvage::{SalvageError, SavedDisk, save_disk};
     pub use quorate_storage::StorageError;
+
+    /// Whether the compiler has optimised the replica.
+    pub fn is_optimised() -> bool {
+        env!("QUORATE_OPT_LEVEL") != "0"
+    }
 }
 
 use running::Published;

@@ -6,3 +6,4 @@ mod cluster_script;
 pub mod demo;
 #[cfg(feature = "demo")]
 mod dev;
+mod unoptimised;

@@ -11,6 +11,7 @@ use quorate_bench::{BenchError, Benchmark, Cluster, Pace, Requests, TemporaryClu
 use quorate_core::size::Size;
 use quorate_core::types::{MIN_REPLICAS, Span};
 use std::fmt::Display;
+use std::io::Write;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::pin::pin;
@@ -104,6 +105,14 @@ where
 
 impl Bench {
     pub fn run(&self, globals: &Globals) -> Result<(), Failure> {
+        if !quorate_node::internal::is_optimised() {
+            // A closed standard error is no reason to measure nothing.
+            let _ = writeln!(
+                std::io::stderr(),
+                "quorate: warning: this build is unoptimised, so its figures say little: use \
+                 'cargo run --release -- bench'"
+            );
+        }
         raise_file_limit();
         let runtime = crate::globals::runtime(Some(self.threads()))?;
         // Catch signals before the replicas start, so that they always end with this process.
