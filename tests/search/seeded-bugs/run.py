@@ -231,9 +231,12 @@ def search(name, number, options):
 
 def failed_test(number):
     """The first test that fails with this bug, or None."""
-    output = cargo("test", "--tests", SEEDED_BUG=str(number)).stdout
-    failed = re.search(r"^test (\S+) .*FAILED$", output, re.MULTILINE)
-    return failed and failed[1]
+    slow = ["--lib", "--test=rules", "--test=statements", "--test=execution", "--", "--ignored"]
+    for selection in (["--tests"], slow):
+        output = cargo("test", *selection, SEEDED_BUG=str(number)).stdout
+        if failed := re.search(r"^test (\S+) .*FAILED$", output, re.MULTILINE):
+            return failed[1]
+    return None
 
 
 def main():
