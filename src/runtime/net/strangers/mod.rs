@@ -4,13 +4,13 @@
 //! or parse HTTP, and then connect again. We put no price on each of these. We measure the CPU time
 //! of the connection's task, and charge the only thing that we know about the peer: its address.
 //!
-//! | an address that has lately used | waits in | which regains |
+//! | an address that has lately used | draws on | which regains |
 //! | --- | --- | --- |
-//! | little | the lane of quiet addresses | an eighth of a core |
-//! | more than its share | the lane of busy addresses | another eighth |
+//! | little | the pool of quiet addresses | an eighth of a core |
+//! | more than its share | the pool of busy addresses | another eighth |
 //!
 //! So a flood from a few addresses does not delay the others, and one from any number of them takes
-//! a bounded share. In each lane, the addresses take turns. None is banned, because honest peers may
+//! a bounded share. In each pool, the addresses take turns. None is banned, because honest peers may
 //! have an attacker's address, for example behind a load balancer.
 
 mod queue;
@@ -35,8 +35,8 @@ use tokio::net::{TcpListener, TcpStream};
 /// A quiet address uses at most a two-hundredth of a core: about twenty handshakes a second.
 const ADDRESS_SHARE: u64 = 200;
 
-/// Each lane regains an eighth of a core, like that of a client.
-const LANE_SHARE: u64 = 8;
+/// Each pool regains an eighth of a core, like that of a client.
+const POOL_SHARE: u64 = 8;
 
 /// Each budget holds what it regains in this time.
 const BURST: Span = Span::seconds(4);
@@ -100,13 +100,13 @@ pub struct Strangers {
 struct Address {
     network: IpAddr,
     budget: Budget<ADDRESS_SHARE>,
-    /// Lets one connection at a time wait in a lane, so that more gain nothing.
+    /// Lets one connection at a time wait for a pool, so that more gain nothing.
     queue: Queue,
 }
 
 #[derive(Default)]
-struct Lane {
-    budget: Budget<LANE_SHARE>,
+struct Pool {
+    budget: Budget<POOL_SHARE>,
     /// Held by the address that is next. The others get it in the order in which they came.
     turn: tokio::sync::Mutex<()>,
 }
@@ -114,8 +114,8 @@ struct Lane {
 struct Common {
     start: Instant,
     arrivals: Mutex<RateLimit>,
-    quiet: Lane,
-    busy: Lane,
+    quiet: Pool,
+    busy: Pool,
     on_throttled: Box<dyn Fn(IpAddr) + Send + Sync>,
     warnings: Counters,
 }
@@ -150,8 +150,8 @@ impl Strangers {
         let common = Common {
             start: Instant::now(),
             arrivals: Mutex::default(),
-            quiet: Lane::default(),
-            busy: Lane::default(),
+            quiet: Pool::default(),
+            busy: Pool::default(),
             on_throttled: Box::new(on_throttled),
             warnings: Counters::default(),
         };
@@ -170,7 +170,7 @@ impl Strangers {
         let (stream, from) = listener.accept().await?;
         self.common.arrivals.lock().charge(self.common.now(), ARRIVAL_INTERVAL);
         let stranger = self.arrive(from.ip());
-        // The lanes do not pay for this, or arrivals alone could use them up.
+        // The pools do not pay for this, or arrivals alone could use them up.
         stranger.0.address.budget.charge(self.common.now(), ARRIVAL_COST);
         if pause > Span::ZERO && stranger.is_busy() {
             self.common.report(stranger.0.address.network);
@@ -209,7 +209,7 @@ struct Visit {
     is_trusted: AtomicBool,
 }
 
-/// What a connection has paid in each lane.
+/// What each pool has paid for a connection.
 #[derive(Default)]
 struct Paid {
     quiet: Span,
@@ -294,8 +294,8 @@ impl Stranger {
 
     async fn in_turn<T>(&self, step: impl Future<Output = T>) -> T {
         let Visit { address, common, arrived, .. } = &*self.0;
-        let lane = || if self.is_busy() { &common.busy } else { &common.quiet };
-        if lane().budget.wait(common.now()).is_none() {
+        let pool = || if self.is_busy() { &common.busy } else { &common.quiet };
+        if pool().budget.wait(common.now()).is_none() {
             return step.await;
         }
         if self.is_busy() {
@@ -305,9 +305,9 @@ impl Stranger {
         // The oldest connection goes first. If thousands of honest ones took turns, all of them
         // would miss their deadlines, and none would earn its refund.
         let _first_of_address = address.queue.wait(*arrived).await;
-        let lane = lane();
-        let _turn = lane.turn.lock().await;
-        if let Some(wait) = lane.budget.wait(common.now()) {
+        let pool = pool();
+        let _turn = pool.turn.lock().await;
+        if let Some(wait) = pool.budget.wait(common.now()) {
             tokio::time::sleep(wait.into()).await;
         }
         step.await
@@ -336,7 +336,7 @@ mod tests {
         served.poll(&mut Context::from_waker(Waker::noop())).is_ready()
     }
 
-    /// Makes the address busy, and uses up the budget of that lane.
+    /// Makes the address busy, and uses up the budget of that pool.
     fn flood(stranger: &Stranger) {
         stranger.charge(Span::seconds(1_000));
     }
