@@ -142,7 +142,8 @@ fn run_on_slow_links(faults: &[(u64, Fault)], megabytes: u64, limit: u64, tolera
         plan.heals_at = plan.faults.last().expect("a fault").0.plus(Span(1));
         plan.operations = 4;
         plan.parameters.checkpoint_interval = 8;
-        let allowed = plan.heals_at.0 / 1_000_000 + 8 * megabytes / mbits + limit;
+        let crossing = Span::milliseconds(8_000 * megabytes / mbits);
+        let allowed = Span(plan.heals_at.0).plus(crossing).plus(Span::seconds(limit));
         let report = sim::run_plan(plan, &options);
         let count = |what: &str| report.coverage.0.get(what).copied().unwrap_or(0);
         let sent = count("bytes sent") as f64;
@@ -152,10 +153,7 @@ fn run_on_slow_links(faults: &[(u64, Fault)], megabytes: u64, limit: u64, tolera
             report.simulated, report.coverage
         );
         assert_eq!(report.violation, None, "{run}");
-        assert!(
-            report.simulated <= Span::seconds(allowed) && sent <= needed * (1.0 + tolerance),
-            "{run}"
-        );
+        assert!(report.simulated <= allowed && sent <= needed * (1.0 + tolerance), "{run}");
         count("event Entered") / 3
     };
     [(5, 2), (5, 300), (10, 40), (1_000, 2), (1_000, 300)].into_iter().map(run).max().unwrap_or(0)
