@@ -537,44 +537,44 @@ impl Range {
 
 impl Action {
     /// Reads a key.
-    pub fn get(key: &[u8]) -> Action {
+    pub fn get(key: impl AsRef<[u8]>) -> Action {
         Action::Range(Range::of(KeyRange::single(key)))
     }
 
     /// Writes a key.
-    pub fn put(key: &[u8], value: &[u8]) -> Action {
-        let key = key.into();
-        let value = Some(value.into());
+    pub fn put(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Action {
+        let key = key.as_ref().into();
+        let value = Some(value.as_ref().into());
         let lease = Some(LeaseId::NONE);
         Action::Put(Put { key, value, lease, returns_previous: false })
     }
 
     /// Deletes a key.
-    pub fn delete(key: &[u8]) -> Action {
+    pub fn delete(key: impl AsRef<[u8]>) -> Action {
         Action::Delete(Delete { keys: KeyRange::single(key), returns_previous: false })
     }
 }
 
 impl Compare {
     /// The key has this value.
-    pub fn value(key: &[u8], value: &[u8]) -> Compare {
-        let target = Target::Value(value.into());
+    pub fn value(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Compare {
+        let target = Target::Value(value.as_ref().into());
         Compare { keys: KeyRange::single(key), target, relation: Relation::Equal }
     }
 
     /// The key was last changed at this revision; 0 if it must not exist.
-    pub fn modified(key: &[u8], revision: u64) -> Compare {
+    pub fn modified(key: impl AsRef<[u8]>, revision: u64) -> Compare {
         let target = Target::Modified(revision);
         Compare { keys: KeyRange::single(key), target, relation: Relation::Equal }
     }
 
     /// The key does not exist.
-    pub fn absent(key: &[u8]) -> Compare {
+    pub fn absent(key: impl AsRef<[u8]>) -> Compare {
         Compare::modified(key, 0)
     }
 
     /// The key exists.
-    pub fn exists(key: &[u8]) -> Compare {
+    pub fn exists(key: impl AsRef<[u8]>) -> Compare {
         Compare { relation: Relation::NotEqual, ..Compare::absent(key) }
     }
 }

@@ -3,6 +3,7 @@
 use super::callers::{Call, ReplyTo};
 use super::error::Error;
 use super::guard::Offences;
+use super::health;
 use super::subscriptions::Subscription;
 use super::task::{Command, Submission};
 use quorate_core::sync::Mutex;
@@ -17,6 +18,7 @@ use quorate_session::{
 };
 use quorate_state::RawService;
 use quorate_state::clients::{self, ClientRecord};
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -51,6 +53,28 @@ impl Client {
             // An error means that the task has ended already.
             let _ = closed.await;
         }
+    }
+
+    /// How many wrong answers each replica has given to this client and its clones, by replica ID.
+    /// They were outvoted, so no result was wrong. Replicas without any are not listed.
+    ///
+    /// A request returns as soon as enough replicas agree. So this first waits up to 50 ms for the
+    /// other answers to the last request. The client's other requests pause meanwhile.
+    ///
+    /// A listed replica is faulty, but you cannot prove that to others, because answers are not
+    /// signed. An empty map does not show that all replicas are correct. It misses:
+    ///
+    /// - an answer that comes after the wait, or after the client has forgotten its request;
+    /// - an answer that a correct replica might give, such as an old value, a refusal, or the
+    ///   tentative result of a write that is not committed yet;
+    /// - any answer to [`TypedClient::query`](crate::TypedClient::query) that was not ordered,
+    ///   because the client cannot tell a wrong one from an old one;
+    /// - a replica that is silent, or lies only to others.
+    ///
+    /// In a test, repeat the request until the liar is listed.
+    pub async fn wrong_answers(&self) -> BTreeMap<u16, u64> {
+        health::await_late_answers(self).await;
+        health::wrong_answers(self).into_iter().map(|(replica, count)| (replica.0, count)).collect()
     }
 
     /// Waits until a watch has made progress, however long that takes. Dropping this future loses

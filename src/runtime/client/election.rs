@@ -9,8 +9,8 @@ use std::time::Duration;
 ///
 /// ```no_run
 /// # async fn example(client: quorate_client::KeyValueClient) -> Result<(), quorate_client::Error> {
-/// let election = client.election(b"scheduler");
-/// let leadership = election.campaign(b"host-1", std::time::Duration::from_secs(15)).await?;
+/// let election = client.election("scheduler");
+/// let leadership = election.campaign("host-1", std::time::Duration::from_secs(15)).await?;
 /// println!("leading with token {}", leadership.token());
 /// leadership.unlock().await?;
 /// println!("the successor: {:?}", election.leader().await?);
@@ -24,8 +24,8 @@ pub struct Election {
 
 impl KeyValueClient {
     /// The election with this name.
-    pub fn election(&self, name: &[u8]) -> Election {
-        Election { client: self.clone(), name: name.to_vec() }
+    pub fn election(&self, name: impl AsRef<[u8]>) -> Election {
+        Election { client: self.clone(), name: name.as_ref().to_vec() }
     }
 }
 
@@ -34,8 +34,8 @@ impl Election {
     ///
     /// Fails with [`KvRefusal::NoLease`] if the candidate loses its lease or its key while it
     /// waits.
-    pub async fn campaign(&self, value: &[u8], ttl: Duration) -> Result<Lock, Error> {
-        self.client.lock(&self.name, value, ttl).await
+    pub async fn campaign(&self, value: impl AsRef<[u8]>, ttl: Duration) -> Result<Lock, Error> {
+        self.client.lock(&self.name, value.as_ref(), ttl).await
     }
 
     /// The key and value of the leader, if there is one. [`Item::created`] is its fencing token.
@@ -64,7 +64,7 @@ impl Election {
 ///
 /// ```no_run
 /// # async fn example(client: quorate_client::KeyValueClient) -> Result<(), quorate_client::Error> {
-/// let mut leaders = client.election(b"scheduler").observe().await?;
+/// let mut leaders = client.election("scheduler").observe().await?;
 /// loop {
 ///     println!("{:?}", leaders.next().await?.map(|leader| leader.value));
 /// }

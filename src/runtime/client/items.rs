@@ -24,7 +24,7 @@ type Part = Result<(u64, ListResult), Error>;
 ///
 /// ```no_run
 /// # async fn example(client: quorate_client::KeyValueClient) -> Result<(), quorate_client::Error> {
-/// let mut users = client.items(quorate_client::KeyRange::prefix(b"users/"));
+/// let mut users = client.items(quorate_client::KeyRange::prefix("users/"));
 /// while let Some(user) = users.next().await? {
 ///     println!("{:?}: {:?}", user.key, user.value);
 /// }

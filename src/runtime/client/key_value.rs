@@ -14,6 +14,7 @@ use quorate_session::outcome::{
 };
 use quorate_session::receipt::Receipt;
 use quorate_state::KeyRange;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Time in which watches usually learn of a change.
@@ -25,8 +26,8 @@ const PAUSE_BEFORE_COMPACTION: Duration = Duration::from_millis(200);
 /// # async fn example(client: quorate_client::KeyValueClient) -> Result<(), quorate_client::Error> {
 /// use quorate_client::{Freshness, ReadMode};
 ///
-/// let latest = client.get_as(b"motd", ReadMode::Quorum).await?;
-/// let recent = client.get_as(b"motd", ReadMode::Proved(Freshness::default())).await?;
+/// let latest = client.get_as("motd", ReadMode::Quorum).await?;
+/// let recent = client.get_as("motd", ReadMode::Proved(Freshness::default())).await?;
 /// # Ok(()) }
 /// ```
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -45,9 +46,9 @@ pub enum ReadMode {
 ///
 /// ```no_run
 /// # async fn example(client: quorate_client::KeyValueClient) -> Result<(), quorate_client::Error> {
-/// let written = client.put(b"motd", b"hello").await?;
+/// let written = client.put("motd", "hello").await?;
 /// // Later writes do not change this answer.
-/// let item = client.get_at(b"motd", written.revision).await?;
+/// let item = client.get_at("motd", written.revision).await?;
 /// # Ok(()) }
 /// ```
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -64,7 +65,7 @@ pub struct Written {
 /// # async fn example(client: quorate_client::KeyValueClient) -> Result<(), quorate_client::Error> {
 /// use quorate_client::CasResult;
 ///
-/// match client.compare_and_set(b"owner", None, b"mary").await? {
+/// match client.compare_and_set("owner", None, "mary").await? {
 ///     CasResult::Set(at) => println!("set at revision {}", at.revision),
 ///     CasResult::Mismatch { found, .. } => println!("another owner: {found:?}"),
 /// }
@@ -111,7 +112,7 @@ impl TxnResult {
 ///
 /// ```no_run
 /// # async fn example(client: quorate_client::KeyValueClient) -> Result<(), quorate_client::Error> {
-/// let read = client.get(b"motd").await?;
+/// let read = client.get("motd").await?;
 /// if let Some(item) = read.found {
 ///     println!("{:?}, read as {:?}", item.value, read.how);
 /// }
@@ -131,10 +132,10 @@ pub struct ReadResult<T> {
 /// # async fn example(client: quorate_client::KeyValueClient) -> Result<(), quorate_client::Error> {
 /// use quorate_client::ReadMode;
 ///
-/// let first = client.list(b"users/", None, 100, ReadMode::Quorum).await?.found;
+/// let first = client.list("users/", None, 100, ReadMode::Quorum).await?.found;
 /// println!("{:?}", first.items);
 /// if let Some(next) = first.next {
-///     let second = client.list(b"users/", Some(&next[..]), 100, ReadMode::Quorum).await?.found;
+///     let second = client.list("users/", Some(&next[..]), 100, ReadMode::Quorum).await?.found;
 ///     println!("{:?}", second.items);
 /// }
 /// # Ok(()) }
@@ -170,7 +171,7 @@ pub struct Receipted<T> {
 ///
 /// /// Takes a lock. False if another client holds it.
 /// async fn lock(client: &KeyValueClient, owner: &[u8]) -> Result<bool, Error> {
-///     let result = client.compare_and_set(b"lock", None, owner).await?;
+///     let result = client.compare_and_set("lock", None, owner).await?;
 ///     Ok(matches!(result, CasResult::Set(_)))
 /// }
 /// ```
@@ -196,9 +197,18 @@ impl KeyValueClient {
         self.client.close().await;
     }
 
+    /// How many wrong answers each replica has given. See [`Client::wrong_answers`] for its limits.
+    pub async fn wrong_answers(&self) -> BTreeMap<u16, u64> {
+        self.client.wrong_answers().await
+    }
+
     /// Writes a value, whether or not the key has one.
-    pub async fn put(&self, key: &[u8], value: &[u8]) -> Result<Written, Error> {
-        self.put_with_lease(key, value, LeaseId::NONE).await
+    pub async fn put(
+        &self,
+        key: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+    ) -> Result<Written, Error> {
+        self.put_with_lease(key.as_ref(), value.as_ref(), LeaseId::NONE).await
     }
 
     /// Writes a value, and attaches the key to a lease; 0 for none.
@@ -217,8 +227,8 @@ impl KeyValueClient {
     }
 
     /// Deletes a key. Returns whether it existed.
-    pub async fn delete(&self, key: &[u8]) -> Result<(Written, bool), Error> {
-        match self.execute(KvOperation::delete(key)).await? {
+    pub async fn delete(&self, key: impl AsRef<[u8]>) -> Result<(Written, bool), Error> {
+        match self.execute(KvOperation::delete(key.as_ref())).await? {
             (at, KvOutcome::Deleted { count, .. }) => Ok((at, count > 0)),
             _ => Err(Error::Unreadable),
         }
@@ -227,11 +237,11 @@ impl KeyValueClient {
     /// Writes a value if the key has the expected one. `None` expects that the key does not exist.
     pub async fn compare_and_set(
         &self,
-        key: &[u8],
+        key: impl AsRef<[u8]>,
         expected: Option<&[u8]>,
-        value: &[u8],
+        value: impl AsRef<[u8]>,
     ) -> Result<CasResult, Error> {
-        let operation = KvOperation::compare_and_set(key, expected, value);
+        let operation = KvOperation::compare_and_set(key.as_ref(), expected, value.as_ref());
         let TxnResult { has_matched, outcomes, at } = self.transaction(operation).await?;
         match outcomes.into_iter().next() {
             Some(KvOutcome::Put { .. }) if has_matched => Ok(CasResult::Set(at)),
@@ -251,9 +261,9 @@ impl KeyValueClient {
     /// async fn take(client: &KeyValueClient) -> Result<bool, Error> {
     ///     let taken = client
     ///         .txn()
-    ///         .when(Compare::exists(b"open/7"))
-    ///         .then(Action::delete(b"open/7"))
-    ///         .then(Action::put(b"active/7", b"host-1"))
+    ///         .when(Compare::exists("open/7"))
+    ///         .then(Action::delete("open/7"))
+    ///         .then(Action::put("active/7", "host-1"))
     ///         .commit()
     ///         .await?;
     ///     Ok(taken.has_matched)
@@ -275,7 +285,7 @@ impl KeyValueClient {
     ///
     /// /// Prints all settings, and then each change of them.
     /// async fn follow(client: &KeyValueClient) -> Result<(), Error> {
-    ///     let keys = KeyRange::prefix(b"settings/");
+    ///     let keys = KeyRange::prefix("settings/");
     ///     let mut settings = client.items(keys.clone());
     ///     while let Some(item) = settings.next().await? {
     ///         println!("{item:?}");
@@ -305,7 +315,7 @@ impl KeyValueClient {
     /// use std::time::Duration;
     ///
     /// async fn lead(client: &KeyValueClient) -> Result<(), Error> {
-    ///     let lock = client.lock(b"leader", b"host-1", Duration::from_secs(10)).await?;
+    ///     let lock = client.lock("leader", "host-1", Duration::from_secs(10)).await?;
     ///     tokio::select! {
     ///         () = lock.lost() => println!("another host may lead now"),
     ///         () = work(lock.token()) => lock.unlock().await?,
@@ -314,8 +324,13 @@ impl KeyValueClient {
     /// }
     /// # async fn work(_: u64) {}
     /// ```
-    pub async fn lock(&self, name: &[u8], value: &[u8], ttl: Duration) -> Result<Lock, Error> {
-        Lock::acquire(self.grant(ttl).await?, name, value).await
+    pub async fn lock(
+        &self,
+        name: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+        ttl: Duration,
+    ) -> Result<Lock, Error> {
+        Lock::acquire(self.grant(ttl).await?, name.as_ref(), value.as_ref()).await
     }
 
     /// Executes an operation on leases. Returns the time to live, the remaining time and the keys.
@@ -371,12 +386,16 @@ impl KeyValueClient {
     }
 
     /// Reads the latest value of a key; `None` if it does not exist.
-    pub async fn get(&self, key: &[u8]) -> Result<ReadResult<Option<Item>>, Error> {
-        self.get_as(key, ReadMode::Quorum).await
+    pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<ReadResult<Option<Item>>, Error> {
+        self.get_as(key.as_ref(), ReadMode::Quorum).await
     }
 
     /// Reads a key as it was at an earlier revision.
-    pub async fn get_at(&self, key: &[u8], revision: u64) -> Result<Option<Item>, Error> {
+    pub async fn get_at(
+        &self,
+        key: impl AsRef<[u8]>,
+        revision: u64,
+    ) -> Result<Option<Item>, Error> {
         let range = Range { revision, ..Range::of(KeyRange::single(key)) };
         let read = self.range(range, ReadMode::Quorum).await?;
         Ok(read.found.items.into_iter().next())
@@ -385,7 +404,7 @@ impl KeyValueClient {
     /// Reads a key in the given mode.
     pub async fn get_as(
         &self,
-        key: &[u8],
+        key: impl AsRef<[u8]>,
         how: ReadMode,
     ) -> Result<ReadResult<Option<Item>>, Error> {
         let read = self.range(Range::of(KeyRange::single(key)), how).await?;
@@ -398,7 +417,7 @@ impl KeyValueClient {
     /// To read a long list, call this again with `from` set to [`ListResult::next`].
     pub async fn list(
         &self,
-        prefix: &[u8],
+        prefix: impl AsRef<[u8]>,
         from: Option<&[u8]>,
         limit: u32,
         how: ReadMode,
@@ -526,8 +545,8 @@ fn decode(result: &[u8]) -> Result<(u64, KvOutcome), Error> {
 /// # async fn example(client: quorate_client::KeyValueClient) -> Result<(), quorate_client::Error> {
 /// use quorate_client::{Action, Compare};
 ///
-/// let create = client.txn().when(Compare::absent(b"owner")).then(Action::put(b"owner", b"mary"));
-/// let result = create.otherwise(Action::get(b"owner")).commit().await?;
+/// let create = client.txn().when(Compare::absent("owner")).then(Action::put("owner", "mary"));
+/// let result = create.otherwise(Action::get("owner")).commit().await?;
 /// println!("created: {}, {:?}", result.has_matched, result.outcomes);
 /// # Ok(()) }
 /// ```
@@ -569,7 +588,7 @@ impl Txn<'_> {
     /// use quorate_client::{Action, KeyValueClient};
     ///
     /// # async fn example(client: KeyValueClient) -> Result<(), Box<dyn std::error::Error>> {
-    /// let paid = client.txn().then(Action::put(b"invoice/7", b"paid")).commit_with_receipt().await?;
+    /// let paid = client.txn().then(Action::put("invoice/7", "paid")).commit_with_receipt().await?;
     /// println!("written at revision {}", paid.result?.at.revision);
     /// std::fs::write("invoice-7.receipt", paid.receipt?.to_bytes())?;
     /// # Ok(()) }

@@ -29,7 +29,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// ```no_run
 /// # async fn example(client: quorate_client::KeyValueClient) -> Result<(), quorate_client::Error> {
 /// let lease = client.grant(std::time::Duration::from_secs(15)).await?;
-/// lease.put(b"hosts/7", b"10.0.0.7:8080").await?;
+/// lease.put("hosts/7", "10.0.0.7:8080").await?;
 /// lease.lost().await;
 /// println!("the key may be deleted now");
 /// # Ok(()) }
@@ -97,14 +97,14 @@ impl Lease {
     }
 
     /// Writes a key that is deleted when the lease ends.
-    pub async fn put(&self, key: &[u8], value: &[u8]) -> Result<(), Error> {
-        self.client.put_with_lease(key, value, self.id).await.map(|_| ())
+    pub async fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<(), Error> {
+        self.client.put_with_lease(key.as_ref(), value.as_ref(), self.id).await.map(|_| ())
     }
 
     /// A write that attaches a key to the lease, for a transaction.
-    pub fn attached(&self, key: &[u8], value: &[u8]) -> Put {
-        let key = key.into();
-        let value = Some(value.into());
+    pub fn attached(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Put {
+        let key = key.as_ref().into();
+        let value = Some(value.as_ref().into());
         let lease = Some(self.id);
         Put { key, value, lease, returns_previous: false }
     }
@@ -158,7 +158,7 @@ async fn renew(client: KeyValueClient, id: LeaseId, published: watch::Sender<Lea
 ///
 /// ```no_run
 /// # async fn example(client: quorate_client::KeyValueClient) -> Result<(), quorate_client::Error> {
-/// let lock = client.lock(b"backup", b"host-1", std::time::Duration::from_secs(15)).await?;
+/// let lock = client.lock("backup", "host-1", std::time::Duration::from_secs(15)).await?;
 /// println!("the fencing token is {}", lock.token());
 /// lock.unlock().await?;
 /// # Ok(()) }

@@ -12,12 +12,12 @@
 //!     let builder = ClientBuilder::from_file("quorate-demo/config/client-0.toml")?;
 //!     let client = KeyValueClient::new(builder.connect().await?);
 //!
-//!     client.put(b"greeting", b"hello").await?;
-//!     let item = client.get(b"greeting").await?.found;
+//!     client.put("greeting", "hello").await?;
+//!     let item = client.get("greeting").await?.found;
 //!     assert_eq!(item.map(|item| item.value), Some("hello".into()));
 //!
-//!     let unchanged = Compare::value(b"greeting", b"hello");
-//!     let result = client.txn().when(unchanged).then(Action::delete(b"greeting")).commit().await?;
+//!     let unchanged = Compare::value("greeting", "hello");
+//!     let result = client.txn().when(unchanged).then(Action::delete("greeting")).commit().await?;
 //!     assert!(result.has_matched);
 //!
 //!     client.close().await;
@@ -39,7 +39,11 @@
 //! | coordinate processes | [`Lease`], [`Lock`], [`Election`] |
 //! | prove a write or a value to others | [`Txn::commit_with_receipt`], [`KeyValueClient::range_with_proof`] |
 //! | verify a receipt or a proof offline | [`verify`] |
+//! | learn which replicas have lied | [`Client::wrong_answers`] |
 //! | call another service than the key-value store | [`TypedClient`] |
+//!
+//! Keys and values are bytes: pass a `&str`, a `String`, a `&[u8]` or a `Vec<u8>`. An optional one is
+//! an `Option<&[u8]>`, so that `None` needs no type.
 //!
 //! A client is cheap to clone, and any number of requests may be in progress on it. Dropping
 //! a future ends the wait, not the request: the operation may still be executed.

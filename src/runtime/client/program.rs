@@ -31,7 +31,7 @@ impl Called {
 /// use quorate_client::{Error, KeyValueClient, KvRefusal, ProgramError};
 ///
 /// async fn pay(client: &KeyValueClient) -> Result<(), Error> {
-///     match client.call(b"bank/", b"transfer bolt 70").await {
+///     match client.call("bank/", "transfer bolt 70").await {
 ///         Ok(called) => println!("paid at revision {}", called.at.revision),
 ///         Err(Error::Service(KvRefusal::Program(ProgramError::Refused { reason, .. }))) => {
 ///             println!("not paid: {}", reason.escape_ascii());
@@ -43,19 +43,25 @@ impl Called {
 /// ```
 impl KeyValueClient {
     /// Runs the program of a prefix. If it refuses or fails, nothing is changed.
-    pub async fn call(&self, prefix: &[u8], input: &[u8]) -> Result<Called, Error> {
-        Called::from_outcome(self.execute(KvOperation::call(prefix, input)).await?)
+    pub async fn call(
+        &self,
+        prefix: impl AsRef<[u8]>,
+        input: impl AsRef<[u8]>,
+    ) -> Result<Called, Error> {
+        Called::from_outcome(
+            self.execute(KvOperation::call(prefix.as_ref(), input.as_ref())).await?,
+        )
     }
 
     /// Like [`KeyValueClient::call`], with a receipt that proves the party, the input, the output
     /// and the code. A refusal has one, too.
     pub async fn call_with_receipt(
         &self,
-        prefix: &[u8],
-        input: &[u8],
+        prefix: impl AsRef<[u8]>,
+        input: impl AsRef<[u8]>,
     ) -> Result<Receipted<Called>, Error> {
         let Receipted { result, receipt } =
-            self.execute_with_receipt(KvOperation::call(prefix, input)).await?;
+            self.execute_with_receipt(KvOperation::call(prefix.as_ref(), input.as_ref())).await?;
         Ok(Receipted { result: result.and_then(Called::from_outcome), receipt })
     }
 }

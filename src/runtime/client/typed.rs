@@ -5,6 +5,7 @@ use quorate_service::internal::{decode_result, encode_operation, encode_query};
 use quorate_service::{Denial, Service, ServiceError};
 use quorate_session::Freshness;
 use serde::de::DeserializeOwned;
+use std::collections::BTreeMap;
 use std::marker::PhantomData;
 
 /// A client that sends the operations and queries of a [`Service`], and decodes their results.
@@ -55,6 +56,11 @@ impl<S: Service> TypedClient<S> {
     /// Wraps a client of a cluster that runs this service.
     pub fn new(client: Client) -> TypedClient<S> {
         TypedClient { client, service: PhantomData }
+    }
+
+    /// How many wrong answers each replica has given. See [`Client::wrong_answers`] for its limits.
+    pub async fn wrong_answers(&self) -> BTreeMap<u16, u64> {
+        self.client.wrong_answers().await
     }
 
     /// Executes an operation at most once. The inner result is that of [`Service::apply`].

@@ -38,7 +38,7 @@ type OpenRequest = Pin<Box<dyn Future<Output = Result<Fetched, Error>> + Send>>;
 ///
 /// ```no_run
 /// # async fn example(client: quorate_client::KeyValueClient) -> Result<(), quorate_client::Error> {
-/// let mut changes = client.watch(quorate_client::KeyRange::prefix(b"users/")).await?;
+/// let mut changes = client.watch(quorate_client::KeyRange::prefix("users/")).await?;
 /// loop {
 ///     let event = changes.next().await?;
 ///     println!("{:?} is now {:?}", event.key, event.item);

@@ -1,7 +1,7 @@
 //! Clients of a running cluster: operations, reads, and errors.
 
 use crate::support::{Cluster, frequent_checkpoints, until, within};
-use quorate_client::{CasResult, Error, ReadMode};
+use quorate_client::{Action, CasResult, Compare, Error, KeyRange, ReadMode};
 use quorate_message::Parameters;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -34,6 +34,22 @@ async fn client_writes_compares_lists_and_deletes() {
     assert!(client.delete(b"b").await.expect("deleted").1);
     assert!(!client.delete(b"b").await.expect("deleted").1, "it did not exist any more");
     assert_eq!(value(client.get(b"b").await.expect("read").found), None);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn strings_and_bytes_name_the_same_keys() {
+    let cluster = Cluster::start(Parameters::default()).await;
+    let client = cluster.client(0).await;
+    // This compiles only if the futures are `Send`.
+    let task = tokio::spawn(async move {
+        client.put("a/price", 42.to_string()).await?;
+        let unchanged = Compare::value(b"a/price", "42");
+        client.txn().when(unchanged).then(Action::put("a/price", vec![43])).commit().await?;
+        let first = client.items(KeyRange::prefix("a/")).next().await?;
+        assert_eq!(client.get("a/price").await?.found, first);
+        Ok::<_, Error>(value(first))
+    });
+    assert_eq!(task.await.expect("no panic"), Ok(Some(vec![43])));
 }
 
 /// There are more callers than the session takes, so some wait in each queue of the client.

@@ -1,6 +1,6 @@
 //! Injects faults, and checks what `quorate status`, `/readyz`, the metrics and the gateway report.
 
-use crate::support::{Cluster, frequent_checkpoints, quorate, until, within};
+use crate::support::{Cluster, connect, frequent_checkpoints, quorate, until, within};
 use quorate_config::{Layout, ports};
 use quorate_message::Parameters;
 use quorate_net::status::NodeStatus;
@@ -235,6 +235,12 @@ async fn replica_that_lies_to_clients_is_named() {
     })
     .await;
     assert!([0, 1, 3].iter().all(|id| status["members"][id]["wrong_answers"] == 0), "{status}");
+    let client = connect(cluster.client_builder(0).expect("a client")).await;
+    until("the library names the liar, and no other replica", async || {
+        client.put("key", "value").await.expect("written");
+        client.wrong_answers().await.into_keys().eq([2])
+    })
+    .await;
     for arguments in [&["put", "key", "value"][..], &["get", "key"]] {
         until("the command warns", async || {
             let mut command = quorate();

@@ -75,13 +75,13 @@ pub struct Edit {
 
 impl Edit {
     /// Writes a key, whatever its value is when the request is opened.
-    pub fn put(key: &[u8], value: &[u8]) -> Edit {
-        Edit { key: key.into(), value: Some(value.into()), replaces: None }
+    pub fn put(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Edit {
+        Edit { key: key.as_ref().into(), value: Some(value.as_ref().into()), replaces: None }
     }
 
     /// Deletes a key, which must exist.
-    pub fn delete(key: &[u8]) -> Edit {
-        Edit { key: key.into(), value: None, replaces: None }
+    pub fn delete(key: impl AsRef<[u8]>) -> Edit {
+        Edit { key: key.as_ref().into(), value: None, replaces: None }
     }
 }
 

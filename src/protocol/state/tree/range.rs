@@ -23,12 +23,14 @@ impl KeyRange {
     }
 
     /// Only this key.
-    pub fn single(key: &[u8]) -> KeyRange {
-        KeyRange::between(key, &[key, &[0]].concat())
+    pub fn single(key: impl AsRef<[u8]>) -> KeyRange {
+        let key = key.as_ref();
+        KeyRange::between(key, [key, &[0]].concat())
     }
 
     /// All keys with this prefix.
-    pub fn prefix(prefix: &[u8]) -> KeyRange {
+    pub fn prefix(prefix: impl AsRef<[u8]>) -> KeyRange {
+        let prefix = prefix.as_ref();
         let until = prefix.iter().rposition(|&byte| byte < 0xff).map(|last| {
             let mut until = prefix[..=last].to_vec();
             until[last] += 1;
@@ -38,8 +40,8 @@ impl KeyRange {
     }
 
     /// The keys from `from` up to, but not including, `until`.
-    pub fn between(from: &[u8], until: &[u8]) -> KeyRange {
-        KeyRange { from: from.into(), until: Some(until.into()) }
+    pub fn between(from: impl AsRef<[u8]>, until: impl AsRef<[u8]>) -> KeyRange {
+        KeyRange { from: from.as_ref().into(), until: Some(until.as_ref().into()) }
     }
 
     /// Whether the range contains the key.
