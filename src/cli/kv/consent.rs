@@ -144,8 +144,8 @@ impl Propose {
         }
         self.put
             .chunks(2)
-            .map(|pair| Ok(Edit::put(&bytes(&pair[0]), &read_value(&pair[1])?)))
-            .chain(self.delete.iter().map(|key| Ok(Edit::delete(&bytes(key)))))
+            .map(|pair| Ok(Edit::put(bytes(&pair[0]), &read_value(&pair[1])?)))
+            .chain(self.delete.iter().map(|key| Ok(Edit::delete(bytes(key)))))
             .collect()
     }
 }

@@ -53,7 +53,7 @@ impl Watch {
     }
 
     async fn print_changes(&self, client: &KeyValueClient, output: Output) -> Result<(), Failure> {
-        let keys = KeyRange::prefix(&bytes(&self.prefix));
+        let keys = KeyRange::prefix(bytes(&self.prefix));
         let mut changes = match self.from_revision {
             Some(from) => client.watch_after(keys, from - 1),
             None => client.watch(keys).await?,

@@ -393,7 +393,7 @@ impl Gateway {
                     return Ok(());
                 }
             }
-            let keys = KeyRange::prefix(&[name, b"/"].concat());
+            let keys = KeyRange::prefix([name, b"/"].concat());
             tokio::select! {
                 changed = self.await_change(&keys, revision) => changed?,
                 () = answers.closed() => return Ok(()),

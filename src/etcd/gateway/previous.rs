@@ -86,7 +86,7 @@ mod tests {
     #[test]
     fn many_ranges_become_one() {
         let mut previous = PreviousValues::default();
-        let request = |key: u16| previous.request(&KeyRange::single(&key.to_be_bytes()));
+        let request = |key: u16| previous.request(&KeyRange::single(key.to_be_bytes()));
         let _interests: Vec<_> = (0..1_000).map(request).collect();
         assert!(previous.update(1));
         assert_eq!(previous.ranges(), [KeyRange::all()]);

@@ -38,9 +38,9 @@ pub(super) fn stream(
     let (events, through) = page(snapshot, &watch, &topic.previous, max_bytes)?;
     let awaited = (through >= StoreSummary::of(snapshot).revision).then(|| {
         if topic.reports_revisions {
-            return vec![KeyRange::single(&[SUMMARY])];
+            return vec![KeyRange::single([SUMMARY])];
         }
-        vec![present_range(&topic.keys), KeyRange::single(&[MARKS])]
+        vec![present_range(&topic.keys), KeyRange::single([MARKS])]
     });
     let events = events.iter().map(|event| (event.revision, wire::encode(event).into())).collect();
     Ok(TopicChanges { events, through, awaited })

@@ -144,7 +144,7 @@ fn replaced_key(key: &[u8], revision: u64) -> Vec<u8> {
 /// The entries of the replaced records of these keys.
 fn replaced_range(keys: &KeyRange) -> KeyRange {
     let until = keys.until.as_ref().map_or(vec![REPLACED + 1], |until| replaced_prefix(until));
-    KeyRange::between(&replaced_prefix(&keys.from), &until)
+    KeyRange::between(replaced_prefix(&keys.from), &until)
 }
 
 /// The inverse of [`replaced_key`].
@@ -177,8 +177,7 @@ pub(super) fn at<'a>(
 ) -> Option<KeyRecord<'a>> {
     let existed = |record: &KeyRecord<'_>| record.modified <= revision;
     latest(snapshot, key).filter(existed).or_else(|| {
-        let later =
-            KeyRange::between(&replaced_key(key, revision + 1), &replaced_key(key, u64::MAX));
+        let later = KeyRange::between(replaced_key(key, revision + 1), replaced_key(key, u64::MAX));
         snapshot.range(&later).next().map(|(_, record)| KeyRecord::of(record)).filter(existed)
     })
 }
@@ -279,7 +278,7 @@ pub(super) fn changed_in<'v, 'a>(
 /// The keys of the service's data of which one is written when the store reaches a revision, or is
 /// raised past it.
 fn changes_of(revision: u64) -> Vec<KeyRange> {
-    vec![KeyRange::prefix(&key_in(CHANGES, &[&revision.to_be_bytes()])), KeyRange::single(&[MARKS])]
+    vec![KeyRange::prefix(key_in(CHANGES, &[&revision.to_be_bytes()])), KeyRange::single([MARKS])]
 }
 
 /// The keys of the service's data that are written with a revision, if a read must wait for it.
@@ -339,7 +338,7 @@ pub(super) fn changes_after<'v, 'a>(
 
 fn changes_range(after: u64, end: u64) -> KeyRange {
     let [from, until] = [after, end].map(|revision| revision.saturating_add(1).to_be_bytes());
-    KeyRange::between(&key_in(CHANGES, &[&from]), &key_in(CHANGES, &[&until]))
+    KeyRange::between(key_in(CHANGES, &[&from]), key_in(CHANGES, &[&until]))
 }
 
 /// The bytes that an entry of the state takes.
@@ -499,7 +498,7 @@ pub(super) fn remove_old_changes(
 /// Deletes the whole history at once. The caller compacts at a later revision.
 pub(super) fn clear(data: &mut RawData<'_>) {
     for region in [REPLACED, CHANGES] {
-        let all = KeyRange::prefix(&[region]);
+        let all = KeyRange::prefix([region]);
         let keys: Vec<Vec<u8>> = data.snapshot().range(&all).map(|(key, _)| key.to_vec()).collect();
         for key in &keys {
             drop(data.remove(key));

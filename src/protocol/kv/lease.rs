@@ -187,7 +187,7 @@ pub(super) fn follow_key(
 
 /// The keys of a lease, in order. Its weight limits their bytes.
 pub(super) fn keys_of(snapshot: &RawSnapshot<'_>, lease: LeaseId) -> Vec<Blob> {
-    let keys = KeyRange::prefix(&key_in(KEYS, &[&lease.0.to_be_bytes()]));
+    let keys = KeyRange::prefix(key_in(KEYS, &[&lease.0.to_be_bytes()]));
     snapshot.range(&keys).map(|(key, _)| snapshot.counted(&key[9..]).read()[..].into()).collect()
 }
 
@@ -265,7 +265,7 @@ pub(super) fn execute(
         }
         LeaseOperation::List => {
             let snapshot = data.snapshot();
-            let all = snapshot.range(&KeyRange::prefix(&[LEASES]));
+            let all = snapshot.range(&KeyRange::prefix([LEASES]));
             let visible = all.filter(|(_, value)| {
                 let lease = wire::decode(&value.read(), wire::MAX_BYTES);
                 lease.is_ok_and(|lease| is_visible(&lease, context))
@@ -288,14 +288,14 @@ pub(super) fn audit(
     mut keys_by_lease: std::collections::BTreeMap<LeaseId, Vec<(&[u8], KeyRecord<'_>)>>,
     audit: &mut quorate_core::audit::Audit,
 ) -> std::collections::BTreeMap<ClientId, u64> {
-    let attached = snapshot.range(&KeyRange::prefix(&[KEYS])).count();
+    let attached = snapshot.range(&KeyRange::prefix([KEYS])).count();
     audit.recounted(
         "the number of keys with a lease",
         attached,
         keys_by_lease.values().map(Vec::len).sum(),
     );
     let mut by_client = std::collections::BTreeMap::new();
-    for (entry, _) in snapshot.range(&KeyRange::prefix(&[LEASES])) {
+    for (entry, _) in snapshot.range(&KeyRange::prefix([LEASES])) {
         let id = LeaseId(u64::from_be_bytes(*entry.last_chunk().expect("the number of a lease")));
         let lease = find(snapshot, id).expect("the lease was just listed");
         let keys = keys_by_lease.remove(&id).unwrap_or_default();

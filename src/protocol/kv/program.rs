@@ -216,7 +216,7 @@ pub(super) fn upload(
     let key = key_in(UPLOADS, &[&Digest::of(module).0, party]);
 
     let party_at = key.len() - party.len();
-    let uploads = snapshot.range(&KeyRange::prefix(&[UPLOADS])).map(|(key, _)| key);
+    let uploads = snapshot.range(&KeyRange::prefix([UPLOADS])).map(|(key, _)| key);
     let own = Vec::from_iter(uploads.filter(|other| other.get(party_at..) == Some(party)));
     if own.len() >= KEPT_UPLOADS && !own.contains(&&key[..]) {
         let oldest = own.into_iter().min_by_key(|other| snapshot.written_at(other));
@@ -230,7 +230,7 @@ pub(super) fn upload(
 /// Makes an uploaded module available to the policies that name it.
 pub(super) fn install(code: Digest, data: &mut RawData<'_>) -> Result<(), PolicyRefusal> {
     let snapshot = data.snapshot();
-    let uploads = KeyRange::prefix(&key_in(UPLOADS, &[&code.0]));
+    let uploads = KeyRange::prefix(key_in(UPLOADS, &[&code.0]));
     let upload = snapshot.range(&uploads).next().map(|(key, _)| key.to_vec());
     let source = upload.unwrap_or_else(|| installed_key(code));
     let module = snapshot.unread_value(&source).ok_or(PolicyRefusal::NoModule)?.clone();
@@ -247,7 +247,7 @@ pub(super) fn uninstall(code: Digest, data: &mut RawData<'_>) {
 /// Drops all uploads, for a restore. No proposal survives it.
 pub(super) fn clear_uploads(data: &mut RawData<'_>) {
     let snapshot = data.snapshot();
-    let uploads = snapshot.range(&KeyRange::prefix(&[UPLOADS]));
+    let uploads = snapshot.range(&KeyRange::prefix([UPLOADS]));
     for key in Vec::from_iter(uploads.map(|(key, _)| key.to_vec())) {
         data.remove(&key);
     }

@@ -236,7 +236,7 @@ impl Draw<'_> {
             0 => KeyRange::prefix(self.prefix.as_bytes()),
             1 => KeyRange { from: self.key(), ..KeyRange::prefix(self.prefix.as_bytes()) },
             2 => KeyRange { from: self.key(), until: Some(self.key()) },
-            _ => KeyRange::single(&self.key()),
+            _ => KeyRange::single(self.key()),
         }
     }
 

@@ -468,7 +468,7 @@ fn watch_returns_each_change_of_large_transactions_once() {
     store.context.space =
         Space { data: 64 << 20, history: 64 << 20, client: None, party: None, leases: LEASES };
     for round in 0..3u8 {
-        let put = |key: &[u8]| Action::put(key, &vec![round; 900_000]);
+        let put = |key: &[u8]| Action::put(key, vec![round; 900_000]);
         let then = vec![put(b"a"), Action::put(b"b", b""), put(b"c")].into();
         store.run(&KvOperation::Txn(vec![Block { then, ..Block::default() }].into()));
     }
@@ -496,7 +496,7 @@ fn watch_returns_each_change_of_large_transactions_once() {
 fn stream_has_the_same_events_for_every_size_of_its_pages() {
     let mut store = Solo::new();
     for round in 0..3 {
-        let puts = [b"a1", b"b1", b"a2", b"a3"].map(|key| Action::put(key, &[round; 150]));
+        let puts = [b"a1", b"b1", b"a2", b"a3"].map(|key| Action::put(key, [round; 150]));
         store.run(&KvOperation::Txn(vec![always(&puts)].into()));
         store.put("b2", "other");
     }

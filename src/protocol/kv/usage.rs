@@ -141,7 +141,7 @@ fn add_party_bytes(data: &mut RawData<'_>, owner: Option<&Owner>, added: i64) {
 /// What all clients and parties use.
 pub(super) fn list(snapshot: &RawSnapshot<'_>) -> KvOutcome {
     let entries = |region| {
-        let all = snapshot.range(&KeyRange::prefix(&[region])).inspect(|_| snapshot.count(ITEM));
+        let all = snapshot.range(&KeyRange::prefix([region])).inspect(|_| snapshot.count(ITEM));
         all.map(|(key, value)| (&key[1..], value.read()))
     };
     let clients = entries(CLIENTS).filter_map(|(key, value)| {

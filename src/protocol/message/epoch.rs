@@ -266,7 +266,7 @@ impl EpochProof {
     /// The configuration in the state that the certificate names. The caller verifies the
     /// certificate.
     pub fn proved_configuration(&self) -> Option<Configuration> {
-        let range = KeyRange::single(&system_key(CONFIGURATION));
+        let range = KeyRange::single(system_key(CONFIGURATION));
         let entries = self.configuration.verify(self.certificate.digest(), &range).ok()?;
         let (_, configuration, _) = entries.first()?;
         wire::decode(configuration, wire::MAX_BYTES).ok()

@@ -106,7 +106,7 @@ pub fn enter_queue(name: &[u8], lease: LeaseId, value: &[u8]) -> KvOperation {
 /// All keys under a name, the oldest first.
 pub fn queue(name: &[u8]) -> Range {
     let sort = Some(Sort { by: Field::Created, is_descending: false });
-    Range { sort, ..Range::of(KeyRange::prefix(&[name, b"/"].concat())) }
+    Range { sort, ..Range::of(KeyRange::prefix([name, b"/"].concat())) }
 }
 
 /// The last few keys under a name that were created up to a revision, the newest first.

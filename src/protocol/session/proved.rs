@@ -118,7 +118,7 @@ impl SavedProof {
         let range = service.proved_range(&operation, &RawSnapshot::new(&content.claimed()));
         let range = data::data_range(&range.ok_or(InvalidProof::NoSuchProof)?);
         let entries = content.verify(root, &range).map_err(InvalidProof::Content)?;
-        let record = KeyRange::single(&system_key(PROTOCOL));
+        let record = KeyRange::single(system_key(PROTOCOL));
         let record = protocol.verify(root, &record).map_err(InvalidProof::Time)?;
         let (_, record, _) = record.first().ok_or(InvalidProof::NoRecord)?;
         let time = agreed_time(record).ok_or(InvalidProof::NoRecord)?;

@@ -119,7 +119,7 @@ impl Purchase {
 
 impl Accounts {
     pub(super) fn load(tree: &Tree) -> Accounts {
-        let entries = tree.range(&KeyRange::prefix(&[ACCOUNTS])).filter_map(|(key, entry)| {
+        let entries = tree.range(&KeyRange::prefix([ACCOUNTS])).filter_map(|(key, entry)| {
             let client = ClientId(u32::from_be_bytes(*key.last_chunk()?));
             Some((client, wire::decode(&entry.value.whole(), MAX_BYTES).ok()?))
         });

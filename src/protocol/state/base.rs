@@ -78,7 +78,7 @@ impl Base {
         let system =
             records.chain(policies).chain(timers).map(|(key, value)| entry(&key, value.into()));
         let data = state
-            .range(&KeyRange::prefix(&[DATA]))
+            .range(&KeyRange::prefix([DATA]))
             .map(|(key, stored)| entry(key, stored.value.to_blob()));
         let tree = Tree::rebuild(system.chain(data), &Stamps::new());
         Base {
@@ -185,8 +185,7 @@ fn valid_clients(tree: &Tree) -> Option<Vec<ClientRecord>> {
     let mut records = Vec::new();
     let mut policies = Vec::new();
     let after_data = KeyRange { from: Blob::from(&[DATA + 1][..]), until: None };
-    for (key, entry) in tree.range(&KeyRange::between(&[], &[DATA])).chain(tree.range(&after_data))
-    {
+    for (key, entry) in tree.range(&KeyRange::between([], [DATA])).chain(tree.range(&after_data)) {
         if key == clients::client_key(ClientId(u32::try_from(records.len()).ok()?)) {
             let record: ClientRecord = wire::decode(&entry.value.whole(), MAX_BYTES).ok()?;
             let name = std::str::from_utf8(&record.name).ok()?;

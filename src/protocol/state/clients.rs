@@ -244,7 +244,7 @@ pub(super) fn by_owner(owner: &Owner) -> Vec<u8> {
 }
 
 fn all_clients() -> KeyRange {
-    KeyRange::prefix(&key_in(SYSTEM, &[CLIENTS]))
+    KeyRange::prefix(key_in(SYSTEM, &[CLIENTS]))
 }
 
 pub(super) fn client_key(client: ClientId) -> Vec<u8> {

@@ -554,7 +554,7 @@ mod tests {
         }
         let snapshot = RawSnapshot::new(&tree);
         assert_eq!(keys(&snapshot, &KeyRange::all()), [&b""[..], b"a", b"b", b"c"]);
-        assert_eq!(keys(&snapshot, &KeyRange::prefix(&[0xff, 0xff])), [b""; 0]);
+        assert_eq!(keys(&snapshot, &KeyRange::prefix([0xff, 0xff])), [b""; 0]);
         assert_eq!(tree.len(), 8);
     }
 

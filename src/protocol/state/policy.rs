@@ -208,7 +208,7 @@ pub(super) fn entry_key(prefix: &[u8]) -> Result<Vec<u8>, PolicyRefusal> {
 pub(super) fn entries_after(key: &[u8]) -> KeyRange {
     // No end is longer, so the rest of the key cannot affect the order.
     let head = key.get(..MAX_PREFIX_BYTES).unwrap_or(key);
-    KeyRange::between(&key_in(SYSTEM, &[POLICIES, head, &[0]]), b"\0service/policy0")
+    KeyRange::between(key_in(SYSTEM, &[POLICIES, head, &[0]]), b"\0service/policy0")
 }
 
 /// The policies that end after a key, in order.

@@ -114,7 +114,7 @@ impl<'a> Registry<'a> {
     /// Replaces the value of each of the protocol's entries whose name has this prefix.
     pub fn update_system(&mut self, prefix: &[u8], update: impl Fn(&Blob) -> Blob) {
         let before = Tree::clone(&self.tree);
-        for (key, entry) in before.range(&KeyRange::prefix(&protocol_key(prefix))) {
+        for (key, entry) in before.range(&KeyRange::prefix(protocol_key(prefix))) {
             self.tree.to_mut().put(key, update(&entry.value.to_blob()), self.context.seq);
         }
     }
@@ -148,13 +148,13 @@ impl<'a> Registry<'a> {
 
     /// The clients of an owner, revoked ones included.
     pub fn owned_by(&self, owner: &Owner) -> Vec<ClientId> {
-        let entries = self.tree.range(&KeyRange::prefix(&clients::by_owner(owner)));
+        let entries = self.tree.range(&KeyRange::prefix(clients::by_owner(owner)));
         entries.map(|(_, entry)| id_in(&entry.value.whole())).collect()
     }
 
     /// Whether any client has a key, and so is not revoked.
     pub fn has_clients(&self) -> bool {
-        self.tree.range(&KeyRange::prefix(&clients::by_key(b""))).next().is_some()
+        self.tree.range(&KeyRange::prefix(clients::by_key(b""))).next().is_some()
     }
 
     /// Adds a client with a signing key and a TLS key. Its number is the lowest that no client ever

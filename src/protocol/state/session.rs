@@ -97,7 +97,7 @@ impl Session {
     }
 
     pub(super) fn load_all(tree: &Tree, client: ClientId) -> Vec<Session> {
-        let all = KeyRange::prefix(&key_in(SESSIONS, &[&client.0.to_be_bytes(), &[RECORDS]]));
+        let all = KeyRange::prefix(key_in(SESSIONS, &[&client.0.to_be_bytes(), &[RECORDS]]));
         tree.range(&all)
             .map(|(_, entry)| Session::of(client, decode(&entry.value.whole())))
             .collect()
@@ -178,7 +178,7 @@ impl Session {
                 .collect();
         }
         let from = self.kept_key(acknowledged).into();
-        let until = KeyRange::single(&self.kept_key(last)).until;
+        let until = KeyRange::single(self.kept_key(last)).until;
         tree.range(&KeyRange { from, until }).map(|(key, _)| key.to_vec()).collect()
     }
 

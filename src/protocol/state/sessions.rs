@@ -207,7 +207,7 @@ pub struct SessionSummary {
 
 /// Deletes all sessions of a client.
 pub(super) fn remove_all(tree: &mut Tree, client: ClientId, seq: Seq) {
-    let all = KeyRange::prefix(&client_key(client));
+    let all = KeyRange::prefix(client_key(client));
     let keys: Vec<Vec<u8>> = tree.range(&all).map(|(key, _)| key.to_vec()).collect();
     for key in &keys {
         tree.remove(key, seq);

@@ -66,7 +66,7 @@ pub(super) fn changed_since(
     tree: &Tree,
     seq: Option<Seq>,
 ) -> impl Iterator<Item = (u64, Timer)> + use<'_> {
-    let entries = tree.range(&KeyRange::prefix(&key_in(SYSTEM, &[TIMERS])));
+    let entries = tree.range(&KeyRange::prefix(key_in(SYSTEM, &[TIMERS])));
     let entries = if let Some(seq) = seq { entries.changed_after(seq) } else { entries };
     entries.map(|(key, entry)| {
         let id = key.last_chunk().expect("a timer's entry ends with its number");
@@ -76,7 +76,7 @@ pub(super) fn changed_since(
 
 /// When a timer was last started, stopped or reported.
 pub(super) fn last_change(tree: &Tree) -> Seq {
-    tree.last_change(&KeyRange::prefix(&key_in(SYSTEM, &[TIMERS])))
+    tree.last_change(&KeyRange::prefix(key_in(SYSTEM, &[TIMERS])))
 }
 
 pub(super) fn key_of(id: u64) -> Vec<u8> {

@@ -112,7 +112,7 @@ mod tests {
     #[test]
     fn every_prefix_is_printed_as_one_word_that_parses() {
         for byte in 0..=u8::MAX {
-            let keys = KeyRange::prefix(&[byte, b'x', b'4', b'1', byte]);
+            let keys = KeyRange::prefix([byte, b'x', b'4', b'1', byte]);
             let right = Right { keys, read: byte % 3 != 0, write: byte % 3 != 1 };
             let text = AccessGrant::describe(&right);
             assert!(text.bytes().all(|byte| byte.is_ascii_graphic()), "{text}");

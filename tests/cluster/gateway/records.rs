@@ -234,7 +234,7 @@ fn flood_of_one_party_hides_no_request_from_the_console() {
     runtime.block_on(async {
         let flooder = cluster.client(0).await;
         for index in 0..21 {
-            let edit = Edit::put(format!("deal/{index}").as_bytes(), &vec![b'\n'; 100_000]);
+            let edit = Edit::put(format!("deal/{index}").as_bytes(), vec![b'\n'; 100_000]);
             flooder.propose(vec![edit]).await.expect("an open request");
         }
     });

@@ -107,7 +107,7 @@ fn sorts(count: usize) -> Vec<Action> {
 }
 
 fn fill(recorder: &mut Recorder) {
-    let puts = Vec::from_iter((0..SMALL_KEYS).map(|index| Action::put(&small_key(index), b"x")));
+    let puts = Vec::from_iter((0..SMALL_KEYS).map(|index| Action::put(small_key(index), b"x")));
     let puts = Vec::from_iter(puts.chunks(128).map(|chunk| transaction(chunk.to_vec())));
     recorder.execute("small keys", &[(ADMIN, &puts)]);
     for index in 0..LARGE_KEYS {
@@ -124,7 +124,7 @@ fn ordinary_operations() -> Vec<KvOperation> {
     let lease = LeaseId(7);
     let value = Some("v".into());
     let leased = Put { key: "leased".into(), value, lease: Some(lease), returns_previous: true };
-    let compares = vec![Compare::exists(&small_key(1)), Compare::value(b"large/1", b"x")].into();
+    let compares = vec![Compare::exists(small_key(1)), Compare::value(b"large/1", b"x")].into();
     let some = KeyRange::prefix(b"small/0");
     vec![
         KvOperation::put(&small_key(0), b"again"),

@@ -51,7 +51,7 @@ fn puts(revision: u64, count: u64, bytes: usize) -> Request {
 fn update(revision: u64) -> Request {
     let block = Block {
         compares: vec![Compare::modified(OBJECT_KEY, revision)].into(),
-        then: vec![Action::put(OBJECT_KEY, &[7; 4 << 10])].into(),
+        then: vec![Action::put(OBJECT_KEY, [7; 4 << 10])].into(),
         otherwise: vec![Action::get(OBJECT_KEY)].into(),
     };
     Request::Bundle(vec![KvOperation::Txn(vec![block].into())])

@@ -326,12 +326,12 @@ fn proved_read_shows_value_absence_and_age() {
         };
         assert_eq!(*number, RequestNumber(5));
         assert!(solo.verifier.certificate(certificate.clone()).is_ok());
-        let range = KeyRange::single(&entry_key(key.as_bytes()));
+        let range = KeyRange::single(entry_key(key.as_bytes()));
         let content = proof.verify(certificate.digest(), &range).expect("a valid proof");
         // A record ends with the value.
         let content = content.into_iter().map(|(_, value, changed)| (value[36..].into(), changed));
         assert_eq!(content.collect::<Vec<_>>(), expected);
-        let range = KeyRange::single(&system_key(PROTOCOL));
+        let range = KeyRange::single(system_key(PROTOCOL));
         let shown = time.verify(certificate.digest(), &range).expect("a valid proof");
         let agreed: Agreed = wire::decode(&shown[0].1, 1 << 20).expect("the agreed state");
         assert_eq!(agreed.seq, certificate.seq());

@@ -66,7 +66,7 @@ pub fn proof_file(cluster: &Cluster, query: &KvOperation) -> Vec<u8> {
         epoch_proofs: cluster.epoch_proofs.clone(),
         certificate: cluster.certify(CHECKPOINT, tree.digest()),
         content: tree.prove(&range),
-        protocol: tree.prove(&KeyRange::single(&system_key(PROTOCOL))),
+        protocol: tree.prove(&KeyRange::single(system_key(PROTOCOL))),
     };
     proof.to_bytes()
 }

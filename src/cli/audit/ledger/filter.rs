@@ -41,7 +41,7 @@ pub struct FilterArgs {
 impl FilterArgs {
     pub fn to_filter(&self) -> OperationFilter {
         let key = text_or_hex(&self.key, &self.key_hex).map(|key| KeyRange::single(&key));
-        let keys = key.or_else(|| Some(KeyRange::prefix(&bytes(self.prefix.as_ref()?))));
+        let keys = key.or_else(|| Some(KeyRange::prefix(bytes(self.prefix.as_ref()?))));
         let FilterArgs { changes, since, until, .. } = *self;
         let client = self.client.clone();
         let from = Seq(self.from_seq);

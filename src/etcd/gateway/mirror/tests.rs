@@ -68,9 +68,9 @@ fn draw_key(random: &mut Random) -> [u8; 1] {
 fn draw_keys(random: &mut Random) -> KeyRange {
     let from = draw_key(random);
     match random.below(4) {
-        0 => KeyRange::single(&from),
+        0 => KeyRange::single(from),
         1 => KeyRange { from: from[..].into(), until: None },
-        _ => KeyRange::between(&from, &[from[0] + 1 + random.below(5) as u8]),
+        _ => KeyRange::between(from, [from[0] + 1 + random.below(5) as u8]),
     }
 }
 
@@ -185,16 +185,16 @@ fn full_mirror_keeps_its_keys_until_they_are_unused() {
     let mut offer = |key: u8| {
         let value = vec![0; 1_000].into();
         let items = [KeyValue { key: vec![key].into(), value, ..Default::default() }];
-        let keys = KeyRange::between(&[key], &[key + 1]);
+        let keys = KeyRange::between([key], [key + 1]);
         segments.insert(&Page { keys, revision: 1, items: &items }, &[], start);
     };
     (0..200).for_each(&mut offer);
     let later = start + Duration::from_secs(1);
     assert!(!segments.has_room_to_read_ahead());
-    assert!(segments.excerpt(&KeyRange::single(&[199]), later).is_none());
-    assert!(segments.excerpt(&KeyRange::single(&[0]), later).is_some());
+    assert!(segments.excerpt(&KeyRange::single([199]), later).is_none());
+    assert!(segments.excerpt(&KeyRange::single([0]), later).is_some());
     segments.evict_unused(later);
     assert!(segments.has_room_to_read_ahead());
-    assert!(segments.excerpt(&KeyRange::single(&[0]), later).is_some());
-    assert!(segments.excerpt(&KeyRange::single(&[1]), later).is_none());
+    assert!(segments.excerpt(&KeyRange::single([0]), later).is_some());
+    assert!(segments.excerpt(&KeyRange::single([1]), later).is_none());
 }

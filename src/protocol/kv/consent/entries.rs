@@ -63,7 +63,7 @@ pub(super) fn headers_after<'v>(
     number: u64,
 ) -> impl Iterator<Item = Header> + 'v {
     let from = [&key_of(HEADERS, number)[..], &[0]].concat();
-    let entries = snapshot.range(&KeyRange::between(&from, &[HEADERS + 1]));
+    let entries = snapshot.range(&KeyRange::between(&from, [HEADERS + 1]));
     entries.filter_map(|(_, value)| Header::decode(snapshot, value))
 }
 

@@ -84,7 +84,7 @@ impl Store {
             b'd' => Action::delete(&key),
             _ => Action::put(&key, party.as_str().as_bytes()),
         };
-        let actions = BTreeMap::from([(&calls, Action::put(&calls, &[count])), (&key, change)]);
+        let actions = BTreeMap::from([(&calls, Action::put(&calls, [count])), (&key, change)]);
         for action in actions.values() {
             self.act(action, after)?;
         }

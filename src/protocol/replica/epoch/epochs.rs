@@ -172,7 +172,7 @@ impl Replica {
     pub(crate) fn begin_due_epoch(&mut self) {
         let Some(certificate) = self.checkpoints.last_of_epoch.take() else { return };
         let tree = self.checkpoints.state(certificate.seq()).expect("a stable state is on disk");
-        let configuration = tree.prove(&KeyRange::single(&system_key(CONFIGURATION)));
+        let configuration = tree.prove(&KeyRange::single(system_key(CONFIGURATION)));
         let epoch_proof =
             EpochProof { certificate: CheckpointCertificate::clone(&certificate), configuration };
         let Some(epoch) = self.epoch.followed_by(self.executor.configuration().clone()) else {

@@ -241,7 +241,7 @@ impl Replica {
             let range = reader.proved_range(&operation);
             let proof = range.and_then(|range| reader.tree().prove_with_limit(&range, max_bytes));
             let Some(proof) = proof else { return vec![ToClient::NotReady(number)] };
-            let protocol = KeyRange::single(&quorate_state::state::system_key(PROTOCOL));
+            let protocol = KeyRange::single(quorate_state::state::system_key(PROTOCOL));
             let time = reader.tree().prove(&protocol);
             let certificate = certificate.into_inner();
             vec![ToClient::Proved { number, epoch, certificate, proof, time }]

@@ -259,7 +259,7 @@ mod tests {
     fn index_stays_shallow_if_keys_arrive_in_order() {
         let mut watches = Watches::default();
         for number in 0..4_096_u64 {
-            watches.add(number, Instant(number), vec![KeyRange::single(&number.to_be_bytes())]);
+            watches.add(number, Instant(number), vec![KeyRange::single(number.to_be_bytes())]);
         }
         assert!(height(&watches.index) <= 13);
         watches.wake_oldest(|since| since < Instant(4_090));

@@ -82,14 +82,14 @@ impl Service for Bank {
             Operation::Deposit { to, .. } => vec![to],
             Operation::Transfer { to, .. } => vec![client, to],
         };
-        let keys = accounts.into_iter().map(|account| KeyRange::single(&account.to_be_bytes()));
+        let keys = accounts.into_iter().map(|account| KeyRange::single(account.to_be_bytes()));
         keys.flat_map(|key| [Touched::read(key.clone()), Touched::written(key)]).collect()
     }
 
     /// Optional: lets a single replica prove a balance.
     fn query_keys(&self, query: &Query) -> Option<KeyRange> {
         match query {
-            Query::Balance(account) => Some(KeyRange::single(&account.to_be_bytes())),
+            Query::Balance(account) => Some(KeyRange::single(account.to_be_bytes())),
             Query::Total => None,
         }
     }

@@ -328,8 +328,8 @@ fn proved_read_of_ended_epoch_counts_only_for_its_last_state() {
             number: READ,
             epoch: Epoch::FIRST,
             certificate: certificate_by(CHECKPOINT, tree.digest(), &epochs[0].id(), keys),
-            proof: tree.prove(&KeyRange::single(&entry_key(b"key"))),
-            time: tree.prove(&KeyRange::single(&system_key(PROTOCOL))),
+            proof: tree.prove(&KeyRange::single(entry_key(b"key"))),
+            time: tree.prove(&KeyRange::single(system_key(PROTOCOL))),
         };
         let mut client = TestClient::with_verified(genesis_with(&epoch_proofs), SETTINGS);
         read_proved(&mut client, "key", Freshness::default());

@@ -67,8 +67,8 @@ pub(super) fn certificate_by(
 }
 
 fn proof_of(tree: &Tree, key: &str) -> ProofParts {
-    let content = tree.prove(&KeyRange::single(&entry_key(key.as_bytes())));
-    let protocol = tree.prove(&KeyRange::single(&system_key(PROTOCOL)));
+    let content = tree.prove(&KeyRange::single(entry_key(key.as_bytes())));
+    let protocol = tree.prove(&KeyRange::single(system_key(PROTOCOL)));
     (certificate(tree.digest(), [0, 1, 2]), content, protocol)
 }
 

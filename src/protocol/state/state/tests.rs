@@ -111,7 +111,7 @@ fn later_session_of_a_process_replaces_and_fences_the_earlier_one() {
     run_in(&mut state, 2, session(1, 2), 3, "b");
     assert_eq!((processes(&state), state.floor(ALICE)), (vec![1], Seq(0)));
     assert_no_effect(&mut state, session(1, 1), 2);
-    assert_eq!(state.seal(Seq(2)).range(&KeyRange::prefix(&[SESSIONS])).count(), 2);
+    assert_eq!(state.seal(Seq(2)).range(&KeyRange::prefix([SESSIONS])).count(), 2);
 }
 
 /// CL-15: two replies of each of four sessions exceed twice the limit of one session.
@@ -199,7 +199,7 @@ fn revoked_client_has_no_session() {
     state.seal(Seq(1));
     state.set_client(ALICE, revoked(), Seq(2));
     assert_no_effect(&mut state, SESSION, 2);
-    assert_eq!(state.tree().range(&KeyRange::prefix(&[SESSIONS])).count(), 0);
+    assert_eq!(state.tree().range(&KeyRange::prefix([SESSIONS])).count(), 0);
 }
 
 fn revoked() -> ClientRecord {
@@ -269,7 +269,7 @@ fn sealing_writes_only_unacknowledged_replies() {
     assert_eq!(state.tree().len(), empty + 9, "only the service wrote to the tree");
     let sealed = state.seal(Seq(10)).clone();
     assert_eq!(sealed.len(), empty + 11, "the session record and one reply");
-    let session = KeyRange::prefix(&key_in(SESSIONS, &[&ALICE.0.to_be_bytes()]));
+    let session = KeyRange::prefix(key_in(SESSIONS, &[&ALICE.0.to_be_bytes()]));
     // A transfer from the tree of number 9 must include these entries.
     assert!(sealed.range(&session).all(|(_, entry)| entry.changed == Seq(10)));
     assert_eq!(state.seal(Seq(11)).digest(), sealed.digest(), "nothing has changed");

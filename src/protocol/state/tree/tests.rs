@@ -312,7 +312,7 @@ fn deep_tree_needs_little_stack() {
         let mut tree = nested();
         let snapshot = tree.clone();
         let deepest = [0; NESTED_BYTES];
-        let range = KeyRange::single(&deepest);
+        let range = KeyRange::single(deepest);
         let root = tree.digest();
         let found = tree.prove(&range).verify(root, &range).expect("a valid proof");
         assert_eq!(found.len(), 1);

@@ -125,7 +125,7 @@ async fn finish(
         .when(Compare { keys, target, relation: Relation::Equal })
         .then(Action::delete(&job.key))
         .then(Action::delete(&claim))
-        .then(Action::put(&key_of(RESULT, job), output))
+        .then(Action::put(key_of(RESULT, job), output))
         .commit()
         .await?;
     Ok(())
