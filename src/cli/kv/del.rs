@@ -15,9 +15,9 @@ use std::path::PathBuf;
 /// Deleting a missing key succeeds.
 #[derive(Args)]
 #[command(after_help = "Examples:
-  quorate del greeting
-  quorate del users/ --prefix
-  quorate del --key-hex 00ff")]
+  quorate del acme/greeting
+  quorate del acme/users/ --prefix
+  quorate del --key-hex 61636d652f00ff")]
 pub struct Del {
     #[command(flatten)]
     key: Key,

@@ -24,9 +24,9 @@ use std::ffi::OsString;
 /// counts as the leader.
 #[derive(Args)]
 #[command(after_help = "Examples:
-  quorate elect scheduler host-1 --ttl 15s
-  quorate elect scheduler
-  quorate elect scheduler --follow -o json
+  quorate elect acme/scheduler host-1 --ttl 15s
+  quorate elect acme/scheduler
+  quorate elect acme/scheduler --follow -o json
 
 Exits with 1 if there is no leader, and with 3 if leadership was lost. A campaign that is stopped by a
 signal exits with 0.")]

@@ -20,11 +20,11 @@ use std::path::PathBuf;
 /// Prints the raw bytes of the value. A proved read also prints the value's age to standard error.
 #[derive(Args)]
 #[command(after_help = "Examples:
-  quorate get greeting
-  quorate get greeting --revision 12 --writer
-  quorate get greeting --read proved --max-age 1m
-  quorate get greeting --receipt greeting.receipt
-  quorate get users/ --prefix -o json
+  quorate get acme/greeting
+  quorate get acme/greeting --revision 12 --writer
+  quorate get acme/greeting --read proved --max-age 1m
+  quorate get acme/greeting --receipt greeting.receipt
+  quorate get acme/users/ --prefix -o json
 
 Exits with 1 if the key does not exist.")]
 pub struct Get {

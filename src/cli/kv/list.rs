@@ -19,9 +19,9 @@ use std::ffi::OsString;
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate list
-  quorate list users/ --limit 20 -o json
-  quorate list users/ --from users/mary
-  quorate list --prefix-hex 00")]
+  quorate list acme/users/ --limit 20 -o json
+  quorate list acme/users/ --from acme/users/mary
+  quorate list --prefix-hex 61636d652f00")]
 pub struct List {
     /// Prefix of the keys [default: all keys]
     #[arg(conflicts_with = "prefix_hex")]

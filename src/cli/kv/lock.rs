@@ -32,8 +32,8 @@ const FORWARDED: [Signal; 3] = [Signal::USR1, Signal::USR2, Signal::ALARM];
 /// '-o json' affects only the errors of 'quorate lock', not the output of the command.
 #[derive(Args)]
 #[command(after_help = "Examples:
-  quorate lock backup -- ./backup.sh
-  quorate lock leader --value host-1 --ttl 15s -- ./serve
+  quorate lock acme/backup -- ./backup.sh
+  quorate lock acme/leader --value host-1 --ttl 15s -- ./serve
 
 Exits with the command's exit code, or with 3 if the lock was lost or the cluster is unreachable.")]
 pub struct Lock {

@@ -16,11 +16,11 @@ use std::path::PathBuf;
 #[command(override_usage = "quorate put [OPTIONS] <KEY> <VALUE>
        quorate put [OPTIONS] --key-hex <HEX> <VALUE>")]
 #[command(after_help = "Examples:
-  quorate put greeting hello
-  quorate put picture - < picture.png
-  quorate put invoice/7 paid --receipt invoice-7.receipt
-  quorate put --key-hex 00ff - < picture.png
-  quorate put hosts/7 up --lease 5f0c22a1")]
+  quorate put acme/greeting hello
+  quorate put acme/picture - < picture.png
+  quorate put acme/invoice/7 paid --receipt invoice-7.receipt
+  quorate put --key-hex 61636d652f00ff - < picture.png
+  quorate put acme/hosts/7 up --lease 5f0c22a1")]
 pub struct Put {
     #[command(flatten)]
     target: KeyAndValue,

@@ -17,9 +17,9 @@ use std::ffi::OsString;
 /// or 'del', the key and the value.
 #[derive(Args)]
 #[command(after_help = "Examples:
-  quorate watch settings/
-  quorate watch settings/ --writer
-  quorate watch settings/ --from-revision 1200 -o json
+  quorate watch acme/settings/
+  quorate watch acme/settings/ --writer
+  quorate watch acme/settings/ --from-revision 1200 -o json
 
 Exits with 1 if the requested revision has been compacted.")]
 pub struct Watch {
