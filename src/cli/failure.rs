@@ -2,7 +2,7 @@
 
 use crate::output::{Output, escape_controls, json_in_ascii};
 use quorate_admin::governance::AdminKeyError;
-use quorate_client::{ConnectError, Error};
+use quorate_client::{ConnectError, Denial, Error, KvRefusal};
 use quorate_config::{ConfigError, KeyError};
 use serde::Serialize;
 use std::fmt;
@@ -75,11 +75,20 @@ pub struct Failure {
     /// Whether JSON output already has its one object.
     #[serde(skip)]
     pub has_answer: bool,
+    /// Whether the client lacks the right to some keys.
+    #[serde(skip)]
+    pub is_forbidden: bool,
 }
 
 impl Failure {
     pub fn new(exit: Exit, message: impl fmt::Display) -> Failure {
-        Failure { exit, name: exit.name(), message: message.to_string(), has_answer: false }
+        Failure {
+            exit,
+            name: exit.name(),
+            message: message.to_string(),
+            has_answer: false,
+            is_forbidden: false,
+        }
     }
 
     pub fn refused(message: impl fmt::Display) -> Failure {
@@ -164,7 +173,9 @@ impl From<Error> for Failure {
             | Error::NoQuorum { .. } => "; run 'quorate status' to see which replicas are missing",
             _ => "",
         };
-        Failure { name, ..Failure::new(exit, format!("{error}{advice}")) }
+        let is_forbidden =
+            matches!(error, Error::Service(KvRefusal::Denied(Denial::Forbidden { .. })));
+        Failure { name, is_forbidden, ..Failure::new(exit, format!("{error}{advice}")) }
     }
 }
 

@@ -12,6 +12,7 @@ use quorate_core::sync::Mutex;
 use quorate_core::types::ReplicaId;
 use quorate_core::types::Span;
 use quorate_kv::{KvOperation, KvOutcome};
+use quorate_message::describe;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -70,11 +71,17 @@ impl Globals {
         on_runtime(async {
             let client = builder.connect().await?;
             let mut warned = Offences::new();
-            let result = tokio::select! {
+            let mut result = tokio::select! {
                 result = work(&client) => result,
                 never = keep_warning_of_offences(&client, &mut warned) => never,
             };
             warn_of_wrong_answers(&client).await;
+            if let Err(failure) = &mut result
+                && failure.is_forbidden
+                && let Some(rights) = describe_own_rights(&client).await
+            {
+                failure.message += &format!(". This client may {rights}");
+            }
             warn_of_offences(&client, &mut warned);
             client.close().await;
             result
@@ -105,16 +112,18 @@ impl Globals {
             return Ok((self.run(async |client| client.execute(operation).await)?, Ok(())));
         };
         files::require_new(file)?;
-        let Receipted { result: answer, receipt } =
-            self.run(async |client| client.execute_with_receipt(operation).await)?;
-        let saved = match receipt {
-            Ok(receipt) => files::write_new(file, &receipt.to_bytes()),
-            Err(error) => Err(Failure::no_quorum(error)),
-        };
-        if let (Err(_), Err(unsaved)) = (&answer, &saved) {
-            note!("quorate: no receipt was saved: {}", unsaved.message);
-        }
-        Ok((answer?, saved.map_err(Failure::beside_answer)))
+        self.run(async |client| {
+            let Receipted { result: answer, receipt } =
+                client.execute_with_receipt(operation).await?;
+            let saved = match receipt {
+                Ok(receipt) => files::write_new(file, &receipt.to_bytes()),
+                Err(error) => Err(Failure::no_quorum(error)),
+            };
+            if let (Err(_), Err(unsaved)) = (&answer, &saved) {
+                note!("quorate: no receipt was saved: {}", unsaved.message);
+            }
+            Ok::<_, Failure>((answer?, saved.map_err(Failure::beside_answer)))
+        })
     }
 
     /// The configuration file, for a command that needs one.
@@ -152,6 +161,13 @@ impl Globals {
     pub fn output(&self) -> Output {
         self.output
     }
+}
+
+/// What the client may do: `read and write keys under "acme/", and read all keys`.
+async fn describe_own_rights(client: &Client) -> Option<String> {
+    let record = client.own_record().await.ok()??;
+    let rights = Vec::from_iter(record.rights.keys.iter().map(describe::right));
+    Some(if rights.is_empty() { "access no keys".to_owned() } else { rights.join(", and ") })
 }
 
 async fn warn_of_wrong_answers(client: &Client) {

@@ -202,6 +202,13 @@ impl Client {
         }
     }
 
+    /// What the cluster knows about this client.
+    pub async fn own_record(&self) -> Result<Option<ClientRecord>, Error> {
+        let answer = self.read(clients::query(self.id)).await?;
+        let found = clients::decode_answer(&answer.result).ok_or(Error::Unreadable)?;
+        Ok(found.into_iter().find(|(id, _)| *id == self.id).map(|(_, record)| record))
+    }
+
     /// All clients of the cluster, also revoked ones.
     pub async fn clients(&self) -> Result<Vec<(ClientId, ClientRecord)>, Error> {
         let mut clients: Vec<(ClientId, ClientRecord)> = Vec::new();

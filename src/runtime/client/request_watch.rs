@@ -40,9 +40,8 @@ impl KeyValueClient {
 
     /// The party for which this client acts, if it has one.
     pub async fn party(&self) -> Result<Option<Name>, Error> {
-        let clients = self.client().clients().await?;
-        let own = clients.into_iter().find(|(id, _)| *id == self.client().id);
-        Ok(own.and_then(|(_, record)| record.owner.party().cloned()))
+        let own = self.client().own_record().await?;
+        Ok(own.and_then(|record| record.owner.party().cloned()))
     }
 }
 

@@ -97,7 +97,9 @@ fn cluster_keeps_its_data_through_a_stop_and_outvotes_a_liar() {
     assert!(checkout.expect(0, "start").contains("quorate put acme/greeting hello"));
     assert_eq!(processes_in(checkout.directory.path()), 4);
     checkout.as_acme(0, "put acme/greeting hello");
-    assert!(checkout.as_acme(1, "put bolt/price 1").contains("permission denied"));
+    let denied = checkout.as_acme(1, "put bolt/price 1");
+    assert!(denied.contains("permission denied"), "{denied}");
+    assert!(denied.contains(r#"may read and write keys under "acme/""#), "{denied}");
     assert!(checkout.expect(1, "start").contains("already running"));
 
     checkout.expect(0, "stop");
