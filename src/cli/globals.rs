@@ -1,11 +1,12 @@
 //! The options that work before and after every command, and the client that they describe.
 
-use crate::output::Output;
+use crate::output::{Output, escape_controls};
 use crate::serve::directories::Directories;
 use crate::{Failure, files};
 use clap::Args;
 use quorate_client::internal::{
-    ClientConfig, Offences, await_late_answers, current_epoch, offences, wrong_answers,
+    ClientConfig, Offences, await_late_answers, current_epoch, missing_quorum, offences,
+    wrong_answers,
 };
 use quorate_client::{Client, ClientBuilder, KeyValueClient, Receipted, Written};
 use quorate_core::sync::Mutex;
@@ -22,6 +23,9 @@ use tokio::runtime::Runtime;
 ///
 /// A command does not know the primary. After this interval its request goes to all replicas.
 pub const RETRY: Span = Span::milliseconds(100);
+
+/// How long a command waits for connections before it says why it is waiting.
+const SILENT_WAIT: Duration = Duration::from_secs(2);
 
 const HEADING: &str = "Global options";
 
@@ -74,6 +78,7 @@ impl Globals {
             let mut result = tokio::select! {
                 result = work(&client) => result,
                 never = keep_warning_of_offences(&client, &mut warned) => never,
+                never = warn_of_missing_quorum(&client) => never,
             };
             warn_of_wrong_answers(&client).await;
             if let Err(failure) = &mut result
@@ -180,6 +185,16 @@ async fn warn_of_wrong_answers(client: &Client) {
             current_epoch(client).label(replica)
         );
     }
+}
+
+/// Says early why a command is waiting. It goes on until its timeout, because the replicas may be
+/// restarting.
+async fn warn_of_missing_quorum(client: &Client) -> ! {
+    tokio::time::sleep(SILENT_WAIT).await;
+    if let Some(missing) = missing_quorum(client).await {
+        note!("quorate: still waiting for a quorum; {}", escape_controls(&missing.to_string()));
+    }
+    std::future::pending().await
 }
 
 /// Names each replica that the client disconnects when it happens, because some commands never end.

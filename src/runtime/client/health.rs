@@ -1,8 +1,8 @@
 //! What a client observes about the health of the cluster.
 
-use crate::Client;
 use crate::guard::Offences;
 use crate::task::Command;
+use crate::{Client, DisconnectedReplicas};
 use quorate_core::types::ClientId;
 use quorate_message::ActiveEpoch;
 use quorate_net::PeerConnection;
@@ -40,6 +40,13 @@ pub async fn await_late_answers(client: &Client) {
         // An error means that the client is closed.
         let _ = finished.await;
     }
+}
+
+/// The replicas without a connection, if the connected members are no quorum.
+pub async fn missing_quorum(client: &Client) -> Option<DisconnectedReplicas> {
+    let (reply, missing) = oneshot::channel();
+    client.commands.send(Command::MissingQuorum(reply)).await.ok()?;
+    missing.await.ok()?
 }
 
 /// The connections to the members of the [current epoch](current_epoch). None if the client is

@@ -741,6 +741,22 @@ fn command_without_cluster_has_its_own_exit_code() {
 }
 
 #[test]
+#[ignore = "slow: CI runs it in a release build"]
+fn command_says_why_it_waits_for_a_stopped_cluster() {
+    let cluster = Cluster::create_files(Parameters::default());
+    let processes = start_processes(&cluster, &[]);
+    let mut get = processes.command(&["get", "key", "-o", "json"]);
+    let mut get = get.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it starts");
+
+    let mut warning = String::new();
+    BufReader::new(get.stderr.take().expect("a pipe")).read_line(&mut warning).expect("a line");
+    get.kill().expect("our child");
+    let output = get.wait_with_output().expect("our child");
+    assert!(warning.contains("still waiting for a quorum; not connected: "), "{warning}");
+    assert!(output.stdout.is_empty(), "{output:?}");
+}
+
+#[test]
 fn keep_alive_keeps_trying_during_outage() {
     let cluster = Cluster::create_files(Parameters::default());
     let mut command = quorate();

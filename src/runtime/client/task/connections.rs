@@ -81,6 +81,13 @@ impl Connections {
         left >= committee.quorum()
     }
 
+    /// The replicas without a connection, if the connected members are no quorum.
+    pub(super) fn missing_quorum(&self, committee: Committee) -> Option<DisconnectedReplicas> {
+        let members = committee.replicas().filter_map(|member| self.peers.to(member));
+        let connected = members.filter(|peer| peer.state() == ConnectionState::Connected).count();
+        (connected < committee.quorum()).then(|| self.missing())
+    }
+
     pub(super) fn missing(&self) -> DisconnectedReplicas {
         let peers = self.peers.all();
         let missing = peers.iter().filter_map(|peer| {

@@ -29,6 +29,7 @@ pub(super) use connections::Connections;
 
 use crate::builder::MessageObserver;
 use crate::callers::{Call, ReplyTo};
+use crate::error::DisconnectedReplicas;
 use crate::guard::Offence;
 use crate::ledger::LedgerQueries;
 use crate::subscriptions::{Subscription, Subscriptions};
@@ -86,6 +87,7 @@ pub(super) enum Command {
     ReportForgery(ReplicaId),
     Watch(Arc<Subscription>, ReplyTo<WatchProgress>),
     AwaitLateAnswers(oneshot::Sender<()>),
+    MissingQuorum(oneshot::Sender<Option<DisconnectedReplicas>>),
     EpochProofs(oneshot::Sender<Vec<EpochProof>>),
     Close(oneshot::Sender<()>),
 }
@@ -192,6 +194,10 @@ impl ClientTask {
             Command::AwaitLateAnswers(done) => {
                 self.await_late_answers(frames).await;
                 let _ = done.send(());
+            }
+            Command::MissingQuorum(reply) => {
+                let committee = self.session.epoch().committee();
+                let _ = reply.send(self.connections.missing_quorum(committee));
             }
             Command::EpochProofs(reply) => {
                 let _ = reply.send(self.session.epoch_proofs());
