@@ -1,5 +1,6 @@
 //! Conditions of the whole cluster that stop it, or soon will.
 
+use super::startup::may_be_connecting;
 use super::{ReplicaProblem, Replicas, Row, rounded_span};
 use quorate_client::internal::ClockOffset;
 use quorate_core::types::{Committee, ReplicaId};
@@ -282,10 +283,7 @@ fn find_cut_links(rows: &[Row], side: &BTreeSet<ReplicaId>) -> Vec<(ReplicaId, R
 fn find_sides(rows: &[Row]) -> Vec<BTreeSet<ReplicaId>> {
     let mut sides: Vec<Vec<&Row>> = Vec::new();
     // A replica that is starting has had no time to connect.
-    for row in rows
-        .iter()
-        .filter(|row| row.answer.is_ok() && row.problem != Some(ReplicaProblem::Starting))
-    {
+    for row in rows.iter().filter(|row| row.answer.is_ok() && !may_be_connecting(row)) {
         let is_connected =
             |other: &&Row| !row.cannot_reach(other.id) && !other.cannot_reach(row.id);
         let (joined, apart): (Vec<_>, Vec<_>) =

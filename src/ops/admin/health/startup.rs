@@ -19,7 +19,11 @@ pub(super) fn mark_starting(rows: &mut [Row]) {
         let mut others = rows.iter().filter(|other| other.id != row.id && other.answer.is_ok());
         let is_connecting = match row.problem {
             Some(problem) => ends_once_connected(problem),
-            None => others.any(|other| !row.is_linked_to(other)),
+            // Only the younger end of a missing link is connecting. Otherwise, one restart in a new
+            // cluster would make the working replicas look as if they were starting.
+            None => {
+                others.any(|other| !row.is_linked_to(other) && uptime_ms(row) <= uptime_ms(other))
+            }
         };
         if is_new(row) && is_connecting {
             rows[index].problem = Some(ReplicaProblem::Starting);
@@ -36,8 +40,21 @@ pub(super) fn is_cluster_starting(rows: &[Row], committee: Committee) -> bool {
         && rows.iter().any(|row| row.problem == Some(ReplicaProblem::Starting))
 }
 
+/// Whether a replica's start may explain its missing connections. A worse problem, such as wrong
+/// answers, takes the place of [`ReplicaProblem::Starting`].
+pub(super) fn may_be_connecting(row: &Row) -> bool {
+    is_new(row)
+        && row
+            .problem
+            .is_some_and(|problem| problem == ReplicaProblem::Starting || problem.is_byzantine())
+}
+
 fn is_new(row: &Row) -> bool {
-    row.answer.as_ref().is_ok_and(|status| status.uptime_ms < STARTUP_MS)
+    uptime_ms(row).is_some_and(|ms| ms < STARTUP_MS)
+}
+
+fn uptime_ms(row: &Row) -> Option<u64> {
+    row.answer.as_ref().ok().map(|status| status.uptime_ms)
 }
 
 fn ends_once_connected(problem: ReplicaProblem) -> bool {

@@ -200,6 +200,23 @@ fn restarted_replica_is_starting_and_no_partition() {
 }
 
 #[test]
+fn restart_in_a_new_cluster_leaves_the_others_participating() {
+    // The primary's report is from before replica 2 came back.
+    let mut reports = [without(0, &[2]), json!({}), json!({}), json!({})];
+    for (report, uptime_ms) in reports.iter_mut().zip([3_000, 3_000, 100, 3_000]) {
+        report["uptime_ms"] = uptime_ms.into();
+    }
+    let mut with_liar = observe(true, reports.clone());
+    with_liar.wrong_answers.insert(ReplicaId(2), 1);
+
+    for health in [health(reports), judge(with_liar)] {
+        assert_eq!(health.rows[0].problem, None);
+        assert_eq!(health.participating, 3);
+        assert_eq!(health.causes, []);
+    }
+}
+
+#[test]
 fn start_hides_neither_the_outage_of_an_older_cluster_nor_a_liar() {
     let older = judge(observe(false, unconnected([10_000, 10_000, 0, 0])));
     assert_eq!(older.verdict, HealthVerdict::NoQuorum);
