@@ -61,9 +61,11 @@ function lostGuarantee({ has_safety: hasSafety, has_liveness: hasLiveness, text 
 }
 
 function counter({ acknowledged, checked, lost, unknown, is_running: isRunning, can_check: canCheck }, toggle) {
+  // Before the first write, there is nothing to check.
+  const isBlind = acknowledged > 0 && !canCheck;
   return h('div.counter',
     h('div', h('p.figure', { id: 'acknowledged' }, number(acknowledged)), h('p.muted', 'writes acknowledged')),
-    h('div', { class: lost > 0 ? 'bad' : canCheck ? 'good' : 'warn' }, h('p.figure', { id: 'lost' }, number(lost)), h('p.muted', canCheck ? 'lost' : 'lost; cannot check')),
+    h('div', { class: lost > 0 ? 'bad' : isBlind ? 'warn' : 'good' }, h('p.figure', { id: 'lost' }, number(lost)), h('p.muted', isBlind ? 'lost; cannot check' : 'lost')),
     h('div.row',
       h('span.caption', h('span', { id: 'checked' }, number(checked)), ' read back', unknown > 0 && `, ${number(unknown)} unanswered`),
       button(isRunning ? 'Stop load' : 'Start load', toggle, { class: 'small' })));
