@@ -140,7 +140,7 @@ describe('the console of a demo', () => {
   test('shows a proposal with its diff and approvals', async () => {
     await tab('Governance').click();
     const proposal = page.locator('.proposal');
-    await proposal.getByText('1 of 3 approvals').waitFor();
+    await proposal.getByText('1 approval, 3 required').waitFor();
     await proposal.getByRole('button', { name: 'Show diff' }).click();
     await proposal.locator('.diff').first().waitFor();
     assert.match((await proposal.locator('ins').allTextContents()).join('\n'), /may read and write keys under "contracts\/"/);
@@ -156,7 +156,7 @@ describe('the console of a demo', () => {
     await runQuorate(cwd, `policy set contracts/ consent --parties acme,bolt,cora --needed 2 ${keys}`);
     await runQuorate(cwd, 'consent propose --put contracts/fee 120');
     const request = page.locator('.request');
-    await request.getByText('1 of 2 approvals').waitFor();
+    await request.getByText('1 approval, 2 required').waitFor();
     await request.getByRole('button', { name: 'Show diff' }).click();
     assert.match(await request.locator('ins').textContent(), /120/);
     assert.match(await page.locator('table', { hasText: 'Policy' }).textContent(), /contracts\/.*2 of acme, bolt, cora/);

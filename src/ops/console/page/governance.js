@@ -194,7 +194,7 @@ function entryRow(entry, view) {
       h('code', entry.name),
       pill(entry.isOpen ? 'info' : 'idle', entry.status),
       h('span.summary', entry.summary),
-      h('span.muted', `${entry.approvals.length} of ${plural(entry.needed, 'approval')}`),
+      h('span.muted', `${plural(entry.approvals.length, 'approval')}, ${entry.needed} required`),
       button(isSelected ? 'Hide diff' : 'Show diff', () => view.select(entry), { 'aria-expanded': String(isSelected) })),
     isSelected && entryDetails(entry, view));
 }
