@@ -28,7 +28,7 @@ pub fn request(server: SocketAddrV4, method: &str, path: &str, body: &str) -> Op
 }
 
 /// Sends any text, and reads until the server closes the connection.
-pub fn exchange(server: SocketAddrV4, request: &str) -> Option<String> {
+fn exchange(server: SocketAddrV4, request: &str) -> Option<String> {
     let mut stream = TcpStream::connect_timeout(&server.into(), TIMEOUT).ok()?;
     stream.set_read_timeout(Some(TIMEOUT)).ok()?;
     stream.write_all(request.as_bytes()).ok()?;

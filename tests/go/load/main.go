@@ -1,4 +1,4 @@
-// A closed-loop load for etcd, ZooKeeper and CometBFT: each client has its own connections, and sends
+// A closed-loop load for etcd and CometBFT: each client has its own connections, and sends
 // its next request as soon as it has a response. Prints one JSON object. `cargo xtask compare` runs it.
 package main
 
@@ -14,7 +14,7 @@ import (
 )
 
 var (
-	system       = flag.String("system", "etcd", "etcd, zookeeper or cometbft")
+	system       = flag.String("system", "etcd", "etcd or cometbft")
 	operation    = flag.String("operation", "put", "put; for etcd also get, mixed, list, sort, update, contended-update, renew, txn, watch or fan-out")
 	server       = flag.String("server", "127.0.0.1:2379", "host:port; for cometbft, those of all validators, separated by commas")
 	clients      = flag.Int("clients", 16, "number of clients")
@@ -65,8 +65,6 @@ func chooseSystem() (connect func(number int) (client, error), createKeys func()
 	switch *system {
 	case "etcd":
 		return connectEtcd, createEtcdKeys
-	case "zookeeper":
-		return connectZooKeeper, createZooKeeperNodes
 	case "cometbft":
 		// Its puts create their keys.
 		return connectCometBFT, func() error { return nil }

@@ -5,7 +5,7 @@
 //! the throughput looks good.
 
 use super::results::Results;
-use super::rows::{Row, Section};
+use super::rows::{Row, Section, System};
 use super::tables::number;
 
 /// Each group has a heading, and the rows of its sections.
@@ -88,7 +88,7 @@ impl Chart<'_> {
         self.text(PARITY - 8.0, "note end", "← slower");
         self.text(PARITY + 8.0, "note", "faster →");
         self.text(COLUMNS[0], "bold end", "Quorate");
-        self.text(COLUMNS[1], "bold end", sections[0].baselines()[0].product());
+        self.text(COLUMNS[1], "bold end", sections[0].baseline().map_or("", System::product));
 
         let top = self.y - 12.0;
         for row in sections.iter().flat_map(|section| section.rows()) {
@@ -102,7 +102,7 @@ impl Chart<'_> {
     }
 
     fn row(&mut self, row: Row) {
-        let other = row.section.baselines()[0];
+        let Some(other) = row.section.baseline() else { return };
         let Some(ratio) = self.results.ratio(row, other, "throughput") else { return };
         self.y += ROW_HEIGHT;
         let distance = if row.case.network.is_distant() { "20 ms apart: " } else { "" };

@@ -4,7 +4,7 @@ use super::cometbft::Tuning;
 use super::network::{Links, Service};
 use super::rows::{Case, System};
 use super::tools::Tools;
-use super::{cometbft, etcd, quorate, zookeeper};
+use super::{cometbft, etcd, quorate};
 use crate::Result;
 use crate::cluster::Cluster;
 use crate::process::{Server, supervised};
@@ -45,7 +45,6 @@ impl Deployment {
                 cometbft::start(&mut new, tools, tuning.ok_or("CometBFT needs a tuning")?)?
             }
             System::Etcd => etcd::start(&mut new, tools)?,
-            System::ZooKeeper => zookeeper::start(&mut new, tools)?,
             System::Native => quorate::start_for_bench(&mut new, tools, case)?,
             System::Gateway(_) => quorate::start_with_gateway(&mut new, tools, case, "")?,
             System::ColdGateway => {
@@ -83,7 +82,6 @@ impl Deployment {
             let port = match self.system {
                 System::CometBft => cometbft::ready_port(self.links),
                 System::Etcd => etcd::leader_port(self.links),
-                System::ZooKeeper => zookeeper::leader_port(self.links),
                 System::Gateway(_) | System::ColdGateway | System::Native => {
                     quorate::ready_port(self)
                 }

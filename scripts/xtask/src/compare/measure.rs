@@ -19,9 +19,6 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// Before its first round, the JVM needs this many warm-ups to compile ZooKeeper.
-const JVM_WARM_UPS: u32 = 6;
-
 /// How long CometBFT runs with each tuning, before the best one is measured.
 const TUNING_DURATION: Duration = Duration::from_secs(3);
 
@@ -272,12 +269,8 @@ impl Comparison {
         duration: Duration,
         is_first: bool,
     ) -> Command {
-        let (protocol, warm_up) = match deployment.system {
-            System::CometBft => ("cometbft", self.warm_up),
-            System::ZooKeeper if is_first => ("zookeeper", self.warm_up * JVM_WARM_UPS),
-            System::ZooKeeper => ("zookeeper", self.warm_up),
-            _ => ("etcd", self.warm_up),
-        };
+        let protocol = if deployment.system == System::CometBft { "cometbft" } else { "etcd" };
+        let warm_up = self.warm_up;
         let server = match deployment.system {
             System::CometBft => cometbft::addresses(deployment.links, Service::Clients),
             _ => format!("127.0.0.1:{port}"),

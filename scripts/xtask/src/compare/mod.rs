@@ -1,7 +1,6 @@
-//! Compares Quorate with four validators of CometBFT, and with three nodes of etcd and of
-//! ZooKeeper: on one machine, with syncs, under the same closed-loop load. `tests/go/load`
-//! generates the load, and `tests/go/delay` simulates distances. [`scenarios`] has the cases that
-//! need separate hosts.
+//! Compares Quorate with four validators of CometBFT, and with three nodes of etcd: on one
+//! machine, with syncs, under the same closed-loop load. `tests/go/load` generates the load, and
+//! `tests/go/delay` simulates distances. [`scenarios`] has the cases that need separate hosts.
 
 mod chart;
 mod cometbft;
@@ -16,7 +15,6 @@ mod rows;
 mod scenarios;
 mod tables;
 mod tools;
-mod zookeeper;
 
 pub use scenarios::Trial;
 
@@ -30,7 +28,7 @@ use scenarios::Table;
 use std::num::NonZeroU32;
 use std::path::PathBuf;
 
-/// Compare throughput and latency with CometBFT, etcd and ZooKeeper
+/// Compare throughput and latency with CometBFT and etcd
 #[derive(Args)]
 pub struct Options {
     /// Sections (also extra), operations or rows, e.g. list,put-16,20ms/cold-get,catch-up

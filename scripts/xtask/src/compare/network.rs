@@ -50,7 +50,6 @@ pub enum Service {
     /// Quorate's replicas also serve their clients here.
     Peers = 0,
     Clients = 20,
-    Election = 30,
 }
 
 /// Behind the proxy, a node listens this far above the port that the others dial.

@@ -86,7 +86,7 @@ impl Results {
         rows.iter().copied().filter(|row| row.section == section && is_measured(row)).collect()
     }
 
-    /// Those rows of a section that have results for Quorate, with or without its baselines.
+    /// Those rows of a section that have results for Quorate, with or without its baseline.
     pub fn with_figures(&self, section: Section, rows: &[Row]) -> Vec<Row> {
         let has_figures = |row: &Row| self.contains(&key(row.case, row.system));
         rows.iter().copied().filter(|row| row.section == section && has_figures(row)).collect()

@@ -60,13 +60,14 @@ impl Section {
         }
     }
 
-    /// The systems that Quorate is compared with.
-    pub fn baselines(self) -> &'static [System] {
+    /// The system that Quorate is compared with.
+    pub fn baseline(self) -> Option<System> {
         match self {
-            Self::CometBft | Self::CometBftDelayed | Self::CometBftFailures => &[System::CometBft],
-            Self::Scaling => &[],
-            Self::Native => &[System::Etcd, System::ZooKeeper],
-            _ => &[System::Etcd],
+            Self::CometBft | Self::CometBftDelayed | Self::CometBftFailures => {
+                Some(System::CometBft)
+            }
+            Self::Scaling => None,
+            _ => Some(System::Etcd),
         }
     }
 
@@ -91,7 +92,7 @@ impl Section {
                 operation,
                 clients,
                 failure: None,
-                is_against_cometbft: self.baselines().contains(&System::CometBft),
+                is_against_cometbft: self.baseline() == Some(System::CometBft),
             };
             clients.iter().map(|&count| Row { section: self, case: case(count), system }).collect()
         };
@@ -151,7 +152,6 @@ pub enum System {
     Native,
     CometBft,
     Etcd,
-    ZooKeeper,
 }
 
 impl System {
@@ -162,7 +162,6 @@ impl System {
             Self::Native => "native".into(),
             Self::CometBft => "cometbft".into(),
             Self::Etcd => "etcd".into(),
-            Self::ZooKeeper => "zookeeper".into(),
         }
     }
 
@@ -171,7 +170,6 @@ impl System {
             Self::Gateway(_) | Self::ColdGateway | Self::Native => "Quorate",
             Self::CometBft => "CometBFT",
             Self::Etcd => "etcd",
-            Self::ZooKeeper => "ZooKeeper",
         }
     }
 
@@ -180,7 +178,7 @@ impl System {
         match self {
             Self::Gateway(replicas) => replicas,
             Self::ColdGateway | Self::Native | Self::CometBft => REPLICAS,
-            Self::Etcd | Self::ZooKeeper => 3,
+            Self::Etcd => 3,
         }
     }
 
@@ -265,8 +263,8 @@ pub struct Case {
     pub operation: Operation,
     pub clients: u32,
     pub failure: Option<Failure>,
-    /// Keeps this case apart from the same load against etcd. Otherwise, etcd, ZooKeeper and a
-    /// gateway would idle beside CometBFT, which suffers more from that than Quorate does.
+    /// Keeps this case apart from the same load against etcd. Otherwise, etcd and a gateway would
+    /// idle beside CometBFT, which suffers more from that than Quorate does.
     is_against_cometbft: bool,
 }
 
@@ -323,9 +321,9 @@ pub struct Row {
 }
 
 impl Row {
-    /// Quorate, and then its baselines.
+    /// Quorate, and then its baseline.
     pub fn systems(self) -> Vec<System> {
-        [&[self.system], self.section.baselines()].concat()
+        std::iter::once(self.system).chain(self.section.baseline()).collect()
     }
 
     pub fn label(self) -> String {

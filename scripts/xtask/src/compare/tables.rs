@@ -10,14 +10,14 @@ pub fn render(results: &Results, section: Section, rows: &[Row]) -> String {
     if section == Section::Regions {
         paragraphs.extend([round_trips(), placement(results, rows)]);
     }
-    if !section.baselines().is_empty() {
+    if section.baseline().is_some() {
         let products = each_system(rows[0], |system| system.product().into());
         paragraphs.push(format!("Cells with several figures: {products}."));
     }
     paragraphs.push(table(header(section), rows.iter().map(|&row| cells(results, row))));
     let large_puts = rows.iter().filter(|row| [LARGE_PUT, UPDATE].contains(&row.case.operation));
     paragraphs.extend(large_puts.map(|&row| write_amplification(results, row)));
-    if section.baselines().contains(&System::CometBft) {
+    if section.baseline() == Some(System::CometBft) {
         paragraphs.push(tunings(results, rows));
     }
     paragraphs.join("\n\n")
@@ -37,23 +37,21 @@ fn columns(section: Section) -> Vec<(&'static str, &'static str, f64)> {
 }
 
 fn header(section: Section) -> Vec<String> {
-    let baselines = section.baselines();
     let mut header = vec!["load".into(), "operations/s".into()];
-    header.extend(baselines.iter().map(|system| format!("ratio to {}", system.product())));
+    header.extend(section.baseline().map(|system| format!("ratio to {}", system.product())));
     header.extend(columns(section).into_iter().map(|(title, ..)| title.into()));
     header.push("errors".into());
     header
 }
 
 fn cells(results: &Results, row: Row) -> Vec<String> {
-    let baselines = row.section.baselines();
     let medians = |field, unit: f64| {
         each_system(row, |system| {
             or_dash(results.median(row.case, system, field), |value| number(value / unit))
         })
     };
     let mut cells = vec![row.label(), medians("throughput", 1.0)];
-    cells.extend(baselines.iter().map(|&baseline| throughput_ratio(results, row, baseline)));
+    cells.extend(row.section.baseline().map(|baseline| throughput_ratio(results, row, baseline)));
     cells.extend(columns(row.section).into_iter().map(|(_, field, unit)| medians(field, unit)));
     cells.push(each_system(row, |system| error_count(results.errors(row.case, system))));
     cells

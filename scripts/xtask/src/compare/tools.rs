@@ -2,7 +2,7 @@
 
 use super::Options;
 use super::rows::{Selection, System};
-use super::{cometbft, scenarios, zookeeper};
+use super::{cometbft, scenarios};
 use crate::Result;
 use crate::process::{CommandExt, is_installed};
 use std::fs;
@@ -51,9 +51,6 @@ impl Tools {
             }
             versions.push(format!("etcd {}", etcd_version(&etcd, &options.min_etcd)?));
         }
-        if needs(System::ZooKeeper) {
-            versions.push(format!("ZooKeeper {}", zookeeper_version()?));
-        }
         let quorate = options.binary.or_build("quorate", "dist")?;
         let version = Command::new(&quorate).arg("--version").read()?;
         versions.insert(0, format!("Quorate {}", version.split_whitespace().nth(1).unwrap_or("?")));
@@ -93,20 +90,6 @@ fn etcd_version(etcd: &Path, minimum: &str) -> Result<String> {
         .into());
     }
     Ok(version.to_owned())
-}
-
-fn zookeeper_version() -> Result<String> {
-    if !is_installed("java") || !Path::new(zookeeper::JAR).exists() {
-        return Err("ZooKeeper is missing; run `apt-get install zookeeper default-jre-headless`, \
-                    or leave out the section `native` with --only"
-            .into());
-    }
-    let mut java = Command::new("java");
-    let output = java
-        .args(["-cp", zookeeper::JAR, "org.apache.zookeeper.version.VersionInfoMain"])
-        .read()?;
-    let is_version = |word: &&str| word.starts_with(|c: char| c.is_ascii_digit());
-    Ok(output.split([' ', '-']).find(is_version).unwrap_or("?").to_owned())
 }
 
 /// `output` is a directory if there are several packages.
