@@ -11,10 +11,12 @@ Usage: scripts/cluster.sh COMMAND
 
   start                    start the replicas that do not run; the first start creates keys/ and config/
   status                   show the processes, and the health of the cluster
-  stop [ID]                stop all replicas, or one of 0 to 3; the data stays in data/
+  stop [ID]                stop all replicas, or one; the data stays in data/
   byzantine ID BEHAVIOUR   restart a replica as a malicious one, e.g. 'byzantine 2 client-liar'
   restart ID [OPTION...]   restart a replica as an honest one, with options of 'quorate node' such as --recover
   reset                    stop all replicas, and DELETE their keys, configuration and data
+
+ID is a number from 0 to 3, or the name of its party: acme, bolt, cora or dune.
 
 Variables:
   QUORATE        the binary to run [default: target/debug/quorate, which is built if needed];
@@ -234,7 +236,18 @@ reset() {
 }
 
 require_cluster() { [[ -e config/cluster.toml ]] || fail "there is no cluster yet: run 'scripts/cluster.sh start'"; }
-require_id() { [[ $1 == [0-3] ]] || fail "there is no replica '$1': the ids are 0 to 3" 2; }
+
+# Prints the number of a replica, given that number or its party's name.
+id_of() {
+    local id
+    for id in "${IDS[@]}"; do
+        if [[ $1 == "$id" || $1 == "${PARTIES[$id]}" ]]; then
+            echo "$id"
+            return
+        fi
+    done
+    fail "there is no replica '$1': use 0 to 3, or one of ${PARTIES[*]}" 2
+}
 
 if [[ -n ${QUORATE:-} ]]; then
     quorate=$(type -P "$QUORATE") || fail "QUORATE=$QUORATE is no executable file: correct it, or unset it" 2
@@ -254,9 +267,9 @@ case "${1:-} $#" in
     'start 1') start ;;
     'status 1') require_cluster; status ;;
     'stop 1') stop "${IDS[@]}" ;;
-    'stop 2') require_id "$2"; stop "$2" ;;
-    'restart '[2-9]) require_id "$2"; require_cluster; build; restart "$2" node "${@:3}" ;;
-    'byzantine 3') require_id "$2"; require_cluster; build; byzantine "$2" "$3" ;;
+    'stop 2') id=$(id_of "$2"); stop "$id" ;;
+    'restart '[2-9]) id=$(id_of "$2"); require_cluster; build; restart "$id" node "${@:3}" ;;
+    'byzantine 3') id=$(id_of "$2"); require_cluster; build; byzantine "$id" "$3" ;;
     'reset 1') stop "${IDS[@]}"; reset ;;
     'help 1' | '--help 1' | '-h 1') usage ;;
     *) usage >&2; exit 2 ;;

@@ -121,7 +121,8 @@ fn cluster_keeps_its_data_through_a_stop_and_outvotes_a_liar() {
         String::from_utf8_lossy(&status.stdout).contains("byzantine: client-liar")
     };
     assert!(is_byzantine());
-    checkout.expect(0, "restart 2");
+    assert!(checkout.expect(2, "restart nobody").contains("no replica 'nobody'"));
+    checkout.expect(0, "restart cora");
     assert!(!is_byzantine());
 
     checkout.expect(0, "stop 1");
