@@ -76,17 +76,19 @@ address_of() { sed -n 's/^address = "\(.*\)"/\1/p' config/cluster.toml | sed -n 
 admin_address_of() { sed -n 's/^admin = "\(.*\)"/\1/p' "config/replica-$1.toml"; }
 is_listening() { (: <"/dev/tcp/${1%:*}/${1##*:}") 2>/dev/null; }
 
-# Prints the HTTP status of a replica's health check. It responds only after it has opened its data.
-health_check() {
-    local address code
+# Prints the HTTP response of a replica's admin port. It responds only after it has opened its data.
+admin_get() {
+    local address
     address=$(admin_address_of "$1")
     (
         exec 3<>"/dev/tcp/${address%:*}/${address##*:}" &&
-            printf 'GET %s HTTP/1.1\r\nHost: %s\r\n\r\n' "$2" "$address" >&3 &&
-            read -r -t 5 _ code _ <&3 &&
-            echo "$code"
+            printf 'GET %s HTTP/1.0\r\nHost: %s\r\n\r\n' "$2" "$address" >&3 &&
+            timeout 5 cat <&3
     ) 2>/dev/null
 }
+
+# Prints the HTTP status of a replica's health check.
+health_check() { [[ $(admin_get "$1" "$2") =~ ^HTTP/[0-9.]+\ ([0-9]+) ]] && echo "${BASH_REMATCH[1]}"; }
 
 fail_with_log() { fail "replica $1 has exited. The end of data/replica-$1.log:"$'\n'"$(tail -n 5 "data/replica-$1.log")"; }
 
@@ -178,22 +180,55 @@ restart() {
     until [[ $(health_check "$id" /readyz) == 200 ]] || ((SECONDS >= deadline)); do sleep 0.05; done
 }
 
+# Prints the view and its primary, if all replicas vote in that view and are connected to each other.
+settled_view() {
+    local id status current agreed=
+    for id in "${IDS[@]}"; do
+        status=$(admin_get "$id" /status) || return
+        [[ $status == *'"participation":"voting"'* && $status != *'"connected":false'* ]] || return
+        [[ $status =~ \"view\":([0-9]+),\"active\":true,\"primary\":([0-9]+) ]] || return
+        current="${BASH_REMATCH[1]} ${BASH_REMATCH[2]}"
+        [[ ${agreed:=$current} == "$current" ]] || return
+    done
+    echo "$agreed"
+}
+
+# Restarts each primary, which hands over to the next replica, until this replica's turn begins.
+make_primary() {
+    local id=$1 view primary goal='' deadline=$((SECONDS + MAX_WAIT_SECONDS))
+    while ((SECONDS < deadline)); do
+        sleep 0.05
+        read -r view primary < <(settled_view) || continue
+        : "${goal:=$((view + (id - primary + ${#IDS[@]}) % ${#IDS[@]}))}"
+        ((view >= goal)) || restart "$primary" node
+        # The replicas may never settle in that view: some behaviours withhold the new-view.
+        ((view + 1 < goal)) || return 0
+    done
+    fail "replica $id is byzantine, but its turn as the primary has not come: see 'scripts/cluster.sh status'"
+}
+
 byzantine() {
-    local id=$1 behaviour=$2 other about
+    local id=$1 behaviour=$2 other about is_only_fault=yes
     "$quorate" byzantine-node --list >/dev/null 2>&1 ||
         fail "$quorate is a production build, which cannot misbehave: unset QUORATE for this command" 2
-    about=$("$quorate" byzantine-node --list | awk -v name="$behaviour" 'NR > 1 && $1 == name { $1 = ""; print }')
+    about=$("$quorate" byzantine-node --list | awk -v name="$behaviour" 'NR > 1 && /^ / && $1 == name { $1 = ""; print }')
     [[ -n $about ]] || fail "there is no behaviour '$behaviour': see 'quorate byzantine-node --list'" 2
     for other in "${IDS[@]}"; do
         if [[ $other != "$id" ]] && { ! is_running "$other" || [[ -n $(behaviour_of "$other") ]]; }; then
             echo "WARNING: replica $other is stopped or byzantine, too. Four replicas tolerate only one fault." >&2
+            is_only_fault=
         fi
     done
     restart "$id" byzantine-node --behaviour "$behaviour"
     echo "Replica $id (${PARTIES[$id]}) is byzantine:$about."
-    if [[ $about == *primary* ]]; then
-        echo "It behaves until it is the primary, which 'scripts/cluster.sh status' shows. The replicas take turns, about a"
-        echo "minute each while requests arrive. To end a turn early, restart the current primary."
+    if [[ $about == ' as primary,'* || $about == ' as new primary,'* ]]; then
+        if [[ -n $is_only_fault ]]; then
+            echo "It attacks only as the primary, so each primary before it now restarts, and hands over."
+            make_primary "$id"
+            echo "Send a request, and see what became of its turn: scripts/cluster.sh status"
+        else
+            echo "It behaves until it is the primary. The replicas take turns, about a minute each while requests arrive."
+        fi
     fi
     echo "To undo that: scripts/cluster.sh restart $id"
 }

@@ -2,6 +2,7 @@
 
 use crate::getting_started::demo::processes_in;
 use crate::support::{TEST_TIMEOUT, quorate, until_found};
+use quorate_testkit::internal::admin;
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs;
 use std::net::TcpListener;
@@ -148,6 +149,21 @@ fn cluster_keeps_its_data_through_a_stop_and_outvotes_a_liar() {
     let files = |name| fs::read_dir(checkout.path(name)).expect("a directory").count();
     assert_eq!((files("config"), files("keys"), files(".")), (0, 1, 3));
     assert_eq!(processes_in(checkout.directory.path()), 0);
+}
+
+#[test]
+#[ignore = "slow: CI runs it in a release build"]
+fn replica_that_attacks_as_primary_gets_a_turn() {
+    let checkout = Checkout::new();
+    checkout.expect(0, "start");
+    checkout.expect(0, "byzantine 0 equivocating");
+
+    // Its restart has ended view 0, and its next one is 4. Without requests, no term ends by itself.
+    let address = ([127, 0, 0, 1], checkout.base_port + 101).into();
+    until_found("the next turn of replica 0", || {
+        admin::status(address).ok().filter(|status| status.view >= 4)
+    });
+    checkout.as_acme(0, "put acme/greeting hello");
 }
 
 #[test]
