@@ -8,7 +8,7 @@ use clap::Command;
 
 /// Every visible command is in one group. A binary shows those that it has.
 const GROUPS: &[(&str, &[&str])] = &[
-    ("Try and measure", &["demo", "dev", "init", "bench"]),
+    ("Try and measure", &["demo", "dev", "init", "byzantine-node", "bench"]),
     ("Read and write", &["put", "get", "del", "list", "txn", "watch", "compact", "import"]),
     ("Coordinate", &["lease", "lock", "elect"]),
     ("Share records", &["policy", "consent", "call", "program"]),
@@ -35,7 +35,7 @@ pub fn complete(root: Command) -> Command {
         template += &format!("\n{header}{title}:{header:#}\n");
         for command in commands {
             let about = command.get_about().map(ToString::to_string).unwrap_or_default();
-            template += &format!("  {literal}{:12}{literal:#} {about}\n", command.get_name());
+            template += &format!("  {literal}{:15}{literal:#} {about}\n", command.get_name());
         }
     }
     template += &format!("\n{header}Global options:{header:#}\n{{options}}{{after-help}}");

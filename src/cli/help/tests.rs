@@ -40,7 +40,7 @@ fn reference_has_the_current_help() {
     let root = root();
     let hidden = root.get_subcommands().filter(|command| command.is_hide_set()).collect();
     let mut page = INTRODUCTION.to_owned() + &help_block(root.clone());
-    for (title, commands) in groups(&root).chain([("For packages and tests", hidden)]) {
+    for (title, commands) in groups(&root).chain([("For packages", hidden)]) {
         page += &format!("\n## {title}\n");
         for command in commands.into_iter().flat_map(with_subcommands) {
             page += &format!("\n### {}\n", full_name(command));

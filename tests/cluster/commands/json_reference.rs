@@ -13,7 +13,7 @@ use std::path::Path;
 /// The scripts in `json_reference/`. Each is one section of the page, and has its own cluster.
 const SCRIPTS: [&str; 4] = ["store", "governance", "faults", "tools"];
 
-const HIDDEN: [&str; 3] = ["byzantine-node", "manual", "volume"];
+const HIDDEN: [&str; 2] = ["manual", "volume"];
 
 const WITHOUT_JSON: [(&str, &str); 4] = [
     ("completions", "prints a shell script"),

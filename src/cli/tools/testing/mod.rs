@@ -19,7 +19,6 @@ pub enum Command {
     Demo(demo::Demo),
     #[cfg(feature = "demo")]
     Dev(dev::Dev),
-    #[command(hide = true)]
     ByzantineNode(byzantine_node::ByzantineNode),
     Bench(bench::Bench),
 }
