@@ -145,7 +145,7 @@ fn proofs(criterion: &mut Criterion, tree: &Tree) {
     let mut number = 0;
     let mut next = || {
         number += 7919;
-        KeyRange::single(&key(number % MANY))
+        KeyRange::single(key(number % MANY))
     };
     let bytes = wire::encode(&tree.prove(&next())).len();
     println!("proof of one key: {bytes} bytes");

@@ -203,7 +203,7 @@ impl Checker {
 
     /// Checks that evicted sessions and deleted results leave nothing in the tree.
     pub(super) fn check_session_entries(&mut self, replica: &Replica) {
-        let entries = replica.state().tree().range(&KeyRange::prefix(&[SESSIONS])).count();
+        let entries = replica.state().tree().range(&KeyRange::prefix([SESSIONS])).count();
         let limit = self.replay.session_entries();
         if replica.executed().0 == self.replay.executed() && entries > limit {
             let problem = format!(

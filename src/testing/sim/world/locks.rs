@@ -67,7 +67,7 @@ impl World {
                 let mut operations = vec![KvOperation::Lease(LeaseOperation::KeepAlive(lease))];
                 let has_room = self.plan.parameters.bundle_operations >= 3;
                 if has_room && self.links.random.in_thousand(DELETING) {
-                    operations.push(KvOperation::Do(Action::delete(&key_in_queue(NAME, lease))));
+                    operations.push(KvOperation::Do(Action::delete(key_in_queue(NAME, lease))));
                 }
                 operations.push(KvOperation::Do(Action::Range(queue(NAME))));
                 operations

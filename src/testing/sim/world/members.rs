@@ -107,7 +107,7 @@ fn owner_of_clients() -> Owner {
 /// Draws rights to a few keys.
 pub(super) fn draw_rights(random: &mut Random) -> Rights {
     let may_write = random.in_thousand(800);
-    let right = |prefix, read, write| Right {
+    let right = |prefix: &[u8], read, write| Right {
         keys: KeyRange::prefix(prefix),
         read,
         write: write && may_write,
