@@ -10,7 +10,7 @@ use quorate_core::types::{ClientId, Epoch, ReplicaId, Seq, Span};
 use quorate_core::wire::{self, List, MAX_BYTES};
 
 /// The prefix of the timers' entries.
-const TIMERS: &[u8] = b"service/timer/";
+pub(crate) const TIMERS: &[u8] = b"service/timer/";
 
 /// A running timer.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]

@@ -137,6 +137,7 @@ mod tests {
         let misdirected = Transfer { to: ACCOUNTS, amount: 30 };
         assert_eq!(bank.execute(ALICE, &misdirected)?, Err(BankError::NoSuchAccount));
         assert_eq!(bank.query(ALICE, &Query::Balance(ALICE))?, 100);
+        bank.replay();
         Ok(())
     }
 
