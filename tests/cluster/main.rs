@@ -2,8 +2,6 @@
 //!
 //! Tests wait for conditions and not for fixed times. The timeout suits the slowest machine.
 
-// The simulator's checker of linearizability. A dependency on the simulator would compile all of
-// it.
 mod byzantine;
 mod client;
 mod commands;
@@ -11,8 +9,11 @@ mod faults;
 #[cfg(feature = "gateway")]
 mod gateway;
 mod getting_started;
+// The simulator's checker of linearizability. A dependency on the simulator would compile all of
+// it.
 #[path = "../../src/testing/sim/history.rs"]
 mod history;
 mod membership;
 mod operation;
 mod support;
+mod testkit;

@@ -1,11 +1,9 @@
-//! A cluster in the test's own process or in processes of its own, with files in a temporary
-//! directory.
+//! Shorthands for the testkit's clusters, and for the commands that tests run against them.
 
 use bytes::Bytes;
 use quorate_client::internal::ClientConfig;
 use quorate_client::{ClientBuilder, KeyValueClient};
 use quorate_config as config;
-use quorate_config::ports;
 use quorate_config::{InitOptions, Layout, Ports};
 use quorate_core::crypto::SecretKey;
 use quorate_core::types::{ClientId, Digest, Epoch, ProcessId, ReplicaId, Seq, SessionId, Span};
@@ -16,6 +14,7 @@ use quorate_node::internal::ReplicaConfig;
 use quorate_node::{Node, NodeBuilder};
 use quorate_storage as storage;
 use quorate_storage::Storage;
+use quorate_testkit::ClusterBuilder;
 use quorate_testkit::internal::http::{self, Response};
 use quorate_testkit::internal::{Processes, admin};
 use std::collections::BTreeMap;
@@ -26,7 +25,6 @@ use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
-use tempfile::TempDir;
 
 /// Ends a test that hangs. Results must not depend on it, since a busy machine is slow.
 pub const TEST_TIMEOUT: Duration = Duration::from_secs(300);
@@ -92,19 +90,43 @@ pub fn frequent_checkpoints() -> Parameters {
     }
 }
 
-/// The files of a cluster, and the replicas that run in this process.
+/// The testkit's options, with two clients.
+pub fn builder(parameters: Parameters) -> ClusterBuilder {
+    quorate_testkit::Cluster::builder().clients(2).parameters(parameters)
+}
+
+/// A cluster of the testkit, whose errors panic. So does a divergence, when it is dropped.
 pub struct Cluster {
+    pub kit: quorate_testkit::Cluster,
     pub layout: Layout,
-    pub nodes: Vec<Option<Node>>,
     /// The seeds of the first voting keys. The replicas delete the files.
     seeds: Vec<[u8; 32]>,
-    _directory: TempDir,
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        if !std::thread::panicking() {
+            assert_eq!(self.kit.take_divergence(), None);
+        }
+    }
 }
 
 impl Cluster {
+    /// Creates the files, and starts no replica.
+    pub fn create(builder: ClusterBuilder) -> Cluster {
+        let kit = builder.create().expect("valid options");
+        let layout = kit.layout().clone();
+        let seed = |path: &PathBuf| {
+            let keys = ReplicaConfig::load(path).expect("a valid configuration").keys();
+            *keys.expect("valid keys").first.expect("no replica has run").seed()
+        };
+        let seeds = layout.replicas.iter().map(seed).collect();
+        Cluster { kit, layout, seeds }
+    }
+
     /// Creates the files of four replicas, and starts none.
     pub fn create_files(parameters: Parameters) -> Cluster {
-        Cluster::create_files_at(parameters, ports::free(4))
+        Cluster::create(builder(parameters))
     }
 
     /// Like [`Cluster::create_files`], with these ports.
@@ -115,27 +137,22 @@ impl Cluster {
 
     /// Like [`Cluster::create_files`], with this number of clients.
     pub fn create_files_for_clients(clients: u32) -> Cluster {
-        let ports = Ports::Given(ports::free(4));
-        Cluster::create_files_with(InitOptions { ports, clients, ..InitOptions::default() })
+        Cluster::create(builder(Parameters::default()).clients(clients))
     }
 
     /// Like [`Cluster::create_files`], with these options.
     pub fn create_files_with(options: InitOptions) -> Cluster {
-        let directory = tempfile::tempdir().expect("a directory");
-        let options = InitOptions { directory: directory.path().join("cluster"), ..options };
-        let layout = config::init(&options).expect("a new directory");
-        let nodes = layout.replicas.iter().map(|_| None).collect();
-        let seed = |path: &PathBuf| {
-            let keys = ReplicaConfig::load(path).expect("a valid configuration").keys();
-            *keys.expect("valid keys").first.expect("no replica has run").seed()
-        };
-        let seeds = layout.replicas.iter().map(seed).collect();
-        Cluster { layout, nodes, seeds, _directory: directory }
+        Cluster::create(quorate_testkit::Cluster::builder().init_options(options))
     }
 
     /// Creates and starts four replicas.
     pub async fn start(parameters: Parameters) -> Cluster {
-        let mut cluster = Cluster::create_files(parameters);
+        Cluster::start_with(builder(parameters)).await
+    }
+
+    /// Unlike the testkit's `start`, it does not wait until the replicas are ready.
+    pub async fn start_with(builder: ClusterBuilder) -> Cluster {
+        let mut cluster = Cluster::create(builder);
         for id in 0..4 {
             cluster.start_replica(id).await;
         }
@@ -152,21 +169,28 @@ impl Cluster {
     }
 
     pub fn node_builder(&self, id: usize) -> NodeBuilder {
-        NodeBuilder::from_config(self.config(id)).expect("valid keys")
+        self.kit.node_builder(id as u16).expect("valid keys")
     }
 
     pub async fn start_replica(&mut self, id: usize) {
-        self.nodes[id] = Some(self.node_builder(id).start().await.expect("the replica starts"));
+        self.start_node(id, self.node_builder(id)).await;
+    }
+
+    pub async fn start_node(&mut self, id: usize, node: NodeBuilder) {
+        self.kit.start_node(id as u16, node).await.expect("the replica starts");
     }
 
     /// Stops a replica regularly.
     pub async fn stop_replica(&mut self, id: usize) {
-        let node = self.nodes[id].take().expect("the replica runs");
-        within("a replica stops", node.stop()).await.expect("a regular stop");
+        within("a replica stops", self.take_node(id).stop()).await.expect("a regular stop");
     }
 
     pub fn node(&self, id: usize) -> &Node {
-        self.nodes[id].as_ref().expect("the replica runs")
+        self.kit.nodes().get(&(id as u16)).expect("the replica runs")
+    }
+
+    pub fn take_node(&mut self, id: usize) -> Node {
+        self.kit.nodes_mut().remove(&(id as u16)).expect("the replica runs")
     }
 
     pub fn client_config(&self, client: usize) -> ClientConfig {
@@ -174,9 +198,7 @@ impl Cluster {
     }
 
     pub fn client_builder(&self, client: usize) -> ClientBuilder {
-        ClientBuilder::from_file(&self.layout.clients[client])
-            .expect("a valid configuration")
-            .timeout(TEST_TIMEOUT)
+        self.kit.client_builder(client).expect("a valid configuration").timeout(TEST_TIMEOUT)
     }
 
     /// An endpoint with the TLS key of a client.
@@ -198,7 +220,7 @@ impl Cluster {
 
     /// Waits until all running replicas vote and have executed up to this number.
     pub async fn wait_until_executed(&self, executed: u64) {
-        for node in self.nodes.iter().flatten() {
+        for node in self.kit.nodes().values() {
             let has_executed =
                 |status: &NodeStatus| status.is_voting() && status.executed >= executed;
             within("a replica catches up", node.wait_for(has_executed)).await;
@@ -210,7 +232,7 @@ impl Cluster {
     pub async fn wait_until_idle(&self) -> u64 {
         let mut view = None;
         until("all replicas are idle in one view", async || {
-            let statuses: Vec<_> = self.nodes.iter().flatten().map(Node::status).collect();
+            let statuses: Vec<_> = self.kit.nodes().values().map(Node::status).collect();
             let first = statuses.first().map(|status| status.view);
             let is_idle = |status: &NodeStatus| status.active && status.view_change_timer.is_none();
             view = first.filter(|view| {

@@ -16,6 +16,7 @@
 
 use super::Published;
 use super::admin_listener;
+use super::interceptor::Inspector;
 use super::metrics::{Metrics, PeerTraffic, Traffic};
 use hyper::header::{self, HeaderValue};
 use hyper::{Method, Response, StatusCode, Uri};
@@ -44,6 +45,7 @@ pub(super) struct Sources {
     pub(super) server: Arc<Server>,
     pub(super) peers: Arc<PeerConnections>,
     pub(super) endpoint: Endpoint,
+    pub(super) inspector: Option<Arc<dyn Inspector>>,
 }
 
 /// Serves requests until the node stops. `allowed_hosts` are accepted as host names, besides IP
@@ -100,7 +102,10 @@ impl Sources {
             }
             "/status" => json(&*self.published.status()),
             "/evidence" => json(&*self.published.evidence()),
-            _ => text(StatusCode::NOT_FOUND, format!("no such page; there are:\n{INDEX}")),
+            path => match self.inspector.as_ref().and_then(|inspector| inspector.page(path)) {
+                Some(page) => response(StatusCode::OK, "application/json", page),
+                None => text(StatusCode::NOT_FOUND, format!("no such page; there are:\n{INDEX}")),
+            },
         }
     }
 

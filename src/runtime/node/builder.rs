@@ -1,7 +1,7 @@
 //! Loads what a node needs, and starts it.
 
 use crate::config::ReplicaConfig;
-use crate::interceptor::{Interceptor, Unchanged};
+use crate::interceptor::{Inspector, Interceptor, Unchanged};
 use crate::start::{self, CallerResources};
 use crate::{Node, NodeError};
 use quorate_config::ConfigError;
@@ -25,6 +25,7 @@ pub struct NodeBuilder {
     pub(crate) service: Arc<dyn RawService>,
     pub(crate) recover: bool,
     pub(crate) interceptor: Arc<dyn Interceptor>,
+    pub(crate) inspector: Option<Arc<dyn Inspector>>,
     pub(crate) connection_runtime: ConnectionRuntime,
     pub(crate) clock_ahead: Duration,
 }
@@ -88,6 +89,7 @@ impl NodeBuilder {
             service: Arc::new(KeyValue),
             recover: false,
             interceptor: Arc::new(Unchanged),
+            inspector: None,
             connection_runtime: ConnectionRuntime::Auto,
             clock_ahead: Duration::ZERO,
         })
@@ -99,6 +101,10 @@ impl NodeBuilder {
 
     pub fn interceptor(self, interceptor: impl Interceptor + 'static) -> NodeBuilder {
         NodeBuilder { interceptor: Arc::new(interceptor), ..self }
+    }
+
+    pub fn inspector(self, inspector: Arc<dyn Inspector>) -> NodeBuilder {
+        NodeBuilder { inspector: Some(inspector), ..self }
     }
 
     pub fn clock_ahead(self, clock_ahead: Duration) -> NodeBuilder {

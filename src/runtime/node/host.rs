@@ -5,7 +5,7 @@ use super::clock::Clock;
 use super::first_key::FirstKey;
 use super::heartbeats::Heartbeats;
 use super::incidents::Incidents;
-use super::interceptor::Interceptor;
+use super::interceptor::{Inspector, Interceptor};
 use super::metrics::Metrics;
 use super::monitor::{Monitor, milliseconds};
 use super::recorder::Recorder;
@@ -32,6 +32,7 @@ pub(super) struct NodeHost {
     pub(super) server: Arc<Server>,
     pub(super) storage: Storage,
     pub(super) interceptor: Arc<dyn Interceptor>,
+    pub(super) inspector: Option<Arc<dyn Inspector>>,
     pub(super) peers: Arc<PeerConnections>,
     pub(super) alarm: Alarm,
     pub(super) clock: Clock,
@@ -175,6 +176,7 @@ impl NodeHost {
                         first_key.erase()?;
                     }
                     self.send_delayed();
+                    self.show_to_inspector(replica);
                     // Lets the connections write this step's messages and read input for the next
                     // step.
                     yield_now().await;
@@ -268,6 +270,12 @@ impl NodeHost {
             // After a divergence, the previous state may have had other clients.
             self.followed_clients = None;
         }
+    }
+
+    fn show_to_inspector(&mut self, replica: &Replica) {
+        let Some(inspector) = self.inspector.clone() else { return };
+        self.publish_now(replica, RunState::Running);
+        inspector.on_step(replica, &self.published.status());
     }
 
     fn publish_if_due(&mut self, replica: &Replica) {

@@ -1,9 +1,10 @@
-//! The extension point between the replica and the network.
+//! The extension points for test clusters.
 
 use quorate_core::crypto::Signer;
 use quorate_core::types::Instant;
 use quorate_message::{ActiveEpoch, VerifiedPeerMessage};
-use quorate_replica::Outgoing;
+use quorate_net::status::NodeStatus;
+use quorate_replica::{Outgoing, Replica};
 use std::sync::Arc;
 
 /// Sees all messages of a node, and may change them. By default, it changes none.
@@ -34,3 +35,13 @@ pub trait Interceptor: Send + Sync {
 pub(crate) struct Unchanged;
 
 impl Interceptor for Unchanged {}
+
+/// Looks at a replica after each of its steps. A node with an inspector also publishes its status
+/// after each step.
+pub trait Inspector: Send + Sync {
+    /// Runs on the event loop, when the messages of a step have left.
+    fn on_step(&self, replica: &Replica, status: &NodeStatus);
+
+    /// Answers a request to the admin address with JSON, if the path is one of its own.
+    fn page(&self, path: &str) -> Option<String>;
+}

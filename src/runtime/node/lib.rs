@@ -42,7 +42,7 @@
 // | `platform` | clocks and threads for the driver |
 // | `connections` | passes the frames of replicas and clients to the driver |
 // | `heartbeats` | tells clients whether the replica can serve |
-// | `interceptor` | an extension point: sees and may change all messages |
+// | `interceptor` | extension points for test clusters, which change messages and compare states |
 // | `admin`, `admin_listener` | HTTP interface for operators |
 // | `report`, `metrics`, `causes` | data for operators |
 // | `incidents` | keeps evidence and divergences until an operator dismisses them |
@@ -95,7 +95,7 @@ pub mod internal {
     pub use crate::builder::ConnectionRuntime;
     pub use crate::config::{LogFormat, LogSettings, ReplicaConfig, StorageSettings};
     pub use crate::incidents::{DismissError, Dismissal, dismiss};
-    pub use crate::interceptor::Interceptor;
+    pub use crate::interceptor::{Inspector, Interceptor};
     pub use crate::salvage::{SalvageError, SavedDisk, save_disk};
     pub use quorate_storage::StorageError;
 

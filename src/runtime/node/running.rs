@@ -27,7 +27,7 @@ pub struct Node {
     pub(crate) ended: Option<oneshot::Receiver<Result<(), NodeError>>>,
     pub(crate) tasks: JoinSet<()>,
     /// Resolves when the listen address is free.
-    pub(crate) closed: Pin<Box<dyn Future<Output = ()> + Send>>,
+    pub(crate) closed: Pin<Box<dyn Future<Output = ()> + Send + Sync>>,
 }
 
 impl Node {

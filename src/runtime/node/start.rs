@@ -190,6 +190,7 @@ async fn assemble(
         server: Arc::clone(&server),
         storage,
         interceptor: options.interceptor,
+        inspector: options.inspector.clone(),
         peers: Arc::default(),
         alarm: Alarm::default(),
         clock,
@@ -236,6 +237,7 @@ async fn assemble(
         server: Arc::clone(&server),
         peers: Arc::clone(&host.peers),
         endpoint,
+        inspector: options.inspector,
     };
     let mut allowed_hosts = config.admin_allowed_hosts;
     allowed_hosts.push(config.address.rsplit_once(':').map_or("", |(host, _)| host).to_owned());

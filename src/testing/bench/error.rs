@@ -21,8 +21,8 @@ pub enum BenchError {
     TooFewClients { listed: usize, clients: u32 },
     #[error("cannot create a temporary directory ({0}): check TMPDIR")]
     TemporaryDirectory(io::Error),
-    #[error("cannot write the configuration of the replicas ({0})")]
-    WriteConfig(io::Error),
+    #[error(transparent)]
+    Cluster(#[from] quorate_testkit::ClusterError),
     #[error(
         "no quorum answered within {0}: run 'quorate status' to see which replicas are missing"
     )]

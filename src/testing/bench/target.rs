@@ -10,7 +10,7 @@ use quorate_core::types::{ClientId, Committee};
 use quorate_net::Directory;
 use quorate_node::internal::ReplicaConfig;
 use quorate_testkit::internal::temporary_directory;
-use quorate_testkit::internal::{Processes, existing_layout};
+use quorate_testkit::internal::{Processes, Setting, existing_layout};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -171,13 +171,7 @@ fn allow_clients(layout: &Layout, clients: u32) -> Result<(), BenchError> {
     if needed <= default {
         return Ok(());
     }
-    let old = format!("# max_client_connections = {default}");
-    let new = format!("max_client_connections = {needed}");
-    let edit = |path: &PathBuf| {
-        let text = std::fs::read_to_string(path)?;
-        std::fs::write(path, text.replace(&old, &new))
-    };
-    layout.replicas.iter().try_for_each(edit).map_err(BenchError::WriteConfig)
+    Ok(Setting::new("max_client_connections", needed).apply_to_replicas(layout)?)
 }
 
 fn admins(layout: &Layout) -> Result<Vec<SocketAddr>, BenchError> {

@@ -10,9 +10,11 @@
 //! [`behaviours()`] lists those of this crate. `quorate-testkit` shows how to define another one.
 
 mod behaviours;
+mod catalogue;
 pub mod signatures;
 
 pub use behaviours::{AlternatingBehaviour, behaviours};
+pub use catalogue::{BehaviourKind, Target, Trigger, UnknownBehaviour, find_behaviour};
 
 use quorate_core::crypto::{Signer, SigningDomain};
 use quorate_core::random::Random;
@@ -269,46 +271,4 @@ pub trait Behaviour: Send {
     fn next(&self) -> Option<Instant> {
         None
     }
-}
-
-/// An available behaviour.
-#[derive(Clone, Copy, Debug)]
-pub struct BehaviourKind {
-    /// Its name on the command line.
-    pub name: &'static str,
-    /// A one-line description.
-    pub about: &'static str,
-    /// The role that a replica needs before this behaviour has any effect.
-    pub acts_as: ActsAs,
-    /// Creates it.
-    pub create: fn() -> Box<dyn Behaviour>,
-}
-
-/// The role in which a behaviour deviates from the protocol.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ActsAs {
-    /// Primary or backup.
-    AnyReplica,
-    /// The primary of any view.
-    Primary,
-    /// The primary that completes a view change.
-    NewPrimary,
-}
-
-/// The requested behaviour does not exist.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("unknown behaviour {name:?}: choose one of {}", names().join(", "))]
-pub struct UnknownBehaviour {
-    /// The requested name.
-    pub name: String,
-}
-
-/// Finds a behaviour by name.
-pub fn find_behaviour(name: &str) -> Result<BehaviourKind, UnknownBehaviour> {
-    let found = behaviours().into_iter().find(|role| role.name == name);
-    found.ok_or_else(|| UnknownBehaviour { name: name.to_owned() })
-}
-
-fn names() -> Vec<&'static str> {
-    behaviours().iter().map(|role| role.name).collect()
 }

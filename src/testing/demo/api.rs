@@ -1,20 +1,24 @@
-//! The routes that are added to the console: faults, liars and the load. `docs/guides/dev.md`
-//! describes them.
+//! The routes that are added to the console: faults, the network, liars, the verdict and the load.
+//! `docs/guides/dev.md` describes them.
 
 use crate::DemoError;
 use crate::cluster::{Action, Cluster, ReplicaReport};
 use crate::guarantees::Guarantees;
 use crate::load::{Counts, Load};
+use crate::network::{NetworkReport, NetworkRequest, SiteName};
 use axum::body::Bytes;
-use axum::extract::State;
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{Query, State};
 use axum::http::StatusCode;
 use axum::routing::{get, post};
 use axum::{Json, Router};
-use quorate_byzantine::{behaviours, find_behaviour};
+use quorate_byzantine::find_behaviour;
 use quorate_client::Client;
 use quorate_client::internal::await_late_answers;
 use quorate_console::{ApiError, FaultReporter, MarkKind};
 use quorate_core::types::ReplicaId;
+use quorate_testkit::Finding;
+use quorate_testkit::internal::{ListedBehaviour, list_behaviours};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::fmt::Display;
@@ -31,7 +35,7 @@ pub(crate) struct Controls {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct FaultRequest {
-    replica: u16,
+    replica: SiteName,
     action: ActionName,
     behaviour: Option<String>,
 }
@@ -55,16 +59,30 @@ struct LoadRequest {
 
 #[derive(Serialize)]
 struct DemoReport {
-    behaviours: Vec<BehaviourReport>,
+    behaviours: Vec<ListedBehaviour>,
     replicas: Vec<ReplicaReport>,
     load: Counts,
     guarantees: Guarantees,
 }
 
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct VerdictRequest {
+    allow_idle: bool,
+    allow_divergence: bool,
+}
+
 #[derive(Serialize)]
-struct BehaviourReport {
-    name: &'static str,
-    description: &'static str,
+struct VerdictReport {
+    has_passed: bool,
+    findings: Vec<FindingReport>,
+}
+
+#[derive(Serialize)]
+struct FindingReport {
+    message: String,
+    #[serde(flatten)]
+    finding: Finding,
 }
 
 #[derive(Serialize)]
@@ -92,6 +110,8 @@ impl Controls {
     pub(crate) fn router(self: &Arc<Self>) -> Router {
         Router::new()
             .route("/api/faults", get(show).post(set_fault).delete(heal_all))
+            .route("/api/network", get(show_network).post(change_network).delete(heal_network))
+            .route("/api/verdict", get(judge))
             .route("/api/liars", get(list_liars))
             .route("/api/load", post(set_load))
             .with_state(Arc::clone(self))
@@ -157,10 +177,7 @@ impl FaultRequest {
 async fn show(State(controls): State<Arc<Controls>>) -> Json<DemoReport> {
     let (replicas, guarantees) = controls.cluster.report().await;
     Json(DemoReport {
-        behaviours: behaviours()
-            .into_iter()
-            .map(|behaviour| BehaviourReport { name: behaviour.name, description: behaviour.about })
-            .collect(),
+        behaviours: list_behaviours(),
         replicas,
         load: controls.load.counts(),
         guarantees,
@@ -172,18 +189,47 @@ async fn set_fault(
     body: Bytes,
 ) -> Result<Json<DemoReport>, ApiError> {
     let request: FaultRequest = parse(&body)?;
-    controls.apply(request.replica, request.action()?).await?;
+    controls.apply(request.replica.replica(&controls.cluster)?, request.action()?).await?;
     controls.cluster.await_starts().await?;
     Ok(show(controls).await)
 }
 
 async fn heal_all(controls: State<Arc<Controls>>) -> Result<Json<DemoReport>, ApiError> {
+    NetworkRequest::HEAL.apply(&controls.cluster)?;
     let (replicas, _) = controls.cluster.report().await;
     for replica in replicas.iter().filter(|replica| replica.fault.is_some()) {
         controls.apply(replica.id, Action::Heal).await?;
     }
     controls.cluster.await_starts().await?;
     Ok(show(controls).await)
+}
+
+async fn show_network(State(controls): State<Arc<Controls>>) -> Json<NetworkReport> {
+    Json(NetworkReport::of(&controls.cluster))
+}
+
+async fn change_network(
+    controls: State<Arc<Controls>>,
+    body: Bytes,
+) -> Result<Json<NetworkReport>, ApiError> {
+    parse::<NetworkRequest>(&body)?.apply(&controls.cluster)?;
+    Ok(show_network(controls).await)
+}
+
+async fn heal_network(controls: State<Arc<Controls>>) -> Result<Json<NetworkReport>, ApiError> {
+    NetworkRequest::HEAL.apply(&controls.cluster)?;
+    Ok(show_network(controls).await)
+}
+
+async fn judge(
+    State(controls): State<Arc<Controls>>,
+    request: Result<Query<VerdictRequest>, QueryRejection>,
+) -> Result<Json<VerdictReport>, ApiError> {
+    let Query(request) = request.map_err(|error| bad_request(error.body_text()))?;
+    let findings = controls.cluster.judge(request.allow_idle, request.allow_divergence).await;
+    let has_passed = findings.is_empty();
+    let report = |finding: Finding| FindingReport { message: finding.to_string(), finding };
+    Ok(Json(VerdictReport { has_passed, findings: findings.into_iter().map(report).collect() }))
 }
 
 async fn list_liars(State(controls): State<Arc<Controls>>) -> Result<Json<Liars>, ApiError> {
@@ -225,7 +271,7 @@ fn bad_request(message: impl Display) -> ApiError {
 impl From<DemoError> for ApiError {
     fn from(error: DemoError) -> ApiError {
         match error {
-            DemoError::NoSuchReplica { .. } => bad_request(error),
+            DemoError::NoSuchReplica { .. } | DemoError::NoSuchClient { .. } => bad_request(error),
             DemoError::Stopped => ApiError::new(StatusCode::CONFLICT, "refused", error),
             _ => ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, "local", error),
         }

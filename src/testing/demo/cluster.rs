@@ -1,15 +1,16 @@
 //! The replicas of a demo, each with at most one fault.
 
+mod verdict;
+
 use crate::DemoError;
 use crate::directory::{DemoDirectory, remove_directory};
 use crate::guarantees::Guarantees;
-use crate::relays::Relays;
 use crate::{POLL_INTERVAL, TIMEOUT, wait_until};
-use quorate_byzantine::{ActsAs, find_behaviour};
-use quorate_config::Layout;
+use quorate_byzantine::find_behaviour;
 use quorate_core::types::{Committee, ReplicaId};
 use quorate_net::status::NodeStatus;
 use quorate_node::internal::{Dismissal, ReplicaConfig, dismiss};
+use quorate_testkit::Network;
 use quorate_testkit::internal::{Processes, admin};
 use serde::Serialize;
 use std::net::SocketAddr;
@@ -17,6 +18,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::sync::Mutex;
 use tokio::task::{JoinHandle, block_in_place};
+use verdict::History;
 
 /// Replaces the current fault of a replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -47,21 +49,28 @@ pub(crate) struct ReplicaReport {
     name: String,
     pub(crate) fault: Option<Fault>,
     pub(crate) behaviour: Option<&'static str>,
+    pid: Option<u32>,
+    deviations: usize,
     is_busy: bool,
     note: Option<&'static str>,
 }
 
 pub(crate) struct Cluster {
     pub(crate) committee: Committee,
-    members: Vec<Member>,
-    relays: Relays,
+    pub(crate) members: Vec<Member>,
+    /// The names of all clients, by their numbers.
+    pub(crate) clients: Vec<String>,
+    pub(crate) network: Arc<Network>,
     state: Mutex<State>,
 }
 
-struct Member {
+/// Where to find a replica.
+#[derive(Serialize)]
+pub struct Member {
     name: String,
     admin: SocketAddr,
     data: PathBuf,
+    log: PathBuf,
 }
 
 struct State {
@@ -71,6 +80,7 @@ struct State {
     actions: u64,
     /// The task that makes the latest byzantine replica the primary.
     turns: Option<JoinHandle<()>>,
+    history: History,
     was_unsafe: bool,
     is_stopped: bool,
 }
@@ -132,45 +142,47 @@ impl Replica {
 }
 
 impl Cluster {
-    /// Opens the relays, and starts no replica yet.
-    pub(crate) async fn prepare(
+    /// Starts no replica yet.
+    pub(crate) fn prepare(
         binary: &Path,
         directory: &DemoDirectory,
     ) -> Result<Arc<Cluster>, DemoError> {
-        let relays = Relays::default();
+        let layout = &directory.layout;
+        let processes = Processes::new(binary.to_path_buf(), layout.clone())?;
         let mut members = Vec::new();
-        let mut configs = Vec::new();
-        for (from, entry) in (0..).zip(&directory.file.replicas) {
-            let mut file = directory.file.clone();
-            for (to, peer) in (0..).zip(&mut file.replicas).filter(|(to, _)| *to != from) {
-                peer.address = relays.open([from, to], peer.address.clone()).await?;
-            }
-            let path = directory.write_relayed(usize::from(from), &file)?;
-            let ReplicaConfig { admin, data, .. } = ReplicaConfig::load(&path)?;
-            members.push(Member { name: entry.name.to_string(), admin, data });
-            configs.push(path);
+        for ((id, entry), config) in (0..).zip(&directory.file.replicas).zip(&layout.replicas) {
+            let ReplicaConfig { admin, data, .. } = ReplicaConfig::load(config)?;
+            members.push(Member {
+                name: entry.name.to_string(),
+                admin,
+                data,
+                log: processes.log(id),
+            });
         }
+        let stems = layout.clients.iter().filter_map(|config| config.file_stem());
+        let clients = stems.map(|stem| stem.display().to_string()).collect();
         let committee = u16::try_from(members.len())
             .ok()
             .and_then(Committee::new)
             .ok_or(DemoError::TooFewReplicas)?;
-        let layout = Layout { replicas: configs, ..directory.layout.clone() };
         let state = Mutex::new(State {
-            processes: Processes::new(binary.to_path_buf(), layout)?,
+            processes,
             replicas: vec![Replica::STOPPED; members.len()],
             actions: 0,
             turns: None,
+            history: History::default(),
             was_unsafe: false,
             is_stopped: false,
         });
-        let cluster = Arc::new(Cluster { committee, members, relays, state });
+        let network = Arc::clone(&directory.network);
+        let cluster = Arc::new(Cluster { committee, members, clients, network, state });
         for id in cluster.ids() {
             tokio::spawn(Arc::clone(&cluster).follow_start(id));
         }
         Ok(cluster)
     }
 
-    pub(crate) fn ids(&self) -> impl Iterator<Item = u16> + use<> {
+    pub(crate) fn ids(&self) -> std::ops::Range<u16> {
         0..u16::try_from(self.members.len()).unwrap_or(u16::MAX)
     }
 
@@ -180,18 +192,18 @@ impl Cluster {
 
     /// Applies an action, and does not wait until the replica has started.
     pub(crate) async fn apply(self: &Arc<Self>, id: u16, action: Action) -> Result<(), DemoError> {
-        let member = self
-            .members
-            .get(usize::from(id))
-            .ok_or(DemoError::NoSuchReplica { id, replicas: self.members.len() })?;
+        let member = &self.members[usize::from(id)];
         let mut state = self.state.lock().await;
         if state.is_stopped {
             return Err(DemoError::Stopped);
         }
         state.actions += 1;
-        self.relays.set_isolated(id, action == Action::CutOff);
+        for (peer, replica) in self.ids().zip(&state.replicas) {
+            let is_cut = action == Action::CutOff || replica.latest == Action::CutOff;
+            self.network.between([id], [peer]).change(|link| link.is_disconnected = is_cut);
+        }
         block_in_place(|| state.apply(id, action, &member.data))?;
-        state.was_unsafe |= !state.guarantees(self.committee).has_safety;
+        state.was_unsafe |= !state.guarantees(self).has_safety;
         if matches!(action, Action::Corrupt(name) if needs_primary(name)) {
             state.turns = Some(tokio::spawn(Arc::clone(self).make_primary(id, state.actions)));
         }
@@ -209,10 +221,12 @@ impl Cluster {
             name: self.name(id).to_owned(),
             fault: replica.fault(),
             behaviour: replica.behaviour(),
+            pid: state.processes.process(id),
+            deviations: if replica.was_byzantine { state.processes.deviations(id) } else { 0 },
             is_busy: replica.is_starting,
             note: replica.note(),
         };
-        ((0..).zip(&state.replicas).map(report).collect(), state.guarantees(self.committee))
+        ((0..).zip(&state.replicas).map(report).collect(), state.guarantees(self))
     }
 
     /// Waits until each replica that was started answers, and one that misbehaves only as primary
@@ -310,7 +324,7 @@ impl Cluster {
     }
 
     /// Restarts each primary gracefully (VC-21), until a replica's turn begins. Ends with the next
-    /// action, and does nothing if another replica is faulty.
+    /// action, and does nothing if another replica is faulty or cannot be reached.
     async fn make_primary(self: Arc<Self>, id: u16, actions: u64) {
         let size = self.members.len() as u64;
         let turns = async {
@@ -319,7 +333,9 @@ impl Cluster {
                 tokio::time::sleep(POLL_INTERVAL).await;
                 let status = self.settled_status().await.ok()?;
                 let mut state = self.state.lock().await;
-                if state.actions != actions || state.guarantees(self.committee).faulty > 1 {
+                let is_split =
+                    self.network.in_quorum(self.ids().collect(), self.members.len()).is_empty();
+                if state.actions != actions || is_split || state.guarantees(&self).faulty > 1 {
                     return None;
                 }
                 let Some(NodeStatus { epoch, view, primary, .. }) = status else { continue };
@@ -366,6 +382,7 @@ impl State {
             }
             Action::Corrupt(behaviour) => {
                 replica.was_byzantine = true;
+                self.history.begin_attack(id, behaviour, &self.processes);
                 self.processes.make_byzantine(id, behaviour);
             }
             Action::Kill | Action::Pause | Action::CutOff | Action::Heal => {}
@@ -389,8 +406,9 @@ impl State {
     fn start(&mut self, id: u16) -> Result<(), DemoError> {
         let replica = &mut self.replicas[usize::from(id)];
         if self.processes.process(id).is_none() {
-            self.processes
-                .start_with(id, if replica.has_lost_disk { &["--recover"] } else { &[] })?;
+            let mut arguments = vec!["--witness"];
+            arguments.extend(replica.has_lost_disk.then_some("--recover"));
+            self.processes.start_with(id, &arguments)?;
             replica.is_starting = true;
         }
         Ok(())
@@ -412,6 +430,10 @@ impl State {
     fn require_alive(&mut self, id: u16) -> Result<(), DemoError> {
         self.processes.require_alive(id).map_err(|error| {
             let replica = &mut self.replicas[usize::from(id)];
+            // A byzantine replica may halt: its peers may show it a vote that it has not logged.
+            if replica.behaviour().is_none() {
+                self.history.add_crash(id, &error);
+            }
             replica.latest = Action::Kill;
             replica.is_starting = false;
             replica.has_ended_by_itself = true;
@@ -419,15 +441,20 @@ impl State {
         })
     }
 
-    fn guarantees(&self, committee: Committee) -> Guarantees {
+    fn guarantees(&self, cluster: &Cluster) -> Guarantees {
+        let committee = cluster.committee;
         let count = |has: fn(&&Replica) -> bool| self.replicas.iter().filter(has).count();
         let faulty = count(|replica| replica.fault().is_some());
         let untrusted = count(|replica| replica.has_lost_disk || replica.behaviour().is_some());
         let wiped = count(|replica| replica.has_lost_disk);
-        Guarantees::of(committee, faulty, untrusted).with_damage(wiped, self.was_unsafe)
+        let healthy = cluster.ids().filter(|id| self.replicas[usize::from(*id)].fault().is_none());
+        let connected = cluster.network.in_quorum(healthy.collect(), committee.quorum());
+        Guarantees::of(committee, faulty, untrusted)
+            .with_partition(connected.is_empty())
+            .with_damage(wiped, self.was_unsafe)
     }
 }
 
 fn needs_primary(behaviour: &str) -> bool {
-    find_behaviour(behaviour).is_ok_and(|behaviour| behaviour.acts_as != ActsAs::AnyReplica)
+    find_behaviour(behaviour).is_ok_and(|behaviour| behaviour.trigger.needs_primary())
 }

@@ -3,15 +3,18 @@
 //! An earlier demo may have left its cluster beyond repair, so no cluster is used twice. A lock
 //! file marks the directory as a demo's, whose cluster may be deleted, and keeps a second demo out.
 
-use crate::{DemoError, Purpose};
+use crate::{DemoError, DemoOptions, Purpose};
 use quorate_config::paths::{CONFIG, KEYS};
 use quorate_config::{AccessGrant, ClusterFile, InitOptions, Layout, Ports, ports};
 use quorate_core::types::Span;
 use quorate_message::Parameters;
+use quorate_testkit::Network;
+use quorate_testkit::internal::{RELAYED, write_files};
 use std::fs::{self, File, Permissions, TryLockError};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use tempfile::TempDir;
 
 const DEFAULT: &str = "quorate-demo";
@@ -26,9 +29,6 @@ const TEMPORARY_MARK: &str = "temporary";
 const MAX_SUFFIX: u32 = 32;
 
 const LOCK_FILE: &str = "demo.lock";
-
-/// Holds the replicas' configurations that lead through the relays.
-const RELAYED: &str = "relayed";
 
 /// A cluster of `n` replicas has the first `n` of these parties.
 const PARTY_NAMES: [&str; 10] =
@@ -46,13 +46,15 @@ pub(crate) enum DemoClient {
 impl DemoClient {
     pub(crate) const DEPLOYER: DemoClient = DemoClient::Party(1);
     pub(crate) const LOAD: DemoClient = DemoClient::Party(2);
-    pub(crate) const CONSOLE: DemoClient = DemoClient::Party(3);
 }
 
 pub(crate) struct DemoDirectory {
     /// All paths are absolute.
     pub(crate) layout: Layout,
+    /// The console's client bypasses the network, so that it sees both sides of a partition.
+    pub(crate) console_client: PathBuf,
     pub(crate) file: ClusterFile,
+    pub(crate) network: Arc<Network>,
     _temporary: Option<TempDir>,
     _lock: File,
 }
@@ -71,12 +73,10 @@ impl From<io::Error> for ClaimError {
 }
 
 impl DemoDirectory {
-    pub(crate) fn create(
-        purpose: Purpose,
-        wanted: Option<&Path>,
-        replicas: u16,
-    ) -> Result<DemoDirectory, DemoError> {
-        let is_temporary = purpose == Purpose::Tests && wanted.is_none();
+    pub(crate) fn create(asked: &DemoOptions) -> Result<DemoDirectory, DemoError> {
+        let &DemoOptions { purpose, replicas, .. } = asked;
+        let wanted = asked.directory.as_deref();
+        let is_temporary = purpose != Purpose::Demo && wanted.is_none();
         let temporary = is_temporary.then(create_temporary).transpose()?;
         let (directory, lock) = choose(wanted.or(temporary.as_ref().map(TempDir::path)))?;
         if is_temporary {
@@ -99,13 +99,27 @@ impl DemoDirectory {
                 options.parties[0].1 = vec![AccessGrant::everything()];
                 options.parameters.history_bytes = 16 << 20;
             }
-            // Tests may check what a party must not do, so the client with all rights belongs to
+            // Tests may check what a party must not do, so the clients with all rights belong to
             // none of them.
-            Purpose::Tests => options.clients = 1,
+            Purpose::Tests { clients } => options.clients = clients,
         }
-        let layout = quorate_config::init(&options)?;
+        let mut layout = write_files(options, &asked.settings)?;
         let file = ClusterFile::load(&layout.cluster)?;
-        Ok(DemoDirectory { layout, file, _temporary: temporary, _lock: lock })
+        let direct_clients = layout.clients.clone();
+        let console_client = direct_clients.last().expect("each party has a client").clone();
+        let network = Arc::new(Network::interpose(&mut layout)?);
+        if purpose == Purpose::Demo {
+            // The user's commands should name the real addresses.
+            layout.clients = direct_clients;
+        }
+        Ok(DemoDirectory {
+            layout,
+            console_client,
+            file,
+            network,
+            _temporary: temporary,
+            _lock: lock,
+        })
     }
 
     pub(crate) fn client(&self, client: DemoClient) -> &Path {
@@ -115,23 +129,16 @@ impl DemoDirectory {
             DemoClient::Party(number) => &self.layout.clients[first_party + number],
         }
     }
+}
 
-    /// Writes a configuration with which a replica finds the others at the addresses in `file`.
-    pub(crate) fn write_relayed(
-        &self,
-        id: usize,
-        file: &ClusterFile,
-    ) -> Result<PathBuf, DemoError> {
-        let original = quorate_config::read(&self.layout.replicas[id])?;
-        let mut config: toml::Table = original.parse()?;
-        let cluster = format!("cluster-{id}.toml");
-        let relayed = self.layout.directory.join(RELAYED);
-        write(&relayed.join(&cluster), &file.to_text())?;
-        config.insert("cluster".into(), cluster.into());
-        let path = relayed.join(format!("replica-{id}.toml"));
-        write(&path, &config.to_string())?;
-        Ok(path)
-    }
+/// Finds a replica by its ID, or by the name of its party, in a cluster of this size.
+pub fn find_replica(name: &str, replicas: u16) -> Result<u16, DemoError> {
+    let parties = (0..replicas).zip(PARTY_NAMES);
+    let found = parties.clone().find(|(id, party)| *party == name || id.to_string() == name);
+    found.map(|(id, _)| id).ok_or_else(|| DemoError::NoSuchReplica {
+        name: name.to_owned(),
+        parties: parties.map(|(_, party)| party.to_owned()).collect(),
+    })
 }
 
 fn parameters() -> Parameters {
@@ -206,7 +213,6 @@ fn claim(directory: &Path) -> Result<(PathBuf, File), ClaimError> {
     }
     fs::remove_file(directory.join(TEMPORARY_MARK))
         .or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })?;
-    fs::create_dir(directory.join(RELAYED))?;
     Ok((directory.canonicalize()?, lock))
 }
 

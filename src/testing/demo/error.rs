@@ -7,8 +7,10 @@ use std::path::PathBuf;
 
 #[derive(Debug, thiserror::Error)]
 pub enum DemoError {
-    #[error("there is no replica {id}: the IDs are 0 to {}", replicas - 1)]
-    NoSuchReplica { id: u16, replicas: usize },
+    #[error("there is no replica {name}: use 0 to {}, or one of {}", parties.len() - 1, parties.join(", "))]
+    NoSuchReplica { name: String, parties: Vec<String> },
+    #[error("there is no client {name}: the clients are {}", clients.join(", "))]
+    NoSuchClient { name: String, clients: Vec<String> },
     #[error("there is no party {name}: the parties are {}", parties.join(", "))]
     NoSuchParty { name: String, parties: Vec<String> },
     #[error("use at least 4 replicas")]
@@ -45,8 +47,6 @@ pub enum DemoError {
     Gateway(SocketAddr, io::Error),
     #[error("cannot open the sample proposal: {0}")]
     SampleProposal(String),
-    #[error("cannot install the program: {0}")]
-    Program(String),
     #[error(transparent)]
     Client(#[from] quorate_client::Error),
     #[error(transparent)]
@@ -56,13 +56,11 @@ pub enum DemoError {
     #[error(transparent)]
     Founding(#[from] quorate_config::founding::FoundingError),
     #[error(transparent)]
-    Init(#[from] quorate_config::InitError),
+    Cluster(#[from] quorate_testkit::ClusterError),
     #[error(transparent)]
     Process(#[from] quorate_testkit::internal::ProcessError),
     #[error(transparent)]
     Behaviour(#[from] quorate_byzantine::UnknownBehaviour),
     #[error(transparent)]
     Console(#[from] quorate_console::ConsoleError),
-    #[error(transparent)]
-    Toml(#[from] toml::de::Error),
 }

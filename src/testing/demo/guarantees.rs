@@ -43,6 +43,17 @@ impl Guarantees {
         Guarantees { tolerated, faulty, has_safety, has_liveness, text }
     }
 
+    pub(crate) fn with_partition(mut self, splits_each_quorum: bool) -> Guarantees {
+        if splits_each_quorum && self.has_liveness {
+            self.has_liveness = false;
+            self.text =
+                "Liveness is gone: no quorum of correct replicas is connected, so requests \
+                         may wait until the network is healed. Safety holds."
+                    .to_owned();
+        }
+        self
+    }
+
     /// Adds what healing cannot undo.
     pub(crate) fn with_damage(mut self, wiped: usize, was_unsafe: bool) -> Guarantees {
         if wiped > self.tolerated {

@@ -5,12 +5,15 @@ mod api;
 mod cluster;
 mod directory;
 mod error;
+mod expose;
 mod guarantees;
 mod load;
-mod relays;
+mod network;
 mod sample;
 mod tour;
 
+pub use cluster::Member;
+pub use directory::find_replica;
 pub use error::DemoError;
 pub use load::Counts;
 
@@ -24,6 +27,7 @@ use quorate_client::{Client, ClientBuilder, KeyValueClient};
 use quorate_console::Console;
 use quorate_core::types::Span;
 use quorate_gateway::{Gateway, Security};
+use quorate_testkit::internal::{Administrators, Setting};
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -52,7 +56,18 @@ pub type Narrator = Arc<dyn Fn(&str) + Send + Sync>;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Purpose {
     Demo,
-    Tests,
+    /// With this many clients that have all rights.
+    Tests {
+        clients: u32,
+    },
+}
+
+/// Describes a new cluster.
+pub struct DemoOptions {
+    pub purpose: Purpose,
+    pub directory: Option<PathBuf>,
+    pub replicas: u16,
+    pub settings: Vec<Setting>,
 }
 
 /// Where the gateway and the console listen. Port 0 picks a free port.
@@ -93,15 +108,13 @@ pub struct Servers {
 
 impl Demo {
     /// Creates the cluster's files, and starts no replica yet. `binary` is the `quorate` binary.
-    pub async fn prepare(
+    pub fn prepare(
         binary: &Path,
-        purpose: Purpose,
-        directory: Option<&Path>,
-        replicas: u16,
+        options: &DemoOptions,
         narrator: Narrator,
     ) -> Result<Demo, DemoError> {
-        let directory = DemoDirectory::create(purpose, directory, replicas)?;
-        let cluster = Cluster::prepare(binary, &directory).await?;
+        let directory = DemoDirectory::create(options)?;
+        let cluster = Cluster::prepare(binary, &directory)?;
         Ok(Demo { binary: binary.to_owned(), directory, cluster, narrator })
     }
 
@@ -171,7 +184,7 @@ impl Demo {
             is_demo: true,
             ..Default::default()
         };
-        let config = ClientConfig::load(directory.client(DemoClient::CONSOLE))?;
+        let config = ClientConfig::load(&directory.console_client)?;
         let console = quorate_console::start(config, options, controls.router()).await?;
         console.report_wrong_answers_of(client.client().clone());
         for client in gateway_clients {
@@ -196,7 +209,7 @@ impl Demo {
         if !address.ip().is_loopback() {
             let inner = TcpListener::bind("127.0.0.1:0").await.map_err(DemoError::Listen)?;
             let target = inner.local_addr().map_err(DemoError::Listen)?;
-            tokio::spawn(relays::expose(std::mem::replace(&mut listener, inner), target));
+            tokio::spawn(expose::expose(std::mem::replace(&mut listener, inner), target));
         }
         if address.ip().is_unspecified() {
             address.set_ip(Ipv4Addr::LOCALHOST.into());
@@ -220,17 +233,11 @@ impl Demo {
     }
 
     /// Installs a program with the approval of all administrators, and lets all parties call it.
-    pub async fn install_program(&self, prefix: &str, module: &Path) -> Result<(), DemoError> {
-        let parties = Vec::from_iter(self.parties().map(|party| party.name)).join(",");
-        let mut command = tokio::process::Command::new(&self.binary);
-        command.args(["policy", "set", prefix, "program", "--parties", &parties]);
-        command.arg("--code").arg(module);
-        for party in self.parties() {
-            command.arg("--admin-key").arg(party.admin_key);
-        }
-        // Only a party's client may upload the module.
-        sample::propose(command, self.directory.client(DemoClient::Party(0)), DemoError::Program)
-            .await
+    pub async fn install_program(&self, prefix: &[u8], module: &Path) -> Result<(), DemoError> {
+        let replicas = self.directory.file.replicas.iter();
+        let parties = Vec::from_iter(replicas.map(|replica| replica.name.clone()));
+        let administrators = Administrators::connect(&self.directory.layout, &parties).await?;
+        Ok(administrators.install_program(prefix, module).await?)
     }
 
     /// Restarts a replica with a byzantine behaviour.
@@ -250,6 +257,17 @@ impl Demo {
     /// The configuration file for the user's own commands.
     pub fn client_config(&self) -> &Path {
         self.directory.client(DemoClient::User)
+    }
+
+    /// The configuration files of the clients that belong to no party.
+    pub fn clients(&self) -> &[PathBuf] {
+        let layout = &self.directory.layout;
+        &layout.clients[..layout.clients.len() - layout.admins.len()]
+    }
+
+    /// The replicas, in the order of their IDs.
+    pub fn replicas(&self) -> &[Member] {
+        &self.cluster.members
     }
 
     /// The parties, in the order of their replicas.

@@ -41,21 +41,11 @@ pub(crate) async fn open_proposal(
     command.args(["policy", "set", "contracts/", "consent"]);
     command.args(["--parties", "acme,bolt,cora", "--needed", "2"]);
     command.arg("--admin-key").args(directory.layout.admins.first());
-    propose(command, directory.client(DemoClient::User), DemoError::SampleProposal).await
-}
-
-/// Runs a command that proposes a change, with this client. `failed` gets its error message.
-pub(crate) async fn propose(
-    mut command: Command,
-    config: &Path,
-    failed: fn(String) -> DemoError,
-) -> Result<(), DemoError> {
-    command.args(["--timeout", "120s", "--config"]).arg(config);
-    let binary = command.as_std().get_program().into();
+    command.args(["--timeout", "120s", "--config"]).arg(directory.client(DemoClient::User));
     let output = command.kill_on_drop(true).output().await;
-    let output = output.map_err(|error| DemoError::Spawn(binary, error))?;
+    let output = output.map_err(|error| DemoError::Spawn(binary.to_owned(), error))?;
     if output.status.success() {
         return Ok(());
     }
-    Err(failed(String::from_utf8_lossy(&output.stderr).trim().to_owned()))
+    Err(DemoError::SampleProposal(String::from_utf8_lossy(&output.stderr).trim().to_owned()))
 }

@@ -3,7 +3,7 @@
 //! Each outgoing message passes through a [`Behaviour`], once for each recipient. The log shows the
 //! first deviations from the protocol.
 
-use quorate_byzantine::{Behaviour, BehaviourKind, ByzantineReplica, Collusion, Outbound};
+use quorate_byzantine::{Behaviour, ByzantineReplica, Collusion, Outbound};
 use quorate_core::crypto::Signer;
 use quorate_core::random::Random;
 use quorate_core::sync::Mutex;
@@ -17,9 +17,10 @@ use quorate_net::Directory;
 use quorate_node::internal::Interceptor;
 use quorate_replica::{Outgoing, To};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Precedes each deviation in the log.
-const DEVIATION: &str = "deviated from the protocol: ";
+pub(crate) const DEVIATION: &str = "deviated from the protocol: ";
 
 /// Maximum deviations in the log.
 const MAX_LOGGED: usize = 64;
@@ -32,13 +33,15 @@ struct Sender {
     behaviour: Box<dyn Behaviour>,
     /// Number of deviations in the log.
     logged: usize,
+    /// Number of all deviations.
+    deviations: Arc<AtomicU64>,
 }
 
 impl ByzantineInterceptor {
     /// Creates the interceptor of a replica with this behaviour and permanent key. Replicas with
     /// the same collusion cooperate.
     pub fn new(
-        role: &BehaviourKind,
+        behaviour: Box<dyn Behaviour>,
         id: ReplicaId,
         directory: &Directory,
         identity: Arc<dyn Signer>,
@@ -56,8 +59,13 @@ impl ByzantineInterceptor {
             now: Instant(0),
             wakes_at: Instant(u64::MAX),
         };
-        let behaviour = (role.create)();
-        ByzantineInterceptor(Mutex::new(Sender { replica, behaviour, logged: 0 }))
+        let deviations = Arc::default();
+        ByzantineInterceptor(Mutex::new(Sender { replica, behaviour, logged: 0, deviations }))
+    }
+
+    /// Adds its deviations to this counter.
+    pub(crate) fn count_in(&self, deviations: Arc<AtomicU64>) {
+        self.0.lock().deviations = deviations;
     }
 }
 
@@ -99,7 +107,7 @@ impl Interceptor for ByzantineInterceptor {
         let delayed = behaviour.on_time(replica, now);
         replica.wakes_at = behaviour.next().unwrap_or(Instant(u64::MAX));
         for (to, message) in delayed {
-            sender.log(&format!("replica {to}"), "nothing", &[describe_message(&message)]);
+            sender.deviate(&format!("replica {to}"), "nothing", &[describe_message(&message)]);
             send(Outgoing::Peer(To::Peer(to), epoch, Box::new(message)));
         }
     }
@@ -122,7 +130,7 @@ impl Sender {
         let sent = self.behaviour.on_send(outbound);
         if sent.as_slice() != [message.clone()] {
             let sent: Vec<String> = sent.iter().map(describe_message).collect();
-            self.log(&format!("replica {to}"), &describe_message(&message), &sent);
+            self.deviate(&format!("replica {to}"), &describe_message(&message), &sent);
         }
         for message in sent {
             send(Outgoing::Peer(To::Peer(to), epoch, Box::new(message)));
@@ -140,15 +148,16 @@ impl Sender {
         let sent = self.behaviour.on_reply(outbound);
         if sent.as_slice() != [message.clone()] {
             let sent: Vec<String> = sent.iter().map(describe_reply).collect();
-            self.log(&format!("client {}", to.client), &describe_reply(&message), &sent);
+            self.deviate(&format!("client {}", to.client), &describe_reply(&message), &sent);
         }
         for message in sent {
             send(Outgoing::Client(to, message));
         }
     }
 
-    /// Logs a deviation if it is one of the first.
-    fn log(&mut self, to: &str, honest: &str, sent: &[String]) {
+    /// Counts a deviation, and logs it if it is one of the first.
+    fn deviate(&mut self, to: &str, honest: &str, sent: &[String]) {
+        self.deviations.fetch_add(1, Ordering::Relaxed);
         if self.logged == MAX_LOGGED {
             return;
         }

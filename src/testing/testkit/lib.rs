@@ -7,34 +7,59 @@
 //!
 //! # #[tokio::main]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! let mut cluster = Cluster::builder().start().await?;
+//! let cluster = Cluster::builder().byzantine(2, "client-liar").start().await?;
 //! let client = cluster.key_value().await?;
-//! client.put(b"greeting", b"hello").await?;
-//! cluster.stop(0).await?; // the primary of view 0
-//! client.put(b"greeting", b"goodbye").await?;
-//! assert!(cluster.status(1).is_some_and(|status| status.executed >= 1));
+//! client.put("price", "42").await?;
+//! assert_eq!(client.get("price").await?.found.map(|item| item.value), Some("42".into()));
 //! cluster.shutdown().await?;
 //! # Ok(())
 //! # }
 //! ```
 //!
-//! [`ClusterBuilder::byzantine`] makes a replica misbehave in a predefined way. For another way,
-//! implement [`Behaviour`]; `examples/custom_behaviour.rs` shows how. The protocol's messages are
-//! re-exported for that purpose, and change with the protocol.
+//! End each test with [`Cluster::shutdown`], because it judges the test. It fails if correct
+//! replicas have diverged, or if a byzantine replica never got to misbehave.
+//!
+//! | to | use |
+//! | --- | --- |
+//! | make a replica misbehave | [`ClusterBuilder::byzantine`] |
+//! | write an attack of your own | [`Behaviour`], [`ClusterBuilder::behaviour`] |
+//! | stop and restart replicas | [`Cluster::stop`], [`Cluster::start`] |
+//! | delay and partition | [`Network`] |
+//! | change parameters and timeouts | [`ClusterBuilder::set`] |
+//! | act as several organisations | [`ClusterBuilder::parties`], [`Cluster::party`] |
+//! | protect keys | [`Cluster::set_policy`], [`Cluster::require_consent`], [`Cluster::install_program`] |
+//! | run a service of your own | [`ClusterBuilder::service`] |
+//! | look inside | [`Cluster::status`], [`Cluster::wait_for`], [`Cluster::deviations`] |
+//!
+//! The guide `docs/guides/malicious-replica.md` leads through these. The protocol's messages are
+//! re-exported for behaviours, and change with the protocol.
 
 #![warn(missing_docs, unreachable_pub)]
 
 mod admin;
+mod builder;
 mod byzantine;
+mod catalogue;
+mod cluster;
+mod error;
+mod governance;
 mod http;
-mod local;
+mod network;
 mod processes;
+mod settings;
 mod temporary;
+mod verdict;
+mod witness;
 
-pub use local::{Cluster, ClusterBuilder, ClusterError};
+pub use builder::ClusterBuilder;
+pub use cluster::Cluster;
+pub use error::ClusterError;
+pub use network::{Links, Network, Site};
 pub use quorate_byzantine::{Behaviour, ByzantineReplica, Outbound, OutboundReply};
+pub use verdict::Finding;
 #[doc(no_inline)]
 pub use {
+    quorate_client::Policy,
     quorate_core::types::{ClientId, Digest, Instant, ReplicaId, Seq, Span, View},
     quorate_message::{
         Checkpoint, Commit, NewView, Parameters, PeerMessage, PrePrepare, Prepare, Reply,
@@ -47,8 +72,14 @@ pub use {
 #[doc(hidden)]
 pub mod internal {
     pub use crate::byzantine::ByzantineInterceptor;
+    pub use crate::catalogue::{ListedBehaviour, list_behaviours};
+    pub use crate::governance::Administrators;
+    pub use crate::network::{Condition, RELAYED};
     pub use crate::processes::{ProcessError, Processes, existing_layout};
+    pub use crate::settings::{Setting, write_files};
     pub use crate::temporary::temporary_directory;
+    pub use crate::verdict::{catch_up, find_divergence, find_idle};
+    pub use crate::witness::{Witness, WitnessAt};
 
     pub mod http {
         pub use crate::http::{Response, request};

@@ -5,6 +5,7 @@
 //! the system does even if the parent process is killed.
 
 use super::admin;
+use super::byzantine::DEVIATION;
 use quorate_config::paths::CONFIG;
 use quorate_config::{ConfigError, Layout};
 use quorate_node::internal::ReplicaConfig;
@@ -149,6 +150,13 @@ impl Processes {
     /// Path of a replica's text log.
     pub fn log(&self, id: u16) -> PathBuf {
         self.logs.join(format!("replica-{id}.log"))
+    }
+
+    /// How many deviations from the protocol a replica has logged. Each of its processes logs only
+    /// its first ones.
+    pub fn deviations(&self, id: u16) -> usize {
+        let log = fs::read(self.log(id)).unwrap_or_default();
+        String::from_utf8_lossy(&log).matches(DEVIATION).count()
     }
 
     /// Process id of a replica, if it runs.

@@ -2,7 +2,7 @@
 //! replica is first a backup, then takes part in a view change, and then is the primary.
 
 use crate::support::{
-    Cluster, frequent_checkpoints, replace_in_file, replica_processes, stored_states, until,
+    Cluster, builder, frequent_checkpoints, replica_processes, stored_states, until,
 };
 use quorate_byzantine::behaviours;
 use quorate_client::KeyValueClient;
@@ -29,7 +29,6 @@ async fn cluster_tolerates_a_quarter_of_byzantine_behaviours() {
     }
 }
 
-/// The README's test would also pass with an honest primary. This one shows that its primary lies.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn equivocating_primary_of_the_testkit_is_convicted() {
     let builder = quorate_testkit::Cluster::builder().byzantine(0, "equivocating");
@@ -67,10 +66,8 @@ async fn write_and_read(client: &KeyValueClient, phase: &str) {
 
 /// Runs a cluster with this behaviour, and requires that the correct replicas serve and agree.
 async fn run_behaviour(behaviour: &str) {
-    let cluster = Cluster::create_files(frequent_checkpoints());
-    for replica in &cluster.layout.replicas {
-        replace_in_file(replica, "[settings]", "[settings]\nview_change_timeout = \"300ms\"");
-    }
+    let cluster =
+        Cluster::create(builder(frequent_checkpoints()).set("view_change_timeout", "300ms"));
     let mut processes = replica_processes(&cluster);
     processes.make_byzantine(BYZANTINE, behaviour);
     for id in 0..4 {

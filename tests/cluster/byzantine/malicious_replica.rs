@@ -8,9 +8,10 @@ async fn write_survives_a_malicious_primary() -> Result<(), Box<dyn std::error::
     let cluster = Cluster::builder().byzantine(0, "equivocating").start().await?;
     let client = cluster.key_value().await?;
 
-    client.put(b"price", b"42").await?;
+    client.put("price", "42").await?;
 
-    let item = client.get(b"price").await?.found.expect("it was written");
-    assert_eq!(*item.value, *b"42");
+    let item = client.get("price").await?.found.expect("it was written");
+    assert_eq!(item.value, "42".into());
+    // This fails if the attack never happened, or if the correct replicas have diverged.
     Ok(cluster.shutdown().await?)
 }

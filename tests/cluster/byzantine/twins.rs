@@ -1,25 +1,25 @@
 //! Two running copies of one replica, each with a disk of its own.
 
 use crate::support::{
-    Cluster, ReplicaProcesses, copy_directory, frequent_checkpoints, replace_in_file,
+    Cluster, ReplicaProcesses, builder, copy_directory, frequent_checkpoints, replace_in_file,
     start_processes, until,
 };
 use quorate_client::KeyValueClient;
 use quorate_config::ports;
 use quorate_net::status::NodeStatus;
 use quorate_testkit::internal::{ProcessError, admin};
-use std::fs::{self, File};
+use std::fs;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::copy_bidirectional;
-use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
 /// The replica that runs twice.
 const TWIN: u16 = 3;
+
+/// Its second copy, among the processes.
+const SECOND: u16 = 4;
 
 /// The other replicas.
 const CORRECT: [u16; 3] = [0, 1, 2];
@@ -27,26 +27,20 @@ const CORRECT: [u16; 3] = [0, 1, 2];
 /// Exit code: other replicas hold messages that this replica lacks.
 const NOT_VERIFIED: Option<i32> = Some(4);
 
-/// Time for which the proxy connects the others to one of the two copies.
+/// Time for which the network connects the others to one of the two copies.
 const TURN: Duration = Duration::from_millis(700);
 
 /// S11, X5: the other replicas reach one copy at a time. Each copy is the primary for a while.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: CI runs it in a release build"]
 async fn two_copies_of_one_replica_do_not_harm_others() {
-    let cluster = Cluster::create_files(frequent_checkpoints());
+    let builder = builder(frequent_checkpoints()).set("view_change_timeout", "400ms");
+    let cluster = Arc::new(Cluster::create(builder.controlled_network()));
     let config = cluster.config(usize::from(TWIN));
-    let listed: SocketAddr =
-        config.cluster.replicas[usize::from(TWIN)].address.parse().expect("an address");
-    let [(first, _), (second, _)] = ports::free(2)[..] else { panic!("no free ports") };
-    let own = format!("listen = \"127.0.0.1:{first}\"\n\n[log]");
-    replace_in_file(&cluster.layout.replicas[usize::from(TWIN)], "[log]", &own);
-    for replica in &cluster.layout.replicas {
-        replace_in_file(replica, "[settings]", "[settings]\nview_change_timeout = \"400ms\"");
-    }
-    let targets = [first, second].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
-    let listener = Arc::new(TcpListener::bind(listed).await.expect("a free port"));
-    let mut proxy = start_proxy(Arc::clone(&listener), targets.to_vec());
+    let listed: SocketAddr = config.address.parse().expect("an address");
+    let (second_config, second_address) = configure_second(&cluster);
+    let mut switch = JoinSet::new();
+    switch.spawn(alternate(Arc::clone(&cluster), [listed, second_address]));
     let mut processes = start_processes(&cluster, &[0, 1, 2, 3]);
     let client = cluster.client(0).await;
     let last = write_and_read(&client, "before").await;
@@ -60,7 +54,8 @@ async fn two_copies_of_one_replica_do_not_harm_others() {
     processes.terminate(TWIN);
     let copied = config.data.with_extension("copy");
     copy_directory(&config.data, &copied);
-    let mut twin = Second::start(&cluster, first, &copied, second);
+    processes.add(second_config).expect("a valid configuration");
+    processes.start(SECOND).expect("the copy starts");
     processes.start(TWIN).expect("the replica starts");
     // There is nothing new to vote on yet, so both copies may vote. One of them may also notice
     // the other and end.
@@ -68,9 +63,9 @@ async fn two_copies_of_one_replica_do_not_harm_others() {
     let mut second_ends = false;
     until("both copies vote or end", async || {
         first_ends = first_ends || processes.require_alive(TWIN).is_err();
-        second_ends = second_ends || twin.has_ended();
+        second_ends = second_ends || has_second_ended(&mut processes);
         let votes = |admin| status_at(admin).is_some_and(|status| status.is_voting());
-        (first_ends || votes(first)) && (second_ends || votes(twin.admin))
+        (first_ends || votes(first)) && (second_ends || votes(processes.admin(SECOND)))
     })
     .await;
     println!("ended by itself: first copy {first_ends}, second copy {second_ends}");
@@ -90,9 +85,9 @@ async fn two_copies_of_one_replica_do_not_harm_others() {
 
     // The operator ends the second copy. The first one lacks the messages that the second one
     // signed.
-    drop(twin);
-    proxy.shutdown().await;
-    let proxy = start_proxy(listener, vec![targets[0]]);
+    processes.kill(SECOND);
+    switch.shutdown().await;
+    cluster.kit.network().redirect(TWIN, listed);
     processes.terminate(TWIN);
     require_correct(&processes, write_and_read(&client, "without both").await).await;
     processes.start(TWIN).expect("the replica starts");
@@ -122,83 +117,37 @@ async fn two_copies_of_one_replica_do_not_harm_others() {
     processes.kill(0);
     let last = write_and_read(&client, "without replica 0").await;
     require_correct_except(&processes, last, Some(0)).await;
-    drop(proxy);
 }
 
-/// The second copy.
-struct Second {
-    child: Child,
-    admin: SocketAddr,
-    log: PathBuf,
+/// Gives the second copy its own data directory and ports. Returns its file and its address.
+fn configure_second(cluster: &Cluster) -> (PathBuf, SocketAddr) {
+    let first = &cluster.layout.replicas[usize::from(TWIN)];
+    let first_admin = cluster.config(usize::from(TWIN)).admin.to_string();
+    let second = first.with_file_name("second.toml");
+    let (port, admin_port) = ports::free(1)[0];
+    let address = SocketAddr::from(([127, 0, 0, 1], port));
+    fs::copy(first, &second).expect("a writable disk");
+    replace_in_file(&second, "data/replica-3", "data/replica-3.copy");
+    replace_in_file(&second, &first_admin, &format!("127.0.0.1:{admin_port}"));
+    replace_in_file(&second, "[log]", &format!("listen = \"{address}\"\n\n[log]"));
+    (second, address)
 }
 
-impl Second {
-    /// Starts the copy with its own data directory and ports. Its other settings and its keys are
-    /// those of the first.
-    fn start(cluster: &Cluster, first: SocketAddr, data: &Path, listen: u16) -> Second {
-        let config = &cluster.layout.replicas[usize::from(TWIN)];
-        let second = config.with_file_name("second.toml");
-        let admin = SocketAddr::from(([127, 0, 0, 1], ports::free(1)[0].1));
-        let text = fs::read_to_string(config).expect("the file exists");
-        let lines = text.lines().map(|line| match line.split(" = ").next() {
-            Some("data") => format!("data = \"{}\"\n", data.display()),
-            Some("listen") => String::new(),
-            Some("[log]") => format!("listen = \"127.0.0.1:{listen}\"\n\n[log]\n"),
-            _ => format!("{line}\n"),
-        });
-        let text: String = lines.collect();
-        let own = format!("\"{first}\"");
-        assert_eq!(text.matches(&own).count(), 1, "{text}");
-        fs::write(&second, text.replace(&own, &format!("\"{admin}\""))).expect("a writable disk");
-        let log = second.with_extension("log");
-        let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
-        command.args(["node", "--until-stdin-closes", "--config"]).arg(&second);
-        command.stdin(Stdio::piped()).stderr(File::create(&log).expect("a writable disk"));
-        Second { child: command.spawn().expect("the replica starts"), admin, log }
-    }
-
-    /// Whether the copy has ended. Its only reason may be that it must not vote.
-    fn has_ended(&mut self) -> bool {
-        let ended = self.child.try_wait().expect("a child of this test");
-        ended.inspect(|status| assert_eq!(status.code(), NOT_VERIFIED)).is_some()
+/// Its only reason may be that it must not vote.
+fn has_second_ended(processes: &mut ReplicaProcesses) -> bool {
+    match processes.require_alive(SECOND) {
+        Ok(()) => false,
+        Err(ProcessError::Ended { status, .. }) if status.code() == NOT_VERIFIED => true,
+        Err(error) => panic!("{error}"),
     }
 }
 
-impl Drop for Second {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-        if std::thread::panicking() {
-            println!("{}", fs::read_to_string(&self.log).unwrap_or_default());
-        }
+/// Leads the connections to the two copies in turn.
+async fn alternate(cluster: Arc<Cluster>, copies: [SocketAddr; 2]) {
+    for copy in copies.into_iter().cycle() {
+        cluster.kit.network().redirect(TWIN, copy);
+        tokio::time::sleep(TURN).await;
     }
-}
-
-/// Forwards connections to these targets in turn, each for a while.
-fn start_proxy(listener: Arc<TcpListener>, targets: Vec<SocketAddr>) -> JoinSet<()> {
-    let mut task = JoinSet::new();
-    task.spawn(async move {
-        let mut connections = JoinSet::new();
-        for target in targets.iter().copied().cycle() {
-            let turn = tokio::time::sleep(TURN);
-            tokio::pin!(turn);
-            loop {
-                let near = tokio::select! {
-                    () = &mut turn, if targets.len() > 1 => break,
-                    near = listener.accept() => near,
-                };
-                let Ok((mut near, _)) = near else { continue };
-                connections.spawn(async move {
-                    if let Ok(mut far) = TcpStream::connect(target).await {
-                        // An error ends the connection in both directions.
-                        let _ = copy_bidirectional(&mut near, &mut far).await;
-                    }
-                });
-            }
-            connections.abort_all();
-        }
-    });
-    task
 }
 
 /// The status at this address, if the replica answers.

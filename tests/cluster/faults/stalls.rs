@@ -1,20 +1,15 @@
 //! Replicas that are paused or fall behind, and networks that delay or lose data.
 
 use crate::support::{
-    Cluster, POLL_INTERVAL, TEST_TIMEOUT, frequent_checkpoints, replace_in_file, start_processes,
+    Cluster, POLL_INTERVAL, TEST_TIMEOUT, builder, frequent_checkpoints, start_processes,
     status_of, until, within,
 };
 use quorate_client::KeyValueClient;
 use quorate_message::Parameters;
 use quorate_net::status::NodeStatus;
+use quorate_testkit::Links;
 use quorate_testkit::internal::{Processes, admin};
-use std::net::SocketAddr;
 use std::time::{Duration, Instant};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::watch;
-use tokio::task::JoinSet;
 
 /// How long a process is paused (S14).
 const PAUSE: Duration = Duration::from_secs(10);
@@ -70,41 +65,29 @@ async fn replica_catches_up_after_many_large_writes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: CI runs it in a release build"]
 async fn cluster_survives_slow_cut_and_half_open_connections() {
-    let cluster = Cluster::create_files(frequent_checkpoints());
-    let mut proxies = Vec::new();
-    for (id, (inner, _)) in quorate_config::ports::free(4).into_iter().enumerate() {
-        let listed = cluster.config(id).cluster.replicas[id].address.clone();
-        let own = format!("listen = \"127.0.0.1:{inner}\"\n\n[log]");
-        replace_in_file(&cluster.layout.replicas[id], "[log]", &own);
-        replace_in_file(
-            &cluster.layout.replicas[id],
-            "[settings]",
-            "[settings]\nview_change_timeout = \"400ms\"",
-        );
-        let target = SocketAddr::from(([127, 0, 0, 1], inner));
-        proxies.push(Proxy::start(listed.parse().expect("an address"), target).await);
-    }
+    let builder = builder(frequent_checkpoints()).set("view_change_timeout", "400ms");
+    let cluster = Cluster::create(builder.controlled_network());
+    let network = cluster.kit.network();
     let mut processes = start_processes(&cluster, &[0, 1, 2, 3]);
     let client = cluster.client(0).await;
-    let set_all = |link| proxies.iter().for_each(|proxy| proxy.set(link));
     wait_until_executed(&processes, write(&client, "open").await).await;
 
-    set_all(Link::Slow(Duration::from_millis(10)));
+    network.all().delay(Duration::from_millis(10));
     write(&client, "slow").await;
-    set_all(Link::Open);
-    for link in [Link::Cut, Link::HalfOpen, Link::Slow(Duration::from_millis(300))] {
+    network.all().heal();
+    for fault in [Fault::Cut, Fault::HalfOpen, Fault::Slow] {
         // First a backup, then the primary.
         for is_primary in [false, true] {
             let status = status_of(&processes, 0).await;
             let id = if is_primary { status.primary } else { (status.primary + 1) % 4 };
-            proxies[usize::from(id)].set(link);
-            let last = write(&client, &format!("{link:?} {is_primary}")).await;
-            proxies[usize::from(id)].set(Link::Open);
+            fault.begin(&network.around(id));
+            let last = write(&client, &format!("{fault:?} {is_primary}")).await;
+            fault.end(&network.around(id));
             wait_until_executed(&processes, last).await;
         }
     }
-    for link in [Link::Cut, Link::HalfOpen] {
-        set_all(link);
+    for fault in [Fault::Cut, Fault::HalfOpen] {
+        fault.begin(&network.all());
         let writes = tokio::spawn({
             let client = client.clone();
             async move { write(&client, "without a network").await }
@@ -119,7 +102,7 @@ async fn cluster_survives_slow_cut_and_half_open_connections() {
             })
         })
         .await;
-        set_all(Link::Open);
+        fault.end(&network.all());
         let last = within("the writes end", writes).await.expect("no panic");
         wait_until_executed(&processes, last).await;
     }
@@ -154,86 +137,29 @@ async fn wait_until_executed(processes: &Processes, executed: u64) {
     }
 }
 
-/// State of a network link.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Link {
-    /// Data arrives.
-    Open,
-    /// Data arrives late.
-    Slow(Duration),
-    /// Connections are closed, and new ones are refused.
+#[derive(Clone, Copy, Debug)]
+enum Fault {
+    Slow,
+    /// Connections are closed, and so are new ones.
     Cut,
-    /// Connections stay open, but no data arrives.
+    /// Connections stay open, but their data is lost.
     HalfOpen,
 }
 
-/// A proxy in front of one replica. It carries the encrypted connections of all others.
-pub struct Proxy {
-    link: watch::Sender<Link>,
-    _task: JoinSet<()>,
-}
-
-impl Proxy {
-    pub async fn start(listen: SocketAddr, target: SocketAddr) -> Proxy {
-        let listener = TcpListener::bind(listen).await.expect("a free port");
-        let link = watch::Sender::new(Link::Open);
-        let state = link.subscribe();
-        let mut task = JoinSet::new();
-        task.spawn(async move {
-            let mut connections = JoinSet::new();
-            loop {
-                let Ok((near, _)) = listener.accept().await else { continue };
-                connections.spawn(carry(near, target, state.clone()));
-                while connections.try_join_next().is_some() {}
-            }
-        });
-        Proxy { link, _task: task }
-    }
-
-    pub fn set(&self, link: Link) {
-        self.link.send_replace(link);
-    }
-}
-
-/// Carries one connection in both directions.
-async fn carry(near: TcpStream, target: SocketAddr, link: watch::Receiver<Link>) {
-    if *link.borrow() == Link::Cut {
-        return;
-    }
-    let Ok(far) = TcpStream::connect(target).await else { return };
-    let (near_read, near_write) = near.into_split();
-    let (far_read, far_write) = far.into_split();
-    tokio::select! {
-        () = pump(near_read, far_write, link.clone()) => {}
-        () = pump(far_read, near_write, link) => {}
-    }
-}
-
-/// Carries data in one direction until the connection ends.
-async fn pump(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, mut link: watch::Receiver<Link>) {
-    let mut buffer = vec![0; 16 << 10];
-    loop {
-        let state = *link.borrow_and_update();
-        match state {
-            Link::Cut => return,
-            Link::HalfOpen => {
-                // Data was lost meanwhile, so this connection cannot continue.
-                let _ = link.changed().await;
-                return;
-            }
-            Link::Open | Link::Slow(_) => {}
+impl Fault {
+    fn begin(self, links: &Links) {
+        match self {
+            Fault::Slow => links.delay(Duration::from_millis(300)),
+            Fault::Cut => links.disconnect(),
+            Fault::HalfOpen => links.partition(),
         }
-        tokio::select! {
-            changed = link.changed() => if changed.is_err() { return },
-            read = from.read(&mut buffer) => {
-                let Ok(count @ 1..) = read else { return };
-                if let Link::Slow(delay) = state {
-                    tokio::time::sleep(delay).await;
-                }
-                if to.write_all(&buffer[..count]).await.is_err() {
-                    return;
-                }
-            }
+    }
+
+    fn end(self, links: &Links) {
+        if let Fault::HalfOpen = self {
+            // Otherwise the data would only be late.
+            links.disconnect();
         }
+        links.heal();
     }
 }

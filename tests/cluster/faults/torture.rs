@@ -6,7 +6,7 @@
 
 use crate::history::{Action, Event, Judgement, judge};
 use crate::support::{
-    Cluster, frequent_checkpoints, replace_in_file, start_processes, stored_states, until, within,
+    Cluster, builder, frequent_checkpoints, start_processes, stored_states, until, within,
 };
 use quorate_client::{CasResult, Error, KeyValueClient};
 use quorate_core::random::Random;
@@ -36,11 +36,8 @@ async fn no_acknowledged_write_is_lost_under_random_kills() {
     println!("{rounds} rounds with QUORATE_SEED={seed}");
     let mut random = Random::new(seed);
 
-    let cluster = Cluster::create_files(frequent_checkpoints());
-    for replica in &cluster.layout.replicas {
-        replace_in_file(replica, "[settings]", "[settings]\nview_change_timeout = \"300ms\"");
-        replace_in_file(replica, "[storage]", "[storage]\nsegment_bytes = 65536");
-    }
+    let builder = builder(frequent_checkpoints()).set("view_change_timeout", "300ms");
+    let cluster = Cluster::create(builder.set("segment_bytes", 65536));
     let mut processes = start_processes(&cluster, &[0, 1, 2, 3]);
     let load = Arc::new(Load::new());
     let mut tasks = JoinSet::new();

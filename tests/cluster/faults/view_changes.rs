@@ -1,9 +1,11 @@
 //! When real replicas replace their primary: by a timer, at the end of its term, and when it stops.
 
 use crate::support::{
-    Cluster, frequent_checkpoints, replace_in_file, start_processes, status_of, until, within,
+    Cluster, builder, frequent_checkpoints, replace_in_file, start_processes, status_of, until,
+    within,
 };
 use quorate_net::status::NodeStatus;
+use quorate_testkit::ClusterBuilder;
 use quorate_testkit::internal::Processes;
 use std::time::Duration;
 
@@ -13,7 +15,8 @@ const ROUNDING_MS: u64 = 50;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: CI runs it in a release build"]
 async fn status_shows_when_backup_will_complain() {
-    let mut cluster = start("view_change_timeout = \"5s\"").await;
+    let mut cluster =
+        Cluster::start_with(builder(frequent_checkpoints()).set("view_change_timeout", "5s")).await;
     let client = cluster.client(0).await;
     let written = client.put(b"one", b"1").await.expect("written");
     cluster.wait_until_executed(written.seq.0).await;
@@ -49,7 +52,7 @@ async fn status_shows_when_backup_will_complain() {
 /// VC-20
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn primaries_take_turns_under_load() {
-    let cluster = start(&format!("{NO_TIMEOUTS}\nterm = \"200ms\"")).await;
+    let cluster = Cluster::start_with(without_timeouts().set("term", "200ms")).await;
     let client = cluster.client(0).await;
     until("a round of terms", async || {
         client.put(b"key", b"value").await.expect("written");
@@ -61,7 +64,7 @@ async fn primaries_take_turns_under_load() {
 /// VC-21, NC-1: no timeout or retry of a request could end this test in time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stopped_or_killed_primary_is_replaced_without_a_timeout() {
-    let cluster = create_files(NO_TIMEOUTS);
+    let cluster = Cluster::create(without_timeouts());
     let no_retries = "[settings]\nretry_interval = \"1h\"\nmax_retry_interval = \"1h\"";
     replace_in_file(&cluster.layout.clients[0], "[settings]", no_retries);
     let mut processes = start_processes(&cluster, &[0, 1, 2, 3]);
@@ -84,20 +87,7 @@ async fn stopped_or_killed_primary_is_replaced_without_a_timeout() {
     client.put(b"key", b"3").await.expect("written");
 }
 
-const NO_TIMEOUTS: &str = "view_change_timeout = \"1h\"\nmax_view_change_timeout = \"1h\"";
-
-fn create_files(settings: &str) -> Cluster {
-    let cluster = Cluster::create_files(frequent_checkpoints());
-    for path in &cluster.layout.replicas {
-        replace_in_file(path, "[settings]", &format!("[settings]\n{settings}"));
-    }
-    cluster
-}
-
-async fn start(settings: &str) -> Cluster {
-    let mut cluster = create_files(settings);
-    for id in 0..4 {
-        cluster.start_replica(id).await;
-    }
-    cluster
+fn without_timeouts() -> ClusterBuilder {
+    let builder = builder(frequent_checkpoints());
+    builder.set("view_change_timeout", "1h").set("max_view_change_timeout", "1h")
 }

@@ -1,9 +1,8 @@
 //! A gateway that cannot serve says so, and one that is only slow does not.
 
-use crate::faults::stalls::{Link, Proxy};
 use crate::operation::health::wait_for_page;
 use crate::support::{
-    Cluster, connect, replace_in_file, send_http, start_processes, status_of, until, within,
+    Cluster, builder, connect, send_http, start_processes, status_of, until, within,
 };
 use quorate_client::ClientBuilder;
 use quorate_core::types::ReplicaId;
@@ -24,6 +23,7 @@ use quorate_gateway::{Gateway, GatewayOptions, Security};
 use quorate_message::{Parameters, PeerMessage, ToClient};
 use quorate_node::internal::Interceptor;
 use quorate_replica::{Outgoing, To};
+use quorate_testkit::Site;
 use std::fmt::Debug;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -165,15 +165,9 @@ async fn start_lossy(cluster: &mut Cluster, loses: Loses) -> Switch {
     for id in 0..4 {
         let lossy = Lossy { replica: ReplicaId(id), switch: switch.clone(), loses };
         let node = cluster.node_builder(id.into()).interceptor(lossy);
-        cluster.nodes[usize::from(id)] = Some(node.start().await.expect("the replica starts"));
+        cluster.start_node(usize::from(id), node).await;
     }
     switch
-}
-
-fn set_for_all_replicas(cluster: &Cluster, setting: &str) {
-    for file in &cluster.layout.replicas {
-        replace_in_file(file, "[settings]", &format!("[settings]\n{setting}"));
-    }
 }
 
 /// TR-4. The replicas keep their connections open, and no application sends anything when the
@@ -283,8 +277,8 @@ async fn write_that_was_sent_into_a_partition_times_out_and_is_executed_later() 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: CI runs it in a release build"]
 async fn liar_does_not_hide_an_outage_for_longer_than_view_changes_take() {
-    let mut cluster = Cluster::create_files(Parameters::default());
-    set_for_all_replicas(&cluster, "max_view_change_timeout = \"2s\"");
+    let mut cluster =
+        Cluster::create(builder(Parameters::default()).set("max_view_change_timeout", "2s"));
     let lies = start_lossy(&mut cluster, |sender, message| match message {
         Outgoing::Peer(.., message) => {
             sender.0 == 3 && !matches!(**message, PeerMessage::Status(_))
@@ -337,8 +331,7 @@ async fn calls_that_require_no_leader_end_at_the_timeout() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: CI runs it in a release build"]
 async fn long_view_change_is_no_outage() {
-    let cluster = Cluster::create_files(Parameters::default());
-    set_for_all_replicas(&cluster, "view_change_timeout = \"10s\"");
+    let cluster = Cluster::create(builder(Parameters::default()).set("view_change_timeout", "10s"));
     let processes = start_processes(&cluster, &[0, 1, 2, 3]);
     let served = Served::new(cluster.client_builder(0)).await;
     served.wait_until_serving().await;
@@ -353,21 +346,12 @@ async fn long_view_change_is_no_outage() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: CI runs it in a release build"]
 async fn slow_link_is_neither_an_outage_nor_a_stall() {
-    let cluster = Cluster::start(Parameters::default()).await;
-    let mut proxies = Vec::new();
-    for (id, (port, _)) in quorate_config::ports::free(4).into_iter().enumerate() {
-        let replica = cluster.config(id).address;
-        let listen = SocketAddr::from(([127, 0, 0, 1], port));
-        proxies.push(Proxy::start(listen, replica.parse().expect("an address")).await);
-        replace_in_file(&cluster.layout.cluster, &replica, &listen.to_string());
-    }
+    let cluster = Cluster::start_with(builder(Parameters::default()).controlled_network()).await;
     let served = Served::new(cluster.client_builder(0)).await;
     served.wait_until_serving().await;
     let mut watch = served.watch(0, true).await.expect("a watch");
 
-    for proxy in &proxies {
-        proxy.set(Link::Slow(Duration::from_millis(250)));
-    }
+    cluster.kit.network().around(Site::Client(0)).limit(64 << 10);
     let began = Instant::now();
     let transfer = tokio::spawn({
         let served = served.clone();
@@ -383,7 +367,7 @@ async fn slow_link_is_neither_an_outage_nor_a_stall() {
     })
     .await;
     assert_eq!(transfer.await.expect("no panic"), 1 << 20);
-    assert!(began.elapsed() > Duration::from_secs(30), "the gateway has bypassed the proxies");
+    assert!(began.elapsed() > Duration::from_secs(30), "the gateway has bypassed the limit");
 }
 
 fn is_page(_: ReplicaId, message: &Outgoing) -> bool {

@@ -65,7 +65,7 @@ fn post(address: SocketAddr, line: &str, headers: &str, body: &Value) -> Value {
 #[test]
 fn cluster_starts_empty_and_names_its_liars() {
     let temporary = tempfile::tempdir().expect("a directory");
-    let options = "--byzantine 2=client-liar --gateway 0.0.0.0:0 --allow-host quorate";
+    let options = "--byzantine cora=client-liar --gateway 0.0.0.0:0 --allow-host quorate";
     let mut dev = Dev::start(temporary.path(), options);
     let all = dev.etcd("quorate", "range", &json!({ "key": "AA==", "range_end": "AA==" }));
     assert!(all["kvs"].is_null() && all["header"]["revision"] == "1", "{all}");
@@ -78,6 +78,11 @@ fn cluster_starts_empty_and_names_its_liars() {
     assert_eq!(dev.api("POST /api/faults", &corrupt)["replicas"][1]["is_busy"], false);
     let liars = dev.catch();
     assert!(liars[0]["replica"] == 1 && liars[0]["is_proven_faulty"] == true, "{liars}");
+
+    assert_eq!(
+        dev.api("GET /api/verdict", &Value::Null),
+        json!({ "has_passed": true, "findings": [] })
+    );
 
     drop(dev.process.stdin.take());
     assert!(dev.process.wait().expect("it ends").success());
@@ -194,5 +199,67 @@ fn behaviour_of_a_primary_gets_its_turn() {
         log.contains("instead of a new-view").then_some(())
     });
     dev.etcd("localhost", "put", &json!({ "key": "YQ==" }));
+    assert!(dev.process.wait().expect("it ends").success());
+}
+
+#[test]
+#[ignore = "slow: CI runs it in a release build"]
+fn healing_hides_neither_an_idle_attack_nor_a_crash() {
+    let temporary = tempfile::tempdir().expect("a directory");
+    let mut dev = Dev::start(temporary.path(), "--byzantine cora=checkpoint-liar");
+    // The deviations of a later behaviour do not count for the first one.
+    let corrupt = json!({ "replica": "cora", "action": "corrupt", "behaviour": "client-liar" });
+    dev.api("POST /api/faults", &corrupt);
+    dev.catch();
+    let replicas = dev.api("DELETE /api/faults", &Value::Null)["replicas"].take();
+    assert_eq!(dev.api("GET /api/verdict?allow_idle=true", &Value::Null)["has_passed"], true);
+
+    let pid = Pid::from_raw(replicas[3]["pid"].as_i64().expect("it runs") as i32);
+    kill_process(pid.expect("a process"), Signal::KILL).expect("it runs");
+    until_found("the crash is noticed", || {
+        (dev.api("GET /api/faults", &Value::Null)["replicas"][3]["fault"] == "killed").then_some(())
+    });
+    dev.api("DELETE /api/faults", &Value::Null);
+    let verdict = dev.api("GET /api/verdict", &Value::Null);
+    let [crashed, idle] = &verdict["findings"].as_array().expect("a list")[..] else {
+        panic!("{verdict}")
+    };
+    assert!(crashed["kind"] == "crashed" && crashed["replica"] == 3, "{verdict}");
+    assert!(idle["kind"] == "idle" && idle["behaviour"] == "checkpoint-liar", "{verdict}");
+    assert_eq!(verdict["has_passed"], false);
+    assert!(dev.process.wait().expect("it ends").success());
+}
+
+#[test]
+#[ignore = "slow: CI runs it in a release build"]
+fn network_and_settings_follow_the_test() {
+    let temporary = tempfile::tempdir().expect("a directory");
+    let mut dev = Dev::start(temporary.path(), "--set term=77s --set window=48");
+    let run = |line: &str| {
+        let output =
+            quorate().args(line.split(' ')).args(["--config", dev.field("config")]).output();
+        output.expect("the binary starts")
+    };
+    assert!(
+        String::from_utf8_lossy(&run("config show --timeout 300s").stdout).contains("window=48")
+    );
+    let admin = dev.printed["replicas"][0]["admin"].as_str().expect("a text").parse();
+    let status = post(admin.expect("an address"), "GET /status", "Host: localhost", &Value::Null);
+    assert_eq!(status["term_ms"], 77_000);
+
+    let halves = json!({ "between": [["acme", 1], ["cora", "dune"]], "is_partitioned": true });
+    assert_eq!(dev.api("POST /api/network", &halves)["links"].as_array().map(Vec::len), Some(4));
+    assert_eq!(dev.api("GET /api/faults", &Value::Null)["guarantees"]["has_liveness"], false);
+    assert!(!run("put a 1 --timeout 1s").status.success());
+    assert_eq!(dev.api("DELETE /api/network", &Value::Null)["links"], json!([]));
+    assert!(run("put a 2 --timeout 300s").status.success());
+
+    dev.api(
+        "POST /api/network",
+        &json!({ "between": [["client-0"], [0, 1, 2, 3]], "delay_ms": 200 }),
+    );
+    let began = std::time::Instant::now();
+    dev.etcd("localhost", "put", &json!({ "key": "YQ==" }));
+    assert!(began.elapsed().as_millis() >= 400);
     assert!(dev.process.wait().expect("it ends").success());
 }

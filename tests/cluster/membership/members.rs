@@ -112,13 +112,8 @@ async fn join(cluster: &mut Cluster, admin: &Admin, id: u16, replaces: Option<u1
     admin
         .change(Change::Admit { replica: ReplicaRef { id, name, identity }, address, replaces })
         .await;
-    let node = NodeBuilder::load(&path)
-        .expect("a valid file and keys")
-        .start()
-        .await
-        .expect("the replica starts");
-    assert_eq!(cluster.nodes.len(), usize::from(id.0));
-    cluster.nodes.push(Some(node));
+    let node = NodeBuilder::load(&path).expect("a valid file and keys");
+    cluster.start_node(usize::from(id.0), node).await;
 }
 
 fn node_file(cluster: &Cluster, id: usize) -> PathBuf {
@@ -144,7 +139,7 @@ async fn idle_client_updates_its_own_file_and_works_without_one() {
     let unwritable = with_file("/proc/version".into()).await;
     let admin = Admin::connect(&cluster).await;
     join(&mut cluster, &admin, 4, Some(0)).await;
-    let mut left = cluster.nodes[0].take().expect("it runs");
+    let mut left = cluster.take_node(0);
     within("the old replica stops", left.ended()).await;
     drop(left);
     until("the file lists the new replica", async || lists_members(&copy, &[1, 2, 3, 4])).await;
@@ -183,7 +178,7 @@ async fn all_replicas_are_replaced_while_clients_write() {
         join(&mut cluster, &admin, new, Some(old)).await;
         let members: Vec<u16> = (old + 1..=new).collect();
         admin.wait_for_members(&members).await;
-        let mut left = cluster.nodes[usize::from(old)].take().expect("it runs");
+        let mut left = cluster.take_node(usize::from(old));
         let error = within("the old replica stops", left.ended()).await;
         assert!(matches!(error, NodeError::Removed(_)), "{error}");
     }
@@ -202,7 +197,7 @@ async fn all_replicas_are_replaced_while_clients_write() {
     for id in 4..8 {
         let path = cluster.layout.directory.join(format!("new-{id}/config/replica.toml"));
         let node = NodeBuilder::load(path).expect("a valid file and keys");
-        cluster.nodes[id] = Some(node.start().await.expect("the replica starts"));
+        cluster.start_node(id, node).await;
     }
     let file = config::ClusterFile::load(&cluster.layout.cluster).expect("a valid file");
     writer.close().await;
@@ -324,11 +319,11 @@ async fn replicas_stop_before_an_epoch_that_needs_a_newer_program() {
     // A replica that lags can catch up only in the moments in which the others run.
     until("a quorum has stopped twice", async || {
         for (id, stops) in stops.iter_mut().enumerate() {
-            let ended = cluster.nodes[id].as_mut().expect("it runs").ended();
+            let ended = cluster.kit.nodes_mut().get_mut(&(id as u16)).expect("it runs").ended();
             let Ok(error) = tokio::time::timeout(POLL_INTERVAL, ended).await else { continue };
             assert!(matches!(error, NodeError::Version(9)), "{error}");
             *stops += 1;
-            let _ = cluster.nodes[id].take().expect("it ran").stop().await;
+            let _ = cluster.take_node(id).stop().await;
             cluster.start_replica(id).await;
         }
         stops.iter().filter(|stops| **stops >= 2).count() >= 3

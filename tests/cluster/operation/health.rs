@@ -62,7 +62,7 @@ async fn start_with_clocks(seconds_ahead: [u64; 4]) -> Cluster {
     let mut cluster = Cluster::create_files(frequent_checkpoints());
     for (id, seconds) in seconds_ahead.into_iter().enumerate() {
         let node = cluster.node_builder(id).clock_ahead(Duration::from_secs(seconds));
-        cluster.nodes[id] = Some(node.start().await.expect("the replica starts"));
+        cluster.start_node(id, node).await;
     }
     cluster
 }
@@ -181,7 +181,7 @@ pub async fn start_without_data(cluster: &mut Cluster, ids: &[usize], directory:
         let own = cluster.config(*id);
         let empty = ReplicaConfig { data: own.data.with_extension(directory), ..own };
         let node = NodeBuilder::from_config(empty).expect("valid keys").recover(true);
-        cluster.nodes[*id] = Some(node.start().await.expect("the replica starts"));
+        cluster.start_node(*id, node).await;
     }
 }
 
@@ -201,7 +201,7 @@ async fn too_many_lost_keys_are_no_reason_to_wait_and_the_old_disks_still_work()
     }
     for id in 1..4 {
         let node = cluster.node_builder(id).recover(true);
-        cluster.nodes[id] = Some(node.start().await.expect("the replica starts"));
+        cluster.start_node(id, node).await;
     }
     wait_for_status(&cluster.layout, |status| status["available"] == true).await;
     assert!(client.get(b"key").await.expect("an answer").found.is_some());

@@ -3,7 +3,9 @@
 use crate::byzantine::attacks::view_change;
 use crate::operation::connections::as_replica;
 use crate::operation::health::{has_cause, start_without_data, wait_for_page, wait_for_status};
-use crate::support::{Cluster, expect_exit, frequent_checkpoints, peer_frame, until, within};
+use crate::support::{
+    Cluster, builder, expect_exit, frequent_checkpoints, peer_frame, until, within,
+};
 use quorate_core::types::ClientId;
 use quorate_kv::KeyValue;
 use quorate_message::{Evidence, Parameters, PeerMessage};
@@ -115,12 +117,12 @@ impl RawService for DifferentService {
 /// CP-5
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn repaired_divergence_is_reported_until_it_is_dismissed() {
-    let mut cluster = Cluster::create_files(frequent_checkpoints());
+    let mut cluster = Cluster::create(builder(frequent_checkpoints()).allow_divergence());
     for id in 0..3 {
         cluster.start_replica(id).await;
     }
     let node = cluster.node_builder(3).raw_service(Arc::new(DifferentService));
-    cluster.nodes[3] = Some(node.start().await.expect("the replica starts"));
+    cluster.start_node(3, node).await;
     let client = cluster.client(1).await;
     until("a divergence", async || {
         client.put(b"key", b"value").await.expect("written");

@@ -63,7 +63,7 @@ async fn nodes_on_caller_runtime_restart_during_writes() {
 /// Starts a replica that serves its connections on the test's runtime.
 async fn start_replica(cluster: &mut Cluster, id: usize) {
     let node = cluster.node_builder(id).connection_runtime(ConnectionRuntime::Caller);
-    cluster.nodes[id] = Some(node.start().await.expect("the replica starts"));
+    cluster.start_node(id, node).await;
 }
 
 async fn start() -> Cluster {

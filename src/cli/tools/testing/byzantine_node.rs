@@ -4,10 +4,9 @@ use crate::Failure;
 use crate::globals::Globals;
 use crate::serve::replica::ServeArgs;
 use clap::Args;
-use comfy_table::{Table, presets::NOTHING};
-use quorate_byzantine::{behaviours, find_behaviour};
+use quorate_byzantine::find_behaviour;
 use quorate_node::internal::ReplicaConfig;
-use quorate_testkit::internal::ByzantineInterceptor;
+use quorate_testkit::internal::{ByzantineInterceptor, ListedBehaviour, list_behaviours};
 use serde::Serialize;
 use std::fmt;
 use std::sync::Arc;
@@ -33,12 +32,14 @@ pub struct ByzantineNode {
 
 impl ByzantineNode {
     pub fn run(&self, globals: &Globals) -> Result<(), Failure> {
-        let Some(name) = &self.behaviour else { return globals.output().show(&Behaviours::all()) };
+        let Some(name) = &self.behaviour else {
+            return globals.output().show(&Behaviours { behaviours: list_behaviours() });
+        };
         let role = find_behaviour(name).map_err(Failure::usage)?;
         let config = ReplicaConfig::load(globals.config_path()?)?;
         let keys = config.keys()?;
         let interceptor = ByzantineInterceptor::new(
-            &role,
+            (role.create)(),
             config.id,
             &config.directory,
             Arc::new(keys.permanent),
@@ -56,31 +57,19 @@ impl ByzantineNode {
 
 #[derive(Serialize)]
 struct Behaviours {
-    behaviours: Vec<BehaviourJson>,
-}
-
-#[derive(Serialize)]
-struct BehaviourJson {
-    name: &'static str,
-    description: &'static str,
-}
-
-impl Behaviours {
-    fn all() -> Behaviours {
-        let all = behaviours()
-            .into_iter()
-            .map(|behaviour| BehaviourJson { name: behaviour.name, description: behaviour.about });
-        Behaviours { behaviours: all.collect() }
-    }
+    behaviours: Vec<ListedBehaviour>,
 }
 
 impl fmt::Display for Behaviours {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut table = Table::new();
-        table.load_style(NOTHING).set_header(["BEHAVIOUR", "DESCRIPTION"]);
-        table.add_rows(
-            self.behaviours.iter().map(|behaviour| [behaviour.name, behaviour.description]),
-        );
-        writeln!(out, "{table}")
+        let width = self.behaviours.iter().map(|behaviour| behaviour.name.len()).max().unwrap_or(0);
+        for group in self.behaviours.chunk_by(|one, next| one.attacks == next.attacks) {
+            writeln!(out, "Attacks on {}:", group[0].attacks)?;
+            for ListedBehaviour { name, description, .. } in group {
+                writeln!(out, "  {name:width$}  {description}")?;
+            }
+            writeln!(out)?;
+        }
+        writeln!(out, "With '-o json', the list also says what triggers each behaviour.")
     }
 }

@@ -7,7 +7,8 @@ use crate::serve::listening::Listening;
 use crate::signals::Stops;
 use clap::Args;
 use quorate_core::types::MIN_REPLICAS;
-use quorate_demo::{DemoError, Purpose, Servers};
+use quorate_demo::{DemoError, DemoOptions, Purpose, Servers, find_replica};
+use quorate_testkit::ClusterError;
 use serde::Serialize;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -34,9 +35,9 @@ pub struct Demo {
     /// Stop after the demonstration; the exit code tells whether all of it worked
     #[arg(long)]
     once: bool,
-    /// Leave this replica byzantine after the demonstration, e.g. 1=double-voter
-    #[arg(long, value_name = "ID=BEHAVIOUR", value_parser = super::parse_behaviour, conflicts_with = "once")]
-    byzantine: Vec<(u16, String)>,
+    /// Leave this replica byzantine after the demonstration, e.g. bolt=double-voter
+    #[arg(long, value_name = "REPLICA=BEHAVIOUR", value_parser = super::parse_behaviour::<String>, conflicts_with = "once")]
+    byzantine: Vec<(String, String)>,
     /// Number of replicas
     #[arg(long, value_name = "N", default_value_t = MIN_REPLICAS, value_parser = clap::value_parser!(u16).range(4..=10))]
     replicas: u16,
@@ -53,23 +54,21 @@ struct Running<'a> {
 impl Demo {
     pub fn run(&self, globals: &Globals) -> Result<(), Failure> {
         let output = globals.output();
-        require_replicas(&self.byzantine, self.replicas)?;
+        let byzantine = find_replicas(&self.byzantine, self.replicas)?;
         let binary = super::own_binary()?;
-        let directory = self.dir.as_deref();
+        let options = DemoOptions {
+            purpose: Purpose::Demo,
+            directory: self.dir.clone(),
+            replicas: self.replicas,
+            settings: Vec::new(),
+        };
         let narrator = Arc::new(move |line: &str| narrate!(output, "{line}"));
         crate::serve::replica::raise_file_limit();
         on_runtime(async {
             let mut stops = Stops::all_fatal()?;
-            let demo = quorate_demo::Demo::prepare(
-                &binary,
-                Purpose::Demo,
-                directory,
-                self.replicas,
-                narrator,
-            )
-            .await?;
+            let demo = quorate_demo::Demo::prepare(&binary, &options, narrator)?;
             let result = tokio::select! {
-                result = self.demonstrate(&demo, &binary, output) => result,
+                result = self.demonstrate(&demo, &byzantine, &binary, output) => result,
                 () = stops.next() => if self.once {
                     Err(Failure::refused("a signal stopped the demo before its end"))
                 } else {
@@ -86,6 +85,7 @@ impl Demo {
     async fn demonstrate(
         &self,
         demo: &quorate_demo::Demo,
+        byzantine: &[(u16, String)],
         binary: &Path,
         output: Output,
     ) -> Result<(), Failure> {
@@ -93,7 +93,7 @@ impl Demo {
         if self.once {
             return output.print("", &servers.check_writes().await?);
         }
-        for (id, behaviour) in &self.byzantine {
+        for (id, behaviour) in byzantine {
             demo.corrupt(&servers, *id, behaviour).await?;
         }
         let Servers { console, gateway, .. } = &servers;
@@ -115,15 +115,13 @@ impl Demo {
     }
 }
 
-/// Requires that the byzantine replicas exist.
-pub(super) fn require_replicas(
-    byzantine: &[(u16, String)],
+/// Replaces the names of the byzantine replicas by their IDs.
+pub(super) fn find_replicas(
+    byzantine: &[(String, String)],
     replicas: u16,
-) -> Result<(), DemoError> {
-    match byzantine.iter().find(|(id, _)| *id >= replicas) {
-        Some(&(id, _)) => Err(DemoError::NoSuchReplica { id, replicas: replicas.into() }),
-        None => Ok(()),
-    }
+) -> Result<Vec<(u16, String)>, DemoError> {
+    let named = byzantine.iter();
+    named.map(|(name, behaviour)| Ok((find_replica(name, replicas)?, behaviour.clone()))).collect()
 }
 
 /// A path as one word of a shell command.
@@ -138,6 +136,7 @@ impl From<DemoError> for Failure {
             DemoError::Client(error) => error.into(),
             DemoError::NoSuchReplica { .. }
             | DemoError::NoSuchParty { .. }
+            | DemoError::Cluster(ClusterError::Setting { .. })
             | DemoError::TooFewReplicas
             | DemoError::Behaviour(_) => Failure::usage(error),
             DemoError::Stopped => Failure::refused(error),

@@ -1,7 +1,8 @@
 //! `quorate dev`: an empty cluster for the tests of an application.
 
-use super::demo::require_replicas;
+use super::demo::find_replicas;
 use crate::Failure;
+use crate::cluster::policy::parse_escaped;
 use crate::globals::on_runtime;
 use crate::output::print_json;
 use crate::serve::listening::resolve;
@@ -9,8 +10,10 @@ use crate::serve::replica::{raise_file_limit, stdin_closed};
 use crate::signals::Stops;
 use clap::Args;
 use quorate_admin::governance::ModuleFile;
+use quorate_client::Blob;
 use quorate_core::types::MIN_REPLICAS;
-use quorate_demo::{Addresses, Demo, Purpose};
+use quorate_demo::{Addresses, Demo, DemoOptions, Member, Purpose};
+use quorate_testkit::internal::Setting;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -22,31 +25,40 @@ use std::sync::Arc;
 /// The cluster belongs to the parties acme, bolt, cora and dune, each with a replica, a client and
 /// an admin key. Starts the replicas, an etcd gateway and the console, on free ports. Prints one
 /// line when all have started, and runs until it is stopped. An HTTP API injects and heals faults,
-/// and tells which replica was caught lying: see docs/guides/dev.md.
+/// tells which replica was caught lying, and judges the test: see docs/guides/dev.md.
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate dev
-  quorate dev --byzantine 2=client-liar --until-stdin-closes
+  quorate dev --byzantine cora=client-liar --until-stdin-closes
+  quorate dev --set data_bytes=64MiB --set view_change_timeout=3s
   quorate dev --party-gateway acme --party-gateway bolt
   quorate dev --program bank/=bank.wasm
   quorate dev --gateway 0.0.0.0:2379 --console 0.0.0.0:7080
 
 The printed 'api' is a base URL. Send the header 'Authorization: Bearer TOKEN' to these paths below it:
   GET, POST or DELETE /faults    list, inject or heal faults
+  GET, POST or DELETE /network   list, inject or heal delays and partitions
   GET /liars                     list the replicas that were caught
+  GET /verdict                   tell whether replicas diverged or crashed, or an attack never happened
 
 For the list of behaviours: quorate byzantine-node --list")]
 pub struct Dev {
     /// Number of replicas, and of parties
     #[arg(long, value_name = "N", default_value_t = MIN_REPLICAS, value_parser = clap::value_parser!(u16).range(4..=10))]
     replicas: u16,
-    /// Start this replica with a byzantine behaviour, e.g. 2=client-liar
-    #[arg(long, value_name = "ID=BEHAVIOUR", value_parser = super::parse_behaviour)]
-    byzantine: Vec<(u16, String)>,
+    /// Number of clients that have all rights and belong to no party
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=64))]
+    clients: u32,
+    /// A parameter of the cluster, or a setting of all replicas, e.g. term=5s; may be repeated
+    #[arg(long, value_name = "NAME=VALUE")]
+    set: Vec<Setting>,
+    /// Start this replica with a byzantine behaviour, e.g. cora=client-liar or 2=client-liar
+    #[arg(long, value_name = "REPLICA=BEHAVIOUR", value_parser = super::parse_behaviour::<String>)]
+    byzantine: Vec<(String, String)>,
     /// Install this WebAssembly module as the program of a prefix, which all parties may call; may
     /// be repeated
     #[arg(long, value_name = "PREFIX=FILE", value_parser = parse_program)]
-    program: Vec<(String, PathBuf)>,
+    program: Vec<(Blob, PathBuf)>,
     /// Address of the gateway; anyone who reaches it can read and write all keys
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:0", value_parser = resolve)]
     gateway: SocketAddr,
@@ -75,6 +87,8 @@ struct Running<'a> {
     api: String,
     token: &'a str,
     config: String,
+    clients: &'a [PathBuf],
+    replicas: &'a [Member],
     parties: BTreeMap<&'a str, RunningParty>,
 }
 
@@ -91,28 +105,32 @@ fn parse_party_gateway(text: &str) -> Result<(String, SocketAddr), String> {
     Ok((party.to_owned(), resolve(address)?))
 }
 
-fn parse_program(text: &str) -> Result<(String, PathBuf), &'static str> {
+fn parse_program(text: &str) -> Result<(Blob, PathBuf), &'static str> {
     let (prefix, file) =
         text.split_once('=').ok_or("expected PREFIX=FILE, e.g. bank/=bank.wasm")?;
-    Ok((prefix.to_owned(), file.into()))
+    Ok((parse_escaped(prefix)?, file.into()))
 }
 
 impl Dev {
     pub fn run(&self) -> Result<(), Failure> {
-        require_replicas(&self.byzantine, self.replicas)?;
+        let byzantine = find_replicas(&self.byzantine, self.replicas)?;
         for (_, file) in &self.program {
             ModuleFile::load(file)?;
         }
         let binary = super::own_binary()?;
-        let directory = self.dir.as_deref();
+        let options = DemoOptions {
+            purpose: Purpose::Tests { clients: self.clients },
+            directory: self.dir.clone(),
+            replicas: self.replicas,
+            settings: self.set.clone(),
+        };
         let narrator = Arc::new(|line: &str| note!("{line}"));
         raise_file_limit();
         on_runtime(async {
             let mut stops = Stops::all_fatal()?;
-            let demo =
-                Demo::prepare(&binary, Purpose::Tests, directory, self.replicas, narrator).await?;
+            let demo = Demo::prepare(&binary, &options, narrator)?;
             let result = tokio::select! {
-                result = self.serve(&demo) => result,
+                result = self.serve(&demo, &byzantine) => result,
                 () = stops.next() => Ok(()),
                 () = stdin_closed(self.until_stdin_closes) => Ok(()),
             };
@@ -122,7 +140,7 @@ impl Dev {
     }
 
     /// Returns only after a failure.
-    async fn serve(&self, demo: &Demo) -> Result<(), Failure> {
+    async fn serve(&self, demo: &Demo, byzantine: &[(u16, String)]) -> Result<(), Failure> {
         for (party, _) in &self.party_gateway {
             demo.find_party(party)?;
         }
@@ -132,7 +150,7 @@ impl Dev {
             console: self.console,
             hosts: self.allow_host.clone(),
         };
-        let servers = demo.start_empty(&self.byzantine, addresses).await?;
+        let servers = demo.start_empty(byzantine, addresses).await?;
         for (prefix, file) in &self.program {
             demo.install_program(prefix, file).await?;
         }
@@ -153,6 +171,8 @@ impl Dev {
             api: format!("{site}/api"),
             token,
             config: demo.client_config().display().to_string(),
+            clients: demo.clients(),
+            replicas: demo.replicas(),
             parties: parties.collect(),
         })?;
         std::future::pending().await

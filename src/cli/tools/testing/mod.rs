@@ -12,6 +12,7 @@ use crate::globals::Globals;
 use clap::Subcommand;
 use quorate_byzantine::find_behaviour;
 use std::path::PathBuf;
+use std::str::FromStr;
 
 #[derive(Subcommand)]
 pub enum Command {
@@ -36,12 +37,13 @@ impl Command {
     }
 }
 
-/// Parses the ID of a replica and the name of its behaviour.
-fn parse_behaviour(text: &str) -> Result<(u16, String), String> {
-    let (id, name) = text.split_once('=').ok_or("expected ID=BEHAVIOUR, e.g. 0=equivocating")?;
-    let id = id.parse().map_err(|_| format!("{id:?} is not a replica ID"))?;
+/// Parses a replica, by its ID or as any text, and the name of its behaviour.
+fn parse_behaviour<R: FromStr>(text: &str) -> Result<(R, String), String> {
+    let (replica, name) =
+        text.split_once('=').ok_or("expected REPLICA=BEHAVIOUR, e.g. 0=equivocating")?;
+    let replica = replica.parse().map_err(|_| format!("{replica:?} is not a replica ID"))?;
     find_behaviour(name).map_err(|error| error.to_string())?;
-    Ok((id, name.to_owned()))
+    Ok((replica, name.to_owned()))
 }
 
 /// The path of this binary, which also runs the replicas.

@@ -99,8 +99,11 @@ function behaviourChoice(state, draw) {
     state.behaviour = select.value;
     draw();
   };
+  const option = ({ name }) => h('option', { value: name, selected: name === FIRST_BEHAVIOUR }, name);
+  const group = (target) => h('optgroup', { label: `Attacks on ${target}` }, behaviours.filter(({ attacks }) => attacks === target).map(option));
+  const targets = [...new Set(behaviours.map(({ attacks }) => attacks))];
   return h('div.behaviour',
     h('label', { for: 'behaviour' }, 'Behaviour of a corrupt replica'),
-    h('select', { id: 'behaviour', onchange }, behaviours.map(({ name }) => h('option', { value: name, selected: name === FIRST_BEHAVIOUR }, name))),
+    h('select', { id: 'behaviour', onchange }, targets.map(group)),
     h('p.caption', behaviours.find(({ name }) => name === state.behaviour)?.description));
 }

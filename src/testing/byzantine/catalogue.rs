@@ -1,0 +1,141 @@
+//! What each built-in behaviour attacks, and what must happen before it can.
+
+use crate::{Behaviour, behaviours};
+
+/// A built-in behaviour.
+#[derive(Clone, Copy, Debug)]
+pub struct BehaviourKind {
+    /// Its name on the command line.
+    pub name: &'static str,
+    /// A one-line description.
+    pub about: &'static str,
+    pub target: Target,
+    pub trigger: Trigger,
+    pub create: fn() -> Box<dyn Behaviour>,
+}
+
+/// The part of the protocol that a behaviour attacks. Lists have this order.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Target {
+    Clients,
+    Proposals,
+    Votes,
+    ViewChanges,
+    Checkpoints,
+    Claims,
+    Network,
+    Validation,
+}
+
+impl Target {
+    /// Completes the phrase "attacks on".
+    pub fn describe(self) -> &'static str {
+        match self {
+            Target::Clients => "clients",
+            Target::Proposals => "proposals",
+            Target::Votes => "votes",
+            Target::ViewChanges => "view changes",
+            Target::Checkpoints => "checkpoints and state transfer",
+            Target::Claims => "leases, epochs and the reputation of others",
+            Target::Network => "the delivery of messages",
+            Target::Validation => "the validation of messages",
+        }
+    }
+}
+
+/// The occasion on which a behaviour deviates. Until then, its replica is a correct one.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Trigger {
+    AnyMessage,
+    /// It picks messages at random, or acts with its periodic status.
+    Chance,
+    Write,
+    Prepare,
+    Proposal,
+    ProposalForFirstClient,
+    ProposalAfterRefusal,
+    ForwardedRequest,
+    Lease,
+    ViewChange,
+    NewView,
+    Checkpoint,
+    StateTransfer,
+    Reply,
+    KeyValueReply,
+    ProvedRead,
+}
+
+impl Trigger {
+    /// Whether the replica must become the primary first.
+    pub fn needs_primary(self) -> bool {
+        matches!(
+            self,
+            Trigger::Proposal
+                | Trigger::ProposalForFirstClient
+                | Trigger::ProposalAfterRefusal
+                | Trigger::NewView
+        )
+    }
+
+    /// What a test must do. Completes the phrase "to trigger it,".
+    pub fn advice(self) -> &'static str {
+        match self {
+            Trigger::AnyMessage => "let it run beside the other replicas",
+            Trigger::Chance => "keep writing until it has deviated: it does so only now and then",
+            Trigger::Write => "send a write",
+            Trigger::Prepare => "send a write while it is a backup; replica 0 is the first primary",
+            Trigger::Proposal => {
+                "send a few writes while it is the primary; replica 0 is the first primary"
+            }
+            Trigger::ProposalForFirstClient => {
+                "let client 0 write while it is the primary; replica 0 is the first primary"
+            }
+            Trigger::ProposalAfterRefusal => {
+                "make it the primary, and let a client send so many ordered reads of a large value \
+                 at once that the cluster has no room for their results"
+            }
+            Trigger::ForwardedRequest => {
+                "make it a backup, cut the link between a client and the primary, and send a few \
+                 writes, which the backups then forward"
+            }
+            Trigger::Lease => "grant a lease",
+            Trigger::ViewChange => {
+                "cause a view change while it is a backup: write, stop the primary, and write again"
+            }
+            Trigger::NewView => {
+                "let a view change make it the primary: give the behaviour to replica 1, write, \
+                 stop replica 0, and write again"
+            }
+            Trigger::Checkpoint => {
+                "reach a checkpoint: send as many writes, one after the other, as the parameter \
+                 checkpoint_interval says"
+            }
+            Trigger::StateTransfer => {
+                "let another replica fetch the state: stop that one, send more writes than the \
+                 parameter window says, and start it again. Repeat that, because it chooses whom \
+                 to ask"
+            }
+            Trigger::Reply => "send a write or a read",
+            Trigger::KeyValueReply => "write and read a few keys of the key-value store",
+            Trigger::ProvedRead => "reach a checkpoint, and then send a few reads with a proof",
+        }
+    }
+}
+
+/// The requested behaviour does not exist.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("unknown behaviour {name:?}: choose one of {}", names().join(", "))]
+pub struct UnknownBehaviour {
+    /// The requested name.
+    pub name: String,
+}
+
+/// Finds a behaviour by name.
+pub fn find_behaviour(name: &str) -> Result<BehaviourKind, UnknownBehaviour> {
+    let found = behaviours().into_iter().find(|kind| kind.name == name);
+    found.ok_or_else(|| UnknownBehaviour { name: name.to_owned() })
+}
+
+fn names() -> Vec<&'static str> {
+    behaviours().iter().map(|kind| kind.name).collect()
+}

@@ -1,0 +1,196 @@
+//! The options of a cluster.
+
+use crate::cluster::{Attacker, Cluster};
+use crate::settings::{Setting, write_files};
+use crate::temporary::temporary_directory;
+use crate::{ClusterError, Network};
+use quorate_byzantine::{Behaviour, Collusion, UnknownBehaviour, find_behaviour};
+use quorate_config::{InitOptions, Ports, ports};
+use quorate_core::name::Name;
+use quorate_core::random::Random;
+use quorate_core::sync::Mutex;
+use quorate_kv::KeyValue;
+use quorate_message::Parameters;
+use quorate_node::NodeError;
+use quorate_service::Service;
+use quorate_state::RawService;
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::io;
+use std::sync::Arc;
+
+/// Maximum attempts to start the cluster. Another process may take a port first.
+const MAX_ATTEMPTS: usize = 8;
+
+/// Options of a [`Cluster`].
+#[must_use]
+pub struct ClusterBuilder {
+    options: InitOptions,
+    parties: Option<Vec<String>>,
+    settings: Vec<Setting>,
+    attackers: BTreeMap<u16, Result<Attacker, UnknownBehaviour>>,
+    service: Arc<dyn RawService>,
+    has_network: bool,
+    allows_divergence: bool,
+    allows_idle: bool,
+}
+
+impl ClusterBuilder {
+    pub(crate) fn new() -> ClusterBuilder {
+        ClusterBuilder {
+            options: InitOptions { clients: 4, ..InitOptions::default() },
+            parties: None,
+            settings: Vec::new(),
+            attackers: BTreeMap::new(),
+            service: Arc::new(KeyValue),
+            has_network: false,
+            allows_divergence: false,
+            allows_idle: false,
+        }
+    }
+
+    /// Sets the number of replicas of a cluster without parties. Default: 4.
+    pub fn replicas(mut self, replicas: u16) -> ClusterBuilder {
+        self.options.replicas = replicas;
+        self
+    }
+
+    /// Sets the number of clients that have all rights and belong to no party. Default: 4.
+    pub fn clients(mut self, clients: u32) -> ClusterBuilder {
+        self.options.clients = clients;
+        self
+    }
+
+    /// Lets the cluster belong to these parties, at least four. Each has one replica, in this
+    /// order, and a client of its own: see [`Cluster::party`].
+    pub fn parties(mut self, names: impl IntoIterator<Item: AsRef<str>>) -> ClusterBuilder {
+        self.parties = Some(names.into_iter().map(|name| name.as_ref().to_owned()).collect());
+        self
+    }
+
+    /// Makes a replica byzantine, each time it starts. `docs/reference/behaviours.md` lists the
+    /// behaviours. All byzantine replicas of the cluster cooperate.
+    pub fn byzantine(mut self, id: u16, behaviour: &str) -> ClusterBuilder {
+        let kind = find_behaviour(behaviour);
+        self.attackers.insert(id, kind.map(|kind| Attacker::new(Some(kind), kind.create)));
+        self
+    }
+
+    /// Makes a replica byzantine with a behaviour of your own. Each start of the replica calls
+    /// `create`, which may capture parameters.
+    pub fn behaviour(
+        mut self,
+        id: u16,
+        create: impl Fn() -> Box<dyn Behaviour> + Send + Sync + 'static,
+    ) -> ClusterBuilder {
+        self.attackers.insert(id, Ok(Attacker::new(None, create)));
+        self
+    }
+
+    /// Sets all parameters of the cluster, except those that [`ClusterBuilder::set`] names.
+    pub fn parameters(mut self, parameters: Parameters) -> ClusterBuilder {
+        self.options.parameters = parameters;
+        self
+    }
+
+    /// Sets a parameter of the cluster, such as `("checkpoint_interval", 8)`, or a setting of all
+    /// replicas, such as `("view_change_timeout", "3s")`. See `docs/reference/configuration.md`.
+    pub fn set(mut self, name: &str, value: impl Display) -> ClusterBuilder {
+        self.settings.push(Setting::new(name, value));
+        self
+    }
+
+    /// Sets the replicated service. Default: the key-value service.
+    pub fn service(mut self, service: impl Service) -> ClusterBuilder {
+        self.service = quorate_service::internal::into_raw(service);
+        self
+    }
+
+    /// Leads all connections through a [`Network`], which the test can delay and partition.
+    pub fn controlled_network(mut self) -> ClusterBuilder {
+        self.has_network = true;
+        self
+    }
+
+    /// Lets [`Cluster::shutdown`] pass although correct replicas have different states.
+    pub fn allow_divergence(mut self) -> ClusterBuilder {
+        self.allows_divergence = true;
+        self
+    }
+
+    /// Lets [`Cluster::shutdown`] pass although a byzantine replica has never deviated.
+    pub fn allow_idle(mut self) -> ClusterBuilder {
+        self.allows_idle = true;
+        self
+    }
+
+    /// Starts all replicas on the current runtime, and waits until they are ready.
+    pub async fn start(self) -> Result<Cluster, ClusterError> {
+        let mut attempts = 1;
+        loop {
+            let mut cluster = self.create()?;
+            match cluster.start_all().await {
+                Ok(()) => return Ok(cluster),
+                Err(ClusterError::Node { error: NodeError::Listen { .. }, .. })
+                    if attempts < MAX_ATTEMPTS =>
+                {
+                    attempts += 1;
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    fn options_with_parties(&self) -> Result<InitOptions, ClusterError> {
+        let options = self.options.clone();
+        let Some(names) = &self.parties else { return Ok(options) };
+        let names: Result<Vec<Name>, _> = names.iter().map(|name| name.parse()).collect();
+        let names = names.map_err(|error| ClusterError::Parties(error.to_string()))?;
+        options.with_parties(&names).map_err(|error| ClusterError::Parties(error.to_string()))
+    }
+}
+
+/// For Quorate's own tests, which also change files and start replicas in unusual ways.
+#[doc(hidden)]
+impl ClusterBuilder {
+    /// The directory is always a temporary one, and the ports are free ones unless they are given.
+    pub fn init_options(self, options: InitOptions) -> ClusterBuilder {
+        ClusterBuilder { options, ..self }
+    }
+
+    /// Writes the files, and starts no replica.
+    pub fn create(&self) -> Result<Cluster, ClusterError> {
+        let directory = temporary_directory()?;
+        let mut options = self.options_with_parties()?;
+        let count = usize::from(options.replicas);
+        options.directory = directory.path().join("cluster");
+        if let Ports::From(_) = options.ports {
+            options.ports = Ports::Given(ports::free(count));
+        }
+        let mut attackers = BTreeMap::new();
+        for (id, attacker) in &self.attackers {
+            if *id >= options.replicas {
+                return Err(ClusterError::Unknown { kind: "replica", id: usize::from(*id), count });
+            }
+            attackers.insert(*id, attacker.clone()?);
+        }
+        let parties = options.parties.iter().map(|(name, _)| name.clone()).collect();
+        let mut layout = write_files(options, &self.settings)?;
+        let network = self.has_network.then(|| Network::interpose(&mut layout)).transpose()?;
+        let seed = getrandom::u64().map_err(io::Error::other)?;
+        Ok(Cluster {
+            nodes: BTreeMap::new(),
+            witnesses: BTreeMap::new(),
+            layout,
+            parties,
+            network,
+            attackers,
+            collusion: Arc::new(Mutex::new(Collusion::new(&mut Random::new(seed)))),
+            service: Arc::clone(&self.service),
+            allows_divergence: self.allows_divergence,
+            allows_idle: self.allows_idle,
+            next_client: Default::default(),
+            _directory: directory,
+        })
+    }
+}

@@ -1,0 +1,29 @@
+//! The built-in behaviours, as the command line, the console and the docs list them.
+
+use serde::Serialize;
+
+/// One row of the list.
+#[derive(Serialize)]
+pub struct ListedBehaviour {
+    /// Its name on the command line.
+    pub name: &'static str,
+    /// What it does.
+    pub description: &'static str,
+    /// The part of the protocol that it attacks.
+    pub attacks: &'static str,
+    /// What a test must do to make it deviate.
+    pub trigger: &'static str,
+}
+
+/// All behaviours, grouped by what they attack.
+pub fn list_behaviours() -> Vec<ListedBehaviour> {
+    let mut kinds = quorate_byzantine::behaviours();
+    kinds.sort_by_key(|kind| kind.target);
+    let listed = kinds.into_iter().map(|kind| ListedBehaviour {
+        name: kind.name,
+        description: kind.about,
+        attacks: kind.target.describe(),
+        trigger: kind.trigger.advice(),
+    });
+    listed.collect()
+}

@@ -1,0 +1,383 @@
+//! A cluster in this process. Its nodes use real files, sockets and threads, in a temporary
+//! directory and on local ports.
+
+use crate::byzantine::ByzantineInterceptor;
+use crate::governance::Administrators;
+use crate::witness::{Witness, WitnessAt};
+use crate::{ClusterBuilder, ClusterError, Finding, Network, verdict};
+use quorate_byzantine::{Behaviour, BehaviourKind, Collusion};
+use quorate_client::{Client, ClientBuilder, KeyValueClient, Policy};
+use quorate_config::{ConfigError, Layout};
+use quorate_core::name::Name;
+use quorate_core::sync::Mutex;
+use quorate_core::types::Committee;
+use quorate_node::internal::ReplicaConfig;
+use quorate_node::{Node, NodeBuilder, NodeStatus};
+use quorate_state::RawService;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
+use tempfile::TempDir;
+
+/// Time limit for a replica to become ready, and for an operation. Test machines may be busy.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
+
+/// A cluster in this process. End its test with [`Cluster::shutdown`]: dropping it also stops the
+/// replicas, but fails no test.
+pub struct Cluster {
+    pub(crate) nodes: BTreeMap<u16, Node>,
+    /// They outlive their nodes, so that stopped replicas are judged, too.
+    pub(crate) witnesses: BTreeMap<u16, Arc<Witness>>,
+    pub(crate) layout: Layout,
+    pub(crate) parties: Vec<Name>,
+    pub(crate) network: Option<Network>,
+    pub(crate) attackers: BTreeMap<u16, Attacker>,
+    pub(crate) collusion: Arc<Mutex<Collusion>>,
+    pub(crate) service: Arc<dyn RawService>,
+    pub(crate) allows_divergence: bool,
+    pub(crate) allows_idle: bool,
+    pub(crate) next_client: AtomicUsize,
+    pub(crate) _directory: TempDir,
+}
+
+/// What makes a replica byzantine, through all its starts.
+#[derive(Clone)]
+pub(crate) struct Attacker {
+    /// None for a behaviour that is not built in.
+    kind: Option<BehaviourKind>,
+    create: Arc<dyn Fn() -> Box<dyn Behaviour> + Send + Sync>,
+    deviations: Arc<AtomicU64>,
+}
+
+impl Attacker {
+    pub(crate) fn new(
+        kind: Option<BehaviourKind>,
+        create: impl Fn() -> Box<dyn Behaviour> + Send + Sync + 'static,
+    ) -> Attacker {
+        Attacker { kind, create: Arc::new(create), deviations: Arc::default() }
+    }
+
+    fn deviations(&self) -> u64 {
+        self.deviations.load(Ordering::Relaxed)
+    }
+}
+
+/// # Beginning and end
+impl Cluster {
+    /// Options for a cluster of four honest replicas.
+    pub fn builder() -> ClusterBuilder {
+        ClusterBuilder::new()
+    }
+
+    /// Judges the test, stops all replicas, and deletes the files.
+    ///
+    /// # Errors
+    /// [`ClusterError::Verdict`] with these findings:
+    ///
+    /// | finding | when | opt out with |
+    /// | --- | --- | --- |
+    /// | [`Finding::Diverged`] | correct replicas differ in one of their last 128 states, or differed at a checkpoint | [`ClusterBuilder::allow_divergence`] |
+    /// | [`Finding::Idle`] | a byzantine replica has never dropped, changed, delayed or added a message | [`ClusterBuilder::allow_idle`] |
+    /// | [`Finding::Crashed`] | a replica has stopped by itself, e.g. because the service panicked | |
+    pub async fn shutdown(mut self) -> Result<(), ClusterError> {
+        let mut findings = Vec::new();
+        for (&id, attacker) in self.attackers.iter().filter(|_| !self.allows_idle) {
+            let attacker = attacker.clone();
+            let kind = attacker.kind;
+            let is_running = self.nodes.contains_key(&id);
+            let has_deviated = move || attacker.deviations() > 0;
+            findings.extend(
+                unblock(move || verdict::find_idle(id, kind, is_running, has_deviated)).await,
+            );
+        }
+        if !self.allows_divergence {
+            // Replicas that stay behind are compared as far as they have come.
+            let working = self.correct_among(self.working());
+            unblock(move || verdict::catch_up(&working)).await;
+        }
+        while let Some((replica, node)) = self.nodes.pop_first() {
+            if let Err(error) = node.stop().await {
+                findings.push(Finding::Crashed { replica, cause: error.to_string() });
+            }
+        }
+        findings.extend(self.take_divergence());
+        if findings.is_empty() { Ok(()) } else { Err(ClusterError::Verdict(findings)) }
+    }
+
+    /// The directory of the cluster's files, as `quorate init` would write them.
+    pub fn directory(&self) -> &Path {
+        &self.layout.directory
+    }
+
+    pub(crate) async fn start_all(&mut self) -> Result<(), ClusterError> {
+        for id in self.ids() {
+            self.start(id).await?;
+        }
+        for id in self.ids() {
+            // A byzantine primary that is still starting would be replaced before it can misbehave.
+            // But one that already misbehaves may never be ready.
+            self.wait_ready_or(id, || self.deviations(id) > 0).await?;
+        }
+        Ok(())
+    }
+}
+
+/// # Clients
+impl Cluster {
+    /// Connects a client of the key-value service, with all rights. Each call uses the next client
+    /// of the cluster, and starts again after the last one.
+    pub async fn key_value(&self) -> Result<KeyValueClient, ClusterError> {
+        Ok(KeyValueClient::new(self.client().await?))
+    }
+
+    /// Connects a client of any service, like [`Cluster::key_value`]. The first call uses client 0.
+    pub async fn client(&self) -> Result<Client, ClusterError> {
+        let number = self.next_client.fetch_add(1, Ordering::Relaxed);
+        let builder = self.client_builder(number % self.first_party_client().max(1))?;
+        Ok(builder.connect().await?)
+    }
+
+    /// Connects the own client of a party. It reads all keys, and writes those under the party's
+    /// name, such as `acme/price`, and those that a policy opens to it.
+    pub async fn party(&self, name: &str) -> Result<KeyValueClient, ClusterError> {
+        let builder = self.client_builder(self.client_of(name)?)?;
+        Ok(KeyValueClient::new(builder.connect().await?))
+    }
+
+    /// The number of a party's own client, for [`Cluster::client_builder`] and [`Network`].
+    pub fn client_of(&self, party: &str) -> Result<usize, ClusterError> {
+        Ok(self.first_party_client() + self.find_party(party)?)
+    }
+
+    /// Options for connecting a client. Tests may change them first.
+    pub fn client_builder(&self, client: usize) -> Result<ClientBuilder, ClusterError> {
+        let count = self.layout.clients.len();
+        let unknown = ClusterError::Unknown { kind: "client", id: client, count };
+        let path = self.layout.clients.get(client).ok_or(unknown)?;
+        Ok(ClientBuilder::from_file(path)?.raw_service(Arc::clone(&self.service)).timeout(TIMEOUT))
+    }
+
+    fn first_party_client(&self) -> usize {
+        self.layout.clients.len() - self.parties.len()
+    }
+
+    fn find_party(&self, name: &str) -> Result<usize, ClusterError> {
+        let found = self.parties.iter().position(|party| party.as_str() == name);
+        found.ok_or_else(|| ClusterError::UnknownParty(name.to_owned()))
+    }
+}
+
+/// # Policies and programs
+/// These need [`ClusterBuilder::parties`]. Each is a real proposal, which all parties approve.
+impl Cluster {
+    /// Protects an empty prefix with a policy such as [`Policy::Owned`] or [`Policy::WriteOnce`],
+    /// and lets the parties write there.
+    pub async fn set_policy(
+        &self,
+        prefix: impl AsRef<[u8]>,
+        policy: Policy,
+    ) -> Result<(), ClusterError> {
+        let administrators = Administrators::connect(&self.layout, &self.parties).await?;
+        administrators.set_policy(prefix.as_ref(), policy).await
+    }
+
+    /// Lets the keys of an empty prefix change only if `needed` of these parties consent.
+    pub async fn require_consent(
+        &self,
+        prefix: impl AsRef<[u8]>,
+        needed: u16,
+        parties: impl IntoIterator<Item: AsRef<str>>,
+    ) -> Result<(), ClusterError> {
+        let mut names = BTreeSet::new();
+        for party in parties {
+            names.insert(self.parties[self.find_party(party.as_ref())?].clone());
+        }
+        let parties = names.into_iter().collect();
+        self.set_policy(prefix, Policy::Consent { needed, parties }).await
+    }
+
+    /// Makes the WebAssembly module in this file the program of a prefix. All parties may call it.
+    pub async fn install_program(
+        &self,
+        prefix: impl AsRef<[u8]>,
+        module: impl AsRef<Path>,
+    ) -> Result<(), ClusterError> {
+        let administrators = Administrators::connect(&self.layout, &self.parties).await?;
+        administrators.install_program(prefix.as_ref(), module.as_ref()).await
+    }
+}
+
+/// # Faults
+impl Cluster {
+    /// Starts a replica with its data, unless it runs already.
+    pub async fn start(&mut self, id: u16) -> Result<(), ClusterError> {
+        if self.nodes.contains_key(&id) {
+            return Ok(());
+        }
+        self.start_node(id, self.node_builder(id)?).await
+    }
+
+    /// Stops a replica, if it runs. A primary does not hand over, so the others must replace it.
+    pub async fn stop(&mut self, id: u16) -> Result<(), ClusterError> {
+        match self.nodes.remove(&id) {
+            None => self.config_path(id).map(drop),
+            Some(node) => node.stop().await.map_err(|error| ClusterError::Node { id, error }),
+        }
+    }
+
+    /// The links between all replicas and clients.
+    ///
+    /// # Panics
+    /// If the cluster was built without [`ClusterBuilder::controlled_network`].
+    #[track_caller]
+    pub fn network(&self) -> &Network {
+        let problem = "the replicas connect directly: add .controlled_network() to the builder";
+        self.network.as_ref().expect(problem)
+    }
+}
+
+/// # Observations
+impl Cluster {
+    /// The status of a replica after its latest step, if it runs.
+    ///
+    /// A write needs only a quorum, so this replica may not have executed it yet. To rule that out,
+    /// call [`Cluster::catch_up`] first.
+    pub fn status(&self, id: u16) -> Option<Arc<NodeStatus>> {
+        self.nodes.get(&id).map(Node::status)
+    }
+
+    /// How many messages a replica has dropped, changed, delayed or added so far.
+    pub fn deviations(&self, id: u16) -> u64 {
+        self.attackers.get(&id).map_or(0, Attacker::deviations)
+    }
+
+    /// Waits until all acknowledged writes are executed at each correct replica that runs and
+    /// reaches a quorum.
+    pub async fn catch_up(&self) -> Result<(), ClusterError> {
+        let working = self.correct_among(self.working());
+        let behind = unblock(move || verdict::catch_up_within(&working, TIMEOUT)).await;
+        if behind.is_empty() { Ok(()) } else { Err(ClusterError::Behind(behind)) }
+    }
+
+    /// Waits until the status of a replica meets a condition, for two minutes at most.
+    pub async fn wait_for(
+        &self,
+        id: u16,
+        condition: impl FnMut(&NodeStatus) -> bool,
+    ) -> Result<Arc<NodeStatus>, ClusterError> {
+        self.config_path(id)?;
+        let node = self.nodes.get(&id).ok_or(ClusterError::Stopped(id))?;
+        let status = tokio::time::timeout(TIMEOUT, node.wait_for(condition)).await;
+        status.map_err(|_| ClusterError::Timeout(node.status()))
+    }
+
+    /// Waits until a replica serves clients.
+    pub async fn wait_ready(&self, id: u16) -> Result<(), ClusterError> {
+        self.wait_ready_or(id, || false).await
+    }
+
+    async fn wait_ready_or(
+        &self,
+        id: u16,
+        is_excused: impl Fn() -> bool,
+    ) -> Result<(), ClusterError> {
+        let reasons = |status: &NodeStatus| status.not_ready_reasons(self.quorum());
+        match self.wait_for(id, |status| reasons(status).is_empty() || is_excused()).await {
+            Err(ClusterError::Timeout(status)) => {
+                let why = reasons(&status).iter().map(ToString::to_string).collect();
+                Err(ClusterError::NotReady { id, why })
+            }
+            result => result.map(drop),
+        }
+    }
+
+    fn ids(&self) -> std::ops::Range<u16> {
+        0..u16::try_from(self.layout.replicas.len()).unwrap_or(u16::MAX)
+    }
+
+    fn quorum(&self) -> usize {
+        Committee::new(self.ids().end).expect("the cluster's files are valid").quorum()
+    }
+
+    fn config_path(&self, id: u16) -> Result<&Path, ClusterError> {
+        let count = self.layout.replicas.len();
+        let unknown = ClusterError::Unknown { kind: "replica", id: usize::from(id), count };
+        Ok(self.layout.replicas.get(usize::from(id)).ok_or(unknown)?)
+    }
+
+    /// The replicas that run, and reach a quorum.
+    fn working(&self) -> Vec<u16> {
+        let running = Vec::from_iter(self.nodes.keys().copied());
+        match &self.network {
+            Some(network) => network.in_quorum(running, self.quorum()),
+            None if running.len() >= self.quorum() => running,
+            None => Vec::new(),
+        }
+    }
+
+    fn correct_among(&self, ids: Vec<u16>) -> BTreeMap<u16, WitnessAt> {
+        let correct = ids.into_iter().filter(|id| !self.attackers.contains_key(id));
+        correct.map(|id| (id, WitnessAt::Here(Arc::clone(&self.witnesses[&id])))).collect()
+    }
+}
+
+/// For Quorate's own tests, which also change files and start replicas in unusual ways.
+#[doc(hidden)]
+impl Cluster {
+    pub fn layout(&self) -> &Layout {
+        &self.layout
+    }
+
+    pub fn nodes(&self) -> &BTreeMap<u16, Node> {
+        &self.nodes
+    }
+
+    pub fn nodes_mut(&mut self) -> &mut BTreeMap<u16, Node> {
+        &mut self.nodes
+    }
+
+    pub fn node_builder(&self, id: u16) -> Result<NodeBuilder, ClusterError> {
+        let config = ReplicaConfig::load(self.config_path(id)?)?;
+        let node = NodeBuilder::from_config(config.clone())?.raw_service(Arc::clone(&self.service));
+        let Some(attacker) = self.attackers.get(&id) else { return Ok(node) };
+        let interceptor = ByzantineInterceptor::new(
+            (attacker.create)(),
+            config.id,
+            &config.directory,
+            Arc::new(config.keys().map_err(ConfigError::from)?.permanent),
+            Arc::clone(&self.collusion),
+        );
+        interceptor.count_in(Arc::clone(&attacker.deviations));
+        Ok(node.interceptor(interceptor))
+    }
+
+    pub async fn start_node(&mut self, id: u16, node: NodeBuilder) -> Result<(), ClusterError> {
+        let witness = Arc::clone(self.witnesses.entry(id).or_default());
+        let node = node.inspector(witness).start().await;
+        self.nodes.insert(id, node.map_err(|error| ClusterError::Node { id, error })?);
+        Ok(())
+    }
+
+    /// Compares the states of the correct replicas, once, at the end of a test.
+    pub fn take_divergence(&mut self) -> Option<Finding> {
+        let correct = self.correct_among(self.witnesses.keys().copied().collect());
+        self.witnesses.clear();
+        if self.allows_divergence { None } else { verdict::find_divergence(&correct) }
+    }
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        // A test that fails early never gets its verdict, which may name the cause.
+        if let Some(finding) = self.take_divergence() {
+            eprintln!("{finding}");
+        }
+    }
+}
+
+/// Runs a blocking function on another thread, because the nodes need the test's runtime.
+async fn unblock<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    tokio::task::spawn_blocking(work).await.expect("a verdict does not panic")
+}

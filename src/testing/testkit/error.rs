@@ -1,0 +1,108 @@
+//! Why a cluster does not start, or its test fails.
+
+use crate::Finding;
+use crate::cluster::TIMEOUT;
+use quorate_byzantine::UnknownBehaviour;
+use quorate_client::ConnectError;
+use quorate_config::{ConfigError, InitError};
+use quorate_node::{NodeError, NodeStatus};
+use std::sync::Arc;
+use std::{fmt, io};
+
+/// Why a cluster does not start, a command to it fails, or its test has not passed.
+#[derive(thiserror::Error)]
+#[non_exhaustive]
+pub enum ClusterError {
+    /// [`Cluster::shutdown`](crate::Cluster::shutdown) has judged the test.
+    #[error("{}", Vec::from_iter(.0.iter().map(with_opt_out)).join("\n"))]
+    Verdict(Vec<Finding>),
+    /// There is no byzantine behaviour of this name.
+    #[error(transparent)]
+    Behaviour(#[from] UnknownBehaviour),
+    /// There is no replica or client of this number.
+    #[error("{kind} {id} does not exist: the cluster has {count}, numbered from 0")]
+    Unknown {
+        /// `replica` or `client`.
+        kind: &'static str,
+        /// Requested number.
+        id: usize,
+        /// Number of replicas or clients in the cluster.
+        count: usize,
+    },
+    /// There is no party of this name.
+    #[error("there is no party {0:?}: name it in ClusterBuilder::parties")]
+    UnknownParty(String),
+    /// The command needs a cluster with parties.
+    #[error("policies and programs need parties: name them with ClusterBuilder::parties")]
+    NoParties,
+    /// The names of the parties are invalid, or too few.
+    #[error("the parties are invalid: {0}")]
+    Parties(String),
+    /// A parameter or a setting is unknown, or its value is invalid.
+    #[error("cannot set {name}: {why}")]
+    Setting {
+        /// Its name.
+        name: String,
+        /// The problem.
+        why: String,
+    },
+    /// The cluster has not accepted a policy or a program.
+    #[error("cannot set the policy: {0}")]
+    Policy(Box<dyn std::error::Error + Send + Sync>),
+    /// The files cannot be written.
+    #[error(transparent)]
+    Init(#[from] InitError),
+    /// A file is invalid.
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    /// A node does not start, or failed.
+    #[error("replica {id}: {error}")]
+    Node {
+        /// Number of the replica.
+        id: u16,
+        /// Its error.
+        error: NodeError,
+    },
+    /// A client cannot connect.
+    #[error(transparent)]
+    Client(#[from] ConnectError),
+    /// The temporary directory cannot be written.
+    #[error("cannot write the cluster's files ({0}): free disk space, or set TMPDIR")]
+    Directory(#[from] io::Error),
+    /// The relays of the network cannot listen.
+    #[error("cannot open a relay for each link ({0}): raise 'ulimit -n', or use fewer clients")]
+    Network(io::Error),
+    /// The command needs a running replica.
+    #[error("replica {0} is stopped: start it first")]
+    Stopped(u16),
+    /// A replica does not become ready.
+    #[error("replica {id} was not ready within {TIMEOUT:?}: {}", why.join("; "))]
+    NotReady {
+        /// Number of the replica.
+        id: u16,
+        /// The reasons that it reports.
+        why: Vec<String>,
+    },
+    /// A replica's status does not meet a condition in time. This is its last one.
+    #[error("replica {} did not meet the condition within {TIMEOUT:?}: {:?}", .0.id, .0)]
+    Timeout(Arc<NodeStatus>),
+    /// These replicas do not catch up.
+    #[error("the replicas {0:?} are behind, and have executed nothing for {TIMEOUT:?}")]
+    Behind(Vec<u16>),
+}
+
+/// A test that returns or unwraps an error prints it in this format, so it is the message, too.
+impl fmt::Debug for ClusterError {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, out)
+    }
+}
+
+fn with_opt_out(finding: &Finding) -> String {
+    let method = match finding {
+        Finding::Diverged { .. } => "allow_divergence",
+        Finding::Idle { .. } => "allow_idle",
+        Finding::Crashed { .. } => return finding.to_string(),
+    };
+    format!("{finding} If the test intends this, use ClusterBuilder::{method}.")
+}

@@ -1,0 +1,69 @@
+//! Sets policies and installs programs, with the approval of all parties.
+
+use crate::ClusterError;
+use crate::cluster::TIMEOUT;
+use quorate_admin::governance::{
+    AdminKey, Carrier, GovernanceError, ModuleFile, Planner, Proposer, policies,
+};
+use quorate_client::internal::ClientConfig;
+use quorate_client::{Client, ClientBuilder, Policy};
+use quorate_config::Layout;
+use quorate_core::name::Name;
+use quorate_message::proposal::MAX_LIFETIME;
+use std::path::Path;
+
+/// The administrators of all parties, and a client that carries their proposal.
+pub struct Administrators {
+    parties: Vec<Name>,
+    proposer: Proposer,
+    config: ClientConfig,
+    client: Client,
+}
+
+impl Administrators {
+    /// Connects as the last party, because only a party's client may upload a module.
+    pub async fn connect(layout: &Layout, parties: &[Name]) -> Result<Self, ClusterError> {
+        let path = layout.clients.last().filter(|_| !parties.is_empty());
+        let config = ClientConfig::load(path.ok_or(ClusterError::NoParties)?)?;
+        let keys = layout.admins.iter().map(|path| AdminKey::load(path).map_err(refused));
+        let keys = keys.collect::<Result<_, _>>()?;
+        let proposer = Proposer { keys, name: None, lifetime: MAX_LIFETIME, force: false };
+        let client = ClientBuilder::from_config(&config)?.timeout(TIMEOUT).connect().await?;
+        Ok(Administrators { parties: parties.to_vec(), proposer, config, client })
+    }
+
+    /// Uploads a module, makes it the program of a prefix, and lets all parties call it.
+    pub async fn install_program(self, prefix: &[u8], module: &Path) -> Result<(), ClusterError> {
+        let module = ModuleFile::load(module).map_err(refused)?;
+        module.upload(&self.client).await.map_err(refused)?;
+        self.set_policy(prefix, Policy::Program { code: module.code }).await
+    }
+
+    /// The parties that the policy names get the right to write the prefix, or else all parties.
+    pub(crate) async fn set_policy(
+        self,
+        prefix: &[u8],
+        policy: Policy,
+    ) -> Result<(), ClusterError> {
+        let result = self.propose(prefix, policy).await;
+        self.client.close().await;
+        result.map_err(refused)
+    }
+
+    async fn propose(&self, prefix: &[u8], policy: Policy) -> Result<(), GovernanceError> {
+        let Administrators { parties, proposer, config, client } = self;
+        let writers = if policy.parties().is_empty() { parties } else { policy.parties() };
+        let current = policies(client).await?;
+        let clients = Vec::from_iter(client.clients().await?.into_iter().map(|(_, record)| record));
+        let plan = |planner: Planner<'_>| {
+            planner.set_policy_for(&current, prefix.into(), policy.clone(), writers, &clients)
+        };
+        let carrier = Carrier { client, config, survey_timeout: None };
+        carrier.open(proposer.draft(&carrier, plan).await?).await?;
+        Ok(())
+    }
+}
+
+fn refused(error: impl std::error::Error + Send + Sync + 'static) -> ClusterError {
+    ClusterError::Policy(Box::new(error))
+}

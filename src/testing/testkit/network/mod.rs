@@ -1,0 +1,234 @@
+//! A network that a test can delay and partition.
+//!
+//! Each replica and client gets its own copy of the cluster file, in which each replica's address
+//! is that of a TCP relay. So a relay knows who calls, although it sees only encrypted bytes.
+
+mod relay;
+
+use crate::ClusterError;
+use quorate_config::{ClusterFile, Layout};
+use relay::Relay;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::num::NonZeroU64;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fs, io};
+use tokio::runtime::{self, Runtime};
+
+/// The directory with the configurations that lead through the relays. It lies beside the original
+/// one, so their relative paths stay valid.
+pub const RELAYED: &str = "relayed";
+
+/// One end of a link. A plain number converts to a replica.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Site {
+    /// The replica with this number.
+    Replica(u16),
+    /// The client with this number, however often it is connected.
+    Client(usize),
+}
+
+impl From<u16> for Site {
+    fn from(replica: u16) -> Site {
+        Site::Replica(replica)
+    }
+}
+
+/// The links between each two replicas, and between each client and each replica.
+///
+/// Select some links, and then change them. Changes add up, until the links are healed.
+///
+/// ```no_run
+/// # use quorate_testkit::{Network, Site};
+/// # use std::time::Duration;
+/// # fn test(network: &Network) {
+/// network.all().delay(Duration::from_millis(20));
+/// network.between([0, 1], [2, 3]).partition();
+/// network.around(Site::Client(0)).limit(64_000);
+/// network.all().heal();
+/// # }
+/// ```
+///
+/// # Panics
+/// If a selection names a replica or a client that does not exist.
+pub struct Network {
+    /// By the caller and the called replica.
+    relays: BTreeMap<(Site, Site), Arc<Relay>>,
+    /// The relays have their own thread, so that they work while the test blocks.
+    runtime: Option<Runtime>,
+}
+
+/// Some links of a [`Network`]. Each change applies to both directions.
+#[must_use = "selecting links does not change them"]
+pub struct Links<'a>(Vec<&'a Relay>);
+
+/// The faults of one link.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+pub struct Condition {
+    /// See [`Links::partition`].
+    pub is_partitioned: bool,
+    /// See [`Links::disconnect`].
+    pub is_disconnected: bool,
+    /// See [`Links::delay`].
+    pub delay: Duration,
+    /// See [`Links::limit`].
+    pub bytes_per_second: Option<NonZeroU64>,
+}
+
+impl Network {
+    /// Selects all links.
+    pub fn all(&self) -> Links<'_> {
+        self.select(|_, _| true)
+    }
+
+    /// Selects all links of one replica or client.
+    #[track_caller]
+    pub fn around(&self, site: impl Into<Site>) -> Links<'_> {
+        let sites = self.require_known([site]);
+        self.select(|one, _| sites.contains(one))
+    }
+
+    /// Selects the links between two groups. Whoever is in neither group still reaches both.
+    #[track_caller]
+    pub fn between(
+        &self,
+        left: impl IntoIterator<Item: Into<Site>>,
+        right: impl IntoIterator<Item: Into<Site>>,
+    ) -> Links<'_> {
+        let left = self.require_known(left);
+        let right = self.require_known(right);
+        self.select(|one, other| left.contains(one) && right.contains(other))
+    }
+
+    fn select(&self, joins: impl Fn(&Site, &Site) -> bool) -> Links<'_> {
+        let relays = self.relays.iter();
+        let selected = relays.filter(|((from, to), _)| joins(from, to) || joins(to, from));
+        Links(selected.map(|(_, relay)| &**relay).collect())
+    }
+
+    #[track_caller]
+    fn require_known(&self, sites: impl IntoIterator<Item: Into<Site>>) -> BTreeSet<Site> {
+        let sites = BTreeSet::from_iter(sites.into_iter().map(Into::into));
+        for site in &sites {
+            let is_known = self.relays.keys().any(|(from, _)| from == site);
+            assert!(is_known, "the cluster has no {site:?}: the numbers begin with 0");
+        }
+        sites
+    }
+}
+
+#[doc(hidden)]
+impl Network {
+    /// Opens the relays, and points the layout to configurations that use them.
+    pub fn interpose(layout: &mut Layout) -> Result<Network, ClusterError> {
+        let mut builder = runtime::Builder::new_multi_thread();
+        let runtime = builder.worker_threads(1).thread_name("network").enable_all().build();
+        let runtime = runtime.map_err(ClusterError::Network)?;
+        let handle = runtime.handle().clone();
+        let mut network = Network { relays: BTreeMap::new(), runtime: Some(runtime) };
+
+        let direct = ClusterFile::load(&layout.cluster)?;
+        let replicas = (0..).map(Site::Replica).zip(&mut layout.replicas);
+        let clients = (0..).map(Site::Client).zip(&mut layout.clients);
+        for (from, config) in replicas.chain(clients) {
+            let mut file = direct.clone();
+            let entries = (0..).map(Site::Replica).zip(&mut file.replicas);
+            for (to, entry) in entries.filter(|(to, _)| *to != from) {
+                let relay = Relay::open(&entry.address, &handle).map_err(ClusterError::Network)?;
+                entry.address = relay.address.to_string();
+                network.relays.insert((from, to), relay);
+            }
+            *config = write_relayed(&layout.directory.join(RELAYED), config, &file)?;
+        }
+        Ok(network)
+    }
+
+    /// Those of these replicas that reach a quorum of each other.
+    pub fn in_quorum(&self, mut replicas: Vec<u16>, quorum: usize) -> Vec<u16> {
+        let reaches = |from: u16, to: u16| {
+            let link = self.relays.get(&(from.into(), to.into())).map(|relay| relay.condition());
+            link.is_none_or(|link| !link.is_partitioned && !link.is_disconnected)
+        };
+        loop {
+            let before = replicas.clone();
+            replicas
+                .retain(|from| before.iter().filter(|to| reaches(*from, **to)).count() >= quorum);
+            if replicas == before {
+                return replicas;
+            }
+        }
+    }
+
+    /// The links that have a fault, each with its two ends.
+    pub fn faults(&self) -> impl Iterator<Item = ([Site; 2], Condition)> {
+        // Two replicas call each other, and both relays have the same condition.
+        let once = self.relays.iter().filter(|((from, to), _)| to < from);
+        let links = once.map(|((from, to), relay)| ([*to, *from], relay.condition()));
+        links.filter(|(_, condition)| *condition != Condition::default())
+    }
+
+    /// Closes the connections to a replica, and leads new ones to another address.
+    pub fn redirect(&self, replica: u16, target: SocketAddr) {
+        for (_, relay) in self.relays.iter().filter(|((_, to), _)| *to == replica.into()) {
+            relay.redirect(target);
+        }
+    }
+}
+
+impl Drop for Network {
+    fn drop(&mut self) {
+        // A runtime's own `drop` waits, which panics inside the test's runtime.
+        if let Some(runtime) = self.runtime.take() {
+            runtime.shutdown_background();
+        }
+    }
+}
+
+impl Links<'_> {
+    /// Lets nothing pass. As in a real partition, nobody sees an error, and whatever was sent on a
+    /// connection that survives arrives after [`Links::heal`].
+    pub fn partition(&self) {
+        self.change(|condition| condition.is_partitioned = true);
+    }
+
+    /// Closes all connections, also new ones. Both ends notice that immediately.
+    pub fn disconnect(&self) {
+        self.change(|condition| condition.is_disconnected = true);
+    }
+
+    /// Delays all bytes by this time in each direction, so a round trip takes twice as long.
+    pub fn delay(&self, delay: Duration) {
+        self.change(|condition| condition.delay = delay);
+    }
+
+    /// Limits each connection to this rate in each direction. 0 lifts the limit.
+    pub fn limit(&self, bytes_per_second: u64) {
+        self.change(|condition| condition.bytes_per_second = NonZeroU64::new(bytes_per_second));
+    }
+
+    /// Ends all faults of these links. Bytes that are already under way keep their delay.
+    pub fn heal(&self) {
+        self.change(|condition| *condition = Condition::default());
+    }
+
+    #[doc(hidden)]
+    pub fn change(&self, change: impl Fn(&mut Condition)) {
+        for relay in &self.0 {
+            relay.change(&change);
+        }
+    }
+}
+
+/// Writes a copy of a configuration that uses another cluster file, and returns its path.
+fn write_relayed(directory: &Path, config: &Path, file: &ClusterFile) -> io::Result<PathBuf> {
+    let name = config.file_name().unwrap_or_default();
+    let cluster = format!("cluster-of-{}", name.display());
+    let text = fs::read_to_string(config)?;
+    let text = text.replace("cluster = \"cluster.toml\"", &format!("cluster = \"{cluster}\""));
+    fs::create_dir_all(directory)?;
+    fs::write(directory.join(cluster), file.to_text())?;
+    fs::write(directory.join(name), text)?;
+    Ok(directory.join(name))
+}

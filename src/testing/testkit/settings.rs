@@ -1,0 +1,81 @@
+//! Parameters of the cluster and settings of its replicas, by name.
+
+use crate::ClusterError;
+use quorate_config::{InitOptions, Layout};
+use quorate_message::Parameters;
+use quorate_message::parameters::Assignment;
+use quorate_node::internal::ReplicaConfig;
+use std::fmt::Display;
+use std::fs;
+use std::str::FromStr;
+
+/// The tables of a replica's file from this one on may be changed. Before it are the paths, the
+/// addresses and the log, on which a test cluster relies.
+const FIRST_TABLE: &str = "\n[settings]\n";
+
+/// A value for a parameter of the cluster, or for a setting of all its replicas.
+#[derive(Clone, Debug)]
+pub struct Setting {
+    name: String,
+    value: String,
+}
+
+/// Writes the files of a new cluster. Of two settings with one name, the later one counts.
+pub fn write_files(mut options: InitOptions, settings: &[Setting]) -> Result<Layout, ClusterError> {
+    for setting in settings.iter().filter(|setting| setting.is_parameter()) {
+        let assignment = format!("{}={}", setting.name, setting.value).parse::<Assignment>();
+        let assignment = assignment.map_err(|error| setting.refuse(error))?;
+        options.parameters = options.parameters.with(&[assignment]);
+    }
+    let layout = quorate_config::init(&options)?;
+    for setting in settings.iter().filter(|setting| !setting.is_parameter()) {
+        setting.apply_to_replicas(&layout)?;
+    }
+    // Some values are valid only together, so they are checked last.
+    ReplicaConfig::load(&layout.replicas[0])?;
+    Ok(layout)
+}
+
+impl Setting {
+    /// The value has the form that it has in a file, without quotes.
+    pub fn new(name: &str, value: impl Display) -> Setting {
+        Setting { name: name.to_owned(), value: value.to_string() }
+    }
+
+    /// Changes the file of each replica, which lists every setting, at least as a comment.
+    pub fn apply_to_replicas(&self, layout: &Layout) -> Result<(), ClusterError> {
+        let Setting { name, value } = self;
+        let is_bare = value.parse::<u64>().is_ok() || value.parse::<bool>().is_ok();
+        let new = if is_bare { format!("{name} = {value}") } else { format!("{name} = {value:?}") };
+        let is_own = |line: &&str| line.trim_start_matches("# ").starts_with(&format!("{name} = "));
+        for path in &layout.replicas {
+            let text = quorate_config::read(path)?;
+            let (_, tables) = text.split_once(FIRST_TABLE).unwrap_or_default();
+            let old = tables.lines().find(is_own).ok_or_else(|| {
+                self.refuse(
+                    "it is neither a parameter, nor in a replica's [settings], [limits] or \
+                     [storage]; see docs/reference/configuration.md",
+                )
+            })?;
+            fs::write(path, text.replace(&format!("\n{old}\n"), &format!("\n{new}\n")))?;
+        }
+        Ok(())
+    }
+
+    fn is_parameter(&self) -> bool {
+        Parameters::default().values().any(|(name, _)| name == self.name)
+    }
+
+    fn refuse(&self, why: impl Display) -> ClusterError {
+        ClusterError::Setting { name: self.name.clone(), why: why.to_string() }
+    }
+}
+
+impl FromStr for Setting {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Setting, &'static str> {
+        let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE, e.g. term=5s")?;
+        Ok(Setting::new(name, value))
+    }
+}

@@ -1,0 +1,155 @@
+//! Judges a test at its end, for [`Cluster::shutdown`](crate::Cluster::shutdown) and `quorate dev`.
+//!
+//! A test's own assertions miss two failures. Replicas that have diverged still give equal answers
+//! for a while. And a cluster tolerates an attack that never happened.
+//!
+//! All functions here block.
+
+use crate::witness::WitnessAt;
+use quorate_byzantine::{BehaviourKind, Trigger};
+use serde::Serialize;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// How long a verdict waits for a replica that does nothing. A quorum is enough to answer a client,
+/// so the test may have ended before the last replica has seen its last request.
+const PATIENCE: Duration = Duration::from_secs(5);
+
+/// A reason why a test has not passed.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+#[serde(tag = "kind", rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum Finding {
+    /// A correct replica had another state than others, after the same batches.
+    Diverged {
+        /// Number of the replica.
+        replica: u16,
+        /// A replica with another state. None if only a checkpoint of a quorum shows that.
+        other: Option<u16>,
+        /// The first sequence number at which the states are known to differ.
+        seq: u64,
+        /// Where they differ, such as `the key "updated"`. None if the states are no longer kept.
+        difference: Option<String>,
+    },
+    /// A byzantine replica has sent just what a correct one would.
+    Idle {
+        /// Number of the replica.
+        replica: u16,
+        /// The name of its behaviour. None if that is not built in.
+        behaviour: Option<&'static str>,
+        /// What the test must do to make it deviate.
+        trigger: &'static str,
+    },
+    /// A correct replica has stopped by itself. The others hide that from clients.
+    Crashed {
+        /// Number of the replica.
+        replica: u16,
+        /// Its error.
+        cause: String,
+    },
+}
+
+/// Waits until these replicas have executed whatever one of them may have shown to a client.
+/// Returns those that are still behind when none has made progress for a while.
+pub fn catch_up(replicas: &BTreeMap<u16, WitnessAt>) -> Vec<u16> {
+    catch_up_within(replicas, PATIENCE)
+}
+
+pub(crate) fn catch_up_within(replicas: &BTreeMap<u16, WitnessAt>, patience: Duration) -> Vec<u16> {
+    let mut goal = u64::MAX;
+    let mut previous = BTreeMap::new();
+    let mut progressed_at = Instant::now();
+    loop {
+        let ask = |(id, witness): (&u16, &WitnessAt)| (*id, witness.progress().unwrap_or_default());
+        let all = BTreeMap::from_iter(replicas.iter().map(ask));
+        // Later writes do not raise the goal, but a view change may drop a batch below it.
+        goal = goal.min(all.values().map(|progress| progress.barrier).max().unwrap_or(0));
+        let executed = all.into_iter().map(|(id, progress)| (id, progress.executed));
+        let behind = BTreeMap::from_iter(executed.filter(|(_, executed)| *executed < goal));
+        if behind != previous {
+            progressed_at = Instant::now();
+        }
+        if behind.is_empty() || progressed_at.elapsed() > patience {
+            return behind.into_keys().collect();
+        }
+        previous = behind;
+        sleep(POLL_INTERVAL);
+    }
+}
+
+/// Finds the earliest difference between the states of correct replicas. Later ones follow from it.
+pub fn find_divergence(correct: &BTreeMap<u16, WitnessAt>) -> Option<Finding> {
+    let mut digests = BTreeMap::<u64, Vec<_>>::new();
+    for (id, witness) in correct {
+        for (seq, digest) in witness.digests().unwrap_or_default() {
+            digests.entry(seq).or_default().push((*id, digest));
+        }
+    }
+    for (seq, states) in digests {
+        let (other, expected) = states[0].clone();
+        if let Some(&(replica, _)) = states.iter().find(|(_, digest)| *digest != expected) {
+            let both = correct[&replica].fingerprint(seq).zip(correct[&other].fingerprint(seq));
+            let difference = both.map(|(own, others)| own.difference(&others).to_string());
+            return Some(Finding::Diverged { replica, other: Some(other), seq, difference });
+        }
+    }
+
+    // A replica that a checkpoint has outvoted fetches the others' state, and then agrees again.
+    correct.iter().find_map(|(id, witness)| {
+        let seq = witness.progress()?.diverged_at?;
+        Some(Finding::Diverged { replica: *id, other: None, seq, difference: None })
+    })
+}
+
+/// Judges a byzantine replica. `kind` is none for a behaviour that is not built in.
+pub fn find_idle(
+    replica: u16,
+    kind: Option<BehaviourKind>,
+    is_running: bool,
+    has_deviated: impl Fn() -> bool,
+) -> Option<Finding> {
+    // Given time, these behaviours would deviate by themselves, but no longer beside the test.
+    let acts_by_chance = kind.is_some_and(|kind| kind.trigger == Trigger::Chance);
+    let began = Instant::now();
+    while is_running && !acts_by_chance && !has_deviated() && began.elapsed() < PATIENCE {
+        sleep(POLL_INTERVAL);
+    }
+    let custom = "cause a message that its `on_send` or `on_reply` changes";
+    (!has_deviated()).then(|| Finding::Idle {
+        replica,
+        behaviour: kind.map(|kind| kind.name),
+        trigger: kind.map_or(custom, |kind| kind.trigger.advice()),
+    })
+}
+
+impl fmt::Display for Finding {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Finding::Diverged { replica, other, seq, difference } => {
+                let other = other.map_or("a quorum".to_owned(), |id| format!("replica {id}"));
+                write!(out, "Replica {replica} has diverged from {other}: ")?;
+                write!(out, "after batch {seq}, their states differ")?;
+                if let Some(difference) = difference {
+                    write!(out, " in {difference}")?;
+                }
+                out.write_str(
+                    ". Unless more than f replicas were faulty, the service is not deterministic: \
+                     look for a clock, a random number, or the order of a HashMap.",
+                )
+            }
+            Finding::Idle { replica, behaviour, trigger } => write!(
+                out,
+                "Replica {replica} ({}) never deviated from the protocol, so the test has met no \
+                 attack. To trigger it, {trigger}.",
+                behaviour.unwrap_or("your own behaviour")
+            ),
+            Finding::Crashed { replica, cause } => {
+                write!(out, "Replica {replica} has crashed: {cause}")
+            }
+        }
+    }
+}
