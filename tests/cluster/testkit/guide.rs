@@ -118,8 +118,7 @@ async fn fee_changes_only_by_consent() -> TestResult {
 
     assert!(acme.put("contracts/fee", "0").await.is_err());
 
-    let edit = Edit { key: "contracts/fee".into(), value: Some("120".into()), replaces: None };
-    let proposed = acme.propose(vec![edit]).await?;
+    let proposed = acme.propose(vec![Edit::put("contracts/fee", "120")]).await?;
     let approved = bolt.approve(proposed.request.number).await?;
     assert!(approved.executed_at().is_some());
     Ok(cluster.shutdown().await?)

@@ -46,7 +46,7 @@ pub struct Bench {
           value_parser = clap::value_parser!(u16).range(4..=31))]
     replicas: u16,
     /// Make this replica misbehave, e.g. 0=equivocating
-    #[arg(long, value_name = "ID=BEHAVIOUR", value_parser = parse_behaviour::<u16>)]
+    #[arg(long, value_name = "REPLICA=BEHAVIOUR", value_parser = parse_behaviour::<u16>)]
     byzantine: Vec<(u16, String)>,
     /// Number of clients; several values are measured in turn
     #[arg(long, value_name = "N,...", value_delimiter = ',', default_value = "16",

@@ -5,7 +5,7 @@ pub async fn follow_settings(
     client: &KeyValueClient,
     mut apply: impl FnMut(Blob, Option<Blob>),
 ) -> Result<(), Error> {
-    let keys = KeyRange::prefix(b"settings/");
+    let keys = KeyRange::prefix("settings/");
     let mut settings = client.items(keys.clone());
     while let Some(item) = settings.next().await? {
         apply(item.key, Some(item.value));

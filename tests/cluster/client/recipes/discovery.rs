@@ -8,6 +8,6 @@ pub async fn announce(
     ttl: Duration,
 ) -> Result<Lease, Error> {
     let lease = client.grant(ttl).await?;
-    lease.put(format!("hosts/{address}").as_bytes(), address.as_bytes()).await?;
+    lease.put(format!("hosts/{address}"), address).await?;
     Ok(lease)
 }

@@ -3,7 +3,7 @@ use std::time::Duration;
 
 /// Waits until this host leads. The host resigns by dropping the lock.
 pub async fn lead(client: &KeyValueClient, host: &str, ttl: Duration) -> Result<Lock, Error> {
-    client.election(b"leader").campaign(host.as_bytes(), ttl).await
+    client.election("leader").campaign(host, ttl).await
 }
 
 /// Writes the plan only if this host still leads. Returns whether the plan was written.
@@ -11,5 +11,5 @@ pub async fn publish(client: &KeyValueClient, lock: &Lock, plan: &[u8]) -> Resul
     let keys = KeyRange::single(lock.key());
     let target = Target::Created(lock.token());
     let transaction = client.txn().when(Compare { keys, target, relation: Relation::Equal });
-    Ok(transaction.then(Action::put(b"plan", plan)).commit().await?.has_matched)
+    Ok(transaction.then(Action::put("plan", plan)).commit().await?.has_matched)
 }
