@@ -93,12 +93,13 @@ func TestMistakesBelowRequestsAreLoggedAtALimitedRate(t *testing.T) {
 func TestStrangerCanMakeOnlyAFewRequests(t *testing.T) {
 	t.Parallel()
 	cluster := startWithUsers(t)
+	// A stranger's connection lasts only 10 seconds, and a slow machine takes longer to encode these.
 	var burst bytes.Buffer
-	client := dialRaw(t, cluster.Address(gateway))
-	client.Framer = http2.NewFramer(&burst, nil)
+	encoder := rawClient{Framer: http2.NewFramer(&burst, nil)}
 	for range 50_000 {
-		client.get("localhost", "/missing")
+		encoder.get("localhost", "/missing")
 	}
+	client := dialRaw(t, cluster.Address(gateway))
 	go client.Write(burst.Bytes())
 	io.Copy(io.Discard, client)
 
