@@ -130,7 +130,7 @@ func TestImportDisconnectsASourceThatFloodsIt(t *testing.T) {
 	}()
 
 	output, err := exec.CommandContext(patient(t), os.Getenv("QUORATE"), "import",
-		"--config", cluster.Path("config/client-0.toml"),
+		"--config", cluster.Config(gateway),
 		"--from-etcd", source.Addr().String(),
 		"--etcd-cacert", writePEM(cluster.Path("ca.crt"), "CERTIFICATE", ca.own.Leaf.Raw)).CombinedOutput()
 	if err == nil || !strings.Contains(string(output), "flood of TLS records") {

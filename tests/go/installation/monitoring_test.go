@@ -61,7 +61,7 @@ func TestHealthyGatewayAnswersLikeEtcd(t *testing.T) {
 func TestAlertsOfEtcdNoticeAFullStoreAndAnOutage(t *testing.T) {
 	t.Parallel()
 	const quota = 1 << 20
-	cluster := servers.StartCluster(t, servers.Options{Gateways: 1, Parameters: []string{fmt.Sprint("data_bytes=", quota)}})
+	cluster := servers.StartCluster(t, servers.Options{Gateways: 1, Settings: map[string]string{"data_bytes": fmt.Sprint(quota)}})
 	address := cluster.Address(gateway)
 	client := connect(t, clientv3.Config{Endpoints: []string{address}})
 	ctx := patient(t)

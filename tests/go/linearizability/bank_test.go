@@ -29,15 +29,10 @@ type bank struct {
 	highest  int
 }
 
-// Installs the module, and gives the money to the party of the gateways' clients. Only acme can issue it.
+// Installs the module, and gives the money to acme, which must own the gateways' clients.
 func openBank(t *testing.T, cluster *servers.Cluster, module string) *bank {
-	cluster.RunAsAdmin("policy", "set", "bank/", "program", "--code", module)
-	var acme struct{ File, Fingerprint string }
-	servers.Check(t, json.Unmarshal(cluster.Run("admin", "new", "acme", "--dir", "acme", "-o", "json"), &acme))
-	cluster.RunAsAdmin("admin", "add", acme.File, "--fingerprint", acme.Fingerprint, "--approvals", "1", "--force")
-	cluster.Run("client", "add", "issuer", "--dir", "issuer", "--allow", "rw:bank/",
-		"--admin-key", "acme/keys/admin.key", "--config", "config/client-0.toml")
-	cluster.Run("call", "bank/", fmt.Sprint("issue admin-0 ", bankMoney), "--config", "issuer/config/issuer.toml")
+	cluster.RunAsAdmin("acme", "policy", "set", "bank/", "program", "--code", module)
+	cluster.Run("call", "bank/", fmt.Sprint("issue acme ", bankMoney), "--config", cluster.Config(servers.Gateway(0)), "--timeout", "2m")
 	return &bank{t: t, balances: map[int]bool{}}
 }
 
@@ -87,7 +82,7 @@ func (b *bank) audit(kv pb.KVClient) {
 	}
 	bolt := balances["bank/balance/bolt"]
 	isComplete := 0 < b.highest && b.highest <= bolt && bolt <= b.sent
-	if !isComplete || bolt+balances["bank/balance/admin-0"] != bankMoney {
+	if !isComplete || bolt+balances["bank/balance/acme"] != bankMoney {
 		b.t.Errorf("the bank has %v after %d calls, of which one returned %d", balances, b.sent, b.highest)
 	}
 	b.t.Logf("%d calls of a program were acknowledged", len(b.balances))

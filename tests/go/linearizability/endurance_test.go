@@ -1,6 +1,7 @@
 package linearizability
 
 import (
+	"context"
 	"flag"
 	"fmt"
 	"math/rand/v2"
@@ -9,6 +10,7 @@ import (
 	"time"
 
 	"github.com/anishathalye/porcupine"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"quorate/tests/servers"
 )
@@ -29,7 +31,7 @@ const (
 	witness        = servers.Node(3)
 )
 
-// The behaviours of a replica that is replaced afterwards. The two kinds alternate.
+// The behaviours of a replica that is wiped afterwards. The two kinds alternate.
 var (
 	attacksOnReplicas = slices.Concat(behaviours, []string{"double-voter", "garbler", "checkpoint-liar", "view-spammer"})
 	attacksOnGateways = []string{"exaggerator", "stuffer", "client-deceiver", "signature-forger", "client-denier", "client-refuser"}
@@ -43,14 +45,19 @@ func behaviourOfLiar(number int) string {
 	return attacksOnReplicas[rand.N(len(attacksOnReplicas))]
 }
 
-// Runs a mixed load under all faults for a long time. Now and then, one replica turns byzantine and is replaced.
+// Runs a mixed load under all faults for a long time. Now and then, one replica turns byzantine and is wiped. In
+// the end, a new member replaces it.
 func TestEndurance(t *testing.T) {
 	if *endurance == 0 {
 		t.Skip("needs -endurance; see .ci/long")
 	}
 	cluster := servers.StartCluster(t, servers.Options{
-		Gateways: gateways, Partitionable: true, Distance: distance, Parameters: []string{"history_bytes=64MiB"},
-		Settings: `replay_bytes = "16MiB"`, Storage: `ledger_bytes = "64MiB"`,
+		Gateways: gateways, Party: "acme", Distance: distance,
+		Settings: map[string]string{
+			"history_bytes": "64MiB", "replay_bytes": "16MiB", "ledger_bytes": "64MiB",
+			// The same replica is wiped again and again, and any other spacing would double each time (EP-6).
+			"recovery_spacing": "0s",
+		},
 	})
 	verifyLedger := cluster.FollowLedger()
 	rest := startBackground(t, cluster, openBank(t, cluster, *bankModule))
@@ -58,19 +65,26 @@ func TestEndurance(t *testing.T) {
 	usage := map[string][]int{}
 	var history []porcupine.Operation
 	operations := 0
-	for round, began := 1, time.Now(); time.Since(began) < *endurance && !t.Failed(); round++ {
-		t.Logf("round %d, after %v", round, time.Since(began).Round(time.Second))
-		n := nemesis{t: t, cluster: cluster, spared: nodes{witness, servers.Gateway(0)}}.withNewLoad(fmt.Sprintf("round/%d/", round))
-		if round%roundsPerLiar == 2 {
-			n.replaceLiar(behaviourOfLiar(round/roundsPerLiar), rest)
-		} else {
-			rand.Shuffle(len(faults), func(a, b int) { faults[a], faults[b] = faults[b], faults[a] })
-			n.injectAll(faults[:faultsPerRound])
-		}
+	began := time.Now()
+	runRound := func(name string, inject func(nemesis)) {
+		t.Logf("round %s, after %v", name, time.Since(began).Round(time.Second))
+		n := nemesis{t: t, cluster: cluster, spared: nodes{witness, servers.Gateway(0)}}.withNewLoad("round/" + name + "/")
+		inject(n)
 		rest.awaitWatches()
 		history = n.load.finish()
 		requireLinearizable(t, sharedModel(), history)
 		operations += len(history)
+	}
+	pidOfWitness := cluster.Pid(witness)
+	for round := 1; time.Since(began) < *endurance && !t.Failed(); round++ {
+		runRound(fmt.Sprint(round), func(n nemesis) {
+			if round%roundsPerLiar == 2 {
+				n.endureLiar(behaviourOfLiar(round/roundsPerLiar), rest)
+			} else {
+				rand.Shuffle(len(faults), func(a, b int) { faults[a], faults[b] = faults[b], faults[a] })
+				n.injectAll(faults[:faultsPerRound])
+			}
+		})
 		for name, bytes := range map[string]int{
 			"memory of a replica": cluster.MemoryBytes(witness), "memory of a gateway": cluster.MemoryBytes(servers.Gateway(0)),
 			"disk of a replica": cluster.DiskBytes(witness), "disk of a replica that is killed": cluster.DiskBytes(0),
@@ -79,6 +93,10 @@ func TestEndurance(t *testing.T) {
 		}
 	}
 	requireRejected(t, sharedModel(), withStaleRead(t, history))
+	runRound("last", nemesis.replaceMember)
+	if cluster.Pid(witness) != pidOfWitness {
+		t.Errorf("%v was restarted, which would hide a leak", witness)
+	}
 	rest.finish(cluster)
 	t.Logf("%d operations were linearizable\n%s", operations, verifyLedger())
 	for name, samples := range usage {
@@ -87,11 +105,20 @@ func TestEndurance(t *testing.T) {
 }
 
 // The liar gets its turn as the primary, and stays while gateways and links fail.
-func (n nemesis) replaceLiar(behaviour string, rest *background) {
-	n.t.Logf("a replica becomes %s, and is replaced", behaviour)
+func (n nemesis) endureLiar(behaviour string, rest *background) {
+	n.t.Logf("a replica becomes %s, and is wiped", behaviour)
 	n.cluster.Kill(liar)
+	victim := pb.NewKVClient(connect(n.t, n.cluster.DevGateway()))
+	if behaviour == "censor" {
+		ctx, stop := context.WithCancel(n.t.Context())
+		defer stop()
+		go writeAsVictim(ctx, victim)
+	}
 	before := n.cluster.Deviations(liar)
-	n.cluster.Launch(liar, behaviour)
+	// In a healthy network, Corrupt may restart the witness to give the liar its turn. We pause the primaries instead.
+	n.cluster.Cut(nodes{liar}, nodes{witness})
+	n.cluster.Corrupt(liar, behaviour)
+	n.cluster.HealNetwork()
 	hasDeviated := func() bool { return n.cluster.Deviations(liar) > before }
 	for range 3 * servers.Replicas {
 		n.awaitProgress()
@@ -104,11 +131,26 @@ func (n nemesis) replaceLiar(behaviour string, rest *background) {
 		}
 	}
 	servers.Await(n.t, "the liar deviates", hasDeviated)
+	insist(n.t, victim.Put, &pb.PutRequest{Key: []byte("victim")})
 	n.awaitProgress()
 	rest.awaitWatches()
 	n.injectAll(otherFaults)
 	rest.awaitWatches()
+	n.cluster.Wipe(liar)
+	n.awaitProgress()
+}
+
+// A censor attacks only client 0. Our gateways have other clients, because the bank needs a party.
+func writeAsVictim(ctx context.Context, kv pb.KVClient) {
+	for ctx.Err() == nil {
+		kv.Put(ctx, &pb.PutRequest{Key: []byte("victim")})
+		time.Sleep(10 * time.Millisecond)
+	}
+}
+
+func (n nemesis) replaceMember() {
 	n.cluster.Kill(liar)
+	n.awaitProgress()
 	n.cluster.Replace(liar)
 	n.awaitProgress()
 }

@@ -1,11 +1,14 @@
 package linearizability
 
 import (
+	"context"
 	"math/rand/v2"
 	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"quorate/tests/servers"
 )
@@ -55,7 +58,7 @@ var otherFaults = []fault{
 func startNemesis(t *testing.T, byzantine map[servers.Node]string) nemesis {
 	// On loopback, replicas would hardly send tentative replies. They still send none while they are busy.
 	cluster := servers.StartCluster(t, servers.Options{
-		Gateways: gateways, Byzantine: byzantine, Partitionable: true, Settings: `tentative_threshold = "0s"`,
+		Gateways: gateways, Byzantine: byzantine, Settings: map[string]string{"tentative_threshold": "0s"},
 	})
 	return nemesis{t: t, cluster: cluster}.withNewLoad("")
 }
@@ -149,33 +152,39 @@ func (n nemesis) pauseGateway() {
 	n.cluster.Resume(servers.Gateway(victim))
 }
 
-func (n nemesis) cut(left, right nodes) {
-	n.cluster.Network.Cut(left, right)
-	servers.Await(n.t, "the partition stalls a connection", n.cluster.Network.IsStalling)
+// Separates a gateway and too few replicas for a quorum from other nodes.
+func (n nemesis) cut(gateway int, replicas, others nodes) {
+	n.cluster.Cut(append(replicas, servers.Gateway(gateway)), others)
+	servers.Await(n.t, "the partition stalls a read", func() bool {
+		ctx, cancel := context.WithTimeout(n.t.Context(), time.Second)
+		defer cancel()
+		_, err := pb.NewKVClient(n.load.connections[gateway]).Range(ctx, &pb.RangeRequest{Key: n.load.name(0)})
+		return err != nil
+	})
 }
 
 func (n nemesis) isolatePrimary() {
 	roles := n.roles()
 	victim, other := drawGateways()
-	n.cut(nodes{roles[0], servers.Gateway(victim)}, append(roles[1:], servers.Gateway(other)))
+	n.cut(victim, nodes{roles[0]}, append(roles[1:], servers.Gateway(other)))
 	n.awaitProgressOf(other)
 	n.awaitTimeoutsOf(victim)
-	n.cluster.Network.Heal()
+	n.cluster.HealNetwork()
 }
 
 func (n nemesis) slowDown() {
-	n.cluster.Network.SlowDown()
+	n.cluster.SlowDown()
 	n.awaitProgress()
 	n.awaitProgress()
-	n.cluster.Network.Heal()
+	n.cluster.HealNetwork()
 }
 
 // No side has a quorum. The fault lasts until the outcome of a write is unknown.
 func (n nemesis) split() {
 	roles := n.roles()
-	n.cut(nodes{roles[0], roles[1], servers.Gateway(0)}, nodes{roles[2], roles[3], servers.Gateway(1)})
+	n.cut(0, nodes{roles[0], roles[1]}, nodes{roles[2], roles[3], servers.Gateway(1)})
 	n.awaitIncrease("a write times out", &n.load.openWrites, 1)
-	n.cluster.Network.Heal()
+	n.cluster.HealNetwork()
 }
 
 // The gateway reaches f + 1 replicas, but no quorum. The liar reaches everybody, so the other side keeps writing.
@@ -185,13 +194,14 @@ func (n nemesis) deceiveGateway() {
 	victim, other := drawGateways()
 	n.cluster.Kill(liar)
 	lies := n.cluster.WrongAnswers()
-	n.cluster.StartByzantine(liar, "client-deceiver")
+	n.cluster.Corrupt(liar, "client-deceiver")
+	n.cluster.AwaitReady(liar)
 	servers.Await(n.t, "a gateway notices a lie", func() bool { return n.cluster.WrongAnswers() > lies })
 	n.awaitProgress()
-	n.cut(nodes{stale, servers.Gateway(victim)}, append(correct[:2], servers.Gateway(other)))
+	n.cut(victim, nodes{stale}, append(correct[:2], servers.Gateway(other)))
 	n.awaitProgressOf(other)
 	n.awaitTimeoutsOf(victim)
-	n.cluster.Network.Heal()
+	n.cluster.HealNetwork()
 	n.awaitProgress()
 	// It has lied only to clients, so its log is that of a correct replica.
 	n.cluster.Kill(liar)

@@ -2,7 +2,7 @@ package servers
 
 import (
 	"fmt"
-	"net"
+	"maps"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -18,13 +18,16 @@ import (
 // Replicas is the size of every cluster. It tolerates one faulty replica.
 const Replicas = 4
 
+// The ports of the processes that a test starts itself, by their node.
 const (
 	basePort      = 21000
 	adminBasePort = 21500
-	proxyBasePort = 21200
-	// For replicas that join, by their ID.
-	joinedBasePort = 21300
 )
+
+// The defaults of a real cluster, where those of `quorate dev` differ.
+var realDefaults = map[string]string{"checkpoint_interval": "128", "window": "512", "recovery_spacing": "10m"}
+
+var commandTimeout = fmt.Sprint(Patience.Seconds(), "s")
 
 // A Node is a replica or a gateway. The replicas come first, so the number of a replica is its ID until it is replaced.
 type Node int
@@ -33,6 +36,13 @@ type Node int
 func Gateway(index int) Node { return Node(Replicas + index) }
 
 func (n Node) isReplica() bool { return n < Replicas }
+
+// The limit of `quorate dev --clients`. More gateways need Options.Party, and share their links.
+const maxClients = 64
+
+// The number of the client whose links a gateway uses. The idle gateway of `quorate dev` is client 0, too, but we
+// cannot leave that one out: it is the victim of a censor.
+func (n Node) client() int { return int(n-Replicas) % maxClients }
 
 func (n Node) String() string {
 	if n.isReplica() {
@@ -45,95 +55,122 @@ func (n Node) String() string {
 type Options struct {
 	// Each gateway has a client of its own, with all rights.
 	Gateways int
-	// Further arguments of each gateway. It is called when the addresses are known, and before any node starts.
+	// The party that owns those clients, if any. Only a party can call a program.
+	Party string
+	// Further arguments of each gateway. It is called when the addresses are known, and before any gateway starts.
 	GatewayArguments func(*Cluster) []string
 	// The behaviours of byzantine replicas; see `quorate byzantine-node --list`.
 	Byzantine map[Node]string
-	// Whether all connections to replicas pass through Cluster.Network.
-	Partitionable bool
-	// The delay of each of those connections, in each direction.
+	// Whether the test passes even if they never deviate.
+	AllowsIdle bool
+	// The delay of each connection to a replica, in each direction.
 	Distance time.Duration
-	// Parameters of the cluster, as NAME=VALUE, and lines for the tables [settings] and [storage] of each replica.
-	Parameters []string
-	Settings   string
-	Storage    string
+	// Parameters of the cluster, and settings of all replicas.
+	Settings map[string]string
 }
 
-// A Cluster is a set of real processes. Only the goroutine of its test may call its methods.
+// A Cluster is a `quorate dev`, and gateways in processes of their own, which can have any flags and can fail. Only the
+// goroutine of its test may call its methods.
 type Cluster struct {
-	Network   *Network
 	t         testing.TB
+	dev       *dev
 	binary    string
 	directory string
 	host      string
-	processes []*process
-	settings  string
-	storage   string
+	distance  time.Duration
+	gateways  map[Node]gateway
 	// What Options.GatewayArguments has returned.
 	gatewayArguments []string
-	// The configuration file of each node, and the ID of each replica.
-	configs []string
-	ids     [Replicas]int
 }
 
-// StartCluster starts an empty cluster with default settings, and waits until its correct nodes serve.
+type gateway struct {
+	*process
+	config string
+}
+
+// StartCluster starts an empty cluster with default settings, and waits until its correct nodes serve. When the test
+// ends, the cluster's verdict must pass.
 func StartCluster(t testing.TB, options Options) *Cluster {
-	c := &Cluster{t: t, binary: os.Getenv("QUORATE"), directory: t.TempDir(), host: randomLoopbackHost(), settings: options.Settings, storage: options.Storage}
+	c := &Cluster{
+		t: t, binary: os.Getenv("QUORATE"), directory: t.TempDir(), host: randomLoopbackHost(),
+		distance: options.Distance, gateways: map[Node]gateway{},
+	}
 	if c.binary == "" {
 		t.Fatal("QUORATE is not set; set it to the absolute path of the binary, or use tests/go/run.sh")
 	}
-	arguments := []string{"init", "--dir", ".", "--clients", strconv.Itoa(options.Gateways), "--host", c.host, "--base-port", strconv.Itoa(basePort)}
-	for _, parameter := range options.Parameters {
-		arguments = append(arguments, "--set", parameter)
+	c.dev = startDev(t, c.binary, options.devArguments(c.directory))
+	t.Cleanup(func() { c.dev.requireVerdict(options.AllowsIdle) })
+	c.HealNetwork()
+	for replica := range Node(Replicas) {
+		// A byzantine replica may never be ready, for example if it hides from its peers.
+		if options.Byzantine[replica] == "" {
+			c.AwaitReady(replica)
+		}
 	}
-	c.Run(arguments...)
 	if options.GatewayArguments != nil {
 		c.gatewayArguments = options.GatewayArguments(c)
 	}
-	if options.Partitionable {
-		c.Network = newNetwork(t, options.Distance)
-	}
-	nodes := Gateway(options.Gateways)
-	for node := range nodes {
-		name := strings.Replace(node.String(), "gateway", "client", 1)
-		c.configs = append(c.configs, filepath.Join(c.directory, "config", name+".toml"))
-		c.configure(node)
-		c.processes = append(c.processes, newProcess(t, c.directory, node.String()))
-	}
-	for replica := range Node(Replicas) {
-		c.ids[replica] = int(replica)
-		c.Launch(replica, options.Byzantine[replica])
-	}
-	for node := range nodes {
-		if !node.isReplica() {
-			c.Launch(node, "")
+	for index := range options.Gateways {
+		node := Gateway(index)
+		config := c.dev.Clients[node.client()]
+		if options.Party != "" {
+			config = c.addClient(node, options.Party)
 		}
-		// A byzantine replica may never be ready, for example if it hides from its peers.
-		if options.Byzantine[node] == "" {
-			c.awaitReady(node)
-		}
+		c.gateways[node] = gateway{newProcess(t, c.directory, node.String()), config}
+		c.Start(node)
 	}
 	return c
 }
 
-// Address returns the host and port at which a node listens.
-func (c *Cluster) Address(node Node) string { return c.address(basePort + int(node)) }
+func (options Options) devArguments(directory string) []string {
+	arguments := []string{"--dir", directory, "--clients", strconv.Itoa(min(options.Gateways, maxClients))}
+	settings := maps.Clone(realDefaults)
+	maps.Copy(settings, options.Settings)
+	for name, value := range settings {
+		arguments = append(arguments, "--set", name+"="+value)
+	}
+	for replica, behaviour := range options.Byzantine {
+		if behaviour != "" {
+			arguments = append(arguments, "--byzantine", fmt.Sprintf("%d=%s", replica, behaviour))
+		}
+	}
+	return arguments
+}
+
+// Address returns the host and port at which a gateway listens.
+func (c *Cluster) Address(gateway Node) string { return c.address(basePort + int(gateway)) }
 
 func (c *Cluster) address(port int) string { return fmt.Sprintf("%s:%d", c.host, port) }
 
-func (c *Cluster) adminAddress(node Node) string { return c.address(adminBasePort + int(node)) }
+func (c *Cluster) adminAddress(node Node) string {
+	if node.isReplica() {
+		return c.dev.Replicas[node].Admin
+	}
+	return c.address(adminBasePort + int(node))
+}
 
-// Host returns the IP address of all nodes.
+// DevGateway returns the address of the gateway of `quorate dev`, which is client 0.
+func (c *Cluster) DevGateway() string { return c.dev.Gateway }
+
+// Host returns the IP address of all gateways.
 func (c *Cluster) Host() string { return c.host }
+
+// Config returns the configuration file of a gateway's client.
+func (c *Cluster) Config(gateway Node) string { return c.gateways[gateway].config }
 
 // Path returns the path of a file in the cluster's directory.
 func (c *Cluster) Path(name string) string { return filepath.Join(c.directory, name) }
 
-// Log returns all that a node has logged.
-func (c *Cluster) Log(node Node) string { return c.read(c.processes[node].log.Name()) }
+// Log returns all that a gateway has logged.
+func (c *Cluster) Log(gateway Node) string { return c.read(c.gateways[gateway].log.Name()) }
 
 // Pid returns the ID of a node's process.
-func (c *Cluster) Pid(node Node) int { return int(c.processes[node].pid.Load()) }
+func (c *Cluster) Pid(node Node) int {
+	if node.isReplica() {
+		return c.dev.report()[node].Pid
+	}
+	return c.gateways[node].command.Process.Pid
+}
 
 // Run runs a command in the cluster's directory, and returns its standard output.
 func (c *Cluster) Run(arguments ...string) []byte {
@@ -141,10 +178,11 @@ func (c *Cluster) Run(arguments ...string) []byte {
 	return c.RunWithInput("", arguments...)
 }
 
-// RunAsAdmin is like Run, for a command that proposes a change. The first administrator's approval is enough.
-func (c *Cluster) RunAsAdmin(arguments ...string) []byte {
+// RunAsAdmin is like Run, for a command with which a party proposes a change. All others approve it.
+func (c *Cluster) RunAsAdmin(party string, arguments ...string) []byte {
 	c.t.Helper()
-	return c.Run(append(arguments, "--admin-key", "keys/admin-0.key", "--config", c.configs[Gateway(0)])...)
+	arguments = append(arguments, c.dev.adminKeys(party)...)
+	return c.Run(append(arguments, "--config", c.Config(Gateway(0)), "--timeout", commandTimeout)...)
 }
 
 // RunWithInput is like Run, with this standard input.
@@ -161,71 +199,43 @@ func (c *Cluster) RunWithInput(input string, arguments ...string) []byte {
 	return output
 }
 
-func (c *Cluster) clusterFile(node Node) string {
-	return filepath.Join(c.directory, "config", "cluster-of-"+node.String()+".toml")
-}
-
-// Gives a node its own copy of the cluster file. The addresses in it are no part of the cluster's ID, so they can
-// name the proxies of this node.
-func (c *Cluster) configure(node Node) {
-	cluster := c.read(filepath.Join(c.directory, "config", "cluster.toml"))
-	for replica := range Node(Replicas) {
-		if c.Network != nil && replica != node {
-			proxy := c.address(proxyBasePort + Replicas*int(node) + int(replica))
-			c.Network.addProxy(proxy, c.Address(replica), func(net.Conn) link { return link{node, replica} })
-			cluster = strings.Replace(cluster, strconv.Quote(c.Address(replica)), strconv.Quote(proxy), 1)
-		}
-	}
-	Check(c.t, os.WriteFile(c.clusterFile(node), []byte(cluster), 0o600))
-	c.editConfig(node)
-}
-
-func (c *Cluster) editConfig(node Node) {
-	config := replaceSetting(c.read(c.configs[node]), "cluster", c.clusterFile(node))
-	config = replaceSetting(config, "admin", c.adminAddress(node))
-	config = replaceSetting(config, "listen", c.Address(node))
-	// A client's file has other settings, and no storage.
-	if strings.Contains(config, "[storage]\n") {
-		config = strings.Replace(config, "[settings]\n", "[settings]\n"+c.settings+"\n", 1)
-		config = strings.Replace(config, "[storage]\n", "[storage]\n"+c.storage+"\n", 1)
-	}
-	Check(c.t, os.WriteFile(c.configs[node], []byte(config), 0o600))
-}
-
 func (c *Cluster) read(file string) string {
 	text, err := os.ReadFile(file)
 	Check(c.t, err)
 	return string(text)
 }
 
-func replaceSetting(config, name, value string) string {
-	return regexp.MustCompile(`(?m)^(# )?`+name+` = .*$`).ReplaceAllLiteralString(config, name+" = "+strconv.Quote(value))
-}
-
-// Launch is like StartByzantine, but does not wait.
-func (c *Cluster) Launch(node Node, behaviour string) {
-	arguments := []string{"node"}
-	if !node.isReplica() {
-		arguments = []string{"gateway", "--listen", c.Address(node), "--metrics", c.adminAddress(node)}
-		arguments = append(arguments, c.gatewayArguments...)
-	} else if behaviour != "" {
-		arguments = []string{"byzantine-node", "--behaviour", behaviour}
-	}
-	c.processes[node].start(c.binary, append(arguments, "--config", c.configs[node])...)
-}
-
-func (c *Cluster) awaitReady(node Node) {
+// AwaitReady waits until a replica serves.
+func (c *Cluster) AwaitReady(replica Node) {
 	c.t.Helper()
-	c.processes[node].awaitHTTP("http://" + c.adminAddress(node) + "/readyz")
+	Await(c.t, replica.String()+" is ready", func() bool {
+		_, ok := c.Page(replica, "/readyz")
+		return ok
+	})
 }
 
 // Start starts a killed node with its data, and waits until it serves.
-func (c *Cluster) Start(node Node) { c.StartByzantine(node, "") }
+func (c *Cluster) Start(node Node) {
+	if node.isReplica() {
+		c.dev.inject(node, "heal", "")
+		c.AwaitReady(node)
+		return
+	}
+	arguments := []string{"gateway", "--config", c.Config(node), "--listen", c.Address(node), "--metrics", c.adminAddress(node)}
+	c.gateways[node].start(c.binary, append(arguments, c.gatewayArguments...)...)
+	c.gateways[node].awaitHTTP("http://" + c.adminAddress(node) + "/readyz")
+}
 
-// StartByzantine is like Start, but the replica has this behaviour.
-func (c *Cluster) StartByzantine(replica Node, behaviour string) {
-	c.Launch(replica, behaviour)
-	c.awaitReady(replica)
+// Corrupt restarts a replica with a byzantine behaviour. If that needs the role of the primary, and nothing else has a
+// fault, the primaries before it are restarted, too.
+func (c *Cluster) Corrupt(replica Node, behaviour string) {
+	c.dev.inject(replica, "corrupt", behaviour)
+}
+
+// Wipe restarts a replica as a correct one with an empty disk, and waits until it votes with a new key.
+func (c *Cluster) Wipe(replica Node) {
+	c.dev.inject(replica, "wipe", "")
+	Await(c.t, "the wiped replica votes", func() bool { return c.dev.report()[replica].Fault == "" })
 }
 
 // AddGatewayArguments changes the command line of the gateways that start from now on.
@@ -234,16 +244,30 @@ func (c *Cluster) AddGatewayArguments(arguments ...string) {
 }
 
 // Kill sends SIGKILL, and waits until the process is gone.
-func (c *Cluster) Kill(node Node) { c.processes[node].kill() }
+func (c *Cluster) Kill(node Node) {
+	if node.isReplica() {
+		c.dev.inject(node, "kill", "")
+	} else {
+		c.gateways[node].kill()
+	}
+}
 
-// Pause sends SIGSTOP.
+// Pause sends SIGSTOP to a correct node.
 func (c *Cluster) Pause(node Node) {
-	Check(c.t, c.processes[node].command.Process.Signal(syscall.SIGSTOP))
+	if node.isReplica() {
+		c.dev.inject(node, "pause", "")
+	} else {
+		Check(c.t, syscall.Kill(c.Pid(node), syscall.SIGSTOP))
+	}
 }
 
 // Resume sends SIGCONT.
 func (c *Cluster) Resume(node Node) {
-	Check(c.t, c.processes[node].command.Process.Signal(syscall.SIGCONT))
+	if node.isReplica() {
+		c.dev.inject(node, "heal", "")
+	} else {
+		Check(c.t, syscall.Kill(c.Pid(node), syscall.SIGCONT))
+	}
 }
 
 // Page returns a page at a node's admin address, and whether its status is 200.
@@ -269,16 +293,14 @@ func (c *Cluster) Metric(node Node, name string, labels ...string) (sum float64)
 
 // WrongAnswers returns how many lies the gateways have noticed since they started.
 func (c *Cluster) WrongAnswers() (sum int) {
-	for gateway := Gateway(0); int(gateway) < len(c.processes); gateway++ {
+	for gateway := range c.gateways {
 		sum += int(c.Metric(gateway, "quorate_gateway_wrong_answers_total"))
 	}
 	return sum
 }
 
 // Deviations returns how many dropped, changed or added messages a byzantine replica has logged, in all its runs.
-func (c *Cluster) Deviations(replica Node) int {
-	return strings.Count(c.Log(replica), "deviated from the protocol")
-}
+func (c *Cluster) Deviations(replica Node) int { return c.dev.report()[replica].Deviations }
 
 // Primary waits until a replica reports that it is the primary of the highest view, and returns it.
 func (c *Cluster) Primary() (primary Node) {

@@ -12,7 +12,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -56,8 +55,6 @@ type process struct {
 	log     *os.File
 	command *exec.Cmd
 	exited  chan struct{}
-	// Of its latest run. Proxies read it, too.
-	pid atomic.Int64
 }
 
 func newProcess(t testing.TB, directory, name string) *process {
@@ -68,7 +65,7 @@ func newProcess(t testing.TB, directory, name string) *process {
 		p.kill()
 		log.Close()
 		if t.Failed() {
-			p.printEndOfLog()
+			printEndOfLog(t, log.Name())
 		}
 	})
 	return p
@@ -81,7 +78,6 @@ func (p *process) start(binary string, arguments ...string) {
 	command.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	Check(p.t, command.Start())
 	p.command, p.exited = command, exited
-	p.pid.Store(int64(command.Process.Pid))
 	go func() {
 		command.Wait()
 		close(exited)
@@ -97,7 +93,7 @@ func (p *process) hasExited() bool {
 	}
 }
 
-// Also fails the test if the process has exited by itself: a cluster would hide the crash of one replica.
+// Also fails the test if the process has exited by itself: a client with several endpoints would hide that.
 func (p *process) kill() {
 	if p.command == nil {
 		return
@@ -121,10 +117,10 @@ func (p *process) awaitHTTP(url string) {
 	})
 }
 
-func (p *process) printEndOfLog() {
-	text, _ := os.ReadFile(p.log.Name())
+func printEndOfLog(t testing.TB, file string) {
+	text, _ := os.ReadFile(file)
 	lines := bytes.Split(bytes.TrimSpace(text), []byte("\n"))
-	p.t.Logf("end of the log of %s:\n%s", p.name, bytes.Join(lines[max(0, len(lines)-shownLogLines):], []byte("\n")))
+	t.Logf("end of %s:\n%s", filepath.Base(file), bytes.Join(lines[max(0, len(lines)-shownLogLines):], []byte("\n")))
 }
 
 var httpClient = http.Client{Timeout: 10 * time.Second, Transport: &http.Transport{DisableKeepAlives: true}}

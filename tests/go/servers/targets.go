@@ -43,8 +43,9 @@ func (target *Target) Start(t *testing.T, gateways int) (addresses []string) {
 	if target.IsEtcd {
 		return slices.Repeat([]string{StartEtcd(t)}, gateways)
 	}
-	// Replica 0 is the first primary, so its responses tend to arrive first.
-	cluster := StartCluster(t, Options{Gateways: gateways, Byzantine: map[Node]string{0: target.behaviour}})
+	// Replica 0 is the first primary, so its responses tend to arrive first. One test may be too short for a lie, so
+	// ForEachTarget requires one of all tests together.
+	cluster := StartCluster(t, Options{Gateways: gateways, Byzantine: map[Node]string{0: target.behaviour}, AllowsIdle: true})
 	t.Cleanup(func() { target.wrongAnswers += cluster.WrongAnswers() })
 	for index := range gateways {
 		addresses = append(addresses, cluster.Address(Gateway(index)))
