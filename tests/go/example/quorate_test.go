@@ -43,6 +43,7 @@ func start(t *testing.T, options ...string) (cluster, *clientv3.Client) {
 	t.Cleanup(func() { check(t, errors.Join(input.Close(), command.Wait())) })
 	c := cluster{t: t}
 	check(t, json.NewDecoder(output).Decode(&c))
+	t.Cleanup(c.requireVerdict)
 	client, err := clientv3.New(clientv3.Config{Endpoints: []string{c.Gateway}})
 	check(t, err)
 	t.Cleanup(func() { client.Close() })
@@ -62,6 +63,18 @@ func (c cluster) call(method, path, body string) []byte {
 		c.t.Fatalf("%s %s: %s %v", method, path, text, err)
 	}
 	return text
+}
+
+// Fails the test if replicas have diverged or crashed, or if a byzantine one has never attacked.
+func (c cluster) requireVerdict() {
+	var verdict struct {
+		HasPassed bool `json:"has_passed"`
+	}
+	text := c.call("GET", "/verdict", "")
+	check(c.t, json.Unmarshal(text, &verdict))
+	if !verdict.HasPassed {
+		c.t.Errorf("the verdict is %s", text)
+	}
 }
 
 func TestLiarIsOutvotedAndNamed(t *testing.T) {
