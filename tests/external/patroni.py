@@ -24,9 +24,16 @@ import threading
 import time
 import urllib.error
 import urllib.request
+from pathlib import Path
+
+sys.dont_write_bytecode = True
+sys.path.append(str(Path(__file__).resolve().parent / "pytest"))
+
+import quorate_dev  # noqa: E402
 
 ROOT = os.path.abspath(os.path.join(os.path.dirname(__file__), "../.."))
 BASE_PORT = int(os.environ.get("BASE_PORT", "24100"))
+REAL_DEFAULTS = ["--set=checkpoint_interval=128", "--set=window=512", "--set=recovery_spacing=10m"]
 NAMES = ["one", "two"]
 CONFIG = """
 scope: orders
@@ -57,19 +64,17 @@ def say(text):
 
 
 class Cluster:
-    """The replicas, gateways and databases."""
+    """The databases, each with a gateway that requires a password."""
 
-    def __init__(self, directory, quorate):
-        self.directory, self.quorate, self.processes = directory, quorate, {}
-        init = [quorate, "init", "--dir", f"{directory}/cluster", "--clients", "2", "--base-port", str(BASE_PORT)]
-        subprocess.run(init, check=True, stdout=subprocess.DEVNULL)
-        for replica in range(4):
-            self.start_replica(replica, is_correct=replica != 2)
+    def __init__(self, directory, quorate, dev):
+        self.directory = directory
+        self.dev = dev
+        self.processes = {}
         users = ["--users", f"{directory}/users"]
         subprocess.run([quorate, "user", "add", "patroni", *users], input=b"secret", check=True)
         for index, name in enumerate(NAMES):
             ports = {"rest": self.rest(name), "port": self.port(name), "gateway": BASE_PORT + 20 + index}
-            config = ["--config", f"{directory}/cluster/config/client-{index}.toml"]
+            config = ["--config", dev.printed["clients"][index]]
             listen = ["--listen", f"127.0.0.1:{ports['gateway']}"]
             self.start(f"gateway {name}", [quorate, "gateway", *config, *listen, *users])
             with open(f"{directory}/{name}.yml", "w") as file:
@@ -85,11 +90,6 @@ class Cluster:
         log = open(f"{self.directory}/{what.replace(' ', '-')}.log", "a")
         self.processes[what] = subprocess.Popen(
             command, stdout=log, stderr=log, start_new_session=True, **options)
-
-    def start_replica(self, replica, is_correct):
-        kind = ["node"] if is_correct else ["byzantine-node", "--behaviour", "client-deceiver"]
-        config = ["--config", f"{self.directory}/cluster/config/replica-{replica}.toml"]
-        self.start(f"replica {replica}", [self.quorate, *kind, *config])
 
     def start_database(self, name):
         self.start(name, ["/usr/bin/patroni", f"{self.directory}/{name}.yml"], user="postgres", group="postgres",
@@ -151,9 +151,8 @@ class Cluster:
                 if name != other_than:
                     return name
             time.sleep(0.1)
-        for file in sorted(os.listdir(self.directory)):
-            if file.endswith(".log"):
-                subprocess.run(["tail", "-v", "-n", "40", f"{self.directory}/{file}"], stdout=sys.stderr)
+        for file in sorted(glob.glob(f"{self.directory}/*.log")) + [replica["log"] for replica in self.dev.printed["replicas"]]:
+            subprocess.run(["tail", "-v", "-n", "40", file], stdout=sys.stderr)
         sys.exit("no leader within two minutes")
 
 
@@ -196,10 +195,9 @@ def run(cluster, kills):
         cluster.await_follower(leader)
     timeline = cluster.sql(leader, "select timeline_id from pg_control_checkpoint()")
     # The cluster tolerates one faulty replica at a time.
-    cluster.kill("replica 2")
-    cluster.start_replica(2, is_correct=True)
+    cluster.dev.heal()
     time.sleep(10)
-    cluster.kill("replica 0")
+    cluster.dev.inject(0, "kill")
     say("replaced the false replica by a correct one, and killed the primary")
     time.sleep(30)
     if cluster.leaders() != [leader]:
@@ -232,12 +230,13 @@ def main():
     directory = tempfile.mkdtemp()
     os.chmod(directory, 0o755)
     shutil.chown(directory, "postgres", "postgres")
-    cluster = Cluster(directory, quorate)
-    try:
-        run(cluster, int(sys.argv[1]) if len(sys.argv) > 1 else 10)
-    finally:
-        cluster.end()
-        shutil.rmtree(directory, ignore_errors=True)
+    with quorate_dev.start("--clients=2", "--byzantine=2=client-deceiver", *REAL_DEFAULTS, binary=quorate) as dev:
+        cluster = Cluster(directory, quorate, dev)
+        try:
+            run(cluster, int(sys.argv[1]) if len(sys.argv) > 1 else 10)
+        finally:
+            cluster.end()
+            shutil.rmtree(directory, ignore_errors=True)
 
 
 if __name__ == "__main__":

@@ -29,7 +29,9 @@ import urllib.request
 from pathlib import Path
 
 sys.dont_write_bytecode = True
+sys.path.append(str(Path(__file__).resolve().parent / "pytest"))
 
+import quorate_dev  # noqa: E402
 from tutorial import reserve_port  # noqa: E402
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -117,27 +119,30 @@ def to_base64(text):
     return base64.b64encode(text.encode()).decode()
 
 
+def signed_by(*parties):
+    """The first party is the proposer, and owns a client that it adds."""
+    return " ".join(f"--admin-key keys/admin-{party}.key" for party in parties)
+
+
+APPROVED = signed_by("acme", "bolt", "cora")
+OF_ACME = "shop/config/shop.toml"
+OF_BOLT = "app/config/app.toml"
+
+
 class Cluster:
-    """Four replicas and a gateway. Client 0 has all rights, and a second party has the client `app`."""
+    """A `quorate dev` in the current directory. Client 0 has all rights, but no party."""
 
     def __init__(self, resources):
         self.resources = resources
-        quorate("init --dir . --set checkpoint_interval=8 --set window=16 --set result_bytes=1MiB")
-        for path in Path("config").glob("*.toml"):
-            addresses = r'(?m)^((?:address|admin) = "127\.0\.0\.1:)\d+'
-            path.write_text(re.sub(addresses, self.with_free_port, path.read_text()))
+        options = "--dir . --set checkpoint_interval=8 --set window=16 --set result_bytes=1MiB"
+        dev = resources.enter_context(quorate_dev.start(*options.split(), binary=BINARY))
+        self.gateway = dev.gateway
         self.id = tomllib.loads(Path("config/client-0.toml").read_text())["cluster_id"]
         self.first_file = Path("config/cluster.toml").read_text()
-        # A replica erases this key. A faulty one does not.
-        self.kept_keys = [Key.load(f"keys/replica-{replica}.key") for replica in range(3)]
-        for replica in range(4):
-            self.start(f"node --config config/replica-{replica}.toml")
-        self.gateway = f"127.0.0.1:{reserve_port(resources)}"
-        self.start(f"gateway --listen {self.gateway} {self.client_options()}")
+        # A replica erases this key when its epoch ends. A faulty one does not.
+        quorum = tomllib.loads(self.first_file)["replica"][:3]
+        self.kept_keys = [Key.find(f"data/replica-{replica['id']}/voting-keys", replica["key"]) for replica in quorum]
         wait_until("the gateway serves", self.is_serving)
-
-    def with_free_port(self, address):
-        return address[1] + reserve_port(self.resources)
 
     def start(self, line):
         command = [BINARY, *shlex.split(line)]
@@ -148,8 +153,8 @@ class Cluster:
     def client_options(self, config="config/client-0.toml"):
         return f"--config {config} --timeout {DEADLINE_SECONDS}s"
 
-    def run(self, line):
-        return json.loads(quorate(f"{line} -o json {self.client_options()}"))
+    def run(self, line, config="config/client-0.toml"):
+        return json.loads(quorate(f"{line} -o json {self.client_options(config)}"))
 
     def receipt(self, line, config="config/client-0.toml"):
         """The receipt of a command, which may be refused."""
@@ -180,13 +185,10 @@ class Cluster:
         response = self.post(f"kv/{method}", request)
         return base64.b64decode(response.get("receipt") or sys.exit(f"{method}: {response}"))
 
-    def add_second_party(self):
-        first_key = "--admin-key keys/admin-0.key"
-        request = self.run("admin new bolt --dir bolt")
-        confirmed = f"{request['file']} --fingerprint {request['fingerprint']}"
-        self.run(f"admin add {confirmed} --approvals 1 --force {first_key}")
-        self.run("client add app --dir app --allow rw:deal/ --admin-key bolt/keys/admin.key")
-        self.run(f"policy set deal/ consent --parties bolt,admin-0 --needed 2 --force {first_key}")
+    def prepare_deal(self):
+        self.run(f"client add shop --dir shop --allow rw:deal/ --allow rw:pay/ {APPROVED}")
+        self.run("client add app --dir app --allow rw:deal/ " + signed_by("bolt", "acme", "cora"))
+        self.run(f"policy set deal/ consent --parties bolt,acme --needed 2 --force {APPROVED}")
 
     def start_idle(self, command):
         """Starts a server that nobody uses. Returns its own copy of the cluster file."""
@@ -197,7 +199,7 @@ class Cluster:
         return Path(command, "config/cluster.toml")
 
     def end_epoch(self):
-        self.run("config set batch_items=500 --admin-key keys/admin-0.key")
+        self.run(f"config set batch_items=500 {APPROVED}")
         wait_until("epoch 1", lambda: self.run("member list")["epoch"] == 1)
 
     def current_file(self):
@@ -285,9 +287,9 @@ def check_options(cluster):
 def check_refusals(cluster):
     for case, receipt in {
         "missing lease": cluster.receipt("put a 2 --lease 7"),
-        "no right": cluster.receipt("put a 2", "app/config/app.toml"),
+        "no right": cluster.receipt("put a 2", OF_BOLT),
         "policy": cluster.receipt("txn 'put a 2' 'put deal/a 2'"),
-        "unknown change request": cluster.receipt("consent withdraw 99"),
+        "unknown change request": cluster.receipt("consent withdraw 99", OF_ACME),
     }.items():
         check(cluster, case, receipt, [], [written("a", "2")], is_refusal=True)
 
@@ -321,22 +323,22 @@ def check_transactions(cluster):
 
 def check_change_requests(cluster, before_policy):
     fee = written("deal/fee", "100")
-    proposed = cluster.receipt("consent propose --put deal/fee 100", "app/config/app.toml")
+    proposed = cluster.receipt("consent propose --put deal/fee 100", OF_BOLT)
     facts = check(cluster, "open request", proposed, [], [fee, f"{fee} --expect-consent bolt"])
     assert "NOT executed" in facts["verdict"], facts
     assert facts["changes"] == [] and facts["change_request"]["status"] == "open", facts
 
-    executed = cluster.receipt("consent approve 1")
-    consented = [f"{fee} --expect-consent {parties}" for parties in ["bolt", "admin-0,bolt"]]
+    executed = cluster.receipt("consent approve 1", OF_ACME)
+    consented = [f"{fee} --expect-consent {parties}" for parties in ["bolt", "acme,bolt"]]
     wrong = [written("deal/fee", "0"), f"{fee} --expect-consent bolt,cora"]
     facts = check(cluster, "executed request", executed, [fee, *consented], wrong)
-    assert facts["change_request"]["consents"] == ["bolt", "admin-0"], facts
-    check(cluster, "put before the policy", before_policy, [fee], [*consented, f"{fee} --expect-consent admin-0"])
+    assert facts["change_request"]["consents"] == ["bolt", "acme"], facts
+    check(cluster, "put before the policy", before_policy, [fee], [*consented, f"{fee} --expect-consent acme"])
 
-    cluster.run("consent propose --delete deal/fee")
-    check(cluster, "withdrawn request", cluster.receipt("consent withdraw 2"), [], [absent("deal/fee")])
-    cluster.run("consent propose --delete deal/fee")
-    deleted = cluster.receipt("consent approve 3", "app/config/app.toml")
+    cluster.run("consent propose --delete deal/fee", OF_ACME)
+    check(cluster, "withdrawn request", cluster.receipt("consent withdraw 2", OF_ACME), [], [absent("deal/fee")])
+    cluster.run("consent propose --delete deal/fee", OF_ACME)
+    deleted = cluster.receipt("consent approve 3", OF_BOLT)
     check(cluster, "executed deletion", deleted, [absent("deal/fee")], [fee, absent("deal/fee2")])
 
 
@@ -369,11 +371,11 @@ def assemble_program():
 def check_calls(cluster):
     module = assemble_program()
     Path("paying.wasm").write_bytes(module)
-    cluster.run("policy set pay/ program --code paying.wasm --admin-key keys/admin-0.key")
+    cluster.run(f"policy set pay/ program --code paying.wasm {APPROVED}", OF_ACME)
     code = hashlib.sha256(module).hexdigest()
 
-    accepted = cluster.receipt("call pay/ 70")
-    parts = [f"--expect-code {code}", "--expect-party admin-0", "--expect-input 70", "--expect-output paid"]
+    accepted = cluster.receipt("call pay/ 70", OF_ACME)
+    parts = [f"--expect-code {code}", "--expect-party acme", "--expect-input 70", "--expect-output paid"]
     right = [f"--expect-call pay/ {part}" for part in ["", *parts, " ".join(parts)]]
     others = [f"--expect-code {'0' * 64}", "--expect-party bolt", "--expect-input 7", "--expect-input ''", "--expect-output ''"]
     wrong = ["--expect-call pay", "--expect-call ''", *(f"--expect-call pay/ {other}" for other in others)]
@@ -382,7 +384,7 @@ def check_calls(cluster):
     for options in [*parts, f"--expect-call pay/ {absent('a')}", "--expect-call pay/ --expect-refusal"]:
         judge("half a call", USAGE, accepted, cluster.first_file, f"--cluster-id {cluster.id} {options}")
 
-    check(cluster, "failed call", cluster.receipt("call pay/ ''"), [], ["--expect-call pay/"], is_refusal=True)
+    check(cluster, "failed call", cluster.receipt("call pay/ ''", OF_ACME), [], ["--expect-call pay/"], is_refusal=True)
     check(cluster, "put that looks like a call", cluster.receipt("put pay 70"), [], ["--expect-call pay"])
 
 
@@ -416,6 +418,13 @@ class Key:
     def load(path):
         pkcs8 = base64.b64decode("".join(Path(path).read_text().splitlines()[1:-1]))
         return Key(pkcs8[16:48])
+
+    @staticmethod
+    def find(path, public):
+        """Searches a file for the seed of a public key, so that the file's format does not matter."""
+        stored = Path(path).read_bytes()
+        seeds = (stored[end - 32 : end] for end in range(len(stored), 31, -1))
+        return next(key for key in map(Key, seeds) if key.public.hex() == public)
 
     def sign(self, message):
         nonce = int.from_bytes(os.urandom(64), "little") % script.L
@@ -509,7 +518,7 @@ def check_forged_cluster_file(cluster, genuine):
     judge("no id", USAGE, forged, forged_file, "")
     judge("short id", USAGE, genuine, cluster.first_file, trusted[:-2])
     judge("other id", NOT_PROVEN, genuine, cluster.first_file, f"--cluster-id {'0' * 64}")
-    renamed = cluster.first_file.replace('"replica-1"', '"bank"')
+    renamed = cluster.first_file.replace('name = "bolt"\naddress', 'name = "bank"\naddress')
     judge("other names", NOT_PROVEN, genuine, renamed, trusted)
 
 
@@ -625,7 +634,7 @@ def check_live_cluster(resources):
     idle_files = [cluster.start_idle("gateway"), cluster.start_idle("console")]
     before_policy = cluster.receipt("put deal/fee 100")
     cluster.run("del deal/fee")
-    cluster.add_second_party()
+    cluster.prepare_deal()
     check_plain_operations(cluster)
     check_options(cluster)
     check_change_requests(cluster, before_policy)

@@ -5,8 +5,8 @@ It runs `quorate` from PATH, or the binary that the variable QUORATE names.
 
 import base64
 import json
-import os
 import subprocess
+import sys
 import urllib.error
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
@@ -14,22 +14,25 @@ from pathlib import Path
 
 import pytest
 
-QUORATE = os.environ.get("QUORATE", "quorate")
+sys.path.append(str(Path(__file__).resolve().parents[1] / "pytest"))
+
+import quorate_dev  # noqa: E402
+
 GUESTS = Path(__file__).resolve().parents[3] / "target/guests"
 BANKS = {language: GUESTS / f"bank-{language}.wasm" for language in ["rust", "assemblyscript"]}
 LARGEST = 2**64 - 1
 
 
 def run(*arguments, code=0):
-    done = subprocess.run([QUORATE, *map(str, arguments)], capture_output=True, text=True)
+    done = subprocess.run([quorate_dev.QUORATE, *map(str, arguments)], capture_output=True, text=True)
     assert done.returncode == code, done
     return done.stdout if code == 0 else done.stderr
 
 
-def post(url, body, headers={}):
+def post(url, body):
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
     try:
-        with opener.open(urllib.request.Request(url, json.dumps(body).encode(), headers)) as response:
+        with opener.open(urllib.request.Request(url, json.dumps(body).encode())) as response:
             return response.status, json.load(response)
     except urllib.error.HTTPError as refusal:
         return refusal.code, json.load(refusal)
@@ -51,19 +54,14 @@ class Cluster:
         url = f"http://{self.printed['parties'][party]['gateway']}/quorate/v1/call"
         return post(url, {"prefix": encode("bank/"), "input": encode(text)})
 
-    def kill(self, replica):
-        headers = {"Authorization": f"Bearer {self.printed['token']}"}
-        status, response = post(f"{self.printed['api']}/faults", {"replica": replica, "action": "kill"}, headers)
-        assert status == 200, response
-
     def install(self, module, *options):
         keys = [f"--admin-key={party['admin_key']}" for party in self.printed["parties"].values()]
         return self.run("acme", "policy", "set", "bank/", "program", "--code", module, *keys, *options)
 
 
 def test_upgrade_warns_of_a_new_caller():
-    with subprocess.Popen([QUORATE, "dev", "--until-stdin-closes"], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
-        cluster = Cluster(json.loads(process.stdout.readline()))
+    with quorate_dev.start() as dev:
+        cluster = Cluster(dev.printed)
         assert "may write" not in cluster.install(BANKS["rust"], "--parties", "acme")
         assert "cora may write" in cluster.install(BANKS["assemblyscript"], "--parties", "cora")
 
@@ -72,12 +70,11 @@ def test_upgrade_warns_of_a_new_caller():
 def test_money_is_conserved_beside_a_liar_and_a_killed_replica(first, second, tmp_path):
     # Seven replicas tolerate both faults at once.
     options = ["--replicas", "7", "--byzantine", "2=client-liar", "--party-gateway", "bolt"]
-    command = [QUORATE, "dev", "--until-stdin-closes", "--program", f"bank/={BANKS[first]}", *options]
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
-        cluster = Cluster(json.loads(process.stdout.readline()))
+    with quorate_dev.start("--program", f"bank/={BANKS[first]}", *options) as dev:
+        cluster = Cluster(dev.printed)
         assert cluster.run("acme", "call", "bank/", "issue bolt 86") == "86"
         assert "only acme" in cluster.run("bolt", "call", "bank/", "issue bolt 1", code=1)
-        cluster.kill(5)
+        dev.inject(5, "kill")
 
         with ThreadPoolExecutor(16) as pool:
             answers = pool.map(lambda _: cluster.call_over_http("bolt", "transfer cora 1"), range(100))
