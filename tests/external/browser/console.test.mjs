@@ -277,6 +277,13 @@ describe('the console of a demo', () => {
     await checkLayout(page, 'cluster-liar');
   });
 
+  // It comes before the next test, because nothing is promised beyond f faults.
+  test('has a cluster whose verdict passes', async () => {
+    const headers = { Authorization: `Bearer ${new URL(url).hash.replace('#token=', '')}` };
+    const response = await fetch(new URL('/api/verdict', url), { headers });
+    assert.deepEqual(await response.json(), { has_passed: true, findings: [] });
+  });
+
   test('says which guarantee is gone beyond f faults', async () => {
     const honest = await page.locator('.targets li:not(:has(.pill)) strong').first().textContent();
     await button(`Pause ${honest}`).click();
