@@ -5,21 +5,19 @@
 # Usage: tests/external/etcd/import.sh [KEYS]
 #
 # KEYS: the number of keys of 1 KiB (600). The script prints how long their import takes.
-# Needs Go, curl and openssl. Environment: QUORATE (the binary; built if not given), ETCD (another etcd),
+# Needs Go, curl, jq and openssl. Environment: QUORATE (the binary; built if not given), ETCD (another etcd),
 # BASE_PORT (24100). Stops only what it started.
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
 
 keys=${1:-600}
 directory=$(mktemp -d)
-. tests/external/local-cluster.sh
+. tests/external/support.sh
 trap 'end_all; rm -rf "$directory"' EXIT
 trap 'exit 130' INT TERM
 
 url="https://127.0.0.1:$((base_port + 10))"
-gateway="127.0.0.1:$((base_port + 12))"
 tls=(--cacert "$directory/ca.crt" --cert "$directory/etcd.crt" --key "$directory/etcd.key")
-export QUORATE_CONFIG=$directory/cluster/config/client-0.toml
 
 old() { etcdctl --endpoints "$url" "${tls[@]}" --command-timeout 60s "$@"; }
 new() { etcdctl --endpoints "$gateway" --command-timeout 60s "$@"; }
@@ -117,7 +115,7 @@ test_mistakes() {
     grep -q "has 4097 bytes" "$directory/output" || fail "not all problems were reported"
     old del x-large >/dev/null
     old del "$long" >/dev/null
-    "$QUORATE" policy set x/ write-once --admin-key "$directory/cluster/keys/admin-0.key" >/dev/null
+    as_admins main policy set x/ write-once >/dev/null
     old put x/protected 1 >/dev/null
     expect 1 '"x/protected", which is under a policy' import
     old del x/protected >/dev/null
@@ -341,9 +339,10 @@ certify ca
 certify other
 certify etcd -CA "$directory/ca.crt" -CAkey "$directory/ca.key" -addext basicConstraints=CA:FALSE \
     -addext subjectAltName=IP:127.0.0.1
-make_cluster 1
-start_all
-start_gateway
+start_cluster main
+gateway=$(printed main .gateway)
+QUORATE_CONFIG=$(printed main .config)
+export QUORATE_CONFIG
 start_tls_etcd
 fill
 test_mistakes
@@ -359,4 +358,5 @@ test_expiring_leases
 test_own_gateway
 test_replaced_etcd
 test_password >/dev/null
+require_verdicts
 say "the import works"

@@ -12,7 +12,7 @@
 # that a client tries to delete at once, RUST_CLIENT=0.21.1 to run the tests of this version of the crate
 # etcd-client, too; ETCD_CLIENTS, an absolute path in which the clients are kept for later runs.
 #
-# Needs Go, and builds etcd and etcdctl in the version of tests/go/go.mod. Installs openssl, curl and Maven where they are
+# Needs Go, and builds etcd and etcdctl in the version of tests/go/go.mod. Installs openssl, curl, jq and Maven where they are
 # missing, which takes root, and the other clients into a temporary directory. Ends only what it started.
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
@@ -26,7 +26,7 @@ requests=${1:-5000}
 seed=${2:-$RANDOM}
 directory=$(mktemp -d)
 clients=${ETCD_CLIENTS:-$directory}
-. tests/external/local-cluster.sh
+. tests/external/support.sh
 trap 'end_all; rm -rf "$directory"' EXIT
 trap 'exit 130' INT TERM
 
@@ -34,6 +34,7 @@ install() {
     local packages=()
     command -v openssl >/dev/null || packages+=(openssl)
     command -v curl >/dev/null || packages+=(curl)
+    command -v jq >/dev/null || packages+=(jq)
     command -v mvn >/dev/null || packages+=(maven default-jdk-headless)
     if ((${#packages[@]})); then
         apt-get update -qq &&
@@ -49,7 +50,7 @@ install() {
             -DoutputDirectory="$clients/java" &&
         touch "$clients/installed"
 }
-install || { echo "cannot install openssl, curl or the clients for Node.js, Python and Java" >&2; exit 1; }
+install || { echo "cannot install openssl, curl, jq or the clients for Node.js, Python and Java" >&2; exit 1; }
 provide_etcd
 provide_etcdctl
 run_go build -o "$go_binaries/" ./same ./client
@@ -64,9 +65,10 @@ etcd="127.0.0.1:$((base_port + 10))"
 gateway="127.0.0.1:$((base_port + 12))"
 start_etcd "http://$etcd"
 
-make_cluster 1
-for id in 0 1 2 3; do start "$id"; done
-"$QUORATE" gateway --config "$directory/cluster/config/client-0.toml" --listen "$gateway" \
+start_cluster main
+config=$(printed main .config)
+# The gateway has a process of its own, because hostile.py measures its memory.
+"$QUORATE" gateway --config "$config" --listen "$gateway" \
     >"$directory/gateway.log" 2>&1 &
 pids[11]=$!
 await "etcd serves" 30 etcdctl --endpoints "$etcd" endpoint health
@@ -102,7 +104,7 @@ for authority in ca other; do
         -addext basicConstraints=CA:FALSE -addext subjectAltName=IP:127.0.0.1,DNS:localhost
 done
 secure="127.0.0.1:$((base_port + 13))"
-"$QUORATE" gateway --config "$directory/cluster/config/client-0.toml" --listen "$secure" --tls-client-ca "$directory/ca.crt" \
+"$QUORATE" gateway --config "$config" --listen "$secure" --tls-client-ca "$directory/ca.crt" \
     --tls-cert "$directory/of-ca.crt" --tls-key "$directory/of-ca.key" >"$directory/log-secure" 2>&1 &
 pids[13]=$!
 tls=(--cacert "$directory/ca.crt" --cert "$directory/of-ca.crt" --key "$directory/of-ca.key")
@@ -127,7 +129,7 @@ fi
 # With passwords, the gateway's own certificate is enough.
 guarded="localhost:$((base_port + 14))"
 "$QUORATE" user add app --users "$directory/users" <<<"correct horse" >/dev/null
-"$QUORATE" gateway --config "$directory/cluster/config/client-0.toml" --listen "$guarded" --users "$directory/users" \
+"$QUORATE" gateway --config "$config" --listen "$guarded" --users "$directory/users" \
     --tls-cert "$directory/of-ca.crt" --tls-key "$directory/of-ca.key" >"$directory/log-guarded" 2>&1 &
 pids[14]=$!
 await "the gateway serves with passwords" 30 grep -q "^Serving" "$directory/log-guarded"
@@ -154,3 +156,4 @@ if [[ -n ${RUST_CLIENT:-} ]]; then
     skipped=(test_cluster auth hash move_leader role snapshot user)
     cargo test --tests -- --test-threads 1 --include-ignored "${skipped[@]/#/--skip=}"
 fi
+require_verdicts

@@ -15,13 +15,13 @@
 #            The API server must stay live and ready, and the control plane must go on working.
 #
 # By environment: QUORATE (the program; built if not given), ETCD (another etcd), BASE_PORT (24100).
-# Ends only what it started.
+# Needs curl and jq. Ends only what it started.
 set -euo pipefail
 root=$(cd "$(dirname "$0")/../../.." && pwd)
 mode=${1:-} given=${2:+$(realpath "$2")}
 cd "$root"
 directory=$(mktemp -d)
-. tests/external/local-cluster.sh
+. tests/external/support.sh
 trap 'end_all; rm -rf "$directory"' EXIT
 trap 'exit 130' INT TERM
 
@@ -34,6 +34,7 @@ part() {
     pids[id]=$!
 }
 
+gateway_of() { echo "http://$(printed "$1" .gateway)"; }
 kubectl() { "$given/kubectl" --kubeconfig "$directory/kubeconfig" "$@"; }
 api_is_ready() { kubectl get --raw /readyz; }
 
@@ -50,10 +51,10 @@ pods_end() {
         ! grep -q '^x$' <<<"$pods"
 }
 
-# Starts the API server: the port of its etcd, relative to BASE_PORT.
+# Starts the API server: the URL of its etcd.
 api_options=()
 start_api_server() {
-    part 20 kube-apiserver --etcd-servers "http://127.0.0.1:$((base_port + $1))" \
+    part 20 kube-apiserver --etcd-servers "$1" \
         --authorization-mode RBAC --token-auth-file "$directory/tokens" --service-cluster-ip-range 10.0.0.0/24 \
         --service-account-issuer https://kubernetes.default.svc --service-account-key-file "$directory/accounts.key" \
         --service-account-signing-key-file "$directory/accounts.key" --disable-admission-plugins ServiceAccount \
@@ -61,7 +62,7 @@ start_api_server() {
     await "the API server serves" 120 api_is_ready
 }
 
-# Starts all parts: the port of the API server's etcd relative to BASE_PORT, and arguments for the other parts.
+# Starts all parts: the URL of the API server's etcd, and arguments for the other parts.
 start_control_plane() {
     local server="https://127.0.0.1:$((base_port + 20))"
     cat >"$directory/kubeconfig" <<END
@@ -91,22 +92,15 @@ create_node() {
 }
 
 run() {
-    make_cluster 1
-    for id in 0 1 2; do start "$id"; done
-    "$QUORATE" byzantine-node --behaviour client-liar --config "$directory/cluster/config/replica-3.toml" \
-        >"$directory/log-3" 2>&1 &
-    pids[3]=$!
-    for id in 0 1 2; do await "replica $id serves" 60 ready "$id"; done
-    start_gateway
-    start_control_plane 12
+    start_cluster main --byzantine 3=client-liar
+    start_control_plane "$(gateway_of main)"
     create_node
     say "replica 3 answers falsely"
     kubectl create deployment web --image none --replicas 50
     await "50 pods are bound" 60 pods_are 50
-    end 3 TERM
-    start 3
-    await "replica 3 serves" 60 ready 3
-    end 0 KILL
+    inject main 3 heal
+    await "replica 3 serves" 60 ready "$(printed main '.replicas[3].admin')"
+    inject main 0 kill
     say "replica 0 is dead"
     kubectl scale deployment web --replicas 100
     await "100 pods are bound" 60 pods_are 100
@@ -122,14 +116,13 @@ objects() {
 }
 
 migrate() {
-    local config=$directory/cluster/config/client-0.toml etcd="http://127.0.0.1:$((base_port + 10))" version
+    local config etcd="http://127.0.0.1:$((base_port + 10))" version
     provide_etcd
-    make_cluster 1
-    start_all
-    start_gateway
+    start_cluster main
+    config=$(printed main .config)
     start_etcd "$etcd"
     # They would exit if they could not renew their leadership. Here, they keep their caches from etcd's time.
-    start_control_plane 10 --leader-elect=false
+    start_control_plane "$etcd" --leader-elect=false
     create_node
     kubectl create secret generic password --from-literal password=secret
     kubectl create deployment web --image none --replicas 20
@@ -149,7 +142,7 @@ migrate() {
     unset 'pids[13]'
     cat "$directory/log-import"
     end 10 KILL
-    start_api_server 12
+    start_api_server "$(gateway_of main)"
     say "the API server runs on the cluster"
     objects | diff "$directory/before" - || fail "objects have changed"
     kubectl get --raw "/api/v1/pods?watch=true&timeoutSeconds=10&resourceVersion=$version" >"$directory/watch"
@@ -159,43 +152,27 @@ migrate() {
     say "Kubernetes has moved with $(wc -l <"$directory/before") compared objects"
 }
 
-# Starts a second cluster as the processes 30 to 33, with a gateway at BASE_PORT + 42.
-start_cluster_for_events() {
-    local files=$directory/events id
-    "$QUORATE" init --dir "$files" --name events --base-port "$((base_port + 30))" >/dev/null
-    for id in 0 1 2 3; do
-        "$QUORATE" node --config "$files/config/replica-$id.toml" >"$directory/log-events-$id" 2>&1 &
-        pids[30 + id]=$!
-    done
-    "$QUORATE" gateway --config "$files/config/client-0.toml" --listen "127.0.0.1:$((base_port + 42))" \
-        >"$directory/log-events-gateway" 2>&1 &
-    pids[42]=$!
-    await "the second gateway serves" 60 curl --fail --silent --noproxy '*' "127.0.0.1:$((base_port + 42))/readyz"
-}
-
-# Whether a cluster has objects of a kind: its directory, the kind.
-has_objects() { [[ $("$QUORATE" list "/registry/$2/" --config "$directory/$1/config/client-0.toml" 2>&1) == *"/registry/$2/default/"* ]]; }
+# Whether a cluster has objects of a kind: its name, the kind.
+has_objects() { [[ $("$QUORATE" list "/registry/$2/" --config "$(printed "$1" .config)" 2>&1) == *"/registry/$2/default/"* ]]; }
 
 default_probe_fails() { ! kubectl get --raw "$1"; }
 
 split() {
     local probe probes=('/livez?exclude=etcd-override-0' '/readyz?exclude=etcd-override-0&exclude=etcd-override-readiness-0')
-    make_cluster 1
-    start_all
-    start_gateway
-    start_cluster_for_events
-    api_options=(--etcd-servers-overrides "/events#http://127.0.0.1:$((base_port + 42))")
-    start_control_plane 12
+    start_cluster main
+    start_cluster events
+    api_options=(--etcd-servers-overrides "/events#$(gateway_of events)")
+    start_control_plane "$(gateway_of main)"
     create_node
     kubectl create deployment web --image none --replicas 20
     await "20 pods are bound" 120 pods_are 20
     await "the second cluster has events" 60 has_objects events events
-    has_objects cluster pods || fail "the first cluster has no pods"
-    ! has_objects cluster events || fail "the first cluster has events"
+    has_objects main pods || fail "the first cluster has no pods"
+    ! has_objects main events || fail "the first cluster has events"
     ! has_objects events pods || fail "the second cluster has pods"
 
-    end 30 KILL
-    end 31 KILL
+    inject events 0 kill
+    inject events 1 kill
     say "the cluster of the events has no quorum"
     await "the default liveness probe fails" 60 default_probe_fails /livez
     await "the default readiness probe fails" 60 default_probe_fails /readyz
@@ -203,8 +180,7 @@ split() {
     kubectl scale deployment web --replicas 40
     await "40 pods are bound" 120 pods_are 40
 
-    "$QUORATE" node --config "$directory/events/config/replica-0.toml" >"$directory/log-events-0" 2>&1 &
-    pids[30]=$!
+    inject events 0 heal
     await "the default probe succeeds again" 120 api_is_ready
     await "the events can be read again" 60 kubectl get events
     say "Kubernetes has outlived the cluster of its events"
@@ -215,6 +191,7 @@ case $mode in
         [[ -n $given ]] || fail "name the directory with Kubernetes' programs"
         provide_quorate
         "$mode"
+        require_verdicts
         ;;
     *) sed -n '/^# Usage/,/^set/{/^#/s/^# \{0,1\}//p}' tests/external/kubernetes/run.sh >&2; exit 2 ;;
 esac

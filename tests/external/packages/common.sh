@@ -2,8 +2,8 @@
 # The environment of one test, which is already in its own network and mount namespaces.
 : "${packages:?run tests/external/packages/run.sh}"
 directory=$(mktemp -d)
-# shellcheck source=tests/external/local-cluster.sh
-. tests/external/local-cluster.sh
+# shellcheck source=tests/external/support.sh
+. tests/external/support.sh
 ip link set lo up
 mount -t tmpfs -o mode=755 tmpfs "$directory"
 touch "$directory/log-none"

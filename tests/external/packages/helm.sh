@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # Follows docs/guides/helm.md.
 : "${packages:?run tests/external/packages/run.sh}"
-. tests/external/local-cluster.sh
+. tests/external/support.sh
 . tests/external/packages/kubelet.sh
 repository=$PWD chart=$(echo "$packages"/*.tgz) parties=(acme bolt cora dune)
 mkdir -p "$packages/../kubelet" && mount -t tmpfs -o mode=755 tmpfs "$packages/../kubelet" && cd "$packages/../kubelet" || exit

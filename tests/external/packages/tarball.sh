@@ -41,6 +41,10 @@ echo "127.0.0.1 replica.test" >"$directory/hosts"
 mount --bind "$directory/nsswitch.conf" /etc/nsswitch.conf
 mount --bind "$directory/hosts" /etc/hosts
 "$QUORATE" init --dir "$directory/cluster" --host replica.test --base-port "$base_port" >/dev/null
-start_all
+for id in 0 1 2 3; do
+    "$QUORATE" node --config "$directory/cluster/config/replica-$id.toml" >"$directory/log-$id" 2>&1 &
+    pids[id]=$!
+done
+for id in 0 1 2 3; do await "replica $id serves" 120 ready "127.0.0.1:$((base_port + 100 + id))"; done
 umount /etc/nsswitch.conf
 prints "written" "$QUORATE" put --config "$directory/cluster/config/client-0.toml" greeting hello
