@@ -226,7 +226,7 @@ async fn judge(
     request: Result<Query<VerdictRequest>, QueryRejection>,
 ) -> Result<Json<VerdictReport>, ApiError> {
     let Query(request) = request.map_err(|error| bad_request(error.body_text()))?;
-    let findings = controls.cluster.judge(request.allow_idle, request.allow_divergence).await;
+    let findings = controls.cluster.judge(request.allow_idle, request.allow_divergence).await?;
     let has_passed = findings.is_empty();
     let report = |finding: Finding| FindingReport { message: finding.to_string(), finding };
     Ok(Json(VerdictReport { has_passed, findings: findings.into_iter().map(report).collect() }))

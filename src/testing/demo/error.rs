@@ -21,6 +21,10 @@ pub enum DemoError {
         "{0} within {TIMEOUT:?}: see the replicas' logs in the cluster's directory, which --dir keeps"
     )]
     Timeout(&'static str),
+    #[error(
+        "there is no verdict, because replica {0} has not shown its states: see its log, and ask again"
+    )]
+    NoVerdict(u16),
     #[error("{0} acknowledged writes were lost")]
     LostWrites(u64),
     #[error("{liar} lied, but the client named {named:?}")]

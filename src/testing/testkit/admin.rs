@@ -12,9 +12,17 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Requests a page. Returns the status code and the body.
 pub fn get(address: SocketAddr, path: &str) -> io::Result<(u16, String)> {
+    get_within(address, path, TIMEOUT)
+}
+
+pub(crate) fn get_within(
+    address: SocketAddr,
+    path: &str,
+    timeout: Duration,
+) -> io::Result<(u16, String)> {
     let line = format!("GET {path}");
     let host = format!("Host: {address}");
-    http::request(address, &line, &host, b"", TIMEOUT).map(|page| (page.code, page.text()))
+    http::request(address, &line, &host, b"", timeout).map(|page| (page.code, page.text()))
 }
 
 /// Requests the status of a node.

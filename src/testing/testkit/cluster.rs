@@ -364,7 +364,10 @@ impl Cluster {
     pub fn take_divergence(&mut self) -> Option<Finding> {
         let correct = self.correct_among(self.witnesses.keys().copied().collect());
         self.witnesses.clear();
-        if self.allows_divergence { None } else { verdict::find_divergence(&correct) }
+        if self.allows_divergence {
+            return None;
+        }
+        verdict::find_divergence(&correct).expect("witnesses in this process always answer")
     }
 }
 

@@ -82,10 +82,12 @@ pub(crate) fn catch_up_within(replicas: &BTreeMap<u16, WitnessAt>, patience: Dur
 }
 
 /// Finds the earliest difference between the states of correct replicas. Later ones follow from it.
-pub fn find_divergence(correct: &BTreeMap<u16, WitnessAt>) -> Option<Finding> {
+///
+/// The error is a replica that has not answered. Without it, nothing might have been compared.
+pub fn find_divergence(correct: &BTreeMap<u16, WitnessAt>) -> Result<Option<Finding>, u16> {
     let mut digests = BTreeMap::<u64, Vec<_>>::new();
     for (id, witness) in correct {
-        for (seq, digest) in witness.digests().unwrap_or_default() {
+        for (seq, digest) in witness.digests().ok_or(*id)? {
             digests.entry(seq).or_default().push((*id, digest));
         }
     }
@@ -94,15 +96,17 @@ pub fn find_divergence(correct: &BTreeMap<u16, WitnessAt>) -> Option<Finding> {
         if let Some(&(replica, _)) = states.iter().find(|(_, digest)| *digest != expected) {
             let both = correct[&replica].fingerprint(seq).zip(correct[&other].fingerprint(seq));
             let difference = both.map(|(own, others)| own.difference(&others).to_string());
-            return Some(Finding::Diverged { replica, other: Some(other), seq, difference });
+            return Ok(Some(Finding::Diverged { replica, other: Some(other), seq, difference }));
         }
     }
 
     // A replica that a checkpoint has outvoted fetches the others' state, and then agrees again.
-    correct.iter().find_map(|(id, witness)| {
-        let seq = witness.progress()?.diverged_at?;
-        Some(Finding::Diverged { replica: *id, other: None, seq, difference: None })
-    })
+    for (&replica, witness) in correct {
+        if let Some(seq) = witness.progress().ok_or(replica)?.diverged_at {
+            return Ok(Some(Finding::Diverged { replica, other: None, seq, difference: None }));
+        }
+    }
+    Ok(None)
 }
 
 /// Judges a byzantine replica. `kind` is none for a behaviour that is not built in.

@@ -16,9 +16,13 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Covers the default interval between two checkpoints.
 const KEPT_STATES: usize = 128;
+
+/// A witness may have to hash large states, on a busy machine.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 
 const PROGRESS: &str = "/witness/progress";
 const DIGESTS: &str = "/witness/digests";
@@ -119,7 +123,9 @@ impl WitnessAt {
     fn ask<T: DeserializeOwned>(&self, path: &str) -> Option<T> {
         let page = match self {
             WitnessAt::Here(witness) => witness.page(path)?,
-            WitnessAt::Address(address) => admin::get(*address, path).ok()?.1,
+            WitnessAt::Address(address) => {
+                admin::get_within(*address, path, ANSWER_TIMEOUT).ok()?.1
+            }
         };
         serde_json::from_str(&page).ok()
     }

@@ -7,6 +7,7 @@ use quorate_testkit::internal::{WitnessAt, find_divergence};
 use quorate_testkit::{Cluster, ClusterError, Finding};
 use serde::{Deserialize, Serialize};
 use std::sync::atomic::{AtomicBool, Ordering};
+use tokio::task::spawn_blocking;
 
 /// A service that misbehaves in one replica, once.
 #[derive(Default)]
@@ -78,8 +79,9 @@ async fn divergence_is_named_over_the_admin_addresses() -> TestResult {
     cluster.catch_up().await?;
     let nodes = cluster.nodes().iter();
     let remote = nodes.map(|(id, node)| (*id, WitnessAt::Address(node.admin_address()))).collect();
-    let found = tokio::task::spawn_blocking(move || find_divergence(&remote)).await?;
-    assert_eq!(found, Some(only_finding(cluster).await));
+    let (found, remote) = spawn_blocking(move || (find_divergence(&remote), remote)).await?;
+    assert_eq!(found, Ok(Some(only_finding(cluster).await)));
+    assert_eq!(find_divergence(&remote), Err(0), "silence is no agreement");
     Ok(())
 }
 

@@ -47,7 +47,7 @@ pub struct Dev {
     #[arg(long, value_name = "N", default_value_t = MIN_REPLICAS, value_parser = clap::value_parser!(u16).range(4..=10))]
     replicas: u16,
     /// Number of clients that have all rights and belong to no party
-    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=64))]
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=256))]
     clients: u32,
     /// A parameter of the cluster, or a setting of all replicas, e.g. term=5s; may be repeated
     #[arg(long, value_name = "NAME=VALUE")]

@@ -1,6 +1,7 @@
 //! Gives the testkit's verdict on a cluster of processes.
 
 use super::{Action, Cluster};
+use crate::DemoError;
 use quorate_byzantine::find_behaviour;
 use quorate_testkit::Finding;
 use quorate_testkit::internal::{
@@ -55,7 +56,11 @@ impl History {
 
 impl Cluster {
     /// Judges everything since the start. The cluster keeps running.
-    pub(crate) async fn judge(&self, allows_idle: bool, allows_divergence: bool) -> Vec<Finding> {
+    pub(crate) async fn judge(
+        &self,
+        allows_idle: bool,
+        allows_divergence: bool,
+    ) -> Result<Vec<Finding>, DemoError> {
         let mut state = self.state.lock().await;
         for id in self.ids() {
             // This records a crash.
@@ -66,7 +71,7 @@ impl Cluster {
             block_in_place(|| findings.extend(state.history.find_idle(&state.processes)));
         }
         if allows_divergence {
-            return findings;
+            return Ok(findings);
         }
 
         // Killed and paused replicas cannot show their states.
@@ -78,10 +83,9 @@ impl Cluster {
             let correct = ids.into_iter().filter(|id| replica(id).behaviour().is_none());
             correct.map(|id| (id, WitnessAt::Address(state.processes.admin(id)))).collect()
         };
-        block_in_place(|| {
-            catch_up(&correct_among(working));
-            findings.extend(find_divergence(&correct_among(running)));
-        });
-        findings
+        block_in_place(|| catch_up(&correct_among(working)));
+        let divergence = block_in_place(|| find_divergence(&correct_among(running)));
+        findings.extend(divergence.map_err(DemoError::NoVerdict)?);
+        Ok(findings)
     }
 }
