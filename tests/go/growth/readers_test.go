@@ -91,8 +91,8 @@ func receiveAll(watch clientv3.WatchChan) error {
 
 func TestReadersScaleWithGateways(t *testing.T) {
 	const watching, maxRatio = 128, 4
-	alone := servers.StartCluster(t, servers.Options{Gateways: 1, Party: "acme"})
-	watched := servers.StartCluster(t, servers.Options{Gateways: watching, Party: "acme"})
+	alone := servers.StartCluster(t, servers.Options{Gateways: 1})
+	watched := servers.StartCluster(t, servers.Options{Gateways: watching})
 	var clients []*clientv3.Client
 	for gateway := range watching {
 		clients = append(clients, connect(t, watched, gateway))

@@ -37,12 +37,9 @@ func Gateway(index int) Node { return Node(Replicas + index) }
 
 func (n Node) isReplica() bool { return n < Replicas }
 
-// The limit of `quorate dev --clients`. More gateways need Options.Party, and share their links.
-const maxClients = 64
-
 // The number of the client whose links a gateway uses. The idle gateway of `quorate dev` is client 0, too, but we
 // cannot leave that one out: it is the victim of a censor.
-func (n Node) client() int { return int(n-Replicas) % maxClients }
+func (n Node) client() int { return int(n - Replicas) }
 
 func (n Node) String() string {
 	if n.isReplica() {
@@ -123,7 +120,7 @@ func StartCluster(t testing.TB, options Options) *Cluster {
 }
 
 func (options Options) devArguments(directory string) []string {
-	arguments := []string{"--dir", directory, "--clients", strconv.Itoa(min(options.Gateways, maxClients))}
+	arguments := []string{"--dir", directory, "--clients", strconv.Itoa(options.Gateways)}
 	settings := maps.Clone(realDefaults)
 	maps.Copy(settings, options.Settings)
 	for name, value := range settings {
