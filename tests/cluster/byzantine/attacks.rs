@@ -260,6 +260,7 @@ async fn writes_stay_fast_under_refused_requests() {
 /// NC-2, X6: the primary learns these requests only from the backups, which suspect it if it drops
 /// them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn primary_drops_nothing_of_a_flood_at_the_backups() {
     flood_backups_until(|dropped, _| dropped == 0).await;
 }

@@ -646,6 +646,7 @@ fn limited_client_is_refused_beyond_its_rights() {
 
 /// The client is restarted with its new files. Until then, it uses the previous ones.
 #[test]
+#[ignore = "slow: CI runs it in a release build"]
 fn client_gets_new_keys_under_load_without_failed_write() {
     let cluster = Cluster::create_files(frequent_checkpoints());
     let processes = start_processes(&cluster, &[0, 1, 2, 3]);

@@ -444,6 +444,7 @@ async fn connections_leave_files_for_the_log() {
 
 #[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn node_without_file_descriptors_asks_for_a_restart() {
     let mut scenario = Scenario::begin().await;
     let process = scenario.processes.process(FAULTY).expect("the replica runs");

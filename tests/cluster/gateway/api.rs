@@ -63,6 +63,7 @@ fn revision(header: Option<pb::ResponseHeader>) -> i64 {
 
 /// Replica 2 changes a random part of each answer, so each call is repeated.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn applications_see_no_false_answer() {
     const ROUNDS: i64 = 20;
     let (cluster, gateway) = start("client-deceiver").await;
@@ -207,6 +208,7 @@ async fn differences_from_etcd_are_as_documented() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn calls_for_operators_name_the_command_that_replaces_them() {
     let (cluster, mut gateway) = start("client-denier").await;
     for (method, advice) in [

@@ -153,6 +153,7 @@ fn approvers_are_warned_of_a_veto_and_of_quotas_that_fill_the_store() {
 }
 
 #[test]
+#[ignore = "slow: CI runs it in a release build"]
 fn long_prefix_does_not_scroll_the_change_away() {
     let (_cluster, processes) = start();
     // Each of its 256 bytes is shown as four characters.

@@ -96,6 +96,7 @@ fn demo_ends_by_itself_although_its_port_and_directory_are_taken() {
 }
 
 #[test]
+#[ignore = "slow: CI runs it in a release build"]
 fn demo_injects_and_heals_every_fault_and_loses_no_write() {
     let directory = tempfile::Builder::new().prefix("it's a demo").tempdir().expect("a directory");
     let mut demo = Demo::start(directory.path());

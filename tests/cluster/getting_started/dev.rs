@@ -90,6 +90,7 @@ fn cluster_starts_empty_and_names_its_liars() {
 }
 
 #[test]
+#[ignore = "slow: CI runs it in a release build"]
 fn parties_share_a_record_after_one_proposal() {
     let temporary = tempfile::tempdir().expect("a directory");
     let mut dev = Dev::start(temporary.path(), "--party-gateway acme --party-gateway dune");

@@ -76,6 +76,7 @@ fn administrators_are_rotated_added_replaced_and_removed() {
 }
 
 #[test]
+#[ignore = "slow: CI runs it in a release build"]
 fn printed_rights_sizes_and_parameters_are_accepted_as_input() {
     let cluster = Cluster::create_files(frequent_checkpoints());
     let processes = start_processes(&cluster, &[0, 1, 2, 3]);

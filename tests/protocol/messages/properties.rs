@@ -588,6 +588,7 @@ proptest! {
 
     /// D3
     #[test]
+    #[ignore = "slow without optimization"]
     fn verifier_does_not_panic_on_any_values(
         peer in peer_message(),
         client in client_message(),
@@ -609,6 +610,7 @@ proptest! {
 
     /// D3
     #[test]
+    #[ignore = "slow without optimization"]
     fn verifier_does_not_panic_on_any_bytes(tag in 0u8..20, bytes in vec(any::<u8>(), 0..300)) {
         let verifier = lenient_verifier();
         let tagged = [&[tag, 0, 0, 0], bytes.as_slice()].concat();
@@ -828,6 +830,7 @@ mod false_lengths {
     /// D1
     #[test]
     #[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
+    #[ignore = "slow without optimization"]
     fn false_lengths_allocate_little_memory() {
         if std::env::var_os(ALONE).is_some() {
             return measure();

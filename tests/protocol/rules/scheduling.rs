@@ -363,6 +363,7 @@ fn client_cannot_depose_a_primary_by_spending_its_turns_on_replays() {
 
 /// SC-6: only one session loses its turns to replays, and a round of the others takes seconds.
 #[test]
+#[ignore = "slow without optimization"]
 fn session_whose_turn_went_to_a_replay_need_not_wait_for_another_round() {
     let parameters = Parameters { checkpoint_interval: 256, window: 512, ..Parameters::default() };
     let mut world = World::of(Cluster::new(4, 4, parameters), ReplicaSettings::default());

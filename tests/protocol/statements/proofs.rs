@@ -150,6 +150,7 @@ fn check(cluster: &Cluster, query: &KvOperation, genuine_range: &str) {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn changed_proof_of_present_key_is_invalid_or_true() {
     check(&Cluster::new(), &KvOperation::get(b"a/1"), r#"key: "a/1" key exists: yes"#);
 }
@@ -160,6 +161,7 @@ fn changed_proof_of_absent_key_is_invalid_or_true() {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn changed_proof_of_list_is_invalid_or_true() {
     check(&Cluster::new(), &KvOperation::list_prefix(b"a/", 0), r#"until excluding: "a0""#);
 }

@@ -155,6 +155,7 @@ fn page(text: &str) -> String {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn changed_receipt_of_read_is_invalid_or_true() {
     let mut store = Store::new(Cluster::new());
     let one = Range::of(KeyRange::single(b"a/1"));

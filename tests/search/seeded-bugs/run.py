@@ -231,7 +231,7 @@ def search(name, number, options):
 
 def failed_test(number):
     """The first test that fails with this bug, or None."""
-    slow = ["--lib", "--test=rules", "--test=statements", "--test=execution", "--", "--ignored"]
+    slow = ["--lib", "--test=rules", "--test=statements", "--test=execution", "--test=messages", "--", "--ignored"]
     for selection in (["--tests"], slow):
         output = cargo("test", *selection, SEEDED_BUG=str(number)).stdout
         if failed := re.search(r"^test (\S+) .*FAILED$", output, re.MULTILINE):

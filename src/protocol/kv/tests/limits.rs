@@ -32,6 +32,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 200, ..ProptestConfig::default() })]
 
     #[test]
+    #[ignore = "slow without optimization"]
     fn store_matches_model_at_its_limits(seed: u64) {
         let random = &mut Random::new(seed);
         let limits = RequestLimits {

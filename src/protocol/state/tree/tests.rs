@@ -307,6 +307,7 @@ pub(super) fn nested() -> Tree {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn deep_tree_needs_little_stack() {
     let test = || {
         let mut tree = nested();

@@ -90,6 +90,7 @@ fn all_floods() -> impl Iterator<Item = (Waste, Option<&'static [u8]>)> {
 }
 
 #[tokio::test]
+#[ignore = "slow without optimization"]
 async fn member_that_sends_waste_is_disconnected_named_and_refused_for_a_while() {
     let _clock = stop_clock();
     for (waste, between) in all_floods().filter(|(waste, _)| *waste != Waste::Tickets) {

@@ -86,6 +86,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
     #[test]
+    #[ignore = "slow without optimization"]
     fn database_holds_saved_states(steps in steps()) {
         let directory = directory();
         let path = directory.path().join("states.redb");
