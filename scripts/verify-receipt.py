@@ -4,6 +4,7 @@
 Only the cluster id is trusted, so get it from the parties. The receipt and the cluster file may
 come from anyone. State the key and the value that you expect: a refused put has a receipt, too.
 If the change needs the approval of several parties, name them with --expect-consent.
+For what a key held, add --expect-read, and check the time of the read in the verdict.
 For the call of a program, state its prefix with --expect-call, and its code, party, input or output.
 
 Bytes appear as a string if they are UTF-8, and otherwise as {"hex": "..."}.
@@ -20,7 +21,7 @@ Exit status:
 #   1. Signatures   Ed25519
 #   2. Format       turns bytes into records, and believes none of them
 #   3. Verify       from the cluster id to "this operation had this result"
-#   4. Interpret    from the operation and its result to "these keys were changed"
+#   4. Interpret    from the operation and its result to "these keys were changed or read"
 #   5. Expect       compares that with what the user wanted to know
 #   6. Command line
 
@@ -221,13 +222,10 @@ def require_version(kind, version):
 def read_header(r):
     if r.data.startswith(b"quorate receipt5"):
         require_version("receipt", 1)
-    if r.data.startswith(b"quorate proof2"):
-        require_version("proof", 1)
-    header = re.match(rb"quorate (receipt|proof) ([1-9][0-9]{0,4})\n", r.data)
-    is_header = header and int(header[2]) < 2**16
+    header = re.match(rb"quorate receipt ([1-9][0-9]{0,4})\n", r.data)
+    is_header = header and int(header[1]) < 2**16
     require(is_header, f"the file does not start with {HEADER.decode()!r}")
-    require_version(header[1].decode(), int(header[2]))
-    require(header[1] == b"receipt", "this is the proof of a read: only the binary verifies those")
+    require_version("receipt", int(header[1]))
     r.take(len(HEADER))
 
 
@@ -544,9 +542,9 @@ def find_outcome(operation, result):
 
 
 def interpret(operation, result):
-    """Returns the outcome, the puts and deletes that were executed, the change request and the call."""
+    """Returns the outcome, the puts and deletes that were executed, the read, the change request and the call."""
     outcome = find_outcome(operation, result)
-    effects = Record(outcome=outcome, changes=[], request=None, call=None, has_failed_condition=False)
+    effects = Record(outcome=outcome, changes=[], read=None, request=None, call=None, has_failed_condition=False)
     if effects.outcome in (REFUSED, UNKNOWN):
         return effects
     try:
@@ -554,6 +552,10 @@ def interpret(operation, result):
             case 0:
                 action = Reader(operation[4:]).to_end(read_action)
                 effects.changes = [action] if action.kind in ("put", "delete") else []
+                if is_plain_get(action):
+                    items = Reader(result).to_end(read_get_result)
+                    values = (item.value for item in items if item.key == action.keys.start)
+                    effects.read = Record(key=action.keys.start, value=next(values, None))
             case 1:
                 blocks = Reader(operation[4:]).to_end(lambda r: r.list(read_block))
                 matches = Reader(result).to_end(read_transaction_result)
@@ -572,6 +574,18 @@ def interpret(operation, result):
         # The result was dropped, or has another form. So the receipt proves no change.
         pass
     return effects
+
+
+def is_plain_get(action):
+    """Any other get could return an old value, or leave out a key or its value."""
+    return (
+        action.kind == "get"
+        and action.keys.end == action.keys.start + b"\0"
+        and action.revision == 0
+        and action.limit == 0
+        and action.has_values
+        and action.filter is None
+    )
 
 
 def follow_branches(blocks, matches):
@@ -597,11 +611,16 @@ def read_keys(r):
 def read_action(r):
     match r.tag(0, 1, 2, 3):
         case 0:
-            read_keys(r)
-            r.take(17)  # revision, limit, content, counts_all
-            r.opt(lambda r: r.take(32))  # filter
-            r.opt(lambda r: r.take(5))  # sort
-            return Record(kind="get")
+            return Record(
+                kind="get",
+                keys=read_keys(r),
+                revision=r.u64(),
+                limit=r.uint(32),
+                has_values=r.tag(0, 1, 2) == 0,
+                counts_all=r.flag(),
+                filter=r.opt(lambda r: r.take(32)),
+                sort=r.opt(lambda r: r.take(5)),
+            )
         case 1:
             return Record(
                 kind="put",
@@ -636,6 +655,14 @@ def skip_result_head(r, outcome_tag):
     r.tag(outcome_tag)
 
 
+def read_get_result(r):
+    skip_result_head(r, outcome_tag=0)
+    items = r.list(read_item)
+    r.u64()  # count
+    require(r.opt(Reader.bytes) is None, "the result is truncated")
+    return items
+
+
 def read_transaction_result(r):
     skip_result_head(r, outcome_tag=3)
     return r.list(read_has_matched)
@@ -650,22 +677,22 @@ def read_has_matched(r):
 def skip_action_outcome(r):
     match r.tag(0, 1, 2, 4):
         case 0:
-            r.list(skip_item)
+            r.list(read_item)
             r.u64()
             r.opt(Reader.bytes)
         case 1:
-            r.opt(skip_item)
+            r.opt(read_item)
         case 2:
             r.u64()
-            r.list(skip_item)
+            r.list(read_item)
         case 4:
             r.uint(32)
 
 
-def skip_item(r):
-    r.bytes()  # key
-    r.bytes()  # value
+def read_item(r):
+    item = Record(key=r.bytes(), value=r.bytes())
     r.take(36)  # revisions, version, lease, writer
+    return item
 
 
 def read_consent_result(r):
@@ -712,7 +739,7 @@ def read_edit(r):
 
 
 def require_expected(effects, client, expected):
-    """`expected` has `is_refusal`, `key`, `value`, `consent` and `call`. A key without a value is deleted."""
+    """`expected` has `is_refusal`, `is_read`, `key`, `value`, `consent` and `call`. A key without a value is absent."""
     require(effects.outcome != UNKNOWN, "the result does not show whether the operation was done")
     if expected.is_refusal:
         require(effects.outcome == REFUSED, "the operation was not refused")
@@ -722,7 +749,13 @@ def require_expected(effects, client, expected):
         require_call(effects.call, expected.call)
     if expected.key is None:
         return
+    if expected.is_read:
+        require(effects.read, "the receipt is not for a plain get of the latest value of one key")
+        require(effects.read.key == expected.key, "the receipt is for a read of another key")
+        require(effects.read.value == expected.value, "the read shows that the key was not as expected")
+        return
 
+    require(not effects.read, "the receipt is for a read, which shows no change; see --expect-read")
     require(not effects.call, "the receipt is for a call of a program, and shows no keys; see --expect-call")
     if effects.request:
         status = effects.request.status
@@ -754,10 +787,12 @@ def find_consenting_parties(request):
     return [consent.party.decode(errors="replace") for consent in request.consents]
 
 
-def find_verdict(effects, client, expected):
+def find_verdict(effects, client, time, expected):
     """The first line of the binary's output, for a receipt that meets the expectation."""
     if expected.call is not None:
         return "The receipt is valid, and proves the expected call."
+    if expected.is_read:
+        return f"The receipt is valid, and proves the expected read AS OF {show_time_in_verdict(time)}."
     if expected.key is not None:
         proves = "The receipt is valid, and proves the expected change."
         if not effects.request:
@@ -794,7 +829,7 @@ def judge(receipt, cluster_text, cluster_id, expected):
     if effects.call:
         effects.call.party = unpad_name(proven.claim.party)
     require_expected(effects, client, expected)
-    verdict = find_verdict(effects, client, expected)
+    verdict = find_verdict(effects, client, proven.claim.time, expected)
     if proven.epoch_end is not None:
         verdict += " Its epoch has ENDED, so replicas that kept their keys could have forged it."
     return {
@@ -810,6 +845,7 @@ def judge(receipt, cluster_text, cluster_id, expected):
         "signed_by": [show(signer.name) for signer in proven.signers],
         "change_request": effects.request and show_request(effects.request),
         "call": effects.call and show_call(effects.call),
+        "read": effects.read and {"key": show(effects.read.key), "value": show(effects.read.value)},
         "changes": [show_change(change) for change in effects.changes],
         "warnings": list(find_warnings(proven, expected)),
         "operation_hex": proven.operation.hex(),
@@ -840,6 +876,11 @@ def show_time(microseconds):
     time = datetime.datetime(1970, 1, 1) + datetime.timedelta(microseconds=rest)
     year = time.year + 400 * cycles
     return f"{'+' if year > 9999 else ''}{year}-{time:%m-%dT%H:%M:%S.%f}Z"
+
+
+def show_time_in_verdict(microseconds):
+    text = show_time(microseconds)
+    return f"@{microseconds}" if text.startswith("+") else text.replace(".000000", "")
 
 
 def show_change(change):
@@ -947,7 +988,9 @@ def parse_arguments(arguments):
     change.add_argument("--expect-value-file", dest="value", metavar="FILE", type=load)
     change.add_argument("--expect-absent", dest="is_absent", action="store_true")
 
-    parser.add_argument("--expect-consent", dest="consent", metavar="PARTIES", type=parse_parties)
+    kind = parser.add_mutually_exclusive_group()
+    kind.add_argument("--expect-read", dest="is_read", action="store_true")
+    kind.add_argument("--expect-consent", dest="consent", metavar="PARTIES", type=parse_parties)
 
     parser.add_argument("--expect-code", dest="code", metavar="SHA256", type=parse_digest)
     parser.add_argument("--expect-party", dest="party", metavar="PARTY", type=parse_party)
@@ -960,7 +1003,7 @@ def parse_arguments(arguments):
         parser.error(f"unexpected argument {unexpected[0]!a}")
     has_key = options.key is not None
     has_change = options.value is not None or options.is_absent
-    if has_key != has_change or (options.consent and not has_key):
+    if has_key != has_change or ((options.consent or options.is_read) and not has_key):
         parser.error("expect a key with a value, a key that is absent, or only a refusal")
     call = {field: getattr(options, field) for field in ["prefix", "code", "party", "input", "output"]}
     if options.prefix is None and any(value is not None for value in call.values()):

@@ -26,7 +26,7 @@ object is {\"error\": NAME, \"message\": TEXT}. The error names are stable:
   unknown_outcome  the operation may have been executed, or may still be
   not_sent         the operation was not executed and will not be
   no_quorum        too few replicas responded
-  not_verified     a proof, receipt or response is invalid
+  not_verified     a receipt, ledger or response is invalid
   not_authorised   the cluster does not list this client
   usage            the options are invalid or conflict
   local            the local configuration, keys or files are unusable

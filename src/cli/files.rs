@@ -1,4 +1,4 @@
-//! Reads and writes receipts, proofs and evidence records.
+//! Reads and writes receipts and evidence records.
 
 use crate::Failure;
 use crate::output::escape_controls;

@@ -55,7 +55,7 @@ fn parse_timeout(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// Whether a requested receipt or proof was saved.
+/// Whether a requested receipt was saved.
 pub type Saved = Result<(), Failure>;
 
 impl Globals {

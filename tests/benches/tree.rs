@@ -1,4 +1,4 @@
-//! Cost of the state tree with ten thousand and a million keys: changes, digests, proofs, parts and
+//! Cost of the state tree with ten thousand and a million keys: changes, digests, parts and
 //! memory.
 //!
 //! Keys have 32 bytes and values 100.
@@ -6,8 +6,8 @@
 
 use criterion::{BatchSize, Criterion, criterion_group, criterion_main};
 use quorate_core::types::{Digest, Seq};
-use quorate_core::wire::{self, Blob};
-use quorate_state::tree::{KeyRange, Path, Tree, TreeDownload};
+use quorate_core::wire::Blob;
+use quorate_state::tree::{Path, Tree, TreeDownload};
 use std::fs;
 use std::hint::black_box;
 use std::time::{Duration, Instant};
@@ -140,30 +140,6 @@ fn puts_in_place(criterion: &mut Criterion, tree: &mut Tree) {
     }
 }
 
-fn proofs(criterion: &mut Criterion, tree: &Tree) {
-    let root = tree.digest();
-    let mut number = 0;
-    let mut next = || {
-        number += 7919;
-        KeyRange::single(key(number % MANY))
-    };
-    let bytes = wire::encode(&tree.prove(&next())).len();
-    println!("proof of one key: {bytes} bytes");
-    criterion.bench_function("prove one key", |bencher| {
-        bencher.iter_batched(&mut next, |range| tree.prove(&range), BatchSize::LargeInput);
-    });
-    criterion.bench_function("check a proof of one key", |bencher| {
-        bencher.iter_batched(
-            || {
-                let range = next();
-                (tree.prove(&range), range)
-            },
-            |(proof, range)| proof.verify(root, &range).expect("an honest proof"),
-            BatchSize::SmallInput,
-        );
-    });
-}
-
 /// Cost of a state transfer to a replica that misses some changes, or everything.
 fn transfers(tree: &Tree) {
     tree.digest();
@@ -208,7 +184,6 @@ fn all(criterion: &mut Criterion) {
     digests(criterion, "digest, 10,000 of 1,000,000 changed", &mut tree, MANY, CHANGES);
     checkpoints(criterion, "a checkpoint, 2,000 of 10,000 changed", &mut small, FEW, 2_000);
     checkpoints(criterion, "a checkpoint, 2,000 of 1,000,000 changed", &mut tree, MANY, 2_000);
-    proofs(criterion, &tree);
     puts(criterion, &tree);
     transfers(&tree);
 }

@@ -222,6 +222,11 @@ def absent(key):
     return f"--expect-key {key} --expect-absent"
 
 
+def held(key, value):
+    """The value None stands for a key that did not exist."""
+    return f"--expect-read {absent(key) if value is None else written(key, value)}"
+
+
 def check(cluster, case, receipt, proves=(), does_not_prove=(), is_refusal=False):
     def expect(code, options):
         options = f"--cluster-id {cluster.id} {options}"
@@ -258,6 +263,47 @@ def check_plain_operations(cluster):
     binary = cluster.http_receipt("put", key="AP8=", value="AP8K")
     key = "--expect-key-hex 00ff --expect-value-file"
     check(cluster, "binary key and value", binary, [f"{key} binary"], [f"{key} shorter"])
+
+
+def check_reads(cluster):
+    old = cluster.run("put price 42")["revision"]
+    put = cluster.receipt("put price 99")
+    latest = held("price", "99")
+    wrong = [held("price", "42"), held("price", ""), held("price", None)]
+
+    def get(**options):
+        return cluster.http_receipt("range", key=to_base64("price"), **options)
+
+    for receipt in [cluster.receipt("get price"), get()]:
+        others = [held("cost", "99"), held("cost", None), written("price", "99")]
+        facts = check(cluster, "read", receipt, [latest], wrong + others)
+        assert facts["read"] == {"key": "price", "value": "99"}, facts
+    trusted = f"--cluster-id {cluster.id}"
+    facts = judge("time of a read", VALID, get(), cluster.first_file, f"{trusted} {latest}")
+    assert f"AS OF {facts['time'][:19]}" in facts["verdict"], facts
+    for options in ["--expect-read", "--expect-read --expect-refusal", f"{latest} --expect-consent bolt"]:
+        judge("unclear read", USAGE, put, cluster.first_file, f"{trusted} {options}")
+
+    missing = cluster.receipt("get cost")
+    check(cluster, "absence", missing, [held("cost", None)], [held("cost", ""), absent("cost"), *wrong])
+    cluster.run("put cost ''")
+    check(cluster, "empty value", cluster.receipt("get cost"), [held("cost", "")], [held("cost", None)])
+    check(cluster, "refused read", cluster.receipt("get price", OF_BOLT), [], [latest, *wrong], is_refusal=True)
+
+    for case, receipt in {
+        "put": put,
+        "old revision": cluster.receipt(f"get price --revision {old}"),
+        "revision before the key": cluster.receipt(f"get price --revision {old - 1}"),
+        "keys only": get(keys_only=True),
+        "count only": get(count_only=True),
+        "filter": get(max_mod_revision=1),
+        "limit": cluster.http_receipt("range", key=to_base64("a"), range_end=to_base64("z"), limit=1),
+        "empty range": get(range_end=to_base64("price")),
+        "branch that did not run": cluster.receipt("txn 'if absent price' 'get price'"),
+        "read of its own write": cluster.receipt("txn 'put price 42' 'get price'"),
+        "delete": cluster.receipt("del price"),
+    }.items():
+        check(cluster, case, receipt, [], [latest, *wrong])
 
 
 def check_options(cluster):
@@ -636,6 +682,7 @@ def check_live_cluster(resources):
     cluster.run("del deal/fee")
     cluster.prepare_deal()
     check_plain_operations(cluster)
+    check_reads(cluster)
     check_options(cluster)
     check_change_requests(cluster, before_policy)
     check_refusals(cluster)
@@ -692,13 +739,13 @@ def check_version_1_gets_no_verdict(current):
     for of_receipt, of_cluster in [(old, old), (old, current), (current, old)]:
         receipt = (of_receipt / "receipt").read_bytes()
         judge("version 1", UNUSABLE, receipt, (of_cluster / "cluster.toml").read_text(), options)
-    judge("proof of version 1", UNUSABLE, (old / "proof").read_bytes(), (current / "cluster.toml").read_text(), options)
 
 
 def check_fixtures():
     expectations = {
         "receipt": written("invoice", "paid"),
         "receipt-of-consent": written("deal/fee", "100"),
+        "receipt-of-read": held("invoice", "paid"),
         "receipt-of-refusal": "--expect-refusal",
     }
     paths = sorted(ROOT.glob("tests/fixtures/v*/cluster/receipt*")) or sys.exit("no receipts in tests/fixtures")

@@ -113,7 +113,7 @@ impl From<FileError> for Failure {
     }
 }
 
-/// The failure for a receipt, a proof or evidence that was not verified.
+/// The failure for a receipt or evidence that was not verified.
 pub fn unverified(file: &Path, error: &VerifyError) -> Failure {
     let exit = match error {
         // The file may be genuine, so a script must not take it for a forgery.

@@ -1,4 +1,4 @@
-//! `quorate receipt`: verifies receipts and proofs offline.
+//! `quorate receipt`: verifies receipts offline.
 
 use super::offline::{OfflineArgs, unverified};
 use crate::globals::Globals;
@@ -13,13 +13,13 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
 
-/// Verify receipts and proofs offline
+/// Verify receipts offline
 #[derive(Subcommand)]
 #[command(after_help = "Examples:
   quorate receipt verify invoice-7.receipt --cluster cluster.toml --cluster-id $ID
-  quorate receipt verify invoice-7.proof --config client.toml -o json")]
+  quorate receipt verify invoice-7.receipt --config client.toml -o json")]
 pub enum Command {
-    /// Verify a receipt or a proof
+    /// Verify a receipt
     ///
     /// Needs only the cluster file and the cluster id, and contacts no replica. State the key and
     /// the value that you expect: a genuine receipt may prove something else than its sender
@@ -35,7 +35,7 @@ impl Command {
     }
 }
 
-/// Verifies a receipt or the proof of a read with only the cluster file and its id.
+/// Verifies a receipt with only the cluster file and its id.
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate put invoice/7 paid --receipt invoice-7.receipt
@@ -45,13 +45,14 @@ impl Command {
       --expect-key contracts/fee --expect-value 120 --expect-consent acme,bolt
   quorate receipt verify transfer.receipt --config client.toml \\
       --expect-call bank/ --expect-code $CODE --expect-party bolt --expect-input 'transfer cora 70'
-  quorate get invoice/7 --read proved --receipt invoice-7.proof
-  quorate receipt verify invoice-7.proof --config client.toml -o json
+  quorate get price --receipt price.receipt
+  quorate receipt verify price.receipt --config client.toml \\
+      --expect-read --expect-key price --expect-value 99
 
 Exits with 4 if the file is not genuine, or does not prove what you expect. That includes the
 receipt of a refusal, unless you pass --expect-refusal.")]
 pub struct Verify {
-    /// File with the receipt or proof
+    /// File with the receipt
     file: PathBuf,
     #[command(flatten)]
     offline: OfflineArgs,
@@ -80,10 +81,10 @@ struct ExpectationArgs {
     /// executed
     #[arg(long, value_name = "PARTIES", value_delimiter = ',', action = ArgAction::Set)]
     expect_consent: Option<Vec<Name>>,
-    /// Require the proof of a read instead of a receipt: the key had the value, or none, at some
-    /// checkpoint
+    /// Require a read instead of a change: the key had the value, or was absent, at the time that
+    /// the verdict shows
     #[arg(long)]
-    expect_proof: bool,
+    expect_read: bool,
     /// Require that the operation was refused, whichever it was
     #[arg(long)]
     expect_refusal: bool,
@@ -116,7 +117,7 @@ impl ExpectationArgs {
             value: value.map(Blob::from),
             consent: self.expect_consent.clone(),
             is_absent: self.expect_absent,
-            is_proof: self.expect_proof,
+            is_read: self.expect_read,
             is_refusal: self.expect_refusal,
             call: CallOptions {
                 prefix: blob(&self.expect_call),
@@ -147,8 +148,11 @@ impl Verify {
             VerifyError::Unexpected(UnexpectedError::UnknownEnding) => {
                 "; look the operation up with 'quorate ledger show'"
             }
-            VerifyError::Unexpected(UnexpectedError::NotReceipt) => {
-                "; ask for a receipt, or pass --expect-proof if any earlier state of the key will do"
+            VerifyError::Unexpected(UnexpectedError::NotRead) => {
+                "; ask for the receipt of 'quorate get KEY --receipt FILE'"
+            }
+            VerifyError::Unexpected(UnexpectedError::OnlyRead) => {
+                "; to check what the key held, add --expect-read"
             }
             VerifyError::Unexpected(UnexpectedError::KeysOfCall) => "; pass --expect-call instead",
             VerifyError::Unexpected(_) => "; to see what it proves, omit the --expect options",

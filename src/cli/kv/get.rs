@@ -2,10 +2,10 @@
 
 use super::args::Key;
 use super::list::print_items;
-use super::read::{ReadArgs, ReadFrom, SourceJson, print_age};
+use super::read::{ReadArgs, ReadFrom, SourceJson};
+use crate::Failure;
 use crate::globals::{Globals, Saved};
 use crate::output::{Output, print, print_json, print_value};
-use crate::{Failure, files};
 use clap::Args;
 use quorate_admin::items::{ItemJson, Writers};
 use quorate_client::{Error, ReadMode, ReadResult};
@@ -17,12 +17,11 @@ use std::path::PathBuf;
 
 /// Read the value of a key
 ///
-/// Prints the raw bytes of the value. A proved read also prints the value's age to standard error.
+/// Prints the raw bytes of the value.
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate get acme/greeting
   quorate get acme/greeting --revision 12 --writer
-  quorate get acme/greeting --read proved --max-age 1m
   quorate get acme/greeting --receipt greeting.receipt
   quorate get acme/users/ --prefix -o json
 
@@ -35,8 +34,7 @@ pub struct Get {
     prefix: bool,
     #[command(flatten)]
     options: ReadArgs,
-    /// Make an ordered read, and write its receipt to this new file; with '--read proved', write
-    /// the proof
+    /// Make an ordered read, and write its receipt to this new file
     #[arg(long, value_name = "FILE")]
     receipt: Option<PathBuf>,
 }
@@ -66,11 +64,10 @@ impl Get {
                 None => ItemJson::absent(&key, writers.as_ref()),
             };
             print_json(&GetJson { found: found.is_some(), item, how: (&how).into() })?;
-            return saved.and(found.map(drop).ok_or_else(|| missing_key(&key, &how)));
+            return saved.and(found.map(drop).ok_or_else(|| missing_key(&key)));
         }
         saved?;
-        print_age(&how);
-        let item = found.ok_or_else(|| missing_key(&key, &how))?;
+        let item = found.ok_or_else(|| missing_key(&key))?;
         if let Some(writers) = writers {
             let name = writers.name(Some(item.writer));
             let revision = item.modified;
@@ -79,7 +76,7 @@ impl Get {
         print_value(&item.value)
     }
 
-    /// Reads the value, and saves the receipt or proof if requested.
+    /// Reads the value, and saves the receipt if requested.
     fn read(
         &self,
         globals: &Globals,
@@ -88,20 +85,13 @@ impl Get {
         let default = if self.receipt.is_some() { ReadFrom::Ordered } else { ReadFrom::Quorum };
         let range = Range { revision: self.options.revision, ..Range::of(KeyRange::single(key)) };
         let first = |items: Vec<Item>, how| ReadResult { found: items.into_iter().next(), how };
-        match (self.options.mode(default)?, &self.receipt) {
+        match (self.options.mode(default), &self.receipt) {
             (how, None) => {
                 let read = globals.run(async |client| client.range(range, how).await)?;
                 Ok((first(read.found.items, read.how), Ok(())))
             }
-            (ReadMode::Quorum, Some(_)) => Err(Failure::usage(
-                "a quorum read has no receipt: add --read ordered or --read proved",
-            )),
-            (ReadMode::Proved(freshness), Some(file)) => {
-                files::require_new(file)?;
-                let (read, proof) =
-                    globals.run(async |client| client.range_with_proof(range, freshness).await)?;
-                let saved = files::write_new(file, &proof.to_bytes());
-                Ok((first(read.found.items, read.how), saved.map_err(Failure::beside_answer)))
+            (ReadMode::Quorum, Some(_)) => {
+                Err(Failure::usage("a quorum read has no receipt: add --read ordered"))
             }
             (ReadMode::Ordered, Some(file)) => {
                 let operation = KvOperation::Do(Action::Range(range));
@@ -115,16 +105,7 @@ impl Get {
     }
 }
 
-fn missing_key(key: &[u8], source: &ReadSource) -> Failure {
+fn missing_key(key: &[u8]) -> Failure {
     let key = String::from_utf8_lossy(key);
-    let message = match source {
-        ReadSource::Proved(proved) => format!(
-            "key {key:?} did not exist at checkpoint {}; use --read quorum for the latest value",
-            proved.seq()
-        ),
-        ReadSource::Quorum { .. } | ReadSource::Ordered { .. } => {
-            format!("key {key:?} does not exist")
-        }
-    };
-    Failure::refused(message).beside_answer()
+    Failure::refused(format!("key {key:?} does not exist")).beside_answer()
 }

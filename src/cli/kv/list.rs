@@ -1,7 +1,7 @@
 //! `quorate list`: lists keys and values.
 
 use super::args::{Hex, parse_hex, text_or_hex};
-use super::read::{ReadArgs, ReadFrom, SourceJson, print_age};
+use super::read::{ReadArgs, ReadFrom, SourceJson};
 use crate::Failure;
 use crate::globals::Globals;
 use crate::output::{Output, print, print_json};
@@ -14,8 +14,8 @@ use std::ffi::OsString;
 
 /// List keys and their values
 ///
-/// Lists keys in order, from a snapshot at one revision. With '--read ordered' or '--read proved',
-/// keys may change between the pages of a long list.
+/// Lists keys in order, from a snapshot at one revision. With '--read ordered', keys may change
+/// between the pages of a long list.
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate list
@@ -89,7 +89,7 @@ fn read(
     keys: KeyRange,
     limit: u32,
 ) -> Result<(Listing, Option<Writers>), Failure> {
-    let mode = options.mode(ReadFrom::Quorum)?;
+    let mode = options.mode(ReadFrom::Quorum);
     let range = Range { limit, revision: options.revision, ..Range::of(keys) };
     globals.run(async |client| {
         let listing = Listing::read(client, range, mode).await?;
@@ -111,7 +111,6 @@ fn print_listing<T: Serialize>(
         let how = (&listing.source).into();
         return print_json(&ListJson { items, next, next_hex, revision: listing.revision, how });
     }
-    print_age(&listing.source);
     print(text().as_bytes())?;
     if let Some(next) = next_hex {
         note!("more keys follow: continue with --from-hex {next}, or raise --limit");

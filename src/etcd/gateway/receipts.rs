@@ -50,7 +50,7 @@ struct ToVerify {
     #[serde(default)]
     expect_absent: bool,
     #[serde(default)]
-    expect_proof: bool,
+    expect_read: bool,
     #[serde(default)]
     expect_refusal: bool,
     #[serde(default, deserialize_with = "not_null")]
@@ -228,7 +228,7 @@ async fn verify(gateway: &Gateway, request: ToVerify) -> Result<Value, Status> {
         value: request.expect_value.map(|value| value.0),
         consent: request.expect_consent.as_deref().map(parse_parties).transpose()?,
         is_absent: request.expect_absent,
-        is_proof: request.expect_proof,
+        is_read: request.expect_read,
         is_refusal: request.expect_refusal,
         call: CallOptions {
             prefix: request.expect_call.map(|prefix| prefix.0),

@@ -4,7 +4,7 @@ use axum::Json;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use quorate_admin::governance::QueryError;
-use quorate_client::{Denial, Error, KvRefusal, ReadFailure};
+use quorate_client::{Denial, Error, KvRefusal};
 use serde::Serialize;
 use std::fmt::Display;
 
@@ -56,9 +56,6 @@ impl From<Error> for ApiError {
             }
             Error::Service(refusal @ KvRefusal::Compacted) => {
                 ApiError::new(StatusCode::GONE, "compacted", refusal)
-            }
-            Error::ReadFailure(failure @ ReadFailure::NoProof) => {
-                ApiError::new(StatusCode::CONFLICT, "no_proof", failure)
             }
             Error::Service(_) | Error::InvalidRequest(_) => ApiError::refused(error),
             Error::NotAuthorised(_) => {

@@ -6,7 +6,7 @@
 //! | `attention` | runs background work only while a page is open |
 //! | `monitor`, `cluster`, `wrong_answers` | the health of the cluster, as `status` derives it |
 //! | `tracer`, `clock`, `timeline` | the replicas' protocol steps, merged into one diagram |
-//! | `data`, `history`, `proofs` | the data view |
+//! | `data`, `history`, `receipts` | the data view |
 //! | `proposals`, `requests`, `diffs` | the governance view |
 
 mod assets;
@@ -19,8 +19,8 @@ mod error;
 mod guard;
 mod history;
 mod monitor;
-mod proofs;
 mod proposals;
+mod receipts;
 mod requests;
 mod server;
 mod timeline;
@@ -188,15 +188,15 @@ async fn connect(
 }
 
 fn routes(context: Arc<Context>) -> Router {
-    let file_limit = DefaultBodyLimit::max(proofs::MAX_FILE_BYTES);
+    let file_limit = DefaultBodyLimit::max(receipts::MAX_FILE_BYTES);
     Router::new()
         .route("/api/cluster", get(monitor::get_cluster))
         .route("/api/trace", get(tracer::get_trace))
         .route("/api/keys", get(data::list_keys))
         .route("/api/key", get(history::get_key))
         .route("/api/watch", get(data::watch_keys))
-        .route("/api/proof", get(proofs::get_proof))
-        .route("/api/verify", post(proofs::verify_file).layer(file_limit))
+        .route("/api/receipt", get(receipts::get_receipt))
+        .route("/api/verify", post(receipts::verify_file).layer(file_limit))
         .route("/api/proposals", get(proposals::list_proposals))
         .route("/api/proposal", get(proposals::get_proposal))
         .route("/api/requests", get(requests::list_requests))

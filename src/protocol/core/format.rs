@@ -32,7 +32,6 @@ pub enum Format {
     Ledger,
     Base,
     Receipt,
-    Proof,
     Evidence,
     Proposal,
     ClientRequest,
@@ -64,7 +63,6 @@ impl Format {
             Format::Ledger => "snapshot or ledger",
             Format::Base => "base",
             Format::Receipt => "receipt",
-            Format::Proof => "proof",
             Format::Evidence => "evidence",
             Format::Proposal => "proposal",
             Format::ClientRequest => "client request",
@@ -122,7 +120,7 @@ impl Format {
     fn is_retired_header(self, next: u8) -> bool {
         match self {
             Format::Receipt => next == b'5',
-            Format::Proof | Format::Evidence => next == b'2',
+            Format::Evidence => next == b'2',
             _ => self.is_text() && matches!(next, b'\n' | b'\r'),
         }
     }
@@ -140,9 +138,7 @@ impl Format {
                 "Run its cluster with the binary that wrote it. To upgrade, found a new cluster in other \
                  directories, and move the keys and leases with 'quorate import'"
             }
-            Format::Ledger | Format::Receipt | Format::Proof | Format::Evidence => {
-                "Use the binary that wrote it"
-            }
+            Format::Ledger | Format::Receipt | Format::Evidence => "Use the binary that wrote it",
             Format::Party
             | Format::Proposal
             | Format::ClientRequest
@@ -182,7 +178,7 @@ mod tests {
     fn content_follows_the_header() {
         let file = Format::Receipt.header() + "\ncontent";
         assert_eq!(Format::Receipt.strip_header(file.as_bytes()), Ok(Some(&b"\ncontent"[..])));
-        assert_eq!(Format::Proof.strip_header(file.as_bytes()), Ok(None));
+        assert_eq!(Format::Evidence.strip_header(file.as_bytes()), Ok(None));
     }
 
     #[test]

@@ -29,8 +29,7 @@ use quorate_state::{
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// The protocol's own data in the replicated state. Clients read the first two fields with
-/// [`agreed_time`](quorate_message::epoch::agreed_time).
+/// The protocol's own data in the replicated state.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 pub struct Agreed {
     /// The last executed sequence number.

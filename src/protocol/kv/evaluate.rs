@@ -504,9 +504,3 @@ impl Sort {
         if self.is_descending { order.reverse() } else { order }
     }
 }
-
-/// The range that proves the answer to a query, if it is cut at a limit: up to the next key.
-pub(super) fn proved_keys(range: &Range, outcome: KvOutcome) -> KeyRange {
-    let KvOutcome::Range { next: Some(next), .. } = outcome else { return range.keys.clone() };
-    KeyRange { from: range.keys.from.clone(), until: KeyRange::single(&next).until }
-}

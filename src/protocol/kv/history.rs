@@ -61,7 +61,7 @@ impl Marks {
     }
 }
 
-/// The key of the state's tree for a current key. Proofs show its entry.
+/// The key of the state's tree for a current key.
 pub fn entry_key(key: &[u8]) -> Vec<u8> {
     data_key(&key_in(PRESENT, &[key]))
 }

@@ -112,19 +112,6 @@ impl RawService for KeyValue {
         result.map_or_else(KvResult::Refused, done).to_bytes()
     }
 
-    fn proof_range(&self, operation: &[u8]) -> Option<KeyRange> {
-        match checked(operation).ok()? {
-            KvOperation::Do(Action::Range(range)) if range.is_provable() => {
-                Some(history::present_range(&range.keys))
-            }
-            _ => None,
-        }
-    }
-
-    fn proved_range(&self, operation: &[u8], data: &RawSnapshot<'_>) -> Option<KeyRange> {
-        proved_keys(operation, data).map(|keys| history::present_range(&keys))
-    }
-
     fn touches(&self, _: ClientId, operation: &[u8]) -> Vec<Touched> {
         #[cfg(feature = "next-version")]
         if let Some(append) = next_version::Append::from_bytes(operation) {
@@ -228,25 +215,9 @@ pub fn raise_revision(data: &mut RawData<'_>, revision: u64) -> Result<(), KvRef
     Ok(())
 }
 
-/// The keys for which the proof of a query is complete. None if the query cannot be proved.
-fn proved_keys(operation: &[u8], data: &RawSnapshot<'_>) -> Option<KeyRange> {
-    let Ok(KvOperation::Do(Action::Range(range))) = checked(operation) else { return None };
-    // The data may be a replica's unverified claim, and there is no meter. So no history may be
-    // read.
-    if !range.is_provable() {
-        return None;
-    }
-    let outcome = Evaluation::new(data, None, 0).act(&Action::Range(range.clone()));
-    Some(evaluate::proved_keys(&range, outcome.ok()?))
-}
-
-/// The keys for which the proof of a query is complete, and all their items, whatever the query
-/// returns of them.
-pub fn proved_items(operation: &[u8], data: &RawSnapshot<'_>) -> Option<(KeyRange, Vec<Item>)> {
-    let keys = proved_keys(operation, data)?;
-    let items =
-        history::latest_in(data, &keys).map(|(key, record)| record.item(key, true)).collect();
-    Some((keys, items))
+/// The latest item of a key, if it exists.
+pub fn item_of(key: &[u8], data: &RawSnapshot<'_>) -> Option<Item> {
+    history::latest(data, key).map(|record| record.item(key, true))
 }
 
 fn checked(operation: &[u8]) -> Result<KvOperation, KvRefusal> {

@@ -528,11 +528,6 @@ impl Range {
     pub(super) fn is_whole(&self) -> bool {
         self.sort.is_some() || self.counts_all
     }
-
-    /// Whether a single replica can prove the answer: it shows all items up to a key.
-    pub(super) fn is_provable(&self) -> bool {
-        self.revision == 0 && !self.counts_all && self.filter.is_none() && self.sort.is_none()
-    }
 }
 
 impl Action {

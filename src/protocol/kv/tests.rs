@@ -20,7 +20,6 @@ use quorate_core::wire::{Blob, List};
 use quorate_state::work::{CAP, Meter, Work};
 use quorate_state::{
     ExecutionOutcome, Kept, Moment, RequestLimits, RequestRef, Space, State, Tree,
-    answer_from_proof,
 };
 use std::sync::Arc;
 
@@ -647,7 +646,6 @@ fn query_cannot_write() {
     {
         assert!(!write.is_read());
         assert_eq!(store.query(&write), refused(KvRefusal::WriteAsQuery));
-        assert_eq!(KeyValue.proof_range(&write.to_bytes()), None);
     }
 }
 
@@ -705,9 +703,6 @@ proptest! {
                 let answer = state.query(CLIENT, &bytes);
                 let expected = model.query(&bytes, seq - 1);
                 prop_assert_eq!(KvResult::from_bytes(&answer.result), Ok(expected), "{:?}", operation);
-                if state.proof_range(&bytes).is_some() {
-                    prop_assert_eq!(proved(&state, &bytes), answer.result);
-                }
             }
             let result = execute(&mut state, seq, &bytes).result;
             let expected = model.execute(&bytes, seq, seq);
@@ -728,9 +723,7 @@ proptest! {
             let kept = execute(&mut state, seq, &bytes);
             prop_assert!(KvResult::from_bytes(&kept.result).is_ok());
             let answer = state.query(CLIENT, &bytes);
-            if state.proof_range(&bytes).is_some() {
-                prop_assert_eq!(proved(&state, &bytes), answer.result);
-            }
+            prop_assert!(KvResult::from_bytes(&answer.result).is_ok());
         }
     }
 }
@@ -784,14 +777,6 @@ fn large_value_keeps_the_buffer_of_its_frame_in_the_tree() {
     let stored = entries.max_by_key(|bytes| bytes.len()).expect("the state has entries");
     assert_eq!(stored, value);
     assert!(frame.as_ptr_range().contains(&stored.as_ptr()));
-}
-
-/// The result that a client computes from proved entries.
-fn proved(state: &State, operation: &[u8]) -> Vec<u8> {
-    let range = state.reader().proved_range(operation).unwrap_or(KeyRange::between(b"", b""));
-    let entries =
-        state.tree().range(&range).map(|(key, entry)| (key, entry.value.to_blob(), entry.changed));
-    answer_from_proof(&KeyValue, CLIENT, operation, entries)
 }
 
 /// Others could overwrite the whole history between two changes of its keys.

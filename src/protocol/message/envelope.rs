@@ -19,7 +19,7 @@ use quorate_core::types::{
 };
 use quorate_core::wire::{self, Blob, List};
 use quorate_state::Refusal;
-use quorate_state::tree::{Part, Path, Proof};
+use quorate_state::tree::{Part, Path};
 
 /// A message from one replica to another, not verified yet.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
@@ -224,8 +224,6 @@ pub enum ClientMessage {
     Request(Signed<Request>),
     /// A quorum read (RD-2), with a number that the client chooses.
     Read(RequestNumber, Blob),
-    /// A proved read (RD-6), with a number that the client chooses.
-    Prove(RequestNumber, Blob),
     /// Asks for the numbers from which a process chooses `born` (CL-16).
     Session(Nonce),
     /// Asks for a receipt for the operation with this number (CL-11).
@@ -249,7 +247,6 @@ pub enum ClientMessage {
 pub enum VerifiedClientMessage {
     Request(Verified<Signed<Request>>),
     Read(RequestNumber, Blob),
-    Prove(RequestNumber, Blob),
     Session(Nonce),
     Receipt(SessionId, RequestNumber),
     EpochProofs(Epoch),
@@ -277,19 +274,6 @@ pub enum ToClient {
         result: Blob,
         /// The sequence number at which the data last changed.
         changed: Seq,
-    },
-    /// The answer to a proved read.
-    Proved {
-        /// The number of the read.
-        number: RequestNumber,
-        /// The epoch in which the certificate was signed.
-        epoch: Epoch,
-        /// The certificate of the checkpoint.
-        certificate: CheckpointCertificate,
-        /// The data, with a proof against the checkpoint's digest.
-        proof: Proof,
-        /// The agreed time of the checkpoint, with a proof.
-        time: Proof,
     },
     /// The replica cannot answer a read or sign a receipt now.
     NotReady(RequestNumber),
@@ -335,7 +319,6 @@ impl ToClient {
                 ReplyOutcome::Refused(_) => 0,
             },
             ToClient::ReadAnswer { result, .. } => result.len(),
-            ToClient::Proved { proof, .. } => wire::size(proof),
             ToClient::NotReady(_)
             | ToClient::Refused(..)
             | ToClient::Session { .. }

@@ -12,7 +12,7 @@ use super::verified::Verified;
 use bincode::{Decode, Encode};
 use quorate_core::crypto::{ClusterId, PublicKey, SigningDomain};
 use quorate_core::name::Name;
-use quorate_core::types::{Committee, Digest, Epoch, ReplicaId, Seq, Timestamp};
+use quorate_core::types::{Committee, Digest, Epoch, ReplicaId, Seq};
 use quorate_core::wire::{self, Blob, List};
 use quorate_state::KeyRange;
 use quorate_state::state::system_key;
@@ -25,13 +25,6 @@ pub const CONFIGURATION: &[u8] = b"configuration";
 
 /// The key of the protocol's own data in the state.
 pub const PROTOCOL: &[u8] = b"protocol";
-
-/// Reads the agreed time from the entry [`PROTOCOL`], which begins with a sequence number and that
-/// time.
-pub fn agreed_time(entry: &[u8]) -> Option<Timestamp> {
-    let (_, time): (Seq, Timestamp) = wire::decode(entry.get(..16)?, 16).ok()?;
-    Some(time)
-}
 
 /// A member of an epoch.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]

@@ -10,8 +10,7 @@ use quorate_core::wire::{self, Malformed};
 /// A response to a ledger query gets no further batch once it has this many bytes.
 pub const LEDGER_BATCHES_BYTES: usize = 1 << 20;
 
-/// Bytes reserved for the small fields of a response, such as certificates and the proof of the
-/// agreed time.
+/// Bytes reserved for the small fields of a response, such as certificates.
 const SLACK_BYTES: u64 = 128 << 10;
 
 /// An upper bound for what each member adds to an epoch proof: its name, keys, address and
@@ -27,7 +26,6 @@ const EPOCH_PROOF_BYTES_PER_MEMBER: u64 = 1 << 10;
 pub enum ResponseHead {
     Reply(ClientId, RequestNumber),
     ReadAnswer(RequestNumber),
-    Proved(RequestNumber),
     NotReady,
     Refused,
     Session,
@@ -52,20 +50,14 @@ impl Reject {
     /// or proof to be false. A correct replica may be late, behind or in another epoch, but it
     /// never sends one of these.
     pub fn is_forgery(self) -> bool {
-        matches!(
-            self,
-            Reject::BadSignature
-                | Reject::BadCertificate
-                | Reject::BadEpochProof
-                | Reject::WrongPart
-        )
+        matches!(self, Reject::BadSignature | Reject::BadCertificate | Reject::BadEpochProof)
     }
 }
 
 impl Parameters {
     /// Maximum bytes of a message from a correct replica to a client.
     pub fn max_response_bytes(&self, committee: Committee) -> usize {
-        // A proof may be twice as large as a result, and so may an event with its previous value.
+        // An event with its previous value may be twice as large as a result.
         let data = self.result_bytes.saturating_mul(2);
         // Pages and ledger responses are filled up to a size, and their last entry may be of any
         // size.

@@ -163,10 +163,6 @@ impl<S: Scheme> Verifier<S> {
                 require_size(&operation)?;
                 VerifiedClientMessage::Read(number, operation)
             }
-            ClientMessage::Prove(number, operation) => {
-                require_size(&operation)?;
-                VerifiedClientMessage::Prove(number, operation)
-            }
             ClientMessage::Session(nonce) => VerifiedClientMessage::Session(nonce),
             ClientMessage::Receipt(session, number) => {
                 VerifiedClientMessage::Receipt(session, number)

@@ -4,7 +4,7 @@
 //! result or a [`ServiceError`]. No tag is a letter, so no request can be mistaken for an admin
 //! command.
 
-use crate::{Context, Data, Denial, KeyRange, MAX_KEY_BYTES, Service, ServiceError, Snapshot};
+use crate::{Context, Data, Denial, KeyRange, Service, ServiceError, Snapshot};
 use crate::{Touched, codec};
 use quorate_core::types::ClientId;
 use quorate_core::wire::{self, Blob};
@@ -120,13 +120,6 @@ impl<S: Service> RawService for Adapter<S> {
             None => Err(ServiceError::Malformed),
         };
         result.unwrap_or_else(encode_error)
-    }
-
-    fn proof_range(&self, request: &[u8]) -> Option<KeyRange> {
-        let Request::Query(query) = Request::<S>::decode(request)? else { return None };
-        // The range of a single key ends one byte after that key.
-        let fits = |bound: &Blob| bound.len() <= MAX_KEY_BYTES + 1;
-        self.0.query_keys(&query).filter(|keys| fits(&keys.from) && keys.until.iter().all(fits))
     }
 
     fn touches(&self, client: ClientId, request: &[u8]) -> Vec<Touched> {

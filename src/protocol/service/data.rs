@@ -31,7 +31,7 @@ impl Guard {
         Guard { declared, failure: OnceCell::new() }
     }
 
-    /// Whether an access was declared. Access rights and proofs cover only the declared keys.
+    /// Whether an access was declared. Access rights cover only the declared keys.
     fn allows(&self, access: Touched) -> bool {
         let is_declared = self.declared.allow(&access);
         if !is_declared {

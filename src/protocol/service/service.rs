@@ -82,8 +82,7 @@ pub trait Service: Send + Sync + 'static {
 
     /// A range with all keys that a query may read. The client needs read access to it.
     ///
-    /// With a range, one replica can prove its response (RD-6). By default, a query may read any
-    /// key, and has no proof.
+    /// By default, a query may read any key.
     fn query_keys(&self, _query: &Self::Query) -> Option<KeyRange> {
         None
     }

@@ -130,7 +130,6 @@ fn overlong_keys_are_missing() {
         vec![put(&longest, 1), Step::GetAsText(overlong.clone()), Step::Remove(overlong.clone())];
     assert_eq!(harness.execute(0, &steps), Ok(Ok(())));
     assert_eq!(harness.query(0, &overlong), listing(&[]));
-    assert_eq!(new_state().proof_range(&encode_query::<Script>(&overlong).unwrap()), None);
 }
 
 #[test]

@@ -11,8 +11,7 @@ use quorate_core::types::{Epoch, Instant, ReplicaId, Span};
 use quorate_core::wire::List;
 use quorate_message::verify::MAX_EPOCH_PROOFS;
 use quorate_message::{
-    ActiveEpoch, CheckpointCertificate, ClientMessage, EpochProof, Reject, VerifiedEpochProof,
-    Verifier,
+    ActiveEpoch, ClientMessage, EpochProof, Reject, VerifiedEpochProof, Verifier,
 };
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -48,12 +47,6 @@ impl<S: Scheme> Epochs<S> {
     /// Whether this replica was asked for epoch proofs, and has not answered.
     pub(super) fn expects_proofs(&self, from: ReplicaId) -> bool {
         self.asked.get(&from).is_some_and(|(_, is_open)| *is_open)
-    }
-
-    /// Whether a checkpoint that was signed in this epoch belongs to the latest one, or begins it.
-    pub(super) fn is_current(&self, epoch: Epoch, certificate: &CheckpointCertificate) -> bool {
-        epoch == self.latest().number()
-            || self.later.last().is_some_and(|last| last.epoch_proof.has_checkpoint(certificate))
     }
 
     /// The epoch proofs from epoch 0 to a known epoch.

@@ -22,7 +22,6 @@
 //!   [`ReplicaResponses`].
 //! - *Watches* (RD-8): the streams of `W` replicas have the same next event, or none up to a
 //!   revision.
-//! - *Proved reads* (RD-6): the proof alone counts (see [`proved`]).
 //!
 //! Each replica counts once. For an operation its latest reply counts, by sequence number: a
 //! correct replica may see the operation refused for lack of room, and executed later. For a
@@ -64,9 +63,9 @@
 //!
 //! # Epochs
 //!
-//! Receipts and proofs name the epoch in which the replicas signed them. The session knows the keys
-//! of epoch 0 from the genesis, and follows the proofs of later epochs (EP-9). Saved receipts and
-//! proofs contain these epoch proofs.
+//! Receipts name the epoch in which the replicas signed them. The session knows the keys of epoch 0
+//! from the genesis, and follows the proofs of later epochs (EP-9). Saved receipts contain these
+//! epoch proofs.
 //!
 //! # Sessions
 //!
@@ -99,7 +98,6 @@ pub mod lease;
 pub mod mirror;
 pub mod outcome;
 mod output;
-pub mod proved;
 mod reads;
 pub mod receipt;
 mod receipt_collection;
@@ -116,11 +114,10 @@ mod wrong_answers;
 mod tests;
 
 pub use outcome::{
-    Done, Freshness, ReadFailure, ReadResponse, ReadSource, ReceiptFailure, Recipient,
-    ReplicaResponses, SubmitError, Ticket, TicketOutcome,
+    Done, ReadFailure, ReadResponse, ReadSource, ReceiptFailure, Recipient, ReplicaResponses,
+    SubmitError, Ticket, TicketOutcome,
 };
 pub use output::MAX_OUTGOING;
-pub use proved::{InvalidProof, ProvedAnswer, SavedProof};
 pub use reads::{MAX_READS, Query};
 pub use receipt::Receipt;
 pub use requests::{MAX_WAITING_BYTES, MAX_WAITING_OPERATIONS};

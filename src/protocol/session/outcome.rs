@@ -1,8 +1,7 @@
 //! Outcomes of requests and reads, as a session reports them.
 
-use super::proved::ProvedAnswer;
 use super::receipt::Receipt;
-use quorate_core::types::{ReplicaId, RequestNumber, Seq, Timestamp};
+use quorate_core::types::{ReplicaId, RequestNumber, Seq};
 use quorate_core::wire::Blob;
 use quorate_kv::KvResult;
 use quorate_state::Refusal;
@@ -14,8 +13,6 @@ pub enum Ticket {
     Submitted(RequestNumber, RequestNumber),
     /// A quorum read, with its own number.
     Read(RequestNumber),
-    /// A proved read. It shares the numbers of quorum reads.
-    Proof(RequestNumber),
 }
 
 /// The recipient of a message.
@@ -212,8 +209,6 @@ pub enum ReadSource {
         /// The sequence number of the batch that executed the read.
         seq: Seq,
     },
-    /// One replica proved it, as of a checkpoint.
-    Proved(Box<ProvedAnswer>),
 }
 
 /// Why a read failed. Replicas that disagree are no reason: such a read is ordered instead.
@@ -225,42 +220,6 @@ pub enum ReadFailure {
     /// The read had to be ordered, and the replicas refused the request.
     #[error("the replicas refused the read: {0}")]
     Declined(Refusal),
-    /// No replica has a proof.
-    #[error(
-        "no replica has a proof: a new cluster has none before its first stable checkpoint, after \
-         some hundred requests, and a client needs the right to read all keys; a quorum read tells \
-         more"
-    )]
-    NoProof,
-    /// All proofs were older than the caller accepts.
-    #[error(
-        "the newest proof is of checkpoint {seq}, which is older than requested; try again after \
-         the next checkpoint, or use a quorum read"
-    )]
-    TooOld {
-        /// The sequence number of the newest proved checkpoint.
-        seq: Seq,
-        /// The agreed time of that checkpoint.
-        time: Timestamp,
-    },
-}
-
-/// The oldest checkpoint that the caller of a proved read accepts (RD-6). Both limits apply; the
-/// default accepts any age.
-///
-/// ```
-/// # use quorate_core::types::Seq;
-/// # use quorate_session::Freshness;
-///
-/// // Accepts checkpoint 1280 and later ones.
-/// let freshness = Freshness { seq: Seq(1280), ..Freshness::default() };
-/// ```
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct Freshness {
-    /// The lowest accepted sequence number.
-    pub seq: Seq,
-    /// The earliest accepted agreed time.
-    pub time: Timestamp,
 }
 
 /// Why a session does not accept a request now.
@@ -318,7 +277,4 @@ pub enum SubmitError {
     /// The caller has not taken earlier outcomes.
     #[error("{0} outcomes were not taken; take them before submitting more")]
     OutcomesNotTaken(usize),
-    /// The service has no proofs for this operation.
-    #[error("the service cannot prove this operation; use a quorum read")]
-    NoSuchProof,
 }

@@ -1,4 +1,4 @@
-//! Reads that are not ordered: quorum reads (RD-2) and proved reads (RD-6).
+//! Reads that are not ordered (RD-2).
 //!
 //! A **quorum read** asks the replicas a [`Query`], and counts their answers:
 //!
@@ -11,30 +11,25 @@
 //!
 //! To *order* a read is to submit it like a write. That is slower, but concurrent writes and liars
 //! cannot keep its answers from matching.
-//!
-//! A **proved read** asks one replica at a time for data with a proof. It needs no comparison, but
-//! is only as recent as the last checkpoint.
 
 use super::answers::{KeptResult, MAX_KEPT_BYTES};
 use super::arrivals::Arrivals;
 use super::outcome::{
-    Freshness, ReadFailure, ReadResponse, ReadSource, Recipient, ReplicaResponses, Ticket,
-    TicketOutcome,
+    ReadFailure, ReadResponse, ReadSource, Recipient, ReplicaResponses, Ticket, TicketOutcome,
 };
 use super::output::Output;
-use super::proved::{InvalidProof, ProvedAnswer};
 use super::settings::ClientSettings;
 use super::tally::Tally;
 use super::wrong_answers::{AcceptedReads, contradicts_latest, contradicts_revision};
 use quorate_core::types::{
-    Committee, Digest, Instant, Latency, Nonce, ReplicaId, RequestNumber, Seq, Span, Timestamp,
+    Committee, Digest, Instant, Latency, Nonce, ReplicaId, RequestNumber, Seq, Span,
 };
 use quorate_core::wire::Blob;
 use quorate_message::transport::SMALL_BYTES;
 use quorate_message::{ClientMessage, Reject};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Maximum reads in progress: quorum reads, proved reads, and those that are being ordered.
+/// Maximum reads in progress, including those that are being ordered.
 pub const MAX_READS: usize = 1_024;
 
 /// If the first replicas that are asked for earlier data do not answer in this part of
@@ -226,38 +221,6 @@ impl QuorumRead {
     }
 }
 
-struct ProofRead {
-    operation: Blob,
-    freshness: Freshness,
-    /// The replicas asked so far; the read waits for the last one.
-    asked: Vec<ReplicaId>,
-    answered: BTreeSet<ReplicaId>,
-    /// When the last of them was asked.
-    asked_at: Instant,
-    /// When the next replica is asked.
-    until: Instant,
-    /// Whether the last replica sent a proof of an unknown epoch. The query is repeated when the
-    /// session knows the epoch.
-    awaits_epoch_proofs: bool,
-    /// The newest checkpoint among proofs that were too old.
-    too_old: Option<(Seq, Timestamp)>,
-}
-
-impl ProofRead {
-    /// Whether the read should wait for a proof that is arriving, although its timeout has expired
-    /// (TR-3).
-    ///
-    /// A faulty replica can trickle a proof for ever. So the next replica is asked, too, unless a
-    /// correct one is among the senders or there is none left to ask. The earlier ones may still
-    /// finish first.
-    fn awaits_transfer(&self, arrivals: &Arrivals, committee: Committee, now: Instant) -> bool {
-        let awaited = self.asked.iter().filter(|replica| !self.answered.contains(replica));
-        let senders = awaited.filter(|replica| arrivals.is_sending(**replica, now)).count();
-        let has_asked_all = committee.replicas().all(|replica| self.asked.contains(&replica));
-        senders >= committee.weak_quorum() || (senders > 0 && has_asked_all)
-    }
-}
-
 /// A quorum read that is to be ordered instead.
 pub(super) struct OrderedRead {
     pub(super) ticket: Ticket,
@@ -273,7 +236,6 @@ pub(super) struct Reads {
     /// session do not match.
     next: RequestNumber,
     by_quorum: BTreeMap<RequestNumber, QuorumRead>,
-    with_proof: BTreeMap<RequestNumber, ProofRead>,
     to_order: Vec<OrderedRead>,
     /// The replicas that did not answer in time, and until when they are asked last.
     slow: BTreeMap<ReplicaId, Instant>,
@@ -297,7 +259,6 @@ impl Reads {
             settings,
             next: RequestNumber(nonce.0),
             by_quorum: BTreeMap::new(),
-            with_proof: BTreeMap::new(),
             to_order: Vec::new(),
             slow: BTreeMap::new(),
             arrivals: Arrivals::new(max_extension),
@@ -327,7 +288,7 @@ impl Reads {
 
     /// The number of reads in progress.
     pub(super) fn open(&self) -> usize {
-        self.by_quorum.len() + self.with_proof.len() + self.to_order.len()
+        self.by_quorum.len() + self.to_order.len()
     }
 
     /// Ends the revision checks that have waited for a watch to believe this revision (RD-10).
@@ -431,42 +392,12 @@ impl Reads {
         }
     }
 
-    /// Starts a proved read: asks one replica after another.
-    pub(super) fn read_proved(
-        &mut self,
-        now: Instant,
-        operation: Blob,
-        freshness: Freshness,
-        out: &mut Output,
-    ) -> Ticket {
-        let number = self.next_number();
-        let read = ProofRead {
-            operation,
-            freshness,
-            asked: Vec::new(),
-            answered: BTreeSet::new(),
-            asked_at: now,
-            until: now,
-            awaits_epoch_proofs: false,
-            too_old: None,
-        };
-        self.with_proof.insert(number, read);
-        self.ask_next(now, number, out);
-        Ticket::Proof(number)
-    }
-
     /// Whether this replica's answer to a quorum read can end it, or show that the replica lies.
     pub(super) fn expects_answer(&self, from: ReplicaId, number: RequestNumber) -> bool {
         match self.by_quorum.get(&number) {
             Some(read) => read.check_sender(from).is_ok(),
             None => self.accepted.lacks_answer(from, number),
         }
-    }
-
-    /// Whether this replica was asked for a proof, and has not answered.
-    pub(super) fn expects_proof(&self, from: ReplicaId, number: RequestNumber) -> bool {
-        let read = self.with_proof.get(&number);
-        read.is_some_and(|read| read.asked.contains(&from) && !read.answered.contains(&from))
     }
 
     /// The bytes of the results that the open reads keep in full. Shared memory counts for each
@@ -579,16 +510,12 @@ impl Reads {
         number: RequestNumber,
         out: &mut Output,
     ) -> Result<(), Reject> {
-        if let Some(read) = self.by_quorum.get_mut(&number) {
-            read.check_sender(from)?;
-            read.answers.record(from, None);
-            read.end_by(now.plus(self.settings.read_timeout), self.committee);
-            self.ask_others_if_needed(number, out);
-            self.order_if_quorum_is_impossible(number);
-            return Ok(());
-        }
-        self.accept_answer(from, number)?;
-        self.ask_next_after(now, from, number, out);
+        let read = self.by_quorum.get_mut(&number).ok_or(Reject::Unrequested)?;
+        read.check_sender(from)?;
+        read.answers.record(from, None);
+        read.end_by(now.plus(self.settings.read_timeout), self.committee);
+        self.ask_others_if_needed(number, out);
+        self.order_if_quorum_is_impossible(number);
         Ok(())
     }
 
@@ -614,121 +541,6 @@ impl Reads {
         self.to_order.push(OrderedRead { ticket: Ticket::Read(number), operation, deadline });
     }
 
-    /// Accepts one answer to a proved read from each replica that was asked.
-    pub(super) fn accept_answer(
-        &mut self,
-        from: ReplicaId,
-        number: RequestNumber,
-    ) -> Result<(), Reject> {
-        let read = self.with_proof.get_mut(&number).ok_or(Reject::Unrequested)?;
-        if !read.asked.contains(&from) {
-            return Err(Reject::Unrequested);
-        }
-        if read.answered.insert(from) { Ok(()) } else { Err(Reject::Duplicate) }
-    }
-
-    /// Forgets a replica's proof, because the session does not know its epoch.
-    pub(super) fn await_epoch_proofs(&mut self, from: ReplicaId, number: RequestNumber) {
-        if let Some(read) = self.with_proof.get_mut(&number) {
-            read.answered.remove(&from);
-            read.awaits_epoch_proofs |= read.asked.last() == Some(&from);
-        }
-    }
-
-    /// Repeats queries whose proofs were forgotten, because the session learned of a new epoch.
-    pub(super) fn retry_now(&mut self, out: &mut Output) {
-        for (number, read) in &mut self.with_proof {
-            if read.awaits_epoch_proofs
-                && let Some(last) = read.asked.last()
-            {
-                let query = ClientMessage::Prove(*number, read.operation.clone());
-                out.send(Recipient::One(*last), query);
-                read.awaits_epoch_proofs = false;
-            }
-        }
-    }
-
-    /// The operation of a proved read.
-    pub(super) fn operation(&self, number: RequestNumber) -> Option<&Blob> {
-        self.with_proof.get(&number).map(|read| &read.operation)
-    }
-
-    /// Handles the verdict on a proof: reports the answer, or asks the next replica.
-    pub(super) fn on_checked(
-        &mut self,
-        now: Instant,
-        from: ReplicaId,
-        number: RequestNumber,
-        checked: Result<ProvedAnswer, InvalidProof>,
-        out: &mut Output,
-    ) -> Result<(), Reject> {
-        let read = self.with_proof.get_mut(&number).ok_or(Reject::Unrequested)?;
-        let verdict = match checked {
-            Ok(proved) => {
-                let seq = proved.seq();
-                let time = proved.time;
-
-                // A proof stays valid for ever, so a faulty replica could show a very old state.
-                if seq >= read.freshness.seq && time >= read.freshness.time {
-                    self.with_proof.remove(&number);
-                    let result = proved.result.clone();
-                    let answer = ReadResponse { result, how: ReadSource::Proved(Box::new(proved)) };
-                    out.report(Ticket::Proof(number), TicketOutcome::Read(answer));
-                    return Ok(());
-                }
-                read.too_old = read.too_old.max(Some((seq, time)));
-                Reject::OldCertificate
-            }
-            Err(InvalidProof::EpochProofs(reject) | InvalidProof::Certificate(reject)) => reject,
-            Err(
-                InvalidProof::NoSuchProof
-                | InvalidProof::Content(_)
-                | InvalidProof::Time(_)
-                | InvalidProof::NoRecord,
-            ) => Reject::WrongPart,
-        };
-        self.ask_next_after(now, from, number, out);
-        Err(verdict)
-    }
-
-    /// Asks the next replica, if the read was waiting for this one.
-    fn ask_next_after(
-        &mut self,
-        now: Instant,
-        from: ReplicaId,
-        number: RequestNumber,
-        out: &mut Output,
-    ) {
-        let read = self.with_proof.get(&number);
-        if read.is_some_and(|read| read.asked.last() == Some(&from)) {
-            self.ask_next(now, number, out);
-        }
-    }
-
-    /// Asks the next replica for a proof; reports a failure if all were asked.
-    ///
-    /// Different reads start at different replicas, which spreads the load.
-    fn ask_next(&mut self, now: Instant, number: RequestNumber, out: &mut Output) {
-        let in_turn = self.in_turn(now, number);
-        let Some(read) = self.with_proof.get_mut(&number) else { return };
-        let next = in_turn.into_iter().find(|replica| !read.asked.contains(replica));
-        let Some(next) = next else {
-            let failure = match read.too_old {
-                Some((seq, time)) => ReadFailure::TooOld { seq, time },
-                None => ReadFailure::NoProof,
-            };
-            self.with_proof.remove(&number);
-            out.report(Ticket::Proof(number), TicketOutcome::ReadFailure(failure));
-            return;
-        };
-        read.asked.push(next);
-        read.awaits_epoch_proofs = false;
-        read.asked_at = now;
-        read.until = now.plus(self.settings.proof_timeout);
-        let message = ClientMessage::Prove(number, read.operation.clone());
-        out.send(Recipient::One(next), message);
-    }
-
     /// Extends the expired timeouts of reads whose answers may be arriving (TR-3).
     fn extend_timeouts(&mut self, now: Instant) {
         let is_due = |read: &&mut QuorumRead| {
@@ -741,13 +553,6 @@ impl Reads {
             } else if read.others_at.is_some() {
                 // The others get their time, too.
                 read.until = read.until.max(now.plus(self.settings.read_timeout));
-            }
-        }
-        for read in self.with_proof.values_mut().filter(|read| read.until <= now) {
-            let Some(&source) = read.asked.last() else { continue };
-            self.slow.insert(source, now.plus(SLOW_FOR));
-            if read.awaits_transfer(&self.arrivals, self.committee, now) {
-                read.until = self.arrivals.extend(now, read.asked_at, None).unwrap_or(read.until);
             }
         }
     }
@@ -774,11 +579,6 @@ impl Reads {
                 Some(Query::Latest | Query::Past) | None => self.order(number),
             }
         }
-        let reads = self.with_proof.iter().filter(|(_, read)| is_late(read.until));
-        let without_answer: Vec<RequestNumber> = reads.map(|(number, _)| *number).collect();
-        for number in without_answer {
-            self.ask_next(now, number, out);
-        }
         let (late, open): (Vec<OrderedRead>, _) =
             std::mem::take(&mut self.to_order).into_iter().partition(|read| is_late(read.deadline));
         self.to_order = open;
@@ -791,9 +591,8 @@ impl Reads {
         let until =
             |read: &QuorumRead| read.others_at.map_or(read.until, |others| read.until.min(others));
         let by_quorum = self.by_quorum.values().map(until);
-        let with_proof = self.with_proof.values().map(|read| read.until);
         let to_order = self.to_order.iter().map(|read| read.deadline);
-        by_quorum.chain(with_proof).chain(to_order).min()
+        by_quorum.chain(to_order).min()
     }
 }
 
@@ -806,18 +605,13 @@ mod audit {
     impl Audited for Reads {
         fn audit(&self, audit: &mut Audit) {
             fields!(audit, self => Reads {
-                counted: by_quorum, with_proof, to_order, slow;
+                counted: by_quorum, to_order, slow;
                 audited: arrivals, accepted;
                 fixed: committee, settings, next, round_trip, watch_revision;
             });
-            audit.at_most(
-                "open reads",
-                by_quorum.len() + with_proof.len() + to_order.len(),
-                MAX_READS,
-            );
+            audit.at_most("open reads", by_quorum.len() + to_order.len(), MAX_READS);
             audit.one_per_replica("slow replicas", slow.len());
             by_quorum.audit(audit);
-            with_proof.audit(audit);
         }
     }
 
@@ -833,18 +627,6 @@ mod audit {
             let largest = results.iter().map(|result| result.len()).max().unwrap_or(0);
             audit.at_most("bytes in the state of a replica", largest, MAX_STATE_BYTES);
             audit.one_per_replica("recipients of a read", first_asked.len());
-        }
-    }
-
-    impl Audited for ProofRead {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => ProofRead {
-                counted: asked, answered;
-                single: operation;
-                fixed: freshness, asked_at, until, awaits_epoch_proofs, too_old;
-            });
-            audit.one_per_replica("recipients of a proved read", asked.len());
-            audit.at_most("answers to a proved read", answered.len(), asked.len());
         }
     }
 }

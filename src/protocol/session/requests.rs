@@ -723,7 +723,7 @@ impl Requests {
                 out.report(ticket, TicketOutcome::NotSent);
             }
             // A read has no effect, so its outcome does not matter any more.
-            Ticket::Read(_) | Ticket::Proof(_) => {
+            Ticket::Read(_) => {
                 self.remove(first);
                 let failure = declined.map_or(ReadFailure::TimedOut, ReadFailure::Declined);
                 out.report(ticket, TicketOutcome::ReadFailure(failure));

@@ -3,9 +3,8 @@
 use super::birth::BirthQuery;
 use super::confirmation::Confirmation;
 use super::epochs::Epochs;
-use super::outcome::{Freshness, Recipient, SubmitError, Ticket, TicketOutcome};
+use super::outcome::{Recipient, SubmitError, Ticket, TicketOutcome};
 use super::output::Output;
-use super::proved::{InvalidProof, SavedProof};
 use super::reads::{MAX_READS, Query, Reads};
 use super::receipt_collection::ReceiptCollector;
 use super::requests::{Author, Config, Requests};
@@ -22,12 +21,11 @@ use quorate_message as message;
 use quorate_message::stream::Page;
 use quorate_message::transport::{MAX_OFFERED, SMALL_BYTES};
 use quorate_message::{
-    ActiveEpoch, CheckpointCertificate, ClientMessage, EpochProof, Parameters, ReceiptBody, Reject,
-    ResponseHead, Signed, ToClient, VerifiedGenesis,
+    ActiveEpoch, ClientMessage, EpochProof, Parameters, ReceiptBody, Reject, ResponseHead, Signed,
+    ToClient, VerifiedGenesis,
 };
+use quorate_state::Refusal;
 use quorate_state::stream::{Position, Topic};
-use quorate_state::tree::Proof;
-use quorate_state::{RawService, Refusal};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -50,7 +48,6 @@ fn counts_members(message: &ToClient) -> bool {
         ToClient::Marker(..) => true,
         // A watch keeps its pages within their credit, and compares them only with a confirmation.
         ToClient::Page(_)
-        | ToClient::Proved { .. }
         | ToClient::NotReady(_)
         | ToClient::Receipt(..)
         | ToClient::EpochProofs(_)
@@ -74,8 +71,6 @@ pub struct Setup<S> {
     pub signer: Box<dyn Signer>,
     /// The genesis of the cluster.
     pub genesis: Arc<VerifiedGenesis>,
-    /// The replicated service. It computes the answers of proved reads.
-    pub service: Arc<dyn RawService>,
     /// The signature scheme of the cluster.
     pub scheme: S,
 }
@@ -111,7 +106,6 @@ pub struct Session<S> {
     confirmation: Confirmation,
     unconfirmed: BTreeMap<ReplicaId, UnconfirmedAnswers>,
     settings: ClientSettings,
-    service: Arc<dyn RawService>,
     epochs: Epochs<S>,
     birth: BirthQuery,
     /// Whether it asks for `born` in advance.
@@ -128,7 +122,7 @@ impl<S: Scheme> Session<S> {
     /// Creates the state of a process. Its id must be random, and its connections must name it
     /// (CL-2).
     pub fn new(setup: Setup<S>, settings: ClientSettings, process: ProcessId) -> Session<S> {
-        let Setup { client, signer, genesis, service, scheme } = setup;
+        let Setup { client, signer, genesis, scheme } = setup;
         let committee = genesis.committee();
         let session = SessionId::first(process);
         let nonce = process.first_nonce();
@@ -142,7 +136,6 @@ impl<S: Scheme> Session<S> {
             confirmation: Confirmation::new(can_change, nonce, settings.retry_interval),
             unconfirmed: BTreeMap::new(),
             settings,
-            service,
             epochs: Epochs::new(ActiveEpoch::first(genesis), scheme, settings.retry_interval),
             birth: BirthQuery::new(nonce, settings),
             stays_ready: false,
@@ -285,20 +278,6 @@ impl<S: Scheme> Session<S> {
         }
     }
 
-    /// Starts a proved read (RD-6): one replica answers, with a proof that is recent enough.
-    pub fn read_proved(
-        &mut self,
-        now: Instant,
-        operation: Blob,
-        freshness: Freshness,
-    ) -> Result<Ticket, SubmitError> {
-        self.check_read(&operation)?;
-        if self.service.proof_range(&operation).is_none() {
-            return Err(SubmitError::NoSuchProof);
-        }
-        Ok(self.reads.read_proved(now, operation, freshness, &mut self.out))
-    }
-
     /// Gives up a read or a bundle: its outcome is not reported, and its numbers can be
     /// acknowledged. Returns false if the bundle is not open.
     ///
@@ -308,7 +287,6 @@ impl<S: Scheme> Session<S> {
         let was_open = match ticket {
             Ticket::Submitted(..) => self.requests.abandon(ticket) || self.receipts.abandon(ticket),
             Ticket::Read(number) => self.reads.abandon(number),
-            Ticket::Proof(_) => false,
         };
         self.advance(now);
         was_open
@@ -332,7 +310,6 @@ impl<S: Scheme> Session<S> {
                 client == self.client && self.requests.expects_tentative_reply(number)
             }
             ResponseHead::ReadAnswer(number) => self.reads.expects_answer(from, number),
-            ResponseHead::Proved(number) => self.reads.expects_proof(from, number),
             ResponseHead::EpochProofs => self.epochs.expects_proofs(from),
             ResponseHead::Page(stream) => self.watches.expects_page(from, stream),
             ResponseHead::Marker => self.requests.has_open(),
@@ -413,9 +390,6 @@ impl<S: Scheme> Session<S> {
             ToClient::Ledger(..) => Err(Reject::Unrequested),
             ToClient::NotReady(number) => self.on_not_ready(now, from, number),
             ToClient::Receipt(epoch, receipt) => self.on_receipt(now, from, epoch, *receipt),
-            ToClient::Proved { number, epoch, certificate, proof, time } => {
-                self.on_proved(now, from, number, epoch, (certificate, proof, time))
-            }
             ToClient::EpochProofs(epoch_proofs) => self.on_epoch_proofs(now, from, epoch_proofs.0),
             ToClient::Confirmed(epoch, signed) => self.on_confirmed(now, from, epoch, signed),
             ToClient::Session { nonce, executed, bound, view, .. } => {
@@ -584,36 +558,8 @@ impl<S: Scheme> Session<S> {
         Ok(())
     }
 
-    fn on_proved(
-        &mut self,
-        now: Instant,
-        from: ReplicaId,
-        number: RequestNumber,
-        epoch: Epoch,
-        (certificate, content, protocol): (CheckpointCertificate, Proof, Proof),
-    ) -> Result<(), Reject> {
-        self.reads.accept_answer(from, number)?;
-        let operation = self.reads.operation(number).expect("the read is open").clone();
-        let client = self.client;
-        let epoch_proofs = self.epochs.epoch_proofs_to(epoch);
-
-        // The members of an earlier epoch may have turned faulty, and could certify anything.
-        let is_current = self.epochs.is_current(epoch, &certificate);
-        let proof = SavedProof { client, operation, epoch_proofs, certificate, content, protocol };
-        let verifier = self
-            .epochs
-            .verifier(now, from, epoch, &mut self.out)
-            .inspect_err(|_| self.reads.await_epoch_proofs(from, number))?;
-        let checked = if is_current {
-            proof.verify_in_epoch(&verifier, &*self.service)
-        } else {
-            Err(InvalidProof::Certificate(Reject::OtherEpoch))
-        };
-        self.reads.on_checked(now, from, number, checked, &mut self.out)
-    }
-
-    /// Handles proofs of later epochs. Receipts and proofs of these epochs were rejected before, so
-    /// asks for them again.
+    /// Handles proofs of later epochs. Receipts of these epochs were rejected before, so asks for
+    /// them again.
     fn on_epoch_proofs(
         &mut self,
         now: Instant,
@@ -641,7 +587,6 @@ impl<S: Scheme> Session<S> {
         self.watches.begin_epoch(now, self.committee, &mut self.out);
         self.receipts.begin_epoch(now, self.committee, latest.number());
         self.birth.cancel();
-        self.reads.retry_now(&mut self.out);
     }
 
     /// Handles the message that a replica cannot answer a read, or sign a receipt, now.
@@ -721,7 +666,6 @@ mod audit {
                 counted: unconfirmed;
                 audited: confirmation, epochs, birth, views, requests, reads, watches, receipts,
                     out;
-                single: service;
                 fixed: client, committee, settings, stays_ready;
             });
             audit.one_per_replica("senders of unconfirmed answers", unconfirmed.len());

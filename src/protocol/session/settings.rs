@@ -15,8 +15,6 @@ pub struct ClientSettings {
     /// How long a quorum read waits after the answers of `f + 1` replicas, before it is ordered
     /// (RD-2).
     pub read_timeout: Span,
-    /// How long one replica has to send a proof, before the next one is asked.
-    pub proof_timeout: Span,
 }
 
 impl ClientSettings {
@@ -34,7 +32,6 @@ impl Default for ClientSettings {
             max_retry_interval: Span::seconds(5),
             timeout: Span::seconds(30),
             read_timeout: Span::milliseconds(300),
-            proof_timeout: Span::milliseconds(500),
         }
     }
 }

@@ -4,7 +4,6 @@ mod delivery;
 mod epochs;
 mod numbers;
 mod ordered;
-mod proofs;
 mod random;
 mod reads;
 mod receipts;
@@ -18,7 +17,6 @@ use quorate_core::types::{
     Span, View,
 };
 use quorate_core::wire::{Blob, List};
-use quorate_kv::KeyValue;
 use quorate_message::{
     ClientMessage, Genesis, Parameters, Reject, Reply, ReplyOutcome, Request, ToClient,
 };
@@ -42,7 +40,6 @@ const SETTINGS: ClientSettings = ClientSettings {
     max_retry_interval: Span(400),
     timeout: Span(10_000),
     read_timeout: Span(50),
-    proof_timeout: Span(70),
 };
 
 /// A refusal after which the session signs the request again.
@@ -104,13 +101,7 @@ impl TestClient {
         genesis: Arc<quorate_message::VerifiedGenesis>,
         settings: ClientSettings,
     ) -> TestClient {
-        let setup = Setup {
-            client: ME,
-            signer: Box::new(client_key()),
-            genesis,
-            service: Arc::new(KeyValue),
-            scheme: Ed25519,
-        };
+        let setup = Setup { client: ME, signer: Box::new(client_key()), genesis, scheme: Ed25519 };
         let now = Instant(1_000);
         let mut session = Session::new(setup, settings, SESSION.process);
         session.requests.begin_session(now, SESSION.born);
@@ -185,7 +176,6 @@ impl TestClient {
         let requests = outgoing.into_iter().filter_map(|(to, message)| match message {
             ClientMessage::Request(request) => Some((to, request.body)),
             ClientMessage::Read(..)
-            | ClientMessage::Prove(..)
             | ClientMessage::Session(_)
             | ClientMessage::Receipt(..)
             | ClientMessage::EpochProofs(_)

@@ -34,7 +34,7 @@ fn writable_key(key: &[u8]) -> Vec<u8> {
     data_key(key)
 }
 
-/// The range of the tree for a range of the service's keys. Proofs cover it.
+/// The range of the tree for a range of the service's keys.
 pub fn data_range(range: &KeyRange) -> KeyRange {
     let from = data_key(&range.from);
     let until = match &range.until {
@@ -115,9 +115,6 @@ pub struct RawSnapshot<'a> {
 
 impl<'a> RawSnapshot<'a> {
     /// A snapshot of the service's data in this tree, without a meter.
-    ///
-    /// Clients verify proofs on such a snapshot of a smaller tree. So a provable answer must not
-    /// depend on the counted work.
     pub fn new(tree: &'a Tree) -> RawSnapshot<'a> {
         RawSnapshot { tree, meter: None, is_query: true, changed: Cell::new(Seq::GENESIS) }
     }

@@ -54,7 +54,7 @@ pub use work::Work;
 pub const MAX_RESTORED_REVISION: u64 = 1 << 52;
 
 use quorate_core::types::{ClientId, Seq, Timestamp};
-use quorate_core::wire::{self, Blob};
+use quorate_core::wire::{self};
 
 /// The circumstances of an operation. They are the same on every replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -132,20 +132,6 @@ pub trait RawService: Send + Sync {
     /// A query has no agreed time. Refuse operations that need it: clients can send them with
     /// `Client::read_ordered`, and [`RawService::apply`] answers them.
     fn query(&self, client: ClientId, operation: &[u8], data: &RawSnapshot<'_>) -> Vec<u8>;
-
-    /// The keys that [`RawService::query`] may read for this operation.
-    ///
-    /// With this range, a client can verify the answer of a single replica (RD-6). Return `None`
-    /// for operations that write, for malformed ones, and for queries without such proved reads.
-    fn proof_range(&self, operation: &[u8]) -> Option<KeyRange>;
-
-    /// The part of [`RawService::proof_range`] that the query reads on this data.
-    ///
-    /// Override it for operations that may stop early, such as lists with a limit. The client
-    /// repeats the call with only the proved keys in `data`, and must get the same range.
-    fn proved_range(&self, operation: &[u8], _data: &RawSnapshot<'_>) -> Option<KeyRange> {
-        self.proof_range(operation)
-    }
 
     /// The keys that an operation reads and writes. A client must have the rights to all of them
     /// (CM-4).
@@ -228,22 +214,4 @@ pub trait RawService: Send + Sync {
     fn refusal(&self, denial: Denial) -> Vec<u8> {
         wire::encode(&denial)
     }
-}
-
-/// Computes the answer to a query from proved entries (RD-6).
-///
-/// The entries must be all that a proof shows in the operation's [`RawService::proof_range`]. Their
-/// keys are those of the tree ([`data::data_key`]), each with its value and the number at which it
-/// was written.
-pub fn answer_from_proof<K: AsRef<[u8]>>(
-    service: &dyn RawService,
-    client: ClientId,
-    operation: &[u8],
-    entries: impl IntoIterator<Item = (K, Blob, Seq)>,
-) -> Vec<u8> {
-    let mut tree = Tree::new();
-    for (key, value, changed) in entries {
-        tree.put(key.as_ref(), value, changed);
-    }
-    service.query(client, operation, &RawSnapshot::new(&tree))
 }

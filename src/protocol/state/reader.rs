@@ -131,12 +131,6 @@ impl Reader {
         let record = clients::client_in(&self.tree, client).filter(|record| !record.is_revoked);
         record.ok_or(Denial::Unlisted)?.require(meter, touched)
     }
-
-    /// The keys of the tree that prove the answer; none if the operation cannot be proved.
-    pub fn proved_range(&self, operation: &[u8]) -> Option<KeyRange> {
-        let range = self.service.proved_range(operation, &RawSnapshot::new(&self.tree))?;
-        Some(data_range(&range))
-    }
 }
 
 /// A snapshot of the replies stored for one session.

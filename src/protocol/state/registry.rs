@@ -334,10 +334,6 @@ mod tests {
         fn query(&self, _: ClientId, _: &[u8], _: &RawSnapshot<'_>) -> Vec<u8> {
             Vec::new()
         }
-
-        fn proof_range(&self, _: &[u8]) -> Option<KeyRange> {
-            None
-        }
     }
 
     const NOW: Moment = Moment { seq: Seq(1), time: Timestamp(0) };

@@ -37,14 +37,14 @@ pub use trace::{ExecutionStep, KeyWrite, StepCause};
 
 use super::accounts::Accounts;
 use super::clients::{self, ClientRecord, client_in, put_client};
-use super::data::{TreeChange, data_range};
+use super::data::TreeChange;
 use super::namespace::{SYSTEM, key_in};
 use super::reader::{Reader, Replies};
 use super::registry::{Registry, RegistryChanges};
 use super::session::{Kept, REPLY_OVERHEAD, Session};
 use super::sessions::{self, SessionSummary, Sessions};
 use super::timers::{self, Timer};
-use super::tree::{KeyRange, Tree};
+use super::tree::Tree;
 use super::work::{CAP, COMMAND, REPLY_BYTE, Work};
 use super::{
     Base, Protection, QueryOutput, RawContext, RawService, Rights, Space, party_bytes, policy,
@@ -522,19 +522,9 @@ impl State {
         Reader::new(Arc::clone(&self.service), self.limits, self.tree.clone())
     }
 
-    /// The service's data in an earlier tree.
-    pub fn reader_of(&self, tree: Tree) -> Reader {
-        Reader::new(Arc::clone(&self.service), self.limits, tree)
-    }
-
     /// Answers a read-only operation on the current state (RD-2).
     pub fn query(&self, client: ClientId, operation: &[u8]) -> QueryOutput {
         self.reader().query(client, operation)
-    }
-
-    /// The keys of the tree that prove the answer; none if the operation cannot be proved.
-    pub fn proof_range(&self, operation: &[u8]) -> Option<KeyRange> {
-        self.service.proof_range(operation).map(|range| data_range(&range))
     }
 
     fn context(&self, at: &Moment, client: ClientId) -> RawContext {

@@ -92,7 +92,7 @@ impl ClientBuilder {
         self
     }
 
-    /// Sets the cluster's service, which computes the responses to proved reads. Default: the
+    /// Sets the cluster's service, with which the client executes a ledger again. Default: the
     /// key-value store.
     pub fn service(self, service: impl Service) -> ClientBuilder {
         self.raw_service(into_raw(service))
@@ -136,7 +136,6 @@ impl ClientBuilder {
             client: self.client,
             signer: Box::new(self.keys.signer),
             genesis,
-            service: Arc::clone(&self.service),
             scheme: Ed25519,
         };
         let mut session = Session::new(setup, self.settings, endpoint.process());

@@ -3,9 +3,7 @@
 use super::error::Error;
 use quorate_core::types::Instant;
 use quorate_core::wire::Blob;
-use quorate_session::{
-    Done, Freshness, Query, ReadResponse, Receipt, ReceiptFailure, ReplicaResponses,
-};
+use quorate_session::{Done, Query, ReadResponse, Receipt, ReceiptFailure, ReplicaResponses};
 use tokio::sync::oneshot;
 
 /// Sends the result to a waiting caller. Sending fails only if the caller no longer waits.
@@ -18,7 +16,6 @@ pub(super) type Receipts = Result<Vec<Receipt>, ReceiptFailure>;
 pub(super) enum Call {
     SubmitWithReceipts(Vec<Blob>, ReplyTo<(Vec<Done>, Receipts)>),
     Read(Query, Blob, ReplyTo<ReadResponse>),
-    ReadProved(Blob, Freshness, ReplyTo<ReadResponse>),
     ReadEach(Query, Blob, ReplyTo<ReplicaResponses>),
 }
 
@@ -30,7 +27,7 @@ impl Call {
     pub(super) fn fail(self, error: Error) {
         match self {
             Call::SubmitWithReceipts(_, reply) => drop(reply.send(Err(error))),
-            Call::Read(.., reply) | Call::ReadProved(.., reply) => drop(reply.send(Err(error))),
+            Call::Read(.., reply) => drop(reply.send(Err(error))),
             Call::ReadEach(.., reply) => drop(reply.send(Err(error))),
         }
     }

@@ -13,7 +13,7 @@ use quorate_message::batch::Lane;
 use quorate_message::{ActiveEpoch, Command as ClusterCommand, CommandRefusal, CommandResult};
 use quorate_net::PeerConnections;
 use quorate_session::{
-    Done, Freshness, Query, ReadResponse, ReadSource, Receipt, ReceiptFailure, ReplicaResponses,
+    Done, Query, ReadResponse, ReadSource, Receipt, ReceiptFailure, ReplicaResponses,
     WatchProgress, WrongAnswers,
 };
 use quorate_state::RawService;
@@ -148,16 +148,6 @@ impl Client {
     pub async fn read_ordered(&self, operation: Blob) -> Result<ReadResponse, Error> {
         let Done { seq, result } = self.submit_one(operation).await.map_err(Error::of_read)?;
         Ok(ReadResponse { result, how: ReadSource::Ordered { seq } })
-    }
-
-    /// Reads data of a recent checkpoint, with a proof from one replica (RD-6). Fails if no
-    /// checkpoint is as recent as requested.
-    pub async fn read_proved(
-        &self,
-        operation: Blob,
-        freshness: Freshness,
-    ) -> Result<ReadResponse, Error> {
-        self.call(|reply| Call::ReadProved(operation, freshness, reply)).await
     }
 
     /// Reads data that never changes, such as that of an earlier revision (RD-9).

@@ -51,7 +51,6 @@ table!(RawSettings of ClientSettings {
     max_retry_interval: RawSpan,
     timeout: RawSpan > 0,
     read_timeout: RawSpan > 0,
-    proof_timeout: RawSpan > 0,
 });
 
 impl ClientConfig {

@@ -2,16 +2,14 @@
 
 use super::Client;
 use super::error::Error;
-use super::{Items, Lease, Lock, Proof, Watch};
+use super::{Items, Lease, Lock, Watch};
 use quorate_core::types::{Seq, Span};
 use quorate_core::wire::Blob;
 use quorate_kv::{
     Action, Block, Compare, Item, KvOperation, KvOutcome, KvRefusal, KvResult, LeaseId,
     LeaseOperation, Put, Range,
 };
-use quorate_session::outcome::{
-    Done, Freshness, ReadResponse, ReadSource, ReceiptFailure, ReplicaResponses,
-};
+use quorate_session::outcome::{Done, ReadResponse, ReadSource, ReceiptFailure, ReplicaResponses};
 use quorate_session::receipt::Receipt;
 use quorate_state::KeyRange;
 use std::collections::BTreeMap;
@@ -24,10 +22,9 @@ const PAUSE_BEFORE_COMPACTION: Duration = Duration::from_millis(200);
 ///
 /// ```no_run
 /// # async fn example(client: quorate_client::KeyValueClient) -> Result<(), quorate_client::Error> {
-/// use quorate_client::{Freshness, ReadMode};
+/// use quorate_client::ReadMode;
 ///
 /// let latest = client.get_as("motd", ReadMode::Quorum).await?;
-/// let recent = client.get_as("motd", ReadMode::Proved(Freshness::default())).await?;
 /// # Ok(()) }
 /// ```
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -38,8 +35,6 @@ pub enum ReadMode {
     Quorum,
     /// Returns the latest value, by ordering the read like a write (RD-1). Slower.
     Ordered,
-    /// Returns the value at a recent checkpoint, with a proof from one replica (RD-6).
-    Proved(Freshness),
 }
 
 /// When an operation was executed.
@@ -448,20 +443,19 @@ impl KeyValueClient {
         }
     }
 
-    /// Reads a range at a recent checkpoint, with a proof that others can verify offline.
-    ///
-    /// Save [`Proof::to_bytes`] to a file. `quorate receipt verify` and the crate `quorate-session`
-    /// verify that file.
-    pub async fn range_with_proof(
+    /// Reads a key, with a receipt that proves its value or its absence to others. The read is
+    /// ordered like a write.
+    pub async fn get_with_receipt(
         &self,
-        range: Range,
-        freshness: Freshness,
-    ) -> Result<(ReadResult<ListResult>, Proof), Error> {
-        let operation = KvOperation::Do(Action::Range(range.clone())).to_bytes();
-        let read = self.range(range, ReadMode::Proved(freshness)).await?;
-        let ReadSource::Proved(proved) = &read.how else { return Err(Error::Unreadable) };
-        let proof = Proof::new(self.client.id, operation.into(), proved);
-        Ok((read, proof))
+        key: impl AsRef<[u8]>,
+    ) -> Result<Receipted<Option<Item>>, Error> {
+        let Receipted { result, receipt } =
+            self.execute_with_receipt(KvOperation::get(key.as_ref())).await?;
+        let result = result.and_then(|(_, outcome)| match outcome {
+            KvOutcome::Range { items, .. } => Ok(items.into_iter().next()),
+            _ => Err(Error::Unreadable),
+        });
+        Ok(Receipted { result, receipt })
     }
 
     /// Executes any operation. Returns its outcome, and when it was executed.
@@ -519,7 +513,6 @@ impl KeyValueClient {
         let answer = match how {
             ReadMode::Quorum if is_past => self.read_past(bytes).await?,
             ReadMode::Quorum => self.client.read(bytes).await?,
-            ReadMode::Proved(freshness) => self.client.read_proved(bytes, freshness).await?,
             ReadMode::Ordered => self.client.read_ordered(bytes).await?,
         };
         Ok((answer.how, decode(&answer.result)?.1))

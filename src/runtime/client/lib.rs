@@ -37,8 +37,8 @@
 //! | learn of change requests for your party | [`RequestWatch`] |
 //! | consume every executed operation, verified and in order | [`Ledger`] |
 //! | coordinate processes | [`Lease`], [`Lock`], [`Election`] |
-//! | prove a write or a value to others | [`Txn::commit_with_receipt`], [`KeyValueClient::range_with_proof`] |
-//! | verify a receipt or a proof offline | [`verify`] |
+//! | prove a write or a value to others | [`Txn::commit_with_receipt`], [`KeyValueClient::get_with_receipt`] |
+//! | verify a receipt offline | [`verify`] |
 //! | learn which replicas have lied | [`Client::wrong_answers`] |
 //! | call another service than the key-value store | [`TypedClient`] |
 //!
@@ -114,10 +114,7 @@ pub use quorate_kv::{
     RequestStatus, Sort, Target,
 };
 pub use quorate_ledger::{ExecutedOperation, FileError, ReplayError};
-pub use quorate_session::{
-    Done, Freshness, ReadFailure, ReadSource, Receipt, ReceiptFailure, SavedProof as Proof,
-    SubmitError,
-};
+pub use quorate_session::{Done, ReadFailure, ReadSource, Receipt, ReceiptFailure, SubmitError};
 pub use quorate_state::{Denial, KeyRange, KeyWrite, Policy, Protection, Refusal, StepCause};
 pub use request_watch::RequestWatch;
 pub use typed::{CallError, TypedClient};

@@ -3,7 +3,6 @@
 use crate::{Client, Error};
 use quorate_service::internal::{decode_result, encode_operation, encode_query};
 use quorate_service::{Denial, Service, ServiceError};
-use quorate_session::Freshness;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::marker::PhantomData;
@@ -79,19 +78,6 @@ impl<S: Service> TypedClient<S> {
     /// Queries the latest data, ordered like an operation (RD-1).
     pub async fn query_ordered(&self, query: &S::Query) -> Result<S::Response, CallError> {
         decode(&self.client.read_ordered(encode_query::<S>(query)?).await?.result)
-    }
-
-    /// Queries the data of a recent checkpoint, with a proof from one replica (RD-6).
-    ///
-    /// The service must name the query's keys in [`Service::query_keys`]. The client computes the
-    /// response from the proof, so it must have been connected with
-    /// [`ClientBuilder::service`](crate::ClientBuilder::service).
-    pub async fn query_proved(
-        &self,
-        query: &S::Query,
-        freshness: Freshness,
-    ) -> Result<S::Response, CallError> {
-        decode(&self.client.read_proved(encode_query::<S>(query)?, freshness).await?.result)
     }
 }
 

@@ -1,4 +1,4 @@
-//! Verifies receipts and proofs offline, with only the cluster file and the cluster's id.
+//! Verifies receipts offline, with only the cluster file and the cluster's id.
 //!
 //! ```no_run
 //! # fn example(published_id: &str) -> Result<(), Box<dyn std::error::Error>> {
@@ -16,7 +16,7 @@
 //! ```
 //!
 //! A genuine file may prove something else than its sender claims: even a refused write has a
-//! receipt. So state an [`Expectation`]. If the [`Statement`] has an `epoch_end`, replicas that
+//! receipt. So state an [`Expectation`]. If the result has an `epoch_end`, replicas that
 //! kept their old voting keys could have made the file later.
 
 use quorate_config::{ClusterFile, ConfigError};
@@ -30,11 +30,10 @@ pub use quorate_core::name::Name;
 pub use quorate_core::types::{ClientId, Epoch, ReplicaId};
 pub use quorate_session::receipt::ProvedOperation;
 pub use quorate_session::statement::{
-    Expectation, ExpectedCall, NoTxnError, ProvedCall, ProvedKeys, ProvedTxn, Statement,
-    UnexpectedError, VerifyError,
+    Expectation, ExpectedCall, NoTxnError, ProvedCall, ProvedTxn, UnexpectedError, VerifyError,
 };
 
-/// Verifies the receipts and proofs of one cluster. It needs no key, connection or async runtime.
+/// Verifies the receipts of one cluster. It needs no key, connection or async runtime.
 pub struct ReceiptVerifier(Verifier<Ed25519>);
 
 impl ReceiptVerifier {
@@ -58,9 +57,13 @@ impl ReceiptVerifier {
         ReceiptVerifier(Verifier::new(genesis, Ed25519))
     }
 
-    /// Verifies the bytes of a [`Receipt`](crate::Receipt) or a [`Proof`](crate::Proof), and
-    /// returns what they prove. Fails unless that is what was expected.
-    pub fn verify(&self, file: &[u8], expected: &Expectation) -> Result<Statement, VerifyError> {
+    /// Verifies the bytes of a [`Receipt`](crate::Receipt), and returns what they prove. Fails
+    /// unless that is what was expected.
+    pub fn verify(
+        &self,
+        file: &[u8],
+        expected: &Expectation,
+    ) -> Result<ProvedOperation, VerifyError> {
         let statement = quorate_session::statement::verify(&self.0, file)?;
         statement.require(expected)?;
         Ok(statement)

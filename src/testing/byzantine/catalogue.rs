@@ -62,7 +62,7 @@ pub enum Trigger {
     StateTransfer,
     Reply,
     KeyValueReply,
-    ProvedRead,
+    EpochChange,
 }
 
 impl Trigger {
@@ -117,7 +117,10 @@ impl Trigger {
             }
             Trigger::Reply => "send a write or a read",
             Trigger::KeyValueReply => "write and read a few keys of the key-value store",
-            Trigger::ProvedRead => "reach a checkpoint, and then send a few reads with a proof",
+            Trigger::EpochChange => {
+                "end an epoch, e.g. with 'quorate config set', and write with a few clients whose \
+                 cluster file is from before that"
+            }
         }
     }
 }

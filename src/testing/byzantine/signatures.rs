@@ -304,9 +304,6 @@ impl Visit for PeerMessage {
 impl Visit for ToClient {
     fn visit(&mut self, visitor: &mut impl Visitor) -> bool {
         match self {
-            ToClient::Proved { certificate, number: _, epoch: _, proof: _, time: _ } => {
-                certificate.visit(visitor)
-            }
             ToClient::Receipt(_, receipt) => receipt.visit(visitor),
             ToClient::EpochProofs(epoch_proofs) => epoch_proofs.visit(visitor),
             ToClient::Confirmed(_, confirmation) => confirmation.visit(visitor),

@@ -143,8 +143,7 @@ pub fn find_replica(name: &str, replicas: u16) -> Result<u16, DemoError> {
 
 fn parameters() -> Parameters {
     Parameters {
-        // Checkpoints and proofs appear within seconds, and an epoch ends soon after a wipe
-        // (EP-16).
+        // Checkpoints appear within seconds, and an epoch ends soon after a wipe (EP-16).
         checkpoint_interval: 16,
         window: 32,
         // The same disk can be wiped again immediately, although this doubles each time (EP-6).

@@ -244,9 +244,6 @@ fn describe_reply(message: &ToClient) -> String {
         ToClient::ReadAnswer { result, changed, .. } => {
             format!("{}, last changed at {changed}", describe_result(result))
         }
-        ToClient::Proved { certificate, .. } => {
-            format!("a proof against checkpoint {}", certificate.seq())
-        }
         ToClient::Ledger(_, LedgerResponse::Records(records)) => {
             format!("{} ledger records", records.len())
         }

@@ -176,7 +176,7 @@ async fn writes_stay_fast_under_forged_requests() {
     attack.run(Defence::Penalty, &cluster.client(0).await, &mut processes).await;
 }
 
-/// K6, X6: the client reads a large value, sorts all keys, and asks for a proof of a long list. It
+/// K6, X6: the client reads a large value, sorts all keys, and asks for a long list. It
 /// also asks for the receipt of a large result, and repeats the request that has stored it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: CI runs it in a release build"]
@@ -188,10 +188,7 @@ async fn writes_stay_fast_under_requests_for_large_answers() {
     let large = LargeValue::of(&cluster);
     let number = RequestNumber(1);
     let frames = vec![
-        bytes(&ClientMessage::Prove(
-            number,
-            KvOperation::list_prefix(b"", 1_000).to_bytes().into(),
-        )),
+        bytes(&ClientMessage::Read(number, KvOperation::list_prefix(b"", 1_000).to_bytes().into())),
         bytes(&ClientMessage::Read(number, sort_all_keys())),
         bytes(&ClientMessage::Read(number, large.get.to_bytes().into())),
         bytes(&ClientMessage::Receipt(SESSION, RequestNumber(2))),

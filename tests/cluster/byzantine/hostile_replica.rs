@@ -13,23 +13,18 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use quorate_admin::health::Observer;
-use quorate_client::Freshness;
-use quorate_client::internal::{Offence, Offences, offences};
+use quorate_client::internal::{Offences, offences};
 use quorate_config::ports;
-use quorate_core::types::{
-    ClientId, Committee, Digest, Epoch, Nonce, ReplicaId, RequestNumber, Seq,
-};
+use quorate_core::types::{ClientId, Digest, Epoch, Nonce, ReplicaId, RequestNumber};
 use quorate_core::wire::{self, Blob};
-use quorate_kv::{Event, Item, KvOperation, LeaseId};
+use quorate_kv::{Event, Item, LeaseId};
 use quorate_message::stream::{Grant, Page, StreamId, StreamedEvent};
 use quorate_message::{
-    Checkpoint, CheckpointCertificate, ClientMessage, Confirmation, LedgerRecord, LedgerResponse,
-    Parameters, Signed, ToClient, Verified,
+    ClientMessage, Confirmation, LedgerRecord, LedgerResponse, Parameters, Signed, ToClient,
 };
 use quorate_net::client_query::encode_response;
 use quorate_net::{Acceptor, Connection, ConnectionLimits, Endpoint, Principal};
 use quorate_state::stream::Position;
-use quorate_state::{KeyRange, Tree};
 use quorate_testkit::internal::admin;
 use std::fs::{self, File};
 use std::io::{Read, Write};
@@ -308,49 +303,6 @@ async fn silent_replica_does_not_make_status_wait_for_its_evidence() {
         .expect("a valid configuration");
     let evidence = within("the evidence of a quorum", observer.fetch_evidence()).await;
     assert!(evidence.is_empty());
-}
-
-/// Answers each proved read with a genuine certificate, and with keys from another state.
-struct FalseProofs(CheckpointCertificate);
-
-impl Attack for FalseProofs {
-    fn respond(&self, message: ClientMessage) -> Vec<Bytes> {
-        let ClientMessage::Prove(number, _) = message else { return Vec::new() };
-        let proof = Tree::new().prove(&KeyRange::prefix(b""));
-        let certificate = self.0.clone();
-        let time = proof.clone();
-        vec![frame(&ToClient::Proved { number, epoch: Epoch::FIRST, certificate, proof, time })]
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn client_suspends_a_replica_that_sends_a_false_proof() {
-    let attack = |cluster: &Cluster| {
-        // Any replica can get such a certificate. Signing it here saves waiting for a checkpoint.
-        let seq = Seq(128);
-        let digest = Digest::default();
-        let domain = cluster.config(3).directory.cluster().domain();
-        let vote = |id: u16| {
-            let checkpoint = Checkpoint { seq, digest, by: ReplicaId(id) };
-            Verified::sign(checkpoint, domain, &cluster.voting_key(id.into()))
-        };
-        let committee = Committee::new(4).expect("a valid size");
-        let certificate = CheckpointCertificate::new(committee, seq, digest, &[0, 1, 2].map(vote));
-        FalseProofs(certificate.expect("a quorum").into_inner())
-    };
-    let battle = Battle::start(attack).await;
-    battle.is_attacking.store(true, Ordering::Relaxed);
-    let store = battle.cluster.client(0).await;
-    let client = store.client();
-    until("the client has blamed a replica", async || {
-        // The correct replicas have no checkpoint yet, so the read asks all four and fails.
-        let get = KvOperation::get(b"key").to_bytes().into();
-        client.read_proved(get, Freshness::default()).await.expect_err("no valid proof");
-        !offences(client).borrow().is_empty()
-    })
-    .await;
-    let blamed = Vec::from_iter(offences(client).borrow().keys().copied());
-    assert_eq!(blamed, [(ReplicaId(3), Offence::BadSignature)]);
 }
 
 /// The defences must not hit correct replicas, whose response is only too large for what the client

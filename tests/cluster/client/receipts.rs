@@ -1,10 +1,9 @@
-//! A third party verifies receipts and proofs with the stable API of the client, and no running
-//! replica.
+//! A third party verifies receipts with the stable API of the client, and no running replica.
 
 use crate::support::{
     Cluster, ReplicaProcesses, expect_exit, frequent_checkpoints, start_processes, until_found,
 };
-use quorate_client::verify::{Expectation, NoTxnError, ReceiptVerifier, Statement, VerifyError};
+use quorate_client::verify::{Expectation, NoTxnError, ReceiptVerifier, VerifyError};
 use quorate_client::{Action, Compare, KvRefusal, Receipt};
 use quorate_core::types::{ReplicaId, Seq};
 use quorate_message::{self as message, ReceiptCertificate, Verified};
@@ -71,10 +70,7 @@ fn receipt_proves_only_what_was_executed() {
     drop(processes);
 
     let verifier = verifier_of(&cluster);
-    let expect = |file: &[u8], expected| match verifier.verify(file, &expected) {
-        Ok(Statement::Executed(receipt)) => receipt,
-        other => panic!("not a valid receipt: {other:?}"),
-    };
+    let expect = |file: &[u8], expected| verifier.verify(file, &expected).expect("a valid receipt");
     let verify = |file: &[u8]| expect(file, Expectation::Success);
     assert_eq!(verify(&written).client_name, "client-0".parse().expect("a name"));
     assert_eq!(verify(&written).txn().expect("a put").actions, [Action::put(b"invoice", b"paid")]);
@@ -101,34 +97,21 @@ fn receipt_proves_only_what_was_executed() {
 }
 
 #[test]
-fn proof_proves_only_the_stored_value() {
+fn receipt_of_a_read_proves_the_latest_value() {
     let cluster = Cluster::create_files(frequent_checkpoints());
     let processes = start_processes(&cluster, &[0, 1, 2, 3]);
-    let path = cluster.layout.directory.join("proof");
-    let get = ["get", "invoice", "--read", "proved", "--receipt", path.to_str().expect("UTF-8")];
-    for _ in 0..frequent_checkpoints().checkpoint_interval {
-        assert!(processes.run(&["put", "invoice", "paid"]).status.success());
-    }
-    let file = until_found("a checkpoint with the key", || {
-        let _ = std::fs::remove_file(&path);
-        processes.run(&get).status.success().then(|| std::fs::read(&path).expect("a proof"))
-    });
+    processes.expect(0, "put price 42");
+    processes.expect(0, "put price 99");
+    processes.expect(0, "get price --receipt read");
     drop(processes);
 
-    let verifier = verifier_of(&cluster);
-    let Ok(Statement::Stored(proof)) = verifier.verify(&file, &Expectation::Success) else {
-        panic!("an invalid proof")
+    let verify = |code, options: &str| {
+        let line = "receipt verify read --config config/client-0.toml --expect-key price";
+        expect_exit(&cluster.layout, code, &format!("{line} {options}"))
     };
-    assert_eq!(proof.items[0].value, "paid".into());
-    assert!(matches!(
-        verifier.verify(&tamper(&file), &Expectation::Success),
-        Err(VerifyError::Proof(_))
-    ));
-
-    let line = "receipt verify proof --config config/client-0.toml --expect-key invoice --expect-value paid";
-    assert!(expect_exit(&cluster.layout, 4, line).contains("--expect-proof"));
-    expect_exit(&cluster.layout, 0, &format!("{line} --expect-proof"));
-    expect_exit(&cluster.layout, 2, &format!("{line} --expect-proof --expect-consent admin-0"));
+    assert!(verify(0, "--expect-read --expect-value 99").contains("read AS OF 2"));
+    verify(4, "--expect-read --expect-value 42");
+    assert!(verify(4, "--expect-value 99").contains("--expect-read"));
 }
 
 #[test]

@@ -335,13 +335,10 @@ fn no_fatal_signal_leaves_the_command_running_without_its_lock() {
     assert_eq!(lock.wait().expect("it ends").code(), Some(128 + 9));
 }
 
-/// `--max-age` is for proved reads only, and `--every` needs a pause.
 #[test]
 fn rejects_options_that_do_not_apply() {
     let refused = [
-        &["get", "key", "--max-age", "5s"][..],
-        &["list", "--read", "ordered", "--max-age", "5s"],
-        &["watch", "--from-revision", "0"],
+        &["watch", "--from-revision", "0"][..],
         &["get", "key", "--prefix", "--receipt", "file"],
         &["elect", "name", "value", "--follow"],
         &["status", "--watch", "--every", "0s"],

@@ -299,7 +299,7 @@ fn commented_settings_are_valid_and_show_the_defaults() {
     let config = ClientConfig::load(client).expect("all entries are known");
     assert_eq!(config.settings, quorate_session::ClientSettings::default());
     let text = fs::read_to_string(client).expect("a file");
-    assert_eq!(text.lines().filter(|line| is_entry(line)).count(), 6 + 5);
+    assert_eq!(text.lines().filter(|line| is_entry(line)).count(), 6 + 4);
 }
 
 /// Whether a line has the form `name = value`.

@@ -71,13 +71,10 @@ fn status_and_evidence_name_faulty_and_missing_replicas() {
 
 #[test]
 #[ignore = "slow: CI runs it in a release build"]
-fn receipts_and_proofs_are_verified_without_running_cluster() {
+fn receipts_are_verified_without_running_cluster() {
     let directory = directory();
     let processes = processes(&directory, &[]);
     let code = |arguments: &[&str]| run_client(&directory, arguments).status.code();
-    for number in 0..9 {
-        assert_eq!(code(&["put", &format!("key {number}"), "value"]), Some(0));
-    }
     assert_eq!(code(&["put", "invoice", "paid", "--receipt", "put"]), Some(0));
     assert_eq!(code(&["put", "hostile", HOSTILE, "--receipt", "hostile"]), Some(0));
     assert_eq!(code(&["put", "invoice", "paid", "--receipt", "put"]), Some(7));
@@ -88,14 +85,6 @@ fn receipts_and_proofs_are_verified_without_running_cluster() {
     assert_eq!(code(&["get", "invoice", "--receipt", "get"]), Some(0));
     assert_eq!(code(&["get", "invoice", "--read", "quorum", "--receipt", "none"]), Some(2));
     assert_eq!(code(&["txn", "if absent invoice", "put invoice x", "--receipt", "txn"]), Some(1));
-    until_found("a checkpoint is stable", || {
-        let code = code(&["get", "key 0", "--read", "proved", "--receipt", "proof"]);
-        (code == Some(0)).then_some(())
-    });
-    let proved = run_client(&directory, &["get", "key 0", "--read", "proved"]);
-    let age = String::from_utf8_lossy(&proved.stderr);
-    assert!(age.contains("value proved at checkpoint") && age.contains(" ago"), "{age}");
-    assert_eq!(text(&proved), "value");
     drop(processes);
     let verify = |file: &str| run_client(&directory, &["receipt", "verify", file, "-o", "json"]);
     let facts = [
@@ -103,7 +92,6 @@ fn receipts_and_proofs_are_verified_without_running_cluster() {
         ("put", "/result/type", "written"),
         ("hostile", "/operation/value", HOSTILE),
         ("get", "/result/items/0/value", "paid"),
-        ("proof", "/all_items_in_range/0/value", "value"),
     ];
     for (file, path, expected) in facts {
         let (verdict, code) = object(&verify(file));
@@ -111,7 +99,7 @@ fn receipts_and_proofs_are_verified_without_running_cluster() {
         assert_eq!(verdict["proven"].pointer(path), Some(&expected.into()), "{verdict}");
     }
     assert!(verify("hostile").stdout.is_ascii());
-    for file in ["put", "proof"] {
+    for file in ["put", "get"] {
         let path = directory.path().join(file);
         let mut bytes = std::fs::read(&path).expect("the file exists");
         let last = bytes.len() - 1;

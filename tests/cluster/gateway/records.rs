@@ -406,7 +406,7 @@ fn gateway_verifies_what_its_caller_expects() {
         ("expect_consent", json!(["admin-0"]), "ALONE"),
         ("expect_consent", json!([]), "names no party"),
         ("expect_consent", json!(null), "is null"),
-        ("expect_proof", json!(true), "not the proof of a read"),
+        ("expect_read", json!(true), "not for a plain get"),
     ] {
         let mut request = paid.clone();
         request[field] = value;

@@ -170,7 +170,7 @@ fn shows_a_cluster_with_a_liar() {
 
     check_trace(&console);
     check_data(&console);
-    check_proof(&console);
+    check_receipt(&console);
 
     processes.expect(0, "config set window=64 --force --admin-key keys/admin-0.key");
     let proposal = &console.expect(200, "/api/proposals").json()["proposals"][0];
@@ -228,15 +228,18 @@ fn check_data(console: &Console) {
     assert_eq!(changes["events"][0].get("value_hex"), Some(&Value::Null));
 }
 
-fn check_proof(console: &Console) {
-    let mut proof = console.expect(200, &format!("/api/proof?key={}", hex(b"plain"))).body;
-    let valid = console.call("POST /api/verify", &proof).json();
-    assert_eq!((&valid["is_valid"], &valid["kind"]), (&json!(true), &json!("proof")));
-    assert!(entries(&valid["facts"]).any(|fact| *fact == json!(["key exists", "yes"])), "{valid}");
-    let value =
-        proof.windows(5).position(|window| window == b"value").expect("the proof has the value");
-    proof[value] ^= 1;
-    let forged = console.call("POST /api/verify", &proof).json();
+fn check_receipt(console: &Console) {
+    let mut receipt = console.expect(200, &format!("/api/receipt?key={}", hex(b"plain"))).body;
+    let expected =
+        format!("expect_read=true&expect_key={}&expect_value={}", hex(b"plain"), hex(b"value"));
+    let valid = console.call(&format!("POST /api/verify?{expected}"), &receipt).json();
+    assert_eq!((&valid["is_valid"], &valid["kind"]), (&json!(true), &json!("receipt")));
+    let value = receipt
+        .windows(5)
+        .position(|window| window == b"value")
+        .expect("the receipt has the value");
+    receipt[value] ^= 1;
+    let forged = console.call("POST /api/verify", &receipt).json();
     assert_eq!((&forged["is_valid"], &forged["facts"]), (&json!(false), &json!([])));
 }
 
@@ -252,7 +255,7 @@ fn receipt_is_valid_only_for_what_is_expected() {
         ("written", "?expect_key=61&expect_value=31", true),
         ("written", "?expect_key=61&expect_value=32", false),
         ("written", "?expect_key=61&expect_value=31&expect_consent=admin-0", false),
-        ("written", "?expect_key=61&expect_value=31&expect_proof=true", false),
+        ("written", "?expect_key=61&expect_value=31&expect_read=true", false),
         ("refused", "", false),
         ("refused", "?expect_key=61&expect_value=32", false),
         ("refused", "?expect_refusal=true", true),

@@ -168,7 +168,7 @@ fn signed_files_still_verify() {
             ("receipt verify receipt", "paid"),
             ("receipt verify receipt-of-consent", "status: executed"),
             ("receipt verify receipt-of-refusal --expect-refusal", "refused"),
-            ("receipt verify proof", "paid"),
+            ("receipt verify receipt-of-read", "paid"),
             ("evidence verify evidence", "replica-3"),
         ] {
             let output =

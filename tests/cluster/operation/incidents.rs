@@ -9,7 +9,7 @@ use crate::support::{
 use quorate_core::types::ClientId;
 use quorate_kv::KeyValue;
 use quorate_message::{Evidence, Parameters, PeerMessage};
-use quorate_state::{KeyRange, RawContext, RawData, RawService, RawSnapshot};
+use quorate_state::{RawContext, RawData, RawService, RawSnapshot};
 use std::sync::Arc;
 use tokio::task::block_in_place;
 
@@ -107,10 +107,6 @@ impl RawService for DifferentService {
 
     fn query(&self, client: ClientId, operation: &[u8], data: &RawSnapshot<'_>) -> Vec<u8> {
         KeyValue.query(client, operation, data)
-    }
-
-    fn proof_range(&self, operation: &[u8]) -> Option<KeyRange> {
-        KeyValue.proof_range(operation)
     }
 }
 

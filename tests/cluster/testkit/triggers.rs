@@ -1,14 +1,16 @@
 //! A test that follows the advice of a verdict passes, for each built-in behaviour.
 
 use super::TestResult;
-use crate::support::within;
+use crate::support::{expect_exit, within};
 use quorate_byzantine::{BehaviourKind, Trigger, behaviours};
-use quorate_client::{Freshness, KeyRange, KeyValueClient, Range, ReadMode};
+use quorate_client::internal::ClientConfig;
+use quorate_client::{ClientBuilder, KeyValueClient, ReadMode};
 use quorate_testkit::internal::list_behaviours;
 use quorate_testkit::{Cluster, Site};
 use std::fmt::Write;
+use std::sync::Arc;
 use std::time::Duration;
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet, block_in_place};
 
 const CHECKPOINT_INTERVAL: u32 = 8;
 const WINDOW: u32 = 16;
@@ -81,6 +83,17 @@ async fn follow_advice(BehaviourKind { name, trigger, .. }: BehaviourKind) -> Te
                 cluster.catch_up().await?;
             }
         }
+        Trigger::EpochChange => {
+            let old = ClientConfig::load(&cluster.layout().clients[0])?;
+            let line = "config set batch_items=500 --force --admin-key keys/admin-0.key \
+                        --config config/client-0.toml";
+            block_in_place(|| expect_exit(cluster.layout(), 0, line));
+            while cluster.deviations(id) == 0 {
+                let directory = Arc::new(old.cluster.directory_of(&old.cluster_path)?);
+                let outdated = ClientBuilder::from_keys(old.id, old.keys()?, directory);
+                write(&KeyValueClient::new(outdated.connect().await?), 1).await?;
+            }
+        }
         _ => {}
     }
     // An attack may hold up these requests, and other tests show that they end.
@@ -93,7 +106,7 @@ async fn follow_advice(BehaviourKind { name, trigger, .. }: BehaviourKind) -> Te
 
 async fn send_requests(client: &KeyValueClient, trigger: Trigger) -> TestResult {
     match trigger {
-        Trigger::AnyMessage | Trigger::StateTransfer => {}
+        Trigger::AnyMessage | Trigger::StateTransfer | Trigger::EpochChange => {}
         Trigger::Write
         | Trigger::Prepare
         | Trigger::Reply
@@ -108,14 +121,6 @@ async fn send_requests(client: &KeyValueClient, trigger: Trigger) -> TestResult 
         }
         Trigger::Checkpoint => write(client, CHECKPOINT_INTERVAL).await?,
         Trigger::Lease => drop(client.grant(Duration::from_secs(60)).await?),
-        Trigger::ProvedRead => {
-            write(client, CHECKPOINT_INTERVAL).await?;
-            loop {
-                let all = Range::of(KeyRange::all());
-                // This fails until the checkpoint is stable.
-                let _ = client.range_with_proof(all, Freshness::default()).await;
-            }
-        }
         Trigger::ProposalAfterRefusal => {
             client.put("large", vec![7; 1_000_000]).await?;
             loop {

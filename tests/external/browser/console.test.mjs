@@ -104,33 +104,29 @@ describe('the console of a demo', () => {
     assert.deepEqual(await history.locator('td:nth-child(3)').allTextContents(), ['acme', 'acme', 'bolt']);
   });
 
-  test('downloads a proof, verifies it, and refuses a changed one', async () => {
+  test('downloads a receipt, verifies it, and refuses a changed one', async () => {
     const downloading = page.waitForEvent('download');
-    await until('there is a proof', async () => {
-      await button('Download proof').click();
-      if ((await page.getByText(/^(Proof saved|No proof)\.$/).textContent()) === 'Proof saved.') return true;
-      // A proof needs a checkpoint, which the demo's load alone would reach only slowly.
-      for (let batches = 0; batches < 16; batches += 1) await put('cora/load/0', 'filler');
-    });
-    const proof = await readFile(await (await downloading).path());
+    await button('Download receipt').click();
+    await page.getByText('Receipt saved.').waitFor();
+    const receipt = await readFile(await (await downloading).path());
     const verifier = region('Verify a file');
-    await verifier.locator('input[type=file]').setInputFiles({ name: 'limit.proof', mimeType: 'application/octet-stream', buffer: proof });
-    await verifier.getByText('The proof is valid.').waitFor();
+    await verifier.locator('input[type=file]').setInputFiles({ name: 'limit.receipt', mimeType: 'application/octet-stream', buffer: receipt });
+    await verifier.getByText('The receipt is valid.').waitFor();
     await verifier.getByText('bolt/payments/daily-limit').first().waitFor();
     await checkLayout(page, 'data');
 
     await verifier.getByLabel('Expected key').fill('bolt/payments/daily-limit');
     await verifier.getByLabel('Expected value').fill('unlimited');
-    await verifier.getByLabel('Expected kind of file').selectOption('proof');
-    await verifier.locator('input[type=file]').setInputFiles({ name: 'limit.proof', mimeType: 'application/octet-stream', buffer: proof });
+    await verifier.getByLabel('Expected operation').selectOption('read');
+    await verifier.locator('input[type=file]').setInputFiles({ name: 'limit.receipt', mimeType: 'application/octet-stream', buffer: receipt });
     await verifier.getByText('Not what you expect.').waitFor();
     await verifier.getByText('the key was not as expected').waitFor();
 
-    const changed = Buffer.from(proof.toString('latin1').replace(/9000|7500|5000/, '9999'), 'latin1');
-    assert.notDeepEqual(changed, proof);
+    const changed = Buffer.from(receipt.toString('latin1').replace('9000', '9999'), 'latin1');
+    assert.notDeepEqual(changed, receipt);
     const dataTransfer = await page.evaluateHandle((bytes) => {
       const transfer = new DataTransfer();
-      transfer.items.add(new File([new Uint8Array(bytes)], 'changed.proof'));
+      transfer.items.add(new File([new Uint8Array(bytes)], 'changed.receipt'));
       return transfer;
     }, [...changed]);
     await page.locator('main').dispatchEvent('drop', { dataTransfer });

@@ -324,8 +324,6 @@ fn client_message() -> impl Strategy<Value = ClientMessage> {
         request().prop_map(ClientMessage::Request),
         (number(), blob())
             .prop_map(|(number, read)| { ClientMessage::Read(RequestNumber(number), read) }),
-        (number(), blob())
-            .prop_map(|(number, read)| { ClientMessage::Prove(RequestNumber(number), read) }),
         number().prop_map(|nonce| ClientMessage::Session(Nonce(nonce))),
         number().prop_map(|number| ClientMessage::Receipt(world::SESSION, RequestNumber(number))),
         number().prop_map(|epoch| ClientMessage::EpochProofs(Epoch(epoch))),
@@ -360,13 +358,6 @@ fn to_client() -> impl Strategy<Value = ToClient> {
             let number = RequestNumber(number);
             let changed = Seq(changed);
             ToClient::ReadAnswer { number, epoch: Epoch(changed.0), operation, result, changed }
-        }),
-        (number(), number(), stable()).prop_map(|(number, epoch, certificate)| ToClient::Proved {
-            number: RequestNumber(number),
-            epoch: Epoch(epoch),
-            certificate,
-            proof: Samples::new().proof(),
-            time: Samples::new().proof(),
         }),
         number().prop_map(|number| ToClient::NotReady(RequestNumber(number))),
         (number(), refusal()).prop_map(|(number, refusal)| ToClient::Refused(
@@ -506,7 +497,6 @@ fn client_decodes_each_response_and_finds_its_query_in_the_first_bytes() {
         let expected = match &message {
             ToClient::Reply(reply) => ResponseHead::Reply(reply.client, reply.number),
             ToClient::ReadAnswer { number, .. } => ResponseHead::ReadAnswer(*number),
-            ToClient::Proved { number, .. } => ResponseHead::Proved(*number),
             ToClient::NotReady(_) => ResponseHead::NotReady,
             ToClient::Refused(..) => ResponseHead::Refused,
             ToClient::Session { .. } => ResponseHead::Session,

@@ -65,7 +65,6 @@ variants! {
     name_of_client, CLIENT, ClientMessage, "client": {
         Request(_) => "request",
         Read(..) => "read",
-        Prove(..) => "prove",
         Session(_) => "session",
         Receipt(..) => "receipt",
         EpochProofs(_) => "links",
@@ -78,7 +77,6 @@ variants! {
     name_of_to_client, TO_CLIENT, ToClient, "to-client": {
         Reply(_) => "reply",
         ReadAnswer { .. } => "read-answer",
-        Proved { .. } => "proved",
         NotReady(_) => "not-ready",
         Refused(..) => "refused",
         Session { .. } => "session",
@@ -353,7 +351,6 @@ impl Samples {
         vec![
             ClientMessage::Request(self.cluster.sign(request_body(2, 1, 0, &["put"]))),
             ClientMessage::Read(RequestNumber(3), Blob::from("get")),
-            ClientMessage::Prove(RequestNumber(4), Blob::from("get")),
             ClientMessage::Session(Nonce(5)),
             ClientMessage::Receipt(world::SESSION, RequestNumber(7)),
             ClientMessage::EpochProofs(Epoch(1)),
@@ -395,13 +392,6 @@ impl Samples {
                 operation: digest("get"),
                 result: Blob::from("found"),
                 changed: Seq(4),
-            },
-            ToClient::Proved {
-                number: RequestNumber(4),
-                epoch: Epoch(1),
-                certificate: self.stable(),
-                proof: self.proof(),
-                time: tree().prove(&KeyRange::single(b"root")),
             },
             ToClient::NotReady(RequestNumber(3)),
             ToClient::Refused(Epoch::FIRST, RequestNumber(9), Refusal::Unlisted),

@@ -9,11 +9,9 @@ use quorate_core::types::{
     ClientId, ClientProcess, Instant, ProcessId, ReplicaId, Seq, Span, Timestamp,
 };
 use quorate_core::wire;
-use quorate_kv::KeyValue;
 use quorate_replica::{Now, Participation, Remote};
 use quorate_session::{Recipient, Session, Setup, TicketOutcome};
 use std::mem::take;
-use std::sync::Arc;
 
 const REPLICAS: u16 = 4;
 
@@ -77,7 +75,6 @@ impl Cluster {
             client: CLIENT.client,
             signer: Box::new(CountingSigner(world::client_key(CLIENT.client.0))),
             genesis,
-            service: Arc::new(KeyValue),
             scheme: CountingScheme,
         };
         let session = Session::new(setup, Default::default(), CLIENT.process);

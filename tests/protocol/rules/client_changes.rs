@@ -4,10 +4,9 @@ use crate::commands::{
     administer, approved, key, keys_for, next_request, order, party, request, revoke, set_rights,
 };
 use quorate_core::types::{ClientId, ReplicaId, RequestNumber, Span, View};
-use quorate_core::wire::Blob;
 use quorate_kv::{Action, Field, KvOperation, KvRefusal, KvResult, Range, Sort};
 use quorate_message::{
-    Applied, Change, ClientChange, ClientMessage, CommandRefusal, Reply, ReplyOutcome, ToClient,
+    Applied, Change, ClientChange, ClientMessage, CommandRefusal, Reply, ReplyOutcome,
 };
 use quorate_state::{ClientRefusal, Denial, KeyRange, Right, Rights};
 use world::solo::{SESSION, Solo, get, put};
@@ -285,24 +284,6 @@ fn expired_request_in_the_pools_of_backups_costs_no_view() {
     world.deliver_all();
     world.heal();
     require_same_view_under_load(&mut world);
-}
-
-/// A proof shows the neighbours of a missing key, and digests from which short values can be
-/// guessed.
-#[test]
-fn only_clients_that_may_read_everything_get_proofs() {
-    let mut solo = Solo::new(1);
-    solo.decide_up_to(8);
-    solo.stabilise(8);
-    let prove = |solo: &mut Solo| {
-        let out = solo.client(3, ClientMessage::Prove(RequestNumber(5), Blob::from(get("b/x"))));
-        matches!(out.to_clients()[..], [(_, ToClient::Proved { .. })])
-    };
-    assert!(prove(&mut solo));
-    let keys = vec![Right { keys: KeyRange::prefix(b"b/"), read: true, write: true }].into();
-    let rights = Rights { keys, ..Rights::default() };
-    limit(&mut solo, 3, rights);
-    assert!(!prove(&mut solo));
 }
 
 /// Any client can list the clients, so their records must stay small.

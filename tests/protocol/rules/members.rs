@@ -8,7 +8,7 @@ use quorate_core::types::{
     View,
 };
 use quorate_core::wire::Blob;
-use quorate_kv::{KeyValue, KvOperation, LeaseId, LeaseOperation};
+use quorate_kv::{KvOperation, LeaseId, LeaseOperation};
 use quorate_message::bodies::Confirmation;
 use quorate_message::stream::{Page, StreamId};
 use quorate_message::{
@@ -84,7 +84,6 @@ fn session(cluster: &Cluster) -> Session<Ed25519> {
         client: ME,
         signer: Box::new(client_key(0)),
         genesis: Arc::clone(&cluster.genesis),
-        service: Arc::new(KeyValue),
         scheme: Ed25519,
     };
     Session::new(setup, client::ClientSettings::default(), ProcessId(7))

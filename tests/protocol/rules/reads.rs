@@ -1,14 +1,11 @@
-//! Reads: rules RD-1 to RD-7.
+//! Reads: the rules RD.
 
 use quorate_core::types::{ClientId, Digest, RequestNumber, Seq, Span, View};
-use quorate_core::wire::{self, Blob, List};
-use quorate_execution::Agreed;
-use quorate_kv::{Action, KvOperation, Range, entry_key};
-use quorate_message::epoch::PROTOCOL;
+use quorate_core::wire::{Blob, List};
+use quorate_kv::{Action, KvOperation, Range};
 use quorate_message::{ClientMessage, PeerMessage, Reject, StartAnswer, ToClient};
 use quorate_replica::{Participation, ReplicaSettings};
 use quorate_state::KeyRange;
-use quorate_state::state::system_key;
 use world::parameters;
 use world::solo::{Behind, Out, Solo, get, put};
 
@@ -302,40 +299,6 @@ fn write_sent_as_read_changes_nothing() {
     let before = solo.replica().state().digest();
     answer(&mut solo, &put("a", "x"));
     assert_eq!(solo.replica().state().digest(), before);
-}
-
-/// RD-6: the proof shows a value, or that there is none, and the checkpoint's agreed time.
-#[test]
-fn proved_read_shows_value_absence_and_age() {
-    let mut solo = Solo::new(1);
-    for seq in 1..=8 {
-        write(&mut solo, seq, &put("a", &seq.to_string()));
-    }
-    let prove = |solo: &mut Solo, key: &str| {
-        solo.client(0, ClientMessage::Prove(RequestNumber(5), Blob::from(get(key))))
-    };
-    assert_eq!(prove(&mut solo, "a").reject(), Some(Reject::NotReady), "no checkpoint is stable");
-    solo.stabilise(8);
-    write(&mut solo, 9, &put("a", "9"));
-    for (key, expected) in [("a", vec![(Blob::from("8"), Seq(8))]), ("b", vec![])] {
-        let out = prove(&mut solo, key);
-        let [(_, ToClient::Proved { certificate, proof, time, number, .. })] =
-            &out.to_clients()[..]
-        else {
-            panic!("{:?}", out.to_clients())
-        };
-        assert_eq!(*number, RequestNumber(5));
-        assert!(solo.verifier.certificate(certificate.clone()).is_ok());
-        let range = KeyRange::single(entry_key(key.as_bytes()));
-        let content = proof.verify(certificate.digest(), &range).expect("a valid proof");
-        // A record ends with the value.
-        let content = content.into_iter().map(|(_, value, changed)| (value[36..].into(), changed));
-        assert_eq!(content.collect::<Vec<_>>(), expected);
-        let range = KeyRange::single(system_key(PROTOCOL));
-        let shown = time.verify(certificate.digest(), &range).expect("a valid proof");
-        let agreed: Agreed = wire::decode(&shown[0].1, 1 << 20).expect("the agreed state");
-        assert_eq!(agreed.seq, certificate.seq());
-    }
 }
 
 #[test]

@@ -3,7 +3,6 @@
 use quorate_core::crypto::Ed25519;
 use quorate_core::types::{ClientId, Digest, Epoch, ReplicaId, RequestNumber, Seq, Span};
 use quorate_core::wire::{self, Blob};
-use quorate_kv::KeyValue;
 use quorate_message::{
     ClientMessage, PeerMessage, ReceiptBody, ReceiptCertificate, Reject, ReplyOutcome, Signed,
     ToClient,
@@ -176,7 +175,6 @@ fn receipts_prove_execution_to_others() {
         client: ClientId(0),
         signer: Box::new(client_key(0)),
         genesis: Arc::clone(&world.genesis),
-        service: Arc::new(KeyValue),
         scheme: Ed25519,
     };
     let settings = client::ClientSettings::default();

@@ -5,7 +5,7 @@ use quorate_kv::KeyValue;
 use quorate_message::PeerMessage;
 use quorate_replica::{Durable, Input, Outgoing, Participation, Record};
 use quorate_state as service;
-use quorate_state::{KeyRange, RawContext, RawData, RawService};
+use quorate_state::{RawContext, RawData, RawService};
 use std::sync::Arc;
 use world::{Disk, R0, R1, R2, R3, World};
 
@@ -171,10 +171,6 @@ impl RawService for DifferentService {
         data: &service::RawSnapshot<'_>,
     ) -> Vec<u8> {
         KeyValue.query(client, operation, data)
-    }
-
-    fn proof_range(&self, operation: &[u8]) -> Option<KeyRange> {
-        KeyValue.proof_range(operation)
     }
 }
 

@@ -2,7 +2,7 @@
 
 use quorate_core::crypto::Ed25519;
 use quorate_core::types::{ClientId, ProcessId, Seq, SessionId, Span, View};
-use quorate_kv::{KeyValue, KvResult};
+use quorate_kv::KvResult;
 use quorate_message::{ClientMessage, Parameters, Request, Signed};
 use quorate_replica::ReplicaSettings;
 use quorate_session as client;
@@ -96,7 +96,6 @@ impl Caller {
             client: ClientId(0),
             signer: Box::new(client_key(0)),
             genesis: Arc::clone(&world.genesis),
-            service: Arc::new(KeyValue),
             scheme: Ed25519,
         };
         let settings = client::ClientSettings::default();

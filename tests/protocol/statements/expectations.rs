@@ -1,21 +1,19 @@
 //! A genuine file meets an expectation only if the store really did, or held, what is expected.
 
-use crate::proofs::proof_file;
 use crate::receipts::Store;
 use crate::support::{Cluster, client_key};
 use quorate_core::name::Name;
 use quorate_core::types::{ClientId, Seq, Timestamp};
 use quorate_core::wire::{self, Blob, List};
 use quorate_kv::{
-    Action, Block, ChangeRequest, Compare, Consent, ConsentOperation, Delete, Edit, KvOperation,
-    KvOutcome, KvRefusal, KvResult, LeaseId, Put, RequestStatus,
+    Action, Block, ChangeRequest, Compare, Consent, ConsentOperation, Content, Delete, Edit,
+    Filter, KvOperation, KvOutcome, KvRefusal, KvResult, LeaseId, Put, Range, RequestStatus,
 };
 use quorate_message::{
     Command, CommandRefusal, CommandResult, ProposalStanding, ProposalStatus, Response,
 };
-use quorate_session::statement::{
-    self, Expectation, ExpectationOptions, Statement, UnexpectedError,
-};
+use quorate_session::receipt::ProvedOperation;
+use quorate_session::statement::{self, Expectation, ExpectationOptions, UnexpectedError};
 use quorate_state::{Denial, KeyRange, Policy, Protection, clients};
 
 fn value(key: &str, value: &str) -> Expectation {
@@ -27,25 +25,25 @@ fn absence(key: &str) -> Expectation {
 }
 
 fn content(key: &str, value: Option<Blob>) -> Expectation {
-    Expectation::Content { key: key.into(), value }
+    Expectation::Read { key: key.into(), value }
 }
 
 /// Executes an operation in a store where "a/1" is "refunded" and "a/2" is "open".
-fn execute_bytes(operation: &[u8]) -> Statement {
+fn execute_bytes(operation: &[u8]) -> ProvedOperation {
     let mut store = Store::new(Cluster::new());
     let file = store.execute(operation, client_key()).to_bytes();
     statement::verify(&Cluster::new().verifier, &file).expect("a genuine receipt")
 }
 
-fn execute(operation: &KvOperation) -> Statement {
+fn execute(operation: &KvOperation) -> ProvedOperation {
     execute_bytes(&operation.to_bytes())
 }
 
 /// The statement that replicas would sign if the operation had this result.
-fn with_result(operation: &[u8], result: Vec<u8>) -> Statement {
-    let Statement::Executed(mut receipt) = execute_bytes(operation) else { panic!("a proof") };
+fn with_result(operation: &[u8], result: Vec<u8>) -> ProvedOperation {
+    let mut receipt = execute_bytes(operation);
     receipt.result = result.into();
-    Statement::Executed(receipt)
+    receipt
 }
 
 fn block(condition: Compare, then: Vec<Action>, otherwise: Vec<Action>) -> Block {
@@ -53,7 +51,7 @@ fn block(condition: Compare, then: Vec<Action>, otherwise: Vec<Action>) -> Block
 }
 
 #[track_caller]
-fn assert_refusal(statement: &Statement) {
+fn assert_refusal(statement: &ProvedOperation) {
     let verdict = statement.require(&Expectation::Success);
     assert!(matches!(verdict, Err(UnexpectedError::Refused { .. })), "{verdict:?}");
     assert_eq!(statement.require(&Expectation::Refusal), Ok(()));
@@ -92,7 +90,7 @@ fn delete_proves_the_absence_of_its_range() {
 fn read_proves_no_write() {
     let read = execute(&KvOperation::get(b"a/1"));
     assert_eq!(read.require(&Expectation::Success), Ok(()));
-    assert_eq!(read.require(&value("a/1", "refunded")), Err(UnexpectedError::KeyNotChanged));
+    assert_eq!(read.require(&value("a/1", "refunded")), Err(UnexpectedError::OnlyRead));
 }
 
 #[test]
@@ -152,8 +150,7 @@ fn refusals_of_commands_and_of_other_services_are_refusals() {
 #[test]
 fn list_of_one_client_is_no_refusal() {
     let list = execute_bytes(&clients::query(ClientId(1)));
-    let Statement::Executed(receipt) = &list else { panic!("a proof") };
-    assert_eq!(receipt.result.first(), Some(&1));
+    assert_eq!(list.result.first(), Some(&1));
     assert_eq!(list.require(&Expectation::Success), Ok(()));
 }
 
@@ -179,26 +176,42 @@ fn dropped_result_proves_only_what_the_operation_alone_tells() {
 }
 
 #[test]
-fn proof_proves_only_the_keys_in_its_range() {
-    let cluster = Cluster::new();
-    let file = proof_file(&cluster, &KvOperation::list_prefix(b"a/", 1));
-    let proof = statement::verify(&cluster.verifier, &file).expect("a genuine proof");
-    let Statement::Stored(keys) = &proof else { panic!("a receipt") };
-    let stored: Blob = keys.items[0].value.clone();
-    assert_eq!(proof.require(&content("a/1", Some(stored))), Ok(()));
-    let forged = content("a/1", Some("forged".into()));
-    assert_eq!(proof.require(&forged), Err(UnexpectedError::OtherContent));
-    assert_eq!(proof.require(&content("a/1", None)), Err(UnexpectedError::OtherContent));
-    assert_eq!(proof.require(&content("a/0", None)), Ok(()));
-    assert_eq!(proof.require(&content("a/9", None)), Err(UnexpectedError::KeyNotCovered));
-    // The key never existed, so nobody deleted it.
-    assert_eq!(proof.require(&absence("a/0")), Err(UnexpectedError::NotReceipt));
-    assert_eq!(proof.require(&Expectation::Refusal), Err(UnexpectedError::NotRefused));
+fn read_proves_only_what_its_key_held() {
+    let found = execute(&KvOperation::get(b"a/1"));
+    assert_eq!(found.require(&content("a/1", Some("refunded".into()))), Ok(()));
+    for wrong in [Some("paid".into()), None] {
+        assert_eq!(found.require(&content("a/1", wrong)), Err(UnexpectedError::OtherContent));
+    }
+
+    let missing = execute(&KvOperation::get(b"b"));
+    assert_eq!(missing.require(&content("b", None)), Ok(()));
+    assert_eq!(missing.require(&content("b", Some("".into()))), Err(UnexpectedError::OtherContent));
+    assert_eq!(missing.require(&content("a/1", None)), Err(UnexpectedError::OtherKey));
+    assert_eq!(missing.require(&absence("b")), Err(UnexpectedError::OnlyRead));
+}
+
+#[test]
+fn only_a_plain_get_proves_a_read() {
+    let plain = || Range::of(KeyRange::single(b"a/1"));
+    let ranges = [
+        Range { revision: 2, ..plain() },
+        Range { limit: 1, ..plain() },
+        Range { content: Content::Keys, ..plain() },
+        Range { content: Content::Count, ..plain() },
+        Range { filter: Some(Filter { modified: (9, 9), created: (9, 9) }), ..plain() },
+        Range::of(KeyRange::between(b"a/1", b"a/1")),
+    ];
+    let skipped = block(Compare::absent(b"a/1"), vec![Action::get(b"a/1")], Vec::new());
+    let others = [KvOperation::delete(b"a/1"), KvOperation::Txn(vec![skipped].into())];
+    for operation in ranges.map(Action::Range).map(KvOperation::Do).iter().chain(&others) {
+        let verdict = execute(operation).require(&content("a/1", None));
+        assert_eq!(verdict, Err(UnexpectedError::NotRead), "{operation:?}");
+    }
 }
 
 /// The statement about a change request that writes "b". Of three parties, 0 and 1 have approved
 /// it.
-fn change_request(status: RequestStatus) -> Statement {
+fn change_request(status: RequestStatus) -> ProvedOperation {
     let parties = Name::sequence("party", 3);
     let consent = |party: &Name| Consent { party: party.clone(), client: ClientId(0), seq: Seq(1) };
     let request = ChangeRequest {
@@ -248,7 +261,7 @@ fn each_combination_of_options_is_refused_or_has_its_own_meaning() {
             value: has(1).then(|| "1".into()),
             consent: has(2).then(|| Name::sequence("party", 1).0),
             is_absent: has(3),
-            is_proof: has(4),
+            is_read: has(4),
             is_refusal: has(5),
         }));
     }

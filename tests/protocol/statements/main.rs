@@ -1,4 +1,4 @@
-//! Whatever a byte of a receipt, a proof or an evidence file is changed to, verification either
+//! Whatever a byte of a receipt or an evidence file is changed to, verification either
 //! fails or prints a statement that is true in the store's history.
 //!
 //! The files come from a real state. What is true is written down separately, by hand. Signatures
@@ -7,6 +7,5 @@
 
 mod evidence;
 mod expectations;
-mod proofs;
 mod receipts;
 mod support;

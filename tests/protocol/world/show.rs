@@ -158,7 +158,6 @@ pub fn to_client(message: &ToClient) -> String {
         ToClient::Page(page) => format!("{} events through {}", page.events.len(), page.through),
         ToClient::NotReady(_) => "not ready".to_string(),
         ToClient::Marker(_, waiting) => format!("marker, {} waiting", waiting.len()),
-        ToClient::Proved { certificate, .. } => format!("proved at {}", certificate.seq()),
         ToClient::Session { executed, bound, .. } => {
             format!("executed {executed}, bound {bound}")
         }

@@ -1,4 +1,4 @@
-// The Data view: keys, their changes and history, and proofs.
+// The Data view: keys, their changes and history, and receipts.
 
 import { get, getFile, poll, post } from './api.js';
 import { button, bytes, card, columns, empty, facts, h, loading, notice, number, patch, pill, plural, table } from './dom.js';
@@ -110,12 +110,12 @@ function keyDetail(signal) {
   const element = card('Selected key', 'verified', body, outcome);
   let [selected, follower] = [null, null];
   const download = async (key) => {
-    patch(outcome, notice('idle', 'Fetching a proof.', 'It needs a stable checkpoint.'));
+    patch(outcome, notice('idle', 'Fetching a receipt.', 'The replicas sign a read of the key.'));
     try {
-      save(await getFile('proof', { key: key.hex }), key);
-      patch(outcome, notice('good', 'Proof saved.', 'It shows the key as of the latest stable checkpoint. Anyone with the cluster file can verify it offline.'));
+      save(await getFile('receipt', { key: key.hex }), key);
+      patch(outcome, notice('good', 'Receipt saved.', 'It shows what the key holds now. Anyone with the cluster file can verify it offline.'));
     } catch (error) {
-      patch(outcome, notice('warn', 'No proof.', error.message));
+      patch(outcome, notice('warn', 'No receipt.', error.message));
     }
   };
   const select = (key) => {
@@ -129,14 +129,14 @@ function keyDetail(signal) {
       async () => patch(body, keyFacts(key, await get('key', { key: key.hex }, following), download)),
       (error) => patch(body, notice('bad', 'Cannot read the key.', error.message)));
   };
-  patch(body, empty('No key selected', 'Select a key to see its history and writers, and to download a proof.'));
+  patch(body, empty('No key selected', 'Select a key to see its history and writers, and to download a receipt.'));
   return { element, select, isSelected: (key) => key.hex === selected?.hex };
 }
 
 function save(file, key) {
   const name = (key.text ?? key.hex).replace(/[^a-zA-Z0-9]+/g, '-').replace(/^-|-$/g, '').slice(0, 40) || 'key';
   const href = URL.createObjectURL(file);
-  h('a', { href, download: `${name}.proof` }).click();
+  h('a', { href, download: `${name}.receipt` }).click();
   setTimeout(() => URL.revokeObjectURL(href), 60_000);
 }
 
@@ -152,26 +152,26 @@ function keyFacts(key, { item, history, is_history_complete: isComplete }, downl
       ['Writer', item.writer ?? '–'], ['Size', plural(item.value_bytes, 'byte')], ['Version', number(item.version)],
       ['Created', number(item.created)], ['Modified', number(item.modified)], ['Lease', item.lease ?? 'none'],
     ]),
-    h('div.row', { 'data-key': 'proof' }, button('Download proof', () => download(key), { class: 'primary' })),
+    h('div.row', { 'data-key': 'receipt' }, button('Download receipt', () => download(key), { class: 'primary' })),
     h('div.history', table('History', columns('Revision', 'Value', 'Writer'), changes)),
     !isComplete && h('p.caption', 'Older changes are not shown.'),
   ];
 }
 
 /** The query that states what the file must prove. Without a key, anything but a refusal is valid. */
-function expectation({ key, value, consent, isProof }) {
+function expectation({ key, value, consent, isRead }) {
   const fields = new URLSearchParams();
   if (key !== '' || value !== '') {
     fields.set('expect_key', toHex(key));
     fields.set('expect_value', toHex(value));
   }
   if (consent !== '') fields.set('expect_consent', consent);
-  if (isProof) fields.set('expect_proof', 'true');
+  if (isRead) fields.set('expect_read', 'true');
   return `?${fields}`;
 }
 
 async function verify(file, query) {
-  if (file.size > MAX_FILE_BYTES) return notice('bad', 'Not checked.', `${file.name} is too large to be a proof, a receipt or evidence.`);
+  if (file.size > MAX_FILE_BYTES) return notice('bad', 'Not checked.', `${file.name} is too large to be a receipt or evidence.`);
   try {
     const result = await post(`verify${query}`, file);
     if (result.kind === null) return notice('bad', 'Not valid.', `${file.name}: ${result.problem}`);
@@ -198,13 +198,13 @@ function verifier() {
   const key = field('Expected key');
   const value = field('Expected value');
   const consent = field('Expected consent, e.g. acme,bolt');
-  const kind = h('select', { 'aria-label': 'Expected kind of file', oninput },
-    h('option', { value: 'receipt' }, 'Expect the key in a receipt'), h('option', { value: 'proof' }, 'Expect the key in the proof of a read'));
+  const kind = h('select', { 'aria-label': 'Expected operation', oninput },
+    h('option', { value: 'write' }, 'Expect a write of the key'), h('option', { value: 'read' }, 'Expect a read of the key'));
   const check = async (file) => {
     if (!file) return;
     latest = file;
     patch(outcome, loading('Verifying…'));
-    const query = expectation({ key: key.value, value: value.value, consent: consent.value, isProof: kind.value === 'proof' });
+    const query = expectation({ key: key.value, value: value.value, consent: consent.value, isRead: kind.value === 'read' });
     const result = await verify(file, query);
     if (latest === file) patch(outcome, result);
   };
@@ -213,7 +213,7 @@ function verifier() {
     target.value = '';
   };
   const zone = h('label.drop', h('input.unseen', { type: 'file', onchange }),
-    h('strong', 'Drop a proof, a receipt or evidence'), h('span.muted', 'or choose a file. It is not sent to any replica.'));
+    h('strong', 'Drop a receipt or evidence'), h('span.muted', 'or choose a file. It is not sent to any replica.'));
   const element = card('Verify a file', null, key, value, consent, kind, zone, outcome);
   // The whole view accepts the file: a near miss would make the browser leave the page to open it.
   const onDrag = (event) => {

@@ -81,7 +81,7 @@ const LESSONS = {
     title: 'Stable checkpoint', rule: 'CP-2',
     brief: ({ quorum }) => `With ${quorum} matching signatures (●), the state replaces the log up to here.`,
     what: ({ lane, batch, quorum }) => `${lane} has ${quorum} matching signatures for the state after ${batch}.`,
-    why: () => 'It can now delete its log up to here, and accept higher sequence numbers. Proofs for clients rest on these signatures.',
+    why: () => 'It can now delete its log up to here, and accept higher sequence numbers. State transfers rest on these signatures.',
   },
   complains: {
     title: 'Complains', rule: 'VC-1, VC-20, VC-21',

@@ -1,4 +1,4 @@
-//! Messages of clients: requests, reads, proofs and receipts.
+//! Messages of clients: requests, reads and receipts.
 
 use super::deferred::DeferredAnswer;
 use super::reads::Query;
@@ -6,14 +6,12 @@ use crate::Replica;
 use crate::mempool::Room;
 use crate::observation::observe;
 use quorate_core::types::{
-    ClientId, ClientProcess, Digest, Epoch, Instant, Nonce, ReplicaId, RequestNumber, SessionId,
+    ClientId, ClientProcess, Digest, Instant, Nonce, ReplicaId, RequestNumber, SessionId,
 };
-use quorate_core::wire::Blob;
-use quorate_message::epoch::PROTOCOL;
 use quorate_message::transport::MAX_OFFERED;
 use quorate_message::{
-    BatchItem, CheckpointCertificate, ClientNames, ReceiptBody, Reject, Reply, ReplyOutcome,
-    Request, Signed, ToClient, Verified, VerifiedClientMessage,
+    BatchItem, ClientNames, ReceiptBody, Reject, Reply, ReplyOutcome, Request, Signed, ToClient,
+    Verified, VerifiedClientMessage,
 };
 use quorate_state::tree::KeyRange;
 use quorate_state::{Kept, NumberStatus, Refusal, Touched};
@@ -34,9 +32,6 @@ impl Replica {
             VerifiedClientMessage::CancelWatch(watch) => {
                 self.on_cancel_watch(from, watch);
                 Ok(())
-            }
-            VerifiedClientMessage::Prove(number, operation) => {
-                self.on_prove(from, number, operation)
             }
             VerifiedClientMessage::Session(nonce) => {
                 self.on_session_query(from, nonce);
@@ -196,57 +191,9 @@ impl Replica {
         }));
     }
 
-    /// The certificate of the stable checkpoint, and the epoch in which it was signed.
-    ///
-    /// Until the members have signed the start of an epoch again, it is that of the epoch before.
-    fn stable_proof(&self) -> (Option<Verified<CheckpointCertificate>>, Epoch) {
-        let epoch = self.epoch.number();
-        match (&self.checkpoints.certificate, self.epoch_proofs.last()) {
-            (None, Some(epoch_proof)) => {
-                (Some(Verified::of_epoch_proof(epoch_proof)), Epoch(epoch.0 - 1))
-            }
-            (certificate, _) => (certificate.clone(), epoch),
-        }
-    }
-
     pub(super) fn may_read_all(&self, client: ClientId) -> bool {
         let all = Touched::read(KeyRange::all());
         self.executor.state().client(client).is_some_and(|client| client.rights.allow(&all))
-    }
-
-    /// Answers a proved read at the stable checkpoint (RD-6).
-    fn on_prove(
-        &mut self,
-        from: ClientProcess,
-        number: RequestNumber,
-        operation: Blob,
-    ) -> Result<(), Reject> {
-        let state = self.executor.state();
-        let (certificate, epoch) = self.stable_proof();
-        // A proof shows parts of other keys, too. The current rights count, not those at the
-        // checkpoint.
-        let may_prove = self.may_read_all(from.client) && state.proof_range(&operation).is_some();
-        let tree =
-            certificate.as_ref().and_then(|stable| self.checkpoints.state(stable.seq())).cloned();
-        let (true, Some(certificate), Some(tree)) = (may_prove, certificate, tree) else {
-            self.out.reply(from, ToClient::NotReady(number));
-            return Err(Reject::NotReady);
-        };
-        let reader = state.reader_of(tree);
-        // The answer holds keys, values and the proof. A client reads a larger range in parts, or
-        // by a quorum read.
-        let max_result = usize::try_from(self.epoch.parameters.result_bytes);
-        let max_bytes = max_result.unwrap_or(usize::MAX).saturating_mul(2);
-        self.out.defer_answer(DeferredAnswer::to_client(from, move || {
-            let range = reader.proved_range(&operation);
-            let proof = range.and_then(|range| reader.tree().prove_with_limit(&range, max_bytes));
-            let Some(proof) = proof else { return vec![ToClient::NotReady(number)] };
-            let protocol = KeyRange::single(quorate_state::state::system_key(PROTOCOL));
-            let time = reader.tree().prove(&protocol);
-            let certificate = certificate.into_inner();
-            vec![ToClient::Proved { number, epoch, certificate, proof, time }]
-        }));
-        Ok(())
     }
 
     /// Signs a receipt for a stored result (CL-11).

@@ -1,5 +1,4 @@
-//! Answers that take long to compute: proofs, receipts, stored results, large reads and data for
-//! peers.
+//! Answers that take long to compute: receipts, stored results, large reads and data for peers.
 //!
 //! The replica does not compute them itself. A [`DeferredAnswer`] holds snapshots of all the data
 //! that it needs, so any thread can compute it later.

@@ -86,7 +86,7 @@ impl Service for Bank {
         keys.flat_map(|key| [Touched::read(key.clone()), Touched::written(key)]).collect()
     }
 
-    /// Optional: lets a single replica prove a balance.
+    /// Optional: lets a client read a balance without the right to read all keys.
     fn query_keys(&self, query: &Query) -> Option<KeyRange> {
         match query {
             Query::Balance(account) => Some(KeyRange::single(account.to_be_bytes())),

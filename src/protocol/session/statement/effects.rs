@@ -1,4 +1,4 @@
-//! What a proved operation did: whether it was refused, and which keys it changed.
+//! What a proved operation did: whether it was refused, and which keys it changed or read.
 //!
 //! `docs/reference/receipt-format.md` specifies these rules, and `scripts/verify-receipt.py`
 //! implements them, too.
@@ -8,8 +8,8 @@ use quorate_core::name::Name;
 use quorate_core::types::Digest;
 use quorate_core::wire::{self, Blob};
 use quorate_kv::{
-    Action, Block, BlockOutcome, ChangeRequest, Edit, KvOperation, KvOutcome, KvRefusal, KvResult,
-    RequestStatus,
+    Action, Block, BlockOutcome, ChangeRequest, Content, Edit, KvOperation, KvOutcome, KvRefusal,
+    KvResult, Range, RequestStatus,
 };
 use quorate_message::{Command, CommandResult, ProposalStatus, Response};
 use quorate_state::{Denial, KeyRange, clients};
@@ -51,6 +51,13 @@ pub(super) enum KeyChange {
         value: Option<Blob>,
     },
     Delete(KeyRange),
+}
+
+/// What a key held when a read was executed.
+pub(super) struct KeyRead {
+    pub(super) key: Blob,
+    /// `None` if the key did not exist.
+    pub(super) value: Option<Blob>,
 }
 
 /// A call that its program has accepted.
@@ -116,6 +123,26 @@ impl ProvedOperation {
             }
             _ => Vec::new(),
         }
+    }
+
+    /// `None` unless the operation is a plain get: one that reads the latest value of one key.
+    ///
+    /// The receipt's sender chose the operation. An earlier revision would pair an old value with a
+    /// new time, and other options can leave out a key or its value. A transaction could read what
+    /// it has just written.
+    pub(super) fn plain_get(&self) -> Option<KeyRead> {
+        let operation = KvOperation::from_bytes(&self.operation).ok()?;
+        let KvOperation::Do(Action::Range(range)) = operation else { return None };
+        let Range { keys, revision, limit, content, filter, counts_all: _, sort: _ } = range;
+        let may_omit = limit != 0 || content != Content::Items || filter.is_some();
+        if !keys.is_single() || revision != 0 || may_omit {
+            return None;
+        }
+        let KvOutcome::Range { items, count: _, next: None } = self.store_outcome()? else {
+            return None;
+        };
+        let item = items.into_iter().find(|item| item.key == keys.from);
+        Some(KeyRead { key: keys.from, value: item.map(|item| item.value) })
     }
 
     /// Whether the result shows a change request whose edits were not made.

@@ -4,7 +4,7 @@ use super::commands::{self, describe_change};
 use super::operations::{self, undecoded};
 use super::report::{Describe, FieldValue, Fields, fields, or_else};
 use quorate_core::wire::Blob;
-use quorate_kv::{self as kv, KvOperation, LeaseId};
+use quorate_kv::{self as kv, LeaseId};
 use quorate_message::ExecutedOperation;
 use quorate_state::{KeyRange, KeyWrite, RawSnapshot, StepCause};
 
@@ -46,8 +46,7 @@ impl Encoding {
     /// Describes one key of a state.
     pub fn describe_key(self, key: &[u8], data: &RawSnapshot<'_>) -> FieldValue {
         let found = match self {
-            Encoding::Store => kv::proved_items(&KvOperation::get(key).to_bytes(), data)
-                .and_then(|(_, items)| items.first().map(Describe::describe)),
+            Encoding::Store => kv::item_of(key, data).map(|item| item.describe()),
             Encoding::Bytes => data.get(key).map(|value| {
                 fields! { key: Blob::from(key), value: Blob::from(&*value.read()) }.describe()
             }),

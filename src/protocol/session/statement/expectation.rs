@@ -7,13 +7,12 @@
 use super::effects::{Ending, KeyChange};
 use super::operations::refusal_reason;
 use super::report::Report;
-use super::verification::{ProvedKeys, Statement};
 use crate::receipt::ProvedOperation;
 use quorate_core::name::Name;
 use quorate_core::types::Digest;
 use quorate_core::wire::Blob;
 
-/// What a receipt or a proof must prove.
+/// What a receipt must prove.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Expectation {
@@ -21,7 +20,7 @@ pub enum Expectation {
     Success,
     /// An operation was refused. It may be any operation.
     Refusal,
-    /// A receipt: its operation changed this key.
+    /// The operation changed this key.
     Change {
         key: Blob,
         /// The value that it wrote. `None` if it deleted the key, which need not have existed.
@@ -30,11 +29,12 @@ pub enum Expectation {
         /// acted alone.
         consent: Vec<Name>,
     },
-    /// The proof of a read: the key had this value, or none, at some checkpoint.
+    /// The operation was a plain get of this key, and found this value, or none.
     ///
-    /// That is weaker than a change. For example, every key was absent before it was written.
-    Content { key: Blob, value: Option<Blob> },
-    /// A receipt: a program has accepted a call.
+    /// That was true at the receipt's `time`, so check that it is recent enough. For example, every
+    /// key was absent before it was written.
+    Read { key: Blob, value: Option<Blob> },
+    /// A program has accepted a call.
     Call(ExpectedCall),
 }
 
@@ -59,7 +59,7 @@ pub struct ExpectationOptions {
     pub value: Option<Blob>,
     pub consent: Option<Vec<Name>>,
     pub is_absent: bool,
-    pub is_proof: bool,
+    pub is_read: bool,
     pub is_refusal: bool,
     pub call: CallOptions,
 }
@@ -86,8 +86,8 @@ pub enum ExpectationOptionsError {
     Unclear,
     #[error("the expected consent names no party: name at least one")]
     NoParty,
-    #[error("the proof of a read shows no consent: expect either a proof or a consent")]
-    ConsentInProof,
+    #[error("a read shows no consent: expect either a read or a consent")]
+    ConsentInRead,
     #[error(
         "the expected call is incomplete or contradictory: name the prefix of its program, and \
          expect no key and no refusal"
@@ -99,18 +99,18 @@ impl TryFrom<ExpectationOptions> for Expectation {
     type Error = ExpectationOptionsError;
 
     fn try_from(options: ExpectationOptions) -> Result<Expectation, ExpectationOptionsError> {
-        let ExpectationOptions { key, value, consent, is_absent, is_proof, is_refusal, call } =
+        let ExpectationOptions { key, value, consent, is_absent, is_read, is_refusal, call } =
             options;
         if call != CallOptions::default() {
             let expects_key = key.is_some() || value.is_some() || consent.is_some();
-            let expects_more = expects_key || is_absent || is_proof || is_refusal;
+            let expects_more = expects_key || is_absent || is_read || is_refusal;
             let CallOptions { prefix, code, party, input, output } = call;
             let prefix = prefix.filter(|_| !expects_more);
             let prefix = prefix.ok_or(ExpectationOptionsError::UnclearCall)?;
             return Ok(Expectation::Call(ExpectedCall { prefix, code, party, input, output }));
         }
         let Some(key) = key else {
-            if value.is_some() || consent.is_some() || is_absent || is_proof {
+            if value.is_some() || consent.is_some() || is_absent || is_read {
                 return Err(ExpectationOptionsError::Unclear);
             }
             return Ok(if is_refusal { Expectation::Refusal } else { Expectation::Success });
@@ -119,9 +119,9 @@ impl TryFrom<ExpectationOptions> for Expectation {
             return Err(ExpectationOptionsError::Unclear);
         }
         match consent {
-            None if is_proof => Ok(Expectation::Content { key, value }),
+            None if is_read => Ok(Expectation::Read { key, value }),
             None => Ok(Expectation::Change { key, value, consent: Vec::new() }),
-            Some(_) if is_proof => Err(ExpectationOptionsError::ConsentInProof),
+            Some(_) if is_read => Err(ExpectationOptionsError::ConsentInRead),
             // An empty list is the caller's mistake, and would check nothing.
             Some(consent) if consent.is_empty() => Err(ExpectationOptionsError::NoParty),
             Some(consent) => Ok(Expectation::Change { key, value, consent }),
@@ -154,13 +154,13 @@ pub enum UnexpectedError {
     MadeAlone { client: Name },
     #[error("the change was made WITHOUT the consent of \"{party}\"")]
     MissingConsent { party: Name },
-    #[error("the file is the proof of a read, which shows no change")]
-    NotReceipt,
-    #[error("the file is a receipt, and not the proof of a read")]
-    NotProof,
-    #[error("the proof does not cover the expected key")]
-    KeyNotCovered,
-    #[error("the proof shows that the key was not as expected")]
+    #[error("the receipt is for a read, which shows no change")]
+    OnlyRead,
+    #[error("the receipt is not for a plain get of the latest value of one key")]
+    NotRead,
+    #[error("the receipt is for a read of another key")]
+    OtherKey,
+    #[error("the read shows that the key was not as expected")]
     OtherContent,
     #[error("the receipt is for a call of a program, and shows its input and output, but no keys")]
     KeysOfCall,
@@ -170,12 +170,21 @@ pub enum UnexpectedError {
     OtherCall { field: &'static str },
 }
 
-impl Statement {
+impl ProvedOperation {
     /// Fails unless the statement proves what is expected.
     pub fn require(&self, expected: &Expectation) -> Result<(), UnexpectedError> {
-        match self {
-            Statement::Executed(receipt) => require_of_receipt(receipt, expected),
-            Statement::Stored(proof) => require_of_proof(proof, expected),
+        match (self.ending(), expected) {
+            (Ending::Unknown, _) => Err(UnexpectedError::UnknownEnding),
+            (Ending::Refused, Expectation::Refusal) => Ok(()),
+            (Ending::Refused, _) => Err(UnexpectedError::Refused { reason: refusal_reason(self) }),
+            (_, Expectation::Refusal) => Err(UnexpectedError::NotRefused),
+            (_, Expectation::Success) => Ok(()),
+            (_, Expectation::Read { key, value }) => require_read(self, key, value.as_ref()),
+            (_, Expectation::Call(expected)) => require_call(self, expected),
+            (_, Expectation::Change { key, value, consent }) => {
+                require_change(self, key, value.as_ref())?;
+                consent.iter().try_for_each(|party| require_consent(self, party))
+            }
         }
     }
 
@@ -183,15 +192,16 @@ impl Statement {
     #[doc(hidden)]
     pub fn report_meeting(&self, expected: &Expectation) -> Report {
         let report = self.report();
-        match (expected, self) {
-            (Expectation::Success | Expectation::Refusal, _) => report,
-            (Expectation::Call(_), _) => {
+        match expected {
+            Expectation::Success | Expectation::Refusal => report,
+            Expectation::Call(_) => {
                 report.with_verdict("The receipt is valid, and proves the expected call.")
             }
-            (_, Statement::Executed(receipt)) => report.with_verdict(verdict_on_change(receipt)),
-            (_, Statement::Stored(_)) => {
-                report.with_verdict("The proof is valid, and shows the key as expected.")
-            }
+            Expectation::Change { .. } => report.with_verdict(verdict_on_change(self)),
+            Expectation::Read { .. } => report.with_verdict(format!(
+                "The receipt is valid, and proves the expected read AS OF {}.",
+                self.time
+            )),
         }
     }
 }
@@ -206,25 +216,6 @@ fn verdict_on_change(receipt: &ProvedOperation) -> String {
         None => format!("The client \"{}\" made it ALONE.", receipt.client_name),
     };
     format!("The receipt is valid, and proves the expected change. {authors}")
-}
-
-fn require_of_receipt(
-    receipt: &ProvedOperation,
-    expected: &Expectation,
-) -> Result<(), UnexpectedError> {
-    match (receipt.ending(), expected) {
-        (Ending::Unknown, _) => Err(UnexpectedError::UnknownEnding),
-        (Ending::Refused, Expectation::Refusal) => Ok(()),
-        (Ending::Refused, _) => Err(UnexpectedError::Refused { reason: refusal_reason(receipt) }),
-        (_, Expectation::Refusal) => Err(UnexpectedError::NotRefused),
-        (_, Expectation::Success) => Ok(()),
-        (_, Expectation::Content { .. }) => Err(UnexpectedError::NotProof),
-        (_, Expectation::Call(expected)) => require_call(receipt, expected),
-        (_, Expectation::Change { key, value, consent }) => {
-            require_change(receipt, key, value.as_ref())?;
-            consent.iter().try_for_each(|party| require_consent(receipt, party))
-        }
-    }
 }
 
 fn require_call(receipt: &ProvedOperation, expected: &ExpectedCall) -> Result<(), UnexpectedError> {
@@ -275,6 +266,8 @@ fn explain_missing_change(receipt: &ProvedOperation) -> UnexpectedError {
         UnexpectedError::RequestNotExecuted
     } else if receipt.accepted_call().is_some() {
         UnexpectedError::KeysOfCall
+    } else if receipt.plain_get().is_some() {
+        UnexpectedError::OnlyRead
     } else if receipt.ending() == Ending::DoneWithoutResult {
         UnexpectedError::ResultDropped
     } else {
@@ -282,25 +275,14 @@ fn explain_missing_change(receipt: &ProvedOperation) -> UnexpectedError {
     }
 }
 
-fn require_of_proof(proof: &ProvedKeys, expected: &Expectation) -> Result<(), UnexpectedError> {
-    match expected {
-        Expectation::Success => Ok(()),
-        Expectation::Refusal => Err(UnexpectedError::NotRefused),
-        Expectation::Change { .. } | Expectation::Call(_) => Err(UnexpectedError::NotReceipt),
-        Expectation::Content { key, value } => require_content(proof, key, value.as_ref()),
-    }
-}
-
-fn require_content(
-    proof: &ProvedKeys,
+fn require_read(
+    receipt: &ProvedOperation,
     key: &Blob,
     expected: Option<&Blob>,
 ) -> Result<(), UnexpectedError> {
-    // A key outside the range is missing from the items whether it existed or not.
-    if !proof.keys.contains(key) {
-        return Err(UnexpectedError::KeyNotCovered);
+    let read = receipt.plain_get().ok_or(UnexpectedError::NotRead)?;
+    if read.key != *key {
+        return Err(UnexpectedError::OtherKey);
     }
-    let item = proof.items.iter().find(|item| item.key == *key);
-    let stored = item.map(|item| &item.value);
-    if stored == expected { Ok(()) } else { Err(UnexpectedError::OtherContent) }
+    if read.value.as_ref() == expected { Ok(()) } else { Err(UnexpectedError::OtherContent) }
 }

@@ -2,7 +2,7 @@
 
 use super::effects::Ending;
 use super::report::{Describe, FieldValue, Fields, Report, fields, or_else};
-use super::verification::{ProvedConflict, ProvedKeys, Statement};
+use super::verification::ProvedConflict;
 use super::{commands, evidence, operations};
 use crate::receipt::ProvedOperation;
 use quorate_core::types::Seq;
@@ -10,20 +10,17 @@ use quorate_core::wire::Blob;
 use std::fmt;
 
 /// The text of `quorate receipt verify`.
-impl fmt::Display for Statement {
+impl fmt::Display for ProvedOperation {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.report().fmt(out)
     }
 }
 
-impl Statement {
+impl ProvedOperation {
     /// The statement as it is shown.
     #[doc(hidden)]
     pub fn report(&self) -> Report {
-        match self {
-            Statement::Executed(receipt) => report_receipt(receipt),
-            Statement::Stored(proof) => report_proof(proof),
-        }
+        report_receipt(self)
     }
 }
 
@@ -95,32 +92,6 @@ fn warning_about(receipt: &ProvedOperation) -> Option<&'static str> {
         }
         Ending::Done => return None,
     })
-}
-
-fn report_proof(proof: &ProvedKeys) -> Report {
-    let ProvedKeys {
-        cluster,
-        epoch,
-        epoch_end,
-        checkpoint,
-        time,
-        keys,
-        items,
-        voters,
-        voter_names,
-    } = proof;
-    let contents = fields! { range: keys }
-        .and_if(keys.is_single(), fields! { key_exists: !items.is_empty() })
-        .and(fields! { all_items_in_range: items });
-    let proven = fields! { cluster, checkpoint, agreed_time: time }.and(contents).and(
-        fields! { signed_by_replicas: voters, signed_by: voter_names, signed_in_epoch: epoch },
-    );
-    let not_proven = fields! {
-        query: "Nobody signed who asked, or with which options.",
-        store_revision: "A proof contains only the revisions of its keys.",
-        current_state: "Later operations may have changed it.",
-    };
-    report_signed("proof", *epoch_end, proven, not_proven)
 }
 
 /// The report of a statement that a quorum has signed. It says if that quorum's epoch has ended

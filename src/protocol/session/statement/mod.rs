@@ -1,9 +1,10 @@
-//! Statements: what a receipt, a proof or an evidence file proves to a third party.
+//! Statements: what a receipt or an evidence file proves to a third party.
 //!
 //! [`verify`] and [`verify_evidence`] turn a file into a statement that contains only proven facts.
 //! Nothing that an unsigned byte of the file selects is part of it. A statement becomes a
 //! [`Report`], and both the text and the JSON output are rendered from that report.
-//! [`Statement::require`] tells whether a statement proves what the user wanted to know.
+//! [`require`](crate::receipt::ProvedOperation::require) tells whether a receipt proves what the
+//! user wanted to know.
 //!
 //! A report is built by exhaustive destructuring, without `..` and without wildcard arms. So a new
 //! field or variant of an operation or a result does not compile until the report shows it.
@@ -44,6 +45,5 @@ pub use facts::report_signed;
 pub use report::{Describe, FieldValue, Fields, Report, or_else};
 pub use txn::{NoTxnError, ProvedTxn};
 pub use verification::{
-    ProvedConflict, ProvedKeys, Statement, VerifyError, verify, verify_evidence,
-    verify_evidence_record,
+    ProvedConflict, VerifyError, verify, verify_evidence, verify_evidence_record,
 };

@@ -1,19 +1,38 @@
-//! Tests of receipts and proofs from later epochs (EP-9).
+//! Tests of receipts from later epochs (EP-9).
 
-use super::proofs::{CHECKPOINT, FIRST, asked, certificate_by, read_proved, state};
 use super::receipts::{body, verifier};
 use super::watches::{events, page, watching};
 use super::*;
 use crate::receipt::{InvalidReceipt, verify};
+use quorate_core::crypto::SigningDomain;
+use quorate_core::types::Committee;
 use quorate_core::wire;
-use quorate_kv::entry_key;
 use quorate_message::epoch::CONFIGURATION;
-use quorate_message::epoch::PROTOCOL;
 use quorate_message::stream::{MAX_CREDIT, Page};
 use quorate_message::verify::MAX_EPOCH_PROOFS;
 use quorate_message::{ActiveEpoch, Configuration, EpochProof, ReceiptCertificate, Signed};
-use quorate_state::KeyRange;
+use quorate_message::{Checkpoint, CheckpointCertificate, Verified};
 use quorate_state::state::system_key;
+use quorate_state::{KeyRange, Tree};
+
+const CHECKPOINT: Seq = Seq(128);
+
+/// A certificate of the replicas 0, 1 and 2 with these keys, for an epoch.
+fn certificate_by(
+    seq: Seq,
+    digest: Digest,
+    epoch: &SigningDomain,
+    keys: [SecretKey; 3],
+) -> CheckpointCertificate {
+    let sign = |(by, key): (ReplicaId, &SecretKey)| {
+        Verified::sign(Checkpoint { seq, digest, by }, epoch, key)
+    };
+    let votes: Vec<_> = (0..).map(ReplicaId).zip(&keys).map(sign).collect();
+    let committee = Committee::new(4).expect("four replicas are enough");
+    CheckpointCertificate::new(committee, seq, digest, &votes)
+        .expect("three replicas are a quorum")
+        .into_inner()
+}
 
 /// The voting key of a replica in an epoch.
 fn voting_key(epoch: Epoch, replica: u16) -> SecretKey {
@@ -41,7 +60,7 @@ fn next(epoch: &ActiveEpoch) -> Configuration {
 /// The epoch proof to an epoch, made at the checkpoint `at` of the epoch before.
 fn epoch_proof_at(at: Seq, before: &ActiveEpoch, configuration: &Configuration) -> EpochProof {
     let key = system_key(CONFIGURATION);
-    let mut tree = state("value");
+    let mut tree = Tree::new();
     tree.put(&key, wire::encode(configuration).into(), configuration.start);
     let keys = [0, 1, 2].map(|replica| voting_key(before.number(), replica));
     EpochProof {
@@ -164,42 +183,6 @@ fn receipts_of_two_epochs_do_not_count_together() {
 }
 
 #[test]
-fn proved_read_in_later_epoch_is_valid_for_holders_of_genesis() {
-    let (epochs, epoch_proofs) = chain(2);
-    let tree = state("value");
-    let keys = [0, 1, 2].map(|replica| voting_key(Epoch(2), replica));
-    let prove = |key: &[u8]| tree.prove(&KeyRange::single(key));
-    let answer = ToClient::Proved {
-        number: READ,
-        epoch: Epoch(2),
-        certificate: certificate_by(epochs[2].start(), tree.digest(), &epochs[2].id(), keys),
-        proof: prove(&entry_key(b"key")),
-        time: prove(&system_key(PROTOCOL)),
-    };
-    let mut client = TestClient::new();
-    read_proved(&mut client, "key", Freshness::default());
-    assert_eq!(asked(&mut client), [FIRST]);
-    assert_eq!(client.deliver(FIRST, answer.clone()), Err(Reject::OtherEpoch));
-    assert_eq!(asked_for_epoch_proofs(&mut client), [(one(FIRST), 0)]);
-    assert_eq!(client.deliver(FIRST, epoch_proofs_message(&epoch_proofs)), Ok(()));
-    assert_eq!(asked(&mut client), [FIRST], "the query is repeated");
-    assert_eq!(client.deliver(FIRST, answer), Ok(()));
-    let TicketOutcome::Read(ReadResponse { how: ReadSource::Proved(proved), result }) =
-        client.only_outcome().1
-    else {
-        panic!("the read failed")
-    };
-    let operation = quorate_kv::KvOperation::get(b"key").to_bytes().into();
-    let saved = SavedProof::new(ME, operation, &proved).to_bytes();
-    let read = SavedProof::from_bytes(&saved).expect("a proof").expect("a valid encoding");
-    let verified = read.clone().verify(&verifier(4), &KeyValue).expect("the proof is valid");
-    assert_eq!((verified.result, verified.epoch_proofs.0), (result, epoch_proofs));
-    let without_epoch_proofs = SavedProof { epoch_proofs: List::default(), ..read };
-    let verdict = without_epoch_proofs.verify(&verifier(4), &KeyValue);
-    assert_eq!(verdict, Err(InvalidProof::Certificate(Reject::BadSignature)));
-}
-
-#[test]
 fn forged_epoch_proofs_are_rejected() {
     let (epochs, epoch_proofs) = chain(2);
     let later = epoch_proof_at(Seq(2 * CHECKPOINT.0), &epochs[0], &next(&epochs[0]));
@@ -314,27 +297,6 @@ fn session_starts_in_the_latest_epoch_of_its_file() {
     client.request_receipt();
     assert_eq!(client.deliver(0, receipt(&epochs[0], 0)), Err(Reject::OtherEpoch));
     assert_eq!(client.deliver(0, receipt(&epochs[2], 0)), Ok(()));
-}
-
-/// RD-6: one faulty member could pass on what the keys of an ended epoch have signed.
-#[test]
-fn proved_read_of_ended_epoch_counts_only_for_its_last_state() {
-    let (epochs, epoch_proofs) = chain(1);
-    for (value, verdict) in [("forged", Err(Reject::OtherEpoch)), ("value", Ok(()))] {
-        let mut tree = state(value);
-        tree.put(&system_key(CONFIGURATION), wire::encode(&next(&epochs[0])).into(), CHECKPOINT);
-        let keys = [0, 1, 2].map(replica_key);
-        let answer = ToClient::Proved {
-            number: READ,
-            epoch: Epoch::FIRST,
-            certificate: certificate_by(CHECKPOINT, tree.digest(), &epochs[0].id(), keys),
-            proof: tree.prove(&KeyRange::single(entry_key(b"key"))),
-            time: tree.prove(&KeyRange::single(system_key(PROTOCOL))),
-        };
-        let mut client = TestClient::with_verified(genesis_with(&epoch_proofs), SETTINGS);
-        read_proved(&mut client, "key", Freshness::default());
-        assert_eq!(client.deliver(FIRST, answer), verdict, "{value}");
-    }
 }
 
 /// RD-8, EP-19

@@ -3,6 +3,7 @@
 use super::super::namespace::SESSIONS;
 use super::super::tree::TreeDownload;
 use super::*;
+use crate::KeyRange;
 use crate::RawData;
 use crate::{Denial, RawSnapshot};
 use proptest::prelude::*;
@@ -432,10 +433,6 @@ impl RawService for Journal {
     fn query(&self, _client: ClientId, operation: &[u8], _data: &RawSnapshot<'_>) -> Vec<u8> {
         operation.to_vec()
     }
-
-    fn proof_range(&self, _operation: &[u8]) -> Option<KeyRange> {
-        None
-    }
 }
 
 /// Returns results above the limit.
@@ -449,10 +446,6 @@ impl RawService for LargeResults {
     fn query(&self, _client: ClientId, _operation: &[u8], _data: &RawSnapshot<'_>) -> Vec<u8> {
         vec![0; 1000]
     }
-
-    fn proof_range(&self, _operation: &[u8]) -> Option<KeyRange> {
-        None
-    }
 }
 
 /// Returns the context that it receives.
@@ -465,10 +458,6 @@ impl RawService for ReportContext {
 
     fn query(&self, client: ClientId, _operation: &[u8], _data: &RawSnapshot<'_>) -> Vec<u8> {
         format!("{client:?}").into_bytes()
-    }
-
-    fn proof_range(&self, _operation: &[u8]) -> Option<KeyRange> {
-        None
     }
 }
 

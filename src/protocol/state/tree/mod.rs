@@ -226,13 +226,8 @@ impl Tree {
 
     /// Proves the complete content of a range.
     pub fn prove(&self, range: &KeyRange) -> Proof {
-        self.prove_with_limit(range, usize::MAX).expect("no proof exceeds the maximum of usize")
-    }
-
-    /// Like [`Tree::prove`], but returns none if the proof exceeds `max_bytes`.
-    pub fn prove_with_limit(&self, range: &KeyRange, max_bytes: usize) -> Option<Proof> {
         self.digest();
-        Proof::build(self, range, max_bytes)
+        Proof::build(self, range)
     }
 
     /// The subtree at a path, cut to about `budget_bytes`. None if no subtree begins there.

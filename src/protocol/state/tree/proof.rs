@@ -1,13 +1,13 @@
 //! Proofs of the content of a range. They can be verified with the tree's digest alone.
 
+use super::Tree;
 use super::node::{Branch, Node, Slot};
 use super::outline::{self, InvalidShape, Item};
 use super::path::Path;
 use super::range::KeyRange;
-use super::{MAX_KEY_BYTES, Tree};
 use bincode::{Decode, Encode};
 use quorate_core::types::{Digest, Seq};
-use quorate_core::wire::{self, Blob, List};
+use quorate_core::wire::{Blob, List};
 
 /// A proof of the complete content of a range.
 ///
@@ -36,12 +36,12 @@ pub enum ProofError {
 }
 
 impl Proof {
-    /// Builds the proof, and stops if it exceeds `max_bytes`. The tree's digests are up to date.
-    pub(super) fn build(tree: &Tree, range: &KeyRange, max_bytes: usize) -> Option<Proof> {
+    /// Builds the proof. The tree's digests are up to date.
+    pub(super) fn build(tree: &Tree, range: &KeyRange) -> Proof {
         let items = Vec::new();
         let open = Vec::new();
         let path = Path::root();
-        let mut builder = ProofBuilder { range, items, bytes: 8, open, path };
+        let mut builder = ProofBuilder { range, items, open, path };
         builder.show_root(tree);
         while let Some((depth, steps, slots)) = builder.open.last_mut() {
             match (steps.take_first(), slots.next()) {
@@ -52,11 +52,8 @@ impl Proof {
                 }
                 _ => drop(builder.open.pop()),
             }
-            if builder.bytes > max_bytes {
-                return None;
-            }
         }
-        Some(Proof { items: builder.items.into() })
+        Proof { items: builder.items.into() }
     }
 
     /// Verifies the proof, and returns the entries of the range: key, value and stamp, in order.
@@ -86,29 +83,10 @@ impl Proof {
                 }
             }
         })?;
-        self.require_root(root)?;
-        Ok(content)
-    }
-
-    /// Requires that the proof was made from the tree with this digest, for whichever range.
-    pub fn require_root(&self, root: Digest) -> Result<(), ProofError> {
         match outline::digests(&self.items)?.first() {
-            Some(digest) if *digest == root => Ok(()),
+            Some(digest) if *digest == root => Ok(content),
             _ => Err(ProofError::WrongRoot),
         }
-    }
-
-    /// A tree of the entries in the proof, without verification. They may be false or incomplete.
-    pub fn claimed(&self) -> Tree {
-        let mut tree = Tree::new();
-        for item in &self.items {
-            if let Item::Leaf { key, changed, value } = item
-                && key.len() <= MAX_KEY_BYTES
-            {
-                tree.put(key, value.clone(), *changed);
-            }
-        }
-        tree
     }
 }
 
@@ -116,38 +94,31 @@ impl Proof {
 struct ProofBuilder<'a> {
     range: &'a KeyRange,
     items: Vec<Item>,
-    /// The size of the encoded items in bytes.
-    bytes: usize,
     /// The open branches: the depth of their slots, and the remaining steps and slots.
     open: Vec<(usize, super::path::Steps, std::slice::Iter<'a, Slot>)>,
     path: Path,
 }
 
 impl<'a> ProofBuilder<'a> {
-    fn add(&mut self, item: Item) {
-        self.bytes += wire::size(&item);
-        self.items.push(item);
-    }
-
     fn show_root(&mut self, tree: &'a Tree) {
         if self.range.may_overlap(&self.path) {
             self.show_branch(&tree.root)
         } else {
-            self.add(Item::Hidden(tree.digest()))
+            self.items.push(Item::Hidden(tree.digest()))
         }
     }
 
     fn show(&mut self, slot: &'a Slot) {
         match &slot.node {
             _ if !self.range.may_overlap(&self.path) => {
-                self.add(Item::Hidden(slot.known_digest()));
+                self.items.push(Item::Hidden(slot.known_digest()));
             }
             Node::Branch(branch) => self.show_branch(branch),
             Node::Leaf(leaf) => {
                 let key = Blob::from(&*leaf.key);
                 let changed = leaf.entry.changed;
                 let value = &leaf.entry.value;
-                self.add(if self.range.contains(&key) {
+                self.items.push(if self.range.contains(&key) {
                     Item::Leaf { key, changed, value: value.to_blob() }
                 } else {
                     Item::LeafDigest { key, changed, value: value.digest() }
@@ -157,7 +128,7 @@ impl<'a> ProofBuilder<'a> {
     }
 
     fn show_branch(&mut self, branch: &'a Branch) {
-        self.add(branch.item());
+        self.items.push(branch.item());
         self.path.extend(&branch.prefix);
         self.open.push((self.path.depth(), branch.steps, branch.slots.iter()));
     }

@@ -112,9 +112,6 @@ impl ClientTask {
             Call::Read(query, operation, _) | Call::ReadEach(query, operation, _) => {
                 self.session.ask(now, *query, operation.clone())
             }
-            Call::ReadProved(operation, freshness, _) => {
-                self.session.read_proved(now, operation.clone(), *freshness)
-            }
         }
     }
 
@@ -171,10 +168,9 @@ impl ClientTask {
                 TicketOutcome::Receipted { done, receipts },
                 Pending::Call(Call::SubmitWithReceipts(_, reply)),
             ) => drop(reply.send(Ok((done, receipts)))),
-            (
-                TicketOutcome::Read(response),
-                Pending::Call(Call::Read(.., reply) | Call::ReadProved(.., reply)),
-            ) => drop(reply.send(Ok(response))),
+            (TicketOutcome::Read(response), Pending::Call(Call::Read(.., reply))) => {
+                drop(reply.send(Ok(response)))
+            }
             (TicketOutcome::Each(responses), Pending::Call(Call::ReadEach(.., reply))) => {
                 drop(reply.send(Ok(responses)));
             }
@@ -193,7 +189,6 @@ fn is_temporary(error: SubmitError) -> bool {
         SubmitError::Empty
         | SubmitError::TooManyWatches(_)
         | SubmitError::TooManyOperations { .. }
-        | SubmitError::TooManyBytes { .. }
-        | SubmitError::NoSuchProof => false,
+        | SubmitError::TooManyBytes { .. } => false,
     }
 }

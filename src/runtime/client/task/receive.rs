@@ -88,8 +88,8 @@ impl ClientTask {
         }
 
         // The guard compares the traffic of the replicas. So it must not count what this client has
-        // asked of only some of them: the records of the ledger, a proof, and events in full
-        // instead of their digests.
+        // asked of only some of them: the records of the ledger, and events in full instead of
+        // their digests.
         let charged = match message {
             ToClient::Ledger(nonce, response) => {
                 self.ledger_queries.on_response(from, nonce, response);
@@ -99,7 +99,6 @@ impl ClientTask {
             _ => bytes,
         };
         match self.session.on_message(now, from, message) {
-            Ok(()) if matches!(head, ResponseHead::Proved(_)) => Ok(0),
             Ok(()) => Ok(charged),
             Err(reject) if reject.is_forgery() => Err(Offence::BadSignature),
             Err(reject) => {

@@ -9,7 +9,6 @@ use quorate_core::types::{ClientId, Epoch, Instant, ReplicaId, RequestNumber, Sp
 use quorate_core::types::{Nonce, ProcessId, Seq, SessionId, View};
 use quorate_core::wire::List;
 use quorate_core::wire::{self, Blob};
-use quorate_kv::KeyValue;
 use quorate_message::batch::Lane;
 use quorate_message::{Genesis, Parameters, Reply, ReplyOutcome, ToClient, VerifiedGenesis};
 use quorate_net::{ConnectionLimits, Directory, Identity, PeerConnection, Principal};
@@ -49,7 +48,6 @@ fn session(genesis: &Arc<VerifiedGenesis>) -> Session<Ed25519> {
         client: ClientId(0),
         signer: Box::new(key(9)),
         genesis: Arc::clone(genesis),
-        service: Arc::new(KeyValue),
         scheme: Ed25519,
     };
     Session::new(setup, ClientSettings::default(), PROCESS)

@@ -7,7 +7,6 @@ use quorate_kv::{KvOutcome, KvRefusal, KvResult, LeaseId};
 use quorate_message::stream::{Page, StreamedEvent};
 use quorate_message::{LedgerRecord, LedgerResponse, Reply, ReplyOutcome, ToClient};
 use quorate_state::Refusal;
-use quorate_state::tree::Proof;
 
 /// Sends wrong results to clients.
 pub(super) struct WrongResults {
@@ -221,51 +220,15 @@ fn falsify(sender: &mut ByzantineReplica, outcome: &mut KvOutcome) {
     }
 }
 
-/// Sends proofs of other states or keys, damaged proofs and epoch proofs, and invalid certificates.
-#[derive(Default)]
-pub(super) struct Prover {
-    earlier: Vec<(Proof, Proof)>,
-}
+/// Sends damaged epoch proofs.
+pub(super) struct EpochForger;
 
-/// Maximum number of remembered proofs.
-const MAX_PROOFS: usize = 32;
-
-impl Behaviour for Prover {
+impl Behaviour for EpochForger {
     fn on_reply(&mut self, Outbound { sender, message, .. }: OutboundReply) -> Vec<ToClient> {
         if matches!(message, ToClient::EpochProofs(_)) {
             return forgery::flip_bit(sender, &message).into_iter().collect();
         }
-        let ToClient::Proved { number, epoch, certificate, proof, time } = message else {
-            return vec![message];
-        };
-        let shown = (proof.clone(), time.clone());
-        let answer = match sender.random.below(6) {
-            0 => {
-                let other = forgery::invalidate_checkpoint(sender, &certificate);
-                other.map(|certificate| ToClient::Proved {
-                    number,
-                    epoch,
-                    certificate,
-                    proof,
-                    time,
-                })
-            }
-            3.. => forgery::flip_bit(sender, &proof).map(|proof| ToClient::Proved {
-                number,
-                epoch,
-                certificate,
-                proof,
-                time,
-            }),
-            choice => sender.random.pick(&self.earlier).cloned().map(|(earlier, earlier_time)| {
-                let time = if choice == 1 { earlier_time } else { time };
-                ToClient::Proved { number, epoch, certificate, proof: earlier, time }
-            }),
-        };
-        if self.earlier.len() < MAX_PROOFS {
-            self.earlier.push(shown);
-        }
-        answer.into_iter().collect()
+        vec![message]
     }
 }
 

@@ -421,11 +421,11 @@ pub fn behaviours() -> Vec<BehaviourKind> {
             clients::WrongResults::common()
         ),
         role!(
-            "prover",
+            "epoch-forger",
             Clients,
-            ProvedRead,
-            "sends clients proofs of other states, and invalid certificates",
-            clients::Prover::default()
+            EpochChange,
+            "sends clients damaged proofs of later epochs",
+            clients::EpochForger
         ),
         role!("client-denier", Clients, Reply, "never answers clients", clients::Denier),
         role!(

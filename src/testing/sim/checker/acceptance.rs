@@ -253,7 +253,7 @@ impl Checker {
         let numbers = match ticket {
             Ticket::Submitted(first, last) => first..=last,
             // The ticket of a read does not show the number under which it was ordered.
-            Ticket::Read(_) | Ticket::Proof(_) => RequestNumber(0)..=RequestNumber(u64::MAX),
+            Ticket::Read(_) => RequestNumber(0)..=RequestNumber(u64::MAX),
         };
         let all = self.traffic.inboxes.get(&client).into_iter().flat_map(|inbox| &inbox.refusals);
         let mut senders = BTreeMap::<(Epoch, bool), BTreeSet<ReplicaId>>::new();

@@ -2,7 +2,7 @@
 
 use super::ledger::VoteContent;
 use super::replay::StateSummary;
-use super::{Checker, Invariant, ledger};
+use super::{Checker, Invariant};
 use crate::history as clients;
 use crate::history::Judgement;
 use quorate_core::types::{ClientId, ClientProcess, Digest, Epoch, ReplicaId, RequestNumber};
@@ -217,9 +217,6 @@ impl Checker {
                 let key = self.traffic.processes.get(&to).and_then(|process| process.key);
                 key.is_none_or(|key| !self.replay.has_key(client, key, executed))
             }
-            ToClient::Proved { .. } => {
-                self.replay.executed() < executed || self.replay.may_read_all(client, executed)
-            }
             ToClient::NotReady(_)
             | ToClient::Tentative(..)
             | ToClient::Page(_)
@@ -382,15 +379,13 @@ impl Checker {
             (Ticket::Read(number), TicketOutcome::Each(answers)) => {
                 self.check_revision(client, number, known, answers)
             }
-            (Ticket::Read(_) | Ticket::Proof(_), TicketOutcome::Read(answer)) => {
+            (Ticket::Read(number), TicketOutcome::Read(answer)) => {
                 if let Some(operation) = operations.first() {
-                    if let Ticket::Read(number) = ticket {
-                        self.check_confirmation(client);
-                        if let ReadSource::Quorum { changed } = answer.how {
-                            let answer = (&answer.result, changed);
-                            let is_latest = is_about_latest(operation);
-                            self.check_read_quorum(client, number, answer, is_latest);
-                        }
+                    self.check_confirmation(client);
+                    if let ReadSource::Quorum { changed } = answer.how {
+                        let answer = (&answer.result, changed);
+                        let is_latest = is_about_latest(operation);
+                        self.check_read_quorum(client, number, answer, is_latest);
                     }
                     self.check_read(client, operation, known, answer);
                 }
@@ -436,15 +431,6 @@ impl Checker {
         answer: &ReadResponse,
     ) {
         let is_correct = match &answer.how {
-            ReadSource::Proved(proved) => {
-                let seq = proved.seq().0;
-                let epoch = Epoch(proved.epoch_proofs.len() as u64);
-                let claim = ledger::checkpoint_claim(epoch, &proved.certificate);
-                self.check_claim(ReplicaId(u16::MAX), &claim, self.quorum(epoch));
-                let summary = self.replay.summary(seq);
-                summary.is_none_or(|summary| summary.time == proved.time)
-                    && self.replay.query(operation, seq) == answer.result
-            }
             ReadSource::Ordered { seq } => {
                 let done = Done { seq: *seq, result: answer.result.clone() };
                 !self.check_result(client, operation, known, &done).is_empty()

@@ -307,11 +307,6 @@ impl Replay {
         summary.is_some_and(|summary| self.clients_at(at).has_key(client, key, summary.time))
     }
 
-    /// Whether a client may read all keys after a number, as a proof requires (CM-5).
-    pub fn may_read_all(&self, client: ClientId, at: u64) -> bool {
-        self.may_read(client, &KeyRange::all(), at)
-    }
-
     pub fn may_read(&self, client: ClientId, keys: &KeyRange, at: u64) -> bool {
         let read = KvOperation::CheckRead(keys.clone()).to_bytes();
         self.clients_at(at).refusal_of_read(client, &read).is_none()

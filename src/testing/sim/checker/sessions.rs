@@ -150,7 +150,6 @@ impl Process {
         match ticket {
             Ticket::Submitted(first, _) => self.submitted.extend((first.0..).zip(operations)),
             Ticket::Read(_) => self.reads.extend(operations),
-            Ticket::Proof(_) => {}
         }
     }
 

@@ -100,9 +100,9 @@ impl Checker {
     pub fn check_accepted(&mut self, client: ClientId, known: Epoch, message: &ToClient) {
         let verdict = match message {
             ToClient::EpochProofs(epoch_proofs) => self.audit_epoch_proofs(known, epoch_proofs),
-            ToClient::Proved { epoch, .. }
-            | ToClient::Receipt(epoch, _)
-            | ToClient::Confirmed(epoch, _) => self.audit(*epoch, message),
+            ToClient::Receipt(epoch, _) | ToClient::Confirmed(epoch, _) => {
+                self.audit(*epoch, message)
+            }
             ToClient::Reply(_)
             | ToClient::Tentative(..)
             | ToClient::ReadAnswer { .. }

@@ -153,7 +153,6 @@ const READS: &[&str] = &[
     "read by quorum",
     "transaction or read of a range",
     "read ordered",
-    "read proved",
     "wrong answer noticed",
     "receipts",
     "silent replicas asked",

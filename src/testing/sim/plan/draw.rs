@@ -287,7 +287,7 @@ const CLIENT_FACING: [&str; 8] = [
     "client-deceiver",
     "client-conspirator",
     "client-refuser",
-    "prover",
+    "epoch-forger",
     "client-denier",
 ];
 const VIEW_CHANGES: [&str; 7] = [

@@ -1,6 +1,6 @@
 //! Requires real results from a cluster that has recovered.
 //!
-//! While faults last, a client must be content with an unknown outcome, a read without a proof, or
+//! While faults last, a client must be content with an unknown outcome, a read that times out, or
 //! a refused watch. If that always counted as an answer, a feature could stop working unnoticed.
 //! So at the end of a run, one client tries each kind of request until it succeeds. The time limit
 //! of `Progress` applies.
@@ -9,7 +9,7 @@ use super::{Purpose, Task, World};
 use quorate_core::types::Span;
 use quorate_core::wire::Blob;
 use quorate_kv::KvOperation;
-use quorate_session::{Freshness, Query, TicketOutcome};
+use quorate_session::{Query, TicketOutcome};
 use std::collections::BTreeSet;
 
 /// The index of the client that does the checkup.
@@ -24,7 +24,6 @@ pub(super) enum Service {
     WriteWithReceipt,
     QuorumRead,
     LatestRevision,
-    ProvedRead,
 }
 
 #[derive(Debug)]
@@ -38,16 +37,8 @@ pub(super) enum Checkup {
 
 impl World {
     pub(super) fn begin_checkup(&mut self) {
-        use Service::{LatestRevision, ProvedRead, QuorumRead, WriteWithReceipt};
-        let mut services = BTreeSet::from([WriteWithReceipt, QuorumRead, LatestRevision]);
-        // A proof needs a stable checkpoint.
-        if self
-            .reliable_nodes()
-            .flat_map(|node| &node.replica)
-            .all(|replica| replica.stable().0 > 0)
-        {
-            services.insert(ProvedRead);
-        }
+        use Service::{LatestRevision, QuorumRead, WriteWithReceipt};
+        let services = BTreeSet::from([WriteWithReceipt, QuorumRead, LatestRevision]);
         self.log(|| "** the cluster has settled; the checkup begins".to_string());
         self.checkup = Checkup::Awaits(services);
         self.run_checkup();
@@ -81,7 +72,7 @@ impl World {
     fn request_service(&mut self, service: Service) {
         let operation = match service {
             Service::WriteWithReceipt => KvOperation::put(b"key of the checkup", b""),
-            Service::QuorumRead | Service::ProvedRead => KvOperation::get(b"key0"),
+            Service::QuorumRead => KvOperation::get(b"key0"),
             Service::LatestRevision => KvOperation::Revision,
         };
         let operation = Blob::from(operation.to_bytes());
@@ -92,7 +83,6 @@ impl World {
             Service::WriteWithReceipt => session.submit_with_receipts(now, vec![sent]),
             Service::QuorumRead => session.read(now, sent),
             Service::LatestRevision => session.ask(now, Query::Revision, sent),
-            Service::ProvedRead => session.read_proved(now, sent, Freshness::default()),
         };
         if let Ok(ticket) = ticket {
             self.await_extra(CLIENT, ticket, Purpose::Checkup(service), vec![operation]);

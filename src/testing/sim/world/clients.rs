@@ -8,17 +8,16 @@ use crate::plan::Plan;
 use quorate_core::crypto::{PublicKey, Signer};
 use quorate_core::model::Signatures;
 use quorate_core::random::Random;
-use quorate_core::types::{ClientId, ClientProcess, Instant, ProcessId, ReplicaId, Seq, Span};
+use quorate_core::types::{ClientId, ClientProcess, Instant, ProcessId, ReplicaId, Span};
 use quorate_core::wire::{self, Blob};
 use quorate_kv::random_operations as operations;
 use quorate_kv::{
-    Action as Read, KeyValue, KvOperation, KvOutcome, KvRefusal, KvResult, LeaseId, LeaseOperation,
-    Range,
+    Action as Read, KvOperation, KvOutcome, KvRefusal, KvResult, LeaseId, LeaseOperation, Range,
 };
 use quorate_message::{ClientMessage, ResponseHead, TimerReport, ToClient};
 use quorate_session as client;
 use quorate_session::{
-    Done, Freshness, Query, ReadFailure, ReadSource, Recipient, Session, Ticket, TicketOutcome,
+    Done, Query, ReadFailure, ReadSource, Recipient, Session, Ticket, TicketOutcome,
 };
 use quorate_state::{KeyRange, Refusal};
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,8 +38,6 @@ struct Pending {
     /// Keys, with the operation on each.
     steps: Vec<(Blob, Action)>,
     submitted: Instant,
-    /// Minimum sequence number of a proved read.
-    min_seq: Seq,
     /// Whether the request only keeps the cluster busy: see [`World::keep_busy`].
     is_extra: bool,
     purpose: Purpose,
@@ -51,14 +48,7 @@ struct Pending {
 impl Pending {
     /// A request that is not one of the client's operations.
     fn extra(submitted: Instant, purpose: Purpose) -> Pending {
-        Pending {
-            steps: Vec::new(),
-            submitted,
-            min_seq: Seq::GENESIS,
-            is_extra: true,
-            purpose,
-            asks_revision: false,
-        }
+        Pending { steps: Vec::new(), submitted, is_extra: true, purpose, asks_revision: false }
     }
 }
 
@@ -78,8 +68,6 @@ pub(super) struct Client {
     wakes_at: Instant,
     /// Keys and values that the client has written, for compare-and-set.
     wrote: BTreeSet<(Blob, Blob)>,
-    /// Highest sequence number in the client's results.
-    learned: Seq,
     /// Latest revision of the store in the client's results.
     pub(super) revision: u64,
     pub(super) mirror: Option<Mirror>,
@@ -156,7 +144,6 @@ impl World {
             answered: 0,
             wakes_at: Instant(u64::MAX),
             wrote: BTreeSet::new(),
-            learned: Seq::GENESIS,
             revision: 1,
             mirror: None,
         });
@@ -200,7 +187,6 @@ impl World {
             client: id,
             signer: self.current_signer(id),
             genesis: Arc::clone(&self.genesis),
-            service: Arc::new(KeyValue),
             scheme: self.plan.signatures,
         };
         let interval = self.plan.retry_interval;
@@ -310,7 +296,6 @@ impl World {
             range.keys = KeyRange::single(b"");
         }
         self.checker.check_mirror_rules(&range);
-        let mut min_seq = Seq::GENESIS;
         let bytes = Blob::from(operation.to_bytes());
         let mut operations = vec![bytes.clone()];
         let mut steps = vec![(key, action)];
@@ -325,19 +310,11 @@ impl World {
                 operations = vec![bytes.clone()];
                 client.session.read(now, bytes)
             }
-            0 | 1 if reads => {
-                steps.clear();
-                if client.random.in_thousand(300) {
-                    min_seq = client.learned;
-                }
-                let freshness = Freshness { seq: min_seq, ..Freshness::default() };
-                client.session.read_proved(now, bytes, freshness)
-            }
             2 | 3 if reads => {
                 operations = vec![Blob::from(KvOperation::Revision.to_bytes())];
                 client.session.ask(now, Query::Revision, operations[0].clone())
             }
-            4..=7 if reads => client.session.read(now, bytes),
+            0 | 1 | 4..=7 if reads => client.session.read(now, bytes),
             5..=7 => {
                 steps.clear();
                 let has_room = plan.parameters.bundle_operations >= 6;
@@ -385,7 +362,7 @@ impl World {
         let purpose = Purpose::Check;
         let asks_revision = operations[0][..] == KvOperation::Revision.to_bytes()
             && matches!(ticket, Ticket::Read(_));
-        let pending = Pending { steps, submitted: now, min_seq, is_extra, purpose, asks_revision };
+        let pending = Pending { steps, submitted: now, is_extra, purpose, asks_revision };
         client.pending.insert(ticket, pending);
         let id = self.clients[index].id;
         self.checker.record_submission(id, ticket, operations);
@@ -519,21 +496,12 @@ impl World {
                 let how = match &answer.how {
                     ReadSource::Quorum { .. } => "read by quorum",
                     ReadSource::Ordered { .. } => "read ordered",
-                    ReadSource::Proved(proved) if proved.seq() < pending.min_seq => {
-                        let problem = format!(
-                            "c{index} {ticket:?} accepted a proof that is too old: {answer:?}"
-                        );
-                        return self.checker.fail_client(problem);
-                    }
-                    ReadSource::Proved(_) => return self.coverage.count("read proved"),
                 };
                 self.coverage.count(how);
                 vec![Some(answer.result)]
             }
-            TicketOutcome::ReadFailure(
-                ReadFailure::NoProof | ReadFailure::TimedOut | ReadFailure::TooOld { .. },
-            ) if pending.steps.is_empty() => {
-                return self.coverage.count("read not proved");
+            TicketOutcome::ReadFailure(ReadFailure::TimedOut) if pending.steps.is_empty() => {
+                return self.coverage.count("list timed out");
             }
             TicketOutcome::Unknown { declined: Some(Refusal::Expired) }
             | TicketOutcome::ReadFailure(ReadFailure::Declined(Refusal::Expired)) => {
@@ -622,7 +590,6 @@ impl World {
     fn collect_results(&mut self, index: usize, done: Vec<Done>) -> Vec<Option<Blob>> {
         let client = &mut self.clients[index];
         for result in &done {
-            client.learned = client.learned.max(result.seq);
             if let Ok(KvResult::Done { revision, .. }) = KvResult::from_bytes(&result.result) {
                 client.revision = client.revision.max(revision);
             }

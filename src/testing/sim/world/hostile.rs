@@ -10,15 +10,16 @@ use crate::recording::Participant;
 use quorate_core::crypto::Signer;
 use quorate_core::random::Random;
 use quorate_core::types::{
-    ClientId, ClientProcess, ProcessId, ReplicaId, RequestNumber, Seq, SessionId, Span,
+    ClientId, ClientProcess, Nonce, ProcessId, ReplicaId, RequestNumber, Seq, SessionId, Span,
 };
 use quorate_core::wire::Blob;
 use quorate_kv::KvOperation;
 use quorate_kv::random_operations as operations;
 use quorate_message::stream::{Grant, StreamId};
-use quorate_message::{ClientMessage, Command, Request, Signed};
+use quorate_message::{ClientMessage, Command, LedgerQuery, Request, Signed};
 use quorate_replica::Remote;
 use quorate_state::stream::Position;
+use quorate_state::tree::Path;
 use std::ops::Range;
 use std::rc::Rc;
 
@@ -229,23 +230,22 @@ impl World {
         let client = self.hostile[nth].id;
         let operation = Blob::from(KvOperation::get(b"none").to_bytes());
         self.checker.record_query(&operation);
+        let stable =
+            self.nodes[2].replica.as_ref().map_or(Seq::GENESIS, |replica| replica.stable());
+        let expensive =
+            Rc::new(ClientMessage::Ledger(Nonce(0), LedgerQuery::Part(stable, Path::root())));
         for (index, process) in DEAF.chain(DEAF).map(ProcessId).enumerate() {
             let number = RequestNumber(self.order);
             let read = Rc::new(ClientMessage::Read(number, operation.clone()));
             self.send_to_replica(ClientProcess { client, process }, ReplicaId(1), &read);
             if index % 8 == 0 {
                 let from = ClientProcess { client, process: ProcessId(DEAF.start) };
-                self.send_to_replica(
-                    from,
-                    ReplicaId(2),
-                    &Rc::new(ClientMessage::Prove(number, operation.clone())),
-                );
+                self.send_to_replica(from, ReplicaId(2), &expensive);
             }
         }
     }
 
-    /// Sends a quorum read or a proved read of keys with this prefix, within or beyond the client's
-    /// rights.
+    /// Sends a quorum read of keys with this prefix, within or beyond the client's rights.
     pub(super) fn probe_with_read(
         &mut self,
         from: ClientProcess,
@@ -260,8 +260,7 @@ impl World {
             .filter(|drawn| *drawn != KvOperation::Size && random.in_thousand(500));
         let operation = Blob::from(drawn.unwrap_or(list).to_bytes());
         self.checker.record_query(&operation);
-        let read = if random.in_thousand(250) { ClientMessage::Prove } else { ClientMessage::Read };
-        let message = Rc::new(read(number, operation));
+        let message = Rc::new(ClientMessage::Read(number, operation));
         for to in self.replicas() {
             self.send_to_replica(from, to, &message);
         }

@@ -11,10 +11,9 @@ use quorate_byzantine::signatures::{Statement, Visit, Visitor};
 use quorate_core::crypto::Signature;
 use quorate_core::random::Random;
 use quorate_core::types::{
-    ClientProcess, Digest, Epoch, Nonce, ProcessId, ReplicaId, RequestNumber, Seq, Span, View,
+    ClientProcess, Digest, Epoch, Nonce, ProcessId, ReplicaId, Seq, Span, View,
 };
-use quorate_core::wire::{self, Blob};
-use quorate_kv::KvOperation;
+use quorate_core::wire::{self};
 use quorate_message::{
     AdminVote, Body, ChangeProposal, Checkpoint, ClientMessage, Commit, Endorsement, Fetch,
     LedgerQuery, LedgerRecord, LedgerResponse, PeerMessage, PrePrepare, Prepare, Signed, ToClient,
@@ -140,12 +139,7 @@ impl World {
         let after = *after;
         let epoch = self.checker.epoch_of_batch(after.next());
         let query = match random.below(10) {
-            0 => ClientMessage::Ledger(Nonce(0), LedgerQuery::State(epoch)),
-            1 => {
-                let operation = Blob::from(KvOperation::get(b"key0").to_bytes());
-                self.checker.record_query(&operation);
-                ClientMessage::Prove(RequestNumber(self.order), operation)
-            }
+            0 | 1 => ClientMessage::Ledger(Nonce(0), LedgerQuery::State(epoch)),
             _ => ClientMessage::Ledger(
                 Nonce(after.0),
                 LedgerQuery::Batches { epoch, after, certified: after },
@@ -192,7 +186,6 @@ impl World {
                 self.coverage.count("ledger has a gap");
                 self.party.followed.insert(from, Seq(after).next());
             }
-            ToClient::Proved { epoch, .. } => self.party.learn(epoch, &message),
             _ => {}
         }
     }

@@ -100,8 +100,7 @@ fn rejects_read_above_bundle_size() {
     for (bytes, expected) in [(256, Ok(())), (257, Err(Reject::TooLarge))] {
         let operation = Blob::from(vec![0; bytes]);
         let client = |message| cluster.verifier.client(message).map(drop);
-        assert_eq!(client(ClientMessage::Read(RequestNumber(1), operation.clone())), expected);
-        assert_eq!(client(ClientMessage::Prove(RequestNumber(1), operation)), expected);
+        assert_eq!(client(ClientMessage::Read(RequestNumber(1), operation)), expected);
     }
 }
 

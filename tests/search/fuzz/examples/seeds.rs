@@ -65,7 +65,6 @@ fn main() {
     let put = KvOperation::put(b"key", b"value");
     let queries = [
         ClientMessage::Read(RequestNumber(1), get.to_bytes().into()),
-        ClientMessage::Prove(RequestNumber(2), get.to_bytes().into()),
         ClientMessage::Session(Nonce(3)),
     ];
     let submitted = live.submitted.iter().map(wire::encode);
@@ -76,7 +75,6 @@ fn main() {
         store("decode", &format!("operation-{number}"), &decoder_input(6, &operation.to_bytes()));
     }
     store("decode", "receipt", &decoder_input(8, b"quorate receipt 2\n"));
-    store("decode", "proof", &decoder_input(11, b"quorate proof 2\n"));
     let evidence = br#"quorate inquiry1[{"replica":3,"kind":"prepare","record":""}]"#;
     store("decode", "evidence", &decoder_input(12, evidence));
 

@@ -15,7 +15,6 @@ use quorate_net::status::EvidenceRecord;
 use quorate_net::status::NodeStatus;
 use quorate_replica::Record;
 use quorate_session::Receipt;
-use quorate_session::proved::SavedProof;
 
 /// Decodes a value, and requires that it encodes to the same bytes.
 fn canonical<T: Wire>(bytes: &[u8]) -> Option<T> {
@@ -60,11 +59,6 @@ fuzz_target!(|data: &[u8]| {
                 written.iter().flatten().all(|encoding| encoding == bytes),
                 "two encodings of one value"
             );
-        }
-        11 => {
-            if let Some(Ok(kept)) = SavedProof::from_bytes(bytes) {
-                assert_eq!(kept.to_bytes(), bytes);
-            }
         }
         _ => {
             let _ = client_query::decode_response::<NodeStatus>(bytes);

@@ -284,16 +284,3 @@ fn refuses_to_decode_impossible_paths_prefixes_and_steps() {
     let empty: List<u8> = List::default();
     assert!(wire::decode::<Proof>(&wire::encode(&empty), LIMIT).is_ok());
 }
-
-/// K6. A request for everything does not make the replica copy everything.
-#[test]
-fn too_large_proof_is_not_built() {
-    let mut tree = Tree::new();
-    for number in 0..1_000u32 {
-        tree.put(&number.to_be_bytes(), Blob::from(vec![7; 100]), Seq(1));
-    }
-    let all = KeyRange::all();
-    let bytes = wire::size(&tree.prove(&all));
-    assert!(tree.prove_with_limit(&all, bytes - 1).is_none());
-    assert_eq!(tree.prove_with_limit(&all, bytes), Some(tree.prove(&all)));
-}

@@ -1,4 +1,4 @@
-//! Downloads proofs, and verifies files as `quorate receipt verify` and `quorate evidence verify`
+//! Downloads receipts, and verifies files as `quorate receipt verify` and `quorate evidence verify`
 //! do.
 
 use super::data::parse_key;
@@ -11,15 +11,12 @@ use axum::http::StatusCode;
 use axum::http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
 use axum::response::{IntoResponse, Response};
 use quorate_client::internal::{KnownEpochs, learn_current_epoch};
-use quorate_client::{Freshness, KeyRange, Range};
 use quorate_core::crypto::Ed25519;
 use quorate_core::name::Name;
 use quorate_core::wire::Blob;
 use quorate_message::Verifier;
 use quorate_session::receipt::ReceiptFormatError;
-use quorate_session::statement::{
-    self, Expectation, ExpectationOptions, Report, Statement, VerifyError,
-};
+use quorate_session::statement::{self, Expectation, ExpectationOptions, Report, VerifyError};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use tokio::sync::Semaphore;
@@ -30,25 +27,21 @@ pub(super) const MAX_FILE_BYTES: usize = 16 << 20;
 /// Bounds the files that are in memory, and the threads that verify them.
 static VERIFICATIONS: Semaphore = Semaphore::const_new(2);
 
-pub(super) async fn get_proof(
+pub(super) async fn get_receipt(
     State(context): State<Arc<Context>>,
     Query(OneKey { key }): Query<OneKey>,
 ) -> Result<Response, ApiError> {
-    let store = &context.store;
-    let key = parse_key(&key)?;
-    let exists = store.get(&key).await?.found.is_some();
-    let range = Range::of(KeyRange::single(&key));
-    let (read, proof) = store.range_with_proof(range, Freshness::default()).await?;
-    if exists && read.found.items.is_empty() {
-        let message = "there is no proof of this key yet, because it was created after the latest stable \
-                       checkpoint: retry after the next one";
-        return Err(ApiError::new(StatusCode::CONFLICT, "no_proof", message));
-    }
+    let read = context.store.get_with_receipt(parse_key(&key)?).await?;
+    // A refusal has a receipt, too, but it shows nothing about the key.
+    read.result?;
+    let receipt = read
+        .receipt
+        .map_err(|failure| ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "no_receipt", failure))?;
     let headers = [
         (CONTENT_TYPE, "application/octet-stream"),
-        (CONTENT_DISPOSITION, "attachment; filename=\"key.proof\""),
+        (CONTENT_DISPOSITION, "attachment; filename=\"key.receipt\""),
     ];
-    Ok((headers, proof.to_bytes()).into_response())
+    Ok((headers, receipt.to_bytes()).into_response())
 }
 
 /// What the file must prove. The key and the value are in hexadecimal.
@@ -62,7 +55,7 @@ pub(super) struct Expected {
     #[serde(default)]
     expect_absent: bool,
     #[serde(default)]
-    expect_proof: bool,
+    expect_read: bool,
     #[serde(default)]
     expect_refusal: bool,
 }
@@ -75,7 +68,7 @@ impl Expected {
             value: self.expect_value.as_deref().map(parse_bytes).transpose()?,
             consent: self.expect_consent.as_deref().map(parse_parties).transpose()?,
             is_absent: self.expect_absent,
-            is_proof: self.expect_proof,
+            is_read: self.expect_read,
             is_refusal: self.expect_refusal,
             call: Default::default(),
         };
@@ -112,7 +105,6 @@ pub(super) struct Verification {
 enum FileKind {
     Evidence,
     Receipt,
-    Proof,
 }
 
 pub(super) async fn verify_file(
@@ -148,7 +140,7 @@ pub(super) async fn verify_file(
 fn explain(error: &VerifyError) -> String {
     match error {
         VerifyError::Format(ReceiptFormatError::NoHead) => {
-            "this is no proof, receipt or evidence: choose a file that Quorate saved".to_owned()
+            "this is no receipt or evidence: choose a file that Quorate saved".to_owned()
         }
         error => error.to_string(),
     }
@@ -168,12 +160,8 @@ fn verify(
         }
     }
     let statement = statement::verify(verifier, file)?;
-    let kind = match statement {
-        Statement::Executed(_) => FileKind::Receipt,
-        Statement::Stored(_) => FileKind::Proof,
-    };
     let problem = statement.require(expected).err().map(|error| error.to_string());
-    Ok(Verification::of_genuine(kind, &statement.report_meeting(expected), problem))
+    Ok(Verification::of_genuine(FileKind::Receipt, &statement.report_meeting(expected), problem))
 }
 
 impl Verification {
