@@ -497,7 +497,7 @@ impl Executor {
         }
     }
 
-    /// The debt of a client with a maximum rate or a quota, at the agreed time.
+    /// The debt of a client with a maximum rate, at the agreed time.
     pub fn debt_if_limited(&self, client: ClientId) -> Option<Debt> {
         self.state.debt_if_limited(client, self.agreed.time)
     }

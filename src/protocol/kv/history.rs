@@ -371,7 +371,7 @@ fn change(
     };
     let place = [&next.modified.to_be_bytes()[..], &index.to_be_bytes(), &[kind as u8], key];
     data.put(&key_in(CHANGES, &place), writer);
-    summary.add_history(data, change_bytes(key, before.as_ref()));
+    summary.add_history(change_bytes(key, before.as_ref()));
     before
 }
 
@@ -387,9 +387,6 @@ pub(super) fn write(
     Changes { records, bytes }: &Changes,
     context: &RawContext,
 ) {
-    // New data ends up in the history, and a client without a quota may put it there (WK-2).
-    let growth = bytes.get(&context.client).copied().unwrap_or(0);
-    data.count_history(growth.try_into().unwrap_or(0));
     for (index, (key, next)) in (0..).zip(records) {
         change(data, summary, index, key, next);
     }

@@ -5,7 +5,7 @@ use crate::LeaseId;
 use bincode::{Decode, Encode};
 use quorate_core::types::ClientId;
 use quorate_core::wire::{self, Blob};
-use quorate_state::data::{RawData, RawSnapshot, StoredValue};
+use quorate_state::data::{RawSnapshot, StoredValue};
 use quorate_state::tree::TreeValue;
 
 pub(super) const SUMMARY: u8 = 0x00;
@@ -43,8 +43,7 @@ impl StoreSummary {
         })
     }
 
-    pub(super) fn add_history(&mut self, data: &RawData<'_>, bytes: u64) {
-        data.count_history(bytes);
+    pub(super) fn add_history(&mut self, bytes: u64) {
         self.history_bytes += bytes;
         self.unmarked_bytes += bytes;
     }

@@ -20,17 +20,13 @@ const MAX_DEBT: Span = Span::seconds(1);
 /// agreed time.
 const RENEWAL_GRACE: Span = Span::seconds(120);
 
-/// The time in which a client with a quota may fill the whole history.
-const HISTORY_TIME: Span = Span::seconds(180);
-
-/// The bytes of requests that a limited client gets for one second of debt: at least this many, and
-/// as many for each operation per second of a maximum rate.
-const MIN_BYTES_PER_SECOND: u64 = 64 << 10;
+/// The bytes of requests that each operation of a maximum rate pays for.
+const BYTES_PER_OPERATION: u64 = 64 << 10;
 
 /// Bytes that a request counts besides its own, for the certificate of its batch.
 const CERTIFICATE_BYTES: usize = 512;
 
-/// The debt of a client with a maximum rate or a quota.
+/// The debt of a client with a maximum rate.
 ///
 /// Every ordered request stays in the ledger, even if it is refused. So such a client also pays for
 /// the size of its requests, and the primary holds it back while it is in debt (SC-4).
@@ -63,14 +59,6 @@ impl Debt {
     }
 }
 
-/// The bytes of requests that one second of debt buys, unless the client has no rate and no quota.
-fn bytes_per_second(rights: &Rights, history_bytes: u64) -> Option<u64> {
-    let of_rate = rights.max_rate.map(|rate| MIN_BYTES_PER_SECOND * u64::from(rate));
-    let of_history = history_bytes / (HISTORY_TIME.0 / Span::seconds(1).0);
-    let of_quota = rights.max_bytes.map(|quota| quota.min(of_history));
-    of_rate.into_iter().chain(of_quota).min().map(|bytes| bytes.max(MIN_BYTES_PER_SECOND))
-}
-
 /// The agreed times at which the debts of a client are repaid.
 #[derive(Clone, Copy, Debug, Default, Encode, Decode)]
 struct Account {
@@ -101,19 +89,14 @@ pub(super) enum Purchase {
 
 impl Purchase {
     fn cost(self, meter: &Meter, context: &RawContext) -> Span {
-        let RawContext { space, may_do_everything, .. } = context;
-        let share = if *may_do_everything { ALL_RIGHTS_SHARE } else { CLIENT_SHARE };
+        let share = if context.may_do_everything { ALL_RIGHTS_SHARE } else { CLIENT_SHARE };
         let (bytes, max_rate) = match self {
             Purchase::Operation { bytes, max_rate } => (bytes, max_rate),
             Purchase::Expiry => (0, None),
         };
         let of_work = meter.excess(bytes).times(share).time();
         let of_rate = Span(max_rate.map_or(0, |rate| Span::seconds(1).0 / u64::from(rate)));
-        let of_history = space.client.map_or(Span::ZERO, |_| {
-            let added = meter.history_bytes().min(space.history);
-            Span(HISTORY_TIME.times(added).0 / space.history.max(1))
-        });
-        of_work.max(of_rate).max(of_history)
+        of_work.max(of_rate)
     }
 }
 
@@ -135,10 +118,9 @@ impl Accounts {
         &self,
         client: ClientId,
         rights: &Rights,
-        history_bytes: u64,
         now: Timestamp,
     ) -> Option<Debt> {
-        let bytes_per_second = bytes_per_second(rights, history_bytes)?;
+        let bytes_per_second = BYTES_PER_OPERATION * u64::from(rights.max_rate?.max(1));
         Some(Debt { span: debt(self.of(client).paid_until, now), bytes_per_second })
     }
 

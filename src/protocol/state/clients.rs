@@ -118,10 +118,9 @@ impl ClientRecord {
         }
     }
 
-    /// The record after a revocation. Its quota still slows down the expiry of its leases (WK-3).
+    /// The record after a revocation.
     pub fn revoked(self) -> ClientRecord {
-        let max_bytes = self.rights.max_bytes;
-        let rights = Rights { keys: List::default(), max_bytes, ..Rights::default() };
+        let rights = Rights { keys: List::default(), ..Rights::default() };
         ClientRecord { keys: List::default(), rights, is_revoked: true, ..self }
     }
 

@@ -408,7 +408,6 @@ impl<'a> RawData<'a> {
     /// Undoes all changes of values and timers. That counts as work, too, but is never stopped.
     pub fn roll_back(&mut self) {
         self.lift_cap();
-        self.meter.forget_history();
         for TreeChange { key, previous } in
             self.changes.split_off(self.earlier_changes).into_iter().rev()
         {
@@ -421,12 +420,6 @@ impl<'a> RawData<'a> {
     /// itself.
     pub fn lift_cap(&self) {
         self.meter.lift_cap();
-    }
-
-    /// Counts bytes that the operation adds to the service's history, now or when others delete its
-    /// data. Clients with a quota pay for them (WK-2).
-    pub fn count_history(&self, bytes: u64) {
-        self.meter.count_history(bytes);
     }
 
     /// Does work that no client pays for. It has no cap, so the service must limit it: see

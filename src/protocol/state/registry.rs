@@ -351,18 +351,16 @@ mod tests {
         });
     }
 
-    /// WK-3
     #[test]
-    fn revoked_client_keeps_only_its_quota() {
+    fn revoked_client_keeps_no_rights() {
         let mut state = state();
         let client = ClientId(0);
-        let quota = Rights { max_bytes: Some(9), ..Rights::default() };
-        let rights = Rights { max_rate: Some(1), ..quota.clone() };
+        let rights = Rights { max_rate: Some(1), max_bytes: Some(9), ..Rights::default() };
         state.set_client(client, ClientRecord { rights, ..ClientRecord::default() }, Seq(0));
         state.with_registry(NOW, |registry| registry.revoke(client));
         assert_eq!(
             client_in(state.tree(), client).map(|record| record.rights),
-            Some(Rights { keys: List::default(), ..quota })
+            Some(Rights { keys: List::default(), ..Rights::default() })
         );
     }
 }

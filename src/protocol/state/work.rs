@@ -119,7 +119,6 @@ pub struct Meter {
     spent: Cell<Work>,
     /// The part of `spent` that is bytes of operations, values and results.
     bytes: Cell<u64>,
-    history_bytes: Cell<u64>,
     /// Further work, which counts only for the batch.
     upkeep: Cell<Work>,
     /// Lets a service stop before it builds a result that would be refused.
@@ -137,7 +136,6 @@ impl Meter {
             cap,
             spent,
             bytes: Default::default(),
-            history_bytes: Default::default(),
             upkeep: Default::default(),
             max_result_bytes: DEFAULT_RESULT_BYTES,
         }
@@ -192,20 +190,8 @@ impl Meter {
         self.count(Work(bytes as u64));
     }
 
-    pub(super) fn count_history(&self, bytes: u64) {
-        self.history_bytes.set(self.history_bytes.get().saturating_add(bytes));
-    }
-
-    pub(super) fn forget_history(&self) {
-        self.history_bytes.set(0);
-    }
-
     pub(super) fn lift_cap(&self) {
         self.cap.set(Work(u64::MAX));
-    }
-
-    pub(super) fn history_bytes(&self) -> u64 {
-        self.history_bytes.get()
     }
 
     /// The work beyond the allowance of an operation of this size (WK-2).

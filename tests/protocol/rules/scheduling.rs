@@ -446,12 +446,10 @@ fn ledger_bytes(world: &World) -> usize {
 
 /// SC-4, WK-2: refused operations count, and so do requests without any effect (CL-14).
 #[test]
-fn rate_and_quota_limit_what_a_client_adds_to_the_ledger() {
-    let no_keys = Rights { keys: Default::default(), ..Rights::default() };
-    let slow = Rights { max_rate: Some(1), ..no_keys.clone() };
-    let small = Rights { max_bytes: Some(1), ..no_keys };
-    for (rights, born) in [(slow, Seq(1)), (small, Seq(u64::MAX))] {
-        let mut world = world_with_guest(rights);
+fn rate_limits_what_a_client_adds_to_the_ledger() {
+    let slow = Rights { keys: Default::default(), max_rate: Some(1), max_bytes: None };
+    for born in [Seq(1), Seq(u64::MAX)] {
+        let mut world = world_with_guest(slow.clone());
         flood(&mut world, born);
         world.pass(Span::seconds(20));
         // 64 KiB for each second, one second in advance, and one request.
@@ -461,8 +459,8 @@ fn rate_and_quota_limit_what_a_client_adds_to_the_ledger() {
 }
 
 #[test]
-fn client_without_rate_and_quota_is_not_held_back() {
-    let mut world = World::new(4);
+fn client_with_only_a_quota_is_not_held_back() {
+    let mut world = world_with_guest(Rights { max_bytes: Some(1), ..Rights::default() });
     flood(&mut world, Seq(1));
     world.pass(Span::milliseconds(50));
     assert!(ledger_bytes(&world) > 5 << 20);
@@ -470,7 +468,7 @@ fn client_without_rate_and_quota_is_not_held_back() {
 
 #[test]
 fn client_that_is_held_back_renews_leases_and_revokes_itself() {
-    let mut world = world_with_guest(Rights { max_bytes: Some(1), ..Rights::default() });
+    let mut world = world_with_guest(Rights { max_rate: Some(1), ..Rights::default() });
     flood(&mut world, Seq(1));
     world.pass(Span::milliseconds(50));
     let leases = [LeaseOperation::KeepAlive(LeaseId(7)), LeaseOperation::Revoke(LeaseId(7))];
@@ -488,7 +486,7 @@ fn client_that_is_held_back_renews_leases_and_revokes_itself() {
 /// VC-1
 #[test]
 fn silent_primary_is_replaced_although_the_only_client_is_held_back() {
-    let mut world = world_with_guest(Rights { max_bytes: Some(1), ..Rights::default() });
+    let mut world = world_with_guest(Rights { max_rate: Some(1), ..Rights::default() });
     flood(&mut world, Seq(1));
     world.pass(Span::milliseconds(50));
     world.isolate(R0);
@@ -517,7 +515,7 @@ fn replays_do_not_excuse_a_primary_that_ignores_a_limited_client() {
 /// before each large one.
 #[test]
 fn client_cannot_escape_its_debt_by_requests_that_look_like_replays() {
-    let mut world = world_with_guest(Rights { max_bytes: Some(1), ..Rights::default() });
+    let mut world = world_with_guest(Rights { max_rate: Some(1), ..Rights::default() });
     let operation = put("x", &"x".repeat(256 << 10));
     for process in 0..20 {
         world.submit(&request(&world, process, &[b""]), R0);
@@ -547,7 +545,7 @@ fn requests_that_expire_while_they_are_held_back_are_dropped() {
 /// would never happen.
 #[test]
 fn renewals_do_not_starve_a_large_request_of_a_limited_client() {
-    let mut world = world_with_guest(Rights { max_bytes: Some(1), ..Rights::default() });
+    let mut world = world_with_guest(Rights { max_rate: Some(1), ..Rights::default() });
     world.hold(|_| true);
     world.submit(&renewal(&world, GUEST, 1), R0);
     world.submit(&puts(&world, (GUEST, 0), 1, 1, 100_000), R0);

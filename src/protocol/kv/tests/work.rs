@@ -326,11 +326,11 @@ fn transaction_cannot_overfill_a_lease() {
     assert_eq!([0, 1, 2].map(|round| store.prepare(&attach_some(round))), [true, true, false]);
 }
 
-/// Each expiry adds 1 MiB to a history of 16 MiB, which costs a client with a quota 11 seconds.
+/// Each expiry deletes 1 MiB. Together they cause more than a second of debt.
 #[test]
 fn leases_of_a_revoked_client_expire_in_turn_and_delay_no_others() {
-    let mut store = Shared::new(Some(8 << 20), 16 << 20);
-    for lease in 1..=3 {
+    let mut store = Shared::without_quota();
+    for lease in 1..=100 {
         assert!(store.prepare(&grant(LeaseId(lease))));
         assert!(store.prepare(&attach(
             &[b't', b'/', lease as u8],
@@ -338,38 +338,33 @@ fn leases_of_a_revoked_client_expire_in_turn_and_delay_no_others() {
             LeaseId(lease)
         )));
     }
-    store.run(CLIENT, &grant(LeaseId(4)));
+    store.run(CLIENT, &grant(LeaseId(101)));
     let record = store.state.client(TENANT).expect("listed");
     store.state.set_client(
         TENANT,
         ClientRecord { is_revoked: true, ..ClientRecord::clone(&record) },
         store.at.seq,
     );
-    for waiting in [&[2, 3][..], &[3], &[]] {
-        store.report_timers();
-        let timers: Vec<_> = store.state.timers_since(None).collect();
-        assert_eq!(timers.iter().map(|(id, _)| *id).collect::<Vec<_>>(), waiting);
-        assert!(
-            timers
-                .iter()
-                .all(|(_, timer)| timer.span > Span::seconds(11) && timer.started == store.at.seq)
-        );
-        store.pass(Span::seconds(12));
+    store.report_timers();
+    let waiting = Vec::from_iter(store.state.timers_since(None));
+    assert!((1..100).contains(&waiting.len()), "{}", waiting.len());
+    for (lease, timer) in waiting {
+        assert_ne!(lease, 101);
+        assert!(timer.span > Span::seconds(1) && timer.started == store.at.seq);
     }
+    for _ in 0..3 {
+        store.pass(MINUTE);
+        store.report_timers();
+    }
+    assert_eq!(store.state.timers_since(None).count(), 0);
 }
 
 #[test]
-fn client_with_quota_cannot_erase_the_history_within_a_minute() {
-    for (quota, is_kept) in [(Some(5 << 20), true), (None, false)] {
-        let mut store = Shared::new(quota, 32 << 20);
-        let rewrite = txn(&write_large_values(&mut store, 4));
-        store.run(CLIENT, &KvOperation::put(b"other", b"1"));
-        let revision = store.summary().revision;
-        for _ in 0..60 {
-            store.run(TENANT, &rewrite);
-            store.pass(Span::seconds(1));
-        }
-        assert_eq!(store.query(&get_at("other", revision)).items().len(), usize::from(is_kept));
+fn quota_does_not_slow_down_overwrites() {
+    let mut store = Shared::new(Some(128 << 10), 1 << 20);
+    for _ in 0..10 {
+        let (result, _) = store.run(TENANT, &attach(b"t/", 100_000, LeaseId::NONE));
+        assert!(matches!(result, KvResult::Done { .. }), "{result:?}");
     }
 }
 
@@ -404,29 +399,6 @@ fn idle_watch_catches_up_without_scanning_the_changes_of_other_keys() {
         panic!("{later:?}")
     };
     assert_eq!(events.iter().map(|event| event.revision).collect::<Vec<_>>(), [through + 1]);
-}
-
-/// The tenant first fills its quota slowly. Then a consumer without a quota deletes all that it
-/// writes.
-#[test]
-fn client_with_quota_cannot_erase_the_history_through_a_consumer() {
-    let mut store = Shared::new(Some(16 << 20), 32 << 20);
-    write_large_values(&mut store, 15);
-    store.run(CLIENT, &KvOperation::put(b"other", b"1"));
-    let revision = store.summary().revision;
-    let all = Delete { keys: KeyRange::prefix(b"t/"), returns_previous: false };
-    for _ in 0..60 {
-        store.run(CLIENT, &KvOperation::Do(Action::Delete(all.clone())));
-        store.run(TENANT, &attach(b"t/job", LIMITED_VALUE_BYTES, LeaseId::NONE));
-        store.pass(Span::seconds(1));
-    }
-    assert!(store.summary().history_bytes > 25 << 20, "{:?}", store.summary());
-    assert_eq!(store.query(&get_at("other", revision)).items().len(), 1);
-}
-
-#[test]
-fn client_with_quota_can_write_without_any_history() {
-    assert!(Shared::new(Some(1 << 20), 0).prepare(&KvOperation::put(b"t/", b"")));
 }
 
 #[test]

@@ -17,7 +17,7 @@
 //! its window. So bolt's write waits for that one, and not for the eight that acme has sent.
 //!
 //! The cluster never idles for a window: whoever is held back has work in progress. Only a client
-//! beyond its rate or quota waits for time to pass (SC-4).
+//! beyond its rate waits for time to pass (SC-4).
 //!
 //! Backups must not take any of this for censorship. `waits` is their half of these rules.
 

@@ -2,7 +2,7 @@
 
 use super::{Moment, State, StepCause};
 use crate::accounts::{Debt, Purchase};
-use crate::clients::{ClientRecord, client_in};
+use crate::clients::ClientRecord;
 use crate::data::RawData;
 use crate::timers::{self, Timer};
 use crate::versions::require_version;
@@ -22,10 +22,10 @@ impl State {
         std::mem::take(&mut self.work)
     }
 
-    /// The debt of a client at this time, if it has a maximum rate or a quota.
+    /// The debt of a client at this time, if it has a maximum rate.
     pub fn debt_if_limited(&self, client: ClientId, now: Timestamp) -> Option<Debt> {
         let rights = &self.client(client)?.rights;
-        self.accounts.debt_if_limited(client, rights, self.limits.history_bytes, now)
+        self.accounts.debt_if_limited(client, rights, now)
     }
 
     /// Accepts the operations of the next request up to this debt, which its size causes in any
@@ -109,7 +109,7 @@ impl State {
     /// Ends a timer that enough replicas have reported, or postpones it for its owner's debt
     /// (WK-3).
     pub(super) fn expire_timer(&mut self, at: &Moment, id: u64, Timer { owner, .. }: Timer) {
-        let mut context = self.context(at, owner);
+        let context = self.context(at, owner);
         if let Some(delay) = self.accounts.timer_delay(&context) {
             return timers::put(&mut self.tree, id, &Timer::new(owner, delay, at.seq), at.seq);
         }
@@ -122,9 +122,6 @@ impl State {
             .attempt(|data| self.service.timer_ended(&without_client, id, data));
         let expiry = |owner_name| StepCause::Expiry { timer: id, owner, owner_name };
         self.record_step(first_change, owner, expiry);
-        // The quota of a revoked owner counts, too.
-        context.space.client =
-            client_in(&self.tree, owner).and_then(|owner| owner.rights.max_bytes);
         self.accounts.pay(&mut self.tree, &context, Purchase::Expiry, &meter);
         self.work = self.work.plus(meter.spent_with_upkeep());
     }

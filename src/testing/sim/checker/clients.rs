@@ -93,11 +93,9 @@ impl Clients {
     }
 
     /// Returns until when a request's size alone makes its client pay, if it does (WK-2).
-    pub fn paid_for_size(&self, request: &Request, time: u64, history_bytes: u64) -> Option<u64> {
+    pub fn paid_for_size(&self, request: &Request, time: u64) -> Option<u64> {
         let rights = &self.records[request.client.0 as usize].rights;
-        let by_rate = rights.max_rate.map(|rate| 65_536 * u64::from(rate));
-        let by_quota = rights.max_bytes.map(|quota| quota.min(history_bytes / 180));
-        let bytes_per_second = by_rate.into_iter().chain(by_quota).min()?.max(65_536);
+        let bytes_per_second = 65_536 * u64::from(rights.max_rate?);
 
         let paid = self.paid.get(&request.client).map_or(time, |paid| time.max(*paid));
         let max_debt = match Lane::of(&request.operations) {

@@ -337,8 +337,7 @@ impl Replay {
             return;
         }
         self.sessions.resize_with(self.sessions.len().max(index + 1), ClientSessions::default);
-        let history_bytes = self.limits().history_bytes;
-        let paid_for_size = self.members.clients().paid_for_size(request, time.0, history_bytes);
+        let paid_for_size = self.members.clients().paid_for_size(request, time.0);
         let mut session = match self.sessions[index].open(request.session, self.executed) {
             Ok(session) => session,
             Err(event) => {
