@@ -48,7 +48,6 @@ struct RawClient {
 
 table!(RawSettings of ClientSettings {
     retry_interval: RawSpan > 0,
-    max_retry_interval: RawSpan,
     timeout: RawSpan > 0,
     read_timeout: RawSpan > 0,
 });
@@ -72,11 +71,8 @@ impl ClientConfig {
         let directory = Arc::new(cluster.directory_of(&cluster_path)?);
         let id = ClientId(raw.id);
         raw.settings.require_positive("settings").map_err(|what| wrong(path, what))?;
-        let settings: ClientSettings = raw.settings.into();
-        if settings.max_retry_interval < settings.retry_interval {
-            let what = "settings.max_retry_interval must not be less than settings.retry_interval";
-            return Err(wrong(path, what.to_string()));
-        }
+        let mut settings: ClientSettings = raw.settings.into();
+        settings.max_retry_interval = settings.max_retry_interval.max(settings.retry_interval);
         Ok(ClientConfig {
             path: path.to_path_buf(),
             cluster,

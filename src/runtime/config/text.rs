@@ -82,7 +82,8 @@ impl<'de> Deserialize<'de> for RawSize {
 /// Maximum duration. Longer ones could overflow when they are added to a clock.
 const MAX_TIME: Span = Span::seconds(366 * 24 * 60 * 60);
 
-/// Declares a table of settings in a file. Missing settings have their defaults.
+/// Declares a table of settings in a file. Missing settings have their defaults, and so do the
+/// fields that the table does not list.
 ///
 /// `require_positive` refuses a zero in each setting that is declared with `> 0`.
 #[macro_export]
@@ -117,8 +118,9 @@ macro_rules! table {
         }
 
         impl From<$raw> for $target {
+            #[allow(clippy::needless_update)]
             fn from(raw: $raw) -> Self {
-                Self { $($field: raw.$field.into()),* }
+                Self { $($field: raw.$field.into(),)* ..Self::default() }
             }
         }
     };

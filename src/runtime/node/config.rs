@@ -140,6 +140,17 @@ struct RawReplica {
     limits: RawLimits,
     #[serde(default)]
     storage: RawStorage,
+    #[serde(default)]
+    testing: RawTesting,
+}
+
+/// Settings with which a short test on one machine reaches code that otherwise needs a distant
+/// cluster, or much data. Operators have no use for them.
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RawTesting {
+    tentative_threshold: Option<RawSpan>,
+    segment_bytes: Option<RawSize>,
 }
 
 table!(RawLog of LogSettings { format: LogFormat, level: String });
@@ -149,32 +160,18 @@ table!(RawSettings of ReplicaSettings {
     max_view_change_timeout: RawSpan,
     term: RawSpan > 0,
     decline_turn: bool,
-    status_interval: RawSpan > 0,
     fetch_timeout: RawSpan > 0,
     pipeline: u64 > 0,
-    eager_batches: u64 > 0,
-    batching_delay: RawSpan,
-    shared_checks_min_requests: usize,
-    shared_checks_timeout: RawSpan > 0,
-    vote_reservation: u64,
     replay_bytes: RawSize > 0,
-    tentative_threshold: RawSpan,
 });
 
 table!(RawLimits of ConnectionLimits {
-    handshake_timeout: RawSpan > 0,
-    max_handshakes: usize > 0,
-    max_handshakes_per_address: usize > 0,
     max_client_connections: usize > 0,
     max_connections_per_client: usize > 0,
-    max_replica_connections_per_second: u32 > 0,
     max_client_connections_per_second: u32 > 0,
-    replica_idle_timeout: RawSpan,
-    client_keepalive: RawSpan,
-    message_timeout: RawSpan > 0,
 });
 
-table!(RawStorage of StorageSettings { segment_bytes: RawSize, ledger_bytes: RawSize });
+table!(RawStorage of StorageSettings { ledger_bytes: RawSize });
 
 impl ReplicaConfig {
     /// Loads the replica's file and the cluster's, and checks them. [`ReplicaConfig::keys`] loads
@@ -207,7 +204,7 @@ impl ReplicaConfig {
         };
         raw.settings.require_positive("settings").map_err(|what| wrong(path, what))?;
         raw.limits.require_positive("limits").map_err(|what| wrong(path, what))?;
-        let config = ReplicaConfig {
+        let mut config = ReplicaConfig {
             path: path.to_path_buf(),
             cluster,
             cluster_path,
@@ -229,6 +226,12 @@ impl ReplicaConfig {
             limits: raw.limits.into(),
             storage: raw.storage.into(),
         };
+        if let Some(threshold) = raw.testing.tentative_threshold {
+            config.settings.tentative_threshold = threshold.into();
+        }
+        if let Some(bytes) = raw.testing.segment_bytes {
+            config.storage.segment_bytes = bytes.into();
+        }
         config.check().map_err(|what| wrong(path, what))?;
         Ok(config)
     }
@@ -249,24 +252,13 @@ impl ReplicaConfig {
         self.log.filter()?;
         self.require_separate_data()?;
         let settings = &self.settings;
-        // TCP sends probes in intervals of a third of this time, in whole seconds.
-        if self.limits.client_keepalive.as_secs() < 3 {
-            return Err("limits.client_keepalive must be at least 3s".to_string());
-        }
         if settings.max_view_change_timeout < settings.view_change_timeout {
             let what = "settings.max_view_change_timeout must not be less than \
                         settings.view_change_timeout";
             return Err(what.into());
         }
-        let status_interval = std::time::Duration::from(settings.status_interval);
-        // An idle replica sends every fifth status.
-        if self.limits.replica_idle_timeout < status_interval * 10 {
-            return Err("limits.replica_idle_timeout must be at least ten times \
-                        settings.status_interval, or connections of idle replicas are closed"
-                .into());
-        }
         if !(1 << 16..=1 << 32).contains(&self.storage.segment_bytes) {
-            return Err("storage.segment_bytes must be from 65536 to 4294967296".into());
+            return Err("testing.segment_bytes must be from 65536 to 4294967296".into());
         }
         Ok(())
     }

@@ -13,6 +13,9 @@ use std::str::FromStr;
 /// addresses and the log, on which a test cluster relies.
 const FIRST_TABLE: &str = "\n[settings]\n";
 
+/// The settings of the table `[testing]`, which a new file does not list.
+const FOR_TESTS: [&str; 2] = ["segment_bytes", "tentative_threshold"];
+
 /// A value for a parameter of the cluster, or for a setting of all its replicas.
 #[derive(Clone, Debug)]
 pub struct Setting {
@@ -42,7 +45,7 @@ impl Setting {
         Setting { name: name.to_owned(), value: value.to_string() }
     }
 
-    /// Changes the file of each replica, which lists every setting, at least as a comment.
+    /// Changes the file of each replica, which lists an operator's settings, at least as comments.
     pub fn apply_to_replicas(&self, layout: &Layout) -> Result<(), ClusterError> {
         let Setting { name, value } = self;
         let is_bare = value.parse::<u64>().is_ok() || value.parse::<bool>().is_ok();
@@ -50,6 +53,12 @@ impl Setting {
         let is_own = |line: &&str| line.trim_start_matches("# ").starts_with(&format!("{name} = "));
         for path in &layout.replicas {
             let text = quorate_config::read(path)?;
+            if FOR_TESTS.contains(&name.as_str()) {
+                let earlier = format!("testing.{name} = ");
+                let others = text.split_inclusive('\n').filter(|line| !line.starts_with(&earlier));
+                fs::write(path, format!("testing.{new}\n{}", String::from_iter(others)))?;
+                continue;
+            }
             let (_, tables) = text.split_once(FIRST_TABLE).unwrap_or_default();
             let old = tables.lines().find(is_own).ok_or_else(|| {
                 self.refuse(

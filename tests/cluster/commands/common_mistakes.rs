@@ -50,7 +50,7 @@ fn common_mistakes_get_advice() {
     let file = &layout.replicas[0];
     replace_in_file(file, "\n[storage]\n", "\n[storage]\nview_change_timeout = 2\n");
     has(7, check, "`view_change_timeout` belongs in [settings]");
-    replace_in_file(file, "view_change_timeout = 2\n", "segment_bytes = \"1MiB\"\n");
+    replace_in_file(file, "view_change_timeout = 2\n", "ledger_bytes = \"1MiB\"\n");
     replace_in_file(file, "\n[settings]\n", "\n[settings]\nview_change_timeout = 2\n");
     has(7, check, "needs a unit");
     replace_in_file(file, "view_change_timeout = 2\n", "view_change_timeout = \"1ms\"\n");

@@ -184,16 +184,13 @@ fn invalid_replica_or_client_file_is_refused_with_an_explanation() {
         ("id = 0", "id = 4", "replica 4 is not in"),
         ("\"cluster.toml\"", "\"nowhere.toml\"", "cannot read"),
         ("[settings]", "[settings]\nview_change_timeout = \"0s\"", "greater than 0"),
-        ("[settings]", "[settings]\nstatus_interval = \"9s\"", "ten times"),
         ("[settings]", "[settings]\nmax_view_change_timeout = \"1ms\"", "must not be less"),
         ("[settings]", "[settings]\nview_chnage_timeout = \"1s\"", "unknown field"),
-        ("[limits]", "[limits]\nmax_handshakes = 0", "greater than 0"),
         ("[limits]", "[limits]\nmax_client_connections = 0", "greater than 0"),
         ("[limits]", "[limits]\nmax_connections_per_client = 0", "greater than 0"),
         ("[limits]", "[limits]\nmax_client_connections_per_second = 0", "greater than 0"),
         ("[settings]", "[settings]\nterm = \"0s\"", "greater than 0"),
-        ("[limits]", "[limits]\nclient_keepalive = \"1s\"", "at least 3s"),
-        ("[storage]", "[storage]\nsegment_bytes = 1", "from 65536"),
+        ("[storage]", "[testing]\nsegment_bytes = 1", "from 65536"),
         ("# format = \"text\"", "format = \"prose\"", "unknown variant"),
     ];
     let path = &layout.replicas[0];
@@ -295,11 +292,11 @@ fn commented_settings_are_valid_and_show_the_defaults() {
     assert_eq!(config.listen.as_deref(), Some("0.0.0.0:7100"));
     assert!(config.admin_allowed_hosts.is_empty());
     let text = fs::read_to_string(replica).expect("a file");
-    assert_eq!(text.lines().filter(|line| is_entry(line)).count(), 7 + 7 + 12 + 10 + 2);
+    assert_eq!(text.lines().filter(|line| is_entry(line)).count(), 10 + 2 + 7 + 3 + 1);
     let config = ClientConfig::load(client).expect("all entries are known");
     assert_eq!(config.settings, quorate_session::ClientSettings::default());
     let text = fs::read_to_string(client).expect("a file");
-    assert_eq!(text.lines().filter(|line| is_entry(line)).count(), 6 + 4);
+    assert_eq!(text.lines().filter(|line| is_entry(line)).count(), 6 + 3);
 }
 
 /// Whether a line has the form `name = value`.

@@ -287,7 +287,7 @@ async fn second_process_with_same_data_is_refused() {
 async fn replica_with_full_disk_stops_until_there_is_space() {
     let cluster = Cluster::create_files(frequent_checkpoints());
     for replica in &cluster.layout.replicas {
-        replace_in_file(replica, "[storage]", "[storage]\nsegment_bytes = 65536");
+        replace_in_file(replica, "[storage]", "[testing]\nsegment_bytes = 65536\n[storage]");
     }
     let mut scenario = Scenario::begin_with(cluster, |cluster| {
         started_by(cluster, "on-a-small-disk", ON_A_SMALL_DISK)
@@ -354,7 +354,7 @@ async fn replica_with_full_disk_stops_until_there_is_space() {
 async fn failed_sync_ends_node_until_restart() {
     let cluster = Cluster::create_files(frequent_checkpoints());
     for replica in &cluster.layout.replicas {
-        replace_in_file(replica, "[storage]", "[storage]\nsegment_bytes = 65536");
+        replace_in_file(replica, "[storage]", "[testing]\nsegment_bytes = 65536\n[storage]");
         // By default, the state is saved only after more than 100 MiB of writes.
         replace_in_file(replica, "[settings]", "[settings]\nreplay_bytes = \"1MiB\"");
     }
@@ -414,7 +414,7 @@ async fn failed_sync_ends_node_until_restart() {
 async fn connections_leave_files_for_the_log() {
     let cluster = Cluster::create_files(frequent_checkpoints());
     let config = &cluster.layout.replicas[usize::from(FAULTY)];
-    replace_in_file(config, "[storage]", "[storage]\nsegment_bytes = 65536");
+    replace_in_file(config, "[storage]", "[testing]\nsegment_bytes = 65536\n[storage]");
     let mut scenario = Scenario::begin_with(cluster, |cluster| {
         started_by(cluster, "with-64-files", WITH_64_FILES)
     })
@@ -477,7 +477,7 @@ impl Scenario {
     async fn begin() -> Scenario {
         let cluster = Cluster::create_files(frequent_checkpoints());
         for replica in &cluster.layout.replicas {
-            replace_in_file(replica, "[storage]", "[storage]\nsegment_bytes = 65536");
+            replace_in_file(replica, "[storage]", "[testing]\nsegment_bytes = 65536\n[storage]");
         }
         Scenario::begin_with(cluster, replica_processes).await
     }

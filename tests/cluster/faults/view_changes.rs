@@ -65,7 +65,7 @@ async fn primaries_take_turns_under_load() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stopped_or_killed_primary_is_replaced_without_a_timeout() {
     let cluster = Cluster::create(without_timeouts());
-    let no_retries = "[settings]\nretry_interval = \"1h\"\nmax_retry_interval = \"1h\"";
+    let no_retries = "[settings]\nretry_interval = \"1h\"";
     replace_in_file(&cluster.layout.clients[0], "[settings]", no_retries);
     let mut processes = start_processes(&cluster, &[0, 1, 2, 3]);
     let all_vote = |processes: &mut Processes| {

@@ -242,7 +242,11 @@ async fn gap_stops_a_follower_unless_it_is_allowed() {
     let cluster = Cluster::create_files(frequent_checkpoints());
     for replica in &cluster.layout.replicas {
         // The log keeps whole segments, and all batches since the saved state.
-        replace_in_file(replica, "[storage]", "[storage]\nledger_bytes = 0\nsegment_bytes = 65536");
+        replace_in_file(
+            replica,
+            "[storage]",
+            "[storage]\nledger_bytes = 0\n[testing]\nsegment_bytes = 65536",
+        );
         replace_in_file(replica, "[settings]", "[settings]\nreplay_bytes = 1");
     }
     let mut processes = start_processes(&cluster, &[0, 1, 2, 3]);
