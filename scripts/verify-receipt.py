@@ -136,7 +136,7 @@ def is_strong(key):
 #
 # Python evaluates arguments in order, so the fields of a record are read as they are written.
 
-VERSION = 2
+VERSION = 3
 HEADER = f"quorate receipt {VERSION}\n".encode()
 HIDDEN_NODE = 0
 LEAF_NODE = 2

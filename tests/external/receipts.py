@@ -733,12 +733,11 @@ def mutate(receipt, rng):
             yield f"votes {i} and {i + 1} {name}", receipt[: votes_start - 8] + count + b"".join(changed)
 
 
-def check_version_1_gets_no_verdict(current):
-    old = ROOT / "tests/fixtures/refused-v1"
+def check_old_version_gets_no_verdict(old, current):
     options = f"--cluster-id {decode((current / 'receipt').read_bytes()).cluster.hex()}"
     for of_receipt, of_cluster in [(old, old), (old, current), (current, old)]:
         receipt = (of_receipt / "receipt").read_bytes()
-        judge("version 1", UNUSABLE, receipt, (of_cluster / "cluster.toml").read_text(), options)
+        judge(old.name, UNUSABLE, receipt, (of_cluster / "cluster.toml").read_text(), options)
 
 
 def check_fixtures():
@@ -749,7 +748,8 @@ def check_fixtures():
         "receipt-of-refusal": "--expect-refusal",
     }
     paths = sorted(ROOT.glob("tests/fixtures/v*/cluster/receipt*")) or sys.exit("no receipts in tests/fixtures")
-    check_version_1_gets_no_verdict(paths[0].parent)
+    for old in ROOT.glob("tests/fixtures/refused-v*"):
+        check_old_version_gets_no_verdict(old, paths[0].parent)
     mutants = 0
     for path in paths:
         receipt = path.read_bytes()
@@ -761,7 +761,7 @@ def check_fixtures():
             case = f"{path.relative_to(ROOT)}, {variant}"
             judge(case, VALID, receipt, cluster_text, options)
             for change, mutant in mutate(receipt, random.Random(case)):
-                names_version = re.match(rb"quorate receipt(5| [13-9]\n)", mutant)
+                names_version = re.match(rb"quorate receipt(5| [124-9]\n)", mutant)
                 code = UNUSABLE if names_version else NOT_PROVEN
                 judge(f"{case}, {change}", code, mutant, cluster_text, options)
                 mutants += 1

@@ -4,20 +4,24 @@
 //! genuine file would be reported as damaged or forged.
 //!
 //! Most files begin with a header line that names their kind and their version, such as
-//! `quorate receipt 2`. TOML files, ledgers and data directories have the version in a field, and
+//! `quorate receipt 3`. TOML files, ledgers and data directories have the version in a field, and
 //! report it with the same error.
 
 use crate::wire::{self, Malformed, Wire};
 use std::fmt;
+use std::ops::RangeInclusive;
 
 /// The protocol version of the files that this binary reads and writes.
-pub const VERSION: u16 = 2;
+pub const VERSION: u16 = 3;
 
 /// A version that only builds for tests support, so that they can upgrade a cluster.
 pub const TEST_VERSION: u16 = VERSION + 1;
 
-/// The only earlier version. This binary recognises its files in order to refuse them.
-pub const RETIRED_VERSION: u16 = 1;
+/// The versions whose files this binary recognises only in order to refuse them.
+pub const RETIRED_VERSIONS: RangeInclusive<u16> = FIRST_VERSION..=2;
+
+/// Most files of this version do not name it.
+pub const FIRST_VERSION: u16 = 1;
 
 /// No header line is longer.
 pub const MAX_HEADER_BYTES: usize = 64;
@@ -100,8 +104,8 @@ impl Format {
 
     fn split_header(self, file: &[u8]) -> Option<(u16, &[u8])> {
         let rest = file.strip_prefix(b"quorate ")?.strip_prefix(self.name().as_bytes())?;
-        if self.is_retired_header(*rest.first()?) {
-            return Some((RETIRED_VERSION, rest));
+        if self.is_first_version(*rest.first()?) {
+            return Some((FIRST_VERSION, rest));
         }
         let rest = rest.strip_prefix(b" ")?;
         let end = rest.iter().take(MAX_HEADER_BYTES).position(|byte| *byte == b'\n')?;
@@ -117,7 +121,7 @@ impl Format {
 
     /// Whether this byte follows the name in a header of version 1. Most of these headers do not
     /// name that version.
-    fn is_retired_header(self, next: u8) -> bool {
+    fn is_first_version(self, next: u8) -> bool {
         match self {
             Format::Receipt => next == b'5',
             Format::Evidence => next == b'2',
@@ -199,7 +203,7 @@ mod tests {
 
     #[test]
     fn text_file_may_have_other_line_ends() {
-        let content = Format::Proposal.strip_header(b"quorate proposal 2\r\n00\r\n");
+        let content = Format::Proposal.strip_header(b"quorate proposal 3\r\n00\r\n");
         assert_eq!(content, Ok(Some(&b"00\r\n"[..])));
     }
 }

@@ -4,7 +4,7 @@ use super::parameter_table::ParameterTable;
 use super::parse::{ConfigKind, parse};
 use super::{AccessGrant, ConfigError, read, template, wrong};
 use quorate_core::crypto::{ClusterId, Ed25519, PublicKey};
-use quorate_core::format::{Format, RETIRED_VERSION, VersionError};
+use quorate_core::format::{FIRST_VERSION, Format, RETIRED_VERSIONS, VersionError};
 use quorate_core::hex::unhex;
 use quorate_core::name::Name;
 use quorate_core::types::{ClientId, Digest, Seq};
@@ -252,10 +252,10 @@ impl ClusterFile {
 ///
 /// The file names the version with which the cluster was founded. The cluster may have switched to
 /// a later one since (EP-15), so this binary need not support that version. But no cluster can
-/// switch from the retired version, and none can switch to a lower one.
+/// switch from a retired version, and none can switch to a lower one.
 fn require_version(path: &Path, text: &str) -> Result<(), ConfigError> {
     let Some(found) = declared_version(text) else { return Ok(()) };
-    if found == RETIRED_VERSION || found > version::highest() {
+    if RETIRED_VERSIONS.contains(&found) || found > version::highest() {
         let error = VersionError { format: Format::Cluster, found };
         return Err(ConfigError::Version { path: path.to_owned(), error });
     }
@@ -271,7 +271,7 @@ fn declared_version(text: &str) -> Option<u16> {
     }
     match table.get("parameters").and_then(|parameters| parameters.get("protocol_version")) {
         // Only in that version is the setting optional.
-        None => Some(RETIRED_VERSION),
+        None => Some(FIRST_VERSION),
         Some(toml::Value::String(number)) => number.parse().ok(),
         Some(number) => number.as_integer()?.try_into().ok(),
     }

@@ -1,6 +1,6 @@
 //! Storage errors, as an operator reads them.
 
-use quorate_core::format::{Format, RETIRED_VERSION, VersionError};
+use quorate_core::format::{FIRST_VERSION, Format, VERSION, VersionError};
 use quorate_core::types::{ReplicaId, Seq};
 use rustix::io::Errno;
 use std::io;
@@ -261,11 +261,13 @@ impl<T> IoResult<T> for io::Result<T> {
     }
 }
 
-/// The files of a data directory number their own formats. All lower numbers belong to the retired
-/// protocol version.
+/// The files of a data directory number their own formats. Each protocol version after the second
+/// raises these numbers by one.
 fn describe_other_version(found: u32, expected: u32) -> String {
     if found < expected {
-        return VersionError { format: Format::DataDirectory, found: RETIRED_VERSION }.to_string();
+        let age = u16::try_from(expected - found).unwrap_or(u16::MAX);
+        let found = VERSION.saturating_sub(age).max(FIRST_VERSION);
+        return VersionError { format: Format::DataDirectory, found }.to_string();
     }
     format!(
         "this file has format {found}, but this binary reads format {expected}: a later release wrote \

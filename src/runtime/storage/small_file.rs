@@ -9,7 +9,7 @@ use std::path::Path;
 
 /// The version of the data directory. In every version, the manifest begins with its magic bytes
 /// and this number, and ends with a checksum of all bytes before it.
-pub(crate) const VERSION: u32 = 4;
+pub(crate) const VERSION: u32 = 5;
 
 /// Reads a file, if it exists.
 pub(crate) fn read(files: &dyn FileSystem, path: &Path) -> Result<Option<Vec<u8>>, StorageError> {

@@ -478,7 +478,7 @@ fn change_needs_both_of_two_administrators() {
     early.proposal.id.serial += 1;
     early.votes.0.clear();
     let body = quorate_core::hex::hex(&quorate_core::wire::encode(&early));
-    std::fs::write(&path, format!("quorate proposal 2\n{body}\n")).expect("a writable disk");
+    std::fs::write(&path, format!("quorate proposal 3\n{body}\n")).expect("a writable disk");
     processes.expect(0, &format!("proposal withdraw long {second}"));
     assert!(processes.expect(1, "proposal submit long").contains("NOT withdrawn"));
 

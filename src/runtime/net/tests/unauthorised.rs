@@ -290,18 +290,18 @@ async fn dialed_replica_that_answers_with_garbage_is_refused() {
     }
 }
 
-/// S17: a replica of version 1 says that the dialer must upgrade. The dialer does not repeat that
+/// S17: a replica of version 2 says that the dialer must upgrade. The dialer does not repeat that
 /// advice.
 #[tokio::test]
-async fn dialed_replica_of_version_1_is_named_as_the_outdated_side() {
-    let hello = Hello { versions: vec![1].into(), ..hello_of(&TestCluster::default(), replica(0)) };
+async fn dialed_replica_of_version_2_is_named_as_the_outdated_side() {
+    let hello = Hello { versions: vec![2].into(), ..hello_of(&TestCluster::default(), replica(0)) };
     let reason =
-        "client 0 supports the protocol versions [2], but the cluster uses 1: upgrade its binary";
+        "client 0 supports the protocol versions [3], but the cluster uses 2: upgrade its binary";
     for answer in
         [HelloResponse::Refused(hello.clone(), reason.into()), HelloResponse::Welcome(hello)]
     {
         let (_, error) = dial_replica_that_answers(&framed(&wire::encode(&answer))).await;
         let text = error.to_string();
-        assert!(text.contains("replica 0 supports the protocol versions [1]"), "{text}");
+        assert!(text.contains("replica 0 supports the protocol versions [2]"), "{text}");
     }
 }

@@ -58,7 +58,7 @@ const STAMPS: TableDefinition<&[u8], u64> = TableDefinition::new("stamps");
 const STAMPED: TableDefinition<(u64, &[u8]), Option<u64>> = TableDefinition::new("stamped");
 
 /// Version of this format.
-const VERSION: u32 = 7;
+const VERSION: u32 = 8;
 
 /// A change of the stored states.
 pub(super) enum Job {

@@ -74,7 +74,7 @@ fn main() {
     for (number, operation) in [get, put, list].iter().enumerate() {
         store("decode", &format!("operation-{number}"), &decoder_input(6, &operation.to_bytes()));
     }
-    store("decode", "receipt", &decoder_input(8, b"quorate receipt 2\n"));
+    store("decode", "receipt", &decoder_input(8, b"quorate receipt 3\n"));
     let evidence = br#"quorate inquiry1[{"replica":3,"kind":"prepare","record":""}]"#;
     store("decode", "evidence", &decoder_input(12, evidence));
 
@@ -127,5 +127,5 @@ fn main() {
     store("ledger", "swapped", &[2, 1, 2, 0, 0]);
     store("ledger", "flipped", &[3, 12, 64, 0, 1]);
     let end = [0, 0, 0, 0, 255, 255, 255, 255];
-    store("ledger", "file", &[&b"quorate ledger\x02\x02"[..], &[0; 32], &end, &[0; 32]].concat());
+    store("ledger", "file", &[&b"quorate ledger\x03\x02"[..], &[0; 32], &end, &[0; 32]].concat());
 }
