@@ -93,7 +93,7 @@ impl<'a> Tour<'a> {
 
     async fn outvote_liar(&self) -> Result<(), DemoError> {
         let primary = self.cluster.settle().await?.primary;
-        let liar = self.cluster.ids().filter(|id| *id != primary).last().unwrap_or_default();
+        let liar = self.cluster.ids().rfind(|id| *id != primary).unwrap_or_default();
         let name = self.cluster.name(liar);
         narrate!(self.narrator, "\n2. A replica lies");
         narrate!(self.narrator, "   {name} is taken over, and sends clients false results.");
