@@ -271,7 +271,9 @@ fn bad_request(message: impl Display) -> ApiError {
 impl From<DemoError> for ApiError {
     fn from(error: DemoError) -> ApiError {
         match error {
-            DemoError::NoSuchReplica { .. } | DemoError::NoSuchClient { .. } => bad_request(error),
+            DemoError::NoSuchReplica { .. }
+            | DemoError::NoLinks
+            | DemoError::NoSuchClient { .. } => bad_request(error),
             DemoError::Stopped => ApiError::new(StatusCode::CONFLICT, "refused", error),
             _ => ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, "local", error),
         }

@@ -198,7 +198,7 @@ impl Cluster {
             return Err(DemoError::Stopped);
         }
         state.actions += 1;
-        for (peer, replica) in self.ids().zip(&state.replicas) {
+        for (peer, replica) in self.ids().zip(&state.replicas).filter(|(peer, _)| *peer != id) {
             let is_cut = action == Action::CutOff || replica.latest == Action::CutOff;
             self.network.between([id], [peer]).change(|link| link.is_disconnected = is_cut);
         }

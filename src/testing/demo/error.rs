@@ -13,6 +13,12 @@ pub enum DemoError {
     NoSuchClient { name: String, clients: Vec<String> },
     #[error("there is no party {name}: the parties are {}", parties.join(", "))]
     NoSuchParty { name: String, parties: Vec<String> },
+    #[error(
+        "there is no link between these groups: each link has a replica at one end, and another replica or a client at the other"
+    )]
+    NoLinks,
+    #[error("replica {0} has two behaviours: name it once")]
+    TwoBehaviours(u16),
     #[error("use at least 4 replicas")]
     TooFewReplicas,
     #[error("the cluster has stopped: start it again")]

@@ -97,7 +97,7 @@ impl NetworkRequest {
         let sites = |names: &[SiteName]| -> Result<Vec<Site>, DemoError> {
             names.iter().map(|name| name.site(cluster)).collect()
         };
-        Ok(cluster.network.between(sites(left)?, sites(right)?))
+        cluster.network.try_between(sites(left)?, sites(right)?).ok_or(DemoError::NoLinks)
     }
 }
 

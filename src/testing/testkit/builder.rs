@@ -9,6 +9,7 @@ use quorate_config::{InitOptions, Ports, ports};
 use quorate_core::name::Name;
 use quorate_core::random::Random;
 use quorate_core::sync::Mutex;
+use quorate_core::types::MIN_REPLICAS;
 use quorate_kv::KeyValue;
 use quorate_message::Parameters;
 use quorate_node::NodeError;
@@ -28,7 +29,7 @@ pub struct ClusterBuilder {
     options: InitOptions,
     parties: Option<Vec<String>>,
     settings: Vec<Setting>,
-    attackers: BTreeMap<u16, Result<Attacker, UnknownBehaviour>>,
+    attackers: Vec<(u16, Result<Attacker, UnknownBehaviour>)>,
     service: Arc<dyn RawService>,
     has_network: bool,
     allows_divergence: bool,
@@ -41,7 +42,7 @@ impl ClusterBuilder {
             options: InitOptions { clients: 4, ..InitOptions::default() },
             parties: None,
             settings: Vec::new(),
-            attackers: BTreeMap::new(),
+            attackers: Vec::new(),
             service: Arc::new(KeyValue),
             has_network: false,
             allows_divergence: false,
@@ -72,7 +73,7 @@ impl ClusterBuilder {
     /// behaviours. All byzantine replicas of the cluster cooperate.
     pub fn byzantine(mut self, id: u16, behaviour: &str) -> ClusterBuilder {
         let kind = find_behaviour(behaviour);
-        self.attackers.insert(id, kind.map(|kind| Attacker::new(Some(kind), kind.create)));
+        self.attackers.push((id, kind.map(|kind| Attacker::new(Some(kind), kind.create))));
         self
     }
 
@@ -83,7 +84,7 @@ impl ClusterBuilder {
         id: u16,
         create: impl Fn() -> Box<dyn Behaviour> + Send + Sync + 'static,
     ) -> ClusterBuilder {
-        self.attackers.insert(id, Ok(Attacker::new(None, create)));
+        self.attackers.push((id, Ok(Attacker::new(None, create))));
         self
     }
 
@@ -143,7 +144,14 @@ impl ClusterBuilder {
 
     fn options_with_parties(&self) -> Result<InitOptions, ClusterError> {
         let options = self.options.clone();
+        if options.replicas < MIN_REPLICAS {
+            return Err(ClusterError::Options(format!("use at least {MIN_REPLICAS} replicas")));
+        }
         let Some(names) = &self.parties else { return Ok(options) };
+        if options.replicas != MIN_REPLICAS && usize::from(options.replicas) != names.len() {
+            let problem = "each party has one replica: omit ClusterBuilder::replicas";
+            return Err(ClusterError::Options(problem.to_owned()));
+        }
         let names: Result<Vec<Name>, _> = names.iter().map(|name| name.parse()).collect();
         let names = names.map_err(|error| ClusterError::Parties(error.to_string()))?;
         options.with_parties(&names).map_err(|error| ClusterError::Parties(error.to_string()))
@@ -172,7 +180,11 @@ impl ClusterBuilder {
             if *id >= options.replicas {
                 return Err(ClusterError::Unknown { kind: "replica", id: usize::from(*id), count });
             }
-            attackers.insert(*id, attacker.clone()?);
+            if attackers.insert(*id, attacker.clone()?).is_some() {
+                return Err(ClusterError::Options(format!(
+                    "replica {id} has two behaviours: name it once"
+                )));
+            }
         }
         let parties = options.parties.iter().map(|(name, _)| name.clone()).collect();
         let mut layout = write_files(options, &self.settings)?;

@@ -12,7 +12,7 @@ use quorate_core::name::Name;
 use quorate_core::sync::Mutex;
 use quorate_core::types::Committee;
 use quorate_node::internal::ReplicaConfig;
-use quorate_node::{Node, NodeBuilder, NodeStatus};
+use quorate_node::{Node, NodeBuilder, NodeError, NodeStatus};
 use quorate_state::RawService;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -99,7 +99,15 @@ impl Cluster {
         }
         while let Some((replica, node)) = self.nodes.pop_first() {
             if let Err(error) = node.stop().await {
-                findings.push(Finding::Crashed { replica, cause: error.to_string() });
+                let cause = match error {
+                    NodeError::Bug => {
+                        "see the panic above, e.g. of its service or its behaviour".to_owned()
+                    }
+                    error => error.to_string(),
+                };
+                // The crash explains why it has not deviated.
+                findings.retain(|found| !matches!(found, Finding::Idle { replica: idle, .. } if *idle == replica));
+                findings.push(Finding::Crashed { replica, cause });
             }
         }
         findings.extend(self.take_divergence());

@@ -35,6 +35,9 @@ pub enum ClusterError {
     /// The command needs a cluster with parties.
     #[error("policies and programs need parties: name them with ClusterBuilder::parties")]
     NoParties,
+    /// The options contradict each other, or describe no cluster.
+    #[error("{0}")]
+    Options(String),
     /// The names of the parties are invalid, or too few.
     #[error("the parties are invalid: {0}")]
     Parties(String),

@@ -87,6 +87,46 @@ async fn two_commits_convict_their_signer() -> TestResult {
     Ok(cluster.shutdown().await?)
 }
 
+use quorate_testkit::{ByzantineReplica, ClientId, Instant, OutboundReply};
+use quorate_testkit::{ReplyOutcome, Span, ToClient};
+use std::collections::VecDeque;
+
+#[derive(Default)]
+struct SlowLiar {
+    delayed: VecDeque<(Instant, ReplicaId, PeerMessage)>,
+}
+
+impl Behaviour for SlowLiar {
+    fn on_reply(&mut self, Outbound { to, mut message, .. }: OutboundReply) -> Vec<ToClient> {
+        // The first call of `key_value` connects client 0, the second one client 1, and so on.
+        if let (ClientId(0), ToClient::Reply(reply)) = (to, &mut message) {
+            reply.outcome = ReplyOutcome::Executed("nonsense".into());
+        }
+        vec![message]
+    }
+
+    fn on_send(&mut self, Outbound { sender, to, message }: Outbound) -> Vec<PeerMessage> {
+        self.delayed.push_back((sender.now.plus(Span::milliseconds(20)), to, message));
+        vec![]
+    }
+
+    fn next(&self) -> Option<Instant> {
+        self.delayed.front().map(|(due, ..)| *due)
+    }
+
+    fn on_time(&mut self, _: &mut ByzantineReplica, now: Instant) -> Vec<(ReplicaId, PeerMessage)> {
+        let count = self.delayed.partition_point(|(due, ..)| *due <= now);
+        self.delayed.drain(..count).map(|(_, to, message)| (to, message)).collect()
+    }
+}
+
+#[tokio::test]
+async fn write_survives_a_slow_and_lying_primary() -> TestResult {
+    let cluster = Cluster::builder().behaviour(0, || Box::new(SlowLiar::default())).start().await?;
+    cluster.key_value().await?.put("price", "42").await?;
+    Ok(cluster.shutdown().await?)
+}
+
 use quorate_client::{Error, KeyValueClient};
 use std::time::Duration;
 

@@ -164,6 +164,8 @@ async fn mistakes_in_the_options_are_explained() {
         (Cluster::builder().set("window", "wide"), "cannot set window"),
         (Cluster::builder().set("term", "0s"), "greater than 0"),
         (Cluster::builder().byzantine(4, "silent"), "replica 4 does not exist"),
+        (Cluster::builder().byzantine(1, "silent").byzantine(1, "hasty"), "two behaviours"),
+        (Cluster::builder().replicas(0), "at least 4"),
         (Cluster::builder().parties(["acme", "bolt"]), "the parties are invalid"),
     ] {
         let error = builder.start().await.err().expect(expected).to_string();

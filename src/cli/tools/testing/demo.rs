@@ -10,6 +10,7 @@ use quorate_core::types::MIN_REPLICAS;
 use quorate_demo::{DemoError, DemoOptions, Purpose, Servers, find_replica};
 use quorate_testkit::ClusterError;
 use serde::Serialize;
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -120,8 +121,14 @@ pub(super) fn find_replicas(
     byzantine: &[(String, String)],
     replicas: u16,
 ) -> Result<Vec<(u16, String)>, DemoError> {
-    let named = byzantine.iter();
-    named.map(|(name, behaviour)| Ok((find_replica(name, replicas)?, behaviour.clone()))).collect()
+    let mut found = BTreeMap::new();
+    for (name, behaviour) in byzantine {
+        let id = find_replica(name, replicas)?;
+        if found.insert(id, behaviour.clone()).is_some() {
+            return Err(DemoError::TwoBehaviours(id));
+        }
+    }
+    Ok(found.into_iter().collect())
 }
 
 /// A path as one word of a shell command.
@@ -137,6 +144,7 @@ impl From<DemoError> for Failure {
             DemoError::NoSuchReplica { .. }
             | DemoError::NoSuchParty { .. }
             | DemoError::Cluster(ClusterError::Setting { .. })
+            | DemoError::TwoBehaviours(_)
             | DemoError::TooFewReplicas
             | DemoError::Behaviour(_) => Failure::usage(error),
             DemoError::Stopped => Failure::refused(error),

@@ -27,12 +27,8 @@ struct Attack {
 
 impl History {
     pub(super) fn begin_attack(&mut self, id: u16, behaviour: &'static str, processes: &Processes) {
-        // As in the testkit, a restart with the same behaviour continues the attack.
-        let latest = self.attacks.iter().rfind(|attack| attack.replica == id);
-        if latest.is_none_or(|attack| attack.behaviour != behaviour) {
-            let earlier_deviations = processes.deviations(id);
-            self.attacks.push(Attack { replica: id, behaviour, earlier_deviations });
-        }
+        let earlier_deviations = processes.deviations(id);
+        self.attacks.push(Attack { replica: id, behaviour, earlier_deviations });
     }
 
     pub(super) fn add_crash(&mut self, replica: u16, error: &ProcessError) {
@@ -83,8 +79,13 @@ impl Cluster {
             let correct = ids.into_iter().filter(|id| replica(id).behaviour().is_none());
             correct.map(|id| (id, WitnessAt::Address(state.processes.admin(id)))).collect()
         };
-        block_in_place(|| catch_up(&correct_among(working)));
-        let divergence = block_in_place(|| find_divergence(&correct_among(running)));
+        let working = correct_among(working);
+        let running = correct_among(running);
+
+        // A replica may hang, and other requests must not wait for it.
+        drop(state);
+        block_in_place(|| catch_up(&working));
+        let divergence = block_in_place(|| find_divergence(&running));
         findings.extend(divergence.map_err(DemoError::NoVerdict)?);
         Ok(findings)
     }

@@ -52,7 +52,7 @@ impl From<u16> for Site {
 /// ```
 ///
 /// # Panics
-/// If a selection names a replica or a client that does not exist.
+/// If a selection names a replica or a client that does not exist, or has no link.
 pub struct Network {
     /// By the caller and the called replica.
     relays: BTreeMap<(Site, Site), Arc<Relay>>,
@@ -97,9 +97,20 @@ impl Network {
         left: impl IntoIterator<Item: Into<Site>>,
         right: impl IntoIterator<Item: Into<Site>>,
     ) -> Links<'_> {
+        self.try_between(left, right).expect("there is no link between these groups")
+    }
+
+    #[doc(hidden)]
+    #[track_caller]
+    pub fn try_between(
+        &self,
+        left: impl IntoIterator<Item: Into<Site>>,
+        right: impl IntoIterator<Item: Into<Site>>,
+    ) -> Option<Links<'_>> {
         let left = self.require_known(left);
         let right = self.require_known(right);
-        self.select(|one, other| left.contains(one) && right.contains(other))
+        let links = self.select(|one, other| left.contains(one) && right.contains(other));
+        (!links.0.is_empty()).then_some(links)
     }
 
     fn select(&self, joins: impl Fn(&Site, &Site) -> bool) -> Links<'_> {
