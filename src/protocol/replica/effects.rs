@@ -11,7 +11,6 @@
 
 pub use super::outgoing::{Outgoing, To};
 
-use crate::agreement::vote_reservation::ReservableVote;
 use crate::chore::Chore;
 use crate::epoch::voting_keys::StoredKeys;
 use crate::serve::deferred::DeferredAnswer;
@@ -28,6 +27,7 @@ use quorate_message::{
     Signed, ToClient, UnverifiedBatch, Verified, VerifiedClientMessage, VerifiedPeerMessage,
     ViewChange,
 };
+use quorate_pbft::{self as pbft, ReservableVote};
 use quorate_state::Tree;
 use std::sync::Arc;
 
@@ -529,8 +529,14 @@ impl Effects {
     }
 
     /// Sends a vote immediately, because a reservation of its number is on disk (OP-3).
-    pub(super) fn send_reserved(&mut self, to: To, vote: ReservableVote) {
-        self.parts.immediate.push(Outgoing::Peer(to, self.epoch, Box::new(vote.into())));
+    pub(super) fn send_reserved(&mut self, to: To, vote: ReservableVote, batch: Option<Batch>) {
+        let message = match vote {
+            ReservableVote::PrePrepare(proposal) => {
+                PeerMessage::Propose(proposal.into_inner(), batch)
+            }
+            ReservableVote::Prepare(vote) => PeerMessage::Prepare(vote.into_inner()),
+        };
+        self.parts.immediate.push(Outgoing::Peer(to, self.epoch, Box::new(message)));
     }
 
     /// Sends epoch proofs to replicas that are still in an earlier epoch.
@@ -548,6 +554,13 @@ impl Effects {
     pub(super) fn reply(&mut self, to: ClientProcess, message: ToClient) {
         self.answer_bytes += message.result_bytes();
         self.outputs().messages.push(Outgoing::Client(to, message));
+    }
+
+    /// Sends messages that a peer fetched, or lacks according to its status.
+    pub(super) fn answer(&mut self, to: ReplicaId, messages: Vec<PeerMessage>) {
+        if !messages.is_empty() {
+            self.defer_answer(DeferredAnswer::to_replica(to, self.epoch, move || messages));
+        }
     }
 
     /// Adds an answer that the caller computes later.
@@ -596,17 +609,11 @@ impl Effects {
 /// A record that was read from the log and verified again.
 #[derive(Clone, Debug)]
 pub enum VerifiedRecord {
-    PrePrepare(Verified<Signed<PrePrepare>>, Option<Batch>),
-    Prepare(Verified<Signed<Prepare>>),
-    Prepared(Verified<PreparedCertificate>, Option<Batch>),
+    /// A record of the agreement, and the batch that was logged with it.
+    Agreement(pbft::Record, Option<Batch>),
     Decided(Verified<CommitCertificate>, Option<Batch>),
-    Checkpoint(Verified<Signed<Checkpoint>>),
-    Stable(Verified<CheckpointCertificate>),
-    ViewChange(Verified<Signed<ViewChange>>),
-    NewView(Verified<Signed<NewView>>),
     Evidence(Verified<Evidence>),
     Epoch(Epoch),
-    Reserved(View, Seq),
     Complaint(View),
 }
 
@@ -617,15 +624,22 @@ impl VerifiedRecord {
         verifier: &quorate_message::Verifier<S>,
         record: Record,
     ) -> Result<VerifiedRecord, Reject> {
+        let without_batch = |record| VerifiedRecord::Agreement(record, None);
         Ok(match record {
             Record::PrePrepare(proposal, batch) => {
                 require_body(proposal.body.digest, batch.as_ref())?;
-                VerifiedRecord::PrePrepare(verifier.signed(proposal)?, batch)
+                VerifiedRecord::Agreement(
+                    pbft::Record::PrePrepare(verifier.signed(proposal)?),
+                    batch,
+                )
             }
-            Record::Prepare(vote) => VerifiedRecord::Prepare(verifier.signed(vote)?),
+            Record::Prepare(vote) => without_batch(pbft::Record::Prepare(verifier.signed(vote)?)),
             Record::Prepared(certificate, batch) => {
                 require_body(certificate.digest(), batch.as_ref())?;
-                VerifiedRecord::Prepared(verifier.certificate(certificate)?, batch)
+                VerifiedRecord::Agreement(
+                    pbft::Record::Prepared(verifier.certificate(certificate)?),
+                    batch,
+                )
             }
             Record::Decided(certificate, batch) => {
                 if batch.as_ref().map_or(NULL, Batch::digest) != certificate.digest() {
@@ -633,18 +647,24 @@ impl VerifiedRecord {
                 }
                 VerifiedRecord::Decided(verifier.certificate(certificate)?, batch)
             }
-            Record::Checkpoint(vote) => VerifiedRecord::Checkpoint(verifier.signed(vote)?),
-            Record::Stable(certificate) => {
-                VerifiedRecord::Stable(verifier.certificate(certificate)?)
+            Record::Checkpoint(vote) => {
+                without_batch(pbft::Record::Checkpoint(verifier.signed(vote)?))
             }
-            Record::ViewChange(vote) => VerifiedRecord::ViewChange(verifier.signed(vote)?),
-            Record::NewView(new_view) => VerifiedRecord::NewView(verifier.signed(new_view)?),
+            Record::Stable(certificate) => {
+                without_batch(pbft::Record::Stable(verifier.certificate(certificate)?))
+            }
+            Record::ViewChange(vote) => {
+                without_batch(pbft::Record::ViewChange(verifier.signed(vote)?))
+            }
+            Record::NewView(new_view) => {
+                without_batch(pbft::Record::NewView(verifier.signed(new_view)?))
+            }
             Record::Evidence(evidence) => VerifiedRecord::Evidence(verifier.evidence(evidence)?),
             Record::Epoch(epoch) if epoch != verifier.epoch().number() => {
                 return Err(Reject::OtherEpoch);
             }
             Record::Epoch(epoch) => VerifiedRecord::Epoch(epoch),
-            Record::Reserved(view, up_to) => VerifiedRecord::Reserved(view, up_to),
+            Record::Reserved(view, up_to) => without_batch(pbft::Record::Reserved(view, up_to)),
             Record::Complaint(view) => VerifiedRecord::Complaint(view),
         })
     }

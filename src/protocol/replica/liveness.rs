@@ -6,8 +6,7 @@
 use crate::observation::observe;
 use crate::watchdog::next_view;
 use crate::{Notice, Record, Replica, To, ViewChangeReason};
-use quorate_core::types::{Instant, ReplicaId, Seq, View};
-use quorate_execution::NextEpoch;
+use quorate_core::types::{Instant, ReplicaId, View};
 use quorate_message::batch::ItemKey;
 use quorate_message::{BatchItem, Evidence, Fetch, Offer, PeerMessage, Reject, Verified};
 
@@ -16,30 +15,34 @@ impl Replica {
 
     /// Returns when this replica complains about its view, unless there is progress.
     pub fn complaint_due(&self) -> Option<Instant> {
-        self.watchdog.complaint_due(self.mempool.pool(), observe!(self)).map(|(due, _)| due)
+        self.watchdog
+            .complaint_due(self.mempool.pool(), &self.sync.peers, observe!(self))
+            .map(|(due, _)| due)
     }
 
     /// The view for which this replica would complain now (VC-22).
     pub fn next_view(&self) -> View {
-        next_view(observe!(self))
+        next_view(&self.sync.peers, observe!(self))
     }
 
     /// Complains if the watchdog has a reason.
     pub(crate) fn tick_watchdog(&mut self) {
         self.update_empty_batch_timer();
-        self.watchdog.on_tick(self.mempool.pool(), observe!(self));
+        self.watchdog.on_tick(self.mempool.pool(), &self.sync.peers, observe!(self));
         let now = self.now.instant;
         if self.complaint_due().is_none_or(|due| due > now) {
             return;
         }
         // The keys or sessions of some requests may have expired since they arrived.
         self.mempool.remove_invalid_items(observe!(self));
-        let complaint = self.watchdog.complaint_due(self.mempool.pool(), observe!(self));
+        let complaint =
+            self.watchdog.complaint_due(self.mempool.pool(), &self.sync.peers, observe!(self));
         let Some((_, why)) = complaint.filter(|(due, _)| *due <= now) else { return };
         if matches!(why, ViewChangeReason::NothingExecuted | ViewChangeReason::NewViewTimeout) {
             self.watchdog.timeouts.double(now);
         }
         self.complain(self.next_view(), why);
+        self.process_complaints();
     }
 
     /// Tells all peers that this replica wants a later view. It keeps voting until they agree.
@@ -47,22 +50,15 @@ impl Replica {
         self.watchdog.complaints.add_own(wanted, why);
         self.out.record(Record::Complaint(self.wanted_view()));
         self.out.notice(Notice::Complains { left: self.view(), wanted, why });
-        self.repeat_complaint();
-        self.peers.hasten_status(self.now.instant, self.settings.status_interval);
-        self.process_complaints();
-    }
-
-    /// Sends this replica's complaint, unless it has entered the view that it wants.
-    pub(crate) fn repeat_complaint(&mut self) {
-        let wanted = self.wanted_view();
-        if self.may_vote() && wanted > self.views.last_entered() {
+        if let Some(wanted) = self.watchdog.open_complaint(observe!(self)) {
             self.out.send(To::Everyone, PeerMessage::Complaint(wanted));
         }
+        self.hasten_status();
     }
 
     /// The view of this replica, or the later one that it has complained for.
     pub fn wanted_view(&self) -> View {
-        self.watchdog.complaints.wanted_by(self.id).max(self.view())
+        self.watchdog.wanted_view(observe!(self))
     }
 
     /// Handles the complaint of a member.
@@ -72,8 +68,11 @@ impl Replica {
     }
 
     /// Joins `W` complaints (VC-6), and leaves the view after `Q` (VC-4).
+    ///
+    /// Like Raft's pre-vote, a complaint is only a wish, and its sender keeps voting. So faulty
+    /// backups cannot end a view, and no correct replica leaves one alone.
     pub(crate) fn process_complaints(&mut self) {
-        let complaints = &self.watchdog.complaints;
+        let committee = self.epoch.committee();
         let current = self.view();
 
         // This is the only way to a view-change. A replica that is still starting must not sign
@@ -81,12 +80,15 @@ impl Replica {
         if !self.may_vote() {
             return;
         }
-        if let Some(view) = complaints.view_to_join(current, self.committee) {
+        if let Some(view) = self.watchdog.complaints.view_to_join(current, committee) {
             self.complain(view, ViewChangeReason::Joined);
-        } else if let Some(view) = complaints.view_to_ask_for(current, self.committee) {
-            let why = complaints.own_reason();
+        }
+        if let Some(asked) = self.watchdog.complaints.view_to_ask_for(current, committee) {
+            let why = self.watchdog.complaints.own_reason();
+            self.out.notice(Notice::AsksForView { left: current, asked, why });
             self.watchdog.on_new_view(&self.settings, self.now.instant);
-            self.start_view_change(view, why);
+            self.agreement.start_view_change(asked);
+            self.due.new_view = true;
         }
     }
 
@@ -110,18 +112,18 @@ impl Replica {
     /// Offers the primary the items that wait at this backup (NC-2).
     pub(crate) fn tick_offers(&mut self) {
         if let Some(offer) = self.mempool.take_offer(observe!(self)) {
-            self.out.send(To::Peer(self.views.primary()), PeerMessage::Offer(offer));
+            self.out.send(To::Peer(self.agreement.views().primary()), PeerMessage::Offer(offer));
         }
     }
 
     /// Fetches the offered items that this primary lacks.
     pub(crate) fn on_offer(&mut self, from: ReplicaId, offer: &Offer) -> Result<(), Reject> {
-        if !self.views.is_primary() {
+        if !self.agreement.views().is_primary() {
             return Err(Reject::Unrequested);
         }
         let wanted = self.mempool.choose_offered(from, offer, observe!(self));
         if !wanted.is_empty() {
-            self.peers.hasten_status(self.now.instant, self.settings.status_interval);
+            self.hasten_status();
             let fetch = Fetch::Offered(offer.sent, wanted.into());
             self.out.send(To::Peer(from), PeerMessage::Fetch(fetch));
         }
@@ -135,7 +137,7 @@ impl Replica {
         offered: Instant,
         keys: &[ItemKey],
     ) -> Result<(), Reject> {
-        if to != self.views.primary() {
+        if to != self.agreement.views().primary() {
             return Err(Reject::Unrequested);
         }
         for item in self.mempool.take_offered(offered, keys, self.now.instant) {
@@ -153,41 +155,24 @@ impl Replica {
 
     /// Starts the timer for empty batches when the epoch ends, and stops it afterwards.
     pub(crate) fn update_empty_batch_timer(&mut self) {
-        if self.watchdog.track_empty_batches(self.needs_empty_batches(), self.now.instant) {
-            self.peers.hasten_status(self.now.instant, self.settings.status_interval);
+        if self.watchdog.track_empty_batches(observe!(self).needs_empty_batches(), self.now.instant)
+        {
+            self.hasten_status();
         }
-    }
-
-    /// Whether the epoch needs further batches, even empty ones, to reach its end (CP-4).
-    ///
-    /// Once its last checkpoint has a certificate, further batches would not help.
-    pub(crate) fn needs_empty_batches(&self) -> bool {
-        match self.epoch_end() {
-            Some(end) => end > self.checkpoints.highest_certified(),
-            None if self.lacks_first_checkpoint(self.executed()) => true,
-            // While the end waits for keys, only batches let the agreed time pass.
-            None => self.executor.plan_of(self.epoch.number()).is_some_and(NextEpoch::is_ending),
-        }
-    }
-
-    /// Whether this cluster was restored, and needs batches after this number to certify a state
-    /// (RS-6).
-    fn lacks_first_checkpoint(&self, seq: Seq) -> bool {
-        self.epoch.genesis().origin.is_some()
-            && self.checkpoints.highest_certified() == Seq::GENESIS
-            && seq.0 < self.epoch.parameters.checkpoint_interval
     }
 
     /// Returns when this primary may propose an empty batch, if one is needed.
     fn empty_batch_deadline(&self) -> Option<Instant> {
-        let is_needed = self.needs_empty_batches() && self.next_seq_to_propose().is_some();
+        let is_needed =
+            observe!(self).needs_empty_batches() && self.next_seq_to_propose().is_some();
         if self.epoch_end().is_some()
-            || (is_needed && self.lacks_first_checkpoint(self.highest_proposed()))
+            || (is_needed
+                && observe!(self).lacks_first_checkpoint(observe!(self).highest_proposed()))
         {
             return is_needed.then_some(self.watchdog.last_progress());
         }
         // While the epoch waits for keys, one batch at a time lets the agreed time pass.
-        let is_idle = self.highest_proposed() == self.executed();
+        let is_idle = observe!(self).highest_proposed() == self.executed();
         let pause = self.settings.view_change_timeout.halved().halved();
         (is_needed && is_idle).then(|| self.watchdog.last_progress().plus(pause))
     }

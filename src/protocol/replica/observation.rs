@@ -1,40 +1,195 @@
-//! What the watchdog and the mempool may read.
+//! What every component may read.
+//!
+//! A component changes only itself, and what its caller lends it as `&mut`. An [`Observation`] has
+//! only shared references and copies, so passing one gives nothing away.
 
 use crate::ReplicaSettings;
-use crate::agreement::checkpoints::Checkpoints;
-use crate::agreement::entries::Entries;
-use crate::agreement::views::Views;
-use crate::serve::reads::Reads;
-use crate::sync::peers::Peers;
-use quorate_core::types::{Instant, ReplicaId, Seq, Timestamp};
-use quorate_execution::Executor;
-use quorate_message::ActiveEpoch;
+use crate::order::batches::Batches;
+use crate::order::checkpoints::Checkpoints;
+use crate::order::proposals::Proposals;
+use quorate_core::types::{Instant, ReplicaId, Seq, Span, Timestamp, View};
+use quorate_execution::{Executor, NextEpoch};
+use quorate_message::{ActiveEpoch, Batch, CommitCertificate, Verified};
+use quorate_pbft::{Agreement, Certificates, Views};
+use std::collections::BTreeSet;
 
-/// A read-only view of a replica. It includes neither the signing keys nor the effects.
+/// A backup holds unexecuted proposals of at most this many full batches (NC-13). A correct primary
+/// has less than that in progress.
+const MAX_HELD_BATCHES: u64 = 4;
+
+/// A read-only view of a replica. Nothing in it can sign, send or write.
 pub(crate) struct Observation<'a> {
     pub(crate) id: ReplicaId,
     pub(crate) now: Instant,
     pub(crate) wall_clock: Timestamp,
     pub(crate) may_vote: bool,
+    /// Whether this replica lacks the voting key that the epoch lists.
+    pub(crate) awaits_next_epoch: bool,
     pub(crate) is_in_transfer: bool,
     pub(crate) executed: Seq,
     /// The highest executed number with a commit certificate.
     pub(crate) provable_through: Seq,
     pub(crate) window_end: Seq,
+    pub(crate) view_change_timeout: Span,
+    /// Since when a read waits for a batch that is not executed.
+    pub(crate) read_blocked_since: Option<Instant>,
     pub(crate) settings: &'a ReplicaSettings,
     pub(crate) epoch: &'a ActiveEpoch,
+    pub(crate) agreement: &'a Agreement,
     pub(crate) views: &'a Views,
-    pub(crate) entries: &'a Entries,
+    pub(crate) certificates: &'a Certificates,
+    pub(crate) batches: &'a Batches,
+    pub(crate) proposals: &'a Proposals,
     pub(crate) checkpoints: &'a Checkpoints,
     pub(crate) executor: &'a Executor,
-    pub(crate) reads: &'a Reads,
-    pub(crate) peers: &'a Peers,
 }
 
-impl Observation<'_> {
+impl<'a> Observation<'a> {
+    // Members and views.
+
     /// Whether this replica has entered its view, and is not the primary.
     pub(crate) fn is_active_backup(&self) -> bool {
         self.views.is_active() && !self.views.is_primary()
+    }
+
+    /// The view that this replica names to clients.
+    pub(crate) fn view_for_clients(&self) -> View {
+        self.epoch.committee().view_for_clients(self.views.current())
+    }
+
+    pub(crate) fn others(&self) -> impl Iterator<Item = ReplicaId> + use<> {
+        let id = self.id;
+        self.epoch.committee().replicas().filter(move |replica| *replica != id)
+    }
+
+    /// Whether a replica may have the data: it is a member, or may join (EP-13).
+    pub(crate) fn may_have_data(&self, replica: ReplicaId) -> bool {
+        let is_joining = |next_epoch: &NextEpoch| next_epoch.key_of(replica).is_some();
+        self.epoch.committee().has(replica)
+            || self.executor.present_plan(self.epoch.number()).is_some_and(is_joining)
+    }
+
+    // Proposals and decisions.
+
+    /// The commit certificate for a number, if its batch is here.
+    pub(crate) fn executable(&self, seq: Seq) -> Option<&'a Verified<CommitCertificate>> {
+        self.certificates.decided(seq).filter(|certificate| self.batches.has(certificate.digest()))
+    }
+
+    /// The other backups that voted for a proposal that this replica lacks.
+    pub(crate) fn voters_for_missing_proposal(&self, seq: Seq) -> BTreeSet<ReplicaId> {
+        let Some(slot) = self.views.slot(seq).filter(|slot| slot.proposal().is_none()) else {
+            return BTreeSet::new();
+        };
+        let received = self.proposals.pending(seq).map(|pending| pending.body.digest());
+        let voters =
+            slot.prepares().voters_except(received).chain(slot.commits().voters_except(received));
+        voters.filter(|voter| *voter != self.id && *voter != self.views.primary()).collect()
+    }
+
+    /// The size of the proposed batches above a number, accepted or not.
+    pub(crate) fn proposed_bytes_above(&self, seq: Seq) -> u64 {
+        let accepted =
+            self.views.accepted(seq.next()).filter_map(|(_, digest)| self.batches.get(digest));
+        let pending = self.proposals.all_pending().filter(|(number, _)| *number > seq);
+        let sizes =
+            accepted.map(Batch::size).chain(pending.map(|(_, pending)| pending.body.size()));
+        sizes.sum::<usize>() as u64
+    }
+
+    /// Whether this backup may hold another proposal (NC-13).
+    ///
+    /// Without a limit, a faulty primary could get a whole window of large batches prepared, and
+    /// resign. Its successor would have to fetch them all, and would run out of time.
+    ///
+    /// The next number is exempt, so proposals in any order cannot block execution.
+    pub(crate) fn has_room_for_proposal(&self, seq: Seq) -> bool {
+        // A replica that fetches a state executes nothing, but the others may need its votes. So
+        // batches up to a certified checkpoint count as done.
+        let done = self.executed.max(self.checkpoints.highest_certified());
+        let limit = self.epoch.parameters.batch_bytes.saturating_mul(MAX_HELD_BATCHES);
+        seq <= done.next() || self.proposed_bytes_above(done) < limit
+    }
+
+    /// Maximum batches that a correct primary has in progress.
+    ///
+    /// At the end of an epoch, most of them are empty. Many at once share the syncs of the log, and
+    /// clients wait less.
+    pub(crate) fn pipeline(&self) -> u64 {
+        let factor = if self.epoch_end().is_some() { 8 } else { 1 };
+        self.settings.pipeline.saturating_mul(factor)
+    }
+
+    /// The highest number with an accepted proposal or a commit certificate.
+    ///
+    /// Votes do not count here: a faulty replica can vote on any number.
+    pub(crate) fn highest_proposed(&self) -> Seq {
+        let proposed = self.views.accepted(Seq::GENESIS).next_back().map(|(seq, _)| seq);
+        let decided = self.certificates.last_decided();
+        proposed.max(decided).unwrap_or_default().max(self.executed)
+    }
+
+    /// The highest number with a proposal or a vote.
+    pub(crate) fn highest_seen(&self) -> Seq {
+        let slots = self.views.slots(Seq::GENESIS).next_back().map(|(seq, _)| seq);
+        let decided = self.certificates.last_decided();
+        slots
+            .max(self.proposals.last_unaccepted())
+            .max(decided)
+            .unwrap_or_default()
+            .max(self.executed)
+    }
+
+    // The end of the epoch.
+
+    /// The last number of this epoch, once execution has fixed it (EP-16). The window ends there.
+    pub(crate) fn epoch_end(&self) -> Option<Seq> {
+        let configuration = self.executor.configuration();
+
+        // We have executed the last number, so the state describes the next epoch already.
+        if configuration.epoch > self.epoch.number() {
+            return Some(configuration.start);
+        }
+        self.executor.plan_of(self.epoch.number())?.end()
+    }
+
+    /// Whether this replica has executed the last number of the epoch. Then it must not answer for
+    /// the epoch any more: the next one may have begun.
+    pub(crate) fn has_executed_epoch(&self) -> bool {
+        self.executor.configuration().epoch > self.epoch.number()
+    }
+
+    /// Whether the epoch needs further batches, even empty ones, to reach its end (CP-4).
+    ///
+    /// Once its last checkpoint has a certificate, further batches would not help.
+    pub(crate) fn needs_empty_batches(&self) -> bool {
+        match self.epoch_end() {
+            Some(end) => end > self.checkpoints.highest_certified(),
+            None if self.lacks_first_checkpoint(self.executed) => true,
+            // While the end waits for keys, only batches let the agreed time pass.
+            None => self.executor.plan_of(self.epoch.number()).is_some_and(NextEpoch::is_ending),
+        }
+    }
+
+    /// Whether this cluster was restored, and needs batches after this number to certify a state
+    /// (RS-6).
+    pub(crate) fn lacks_first_checkpoint(&self, seq: Seq) -> bool {
+        self.epoch.genesis().origin.is_some()
+            && self.checkpoints.highest_certified() == Seq::GENESIS
+            && seq.0 < self.epoch.parameters.checkpoint_interval
+    }
+
+    // Clients.
+
+    /// Whether this replica answers reads at all (RD-5).
+    pub(crate) fn may_answer_reads(&self) -> bool {
+        // Until it may vote, a replica does not know its barrier.
+        let knows_barrier = self.may_vote;
+        let trusts_state = !self.is_in_transfer && !self.checkpoints.diverged;
+
+        // The next epoch may have begun and accepted writes that we will never hear of.
+        let is_current = !self.has_executed_epoch();
+        knows_barrier && trusts_state && is_current
     }
 }
 
@@ -47,18 +202,22 @@ macro_rules! observe {
             now: $replica.now.instant,
             wall_clock: $replica.now.wall,
             may_vote: $replica.may_vote(),
+            awaits_next_epoch: $replica.epochs.awaits_next_epoch(),
             is_in_transfer: $replica.is_in_transfer(),
             executed: $replica.executed(),
             provable_through: $replica.provable_through(),
-            window_end: $replica.window_end(),
+            window_end: $replica.agreement.window_end(),
+            view_change_timeout: $replica.view_change_timeout(),
+            read_blocked_since: $replica.reads.blocked_since($replica.executed()),
             settings: &$replica.settings,
             epoch: &$replica.epoch,
-            views: &$replica.views,
-            entries: &$replica.entries,
+            agreement: &$replica.agreement,
+            views: $replica.agreement.views(),
+            certificates: $replica.agreement.certificates(),
+            batches: &$replica.batches,
+            proposals: &$replica.proposals,
             checkpoints: &$replica.checkpoints,
             executor: &$replica.executor,
-            reads: &$replica.reads,
-            peers: &$replica.peers,
         }
     };
 }

@@ -1,7 +1,9 @@
 //! The timers of a replica. This is the only list of its deadlines.
 
-use super::{Participation, Replica};
+use crate::Replica;
+use crate::observation::observe;
 use quorate_core::types::Instant;
+use quorate_state::Work;
 
 /// A deadline, and the work that it causes.
 struct Timer {
@@ -13,39 +15,78 @@ struct Timer {
 
 /// All timers, in the order in which they run.
 const TIMERS: [Timer; 13] = [
-    Timer { deadline: Replica::execution_deadline, run: Replica::resume_execution },
-    Timer { deadline: |replica| replica.participation.query_deadline(), run: Replica::tick_start },
-    Timer { deadline: Replica::announcement_deadline, run: Replica::tick_announcement },
+    Timer {
+        deadline: Replica::execution_deadline,
+        run: |replica| replica.work_since_tick = Work(0),
+    },
+    Timer {
+        deadline: |replica| replica.epochs.query_deadline(),
+        run: |replica| replica.epochs.tick_start(observe!(replica), &mut replica.out),
+    },
+    Timer {
+        deadline: |replica| replica.epochs.announcement_deadline(observe!(replica)),
+        run: Replica::tick_announcement,
+    },
     // Only members report the ends of agreed timers.
     Timer {
         deadline: |replica| replica.epoch.member(replica.id).and(replica.agreed_timers.deadline()),
         run: Replica::tick_agreed_timers,
     },
-    Timer { deadline: |replica| Some(replica.peers.status_due()), run: Replica::tick_status },
-    Timer { deadline: |replica| replica.fetches.deadline(), run: Replica::tick_fetches },
-    Timer { deadline: |replica| replica.sources.deadline(), run: Replica::tick_transfer },
+    Timer { deadline: |replica| Some(replica.sync.peers.status_due()), run: Replica::tick_status },
+    Timer {
+        deadline: |replica| replica.sync.fetches.deadline(),
+        run: |replica| replica.sync.tick_fetches(observe!(replica), &mut replica.out),
+    },
+    Timer {
+        deadline: |replica| replica.sync.sources.deadline(),
+        run: |replica| replica.sync.continue_transfer(observe!(replica), &mut replica.out),
+    },
     Timer { deadline: |replica| replica.mempool.offer_deadline(), run: Replica::tick_offers },
     Timer { deadline: Replica::shared_check_deadline, run: Replica::tick_shared_checks },
     // A new primary stops waiting for missing batches after some time (VC-10). That needs no
     // deadline of its own, because its statuses cause frequent ticks.
-    Timer { deadline: |_| None, run: Replica::try_send_new_view },
+    Timer { deadline: |_| None, run: |replica| replica.due.new_view = true },
     Timer { deadline: Replica::complaint_due, run: Replica::tick_watchdog },
-    Timer { deadline: Replica::proposal_deadline, run: Replica::propose },
+    Timer { deadline: Replica::proposal_deadline, run: |replica| replica.due.proposal = true },
     // The replica answers waiting reads after every input.
-    Timer { deadline: Replica::read_deadline, run: |_| {} },
+    Timer { deadline: |replica| replica.reads.deadline(observe!(replica)), run: |_| {} },
 ];
 
 impl Replica {
-    /// Runs all timers.
+    /// Runs all timers. Each sees all that follows from the earlier ones.
     pub(super) fn on_tick(&mut self) {
         for timer in &TIMERS {
             (timer.run)(self);
+            self.settle();
         }
+    }
+
+    fn tick_announcement(&mut self) {
+        if let Some(next) = self.epochs.tick_announcement(observe!(self), &mut self.out) {
+            // The other replicas judge whether it may be ordered now.
+            let _ = self.on_next_key(self.id, next);
+        }
+    }
+
+    fn tick_agreed_timers(&mut self) {
+        let keys = self.epochs.keys();
+        let peers = &self.sync.peers;
+        let replica = observe!(self);
+        if let Some(report) =
+            self.agreed_timers.tick(keys, &self.watchdog, peers, replica, &mut self.out)
+        {
+            // The other replicas judge whether it may be ordered now.
+            let _ = self.on_timer_report(self.id, report);
+        }
+    }
+
+    fn tick_status(&mut self) {
+        self.sync.tick_status(self.mempool.pool(), &self.watchdog, observe!(self), &mut self.out);
     }
 
     /// Returns when this replica needs its next [tick](super::Input::Tick).
     pub fn next_deadline(&self) -> Instant {
-        if self.participation == Participation::Halted {
+        if self.is_halted() {
             return Instant(u64::MAX);
         }
         let deadlines = TIMERS.iter().filter_map(|timer| (timer.deadline)(self));

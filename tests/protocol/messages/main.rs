@@ -6,5 +6,4 @@ mod new_view;
 mod properties;
 mod samples;
 mod signatures;
-mod tally;
 mod verifier;

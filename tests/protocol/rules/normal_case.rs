@@ -252,32 +252,6 @@ fn rejects_proposal_for_other_view() {
     assert!(has_prepared(&solo.propose(1, 1, &batch)));
 }
 
-/// NC-4.
-#[test]
-fn rejects_proposal_during_view_change() {
-    let mut solo = Solo::new(3);
-    solo.view_change_from(1, 1);
-    solo.view_change_from(2, 1);
-    assert_eq!(solo.view(), 1);
-    let batch = solo.batch(1);
-    let out = solo.propose(1, 1, &batch);
-    assert_eq!(out.reject(), Some(Reject::ChangingViews));
-    assert!(out.prepares().is_empty());
-}
-
-/// NC-4: `h < s <= h + L`.
-#[test]
-fn rejects_proposals_below_and_above_window() {
-    let mut solo = Solo::new(1);
-    solo.advance_to(8);
-    let batch = solo.batch(99);
-    assert_eq!(solo.propose(0, 8, &batch).reject(), Some(Reject::BelowWindow));
-    assert!(has_prepared(&solo.propose(0, 9, &batch)));
-    let other = solo.batch(98);
-    assert!(has_prepared(&solo.propose(0, 40, &other)));
-    assert_eq!(solo.propose(0, 41, &other).reject(), Some(Reject::AboveWindow));
-}
-
 /// NC-4, EV-1: the replica records the evidence and sends it to the others.
 #[test]
 fn two_proposals_for_one_number_are_evidence() {
@@ -507,62 +481,6 @@ fn proposal_leaves_after_sync_of_its_record() {
     assert!(recorded);
 }
 
-/// NC-8, MS-3: the pre-prepare and `Q - 1` prepares are needed.
-#[test]
-fn backup_commits_only_with_quorum_of_prepares() {
-    for (replicas, needed_of_others) in [(4, 1), (5, 2), (6, 2), (7, 3)] {
-        let mut solo = Solo::of(replicas, 1);
-        assert_eq!(
-            solo.committee.quorum() - 2,
-            needed_of_others,
-            "besides the primary and this backup"
-        );
-        let batch = solo.batch(1);
-        solo.propose(0, 1, &batch);
-        let backups = solo.backups(0);
-        for by in &backups[..needed_of_others - 1] {
-            assert!(solo.prepare_from(*by, 0, 1, batch.digest()).commits().is_empty());
-        }
-        let out = solo.prepare_from(backups[needed_of_others - 1], 0, 1, batch.digest());
-        assert_eq!(out.commits().len(), 1, "{replicas}");
-    }
-}
-
-/// MS-3: the primary's own pre-prepare does not count as a prepare.
-#[test]
-fn primary_commits_only_with_quorum_of_prepares() {
-    let mut solo = Solo::new(0);
-    let request = solo.write(0, 1);
-    let batch = solo.submit(&request).proposals()[0].1.clone();
-    assert!(solo.prepare_from(1, 0, 1, batch.digest()).commits().is_empty());
-    assert_eq!(solo.prepare_from(2, 0, 1, batch.digest()).commits().len(), 1);
-}
-
-/// MS-3.
-#[test]
-fn prepares_for_other_digest_view_or_number_do_not_count() {
-    let mut solo = Solo::of(7, 1);
-    let batch = solo.batch(1);
-    let other = solo.batch(2);
-    solo.propose(0, 1, &batch);
-    solo.prepare_from(2, 0, 1, batch.digest());
-    solo.prepare_from(3, 0, 1, batch.digest());
-    assert!(solo.prepare_from(4, 0, 1, other.digest()).commits().is_empty());
-    assert!(solo.prepare_from(4, 0, 2, batch.digest()).commits().is_empty());
-    let out = solo.prepare_from(5, 1, 1, batch.digest());
-    assert_eq!(out.reject(), Some(Reject::FutureView));
-    assert!(out.commits().is_empty());
-    assert_eq!(solo.prepare_from(6, 0, 1, batch.digest()).commits().len(), 1);
-}
-
-#[test]
-fn prepare_received_before_proposal_counts() {
-    let mut solo = Solo::new(1);
-    let batch = solo.batch(1);
-    assert!(solo.prepare_from(2, 0, 1, batch.digest()).commits().is_empty());
-    assert_eq!(solo.propose(0, 1, &batch).commits().len(), 1);
-}
-
 /// ST-1: the record holds the prepared certificate and the batch.
 #[test]
 fn commit_leaves_after_sync_of_certificate_and_batch() {
@@ -617,21 +535,6 @@ fn batch_is_decided_only_with_quorum_of_commits() {
         assert_eq!(out.decided(), [1], "{replicas}");
         assert_eq!(out.executed(), [1]);
     }
-}
-
-/// EV-1: the conflicting commit does not count. Replica 2's first commit for the batch does.
-#[test]
-fn conflicting_commits_of_one_replica_are_evidence() {
-    let mut solo = Solo::new(1);
-    let batch = solo.batch(1);
-    let other = solo.batch(2);
-    solo.propose(0, 1, &batch);
-    solo.prepare_from(2, 0, 1, batch.digest());
-    solo.commit_from(2, 0, 1, other.digest());
-    let out = solo.commit_from(2, 0, 1, batch.digest());
-    assert!(matches!(out.evidence()[..], [Evidence::Commit(..)]));
-    assert_eq!(solo.executed(), 0, "two of three commits");
-    assert_eq!(solo.commit_from(3, 0, 1, batch.digest()).decided(), [1]);
 }
 
 /// EV-1.

@@ -99,22 +99,6 @@ fn backup_complains_if_one_request_waits_for_four_timeouts() {
     assert_eq!(solo.replica().view_change_timeout(), solo.settings.view_change_timeout);
 }
 
-/// VC-13.
-#[test]
-fn votes_that_overtake_the_new_view_count() {
-    let mut solo = Solo::new(3);
-    let batch = solo.batch(1);
-    solo.propose(0, 1, &batch);
-    solo.others_complain(1);
-    let mut out = solo.prepare_from(2, 1, 1, batch.digest());
-    for by in [1, 2] {
-        out.extend(solo.commit_from(by, 1, 1, batch.digest()));
-    }
-    assert_eq!((out.votes(), solo.executed()), (0, 0));
-    let certificate = solo.prepared(0, 1, batch.digest(), &[1, 2]);
-    assert_eq!(solo.enter(1, vec![certificate]).executed(), [1]);
-}
-
 #[test]
 fn backup_without_waiting_requests_keeps_view() {
     let mut solo = Solo::new(1);
@@ -255,32 +239,6 @@ fn view_change_leaves_after_sync_of_its_record() {
     );
 }
 
-/// VC-4. B6.
-#[test]
-fn no_votes_in_old_view_after_view_change() {
-    let mut solo = Solo::new(1);
-    let batch = solo.batch(1);
-    let next = solo.batch(2);
-    solo.propose(0, 1, &batch);
-    solo.others_complain(1);
-    assert_eq!(solo.view(), 1);
-    let mut out = solo.prepare_from(2, 0, 1, batch.digest());
-    assert_eq!(out.reject(), Some(Reject::OldView));
-    out.extend(solo.propose(0, 2, &next));
-    assert!(out.prepares().is_empty() && out.commits().is_empty());
-}
-
-/// VC-4, ST-3.
-#[test]
-fn no_votes_in_old_view_after_restart() {
-    let (mut solo, _) = after_leaving(2);
-    solo.restart();
-    let batch = solo.batch(1);
-    let out = solo.propose(0, 1, &batch);
-    assert_eq!(out.reject(), Some(Reject::OldView));
-    assert!(out.prepares().is_empty());
-}
-
 /// VC-4: a view change stops prepares and commits only.
 #[test]
 fn replica_executes_and_signs_checkpoints_during_view_change() {
@@ -401,19 +359,6 @@ fn only_highest_view_change_of_each_sender_is_kept() {
     assert_eq!(solo.view_change_from(1, 3).complaints(), [(3, ViewChangeReason::Joined)]);
 }
 
-/// EV-1.
-#[test]
-fn conflicting_view_changes_of_one_replica_are_evidence() {
-    let mut solo = Solo::new(3);
-    solo.view_change_from(0, 1);
-    let digest = solo.batch(1).digest();
-    let certificate = solo.prepared(0, 1, digest, &[1, 2]);
-    let other = solo.view_change_with(ReplicaId(0), 1, None, vec![certificate]);
-    let out = solo.peer(0, PeerMessage::ViewChange(other));
-    assert_eq!(out.reject(), Some(Reject::Conflict));
-    assert!(matches!(out.evidence()[..], [Evidence::ViewChange(..)]));
-}
-
 /// VC-5.
 #[test]
 fn view_change_holds_prepared_certificates_of_highest_view() {
@@ -492,17 +437,6 @@ fn log_has_each_prepared_certificate_once_with_its_batch() {
         solo.commit_from(by, 2, 1, batch.digest());
     }
     assert_eq!(solo.executed(), 1);
-}
-
-/// VC-5.
-#[test]
-fn view_change_omits_batches_that_were_not_prepared() {
-    let mut solo = Solo::new(3);
-    let batch = solo.batch(1);
-    solo.propose(0, 1, &batch);
-    solo.view_change_from(2, 1);
-    let out = solo.view_change_from(1, 1);
-    assert!(out.view_changes()[0].body.prepared.is_empty());
 }
 
 /// VC-9: `Q` view-changes are needed, the primary's own included.
@@ -783,18 +717,6 @@ fn votes_and_statuses_of_higher_view_move_no_replica() {
     assert_eq!(solo.executed(), 0);
     let out = solo.propose(0, 1, &batch);
     assert_eq!(out.prepares().len(), 1, "it still votes in view 0");
-}
-
-/// N3.
-#[test]
-fn views_never_go_back() {
-    let mut solo = Solo::new(3);
-    solo.enter(6, Vec::new());
-    assert_eq!(solo.enter(5, Vec::new()).reject(), Some(Reject::OldView));
-    assert_eq!(solo.view_change_from(0, 6).reject(), Some(Reject::OldView));
-    assert_eq!(solo.view(), 6);
-    solo.restart();
-    assert_eq!(solo.view(), 6);
 }
 
 /// VC-15.

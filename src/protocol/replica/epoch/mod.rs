@@ -1,15 +1,15 @@
 //! Restarts and epochs: how a replica keeps its word through crashes, lost disks and changes of the
 //! members. **A mistake here can fork the cluster.**
 //!
-//! [Agreement](crate::agreement) assumes that a correct replica never contradicts itself, and that
+//! [Agreement](quorate_pbft) assumes that a correct replica never contradicts itself, and that
 //! the members are fixed. This module makes both true in a cluster that runs for years.
 //!
 //! # A restart
 //!
 //! A replica logs each vote before the vote leaves ([`crate::effects`]). At a start, it reads the
 //! log into its vote guard, so it is in the same view and refuses the same votes as before
-//! ([`replay_log`]). Pre-prepares and prepares may leave earlier, under a logged
-//! [reservation](crate::agreement::vote_reservation). After a crash, the replica casts neither of
+//! ([`restart`]). Pre-prepares and prepares may leave earlier, under a logged
+//! reservation. After a crash, the replica casts neither of
 //! them anew in the reserved range.
 //!
 //! That is enough as long as the disk keeps what it has synced. But an operator may put back an old
@@ -53,32 +53,265 @@
 //!
 //! | invariant | enforced by |
 //! | --- | --- |
-//! | After a restart with a sound disk, a replica contradicts no vote that it may have sent (ST-3). | [`replay_log`] |
+//! | After a restart with a sound disk, a replica contradicts no vote that it may have sent (ST-3). | [`restart`] |
 //! | If a start answer shows it a vote that its log must have and lacks, it halts (ST-5). | [`on_start_answer`] |
 //! | A replica that has lost its disk does not vote again in the same epoch (EP-5). | [`voting_keys`] |
 //! | A vote counts only in the epoch for which it was signed (MS-1). | [`quorate_message::Verifier`] |
 //! | All correct replicas begin an epoch with the same state and members (EP-7). | [`begin_epoch`] |
 //!
+//! [`Epochs`] owns the keys, the epoch proofs, and whether this replica may vote. The files `start`
+//! and `next_epoch` beside this directory pass its decisions on to the other components.
+//!
 //! | file | contents |
 //! | --- | --- |
-//! | `start` | restoring a replica from its log (ST-3) |
+//! | `disk` | verifying what a start has read |
 //! | `start_query` | asking the peers for this replica's latest signatures (ST-4, ST-5) |
-//! | `compaction` | what a compacted log must repeat |
 //! | `voting_keys` | the keys of this epoch and the next one (EP-2) |
-//! | `epochs` | announcing keys, epoch proofs, and the beginning of the next epoch (EP) |
+//! | `announcements` | announcing the key of the next epoch (EP-3) |
 //! | `disk_snapshot` | what a restore takes from a replica's disk (RS-1) |
 //!
-//! [`replay_log`]: crate::Replica::replay_log
+//! [`restart`]: quorate_pbft::Agreement::restart
 //! [`on_start_answer`]: crate::Replica::on_start_answer
-//! [`tick_announcement`]: crate::Replica::tick_announcement
-//! [`epoch_end`]: crate::Replica::epoch_end
+//! [`tick_announcement`]: Epochs::tick_announcement
+//! [`epoch_end`]: crate::observation::Observation::epoch_end
 //! [`begin_due_epoch`]: crate::Replica::begin_due_epoch
 //! [`begin_epoch`]: crate::Replica::begin_epoch
 
-mod compaction;
+mod announcements;
+pub(crate) mod disk;
 pub(crate) mod disk_snapshot;
-pub(crate) mod epochs;
-pub(crate) mod start;
-
-mod start_query;
+pub(crate) mod start_query;
 pub(crate) mod voting_keys;
+
+use crate::observation::Observation;
+use crate::{Effects, Replica, ReplicaSettings, StartOptions};
+use announcements::Announcements;
+use quorate_core::crypto::{Signer, VotingSecret};
+use quorate_core::types::{Digest, Epoch, Instant, Nonce, ReplicaId};
+use quorate_message::verify::MAX_EPOCH_PROOFS;
+use quorate_message::{ActiveEpoch, EpochProof, VerifiedEpochProof};
+use quorate_pbft::{self as pbft, Agreement, AgreementOptions};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use voting_keys::{StoredKeys, VotingKeys};
+
+/// Whether this replica may vote, and why not.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Participation {
+    /// The replica has started, and asks its peers for its own latest signatures (ST-4).
+    Starting {
+        /// The nonce of the start query.
+        nonce: Nonce,
+        /// The replicas that answered, this one included.
+        answered: BTreeSet<ReplicaId>,
+        /// When the query is repeated.
+        retry_at: Instant,
+        /// The peers that this replica queried again because their own query came later.
+        asked_again: BTreeSet<ReplicaId>,
+    },
+    /// The replica lacks the voting key that the epoch lists: it lost its disk, or is about to
+    /// join. It waits for the next epoch (EP-5).
+    AwaitingNextEpoch,
+    /// The replica votes.
+    Voting,
+    /// The replica's disk has lost signed votes. The replica does nothing more (ST-5).
+    Halted,
+}
+
+/// The epochs so far, and this replica's right to vote in the current one.
+pub(crate) struct Epochs {
+    id: ReplicaId,
+    /// The epoch proofs from the first epoch to the current one.
+    proofs: Vec<Arc<EpochProof>>,
+    participation: Participation,
+    /// The nonce of the latest start query.
+    start_nonce: Nonce,
+    voting_keys: VotingKeys,
+    announcements: Announcements,
+}
+
+impl Epochs {
+    /// Continues the epoch of the log, with the keys and the records on disk.
+    pub(crate) fn start(
+        options: StartOptions,
+        epoch: &ActiveEpoch,
+        proofs: Vec<Arc<EpochProof>>,
+        keys: Option<StoredKeys>,
+        log: Vec<pbft::Record>,
+        now: Instant,
+        out: &mut Effects,
+    ) -> (Epochs, Agreement) {
+        let id = options.id;
+        let mut random = options.random;
+        let stored = keys.clone().unwrap_or_else(|| {
+            // Only a founding member's first start gets the secret of a listed key, from a file
+            // that is then deleted. After a lost disk, we draw one that the epoch does not list, so
+            // we cannot vote twice (EP-5).
+            let next = options.first_secret.unwrap_or_else(|| VotingSecret::new(random()));
+            StoredKeys { epoch: epoch.number(), current: None, next }
+        });
+        let StoredKeys { epoch: stored_in, current, next } = stored;
+        let mut voting_keys =
+            VotingKeys::new(current, next, random, options.create_signer, options.identity);
+        if stored_in < epoch.number() {
+            // A crash came between the first record of this epoch and its keys (EP-2).
+            voting_keys.begin_epoch(epoch.voting_key(id));
+        } else {
+            voting_keys.adopt_listed_key(epoch.voting_key(id));
+        }
+
+        // A key that we have just drawn must be on disk before we announce it.
+        let to_store = voting_keys.stored(epoch.number());
+        if keys.as_ref() != Some(&to_store) {
+            out.store_keys(to_store);
+        }
+
+        let mut epochs = Epochs {
+            id,
+            proofs,
+            participation: Participation::AwaitingNextEpoch,
+            start_nonce: options.nonce,
+            voting_keys,
+            announcements: Announcements::default(),
+        };
+        epochs.begin_start_query(now, out);
+        let agreement = Agreement::restart(epochs.agreement_options(epoch, &options.settings), log);
+        (epochs, agreement)
+    }
+
+    /// Moves on to the last of these epochs, and returns its agreement. That has the key which the
+    /// epoch lists, if this replica has it.
+    pub(crate) fn begin(
+        &mut self,
+        later: &[VerifiedEpochProof],
+        settings: &ReplicaSettings,
+        now: Instant,
+        out: &mut Effects,
+    ) -> Agreement {
+        for VerifiedEpochProof { epoch_proof, epoch } in later {
+            // A second beginning of an epoch would give us an empty vote guard for the same key.
+            let next = Epoch(self.proofs.len() as u64).next();
+            assert_eq!(epoch.number(), next, "each epoch begins once, and in order");
+            out.add_epoch_proof(epoch.number(), Arc::clone(epoch_proof));
+            self.proofs.push(Arc::clone(epoch_proof));
+        }
+        let epoch = &later.last().expect("there is a later epoch").epoch;
+
+        let had_key = self.voting_keys.has_current();
+        self.voting_keys.begin_epoch(epoch.voting_key(self.id));
+        if had_key && !self.voting_keys.has_current() {
+            self.note_foreign_key(epoch);
+        }
+
+        // This erases all keys that are no longer listed (EP-2).
+        out.store_keys(self.voting_keys.stored(epoch.number()));
+
+        // An old copy of our disk can reach this epoch with the same key, by the epoch proofs. So
+        // we send a start query here, too, in case we have voted in this epoch before (ST-4).
+        self.start_nonce = derive_nonce(self.start_nonce, epoch.number());
+        self.begin_start_query(now, out);
+        Agreement::new(self.agreement_options(epoch, settings))
+    }
+
+    fn agreement_options(
+        &self,
+        epoch: &ActiveEpoch,
+        settings: &ReplicaSettings,
+    ) -> AgreementOptions {
+        AgreementOptions {
+            id: self.id,
+            committee: epoch.committee(),
+            domain: epoch.id(),
+            signer: self.voting_keys.signer(),
+            start: epoch.start(),
+            window: epoch.parameters.window,
+            reservation: settings.vote_reservation,
+        }
+    }
+
+    pub(crate) fn proofs(&self) -> &[Arc<EpochProof>] {
+        &self.proofs
+    }
+
+    pub(crate) fn keys(&self) -> &VotingKeys {
+        &self.voting_keys
+    }
+
+    pub(crate) fn participation(&self) -> &Participation {
+        &self.participation
+    }
+
+    /// Whether this replica holds the key that the epoch lists.
+    pub(crate) fn has_key(&self) -> bool {
+        self.voting_keys.has_current()
+    }
+
+    /// Whether this replica has lost its voting key, and waits for the next epoch.
+    pub(crate) fn awaits_next_epoch(&self) -> bool {
+        self.participation == Participation::AwaitingNextEpoch
+    }
+
+    /// Whether this replica has left, and may stop.
+    ///
+    /// It stays until a quorum of the new members has signed a checkpoint. Before that, they may
+    /// still need the state or the epoch proof from it (EP-13).
+    pub(crate) fn is_removed(&self, replica: &Observation<'_>) -> bool {
+        let identity = self.voting_keys.identity();
+        let mut former = replica.epoch.former_members().iter();
+        let others_have_state = replica.agreement.stable_certificate().is_some()
+            || replica.checkpoints.best().is_some();
+        others_have_state && former.any(|member| member.identity == identity)
+    }
+}
+
+impl Replica {
+    /// Hands out the voting key without its guard, so that a host can make this replica byzantine
+    /// in a test. A lint forbids all crates of the protocol to call this.
+    pub fn vote_signer(&self) -> Option<Arc<dyn Signer>> {
+        self.epochs.voting_keys.signer()
+    }
+}
+
+/// The nonce for the start query of a new epoch. It is as unpredictable as the previous one.
+fn derive_nonce(previous: Nonce, epoch: Epoch) -> Nonce {
+    let digest = Digest::of_parts(&[&previous.0.to_le_bytes(), &epoch.0.to_le_bytes()]);
+    let bytes = digest.0.first_chunk().expect("a digest is longer than a nonce");
+    Nonce(u64::from_be_bytes(*bytes))
+}
+
+/// Returns the epoch proofs that follow an epoch, as many as fit into a message.
+pub(crate) fn epoch_proofs_after(
+    epoch_proofs: &[Arc<EpochProof>],
+    epoch: Epoch,
+) -> Vec<EpochProof> {
+    let index = usize::try_from(epoch.0).unwrap_or(usize::MAX);
+    epoch_proofs
+        .iter()
+        .skip(index)
+        .take(MAX_EPOCH_PROOFS)
+        .map(|epoch_proof| EpochProof::clone(epoch_proof))
+        .collect()
+}
+
+#[cfg(feature = "testing")]
+mod audit {
+    use super::*;
+    use quorate_core::audit::{Audit, Audited};
+    use quorate_core::fields;
+
+    impl Audited for Epochs {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => Epochs {
+                counted: proofs, participation;
+                single: voting_keys;
+                fixed: id, start_nonce, announcements;
+            });
+            audit.at_most("epoch proofs", proofs.len(), audit.scale.epochs);
+            if let Participation::Starting { answered, asked_again, .. } = participation {
+                audit.one_per_replica("start answers", answered.len().max(asked_again.len()));
+            }
+            let could_vote_twice = self.awaits_next_epoch() && self.voting_keys.signer().is_some();
+            audit.holds("a replica that lost its disk has no voting key", !could_vote_twice);
+        }
+    }
+}

@@ -4,12 +4,13 @@
 //! (ST-8). The key for the next epoch is stored long before it is announced. So no crash can make
 //! the cluster list a key whose secret is gone.
 //!
-//! Only `epoch` can get a signer or a secret from here. It passes the signer to the vote guard.
+//! Only `epoch` can get a signer or a secret from here. It passes the signer to the agreement.
+//! Those who need the key for something else get a [`ReceiptSigner`], which cannot sign votes.
 
 use bincode::{Decode, Encode};
 use quorate_core::crypto::{PublicKey, Signer, SignerFactory, SigningDomain, VotingSecret};
 use quorate_core::types::Epoch;
-use quorate_message::{NextKey, Signed, TimerReport, Verified};
+use quorate_message::{Confirmation, NextKey, ReceiptBody, Signed, TimerReport, Verified};
 use std::sync::Arc;
 
 /// Returns new random bytes with each call.
@@ -25,9 +26,29 @@ pub struct StoredKeys {
     pub next: VotingSecret,
 }
 
+/// Signs statements to clients with the voting key, on any thread.
+///
+/// No two of them can conflict, so they need no guard.
+pub(crate) struct ReceiptSigner {
+    domain: SigningDomain,
+    signer: Arc<dyn Signer>,
+}
+
+impl ReceiptSigner {
+    pub(crate) fn receipt(&self, body: ReceiptBody) -> Signed<ReceiptBody> {
+        Signed::sign(body, self.domain, self.signer.as_ref())
+    }
+
+    pub(crate) fn confirmation(&self, body: Confirmation) -> Signed<Confirmation> {
+        Signed::sign(body, self.domain, self.signer.as_ref())
+    }
+}
+
 pub(crate) struct VotingKeys {
     /// The secret of the key that the epoch lists. None if this replica lost it.
     current: Option<VotingSecret>,
+    /// Signs with `current`.
+    signer: Option<Arc<dyn Signer>>,
     next_key: PublicKey,
     next_secret: VotingSecret,
     random: RandomBytes,
@@ -48,39 +69,55 @@ impl VotingKeys {
         (identity, identity_signer): (PublicKey, Arc<dyn Signer>),
     ) -> VotingKeys {
         let (next_key, _) = next_secret.signer(create);
-        VotingKeys { current, next_key, next_secret, random, create, identity, identity_signer }
+        VotingKeys {
+            current,
+            signer: None,
+            next_key,
+            next_secret,
+            random,
+            create,
+            identity,
+            identity_signer,
+        }
     }
 
     /// Moves on to an epoch that lists this key for the replica. See
     /// [`VotingKeys::adopt_listed_key`].
-    pub(super) fn begin_epoch(&mut self, listed: Option<PublicKey>) -> Option<Arc<dyn Signer>> {
+    pub(super) fn begin_epoch(&mut self, listed: Option<PublicKey>) {
         // The epoch does not use the key that we had ready. We do not keep it for a later one, or
         // an old copy of the disk would have the key of that epoch, but none of its votes.
         if listed != Some(self.next_key) {
             self.replace_next();
         }
-        self.adopt_listed_key(listed)
+        self.adopt_listed_key(listed);
     }
 
-    /// Makes the key that the epoch lists the current one, and returns its signer. Forgets the
-    /// secrets of earlier keys.
+    /// Makes the key that the epoch lists the current one. Forgets the secrets of earlier keys.
     ///
-    /// None if this replica does not have that key, and so must not vote in this epoch.
-    pub(super) fn adopt_listed_key(
-        &mut self,
-        listed: Option<PublicKey>,
-    ) -> Option<Arc<dyn Signer>> {
+    /// If this replica does not have that key, it has no signer, and cannot vote in this epoch.
+    pub(super) fn adopt_listed_key(&mut self, listed: Option<PublicKey>) {
         if listed == Some(self.next_key) {
             self.current = Some(self.replace_next());
         }
 
         // An epoch keeps our previous key if we announced none, e.g. because we were down (EP-4).
-        let (key, signer) = self.current.as_ref()?.signer(self.create);
-        if listed != Some(key) {
+        let own = self.current.as_ref().map(|secret| secret.signer(self.create));
+        self.signer = own.filter(|(key, _)| listed == Some(*key)).map(|(_, signer)| signer);
+        if self.signer.is_none() {
             self.current = None;
-            return None;
         }
-        Some(signer)
+    }
+
+    pub(super) fn signer(&self) -> Option<Arc<dyn Signer>> {
+        self.signer.clone()
+    }
+
+    /// Returns a signer for statements to clients. Panics if this replica has no voting key.
+    pub(crate) fn receipt_signer(&self, domain: SigningDomain) -> ReceiptSigner {
+        ReceiptSigner {
+            domain,
+            signer: self.signer().expect("only a replica that votes signs these"),
+        }
     }
 
     /// Draws a new key for the next epoch. Returns the secret of the one that it replaces.

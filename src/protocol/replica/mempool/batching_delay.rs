@@ -58,8 +58,9 @@ impl BatchingDelay {
 
     /// Measures the batch that was just executed, if this replica is the primary.
     pub(super) fn measure_agreement(&mut self, replica: &Observation<'_>) {
-        let slot = replica.views.slot(replica.executed).filter(|_| replica.views.is_primary());
-        let taken = slot.and_then(|slot| slot.accepted_at).map(|at| replica.now.since(at));
+        let accepted_at =
+            replica.proposals.accepted_at(replica.executed).filter(|_| replica.views.is_primary());
+        let taken = accepted_at.map(|at| replica.now.since(at));
         self.min_agreement = self.min_agreement.into_iter().chain(taken).min();
     }
 

@@ -190,7 +190,7 @@ impl Mempool {
         self.on_new_state(replica);
         self.pool.forget_proposed();
         let accepted = replica.views.accepted(replica.executed.next());
-        for batch in accepted.filter_map(|(_, digest)| replica.entries.batch(digest)) {
+        for batch in accepted.filter_map(|(_, digest)| replica.batches.get(digest)) {
             for item in batch.items() {
                 self.pool.mark_proposed(item.key());
             }

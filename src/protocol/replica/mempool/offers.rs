@@ -5,6 +5,7 @@
 
 use super::{Mempool, Room, max_requests};
 use crate::observation::Observation;
+use crate::sync::peers::Peers;
 use crate::watchdog::is_behind;
 use quorate_core::types::{Instant, RateLimit, ReplicaId, Span};
 use quorate_message::batch::ItemKey;
@@ -51,8 +52,13 @@ impl Mempool {
     }
 
     /// Offers the items again whose offer the primary has taken without an effect (TR-2).
-    pub(crate) fn repeat_offers(&mut self, taken: Instant, replica: &Observation<'_>) {
-        if !is_behind(replica) {
+    pub(crate) fn repeat_offers(
+        &mut self,
+        taken: Instant,
+        peers: &Peers,
+        replica: &Observation<'_>,
+    ) {
+        if !is_behind(peers, replica) {
             self.offers.repeats_before = taken;
             self.schedule_offer(replica);
         }

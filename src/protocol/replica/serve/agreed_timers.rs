@@ -8,12 +8,14 @@
 //! batch that started the timer. After a restart, it measures the whole time again. A state
 //! transfer does not restart the measurement, because a faulty primary can cause transfers at will.
 
+use crate::epoch::voting_keys::VotingKeys;
+use crate::observation::Observation;
 use crate::sync::catch_up::IDLE_FACTOR;
-use crate::{Replica, To};
-use quorate_core::types::{Instant, ReplicaId, Seq, Span};
-use quorate_message::{
-    BatchItem, MAX_REPORTED_TIMERS, PeerMessage, Reject, Signed, TimerReport, Verified,
-};
+use crate::sync::peers::Peers;
+use crate::watchdog::Watchdog;
+use crate::{Effects, To};
+use quorate_core::types::{Instant, Seq, Span};
+use quorate_message::{MAX_REPORTED_TIMERS, PeerMessage, Signed, TimerReport, Verified};
 use quorate_state::State;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -152,55 +154,49 @@ impl AgreedTimers {
     }
 }
 
-impl Replica {
-    /// Reports the timers that have ended, and an agreed time in the future.
-    pub(crate) fn tick_agreed_timers(&mut self) {
-        let now = self.now.instant;
-        let max_pause = self.settings.status_interval.times(IDLE_FACTOR * MAX_SILENCE);
+impl AgreedTimers {
+    /// Reports the timers that have ended, and an agreed time in the future. Returns the report, so
+    /// that this replica has it ordered like those of others.
+    pub(crate) fn tick(
+        &mut self,
+        keys: &VotingKeys,
+        watchdog: &Watchdog,
+        peers: &Peers,
+        replica: &Observation<'_>,
+        out: &mut Effects,
+    ) -> Option<Verified<Signed<TimerReport>>> {
+        let now = replica.now;
+        let max_pause = replica.settings.status_interval.times(IDLE_FACTOR * MAX_SILENCE);
 
         // Clients cannot renew their leases while the cluster orders nothing. That time does not
         // count, or each outage would cost them their locks (TM-4).
-        let is_connected = self.may_vote()
-            && self.is_active()
-            && self.transfer.is_none()
-            && self.peers.hears_quorum(self.committee, now, max_pause)
-            && !self.watchdog.is_stalled(self.id, self.view(), self.agreed_timers.updated);
-        self.agreed_timers.advance(now, is_connected, max_pause);
-        if self.agreed_timers.report_due > now || self.epoch.member(self.id).is_none() {
-            return;
+        let is_connected = replica.may_vote
+            && replica.views.is_active()
+            && !replica.is_in_transfer
+            && peers.hears_quorum(replica.epoch.committee(), now, max_pause)
+            && !watchdog.is_stalled(replica.id, replica.views.current(), self.updated);
+        self.advance(now, is_connected, max_pause);
+        if self.report_due > now || replica.epoch.member(replica.id).is_none() {
+            return None;
         }
-        let executor = &self.executor;
-        let sent = self.agreed_timers.report.take();
+        let executor = replica.executor;
+        let sent = self.report.take();
         let report = sent.filter(|sent| executor.accepts_report(&sent.body)).or_else(|| {
-            let id = self.id;
-            let epoch = self.epoch.number();
+            let id = replica.id;
+            let epoch = replica.epoch.number();
             let state = executor.state();
             let is_open = |timer, started| state.lacks_report(timer, id, epoch, started);
-            let ended = self.agreed_timers.take_ended(is_open);
-            let identity = self.voting_keys.identity();
-            let future_time = executor.future_time(id, self.now.wall);
+            let ended = self.take_ended(is_open);
+            let identity = keys.identity();
+            let future_time = executor.future_time(id, replica.wall_clock);
             let body = TimerReport { replica: id, identity, ended: ended.into(), future_time };
             let is_needed = !body.ended.is_empty() || future_time.is_some();
-            is_needed.then(|| self.voting_keys.sign_report(body, self.epoch.id()))
-        });
-        let Some(report) = report else { return };
-        self.agreed_timers.report_due = now.plus(self.settings.status_interval);
-        self.out.send(To::Everyone, PeerMessage::TimerReport(Signed::clone(&report)));
-        self.agreed_timers.report = Some(report.clone());
-        // The other replicas judge whether it may be ordered now.
-        let _ = self.on_timer_report(self.id, report);
-    }
-
-    /// Handles a report of ended timers. It is ordered like a client's request.
-    pub(crate) fn on_timer_report(
-        &mut self,
-        from: ReplicaId,
-        report: Verified<Signed<TimerReport>>,
-    ) -> Result<(), Reject> {
-        if !self.executor.accepts_report(&report.body) {
-            return Err(Reject::WrongTimer);
-        }
-        self.enqueue_item(BatchItem::TimerReport(report.into_inner()), Some(from))
+            is_needed.then(|| keys.sign_report(body, replica.epoch.id()))
+        })?;
+        self.report_due = now.plus(replica.settings.status_interval);
+        out.send(To::Everyone, PeerMessage::TimerReport(Signed::clone(&report)));
+        self.report = Some(report.clone());
+        Some(report)
     }
 }
 

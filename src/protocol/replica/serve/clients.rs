@@ -1,237 +1,206 @@
-//! Messages of clients: requests, reads and receipts.
+//! Answers to clients that follow from the replicated state alone: results, sessions and receipts.
 
 use super::deferred::DeferredAnswer;
-use super::reads::Query;
-use crate::Replica;
-use crate::mempool::Room;
-use crate::observation::observe;
-use quorate_core::types::{
-    ClientId, ClientProcess, Digest, Instant, Nonce, ReplicaId, RequestNumber, SessionId,
-};
+use crate::Effects;
+use crate::epoch::epoch_proofs_after;
+use crate::epoch::voting_keys::VotingKeys;
+use crate::mempool::Pool;
+use crate::observation::Observation;
+use quorate_core::types::{ClientProcess, Digest, Epoch, Instant, Nonce, RequestNumber, SessionId};
 use quorate_message::transport::MAX_OFFERED;
-use quorate_message::{
-    BatchItem, ClientNames, ReceiptBody, Reject, Reply, ReplyOutcome, Request, Signed, ToClient,
-    Verified, VerifiedClientMessage,
-};
-use quorate_state::tree::KeyRange;
-use quorate_state::{Kept, NumberStatus, Refusal, Touched};
+use quorate_message::{ClientNames, ReceiptBody, Reject, Reply, ReplyOutcome, Request, ToClient};
+use quorate_message::{Confirmation, EpochProof};
+use quorate_state::{Kept, NumberStatus, Refusal};
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 
-impl Replica {
-    pub(crate) fn on_client(
-        &mut self,
-        from: ClientProcess,
-        message: VerifiedClientMessage,
-    ) -> Result<(), Reject> {
-        match message {
-            VerifiedClientMessage::Request(request) => self.on_request(from, request),
-            VerifiedClientMessage::Read(number, operation) => {
-                self.on_query(from, Query::Read(number, operation))
-            }
-            VerifiedClientMessage::Grant(grant) => self.on_grant(from, grant),
-            VerifiedClientMessage::CancelWatch(watch) => {
-                self.on_cancel_watch(from, watch);
-                Ok(())
-            }
-            VerifiedClientMessage::Session(nonce) => {
-                self.on_session_query(from, nonce);
-                Ok(())
-            }
-            VerifiedClientMessage::Receipt(session, number) => {
-                self.on_receipt(from, session, number)
-            }
-            VerifiedClientMessage::EpochProofs(epoch) => self.on_client_epoch_proofs(from, epoch),
-            VerifiedClientMessage::Confirm(nonce) => self.on_confirm(from, nonce),
-            VerifiedClientMessage::Marker(sent, session) => {
-                self.on_client_marker(from, sent, session);
-                Ok(())
-            }
-            VerifiedClientMessage::Ledger(nonce, query) => {
-                self.on_ledger_query(from, nonce, query);
-                Ok(())
-            }
-        }
+/// Sends clients the results of their operations.
+///
+/// A replica that lost its disk sends none. After another crash, it could restart from an older
+/// checkpoint, and then answer reads without the results that it had sent.
+pub(crate) fn send_replies(
+    answers: Vec<quorate_execution::OperationReply>,
+    replica: &Observation<'_>,
+    out: &mut Effects,
+) {
+    if replica.awaits_next_epoch {
+        return;
     }
-
-    /// Handles a request that the client sent itself.
-    ///
-    /// Sends stored results of executed numbers (CL-1). If a number is open, the request enters the
-    /// pool, and a backup offers it to the primary (NC-2).
-    fn on_request(
-        &mut self,
-        from: ClientProcess,
-        request: Verified<Signed<Request>>,
-    ) -> Result<(), Reject> {
-        let body = &request.body;
-
-        // A signed request can be replayed by anybody. Only its own client may learn the stored
-        // results.
-        if body.client != from.client {
-            return Err(Reject::NotFromAuthor);
-        }
-        let open = self.executor.require_open(body);
-        if open == Err(Reject::UnknownClient) {
-            // We may only be behind, and not know a new key yet. So the refusal waits for the read
-            // barrier, like a read (CL-12).
-            let _ = self.on_query(from, Query::Refusal(body.key, body.first));
-        }
-
-        // A request may be executed in part, so these come before we reject one that has nothing
-        // left to execute.
-        self.report_expiry(from, body.session, body.numbers());
-        self.resend_results(from, body);
-        open?;
-        self.enqueue_item(BatchItem::Request(request.into_inner()), None)
-    }
-
-    /// Handles a request that a backup forwards (NC-2).
-    pub(crate) fn on_relay(
-        &mut self,
-        from: ReplicaId,
-        request: Verified<Signed<Request>>,
-    ) -> Result<(), Reject> {
-        // A faulty replica could otherwise start timers for requests that the primary never gets.
-        if !self.views.is_primary() {
-            return Err(Reject::Unrequested);
-        }
-        self.executor.require_open(&request.body)?;
-        self.enqueue_item(BatchItem::Request(request.into_inner()), Some(from))
-    }
-
-    /// Adds a request or announcement to the pool, and proposes it if this replica is the primary.
-    pub(crate) fn enqueue_item(
-        &mut self,
-        item: BatchItem,
-        peer: Option<ReplicaId>,
-    ) -> Result<(), Reject> {
-        // At the primary, each backup has room of its own for what it forwards. So a client that
-        // fills its queue here cannot keep out a request for which a backup's timer runs (NC-2).
-        let room = match peer {
-            Some(backup) if self.views.is_primary() => Room::Of(backup),
-            _ => Room::Common,
+    for answer in answers {
+        let reply = Reply {
+            client: answer.to.client,
+            number: answer.number,
+            view: replica.view_for_clients(),
+            seq: answer.seq,
+            operation: answer.operation,
+            outcome: answer.outcome,
         };
-        if !self.mempool.add(item.clone(), room, observe!(self)) {
-            return Err(Reject::Duplicate);
-        }
-        if self.is_awaiting_execution(&item) {
-            self.mempool.mark_proposed(&item);
-        }
-        self.peers.hasten_status(self.now.instant, self.settings.status_interval);
-        self.mempool.schedule_offer(observe!(self));
-        self.tick_offers();
-        self.propose();
-        Ok(())
+        out.reply(answer.to, ToClient::Reply(reply));
     }
+}
 
-    /// Tells a process which of its requests wait here, after all answers to its earlier messages
-    /// (TR-2).
-    fn on_client_marker(&mut self, from: ClientProcess, sent: Instant, session: SessionId) {
-        let waiting =
-            self.mempool.pool().waiting_of((from.client, session)).take(MAX_OFFERED).collect();
-        self.out.defer_answer(DeferredAnswer::to_client(from, move || {
-            vec![ToClient::Marker(sent, waiting)]
-        }));
+/// Tells a process which of its requests wait here, after all answers to its earlier messages
+/// (TR-2).
+pub(crate) fn on_client_marker(
+    from: ClientProcess,
+    sent: Instant,
+    session: SessionId,
+    pool: &Pool,
+    out: &mut Effects,
+) {
+    let waiting = pool.waiting_of((from.client, session)).take(MAX_OFFERED).collect();
+    out.defer_answer(DeferredAnswer::to_client(from, move || {
+        vec![ToClient::Marker(sent, waiting)]
+    }));
+}
+
+/// Tells a client process how far this replica has executed, so that it can name a new session
+/// (CL-16).
+///
+/// A session is named after a recent number, `born`, and sessions at or below the client's
+/// floor count as expired. `bound` keeps the new one well above the floor, so that the next
+/// eviction does not end it. This answer needs no read barrier: an old number can only make the
+/// process ask again.
+pub(crate) fn on_session_query(
+    from: ClientProcess,
+    nonce: Nonce,
+    replica: &Observation<'_>,
+    out: &mut Effects,
+) {
+    let executed = replica.executed;
+    let floor = replica.executor.state().floor(from.client);
+    let bound = floor.plus(executed.since(floor) / 2);
+    let epoch = replica.epoch.number();
+    let view = replica.view_for_clients();
+    out.reply(from, ToClient::Session { nonce, epoch, executed, bound, view });
+}
+
+/// Tells a process the highest of these numbers that is acknowledged or expired (CL-12). If the
+/// process still needs such a number, it has not acknowledged it.
+pub(crate) fn report_expiry(
+    to: ClientProcess,
+    session: SessionId,
+    numbers: RangeInclusive<u64>,
+    replica: &Observation<'_>,
+    out: &mut Effects,
+) {
+    let highest = replica.executor.state().acknowledged(to.client, session).0.min(*numbers.end());
+    if numbers.contains(&highest) {
+        let epoch = replica.epoch.number();
+        let highest = RequestNumber(highest);
+        out.reply(to, ToClient::Refused(epoch, highest, Refusal::Expired));
     }
+}
 
-    /// Tells a client process how far this replica has executed, so that it can name a new session
-    /// (CL-16).
-    ///
-    /// A session is named after a recent number, `born`, and sessions at or below the client's
-    /// floor count as expired. `bound` keeps the new one well above the floor, so that the next
-    /// eviction does not end it. This answer needs no read barrier: an old number can only make the
-    /// process ask again.
-    fn on_session_query(&mut self, from: ClientProcess, nonce: Nonce) {
-        let executed = self.executed();
-        let floor = self.executor.state().floor(from.client);
-        let bound = floor.plus(executed.since(floor) / 2);
-        let epoch = self.epoch.number();
-        let view = self.views.for_clients();
-        self.out.reply(from, ToClient::Session { nonce, epoch, executed, bound, view });
+/// Sends the stored results of the request's executed numbers again.
+pub(crate) fn resend_results(
+    to: ClientProcess,
+    body: &Request,
+    replica: &Observation<'_>,
+    out: &mut Effects,
+) {
+    let client = body.client;
+    let session = body.session;
+    let view = replica.view_for_clients();
+    let state = replica.executor.state();
+    let numbers = body.numbers().map(RequestNumber);
+    let is_executed = |number| state.status(client, session, number) == NumberStatus::Executed;
+
+    // A replica that lost its disk sends no results; see `send_replies`.
+    if replica.awaits_next_epoch || !numbers.clone().any(is_executed) {
+        return;
     }
-
-    /// Tells a process the highest of these numbers that is acknowledged or expired (CL-12). If the
-    /// process still needs such a number, it has not acknowledged it.
-    fn report_expiry(
-        &mut self,
-        to: ClientProcess,
-        session: SessionId,
-        numbers: RangeInclusive<u64>,
-    ) {
-        let highest = self.executor.state().acknowledged(to.client, session).0.min(*numbers.end());
-        if numbers.contains(&highest) {
-            let epoch = self.epoch.number();
-            let highest = RequestNumber(highest);
-            self.out.reply(to, ToClient::Refused(epoch, highest, Refusal::Expired));
-        }
-    }
-
-    /// Sends the stored results of the request's executed numbers again.
-    fn resend_results(&mut self, to: ClientProcess, body: &Request) {
-        let client = body.client;
-        let session = body.session;
-        let view = self.views.for_clients();
-        let state = self.executor.state();
-        let numbers = body.numbers().map(RequestNumber);
-        let is_executed = |number| state.status(client, session, number) == NumberStatus::Executed;
-
-        // A replica that lost its disk sends no results; see `send_replies`.
-        if self.awaits_next_epoch() || !numbers.clone().any(is_executed) {
-            return;
-        }
-        let results = state.replies(client, session);
-        self.out.defer_answer(DeferredAnswer::to_client(to, move || {
-            let stored = numbers.filter_map(|number| Some((number, results.get(number)?)));
-            let reply = |(number, kept): (RequestNumber, Kept)| {
-                let seq = kept.seq;
-                let operation = kept.operation;
-                let outcome = ReplyOutcome::Executed(kept.result);
-                ToClient::Reply(Reply { client, number, view, seq, operation, outcome })
-            };
-            stored.map(reply).collect()
-        }));
-    }
-
-    pub(super) fn may_read_all(&self, client: ClientId) -> bool {
-        let all = Touched::read(KeyRange::all());
-        self.executor.state().client(client).is_some_and(|client| client.rights.allow(&all))
-    }
-
-    /// Signs a receipt for a stored result (CL-11).
-    ///
-    /// A decided operation stays executed, so no later event can contradict a receipt. A replica
-    /// that may not vote, or whose state has diverged, signs none.
-    fn on_receipt(
-        &mut self,
-        from: ClientProcess,
-        session: SessionId,
-        number: RequestNumber,
-    ) -> Result<(), Reject> {
-        self.report_expiry(from, session, number.0..=number.0);
-        let state = self.executor.state();
-        let is_stored = state.status(from.client, session, number) == NumberStatus::Executed;
-        let is_ready = is_stored && self.may_vote() && !self.checkpoints.diverged;
-        let Some(record) = state.client(from.client).filter(|_| is_ready) else {
-            self.out.reply(from, ToClient::NotReady(number));
-            return Err(Reject::NotReady);
+    let results = state.replies(client, session);
+    out.defer_answer(DeferredAnswer::to_client(to, move || {
+        let stored = numbers.filter_map(|number| Some((number, results.get(number)?)));
+        let reply = |(number, kept): (RequestNumber, Kept)| {
+            let seq = kept.seq;
+            let operation = kept.operation;
+            let outcome = ReplyOutcome::Executed(kept.result);
+            ToClient::Reply(Reply { client, number, view, seq, operation, outcome })
         };
-        let results = state.replies(from.client, session);
-        let by = self.id;
-        let epoch = self.epoch.number();
-        let signer = self.vote_guard.receipt_signer();
-        self.out.defer_answer(DeferredAnswer::to_client(from, move || {
-            let Some(stored) = results.get(number) else { return Vec::new() };
-            let receipt = ReceiptBody {
-                client: from.client,
-                names: ClientNames::new(&record.name, &record.owner),
-                number,
-                seq: stored.seq,
-                time: stored.time,
-                operation: stored.operation,
-                result: Digest::of(&stored.result),
-                by,
-            };
-            vec![ToClient::Receipt(epoch, Box::new(signer.receipt(receipt)))]
-        }));
-        Ok(())
+        stored.map(reply).collect()
+    }));
+}
+
+/// Confirms to a client that this replica's epoch is still the current one (EP-14).
+///
+/// A client that was away may know only members that have long been replaced. Those have erased
+/// their voting keys, so they cannot confirm, even if they have turned faulty since.
+pub(crate) fn on_confirm(
+    from: ClientProcess,
+    nonce: Nonce,
+    keys: &VotingKeys,
+    replica: &Observation<'_>,
+    out: &mut Effects,
+) -> Result<(), Reject> {
+    if !replica.may_vote || replica.has_executed_epoch() {
+        return Err(Reject::NotReady);
     }
+    let by = replica.id;
+    let epoch = replica.epoch.number();
+    let signer = keys.receipt_signer(replica.epoch.id());
+    out.defer_answer(DeferredAnswer::to_client(from, move || {
+        vec![ToClient::Confirmed(
+            epoch,
+            signer.confirmation(Confirmation { client: from.client, nonce, by }),
+        )]
+    }));
+    Ok(())
+}
+
+/// Sends a client the epoch proofs that follow an epoch.
+pub(crate) fn on_client_epoch_proofs(
+    from: ClientProcess,
+    epoch: Epoch,
+    proofs: &[Arc<EpochProof>],
+    out: &mut Effects,
+) -> Result<(), Reject> {
+    let epoch_proofs = epoch_proofs_after(proofs, epoch);
+    if epoch_proofs.is_empty() {
+        return Err(Reject::NotHere);
+    }
+    out.reply(from, ToClient::EpochProofs(epoch_proofs.into()));
+    Ok(())
+}
+
+/// Signs a receipt for a stored result (CL-11).
+///
+/// A decided operation stays executed, so no later event can contradict a receipt. A replica
+/// that may not vote, or whose state has diverged, signs none.
+pub(crate) fn on_receipt(
+    from: ClientProcess,
+    session: SessionId,
+    number: RequestNumber,
+    keys: &VotingKeys,
+    replica: &Observation<'_>,
+    out: &mut Effects,
+) -> Result<(), Reject> {
+    report_expiry(from, session, number.0..=number.0, replica, out);
+    let state = replica.executor.state();
+    let is_stored = state.status(from.client, session, number) == NumberStatus::Executed;
+    let is_ready = is_stored && replica.may_vote && !replica.checkpoints.diverged;
+    let Some(record) = state.client(from.client).filter(|_| is_ready) else {
+        out.reply(from, ToClient::NotReady(number));
+        return Err(Reject::NotReady);
+    };
+    let results = state.replies(from.client, session);
+    let by = replica.id;
+    let epoch = replica.epoch.number();
+    let signer = keys.receipt_signer(replica.epoch.id());
+    out.defer_answer(DeferredAnswer::to_client(from, move || {
+        let Some(stored) = results.get(number) else { return Vec::new() };
+        let receipt = ReceiptBody {
+            client: from.client,
+            names: ClientNames::new(&record.name, &record.owner),
+            number,
+            seq: stored.seq,
+            time: stored.time,
+            operation: stored.operation,
+            result: Digest::of(&stored.result),
+            by,
+        };
+        vec![ToClient::Receipt(epoch, Box::new(signer.receipt(receipt)))]
+    }));
+    Ok(())
 }

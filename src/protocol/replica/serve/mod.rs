@@ -44,9 +44,12 @@
 //! | A tentative result follows only from decided batches and own commits of one view (TE-1). | [`tentative`] |
 //! | A replica reports the end of a timer only after it has measured the whole duration (TM-2). | [`agreed_timers`] |
 //!
+//! `Reads`, `Tentative` and `AgreedTimers` each own their state. They read the rest of the replica
+//! through an observation, and cannot change it.
+//!
 //! | file | contents |
 //! | --- | --- |
-//! | `clients` | requests and receipts (CL) |
+//! | `clients` | results, sessions and receipts (CL) |
 //! | `tentative` | results before their batch is decided (TE) |
 //! | `reads` | reads, and when they may be answered (RD) |
 //! | `streams` | the pages and credit of watches (RD-8, RD-12) |
@@ -55,9 +58,9 @@
 //! | `ledger` | states and executed batches for snapshots and ledgers (LG) |
 //! | `deferred` | responses that another thread prepares |
 //!
-//! [`on_query`]: crate::Replica::on_query
-//! [`send_pages`]: crate::Replica::send_pages
-//! [`may_answer_reads`]: crate::Replica::may_answer_reads
+//! [`on_query`]: reads::Reads::on_query
+//! [`send_pages`]: reads::Reads::send_pages
+//! [`may_answer_reads`]: crate::observation::Observation::may_answer_reads
 
 pub(crate) mod agreed_timers;
 pub(crate) mod clients;

@@ -19,7 +19,8 @@
 use super::deferred::DeferredAnswer;
 use super::streams::Streams;
 use super::watches::Watches;
-use crate::{Notice, Replica};
+use crate::observation::Observation;
+use crate::{Effects, Notice};
 use quorate_core::crypto::PublicKey;
 use quorate_core::types::{
     ClientId, ClientProcess, Digest, Instant, RequestNumber, Seq, Span, View,
@@ -103,9 +104,19 @@ impl Reads {
         self.pending.len() + self.parked.len()
     }
 
+    /// Returns the number of queries that wait for a change of the data.
+    pub(crate) fn count_parked(&self) -> usize {
+        self.parked.len()
+    }
+
+    pub(crate) fn count_streams(&self) -> usize {
+        self.streams.len()
+    }
+
     /// Returns when waiting queries or watches must be examined next.
-    fn deadline(&self, executed: Seq, may_answer: bool, now: Instant) -> Option<Instant> {
-        if !may_answer {
+    pub(crate) fn deadline(&self, replica: &Observation<'_>) -> Option<Instant> {
+        let Observation { executed, now, .. } = *replica;
+        if !replica.may_answer_reads() {
             // Waiting queries are refused immediately, and streams pause.
             let has_queries = !self.pending.is_empty() || self.parked.has_woken();
             return has_queries.then_some(now);
@@ -137,7 +148,7 @@ impl Reads {
     }
 
     /// Returns the number that must be executed before a new query is answered.
-    fn barrier(&self) -> Seq {
+    pub(crate) fn barrier(&self) -> Seq {
         self.barriers.values().max().copied().unwrap_or_default()
     }
 
@@ -247,109 +258,99 @@ impl Reads {
     }
 }
 
-impl Replica {
-    /// Returns the number of queries that wait for a change of the data.
-    pub fn waiting_queries(&self) -> usize {
-        self.reads.parked.len()
-    }
-
-    /// Returns the number of watches for which this replica has a stream.
-    pub fn streams(&self) -> usize {
-        self.reads.streams.len()
-    }
-
-    /// Returns the number that must be executed before a read is answered; none if reads are
-    /// refused.
-    pub fn read_barrier(&self) -> Option<Seq> {
-        self.may_answer_reads().then(|| self.reads.barrier())
-    }
-
+impl Reads {
     /// Answers a query, or keeps it until its barrier is executed.
-    pub(crate) fn on_query(&mut self, from: ClientProcess, query: Query) -> Result<(), Reject> {
+    pub(crate) fn on_query(
+        &mut self,
+        from: ClientProcess,
+        query: Query,
+        replica: &Observation<'_>,
+        out: &mut Effects,
+    ) -> Result<(), Reject> {
         // The barrier is fixed now. Later commits are concurrent with the read, and waiting for
         // them could starve it.
-        let barrier = self.reads.barrier();
-        let executed = self.executed();
-        if !self.may_answer_reads() {
-            self.reject_query(from, &query);
+        let barrier = self.barrier();
+        let executed = replica.executed;
+        if !replica.may_answer_reads() {
+            reject_query(from, &query, out);
             return Err(Reject::NotReady);
         }
-        let since = self.now.instant;
+        let since = replica.now;
         if barrier <= executed {
-            self.answer_query(from, query, since);
+            self.answer_query(from, query, since, replica, out);
             return Ok(());
         }
-        let max_bytes = self.epoch.parameters.bundle_bytes;
-        self.peers.hasten_status(since, self.settings.status_interval);
+        let max_bytes = replica.epoch.parameters.bundle_bytes;
         let pending = PendingQuery { from, query, barrier, since };
-        self.reads.push(pending, max_bytes).map_err(|pending| {
-            self.reject_query(from, &pending.query);
+        self.push(pending, max_bytes).map_err(|pending| {
+            reject_query(from, &pending.query, out);
             Reject::NotReady
         })
     }
 
     /// Answers the woken watches and the queries whose barrier was executed, up to a limit for one
     /// step.
-    pub(crate) fn answer_pending_reads(&mut self) {
-        let now = self.now.instant;
-        let may_answer = self.may_answer_reads();
-        self.reads.parked.wake_oldest(|since| !may_answer || now.since(since) >= QUERY_TIMEOUT);
-        self.answer_released(Reads::pop_parked);
+    pub(crate) fn answer_pending_reads(&mut self, replica: &Observation<'_>, out: &mut Effects) {
+        let now = replica.now;
+        let may_answer = replica.may_answer_reads();
+        self.parked.wake_oldest(|since| !may_answer || now.since(since) >= QUERY_TIMEOUT);
+        self.answer_released(Reads::pop_parked, replica, out);
 
         // If we cannot answer, we release all queries, to refuse them. Their clients then need not
         // wait for a timeout.
-        let executed = if may_answer { self.executed() } else { Seq(u64::MAX) };
-        self.answer_released(|reads| reads.pop(executed));
+        let executed = if may_answer { replica.executed } else { Seq(u64::MAX) };
+        self.answer_released(|reads| reads.pop(executed), replica, out);
         if may_answer {
-            self.send_pages();
+            self.send_pages(replica, out);
         }
     }
 
-    fn answer_released(&mut self, next: impl Fn(&mut Reads) -> Option<PendingQuery>) {
+    fn answer_released(
+        &mut self,
+        next: impl Fn(&mut Reads) -> Option<PendingQuery>,
+        replica: &Observation<'_>,
+        out: &mut Effects,
+    ) {
         let mut spent = Work(0);
         while spent < WORK_PER_STEP
-            && let Some(PendingQuery { from, query, since, barrier }) = next(&mut self.reads)
+            && let Some(PendingQuery { from, query, since, barrier }) = next(self)
         {
-            if self.now.instant.since(since) >= QUERY_TIMEOUT {
+            if replica.now.since(since) >= QUERY_TIMEOUT {
                 continue;
             }
-            if self.may_answer_reads() {
-                assert!(barrier <= self.executed(), "a read waits for its barrier");
-                spent = spent.plus(self.answer_query(from, query, since).max(PLAIN_READ));
+            if replica.may_answer_reads() {
+                assert!(barrier <= replica.executed, "a read waits for its barrier");
+                spent =
+                    spent.plus(self.answer_query(from, query, since, replica, out).max(PLAIN_READ));
             } else {
-                self.reject_query(from, &query);
+                reject_query(from, &query, out);
                 spent = spent.plus(PLAIN_READ);
             }
         }
     }
 
-    /// Returns when this replica must look at the waiting queries.
-    pub(crate) fn read_deadline(&self) -> Option<Instant> {
-        self.reads.deadline(self.executed(), self.may_answer_reads(), self.now.instant)
-    }
-
-    /// Tells a client that this replica cannot answer its read now.
-    fn reject_query(&mut self, from: ClientProcess, query: &Query) {
-        if let Query::Read(number, _) = query {
-            self.out.reply(from, ToClient::NotReady(*number));
-        }
-    }
-
     /// Answers a query that has arrived at this time, or keeps it until the data changes. Returns
     /// the work that this took.
-    fn answer_query(&mut self, from: ClientProcess, query: Query, since: Instant) -> Work {
-        let epoch = self.epoch.number();
+    fn answer_query(
+        &mut self,
+        from: ClientProcess,
+        query: Query,
+        since: Instant,
+        replica: &Observation<'_>,
+        out: &mut Effects,
+    ) -> Work {
+        let epoch = replica.epoch.number();
         match query {
             Query::Read(number, operation) => {
-                let work = self.answer_read(from, number, operation, since);
+                let work = self.answer_read(from, number, operation, since, replica, out);
                 if work > PLAIN_READ {
-                    self.out.notice(Notice::Worked(from.client, work.minus(PLAIN_READ).time()));
+                    out.notice(Notice::Worked(from.client, work.minus(PLAIN_READ).time()));
                 }
                 return work;
             }
             Query::Refusal(key, first) => {
-                if !self.executor.has_key(from.client, &key) {
-                    self.out.reply(from, ToClient::Refused(epoch, first, Refusal::Unlisted));
+                if !replica.executor.has_key(from.client, &key) {
+                    out.reply(from, ToClient::Refused(epoch, first, Refusal::Unlisted));
                 }
             }
         }
@@ -364,9 +365,11 @@ impl Replica {
         number: RequestNumber,
         operation: Blob,
         since: Instant,
+        replica: &Observation<'_>,
+        out: &mut Effects,
     ) -> Work {
-        let epoch = self.epoch.number();
-        let reader = self.executor.state().reader();
+        let epoch = replica.epoch.number();
+        let reader = replica.executor.state().reader();
         let (awaited, work) = reader.awaits(from.client, &operation);
         if let Some(ranges) = awaited {
             let query = Query::Read(number, operation);
@@ -375,12 +378,12 @@ impl Replica {
             // others, or order the read, so we park it.
             let barrier = Seq::GENESIS;
             let pending = PendingQuery { from, query, barrier, since };
-            let max_bytes = self.epoch.parameters.bundle_bytes;
-            if self.reads.parked.len() < MAX_PARKED && self.reads.has_room(&pending, max_bytes) {
-                self.reads.note_held(&pending);
-                self.reads.parked.add(pending, since, ranges);
+            let max_bytes = replica.epoch.parameters.bundle_bytes;
+            if self.parked.len() < MAX_PARKED && self.has_room(&pending, max_bytes) {
+                self.note_held(&pending);
+                self.parked.add(pending, since, ranges);
             } else {
-                self.reject_query(from, &pending.query);
+                reject_query(from, &pending.query, out);
             }
             return work;
         }
@@ -391,27 +394,23 @@ impl Replica {
         };
         if let Some(answer) = reader.query_if_cheap(from.client, &operation) {
             let work = work.plus(answer.work);
-            self.out.reply(from, message(&operation, answer));
+            out.reply(from, message(&operation, answer));
             return work;
         }
 
         // The reader is a snapshot, so the other thread answers from the state of this moment.
-        self.out.defer_answer(DeferredAnswer::to_query(from, move || {
+        out.defer_answer(DeferredAnswer::to_query(from, move || {
             let answer = reader.query(from.client, &operation);
             (answer.work, vec![message(&operation, answer)])
         }));
         work.plus(ALLOWANCE)
     }
+}
 
-    /// Whether this replica answers reads at all (RD-5).
-    pub(super) fn may_answer_reads(&self) -> bool {
-        // Until it may vote, a replica does not know its barrier.
-        let knows_barrier = self.may_vote();
-        let trusts_state = self.transfer.is_none() && !self.checkpoints.diverged;
-
-        // The next epoch may have begun and accepted writes that we will never hear of.
-        let is_current = !self.has_executed_epoch();
-        knows_barrier && trusts_state && is_current
+/// Tells a client that this replica cannot answer its read now.
+fn reject_query(from: ClientProcess, query: &Query, out: &mut Effects) {
+    if let Query::Read(number, _) = query {
+        out.reply(from, ToClient::NotReady(*number));
     }
 }
 

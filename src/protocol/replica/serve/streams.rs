@@ -15,9 +15,10 @@
 //! has a budget for the rest.
 
 use super::deferred::DeferredAnswer;
-use super::reads::{PLAIN_READ, WORK_PER_STEP};
+use super::reads::{PLAIN_READ, Reads, WORK_PER_STEP};
 use super::watches::{WatchId, Watches};
-use crate::Replica;
+use crate::Effects;
+use crate::observation::Observation;
 use quorate_core::types::{ClientId, ClientProcess, Instant, RateLimit, RequestNumber, Span};
 use quorate_core::wire::{self, Blob, List};
 use quorate_message::stream::{Grant, MAX_CREDIT, Page, STREAM_LIFETIME, StreamId, StreamedEvent};
@@ -275,71 +276,84 @@ type Awaited = Option<Vec<KeyRange>>;
 /// No change of a key continues the stream.
 const AWAITS_GRANT: Awaited = Some(Vec::new());
 
-impl Replica {
-    pub(crate) fn on_grant(&mut self, from: ClientProcess, grant: Grant) -> Result<(), Reject> {
+impl Reads {
+    pub(crate) fn on_grant(
+        &mut self,
+        from: ClientProcess,
+        grant: Grant,
+        replica: &Observation<'_>,
+        out: &mut Effects,
+    ) -> Result<(), Reject> {
         let stream = grant.stream;
         let spent = grant.spent;
         let position = grant.from;
-        let result = self.reads.streams.grant(from, grant, self.now.instant);
+        let result = self.streams.grant(from, grant, replica.now);
         if result == Err(Reject::NotReady) {
             // There is no room for the stream, so the client must order its pages (RD-8).
-            let epoch = self.epoch.number();
+            let epoch = replica.epoch.number();
             let events = List::default();
             let through = position.through;
             let page =
                 Page { stream, epoch, spent, from: position, events, through, is_refused: true };
-            self.out.reply(from, ToClient::Page(page));
+            out.reply(from, ToClient::Page(page));
         }
         result
     }
 
     pub(crate) fn on_cancel_watch(&mut self, from: ClientProcess, watch: RequestNumber) {
-        self.reads.streams.cancel((from, watch));
+        self.streams.cancel((from, watch));
     }
 
     /// Sends the pages of the woken streams, up to a limit for one step. The replica must be able
     /// to answer reads.
-    pub(super) fn send_pages(&mut self) {
-        let now = self.now.instant;
+    pub(super) fn send_pages(&mut self, replica: &Observation<'_>, out: &mut Effects) {
+        let now = replica.now;
         let mut spent = Work(0);
-        self.reads.streams.index.wake_oldest(|granted| now.since(granted) >= STREAM_LIFETIME);
-        self.reads.streams.wake_delayed(now);
+        self.streams.index.wake_oldest(|granted| now.since(granted) >= STREAM_LIFETIME);
+        self.streams.wake_delayed(now);
         while spent < WORK_PER_STEP
-            && let Some((key @ (to, _), mut stream, granted)) = self.reads.streams.take_woken(now)
+            && let Some((key @ (to, _), mut stream, granted)) = self.streams.take_woken(now)
         {
-            if !self.reads.streams.take_turn(key, &mut stream, now) {
-                self.reads.streams.put_back(key, stream, granted, AWAITS_GRANT);
+            if !self.streams.take_turn(key, &mut stream, now) {
+                self.streams.put_back(key, stream, granted, AWAITS_GRANT);
                 continue;
             }
-            let (awaited, work) = self.send_page(to, &mut stream);
-            self.reads.streams.charge_inline_work(to.client, work, now);
+            let (awaited, work) = self.send_page(to, &mut stream, replica, out);
+            self.streams.charge_inline_work(to.client, work, now);
             spent = spent.plus(work.max(PLAIN_READ));
-            self.reads.streams.put_back(key, stream, granted, awaited);
+            self.streams.put_back(key, stream, granted, awaited);
         }
     }
 
     /// Sends or defers the next page of a stream. Returns what the stream waits for, and the work.
-    fn send_page(&mut self, to: ClientProcess, stream: &mut Stream) -> (Awaited, Work) {
+    fn send_page(
+        &mut self,
+        to: ClientProcess,
+        stream: &mut Stream,
+        replica: &Observation<'_>,
+        out: &mut Effects,
+    ) -> (Awaited, Work) {
         let owes_page = std::mem::take(&mut stream.owes_page);
         let Stream { id, position: from, spent, is_carrier, .. } = *stream;
-        let epoch = self.epoch.number();
+        let epoch = replica.epoch.number();
         let events = List::default();
         let through = from.through;
         let empty = Page { stream: id, epoch, spent, from, events, through, is_refused: false };
-        let max_bytes = stream.limit.saturating_sub(spent).min(self.epoch.parameters.result_bytes);
+        let max_bytes =
+            stream.limit.saturating_sub(spent).min(replica.epoch.parameters.result_bytes);
         if max_bytes == 0 {
             // Each grant gets a page, so that the client can see a gap. It takes the same path as a
             // deferred page, or it would overtake that and look like one.
             if owes_page && stream.is_deferred {
-                self.out.defer_answer(DeferredAnswer::page(to, move || (Work(0), empty)));
+                out.defer_answer(DeferredAnswer::page(to, move || (Work(0), empty)));
             } else if owes_page {
-                self.out.reply(to, ToClient::Page(empty));
+                out.reply(to, ToClient::Page(empty));
             }
             return (AWAITS_GRANT, Work(0));
         }
-        let reader = self.executor.state().reader();
+        let reader = replica.executor.state().reader();
         let read = move |topic: &Topic, cap| reader.changes(cap, to.client, topic, from, max_bytes);
-        let may_work_inline = self.reads.streams.may_work_inline(to.client, self.now.instant);
+        let may_work_inline = self.streams.may_work_inline(to.client, replica.now);
         let inline = if may_work_inline { read(&stream.topic, MAX_INLINE_WORK) } else { None };
         let Some((changes, work)) = inline else {
             // We will not learn where the worker's page ends. So it uses up all credit, and the
@@ -349,8 +363,8 @@ impl Replica {
             let topic = stream.topic.clone();
             let empty = Page { spent: stream.spent, ..empty };
             // A page may have to pass all changes of the largest operation.
-            let cap = Work::of_time(self.epoch.parameters.operation_work);
-            self.out.defer_answer(DeferredAnswer::page(to, move || {
+            let cap = Work::of_time(replica.epoch.parameters.operation_work);
+            out.defer_answer(DeferredAnswer::page(to, move || {
                 let (changes, work) = read(&topic, cap).unwrap_or((None, cap));
                 (work, fill_page(empty, changes.as_ref(), is_carrier))
             }));
@@ -362,7 +376,7 @@ impl Replica {
             page.spent = spent.saturating_add(page.cost().max(work.0 / WORK_PER_CREDIT));
         }
         stream.spent = page.spent;
-        self.out.reply(to, ToClient::Page(page));
+        out.reply(to, ToClient::Page(page));
         let Some(changes) = changes else { return (AWAITS_GRANT, work) };
         stream.position =
             from.after_page(changes.events.iter().map(|event| event.0), changes.through);

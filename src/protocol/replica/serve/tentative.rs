@@ -20,7 +20,8 @@
 //! The shadow executes one batch at a time, in a [`Chore`]. So no batch, however heavy, delays a
 //! vote or a timer twice.
 
-use crate::{Chore, Input, Replica};
+use crate::observation::Observation;
+use crate::{Chore, Effects, Input};
 use quorate_core::types::{Digest, Epoch, Instant, RateLimit, Seq, Span, View};
 use quorate_execution::{Executor, OperationReply};
 use quorate_message::transport::SMALL_BYTES;
@@ -142,59 +143,70 @@ impl Tentative {
     }
 }
 
-impl Replica {
+impl Tentative {
     /// Notes a batch that the real state has executed.
-    pub(crate) fn measure_for_shadow(&mut self, seq: Seq, work: Work) {
-        let agreement_time = self.watchdog.timeouts.agreement_time();
-        self.tentative.is_distant = agreement_time >= self.settings.tentative_threshold;
-        self.tentative.count_batch(seq, work, self.now.instant);
+    pub(crate) fn on_executed(
+        &mut self,
+        seq: Seq,
+        work: Work,
+        agreement_time: Span,
+        replica: &Observation<'_>,
+    ) {
+        self.is_distant = agreement_time >= replica.settings.tentative_threshold;
+        self.count_batch(seq, work, replica.now);
     }
 
     /// Lets the shadow execute its next batch, if this replica has signed a commit for it (TE-1).
-    pub(crate) fn advance_shadow(&mut self) {
+    pub(crate) fn advance_shadow(&mut self, replica: &Observation<'_>, out: &mut Effects) {
         // A tentative reply lets the client go on, so its sender must also hold back later reads
         // (RD-3), and have a state that it trusts.
-        if !self.tentative.pays(self.now.instant) || !self.may_answer_reads() {
-            return self.drop_shadow();
+        if !self.pays(replica.now) || !replica.may_answer_reads() {
+            return self.drop_shadow(out);
         }
-        let epoch = self.epoch.number();
-        let view = self.view();
-        let next = match &self.tentative.place {
+        let epoch = replica.epoch.number();
+        let view = replica.views.current();
+        let next = match &self.place {
             Place::InChore | Place::InAbandonedChore => return,
-            Place::Here(shadow) if shadow.continues(&self.executor, epoch, view) => {
+            Place::Here(shadow) if shadow.continues(replica.executor, epoch, view) => {
                 shadow.executor.executed().next()
             }
             Place::Here(_) | Place::Nowhere => {
-                self.drop_shadow();
-                self.executed().next()
+                self.drop_shadow(out);
+                replica.executed.next()
             }
         };
-        let own_commit = self.views.slot(next).and_then(|slot| slot.commits.vote_of(self.id));
+        let own_commit =
+            replica.views.slot(next).and_then(|slot| slot.commits().vote_of(replica.id));
         let Some(commit) = own_commit.map(|commit| commit.body) else { return };
         assert_eq!(commit.view, view, "the slots are those of the current view");
-        let batch = self.entries.batch(commit.digest).cloned();
+        let batch = replica.batches.get(commit.digest).cloned();
 
-        let shadow = match mem::replace(&mut self.tentative.place, Place::InChore) {
+        let shadow = match mem::replace(&mut self.place, Place::InChore) {
             Place::Here(shadow) => *shadow,
             _ => {
                 // A faulty primary can make us drop one shadow after another.
-                self.tentative.count(self.executor.state().work_of_copy(), self.now.instant);
-                Shadow::of(&self.executor, epoch, view)
+                self.count(replica.executor.state().work_of_copy(), replica.now);
+                Shadow::of(replica.executor, epoch, view)
             }
         };
-        self.out.chore(Chore::with_result(move || {
+        out.chore(Chore::with_result(move || {
             Input::Shadowed(Box::new(shadow.execute(commit.digest, batch)))
         }));
     }
 
     /// Sends the results of the batch that the shadow has executed (TE-2).
-    pub(crate) fn on_shadowed(&mut self, outcome: ShadowOutcome) {
+    pub(crate) fn on_shadowed(
+        &mut self,
+        outcome: ShadowOutcome,
+        replica: &Observation<'_>,
+        out: &mut Effects,
+    ) {
         let ShadowOutcome { shadow, work, answers } = outcome;
         let seq = shadow.executor.executed();
-        self.tentative.count_batch(seq, work, self.now.instant);
+        self.count_batch(seq, work, replica.now);
 
-        let is_wanted = matches!(self.tentative.place, Place::InChore);
-        if is_wanted && seq > self.executed() && self.tentative.pays(self.now.instant) {
+        let is_wanted = matches!(self.place, Place::InChore);
+        if is_wanted && seq > replica.executed && self.pays(replica.now) {
             for answer in answers {
                 // We may have left the shadow's view since. Its commits still hold, but only there.
                 let reply = Reply {
@@ -208,22 +220,22 @@ impl Replica {
 
                 // Like each reply, it waits for the sync. It relies not only on the commits above
                 // our executed number: we may have decided that one by our own unsynced commit.
-                self.out.reply(answer.to, ToClient::Tentative(reply, shadow.epoch));
+                out.reply(answer.to, ToClient::Tentative(reply, shadow.epoch));
             }
         }
 
-        self.tentative.place = Place::Here(Box::new(shadow));
+        self.place = Place::Here(Box::new(shadow));
         if !is_wanted {
-            self.drop_shadow();
+            self.drop_shadow(out);
         }
     }
 
-    fn drop_shadow(&mut self) {
-        self.tentative.place = match mem::take(&mut self.tentative.place) {
+    fn drop_shadow(&mut self, out: &mut Effects) {
+        self.place = match mem::take(&mut self.place) {
             Place::Nowhere => Place::Nowhere,
             Place::InChore | Place::InAbandonedChore => Place::InAbandonedChore,
             Place::Here(shadow) => {
-                self.out.chore(Chore::free(shadow));
+                out.chore(Chore::free(shadow));
                 Place::Nowhere
             }
         };

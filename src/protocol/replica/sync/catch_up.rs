@@ -3,16 +3,19 @@
 //! Each replica reports its status to the others now and then. So replicas catch up after lost
 //! messages or a partition, even if no client sends a request.
 
+use super::Synchroniser;
 use super::fetches::Missing;
 use super::sources::Download;
-use crate::observation::observe;
-use crate::serve::deferred::DeferredAnswer;
-use crate::{Replica, To};
+use super::transfer::WantedPart;
+use crate::mempool::Pool;
+use crate::observation::Observation;
+use crate::watchdog::Watchdog;
+use crate::{Effects, To};
 use quorate_core::types::{ReplicaId, Seq};
 use quorate_core::wire;
+use quorate_message::transport::SMALL_BYTES;
 use quorate_message::{
-    Batch, CheckpointCertificate, CommitCertificate, Fetch, Marker, PeerMessage, Reject,
-    StatusMessage, Verified,
+    CommitCertificate, Fetch, Marker, PeerMessage, Reject, SlotStatus, StatusMessage, Verified,
 };
 
 /// Maximum commit certificates in one answer.
@@ -24,48 +27,50 @@ pub(crate) const IDLE_FACTOR: u64 = 5;
 /// Fewer bytes reach all backups well within the view-change timeout, on any supported link.
 const TRANSFER_BYTES: u64 = 16 << 10;
 
-impl Replica {
-    /// Sends messages that a peer fetched, or lacks according to its status.
-    pub(crate) fn answer(&mut self, to: ReplicaId, messages: Vec<PeerMessage>) {
-        if !messages.is_empty() {
-            self.out.defer_answer(DeferredAnswer::to_replica(to, self.epoch.number(), move || {
-                messages
-            }));
-        }
-    }
-
+impl Synchroniser {
     /// Sends a peer the data that it fetches.
-    pub(crate) fn on_fetch(&mut self, from: ReplicaId, fetch: Fetch) -> Result<(), Reject> {
+    pub(crate) fn on_fetch(
+        &mut self,
+        from: ReplicaId,
+        fetch: Fetch,
+        replica: &Observation<'_>,
+        out: &mut Effects,
+    ) -> Result<(), Reject> {
         match fetch {
             Fetch::Batch(digest) => {
-                let batch = self.entries.batch(digest).cloned().ok_or(Reject::NotHere)?;
-                self.answer(from, vec![PeerMessage::Batch(batch)]);
+                let batch = replica.batches.get(digest).cloned().ok_or(Reject::NotHere)?;
+                out.answer(from, vec![PeerMessage::Batch(batch)]);
             }
             Fetch::Proposal(view, seq) => {
-                let slot = self.views.slot(seq).filter(|_| self.view() == view);
-                let message = slot.and_then(|slot| self.entries.proposal_message(slot));
-                self.answer(from, vec![message.ok_or(Reject::NotHere)?]);
+                let slot = replica.views.slot(seq).filter(|_| replica.views.current() == view);
+                let message = slot.and_then(|slot| replica.batches.proposal_message(slot));
+                out.answer(from, vec![message.ok_or(Reject::NotHere)?]);
             }
             // These batches are deleted.
-            Fetch::Decided(start) if start <= self.stable() => self.send_stable(from),
+            Fetch::Decided(start) if start <= replica.agreement.stable() => {
+                send_stable(from, replica, out)
+            }
             Fetch::Decided(start) => {
-                let messages = self.entries.decided_from(start, MAX_DECIDED_PER_ANSWER);
+                let messages = decided_from(start, replica);
                 if messages.is_empty() {
                     return Err(Reject::NotHere);
                 }
-                self.answer(from, messages);
+                out.answer(from, messages);
             }
             Fetch::NewView(view)
-                if self.views.entered().is_some_and(|new| new.body.view >= view) =>
+                if replica.views.entered().is_some_and(|new| new.body.view >= view) =>
             {
-                self.answer_with_new_view(from);
+                self.answer_with_new_view(from, replica, out);
             }
-            Fetch::Stable(above) if self.checkpoints.highest_certified() > above => {
-                self.send_stable(from);
+            Fetch::Stable(above) if replica.checkpoints.highest_certified() > above => {
+                send_stable(from, replica, out);
             }
-            Fetch::Offered(sent, items) => self.send_offered(from, sent, &items)?,
+            // The mempool has these.
+            Fetch::Offered(..) => return Err(Reject::NotHere),
             Fetch::NewView(_) | Fetch::Stable(_) => return Err(Reject::NotHere),
-            Fetch::Part(seq, path, since, bytes) => self.send_part(from, seq, path, since, bytes),
+            Fetch::Part(seq, path, since, bytes) => {
+                self.send_part(from, WantedPart { seq, path, since, bytes }, replica, out)
+            }
         }
         Ok(())
     }
@@ -73,107 +78,115 @@ impl Replica {
     // Status.
 
     /// Sends the status if it is due, with everything that is repeated as often.
-    pub(crate) fn tick_status(&mut self) {
-        let now = self.now.instant;
+    pub(crate) fn tick_status(
+        &mut self,
+        pool: &Pool,
+        watchdog: &Watchdog,
+        replica: &Observation<'_>,
+        out: &mut Effects,
+    ) {
+        let now = replica.now;
         if self.peers.status_due() > now {
             return;
         }
-        let idle = self.is_idle();
+        let idle = self.is_idle(pool, replica);
         let factor = if idle { IDLE_FACTOR } else { 1 };
-        self.peers.schedule_status(now.plus(self.settings.status_interval.times(factor)));
-        let status = self.status();
-        self.out.send(To::Everyone, PeerMessage::Status(status));
-        self.repeat_complaint();
-        // The status does not show that the first certificate of the epoch is missing.
-        if let Some(vote) = self.checkpoints.uncertified_vote(self.id) {
-            self.out.send(To::Everyone, PeerMessage::Checkpoint(vote.clone()));
+        self.peers.schedule_status(now.plus(replica.settings.status_interval.times(factor)));
+        let status = self.status(replica);
+        out.send(To::Everyone, PeerMessage::Status(status));
+        if let Some(wanted) = watchdog.open_complaint(replica) {
+            out.send(To::Everyone, PeerMessage::Complaint(wanted));
         }
-        for peer in self.followers() {
-            let has_offered = peer == self.views.primary() && self.mempool.pool().has_unproposed();
+        // The status does not show that the first certificate of the epoch is missing.
+        let first_vote = replica.agreement.own_checkpoint_votes().next();
+        if let Some(vote) = first_vote.filter(|vote| vote.body.seq == replica.agreement.stable()) {
+            out.send(To::Everyone, PeerMessage::Checkpoint(vote.clone()));
+        }
+        for peer in self.followers(replica) {
+            let has_offered = peer == replica.views.primary() && pool.has_unproposed();
             let marker = Marker {
-                proposed: self.highest_proposed(),
+                proposed: replica.highest_proposed(),
                 has_offered,
                 ..self.deliveries.next_marker(peer, now)
             };
             // Answers to one peer leave in order, so the marker follows all earlier ones.
-            self.answer(peer, vec![PeerMessage::Marker(marker)]);
+            out.answer(peer, vec![PeerMessage::Marker(marker)]);
         }
-        self.fetch_decided();
-        self.review_lent_states();
+        self.fetch_decided(replica, out);
+        self.lent_states.review_lent_states(replica, out);
     }
 
     /// Whether this replica has nothing to do, and no replica is known to be behind.
-    fn is_idle(&self) -> bool {
-        self.may_vote()
-            && self.is_active()
-            && self.mempool.pool().held() == 0
-            && self.reads.blocked_since(self.executed()).is_none()
-            && !self.needs_empty_batches()
-            && self.highest_seen() == self.executed()
-            && self.checkpoints.is_settled()
-            && self.peers.with_executed(self.executed().next()).next().is_none()
+    fn is_idle(&self, pool: &Pool, replica: &Observation<'_>) -> bool {
+        replica.may_vote
+            && replica.views.is_active()
+            && pool.held() == 0
+            && replica.read_blocked_since.is_none()
+            && !replica.needs_empty_batches()
+            && replica.highest_seen() == replica.executed
+            && replica.checkpoints.is_settled(replica.agreement.stable())
+            && self.peers.with_executed(replica.executed.next()).next().is_none()
     }
 
-    /// Returns the last number up to which this replica can prove its executed batches to others.
-    ///
-    /// A fetched state brings no commit certificates. If they are missing above the stable
-    /// checkpoint, we collect them, or a peer that is behind might not get them anywhere.
-    pub(crate) fn provable_through(&self) -> Seq {
-        self.entries.decided_through().min(self.executed())
-    }
-
-    fn status(&self) -> StatusMessage {
-        let executed = self.provable_through();
+    fn status(&self, replica: &Observation<'_>) -> StatusMessage {
+        let executed = replica.provable_through;
         // A replica that fetches the state at the start of an epoch is far below the window.
-        let max = executed.plus(self.epoch.parameters.window).min(self.window_end());
-        let last = self.highest_seen().min(max).max(executed);
-        let slot_status = |seq| self.entries.status(seq, self.views.slot(seq), self.committee);
-        let slots = (executed.0 + 1..=last.0).map(Seq).map(slot_status).collect();
-        let view_changes = self.views.view_changes();
-        let current = view_changes.filter(|message| message.body.view >= self.view());
+        let max = executed.plus(replica.epoch.parameters.window).min(replica.window_end);
+        let last = replica.highest_seen().min(max).max(executed);
+        let slots = (executed.0 + 1..=last.0).map(|seq| slot_status(Seq(seq), replica)).collect();
+        let view_changes = replica.views.view_changes();
+        let current = view_changes.filter(|message| message.body.view >= replica.views.current());
         let view_changes = current.map(|message| message.body.by).collect();
         StatusMessage {
-            view: self.view(),
-            active: self.is_active(),
-            votes: self.may_vote(),
-            stable: self.stable(),
+            view: replica.views.current(),
+            active: replica.views.is_active(),
+            votes: replica.may_vote,
+            stable: replica.agreement.stable(),
             executed,
             slots,
             view_changes,
-            declines: self.settings.decline_turn,
-            awaits_transfer: self.awaits_transfer(),
-            sent: self.now.instant,
+            declines: replica.settings.decline_turn,
+            awaits_transfer: self.awaits_transfer(replica),
+            sent: replica.now,
             markers: self.deliveries.received_markers(),
         }
     }
 
     /// Whether this replica is the primary, and only needs time for large messages to arrive
     /// (TR-3).
-    fn awaits_transfer(&self) -> bool {
-        let now = self.now.instant;
-        let timeout = self.watchdog.timeouts.view_change();
-        let own_bytes = || match self.views.own_view_change() {
+    fn awaits_transfer(&self, replica: &Observation<'_>) -> bool {
+        let now = replica.now;
+        let timeout = replica.view_change_timeout;
+        let own_bytes = || match replica.views.own_view_change() {
             Some(view_change) => wire::size(&view_change.body) as u64,
-            None => self.proposed_bytes_above(self.provable_through()),
+            None => replica.proposed_bytes_above(replica.provable_through),
         };
-        self.views.is_primary()
-            && self.peers.hears_quorum(self.committee, now, timeout)
+        replica.views.is_primary()
+            && self.peers.hears_quorum(replica.epoch.committee(), now, timeout)
             && (own_bytes() > TRANSFER_BYTES || self.sources.is_receiving(now))
     }
 
-    pub(crate) fn on_marker(&mut self, from: ReplicaId, marker: Marker) {
+    pub(crate) fn on_marker(
+        &mut self,
+        from: ReplicaId,
+        marker: Marker,
+        watchdog: &Watchdog,
+        replica: &Observation<'_>,
+        out: &mut Effects,
+    ) {
         self.deliveries.on_marker(from, marker);
-        self.sources.on_marker(from, marker, self.now.instant);
-        self.fetches.examine_at(self.now.instant);
-        let now = self.now.instant;
-        let interval = self.settings.status_interval;
-        let is_waiting =
-            marker.proposed > self.provable_through() || !self.is_active() || !self.may_vote();
-        let is_stuck = is_waiting && now.since(self.watchdog.last_progress()) >= interval.halved();
+        self.sources.on_marker(from, marker, replica.now);
+        self.fetches.examine_at(replica.now);
+        let now = replica.now;
+        let interval = replica.settings.status_interval;
+        let is_waiting = marker.proposed > replica.provable_through
+            || !replica.views.is_active()
+            || !replica.may_vote;
+        let is_stuck = is_waiting && now.since(watchdog.last_progress()) >= interval.halved();
         if is_stuck || marker.has_offered {
             // Something may be lost. The peer need not wait for the next status to learn that.
             self.peers.hasten_status(now, interval);
-            self.out.send(To::Peer(from), PeerMessage::Status(self.status()));
+            out.send(To::Peer(from), PeerMessage::Status(self.status(replica)));
         }
     }
 
@@ -184,54 +197,28 @@ impl Replica {
         &mut self,
         from: ReplicaId,
         status: StatusMessage,
-    ) -> Result<(), Reject> {
-        let now = self.now.instant;
-        let pause = self.settings.status_interval.halved();
-        if status.executed < self.provable_through() {
+        watchdog: &Watchdog,
+        replica: &Observation<'_>,
+        out: &mut Effects,
+    ) {
+        let now = replica.now;
+        let pause = replica.settings.status_interval.halved();
+        if status.executed < replica.provable_through {
             // The peer must learn within its timeout that it is behind (VC-3).
-            self.peers.hasten_status(now, self.settings.status_interval);
+            self.peers.hasten_status(now, replica.settings.status_interval);
         }
         if status.votes {
-            self.peers.measure_lag(from, status.executed, self.provable_through(), now);
+            self.peers.measure_lag(from, status.executed, replica.provable_through, now);
         }
-        let is_beyond_window = status.stable.plus(self.epoch.parameters.window) < self.stable();
+        let is_beyond_window =
+            status.stable.plus(replica.epoch.parameters.window) < replica.agreement.stable();
         self.deliveries.on_status(from, &status, is_beyond_window);
-        let of_member = self.committee.has(from).then(|| status.clone());
+        let of_member = replica.epoch.committee().has(from).then(|| status.clone());
         if self.peers.on_status(from, of_member, now, pause) {
-            self.help_with_checkpoints(from, &status);
+            help_with_checkpoints(from, &status, replica, out);
         }
-        if self.may_have_data(from) {
-            self.repeat_lost(from, &status);
-        }
-        if from == self.views.primary() {
-            self.mempool.repeat_offers(self.deliveries.taken(from), observe!(self));
-        }
-        Ok(())
-    }
-
-    /// Sends the stable checkpoint and this replica's later checkpoint messages.
-    fn help_with_checkpoints(&mut self, from: ReplicaId, status: &StatusMessage) {
-        // A replica that left needs the first certificate of the epoch to stop.
-        let has_left = !self.committee.has(from) && status.stable == self.epoch.start();
-        if has_left || status.stable < self.checkpoints.highest_certified() {
-            self.send_stable(from);
-        }
-        let own = self.checkpoints.votes_of(self.id, status.stable.next());
-        self.answer(from, own.cloned().map(PeerMessage::Checkpoint).collect());
-    }
-
-    /// Sends the highest known checkpoint certificate, even if this replica lacks its state: the
-    /// peer may have the state and lack only the certificate.
-    pub(crate) fn send_stable(&mut self, to: ReplicaId) {
-        let known = self
-            .checkpoints
-            .best()
-            .into_iter()
-            .chain(&self.checkpoints.certificate)
-            .max_by_key(|certificate| certificate.seq());
-        if let Some(certificate) = known.cloned() {
-            let message = PeerMessage::Stable(certificate.into_inner());
-            self.answer(to, vec![message]);
+        if replica.may_have_data(from) {
+            self.repeat_lost(from, &status, watchdog, replica, out);
         }
     }
 
@@ -240,24 +227,24 @@ impl Replica {
     /// Asks the next peer that is ahead for commit certificates, unless some are on their way.
     ///
     /// Fetches a state instead if the peers have probably deleted the next batch.
-    fn fetch_decided(&mut self) {
-        let executed = self.executed();
-        let now = self.now.instant;
-        let next = self
-            .entries
+    fn fetch_decided(&mut self, replica: &Observation<'_>, out: &mut Effects) {
+        let executed = replica.executed;
+        let now = replica.now;
+        let next = replica
+            .certificates
             .decided(executed.next())
             .map(|certificate| Missing::Batch(certificate.digest()));
         if next.and_then(|batch| self.fetches.attempts(batch)).is_some_and(|asked| asked > 1) {
-            self.skip_to_best_checkpoint();
+            self.skip_to_best_checkpoint(replica, out);
         }
-        let start = self.first_undecided();
-        let has_room = start <= self.window_end() || start == executed.next();
+        let start = first_undecided(replica);
+        let has_room = start <= replica.window_end || start == executed.next();
         if self.transfer.is_some() || !has_room {
             return;
         }
         let mut ahead: Vec<(ReplicaId, Seq)> = self.peers.with_executed(start).collect();
-        if ahead.is_empty() && self.checkpoints.highest_certified() >= start {
-            ahead = self.others().map(|peer| (peer, start)).collect();
+        if ahead.is_empty() && replica.checkpoints.highest_certified() >= start {
+            ahead = replica.others().map(|peer| (peer, start)).collect();
         }
         let is_prompt = |peer: ReplicaId| !self.sources.is_avoided(peer, now);
         let has_prompt = ahead.iter().any(|(peer, _)| is_prompt(*peer));
@@ -265,7 +252,7 @@ impl Replica {
         // prompt one.
         let is_decided = |download: &Download| matches!(download, Download::Decided(_));
         let is_coming = if has_prompt {
-            self.others().any(|peer| is_prompt(peer) && self.sources.has_open(peer, is_decided))
+            replica.others().any(|peer| is_prompt(peer) && self.sources.has_open(peer, is_decided))
         } else {
             self.sources.awaits(now, is_decided)
         };
@@ -277,76 +264,121 @@ impl Replica {
         self.fetches.decided_from = Some(peer);
         let download = Download::Decided(last.min(start.plus(MAX_DECIDED_PER_ANSWER - 1)));
         if self.sources.ask(&download, [(peer, 0)], now).is_some() {
-            self.out.send(To::Peer(peer), PeerMessage::Fetch(Fetch::Decided(start)));
+            out.send(To::Peer(peer), PeerMessage::Fetch(Fetch::Decided(start)));
         }
     }
 
-    fn first_undecided(&self) -> Seq {
-        self.entries.decided_through().max(self.executed()).next()
-    }
-
-    /// Handles a commit certificate, which is valid in every view.
-    pub(crate) fn on_decided(
+    /// Notes a commit certificate that this replica has handled. After the last one of an answer,
+    /// asks for more.
+    pub(crate) fn after_decided(
         &mut self,
         from: ReplicaId,
-        certificate: Verified<CommitCertificate>,
-        batch: Option<Batch>,
-    ) -> Result<(), Reject> {
-        let seq = certificate.seq();
-        let is_last = self.sources.on_response(from, &Download::Decided(seq), 0, self.now.instant);
-        self.sources.note_delivery(from, self.now.instant);
-        self.require_window(seq)?;
-        let is_new = seq > self.executed() && self.entries.executable(seq).is_none();
-        if is_new {
-            if let Some(batch) = batch {
-                self.store_batch(batch);
-            }
-            self.decide(certificate);
-            self.execute_decided();
+        seq: Seq,
+        is_in_window: bool,
+        replica: &Observation<'_>,
+        out: &mut Effects,
+    ) {
+        let is_last = self.sources.on_response(from, &Download::Decided(seq), 0, replica.now);
+        self.sources.note_delivery(from, replica.now);
+        if is_last && is_in_window && first_undecided(replica) > seq {
+            self.fetch_decided(replica, out);
         }
-        if is_last && self.first_undecided() > seq {
-            self.fetch_decided();
-        }
-        if is_new { Ok(()) } else { Err(Reject::Duplicate) }
-    }
-
-    fn can_execute_next(&self) -> bool {
-        !self.executor.lacks_base() && self.entries.executable(self.executed().next()).is_some()
     }
 
     // Checkpoints.
 
-    /// Handles a checkpoint certificate from a peer.
-    ///
-    /// If it answers a fetch of decided batches, the peer has deleted them. Then this replica
-    /// begins a state transfer (SY-1), unless it can execute the next batch anyway.
+    /// Notes a peer's checkpoint certificate. Returns whether it answers a fetch of decided
+    /// batches, which the peer has then deleted.
     pub(crate) fn on_stable(
         &mut self,
         from: ReplicaId,
-        certificate: Verified<CheckpointCertificate>,
-    ) -> Result<(), Reject> {
-        let is_answer = certificate.seq() >= self.first_undecided()
-            && self.sources.on_declined(from, |download| matches!(download, Download::Decided(_)));
-        let is_new = self.learn_certificate(certificate);
-        let has_begun = is_answer && self.skip_to_best_checkpoint();
-        if is_new || has_begun { Ok(()) } else { Err(Reject::OldCertificate) }
+        seq: Seq,
+        replica: &Observation<'_>,
+    ) -> bool {
+        seq >= first_undecided(replica)
+            && self.sources.on_declined(from, |download| matches!(download, Download::Decided(_)))
     }
 
     /// Begins a state transfer, unless it would not help. Returns whether it did.
-    fn skip_to_best_checkpoint(&mut self) -> bool {
+    pub(crate) fn skip_to_best_checkpoint(
+        &mut self,
+        replica: &Observation<'_>,
+        out: &mut Effects,
+    ) -> bool {
         // The window moves only when the fetched state is on disk, so another state would not help
         // before (SY-4). Keeping both would cost memory without a bound while the disk is full.
         // Replacing the first would let a slow disk finish only states that are already dropped, so
         // no checkpoint would ever become stable.
-        if !self.checkpoints.is_fetched_state_saved() {
+        if !replica.checkpoints.is_fetched_state_saved() {
             return false;
         }
-        let is_stuck = self.transfer.is_none() && !self.can_execute_next();
-        let Some(best) = self.checkpoints.best().cloned() else { return false };
-        if !is_stuck || best.seq() <= self.executed() {
+        let can_execute =
+            !replica.executor.lacks_base() && replica.executable(replica.executed.next()).is_some();
+        let is_stuck = self.transfer.is_none() && !can_execute;
+        let Some(best) = replica.checkpoints.best().cloned() else { return false };
+        if !is_stuck || best.seq() <= replica.executed {
             return false;
         }
-        self.begin_transfer(best);
+        self.begin_transfer(best, replica, out);
         true
     }
+}
+
+/// Returns the commit certificates from `start` on, for a peer. Small batches come with them.
+fn decided_from(start: Seq, replica: &Observation<'_>) -> Vec<PeerMessage> {
+    let numbers = start.0..start.plus(MAX_DECIDED_PER_ANSWER).0;
+    let message = |certificate: &Verified<CommitCertificate>| {
+        let batch = replica.batches.get(certificate.digest());
+        let small = batch.filter(|batch| batch.size() <= SMALL_BYTES);
+        PeerMessage::Decided(CommitCertificate::clone(certificate), small.cloned())
+    };
+    numbers.map_while(|seq| replica.executable(Seq(seq))).map(message).collect()
+}
+
+/// Returns how far agreement on a number has come.
+fn slot_status(seq: Seq, replica: &Observation<'_>) -> SlotStatus {
+    if replica.certificates.is_decided(seq) {
+        return SlotStatus::Decided;
+    }
+    match replica.views.slot(seq).filter(|slot| slot.proposal().is_some()) {
+        Some(slot) if slot.is_prepared(replica.epoch.committee()) => SlotStatus::Prepared,
+        Some(_) => SlotStatus::Proposed,
+        None if replica.proposals.pending(seq).is_some() => SlotStatus::Proposed,
+        None => SlotStatus::Empty,
+    }
+}
+
+fn first_undecided(replica: &Observation<'_>) -> Seq {
+    replica.certificates.decided_through().max(replica.executed).next()
+}
+
+/// Sends the highest known checkpoint certificate, even if this replica lacks its state: the
+/// peer may have the state and lack only the certificate.
+pub(crate) fn send_stable(to: ReplicaId, replica: &Observation<'_>, out: &mut Effects) {
+    let known = replica
+        .checkpoints
+        .best()
+        .into_iter()
+        .chain(replica.agreement.stable_certificate())
+        .max_by_key(|certificate| certificate.seq());
+    if let Some(certificate) = known.cloned() {
+        let message = PeerMessage::Stable(certificate.into_inner());
+        out.answer(to, vec![message]);
+    }
+}
+
+/// Sends the stable checkpoint and this replica's later checkpoint messages.
+fn help_with_checkpoints(
+    from: ReplicaId,
+    status: &StatusMessage,
+    replica: &Observation<'_>,
+    out: &mut Effects,
+) {
+    // A replica that left needs the first certificate of the epoch to stop.
+    let has_left = !replica.epoch.committee().has(from) && status.stable == replica.epoch.start();
+    if has_left || status.stable < replica.checkpoints.highest_certified() {
+        send_stable(from, replica, out);
+    }
+    let own = replica.agreement.own_checkpoint_votes().filter(|vote| vote.body.seq > status.stable);
+    out.answer(from, own.cloned().map(PeerMessage::Checkpoint).collect());
 }

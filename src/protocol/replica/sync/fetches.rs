@@ -9,11 +9,13 @@
 //! Votes overtake proposals (TR-1), so on a slow link the primary's copy is usually on its way.
 //! Nothing is fetched while that copy is expected.
 
+use super::Synchroniser;
 use super::sources::{Attempts, Download};
-use crate::{Replica, To};
+use crate::observation::Observation;
+use crate::{Effects, To};
 use quorate_core::types::{Digest, Instant, ReplicaId, Seq, Span};
 use quorate_message::transport::SMALL_BYTES;
-use quorate_message::{Fetch, PeerMessage, PrePrepare, Proposed, Reject, Signed, Verified};
+use quorate_message::{Fetch, PeerMessage};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum batches fetched at once, as a multiple of the window.
@@ -116,10 +118,10 @@ impl Fetches {
     }
 }
 
-impl Replica {
+impl Synchroniser {
     /// Fetches the missing items that are not on their way, in the order of their numbers.
-    pub(crate) fn tick_fetches(&mut self) {
-        self.sources.note_examined(self.now.instant);
+    pub(crate) fn tick_fetches(&mut self, replica: &Observation<'_>, out: &mut Effects) {
+        self.sources.note_examined(replica.now);
         self.fetches.due = None;
         let mut items: Vec<_> = self
             .fetches
@@ -129,138 +131,153 @@ impl Replica {
             .collect();
         items.sort_unstable();
         for (_, item) in items {
-            self.try_fetch(item);
+            self.try_fetch(item, replica, out);
         }
     }
 
     /// Frees the place of a download, for the next one.
-    pub(crate) fn on_response(&mut self, from: ReplicaId, download: &Download, bytes: usize) {
-        self.sources.on_response(from, download, bytes, self.now.instant);
-        self.fetches.examine_at(self.now.instant);
-    }
-
-    /// Handles a proposal, from its primary or from a voter that was asked for it.
-    pub(crate) fn on_proposal_message(
+    pub(crate) fn on_response(
         &mut self,
         from: ReplicaId,
-        proposal: Verified<Signed<PrePrepare>>,
-        batch: Proposed,
-    ) -> Result<(), Reject> {
-        let PrePrepare { seq, digest, by, .. } = proposal.body;
-        let bytes = batch.size();
-        if from == by {
-            self.sources.on_proposal(from, seq, bytes, self.now.instant);
-            self.fetches.examine_at(self.now.instant);
-        }
-        // Such a batch has a certificate, so it is useful even if this replica has left the
-        // proposal's view.
-        let wanted = self.fetches.contains(Missing::Batch(digest)).then(|| batch.clone());
-        let mut result = self.on_pre_prepare(proposal, batch);
-        if let Some(batch) = wanted.and_then(Proposed::exempt)
-            && self.fetches.contains(Missing::Batch(digest))
-        {
-            result = self.on_batch(batch);
-        }
-        // A useless response counts as lost. Otherwise it would be fetched again immediately.
-        if from != by && self.views.voters_for_missing_proposal(seq).is_empty() {
-            self.on_response(from, &Download::Proposal(seq), bytes);
-        }
-        result
+        download: &Download,
+        bytes: usize,
+        replica: &Observation<'_>,
+    ) {
+        self.sources.on_response(from, download, bytes, replica.now);
+        self.fetches.examine_at(replica.now);
     }
 
-    pub(crate) fn fetch_batch(&mut self, digest: Digest, whereabouts: Whereabouts) {
+    /// Notes a proposal that its primary has sent itself.
+    pub(crate) fn on_primary_proposal(
+        &mut self,
+        primary: ReplicaId,
+        seq: Seq,
+        bytes: usize,
+        now: Instant,
+    ) {
+        self.sources.on_proposal(primary, seq, bytes, now);
+        self.fetches.examine_at(now);
+    }
+
+    pub(crate) fn fetch_batch(
+        &mut self,
+        digest: Digest,
+        whereabouts: Whereabouts,
+        replica: &Observation<'_>,
+        out: &mut Effects,
+    ) {
         let item = Missing::Batch(digest);
-        let max = MAX_BATCHES_PER_NUMBER.saturating_mul(self.epoch.parameters.window);
-        if self.entries.has_batch(digest)
+        let max = MAX_BATCHES_PER_NUMBER.saturating_mul(replica.epoch.parameters.window);
+        if replica.batches.has(digest)
             || self.fetches.contains(item)
             || self.fetches.batches() >= max
         {
             return;
         }
-        self.fetches.add(item, whereabouts, self.now.instant);
-        self.peers.hasten_status(self.now.instant, self.settings.status_interval);
-        self.try_fetch(item);
+        self.fetches.add(item, whereabouts, replica.now);
+        self.peers.hasten_status(replica.now, replica.settings.status_interval);
+        self.try_fetch(item, replica, out);
     }
 
     /// Schedules the fetch of a proposal after a vote, if this replica lacks it.
-    pub(crate) fn note_missing_proposal(&mut self, seq: Seq) {
+    pub(crate) fn note_missing_proposal(
+        &mut self,
+        seq: Seq,
+        replica: &Observation<'_>,
+        out: &mut Effects,
+    ) {
         let item = Missing::Proposal(seq);
-        if self.views.is_primary() || self.views.voters_for_missing_proposal(seq).is_empty() {
+        if replica.views.is_primary() || replica.voters_for_missing_proposal(seq).is_empty() {
             return;
         }
         if !self.fetches.contains(item) {
-            let primary = Some(self.views.primary());
+            let primary = Some(replica.views.primary());
             let whereabouts = Whereabouts { primary, ..Whereabouts::unknown(seq) };
-            self.fetches.add(item, whereabouts, self.now.instant);
+            self.fetches.add(item, whereabouts, replica.now);
         }
-        self.try_fetch(item);
+        self.try_fetch(item, replica, out);
     }
 
-    fn try_fetch(&mut self, item: Missing) {
+    fn try_fetch(&mut self, item: Missing, replica: &Observation<'_>, out: &mut Effects) {
         let Some(search) = self.fetches.missing.get(&item) else { return };
         let seq = search.whereabouts.seq;
-        let now = self.now.instant;
-        if let Some(until) = self.expects_copy_until(item, search).filter(|until| *until > now) {
+        let now = replica.now;
+        if let Some(until) =
+            self.expects_copy_until(item, search, replica).filter(|until| *until > now)
+        {
             return self.fetches.examine_at(until);
         }
         let (download, fetch, candidates) = match item {
             Missing::Batch(digest) => {
-                (Download::Batch(digest), Fetch::Batch(digest), self.batch_sources(search))
+                (Download::Batch(digest), Fetch::Batch(digest), self.batch_sources(search, replica))
             }
-            Missing::Proposal(_) if !self.needs_proposal(search) => {
+            Missing::Proposal(_) if !self.needs_proposal(search, replica) => {
                 return self.fetches.remove(item);
             }
             Missing::Proposal(_) => {
-                let fetch = Fetch::Proposal(self.view(), seq);
-                (Download::Proposal(seq), fetch, self.proposal_sources(search))
+                let fetch = Fetch::Proposal(replica.views.current(), seq);
+                (Download::Proposal(seq), fetch, self.proposal_sources(search, replica))
             }
         };
-        let mut timeout = self.settings.fetch_timeout;
-        if self.views.is_primary() && !self.is_active() {
+        let mut timeout = replica.settings.fetch_timeout;
+        if replica.views.is_primary() && !replica.views.is_active() {
             // A new primary must reach a correct voter within half of its timeout (VC-10).
-            let voters = self.committee.weak_quorum() as u64;
-            timeout = timeout.min(Span(self.view_change_timeout().halved().0 / voters));
+            let voters = replica.epoch.committee().weak_quorum() as u64;
+            timeout = timeout.min(Span(replica.view_change_timeout.halved().0 / voters));
             self.fetches.examine_at(now.plus(timeout));
         }
         if let Some(peer) = self.sources.ask_after(timeout, &download, candidates, now) {
             self.fetches.missing.entry(item).and_modify(|search| search.attempts.add(peer));
-            self.out.send(To::Peer(peer), PeerMessage::Fetch(fetch));
+            out.send(To::Peer(peer), PeerMessage::Fetch(fetch));
         }
     }
 
     /// Returns until when this replica waits for the primary's copy of an item.
-    fn expects_copy_until(&self, item: Missing, search: &Search) -> Option<Instant> {
+    fn expects_copy_until(
+        &self,
+        item: Missing,
+        search: &Search,
+        replica: &Observation<'_>,
+    ) -> Option<Instant> {
         let Whereabouts { seq, primary, .. } = search.whereabouts;
-        let limit = search.since.plus(self.settings.max_view_change_timeout);
+        let limit = search.since.plus(replica.settings.max_view_change_timeout);
         let expected = self.sources.expects_proposal_until(primary?, seq).map(|at| at.min(limit));
-        let grace = Span(self.settings.fetch_timeout.0 / GRACE_DIVISOR);
+        let grace = Span(replica.settings.fetch_timeout.0 / GRACE_DIVISOR);
         expected.max(matches!(item, Missing::Proposal(_)).then(|| search.since.plus(grace)))
     }
 
     /// Returns the peers to ask for a batch now, each with its rank.
-    fn batch_sources(&self, search: &Search) -> Vec<(ReplicaId, usize)> {
+    fn batch_sources(&self, search: &Search, replica: &Observation<'_>) -> Vec<(ReplicaId, usize)> {
         let Whereabouts { seq, voters, .. } = &search.whereabouts;
         let is_skipped = self.transfer.as_ref().is_some_and(|transfer| transfer.target() >= *seq);
         let is_coming =
-            self.sources.awaits(self.now.instant, |download| *download == Download::Proposal(*seq));
+            self.sources.awaits(replica.now, |download| *download == Download::Proposal(*seq));
         let is_silent =
-            |peer| !self.peers.is_heard(peer, self.now.instant, self.settings.fetch_timeout);
+            |peer| !self.peers.is_heard(peer, replica.now, replica.settings.fetch_timeout);
         let rank = |peer| {
             4 * search.attempts.of(peer)
                 + 2 * usize::from(!voters.contains(&peer))
                 + usize::from(is_silent(peer))
         };
-        self.others().filter(|_| !is_skipped && !is_coming).map(|peer| (peer, rank(peer))).collect()
+        replica
+            .others()
+            .filter(|_| !is_skipped && !is_coming)
+            .map(|peer| (peer, rank(peer)))
+            .collect()
     }
 
     /// Returns the peers to ask for a proposal now, each with its rank.
-    fn proposal_sources(&self, search: &Search) -> Vec<(ReplicaId, usize)> {
+    fn proposal_sources(
+        &self,
+        search: &Search,
+        replica: &Observation<'_>,
+    ) -> Vec<(ReplicaId, usize)> {
         let seq = search.whereabouts.seq;
         // A correct primary does not propose so far ahead yet.
-        let is_early = seq.since(self.executed()) > self.pipeline().saturating_mul(2);
-        let lacks_batch = self.entries.is_decided(seq) && self.entries.executable(seq).is_none();
-        let voters = self.views.voters_for_missing_proposal(seq).into_iter();
-        let is_useful = !is_early && !lacks_batch && self.has_room_for_proposal(seq);
+        let is_early = seq.since(replica.executed) > replica.pipeline().saturating_mul(2);
+        let lacks_batch = replica.certificates.is_decided(seq) && replica.executable(seq).is_none();
+        let voters = replica.voters_for_missing_proposal(seq).into_iter();
+        let is_useful = !is_early && !lacks_batch && replica.has_room_for_proposal(seq);
         let voters = voters.filter(|_| is_useful);
         voters.map(|voter| (voter, search.attempts.of(voter))).collect()
     }
@@ -269,16 +286,19 @@ impl Replica {
     ///
     /// For a decided number, the proposal only lets this replica vote. That is worth a few fetches
     /// of a small batch, and only while peers may still be deciding that number.
-    fn needs_proposal(&self, search: &Search) -> bool {
+    fn needs_proposal(&self, search: &Search, replica: &Observation<'_>) -> bool {
         let seq = search.whereabouts.seq;
         let is_worth_a_vote = |digest| {
-            self.may_vote()
-                && seq.plus(self.pipeline()) > self.executed()
+            replica.may_vote
+                && seq.plus(replica.pipeline()) > replica.executed
                 && search.attempts.total() < MAX_FETCHES_ONCE_DECIDED
-                && self.entries.batch(digest).is_none_or(|batch| batch.size() <= SMALL_BYTES)
+                && replica.batches.get(digest).is_none_or(|batch| batch.size() <= SMALL_BYTES)
         };
-        !self.views.voters_for_missing_proposal(seq).is_empty()
-            && self.entries.decided(seq).is_none_or(|decision| is_worth_a_vote(decision.digest()))
+        !replica.voters_for_missing_proposal(seq).is_empty()
+            && replica
+                .certificates
+                .decided(seq)
+                .is_none_or(|decision| is_worth_a_vote(decision.digest()))
     }
 }
 

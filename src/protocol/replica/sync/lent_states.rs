@@ -5,8 +5,9 @@
 //! snapshot holds on to each entry that is overwritten later. The limit is therefore one of memory,
 //! and not of time: a download that trickles for ever does no harm while little changes.
 
-use crate::Replica;
+use crate::Effects;
 use crate::chore::Chore;
+use crate::observation::Observation;
 use quorate_core::types::{ClientId, Instant, ReplicaId, Seq, Span};
 use quorate_state::Tree;
 use std::collections::BTreeMap;
@@ -155,64 +156,82 @@ fn place_to_take(places: &[Place], client: ClientId, now: Instant) -> Option<Pla
     places.iter().rev().copied().find(must_yield)
 }
 
-impl Replica {
+impl LentStates {
     /// The state at a checkpoint, for a peer that fetches it. From now on, it is kept for that
     /// peer.
-    pub(crate) fn state_for_peer(&mut self, peer: ReplicaId, seq: Seq) -> Option<Tree> {
-        let own = self.checkpoints.state(seq);
-        let tree = self.lent_states.lend(Borrower::Peer(peer), seq, own, self.now.instant);
-        self.free_returned_states();
+    pub(crate) fn state_for_peer(
+        &mut self,
+        peer: ReplicaId,
+        seq: Seq,
+        replica: &Observation<'_>,
+        out: &mut Effects,
+    ) -> Option<Tree> {
+        let own = replica.checkpoints.state(seq);
+        let tree = self.lend(Borrower::Peer(peer), seq, own, replica.now);
+        self.free_returned_states(replica, out);
         tree
     }
 
     /// The state at a checkpoint, for a client that downloads it.
-    pub(crate) fn state_for_client(&mut self, client: ClientId, seq: Seq) -> Option<Tree> {
-        let own = self.checkpoints.state(seq);
-        let tree = self.lent_states.lend_to_client(client, seq, own, self.now.instant);
-        self.free_returned_states();
+    pub(crate) fn state_for_client(
+        &mut self,
+        client: ClientId,
+        seq: Seq,
+        replica: &Observation<'_>,
+        out: &mut Effects,
+    ) -> Option<Tree> {
+        let own = replica.checkpoints.state(seq);
+        let tree = self.lend_to_client(client, seq, own, replica.now);
+        self.free_returned_states(replica, out);
         tree
     }
 
     /// Ends the loans that nobody uses, and measures the others now and then.
-    pub(crate) fn review_lent_states(&mut self) {
-        let now = self.now.instant;
-        self.lent_states.end_if(|borrower, loan| {
+    pub(crate) fn review_lent_states(&mut self, replica: &Observation<'_>, out: &mut Effects) {
+        let now = replica.now;
+        self.end_if(|borrower, loan| {
             let max_pause = match borrower {
                 Borrower::Peer(_) => MAX_PEER_PAUSE,
                 Borrower::Clients(..) => MAX_CLIENT_PAUSE,
             };
             now.since(loan.asked_at) >= max_pause
         });
-        self.free_returned_states();
+        self.free_returned_states(replica, out);
 
-        let Some(latest) = self.checkpoints.latest_state() else { return };
-        for loan in self.lent_states.loans.values_mut() {
+        let Some(latest) = replica.checkpoints.latest_state() else { return };
+        for loan in self.loans.values_mut() {
             if loan.measure_at.take_if(|due| *due <= now).is_some() {
-                self.out.chore(Chore::measure(loan.seq, loan.tree.clone(), latest.clone()));
+                out.chore(Chore::measure(loan.seq, loan.tree.clone(), latest.clone()));
             }
         }
     }
 
     /// Gives up a lent state that holds too much memory.
-    pub(crate) fn on_state_measured(&mut self, seq: Seq, bytes: u64) {
+    pub(crate) fn on_state_measured(
+        &mut self,
+        seq: Seq,
+        bytes: u64,
+        replica: &Observation<'_>,
+        out: &mut Effects,
+    ) {
         // Under steady writes, the whole history is replaced during any longer download.
-        let parameters = &self.epoch.parameters;
+        let parameters = &replica.epoch.parameters;
         let limit = parameters.history_bytes.saturating_add(parameters.data_bytes / 4);
-        self.lent_states.end_if(|_, loan| loan.seq == seq && bytes > limit);
-        self.free_returned_states();
-        for loan in self.lent_states.loans.values_mut().filter(|loan| loan.seq == seq) {
-            loan.measure_at = Some(self.now.instant.plus(MEASURING_INTERVAL));
+        self.end_if(|_, loan| loan.seq == seq && bytes > limit);
+        self.free_returned_states(replica, out);
+        for loan in self.loans.values_mut().filter(|loan| loan.seq == seq) {
+            loan.measure_at = Some(replica.now.plus(MEASURING_INTERVAL));
         }
     }
 
-    pub(crate) fn free_returned_states(&mut self) {
-        let mut returned = mem::take(&mut self.lent_states.returned);
+    pub(crate) fn free_returned_states(&mut self, replica: &Observation<'_>, out: &mut Effects) {
+        let mut returned = mem::take(&mut self.returned);
 
         // A peer can end a loan with each request. While the state is one of our own, dropping it
         // frees nothing, and is not worth a thread.
-        returned.retain(|tree| !self.checkpoints.has_tree(tree));
+        returned.retain(|tree| !replica.checkpoints.has_tree(tree));
         if !returned.is_empty() {
-            self.out.chore(Chore::free(returned));
+            out.chore(Chore::free(returned));
         }
     }
 }

@@ -1,6 +1,9 @@
 //! Catching up with other replicas. **A mistake here leaves a replica behind**, as long as the
 //! first two invariants hold.
 //!
+//! The [`Synchroniser`] asks for what is missing, and answers what peers ask. It cannot change the
+//! agreement or the state: the replica takes what arrives, and checks it.
+//!
 //! # Invariants
 //!
 //! - A fetched batch is used only if a proposal or a certificate names its digest.
@@ -27,3 +30,75 @@ pub(crate) mod peers;
 mod repeats;
 pub(crate) mod sources;
 pub(crate) mod transfer;
+
+use crate::ReplicaSettings;
+use deliveries::Deliveries;
+use fetches::Fetches;
+use lent_states::LentStates;
+use peers::Peers;
+use quorate_core::types::{Instant, ReplicaId};
+use quorate_message::ActiveEpoch;
+use sources::Sources;
+use transfer::Transfer;
+
+/// What this replica knows about its peers, and what it is fetching from them.
+pub(crate) struct Synchroniser {
+    pub(crate) peers: Peers,
+    pub(crate) deliveries: Deliveries,
+    pub(crate) sources: Sources,
+    pub(crate) fetches: Fetches,
+    pub(crate) lent_states: LentStates,
+    transfer: Option<Transfer>,
+}
+
+impl Synchroniser {
+    pub(crate) fn new(
+        id: ReplicaId,
+        settings: &ReplicaSettings,
+        epoch: &ActiveEpoch,
+        now: Instant,
+    ) -> Synchroniser {
+        Synchroniser {
+            peers: Peers::new(now),
+            deliveries: Deliveries::new(id),
+            sources: Sources::new(settings, epoch),
+            fetches: Fetches::default(),
+            lent_states: LentStates::default(),
+            transfer: None,
+        }
+    }
+
+    /// Forgets the previous epoch. Only transfers of states go on, in both directions.
+    pub(crate) fn begin_epoch(
+        &mut self,
+        id: ReplicaId,
+        settings: &ReplicaSettings,
+        epoch: &ActiveEpoch,
+        now: Instant,
+    ) {
+        *self = Synchroniser {
+            lent_states: std::mem::take(&mut self.lent_states),
+            transfer: self.transfer.take(),
+            ..Synchroniser::new(id, settings, epoch, now)
+        };
+    }
+
+    pub(crate) fn is_in_transfer(&self) -> bool {
+        self.transfer.is_some()
+    }
+}
+
+#[cfg(feature = "testing")]
+mod audit {
+    use super::*;
+    use quorate_core::audit::{Audit, Audited};
+    use quorate_core::fields;
+
+    impl Audited for Synchroniser {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => Synchroniser {
+                audited: peers, deliveries, sources, fetches, lent_states, transfer;
+            });
+        }
+    }
+}

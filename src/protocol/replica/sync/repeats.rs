@@ -3,28 +3,38 @@
 //! A status shows what its sender lacks, and which marker it has got. What was sent before that
 //! marker is lost.
 
-use crate::agreement::slot::Slot;
+use super::Synchroniser;
+use crate::observation::Observation;
 use crate::serve::deferred::DeferredAnswer;
-use crate::{Replica, To};
+use crate::watchdog::Watchdog;
+use crate::{Effects, To};
 use quorate_core::types::{ReplicaId, Seq};
 use quorate_message::{Batch, PeerMessage, Signed, SlotStatus, StatusMessage};
+use quorate_pbft::Slot;
 
-impl Replica {
+impl Synchroniser {
     /// The other members, and the learners that are in contact.
-    pub(super) fn followers(&self) -> Vec<ReplicaId> {
-        let is_learner = |peer: &ReplicaId| !self.committee.has(*peer) && self.may_have_data(*peer);
-        self.others().chain(self.deliveries.peers().filter(is_learner)).collect()
+    pub(super) fn followers(&self, replica: &Observation<'_>) -> Vec<ReplicaId> {
+        let is_learner = |peer: &ReplicaId| {
+            !replica.epoch.committee().has(*peer) && replica.may_have_data(*peer)
+        };
+        replica.others().chain(self.deliveries.peers().filter(is_learner)).collect()
     }
 
     /// Returns who gets a new proposal: all but those that have not taken the previous ones, if a
     /// quorum remains (NC-3).
-    pub(crate) fn proposal_recipients(&mut self, seq: Seq, bytes: u64) -> Vec<To> {
-        let parameters = &self.epoch.parameters;
-        let now = self.now.instant;
-        let mut peers = self.followers();
+    pub(crate) fn proposal_recipients(
+        &mut self,
+        seq: Seq,
+        bytes: u64,
+        replica: &Observation<'_>,
+    ) -> Vec<To> {
+        let parameters = &replica.epoch.parameters;
+        let now = replica.now;
+        let mut peers = self.followers(replica);
         let all = peers.len();
         let has_room = |peer: &ReplicaId| self.deliveries.has_room(*peer, parameters);
-        if self.others().filter(has_room).count() + 1 >= self.committee.quorum() {
+        if replica.others().filter(has_room).count() + 1 >= replica.epoch.committee().quorum() {
             peers.retain(has_room);
         }
         for to in &peers {
@@ -38,79 +48,105 @@ impl Replica {
     }
 
     /// Sends a peer what it has lost, once it has taken the previous repetition.
-    pub(super) fn repeat_lost(&mut self, to: ReplicaId, status: &StatusMessage) {
+    pub(super) fn repeat_lost(
+        &mut self,
+        to: ReplicaId,
+        status: &StatusMessage,
+        watchdog: &Watchdog,
+        replica: &Observation<'_>,
+        out: &mut Effects,
+    ) {
         if !self.deliveries.may_repeat(to) {
             return;
         }
-        let mut messages = Vec::from_iter(self.evidence_for(status));
-        let has_entered = (status.view, status.active) >= (self.view(), true);
+        let mut messages = Vec::from_iter(evidence_for(status, watchdog, replica));
+        let has_entered = (status.view, status.active) >= (replica.views.current(), true);
         if !has_entered && self.peers.view_changed() < self.deliveries.taken(to) {
-            if self.is_active() {
-                self.answer_with_new_view(to);
-            } else if status.view < self.view() || !status.view_changes.contains(&self.id) {
-                let own = self.views.own_view_change();
+            if replica.views.is_active() {
+                self.answer_with_new_view(to, replica, out);
+            } else if status.view < replica.views.current()
+                || !status.view_changes.contains(&replica.id)
+            {
+                let own = replica.views.own_view_change();
                 messages.extend(own.map(|own| PeerMessage::ViewChange(Signed::clone(own))));
             }
         }
-        if status.view == self.view() && status.active {
-            messages.extend(self.votes_to_resend(to, status));
+        if status.view == replica.views.current() && status.active {
+            messages.extend(self.votes_to_resend(to, status, replica));
         }
         if !messages.is_empty() {
-            self.deliveries.note_repeated(to, self.now.instant);
-            self.answer(to, messages);
+            self.deliveries.note_repeated(to, replica.now);
+            out.answer(to, messages);
         }
-    }
-
-    /// Returns the evidence against the primary of a view that this replica wants to leave (EV-1).
-    fn evidence_for(&self, status: &StatusMessage) -> Option<PeerMessage> {
-        let evidence = self.watchdog.accusations.against(self.committee.primary(status.view))?;
-        let has_complained = self.wanted_view() > self.views.last_entered().max(status.view);
-        has_complained.then(|| PeerMessage::Evidence(evidence.clone().into_inner()))
     }
 
     /// Sends the new-view of the view entered last, unless a copy may be on its way.
-    pub(super) fn answer_with_new_view(&mut self, to: ReplicaId) {
-        let entered = self.views.entered().filter(|_| self.deliveries.may_repeat(to));
+    pub(super) fn answer_with_new_view(
+        &mut self,
+        to: ReplicaId,
+        replica: &Observation<'_>,
+        out: &mut Effects,
+    ) {
+        let entered = replica.views.entered().filter(|_| self.deliveries.may_repeat(to));
         let Some(entered) = entered.cloned() else { return };
-        self.deliveries.note_repeated(to, self.now.instant);
-        self.out.defer_answer(DeferredAnswer::to_replica(to, self.epoch.number(), move || {
+        self.deliveries.note_repeated(to, replica.now);
+        out.defer_answer(DeferredAnswer::to_replica(to, replica.epoch.number(), move || {
             vec![PeerMessage::NewView(Signed::clone(&entered))]
         }));
     }
 
     /// Returns the votes within its window that a peer in the same view has lost.
-    fn votes_to_resend(&mut self, to: ReplicaId, status: &StatusMessage) -> Vec<PeerMessage> {
-        let parameters = &self.epoch.parameters;
+    fn votes_to_resend(
+        &mut self,
+        to: ReplicaId,
+        status: &StatusMessage,
+        replica: &Observation<'_>,
+    ) -> Vec<PeerMessage> {
+        let parameters = &replica.epoch.parameters;
         let taken = self.deliveries.taken(to);
         let window = status.stable.next()..=status.stable.plus(parameters.window);
-        let is_settled = |(seq, slot): &(Seq, &Slot)| window.contains(seq) && slot.voted_at < taken;
+        let is_settled = |(seq, _): &(Seq, &Slot)| {
+            window.contains(seq) && replica.proposals.voted_at(*seq) < taken
+        };
         let mut messages = Vec::new();
-        for (seq, slot) in self.views.slots(status.executed.next()).filter(is_settled) {
+        for (seq, slot) in replica.views.slots(status.executed.next()).filter(is_settled) {
             let index = usize::try_from(seq.since(status.executed) - 1).unwrap_or(usize::MAX);
             let has = status.slots.get(index).copied().unwrap_or(SlotStatus::Empty);
             // The peer fetches decided batches, from any replica.
-            let lacks_proposal = has == SlotStatus::Empty && !self.entries.is_decided(seq);
+            let lacks_proposal = has == SlotStatus::Empty && !replica.certificates.is_decided(seq);
             if lacks_proposal
-                && self.views.is_primary()
+                && replica.views.is_primary()
                 && self.deliveries.has_room(to, parameters)
-                && let Some(message) = self.entries.proposal_message(slot)
+                && let Some(message) = replica.batches.proposal_message(slot)
             {
-                let batch = slot.digest().and_then(|digest| self.entries.batch(digest));
+                let batch = slot.digest().and_then(|digest| replica.batches.get(digest));
                 let proposal = (seq, batch.map_or(0, Batch::size) as u64);
-                self.deliveries.note_proposal(to, proposal, parameters, self.now.instant);
+                self.deliveries.note_proposal(to, proposal, parameters, replica.now);
                 messages.push(message);
             }
             if matches!(has, SlotStatus::Empty | SlotStatus::Proposed)
-                && let Some(vote) = slot.prepares.vote_of(self.id)
+                && let Some(vote) = slot.prepares().vote_of(replica.id)
             {
                 messages.push(PeerMessage::Prepare(Signed::clone(vote)));
             }
             if has != SlotStatus::Decided
-                && let Some(vote) = slot.commits.vote_of(self.id)
+                && let Some(vote) = slot.commits().vote_of(replica.id)
             {
                 messages.push(PeerMessage::Commit(Signed::clone(vote)));
             }
         }
         messages
     }
+}
+
+/// Returns the evidence against the primary of a view that this replica wants to leave (EV-1).
+fn evidence_for(
+    status: &StatusMessage,
+    watchdog: &Watchdog,
+    replica: &Observation<'_>,
+) -> Option<PeerMessage> {
+    let evidence = watchdog.accusations.against(replica.epoch.committee().primary(status.view))?;
+    let has_complained =
+        watchdog.wanted_view(replica) > replica.views.last_entered().max(status.view);
+    has_complained.then(|| PeerMessage::Evidence(evidence.clone().into_inner()))
 }

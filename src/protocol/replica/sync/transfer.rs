@@ -5,16 +5,16 @@
 //! their own state changes. For a part that this replica has in an older version, it fetches only
 //! the changes since.
 
+use super::Synchroniser;
 use super::sources::{Attempts, Download, MAX_OPEN, Sources};
-use crate::observation::observe;
-use crate::serve::agreed_timers::AgreedTimers;
+use crate::observation::Observation;
 use crate::serve::deferred::DeferredAnswer;
-use crate::{Chore, Notice, Replica, To};
+use crate::{Effects, Notice, To};
 use quorate_core::types::{Instant, ReplicaId, Seq, Span};
 use quorate_core::wire;
 use quorate_message::parameters;
 use quorate_message::{CheckpointCertificate, Fetch, PeerMessage, Reject, Verified};
-use quorate_state::tree::{Part, PartError, Path, TreeDownload};
+use quorate_state::tree::{Part, PartError, Path, Tree, TreeDownload};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The time for which a peer that sent a brief part is asked last.
@@ -39,6 +39,14 @@ pub(crate) struct Transfer {
     /// When peers last sent a brief part. Correct ones do that if values are large. So these peers
     /// only come after those that did not.
     brief: BTreeMap<ReplicaId, Instant>,
+}
+
+/// A part that a peer has asked for.
+pub(crate) struct WantedPart {
+    pub(super) seq: Seq,
+    pub(super) path: Path,
+    pub(super) since: Option<Seq>,
+    pub(super) bytes: u32,
 }
 
 /// An open request for a part.
@@ -143,9 +151,14 @@ impl Transfer {
     }
 }
 
-impl Replica {
+impl Synchroniser {
     /// Begins a state transfer to a certified checkpoint, or redirects the current one to it.
-    pub(crate) fn begin_transfer(&mut self, target: Verified<CheckpointCertificate>) {
+    pub(crate) fn begin_transfer(
+        &mut self,
+        target: Verified<CheckpointCertificate>,
+        replica: &Observation<'_>,
+        out: &mut Effects,
+    ) {
         let seq = target.seq();
         if self.transfer.as_ref().is_some_and(|transfer| transfer.target.seq() >= seq) {
             return;
@@ -154,37 +167,27 @@ impl Replica {
             Some(transfer) => transfer.retarget(target),
             None => {
                 let digest = target.digest();
-                let own = self.executor.state().tree().clone();
+                let own = replica.executor.state().tree().clone();
 
                 // Peers can send only the changes since our state, but not if that state was never
                 // one of theirs.
-                let is_unrelated = self.checkpoints.diverged || self.executor.lacks_base();
+                let is_unrelated = replica.checkpoints.diverged || replica.executor.lacks_base();
                 let download = if is_unrelated { TreeDownload::new } else { TreeDownload::later };
                 Transfer::new(target, download(digest, own))
             }
         });
-        self.out.notice(Notice::TransferBegan(seq));
-        self.continue_transfer();
-    }
-
-    fn continue_transfer(&mut self) {
-        if self.transfer.as_ref().is_some_and(|transfer| transfer.assembly.is_complete()) {
-            self.finish_transfer();
-        } else {
-            self.fetch_parts_or_retarget();
-        }
+        out.notice(Notice::TransferBegan(seq));
+        self.fetch_parts(replica, out);
     }
 
     /// Fetches the next missing parts.
-    fn fetch_parts(&mut self) {
-        let others = self.others().collect();
-        let faults = self.committee.faults();
+    fn fetch_parts(&mut self, replica: &Observation<'_>, out: &mut Effects) {
+        let others = replica.others().collect();
+        let faults = replica.epoch.committee().faults();
         let Some(transfer) = &mut self.transfer else { return };
-        let candidates = transfer.candidates(others, faults, self.now.instant);
-        for (source, fetch) in
-            transfer.request_parts(&candidates, &mut self.sources, self.now.instant)
-        {
-            self.out.send(To::Peer(source), PeerMessage::Fetch(fetch));
+        let candidates = transfer.candidates(others, faults, replica.now);
+        for (source, fetch) in transfer.request_parts(&candidates, &mut self.sources, replica.now) {
+            out.send(To::Peer(source), PeerMessage::Fetch(fetch));
         }
     }
 
@@ -195,21 +198,28 @@ impl Replica {
         seq: Seq,
         path: Path,
         part: Part,
+        replica: &Observation<'_>,
+        out: &mut Effects,
     ) -> Result<(), Reject> {
-        self.on_response(from, &Download::Part(seq, path.clone()), wire::size(&part));
+        self.on_response(from, &Download::Part(seq, path.clone()), wire::size(&part), replica);
         let transfer = self.transfer.as_mut().filter(|transfer| transfer.target.seq() == seq);
-        let result =
-            transfer.ok_or(Reject::Unrequested)?.add_part(from, path, part, self.now.instant);
+        let result = transfer.ok_or(Reject::Unrequested)?.add_part(from, path, part, replica.now);
         match result {
-            Ok(()) => self.continue_transfer(),
-            Err(Reject::WrongPart) => self.fetch_parts(),
+            Ok(()) => self.continue_transfer(replica, out),
+            Err(Reject::WrongPart) => self.fetch_parts(replica, out),
             Err(_) => {}
         }
         result
     }
 
     /// Handles the answer of a peer that does not have the state.
-    pub(crate) fn on_no_state(&mut self, from: ReplicaId, seq: Seq) -> Result<(), Reject> {
+    pub(crate) fn on_no_state(
+        &mut self,
+        from: ReplicaId,
+        seq: Seq,
+        replica: &Observation<'_>,
+        out: &mut Effects,
+    ) -> Result<(), Reject> {
         self.sources
             .on_declined(from, |download| matches!(download, Download::Part(of, _) if *of == seq));
         let transfer = self
@@ -218,96 +228,50 @@ impl Replica {
             .filter(|transfer| transfer.target.seq() == seq)
             .ok_or(Reject::Unrequested)?;
         transfer.excluded.insert(from);
-        let is_gone = transfer.excluded.len() + 1 >= self.committee.size();
-        if is_gone && self.checkpoints.best().is_none_or(|best| best.seq() <= seq) {
+        let is_gone = transfer.excluded.len() + 1 >= replica.epoch.committee().size();
+        if is_gone && replica.checkpoints.best().is_none_or(|best| best.seq() <= seq) {
             // The peers have later states. The transfer continues at the next tick, with the
             // certificate of one of them.
-            self.out.send(To::Everyone, PeerMessage::Fetch(Fetch::Stable(seq)));
+            out.send(To::Everyone, PeerMessage::Fetch(Fetch::Stable(seq)));
             return Ok(());
         }
-        self.fetch_parts_or_retarget();
+        self.continue_transfer(replica, out);
         Ok(())
     }
 
-    /// Fetches more parts. Turns to a later checkpoint if `W` peers lack this state (SY-3).
-    fn fetch_parts_or_retarget(&mut self) {
-        let weak_quorum = self.committee.weak_quorum();
+    /// Fetches the parts that are missing, late or lost. Turns to a later checkpoint if `W` peers
+    /// lack this state (SY-3).
+    pub(crate) fn continue_transfer(&mut self, replica: &Observation<'_>, out: &mut Effects) {
+        let weak_quorum = replica.epoch.committee().weak_quorum();
         let Some(transfer) = &self.transfer else { return };
-        let is_gone = transfer.excluded.len() >= weak_quorum;
+        let is_gone = transfer.excluded.len() >= weak_quorum && !transfer.assembly.is_complete();
         let target = transfer.target.seq();
-        let best = self.checkpoints.best().cloned();
+        let best = replica.checkpoints.best().cloned();
         match best.filter(|best| is_gone && best.seq() > target) {
-            Some(best) => self.begin_transfer(best),
-            None => self.fetch_parts(),
+            Some(best) => self.begin_transfer(best, replica, out),
+            None => self.fetch_parts(replica, out),
         }
     }
 
-    /// Asks other peers for the parts that are late or lost.
-    pub(crate) fn tick_transfer(&mut self) {
-        self.fetch_parts_or_retarget();
-    }
-
-    /// Replaces this replica's state with the complete, certified one, and resumes execution.
-    fn finish_transfer(&mut self) {
-        let Some(transfer) = self.transfer.take() else { return };
-        let seq = transfer.target.seq();
-        let digest = transfer.target.digest();
-        let Ok(tree) = transfer.assembly.finish() else { return };
-        assert_eq!(tree.digest(), digest, "a complete assembly has the certified digest");
-        let replaced = self.executor.replace(tree.clone());
-        let Some(executor) = replaced.ok().filter(|executor| executor.executed() == seq) else {
-            // More than `f` replicas are faulty: they certified an invalid state.
-            return;
-        };
-        let previous = std::mem::replace(&mut self.executor, executor);
-        if self.checkpoints.diverged {
-            // This replica may have answered reads with later numbers, and must reach them first
-            // (RD-5).
-            self.reads.raise_barrier(self.views.last_entered(), previous.executed());
-            // The timers of the diverged state may have had other durations.
-            self.agreed_timers = AgreedTimers::new(self.executor.state(), self.now.instant);
-        }
-        self.on_fetched_state(transfer.target, tree);
-        self.out.notice(Notice::TransferDone(seq));
-        self.report_skipped_changes(previous.agreed().changes);
-        self.out.chore(Chore::free(previous));
-        self.reads.wake_all_watches();
-        self.agreed_timers.resume(self.executor.state(), self.now.instant);
-        self.mempool.on_state_fetched(observe!(self));
-        self.watchdog.on_progress(self.mempool.pool(), self.now.instant);
-        self.update_empty_batch_timer();
-        self.fetches.examine_at(self.now.instant);
-        self.execute_decided();
-        self.propose();
-    }
-
-    /// Reports the changes after the one with this number, which a state transfer has skipped
-    /// (GV-7).
-    fn report_skipped_changes(&mut self, last: u64) {
-        let kept = quorate_execution::changes_after(self.executor.state(), last);
-        let missed = self.executor.agreed().changes.saturating_sub(last + kept.len() as u64);
-        for record in kept {
-            self.out.notice(Notice::Changed(Box::new(record)));
-        }
-        if missed > 0 {
-            self.out.notice(Notice::MissedChanges(missed));
-        }
+    /// Ends a transfer that is complete, and returns the state with its certificate.
+    pub(crate) fn take_fetched_state(&mut self) -> Option<(Verified<CheckpointCertificate>, Tree)> {
+        let transfer = self.transfer.take_if(|transfer| transfer.assembly.is_complete())?;
+        Some((transfer.target, transfer.assembly.finish().ok()?))
     }
 
     /// Sends a part of a checkpoint's state, or only its changes since an older checkpoint.
     pub(crate) fn send_part(
         &mut self,
         from: ReplicaId,
-        seq: Seq,
-        path: Path,
-        since: Option<Seq>,
-        bytes: u32,
+        WantedPart { seq, path, since, bytes }: WantedPart,
+        replica: &Observation<'_>,
+        out: &mut Effects,
     ) {
         let bytes = usize::try_from(bytes).unwrap_or(PART_BYTES).min(PART_BYTES);
-        let Some(tree) = self.state_for_peer(from, seq) else {
-            return self.answer(from, vec![PeerMessage::NoState(seq)]);
+        let Some(tree) = self.lent_states.state_for_peer(from, seq, replica, out) else {
+            return out.answer(from, vec![PeerMessage::NoState(seq)]);
         };
-        self.out.defer_answer(DeferredAnswer::to_replica(from, self.epoch.number(), move || {
+        out.defer_answer(DeferredAnswer::to_replica(from, replica.epoch.number(), move || {
             let part = tree.part_since(&path, since, bytes);
             vec![part.map_or(PeerMessage::NoState(seq), |part| PeerMessage::Part(seq, path, part))]
         }));

@@ -37,6 +37,7 @@ pub use evidence::{MAX_EVIDENCE, MAX_REPEATED_EVIDENCE_BYTES};
 use crate::mempool::Pool;
 use crate::observation::Observation;
 use crate::sync::catch_up::IDLE_FACTOR;
+use crate::sync::peers::Peers;
 use crate::{ReplicaSettings, ViewChangeReason};
 use complaints::Complaints;
 use evidence::Accusations;
@@ -124,19 +125,30 @@ impl Watchdog {
     pub(crate) fn complaint_due(
         &self,
         pool: &Pool,
+        peers: &Peers,
         replica: &Observation<'_>,
     ) -> Option<(Instant, ViewChangeReason)> {
         use ViewChangeReason::{NewViewTimeout, NothingExecuted, Starvation};
-        let (due, why) = self.unextended_due(pool, replica)?;
+        let (due, why) = self.unextended_due(pool, peers, replica)?;
         let views = replica.views;
-        let heard = replica
-            .peers
+        let heard = peers
             .awaited_transfer_at(views.primary(), views.current())
             .max(self.heavy_batch_at)
             .filter(|_| matches!(why, NewViewTimeout | NothingExecuted | Starvation));
         let limit = due.plus(replica.settings.max_extension(replica.epoch));
         let extended = heard.map(|at| at.plus(self.timeouts.view_change()).clamp(due, limit));
         Some((extended.unwrap_or(due), why))
+    }
+
+    /// The view of this replica, or the later one that it has complained for.
+    pub(crate) fn wanted_view(&self, replica: &Observation<'_>) -> View {
+        self.complaints.wanted_by(replica.id).max(replica.views.current())
+    }
+
+    /// The view that this replica wants and has not entered. Its complaint is repeated until then.
+    pub(crate) fn open_complaint(&self, replica: &Observation<'_>) -> Option<View> {
+        let wanted = self.wanted_view(replica);
+        (replica.may_vote && wanted > replica.views.last_entered()).then_some(wanted)
     }
 
     /// Whether clients may have been unable to renew their leases at some point after this time
@@ -149,6 +161,7 @@ impl Watchdog {
     fn unextended_due(
         &self,
         pool: &Pool,
+        peers: &Peers,
         replica: &Observation<'_>,
     ) -> Option<(Instant, ViewChangeReason)> {
         let views = replica.views;
@@ -156,7 +169,7 @@ impl Watchdog {
         if !replica.may_vote || self.complaints.has_complained(replica.id, views.current()) {
             return None;
         }
-        if let Some(why) = self.why_primary_is_gone(replica) {
+        if let Some(why) = self.why_primary_is_gone(peers, replica) {
             return Some((replica.now, why));
         }
         if !views.is_active() {
@@ -165,11 +178,10 @@ impl Watchdog {
         if self.term_left == Span::ZERO && self.grace_left == Span::ZERO {
             return Some((replica.now, ViewChangeReason::EndOfTerm));
         }
-        if views.is_primary() || is_behind(replica) {
+        if views.is_primary() || is_behind(peers, replica) {
             return None;
         }
-        let oldest =
-            pool.oldest().into_iter().chain(replica.reads.blocked_since(replica.executed)).min();
+        let oldest = pool.oldest().into_iter().chain(replica.read_blocked_since).min();
         let waiting = [oldest, oldest_undecided(replica), self.empty_batches_owed];
         let stall = waiting.into_iter().flatten().min().map(|since| {
             (since.max(self.last_progress).plus(timeout), ViewChangeReason::NothingExecuted)
@@ -182,19 +194,23 @@ impl Watchdog {
     }
 
     /// Returns why there is no point in waiting for the primary of the current view (VC-21).
-    fn why_primary_is_gone(&self, replica: &Observation<'_>) -> Option<ViewChangeReason> {
+    fn why_primary_is_gone(
+        &self,
+        peers: &Peers,
+        replica: &Observation<'_>,
+    ) -> Option<ViewChangeReason> {
         let views = replica.views;
         let primary = replica.views.primary();
         let max_lag = replica.settings.status_interval.times(IDLE_FACTOR * MAX_LAG_INTERVALS);
         // Later, its statuses may wait behind a large new-view.
-        let lags = || self.restarted.since(replica.peers.caught_up_at(primary)) > max_lag;
+        let lags = || self.restarted.since(peers.caught_up_at(primary)) > max_lag;
         if views.is_primary() {
             self.is_stopping.then_some(ViewChangeReason::Stopping)
         } else if self.accusations.skips(views.current()) {
             Some(ViewChangeReason::ProvenFaulty)
         } else if self.complaints.has_complained(primary, views.current()) {
             Some(ViewChangeReason::PrimaryResigned)
-        } else if replica.peers.is_disconnected(primary) || (!views.is_active() && lags()) {
+        } else if peers.is_disconnected(primary) || (!views.is_active() && lags()) {
             Some(ViewChangeReason::PrimaryUnavailable)
         } else {
             None
@@ -221,14 +237,14 @@ impl Watchdog {
     }
 
     /// Notes whether a timeout is being extended. That time counts towards the term immediately.
-    pub(crate) fn on_tick(&mut self, pool: &Pool, replica: &Observation<'_>) {
+    pub(crate) fn on_tick(&mut self, pool: &Pool, peers: &Peers, replica: &Observation<'_>) {
         if let Some((seq, until)) = self.heavy_batch {
             self.heavy_batch_at = Some(replica.now);
             self.heavy_batch
-                .take_if(|_| until <= replica.now || have_others_executed(seq, replica));
+                .take_if(|_| until <= replica.now || have_others_executed(seq, peers, replica));
         }
         self.is_overdue =
-            self.unextended_due(pool, replica).is_some_and(|(due, _)| due <= replica.now);
+            self.unextended_due(pool, peers, replica).is_some_and(|(due, _)| due <= replica.now);
         if self.is_overdue {
             self.charge_term(replica.now);
             if !replica.views.is_active() {
@@ -303,14 +319,10 @@ impl Watchdog {
 }
 
 /// Returns the view that a complaint asks for: the next one whose primary does not decline (VC-22).
-pub(crate) fn next_view(replica: &Observation<'_>) -> View {
+pub(crate) fn next_view(peers: &Peers, replica: &Observation<'_>) -> View {
     let committee = replica.epoch.committee();
     let declines = |member: &ReplicaId| {
-        if *member == replica.id {
-            replica.settings.decline_turn
-        } else {
-            replica.peers.declines(*member)
-        }
+        if *member == replica.id { replica.settings.decline_turn } else { peers.declines(*member) }
     };
     let passed_over: Vec<_> =
         committee.replicas().filter(declines).take(committee.faults()).collect();
@@ -325,9 +337,8 @@ pub(crate) fn next_view(replica: &Observation<'_>) -> View {
 
 /// Whether the primary and a quorum are known to have executed a number that this replica has
 /// executed.
-fn have_others_executed(seq: Seq, replica: &Observation<'_>) -> bool {
-    let done: Vec<_> =
-        replica.peers.with_executed(seq).map(|(peer, _)| peer).chain([replica.id]).collect();
+fn have_others_executed(seq: Seq, peers: &Peers, replica: &Observation<'_>) -> bool {
+    let done: Vec<_> = peers.with_executed(seq).map(|(peer, _)| peer).chain([replica.id]).collect();
     done.contains(&replica.views.primary()) && done.len() >= replica.epoch.committee().quorum()
 }
 
@@ -336,21 +347,21 @@ fn have_others_executed(seq: Seq, replica: &Observation<'_>) -> bool {
 /// After a restart, executed batches must be decided again: a peer that lacks them may find the
 /// commit certificates nowhere else.
 fn oldest_undecided(replica: &Observation<'_>) -> Option<Instant> {
-    let slots = replica
-        .views
-        .slots(replica.provable_through.next())
-        .filter(|(seq, _)| *seq > replica.executed || !replica.entries.is_decided(*seq));
-    slots.filter_map(|(_, slot)| slot.proposed()).min()
+    let proposals = replica
+        .proposals
+        .times_from(replica.provable_through.next())
+        .filter(|(seq, _)| *seq > replica.executed || !replica.certificates.is_decided(*seq));
+    proposals.map(|(_, since)| since).min()
 }
 
 /// Whether this replica waits for its peers or for a checkpoint, not for the primary (VC-3).
 ///
 /// Replicas that have left the view do not count as ahead: the primary could send certificates only
 /// to one of them, and keep all others behind.
-pub(crate) fn is_behind(replica: &Observation<'_>) -> bool {
+pub(crate) fn is_behind(peers: &Peers, replica: &Observation<'_>) -> bool {
     let executed = replica.executed;
     let certified = replica.checkpoints.highest_certified();
-    let ahead = replica.peers.count_ahead(replica.views.current(), executed.next());
+    let ahead = peers.count_ahead(replica.views.current(), executed.next());
     replica.is_in_transfer
         || certified > executed
         || replica.provable_through.max(certified) >= replica.window_end

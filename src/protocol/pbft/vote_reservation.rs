@@ -17,34 +17,15 @@
 //! their content, so it would not be enough to stay silent about them.
 
 use super::vote_guard::UnloggedVotes;
-use crate::To;
-use crate::effects::{Record, ViewChangeReason};
-use crate::{Outgoing, Replica};
+use crate::agreement::Mode;
+use crate::{Agreement, Output, Record, ReservableVote};
 use quorate_core::types::{Seq, View};
-use quorate_message::{Batch, PeerMessage, PrePrepare, Prepare, Signed};
-
-/// The votes that a reservation can cover. A commit is not one: after a crash, the replica must
-/// still show its prepared certificate in view changes.
-#[derive(Clone)]
-pub(crate) enum ReservableVote {
-    PrePrepare(Signed<PrePrepare>, Batch),
-    Prepare(Signed<Prepare>),
-}
-
-impl From<ReservableVote> for PeerMessage {
-    fn from(vote: ReservableVote) -> PeerMessage {
-        match vote {
-            ReservableVote::PrePrepare(proposal, batch) => {
-                PeerMessage::Propose(proposal, Some(batch))
-            }
-            ReservableVote::Prepare(vote) => PeerMessage::Prepare(vote),
-        }
-    }
-}
 
 /// The numbers for which this replica has reserved its votes in a view.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct VoteReservation {
+    /// How many numbers to reserve at once.
+    ahead: u64,
     view: View,
     /// The last number on which this replica has voted, or may have before it started.
     used: Seq,
@@ -57,13 +38,20 @@ pub(crate) struct VoteReservation {
 }
 
 impl VoteReservation {
+    pub(crate) fn new(ahead: u64) -> VoteReservation {
+        VoteReservation { ahead, ..VoteReservation::default() }
+    }
+
     /// Notes a vote, and reserves `ahead` numbers once half of the reservation is used.
     ///
     /// Returns the new end of the reservation, which is never beyond the window.
-    fn extend(&mut self, view: View, seq: Seq, ahead: u64, window_end: Seq) -> Option<Seq> {
+    fn extend(&mut self, view: View, seq: Seq, window_end: Seq) -> Option<Seq> {
+        let ahead = self.ahead;
+
         // A reservation covers one view only.
         if self.view != view {
-            *self = VoteReservation { view, at_start: self.at_start, ..VoteReservation::default() };
+            *self =
+                VoteReservation { view, at_start: self.at_start, ..VoteReservation::new(ahead) };
         }
         self.used = self.used.max(seq);
 
@@ -82,7 +70,7 @@ impl VoteReservation {
     /// The report may be from the previous epoch, whose views had the same numbers. That is
     /// harmless: no reservation reaches beyond the end of its epoch, and we now vote only above
     /// that.
-    pub(crate) fn on_durable(&mut self, view: View, up_to: Seq) {
+    fn on_durable(&mut self, view: View, up_to: Seq) {
         if self.view == view {
             self.durable = up_to.max(self.durable);
         }
@@ -97,7 +85,7 @@ impl VoteReservation {
     /// Releases the unused part of the reservation before a clean shutdown. Returns its record.
     ///
     /// All votes are in the log then, so the next start may vote on all other numbers.
-    pub(crate) fn release(&mut self, view: View) -> Option<Record> {
+    fn release(&mut self, view: View) -> Option<Record> {
         if self.view != view || self.used >= self.recorded {
             return None;
         }
@@ -130,23 +118,37 @@ impl VoteReservation {
     }
 }
 
-impl Replica {
+/// # Vote reservations
+impl Agreement {
     /// Sends a pre-prepare or prepare, after its sync unless its number is reserved.
-    pub(super) fn send_vote(&mut self, to: To, seq: Seq, vote: ReservableVote) {
+    pub(crate) fn send_vote(&mut self, seq: Seq, vote: ReservableVote) {
         let view = self.view();
-        let ahead = self.settings.vote_reservation;
-        if let Some(up_to) = self.vote_reservation.extend(view, seq, ahead, self.window_end()) {
-            self.out.record(Record::Reserved(view, up_to));
-
-            // This message waits for the sync like any other, so its arrival tells us that the
-            // record is on disk.
-            self.out.send_to_self(Outgoing::Reserved(view, up_to));
+        if let Some(up_to) = self.vote_reservation.extend(view, seq, self.window_end()) {
+            self.persist(Record::Reserved(view, up_to));
+            self.outputs.push_back(Output::ConfirmAfterSync(view, up_to));
         }
         assert_eq!(self.vote_reservation.view, view, "an older view's reservation covers nothing");
         if seq <= self.vote_reservation.durable {
-            self.out.send_reserved(to, vote);
+            self.outputs.push_back(Output::SendNow(vote));
         } else {
-            self.out.send(to, vote.into());
+            self.send_after_sync(vote.into());
+        }
+    }
+
+    /// Handles an [`Output::ConfirmAfterSync`] whose records are on disk now.
+    pub fn on_reserved(&mut self, view: View, up_to: Seq) {
+        self.vote_reservation.on_durable(view, up_to);
+    }
+
+    /// Prepares a clean shutdown: signs nothing more, and releases the unused reservation. So the
+    /// next start need not abstain from those numbers.
+    pub fn stop(&mut self) {
+        if self.is_halted() {
+            return;
+        }
+        self.mode = Mode::Stopped;
+        if let Some(record) = self.vote_reservation.release(self.view()) {
+            self.persist(record);
         }
     }
 
@@ -162,16 +164,5 @@ impl Replica {
             None => up_to,
         };
         self.vote_guard.forbid_unlogged_votes(UnloggedVotes { view, above, up_to });
-    }
-
-    /// Resigns if this primary may not propose the next number (OP-5). Otherwise the cluster would
-    /// stand still until the backups' timeout.
-    pub(crate) fn resign_if_abstaining(&mut self) {
-        let next = self.views.next_seq(self.executed());
-        if self.views.is_primary()
-            && next.is_some_and(|next| self.vote_guard.must_abstain(self.view(), next))
-        {
-            self.complain(self.next_view(), ViewChangeReason::CannotPropose);
-        }
     }
 }

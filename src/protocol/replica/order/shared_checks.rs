@@ -10,8 +10,9 @@
 //!
 //! A proposed time is accepted in the same way: by the own clock, or with `W` votes (NC-6).
 
-use super::slot::{BatchState, UnacceptedProposal};
+use super::proposals::{BatchState, PendingProposal};
 use crate::Replica;
+use crate::observation::observe;
 use quorate_core::types::{
     Committee, Digest, Instant, Latency, ReplicaId, Seq, Span, Timestamp, View,
 };
@@ -81,13 +82,13 @@ impl Replica {
         let seq = proposal.body.seq;
         let time = batch.time();
         let now = self.now.instant;
-        self.report_evidence(self.views.conflict_with_rejected(&proposal));
-        let refused = self.views.slot(seq).and_then(|slot| slot.rejected.as_ref());
+        self.report_evidence(self.proposals.conflict_with_rejected(&proposal));
+        let refused = self.proposals.rejected.get(&seq);
         if refused.is_some_and(|refused| refused.body.digest == batch.digest()) {
             // This batch already failed verification.
             return Err(Reject::Duplicate);
         }
-        let earlier = self.views.slot(seq).and_then(|slot| slot.unaccepted.clone());
+        let earlier = self.proposals.pending(seq).cloned();
         let is_known =
             earlier.as_ref().is_some_and(|earlier| earlier.body.digest() == batch.digest());
         if !is_known && let Some(earlier) = earlier {
@@ -104,14 +105,14 @@ impl Replica {
                 return Err(Reject::EmptyBatchTooSoon);
             }
             let body = BatchState::Unverified(batch);
-            self.views.add_unaccepted(UnacceptedProposal { proposal, body, since: now }, now);
+            self.proposals.pending.insert(seq, PendingProposal { proposal, body, since: now });
         }
 
         self.try_accept(seq);
 
-        // The proposal stays in its slot in any case. The rest only tells the metrics why it is not
+        // The proposal stays pending in any case. The rest only tells the metrics why it is not
         // accepted yet.
-        if self.views.slot(seq).is_some_and(|slot| slot.proposal.is_some()) {
+        if self.proposals.pending(seq).is_none() {
             return Ok(());
         }
         if !self.is_time_near(time) {
@@ -123,13 +124,12 @@ impl Replica {
     /// Accepts a pending proposal if its batch and time are known to be good. Otherwise starts the
     /// signature check, if it is due.
     pub(crate) fn try_accept(&mut self, seq: Seq) {
-        let Some(slot) = self.views.slot(seq).filter(|slot| slot.proposal.is_none()) else {
-            return;
-        };
-        let Some(UnacceptedProposal { proposal, body, since }) = slot.unaccepted.clone() else {
-            return;
-        };
-        if let Some(genuine) = slot.checked_by_others(self.committee, self.id) {
+        let Some(pending) = self.proposals.pending(seq) else { return };
+        let slot = self.agreement.views().slot(seq);
+        let vouched_for =
+            slot.and_then(|slot| pending.checked_by_others(slot, self.epoch.committee(), self.id));
+        let PendingProposal { proposal, body, since } = pending.clone();
+        if let Some(genuine) = vouched_for {
             return self.accept_checked(proposal, genuine);
         }
 
@@ -144,8 +144,7 @@ impl Replica {
             BatchState::Unverified(batch) if self.must_check(seq, &batch, since) => {
                 self.out.check(batch.clone());
                 let body = BatchState::Checking(batch);
-                self.views.slot_mut(seq, self.now.instant).unaccepted =
-                    Some(UnacceptedProposal { proposal, body, since });
+                self.proposals.pending.insert(seq, PendingProposal { proposal, body, since });
             }
             BatchState::Unverified(_) | BatchState::Checking(_) => {}
         }
@@ -168,7 +167,7 @@ impl Replica {
     /// busy. An epoch that ends needs empty batches to reach its last number, and then they are not
     /// limited (CP-4).
     fn accepts_empty_batch(&mut self) -> bool {
-        if self.needs_empty_batches() {
+        if observe!(self).needs_empty_batches() {
             return true;
         }
         let burst = EMPTY_BATCH_INTERVAL.times(MAX_EMPTY_BATCHES_AT_ONCE);
@@ -182,7 +181,8 @@ impl Replica {
             |checker: &ReplicaId| *checker == self.id || !self.checkers.is_trusted(*checker, now);
         batch.signatures() < self.settings.shared_checks_min_requests
             || now.since(since) >= self.watchdog.timeouts.check_timeout()
-            || checkers(self.committee, self.view(), seq).any(|checker| must_replace(&checker))
+            || checkers(self.epoch.committee(), self.view(), seq)
+                .any(|checker| must_replace(&checker))
     }
 
     /// Handles the result of a signature check. Returns who proposed the batch, and why it is
@@ -206,28 +206,24 @@ impl Replica {
             BatchState::Unverified(_) | BatchState::Verified(_) => false,
         };
         let waiting: Vec<Seq> = self
-            .views
-            .unaccepted()
-            .filter(|(_, unaccepted)| is_checking(&unaccepted.body))
+            .proposals
+            .all_pending()
+            .filter(|(_, pending)| is_checking(&pending.body))
             .map(|(seq, _)| seq)
             .collect();
         if waiting.is_empty() {
             return (None, Ok(()));
         }
-        let proposer = self.views.primary();
+        let proposer = self.agreement.views().primary();
         for seq in waiting {
-            let slot = self.views.slot_mut(seq, self.now.instant);
-            match (&verdict, &mut slot.unaccepted) {
-                (Ok(batch), Some(unaccepted)) => {
-                    unaccepted.body = BatchState::Verified(batch.clone());
+            let pending = self.proposals.pending.remove(&seq).expect("it was found above");
+            match &verdict {
+                Ok(batch) => {
+                    let body = BatchState::Verified(batch.clone());
+                    self.proposals.pending.insert(seq, PendingProposal { body, ..pending });
                     self.try_accept(seq);
                 }
-                (Err(_), unaccepted) => {
-                    if let Some(unaccepted) = unaccepted.take() {
-                        self.reject_proposal(unaccepted.proposal);
-                    }
-                }
-                (Ok(_), None) => {}
+                Err(_) => self.reject_proposal(pending.proposal),
             }
         }
         (Some(proposer), verdict.map(drop))
@@ -235,15 +231,15 @@ impl Replica {
 
     /// Returns when this replica stops waiting for others to check a batch.
     pub(crate) fn shared_check_deadline(&self) -> Option<Instant> {
-        let since = self.awaiting_others().map(|(_, unaccepted)| unaccepted.since).min();
+        let since = self.awaiting_others().map(|(_, pending)| pending.since).min();
         since.map(|since| since.plus(self.watchdog.timeouts.check_timeout()))
     }
 
     /// Returns the proposals that wait for others to check their signatures.
-    fn awaiting_others(&self) -> impl Iterator<Item = (Seq, &UnacceptedProposal)> {
-        self.views.unaccepted().filter(|(_, unaccepted)| {
-            matches!(unaccepted.body, BatchState::Unverified(_))
-                && self.is_time_near(unaccepted.body.time())
+    fn awaiting_others(&self) -> impl Iterator<Item = (Seq, &PendingProposal)> {
+        self.proposals.all_pending().filter(|(_, pending)| {
+            matches!(pending.body, BatchState::Unverified(_))
+                && self.is_time_near(pending.body.time())
         })
     }
 
@@ -256,15 +252,15 @@ impl Replica {
         let timeout = self.watchdog.timeouts.check_timeout();
         let overdue: Vec<(Seq, Digest)> = self
             .awaiting_others()
-            .filter(|(_, unaccepted)| now.since(unaccepted.since) >= timeout)
-            .map(|(seq, unaccepted)| (seq, unaccepted.body.digest()))
+            .filter(|(_, pending)| now.since(pending.since) >= timeout)
+            .map(|(seq, pending)| (seq, pending.body.digest()))
             .collect();
         for (seq, digest) in overdue {
-            let slot = self.views.slot(seq);
-            let votes = || slot.into_iter().flat_map(|slot| slot.prepares.matching(digest));
+            let slot = self.agreement.views().slot(seq);
+            let votes = || slot.into_iter().flat_map(|slot| slot.prepares().matching(digest));
             let is_silent =
                 |id: &ReplicaId| *id != self.id && !votes().any(|vote| vote.body.by == *id);
-            for checker in checkers(self.committee, self.view(), seq).filter(is_silent) {
+            for checker in checkers(self.epoch.committee(), self.view(), seq).filter(is_silent) {
                 self.checkers.distrust(checker, now, self.watchdog.timeouts.check_timeout());
             }
             self.try_accept(seq);
@@ -275,12 +271,12 @@ impl Replica {
     /// slow.
     pub(crate) fn measure_checker(&mut self, by: ReplicaId, seq: Seq) {
         let awaited = self
-            .views
-            .slot(seq)
-            .and_then(|slot| slot.unaccepted.as_ref())
+            .proposals
+            .pending(seq)
             .filter(|batch| matches!(batch.body, BatchState::Unverified(_)));
         let Some(since) = awaited.map(|batch| batch.since) else { return };
-        let is_checker = checkers(self.committee, self.view(), seq).any(|checker| checker == by);
+        let is_checker =
+            checkers(self.epoch.committee(), self.view(), seq).any(|checker| checker == by);
         if is_checker && self.checkers.record(by, self.now.instant.since(since)) {
             self.checkers.distrust(by, self.now.instant, self.watchdog.timeouts.check_timeout());
         }

@@ -1,21 +1,17 @@
 //! Compares the tally of votes with a simple reference implementation.
 
+use crate::tally::{Counted, Tally};
 use proptest::prelude::*;
 use quorate_core::types::{Digest, ReplicaId, Seq, View};
 use quorate_message::{Commit, Reject, Signed, Verified};
-use quorate_replica::{Counted, Tally};
-use std::sync::OnceLock;
-use world::Cluster;
 
 /// The replica and digest of a vote. A small integer stands for the digest.
 type Ballot = (u16, u8);
 
 fn vote((replica, letter): Ballot) -> Verified<Signed<Commit>> {
-    static CLUSTER: OnceLock<Cluster> = OnceLock::new();
-    let cluster = CLUSTER.get_or_init(|| Cluster::of(4));
     let body =
         Commit { view: View(0), seq: Seq(1), digest: Digest([letter; 32]), by: ReplicaId(replica) };
-    cluster.verifier.signed(cluster.sign(body)).expect("a valid vote")
+    super::sign(body)
 }
 
 /// All counted votes, in the order of arrival.

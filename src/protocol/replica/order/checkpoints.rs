@@ -1,4 +1,4 @@
-//! Checkpoints, the window, garbage collection and divergence (CP-1, CP-2, CP-5).
+//! This replica's states at checkpoints, and whether they are the certified ones (CP-1, CP-2, CP-5).
 //!
 //! A checkpoint takes these steps at one replica:
 //!
@@ -14,11 +14,10 @@
 //!    fetches the certified state.
 
 use super::saved_states::{Milestone, SavedStates};
-use super::tally::{Counted, Tally};
-use crate::sync::fetches::{Missing, Whereabouts};
-use crate::{Chore, Notice, Participation, Record, Replica, Save, To};
-use quorate_core::types::{Digest, ReplicaId, Seq};
-use quorate_message::{Checkpoint, CheckpointCertificate, PeerMessage, Reject, Signed, Verified};
+use crate::observation::observe;
+use crate::{Chore, Notice, Replica, Save};
+use quorate_core::types::{Digest, Seq};
+use quorate_message::{CheckpointCertificate, Verified};
 use quorate_state::Tree;
 use std::collections::BTreeMap;
 use std::mem;
@@ -37,18 +36,11 @@ struct UnhashedCheckpoint {
     effort: u64,
 }
 
-/// The checkpoints of this replica and of its peers.
+/// This replica's states, and the certificates that wait for them.
 #[derive(Default)]
 pub(crate) struct Checkpoints {
-    /// The number of the stable checkpoint.
-    stable: Seq,
-    /// The certificate of the stable checkpoint.
-    ///
-    /// The checkpoint at which an epoch begins is stable by definition, even before this replica
-    /// has its state. It has no certificate at first, because signatures of the previous epoch do
-    /// not count. The new members sign it again, so that they can prove the state to clients, and
-    /// so that departing members know that they may stop (EP-7).
-    pub(crate) certificate: Option<Verified<CheckpointCertificate>>,
+    /// The checkpoint with which the epoch began.
+    start: Seq,
     /// The highest certificate seen. The stable checkpoint may be lower, until this replica has a
     /// durable state there.
     best: Option<Verified<CheckpointCertificate>>,
@@ -66,8 +58,6 @@ pub(crate) struct Checkpoints {
     /// The effort to execute all batches again that this process has executed (CP-7).
     effort: u64,
     pub(crate) saved: SavedStates,
-    /// The votes on checkpoints within the window; at most two for each replica and checkpoint.
-    votes: BTreeMap<Seq, Tally<Checkpoint>>,
     /// Whether this replica's state differs from a certified one.
     pub(crate) diverged: bool,
     /// The certificate of the last checkpoint of the epoch, if it became stable while handling the
@@ -89,7 +79,7 @@ impl Checkpoints {
         self.own.retain(|seq, own| own.is_durable || *seq >= start);
         self.unhashed.retain(|seq, _| *seq >= start && !self.diverged);
         *self = Checkpoints {
-            stable: start,
+            start,
             own: mem::take(&mut self.own),
             unhashed: mem::take(&mut self.unhashed),
             effort: self.effort,
@@ -99,15 +89,11 @@ impl Checkpoints {
         };
     }
 
-    pub(crate) fn stable(&self) -> Seq {
-        self.stable
-    }
-
     /// Whether the stable checkpoint is the latest one that this replica knows.
-    pub(crate) fn is_settled(&self) -> bool {
-        self.highest_certified() == self.stable
+    pub(crate) fn is_settled(&self, stable: Seq) -> bool {
+        self.highest_certified() == stable
             && self.unhashed.is_empty()
-            && self.own.keys().next_back().is_none_or(|seq| *seq <= self.stable)
+            && self.own.keys().next_back().is_none_or(|seq| *seq <= stable)
     }
 
     pub(crate) fn add_effort(&mut self, effort: u64) {
@@ -132,9 +118,7 @@ impl Checkpoints {
 
     /// Keeps a state that a start has computed from the log.
     pub(crate) fn restore_replayed_state(&mut self, seq: Seq, tree: Tree) {
-        if seq >= self.stable {
-            self.add_state(seq, tree, self.effort);
-        }
+        self.add_state(seq, tree, self.effort);
     }
 
     /// This replica's state at a checkpoint, if it is still held.
@@ -158,11 +142,11 @@ impl Checkpoints {
     }
 
     /// Whether this replica can reproduce the stable state, or a later one, from its own disk.
-    pub(crate) fn is_stable_state_durable(&self) -> bool {
-        if self.stable == Seq::GENESIS {
+    pub(crate) fn is_durable_from(&self, stable: Seq) -> bool {
+        if stable == Seq::GENESIS {
             return true;
         }
-        !self.diverged && self.own.range(self.stable..).any(|(_, own)| own.is_durable)
+        !self.diverged && self.own.range(stable..).any(|(_, own)| own.is_durable)
     }
 
     /// Whether this replica can restore a state from its own disk. True if there was no checkpoint
@@ -188,15 +172,9 @@ impl Checkpoints {
         own.find(|(_, own)| own.is_durable).map_or(Seq::GENESIS, |(seq, _)| *seq)
     }
 
-    /// Whether a number may get a checkpoint certificate that this replica lacks.
-    pub(crate) fn is_open(&self, seq: Seq) -> bool {
-        seq > self.stable || (seq == self.stable && self.certificate.is_none())
-    }
-
-    /// The number of states, certificates and votes held.
+    /// The number of states and certificates held.
     pub(crate) fn held(&self) -> usize {
-        let votes = self.votes.values().map(Tally::held).sum::<usize>();
-        self.own.len() + self.unhashed.len() + self.superseded.len() + votes
+        self.own.len() + self.unhashed.len() + self.superseded.len()
     }
 
     /// The states that are not durable yet.
@@ -206,7 +184,7 @@ impl Checkpoints {
 
     /// The highest number with a checkpoint certificate.
     pub(crate) fn highest_certified(&self) -> Seq {
-        self.best.as_ref().map_or(self.stable, |certificate| certificate.seq()).max(self.stable)
+        self.best.as_ref().map_or(self.start, |certificate| certificate.seq())
     }
 
     /// The highest certificate seen since the beginning of the epoch.
@@ -214,45 +192,17 @@ impl Checkpoints {
         self.best.as_ref()
     }
 
-    /// The votes of a replica from a checkpoint on.
-    pub(crate) fn votes_of(
-        &self,
-        by: ReplicaId,
-        first: Seq,
-    ) -> impl Iterator<Item = &Signed<Checkpoint>> {
-        self.votes
-            .range(first..)
-            .filter_map(move |(_, tally)| tally.vote_of(by).map(|vote| &**vote))
-    }
-
-    /// The vote of a replica for the start of the epoch, until that checkpoint has a certificate.
-    pub(crate) fn uncertified_vote(&self, by: ReplicaId) -> Option<&Signed<Checkpoint>> {
-        if self.certificate.is_some() {
-            return None;
-        }
-        self.votes.get(&self.stable)?.vote_of(by).map(|vote| &**vote)
-    }
-
-    /// Returns the missing own vote for a checkpoint with a durable state (CP-1).
-    fn owed_vote(&self, seq: Seq, by: ReplicaId) -> Option<Checkpoint> {
-        // Others forget their certificates because of our vote. If we signed a state that is only
-        // in memory, a power failure of all replicas could destroy its last copy.
-        let own = self.own.get(&seq).filter(|own| own.is_durable)?;
-        let has_voted = self.votes.get(&seq).is_some_and(|tally| tally.vote_of(by).is_some());
-        let is_owed = !self.diverged && !has_voted && seq != Seq::GENESIS && self.is_open(seq);
-        is_owed.then_some(Checkpoint { seq, digest: own.state.digest, by })
-    }
-
     /// Keeps a certificate if it is the highest so far. Returns whether it is.
     fn add_certificate(
         &mut self,
         certificate: Verified<CheckpointCertificate>,
+        stable: Seq,
         window_end: Seq,
     ) -> bool {
         if certificate.seq() <= self.highest_certified() {
             return false;
         }
-        let window = self.stable.next()..=window_end;
+        let window = stable.next()..=window_end;
         let superseded = self.best.replace(certificate);
         if let Some(superseded) = superseded.filter(|former| window.contains(&former.seq())) {
             self.superseded.insert(superseded.seq(), superseded);
@@ -265,36 +215,26 @@ impl Checkpoints {
     ///
     /// A different state shows a divergence immediately. An equal one counts only when it is
     /// durable, because the certificates up to it are then forgotten.
-    fn find_comparable(&self) -> Option<(Verified<CheckpointCertificate>, Digest)> {
+    fn find_comparable(&self, stable: Seq) -> Option<(Verified<CheckpointCertificate>, Digest)> {
         let highest_first = self.best.iter().chain(self.superseded.values().rev());
         highest_first
-            .filter(|certificate| certificate.seq() > self.stable)
+            .filter(|certificate| certificate.seq() > stable)
             .filter_map(|certificate| Some((certificate, self.own.get(&certificate.seq())?)))
             .find(|(certificate, own)| own.is_durable || own.state.digest != certificate.digest())
             .map(|(certificate, own)| (certificate.clone(), own.state.digest))
     }
 
-    /// Makes a checkpoint stable, and returns the states that are no longer needed.
-    fn advance(&mut self, certificate: Verified<CheckpointCertificate>) -> Vec<Tree> {
-        let seq = certificate.seq();
-        let previous = self.stable;
-        assert!(seq > previous, "the stable checkpoint never decreases");
-        self.stable = seq;
-        self.saved.on_certificate(&certificate);
-        self.certificate = Some(certificate);
-        self.superseded.retain(|number, _| *number > seq);
-        self.votes.retain(|number, _| *number > seq);
+    /// Notes a new stable checkpoint, and returns the states that are no longer needed.
+    fn advance(&mut self, certificate: &CheckpointCertificate, previous: Seq) -> Vec<Tree> {
+        self.saved.on_certificate(certificate);
+        self.superseded.retain(|number, _| *number > certificate.seq());
         let kept = self.own.split_off(&previous);
         mem::replace(&mut self.own, kept).into_values().map(|own| own.tree).collect()
     }
 
-    /// Restores a stable checkpoint from the log.
-    pub(crate) fn restore(&mut self, certificate: Verified<CheckpointCertificate>) {
-        if certificate.seq() >= self.stable {
-            self.stable = certificate.seq();
-            self.certificate = Some(certificate.clone());
-            self.best = Some(certificate);
-        }
+    /// Notes the stable checkpoint of the log.
+    pub(crate) fn restore(&mut self, certificate: Option<Verified<CheckpointCertificate>>) {
+        self.best = certificate;
     }
 
     /// Keeps a fetched state, which ends a divergence. Drops the own states that may be wrong, and
@@ -303,13 +243,14 @@ impl Checkpoints {
         &mut self,
         certificate: Verified<CheckpointCertificate>,
         tree: Tree,
+        stable: Seq,
     ) -> Milestone {
         let seq = certificate.seq();
         let had_diverged = mem::take(&mut self.diverged);
         self.own.retain(|number, _| *number < seq);
         if had_diverged {
             // We do not know where the error began. Only certified states are known to be right.
-            self.own.retain(|number, _| *number <= self.stable);
+            self.own.retain(|number, _| *number <= stable);
         }
         // To drop a state that is not durable is safe. This replica has not
         // voted for it (CP-1), and has deleted no log record because of it (CP-2). Nobody needs
@@ -350,7 +291,7 @@ impl Replica {
         certificate: Verified<CheckpointCertificate>,
         tree: Tree,
     ) {
-        let state = self.checkpoints.add_fetched_state(certificate, tree.clone());
+        let state = self.checkpoints.add_fetched_state(certificate, tree.clone(), self.stable());
         self.checkpoints.saved.begin_saving(state);
         self.out.save(Save { seq: state.seq, digest: state.digest, tree, is_fetched: true });
     }
@@ -359,7 +300,7 @@ impl Replica {
     pub(crate) fn on_state_saved(&mut self, seq: Seq, digest: Digest) {
         let stable = self.stable();
         if self.checkpoints.saved.on_saved(seq, digest, stable) {
-            self.is_compaction_due |= self.checkpoints.saved.certified() == seq;
+            self.due.compaction |= self.checkpoints.saved.certified() == seq;
             self.advance_checkpoints();
             self.try_begin_voting();
         }
@@ -370,6 +311,9 @@ impl Replica {
         for seq in self.make_states_durable() {
             self.vote_for_checkpoint(seq);
         }
+
+        // Our votes may have completed a higher certificate, which then goes first.
+        self.settle();
         self.compare_with_certificates();
     }
 
@@ -417,7 +361,7 @@ impl Replica {
     /// while saving is overdue, none may ever change again.
     pub(crate) fn save_stable_state(&mut self, limit: u64) {
         let Some(own) = self.checkpoints.own.get(&self.stable()) else { return };
-        let is_trusted = !self.checkpoints.diverged && self.participation != Participation::Halted;
+        let is_trusted = !self.checkpoints.diverged && !self.is_halted();
         if is_trusted && self.checkpoints.saved.is_due(own.state, limit) {
             self.save_own_state(self.stable());
         }
@@ -430,56 +374,12 @@ impl Replica {
         self.out.save(Save { seq, digest, tree: own.tree.clone(), is_fetched: false });
     }
 
+    /// Votes for this replica's state at a checkpoint, if that is durable and not known to be
+    /// wrong (CP-1).
     pub(crate) fn vote_for_checkpoint(&mut self, seq: Seq) {
-        let Some(body) = self.checkpoints.owed_vote(seq, self.id) else { return };
-        if !self.may_vote() || !self.vote_guard.allows(&body) {
-            return;
-        }
-        let vote = self.vote_guard.sign(body);
-        self.out.record(Record::Checkpoint(Signed::clone(&vote)));
-        self.out.send(To::Everyone, PeerMessage::Checkpoint(Signed::clone(&vote)));
-        self.checkpoints.votes.entry(seq).or_default().count_own(vote);
-        self.try_certify_checkpoint(seq);
-    }
-
-    /// Handles the checkpoint vote of a peer.
-    pub(crate) fn on_checkpoint(
-        &mut self,
-        from: ReplicaId,
-        vote: Verified<Signed<Checkpoint>>,
-    ) -> Result<(), Reject> {
-        let Checkpoint { seq, by, .. } = vote.body;
-        if by == self.id {
-            return Err(Reject::FromSelf);
-        }
-        self.peers.store_latest(&vote);
-        if !self.checkpoints.is_open(seq) {
-            // A peer that still repeats its vote for the start of the epoch lacks the certificate.
-            // Its status cannot tell us that.
-            if from == by && seq == self.epoch.start() && seq == self.stable() {
-                self.send_stable(by);
-            }
-            return Err(Reject::BelowWindow);
-        }
-        if seq > self.window_end() {
-            return Err(Reject::AboveWindow);
-        }
-        let tally = self.checkpoints.votes.entry(seq).or_default();
-        if let Counted::Conflicting(earlier) = tally.count(vote.clone())? {
-            self.report_evidence(vote.conflict(&earlier));
-        }
-        self.try_certify_checkpoint(seq);
-        Ok(())
-    }
-
-    /// Makes a checkpoint certificate once `Q` votes match.
-    fn try_certify_checkpoint(&mut self, seq: Seq) {
-        let Some(tally) = self.checkpoints.votes.get(&seq) else { return };
-        let certificate = tally.digests().find_map(|digest| {
-            CheckpointCertificate::new(self.committee, seq, digest, tally.matching(digest))
-        });
-        if let Some(certificate) = certificate {
-            self.learn_certificate(certificate);
+        let Some(own) = self.checkpoints.own.get(&seq) else { return };
+        if own.is_durable && !self.checkpoints.diverged {
+            self.agreement.vote_for_checkpoint(seq, own.state.digest);
         }
     }
 
@@ -488,14 +388,14 @@ impl Replica {
         &mut self,
         certificate: Verified<CheckpointCertificate>,
     ) -> bool {
-        // An epoch begins at a checkpoint that is stable already, but only the members of the
-        // previous epoch have signed it. This is its certificate by the current ones (EP-7).
-        if certificate.seq() == self.stable() && self.checkpoints.certificate.is_none() {
-            self.out.record(Record::Stable(CheckpointCertificate::clone(&certificate)));
-            self.checkpoints.certificate = Some(certificate);
+        if self.agreement.certify_start(&certificate) {
             return true;
         }
-        let is_highest = self.checkpoints.add_certificate(certificate, self.window_end());
+        let is_highest = self.checkpoints.add_certificate(
+            certificate,
+            self.stable(),
+            self.agreement.window_end(),
+        );
         if is_highest {
             self.compare_with_certificates();
         }
@@ -507,7 +407,9 @@ impl Replica {
     /// An equal state that is durable makes its checkpoint stable (CP-2). A different one means
     /// that this replica has diverged (CP-5).
     fn compare_with_certificates(&mut self) {
-        let Some((certificate, own)) = self.checkpoints.find_comparable() else { return };
+        let Some((certificate, own)) = self.checkpoints.find_comparable(self.stable()) else {
+            return;
+        };
         if own == certificate.digest() {
             self.advance_stable(certificate);
         } else {
@@ -530,7 +432,7 @@ impl Replica {
         let seq = certificate.seq();
         let certified = certificate.digest();
         self.out.notice(Notice::Diverged { seq, certified, own });
-        self.begin_transfer(certificate.clone());
+        self.sync.begin_transfer(certificate.clone(), observe!(self), &mut self.out);
     }
 
     /// Moves the window to a new stable checkpoint, and drops everything up to it (CP-2).
@@ -539,62 +441,28 @@ impl Replica {
     fn advance_stable(&mut self, certificate: Verified<CheckpointCertificate>) {
         assert!(self.checkpoints.has_durable(&certificate), "the state must replace the votes");
 
-        // Our callers still work with the slots of this epoch, so the next one begins only when
-        // the current input is handled.
+        // The outputs of this agreement belong to this epoch and its log. So the next one begins
+        // only when all of them are handled.
         if self.epoch_end() == Some(certificate.seq()) {
             self.checkpoints.last_of_epoch = Some(certificate);
             return;
         }
         let seq = certificate.seq();
         self.out.notice(Notice::Stable(seq, certificate.digest()));
-        self.out.record(Record::Stable(CheckpointCertificate::clone(&certificate)));
 
         // With a full window, the primary could not propose. That time is not its fault (VC-3).
-        if self.executed() >= self.window_end() {
+        if self.executed() >= self.agreement.window_end() {
             self.watchdog.on_progress(self.mempool.pool(), self.now.instant);
         }
         self.watchdog.on_stable_checkpoint();
 
-        let old_states = self.checkpoints.advance(certificate);
+        let old_states = self.checkpoints.advance(&certificate, self.stable());
         self.out.chore(Chore::free(old_states));
-        self.entries.remove_through(seq);
-        self.views.remove_through(seq);
-
-        // The new-view may have chosen batches that were above our window until now.
-        let now_in_window = self.views.accept_chosen(seq, self.window_end(), self.now.instant);
-        for (seq, digest) in now_in_window {
-            self.fetch_batch(digest, Whereabouts::unknown(seq));
-        }
-
-        self.delete_unused_batches();
-        self.forget_settled_votes();
-        self.is_compaction_due = true;
-        self.advance_all_slots();
-        self.propose();
-    }
-
-    /// Lets the guard forget the votes up to the stable checkpoint. No slot exists there any more,
-    /// so this replica cannot cast them again.
-    pub(crate) fn forget_settled_votes(&mut self) {
-        self.vote_guard.forget_settled(self.stable(), self.view());
-    }
-
-    /// Deletes the batches that no certificate and no accepted proposal names, and stops fetching
-    /// items that are no longer needed.
-    pub(crate) fn delete_unused_batches(&mut self) {
-        let accepted = self.views.accepted(Seq::GENESIS).map(|(_, digest)| digest);
-        let needed = self.entries.needed_batches(accepted);
-        let unused = self.entries.take_batches_except(&needed);
-        if !unused.is_empty() {
-            self.out.chore(Chore::free(unused));
-        }
-        let stable = self.stable();
-        let is_active = self.is_active();
-        self.fetches.retain(|item| match item {
-            // During a view change, the new primary also fetches batches that others have prepared.
-            Missing::Batch(digest) => !is_active || needed.contains(&digest),
-            Missing::Proposal(seq) => seq > stable,
-        });
+        self.agreement.make_stable(certificate, self.epoch_end());
+        self.proposals.retain_window(seq, self.agreement.window_end());
+        self.due.deletion = true;
+        self.due.compaction = true;
+        self.due.proposal = true;
     }
 }
 
@@ -608,18 +476,16 @@ mod audit {
     impl Audited for Checkpoints {
         fn audit(&self, audit: &mut Audit) {
             fields!(audit, self => Checkpoints {
-                           counted: superseded, own, unhashed, votes;
-            audited: saved;
-                           single: certificate, best, last_of_epoch;
-                           fixed: stable, last_fetched, effort, diverged;
-                       });
+                counted: superseded, own, unhashed;
+                audited: saved;
+                single: best, last_of_epoch;
+                fixed: start, last_fetched, effort, diverged;
+            });
             let Scale { checkpoints, .. } = audit.scale;
             audit.at_most("superseded certificates", superseded.len(), checkpoints);
             // The states since the previous stable checkpoint stay, for peers that still fetch one.
             audit.at_most("own checkpoints", own.len(), 2 * checkpoints);
-            audit.at_most("checkpoints with votes", votes.len(), checkpoints);
             audit.at_most("unhashed states", unhashed.len(), checkpoints);
-            votes.audit(audit);
         }
     }
 }

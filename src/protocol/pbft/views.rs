@@ -4,12 +4,12 @@
 //! new-view. Slots exist only while it is active. So leaving a view drops all its proposals and
 //! votes together, and no vote of one view can be counted in another.
 
-use super::slot::{Slot, UnacceptedProposal};
-use quorate_core::types::{Committee, Digest, Instant, ReplicaId, Seq, View};
+use super::slot::Slot;
+use quorate_core::types::{Committee, Digest, ReplicaId, Seq, View};
 use quorate_message::{
-    Commit, Evidence, NewView, PrePrepare, Prepare, Signed, Verified, ViewChange, Vote, VoteId,
+    Commit, NewView, PrePrepare, Prepare, Reject, Signed, Verified, ViewChange, Vote, VoteId,
 };
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Whether this replica is in its view, or still waits for the new-view.
@@ -23,8 +23,6 @@ enum ViewStatus {
 /// The state of the normal case in the current view.
 struct Active {
     slots: BTreeMap<Seq, Slot>,
-    /// The slots with a proposal that is not accepted yet; may name some without.
-    unaccepted_seqs: BTreeSet<Seq>,
     /// The next number that this replica proposes as primary.
     next_seq: Seq,
     /// The last number that the new-view has settled. Up to it, this replica accepts only the
@@ -34,7 +32,7 @@ struct Active {
 
 impl Active {
     fn new(chosen_up_to: Seq, next_seq: Seq) -> Active {
-        Active { slots: BTreeMap::new(), unaccepted_seqs: BTreeSet::new(), next_seq, chosen_up_to }
+        Active { slots: BTreeMap::new(), next_seq, chosen_up_to }
     }
 }
 
@@ -44,8 +42,6 @@ struct Changing {
     /// Votes of the awaited view that have overtaken its new-view; at most one prepare and one
     /// commit of each member for each number of the window.
     early_votes: BTreeMap<(VoteId, ReplicaId), EarlyVote>,
-    /// Since when this replica, as the new primary, has lacked a chosen batch.
-    missing_batches_since: Option<Instant>,
 }
 
 /// A vote of the view that this replica has asked for.
@@ -55,10 +51,10 @@ pub(crate) enum EarlyVote {
 }
 
 /// The new-view by which this replica entered its view.
-pub(crate) type EnteredView = Verified<Signed<NewView>>;
+pub type EnteredView = Verified<Signed<NewView>>;
 
 /// The current view, and the messages about it and later ones.
-pub(crate) struct Views {
+pub struct Views {
     id: ReplicaId,
     committee: Committee,
     /// The checkpoint with which the epoch began.
@@ -87,32 +83,47 @@ impl Views {
     }
 
     /// Returns the current view, or the one that this replica has asked for.
-    pub(crate) fn current(&self) -> View {
+    pub fn current(&self) -> View {
         self.current
     }
 
-    pub(crate) fn primary(&self) -> ReplicaId {
+    /// Returns the primary of the current view.
+    pub fn primary(&self) -> ReplicaId {
         self.committee.primary(self.current)
     }
 
     /// Whether this replica is the primary of the current view.
-    pub(crate) fn is_primary(&self) -> bool {
+    pub fn is_primary(&self) -> bool {
         self.primary() == self.id
     }
 
-    /// Returns the view that this replica names to clients.
-    pub(crate) fn for_clients(&self) -> View {
-        self.committee.view_for_clients(self.current)
-    }
-
     /// Whether this replica has entered its view.
-    pub(crate) fn is_active(&self) -> bool {
+    pub fn is_active(&self) -> bool {
         self.active().is_some()
     }
 
     /// Whether this replica has entered or passed a view.
     pub(crate) fn has_reached(&self, view: View) -> bool {
         view < self.current || (view == self.current && self.is_active())
+    }
+
+    /// Rejects a vote or proposal unless this replica has entered its view.
+    pub(crate) fn require_active(&self, view: View) -> Result<(), Reject> {
+        if view < self.current {
+            return Err(Reject::OldView);
+        }
+        if view > self.current {
+            return Err(Reject::FutureView);
+        }
+        if !self.is_active() {
+            return Err(Reject::ChangingViews);
+        }
+        Ok(())
+    }
+
+    /// Returns the checkpoint with which the epoch began.
+    pub(crate) fn start(&self) -> Seq {
+        self.start
     }
 
     // The normal case.
@@ -133,81 +144,41 @@ impl Views {
     }
 
     /// Returns the slot of a number, if it exists.
-    pub(crate) fn slot(&self, seq: Seq) -> Option<&Slot> {
+    pub fn slot(&self, seq: Seq) -> Option<&Slot> {
         self.active()?.slots.get(&seq)
     }
 
     /// Returns the slot of a number within the window, after creating it if it is missing.
     ///
     /// Panics if this replica has not entered its view.
-    pub(crate) fn slot_mut(&mut self, seq: Seq, now: Instant) -> &mut Slot {
+    pub(crate) fn slot_mut(&mut self, seq: Seq) -> &mut Slot {
         let active = self.active_mut().expect("callers require an active view");
-        active.slots.entry(seq).or_insert_with(|| Slot::new(now))
+        active.slots.entry(seq).or_default()
     }
 
     /// Returns the slot for a vote from the log, or none if that vote is of another view than the
     /// current one.
-    pub(crate) fn restored_slot(
-        &mut self,
-        view: View,
-        seq: Seq,
-        now: Instant,
-    ) -> Option<&mut Slot> {
-        if self.current != view || !self.is_active() {
-            return None;
-        }
-        let slot = self.slot_mut(seq, now);
-        slot.accepted_at = Some(now);
-
-        // The vote may never have left before the crash, so it is due to be sent again.
-        slot.voted_at = Instant(0);
-        Some(slot)
+    pub(crate) fn restored_slot(&mut self, view: View, seq: Seq) -> Option<&mut Slot> {
+        self.require_active(view).ok()?;
+        Some(self.slot_mut(seq))
     }
 
     /// Returns the slots from a number on; none during a view change.
-    pub(crate) fn slots(&self, first: Seq) -> impl DoubleEndedIterator<Item = (Seq, &Slot)> {
+    pub fn slots(&self, first: Seq) -> impl DoubleEndedIterator<Item = (Seq, &Slot)> {
         let slots = self.active().into_iter().flat_map(move |active| active.slots.range(first..));
         slots.map(|(seq, slot)| (*seq, slot))
     }
 
     /// Returns the digests of the accepted proposals from a number on.
-    pub(crate) fn accepted(&self, first: Seq) -> impl DoubleEndedIterator<Item = (Seq, Digest)> {
+    pub fn accepted(&self, first: Seq) -> impl DoubleEndedIterator<Item = (Seq, Digest)> {
         self.slots(first).filter_map(|(seq, slot)| Some((seq, slot.digest()?)))
     }
 
-    /// Returns all proposals that this replica has not accepted yet.
-    pub(crate) fn unaccepted(&self) -> impl Iterator<Item = (Seq, &UnacceptedProposal)> {
-        self.active().into_iter().flat_map(|active| {
-            let unaccepted = |seq: &Seq| Some((*seq, active.slots.get(seq)?.unaccepted.as_ref()?));
-            active.unaccepted_seqs.iter().filter_map(unaccepted)
-        })
-    }
-
-    /// Stores a proposal that is not accepted yet.
-    pub(crate) fn add_unaccepted(&mut self, unaccepted: UnacceptedProposal, now: Instant) {
-        let seq = unaccepted.proposal.body.seq;
-        self.slot_mut(seq, now).unaccepted = Some(unaccepted);
-        self.active_mut().expect("the slot exists").unaccepted_seqs.insert(seq);
-    }
-
     /// Accepts a proposal.
-    pub(crate) fn accept(&mut self, proposal: Verified<Signed<PrePrepare>>, now: Instant) {
+    pub(crate) fn accept(&mut self, proposal: Verified<Signed<PrePrepare>>) {
         assert_eq!(proposal.body.view, self.current, "slots belong to the current view");
-        let seq = proposal.body.seq;
-        self.active_mut().expect("callers require an active view").unaccepted_seqs.remove(&seq);
-        let slot = self.slot_mut(seq, now);
-        slot.proposal = Some(proposal);
-        slot.unaccepted = None;
-        slot.accepted_at = Some(now);
-        slot.voted_at = now;
-    }
-
-    /// Returns evidence if this replica rejected another proposal for the same number.
-    pub(crate) fn conflict_with_rejected(
-        &self,
-        proposal: &Verified<Signed<PrePrepare>>,
-    ) -> Option<Verified<Evidence>> {
-        proposal.conflict(self.slot(proposal.body.seq)?.rejected.as_ref()?)
+        let earlier = self.slot_mut(proposal.body.seq).proposal.replace(proposal);
+        assert!(earlier.is_none(), "a replica accepts one proposal for each view and number");
     }
 
     /// Returns the next number that this replica proposes as the primary.
@@ -223,13 +194,6 @@ impl Views {
         }
     }
 
-    /// Returns the other backups that voted for a proposal that this replica lacks.
-    pub(crate) fn voters_for_missing_proposal(&self, seq: Seq) -> BTreeSet<ReplicaId> {
-        let mut voters = self.slot(seq).map(Slot::voters_for_missing_proposal).unwrap_or_default();
-        voters.retain(|voter| *voter != self.id && *voter != self.primary());
-        voters
-    }
-
     /// Drops the slots up to a stable checkpoint.
     pub(crate) fn remove_through(&mut self, stable: Seq) {
         let active = match &mut self.status {
@@ -239,7 +203,6 @@ impl Views {
             }
         };
         active.slots.retain(|seq, _| *seq > stable);
-        active.unaccepted_seqs.retain(|seq| *seq > stable);
         active.next_seq = active.next_seq.max(stable.next());
     }
 
@@ -267,7 +230,7 @@ impl Views {
 
     /// Returns the last number that a new-view has settled: that of its last chosen batch, or else
     /// its checkpoint.
-    pub(crate) fn chosen_by(&self, new_view: &EnteredView) -> Seq {
+    pub fn chosen_by(&self, new_view: &EnteredView) -> Seq {
         if let Some(last) = new_view.body.pre_prepares.last() {
             return last.body.seq;
         }
@@ -285,55 +248,37 @@ impl Views {
         self.active().map(|active| active.chosen_up_to)
     }
 
-    /// Whether the latest new-view chose a proposal.
-    pub(crate) fn is_chosen(&self, proposal: &PrePrepare) -> bool {
-        let mut chosen = self.entered.iter().flat_map(|entered| &entered.body.pre_prepares);
-        chosen.any(|chosen| chosen.body == *proposal)
-    }
-
-    /// Accepts the proposals of the new-view that are in the window (VC-12).
-    ///
-    /// Returns the newly accepted ones.
-    pub(crate) fn accept_chosen(
-        &mut self,
+    /// Returns the proposals of the new-view that are in the window, and not accepted yet.
+    pub(crate) fn unaccepted_chosen(
+        &self,
         stable: Seq,
         end: Seq,
-        now: Instant,
-    ) -> Vec<(Seq, Digest)> {
-        let mut accepted = Vec::new();
-        if self.active().is_none_or(|active| active.chosen_up_to <= stable) {
-            return accepted;
+    ) -> Vec<Verified<Signed<PrePrepare>>> {
+        if self.chosen_up_to().is_none_or(|last| last <= stable) {
+            return Vec::new();
         }
-        let Some(entered) = self.entered().cloned() else { return accepted };
-        for proposal in entered.proposals() {
-            let PrePrepare { seq, digest, .. } = proposal.body;
-            let is_accepted = self.slot(seq).is_some_and(|slot| slot.proposal.is_some());
-            if seq > stable && seq <= end && !is_accepted {
-                let slot = self.slot_mut(seq, now);
-                slot.proposal = Some(proposal);
-                slot.accepted_at = Some(now);
-                accepted.push((seq, digest));
-            }
-        }
-        accepted
+        let is_open =
+            |seq| stable < seq && seq <= end && self.slot(seq).and_then(Slot::digest).is_none();
+        let chosen = self.entered.iter().flat_map(|entered| entered.proposals());
+        chosen.filter(|proposal| is_open(proposal.body.seq)).collect()
     }
 
     /// Whether a batch that was prepared in some view is now known not to have been decided there.
     ///
     /// A new-view chooses every number that was decided in an earlier view. So if the latest one
     /// ends below this number, nothing was decided for it.
-    pub(crate) fn is_ruled_out(&self, prepared_in: View, seq: Seq) -> bool {
+    pub fn is_ruled_out(&self, prepared_in: View, seq: Seq) -> bool {
         self.entered()
             .is_some_and(|entered| prepared_in < entered.body.view && seq > self.chosen_by(entered))
     }
 
     /// Returns the new-view of the view entered last; none for view 0.
-    pub(crate) fn entered(&self) -> Option<&Arc<EnteredView>> {
+    pub fn entered(&self) -> Option<&Arc<EnteredView>> {
         self.entered.as_ref()
     }
 
     /// Returns the view entered last. This replica may have asked for a later one since.
-    pub(crate) fn last_entered(&self) -> View {
+    pub fn last_entered(&self) -> View {
         self.entered.as_ref().map_or(View::FIRST, |entered| entered.body.view)
     }
 
@@ -361,18 +306,17 @@ impl Views {
     }
 
     /// Returns the view-change of this replica.
-    pub(crate) fn own_view_change(&self) -> Option<&Verified<Signed<ViewChange>>> {
+    pub fn own_view_change(&self) -> Option<&Verified<Signed<ViewChange>>> {
         self.view_change_of(self.id)
     }
 
     /// Returns the latest view-change of each replica, in the order of replicas.
-    pub(crate) fn view_changes(
-        &self,
-    ) -> impl ExactSizeIterator<Item = &Verified<Signed<ViewChange>>> {
+    pub fn view_changes(&self) -> impl ExactSizeIterator<Item = &Verified<Signed<ViewChange>>> {
         self.view_changes.values()
     }
 
     /// Whether this replica has sent a view-change for the current view.
+    #[cfg(feature = "testing")]
     pub(crate) fn has_asked(&self) -> bool {
         self.own_view_change().is_some_and(|own| own.body.view == self.current)
     }
@@ -397,14 +341,6 @@ impl Views {
     pub(crate) fn take_early_votes(&mut self) -> Vec<EarlyVote> {
         let ViewStatus::Changing(changing) = &mut self.status else { return Vec::new() };
         std::mem::take(&mut changing.early_votes).into_values().collect()
-    }
-
-    /// Notes that this new primary lacks a chosen batch. Returns since when it has lacked any.
-    pub(crate) fn note_missing_batches(&mut self, now: Instant) -> Instant {
-        match &mut self.status {
-            ViewStatus::Changing(changing) => *changing.missing_batches_since.get_or_insert(now),
-            ViewStatus::Active(_) => now,
-        }
     }
 }
 
@@ -432,13 +368,11 @@ mod audit {
     impl Audited for Active {
         fn audit(&self, audit: &mut Audit) {
             fields!(audit, self => Active {
-                counted: slots, unaccepted_seqs;
+                counted: slots;
                 fixed: next_seq, chosen_up_to;
             });
             audit.at_most("slots", slots.len(), audit.scale.window);
             slots.audit(audit);
-            let has_slots = unaccepted_seqs.iter().all(|seq| slots.contains_key(seq));
-            audit.holds("each unaccepted proposal has a slot", has_slots);
         }
     }
 
@@ -446,7 +380,6 @@ mod audit {
         fn audit(&self, audit: &mut Audit) {
             fields!(audit, self => Changing {
                 counted: early_votes;
-                fixed: missing_batches_since;
             });
             let limit = 2 * audit.scale.window * audit.scale.replicas;
             audit.at_most("early votes", early_votes.len(), limit);

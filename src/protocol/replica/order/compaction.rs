@@ -5,7 +5,6 @@
 //! however old they are, so each compacted log begins with a copy of them, its **head**.
 
 use crate::{Compaction, Record, Replica};
-use quorate_message::{CheckpointCertificate, Signed};
 
 impl Replica {
     /// Permits to compact the log if a checkpoint became stable or was saved while handling this
@@ -13,13 +12,13 @@ impl Replica {
     ///
     /// This runs last, so that the new head of the log includes all changes.
     pub(crate) fn permit_compaction(&mut self) {
-        if std::mem::take(&mut self.is_compaction_due) {
+        if std::mem::take(&mut self.due.compaction) {
             self.out.compact(self.compaction());
         }
     }
 
     /// Allows the deletion of all that the stable checkpoint and the saved state replace.
-    pub(super) fn compaction(&self) -> Compaction {
+    pub(crate) fn compaction(&self) -> Compaction {
         Compaction {
             below: self.stable(),
             saved: self.checkpoints.saved.certified(),
@@ -31,24 +30,13 @@ impl Replica {
     /// The first records of a log that begins at the stable checkpoint.
     fn compacted_head(&self) -> Vec<Record> {
         let mut head = vec![Record::Epoch(self.epoch.number())];
-        if let Some(certificate) = &self.checkpoints.certificate {
-            head.push(Record::Stable(CheckpointCertificate::clone(certificate)));
-        }
-
-        // Without these two, we would restart in view 0, and could vote in views that we have left.
-        if let Some(entered) = self.views.entered() {
-            head.push(Record::NewView(Signed::clone(entered)));
-        }
-        if let Some(own) = self.views.own_view_change() {
-            head.push(Record::ViewChange(Signed::clone(own)));
-        }
+        head.extend(self.agreement.log_head().into_iter().map(|record| self.with_batch(record)));
 
         // Others may have left the view because of our complaint. If we took it back, the rest
         // might never follow them, and neither group would be a quorum.
         if self.wanted_view() > self.view() {
             head.push(Record::Complaint(self.wanted_view()));
         }
-        head.extend(self.vote_reservation.repeated(self.view(), self.stable()));
         head.extend(self.watchdog.accusations.repeated().map(Record::Evidence));
         head
     }

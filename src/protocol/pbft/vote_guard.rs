@@ -4,43 +4,18 @@
 //! voting key and remembers what it has signed, so a bug elsewhere stops this replica before it can
 //! fork the cluster.
 //!
-//! Only `agreement` can call [`VoteGuard::sign`], and only `epoch` gets a signer with which to make
-//! a new guard. That protects against mistakes, not against code that sets out to steal the key.
-//! Those who need the key for something else get a [`ReceiptSigner`], which cannot sign votes.
-//!
 //! A vote that follows from what others have sent may be forbidden, so its caller asks
 //! [`VoteGuard::allows`] first. A failed assertion in here is a bug of this replica; no received
 //! message can cause it.
 
-use crate::Replica;
 use quorate_core::crypto::{Signer, SigningDomain};
 use quorate_core::types::{Digest, Seq, View};
-use quorate_message::{
-    Confirmation, PrePrepare, ReceiptBody, Signed, Verified, Vote, VoteId, VoteKind,
-};
+use quorate_message::{PrePrepare, Signed, Verified, Vote, VoteId, VoteKind};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Signs statements to clients with the voting key, on any thread.
-///
-/// No two of them can conflict, so they need no guard.
-pub(crate) struct ReceiptSigner {
-    domain: SigningDomain,
-    signer: Arc<dyn Signer>,
-}
-
-impl ReceiptSigner {
-    pub(crate) fn receipt(&self, body: ReceiptBody) -> Signed<ReceiptBody> {
-        Signed::sign(body, self.domain, self.signer.as_ref())
-    }
-
-    pub(crate) fn confirmation(&self, body: Confirmation) -> Signed<Confirmation> {
-        Signed::sign(body, self.domain, self.signer.as_ref())
-    }
-}
-
 /// Signs all votes of this replica; panics rather than sign two conflicting ones.
-pub struct VoteGuard {
+pub(crate) struct VoteGuard {
     /// The id of the epoch, for which all votes are signed.
     domain: SigningDomain,
     signer: Option<Arc<dyn Signer>>,
@@ -56,10 +31,10 @@ pub struct VoteGuard {
 /// The pre-prepares and prepares that this replica may have sent before a crash, although its log
 /// lacks them (OP-4). It does not know their digests, so it must not cast them again.
 #[derive(Clone, Copy)]
-pub(super) struct UnloggedVotes {
-    pub(super) view: View,
-    pub(super) above: Seq,
-    pub(super) up_to: Seq,
+pub(crate) struct UnloggedVotes {
+    pub(crate) view: View,
+    pub(crate) above: Seq,
+    pub(crate) up_to: Seq,
 }
 
 impl VoteGuard {
@@ -69,7 +44,7 @@ impl VoteGuard {
     }
 
     /// Whether this replica may sign a vote.
-    pub(super) fn allows(&self, body: &impl Vote) -> bool {
+    pub(crate) fn allows(&self, body: &impl Vote) -> bool {
         let vote = body.id();
 
         // Our view-change has told the next primary all that we did in the lower views. A later
@@ -92,14 +67,14 @@ impl VoteGuard {
 
     /// Whether this replica may have sent a pre-prepare or prepare for this number that its log
     /// lacks.
-    pub(super) fn must_abstain(&self, view: View, seq: Seq) -> bool {
+    pub(crate) fn must_abstain(&self, view: View, seq: Seq) -> bool {
         self.unlogged.is_some_and(|unlogged| {
             view == unlogged.view && unlogged.above < seq && seq <= unlogged.up_to
         })
     }
 
     /// Forbids new pre-prepares and prepares where the log may have lost some (OP-4).
-    pub(super) fn forbid_unlogged_votes(&mut self, unlogged: UnloggedVotes) {
+    pub(crate) fn forbid_unlogged_votes(&mut self, unlogged: UnloggedVotes) {
         assert!(self.unlogged.is_none(), "a second range would lift the first one");
         self.unlogged = Some(unlogged);
     }
@@ -113,35 +88,29 @@ impl VoteGuard {
     ///
     /// Prepares that a crash removed from the log do not matter here: this replica does not prepare
     /// such a number again (OP-4).
-    pub(super) fn has_prepared_other(&self, proposal: &PrePrepare) -> bool {
+    pub(crate) fn has_prepared_other(&self, proposal: &PrePrepare) -> bool {
         let prepare = VoteId { kind: VoteKind::Prepare, ..proposal.id() };
         self.signed_digest(prepare).is_some_and(|signed| signed != proposal.digest)
     }
 
     /// Signs a vote. The caller must log it, or what it follows from, before it is sent.
-    pub(super) fn sign<T: Vote>(&mut self, body: T) -> Verified<Signed<T>> {
+    pub(crate) fn sign<T: Vote>(&mut self, body: T) -> Verified<Signed<T>> {
         assert!(self.allows(&body), "would sign two conflicting bodies for {:?}", body.id());
         self.remember(&body);
         Verified::sign(body, self.domain, self.signer().as_ref())
     }
 
-    #[cfg(feature = "testing")]
-    pub(super) fn has_key(&self) -> bool {
+    pub(crate) fn has_key(&self) -> bool {
         self.signer.is_some()
     }
 
     #[cfg(feature = "testing")]
-    pub(super) fn lowest_open_view(&self) -> View {
+    pub(crate) fn lowest_open_view(&self) -> View {
         self.min_view
     }
 
     fn signer(&self) -> &Arc<dyn Signer> {
         self.signer.as_ref().expect("only a replica with a listed key signs votes")
-    }
-
-    /// Returns a signer for statements to clients. Panics if this replica has no voting key.
-    pub(crate) fn receipt_signer(&self) -> ReceiptSigner {
-        ReceiptSigner { domain: self.domain, signer: Arc::clone(self.signer()) }
     }
 
     /// Remembers a vote from the log.
@@ -164,7 +133,7 @@ impl VoteGuard {
     /// These are votes on numbers up to the stable checkpoint, and view-changes and new-views below
     /// the current view. The vote for that checkpoint itself stays, because a new epoch signs its
     /// first checkpoint when that is stable already (EP-7).
-    pub(super) fn forget_settled(&mut self, stable: Seq, view: View) {
+    pub(crate) fn forget_settled(&mut self, stable: Seq, view: View) {
         self.signed.retain(|vote, _| match vote.kind {
             VoteKind::ViewChange | VoteKind::NewView => vote.view >= view,
             VoteKind::PrePrepare | VoteKind::Prepare | VoteKind::Commit => vote.seq > stable,
@@ -197,14 +166,6 @@ impl VoteGuard {
     /// The number of remembered votes.
     pub(crate) fn held(&self) -> usize {
         self.signed.len()
-    }
-}
-
-impl Replica {
-    /// Hands out the voting key without its guard, so that a host can make this replica byzantine
-    /// in a test. A lint forbids all crates of the protocol to call this.
-    pub fn vote_signer(&self) -> Option<Arc<dyn Signer>> {
-        self.vote_guard.signer.clone()
     }
 }
 

@@ -22,7 +22,7 @@ impl<T> Default for Tally<T> {
     }
 }
 
-pub enum Counted<T> {
+pub(crate) enum Counted<T> {
     /// The first vote of this replica.
     First,
     /// The replica voted for another digest before: its earlier vote.
@@ -31,7 +31,7 @@ pub enum Counted<T> {
 
 impl<T: Vote> Tally<T> {
     /// Counts a vote, once for each replica and digest.
-    pub fn count(&mut self, vote: Verified<Signed<T>>) -> Result<Counted<T>, Reject> {
+    pub(crate) fn count(&mut self, vote: Verified<Signed<T>>) -> Result<Counted<T>, Reject> {
         let votes = self.votes.entry(vote.body.by()).or_default();
         if votes.len() >= MAX_VOTES_PER_REPLICA
             || votes.iter().any(|earlier| earlier.body.digest() == vote.body.digest())
@@ -65,6 +65,7 @@ impl<T: Vote> Tally<T> {
         seen.into_iter()
     }
 
+    /// The authors of all votes.
     pub fn voters(&self) -> impl Iterator<Item = ReplicaId> {
         self.votes.values().flatten().map(|vote| vote.body.by())
     }
@@ -83,7 +84,7 @@ impl<T: Vote> Tally<T> {
         self.votes.values().map(Vec::len).sum()
     }
 
-    pub(super) fn count_own(&mut self, vote: Verified<Signed<T>>) {
+    pub(crate) fn count_own(&mut self, vote: Verified<Signed<T>>) {
         let counted = self.count(vote);
         assert!(counted.is_ok(), "this replica votes once in each tally");
     }

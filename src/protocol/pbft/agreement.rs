@@ -1,0 +1,155 @@
+//! The state of one replica in one epoch. The algorithm is in the files beside this one.
+
+use crate::certificates::Certificates;
+use crate::checkpoints::Checkpoints;
+use crate::views::Views;
+use crate::vote_guard::VoteGuard;
+use crate::vote_reservation::VoteReservation;
+use crate::{Event, Message, Output, Record};
+use quorate_core::crypto::{Signer, SigningDomain};
+use quorate_core::types::{Committee, Digest, ReplicaId, Seq, View};
+use quorate_message::batch::NULL;
+use quorate_message::{Evidence, Reject, Verified};
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+
+/// What stays the same throughout an epoch.
+#[derive(Clone)]
+pub struct AgreementOptions {
+    /// This replica.
+    pub id: ReplicaId,
+    /// All members.
+    pub committee: Committee,
+    /// Names the epoch in each signature, so that a vote counts in no other one (MS-1).
+    pub domain: SigningDomain,
+    /// This replica's voting key. Without one, it only learns what the others decide.
+    pub signer: Option<Arc<dyn Signer>>,
+    /// The checkpoint with which the epoch begins.
+    pub start: Seq,
+    /// How many numbers above the stable checkpoint may be open.
+    pub window: u64,
+    /// How many numbers to reserve ahead (OP-3). With 0, each vote waits for its sync.
+    pub reservation: u64,
+}
+
+/// One replica's part in the agreement of one epoch. [The first page](crate) explains it.
+pub struct Agreement {
+    pub(crate) id: ReplicaId,
+    pub(crate) committee: Committee,
+    pub(crate) mode: Mode,
+    pub(crate) views: Views,
+    pub(crate) certificates: Certificates,
+    pub(crate) checkpoints: Checkpoints,
+    pub(crate) vote_guard: VoteGuard,
+    pub(crate) vote_reservation: VoteReservation,
+    /// The batches that the caller holds.
+    pub(crate) batches: BTreeSet<Digest>,
+    pub(crate) outputs: VecDeque<Output>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Mode {
+    /// The replica follows the others, and signs nothing yet.
+    Listening,
+    Voting,
+    /// The log has lost a vote, so the replica could contradict itself. It never signs again.
+    Halted,
+    /// The process is about to end.
+    Stopped,
+}
+
+impl Agreement {
+    /// Begins an epoch in view 0. Nothing is signed before [`Agreement::begin_voting`].
+    pub fn new(options: AgreementOptions) -> Agreement {
+        let AgreementOptions { id, committee, domain, signer, start, window, reservation } =
+            options;
+        Agreement {
+            id,
+            committee,
+            mode: Mode::Listening,
+            views: Views::new(id, committee, start),
+            certificates: Certificates::new(start),
+            checkpoints: Checkpoints::new(start, window),
+            vote_guard: VoteGuard::new(domain, signer),
+            vote_reservation: VoteReservation::new(reservation),
+            batches: BTreeSet::new(),
+            outputs: VecDeque::new(),
+        }
+    }
+
+    /// Lets this replica sign, and casts the votes that it has held back. `end` is the last number
+    /// of the epoch, as for [`Agreement::make_stable`].
+    pub fn begin_voting(&mut self, end: Option<Seq>) {
+        assert_eq!(self.mode, Mode::Listening, "voting begins once, and only with a sound log");
+        assert!(self.vote_guard.has_key(), "only a replica with a listed key votes");
+        self.mode = Mode::Voting;
+        self.vote_guard.forget_left_views();
+
+        // We may have accepted proposals before we knew that they belong to the next epoch.
+        self.checkpoints.set_end(end);
+        self.views.remove_above(self.window_end());
+        self.advance_all_slots();
+    }
+
+    /// Takes the next output. After each call that changes the agreement, take all of them, even
+    /// if that call has returned an error.
+    pub fn poll(&mut self) -> Option<Output> {
+        self.outputs.pop_front()
+    }
+
+    /// Whether all outputs were taken.
+    pub fn is_drained(&self) -> bool {
+        self.outputs.is_empty()
+    }
+
+    /// The current view with its proposals and votes, and the view-changes so far.
+    pub fn views(&self) -> &Views {
+        &self.views
+    }
+
+    /// What is prepared and decided above the stable checkpoint.
+    pub fn certificates(&self) -> &Certificates {
+        &self.certificates
+    }
+
+    /// The number of own votes that are remembered, for metrics.
+    pub fn count_signed_votes(&self) -> usize {
+        self.vote_guard.held()
+    }
+
+    pub(crate) fn view(&self) -> View {
+        self.views.current()
+    }
+
+    pub(crate) fn may_vote(&self) -> bool {
+        self.mode == Mode::Voting
+    }
+
+    pub(crate) fn has_batch(&self, digest: Digest) -> bool {
+        digest == NULL || self.batches.contains(&digest)
+    }
+
+    /// A peer may forward any signed message, also one of ours. Ours count only when we sign them,
+    /// together with their log records.
+    pub(crate) fn require_other(&self, author: ReplicaId) -> Result<(), Reject> {
+        if author == self.id { Err(Reject::FromSelf) } else { Ok(()) }
+    }
+
+    pub(crate) fn persist(&mut self, record: Record) {
+        self.outputs.push_back(Output::Persist(record));
+    }
+
+    pub(crate) fn send_after_sync(&mut self, message: Message) {
+        self.outputs.push_back(Output::SendAfterSync(message));
+    }
+
+    pub(crate) fn report(&mut self, event: Event) {
+        self.outputs.push_back(Output::Event(event));
+    }
+
+    pub(crate) fn report_evidence(&mut self, evidence: Option<Verified<Evidence>>) {
+        if let Some(evidence) = evidence {
+            self.report(Event::Equivocation(Box::new(evidence)));
+        }
+    }
+}

@@ -1,0 +1,194 @@
+//! The votes on checkpoints, the window, and garbage collection (CP-1, CP-2).
+
+use crate::tally::{Counted, Tally};
+use crate::{Agreement, Event, Message, Record};
+use quorate_core::types::{Digest, Seq};
+use quorate_message::{Checkpoint, CheckpointCertificate, Reject, Signed, Verified};
+use std::collections::BTreeMap;
+
+pub(crate) struct Checkpoints {
+    /// The number of the stable checkpoint.
+    stable: Seq,
+    /// The certificate of the stable checkpoint.
+    ///
+    /// The checkpoint at which an epoch begins is stable by definition. It has no certificate at
+    /// first, because signatures of the previous epoch do not count. The new members sign it again,
+    /// so that they can prove the state to others (EP-7).
+    certificate: Option<Verified<CheckpointCertificate>>,
+    /// The votes on checkpoints within the window.
+    votes: BTreeMap<Seq, Tally<Checkpoint>>,
+    window: u64,
+    /// The last number of the epoch, once that is known.
+    end: Option<Seq>,
+}
+
+impl Checkpoints {
+    pub(crate) fn new(start: Seq, window: u64) -> Checkpoints {
+        Checkpoints { stable: start, certificate: None, votes: BTreeMap::new(), window, end: None }
+    }
+
+    pub(crate) fn set_end(&mut self, end: Option<Seq>) {
+        self.end = end;
+    }
+
+    /// Whether a number may get a checkpoint certificate that this replica lacks.
+    pub(crate) fn is_open(&self, seq: Seq) -> bool {
+        seq > self.stable || (seq == self.stable && self.certificate.is_none())
+    }
+
+    pub(crate) fn advance(&mut self, certificate: Verified<CheckpointCertificate>) {
+        let seq = certificate.seq();
+        assert!(seq >= self.stable, "the stable checkpoint never decreases");
+        self.stable = seq;
+        self.certificate = Some(certificate);
+        self.votes.retain(|number, _| *number > seq);
+    }
+}
+
+/// # Checkpoints
+impl Agreement {
+    /// Signs the digest of this replica's state, unless it has done so or may not vote (CP-1).
+    ///
+    /// The state must be durable. Others forget their certificates because of this vote, so a power
+    /// failure of all replicas could otherwise destroy its last copy.
+    pub fn vote_for_checkpoint(&mut self, seq: Seq, digest: Digest) {
+        let tally = self.checkpoints.votes.get(&seq);
+        let has_voted = tally.is_some_and(|tally| tally.vote_of(self.id).is_some());
+        let is_owed = !has_voted && seq != Seq::GENESIS && self.checkpoints.is_open(seq);
+        let body = Checkpoint { seq, digest, by: self.id };
+        if !is_owed || !self.may_vote() || !self.vote_guard.allows(&body) {
+            return;
+        }
+        let vote = self.vote_guard.sign(body);
+        self.persist(Record::Checkpoint(vote.clone()));
+        self.send_after_sync(Message::Checkpoint(vote.clone()));
+        self.checkpoints.votes.entry(seq).or_default().count_own(vote);
+        self.try_certify(seq);
+    }
+
+    /// Counts the checkpoint vote of a peer.
+    pub fn on_checkpoint(&mut self, vote: Verified<Signed<Checkpoint>>) -> Result<(), Reject> {
+        let Checkpoint { seq, by, .. } = vote.body;
+        self.require_other(by)?;
+        if !self.checkpoints.is_open(seq) {
+            return Err(Reject::BelowWindow);
+        }
+        if seq > self.window_end() {
+            return Err(Reject::AboveWindow);
+        }
+        let tally = self.checkpoints.votes.entry(seq).or_default();
+        if let Counted::Conflicting(earlier) = tally.count(vote.clone())? {
+            self.report_evidence(vote.conflict(&earlier));
+        }
+        self.try_certify(seq);
+        Ok(())
+    }
+
+    /// Makes a checkpoint certificate once a quorum of votes match.
+    fn try_certify(&mut self, seq: Seq) {
+        let Some(tally) = self.checkpoints.votes.get(&seq) else { return };
+        let certificate = tally.digests().find_map(|digest| {
+            CheckpointCertificate::new(self.committee, seq, digest, tally.matching(digest))
+        });
+        if let Some(certificate) = certificate {
+            self.report(Event::Certified(certificate));
+        }
+    }
+
+    /// Keeps a certificate if it is the first one for the start of the epoch, which is stable
+    /// already (EP-7). Returns whether it is.
+    pub fn certify_start(&mut self, certificate: &Verified<CheckpointCertificate>) -> bool {
+        let is_first = certificate.seq() == self.stable() && self.stable_certificate().is_none();
+        if is_first {
+            self.persist(Record::Stable(certificate.clone()));
+            self.checkpoints.advance(certificate.clone());
+        }
+        is_first
+    }
+
+    /// Moves the window to a later checkpoint, and forgets everything up to it (CP-2).
+    ///
+    /// The certified state must be durable here, because it replaces the certificates. `end` is the
+    /// last number of the epoch, if that state or a later one fixes it. The window stops there.
+    ///
+    /// An old checkpoint has no effect. Nor has the last one, which begins a new agreement instead.
+    pub fn make_stable(&mut self, certificate: Verified<CheckpointCertificate>, end: Option<Seq>) {
+        if certificate.seq() <= self.stable() || Some(certificate.seq()) == end {
+            return;
+        }
+        self.persist(Record::Stable(certificate.clone()));
+        self.checkpoints.advance(certificate);
+        self.checkpoints.set_end(end);
+        self.forget_stable_numbers();
+
+        // The new-view may have chosen batches that were above our window until now.
+        self.accept_chosen();
+    }
+
+    pub(crate) fn forget_stable_numbers(&mut self) {
+        let stable = self.stable();
+        self.certificates.remove_through(stable);
+        self.views.remove_through(stable);
+
+        // No slot exists there any more, so we cannot cast these votes again.
+        self.vote_guard.forget_settled(stable, self.view());
+    }
+
+    /// The number of the stable checkpoint.
+    pub fn stable(&self) -> Seq {
+        self.checkpoints.stable
+    }
+
+    /// The certificate of the stable checkpoint. The start of an epoch has none at first.
+    pub fn stable_certificate(&self) -> Option<&Verified<CheckpointCertificate>> {
+        self.checkpoints.certificate.as_ref()
+    }
+
+    /// The last number on which this replica votes: a window above its stable checkpoint, but not
+    /// beyond the end of the epoch.
+    pub fn window_end(&self) -> Seq {
+        let Checkpoints { stable, window, end, .. } = self.checkpoints;
+        stable.plus(window).min(end.unwrap_or(Seq(u64::MAX)))
+    }
+
+    /// Rejects a number that is outside the window.
+    pub fn require_window(&self, seq: Seq) -> Result<(), Reject> {
+        if seq <= self.stable() {
+            return Err(Reject::BelowWindow);
+        }
+        if seq > self.window_end() {
+            return Err(Reject::AboveWindow);
+        }
+        Ok(())
+    }
+
+    /// This replica's votes for checkpoints that lack a stable certificate, to send them again.
+    pub fn own_checkpoint_votes(&self) -> impl Iterator<Item = &Signed<Checkpoint>> {
+        let tallies = self.checkpoints.votes.values();
+        tallies.filter_map(|tally| tally.vote_of(self.id)).map(|vote| &**vote)
+    }
+
+    /// The number of all votes on checkpoints, for metrics.
+    pub fn count_checkpoint_votes(&self) -> usize {
+        self.checkpoints.votes.values().map(Tally::held).sum()
+    }
+}
+
+#[cfg(feature = "testing")]
+mod audit {
+    use super::*;
+    use quorate_core::audit::{Audit, Audited};
+    use quorate_core::fields;
+
+    impl Audited for Checkpoints {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => Checkpoints {
+                counted: votes;
+                single: certificate;
+                fixed: stable, window, end;
+            });
+            audit.at_most("checkpoints with votes", votes.len(), audit.scale.checkpoints);
+            votes.audit(audit);
+        }
+    }
+}

@@ -1,0 +1,106 @@
+//! What an agreement asks of its caller, and what it reports.
+
+use crate::views::EnteredView;
+use quorate_core::types::{Digest, ReplicaId, Seq, View};
+use quorate_message::{
+    Checkpoint, CheckpointCertificate, Commit, Evidence, NewView, PrePrepare, Prepare,
+    PreparedCertificate, Signed, Verified, ViewChange, VoteId,
+};
+use std::sync::Arc;
+
+/// One result of a call. Handle them in the order in which [`poll`](crate::Agreement::poll)
+/// returns them.
+#[derive(Clone, Debug)]
+pub enum Output {
+    /// Append this to the write-ahead log.
+    Persist(Record),
+    /// Send this to the other replicas, once all earlier records are synced (ST-1).
+    SendAfterSync(Message),
+    /// Send this to the other replicas without waiting, because a reservation covers it (OP-3).
+    SendNow(ReservableVote),
+    /// Pass this to [`on_reserved`](crate::Agreement::on_reserved), once all earlier records are
+    /// synced.
+    ConfirmAfterSync(View, Seq),
+    /// Something has happened. By now, the agreement may have gone further.
+    Event(Event),
+}
+
+/// An entry of the write-ahead log. [`restart`](crate::Agreement::restart) needs these, in order.
+#[derive(Clone, Debug)]
+pub enum Record {
+    /// This primary has proposed a new batch. Store the batch with it.
+    PrePrepare(Verified<Signed<PrePrepare>>),
+    /// This primary has proposed a batch in its new-view.
+    Chosen(Verified<Signed<PrePrepare>>),
+    /// This backup has accepted a proposal.
+    Prepare(Verified<Signed<Prepare>>),
+    /// The certificate behind a commit of this replica. Store the batch with it: that may be the
+    /// only copy of a decided batch that survives a power failure.
+    Prepared(Verified<PreparedCertificate>),
+    /// This replica has voted for a checkpoint.
+    Checkpoint(Verified<Signed<Checkpoint>>),
+    /// A checkpoint has become stable. The records about numbers up to it are obsolete.
+    Stable(Verified<CheckpointCertificate>),
+    /// This replica has left all lower views.
+    ViewChange(Verified<Signed<ViewChange>>),
+    /// This replica has entered a view.
+    NewView(Verified<Signed<NewView>>),
+    /// In this view, votes up to this number may leave before their own records are synced.
+    Reserved(View, Seq),
+}
+
+/// A signed message of this replica. The network may lose, repeat and reorder it.
+#[derive(Clone, Debug)]
+#[allow(missing_docs, reason = "each variant is described with its body")]
+pub enum Message {
+    PrePrepare(Verified<Signed<PrePrepare>>),
+    Prepare(Verified<Signed<Prepare>>),
+    Commit(Verified<Signed<Commit>>),
+    Checkpoint(Verified<Signed<Checkpoint>>),
+    ViewChange(Verified<Signed<ViewChange>>),
+    NewView(Verified<Signed<NewView>>),
+}
+
+/// The votes that a reservation can cover. A commit is not one: after a crash, the replica must
+/// still show its prepared certificate in view changes.
+#[derive(Clone, Debug)]
+#[allow(missing_docs, reason = "each variant is described with its body")]
+pub enum ReservableVote {
+    PrePrepare(Verified<Signed<PrePrepare>>),
+    Prepare(Verified<Signed<Prepare>>),
+}
+
+/// A step of the algorithm.
+#[derive(Clone, Debug)]
+pub enum Event {
+    /// This is the one proposal for its view and number. If a new-view has chosen it, its batch may
+    /// be missing: fetch that, and call [`on_batch`](crate::Agreement::on_batch).
+    Accepted(Verified<Signed<PrePrepare>>),
+    /// A peer's prepare or commit for this digest has entered a tally.
+    Counted(ReplicaId, VoteId, Digest),
+    /// The next message is a commit, which may let others decide this number.
+    CommitSigned(View, Seq),
+    /// This batch has this number for ever. Decisions come in any order.
+    Decided(Seq, Digest),
+    /// Another replica has left all views below this one.
+    AskedForView(ReplicaId, View),
+    /// This replica has left its view, or its wait for one. These accepted proposals are undecided,
+    /// and the next view may drop them.
+    LeftView(Vec<(Seq, Digest)>),
+    /// This replica has entered a view. Its votes in that view follow.
+    Entered(Arc<EnteredView>),
+    /// A quorum has signed this checkpoint, which may be an old one. Once the same state is durable
+    /// here, call [`make_stable`](crate::Agreement::make_stable).
+    Certified(Verified<CheckpointCertificate>),
+    /// A replica has signed two conflicting messages.
+    Equivocation(Box<Verified<Evidence>>),
+}
+
+impl From<ReservableVote> for Message {
+    fn from(vote: ReservableVote) -> Message {
+        match vote {
+            ReservableVote::PrePrepare(proposal) => Message::PrePrepare(proposal),
+            ReservableVote::Prepare(vote) => Message::Prepare(vote),
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! Notices a log that has lost synced records, e.g. because an old copy was put back (ST-5).
+//!
+//! Before it votes, a replica lets its peers show it its own latest signatures. This is only a
+//! second line of defence, because they may not have seen the lost vote.
+
+use crate::Agreement;
+use crate::agreement::Mode;
+use quorate_core::types::{Committee, Digest, ReplicaId};
+use quorate_message::{
+    Checkpoint, PrePrepare, Prepare, VerifiedStartAnswer, Vote, VoteId, VoteKind,
+};
+
+/// # A log that has lost data
+impl Agreement {
+    /// Halts if a peer shows a vote of this replica that its log should have, and lacks.
+    pub fn compare_log_with(&mut self, answer: &VerifiedStartAnswer) {
+        // Once we vote, we forget old votes, so we could no longer judge an answer.
+        if self.mode != Mode::Listening {
+            return;
+        }
+
+        // One peer is enough to stop us, even a faulty one: it cannot forge our signature.
+        if shown_votes(answer, self.committee).iter().any(|vote| self.proves_rollback(vote)) {
+            self.mode = Mode::Halted;
+        }
+    }
+
+    /// Whether the log has lost data. Then this replica must not begin to vote.
+    pub fn is_halted(&self) -> bool {
+        self.mode == Mode::Halted
+    }
+
+    /// Whether a vote proves that this replica's disk has lost data: it signed the vote, and a
+    /// sound log would still have it, but this one does not.
+    ///
+    /// A false alarm would let any peer stop a correct replica, by showing it an old vote. So this
+    /// must follow what the log keeps:
+    ///
+    /// | vote | its record | stays in the log until |
+    /// | --- | --- | --- |
+    /// | pre-prepare, prepare | its own, unless a crash came before the sync | its number is stable |
+    /// | commit | the prepared certificate | its number is stable |
+    /// | checkpoint | its own | that checkpoint is stable and certified |
+    /// | view-change | its own | the replica enters that view or asks for a later one |
+    /// | new-view | its own | the replica enters a later view |
+    fn proves_rollback(&self, shown: &ShownVote) -> bool {
+        if shown.by != self.id {
+            return false;
+        }
+        let vote = shown.id;
+        let may_be_unlogged = self.vote_reservation.may_be_unlogged(vote.view, vote.seq);
+        let must_be_logged = match vote.kind {
+            // Once we have entered a view, the log drops our view-change for it.
+            VoteKind::ViewChange => vote.view > self.view(),
+            // Our new-view for the current view stays in the log.
+            VoteKind::NewView => vote.view >= self.view(),
+            // A crash may lose votes in a reserved range, and the guard allows for that.
+            VoteKind::PrePrepare | VoteKind::Prepare if may_be_unlogged => false,
+            // The log drops the votes up to the stable checkpoint.
+            VoteKind::PrePrepare | VoteKind::Prepare | VoteKind::Commit => vote.seq > self.stable(),
+            // This includes the first checkpoint of a new epoch, which may be our only vote so far.
+            VoteKind::Checkpoint => self.checkpoints.is_open(vote.seq),
+        };
+        must_be_logged && self.vote_guard.signed_digest(vote) != Some(shown.digest)
+    }
+}
+
+/// A signed vote in a start answer.
+struct ShownVote {
+    by: ReplicaId,
+    id: VoteId,
+    digest: Digest,
+}
+
+impl ShownVote {
+    fn of(vote: &impl Vote) -> ShownVote {
+        ShownVote { by: vote.by(), id: vote.id(), digest: vote.digest() }
+    }
+}
+
+/// Returns all votes that a start answer shows, including those inside its certificates.
+fn shown_votes(answer: &VerifiedStartAnswer, committee: Committee) -> Vec<ShownVote> {
+    let mut votes = Vec::new();
+    if let Some(certificate) = &answer.stable {
+        let seq = certificate.seq();
+        let digest = certificate.digest();
+        votes.extend(certificate.voters().map(|by| ShownVote::of(&Checkpoint { seq, digest, by })));
+    }
+    if let Some(certificate) = &answer.highest {
+        let view = certificate.view();
+        let seq = certificate.seq();
+        let digest = certificate.digest();
+        votes.extend(certificate.voters().map(|by| {
+            if by == committee.primary(view) {
+                ShownVote::of(&PrePrepare { view, seq, digest, by })
+            } else {
+                ShownVote::of(&Prepare { view, seq, digest, by })
+            }
+        }));
+    }
+    for vote in &answer.held {
+        votes.push(ShownVote { by: vote.by(), id: vote.id(), digest: vote.digest() });
+    }
+    votes
+}

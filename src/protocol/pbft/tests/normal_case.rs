@@ -1,0 +1,128 @@
+//! The three phases, and the window.
+
+use super::solo::Solo;
+use quorate_core::types::Seq;
+use quorate_message::{Evidence, Reject};
+
+/// NC-4.
+#[test]
+fn rejects_proposal_during_view_change() {
+    let mut solo = Solo::new(3);
+    solo.leave_for(1);
+    assert_eq!(solo.view(), 1);
+    let batch = super::batch(1);
+    let out = solo.propose(1, 1, batch);
+    assert_eq!(out.reject, Some(Reject::ChangingViews));
+    assert!(out.prepares.is_empty());
+}
+
+/// NC-4: `h < s <= h + L`.
+#[test]
+fn rejects_proposals_below_and_above_window() {
+    let mut solo = Solo::new(1);
+    solo.make_stable(8, None);
+    let batch = super::batch(99);
+    assert_eq!(solo.propose(0, 8, batch).reject, Some(Reject::BelowWindow));
+    assert_eq!(solo.propose(0, 9, batch).prepares.len(), 1);
+    let other = super::batch(98);
+    assert_eq!(solo.propose(0, 40, other).prepares.len(), 1);
+    assert_eq!(solo.propose(0, 41, other).reject, Some(Reject::AboveWindow));
+}
+
+/// NC-8, MS-3: the pre-prepare and `Q - 1` prepares are needed.
+#[test]
+fn backup_commits_only_with_quorum_of_prepares() {
+    for (replicas, needed_of_others) in [(4, 1), (5, 2), (6, 2), (7, 3)] {
+        let mut solo = Solo::of(replicas, 1);
+        assert_eq!(
+            solo.committee.quorum() - 2,
+            needed_of_others,
+            "besides the primary and this backup"
+        );
+        let batch = super::batch(1);
+        solo.propose(0, 1, batch);
+        let backups = Vec::from_iter(2..replicas);
+        for by in &backups[..needed_of_others - 1] {
+            assert!(solo.prepare_from(*by, 0, 1, batch).commits.is_empty());
+        }
+        let out = solo.prepare_from(backups[needed_of_others - 1], 0, 1, batch);
+        assert_eq!(out.commits.len(), 1, "{replicas}");
+    }
+}
+
+/// MS-3: the primary's own pre-prepare does not count as a prepare.
+#[test]
+fn primary_commits_only_with_quorum_of_prepares() {
+    let mut solo = Solo::new(0);
+    let batch = super::batch(1);
+    solo.agreement.propose(Seq(1), batch);
+    assert!(solo.prepare_from(1, 0, 1, batch).commits.is_empty());
+    assert_eq!(solo.prepare_from(2, 0, 1, batch).commits.len(), 1);
+}
+
+/// MS-3.
+#[test]
+fn prepares_for_other_digest_view_or_number_do_not_count() {
+    let mut solo = Solo::of(7, 1);
+    let batch = super::batch(1);
+    let other = super::batch(2);
+    solo.propose(0, 1, batch);
+    solo.prepare_from(2, 0, 1, batch);
+    solo.prepare_from(3, 0, 1, batch);
+    assert!(solo.prepare_from(4, 0, 1, other).commits.is_empty());
+    assert!(solo.prepare_from(4, 0, 2, batch).commits.is_empty());
+    let out = solo.prepare_from(5, 1, 1, batch);
+    assert_eq!(out.reject, Some(Reject::FutureView));
+    assert!(out.commits.is_empty());
+    assert_eq!(solo.prepare_from(6, 0, 1, batch).commits.len(), 1);
+}
+
+#[test]
+fn prepare_received_before_proposal_counts() {
+    let mut solo = Solo::new(1);
+    let batch = super::batch(1);
+    assert!(solo.prepare_from(2, 0, 1, batch).commits.is_empty());
+    assert_eq!(solo.propose(0, 1, batch).commits.len(), 1);
+}
+
+/// EV-1: the conflicting commit does not count. Replica 2's first commit for the batch does.
+#[test]
+fn conflicting_commits_of_one_replica_are_evidence() {
+    let mut solo = Solo::new(1);
+    let batch = super::batch(1);
+    let other = super::batch(2);
+    solo.propose(0, 1, batch);
+    solo.prepare_from(2, 0, 1, batch);
+    solo.commit_from(2, 0, 1, other);
+    let out = solo.commit_from(2, 0, 1, batch);
+    assert!(matches!(out.evidence[..], [Evidence::Commit(..)]));
+    assert!(out.decided.is_empty(), "two of three commits");
+    assert_eq!(solo.commit_from(3, 0, 1, batch).decided, [1]);
+}
+
+/// EP-16
+#[test]
+fn window_stops_at_the_end_of_the_epoch() {
+    let mut solo = Solo::new(1);
+    solo.make_stable(16, Some(Seq(40)));
+    assert_eq!(solo.propose(0, 40, super::batch(1)).prepares.len(), 1);
+    assert_eq!(solo.propose(0, 41, super::batch(2)).reject, Some(Reject::AboveWindow));
+}
+
+/// OP-3: its released reservation would not cover a later vote.
+#[test]
+fn stopped_agreement_signs_nothing() {
+    let mut solo = Solo::new(1);
+    solo.agreement.stop();
+    assert_eq!(solo.propose(0, 1, super::batch(1)).votes(), 0);
+}
+
+/// Any view-change may bring an old certificate.
+#[test]
+fn old_checkpoint_and_the_last_one_do_not_move_the_window() {
+    let mut solo = Solo::new(1);
+    for seq in [16, 8, 40] {
+        solo.make_stable(seq, Some(Seq(40)));
+        assert_eq!(solo.agreement.stable(), Seq(16));
+    }
+}

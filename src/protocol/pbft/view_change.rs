@@ -1,0 +1,208 @@
+//! View changes: asking for a view, sending its new-view, and entering it (VC-4 to VC-12).
+//!
+//! [The first page](crate) explains why a view change keeps every decided batch. The caller decides
+//! when one begins. It is safe at any time.
+
+use crate::views::{EarlyVote, EnteredView};
+use crate::{Agreement, Event, Message, Record};
+use quorate_core::types::{Digest, ReplicaId, Seq, View};
+use quorate_message::{NewView, PrePrepare, Reject, Signed, Verified, ViewChange, new_view};
+use std::sync::Arc;
+
+/// # The view change
+impl Agreement {
+    /// Leaves the current view, and sends a view-change for a later one (VC-4, VC-5).
+    ///
+    /// From then on, this replica signs no pre-prepare, prepare or commit of a lower view.
+    ///
+    /// # Panics
+    /// If this replica does not vote, or the view is not above its current one.
+    pub fn start_view_change(&mut self, view: View) {
+        assert!(self.may_vote(), "an unchecked log may lack certificates that we promised to show");
+        self.report(Event::LeftView(self.undecided()));
+        self.views.leave_for(view);
+
+        // We report every certificate above our stable checkpoint, even for batches that we have
+        // executed. We may be the only correct replica in the new primary's quorum that has it.
+        let prepared = self.certificates.all_prepared();
+        let body = ViewChange {
+            view,
+            by: self.id,
+            stable: self.stable_certificate().cloned().map(Verified::into_inner),
+            prepared: prepared.cloned().map(Verified::into_inner).collect(),
+        };
+
+        // Signing this closes all lower views. A commit there could otherwise decide a batch that
+        // the list above does not mention.
+        let view_change = self.vote_guard.sign(body);
+        self.vote_guard.forget_left_views();
+
+        // The record keeps these views closed after a restart, too.
+        self.persist(Record::ViewChange(view_change.clone()));
+        self.send_after_sync(Message::ViewChange(view_change.clone()));
+        self.views.add_view_change(view_change);
+    }
+
+    /// Handles the view-change of a peer. Keeps the one for the highest view of each.
+    pub fn on_view_change(
+        &mut self,
+        view_change: Verified<Signed<ViewChange>>,
+    ) -> Result<(), Reject> {
+        let ViewChange { view, by, .. } = view_change.body;
+        self.require_other(by)?;
+
+        // A checkpoint certificate proves itself, however old the message around it is.
+        if let Some(certificate) = view_change.stable() {
+            self.report(Event::Certified(certificate));
+        }
+        if let Some(earlier) = self.views.view_change_of(by)
+            && view <= earlier.body.view
+        {
+            if let Some(evidence) = view_change.conflict(earlier) {
+                self.report_evidence(Some(evidence));
+                return Err(Reject::Conflict);
+            }
+            return Err(if view < earlier.body.view { Reject::OldView } else { Reject::Duplicate });
+        }
+        if self.views.has_reached(view) {
+            return Err(Reject::OldView);
+        }
+
+        // One view-change does not make us leave our view, because its author may be faulty.
+        self.views.add_view_change(view_change);
+        self.report(Event::AskedForView(by, view));
+        Ok(())
+    }
+
+    /// The view-changes from which this replica may build a new-view, in the order of their
+    /// authors. None unless it waits for a view of which it is the primary.
+    pub fn new_view_candidates(&self) -> impl Iterator<Item = &Verified<Signed<ViewChange>>> {
+        let may_lead = self.may_vote() && self.views.is_primary() && !self.views.is_active();
+
+        // A view-change for an earlier view would not do. Its author may have committed batches in
+        // the views between, and the message would not show them.
+        let all = self.views.view_changes();
+        all.filter(move |view_change| may_lead && view_change.body.view == self.view())
+    }
+
+    /// Sends the new-view that follows from the candidates of these authors, and enters the view
+    /// (VC-9). Any quorum is safe.
+    ///
+    /// Returns false, and does nothing, if they are too few. A faulty author can withdraw its
+    /// candidate at any time, by asking for a later view.
+    #[must_use]
+    pub fn send_new_view(&mut self, authors: &[ReplicaId]) -> bool {
+        let view = self.view();
+        let by = self.id;
+        let picked = self.new_view_candidates().filter(|signed| authors.contains(&signed.body.by));
+        let quorum = self.committee.quorum();
+        let picked = Vec::from_iter(picked.take(quorum).cloned().map(Verified::into_inner));
+
+        // Fewer could miss a decided batch.
+        if picked.len() < quorum {
+            return false;
+        }
+
+        let plan = new_view::choose(self.views.start(), picked.iter().map(|signed| &signed.body));
+        let pre_prepares = plan
+            .chosen
+            .into_iter()
+            .map(|(seq, digest)| PrePrepare { view, seq, digest, by })
+            .map(|proposal| self.vote_guard.sign(proposal).into_inner())
+            .collect();
+        let view_changes = picked.into();
+        let new_view = self.vote_guard.sign(NewView { view, by, view_changes, pre_prepares });
+
+        self.persist(Record::NewView(new_view.clone()));
+        self.persist_own_proposals(&new_view);
+        self.send_after_sync(Message::NewView(new_view.clone()));
+        self.enter_view(new_view);
+        true
+    }
+
+    /// Records the pre-prepares of this replica's own new-view one by one.
+    ///
+    /// A compaction keeps only the latest new-view. With these records, they stay in the log until
+    /// their numbers are stable, like all other votes.
+    pub(crate) fn persist_own_proposals(&mut self, new_view: &EnteredView) {
+        if new_view.body.by == self.id {
+            let stable = self.stable();
+            for proposal in new_view.proposals().filter(|proposal| proposal.body.seq > stable) {
+                self.persist(Record::Chosen(proposal));
+            }
+        }
+    }
+
+    /// Handles a new-view. The verifier has checked that it follows from a quorum of view-changes
+    /// (VC-11). That proves the view, so we enter it even if we have not asked for it.
+    pub fn on_new_view(&mut self, new_view: Verified<Signed<NewView>>) -> Result<(), Reject> {
+        let NewView { view, by, .. } = new_view.body;
+        self.require_other(by)?;
+
+        // A second, different new-view for our view proves its primary faulty.
+        if view == self.view()
+            && self.views.is_active()
+            && let Some(entered) = self.views.entered()
+        {
+            self.report_evidence(new_view.conflict(entered));
+        }
+        if self.views.has_reached(view) {
+            return Err(Reject::OldView);
+        }
+
+        // After a restart, we must still know which numbers this new-view has settled. Otherwise we
+        // could accept a second one, with other batches.
+        self.persist(Record::NewView(new_view.clone()));
+        self.enter_view(new_view);
+        Ok(())
+    }
+
+    /// Enters a view, and votes on its chosen batches again (VC-12).
+    ///
+    /// That includes batches that we have executed, because a replica that has not may need our
+    /// votes for its quorum.
+    fn enter_view(&mut self, entered: EnteredView) {
+        let entered = Arc::new(entered);
+        self.report(Event::LeftView(self.undecided()));
+        let early_votes = self.views.take_early_votes();
+        self.views.enter(Arc::clone(&entered), self.stable());
+
+        // We may never have sent a view-change, so the lower views may still be open.
+        self.vote_guard.enter_view(entered.body.view);
+
+        // A replica that is still starting needs its old votes, to compare them with the copies
+        // that its peers hold (ST-5).
+        if self.may_vote() {
+            self.vote_guard.forget_left_views();
+        }
+        self.report(Event::Entered(Arc::clone(&entered)));
+        if let Some(certificate) = entered.stable() {
+            self.report(Event::Certified(certificate));
+        }
+
+        self.accept_chosen();
+        for vote in early_votes {
+            // A vote that no longer fits is dropped, as if it had arrived now.
+            let _ = match vote {
+                EarlyVote::Prepare(vote) => self.on_prepare(vote),
+                EarlyVote::Commit(vote) => self.on_commit(vote),
+            };
+        }
+    }
+
+    /// Accepts the proposals of the new-view, as far as they are in the window.
+    ///
+    /// Their batches are not checked again. One may look too old by now, and yet it must not be
+    /// refused (NC-7).
+    pub(crate) fn accept_chosen(&mut self) {
+        for proposal in self.views.unaccepted_chosen(self.stable(), self.window_end()) {
+            self.accept_proposal(proposal);
+        }
+    }
+
+    /// The accepted proposals that are not decided, and that a later view may therefore drop.
+    pub fn undecided(&self) -> Vec<(Seq, Digest)> {
+        let accepted = self.views.accepted(Seq::GENESIS);
+        accepted.filter(|(seq, _)| !self.certificates.is_decided(*seq)).collect()
+    }
+}

@@ -1,0 +1,139 @@
+//! What a start finds on the disk, and why it may refuse that.
+
+use super::voting_keys::StoredKeys;
+use crate::{Record, VerifiedRecord};
+use quorate_core::crypto::Scheme;
+use quorate_core::types::Seq;
+use quorate_execution::RestoreStateError;
+use quorate_message::origin::{ClientConflict, Origin};
+use quorate_message::{ActiveEpoch, EpochProof, Reject, VerifiedGenesis, Verifier};
+use quorate_state::{Base, Tree};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The contents of the disk at a start, as the storage has read them.
+#[derive(Clone, Default)]
+pub struct RawDisk {
+    /// The records of the log that are not obsolete, in order.
+    pub records: Vec<Record>,
+    /// None until the first start has stored them.
+    pub keys: Option<StoredKeys>,
+    /// The epoch proofs, from the first on.
+    pub epoch_proofs: Vec<EpochProof>,
+    /// The saved states, from the one at which the log's batches begin.
+    pub states: BTreeMap<Seq, Tree>,
+}
+
+/// The verified contents of the disk at a start.
+pub struct DiskContents {
+    pub(crate) epoch: Arc<ActiveEpoch>,
+    pub(crate) records: Vec<VerifiedRecord>,
+    pub(crate) keys: Option<StoredKeys>,
+    /// The epoch proofs from epoch 0 to `epoch`.
+    pub(crate) epoch_proofs: Vec<Arc<EpochProof>>,
+    pub(crate) states: BTreeMap<Seq, Tree>,
+    pub(crate) base: Option<Base>,
+}
+
+impl DiskContents {
+    /// Verifies the epoch proofs from epoch 0 on, and then the records in the epoch of the log.
+    pub fn verify<S: Scheme>(
+        genesis: Arc<VerifiedGenesis>,
+        disk: RawDisk,
+        verifier_for: impl Fn(&Arc<ActiveEpoch>) -> Verifier<S>,
+    ) -> Result<DiskContents, StartError> {
+        let RawDisk { records, keys, mut epoch_proofs, states } = disk;
+        let count = usize::try_from(Record::epoch_of(&records).0).unwrap_or(usize::MAX);
+
+        // The proof of an epoch is written before its log. After a crash between the two, we are
+        // still in the epoch of the log, and learn the next one again.
+        epoch_proofs.truncate(count);
+        let first = ActiveEpoch::first(genesis);
+        let chain = verifier_for(&first).chain(epoch_proofs).map_err(|reject| match reject {
+            Reject::ContradictsClusterFile => StartError::OtherEpochs,
+            other => StartError::EpochProofs(other),
+        })?;
+        if chain.len() < count {
+            return Err(StartError::EpochProofs(Reject::NotHere));
+        }
+        let epoch = chain.last().map_or(first, |last| Arc::clone(&last.epoch));
+        let verifier = verifier_for(&epoch);
+        let verify = |(index, record)| {
+            VerifiedRecord::verify(&verifier, record)
+                .map_err(|reject| StartError::Record { index, reject })
+        };
+        let records = records.into_iter().enumerate().map(verify).collect::<Result<_, _>>()?;
+        let epoch_proofs = chain.into_iter().map(|verified| verified.epoch_proof).collect();
+        Ok(DiskContents { epoch, records, keys, epoch_proofs, states, base: None })
+    }
+
+    /// The origin of a restored cluster, if the disk has no state to continue from (RS-6).
+    pub fn wanted_base(&self) -> Option<&Origin> {
+        self.epoch.genesis().origin.as_ref().filter(|_| self.states.is_empty())
+    }
+
+    /// Adds the base that [`DiskContents::wanted_base`] names.
+    pub fn set_base(&mut self, base: Base) {
+        self.base = Some(base);
+    }
+
+    /// The epoch of the log; epoch 0 for a new log.
+    pub fn epoch(&self) -> &Arc<ActiveEpoch> {
+        &self.epoch
+    }
+}
+
+/// Advice for data that can no longer be used.
+const RECOVER: &str =
+    "move everything out of the data directory, and start the node with --recover";
+
+/// Why a replica cannot start.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum StartError {
+    /// An epoch proof is invalid or missing.
+    #[error(
+        "the epoch proofs in the data directory are invalid ({0:?}): the disk is damaged; \
+         {RECOVER}"
+    )]
+    EpochProofs(Reject),
+    /// The disk and the cluster file prove different ends of one epoch.
+    #[error(
+        "the cluster file and the data directory prove different epochs: a quorum of earlier replicas \
+         has signed two histories. Keep both, and compare the cluster file with those of the other parties"
+    )]
+    OtherEpochs,
+    /// A record of the log is invalid.
+    #[error(
+        "record {index} of the log is invalid ({reject:?}): the disk is damaged, or another \
+         version wrote the log; {RECOVER}"
+    )]
+    Record {
+        /// Index of the record, from 0.
+        index: usize,
+        /// Why it is invalid.
+        reject: Reject,
+    },
+    /// The saved state cannot be read.
+    #[error("the saved state cannot be read ({0}): {RECOVER}")]
+    State(#[from] RestoreStateError),
+    /// A restored cluster has no checkpoint yet, and the replica has no base.
+    #[error(
+        "this cluster starts from a restored state, but base.state is missing: put the file that \
+         'quorate snapshot restore' wrote beside this replica's cluster.toml"
+    )]
+    NoBase,
+    /// The genesis does not fit its base.
+    #[error("the cluster file does not fit base.state: {0}")]
+    Base(#[from] ClientConflict),
+    /// The saved state belongs to another number.
+    #[error(
+        "the file for the state of batch {expected} holds that of batch {found}: it is damaged; \
+         {RECOVER}"
+    )]
+    WrongState {
+        /// The number under which the state was saved.
+        expected: Seq,
+        /// The number that the state names.
+        found: Seq,
+    },
+}

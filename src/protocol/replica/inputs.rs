@@ -1,0 +1,289 @@
+//! Passes each input to the components that it concerns. What follows from it is left to
+//! [`Replica::settle`].
+
+use crate::observation::observe;
+use crate::serve::reads::Query;
+use crate::serve::{clients, ledger};
+use crate::sync::catch_up::send_stable;
+use crate::sync::sources::Download;
+use crate::{Input, Notice, Replica, To};
+use quorate_core::types::{ClientProcess, Epoch, ReplicaId};
+use quorate_message::{
+    Batch, Checkpoint, CheckpointCertificate, CommitCertificate, Fetch, PeerMessage, Reject,
+    Signed, SignedVote, StatusMessage, Verified, VerifiedClientMessage, VerifiedPeerMessage, Vote,
+};
+use quorate_pbft::Agreement;
+
+impl Replica {
+    pub(crate) fn on_input(&mut self, input: Input) {
+        match input {
+            Input::Peer { from, epoch, message } => {
+                let outcome = self.on_peer(from, epoch, *message);
+                self.report_rejection(Some(from), outcome);
+            }
+            Input::Client { from, message } => {
+                let outcome = self.on_client(from, message);
+                self.report_rejection(None, outcome);
+            }
+            Input::BatchChecked(verdict) => {
+                let (proposer, outcome) = self.on_checked(verdict);
+                self.report_rejection(proposer, outcome);
+            }
+            Input::Hashed(seq) => self.on_state_hashed(seq),
+            Input::Measured(seq, bytes) => {
+                self.sync.lent_states.on_state_measured(seq, bytes, observe!(self), &mut self.out)
+            }
+            Input::Shadowed(outcome) => {
+                self.tentative.on_shadowed(*outcome, observe!(self), &mut self.out)
+            }
+            Input::Saved(seq, digest) => self.on_state_saved(seq, digest),
+            Input::Reserved(view, up_to) => self.agreement.on_reserved(view, up_to),
+            Input::Disconnected(peer) => self.sync.peers.note_disconnected(peer),
+            Input::Sending(peer) => {
+                self.sync.peers.note_heard(peer, self.now.instant);
+                self.sync.sources.on_sending(peer, self.now.instant);
+            }
+            Input::HandOver => self.watchdog.on_stopping(),
+            Input::Stops => {
+                self.agreement.stop();
+                // The next start is then fast. It may also be that of a new release, which should
+                // not have to execute old batches exactly as this one did.
+                self.save_stable_state(0);
+            }
+            Input::Tick => self.on_tick(),
+        }
+    }
+
+    fn report_rejection(&mut self, from: Option<ReplicaId>, outcome: Result<(), Reject>) {
+        if let Err(reject) = outcome {
+            self.out.notice(Notice::Rejected(from, reject));
+        }
+    }
+
+    fn on_peer(
+        &mut self,
+        from: ReplicaId,
+        epoch: Epoch,
+        message: VerifiedPeerMessage,
+    ) -> Result<(), Reject> {
+        if from == self.id {
+            return Err(Reject::FromSelf);
+        }
+        if epoch != self.epoch.number() {
+            return self.on_other_epoch(from, epoch);
+        }
+
+        // Replicas that have left or are about to join connect, too. They may catch up, but have no
+        // say in agreement.
+        let is_allowed = match message {
+            // The sender or this replica may be in an earlier epoch. Epoch proofs prove themselves.
+            VerifiedPeerMessage::Status(_) | VerifiedPeerMessage::EpochProofs(_) => true,
+            // A replica that has left stops when it has this certificate.
+            VerifiedPeerMessage::Fetch(Fetch::Stable(_)) => true,
+            VerifiedPeerMessage::Fetch(_)
+            | VerifiedPeerMessage::NextKey(_)
+            | VerifiedPeerMessage::Marker(_) => observe!(self).may_have_data(from),
+            _ => self.epoch.committee().has(from),
+        };
+        if !is_allowed {
+            return Err(Reject::NotAMember);
+        }
+
+        self.sync.peers.note_heard(from, self.now.instant);
+        match message {
+            VerifiedPeerMessage::Relay(request) => self.on_relay(from, request),
+            VerifiedPeerMessage::TimerReport(report) => self.on_timer_report(from, report),
+            VerifiedPeerMessage::NextKey(next) => self.on_next_key(from, next),
+            VerifiedPeerMessage::Propose(proposal, batch) => {
+                self.on_proposal_message(from, proposal, batch)
+            }
+            VerifiedPeerMessage::Prepare(vote) => self.pass_vote(vote, Agreement::on_prepare),
+            VerifiedPeerMessage::Commit(vote) => self.pass_vote(vote, Agreement::on_commit),
+            VerifiedPeerMessage::Checkpoint(vote) => self.on_checkpoint(from, vote),
+            VerifiedPeerMessage::ViewChange(view_change) => {
+                self.pass_vote(view_change, Agreement::on_view_change)
+            }
+            VerifiedPeerMessage::Complaint(wanted) => {
+                self.on_complaint(from, wanted);
+                Ok(())
+            }
+            VerifiedPeerMessage::NewView(new_view) => {
+                self.pass_vote(new_view, Agreement::on_new_view)
+            }
+            VerifiedPeerMessage::Stable(certificate) => self.on_stable(from, certificate),
+            VerifiedPeerMessage::Status(status) => {
+                self.on_status(from, status);
+                Ok(())
+            }
+            VerifiedPeerMessage::Marker(marker) => {
+                self.sync.on_marker(from, marker, &self.watchdog, observe!(self), &mut self.out);
+                Ok(())
+            }
+            VerifiedPeerMessage::Offer(offer) => self.on_offer(from, &offer),
+            VerifiedPeerMessage::Fetch(Fetch::Offered(sent, items)) => {
+                self.send_offered(from, sent, &items)
+            }
+            VerifiedPeerMessage::Fetch(fetch) => {
+                self.sync.on_fetch(from, fetch, observe!(self), &mut self.out)
+            }
+            VerifiedPeerMessage::Batch(batch) => {
+                let download = Download::Batch(batch.digest());
+                self.sync.on_response(from, &download, batch.size(), observe!(self));
+                self.on_batch(batch)
+            }
+            VerifiedPeerMessage::Decided(certificate, batch) => {
+                self.on_commit_certificate(from, certificate, batch)
+            }
+            VerifiedPeerMessage::Part(seq, path, part) => {
+                self.sync.on_part(from, seq, path, part, observe!(self), &mut self.out)
+            }
+            VerifiedPeerMessage::NoState(seq) => {
+                self.sync.on_no_state(from, seq, observe!(self), &mut self.out)
+            }
+            VerifiedPeerMessage::StartQuery(nonce) => self.on_start_query(from, nonce),
+            VerifiedPeerMessage::StartAnswer(answer) => self.on_start_answer(from, *answer),
+            VerifiedPeerMessage::Evidence(evidence) => self.on_evidence(&evidence),
+            VerifiedPeerMessage::EpochProofs(epoch_proofs) => self.on_epoch_proofs(epoch_proofs),
+            // The verifier was that of an earlier epoch. The sender repeats the message.
+            VerifiedPeerMessage::OtherEpoch => Err(Reject::OtherEpoch),
+        }
+    }
+
+    /// Passes a signed message to its handler in the agreement.
+    pub(crate) fn pass_vote<V: Vote, T>(
+        &mut self,
+        vote: Verified<Signed<V>>,
+        handler: impl FnOnce(&mut Agreement, Verified<Signed<V>>) -> Result<T, Reject>,
+    ) -> Result<T, Reject>
+    where
+        Signed<V>: Into<SignedVote>,
+    {
+        let by = vote.body.by();
+        let view = vote.body.id().view;
+
+        // Even a vote that we reject may show its author, after a restart, that its disk has lost
+        // data (ST-5).
+        if by != self.id {
+            self.sync.peers.store_latest(&vote);
+        }
+        let result = handler(&mut self.agreement, vote);
+
+        // One vote does not prove a higher view, but its author should have the new-view (VC-13).
+        if matches!(result, Err(Reject::FutureView))
+            && self.sync.peers.try_fetch_view(self.now.instant, self.settings.fetch_timeout)
+        {
+            self.out.send(To::Peer(by), PeerMessage::Fetch(Fetch::NewView(view)));
+        }
+        result
+    }
+
+    fn on_checkpoint(
+        &mut self,
+        from: ReplicaId,
+        vote: Verified<Signed<Checkpoint>>,
+    ) -> Result<(), Reject> {
+        let Checkpoint { seq, by, .. } = vote.body;
+        let result = self.pass_vote(vote, Agreement::on_checkpoint);
+
+        // A peer that still repeats its vote for the start of the epoch lacks the certificate. Its
+        // status cannot tell us that.
+        let is_for_start = seq == self.epoch.start() && seq == self.stable();
+        if result == Err(Reject::BelowWindow) && from == by && is_for_start {
+            send_stable(by, observe!(self), &mut self.out);
+        }
+        result
+    }
+
+    fn on_status(&mut self, from: ReplicaId, status: StatusMessage) {
+        self.sync.on_status(from, status, &self.watchdog, observe!(self), &mut self.out);
+        if from == self.agreement.views().primary() {
+            let taken = self.sync.deliveries.taken(from);
+            self.mempool.repeat_offers(taken, &self.sync.peers, observe!(self));
+        }
+    }
+
+    /// Handles a decision that this replica has fetched.
+    fn on_commit_certificate(
+        &mut self,
+        from: ReplicaId,
+        certificate: Verified<CommitCertificate>,
+        batch: Option<Batch>,
+    ) -> Result<(), Reject> {
+        let seq = certificate.seq();
+        let in_window = self.agreement.require_window(seq);
+        let is_new = seq > self.executed() && observe!(self).executable(seq).is_none();
+        if is_new
+            && self.agreement.on_commit_certificate(certificate).is_ok()
+            && let Some(batch) = batch
+        {
+            self.store_batch(batch);
+        }
+        self.sync.after_decided(from, seq, in_window.is_ok(), observe!(self), &mut self.out);
+        in_window?;
+        if is_new { Ok(()) } else { Err(Reject::Duplicate) }
+    }
+
+    /// Handles a checkpoint certificate from a peer.
+    ///
+    /// If it answers a fetch of decided batches, the peer has deleted them. Then this replica
+    /// begins a state transfer (SY-1), unless it can execute the next batch anyway.
+    fn on_stable(
+        &mut self,
+        from: ReplicaId,
+        certificate: Verified<CheckpointCertificate>,
+    ) -> Result<(), Reject> {
+        let is_answer = self.sync.on_stable(from, certificate.seq(), observe!(self));
+        let is_new = self.learn_certificate(certificate);
+        let has_begun =
+            is_answer && self.sync.skip_to_best_checkpoint(observe!(self), &mut self.out);
+        if is_new || has_begun { Ok(()) } else { Err(Reject::OldCertificate) }
+    }
+
+    fn on_client(
+        &mut self,
+        from: ClientProcess,
+        message: VerifiedClientMessage,
+    ) -> Result<(), Reject> {
+        let replica = observe!(self);
+        let out = &mut self.out;
+        match message {
+            VerifiedClientMessage::Request(request) => self.on_request(from, request)?,
+            VerifiedClientMessage::Read(number, operation) => {
+                self.on_query(from, Query::Read(number, operation))?
+            }
+            VerifiedClientMessage::Grant(grant) => {
+                self.reads.on_grant(from, grant, replica, out)?
+            }
+            VerifiedClientMessage::CancelWatch(watch) => self.reads.on_cancel_watch(from, watch),
+            VerifiedClientMessage::Session(nonce) => {
+                clients::on_session_query(from, nonce, replica, out)
+            }
+            VerifiedClientMessage::Receipt(session, number) => {
+                clients::on_receipt(from, session, number, self.epochs.keys(), replica, out)?
+            }
+            VerifiedClientMessage::EpochProofs(epoch) => {
+                clients::on_client_epoch_proofs(from, epoch, self.epochs.proofs(), out)?
+            }
+            VerifiedClientMessage::Confirm(nonce) => {
+                clients::on_confirm(from, nonce, self.epochs.keys(), replica, out)?
+            }
+            VerifiedClientMessage::Marker(sent, session) => {
+                clients::on_client_marker(from, sent, session, self.mempool.pool(), out)
+            }
+            VerifiedClientMessage::Ledger(nonce, query) => {
+                let proofs = self.epochs.proofs();
+                let lent_states = &mut self.sync.lent_states;
+                ledger::on_ledger_query(from, nonce, query, proofs, lent_states, replica, out);
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn on_query(&mut self, from: ClientProcess, query: Query) -> Result<(), Reject> {
+        // The query must wait, perhaps for messages that were lost.
+        if self.read_barrier() > Some(self.executed()) {
+            self.hasten_status();
+        }
+        self.reads.on_query(from, query, observe!(self), &mut self.out)
+    }
+}

@@ -1,0 +1,131 @@
+//! Begins the next epoch in all components (EP-7 to EP-9).
+//!
+//! A new epoch is like a restart without any votes, from the state at the last checkpoint. This
+//! replica keeps its state, the waiting requests and its view-change timeout. Everything else
+//! belongs to the epoch that ended.
+
+use crate::epoch::epoch_proofs_after;
+use crate::observation::observe;
+use crate::{Compaction, Notice, Replica, To};
+use quorate_core::types::{Epoch, ReplicaId};
+use quorate_message::epoch::CONFIGURATION;
+use quorate_message::{CheckpointCertificate, EpochProof, Reject, Verified, VerifiedEpochProof};
+use quorate_state::KeyRange;
+use quorate_state::state::system_key;
+use std::sync::Arc;
+
+impl Replica {
+    /// Begins the next epoch if the last checkpoint of this one became stable (EP-7).
+    ///
+    /// This runs after everything else, because the input still belongs to the epoch that ends.
+    pub(crate) fn begin_due_epoch(&mut self) {
+        let Some(certificate) = self.checkpoints.last_of_epoch.take() else { return };
+        let tree = self.checkpoints.state(certificate.seq()).expect("a stable state is on disk");
+        let configuration = tree.prove(&KeyRange::single(system_key(CONFIGURATION)));
+        let epoch_proof =
+            EpochProof { certificate: CheckpointCertificate::clone(&certificate), configuration };
+        let Some(epoch) = self.epoch.followed_by(self.executor.configuration().clone()) else {
+            // More than `f` replicas are faulty: they certified an invalid state, which we have
+            // fetched.
+            return;
+        };
+        let previous = self.epoch.number();
+        self.begin_epoch(
+            vec![VerifiedEpochProof { epoch_proof: Arc::new(epoch_proof.clone()), epoch }],
+            certificate,
+        );
+
+        // We may be the only replica that has all votes for the last checkpoint, and we send
+        // nothing more in the old epoch. So the others need this proof to follow us (EP-8).
+        self.out.send_epoch_proofs(To::Everyone, previous, vec![epoch_proof]);
+    }
+
+    /// Handles the proofs of later epochs. The verifier has checked that they follow this epoch.
+    pub(crate) fn on_epoch_proofs(
+        &mut self,
+        epoch_proofs: Vec<VerifiedEpochProof>,
+    ) -> Result<(), Reject> {
+        let (Some(first), Some(last)) = (epoch_proofs.first(), epoch_proofs.last()) else {
+            return Err(Reject::BadEpochProof);
+        };
+        let end = first.certificate();
+        if end.seq() == self.executed() && !self.checkpoints.diverged {
+            // We have computed this state, and it will be on disk soon. Then the checkpoint becomes
+            // stable, and we begin the next epoch without fetching anything.
+            self.learn_certificate(end);
+            return Ok(());
+        }
+        let start = last.certificate();
+        self.begin_epoch(epoch_proofs, start);
+        Ok(())
+    }
+
+    /// Begins the last of these epochs. Fetches the state at its start if this replica lacks it.
+    pub(crate) fn begin_epoch(
+        &mut self,
+        epoch_proofs: Vec<VerifiedEpochProof>,
+        start: Verified<CheckpointCertificate>,
+    ) {
+        let Some(epoch) = epoch_proofs.last().map(|last| Arc::clone(&last.epoch)) else { return };
+        let number = epoch.number();
+        assert!(self.agreement.is_drained(), "its outputs belong to the epoch that ends");
+        assert_eq!(start.seq(), epoch.start(), "an epoch begins at its certified checkpoint");
+
+        // Keep what outlives the old epoch.
+        self.requeue_requests(&self.agreement.undecided());
+
+        // If we lack the first state of the epoch, the log keeps what follows our last certified
+        // one. So a rescue can use this disk while we fetch (EP-8).
+        self.checkpoints.saved.on_certificate(&start);
+
+        self.out.notice(Notice::BeganEpoch(number, epoch.start()));
+        self.epoch = epoch;
+        self.agreement =
+            self.epochs.begin(&epoch_proofs, &self.settings, self.now.instant, &mut self.out);
+        self.reset_for_epoch();
+
+        self.out.begin_epoch(number, Compaction { begins_epoch: true, ..self.compaction() });
+
+        self.mempool.on_new_epoch();
+        self.agreed_timers.begin_epoch(self.executor.state());
+        self.restart_view_timers();
+        if self.executed() < start.seq() || self.checkpoints.diverged {
+            self.sync.begin_transfer(start, observe!(self), &mut self.out);
+        }
+        self.epochs.tick_start(observe!(self), &mut self.out);
+    }
+
+    /// Drops everything that belongs to the epoch that has ended.
+    fn reset_for_epoch(&mut self) {
+        let start = self.epoch.start();
+        if self.checkpoints.diverged {
+            self.sync.lent_states.end_all();
+            self.sync.lent_states.free_returned_states(observe!(self), &mut self.out);
+        }
+        self.batches = Default::default();
+        self.proposals = Default::default();
+        self.checkers = Default::default();
+        self.due = Default::default();
+        self.checkpoints.begin_epoch(start);
+        self.sync.begin_epoch(self.id, &self.settings, &self.epoch, self.now.instant);
+        self.watchdog.complaints.begin_epoch();
+        self.watchdog.accusations.begin_epoch(Arc::clone(&self.epoch));
+        self.reads.reset_barrier(start);
+    }
+
+    /// Handles a message of another epoch. A replica in an earlier one gets the epoch proofs
+    /// (EP-8).
+    pub(crate) fn on_other_epoch(&mut self, from: ReplicaId, epoch: Epoch) -> Result<(), Reject> {
+        let pause = self.settings.status_interval.halved();
+        if epoch < self.epoch.number()
+            && self.sync.peers.try_send_epoch_proofs(from, self.now.instant, pause)
+        {
+            self.out.send_epoch_proofs(
+                To::Peer(from),
+                epoch,
+                epoch_proofs_after(self.epochs.proofs(), epoch),
+            );
+        }
+        Err(Reject::OtherEpoch)
+    }
+}

@@ -1,0 +1,120 @@
+//! The batches that the agreement knows by their digests.
+
+use crate::observation::observe;
+use crate::sync::fetches::{Missing, Whereabouts};
+use crate::{Chore, Replica};
+use quorate_core::types::{Digest, Seq};
+use quorate_message::batch::NULL;
+use quorate_message::{Batch, PeerMessage, Reject, Signed};
+use quorate_pbft::Slot;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The batches of all certificates and accepted proposals. Never holds an unchecked batch, because
+/// this replica may propose its requests again.
+#[derive(Default)]
+pub(crate) struct Batches {
+    batches: BTreeMap<Digest, Batch>,
+}
+
+impl Batches {
+    /// Returns a batch. The null batch has none.
+    pub(crate) fn get(&self, digest: Digest) -> Option<&Batch> {
+        self.batches.get(&digest)
+    }
+
+    /// Whether the batch with this digest is here. The null batch needs no storage.
+    pub(crate) fn has(&self, digest: Digest) -> bool {
+        digest == NULL || self.batches.contains_key(&digest)
+    }
+
+    /// Returns the number of batches.
+    pub(crate) fn len(&self) -> usize {
+        self.batches.len()
+    }
+
+    /// Returns the accepted proposal of a slot with its batch, if both are here.
+    pub(crate) fn proposal_message(&self, slot: &Slot) -> Option<PeerMessage> {
+        let proposal = slot.proposal().filter(|signed| self.has(signed.body.digest))?;
+        let batch = self.get(proposal.body.digest).cloned();
+        Some(PeerMessage::Propose(Signed::clone(proposal), batch))
+    }
+
+    pub(crate) fn add(&mut self, batch: Batch) {
+        self.batches.insert(batch.digest(), batch);
+    }
+
+    fn take_except(&mut self, needed: &BTreeSet<Digest>) -> Vec<Batch> {
+        let unused: Vec<Digest> =
+            self.batches.keys().copied().filter(|digest| !needed.contains(digest)).collect();
+        unused.iter().filter_map(|digest| self.batches.remove(digest)).collect()
+    }
+
+    /// The batch of a vote of this replica. Only the null batch has none.
+    pub(super) fn voted_for(&self, digest: Digest) -> Option<Batch> {
+        assert!(self.has(digest), "a replica keeps each batch that it has named to the agreement");
+        self.get(digest).cloned()
+    }
+}
+
+impl Replica {
+    pub(crate) fn fetch_batch(&mut self, digest: Digest, whereabouts: Whereabouts) {
+        self.sync.fetch_batch(digest, whereabouts, observe!(self), &mut self.out);
+    }
+
+    /// Handles a batch that this replica fetched by its digest.
+    pub(crate) fn on_batch(&mut self, batch: Batch) -> Result<(), Reject> {
+        let digest = batch.digest();
+
+        // A batch carries no signature of a replica. Only a digest in a proposal or certificate
+        // makes it worth keeping; otherwise a peer could fill our memory.
+        let is_proposed =
+            self.agreement.views().accepted(Seq::GENESIS).any(|(_, other)| other == digest);
+        if !is_proposed && !self.sync.fetches.contains(Missing::Batch(digest)) {
+            return Err(Reject::Unrequested);
+        }
+
+        self.store_batch(batch);
+        self.due.new_view = true;
+        Ok(())
+    }
+
+    /// Keeps a batch that a certificate or an accepted proposal names.
+    pub(crate) fn store_batch(&mut self, batch: Batch) {
+        self.sync.fetches.remove(Missing::Batch(batch.digest()));
+        self.agreement.on_batch(batch.digest());
+        self.batches.add(batch);
+    }
+
+    /// Deletes the batches that no certificate and no accepted proposal names, and stops fetching
+    /// items that are no longer needed.
+    pub(crate) fn delete_unused_batches(&mut self) {
+        let needed = self.agreement.retain_needed_batches();
+        let unused = self.batches.take_except(&needed);
+        if !unused.is_empty() {
+            self.out.chore(Chore::free(unused));
+        }
+        let stable = self.stable();
+        let is_active = self.is_active();
+        self.sync.fetches.retain(|item| match item {
+            // During a view change, the new primary also fetches batches that others have prepared.
+            Missing::Batch(digest) => !is_active || needed.contains(&digest),
+            Missing::Proposal(seq) => seq > stable,
+        });
+    }
+}
+
+#[cfg(feature = "testing")]
+mod audit {
+    use super::*;
+    use quorate_core::audit::{Audit, Audited};
+    use quorate_core::fields;
+
+    impl Audited for Batches {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => Batches {
+                counted: batches;
+            });
+            audit.at_most("batches", batches.len(), 3 * audit.scale.window);
+        }
+    }
+}

@@ -1,0 +1,142 @@
+//! Executes the decided batches in order (NC-9), or skips them with a fetched state (SY-2).
+
+use super::saved_states::effort_of;
+use crate::observation::observe;
+use crate::serve::agreed_timers::AgreedTimers;
+use crate::serve::clients;
+use crate::{Chore, Notice, Record, Replica};
+use quorate_core::types::{Instant, Seq, Span};
+use quorate_execution::ItemOutcome;
+use quorate_message::batch::NULL;
+use quorate_message::{CheckpointCertificate, CommitCertificate, Verified};
+use quorate_state::{Tree, work};
+
+impl Replica {
+    /// Returns when execution continues, if it has paused.
+    ///
+    /// After much work, it pauses until the next tick, so that the replies leave and other inputs
+    /// get their turn.
+    pub(crate) fn execution_deadline(&self) -> Option<Instant> {
+        (self.work_since_tick >= work::CAP).then_some(self.now.instant)
+    }
+
+    /// Executes the next batch. Returns false if it is not decided or not here.
+    pub(crate) fn execute_next(&mut self) -> bool {
+        let seq = self.executed().next();
+        let Some(certificate) = self.agreement.certificates().decided(seq) else { return false };
+        let digest = certificate.digest();
+        if !self.batches.has(digest) || self.execution_deadline().is_some() {
+            return false;
+        }
+
+        // Our state is wrong, missing or about to be replaced, so its results would be worthless.
+        if self.checkpoints.diverged || self.is_in_transfer() || self.executor.lacks_base() {
+            return false;
+        }
+
+        // The numbers after the end of this epoch belong to the members of the next one (EP-16).
+        if self.epoch_end().is_some_and(|end| seq > end) {
+            return false;
+        }
+        let batch = self.batches.get(digest).cloned();
+        assert_eq!(certificate.seq(), seq, "a batch is executed at its decided number");
+        assert!(batch.is_some() || digest == NULL, "only the null batch has no content");
+
+        let executed = self.executor.execute(digest, batch.as_ref());
+        assert_eq!(self.executed(), seq, "execution advances by one number at a time");
+        self.work_since_tick = self.work_since_tick.plus(executed.work);
+
+        let first_skipped = executed.items.iter().find(|item| item.outcome == ItemOutcome::Skipped);
+        if let Some(item) = first_skipped {
+            self.out.notice(Notice::Skipped(seq, item.key));
+        }
+        self.out.notice(Notice::Executed(seq, digest));
+
+        // We may have fetched this batch without voting for it. Our next checkpoint vote promises
+        // that the log has it all the same (CP-1).
+        self.checkpoints.add_effort(effort_of(batch.as_ref(), executed.work));
+        self.out.record(Record::Decided(CommitCertificate::clone(certificate), batch));
+        self.on_executed(seq, executed);
+        true
+    }
+
+    /// Passes the effects of an executed batch on to the other components and to the clients.
+    fn on_executed(&mut self, seq: Seq, executed: quorate_execution::BatchOutcome) {
+        let now = self.now.instant;
+        self.mempool.on_executed(&executed, observe!(self));
+        if let Some(accepted) = self.proposals.accepted_at(seq) {
+            self.watchdog.timeouts.measure_agreement(now.since(accepted));
+        }
+        self.watchdog.on_progress(self.mempool.pool(), now);
+        self.watchdog.on_work(seq, executed.work, now);
+        let agreement_time = self.watchdog.timeouts.agreement_time();
+        self.tentative.on_executed(seq, executed.work, agreement_time, observe!(self));
+        self.due.proposal = true;
+        self.update_empty_batch_timer();
+
+        if executed.changed_timers {
+            let executor = &self.executor;
+            self.agreed_timers.track_started(executor.state(), now);
+            self.agreed_timers.settle_report(|report| executor.accepts_report(report), now);
+        }
+        self.reads.wake_watches(&executed.changed_keys);
+        clients::send_replies(executed.answers, observe!(self), &mut self.out);
+
+        if executed.time_set_back > Span::ZERO {
+            self.out.notice(Notice::TimeSetBack(executed.time_set_back));
+        }
+        for record in executed.changes {
+            self.out.notice(Notice::Changed(Box::new(record)));
+        }
+        if let Some(tree) = executed.checkpoint {
+            self.on_own_checkpoint(seq, tree);
+        }
+    }
+
+    /// Replaces this replica's state with a fetched one.
+    pub(crate) fn install_state(
+        &mut self,
+        certificate: Verified<CheckpointCertificate>,
+        tree: Tree,
+    ) {
+        let seq = certificate.seq();
+        assert_eq!(tree.digest(), certificate.digest(), "a fetched state has the certified digest");
+        let replaced = self.executor.replace(tree.clone());
+        let Some(executor) = replaced.ok().filter(|executor| executor.executed() == seq) else {
+            // More than `f` replicas are faulty: they certified an invalid state.
+            return;
+        };
+        let previous = std::mem::replace(&mut self.executor, executor);
+        if self.checkpoints.diverged {
+            // This replica may have answered reads with later numbers, and must reach them first
+            // (RD-5).
+            self.reads.raise_barrier(self.agreement.views().last_entered(), previous.executed());
+            // The timers of the diverged state may have had other durations.
+            self.agreed_timers = AgreedTimers::new(self.executor.state(), self.now.instant);
+        }
+        self.on_fetched_state(certificate, tree);
+        self.out.notice(Notice::TransferDone(seq));
+        self.report_skipped_changes(previous.agreed().changes);
+        self.out.chore(Chore::free(previous));
+        self.reads.wake_all_watches();
+        self.agreed_timers.resume(self.executor.state(), self.now.instant);
+        self.mempool.on_state_fetched(observe!(self));
+        self.watchdog.on_progress(self.mempool.pool(), self.now.instant);
+        self.update_empty_batch_timer();
+        self.sync.fetches.examine_at(self.now.instant);
+        self.due.proposal = true;
+    }
+
+    /// Reports the changes after the one with this number, which a state transfer has skipped
+    /// (GV-7).
+    fn report_skipped_changes(&mut self, last: u64) {
+        let kept = quorate_execution::changes_after(self.executor.state(), last);
+        let missed = self.executor.agreed().changes.saturating_sub(last + kept.len() as u64);
+        for record in kept {
+            self.out.notice(Notice::Changed(Box::new(record)));
+        }
+        if missed > 0 {
+            self.out.notice(Notice::MissedChanges(missed));
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! Gets the batches that a view change carries over, so that the new view makes progress (VC-10).
+
+use crate::Replica;
+use crate::sync::fetches::Whereabouts;
+use quorate_core::types::{Digest, ReplicaId, Seq};
+use quorate_message::{NewView, PrePrepare, Signed, Verified, ViewChange, new_view};
+use std::collections::{BTreeMap, BTreeSet};
+
+impl Replica {
+    /// Sends the new-view if this replica is the new primary and can build it (VC-9, VC-10).
+    ///
+    /// It needs a quorum of view-changes, and all batches that these choose.
+    pub(crate) fn try_send_new_view(&mut self) {
+        let candidates = self.agreement.new_view_candidates();
+        let candidates = candidates.map(|signed| (signed.body.by, signed.clone())).collect();
+        if let Some(picked) = self.choose_view_changes(candidates) {
+            let authors = Vec::from_iter(picked.iter().map(|signed| signed.body.by));
+            let has_sent = self.agreement.send_new_view(&authors);
+            assert!(has_sent, "we have just picked a quorum of its candidates");
+        }
+    }
+
+    /// Picks the quorum of view-changes for the new-view, or none if this replica must wait.
+    ///
+    /// Any quorum is safe, but not each lets the view make progress: a faulty replica may show a
+    /// certificate and withhold its batch, and then no backup could vote for it. So we first fetch
+    /// the chosen batches. If that takes too long, we try without the view-change that names one.
+    fn choose_view_changes(
+        &mut self,
+        mut candidates: BTreeMap<ReplicaId, Verified<Signed<ViewChange>>>,
+    ) -> Option<Vec<Verified<Signed<ViewChange>>>> {
+        let quorum = self.epoch.committee().quorum();
+        while candidates.len() >= quorum {
+            let own = candidates.get(&self.id)?.clone();
+            let others = candidates.values().filter(|other| other.body.by != self.id);
+            let mut picked: Vec<_> = others.take(quorum - 1).cloned().collect();
+            picked.push(own);
+            picked.sort_by_key(|view_change| view_change.body.by);
+
+            let missing = missing_batches(self.epoch.start(), &picked, |seq, digest| {
+                seq > self.executed() && !self.batches.has(digest)
+            });
+            if missing.is_empty() {
+                return Some(picked);
+            }
+            for (digest, whereabouts) in &missing {
+                self.fetch_batch(*digest, whereabouts.clone());
+            }
+            if self.may_wait_for_batches() {
+                return None;
+            }
+
+            // We cannot tell who withholds the batch, so the suspect may be correct. That is safe,
+            // because every quorum shows all decided batches. If only our own view-change names the
+            // batch, or too few are left, we keep waiting.
+            let names_missing_batch = |view_change: &ViewChange| {
+                let prepared = &view_change.prepared;
+                prepared.iter().any(|certificate| missing.contains_key(&certificate.digest()))
+            };
+            let suspect = candidates
+                .values()
+                .map(|signed| &signed.body)
+                .find(|view_change| view_change.by != self.id && names_missing_batch(view_change))?
+                .by;
+            candidates.remove(&suspect);
+        }
+        None
+    }
+
+    /// Whether this new primary still has time to wait for missing batches. The first call in a
+    /// view starts that time.
+    ///
+    /// It waits for half of the backups' timeout. The other half remains for the new-view to reach
+    /// them.
+    fn may_wait_for_batches(&mut self) -> bool {
+        let now = self.now.instant;
+        let mut patience = self.watchdog.timeouts.view_change().halved();
+        if self.sync.sources.is_receiving(now) {
+            patience = patience.plus(self.settings.max_extension(&self.epoch).halved());
+        }
+        let missing_since = *self.proposals.missing_batches_since.get_or_insert(now);
+        now.since(missing_since) < patience
+    }
+
+    /// Marks the requests of chosen batches as proposed, and fetches the batches that are missing.
+    pub(super) fn fetch_chosen_batches(&mut self, body: &NewView) {
+        for PrePrepare { seq, digest, .. } in body.pre_prepares.iter().map(|signed| &signed.body) {
+            self.mark_proposed(*seq, *digest);
+            if !self.batches.has(*digest) && *seq > self.stable() {
+                let holders = body
+                    .view_changes
+                    .iter()
+                    .flat_map(|signed| &signed.body.prepared)
+                    .filter(|certificate| certificate.digest() == *digest)
+                    .flat_map(|certificate| certificate.voters());
+                let whereabouts =
+                    Whereabouts { voters: holders.collect(), ..Whereabouts::unknown(*seq) };
+                self.fetch_batch(*digest, whereabouts);
+            }
+        }
+    }
+}
+
+/// Returns the missing batches that view-changes select, each with the replicas that prepared it.
+fn missing_batches(
+    start: Seq,
+    view_changes: &[Verified<Signed<ViewChange>>],
+    is_missing: impl Fn(Seq, Digest) -> bool,
+) -> BTreeMap<Digest, Whereabouts> {
+    let plan = new_view::choose(start, view_changes.iter().map(|signed| &signed.body));
+    let chosen: BTreeSet<Digest> = plan
+        .chosen
+        .into_iter()
+        .filter(|(seq, digest)| is_missing(*seq, *digest))
+        .map(|(_, digest)| digest)
+        .collect();
+    let mut missing: BTreeMap<Digest, Whereabouts> = BTreeMap::new();
+    for certificate in view_changes.iter().flat_map(|signed| &signed.body.prepared) {
+        if chosen.contains(&certificate.digest()) {
+            let unknown = || Whereabouts::unknown(certificate.seq());
+            let whereabouts = missing.entry(certificate.digest()).or_insert_with(unknown);
+            whereabouts.voters.extend(certificate.voters());
+        }
+    }
+    missing
+}

@@ -1,0 +1,198 @@
+//! Carries out the outputs of the agreement: its records, its messages and its events.
+//!
+//! They come in the order in which they arose. That matters in three places:
+//!
+//! - A record precedes the message that relies on it, so it is in the same sync (ST-1).
+//! - The read barrier rises before its commit is sent, and a new view adjusts the barrier before
+//!   the commits of that view raise it again (RD-3).
+//! - The requests of a view that was left return to the pool before the next view marks those that
+//!   it has chosen.
+//!
+//! A handler may call the agreement again, whose further outputs then wait for their turn. So an
+//! event may name a number that has become stable meanwhile.
+
+use super::proposals::Proposals;
+use crate::observation::observe;
+use crate::sync::fetches::{Missing, Whereabouts};
+use crate::{Notice, Outgoing, Record, Replica, To};
+use quorate_core::types::{Digest, ReplicaId, Seq};
+use quorate_message::{Batch, PeerMessage, PrePrepare, Signed, Verified, VoteId, VoteKind};
+use quorate_pbft::{self as pbft, EnteredView, Event, Message, Output, ReservableVote};
+
+impl Replica {
+    pub(crate) fn on_output(&mut self, output: Output) {
+        match output {
+            Output::Persist(record) => self.out.record(self.with_batch(record)),
+            Output::SendAfterSync(message) => self.send_after_sync(message),
+            Output::SendNow(vote) => self.send_now(vote),
+            // This message waits for the sync like any other, so its arrival tells us that the
+            // reservation is on disk.
+            Output::ConfirmAfterSync(view, up_to) => {
+                self.out.send_to_self(Outgoing::Reserved(view, up_to))
+            }
+            Output::Event(event) => self.on_event(event),
+        }
+    }
+
+    /// A record of the agreement as the log has it.
+    pub(super) fn with_batch(&self, record: pbft::Record) -> Record {
+        match record {
+            pbft::Record::PrePrepare(proposal) => {
+                let batch = self.batches.voted_for(proposal.body.digest);
+                Record::PrePrepare(proposal.into_inner(), batch)
+            }
+            pbft::Record::Chosen(proposal) => Record::PrePrepare(proposal.into_inner(), None),
+            pbft::Record::Prepare(vote) => Record::Prepare(vote.into_inner()),
+            pbft::Record::Prepared(certificate) => {
+                let batch = self.batches.voted_for(certificate.digest());
+                Record::Prepared(certificate.into_inner(), batch)
+            }
+            pbft::Record::Checkpoint(vote) => Record::Checkpoint(vote.into_inner()),
+            pbft::Record::Stable(certificate) => Record::Stable(certificate.into_inner()),
+            pbft::Record::ViewChange(signed) => Record::ViewChange(signed.into_inner()),
+            pbft::Record::NewView(signed) => Record::NewView(signed.into_inner()),
+            pbft::Record::Reserved(view, up_to) => Record::Reserved(view, up_to),
+        }
+    }
+
+    // Messages.
+
+    fn send_after_sync(&mut self, message: Message) {
+        let message = match message {
+            Message::PrePrepare(proposal) => {
+                let (batch, recipients) = self.address(&proposal.body);
+                for to in recipients {
+                    self.out
+                        .send(to, PeerMessage::Propose(Signed::clone(&proposal), batch.clone()));
+                }
+                return;
+            }
+            Message::Prepare(vote) => {
+                self.proposals.on_voted(vote.body.seq, self.now.instant);
+                PeerMessage::Prepare(vote.into_inner())
+            }
+            Message::Commit(vote) => {
+                self.proposals.on_voted(vote.body.seq, self.now.instant);
+                PeerMessage::Commit(vote.into_inner())
+            }
+            Message::Checkpoint(vote) => PeerMessage::Checkpoint(vote.into_inner()),
+            Message::ViewChange(signed) => PeerMessage::ViewChange(signed.into_inner()),
+            Message::NewView(signed) => PeerMessage::NewView(signed.into_inner()),
+        };
+        self.out.send(To::Everyone, message);
+    }
+
+    fn send_now(&mut self, vote: ReservableVote) {
+        match &vote {
+            ReservableVote::PrePrepare(proposal) => {
+                let (batch, recipients) = self.address(&proposal.body);
+                for to in recipients {
+                    self.out.send_reserved(to, vote.clone(), batch.clone());
+                }
+            }
+            ReservableVote::Prepare(prepare) => {
+                self.proposals.on_voted(prepare.body.seq, self.now.instant);
+                self.out.send_reserved(To::Everyone, vote, None);
+            }
+        }
+    }
+
+    /// Returns the batch of an own proposal, and the peers that can take it now (NC-3).
+    fn address(&mut self, proposal: &PrePrepare) -> (Option<Batch>, Vec<To>) {
+        let batch = self.batches.voted_for(proposal.digest);
+        let bytes = batch.as_ref().map_or(0, Batch::size) as u64;
+        (batch, self.sync.proposal_recipients(proposal.seq, bytes, observe!(self)))
+    }
+
+    // Events.
+
+    fn on_event(&mut self, event: Event) {
+        match event {
+            Event::Accepted(proposal) => self.on_accepted(&proposal),
+            Event::Counted(by, vote, digest) => self.on_counted(by, vote, digest),
+            // Our commit may complete a quorum elsewhere, and a client may then see the write. So
+            // we answer no read until we have executed it (RD-3).
+            Event::CommitSigned(view, seq) => self.reads.raise_barrier(view, seq),
+            Event::Decided(seq, digest) => self.on_decided(seq, digest),
+            Event::AskedForView(by, view) => {
+                // A view-change counts as one complaint (VC-6).
+                self.on_complaint(by, view);
+                self.due.new_view = true;
+            }
+            Event::LeftView(undecided) => self.on_left_view(&undecided),
+            Event::Entered(new_view) => self.on_entered(&new_view),
+            Event::Certified(certificate) => _ = self.learn_certificate(certificate),
+            Event::Equivocation(evidence) => self.report_evidence(Some(*evidence)),
+        }
+    }
+
+    fn on_accepted(&mut self, proposal: &Verified<Signed<PrePrepare>>) {
+        let PrePrepare { seq, digest, .. } = proposal.body;
+        if seq <= self.stable() {
+            return;
+        }
+        self.report_evidence(self.proposals.conflict_with_rejected(proposal));
+        self.proposals.on_accepted(seq, self.now.instant);
+        self.sync.fetches.remove(Missing::Proposal(seq));
+        self.mark_proposed(seq, digest);
+        self.fetch_batch(digest, Whereabouts::unknown(seq));
+    }
+
+    fn on_counted(&mut self, by: ReplicaId, VoteId { kind, seq, .. }: VoteId, digest: Digest) {
+        if kind == VoteKind::Prepare {
+            self.send_conflicting_proposal(seq, digest, by);
+            self.sync.deliveries.on_prepare(by, seq);
+
+            // A prepare also says that its author has checked the clients' signatures in the batch,
+            // which may save us that work (OP-1).
+            self.measure_checker(by, seq);
+            self.try_accept(seq);
+        }
+        self.sync.note_missing_proposal(seq, observe!(self), &mut self.out);
+    }
+
+    /// Gets the batch of a decision, so that it can be executed.
+    fn on_decided(&mut self, seq: Seq, digest: Digest) {
+        let Some(certificate) = self.agreement.certificates().decided(seq) else { return };
+        self.out.notice(Notice::Decided(seq, digest, certificate.view()));
+        if self.batches.has(digest) {
+            return;
+        }
+        match self.proposals.pending(seq).filter(|pending| pending.body.digest() == digest) {
+            // Correct replicas have voted for this batch, so we need not check its signatures.
+            Some(pending) => self.store_batch(pending.body.clone().exempt()),
+            None => {
+                let voters = certificate.voters().collect();
+                let primary = Some(self.epoch.committee().primary(certificate.view()));
+                self.fetch_batch(digest, Whereabouts { seq, voters, primary });
+            }
+        }
+    }
+
+    fn on_left_view(&mut self, undecided: &[(Seq, Digest)]) {
+        self.requeue_requests(undecided);
+        self.proposals = Proposals::default();
+        self.sync.peers.note_view_change(self.now.instant);
+        self.sync.fetches.remove_proposals();
+    }
+
+    fn on_entered(&mut self, entered: &EnteredView) {
+        let view = entered.body.view;
+        self.out.notice(Notice::Entered(view));
+
+        // Reads wait for each batch that we have committed. This view may have dropped some of
+        // them, and an idle cluster would never execute those numbers.
+        let views = self.agreement.views();
+        assert_eq!(views.last_entered(), view, "no handler of an event enters a view");
+        let is_ruled_out = |prepared_in, seq| views.is_ruled_out(prepared_in, seq);
+        self.reads.rebase_barrier(view, views.chosen_by(entered), self.executed(), is_ruled_out);
+
+        // Restarting the timers makes all waiting requests count as not proposed. So the chosen
+        // ones are marked afterwards, and only the rest are offered to the new primary.
+        self.restart_view_timers();
+        self.fetch_chosen_batches(&entered.body);
+        self.tick_offers();
+        self.due.deletion = true;
+        self.due.proposal = true;
+    }
+}

@@ -1,0 +1,144 @@
+//! Proposing batches as the primary, and receiving them as a backup (NC-3 to NC-5, NC-13).
+
+use crate::observation::observe;
+use crate::sync::fetches::Missing;
+use crate::sync::sources::Download;
+use crate::{Replica, To};
+use quorate_core::types::{Digest, ReplicaId, Seq};
+use quorate_message::{Batch, PrePrepare, Proposed, Reject, Signed, Verified, VerifiedBatch};
+use quorate_pbft::Admission;
+
+impl Replica {
+    /// Proposes a batch of waiting requests, if the pipeline and the batching delay allow that.
+    /// Returns whether it did.
+    pub(crate) fn propose_next(&mut self) -> bool {
+        let Some(seq) = self.next_seq_to_propose() else { return false };
+        let agreement_time = || self.watchdog.timeouts.agreement_time();
+        let should_delay = self.mempool.should_delay_batch(seq, agreement_time, observe!(self));
+        if should_delay && !self.is_empty_batch_due() {
+            return false;
+        }
+        let items = self.mempool.take_batch(observe!(self));
+        if items.is_empty() && !self.is_empty_batch_due() {
+            return false;
+        }
+        // Backups compare this time with their clocks, so it is not the agreed time, which may
+        // be later.
+        let batch = Batch::new(self.now.wall, items);
+
+        let in_progress =
+            observe!(self).proposed_bytes_above(self.executed()) + batch.size() as u64;
+        self.mempool.on_proposed(seq, in_progress, self.now.instant);
+        self.agreement.propose(seq, batch.digest());
+        self.batches.add(batch);
+        true
+    }
+
+    /// The next number to propose, if this replica may propose now, and has room in its pipeline.
+    pub(crate) fn next_seq_to_propose(&self) -> Option<Seq> {
+        let next = self.agreement.next_seq(self.executed())?;
+        let replica = observe!(self);
+        let in_flight = next.previous().since(self.executed());
+        let has_room = in_flight < replica.pipeline()
+            && replica.proposed_bytes_above(self.executed())
+                < self.mempool.allowance(&self.epoch.parameters);
+        has_room.then_some(next)
+    }
+
+    /// Handles a proposal, from its primary or from a voter that was asked for it.
+    pub(crate) fn on_proposal_message(
+        &mut self,
+        from: ReplicaId,
+        proposal: Verified<Signed<PrePrepare>>,
+        batch: Proposed,
+    ) -> Result<(), Reject> {
+        let PrePrepare { seq, digest, by, .. } = proposal.body;
+        let bytes = batch.size();
+        if from == by {
+            self.sync.on_primary_proposal(from, seq, bytes, self.now.instant);
+        }
+        // Such a batch has a certificate, so it is useful even if this replica has left the
+        // proposal's view.
+        let wanted = self.sync.fetches.contains(Missing::Batch(digest)).then(|| batch.clone());
+        let mut result = self.on_pre_prepare(proposal, batch);
+        if let Some(batch) = wanted.and_then(Proposed::exempt)
+            && self.sync.fetches.contains(Missing::Batch(digest))
+        {
+            result = self.on_batch(batch);
+        }
+        // A useless response counts as lost. Otherwise it would be fetched again immediately.
+        if from != by && observe!(self).voters_for_missing_proposal(seq).is_empty() {
+            self.sync.on_response(from, &Download::Proposal(seq), bytes, observe!(self));
+        }
+        result
+    }
+
+    /// Handles the primary's proposal of a batch (NC-4).
+    ///
+    /// The verifier has checked that the primary of its view signed it, and that the batch has its
+    /// digest. The clients' signatures in the batch are not checked yet. That takes time, so
+    /// `shared_checks` does it, and then calls [`Replica::accept_checked`] (NC-5, NC-6).
+    fn on_pre_prepare(
+        &mut self,
+        proposal: Verified<Signed<PrePrepare>>,
+        batch: Proposed,
+    ) -> Result<(), Reject> {
+        let admission = self.pass_vote(proposal.clone(), |agreement, proposal| {
+            agreement.on_pre_prepare(&proposal)
+        })?;
+        if admission == Admission::Accepted {
+            // The same proposal again may bring a missing batch.
+            let missing = batch.exempt().filter(|batch| !self.batches.has(batch.digest()));
+            return self.on_batch(missing.ok_or(Reject::Duplicate)?);
+        }
+        if !observe!(self).has_room_for_proposal(proposal.body.seq) {
+            return Err(Reject::AboveWindow);
+        }
+        match batch {
+            // Only a new-view may use the null batch, to fill a gap.
+            Proposed::Null => Err(Reject::NotChosen),
+            Proposed::Invalid(_, reject) => {
+                self.reject_proposal(proposal);
+                Err(reject)
+            }
+            Proposed::Unverified(batch) => self.on_unchecked_batch(proposal, batch),
+        }
+    }
+
+    /// Accepts a proposal after the signature check of its batch.
+    pub(super) fn accept_checked(
+        &mut self,
+        proposal: Verified<Signed<PrePrepare>>,
+        batch: VerifiedBatch,
+    ) {
+        assert_eq!(batch.digest(), proposal.body.digest, "the checked batch is the proposed one");
+        self.proposals.pending.remove(&proposal.body.seq);
+        if self.agreement.accept(proposal).is_ok() {
+            self.sync.fetches.remove(Missing::Batch(batch.digest()));
+            self.batches.add(batch.into_batch());
+        }
+    }
+
+    /// Rejects a proposal with an invalid batch, and keeps it as possible evidence.
+    pub(super) fn reject_proposal(&mut self, proposal: Verified<Signed<PrePrepare>>) {
+        let seq = proposal.body.seq;
+        self.report_evidence(self.proposals.conflict_with_rejected(&proposal));
+        let pending = self.proposals.pending(seq);
+        self.report_evidence(pending.and_then(|pending| proposal.conflict(&pending.proposal)));
+        self.proposals.rejected.entry(seq).or_insert(proposal);
+    }
+
+    /// Sends the accepted proposal to a backup that prepared another digest, once for each slot.
+    ///
+    /// That backup then holds two conflicting pre-prepares: evidence against the primary.
+    pub(super) fn send_conflicting_proposal(&mut self, seq: Seq, digest: Digest, to: ReplicaId) {
+        let Some(slot) = self.agreement.views().slot(seq) else { return };
+        if slot.digest() == Some(digest) || self.proposals.conflicts_shown.contains(&seq) {
+            return;
+        }
+        let Some(message) = self.batches.proposal_message(slot) else { return };
+        self.proposals.conflicts_shown.insert(seq);
+        // This waits for the sync: the proposal may be this replica's own, and not on disk yet.
+        self.out.send(To::Peer(to), message);
+    }
+}

@@ -1,0 +1,398 @@
+//! Starting a replica from its disk (ST-3).
+//!
+//! The disk has a saved state, and a log with the batches that were executed since. The replica
+//! executes them again, which takes it to its stable checkpoint and usually beyond (ST-7). Above
+//! that checkpoint, the log also has its votes and prepared certificates.
+
+use crate::epoch::{Epochs, start_query};
+use crate::mempool::Mempool;
+use crate::observation::observe;
+use crate::order::saved_states::effort_of;
+use crate::serve::agreed_timers::AgreedTimers;
+use crate::sync::Synchroniser;
+use crate::sync::fetches::Whereabouts;
+use crate::watchdog::Watchdog;
+use crate::{
+    DiskContents, Effects, Now, RandomBytes, Replica, ReplicaSettings, StartError, VerifiedRecord,
+    ViewChangeReason,
+};
+use quorate_core::crypto::{PublicKey, Signer, SignerFactory, VotingSecret};
+use quorate_core::types::{Digest, Nonce, ReplicaId, Seq};
+use quorate_execution::Executor;
+use quorate_message::{
+    ActiveEpoch, Batch, CheckpointCertificate, CommitCertificate, Reject, Verified,
+    VerifiedStartAnswer,
+};
+use quorate_pbft as pbft;
+use quorate_state::{Base, RawService, Tree};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The inputs of a start, besides the contents of the disk.
+pub struct StartOptions {
+    pub id: ReplicaId,
+    pub settings: ReplicaSettings,
+    /// The permanent key of this replica, and its signer.
+    pub identity: (PublicKey, Arc<dyn Signer>),
+    /// Creates the signers of voting keys.
+    pub create_signer: SignerFactory,
+    /// The secret of the first voting key, for a disk without keys. None if the replica lost its
+    /// disk.
+    pub first_secret: Option<VotingSecret>,
+    /// A secure source of random bytes.
+    pub random: RandomBytes,
+    pub service: Arc<dyn RawService>,
+    /// A random number, new for each start.
+    pub nonce: Nonce,
+}
+
+/// The batches that the log has as executed.
+type DecidedBatches = BTreeMap<Seq, (Verified<CommitCertificate>, Option<Batch>)>;
+
+/// The records of the log, by who needs them.
+#[derive(Default)]
+struct SortedLog {
+    of_agreement: Vec<pbft::Record>,
+    /// The batches that these name.
+    batches: BTreeMap<Digest, Batch>,
+    decided: DecidedBatches,
+}
+
+impl SortedLog {
+    /// Also gives the watchdog its records.
+    fn new(records: Vec<VerifiedRecord>, id: ReplicaId, watchdog: &mut Watchdog) -> SortedLog {
+        let mut log = SortedLog::default();
+        for record in records {
+            match record {
+                VerifiedRecord::Agreement(record, batch) => {
+                    log.of_agreement.push(record);
+                    log.batches.extend(batch.map(|batch| (batch.digest(), batch)));
+                }
+                VerifiedRecord::Decided(certificate, batch) => {
+                    log.decided.insert(certificate.seq(), (certificate, batch));
+                }
+                VerifiedRecord::Evidence(evidence) => watchdog.accusations.restore(evidence),
+                VerifiedRecord::Complaint(view) => watchdog.complaints.add(id, view),
+                VerifiedRecord::Epoch(_) => {}
+            }
+        }
+        log
+    }
+}
+
+/// Maximum size of the waiting requests of one client, in full batches.
+const MAX_WAITING_BATCHES: u64 = 4;
+
+fn max_waiting_bytes(epoch: &ActiveEpoch) -> usize {
+    let bytes = epoch.parameters.batch_bytes.saturating_mul(MAX_WAITING_BATCHES);
+    usize::try_from(bytes).unwrap_or(usize::MAX)
+}
+
+/// The first state of the cluster, for a replica that has saved none.
+fn first_executor(
+    epoch: &ActiveEpoch,
+    service: Arc<dyn RawService>,
+    base: Option<Base>,
+) -> Result<Executor, StartError> {
+    Ok(match base {
+        Some(base) => Executor::on_base(epoch.genesis(), service, base)?,
+        None => Executor::genesis(epoch.genesis(), service),
+    })
+}
+
+impl Replica {
+    /// Starts a replica from the contents of its disk. The effects hold its first messages.
+    pub fn start(
+        now: Now,
+        options: StartOptions,
+        disk: DiskContents,
+    ) -> Result<(Replica, Effects), StartError> {
+        let StartOptions { id, settings, .. } = options;
+        let DiskContents { epoch, records, keys, epoch_proofs, states, base } = disk;
+        let executor = first_executor(&epoch, Arc::clone(&options.service), base)?;
+        let mut watchdog = Watchdog::new(id, Arc::clone(&epoch), &settings, now.instant);
+        let SortedLog { of_agreement, batches, decided } =
+            SortedLog::new(records, id, &mut watchdog);
+        let mut out = Effects::in_epoch(epoch.number());
+        let (epochs, agreement) =
+            Epochs::start(options, &epoch, epoch_proofs, keys, of_agreement, now.instant, &mut out);
+
+        let mut replica = Replica {
+            id,
+            settings,
+            agreement,
+            epochs,
+            batches: Default::default(),
+            proposals: Default::default(),
+            checkers: Default::default(),
+            empty_batch_limit: Default::default(),
+            agreed_timers: AgreedTimers::new(executor.state(), now.instant),
+            executor,
+            work_since_tick: Default::default(),
+            checkpoints: Default::default(),
+            sync: Synchroniser::new(id, &settings, &epoch, now.instant),
+            mempool: Mempool::new(max_waiting_bytes(&epoch)),
+            watchdog,
+            reads: Default::default(),
+            tentative: Default::default(),
+            now,
+            due: Default::default(),
+            out,
+            epoch,
+        };
+        replica.restore(states, batches, decided)?;
+
+        // A replica that may vote also answers reads, unless it is fetching a state. Without the
+        // first state of a restored cluster, it would answer them from an empty one (RS-6).
+        if replica.epochs.has_key() && replica.executor.lacks_base() && !replica.is_in_transfer() {
+            return Err(StartError::NoBase);
+        }
+        if replica.agreement.is_halted() || replica.is_state_ahead_of_log() {
+            replica.epochs.halt(&mut replica.out);
+        } else {
+            replica.make_states_durable();
+            replica.on_tick();
+            replica.begin_due_epoch();
+            replica.begin_proven_epoch();
+            replica.settle();
+            replica.save_stable_state(replica.saving_limit());
+            replica.permit_compaction();
+        }
+        let effects = std::mem::take(&mut replica.out);
+        Ok((replica, effects))
+    }
+
+    /// Begins the latest epoch that the cluster file proves, if the disk is older (EP-9).
+    ///
+    /// The members of the epochs between may all have left and turned faulty since. We must not
+    /// learn the way forward from them.
+    fn begin_proven_epoch(&mut self) {
+        let mut later = self.epoch.genesis().proven_epochs();
+        later.retain(|proven| proven.epoch.number() > self.epoch.number());
+        if let Some(start) = later.last().map(|last| last.certificate()) {
+            self.begin_epoch(later, start);
+            self.check_restored_state();
+        }
+    }
+
+    /// Whether the saved state is later than the end of the log's epoch (ST-6).
+    ///
+    /// A state of the next epoch is saved only after the log of that epoch was synced. So this log
+    /// is an old one, and lacks votes that we may have cast since.
+    fn is_state_ahead_of_log(&self) -> bool {
+        let configuration = self.executor.configuration();
+        let next = self.epoch.number().next();
+        configuration.epoch > next
+            || (configuration.epoch == next && self.executed() > configuration.start)
+    }
+
+    // Replaying the log.
+
+    /// Brings the other components up to the agreement, which has read its records already.
+    fn restore(
+        &mut self,
+        states: BTreeMap<Seq, Tree>,
+        mut batches: BTreeMap<Digest, Batch>,
+        decided: DecidedBatches,
+    ) -> Result<(), StartError> {
+        self.checkpoints.begin_epoch(self.epoch.start());
+        self.checkpoints.restore(self.stable_certificate().cloned());
+        self.reproduce_states(states, &decided)?;
+        self.restore_decided(decided);
+        self.settle();
+
+        // The log also has the batches of earlier views, until their numbers are stable.
+        for digest in self.agreement.retain_needed_batches() {
+            if let Some(batch) = batches.remove(&digest) {
+                self.store_batch(batch);
+            }
+        }
+        let views = self.agreement.views();
+        for (seq, _) in views.slots(Seq::GENESIS) {
+            self.proposals.restore(seq, self.now.instant);
+        }
+
+        // Before the crash, we may have sent commits that let clients see writes. The log may lack
+        // the last decisions, so reads wait for all that may have been (RD-4).
+        let prepared = self.agreement.highest_open_prepared().map(|open| open.seq());
+        let chosen = views.entered().map(|entered| views.chosen_by(entered));
+        let barrier = prepared.max(chosen).unwrap_or(self.epoch.start());
+        self.reads.reset_barrier(self.epoch.start());
+        self.reads.raise_barrier(views.last_entered(), barrier);
+
+        self.update_empty_batch_timer();
+        self.check_restored_state();
+        self.fetch_missing_state();
+        Ok(())
+    }
+
+    /// Computes the states that were durable before the restart (ST-7).
+    ///
+    /// Usually there is one saved state, at or below the stable checkpoint. A later one was fetched
+    /// or ends the epoch. Peers may still need the stable state then, so we compute that, too.
+    fn reproduce_states(
+        &mut self,
+        mut states: BTreeMap<Seq, Tree>,
+        decided: &DecidedBatches,
+    ) -> Result<(), StartError> {
+        if let Some((&first, _)) = states.range(..=self.stable()).next_back() {
+            states = states.split_off(&first);
+        }
+        for (expected, tree) in states {
+            if expected > self.stable() {
+                self.execute_again(decided, expected);
+            }
+            self.executor = self.executor.replace(tree.clone())?;
+            let found = self.executed();
+            if found != expected {
+                return Err(StartError::WrongState { expected, found });
+            }
+            self.checkpoints.restore_saved_state(found, tree, self.epoch.start());
+        }
+        self.execute_again(decided, Seq(u64::MAX));
+        self.agreed_timers = AgreedTimers::new(self.executor.state(), self.now.instant);
+        Ok(())
+    }
+
+    /// Executes the logged batches below a number, up to the first gap. Their results were sent
+    /// before the restart, and clients that lack one ask for it.
+    fn execute_again(&mut self, decided: &DecidedBatches, until: Seq) {
+        for (&seq, (certificate, batch)) in decided.range(self.executed().next()..) {
+            let is_in_epoch =
+                seq > self.epoch.start() && self.epoch_end().is_none_or(|end| seq <= end);
+            let is_next = seq == self.executed().next() && !self.executor.lacks_base();
+            if seq >= until || !is_next || !is_in_epoch {
+                return;
+            }
+            let executed = self.executor.execute(certificate.digest(), batch.as_ref());
+            self.checkpoints.add_effort(effort_of(batch.as_ref(), executed.work));
+            if let Some(tree) = executed.checkpoint
+                && seq >= self.stable()
+            {
+                self.checkpoints.restore_replayed_state(seq, tree);
+            }
+        }
+    }
+
+    /// Keeps the executed batches in the window, for peers that are behind.
+    fn restore_decided(&mut self, mut decided: DecidedBatches) {
+        let last = self.executed().min(self.agreement.window_end());
+        let above_stable = decided.split_off(&self.stable().next());
+        for (_, (certificate, batch)) in above_stable.into_iter().filter(|(seq, _)| *seq <= last) {
+            if let Some(batch) = batch {
+                self.store_batch(batch);
+            }
+            self.agreement.restore_decision(certificate);
+        }
+    }
+
+    /// Fetches the stable state if the disk does not reproduce it: a saved state was damaged, or a
+    /// crash interrupted the fetch with which the epoch began.
+    fn fetch_missing_state(&mut self) {
+        if self.executed() < self.stable()
+            && let Some(certificate) = self.restored_certificate()
+        {
+            self.sync.begin_transfer(certificate, observe!(self), &mut self.out);
+        }
+    }
+
+    /// The certificate of the stable checkpoint. Until the members have signed the start of an
+    /// epoch again, the proof of the epoch has it.
+    fn restored_certificate(&self) -> Option<Verified<CheckpointCertificate>> {
+        if let Some(certificate) = self.stable_certificate() {
+            return Some(certificate.clone());
+        }
+        if self.stable() != self.epoch.start() {
+            return None;
+        }
+        self.epochs.proofs().last().map(|epoch_proof| Verified::of_epoch_proof(epoch_proof))
+    }
+
+    /// Reports a divergence if the restored state differs from its certificate.
+    fn check_restored_state(&mut self) {
+        let Some(certificate) = self.restored_certificate() else { return };
+        self.checkpoints.saved.on_certificate(&certificate);
+        let own = self.checkpoints.state(certificate.seq()).map(Tree::digest);
+        if let Some(own) = own.filter(|own| *own != certificate.digest()) {
+            self.on_divergence(&certificate, own);
+        }
+    }
+
+    // The start query (ST-4, ST-5).
+
+    pub(crate) fn on_start_query(&mut self, from: ReplicaId, nonce: Nonce) -> Result<(), Reject> {
+        self.epochs.on_start_query(from, &mut self.out);
+
+        // An answer is much larger than the query, so a peer cannot have it as often as it likes.
+        if !self.sync.deliveries.try_answer_start(from, nonce, self.now.instant) {
+            return Err(Reject::Duplicate);
+        }
+        start_query::answer(from, nonce, &self.sync.peers, observe!(self), &mut self.out);
+        Ok(())
+    }
+
+    /// Handles a peer's answer to the start query. After a quorum of answers, this replica votes.
+    pub(crate) fn on_start_answer(
+        &mut self,
+        from: ReplicaId,
+        answer: VerifiedStartAnswer,
+    ) -> Result<(), Reject> {
+        self.epochs.require_open_query(answer.nonce)?;
+        self.agreement.compare_log_with(&answer);
+        if self.agreement.is_halted() {
+            self.epochs.halt(&mut self.out);
+            return Ok(());
+        }
+        let is_first =
+            self.epochs.count_start_answer(from, self.epoch.committee().quorum(), &mut self.out);
+
+        // A faulty peer could otherwise raise the read barrier again and again.
+        if is_first {
+            self.raise_barrier_for(&answer);
+        }
+        if let Some(certificate) = answer.stable {
+            self.learn_certificate(certificate);
+        }
+        self.try_begin_voting();
+        Ok(())
+    }
+
+    /// Makes reads wait for all batches that may have been decided, as far as a peer knows (RD-4).
+    fn raise_barrier_for(&mut self, answer: &VerifiedStartAnswer) {
+        // A number that the latest new-view left out may never be executed.
+        if let Some(certificate) = &answer.highest
+            && !self.agreement.views().is_ruled_out(certificate.view(), certificate.seq())
+        {
+            self.reads.raise_barrier(certificate.view(), certificate.seq());
+        }
+        if let Some(certificate) = &answer.stable {
+            self.reads.raise_barrier(answer.view, certificate.seq());
+        }
+    }
+
+    /// Casts all votes that this replica has held back, once its start has ended.
+    pub(crate) fn try_begin_voting(&mut self) {
+        if !self.epochs.try_end_start(observe!(self), &mut self.out) {
+            return;
+        }
+        self.watchdog.restart_timers(self.now.instant);
+        self.agreement.begin_voting(self.epoch_end());
+        self.proposals.retain_window(self.stable(), self.agreement.window_end());
+        for seq in self.checkpoints.states() {
+            self.vote_for_checkpoint(seq);
+        }
+
+        // The log may hold proposals without their batches.
+        for (seq, digest) in Vec::from_iter(self.agreement.views().accepted(Seq::GENESIS)) {
+            self.fetch_batch(digest, Whereabouts::unknown(seq));
+        }
+
+        // Otherwise the cluster would stand still until the backups' timeout (OP-5).
+        if self.agreement.must_resign(self.executed()) {
+            self.complain(self.next_view(), ViewChangeReason::CannotPropose);
+        }
+        self.process_complaints();
+        self.due.new_view = true;
+        self.due.proposal = true;
+    }
+}

@@ -1,0 +1,198 @@
+//! What a host can read: for its connections, for operators, and for tests.
+
+use crate::observation::observe;
+use crate::{Participation, Replica};
+use quorate_core::crypto::PublicKey;
+use quorate_core::types::{ReplicaId, Seq, View};
+use quorate_execution::Agreed;
+use quorate_message::{
+    ActiveEpoch, CheckpointCertificate, Contact, EpochProof, Evidence, Learner, Member, Verified,
+};
+use std::sync::Arc;
+
+impl Replica {
+    /// The epoch of this replica. Its messages must be verified for this epoch.
+    pub fn epoch(&self) -> &Arc<ActiveEpoch> {
+        &self.epoch
+    }
+
+    pub fn id(&self) -> ReplicaId {
+        self.id
+    }
+
+    /// The current view, or the one that this replica has asked for.
+    pub fn view(&self) -> View {
+        self.agreement.views().current()
+    }
+
+    /// Whether this replica has entered its view.
+    pub fn is_active(&self) -> bool {
+        self.agreement.views().is_active()
+    }
+
+    /// Whether this replica may vote, and why not.
+    pub fn participation(&self) -> &Participation {
+        self.epochs.participation()
+    }
+
+    /// The number of the stable checkpoint.
+    pub fn stable(&self) -> Seq {
+        self.agreement.stable()
+    }
+
+    /// This replica's state at one of its recent checkpoints.
+    pub fn checkpoint_state(&self, seq: Seq) -> Option<&quorate_state::Tree> {
+        self.checkpoints.state(seq)
+    }
+
+    /// The last executed number.
+    pub fn executed(&self) -> Seq {
+        self.executor.executed()
+    }
+
+    /// The replicated state after the last executed batch.
+    pub fn state(&self) -> &quorate_state::State {
+        self.executor.state()
+    }
+
+    /// The part of the replicated state that belongs to the protocol.
+    pub fn agreed(&self) -> &Agreed {
+        self.executor.agreed()
+    }
+
+    /// The evidence against faulty replicas.
+    pub fn evidence(&self) -> &[Verified<Evidence>] {
+        self.watchdog.accusations.all()
+    }
+
+    /// The certificate of the stable checkpoint; none for the genesis.
+    pub fn stable_certificate(&self) -> Option<&Verified<CheckpointCertificate>> {
+        self.agreement.stable_certificate()
+    }
+
+    /// The current view-change timeout (VC-8).
+    pub fn view_change_timeout(&self) -> quorate_core::types::Span {
+        self.watchdog.timeouts.view_change()
+    }
+
+    /// The length of a primary's term, and how much of it the current view has used (VC-20).
+    pub fn term(&self) -> (quorate_core::types::Span, quorate_core::types::Span) {
+        (self.settings.term, self.settings.term.minus(self.watchdog.term_left()))
+    }
+
+    /// Whether this replica is fetching a state.
+    pub fn is_in_transfer(&self) -> bool {
+        self.sync.is_in_transfer()
+    }
+
+    /// Whether this replica has diverged and not replaced its state yet (CP-5).
+    pub fn is_diverged(&self) -> bool {
+        self.checkpoints.diverged
+    }
+
+    /// Counts the items that this replica holds in memory.
+    pub fn memory_usage(&self) -> MemoryUsage {
+        MemoryUsage {
+            slots: self.agreement.views().slots(Seq::GENESIS).count(),
+            prepared: self.agreement.certificates().all_prepared().len(),
+            decided: self.agreement.certificates().count_decided(),
+            batches: self.batches.len(),
+            signed_votes: self.agreement.count_signed_votes(),
+            view_changes: self.agreement.views().view_changes().len(),
+            waiting: self.mempool.pool().held(),
+            wanted: self.sync.fetches.len(),
+            checkpoints: self.checkpoints.held()
+                + self.agreement.count_checkpoint_votes()
+                + self.sync.lent_states.len(),
+            unsaved_states: self.checkpoints.undurable().count(),
+            evidence: self.evidence().len(),
+            queries: self.reads.held(),
+        }
+    }
+
+    /// Returns the number of queries that wait for a change of the data.
+    pub fn waiting_queries(&self) -> usize {
+        self.reads.count_parked()
+    }
+
+    /// Returns the number of watches for which this replica has a stream.
+    pub fn streams(&self) -> usize {
+        self.reads.count_streams()
+    }
+
+    /// Returns the number that must be executed before a read is answered; none if reads are
+    /// refused.
+    pub fn read_barrier(&self) -> Option<Seq> {
+        observe!(self).may_answer_reads().then(|| self.reads.barrier())
+    }
+
+    /// The replicas that have left. They get epoch proofs and certificates, but no data.
+    pub fn departed(&self) -> impl Iterator<Item = ReplicaId> {
+        self.epoch
+            .former_members()
+            .iter()
+            .map(|member| member.id)
+            .filter(|replica| !observe!(self).may_have_data(*replica))
+    }
+
+    /// The replicas that may connect: those that have just left, the members, and those that may
+    /// join.
+    pub fn contacts(&self) -> impl Iterator<Item = Contact<'_>> {
+        let former = self.epoch.former_members();
+        let members = &*self.epoch.members;
+        let next_epoch = self.executor.present_plan(self.epoch.number());
+        let joining = next_epoch.into_iter().flat_map(|next_epoch| {
+            let learners = next_epoch.learners().iter().map(Learner::contact);
+            next_epoch.joined().map(Member::contact).chain(learners)
+        });
+        former.iter().chain(members).map(Member::contact).chain(joining)
+    }
+
+    /// Returns the epoch proofs from epoch 0 to the current one.
+    pub fn epoch_proofs(&self) -> &[Arc<EpochProof>] {
+        self.epochs.proofs()
+    }
+
+    /// Whether this replica has left, and may stop (EP-13).
+    pub fn is_removed(&self) -> bool {
+        self.epochs.is_removed(observe!(self))
+    }
+
+    /// A voting key that someone else has announced with this replica's permanent key.
+    pub fn foreign_key(&self) -> Option<PublicKey> {
+        self.epochs.foreign_key(observe!(self))
+    }
+}
+
+/// The number of items that a replica holds in memory, for metrics and tests.
+///
+/// Each has a limit that follows from the genesis (LI-1). So has every other field: see the audits.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct MemoryUsage {
+    /// Slots of the current view; at most the window.
+    pub slots: usize,
+    /// Prepared certificates; at most the window.
+    pub prepared: usize,
+    /// Commit certificates; at most the window.
+    pub decided: usize,
+    /// Batches; at most three for each number of the window.
+    pub batches: usize,
+    /// Signed votes that the double-sign protection remembers.
+    pub signed_votes: usize,
+    /// View-changes; at most one for each replica.
+    pub view_changes: usize,
+    /// Waiting requests; at most four windows for each lane of a client.
+    pub waiting: usize,
+    /// Fetches in progress. For each number of the window, at most two of batches and one of a
+    /// proposal.
+    pub wanted: usize,
+    /// States at checkpoints, checkpoint certificates, and votes on checkpoints.
+    pub checkpoints: usize,
+    /// States that wait for the disk; at most one for each checkpoint of the window, and a fetched
+    /// one.
+    pub unsaved_states: usize,
+    /// Evidence against faulty replicas.
+    pub evidence: usize,
+    /// Waiting reads; limited for each client and in total.
+    pub queries: usize,
+}
