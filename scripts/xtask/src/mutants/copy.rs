@@ -1,6 +1,6 @@
 //! The copy of the repository that contains the switches, and its build.
 
-use super::generate::{Mistake, add_switches};
+use super::generate::{Mutant, add_switches};
 use super::selection::source_files;
 use crate::Result;
 use crate::process::{CommandExt, cargo, target_directory};
@@ -11,12 +11,12 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-/// The mistakes of a measurement, by the numbers that switch them on.
-pub type Numbered = BTreeMap<usize, Mistake>;
+/// The mutants of a measurement, by the numbers that switch them on.
+pub type Numbered = BTreeMap<usize, Mutant>;
 
 const MANIFEST_OF_SWITCHES: &str = r#"
 [package]
-name = "mistakes"
+name = "mutants"
 edition = "2024"
 
 [lib]
@@ -64,10 +64,10 @@ impl SourceCopy {
         self.directory.join("survey")
     }
 
-    /// Builds the copy with these arguments for Cargo. Removes the mistakes that do not compile.
-    pub fn build(&self, arguments: &str, mistakes: &mut Numbered) -> Result<Vec<Executable>> {
+    /// Builds the copy with these arguments for Cargo. Removes the mutants that do not compile.
+    pub fn build(&self, arguments: &str, mutants: &mut Numbered) -> Result<Vec<Executable>> {
         loop {
-            self.write(mistakes)?;
+            self.write(mutants)?;
             let mut command = cargo(arguments);
             command.words("--quiet --message-format json").current_dir(self.source());
             command.env("CARGO_TARGET_DIR", self.target()).env("CARGO_INCREMENTAL", "0");
@@ -77,23 +77,23 @@ impl SourceCopy {
             if output.status.success() {
                 return Ok(messages.iter().filter_map(executable).collect());
             }
-            remove_culprits(&messages, mistakes)?;
+            remove_culprits(&messages, mutants)?;
         }
     }
 
     /// Updates the copy. Files that stay the same are not touched, so Cargo does not rebuild them.
-    fn write(&self, mistakes: &Numbered) -> Result {
+    fn write(&self, mutants: &Numbered) -> Result {
         let mut written = BTreeSet::new();
         for file in self.originals.keys().filter(|file| *file != "Cargo.lock") {
-            let content = self.content(file, mistakes)?;
+            let content = self.content(file, mutants)?;
             let path = self.write_file(file, &content)?;
             if content.starts_with(b"#!/") {
                 fs::set_permissions(&path, fs::Permissions::from_mode(0o755))?;
             }
             written.insert(path);
         }
-        written.insert(self.write_file("mistakes/Cargo.toml", MANIFEST_OF_SWITCHES.as_bytes())?);
-        written.insert(self.write_file("mistakes/lib.rs", include_bytes!("switches.rs"))?);
+        written.insert(self.write_file("mutants/Cargo.toml", MANIFEST_OF_SWITCHES.as_bytes())?);
+        written.insert(self.write_file("mutants/lib.rs", include_bytes!("switches.rs"))?);
 
         let present = Command::new("find").arg(self.source()).words("-type f").read()?;
         for stale in present.lines().filter(|file| !written.contains(Path::new(file))) {
@@ -104,17 +104,17 @@ impl SourceCopy {
         Ok(())
     }
 
-    fn content(&self, file: &str, mistakes: &Numbered) -> Result<Vec<u8>> {
+    fn content(&self, file: &str, mutants: &Numbered) -> Result<Vec<u8>> {
         let original = self.originals[file].clone();
         if file.starts_with("src/") && file.ends_with("/Cargo.toml") {
-            let switches = self.source().join("mistakes");
-            let dependency = format!("\n[dependencies.mistakes]\npath = {switches:?}\n");
+            let switches = self.source().join("mutants");
+            let dependency = format!("\n[dependencies.mutants]\npath = {switches:?}\n");
             return Ok([original, dependency.into_bytes()].concat());
         }
-        let in_file: Vec<_> = mistakes
+        let in_file: Vec<_> = mutants
             .iter()
-            .filter(|(_, mistake)| mistake.file == file)
-            .map(|(number, mistake)| (*number, mistake))
+            .filter(|(_, mutant)| mutant.file == file)
+            .map(|(number, mutant)| (*number, mutant))
             .collect();
         if in_file.is_empty() {
             return Ok(original);
@@ -144,9 +144,9 @@ fn executable(message: &Value) -> Option<Executable> {
     })
 }
 
-/// Removes the mistakes in the functions that the compiler complains about. For example, the
+/// Removes the mutants in the functions that the compiler complains about. For example, the
 /// assignment that initializes a variable cannot be deleted.
-fn remove_culprits(messages: &[Value], mistakes: &mut Numbered) -> Result {
+fn remove_culprits(messages: &[Value], mutants: &mut Numbered) -> Result {
     let diagnostics = messages.iter().map(|message| &message["message"]);
     let errors: Vec<_> = diagnostics.filter(|diagnostic| diagnostic["level"] == "error").collect();
     let spans = errors.iter().filter_map(|error| error["spans"].as_array()).flatten();
@@ -154,17 +154,17 @@ fn remove_culprits(messages: &[Value], mistakes: &mut Numbered) -> Result {
         .filter_map(|span| Some((span["file_name"].as_str()?, span["line_start"].as_u64()?)))
         .collect();
 
-    let before = mistakes.len();
-    mistakes.retain(|_, mistake| {
+    let before = mutants.len();
+    mutants.retain(|_, mutant| {
         let is_culprit = places.iter().any(|(file, line)| {
-            *file == mistake.file && mistake.function.contains(&(*line as usize))
+            *file == mutant.file && mutant.function.contains(&(*line as usize))
         });
         if is_culprit {
-            eprintln!("left out, because it does not compile: {}", mistake.name());
+            eprintln!("left out, because it does not compile: {}", mutant.name());
         }
         !is_culprit
     });
-    if mistakes.len() == before {
+    if mutants.len() == before {
         let text: String = errors.iter().filter_map(|error| error["rendered"].as_str()).collect();
         return Err(format!("{text}the copy does not build; does `cargo test` build?").into());
     }

@@ -1,4 +1,4 @@
-//! Finds the places in a file at which a mistake can be made, and puts switches there.
+//! Finds the places in a file at which a mutant can be made, and puts switches there.
 //!
 //! A switch is text around the original code, on the same lines. So line numbers in the copy are
 //! those of the product. The switches call the functions of `switches.rs`.
@@ -10,9 +10,9 @@ use syn::spanned::Spanned;
 use syn::visit::{self, Visit};
 use syn::{Attribute, BinOp, Block, Expr, Signature, Stmt};
 
-/// A mistake that can be made at one place.
+/// A mutant that can be made at one place.
 #[derive(Clone, Debug)]
-pub struct Mistake {
+pub struct Mutant {
     pub file: String,
     pub line: usize,
     pub column: usize,
@@ -60,8 +60,8 @@ impl fmt::Display for Kind {
     }
 }
 
-impl Mistake {
-    /// Names the mistake in reports, and in the file of `--only`.
+impl Mutant {
+    /// Names the mutant in reports, and in the file of `--only`.
     pub fn name(&self) -> String {
         format!("{}:{}:{}:{}", self.file, self.line, self.column, self.kind)
     }
@@ -69,17 +69,17 @@ impl Mistake {
     /// The text before the code, instead of its operator, and after it.
     fn switch(&self, number: usize, operator: &str) -> [String; 3] {
         let around = |before: String, after: &str| [before, String::new(), after.into()];
-        let limit = |name| [format!("::mistakes::{name}({number}, "), ", ".into(), String::new()];
+        let limit = |name| [format!("::mutants::{name}({number}, "), ", ".into(), String::new()];
         match self.kind {
             // This also works after `if let`, which cannot be the argument of a function.
-            Kind::NeverLeave => around(String::new(), &format!(" && !::mistakes::is_on({number})")),
-            Kind::AlwaysTrue => around(format!("::mistakes::force({number}, true, "), ")"),
-            Kind::AlwaysFalse => around(format!("::mistakes::force({number}, false, "), ")"),
+            Kind::NeverLeave => around(String::new(), &format!(" && !::mutants::is_on({number})")),
+            Kind::AlwaysTrue => around(format!("::mutants::force({number}, true, "), ")"),
+            Kind::AlwaysFalse => around(format!("::mutants::force({number}, false, "), ")"),
             Kind::IgnoreMin => limit("min"),
             Kind::IgnoreMax => limit("max"),
-            Kind::Delete => around(format!("if !::mistakes::is_on({number}) {{ "), " }"),
+            Kind::Delete => around(format!("if !::mutants::is_on({number}) {{ "), " }"),
             Kind::Shift => [
-                format!("::mistakes::compare({number}, &("),
+                format!("::mutants::compare({number}, &("),
                 format!("), {:?}, &(", operator.trim()),
                 "))".into(),
             ],
@@ -90,8 +90,8 @@ impl Mistake {
 /// What one file contains.
 #[derive(Default)]
 pub struct Found {
-    /// In the order of the syntax tree: a mistake comes before those inside its code.
-    pub mistakes: Vec<Mistake>,
+    /// In the order of the syntax tree: a mutant comes before those inside its code.
+    pub mutants: Vec<Mutant>,
     /// The modules in other files that only tests use.
     pub test_modules: Vec<String>,
 }
@@ -102,22 +102,22 @@ pub fn find(file: &str, source: &str) -> syn::Result<Found> {
     Ok(finder.found)
 }
 
-/// Returns the source with a switch for each of these numbered mistakes.
-pub fn add_switches(source: &str, mistakes: &[(usize, &Mistake)]) -> String {
+/// Returns the source with a switch for each of these numbered mutants.
+pub fn add_switches(source: &str, mutants: &[(usize, &Mutant)]) -> String {
     // Switches nest like brackets. `NeverLeave` goes outside of another one for the same code.
-    let mut outermost_first = mistakes.to_vec();
-    outermost_first.sort_by_key(|(_, mistake)| {
-        (Reverse(mistake.bytes.len()), mistake.kind != Kind::NeverLeave, mistake.operator.is_some())
+    let mut outermost_first = mutants.to_vec();
+    outermost_first.sort_by_key(|(_, mutant)| {
+        (Reverse(mutant.bytes.len()), mutant.kind != Kind::NeverLeave, mutant.operator.is_some())
     });
 
     let mut openings = Vec::new();
     let mut closings = Vec::new();
     let mut operators = Vec::new();
-    for (number, mistake) in outermost_first {
-        let Range { start, end } = mistake.bytes;
-        let operator = mistake.operator.clone().unwrap_or(end..end);
+    for (number, mutant) in outermost_first {
+        let Range { start, end } = mutant.bytes;
+        let operator = mutant.operator.clone().unwrap_or(end..end);
         let replaced = &source[operator.clone()];
-        let [before, between, after] = mistake.switch(number, replaced);
+        let [before, between, after] = mutant.switch(number, replaced);
         openings.push((start..start, before));
         closings.push((end..end, after));
         if !replaced.is_empty() {
@@ -156,7 +156,7 @@ impl Finder<'_> {
         // Two limits in one chain begin at the same place, so the operator gives the position.
         let position = operator.as_ref().map_or(bytes.start, |operator| operator.end - 1);
         let before = &self.source[..position];
-        self.found.mistakes.push(Mistake {
+        self.found.mutants.push(Mutant {
             file: self.file.into(),
             line: before.matches('\n').count() + 1,
             column: before.chars().rev().take_while(|letter| *letter != '\n').count() + 1,
@@ -169,8 +169,8 @@ impl Finder<'_> {
         });
     }
 
-    /// Adds the mistake that lets everything through a condition. The operands of `&&` and `||`
-    /// get their own mistakes instead.
+    /// Adds the mutant that lets everything through a condition. The operands of `&&` and `||`
+    /// get their own mutants instead.
     fn add_always_true(&mut self, condition: &Expr) {
         if !is_and(condition) && !is_or(condition) && !matches!(condition, Expr::Let(_)) {
             self.add(Kind::AlwaysTrue, condition, None);

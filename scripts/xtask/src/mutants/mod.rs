@@ -1,14 +1,14 @@
-//! Measures which mistakes the simulator and the tests would notice.
+//! Mutation testing: measures which mutants the simulator and the tests would notice.
 //!
 //! Bugs that we plant by hand show only what we have already thought of. So a machine makes them:
 //!
 //! 1. [`generate`] lists each guard that could be removed, each statement that could be deleted,
 //!    and each comparison that could be off by one. [`selection`] takes a sample.
-//! 2. [`copy`] builds all mistakes of the sample into one copy of the repository, each behind a
-//!    switch. A build for each mistake would take minutes.
-//! 3. The *survey* runs each of the [`trials`] with all switches off, and notes which mistakes it
+//! 2. [`copy`] builds all mutants of the sample into one copy of the repository, each behind a
+//!    switch. A build for each mutant would take minutes.
+//! 3. The *survey* runs each of the [`trials`] with all switches off, and notes which mutants it
 //!    reaches.
-//! 4. Each mistake is switched on alone, and meets the trials that reach it until one fails.
+//! 4. Each mutant is switched on alone, and meets the trials that reach it until one fails.
 //! 5. The [`report`] lists the survivors. One that was never reached calls for new inputs, and one
 //!    that was reached calls for a new rule.
 
@@ -23,41 +23,42 @@ mod trials;
 use crate::Result;
 use clap::Args;
 use copy::{Numbered, SourceCopy};
-use generate::Mistake;
+use generate::Mutant;
 use report::{Report, Verdict, crate_of};
 use selection::Selection;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use trials::{Judge, Runner, Surveyed, Trial};
 
-/// Generate mistakes, and report those that neither the simulator nor a test notices
+/// Generate mutants, and report those that neither the simulator nor a test notices
 #[derive(Args)]
 #[command(after_help = "Examples:
-  cargo xtask mutants                      a new sample of 200 mistakes
-  cargo xtask mutants --diff main          the mistakes in the lines that you have changed
+  cargo xtask mutants                      a new sample of 200 mutants
+  cargo xtask mutants --diff main          the mutants in the lines that you have changed
   cargo xtask mutants --only report.txt    the survivors of an earlier run, again
   cargo xtask mutants src/protocol/kv --judges simulator
 
-Survivors do not change the exit code, because many are harmless. See docs/contributing/mistakes.md.")]
+Survivors do not change the exit code, because many are harmless.
+See docs/contributing/mutation-testing.md.")]
 pub struct Options {
     #[command(flatten)]
     selection: Selection,
     /// Decides the sample and the simulated runs; by default derived from the clock
     #[arg(long)]
     seed: Option<u32>,
-    /// Only list the mistakes
+    /// Only list the mutants
     #[arg(long)]
     list: bool,
-    /// What may catch a mistake
+    /// What may catch a mutant
     #[arg(long, value_delimiter = ',', default_value = "simulator,tests,clusters,etcd")]
     judges: Vec<Judge>,
-    /// Simulated runs among which to look for those that reach a mistake
+    /// Simulated runs among which to look for those that reach a mutant
     #[arg(long, value_name = "N", default_value = "600")]
     runs: u32,
-    /// Simulate each mistake at most this often
+    /// Simulate each mutant at most this often
     #[arg(long, value_name = "N", default_value = "100")]
-    runs_per_mistake: usize,
-    /// Time for each mistake with each kind of test; the shortest tests run first
+    runs_per_mutant: usize,
+    /// Time for each mutant with each kind of test; the shortest tests run first
     #[arg(long, value_name = "SECONDS", default_value = "90")]
     test_seconds: u64,
     /// Trials at the same time; by default twice the cores, because real clusters mostly wait
@@ -71,30 +72,30 @@ pub fn run(options: &Options) -> Result {
     let now = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
     let seed = options.seed.map_or(now, u64::from);
     let (sample, candidates) = options.selection.choose(seed)?;
-    eprintln!("{} of {candidates} mistakes, with --seed {seed}", sample.len());
+    eprintln!("{} of {candidates} mutants, with --seed {seed}", sample.len());
     if options.list || sample.is_empty() {
-        for mistake in &sample {
-            println!("{}  {}", mistake.name(), mistake.code);
+        for mutant in &sample {
+            println!("{}  {}", mutant.name(), mutant.code);
         }
         return Ok(());
     }
 
     let copy = SourceCopy::new()?;
-    let mut mistakes: Numbered = sample.into_iter().enumerate().collect();
-    let trials = build_trials(options, seed, &copy, &mut mistakes)?;
+    let mut mutants: Numbered = sample.into_iter().enumerate().collect();
+    let trials = build_trials(options, seed, &copy, &mut mutants)?;
     let surveyed = survey(options, &copy, trials)?;
 
-    eprintln!("== switch each mistake on");
-    let numbers: Vec<usize> = mistakes.keys().copied().collect();
+    eprintln!("== switch each mutant on");
+    let numbers: Vec<usize> = mutants.keys().copied().collect();
     let verdicts = in_parallel(options, &copy, &numbers, |runner, number| {
-        let mistake = &mistakes[number];
-        let verdict = try_mistake(options, runner, &surveyed, *number, mistake)?;
-        eprintln!("{number:4} {}: {verdict}", mistake.name());
+        let mutant = &mutants[number];
+        let verdict = try_mutant(options, runner, &surveyed, *number, mutant)?;
+        eprintln!("{number:4} {}: {verdict}", mutant.name());
         Ok(verdict)
     })?;
 
     let verdicts = numbers.into_iter().zip(verdicts).collect();
-    let report = Report { mistakes: &mistakes, verdicts }.to_string();
+    let report = Report { mutants: &mutants, verdicts }.to_string();
     let file = copy.directory.join("report.txt");
     print!("{report}");
     std::fs::write(&file, report)?;
@@ -106,13 +107,13 @@ fn build_trials(
     options: &Options,
     seed: u64,
     copy: &SourceCopy,
-    mistakes: &mut Numbered,
+    mutants: &mut Numbered,
 ) -> Result<Vec<Trial>> {
     let mut trials = Vec::new();
     if options.judges.iter().any(|judge| *judge != Judge::Simulator) {
         eprintln!("== build the tests");
-        let programs = copy.build("test --no-run --tests", mistakes)?;
-        if mistakes.values().any(|mistake| crate_of(mistake) == GATEWAY) {
+        let programs = copy.build("test --no-run --tests", mutants)?;
+        if mutants.values().any(|mutant| crate_of(mutant) == GATEWAY) {
             trials.extend(trials::etcd_scripts(copy));
         }
         for program in programs.iter().filter(|program| program.is_test) {
@@ -121,7 +122,7 @@ fn build_trials(
     }
     if options.judges.contains(&Judge::Simulator) {
         eprintln!("== build the simulator");
-        let programs = copy.build("build --release --package quorate-sim", mistakes)?;
+        let programs = copy.build("build --release --package quorate-sim", mutants)?;
         let simulator = programs.first().ok_or("Cargo has built no simulator")?;
         let first = seed * 1000;
         trials.extend(trials::simulations(simulator, first..first + u64::from(options.runs)));
@@ -130,9 +131,9 @@ fn build_trials(
     Ok(trials)
 }
 
-/// Runs all trials without a mistake, and returns those that pass.
+/// Runs all trials without a mutant, and returns those that pass.
 fn survey(options: &Options, copy: &SourceCopy, trials: Vec<Trial>) -> Result<Vec<Surveyed>> {
-    eprintln!("== find out which mistakes each of {} trials reaches", trials.len());
+    eprintln!("== find out which mutants each of {} trials reaches", trials.len());
     let outcomes = in_parallel(options, copy, &trials, |runner, trial| runner.survey(trial))?;
     let mut surveyed = Vec::new();
     for (trial, outcome) in trials.into_iter().zip(outcomes) {
@@ -140,21 +141,21 @@ fn survey(options: &Options, copy: &SourceCopy, trials: Vec<Trial>) -> Result<Ve
             Some((duration, reached)) => surveyed.push(Surveyed { trial, duration, reached }),
             None if trial.judge == Judge::Simulator => {
                 let name = trial.name;
-                let problem = "the simulator fails without a mistake";
+                let problem = "the simulator fails without a mutant";
                 return Err(format!("{problem}; fix that first: quorate-sim --{name}").into());
             }
-            None => eprintln!("left out, because it fails without a mistake: {}", trial.name),
+            None => eprintln!("left out, because it fails without a mutant: {}", trial.name),
         }
     }
     Ok(surveyed)
 }
 
-fn try_mistake(
+fn try_mutant(
     options: &Options,
     runner: &Runner,
     surveyed: &[Surveyed],
     number: usize,
-    mistake: &Mistake,
+    mutant: &Mutant,
 ) -> Result<Verdict> {
     let reaching = |judge: Judge| {
         let of_judge = surveyed.iter().filter(|surveyed| surveyed.trial.judge == judge);
@@ -165,7 +166,7 @@ fn try_mistake(
     if reaching(Judge::Simulator).is_empty() {
         judges.push(Judge::Clusters);
     }
-    if crate_of(mistake) == GATEWAY {
+    if crate_of(mutant) == GATEWAY {
         judges.push(Judge::Etcd);
     }
 
@@ -191,7 +192,7 @@ fn within_budget<'a>(
     mut trials: Vec<&'a Surveyed>,
 ) -> Vec<&'a Surveyed> {
     match judge {
-        Judge::Simulator => trials.truncate(options.runs_per_mistake),
+        Judge::Simulator => trials.truncate(options.runs_per_mutant),
         Judge::Tests | Judge::Clusters => {
             trials.sort_by_key(|surveyed| surveyed.duration);
             let mut spent = Duration::ZERO;

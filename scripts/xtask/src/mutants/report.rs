@@ -1,15 +1,15 @@
 //! The result of a measurement, as text.
 
 use super::copy::Numbered;
-use super::generate::Mistake;
+use super::generate::Mutant;
 use super::trials::Judge;
 use std::collections::BTreeMap;
 use std::fmt;
 
 pub enum Verdict {
-    /// This trial fails with the mistake.
+    /// This trial fails with the mutant.
     Caught { judge: Judge, trial: String },
-    /// No trial gets into a situation in which the mistake makes a difference.
+    /// No trial gets into a situation in which the mutant makes a difference.
     NeverReached,
     /// Trials get there and pass. For each judge: how many trials ran, of how many that reach it.
     NotJudged(Vec<(Judge, usize, usize)>),
@@ -30,16 +30,16 @@ impl fmt::Display for Verdict {
 }
 
 pub struct Report<'a> {
-    pub mistakes: &'a Numbered,
+    pub mutants: &'a Numbered,
     pub verdicts: BTreeMap<usize, Verdict>,
 }
 
-/// The directory of the mistake's crate. All crates are two levels below `src`.
-pub fn crate_of(mistake: &Mistake) -> String {
-    mistake.file.split('/').take(3).collect::<Vec<_>>().join("/")
+/// The directory of the mutant's crate. All crates are two levels below `src`.
+pub fn crate_of(mutant: &Mutant) -> String {
+    mutant.file.split('/').take(3).collect::<Vec<_>>().join("/")
 }
 
-const COLUMNS: [&str; 5] = ["mistakes", "by simulator", "by tests", "never reached", "not judged"];
+const COLUMNS: [&str; 5] = ["mutants", "by simulator", "by tests", "never reached", "not judged"];
 
 impl Report<'_> {
     fn write_survivors(
@@ -53,9 +53,9 @@ impl Report<'_> {
             writeln!(formatter, "{heading}\n")?;
         }
         for (number, verdict) in survivors {
-            let mistake = &self.mistakes[number];
-            writeln!(formatter, "{}\n    {}", mistake.name(), mistake.code)?;
-            writeln!(formatter, "    MISTAKE={number}: {verdict}\n")?;
+            let mutant = &self.mutants[number];
+            writeln!(formatter, "{}\n    {}", mutant.name(), mutant.code)?;
+            writeln!(formatter, "    MUTANT={number}: {verdict}\n")?;
         }
         Ok(())
     }
@@ -69,7 +69,7 @@ impl Report<'_> {
                 Verdict::NeverReached => 3,
                 Verdict::NotJudged(_) => 4,
             };
-            for row in [crate_of(&self.mistakes[number]), "total".into()] {
+            for row in [crate_of(&self.mutants[number]), "total".into()] {
                 let counts = rows.entry(row).or_default();
                 counts[0] += 1;
                 counts[column] += 1;
@@ -92,12 +92,12 @@ impl fmt::Display for Report<'_> {
     fn fmt(&self, formatter: &mut fmt::Formatter) -> fmt::Result {
         self.write_survivors(
             formatter,
-            "== Never reached: no run or test has the input that shows the mistake",
+            "== Never reached: no run or test has the input that shows the mutant",
             |verdict| matches!(verdict, Verdict::NeverReached),
         )?;
         self.write_survivors(
             formatter,
-            "== Reached, but not judged: no rule objects, or the mistake is harmless",
+            "== Reached, but not judged: no rule objects, or the mutant is harmless",
             |verdict| matches!(verdict, Verdict::NotJudged(_)),
         )?;
         self.write_table(formatter)

@@ -1,6 +1,6 @@
-//! Chooses the mistakes of one measurement.
+//! Chooses the mutants of one measurement.
 
-use super::generate::{self, Mistake};
+use super::generate::{self, Mutant};
 use crate::Result;
 use crate::process::CommandExt;
 use clap::Args;
@@ -9,7 +9,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// The code that gets mistakes.
+/// The code that is mutated.
 const COVERED: [&str; 5] = [
     "src/protocol",
     "src/runtime/driver",
@@ -20,48 +20,48 @@ const COVERED: [&str; 5] = [
 
 #[derive(Args)]
 pub struct Selection {
-    /// Only mistakes in these files or directories
+    /// Only mutants in these files or directories
     #[arg(value_name = "PATH")]
     paths: Vec<PathBuf>,
-    /// Only mistakes in lines that have changed since this commit, e.g. main
+    /// Only mutants in lines that have changed since this commit, e.g. main
     #[arg(long, value_name = "COMMIT")]
     diff: Option<String>,
-    /// Only the mistakes that this file names, e.g. the report of an earlier run
+    /// Only the mutants that this file names, e.g. the report of an earlier run
     #[arg(long, value_name = "FILE")]
     only: Option<PathBuf>,
-    /// At most this many mistakes, chosen at random
+    /// At most this many mutants, chosen at random
     #[arg(long, value_name = "N", default_value = "200")]
     sample: usize,
 }
 
 impl Selection {
-    /// Returns the sample in the order of the code, and the number of mistakes to choose from.
-    pub fn choose(&self, seed: u64) -> Result<(Vec<Mistake>, usize)> {
-        let mut mistakes = all_mistakes()?;
+    /// Returns the sample in the order of the code, and the number of mutants to choose from.
+    pub fn choose(&self, seed: u64) -> Result<(Vec<Mutant>, usize)> {
+        let mut mutants = all_mutants()?;
         if !self.paths.is_empty() {
-            mistakes.retain(|mistake| is_in_any(&mistake.file, &self.paths));
+            mutants.retain(|mutant| is_in_any(&mutant.file, &self.paths));
         }
         if let Some(commit) = &self.diff {
             let changed = changed_lines(&diff_since(commit)?);
-            mistakes.retain(|mistake| {
-                mistake.lines.clone().any(|line| changed.contains(&(mistake.file.clone(), line)))
+            mutants.retain(|mutant| {
+                mutant.lines.clone().any(|line| changed.contains(&(mutant.file.clone(), line)))
             });
         }
         if let Some(file) = &self.only {
             let text = fs::read_to_string(file)
                 .map_err(|error| format!("cannot read {}: {error}", file.display()))?;
             let names: BTreeSet<_> = text.split_whitespace().collect();
-            mistakes.retain(|mistake| names.contains(mistake.name().as_str()));
+            mutants.retain(|mutant| names.contains(mutant.name().as_str()));
         }
-        if mistakes.is_empty() && self.diff.is_none() {
+        if mutants.is_empty() && self.diff.is_none() {
             let covered = COVERED.join(", ");
-            return Err(format!("this selects no mistake; the covered code is in {covered}").into());
+            return Err(format!("this selects no mutant; the covered code is in {covered}").into());
         }
-        let candidates = mistakes.len();
-        fastrand::Rng::with_seed(seed).shuffle(&mut mistakes);
-        mistakes.truncate(self.sample);
-        mistakes.sort_by_key(|mistake| (mistake.file.clone(), mistake.line, mistake.column));
-        Ok((mistakes, candidates))
+        let candidates = mutants.len();
+        fastrand::Rng::with_seed(seed).shuffle(&mut mutants);
+        mutants.truncate(self.sample);
+        mutants.sort_by_key(|mutant| (mutant.file.clone(), mutant.line, mutant.column));
+        Ok((mutants, candidates))
     }
 }
 
@@ -73,8 +73,8 @@ pub fn source_files() -> Result<Vec<String>> {
     Ok(files.into_iter().map(String::from).collect())
 }
 
-fn all_mistakes() -> Result<Vec<Mistake>> {
-    let mut mistakes = Vec::new();
+fn all_mutants() -> Result<Vec<Mutant>> {
+    let mut mutants = Vec::new();
     let mut only_for_tests = Vec::new();
     for file in source_files()? {
         let is_ours = !file.contains("/generated/") && !file.contains("/examples/");
@@ -83,15 +83,15 @@ fn all_mistakes() -> Result<Vec<Mistake>> {
         }
         let found = generate::find(&file, &fs::read_to_string(&file)?)
             .map_err(|error| format!("{file}:{}: {error}", error.span().start().line))?;
-        mistakes.extend(found.mistakes);
+        mutants.extend(found.mutants);
         for module in found.test_modules {
             let directory = directory_of_submodules(&file).join(module);
             only_for_tests.push(directory.with_extension("rs"));
             only_for_tests.push(directory);
         }
     }
-    mistakes.retain(|mistake| !is_in_any(&mistake.file, &only_for_tests));
-    Ok(mistakes)
+    mutants.retain(|mutant| !is_in_any(&mutant.file, &only_for_tests));
+    Ok(mutants)
 }
 
 fn directory_of_submodules(file: &str) -> PathBuf {

@@ -1,4 +1,4 @@
-//! Compiles a small program with all its mistakes, and runs it with each of them.
+//! Compiles a small program with all its mutants, and runs it with each of them.
 
 use super::generate::{add_switches, find};
 use crate::process::{CommandExt, scratch_directory};
@@ -33,17 +33,17 @@ fn helper() {
 "#;
 
 #[test]
-fn each_switch_makes_its_own_mistake() {
-    let mistakes = find("program.rs", PROGRAM).unwrap().mistakes;
-    let numbered: Vec<_> = mistakes.iter().enumerate().collect();
+fn each_switch_enables_only_its_own_mutant() {
+    let mutants = find("program.rs", PROGRAM).unwrap().mutants;
+    let numbered: Vec<_> = mutants.iter().enumerate().collect();
     let source = add_switches(PROGRAM, &numbered);
     assert_eq!(source.lines().count(), PROGRAM.lines().count());
 
     let directory = scratch_directory("switches").unwrap();
     fs::write(directory.join("program.rs"), source).unwrap();
-    fs::write(directory.join("mistakes.rs"), include_str!("switches.rs")).unwrap();
+    fs::write(directory.join("mutants.rs"), include_str!("switches.rs")).unwrap();
     fs::write(directory.join("reached"), "").unwrap();
-    for arguments in ["--crate-type lib mistakes.rs", "--extern mistakes -L . program.rs"] {
+    for arguments in ["--crate-type lib mutants.rs", "--extern mutants -L . program.rs"] {
         let mut rustc = Command::new("rustc");
         rustc.words("--edition 2024 --allow unused").words(arguments);
         rustc.current_dir(&directory).run().unwrap();
@@ -53,13 +53,13 @@ fn each_switch_makes_its_own_mistake() {
         program.current_dir(&directory).env(name, value).read().unwrap()
     };
 
-    assert_eq!(run("MISTAKES_REACHED", "reached"), "[2, 4]");
+    assert_eq!(run("MUTANTS_REACHED", "reached"), "[2, 4]");
     let reached = fs::read_to_string(directory.join("reached")).unwrap();
-    let outcomes = numbered.iter().map(|(number, mistake)| {
+    let outcomes = numbered.iter().map(|(number, mutant)| {
         let number = number.to_string();
         let is_reached = reached.lines().any(|line| line == number);
-        let output = if is_reached { run("MISTAKE", &number) } else { "never reached".into() };
-        format!("{} {output}", mistake.name())
+        let output = if is_reached { run("MUTANT", &number) } else { "never reached".into() };
+        format!("{} {output}", mutant.name())
     });
     let expected = [
         "program.rs:4:44:always-true [2, 2, 4]",

@@ -1,4 +1,4 @@
-//! The programs that may notice a mistake: runs of the simulator, and tests.
+//! The programs that may notice a mutant: runs of the simulator, and tests.
 
 use super::copy::{Executable, SourceCopy};
 use crate::Result;
@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// A kind of trial. A mistake meets them in this order.
+/// A kind of trial. A mutant meets them in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub enum Judge {
     /// Random runs and directed schedules
@@ -33,15 +33,15 @@ pub struct Trial {
     directory: PathBuf,
 }
 
-/// A trial that passes without a mistake.
+/// A trial that passes without a mutant.
 pub struct Surveyed {
     pub trial: Trial,
     pub duration: Duration,
-    /// The numbers of the mistakes that it reaches.
+    /// The numbers of the mutants that it reaches.
     pub reached: BTreeSet<usize>,
 }
 
-/// Ignored tests that are too long to run for each mistake, or need an idle machine.
+/// Ignored tests that are too long to run for each mutant, or need an idle machine.
 const LEFT_OUT: [&str; 6] = [
     "membership::changes::",
     "faults::large_state::",
@@ -51,13 +51,13 @@ const LEFT_OUT: [&str; 6] = [
     "byzantine::tls_floods::writer_keeps_half",
 ];
 
-/// A mistake may allocate without end.
+/// A mutant may allocate without end.
 const MEMORY_LIMIT: u64 = 8 << 30;
 
 /// A simulated run takes about a third of a second. One that takes this long is in a loop.
 const SIMULATION_CPU_SECONDS: u64 = 60;
 
-/// How long a trial may take without a mistake.
+/// How long a trial may take without a mutant.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(900);
 
 /// Every fourth run is a directed schedule.
@@ -119,7 +119,7 @@ pub struct Runner<'a> {
 }
 
 impl Runner<'_> {
-    /// Runs a trial without a mistake, unless an earlier measurement did so with the same copy.
+    /// Runs a trial without a mutant, unless an earlier measurement did so with the same copy.
     /// Returns its duration and what it reaches, or `None` if it fails.
     pub fn survey(&self, trial: &Trial) -> Result<Option<(Duration, BTreeSet<usize>)>> {
         let name = trial.name.replace(['/', ' '], "-");
@@ -130,7 +130,7 @@ impl Runner<'_> {
             fs::write(&reached_file, "")?;
             let began = Instant::now();
             let mut command = self.command(trial, SURVEY_TIMEOUT);
-            if !command.env("MISTAKES_REACHED", &reached_file).status()?.success() {
+            if !command.env("MUTANTS_REACHED", &reached_file).status()?.success() {
                 return Ok(None);
             }
             fs::write(&duration_file, began.elapsed().as_millis().to_string())?;
@@ -139,20 +139,20 @@ impl Runner<'_> {
         Ok(Some((duration, read_numbers(&reached_file)?)))
     }
 
-    /// Whether the trial fails with this mistake.
-    pub fn catches(&self, surveyed: &Surveyed, mistake: usize) -> Result<bool> {
+    /// Whether the trial fails with this mutant.
+    pub fn catches(&self, surveyed: &Surveyed, mutant: usize) -> Result<bool> {
         let timeout = Duration::from_secs(30) + 4 * surveyed.duration;
-        let passes = |mistake: Option<usize>| -> Result<bool> {
+        let passes = |mutant: Option<usize>| -> Result<bool> {
             let mut command = self.command(&surveyed.trial, timeout);
-            command.envs(mistake.map(|number| ("MISTAKE", number.to_string())));
+            command.envs(mutant.map(|number| ("MUTANT", number.to_string())));
             Ok(command.status()?.success())
         };
-        if passes(Some(mistake))? {
+        if passes(Some(mutant))? {
             return Ok(false);
         }
         // Only the simulator is deterministic. A test may fail because the machine is busy, so it
-        // must pass without the mistake now, and then fail with it again.
-        Ok(surveyed.trial.judge == Judge::Simulator || (passes(None)? && !passes(Some(mistake))?))
+        // must pass without the mutant now, and then fail with it again.
+        Ok(surveyed.trial.judge == Judge::Simulator || (passes(None)? && !passes(Some(mutant))?))
     }
 
     fn command(&self, trial: &Trial, timeout: Duration) -> Command {
