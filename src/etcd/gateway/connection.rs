@@ -89,10 +89,10 @@ impl<'a> OpenConnection<'a> {
 impl Drop for OpenConnection<'_> {
     fn drop(&mut self) {
         self.gateway.0.metrics.connections.dec();
-        let allowance = &self.caller.allowance;
-        if !self.has_ended && !allowance.is_lifted() {
+        let read_limit = &self.caller.read_limit;
+        if !self.has_ended && !read_limit.is_lifted() {
             let denial =
-                if allowance.is_used_up() { Denial::TooManyRequests } else { Denial::TooSlow };
+                if read_limit.is_used_up() { Denial::TooManyRequests } else { Denial::TooSlow };
             self.gateway.log_denial(self.caller.address, &denial);
         }
     }
@@ -159,7 +159,7 @@ impl Gateway {
     fn account_of(&self, caller: &Caller) -> Account {
         let gateway = self.clone();
         let address = caller.address;
-        let stranger = caller.allowance.stranger().clone();
+        let stranger = caller.read_limit.stranger().clone();
         Account::new(move || {
             gateway.log_denial(address, &Denial::Flood);
             // Otherwise a trusted caller could waste a new reserve with each new connection.
@@ -182,7 +182,7 @@ impl Gateway {
         let peer = caller.address;
         let on_reset = move |code| gateway.log_denial(peer, &Denial::StreamReset(code));
         let stream =
-            TokioIo::new(http2::Inspected::new(stream, Arc::clone(&caller.allowance), on_reset));
+            TokioIo::new(http2::Inspected::new(stream, Arc::clone(&caller.read_limit), on_reset));
 
         let service =
             service_fn(|request| self.respond(connection, request).map(Ok::<_, Infallible>));
@@ -209,9 +209,9 @@ impl Gateway {
 async fn should_leave(caller: &Caller, leave_at: Instant) {
     tokio::select! {
         () = sleep_until(leave_at) => {}
-        () = caller.allowance.half_spent() => {}
+        () = caller.read_limit.half_spent() => {}
     }
-    if caller.allowance.is_lifted() {
+    if caller.read_limit.is_lifted() {
         std::future::pending().await
     }
 }

@@ -308,17 +308,17 @@ fn admit(caller: &Caller, interface: Interface, request: &Request<Incoming>) -> 
 /// Makes a stranger pay for a stream of HTTP/2, which runs in a task of its own. The listener
 /// measures only the task of the connection.
 fn throttle_stream(caller: &Caller, version: Version, answer: Responding) -> Responding {
-    if version < Version::HTTP_2 || caller.allowance.is_lifted() {
+    if version < Version::HTTP_2 || caller.read_limit.is_lifted() {
         return answer;
     }
-    let stranger = caller.allowance.stranger().clone();
+    let stranger = caller.read_limit.stranger().clone();
     async move { stranger.throttle(answer).await }.boxed()
 }
 
 /// A stranger's connection is soon closed. HTTP/1 can announce that only in a response, and a client
 /// that has not heard it would lose its next request.
 fn announce_closing(caller: &Caller, version: Version, response: &mut Response<Body>) {
-    if version < Version::HTTP_2 && !caller.allowance.is_lifted() {
+    if version < Version::HTTP_2 && !caller.read_limit.is_lifted() {
         response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
     }
 }

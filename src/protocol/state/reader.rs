@@ -7,7 +7,7 @@ use super::session::{Kept, Session};
 use super::stream::{Position, Topic, TopicChanges};
 use super::tree::{KeyRange, Tree};
 use super::versions::require_version;
-use super::work::{ALLOWANCE, CAP, Meter, Work};
+use super::work::{CAP, FREE_WORK, Meter, Work};
 use super::{Denial, QueryOutput, RawService, Touched};
 use quorate_core::types::{ClientId, RequestNumber, Seq};
 use std::sync::Arc;
@@ -40,9 +40,9 @@ impl Reader {
         })
     }
 
-    /// Like [`Reader::query`], but gives up if that is more work than the [`ALLOWANCE`].
+    /// Like [`Reader::query`], but gives up if that is more work than the [`FREE_WORK`].
     pub fn query_if_cheap(&self, client: ClientId, operation: &[u8]) -> Option<QueryOutput> {
-        self.query_within(ALLOWANCE, client, operation)
+        self.query_within(FREE_WORK, client, operation)
     }
 
     fn query_within(&self, cap: Work, client: ClientId, operation: &[u8]) -> Option<QueryOutput> {

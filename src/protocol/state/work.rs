@@ -29,11 +29,11 @@ pub(super) const REPLY_BYTE: Work = Work(8);
 pub(super) const COMMAND: Work = Work(1_000_000);
 
 /// The work of an operation that causes no debt (WK-2). It covers a plain put.
-pub const ALLOWANCE: Work = Work(30_000);
+pub const FREE_WORK: Work = Work(30_000);
 
 /// How often a plain put counts a byte of its value: as operation, as new value, as replaced value,
 /// and in the history. So many bytes cause no debt.
-const ALLOWED_BYTES_EACH: u64 = 4;
+const FREE_BYTES_EACH: u64 = 4;
 
 /// A client may use one eighth of a replica's time.
 pub const CLIENT_SHARE: u64 = 8;
@@ -194,12 +194,12 @@ impl Meter {
         self.cap.set(Work(u64::MAX));
     }
 
-    /// The work beyond the allowance of an operation of this size (WK-2).
+    /// The work beyond what is free for an operation of this size (WK-2).
     ///
     /// The size offsets only bytes. Otherwise, padding would buy any other work.
     pub(super) fn excess(&self, operation_bytes: usize) -> Work {
-        let allowed_bytes = self.bytes.get().min(ALLOWED_BYTES_EACH * operation_bytes as u64);
-        self.spent().minus(ALLOWANCE).minus(Work(allowed_bytes))
+        let free_bytes = self.bytes.get().min(FREE_BYTES_EACH * operation_bytes as u64);
+        self.spent().minus(FREE_WORK).minus(Work(free_bytes))
     }
 }
 
@@ -225,7 +225,7 @@ mod tests {
     fn padding_buys_no_accesses() {
         let meter = Meter::new(CAP);
         meter.count_bytes(1 << 20);
-        meter.count(ALLOWANCE);
+        meter.count(FREE_WORK);
         assert_eq!(meter.excess(1 << 20), OPERATION);
     }
 }

@@ -15,7 +15,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-/// Maximum length of a queue that a waiter reads whole. Such a read is within the allowance (WK-2).
+/// Maximum length of a queue that a waiter reads whole. Such a read causes no debt (WK-2).
 const SHORT_QUEUE: u32 = 32;
 
 /// Pause before a repetition, after too few replicas have answered.

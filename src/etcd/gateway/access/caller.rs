@@ -2,7 +2,7 @@
 
 use super::login::{Attempt, Failure, Source};
 use super::users::{Password, UserName, Users, Verifier};
-use super::{Allowance, Passwords, Security, token};
+use super::{Passwords, ReadLimit, Security, token};
 use crate::denial::Denial;
 use http::{HeaderMap, header};
 use quorate_core::crypto::ClusterId;
@@ -24,7 +24,7 @@ const TOKEN: &str = "token";
 /// The other end of a connection.
 pub(crate) struct Caller {
     pub(crate) address: SocketAddr,
-    pub(crate) allowance: Arc<Allowance>,
+    pub(crate) read_limit: Arc<ReadLimit>,
     security: Security,
     cluster: ClusterId,
     /// The client's certificates, and when they were accepted.
@@ -51,7 +51,7 @@ impl Caller {
             address,
             security,
             cluster,
-            allowance: Arc::new(Allowance::new(stranger)),
+            read_limit: Arc::new(ReadLimit::new(stranger)),
             certified: OnceLock::new(),
             tokens: Mutex::new(Tokens::default()),
         }
@@ -83,7 +83,7 @@ impl Caller {
     /// Notes that the connection is ready for requests.
     pub(crate) fn on_connected(&self) {
         if !self.needs_password() || self.certified.get().is_some() {
-            self.allowance.lift();
+            self.read_limit.lift();
         }
     }
 
@@ -111,10 +111,10 @@ impl Caller {
         // A token from the future counts as old, or a wrong clock at its issuer would prolong it.
         let age = Duration::from_secs(now().as_secs().abs_diff(claims.issued.as_secs()));
         if passwords.token_lifetime.is_some_and(|lifetime| age > lifetime) {
-            self.allowance.extend();
+            self.read_limit.extend();
             return Err(Denial::InvalidToken);
         }
-        self.allowance.lift();
+        self.read_limit.lift();
         tokens.latest = Some(token.to_vec());
         Ok(())
     }

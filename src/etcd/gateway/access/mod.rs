@@ -22,22 +22,22 @@
 //! | `token` | the proof of a login |
 //! | `login` | checks passwords, at a pace that makes guessing slow |
 //! | `caller` | what one connection has proved |
-//! | `allowance` | what it may do until then |
+//! | `read_limit` | what it may do until then |
 //! | `reload` | follows changes of the files |
 
-mod allowance;
 mod caller;
 mod chain;
 mod login;
+mod read_limit;
 mod reload;
 mod revocation;
 mod tls;
 mod token;
 mod users;
 
-pub(super) use allowance::Allowance;
 pub(super) use caller::Caller;
 pub(super) use chain::ComplexChainError;
+pub(super) use read_limit::ReadLimit;
 pub use tls::TlsFiles;
 pub use users::{Password, UserName, Users, UsersError};
 

@@ -4,7 +4,7 @@
 //!   gRPC's C core send all their endpoints there. [`authority`] replaces such values.
 //! - It tells nobody when it resets a stream. We find those frames in its output, for the log.
 //! - It reads all that has arrived before it hands over the first request. So a stranger's
-//!   [`Allowance`] must be enforced below it.
+//!   [`ReadLimit`] must be enforced below it.
 //!
 //! We only look at the bytes on their way. `h2` still parses and checks everything.
 
@@ -13,7 +13,7 @@ mod frames;
 
 pub(super) use authority::is_placeholder;
 
-use crate::access::Allowance;
+use crate::access::ReadLimit;
 use authority::{PREFACE, Repair};
 use frames::{Frame, Scanner};
 use h2::Reason;
@@ -34,9 +34,9 @@ const MISTAKES: [Reason; 4] = [
 /// A connection of a server. One with HTTP/1 passes unchanged.
 pub(super) struct Inspected<S, F> {
     stream: S,
-    allowance: Arc<Allowance>,
+    read_limit: Arc<ReadLimit>,
     repair: Repair,
-    /// Only while the allowance applies. The text of HTTP/1 never looks like a frame of headers.
+    /// Only while the read limit applies. The text of HTTP/1 never looks like a frame of headers.
     received: Scanner,
     sent: Scanner,
     on_reset: F,
@@ -44,10 +44,10 @@ pub(super) struct Inspected<S, F> {
 
 impl<S, F: FnMut(u32)> Inspected<S, F> {
     /// `on_reset` gets the error code of each stream that the server resets for a client's mistake.
-    pub(super) fn new(stream: S, allowance: Arc<Allowance>, on_reset: F) -> Inspected<S, F> {
+    pub(super) fn new(stream: S, read_limit: Arc<ReadLimit>, on_reset: F) -> Inspected<S, F> {
         Inspected {
             stream,
-            allowance,
+            read_limit,
             repair: Repair::default(),
             received: Scanner::after(PREFACE.len()),
             sent: Scanner::default(),
@@ -77,7 +77,7 @@ impl<S: AsyncRead + Unpin, F> Inspected<S, F> {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let stream = Pin::new(&mut self.stream);
-        let Some(allowed) = ready!(self.allowance.poll_readable(context)) else {
+        let Some(allowed) = ready!(self.read_limit.poll_readable(context)) else {
             return stream.poll_read(context, buffer);
         };
         let mut part = ReadBuf::new(buffer.initialize_unfilled_to(allowed.min(buffer.remaining())));
@@ -85,7 +85,7 @@ impl<S: AsyncRead + Unpin, F> Inspected<S, F> {
         let length = part.filled().len();
         let mut streams = 0;
         self.received.scan(part.filled(), |frame| streams += usize::from(frame == Frame::Headers));
-        self.allowance.spend(length, streams);
+        self.read_limit.spend(length, streams);
         buffer.advance(length);
         Poll::Ready(Ok(()))
     }

@@ -2,7 +2,7 @@
 
 use super::*;
 use quorate_core::types::{Epoch, ReplicaId};
-use quorate_state::work::{ALLOWANCE, BRANCH};
+use quorate_state::work::{BRANCH, FREE_WORK};
 use quorate_state::{ClientRecord, Right, Rights};
 
 /// May use the keys below `t/`.
@@ -232,7 +232,7 @@ fn deep_keys_count_for_their_users_and_not_for_their_neighbours() {
     assert!(after[1] <= before[1].plus(BRANCH.times(4)), "{before:?} {after:?}");
     let [first, second] = [(); 2].map(|()| store.run(TENANT, &KvOperation::put(&deep, b"")).1);
     assert!(
-        first > ALLOWANCE.times(12) && second < ALLOWANCE.times(2),
+        first > FREE_WORK.times(12) && second < FREE_WORK.times(2),
         "a batch copies each branch once"
     );
 }
@@ -302,7 +302,7 @@ fn cap_does_not_stop_the_expiry_of_a_lease() {
     store.run(&grant(LeaseId(1)));
     store.run(&attach(b"a", 100_000, LeaseId(1)));
     let changes = &mut Vec::new();
-    let meter = Meter::new(ALLOWANCE);
+    let meter = Meter::new(FREE_WORK);
     let mut data = RawData::new(&mut store.tree, changes, &meter, Seq(9), CLIENT);
     data.attempt(|data| KeyValue.timer_ended(&store.context, 1, data));
     assert_eq!(store.summary().data_bytes, 0);
@@ -408,12 +408,12 @@ fn deleting_the_history_of_others_counts_for_nobody() {
     write_large_values(&mut store, 1);
     store.run(CLIENT, &KvOperation::put(b"a", b""));
     let (_, work) = store.run(CLIENT, &KvOperation::Compact(store.summary().revision));
-    assert!(store.summary().history_bytes < 1_000 && work < ALLOWANCE, "{work:?}");
+    assert!(store.summary().history_bytes < 1_000 && work < FREE_WORK, "{work:?}");
 }
 
 /// Otherwise, the pages of a list would be tiny, and differ between replicas.
 #[test]
-fn query_that_exceeds_the_allowance_is_not_answered_in_part() {
+fn query_that_exceeds_the_free_work_is_not_answered_in_part() {
     let mut store = Shared::without_quota();
     for key in 0..100 {
         _ = store.run(CLIENT, &KvOperation::put(&[key], &[0; 1_000]));
@@ -478,7 +478,7 @@ fn counting_visits_only_the_keys_that_have_changed_since() {
         let read = count_at(b"t/000005", revision);
         let outcome = KvOutcome::Range { items: List::default(), count, next: None };
         assert_eq!(store.query(&read), KvResult::Done { revision: 0, outcome });
-        assert!(work_of(&store, &read) < ALLOWANCE);
+        assert!(work_of(&store, &read) < FREE_WORK);
     }
 }
 

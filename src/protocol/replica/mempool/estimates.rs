@@ -5,7 +5,7 @@
 
 use super::pool::{Requester, requester_of};
 use quorate_execution::ExecutedItem;
-use quorate_state::work::{ALLOWANCE, Work};
+use quorate_state::work::{FREE_WORK, Work};
 use std::collections::BTreeMap;
 
 /// What a byte costs a replica, from its socket to its disk.
@@ -24,7 +24,7 @@ impl RequestSize {
     }
 
     fn plain_work(self) -> Work {
-        ALLOWANCE.times(self.operations).plus(BYTE.times(self.bytes as u64))
+        FREE_WORK.times(self.operations).plus(BYTE.times(self.bytes as u64))
     }
 }
 

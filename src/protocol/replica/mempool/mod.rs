@@ -14,7 +14,7 @@
 //! | --- | --- |
 //! | this one | the events |
 //! | `offers` | how items get from a backup to the primary (NC-2) |
-//! | `allowance` | how many bytes the primary has in progress (NC-3) |
+//! | `congestion_window` | how many bytes the primary has in progress (NC-3) |
 //! | `pool` | the queue of each requester |
 //! | `scheduler` | whose requests the primary proposes next (SC-1, SC-2, SC-4, SC-6) |
 //! | `turns` | the rounds in which it serves them |
@@ -22,8 +22,8 @@
 //! | `waits` | how a backup tells waiting for a turn from censorship (SC-5) |
 //! | `batching_delay` | when the primary holds a batch back for more requests (NC-3) |
 
-mod allowance;
 mod batching_delay;
+mod congestion_window;
 mod estimates;
 mod offers;
 mod pool;
@@ -34,8 +34,8 @@ mod waits;
 pub(crate) use pool::{Pool, Room};
 
 use crate::observation::Observation;
-use allowance::Allowance;
 use batching_delay::BatchingDelay;
+use congestion_window::CongestionWindow;
 use estimates::Estimates;
 use offers::Offers;
 use pool::{Requester, requester_of};
@@ -62,7 +62,7 @@ pub(crate) struct Mempool {
     estimates: Estimates,
     waits: Waits,
     delay: BatchingDelay,
-    allowance: Allowance,
+    congestion_window: CongestionWindow,
     offers: Offers,
     /// When the state last moved on, and with it the agreed time.
     executed_at: Instant,
@@ -76,7 +76,7 @@ impl Mempool {
             estimates: Default::default(),
             waits: Default::default(),
             delay: Default::default(),
-            allowance: Default::default(),
+            congestion_window: Default::default(),
             offers: Default::default(),
             executed_at: Default::default(),
         }
@@ -159,7 +159,7 @@ impl Mempool {
         self.delay.count_expected_clients(&executed.items, &self.pool);
         self.delay.measure_agreement(replica);
         self.on_new_state(replica);
-        self.allowance.on_executed(replica.executed, replica.now);
+        self.congestion_window.on_executed(replica.executed, replica.now);
         self.schedule_offer(replica);
     }
 
@@ -203,7 +203,7 @@ impl Mempool {
         // The scheduler keeps its turns. If views are short, the same clients would otherwise come
         // first in each, and the others never.
         self.waits = Waits::default();
-        self.allowance = Allowance::default();
+        self.congestion_window = CongestionWindow::default();
         self.offers = Offers::due_at(now);
     }
 
@@ -220,12 +220,12 @@ impl Mempool {
     // Batching, as the primary (NC-3).
 
     /// The bytes of unexecuted batches above which the primary proposes no further one.
-    pub(crate) fn allowance(&self, parameters: &Parameters) -> u64 {
-        self.allowance.bytes(parameters)
+    pub(crate) fn congestion_window(&self, parameters: &Parameters) -> u64 {
+        self.congestion_window.bytes(parameters)
     }
 
     pub(crate) fn on_proposed(&mut self, seq: Seq, in_progress: u64, now: Instant) {
-        self.allowance.on_proposed(seq, in_progress, now);
+        self.congestion_window.on_proposed(seq, in_progress, now);
     }
 
     /// Whether to hold the batch for this number back until more requests arrive.
@@ -259,7 +259,7 @@ impl Mempool {
             return Vec::new();
         }
         // One batch can be agreed on while the next one is sent.
-        let half = usize::try_from(self.allowance(&replica.epoch.parameters) / 2);
+        let half = usize::try_from(self.congestion_window(&replica.epoch.parameters) / 2);
         let conditions = Conditions {
             replica,
             estimates: &self.estimates,
@@ -280,7 +280,7 @@ mod audit {
     impl Audited for Mempool {
         fn audit(&self, audit: &mut Audit) {
             fields!(audit, self => Mempool {
-                audited: pool, scheduler, estimates, waits, delay, allowance, offers;
+                audited: pool, scheduler, estimates, waits, delay, congestion_window, offers;
                 fixed: executed_at;
             });
         }

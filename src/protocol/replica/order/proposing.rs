@@ -41,7 +41,7 @@ impl Replica {
         let in_flight = next.previous().since(self.executed());
         let has_room = in_flight < replica.pipeline()
             && replica.proposed_bytes_above(self.executed())
-                < self.mempool.allowance(&self.epoch.parameters);
+                < self.mempool.congestion_window(&self.epoch.parameters);
         has_room.then_some(next)
     }
 

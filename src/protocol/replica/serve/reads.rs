@@ -27,7 +27,7 @@ use quorate_core::types::{
 };
 use quorate_core::wire::Blob;
 use quorate_message::{Reject, ToClient};
-use quorate_state::work::{ALLOWANCE, Work};
+use quorate_state::work::{FREE_WORK, Work};
 use quorate_state::{QueryOutput, Refusal};
 use std::collections::{BTreeMap, VecDeque};
 
@@ -403,7 +403,7 @@ impl Reads {
             let answer = reader.query(from.client, &operation);
             (answer.work, vec![message(&operation, answer)])
         }));
-        work.plus(ALLOWANCE)
+        work.plus(FREE_WORK)
     }
 }
 

@@ -44,16 +44,16 @@ impl Spent {
     }
 }
 
-pub(crate) struct Allowance {
+pub(crate) struct ReadLimit {
     stranger: Stranger,
     spent: watch::Sender<Spent>,
-    /// Waits while the allowance is used up.
+    /// Waits while the limit is reached.
     reader: AtomicWaker,
 }
 
-impl Allowance {
-    pub(crate) fn new(stranger: Stranger) -> Allowance {
-        Allowance { stranger, spent: watch::Sender::default(), reader: AtomicWaker::new() }
+impl ReadLimit {
+    pub(crate) fn new(stranger: Stranger) -> ReadLimit {
+        ReadLimit { stranger, spent: watch::Sender::default(), reader: AtomicWaker::new() }
     }
 
     pub(crate) fn stranger(&self) -> &Stranger {
@@ -78,7 +78,7 @@ impl Allowance {
 
     /// How many bytes may be read now; none for any number.
     ///
-    /// When the allowance is used up, reading pauses instead of failing. An honest client may have
+    /// When the limit is reached, reading pauses instead of failing. An honest client may have
     /// sent a large value right behind its token, which we have not looked at yet.
     pub(crate) fn poll_readable(&self, context: &Context<'_>) -> Poll<Option<usize>> {
         if self.is_lifted() {

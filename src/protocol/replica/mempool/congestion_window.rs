@@ -1,4 +1,4 @@
-//! How many bytes the primary has in progress (NC-3).
+//! The congestion window: how many bytes the primary may have in progress (NC-3).
 //!
 //! More than the network carries in a second would only queue up there, ahead of all later
 //! requests.
@@ -10,21 +10,21 @@ use std::collections::VecDeque;
 /// The time that a batch should take at most, from its proposal to its execution.
 const TARGET: Span = Span::seconds(1);
 
-/// The allowance at the beginning of a view, and its minimum.
+/// The window at the beginning of a view, and its minimum.
 const MIN_BYTES: u64 = 256 << 10;
 
-/// The maximum allowance, in full batches.
+/// The maximum window, in full batches.
 const MAX_BATCHES: u64 = 2;
 
 #[derive(Default)]
-pub(super) struct Allowance {
+pub(super) struct CongestionWindow {
     measured: u64,
     /// For each unexecuted batch of this primary: when it was proposed, and the bytes in progress
     /// with it.
     proposed: VecDeque<(Seq, Instant, u64)>,
 }
 
-impl Allowance {
+impl CongestionWindow {
     pub(super) fn bytes(&self, parameters: &Parameters) -> u64 {
         self.measured.max(MIN_BYTES).min(parameters.batch_bytes.saturating_mul(MAX_BATCHES))
     }
@@ -36,7 +36,7 @@ impl Allowance {
     pub(super) fn on_executed(&mut self, executed: Seq, now: Instant) {
         while let Some((_, at, bytes)) = self.proposed.front().filter(|(seq, ..)| *seq <= executed)
         {
-            // A link may pass a short burst much faster than more data, so the allowance at most
+            // A link may pass a short burst much faster than more data, so the window at most
             // doubles.
             let taken = now.since(*at).max(TARGET.halved());
             let fitting = bytes.saturating_mul(TARGET.0) / taken.0;
@@ -52,9 +52,9 @@ mod audit {
     use quorate_core::audit::{Audit, Audited};
     use quorate_core::fields;
 
-    impl Audited for Allowance {
+    impl Audited for CongestionWindow {
         fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => Allowance {
+            fields!(audit, self => CongestionWindow {
                 counted: proposed;
                 fixed: measured;
             });
@@ -69,12 +69,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn allowance_doubles_on_a_fast_link_and_follows_a_slow_one() {
-        let mut allowance = Allowance::default();
+    fn congestion_window_doubles_on_a_fast_link_and_follows_a_slow_one() {
+        let mut congestion_window = CongestionWindow::default();
         let mut after = |kib: u64, milliseconds: u64| {
-            allowance.on_proposed(Seq(1), kib << 10, Instant(0));
-            allowance.on_executed(Seq(1), Instant(milliseconds * 1_000));
-            allowance.bytes(&Parameters::default()) >> 10
+            congestion_window.on_proposed(Seq(1), kib << 10, Instant(0));
+            congestion_window.on_executed(Seq(1), Instant(milliseconds * 1_000));
+            congestion_window.bytes(&Parameters::default()) >> 10
         };
         assert_eq!([after(1, 1), after(256, 1), after(1, 1)], [256, 512, 512]);
         assert_eq!(
