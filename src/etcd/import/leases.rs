@@ -206,8 +206,8 @@ async fn keep_alive(client: KeyValueClient, held: Arc<Held>) {
             *at = next_renewal(*ttl);
             due.push(*lease);
         }
-        // The next renewal may succeed. If a lease expires, the final comparison or the guard
-        // notices it.
+        // The next renewal may succeed. If a lease expires, the final comparison or the conflict
+        // detector notices it.
         let _ = renew_all(&client, &held, &due).await;
     }
 }

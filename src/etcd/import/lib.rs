@@ -10,7 +10,7 @@
 //! | `connection`, `etcd` | TLS and authentication; the calls to etcd, with retries |
 //! | `identity` | the check that etcd was not replaced |
 //! | `changes` | the watch of etcd |
-//! | `guard` | the search for writes of other clients, which the import must not undo |
+//! | `conflicts` | the search for writes of other clients, which the import must not undo |
 //! | `pairs` | the walk through both stores |
 //! | `order` | the order in which keys were created |
 //! | `plan` | the checks before the first write |
@@ -18,11 +18,11 @@
 //! | `writer`, `leases` | batched writes; leases, which are renewed while the import runs |
 
 mod changes;
+mod conflicts;
 mod connection;
 mod error;
 mod etcd;
 mod execute;
-mod guard;
 mod identity;
 mod leases;
 mod order;
@@ -37,8 +37,8 @@ pub use pairs::{KeyDifference, StoreComparison};
 pub use plan::{ImportProblem, Plan};
 
 use changes::Changes;
+use conflicts::ConflictDetector;
 use etcd::Etcd;
-use guard::Guard;
 use leases::{Leases, for_each_lease};
 use order::{Creation, Order};
 use pairs::{Entry, Pair, Pairs};
@@ -79,7 +79,7 @@ pub struct Import<'a> {
     client: KeyValueClient,
     keys: KeyRange,
     leases: Leases,
-    guard: Guard,
+    conflicts: ConflictDetector,
     progress: &'a dyn ImportProgress,
     written: u64,
     deleted: u64,
@@ -111,14 +111,14 @@ impl<'a> Import<'a> {
         let keys = KeyRange::prefix(prefix);
         let etcd = Etcd::connect(source, &keys, cluster).await?;
         let leases = Leases::new(etcd.clone(), client.clone(), keys.clone());
-        let guard = Guard::new(client.clone(), keys.clone());
-        Ok(Import { etcd, client, keys, leases, guard, progress, written: 0, deleted: 0 })
+        let conflicts = ConflictDetector::new(client.clone(), keys.clone());
+        Ok(Import { etcd, client, keys, leases, conflicts, progress, written: 0, deleted: 0 })
     }
 
     /// Reads both stores, and checks etcd's data against the limits of this client. Writes nothing.
     pub async fn plan(&mut self, id: ClientId) -> Result<Plan, ImportError> {
         let limits = plan::Limits::of(&self.client, id).await?;
-        self.guard.start().await?;
+        self.conflicts.start().await?;
         let revision = self.etcd.revision().await?;
         let mut survey = plan::Survey::new(revision, limits);
         let mut pairs = self.begin_pass(ImportStage::Checking, revision).await?;
@@ -159,13 +159,13 @@ impl<'a> Import<'a> {
                 None => self.follow_leases().await?,
                 Some(Err(ImportError::Compacted)) => {
                     let latest = self.etcd.revision().await?;
-                    self.guard.check().await?;
+                    self.conflicts.check().await?;
                     self.write_differences(ImportStage::Copying, latest).await?;
                     changes = Changes::after(&self.etcd, latest);
                     self.progress.begin(ImportStage::Following, None);
                 }
                 Some(changed) => {
-                    self.guard.check().await?;
+                    self.conflicts.check().await?;
                     self.write(changed?).await?;
                 }
             }
@@ -177,7 +177,7 @@ impl<'a> Import<'a> {
     async fn catch_up(&mut self) -> Result<StoreComparison, ImportError> {
         self.settle_leases().await?;
         let latest = self.etcd.revision().await?;
-        self.guard.check().await?;
+        self.conflicts.check().await?;
         let found = self.write_differences(ImportStage::Comparing, latest).await?;
         if found.is_equal() { Ok(found) } else { self.compare(latest).await }
     }
@@ -193,7 +193,7 @@ impl<'a> Import<'a> {
         revision: u64,
         ended: &BTreeSet<LeaseId>,
     ) -> Result<StoreComparison, ImportError> {
-        self.guard.check().await?;
+        self.conflicts.check().await?;
         let mut comparison = StoreComparison::at(revision);
         let mut order = Order::default();
         let mut pairs = self.begin_pass(ImportStage::Comparing, revision).await?;
@@ -227,7 +227,7 @@ impl<'a> Import<'a> {
             }
         }
         let leases = self.leases.release().await?;
-        if self.guard.check().await? && comparison.is_equal() {
+        if self.conflicts.check().await? && comparison.is_equal() {
             return Err(ImportError::Expired);
         }
         let etcd_revision = self.etcd.revision().await?;
@@ -239,7 +239,7 @@ impl<'a> Import<'a> {
     /// Removes the leases that etcd does not list, and holds new ones. TTLs do not matter while the
     /// import renews them.
     async fn follow_leases(&mut self) -> Result<(), ImportError> {
-        self.guard.check().await?;
+        self.conflicts.check().await?;
         let Some(listed) = self.etcd.leases().await? else { return Ok(()) };
         let mut ended = self.leases.held();
         ended.retain(|lease| !listed.contains(lease));
@@ -270,14 +270,14 @@ impl<'a> Import<'a> {
         // In a replaced etcd, all leases seem to have ended.
         self.etcd.revision().await?;
         // A revocation would delete the keys that another client has attached to the lease.
-        self.guard.check().await?;
+        self.conflicts.check().await?;
         let revisions = for_each_lease(leases, |id| self.leases.remove(id, self.writer())).await?;
-        self.guard.own.extend(revisions.into_values().flatten());
+        self.conflicts.own.extend(revisions.into_values().flatten());
         Ok(())
     }
 
     fn writer(&self) -> Writer {
-        Writer::new(&self.client, self.guard.checked)
+        Writer::new(&self.client, self.conflicts.checked)
     }
 
     /// Leases without keys belong to no prefix, so they are imported only with all keys.
@@ -298,7 +298,7 @@ impl<'a> Import<'a> {
         }
         let raised = etcd_revision.saturating_add(margin).max(lowest).max(at.revision + 1);
         let (at, _) = execute(&self.client, KvOperation::RaiseRevision(raised)).await?;
-        self.guard.raised = raised;
+        self.conflicts.raised = raised;
         Ok(at.revision)
     }
 
@@ -374,10 +374,10 @@ impl<'a> Import<'a> {
                 self.progress.advance(1);
             }
         }
-        self.guard.own.extend(writer.finish().await?);
+        self.conflicts.own.extend(writer.finish().await?);
         let revisions =
             self.writer().create_in_order(new, |count| self.progress.advance(count)).await?;
-        self.guard.own.extend(revisions);
+        self.conflicts.own.extend(revisions);
         Ok(())
     }
 }

@@ -2,13 +2,14 @@
 //!
 //! | file | contents |
 //! | --- | --- |
-//! | `server`, `guard`, `token`, `error`, `assets` | HTTP: connections, access checks, errors, the page's files |
+//! | `server`, `access_control`, `token`, `error`, `assets` | HTTP: connections, access checks, errors, the page's files |
 //! | `attention` | runs background work only while a page is open |
 //! | `monitor`, `cluster`, `wrong_answers` | the health of the cluster, as `status` derives it |
 //! | `tracer`, `clock`, `timeline` | the replicas' protocol steps, merged into one diagram |
 //! | `data`, `history`, `receipts` | the data view |
 //! | `proposals`, `requests`, `diffs` | the governance view |
 
+mod access_control;
 mod assets;
 mod attention;
 mod clock;
@@ -16,7 +17,6 @@ mod cluster;
 mod data;
 mod diffs;
 mod error;
-mod guard;
 mod history;
 mod monitor;
 mod proposals;
@@ -32,10 +32,10 @@ pub use error::ApiError;
 pub use quorate_diagram::MarkKind;
 pub use token::{Token, TokenError};
 
+use access_control::AccessControl;
 use axum::Router;
 use axum::extract::DefaultBodyLimit;
 use axum::routing::{get, post};
-use guard::Guard;
 use monitor::Monitor;
 use quorate_admin::evidence::Accused;
 use quorate_admin::health::Observer;
@@ -152,11 +152,11 @@ pub async fn start(
         address.set_ip(Ipv4Addr::LOCALHOST.into());
     }
     let Token(token) = options.token.map_or_else(Token::random, Ok)?;
-    let guard = Guard::new(&token, address.ip(), options.allowed_hosts);
+    let access = AccessControl::new(&token, address.ip(), options.allowed_hosts);
     let api =
         routes(Arc::clone(&context)).merge(extra).layer(DefaultBodyLimit::max(MAX_BODY_BYTES));
     let mut tasks = JoinSet::new();
-    tasks.spawn(server::serve(listener, guard.protect(assets::routes(), api)));
+    tasks.spawn(server::serve(listener, access.protect(assets::routes(), api)));
     tasks.spawn(monitor::run(Arc::clone(&context)));
     tasks.spawn(tracer::run(Arc::clone(&context)));
     tasks.spawn(follow_epochs(context.store.client().clone()));

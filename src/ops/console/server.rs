@@ -1,4 +1,4 @@
-//! Serves HTTP connections. The guard trusts a connection once it has carried the token.
+//! Serves HTTP connections. The access control trusts a connection once it has carried the token.
 
 use axum::Router;
 use hyper::Request;

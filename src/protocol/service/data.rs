@@ -13,22 +13,22 @@ use std::time::Duration;
 /// fails with [`ServiceError::UnreadableValue`], whatever the service returns.
 pub struct Snapshot<'a> {
     source: Source<'a>,
-    guard: &'a Guard,
+    check: &'a AccessCheck,
 }
 
 /// The keys that the service declared for a request, and the first access that failed.
-struct Guard {
+struct AccessCheck {
     declared: Rights,
     failure: OnceCell<ServiceError>,
 }
 
-impl Guard {
-    fn new(declared: Vec<Touched>) -> Guard {
+impl AccessCheck {
+    fn new(declared: Vec<Touched>) -> AccessCheck {
         let right =
             |Touched { keys, is_written }| Right { keys, read: !is_written, write: is_written };
         let declared =
             Rights { keys: declared.into_iter().map(right).collect(), ..Rights::default() };
-        Guard { declared, failure: OnceCell::new() }
+        AccessCheck { declared, failure: OnceCell::new() }
     }
 
     /// Whether an access was declared. Access rights cover only the declared keys.
@@ -57,14 +57,14 @@ impl<'a> Snapshot<'a> {
         declared: Vec<Touched>,
         query: impl FnOnce(&Snapshot<'_>) -> T,
     ) -> Result<T, ServiceError> {
-        let guard = Guard::new(declared);
-        let response = query(&Snapshot { source: Source::Query(raw), guard: &guard });
-        guard.failure.into_inner().map_or(Ok(response), Err)
+        let check = AccessCheck::new(declared);
+        let response = query(&Snapshot { source: Source::Query(raw), check: &check });
+        check.failure.into_inner().map_or(Ok(response), Err)
     }
 
     /// The value of a key.
     pub fn get<T: DeserializeOwned>(&self, key: impl AsRef<[u8]>) -> Option<T> {
-        let is_allowed = self.guard.allows(Touched::read(KeyRange::single(key.as_ref())));
+        let is_allowed = self.check.allows(Touched::read(KeyRange::single(key.as_ref())));
         self.decode(self.raw().get(key.as_ref()).filter(|_| is_allowed)?)
     }
 
@@ -73,7 +73,7 @@ impl<'a> Snapshot<'a> {
         &'s self,
         keys: &KeyRange,
     ) -> impl Iterator<Item = (&'a [u8], T)> + use<'s, 'a, T> {
-        let is_allowed = self.guard.allows(Touched::read(keys.clone()));
+        let is_allowed = self.check.allows(Touched::read(keys.clone()));
         self.raw()
             .range(keys)
             .take_while(move |_| is_allowed)
@@ -91,7 +91,7 @@ impl<'a> Snapshot<'a> {
         self.raw().count(raw::work::ITEM);
         let value = codec::decode(&stored.read());
         if value.is_none() {
-            self.guard.fail(ServiceError::UnreadableValue);
+            self.check.fail(ServiceError::UnreadableValue);
         }
         value
     }
@@ -102,12 +102,12 @@ impl<'a> Snapshot<'a> {
 /// Changes are visible immediately. If the operation fails, all of them are rolled back.
 pub struct Data<'a> {
     raw: raw::RawData<'a>,
-    guard: Guard,
+    check: AccessCheck,
 }
 
 impl<'a> Data<'a> {
     pub(crate) fn new(raw: &'a mut raw::RawData<'_>, declared: Vec<Touched>) -> Data<'a> {
-        Data { raw: raw.reborrow(), guard: Guard::new(declared) }
+        Data { raw: raw.reborrow(), check: AccessCheck::new(declared) }
     }
 
     /// The value of a key, as in [`Snapshot::get`].
@@ -117,7 +117,7 @@ impl<'a> Data<'a> {
 
     /// Read-only access, to read ranges or to share code with queries.
     pub fn snapshot(&self) -> Snapshot<'_> {
-        Snapshot { source: Source::Operation(self.raw.snapshot()), guard: &self.guard }
+        Snapshot { source: Source::Operation(self.raw.snapshot()), check: &self.check }
     }
 
     /// Sets the value of a key.
@@ -126,7 +126,7 @@ impl<'a> Data<'a> {
     /// whatever the service returns.
     pub fn put<T: Serialize + DeserializeOwned>(&mut self, key: impl AsRef<[u8]>, value: &T) {
         if let Err(error) = self.try_put(key.as_ref(), value) {
-            self.guard.fail(error);
+            self.check.fail(error);
         }
     }
 
@@ -138,7 +138,7 @@ impl<'a> Data<'a> {
         if key.len() > MAX_KEY_BYTES {
             return Err(ServiceError::KeyTooLong);
         }
-        if !self.guard.allows(Touched::written(KeyRange::single(key))) {
+        if !self.check.allows(Touched::written(KeyRange::single(key))) {
             return Err(ServiceError::UndeclaredKey);
         }
         self.raw.put(key, codec::encode_readable(value)?);
@@ -147,7 +147,7 @@ impl<'a> Data<'a> {
 
     /// Deletes a key, if it exists.
     pub fn remove(&mut self, key: impl AsRef<[u8]>) {
-        if self.guard.allows(Touched::written(KeyRange::single(key.as_ref()))) {
+        if self.check.allows(Touched::written(KeyRange::single(key.as_ref()))) {
             self.raw.remove(key.as_ref());
         }
     }
@@ -169,7 +169,7 @@ impl<'a> Data<'a> {
     /// Keeps the changes if the service wants that and no access has failed. Otherwise, rolls them
     /// back.
     pub(crate) fn finish(self, should_commit: bool) -> Result<(), ServiceError> {
-        let Data { mut raw, guard: Guard { failure, .. } } = self;
+        let Data { mut raw, check: AccessCheck { failure, .. } } = self;
         if !should_commit || failure.get().is_some() {
             raw.roll_back();
         }

@@ -1,8 +1,8 @@
 //! The client of any service: operations and results are bytes.
 
+use super::abuse::Offences;
 use super::callers::{Call, ReplyTo};
 use super::error::Error;
-use super::guard::Offences;
 use super::health;
 use super::subscriptions::Subscription;
 use super::task::{Command, Submission};

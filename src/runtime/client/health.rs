@@ -1,6 +1,6 @@
 //! What a client observes about the health of the cluster.
 
-use crate::guard::Offences;
+use crate::abuse::Offences;
 use crate::task::Command;
 use crate::{Client, DisconnectedReplicas};
 use quorate_core::types::ClientId;

@@ -66,6 +66,7 @@
 
 #![warn(missing_docs, unreachable_pub)]
 
+mod abuse;
 mod builder;
 mod bundling;
 mod callers;
@@ -74,7 +75,6 @@ mod config;
 mod consent;
 mod election;
 mod error;
-mod guard;
 mod health;
 mod items;
 mod key_value;
@@ -124,8 +124,8 @@ pub use watch::Watch;
 /// release.
 #[doc(hidden)]
 pub mod internal {
+    pub use crate::abuse::{Offence, Offences};
     pub use crate::config::ClientConfig;
-    pub use crate::guard::{Offence, Offences};
     pub use crate::health::{await_late_answers, current_epoch, offences, probe, wrong_answers};
     pub use crate::health::{member_connections, missing_quorum, request_timeout};
     pub use crate::known_epochs::{KnownEpochs, follow_epochs, learn_current_epoch};

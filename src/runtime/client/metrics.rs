@@ -1,7 +1,7 @@
 //! The metrics with which gateways, ledger followers and snapshot schedules name faulty replicas.
 
 use crate::Client;
-use crate::guard::{Offence, Offences};
+use crate::abuse::{Offence, Offences};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::MetricType;

@@ -4,7 +4,7 @@
 
 use super::ClientTask;
 use super::receive::Oversized;
-use crate::guard::{Guard, Offences};
+use crate::abuse::{AbuseDetector, Offences};
 use quorate_core::sync::Mutex;
 use quorate_core::types::{ReplicaId, RequestNumber};
 use quorate_net::ReceivedFrame;
@@ -24,7 +24,7 @@ pub(crate) struct Conduct {
     pub(crate) wrong_answers: Arc<Mutex<WrongAnswers>>,
     /// The totals since the start, shared with the client.
     pub(crate) offences: watch::Sender<Offences>,
-    pub(super) guard: Guard,
+    pub(super) abuse: AbuseDetector,
     pub(super) oversized: Option<Oversized>,
     /// The number in the last reply of each replica.
     pub(super) last_replies: BTreeMap<ReplicaId, RequestNumber>,

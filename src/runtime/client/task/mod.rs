@@ -27,10 +27,10 @@ mod tests;
 
 pub(super) use connections::Connections;
 
+use crate::abuse::Offence;
 use crate::builder::MessageObserver;
 use crate::callers::{Call, ReplyTo};
 use crate::error::DisconnectedReplicas;
-use crate::guard::Offence;
 use crate::ledger::LedgerQueries;
 use crate::subscriptions::{Subscription, Subscriptions};
 use calls::{Calls, Waiting};

@@ -8,11 +8,11 @@
 //! 4. The session checks the content. A bad signature or proof ends the connection, so it is paid
 //!    for only once.
 //!
-//! The sender is charged for each frame, and the [guard](crate::guard) decides when that becomes a
-//! flood.
+//! The sender is charged for each frame, and the [abuse detector](crate::abuse) decides when that
+//! becomes a flood.
 
 use super::ClientTask;
-use crate::guard::{Offence, cost_of};
+use crate::abuse::{Offence, cost_of};
 use quorate_core::types::{Instant, ReplicaId};
 use quorate_core::wire;
 use quorate_message::{ResponseHead, ToClient};
@@ -41,7 +41,7 @@ impl ClientTask {
             return;
         }
         let now = self.clock.now();
-        if self.conduct.guard.is_suspended(now, tls_key) {
+        if self.conduct.abuse.is_suspended(now, tls_key) {
             return;
         }
         let frame = match frame {
@@ -50,10 +50,10 @@ impl ClientTask {
             Err(AbuseError::TlsFlood) => return self.count_offence(from, Offence::TlsFlood),
         };
         match self.take_frame(now, from, &frame) {
-            Ok(bytes) => self.conduct.guard.charge(from, cost_of(bytes, reads)),
+            Ok(bytes) => self.conduct.abuse.charge(from, cost_of(bytes, reads)),
             Err(offence) => self.suspend(from, offence),
         }
-        for replica in self.conduct.guard.find_floods(now, self.session.epoch().committee()) {
+        for replica in self.conduct.abuse.find_floods(now, self.session.epoch().committee()) {
             self.suspend(replica, Offence::Flood);
         }
     }
@@ -87,9 +87,9 @@ impl ClientTask {
             observer(from, &message);
         }
 
-        // The guard compares the traffic of the replicas. So it must not count what this client has
-        // asked of only some of them: the records of the ledger, and events in full instead of
-        // their digests.
+        // The abuse detector compares the traffic of the replicas. So it must not count what this
+        // client has asked of only some of them: the records of the ledger, and events in full
+        // instead of their digests.
         let charged = match message {
             ToClient::Ledger(nonce, response) => {
                 self.ledger_queries.on_response(from, nonce, response);
@@ -140,7 +140,7 @@ impl ClientTask {
     pub(super) fn suspend(&mut self, replica: ReplicaId, offence: Offence) {
         let now = self.clock.now();
         let Some(member) = self.session.epoch().member(replica) else { return };
-        let Some(length) = self.conduct.guard.suspend(now, member.identity) else { return };
+        let Some(length) = self.conduct.abuse.suspend(now, member.identity) else { return };
         if let Some(peer) = self.connections.peers.to(replica) {
             peer.suspend(Duration::from(length), offence);
         }

@@ -121,7 +121,7 @@ struct Suspension {
 
 /// What each replica has cost a client, and which ones are suspended.
 #[derive(Default)]
-pub(super) struct Guard {
+pub(super) struct AbuseDetector {
     accounts: BTreeMap<ReplicaId, Account>,
     compared_at: Instant,
     /// The latest suspension of each replica. It is found by the key, because a successor may get
@@ -129,7 +129,7 @@ pub(super) struct Guard {
     suspensions: BTreeMap<PublicKey, Suspension>,
 }
 
-impl Guard {
+impl AbuseDetector {
     pub(super) fn charge(&mut self, replica: ReplicaId, cost: Span) {
         let account = self.accounts.entry(replica).or_default();
         account.spent = account.spent.plus(cost);
@@ -189,16 +189,16 @@ mod tests {
     /// Each replica sends so many megabytes per second, for so many seconds. Returns the first one
     /// that is found to flood.
     fn first_flood(phases: &[(u64, &[u64])]) -> Option<u16> {
-        let mut guard = Guard::default();
+        let mut detector = AbuseDetector::default();
         let mut now = Instant(0);
         for (seconds, rates) in phases {
             let committee = Committee::new(rates.len() as u16).expect("a valid size");
             for _ in 0..4 * seconds {
                 now = now.plus(INTERVAL);
                 for (replica, rate) in committee.replicas().zip(*rates) {
-                    guard.charge(replica, cost_of(rate * MEGABYTE / 4, 1));
+                    detector.charge(replica, cost_of(rate * MEGABYTE / 4, 1));
                 }
-                if let Some(replica) = guard.find_floods(now, committee).first() {
+                if let Some(replica) = detector.find_floods(now, committee).first() {
                     return Some(replica.0);
                 }
             }
@@ -225,15 +225,19 @@ mod tests {
 
     #[test]
     fn suspensions_grow_until_the_replica_has_behaved_for_a_while() {
-        let mut guard = Guard::default();
+        let mut detector = AbuseDetector::default();
         let replica = PublicKey([1; 32]);
         let mut now = Instant(0);
         for seconds in [1, 2, 4, 8, 16, 32, 64, 64] {
-            assert_eq!(guard.suspend(now, replica), Some(Span::seconds(seconds)));
-            assert_eq!(guard.suspend(now, replica), None, "its waiting frames do not count again");
-            assert!(!guard.is_suspended(now, PublicKey([2; 32])));
+            assert_eq!(detector.suspend(now, replica), Some(Span::seconds(seconds)));
+            assert_eq!(
+                detector.suspend(now, replica),
+                None,
+                "its waiting frames do not count again"
+            );
+            assert!(!detector.is_suspended(now, PublicKey([2; 32])));
             now = now.plus(Span::seconds(seconds));
         }
-        assert_eq!(guard.suspend(now.plus(FORGIVEN_AFTER), replica), Some(MIN_SUSPENSION));
+        assert_eq!(detector.suspend(now.plus(FORGIVEN_AFTER), replica), Some(MIN_SUSPENSION));
     }
 }

@@ -9,7 +9,7 @@ use quorate_client::{Error, KeyRange, KeyValueClient, KvOutcome, KvRefusal};
 use quorate_kv::{KvOperation, WatchQuery};
 use std::collections::BTreeSet;
 
-pub(crate) struct Guard {
+pub(crate) struct ConflictDetector {
     client: KeyValueClient,
     keys: KeyRange,
     /// The import may replace the keys that were last changed up to this revision.
@@ -20,9 +20,9 @@ pub(crate) struct Guard {
     pub(crate) own: BTreeSet<u64>,
 }
 
-impl Guard {
-    pub(crate) fn new(client: KeyValueClient, keys: KeyRange) -> Guard {
-        Guard { client, keys, checked: 0, raised: 0, own: BTreeSet::new() }
+impl ConflictDetector {
+    pub(crate) fn new(client: KeyValueClient, keys: KeyRange) -> ConflictDetector {
+        ConflictDetector { client, keys, checked: 0, raised: 0, own: BTreeSet::new() }
     }
 
     /// Accepts all changes so far. The plan shows them.

@@ -39,26 +39,26 @@ const HEADERS: [(&str, &str); 7] = [
     ("x-frame-options", "DENY"),
 ];
 
-pub(super) struct Guard {
+pub(super) struct AccessControl {
     /// A digest, so that the comparison does not reveal the token's length either.
     token: Digest,
     /// Any port is accepted, because tunnels and containers change it.
     hosts: Vec<String>,
 }
 
-impl Guard {
-    pub(super) fn new(token: &str, listen: IpAddr, allowed_hosts: Vec<String>) -> Guard {
+impl AccessControl {
+    pub(super) fn new(token: &str, listen: IpAddr, allowed_hosts: Vec<String>) -> AccessControl {
         let own = if listen.is_ipv6() { format!("[{listen}]") } else { listen.to_string() };
         let mut hosts = vec![own, "localhost".into(), "127.0.0.1".into(), "[::1]".into()];
         hosts.extend(allowed_hosts.iter().filter_map(|host| without_port(host)));
-        Guard { token: Digest::of(token.as_bytes()), hosts }
+        AccessControl { token: Digest::of(token.as_bytes()), hosts }
     }
 
     /// Combines the page's files, which need no token, with the API.
     pub(super) fn protect(self, files: Router, api: Router) -> Router {
-        let guard = Arc::new(self);
-        let api = api.route_layer(from_fn_with_state(Arc::clone(&guard), require_token));
-        files.merge(api).layer(from_fn_with_state(guard, require_own_site))
+        let access = Arc::new(self);
+        let api = api.route_layer(from_fn_with_state(Arc::clone(&access), require_token));
+        files.merge(api).layer(from_fn_with_state(access, require_own_site))
     }
 
     fn check_site(&self, headers: &HeaderMap) -> Result<(), ApiError> {
@@ -85,14 +85,14 @@ fn without_port(host: &str) -> Option<String> {
 }
 
 async fn require_token(
-    State(guard): State<Arc<Guard>>,
+    State(access): State<Arc<AccessControl>>,
     Extension(stranger): Extension<Stranger>,
     request: Request,
     next: Next,
 ) -> Response {
     let header = request.headers().get(AUTHORIZATION);
     let token = header.and_then(|header| header.as_bytes().strip_prefix(b"Bearer "));
-    if token.is_some_and(|token| Digest::of(token).0.ct_eq(&guard.token.0).into()) {
+    if token.is_some_and(|token| Digest::of(token).0.ct_eq(&access.token.0).into()) {
         stranger.trust();
         return next.run(request).await;
     }
@@ -102,11 +102,11 @@ async fn require_token(
 }
 
 async fn require_own_site(
-    State(guard): State<Arc<Guard>>,
+    State(access): State<Arc<AccessControl>>,
     request: Request,
     next: Next,
 ) -> Response {
-    let mut response = match guard.check_site(request.headers()) {
+    let mut response = match access.check_site(request.headers()) {
         Ok(()) => respond(request, next).await,
         Err(error) => error.into_response(),
     };
