@@ -332,7 +332,7 @@ impl Executor {
         }
     }
 
-    /// Executes an announcement that has an effect. With its first one, an admitted replica joins.
+    /// Executes an announcement that has an effect. With its first one, a learner joins.
     fn announce(&mut self, next: &NextKey) {
         let Agreed { seq, time, chain, .. } = self.agreed;
         // An approval to cancel the admission must not remove a member. Nor may an approval to

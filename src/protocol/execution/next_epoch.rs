@@ -95,7 +95,7 @@ pub struct NextEpoch {
     first_members: u16,
     /// The members that left with the epoch before. Their numbers are still in use.
     left: List<ReplicaId>,
-    /// The permanent keys of all members that ever left. They cannot return with the same key: old
+    /// The identity keys of all members that ever left. They cannot return with the same key: old
     /// messages would tell them that they have left.
     former_identities: List<PublicKey>,
     parameters: Parameters,
@@ -167,7 +167,7 @@ impl NextEpoch {
     }
 
     /// Returns the key that a replica will have in the next epoch, as agreed so far. A replica that
-    /// may join has its permanent key in this place.
+    /// may join has its identity key in this place.
     pub fn key_of(&self, replica: ReplicaId) -> Option<PublicKey> {
         self.planned(replica)
             .map(|planned| planned.member.key)
@@ -227,7 +227,7 @@ impl NextEpoch {
         has_room && planned.may_lose_disk(time)
     }
 
-    /// Whether an announcement lets an admitted replica join. Like one that lost its disk, it has
+    /// Whether an announcement lets a learner join. Like one that lost its disk, it has
     /// no voting key yet.
     fn accepts_joining(&self, next: &NextKey, current: &Configuration) -> bool {
         let is_admitted =
@@ -257,7 +257,7 @@ impl NextEpoch {
         }
     }
 
-    /// The plan after an admitted replica has joined. None if the announcement is not from one.
+    /// The plan after a learner has joined. None if the announcement is not from one.
     fn with_joined(&self, next: &NextKey) -> Option<NextEpoch> {
         let learner = self.learner(next.replica)?;
         let mut draft = self.clone();
@@ -294,7 +294,7 @@ impl NextEpoch {
         Ok(())
     }
 
-    /// A member of the next epoch, or an admitted replica.
+    /// A member of the next epoch, or a learner.
     pub(crate) fn find(&self, id: ReplicaId) -> Result<ReplicaRef, CommandRefusal> {
         if let Some(Planned { member, .. }) = self.planned(id) {
             return Ok(ReplicaRef { id, name: member.name.clone(), identity: member.identity });
@@ -385,7 +385,7 @@ impl NextEpoch {
         self.parameters.check_for(committee).map_err(|_| CommandRefusal::Parameters)
     }
 
-    /// Requires that no member or admitted replica has this name, except the one that is replaced.
+    /// Requires that no member or learner has this name, except the one that is replaced.
     pub(crate) fn require_unused_name(
         &self,
         name: &Name,

@@ -30,7 +30,7 @@ pub trait Body: Wire + Clone {
     /// The domain tag, which the signature covers (ID-2).
     const TAG: Tag;
 
-    /// Whether a replica signs the body with its voting key. Other bodies are signed with permanent
+    /// Whether a replica signs the body with its voting key. Other bodies are signed with identity
     /// keys.
     const IS_VOTE: bool;
 
@@ -123,7 +123,7 @@ impl Request {
 pub struct NextKey {
     /// The replica: a member, or one that may join.
     pub replica: ReplicaId,
-    /// Its permanent key, which signs the announcement.
+    /// Its identity key, which signs the announcement.
     pub identity: PublicKey,
     /// The key that the state lists for the next epoch now. So no earlier announcement can
     /// replace a later one.
@@ -143,7 +143,7 @@ pub const MAX_REPORTED_TIMERS: usize = 256;
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]
 pub struct TimerReport {
     pub replica: ReplicaId,
-    /// Its permanent key, which signs the report.
+    /// Its identity key, which signs the report.
     pub identity: PublicKey,
     /// The timers, each with the batch that started it.
     pub ended: List<(u64, Seq)>,

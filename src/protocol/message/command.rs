@@ -38,7 +38,7 @@ pub struct Learner {
     pub name: Name,
     /// The party that answers for it (GV-5).
     pub owner: Owner,
-    /// Its permanent key.
+    /// Its identity key.
     pub identity: PublicKey,
     /// Its address: `host:port`.
     pub address: Blob,
@@ -169,7 +169,7 @@ pub enum CommandRefusal {
          'member remove {0}' cancels its admission"
     )]
     InUse(ReplicaId),
-    /// The permanent key is invalid, or belongs to a current or previous member.
+    /// The identity key is invalid, or belongs to a current or previous member.
     #[error(
         "the TLS key of replica {0} is invalid or was used before: 'member new' creates another one"
     )]

@@ -33,7 +33,7 @@ pub struct Member {
     pub id: ReplicaId,
     /// Its name (ID-6).
     pub name: Name,
-    /// The permanent key, for connections and announcements.
+    /// The identity key, for connections and announcements.
     pub identity: PublicKey,
     /// The voting key.
     pub key: PublicKey,
@@ -46,7 +46,7 @@ pub struct Member {
 pub struct Contact<'a> {
     /// The number of the replica.
     pub id: ReplicaId,
-    /// The permanent key.
+    /// The identity key.
     pub identity: PublicKey,
     /// The address, `host:port`. Empty if the cluster file lists it.
     pub address: &'a Blob,

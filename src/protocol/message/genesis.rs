@@ -89,7 +89,7 @@ pub struct Genesis {
     pub name: List<u8>,
     /// The replicas' voting keys for epoch 0, by replica number.
     pub replicas: List<PublicKey>,
-    /// The replicas' permanent keys, by replica number. They sign the voting keys of later epochs.
+    /// The replicas' identity keys, by replica number. They sign the voting keys of later epochs.
     pub identities: List<PublicKey>,
     /// The replicas' names, by replica number.
     pub replica_names: List<Name>,

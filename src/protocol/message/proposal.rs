@@ -47,12 +47,12 @@ impl fmt::Display for ProposalId {
     }
 }
 
-/// A member, or an admitted replica. All fields must match the plan.
+/// A member, or a learner. All fields must match the plan.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 pub struct ReplicaRef {
     pub id: ReplicaId,
     pub name: Name,
-    /// Its permanent key.
+    /// Its identity key.
     pub identity: PublicKey,
 }
 

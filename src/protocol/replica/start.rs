@@ -32,7 +32,7 @@ use std::sync::Arc;
 pub struct StartOptions {
     pub id: ReplicaId,
     pub settings: ReplicaSettings,
-    /// The permanent key of this replica, and its signer.
+    /// The identity key of this replica, and its signer.
     pub identity: (PublicKey, Arc<dyn Signer>),
     /// Creates the signers of voting keys.
     pub create_signer: SignerFactory,

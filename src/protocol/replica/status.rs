@@ -158,7 +158,7 @@ impl Replica {
         self.epochs.is_removed(observe!(self))
     }
 
-    /// A voting key that someone else has announced with this replica's permanent key.
+    /// A voting key that someone else has announced with this replica's identity key.
     pub fn foreign_key(&self) -> Option<PublicKey> {
         self.epochs.foreign_key(observe!(self))
     }

@@ -303,7 +303,7 @@ pub fn init_admin(directory: &Path, name: Name) -> Result<AdminRequest, InitErro
     Ok(AdminRequest::new(name, &secret))
 }
 
-/// Requires that a new replica with this number and permanent key can start from a file.
+/// Requires that a new replica with this number and identity key can start from a file.
 pub(super) fn require_free_number(
     file: &ClusterFile,
     id: u16,

@@ -123,8 +123,8 @@ pub struct Keys {
 pub struct ReplicaKeys {
     /// The first voting key. The first start moves it into the data directory.
     pub first: Option<SecretKey>,
-    /// The permanent key, for TLS and for announcing later voting keys.
-    pub permanent: SecretKey,
+    /// The identity key, for TLS and for announcing later voting keys.
+    pub identity_key: SecretKey,
     /// The same key as a TLS identity.
     pub identity: Identity,
 }
@@ -157,9 +157,9 @@ impl KeyFiles {
             Err(KeyError::Read { error, .. }) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => return Err(error),
         };
-        let permanent = self.load_one(&self.tls_key, principal, directory.key_of(replica))?;
+        let identity_key = self.load_one(&self.tls_key, principal, directory.key_of(replica))?;
         let identity = self.load_one(&self.tls_key, principal, directory.key_of(replica))?;
-        Ok(ReplicaKeys { first, permanent, identity: Identity::new(principal, identity) })
+        Ok(ReplicaKeys { first, identity_key, identity: Identity::new(principal, identity) })
     }
 
     fn load_one(

@@ -53,7 +53,7 @@ pub(super) struct NodeHost {
     pub(super) epoch: Epoch,
     pub(super) cluster_file: FileFollower,
     pub(super) is_cluster_file_stale: bool,
-    /// This replica's permanent key.
+    /// This replica's identity key.
     pub(super) identity: PublicKey,
     pub(super) endpoint: Endpoint,
     /// The last change of clients that this node has followed.

@@ -110,7 +110,7 @@ async fn assemble(
     let genesis = Arc::clone(directory.genesis());
     let cluster = directory.cluster();
     let proven = genesis.latest_epoch();
-    require_not_removed(&proven, keys.permanent.public())?;
+    require_not_removed(&proven, keys.identity_key.public())?;
 
     let (limits, admin_limits) = fit_connections(config.limits, proven.committee().size())?;
     let endpoint = Endpoint::new(directory, keys.identity, limits)?;
@@ -148,7 +148,7 @@ async fn assemble(
 
     // A replica that joins draws another key, so that an old copy of this file cannot vote. To it,
     // the file only says that this is the first start.
-    let is_listed = genesis.identities.get(usize::from(id.0)) == Some(&keys.permanent.public());
+    let is_listed = genesis.identities.get(usize::from(id.0)) == Some(&keys.identity_key.public());
     let first_secret = keys.first.filter(|_| is_listed).map(|key| VotingSecret::new(*key.seed()));
     let mut disk = DiskContents::verify(genesis, found.disk, |epoch| {
         Verifier::for_epoch(Arc::clone(epoch), Ed25519)
@@ -161,11 +161,11 @@ async fn assemble(
     }
     let nonce = getrandom::u64()
         .map_err(|error| NodeError::System { what: "randomness", why: error.to_string() })?;
-    let identity = keys.permanent.public();
+    let identity = keys.identity_key.public();
     let origin = StartOptions {
         id,
         settings: config.settings,
-        identity: (identity, Arc::new(keys.permanent)),
+        identity: (identity, Arc::new(keys.identity_key)),
         create_signer: ed25519_signer,
         first_secret,
         random: Box::new(random_bytes),

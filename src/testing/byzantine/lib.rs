@@ -72,9 +72,9 @@ pub struct ByzantineReplica {
     pub id: ReplicaId,
     /// The epoch of its own replica.
     pub epoch: Arc<ActiveEpoch>,
-    /// Signs votes of that epoch; the permanent key if the epoch lists no key of the replica.
+    /// Signs votes of that epoch; the identity key if the epoch lists no key of the replica.
     pub signer: Arc<dyn Signer>,
-    /// Signs with its permanent key.
+    /// Signs with its identity key.
     pub identity: Arc<dyn Signer>,
     /// Its source of random decisions.
     pub random: Random,

@@ -38,7 +38,7 @@ struct Sender {
 }
 
 impl ByzantineInterceptor {
-    /// Creates the interceptor of a replica with this behaviour and permanent key. Replicas with
+    /// Creates the interceptor of a replica with this behaviour and identity key. Replicas with
     /// the same collusion cooperate.
     pub fn new(
         behaviour: Box<dyn Behaviour>,

@@ -354,7 +354,7 @@ impl Cluster {
             (attacker.create)(),
             config.id,
             &config.directory,
-            Arc::new(config.keys().map_err(ConfigError::from)?.permanent),
+            Arc::new(config.keys().map_err(ConfigError::from)?.identity_key),
             Arc::clone(&self.collusion),
         );
         interceptor.count_in(Arc::clone(&attacker.deviations));

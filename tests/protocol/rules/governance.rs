@@ -438,7 +438,7 @@ fn owner_rotates_and_revokes_alone_but_grants_nothing_alone() {
 }
 
 #[test]
-fn removed_party_keeps_no_client_and_no_admitted_replica() {
+fn removed_party_keeps_no_client_and_no_learner() {
     let mut solo = consortium();
     let with_dune = &["dune", "bolt", "cora"];
     let ops = Change::Client(add(&solo, "ops", party("dune"), 60, Rights::default()));

@@ -51,7 +51,7 @@ fn seed_of(author: Author) -> [u8; 32] {
     seed
 }
 
-/// The permanent key of a replica or client. It is the same in every cluster.
+/// The identity key of a replica or client. It is the same in every cluster.
 pub fn key_of(author: Author) -> SecretKey {
     SecretKey::from_seed(&seed_of(author))
 }
@@ -61,7 +61,7 @@ pub const RANDOM: [u8; 32] = [9; 32];
 
 /// The secret of a replica's first voting key, after it has lost this number of disks.
 ///
-/// The first voting key is the permanent key.
+/// The first voting key is the identity key.
 pub fn voting_secret(id: ReplicaId, lost_disks: u8) -> VotingSecret {
     let mut seed = seed_of(Author::Replica(id));
     seed[31] = lost_disks;
@@ -107,7 +107,7 @@ impl Signatures {
         }
     }
 
-    /// Signs with the permanent key of a replica or client.
+    /// Signs with the identity key of a replica or client.
     pub fn signer(&self, author: Author) -> Arc<dyn Signer> {
         self.factory()(&seed_of(author)).1
     }

@@ -142,7 +142,7 @@ impl Deref for Node {
 impl Node {
     /// A replica with an empty disk, before its start.
     pub fn stopped(id: u16, cluster: Cluster, settings: ReplicaSettings) -> Node {
-        // A first voting key that is not the permanent key is the one after a lost disk.
+        // A first voting key that is not the identity key is the one after a lost disk.
         let genesis = &cluster.genesis;
         let index = usize::from(id);
         let lost_disks = u8::from(genesis.replicas.get(index) != genesis.identities.get(index));
@@ -190,7 +190,7 @@ impl Node {
         Nonce(u64::from(self.id.0) << 32 | self.starts)
     }
 
-    fn permanent_key(&self) -> (PublicKey, Arc<dyn Signer>) {
+    fn identity_key(&self) -> (PublicKey, Arc<dyn Signer>) {
         let key = replica_key(self.id.0);
         // The keys in the genesis may have simulated signatures.
         match self.genesis.identities.get(usize::from(self.id.0)) {
@@ -217,7 +217,7 @@ impl Node {
         let options = StartOptions {
             id: self.id,
             settings: self.settings,
-            identity: self.permanent_key(),
+            identity: self.identity_key(),
             create_signer: self.signatures.factory(),
             first_secret: Some(voting_secret(self.id, self.lost_disks)),
             random: Box::new(|| RANDOM),

@@ -42,7 +42,7 @@ impl ByzantineNode {
             (role.create)(),
             config.id,
             &config.directory,
-            Arc::new(keys.permanent),
+            Arc::new(keys.identity_key),
             Default::default(),
         );
         note!(

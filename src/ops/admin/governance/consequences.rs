@@ -211,7 +211,7 @@ impl Powers {
         }
     }
 
-    /// The members of each owner after some of the admitted replicas have joined.
+    /// The members of each owner after some of the learners have joined.
     fn count_replicas(&self, joins: impl Fn(&Admission) -> bool) -> BTreeMap<Owner, usize> {
         let mut members = self.members.clone();
         for (id, admission) in self.admitted.iter().filter(|(_, admission)| joins(admission)) {
@@ -239,7 +239,7 @@ impl Powers {
         owners.into_iter().filter_map(|owner| self.describe_largest_share(owner)).collect()
     }
 
-    /// A party has the most power when its own admitted replicas have joined, and no others.
+    /// A party has the most power when its own learners have joined, and no others.
     fn describe_largest_share(&self, owner: &Owner) -> Option<String> {
         let party = owner.party()?;
         let counts = self.count_replicas(|admission| admission.owner == *owner);
@@ -394,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn admitted_replicas_of_others_do_not_hide_a_party_with_too_many() {
+    fn learners_of_others_do_not_hide_a_party_with_too_many() {
         let members = ["acme", "bolt", "cora", "dune"];
         assert_eq!(powers(&members, &["echo", "fern"]).consequences().warnings, [""; 0]);
         let warnings = powers(&members, &["echo", "fern", "cora"]).consequences().warnings;

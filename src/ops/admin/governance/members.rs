@@ -13,7 +13,7 @@ pub struct Membership {
     pub epoch: Epoch,
     pub start: Seq,
     pub members: Vec<ListedReplica>,
-    /// Admitted replicas that have not copied the state yet.
+    /// Learners that have not copied the state yet.
     pub joining: Vec<JoiningReplica>,
     pub next_members: Vec<PlannedReplica>,
     pub is_ending: bool,

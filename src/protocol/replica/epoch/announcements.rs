@@ -69,8 +69,8 @@ impl Epochs {
         Some(signed)
     }
 
-    /// Returns a voting key that someone else has announced with this replica's permanent key. That
-    /// shows that the permanent key was stolen.
+    /// Returns a voting key that someone else has announced with this replica's identity key. That
+    /// shows that the identity key was stolen.
     pub(crate) fn foreign_key(&self, replica: &Observation<'_>) -> Option<PublicKey> {
         self.foreign_announcement(replica).or(self.announcements.foreign)
     }

@@ -25,7 +25,7 @@
 //! is bound to the log: whoever loses the votes also loses the key, and cannot contradict them.
 //! Only a founder's first key comes from a file, which the first start deletes. Operators must not
 //! bring that file back from a backup. A replica without its key makes a new one, and announces it
-//! with its permanent key ([`tick_announcement`]). The announcement is ordered like a request, and
+//! with its identity key ([`tick_announcement`]). The announcement is ordered like a request, and
 //! ends the epoch.
 //!
 //! # Epochs

@@ -53,7 +53,7 @@ pub(crate) struct VotingKeys {
     next_secret: VotingSecret,
     random: RandomBytes,
     create: SignerFactory,
-    /// The permanent key. It signs what a replica must be able to say without a voting key.
+    /// The identity key. It signs what a replica must be able to say without a voting key.
     identity: PublicKey,
     identity_signer: Arc<dyn Signer>,
 }
@@ -136,7 +136,7 @@ impl VotingKeys {
         self.next_key
     }
 
-    /// The permanent key.
+    /// The identity key.
     pub(crate) fn identity(&self) -> PublicKey {
         self.identity
     }

@@ -19,7 +19,7 @@ pub struct ProvedConflict {
     pub epoch: Epoch,
     /// The name of the accused replica in that epoch.
     pub name: Name,
-    /// The permanent key of the accused replica.
+    /// The identity key of the accused replica.
     pub identity: PublicKey,
     /// The voting key of the accused replica in that epoch.
     pub key: PublicKey,

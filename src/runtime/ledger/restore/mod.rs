@@ -188,7 +188,7 @@ pub struct Restored {
     pub later_changes: Vec<(ClientId, LaterChange)>,
     /// Whether the policies at `end` differ from the restored ones.
     pub has_later_policies: bool,
-    /// The permanent keys of all replicas that were ever members.
+    /// The identity keys of all replicas that were ever members.
     pub old_replicas: BTreeSet<PublicKey>,
 }
 

@@ -84,7 +84,7 @@ pub(super) fn end_leases(Outbound { sender, message, .. }: Outbound) -> Vec<Peer
     vec![PeerMessage::TimerReport(sender.sign(report)), message]
 }
 
-/// Reports timers and announces keys for other replicas, with its own permanent key as theirs.
+/// Reports timers and announces keys for other replicas, with its own identity key as theirs.
 ///
 /// These signatures are valid. Only the replicated state knows that the key has no such authority.
 /// So as the primary, it also puts the claims into its batches.

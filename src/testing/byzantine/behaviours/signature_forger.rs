@@ -17,7 +17,7 @@ const OUTSIDER: ReplicaId = ReplicaId(127);
 enum Lie {
     /// The signature is invalid.
     Damaged,
-    /// The body is unchanged, and signed with the forger's other key: its permanent one for a vote.
+    /// The body is unchanged, and signed with the forger's other key: its identity key for a vote.
     OtherKey,
     /// The forger signs validly, whatever its role: a vote in its own name, and any other body with
     /// its own key in another name.

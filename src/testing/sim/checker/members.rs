@@ -76,7 +76,7 @@ struct Draft {
     first: usize,
     /// The replicas that left with the epoch before.
     left: Vec<ReplicaId>,
-    /// The permanent keys of all replicas that were ever members.
+    /// The identity keys of all replicas that were ever members.
     identities: BTreeSet<PublicKey>,
     /// How many replicas were admitted and have not joined, also if that was cancelled.
     admissions: usize,
@@ -190,7 +190,7 @@ impl Draft {
         Ok(())
     }
 
-    /// Adds an admitted replica that has copied the state, and removes the member that it replaces.
+    /// Adds a learner that has copied the state, and removes the member that it replaces.
     fn join(&mut self, next: &NextKey) -> bool {
         let is_named = |learner: &Learner| {
             (learner.id, learner.identity, learner.identity)
@@ -221,7 +221,7 @@ impl Draft {
         next.disk_was_lost
     }
 
-    /// Finds a member, or an admitted replica.
+    /// Finds a member, or a learner.
     fn find(&self, id: ReplicaId) -> Result<ReplicaRef, CommandRefusal> {
         let member = self.members.get(&id).map(|member| (&member.name, member.identity));
         let learner = self.learners.iter().find(|learner| learner.id == id);

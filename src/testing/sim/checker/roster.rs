@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Which replicas are held to the rules.
 pub(super) struct Roster {
-    /// Permanent keys of all replicas, also of later members.
+    /// Identity keys of all replicas, also of later members.
     pub(super) identities: BTreeMap<PublicKey, ReplicaId>,
     /// Replicas that run the unmodified protocol now.
     pub(super) honest: BTreeSet<ReplicaId>,

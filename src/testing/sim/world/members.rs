@@ -27,7 +27,7 @@ const ADMIN_KEYS: [usize; 4] = [60, 61, 62, 63];
 /// Votes for earlier proposals that are sent after each executed one. They must have no effect.
 const PROBES: usize = 2;
 
-/// Index of the first permanent key of an admitted replica. Lower ones belong to the genesis.
+/// Index of the first identity key of a learner. Lower ones belong to the genesis.
 const FIRST_NEW_KEY: usize = 32;
 
 /// Index of the first key of a client that is added, or gets new keys.
@@ -220,7 +220,7 @@ impl World {
         Command::Vote(self.sign_votes(proposal, verdict, &ADMIN_KEYS[1..2]))
     }
 
-    /// Returns the index of a replica's permanent key.
+    /// Returns the index of a replica's identity key.
     pub(super) fn identity_index(&self, id: ReplicaId) -> usize {
         let is_new = id.0 >= self.plan.replicas;
         usize::from(id.0) + if is_new { FIRST_NEW_KEY } else { 0 }

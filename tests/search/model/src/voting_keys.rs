@@ -42,7 +42,7 @@ impl Secrets {
     }
 }
 
-/// Announces a replica's key for the next epoch. Its permanent key signs the announcement.
+/// Announces a replica's key for the next epoch. Its identity key signs the announcement.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
 pub struct NextKey {
     /// The epoch for which the announcement is signed.

@@ -23,7 +23,7 @@ use std::collections::BTreeSet;
 /// Prefixes for rights and policies. Some overlap, and correct clients work on `key` and `t/`.
 const PREFIXES: [&str; 8] = ["p/", "p/", "p/b", "p/b", "p/ba", "p/c", "key", "t/"];
 
-/// The first number of an admitted replica. No host runs it, so it never joins.
+/// The first number of a learner. No host runs it, so it never joins.
 const FIRST_NEW_REPLICA: u16 = 20;
 
 const DAY: u64 = Span::seconds(86_400).0;
@@ -317,7 +317,7 @@ impl Draw<'_> {
 
     // Replicas.
 
-    /// A member, or an admitted replica.
+    /// A member, or a learner.
     fn replica(&mut self) -> ReplicaRef {
         let learner = self.random.pick(&self.overview.learners);
         let mut replica = match learner.filter(|_| self.random.in_thousand(500)) {
