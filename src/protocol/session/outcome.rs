@@ -137,7 +137,7 @@ pub struct ReplicaResponses {
     pub(super) min_up_to_date: usize,
     /// Number of replicas of which at least one is correct.
     pub(super) weak_quorum: usize,
-    /// The highest revision that a watch has believed.
+    /// The highest revision that a watch has accepted.
     pub(super) watch_revision: u64,
 }
 

@@ -243,7 +243,7 @@ pub(super) struct Reads {
     /// Of the first answers to reads, if they are small.
     round_trip: Latency,
     pub(super) accepted: AcceptedReads,
-    /// The highest revision that a watch has believed.
+    /// The highest revision that a watch has accepted.
     watch_revision: u64,
 }
 
@@ -291,8 +291,8 @@ impl Reads {
         self.by_quorum.len() + self.to_order.len()
     }
 
-    /// Ends the revision checks that have waited for a watch to believe this revision (RD-10).
-    pub(super) fn on_believed(&mut self, revision: u64, out: &mut Output) {
+    /// Ends the revision checks that have waited for a watch to accept this revision (RD-10).
+    pub(super) fn on_watch_advanced(&mut self, revision: u64, out: &mut Output) {
         if revision <= self.watch_revision {
             return;
         }

@@ -35,7 +35,7 @@ pub const MAX_OUTCOMES: usize = 8_192;
 /// Maximum answers of one replica that wait for a confirmation.
 const MAX_UNCONFIRMED: usize = 512;
 
-/// Whether a message is believed because enough members send the same. That is safe only while
+/// Whether a message is accepted because enough members send the same. That is safe only while
 /// these are still the members, so it must wait for their confirmation (EP-14).
 fn counts_members(message: &ToClient) -> bool {
     match message {
@@ -259,7 +259,7 @@ impl<S: Scheme> Session<S> {
     /// nothing.
     pub fn take_progress(&mut self, now: Instant, id: WatchId) -> Option<WatchProgress> {
         let progress = self.watches.take_progress(id)?;
-        self.believe(now, [id]);
+        self.accept_events(now, [id]);
         Some(progress)
     }
 
@@ -268,13 +268,13 @@ impl<S: Scheme> Session<S> {
     }
 
     /// Compares the streams of these watches, if the epoch is confirmed (EP-14).
-    fn believe(&mut self, now: Instant, ids: impl IntoIterator<Item = WatchId>) {
+    fn accept_events(&mut self, now: Instant, ids: impl IntoIterator<Item = WatchId>) {
         if self.confirmation.is_valid(now) {
             for id in ids {
-                self.watches.believe(id, &mut self.out);
+                self.watches.accept_events(id, &mut self.out);
             }
             self.watches.check_carriers(now, &self.reads.arrivals, &mut self.out);
-            self.reads.on_believed(self.watches.reached(), &mut self.out);
+            self.reads.on_watch_advanced(self.watches.reached(), &mut self.out);
         }
     }
 
@@ -379,7 +379,9 @@ impl<S: Scheme> Session<S> {
             }
             ToClient::Page(page) => {
                 let id = WatchId(page.stream.watch);
-                self.watches.on_page(from, page, &mut self.out).map(|()| self.believe(now, [id]))
+                self.watches
+                    .on_page(from, page, &mut self.out)
+                    .map(|()| self.accept_events(now, [id]))
             }
             // Each open request is looked up in that list.
             ToClient::Marker(_, waiting) if waiting.len() > MAX_OFFERED => Err(Reject::TooLarge),
@@ -457,7 +459,7 @@ impl<S: Scheme> Session<S> {
                     let _ = self.on_message(now, from, message);
                 }
             }
-            self.believe(now, self.watches.ids());
+            self.accept_events(now, self.watches.ids());
         }
         Ok(())
     }

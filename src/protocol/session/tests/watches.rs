@@ -135,7 +135,7 @@ fn credit_returns_within_a_revision_and_only_while_the_caller_takes_events() {
 
 /// RD-12
 #[test]
-fn periodic_grant_lets_a_slow_stream_skip_what_is_believed() {
+fn periodic_grant_lets_a_slow_stream_skip_what_is_accepted() {
     let mut client = watching(MAX_CREDIT);
     for by in 0..2 {
         client.stream(by, page(1, &[(2, "a")], 9));
@@ -328,7 +328,7 @@ fn checked_revision(client: &mut TestClient) -> Option<u64> {
 
 /// RD-10
 #[test]
-fn check_with_different_responses_ends_when_a_watch_believes_the_highest() {
+fn check_with_different_responses_ends_when_a_watch_accepts_the_highest() {
     let mut client = watching(MAX_CREDIT);
     check(&mut client, &[5, 7, 6]);
     client.stream(1, page(1, &[], 7));

@@ -3,21 +3,21 @@
 //! A faulty replica could invent an event, or leave one out. So a watch subscribes at all replicas,
 //! and each sends a **stream** of pages. A page claims "after this position come exactly these
 //! events, and no others up to that revision". Pages end at different places, so the client
-//! compares events and not pages. It **believes** the next event when `W` streams have it next, and
-//! it believes that there is none up to a revision when `W` streams say so. One of them is correct,
-//! and each stream has no gap since the last believed position. So no event is forged, lost or
+//! compares events and not pages. It **accepts** the next event when `W` streams have it next, and
+//! it accepts that there is none up to a revision when `W` streams say so. One of them is correct,
+//! and each stream has no gap since the last accepted position. So no event is forged, lost or
 //! reordered.
 //!
 //! A watch is never wrong, but may be late: a faulty replica and one that is cut off can agree for
 //! ever that nothing new has happened.
 //!
-//! Events that are not believed yet wait in memory, so each stream may send only as much as its
+//! Events that are not accepted yet wait in memory, so each stream may send only as much as its
 //! **credit** allows.
 //!
 //! | file | contains |
 //! | --- | --- |
 //! | `stream` | what one replica has sent, and its credit |
-//! | `watch` | which events are believed |
+//! | `watch` | which events are accepted |
 //! | `carriers` | which replicas send large events in full |
 //! | `holdings` | how much memory one replica may occupy in all watches |
 
@@ -78,7 +78,7 @@ pub(super) struct Watches {
     open: BTreeMap<WatchId, Watch>,
     /// The watches that lack an event on which the streams agree.
     awaiting_carriers: BTreeSet<WatchId>,
-    /// The highest revision that a watch has believed. A correct replica has reached it.
+    /// The highest revision that a watch has accepted. A correct replica has reached it.
     reached: u64,
 }
 
@@ -130,7 +130,7 @@ impl Watches {
         out.send(Recipient::All, ClientMessage::CancelWatch(id.0));
     }
 
-    /// Forgets all that is not believed yet, and subscribes at the members of a new epoch (EP-19).
+    /// Forgets all that is not accepted yet, and subscribes at the members of a new epoch (EP-19).
     pub(super) fn begin_epoch(&mut self, now: Instant, committee: Committee, out: &mut Output) {
         let carriers = Carriers::new(committee, self.next.0);
         self.senders = Senders { committee, carriers, holdings: Holdings::default() };
@@ -146,7 +146,7 @@ impl Watches {
         watch.is_some_and(|watch| watch.has_stream(from, stream.restarts))
     }
 
-    /// Keeps a page of the latest epoch. It counts in the next [`Watches::believe`].
+    /// Keeps a page of the latest epoch. It counts in the next [`Watches::accept_events`].
     pub(super) fn on_page(
         &mut self,
         from: ReplicaId,
@@ -158,9 +158,9 @@ impl Watches {
         verdict.unwrap_or(Err(Reject::Unrequested))
     }
 
-    /// Believes what the streams of a watch agree on. The epoch must be confirmed.
-    pub(super) fn believe(&mut self, id: WatchId, out: &mut Output) {
-        let reached = self.change(id, |watch, senders| watch.believe(senders, out));
+    /// Accepts what the streams of a watch agree on. The epoch must be confirmed.
+    pub(super) fn accept_events(&mut self, id: WatchId, out: &mut Output) {
+        let reached = self.change(id, |watch, senders| watch.accept_events(senders, out));
         self.reached = self.reached.max(reached.unwrap_or(0));
     }
 

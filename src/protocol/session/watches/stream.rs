@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 /// The room for claims that an empty stream may keep.
 const MAX_SPARE_CLAIMS: usize = 64;
 
-/// An event that a replica has sent, and that is not believed yet.
+/// An event that a replica has sent, and that is not accepted yet.
 pub(super) struct Claim {
     /// The position after the event.
     pub(super) position: Position,
@@ -30,13 +30,13 @@ impl Claim {
     }
 }
 
-/// A replica's claim that the events from the believed position up to `end` are exactly these.
+/// A replica's claim that the events from the accepted position up to `end` are exactly these.
 pub(super) struct Stream {
     pub(super) restarts: u64,
     claims: VecDeque<Claim>,
     /// The credit that the claims use.
     held: u64,
-    /// Never before the believed position.
+    /// Never before the accepted position.
     pub(super) end: Position,
     /// The highest [`Page::spent`].
     pub(super) spent: u64,
@@ -82,7 +82,7 @@ impl Stream {
         for (revision, event) in page.events {
             position = position.after_event(revision).ok_or(Reject::Malformed)?;
 
-            // The replica may repeat events, or send some that we have believed from others.
+            // The replica may repeat events, or send some that we have accepted from others.
             if position > self.end {
                 new.push((position, event));
             }
@@ -105,9 +105,9 @@ impl Stream {
         Ok(())
     }
 
-    /// Drops the claims up to the believed position.
-    pub(super) fn skip_to(&mut self, believed: Position) {
-        let passed = self.claims.partition_point(|claim| claim.position <= believed);
+    /// Drops the claims up to the accepted position.
+    pub(super) fn skip_to(&mut self, accepted: Position) {
+        let passed = self.claims.partition_point(|claim| claim.position <= accepted);
         for claim in self.claims.drain(..passed) {
             self.held -= claim.abridged.cost();
         }
@@ -116,7 +116,7 @@ impl Stream {
         if self.claims.capacity() > MAX_SPARE_CLAIMS + 4 * self.claims.len() {
             self.claims.shrink_to(2 * self.claims.len());
         }
-        self.end = self.end.max(believed);
+        self.end = self.end.max(accepted);
     }
 }
 

@@ -30,8 +30,8 @@ pub(super) struct Watch {
     streams: BTreeMap<ReplicaId, Stream>,
     /// The streams that were started so far. So no two of them have the same id.
     restarts: u64,
-    believed: Position,
-    /// The believed events that the caller has not taken.
+    accepted: Position,
+    /// The accepted events that the caller has not taken.
     ready: Vec<Blob>,
     ready_cost: u64,
     /// The position that the caller knows.
@@ -49,7 +49,7 @@ impl Watch {
             credit: credit.clamp(1, MAX_CREDIT),
             streams: BTreeMap::new(),
             restarts: 0,
-            believed: from,
+            accepted: from,
             ready: Vec::new(),
             ready_cost: 0,
             taken: from,
@@ -69,10 +69,10 @@ impl Watch {
         self.streams.iter().map(|(replica, stream)| (*replica, stream.held()))
     }
 
-    /// Starts a stream at each member, from the believed position.
+    /// Starts a stream at each member, from the accepted position.
     pub(super) fn restart_streams(&mut self, now: Instant, senders: &Senders, out: &mut Output) {
         self.restarts += 1;
-        let stream = |replica| (replica, Stream::new(self.restarts, self.believed));
+        let stream = |replica| (replica, Stream::new(self.restarts, self.accepted));
         self.streams = senders.committee.replicas().map(stream).collect();
         self.is_refused = false;
         self.awaits_carriers = false;
@@ -106,9 +106,9 @@ impl Watch {
         Ok(())
     }
 
-    /// Believes all that `W` streams agree on, and returns their credit. Returns the highest
+    /// Accepts all that `W` streams agree on, and returns their credit. Returns the highest
     /// revision that they have shown to exist in this call, or else 0.
-    pub(super) fn believe(&mut self, senders: &Senders, out: &mut Output) -> u64 {
+    pub(super) fn accept_events(&mut self, senders: &Senders, out: &mut Output) -> u64 {
         let weak_quorum = senders.committee.weak_quorum();
         let mut reached = 0;
         self.awaits_carriers = false;
@@ -116,7 +116,7 @@ impl Watch {
         // If the caller takes nothing, we stop here. The streams then run out of credit, and pause.
         while self.ready_cost < self.credit {
             let quiet_through = self.quiet_through(weak_quorum);
-            if quiet_through > self.believed.through {
+            if quiet_through > self.accepted.through {
                 reached = quiet_through;
                 self.advance_to(Position::after(quiet_through));
                 continue;
@@ -140,11 +140,11 @@ impl Watch {
         reached
     }
 
-    fn advance_to(&mut self, believed: Position) {
-        assert!(believed > self.believed, "a watch delivers each event once, and in order");
-        self.believed = believed;
+    fn advance_to(&mut self, accepted: Position) {
+        assert!(accepted > self.accepted, "a watch delivers each event once, and in order");
+        self.accepted = accepted;
         for stream in self.streams.values_mut() {
-            stream.skip_to(believed);
+            stream.skip_to(accepted);
         }
     }
 
@@ -157,8 +157,8 @@ impl Watch {
 
     fn next_event(&self, weak_quorum: usize) -> NextEvent {
         // An event of a later revision can be next only when `W` streams have shown that there is
-        // none before it. Then `believe` has moved the position up to that revision.
-        let next = self.believed.after_event(self.believed.through.saturating_add(1));
+        // none before it. Then `accept_events` has moved the position up to that revision.
+        let next = self.accepted.after_event(self.accepted.through.saturating_add(1));
         let claims = || {
             let first = self.streams.values().filter_map(Stream::first_claim);
             first.filter(|claim| Some(claim.position) == next)
@@ -191,7 +191,7 @@ impl Watch {
                 && stream.has_digests()
             {
                 self.restarts += 1;
-                *stream = Stream::new(self.restarts, self.believed);
+                *stream = Stream::new(self.restarts, self.accepted);
             }
             self.grant(carrier, senders, out);
         }
@@ -234,10 +234,10 @@ impl Watch {
     }
 
     pub(super) fn take_progress(&mut self) -> Option<WatchProgress> {
-        if self.taken < self.believed {
-            self.taken = self.believed;
+        if self.taken < self.accepted {
+            self.taken = self.accepted;
             self.ready_cost = 0;
-            return Some(WatchProgress::Events(std::mem::take(&mut self.ready), self.believed));
+            return Some(WatchProgress::Events(std::mem::take(&mut self.ready), self.accepted));
         }
         self.is_refused.then_some(WatchProgress::Refused)
     }
@@ -265,7 +265,7 @@ mod audit {
             fields!(audit, self => Watch {
                 counted: streams, ready;
                 single: topic;
-                fixed: number, credit, restarts, believed, ready_cost, taken, is_refused,
+                fixed: number, credit, restarts, accepted, ready_cost, taken, is_refused,
                     awaits_carriers, grants_due;
             });
             audit.one_per_replica("streams of a watch", streams.len());

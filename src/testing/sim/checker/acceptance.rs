@@ -69,8 +69,8 @@ pub(super) struct Inbox {
     earlier_reports: Vec<(Instant, Reports)>,
     /// The `born` of the latest request.
     born: Seq,
-    /// The highest revision that a watch has believed.
-    pub(super) believed: u64,
+    /// The highest revision that a watch has accepted.
+    pub(super) watched_revision: u64,
 }
 
 impl Checker {
@@ -305,13 +305,15 @@ impl Checker {
             are_sent &= senders.len() >= results.iter().filter(|other| *other == result).count();
             all.extend(senders);
         }
-        let Inbox { epoch, believed, .. } = *self.traffic.inboxes.entry(client).or_default();
+        let Inbox { epoch, watched_revision, .. } =
+            *self.traffic.inboxes.entry(client).or_default();
         let members = self.configuration(epoch).members.len();
         revisions.sort_by(|one, other| other.cmp(one));
         let highest = |rank: usize| revisions.get(rank.checked_sub(1)?).copied();
         let rank =
             (self.quorum(epoch) + revisions.len()).saturating_sub(max_faulty(members) + members);
-        let is_reached = latest <= believed || highest(self.weak_quorum(epoch)) == Some(latest);
+        let is_reached =
+            latest <= watched_revision || highest(self.weak_quorum(epoch)) == Some(latest);
         let follows = highest(rank) == Some(latest) && is_reached;
         let is_confirmed = self.confirmed_until(client, epoch).is_some();
         if !are_sent || all.len() < results.len() || !follows || !is_confirmed {

@@ -28,7 +28,7 @@
 //! | `timers` | no replica reports the end of a timer too early |
 //! | `traffic` | records what clients have asked for |
 //! | `history` | answers to clients match that history |
-//! | `watches` | so do pages, and the events that clients believe |
+//! | `watches` | so do pages, and the events that clients accept |
 //! | `mirror` | so does what a gateway would keep and answer |
 //! | `acceptance` | clients accept only what enough members have told them |
 //! | `risks` | recognises steps towards a fork, for the search |

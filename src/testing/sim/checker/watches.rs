@@ -1,4 +1,4 @@
-//! Checks that the pages of correct replicas, and all that clients believe, match the agreed
+//! Checks that the pages of correct replicas, and all that clients accept, match the agreed
 //! history (RD-8).
 
 use super::{Checker, Invariant};
@@ -45,8 +45,8 @@ impl Checker {
         }
     }
 
-    /// Checks the events that a client believes between two positions.
-    pub fn check_believed(
+    /// Checks the events that a client accepts between two positions.
+    pub fn check_accepted_events(
         &mut self,
         client: ClientProcess,
         topic: &Topic,
@@ -56,11 +56,11 @@ impl Checker {
     ) {
         self.check_confirmation(client);
         let inbox = self.traffic.inboxes.entry(client).or_default();
-        inbox.believed = inbox.believed.max(to.through);
+        inbox.watched_revision = inbox.watched_revision.max(to.through);
         let expected = self.events_between(topic, from, to, self.replay.executed());
         if !expected.is_some_and(|expected| expected.iter().map(|event| &event.1).eq(events)) {
             self.fail_client(format!(
-                "{client:?} believes {events:?} of {topic:?} from {from:?} to {to:?}"
+                "{client:?} accepts {events:?} of {topic:?} from {from:?} to {to:?}"
             ));
         }
     }

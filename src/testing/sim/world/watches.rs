@@ -87,7 +87,7 @@ impl World {
                 client.mirror = None;
                 return;
             };
-            self.checker.check_believed(
+            self.checker.check_accepted_events(
                 client.id,
                 &mirror.topic,
                 mirror.position,
