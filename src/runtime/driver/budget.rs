@@ -5,8 +5,8 @@
 //! message. Long work runs on other threads, one piece at a time for each sender, and its cost is
 //! measured.
 //!
-//! Each sender regains a fixed share of one core. Its reserve covers the most work that a
-//! correct sender may cause at once ([`Reserves`]).
+//! Each budget is a token bucket that refills at a fixed share of one core. Its size, the reserve,
+//! covers the most work that a correct sender may cause at once ([`Reserves`]).
 //!
 //! The budget decides who goes first, and is no cap: nobody should wait while the replica is idle.
 //! A sender beyond its budget gets *spare time*, which is not charged.

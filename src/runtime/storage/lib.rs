@@ -23,7 +23,7 @@
 //!
 //! | module | content |
 //! | --- | --- |
-//! | `log` | the log and the voting keys |
+//! | `log` | the write-ahead log and the voting keys |
 //! | `states`, `state_writer` | the saved states, and the thread that writes them |
 //! | `store` | the database file that holds them |
 //! | `chain` | the epoch proofs |

@@ -1,4 +1,4 @@
-//! The log: a replica's votes, and each batch once (ST-1, ST-2, ST-7 to ST-9).
+//! The write-ahead log: a replica's votes, and each batch once (ST-1, ST-2, ST-7 to ST-9).
 //!
 //! The log is a row of numbered files, the **segments**. Each sync appends one **frame** of records
 //! to the last one.
