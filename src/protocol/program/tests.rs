@@ -124,7 +124,7 @@ fn nothing_but_the_keys_survives_a_call() {
 /// The replica's meter stops an operation like this. It must neither abort the process, nor be
 /// mistaken for a panic of the engine.
 #[test]
-fn host_may_unwind() {
+fn host_unwind_is_not_an_engine_panic() {
     struct Exhausted;
 
     impl Host for Exhausted {

@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn padding_buys_no_accesses() {
+    fn padding_an_operation_does_not_make_accesses_free() {
         let meter = Meter::new(CAP);
         meter.count_bytes(1 << 20);
         meter.count(FREE_WORK);

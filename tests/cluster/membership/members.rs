@@ -332,7 +332,7 @@ async fn replicas_stop_before_an_epoch_that_needs_a_newer_program() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn senseless_changes_are_refused() {
+async fn invalid_member_and_parameter_changes_are_refused() {
     let cluster = Cluster::start(frequent_checkpoints()).await;
     let admin = Admin::connect(&cluster).await;
     let first = admin.overview().await;

@@ -71,7 +71,7 @@ impl Behaviour for CommitTwice {
 }
 
 #[tokio::test]
-async fn two_commits_convict_their_signer() -> TestResult {
+async fn conflicting_commits_prove_their_signer_faulty() -> TestResult {
     let mut cluster = Cluster::builder().behaviour(2, || Box::new(CommitTwice)).start().await?;
     let client = cluster.key_value().await?;
 

@@ -49,7 +49,7 @@ fn admins(count: usize) -> Admins {
 }
 
 #[test]
-fn lists_in_messages() {
+fn lists_in_messages_have_exact_limits() {
     let samples = Samples::new();
     let cluster = &samples.cluster;
     let is_valid = |message| cluster.verifier.peer(message).is_ok();
@@ -83,7 +83,7 @@ fn lists_in_messages() {
 }
 
 #[test]
-fn names_and_addresses() {
+fn names_and_addresses_have_exact_length_limits() {
     assert_limit(32, |length| "n".repeat(length).parse::<Name>().is_ok());
     assert_limit(32, |length| {
         let encoded = wire::encode(&Blob::from(vec![b'n'; length]));
@@ -94,7 +94,7 @@ fn names_and_addresses() {
 }
 
 #[test]
-fn rights_and_policies() {
+fn rights_and_policies_have_exact_limits() {
     let right = |bytes| {
         let keys = KeyRange { from: vec![b'k'; bytes].into(), until: None };
         Right { keys, read: true, write: true }
@@ -119,7 +119,7 @@ fn rights_and_policies() {
 }
 
 #[test]
-fn proposals() {
+fn proposal_that_breaks_one_rule_is_invalid() {
     let cluster = Cluster::new(4, 1, Parameters::default());
     let is_valid = |proposal: &ChangeProposal| {
         let command = Command::Vote(SignedProposal::new(proposal.clone())).to_operation();
@@ -155,7 +155,7 @@ fn proposals() {
 }
 
 #[test]
-fn genesis() {
+fn genesis_that_breaks_one_rule_is_invalid() {
     const WEAK_KEY: PublicKey = PublicKey([0; 32]);
     fn restore(genesis: &mut Genesis, ids: &[u32]) {
         let cluster = genesis.cluster();
@@ -212,7 +212,7 @@ fn loosest_parameters() -> Parameters {
 }
 
 #[test]
-fn ranges_of_parameters() {
+fn parameters_are_valid_only_within_their_ranges() {
     let ranges: [(Field, u64, u64); 11] = [
         (|parameters| &mut parameters.checkpoint_interval, 1, 256),
         (|parameters| &mut parameters.window, 2, 4_096),
@@ -242,7 +242,7 @@ fn ranges_of_parameters() {
 
 /// Clients rely on these limits, also before they have learned of the next epoch.
 #[test]
-fn parameters_that_may_only_grow() {
+fn grow_only_parameters_cannot_be_lowered() {
     let before = Parameters::default();
     assert_flaws(
         &before,

@@ -83,7 +83,7 @@ fn clocks_of_less_than_a_quorum_do_not_set_the_time_back() {
 /// A faulty primary can have high numbers accepted long before lower ones, so their times can be
 /// any amount older.
 #[test]
-fn alternating_times_gain_nothing() {
+fn alternating_batch_times_do_not_move_agreed_time() {
     let mut solo = Solo::new(1);
     let now = solo.wall();
     for seq in 1..=6 {

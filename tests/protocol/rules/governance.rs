@@ -450,7 +450,7 @@ fn removed_party_keeps_no_client_and_no_learner() {
 }
 
 #[test]
-fn cluster_keeps_an_administrator_and_a_carrier() {
+fn cluster_keeps_an_administrator_and_a_client() {
     let mut solo = consortium();
     assert_eq!(pass(&mut solo, HONEST, vec![Change::SetNeeded(5)]), Err(CommandRefusal::Admins));
     assert_eq!(pass(&mut solo, HONEST, vec![Change::SetNeeded(0)]), Err(CommandRefusal::Admins));

@@ -250,7 +250,7 @@ fn watch_believes_only_members_that_confirm_their_epoch() {
 
 /// One faulty replica sends rubbish to an idle client.
 #[test]
-fn rubbish_is_not_kept_by_idle_client() {
+fn idle_client_drops_unrequested_replies() {
     let cluster = Cluster::new(4, 4, parameters());
     let mut session = session(&cluster);
     let now = Instant(1);

@@ -391,7 +391,7 @@ mod tests {
     use crate::compare::rows::select;
 
     #[test]
-    fn nothing_idles_beside_cometbft() {
+    fn cometbft_is_measured_without_idle_clusters_running() {
         let sections = ["cometbft", "loopback", "20ms", "native"].map(String::from);
         let plan = plan(&select(&sections).unwrap().rows);
 

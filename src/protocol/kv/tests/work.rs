@@ -112,7 +112,7 @@ fn is_rate_limited(result: &KvResult) -> bool {
 /// Replicas that count differently diverge. So a change of these numbers needs a new protocol
 /// version.
 #[test]
-fn counts_are_stable() {
+fn counted_work_matches_recorded_values() {
     let mut store = Shared::new(None, 20_000);
     let mut random = Random::new(1);
     let put = store.run(CLIENT, &KvOperation::put(b"key", b"value")).1;
