@@ -54,7 +54,7 @@ pub use work::Work;
 pub const MAX_RESTORED_REVISION: u64 = 1 << 52;
 
 use quorate_core::types::{ClientId, Seq, Timestamp};
-use quorate_core::wire::{self};
+use quorate_core::wire;
 
 /// The circumstances of an operation. They are the same on every replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
