@@ -15,6 +15,8 @@ pub(crate) struct Checkpoints {
     /// first, because signatures of the previous epoch do not count. The new members sign it again,
     /// so that they can prove the state to others (EP-7).
     certificate: Option<Verified<CheckpointCertificate>>,
+    /// Our vote for the start of the epoch, while that has no certificate.
+    vote_for_start: Option<Verified<Signed<Checkpoint>>>,
     /// The votes on checkpoints within the window.
     votes: BTreeMap<Seq, Tally<Checkpoint>>,
     window: u64,
@@ -24,7 +26,14 @@ pub(crate) struct Checkpoints {
 
 impl Checkpoints {
     pub(crate) fn new(start: Seq, window: u64) -> Checkpoints {
-        Checkpoints { stable: start, certificate: None, votes: BTreeMap::new(), window, end: None }
+        Checkpoints {
+            stable: start,
+            certificate: None,
+            vote_for_start: None,
+            votes: BTreeMap::new(),
+            window,
+            end: None,
+        }
     }
 
     pub(crate) fn set_end(&mut self, end: Option<Seq>) {
@@ -36,11 +45,22 @@ impl Checkpoints {
         seq > self.stable || (seq == self.stable && self.certificate.is_none())
     }
 
+    pub(crate) fn note_own_vote(&mut self, vote: &Verified<Signed<Checkpoint>>) {
+        if vote.body.seq == self.stable && self.certificate.is_none() {
+            self.vote_for_start = Some(vote.clone());
+        }
+    }
+
+    pub(crate) fn vote_for_start(&self) -> Option<&Verified<Signed<Checkpoint>>> {
+        self.vote_for_start.as_ref()
+    }
+
     pub(crate) fn advance(&mut self, certificate: Verified<CheckpointCertificate>) {
         let seq = certificate.seq();
         assert!(seq >= self.stable, "the stable checkpoint never decreases");
         self.stable = seq;
         self.certificate = Some(certificate);
+        self.vote_for_start = None;
         self.votes.retain(|number, _| *number > seq);
     }
 }
@@ -60,6 +80,7 @@ impl Agreement {
             return;
         }
         let vote = self.vote_guard.sign(body);
+        self.checkpoints.note_own_vote(&vote);
         self.persist(Record::Checkpoint(vote.clone()));
         self.send_after_sync(Message::Checkpoint(vote.clone()));
         self.checkpoints.votes.entry(seq).or_default().count_own(vote);
@@ -184,7 +205,7 @@ mod audit {
         fn audit(&self, audit: &mut Audit) {
             fields!(audit, self => Checkpoints {
                 counted: votes;
-                single: certificate;
+                single: certificate, vote_for_start;
                 fixed: stable, window, end;
             });
             audit.at_most("checkpoints with votes", votes.len(), audit.scale.checkpoints);

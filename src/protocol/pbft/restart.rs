@@ -69,7 +69,10 @@ impl Agreement {
             }
             Record::Prepared(certificate) => self.restore_prepared(certificate),
             // The vote counts again once the state is known to be durable (CP-1).
-            Record::Checkpoint(vote) => self.vote_guard.remember_logged(&vote.body),
+            Record::Checkpoint(vote) => {
+                self.vote_guard.remember_logged(&vote.body);
+                self.checkpoints.note_own_vote(&vote);
+            }
             Record::Stable(certificate) => {
                 if certificate.seq() >= self.stable() {
                     self.checkpoints.advance(certificate);
@@ -127,12 +130,15 @@ impl Agreement {
     /// The records with which a compacted log begins.
     ///
     /// Once these are synced, a restart gets them first, and then the votes and prepared
-    /// certificates above the stable checkpoint. While that checkpoint has no certificate, the vote
-    /// for it stays, too. A restart must get no other older record: an old reservation would
-    /// replace the one in the head.
+    /// certificates above the stable checkpoint. It must get no other older record: an old
+    /// reservation would replace the one in the head.
     pub fn log_head(&self) -> Vec<Record> {
         assert!(self.is_drained(), "the head must not be ahead of the log");
         let mut head = Vec::from_iter(self.stable_certificate().cloned().map(Record::Stable));
+
+        // A peer may show us this vote. If we had forgotten it, we would conclude that our log was
+        // rolled back, and halt (ST-5).
+        head.extend(self.checkpoints.vote_for_start().cloned().map(Record::Checkpoint));
 
         // Without these two, we would restart in view 0, and could vote in views that we have left.
         head.extend(self.views.entered().map(|entered| Record::NewView(Verified::clone(entered))));

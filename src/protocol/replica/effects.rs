@@ -191,7 +191,7 @@ pub struct Compaction {
     /// Whether the records begin an epoch. Then a start must get no older record, whatever its
     /// number.
     pub begins_epoch: bool,
-    /// The first records of the new log: all that are still needed and have no number.
+    /// The first records of the new log: all that are still needed, and not above `below`.
     pub head: Vec<Record>,
 }
 

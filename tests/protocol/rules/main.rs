@@ -21,6 +21,7 @@ mod full_queues;
 mod governance;
 mod heavy_batches;
 mod identity;
+mod interruptions;
 mod limits;
 mod liveness;
 mod members;
