@@ -218,6 +218,9 @@ impl Replica {
         {
             self.store_batch(batch);
         }
+
+        // What we may fetch next depends on how far we have executed.
+        self.settle();
         self.sync.after_decided(from, seq, in_window.is_ok(), observe!(self), &mut self.out);
         in_window?;
         if is_new { Ok(()) } else { Err(Reject::Duplicate) }

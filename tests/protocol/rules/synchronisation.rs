@@ -50,6 +50,16 @@ fn lagging_replica_fetches_decided_batches() {
     assert_eq!(solo.decide_up_to(3).executed(), [1, 2, 3]);
 }
 
+/// Otherwise each window of a long catch-up would cost a status interval.
+#[test]
+fn answer_that_fills_the_window_is_followed_by_the_next_fetch() {
+    let mut solo = Solo::new(1);
+    solo.status_from(0, 0, 0, 40);
+    solo.pass(Span::seconds(1));
+    let out = solo.decide_up_to(32);
+    assert!(out.fetches().contains(&(To::Peer(ReplicaId(0)), Fetch::Decided(Seq(33)))));
+}
+
 /// SY-1.
 #[test]
 fn fetched_state_replaces_own_state() {
