@@ -817,17 +817,19 @@ mod false_lengths {
         assert!(space < 32 << 20, "{space} more bytes are reserved");
     }
 
-    /// D1
     #[test]
-    #[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
-    #[ignore = "slow without optimization"]
+    #[ignore = "needs /proc, and is slow without optimization"]
     fn false_lengths_allocate_little_memory() {
         if std::env::var_os(ALONE).is_some() {
             return measure();
         }
         let own = std::env::current_exe().expect("the path of this test");
         let mut alone = Command::new(own);
-        alone.args(["properties::false_lengths::false_lengths_allocate_little_memory", "--exact"]);
+        alone.args([
+            "properties::false_lengths::false_lengths_allocate_little_memory",
+            "--exact",
+            "--include-ignored",
+        ]);
         let output = alone.env(ALONE, "1").output().expect("to run this test again");
         let text = String::from_utf8_lossy(&output.stdout);
         assert!(output.status.success(), "{text}");
