@@ -58,8 +58,7 @@ mod audit {
                 counted: proposed;
                 fixed: measured;
             });
-            // Proposals that a fetched state has passed stay until the next execution.
-            audit.at_most("measured proposals", proposed.len(), 4 * audit.scale.window);
+            audit.at_most("measured proposals", proposed.len(), audit.scale.window);
         }
     }
 }

@@ -188,6 +188,7 @@ impl Mempool {
         }
         self.remove_invalid_items(replica);
         self.on_new_state(replica);
+        self.congestion_window.on_executed(replica.executed, replica.now);
         self.pool.forget_proposed();
         let accepted = replica.views.accepted(replica.executed.next());
         for batch in accepted.filter_map(|(_, digest)| replica.batches.get(digest)) {
