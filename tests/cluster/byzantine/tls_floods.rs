@@ -38,6 +38,10 @@ const CONNECTIONS: usize = 8;
 /// accepting connections and for waking its threads. Without throttling, it uses two thirds.
 const MAX_SHARE: f64 = 0.4;
 
+/// The CPU time that a full budget holds (LI-9). It comes on top of the share, and how soon the
+/// attacker can use it up depends on the machine.
+const RESERVE: Duration = Duration::from_millis(500);
+
 /// The duration of one measurement.
 const PERIOD: Duration = Duration::from_secs(2);
 
@@ -217,12 +221,11 @@ impl Target {
         // This needs new connections to the victim.
         self.wait_until_status_says(&format!("{name} has sent a flood")).await;
 
-        // The first period uses up the reserves.
-        tokio::time::sleep(PERIOD).await;
         let began = Instant::now();
         let before = cpu_time(processes, VICTIM);
-        tokio::time::sleep(PERIOD).await;
-        let share = (cpu_time(processes, VICTIM) - before).div_duration_f64(began.elapsed());
+        tokio::time::sleep(2 * PERIOD).await;
+        let used = cpu_time(processes, VICTIM) - before;
+        let share = used.saturating_sub(RESERVE).div_duration_f64(began.elapsed());
         println!("the victim of {name} uses {share:.2} cores");
         assert!(share <= MAX_SHARE, "the victim of {name} uses {share:.2} cores");
 
