@@ -38,7 +38,8 @@
 //!
 //! | module | purpose |
 //! | --- | --- |
-//! | `step` | the order of appends, syncs and outputs (ST-1): the only part on which safety depends |
+//! | `step` | the order of appends, syncs and outputs (ST-1), on which safety depends |
+//! | `signature_cache` | saves a view change from checking signatures again; safety depends on it, too |
 //! | `event_loop` | turns events into inputs, and their effects into steps |
 //! | `server` | what the event loop shares with connections and workers |
 //! | `receive` | decodes and checks the frames of a connection |
@@ -64,6 +65,7 @@ mod outboxes;
 mod platform;
 mod receive;
 mod server;
+mod signature_cache;
 mod step;
 
 pub use disk::Disk;
@@ -74,4 +76,5 @@ pub use outboxes::{OpenOutbox, Outboxes};
 pub use platform::{Platform, Sleep};
 pub use receive::ReceiveError;
 pub use server::Server;
+pub use signature_cache::SignatureCache;
 pub use step::{Outlet, Stage, Step};

@@ -5,6 +5,7 @@ use crate::budget::Budgets;
 use crate::checks::Checks;
 use crate::event::Event;
 use crate::inbox::Inbox;
+use crate::signature_cache::SignatureCache;
 use crate::{Depth, Outboxes, Platform, QueueLimits, Source};
 use quorate_core::crypto::Scheme;
 use quorate_core::sync::RwLock;
@@ -23,7 +24,15 @@ pub struct Server {
     pub(crate) checks: Checks,
     pub(crate) answers: Answers,
     scheme: &'static dyn Scheme,
-    verifier: RwLock<Arc<Verifier<&'static dyn Scheme>>>,
+    verifier: RwLock<Arc<Verifier<SignatureCache>>>,
+}
+
+fn verifier_for(
+    epoch: Arc<ActiveEpoch>,
+    scheme: &'static dyn Scheme,
+) -> Arc<Verifier<SignatureCache>> {
+    let cache = SignatureCache::new(scheme, &epoch);
+    Arc::new(Verifier::for_epoch(epoch, cache))
 }
 
 impl Server {
@@ -43,7 +52,7 @@ impl Server {
             outboxes: Outboxes::new(&limits),
             checks: Checks::default(),
             answers: Answers::new(limits.waiting_answers),
-            verifier: RwLock::new(Arc::new(Verifier::for_epoch(epoch, scheme))),
+            verifier: RwLock::new(verifier_for(epoch, scheme)),
             platform,
             limits,
             scheme,
@@ -51,7 +60,7 @@ impl Server {
     }
 
     /// The verifier of the replica's current epoch.
-    pub fn verifier(&self) -> Arc<Verifier<&'static dyn Scheme>> {
+    pub fn verifier(&self) -> Arc<Verifier<SignatureCache>> {
         Arc::clone(&self.verifier.read())
     }
 
@@ -59,7 +68,7 @@ impl Server {
     pub fn follow_epoch(&self, epoch: &Arc<ActiveEpoch>) -> bool {
         let is_new = self.verifier.read().epoch().number() != epoch.number();
         if is_new {
-            *self.verifier.write() = Arc::new(Verifier::for_epoch(Arc::clone(epoch), self.scheme));
+            *self.verifier.write() = verifier_for(Arc::clone(epoch), self.scheme);
             self.budgets.follow(&epoch.parameters, epoch.committee());
         }
         is_new
