@@ -44,6 +44,8 @@ pub struct Agreement {
     pub(crate) vote_reservation: VoteReservation,
     /// The batches that the caller holds.
     pub(crate) batches: BTreeSet<Digest>,
+    /// Up to this number, no peer is known to need our votes (VC-12).
+    pub(crate) settled: Seq,
     pub(crate) outputs: VecDeque<Output>,
 }
 
@@ -73,6 +75,7 @@ impl Agreement {
             vote_guard: VoteGuard::new(domain, signer),
             vote_reservation: VoteReservation::new(reservation),
             batches: BTreeSet::new(),
+            settled: start,
             outputs: VecDeque::new(),
         }
     }

@@ -12,7 +12,7 @@ impl Audited for Agreement {
         fields!(audit, self => Agreement {
             counted: vote_guard, batches, outputs;
             audited: views, certificates, checkpoints;
-            fixed: id, committee, mode, vote_reservation;
+            fixed: id, committee, mode, vote_reservation, settled;
         });
         audit.at_most("digests of batches", batches.len(), 3 * audit.scale.window);
         audit.holds("the caller has taken all outputs", outputs.is_empty());

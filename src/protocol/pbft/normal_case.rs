@@ -160,6 +160,9 @@ impl Agreement {
 
     /// Casts all votes and decisions that are possible for a number now.
     fn advance_slot(&mut self, seq: Seq) {
+        if seq <= self.settled {
+            return;
+        }
         self.try_prepare(seq);
         self.try_commit(seq);
         self.try_decide(seq);

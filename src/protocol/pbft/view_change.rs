@@ -160,7 +160,7 @@ impl Agreement {
     /// Enters a view, and votes on its chosen batches again (VC-12).
     ///
     /// That includes batches that we have executed, because a replica that has not may need our
-    /// votes for its quorum.
+    /// votes for its quorum. [`Agreement::skip_votes_on_decided`] can save most of these.
     fn enter_view(&mut self, entered: EnteredView) {
         let entered = Arc::new(entered);
         self.report(Event::LeftView(self.undecided()));
@@ -197,6 +197,22 @@ impl Agreement {
     pub(crate) fn accept_chosen(&mut self) {
         for proposal in self.views.unaccepted_chosen(self.stable(), self.window_end()) {
             self.accept_proposal(proposal);
+        }
+    }
+
+    /// Makes a view change cheaper: later views get no votes on the batches decided so far (VC-12).
+    ///
+    /// Leaving out a vote is always safe, and the certificates of earlier views stay. But a peer may
+    /// need those votes. So whoever calls this must also call [`Agreement::on_peer_progress`].
+    pub fn skip_votes_on_decided(&mut self) {
+        self.settled = self.certificates.decided_through();
+    }
+
+    /// Casts the skipped votes that a peer needs, because it has decided only up to this number.
+    pub fn on_peer_progress(&mut self, decided_through: Seq) {
+        if decided_through < self.settled {
+            self.settled = decided_through;
+            self.advance_all_slots();
         }
     }
 
