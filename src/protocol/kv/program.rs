@@ -37,6 +37,12 @@ pub const KEPT_UPLOADS: usize = 8;
 /// The price of hashing a byte of an upload, on a processor without instructions for that.
 const HASHED_BYTE: Work = Work(4);
 
+/// The work of a call that causes no debt (WK-2). The scheduler shares such calls out, like puts.
+///
+/// A debt shrinks only with the agreed time. If each call added to it, a primary that stops its
+/// clock could lock out every caller.
+const FREE_CALL_WORK: Work = Work(500_000);
+
 /// Maximum bytes of a call's result besides its output.
 pub(super) const RESULT_OVERHEAD_BYTES: u64 = 64;
 
@@ -79,6 +85,7 @@ pub(super) fn call(
     let (code, program) =
         find(snapshot, prefix).ok_or_else(|| ProgramError::NoProgram { prefix: prefix.clone() })?;
     let caller = context.owner.party().ok_or(ProgramError::NoParty)?;
+    snapshot.set_free_work(FREE_CALL_WORK);
     let call = Call { input, caller, time: context.time };
     let (output, changes) = match program.call(call, &mut KeysOfProgram { snapshot, prefix }) {
         CallEnding::Accepted { output, changes } => (output, changes),

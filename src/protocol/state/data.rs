@@ -229,6 +229,13 @@ impl<'a> RawSnapshot<'a> {
         }
     }
 
+    /// Lets this operation do that much work without a debt, instead of that of a plain put (WK-2).
+    pub fn set_free_work(&self, work: Work) {
+        if let Some(meter) = self.meter {
+            meter.set_free_work(work);
+        }
+    }
+
     /// Makes bytes of the service's own count like a stored value.
     pub fn counted<'b>(&self, bytes: &'b [u8]) -> StoredValue<'b>
     where

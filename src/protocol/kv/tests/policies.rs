@@ -31,6 +31,7 @@ fn consent(needed: u16) -> Policy {
 pub(super) struct Parties {
     pub(super) state: State,
     seq: u64,
+    pub(super) stopped_time: Option<Timestamp>,
     clients: Vec<ClientRecord>,
 }
 
@@ -49,7 +50,7 @@ impl Parties {
         for (id, record) in (0..).zip(&clients) {
             state.set_client(ClientId(id), record.clone(), Seq(0));
         }
-        Parties { state, seq: 0, clients }
+        Parties { state, seq: 0, stopped_time: None, clients }
     }
 
     pub(super) fn with(policy: Policy) -> Parties {
@@ -58,10 +59,11 @@ impl Parties {
         store
     }
 
-    /// Seconds pass between batches, so no client is in debt.
+    /// Seconds pass between batches, so no client is in debt, unless the time is stopped.
     fn next(&mut self) -> Moment {
         self.seq += 1;
-        Moment { seq: Seq(self.seq), time: Timestamp(self.seq * 10_000_000) }
+        let time = self.stopped_time.unwrap_or(Timestamp(self.seq * 10_000_000));
+        Moment { seq: Seq(self.seq), time }
     }
 
     pub(super) fn command<T>(&mut self, change: impl FnOnce(&mut Registry<'_>) -> T) -> T {

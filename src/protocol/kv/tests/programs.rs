@@ -186,3 +186,19 @@ fn endless_loop_has_the_same_limit_for_all_clients() {
         assert_eq!(store.call(client, "p/", ""), Err(failure.clone().into()));
     }
 }
+
+/// WK-2: a faulty primary has stopped the agreed time, so no debt shrinks.
+#[test]
+fn only_long_calls_cause_a_debt() {
+    // Six pages count about 300 µs, more than a transfer of the bank.
+    let ordinary = "(drop (memory.grow (i32.const 6)))";
+    for (body, calls, is_locked_out) in [(ordinary, 1_000, false), ("(loop (br 0))", 3, true)] {
+        let mut store = Parties::with_program(&samples::module("", body));
+        store.set_rights(BOLT, rights("p", true));
+        store.stopped_time = Some(Timestamp(1 << 40));
+        for _ in 0..calls {
+            let _ = store.call(BOLT, "p/", "");
+        }
+        assert_eq!(store.put(BOLT, "plain", "").is_err(), is_locked_out);
+    }
+}
