@@ -10,6 +10,8 @@ use quorate_client::{Blob, KeyValueClient};
 use quorate_core::types::Span;
 use quorate_kv::{LeaseId, LeaseOperation};
 use serde::Serialize;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep_until};
 
 /// Grant, renew and revoke leases
 ///
@@ -104,27 +106,51 @@ impl Command {
         self.print(output, lease, globals.run(async |client| client.lease(operation).await)?)
     }
 
-    /// Renews a lease three times in its time to live, until a renewal fails permanently.
+    /// Renews a lease three times in its time to live, until a renewal fails permanently. No
+    /// renewal waits for the answer to the previous one (TM-5).
     async fn keep_alive(
         &self,
         client: &KeyValueClient,
         output: Output,
         lease: LeaseId,
     ) -> Result<(), Failure> {
+        let mut unanswered = JoinSet::new();
+        // Unknown until an answer tells the time to live, and again after a failure.
+        let mut interval: Option<Span> = None;
+        let mut last_sent: Option<Instant> = None;
         loop {
-            let sent = tokio::time::Instant::now();
-            let interval = match client.lease(LeaseOperation::KeepAlive(lease)).await {
-                Ok(response @ (ttl, ..)) => {
-                    self.print(output, lease, response)?;
-                    Span(ttl.0 / 3)
+            let due =
+                last_sent.map_or_else(Instant::now, |sent| sent + interval.unwrap_or(RETRY).into());
+            tokio::select! {
+                () = sleep_until(due), if interval.is_some() || unanswered.is_empty() => {
+                    let client = client.clone();
+                    unanswered.spawn(async move { client.lease(LeaseOperation::KeepAlive(lease)).await });
+                    last_sent = Some(Instant::now());
                 }
-                Err(error) if should_retry_renewal(&error) => {
-                    note!("quorate: cannot renew the lease, trying again: {error}");
-                    RETRY
+                Some(answer) = unanswered.join_next() => {
+                    interval = self.on_renewal(output, lease, answer.map_err(Failure::local)?)?;
                 }
-                Err(error) => return Err(error.into()),
-            };
-            tokio::time::sleep_until(sent + interval.into()).await;
+            }
+        }
+    }
+
+    /// Prints the answer to a renewal. If it has succeeded, returns the time between renewals.
+    fn on_renewal(
+        &self,
+        output: Output,
+        lease: LeaseId,
+        answer: Result<(Span, Span, Vec<Blob>), quorate_client::Error>,
+    ) -> Result<Option<Span>, Failure> {
+        match answer {
+            Ok(response @ (ttl, ..)) => {
+                self.print(output, lease, response)?;
+                Ok(Some(Span(ttl.0 / 3)))
+            }
+            Err(error) if should_retry_renewal(&error) => {
+                note!("quorate: cannot renew the lease, trying again: {error}");
+                Ok(None)
+            }
+            Err(error) => Err(error.into()),
         }
     }
 

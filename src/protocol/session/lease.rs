@@ -19,8 +19,7 @@ const RETRIES: u64 = 20;
 pub struct LeaseTime {
     /// Zero until the grant is confirmed.
     ttl: Span,
-    /// When the latest grant or renewal was sent.
-    sent: Instant,
+    has_ended: bool,
     held_until: Instant,
     next_renewal: Instant,
 }
@@ -39,7 +38,7 @@ pub enum Renewal {
 impl LeaseTime {
     /// Begins to track a lease whose grant is sent now.
     pub fn new(now: Instant) -> LeaseTime {
-        LeaseTime { ttl: Span(0), sent: now, held_until: now, next_renewal: now }
+        LeaseTime { ttl: Span(0), has_ended: false, held_until: now, next_renewal: now }
     }
 
     /// The earliest time at which the cluster may end the lease.
@@ -57,25 +56,35 @@ impl LeaseTime {
 
     /// Records that a renewal is sent now. Returns false if the client must not renew: the lease
     /// may have ended, and another client may have taken the lease's number.
+    ///
+    /// The next renewal does not wait for the answer. A slow primary could otherwise add up its
+    /// delays of both.
     pub fn begin_renewal(&mut self, now: Instant) -> bool {
-        self.sent = now;
+        if self.is_held(now) {
+            self.next_renewal = now.plus(Span(self.ttl.0 / RENEWALS));
+        }
         self.is_held(now)
     }
 
-    /// Records the answer to the latest grant or renewal.
-    pub fn on_answer(&mut self, now: Instant, renewal: Renewal) {
+    /// Records the answer to the grant or renewal that was `sent` then. Answers may come in any
+    /// order.
+    pub fn on_answer(&mut self, now: Instant, sent: Instant, renewal: Renewal) {
         match renewal {
+            _ if self.has_ended => {}
             // Another time to live means another lease with the same number.
             Renewal::Confirmed(ttl) if self.ttl == Span(0) || self.ttl == ttl => {
                 self.ttl = ttl;
-                self.held_until = self.sent.plus(ttl);
-                self.next_renewal = self.sent.plus(Span(ttl.0 / RENEWALS));
+                self.held_until = self.held_until.max(sent.plus(ttl));
+                self.next_renewal = self.next_renewal.max(sent.plus(Span(ttl.0 / RENEWALS)));
             }
             Renewal::Confirmed(_) | Renewal::Ended => {
-                self.held_until = self.sent;
+                self.has_ended = true;
+                self.held_until = self.held_until.min(sent);
                 self.next_renewal = now;
             }
-            Renewal::Unknown => self.next_renewal = now.plus(Span(self.ttl.0 / RETRIES)),
+            Renewal::Unknown => {
+                self.next_renewal = self.next_renewal.min(now.plus(Span(self.ttl.0 / RETRIES)));
+            }
         }
     }
 }
@@ -186,7 +195,7 @@ mod tests {
         let mut time = granted_at_100();
         assert_eq!((time.held_until(), time.next_renewal()), (Instant(700), Instant(300)));
         assert!(time.begin_renewal(Instant(300)));
-        time.on_answer(Instant(650), Renewal::Confirmed(TTL));
+        time.on_answer(Instant(650), Instant(300), Renewal::Confirmed(TTL));
         assert!(time.is_held(Instant(899)) && !time.is_held(Instant(900)));
     }
 
@@ -194,10 +203,23 @@ mod tests {
     fn unanswered_renewal_is_repeated_until_the_lease_may_have_ended() {
         let mut time = granted_at_100();
         assert!(time.begin_renewal(Instant(300)));
-        time.on_answer(Instant(400), Renewal::Unknown);
+        time.on_answer(Instant(400), Instant(300), Renewal::Unknown);
         assert_eq!((time.held_until(), time.next_renewal()), (Instant(700), Instant(430)));
         assert!(time.begin_renewal(Instant(699)));
         assert!(!time.begin_renewal(Instant(700)));
+    }
+
+    #[test]
+    fn renewals_overlap_and_an_older_answer_undoes_no_newer_one() {
+        for (newer, held_until) in [(Renewal::Confirmed(TTL), 1_100), (Renewal::Ended, 500)] {
+            let mut time = granted_at_100();
+            assert!(time.begin_renewal(Instant(300)));
+            assert_eq!(time.next_renewal(), Instant(500));
+            assert!(time.begin_renewal(Instant(500)));
+            time.on_answer(Instant(510), Instant(500), newer);
+            time.on_answer(Instant(520), Instant(300), Renewal::Confirmed(TTL));
+            assert_eq!(time.held_until(), Instant(held_until));
+        }
     }
 
     #[test]
@@ -205,7 +227,7 @@ mod tests {
         for answer in [Renewal::Ended, Renewal::Confirmed(TTL.times(2))] {
             let mut time = granted_at_100();
             assert!(time.begin_renewal(Instant(300)));
-            time.on_answer(Instant(300), answer);
+            time.on_answer(Instant(300), Instant(300), answer);
             assert!(!time.is_held(Instant(300)));
             assert!(!time.begin_renewal(time.next_renewal()));
         }
@@ -238,7 +260,7 @@ mod tests {
 
     fn granted_at_100() -> LeaseTime {
         let mut time = LeaseTime::new(Instant(100));
-        time.on_answer(Instant(250), Renewal::Confirmed(TTL));
+        time.on_answer(Instant(250), Instant(100), Renewal::Confirmed(TTL));
         time
     }
 }

@@ -13,7 +13,7 @@ use quorate_state::KeyRange;
 use rustix::time::{ClockId, clock_gettime};
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, JoinSet};
 
 /// Maximum length of a queue that a waiter reads whole. Such a read causes no debt (WK-2).
 const SHORT_QUEUE: u32 = 32;
@@ -61,10 +61,11 @@ fn pause_before(time: Instant) -> Duration {
 impl Lease {
     pub(super) async fn grant(client: &KeyValueClient, ttl: Duration) -> Result<Lease, Error> {
         let id = LeaseId(getrandom::u64().map_err(|_| Error::Closed)?.max(1));
-        let mut time = LeaseTime::new(uptime());
+        let sent = uptime();
+        let mut time = LeaseTime::new(sent);
         let span = Span::from(ttl);
         let (ttl, ..) = client.lease(LeaseOperation::Grant(id, span)).await?;
-        time.on_answer(uptime(), Renewal::Confirmed(ttl));
+        time.on_answer(uptime(), sent, Renewal::Confirmed(ttl));
         let (sender, time) = watch::channel(time);
         let task = tokio::spawn(renew(client.clone(), id, sender));
         Ok(Lease { client: client.clone(), id, time, task, is_revoked: false })
@@ -134,23 +135,32 @@ impl Drop for Lease {
 /// Renews a lease until it may have ended, and publishes each answer.
 async fn renew(client: KeyValueClient, id: LeaseId, published: watch::Sender<LeaseTime>) {
     let mut time = *published.borrow();
+    let mut unanswered = JoinSet::new();
     loop {
-        while uptime() < time.next_renewal() {
-            tokio::time::sleep(pause_before(time.next_renewal())).await;
+        let now = uptime();
+        if now >= time.next_renewal() && time.begin_renewal(now) {
+            let client = client.clone();
+            unanswered.spawn(async move { (now, renew_once(&client, id).await) });
         }
-        if !time.begin_renewal(uptime()) {
-            return;
+        tokio::select! {
+            Some(Ok((sent, renewal))) = unanswered.join_next() => {
+                time.on_answer(uptime(), sent, renewal);
+                published.send_replace(time);
+            }
+            () = tokio::time::sleep(pause_before(time.next_renewal())), if time.is_held(now) => {}
+            else => return,
         }
-        let renewal = match client.lease(LeaseOperation::KeepAlive(id)).await {
-            Ok((ttl, ..)) => Renewal::Confirmed(ttl),
-            Err(
-                Error::Service(KvRefusal::NoLease { .. } | KvRefusal::OtherLease { .. })
-                | Error::Closed,
-            ) => Renewal::Ended,
-            Err(_) => Renewal::Unknown,
-        };
-        time.on_answer(uptime(), renewal);
-        published.send_replace(time);
+    }
+}
+
+async fn renew_once(client: &KeyValueClient, id: LeaseId) -> Renewal {
+    match client.lease(LeaseOperation::KeepAlive(id)).await {
+        Ok((ttl, ..)) => Renewal::Confirmed(ttl),
+        Err(
+            Error::Service(KvRefusal::NoLease { .. } | KvRefusal::OtherLease { .. })
+            | Error::Closed,
+        ) => Renewal::Ended,
+        Err(_) => Renewal::Unknown,
     }
 }
 

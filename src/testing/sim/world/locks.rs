@@ -108,7 +108,7 @@ impl World {
             LockStep::Wait { renewals, time } => (renewals + 1, time),
             LockStep::Release => return,
         };
-        time.on_answer(self.now, Renewal::Confirmed(*ttl));
+        time.on_answer(self.now, sent, Renewal::Confirmed(*ttl));
         if time.is_held(self.now) {
             self.schedule_at(Instant(time.held_until().0 - 1), Task::CheckLease { client });
         }
