@@ -8,12 +8,12 @@ use super::output::Output;
 use super::settings::ClientSettings;
 use quorate_core::types::{Committee, Instant, Latency, Nonce, ReplicaId, SessionId, Span};
 use quorate_core::wire;
-use quorate_message::transport::{SMALL_BYTES, transfer_time};
+use quorate_message::transport::transfer_time;
 use quorate_message::{ClientMessage, Parameters, Request, Signed};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Maximum wait before all replicas are asked, in multiples of the retry interval.
-const MAX_RETRY_FACTOR: u64 = 4;
+/// Copies of a larger request would compete with those of the primary on a slow link.
+const LARGE_BYTES: usize = 32 << 10;
 
 /// A small request goes to all replicas after this many usual latencies, but not before this part
 /// of the retry interval.
@@ -40,7 +40,7 @@ pub(super) struct Sent {
 
 impl Sent {
     fn is_large(&self) -> bool {
-        self.bytes > SMALL_BYTES
+        self.bytes > LARGE_BYTES
     }
 
     /// Sends a copy to those of these replicas that have none.
@@ -144,7 +144,7 @@ impl Delivery {
     /// Sends a new request to the primary, or to all replicas while the primary is down.
     pub(super) fn send(&self, now: Instant, request: Signed<Request>, out: &mut Output) -> Sent {
         let bytes = wire::size(&request);
-        let pause = self.retry_delay();
+        let pause = self.settings.retry_interval;
         let copies = BTreeMap::new();
         let mut sent =
             Sent { request, bytes, copies, asked: now, retry_at: now.plus(pause), pause };
@@ -259,7 +259,7 @@ impl Delivery {
             return None;
         }
         let time = transfer_time((sent.bytes * self.members.size()) as u64).min(self.max_extension);
-        let limit = sent.asked.max(self.large_done).plus(self.retry_delay()).plus(time);
+        let limit = sent.asked.max(self.large_done).plus(self.settings.retry_interval).plus(time);
 
         // A primary that has stopped answering our pings gets no further time.
         let silence = self.settings.retry_interval.plus(self.ping_interval());
@@ -277,27 +277,18 @@ impl Delivery {
         Span(self.settings.retry_interval.0 / PINGS_PER_INTERVAL)
     }
 
-    /// How long the primary has before all replicas are asked.
-    ///
-    /// The delay grows with the latency, because retries would slow a busy cluster down. It is
-    /// limited, so a primary that always answers just in time gains little.
-    fn retry_delay(&self) -> Span {
-        let ClientSettings { retry_interval, max_retry_interval, .. } = self.settings;
-        let limit = retry_interval.times(MAX_RETRY_FACTOR).min(max_retry_interval);
-        self.latency.average().times(2).min(limit).max(retry_interval)
-    }
-
-    /// Like [`Self::retry_delay`], for the first copies of a small request.
+    /// How long the primary alone has for a small request.
     ///
     /// The backups' timers start only with these copies, so this delay adds to every outage of a
-    /// primary. In a cluster that usually answers at once, there is no reason to wait long.
+    /// primary. In a cluster that usually answers at once, there is no reason to wait long. And
+    /// the delay never exceeds the retry interval, or a primary would gain time by being slow.
     fn first_retry_delay(&self) -> Span {
         let latency = self.latency.average();
         if latency == Span::ZERO {
-            return self.retry_delay();
+            return self.settings.retry_interval;
         }
         let shortest = Span(self.settings.retry_interval.0 / EARLY_RETRY_DIVISOR);
-        latency.times(EARLY_RETRY_LATENCIES).max(shortest).min(self.retry_delay())
+        latency.times(EARLY_RETRY_LATENCIES).max(shortest).min(self.settings.retry_interval)
     }
 
     fn all(&self) -> Vec<ReplicaId> {

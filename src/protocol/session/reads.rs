@@ -327,7 +327,7 @@ impl Reads {
         operation: Blob,
         out: &mut Output,
     ) -> Ticket {
-        let timeout = self.settings.first_answer_timeout();
+        let timeout = self.settings.first_answer_timeout(query);
         let number = self.next_number();
         let message = ClientMessage::Read(number, operation.clone());
         let mut first_asked = Vec::new();

@@ -1,5 +1,6 @@
 //! Timeouts of a client.
 
+use crate::Query;
 use quorate_core::types::Span;
 
 /// Timeouts of a client. They affect speed, not safety.
@@ -20,8 +21,11 @@ pub struct ClientSettings {
 impl ClientSettings {
     /// How long a quorum read waits for the first `f + 1` answers, before it is ordered. Longer
     /// than for further answers, because connections may still be opening.
-    pub(super) fn first_answer_timeout(&self) -> Span {
-        self.read_timeout.times(10).min(Span(self.timeout.0 / 2))
+    pub(super) fn first_answer_timeout(&self, query: Query) -> Span {
+        // A faulty primary can block a read of the latest data for this long (RD-3), and then delay
+        // the ordered read for a whole deadline.
+        let factor = if matches!(query, Query::Latest | Query::Revision) { 4 } else { 10 };
+        self.read_timeout.times(factor).min(Span(self.timeout.0 / 2))
     }
 }
 

@@ -4,7 +4,7 @@
 //! operations wait for others until they fill a bundle, or as long as [`super::pacing`] says.
 
 use super::callers::{Caller, Callers, ReplyTo};
-use super::pacing::{MAX_BUNDLES, Pacing};
+use super::pacing::{MAX_BUNDLES, Pacing, USUAL_BUNDLES};
 use quorate_core::types::{Instant, Span};
 use quorate_core::wire::Blob;
 use quorate_message::Parameters;
@@ -125,8 +125,12 @@ impl Bundler {
     ) -> Option<(Vec<Blob>, Callers)> {
         while self.pop_if(|first| first.is_abandoned(now)).is_some() {}
         self.writes.front()?;
-        let is_due = self.fills_bundle() || self.pacing.due(in_progress) <= now;
-        if !is_due || in_progress >= MAX_BUNDLES {
+        let is_due = if self.fills_bundle() {
+            in_progress < USUAL_BUNDLES
+        } else {
+            in_progress < MAX_BUNDLES && self.pacing.due(in_progress) <= now
+        };
+        if !is_due {
             return None;
         }
         self.pacing.on_sent(now);
@@ -249,10 +253,13 @@ mod tests {
         push(&mut bundler, now, &["a"]);
         let due = bundler.due(now, 1).expect("a write waits");
         assert!(now < due && due < DEADLINE);
-        assert_eq!(bundler.due(due, MAX_BUNDLES), Some(DEADLINE));
         assert_eq!(sizes(bundler.take_bundle(Instant(due.0 - 1), 1)), None);
-        assert_eq!(sizes(bundler.take_bundle(due, MAX_BUNDLES)), None);
-        assert_eq!(sizes(bundler.take_bundle(due, MAX_BUNDLES - 1)), Some((1, vec![1])));
+        assert_eq!(sizes(bundler.take_bundle(due, USUAL_BUNDLES)), None);
+
+        let overdue = bundler.due(due, USUAL_BUNDLES).expect("a write waits");
+        assert_eq!(bundler.due(overdue, MAX_BUNDLES), Some(DEADLINE));
+        assert_eq!(sizes(bundler.take_bundle(overdue, MAX_BUNDLES)), None);
+        assert_eq!(sizes(bundler.take_bundle(overdue, MAX_BUNDLES - 1)), Some((1, vec![1])));
     }
 
     #[test]
@@ -261,7 +268,7 @@ mod tests {
             let mut bundler = bundler();
             let now = Instant(0);
             push(&mut bundler, now, operations);
-            assert_eq!(sizes(bundler.take_bundle(now, MAX_BUNDLES)), None);
+            assert_eq!(sizes(bundler.take_bundle(now, USUAL_BUNDLES)), None);
             let expected = Some((operations.len(), vec![operations.len()]));
             assert_eq!(sizes(bundler.take_bundle(now, 1)), expected);
         }

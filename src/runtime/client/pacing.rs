@@ -14,7 +14,12 @@
 use quorate_core::types::{Instant, Span};
 
 /// Maximum bundles in progress. Further operations wait until one of them ends.
-pub(super) const MAX_BUNDLES: usize = 16;
+pub(super) const MAX_BUNDLES: usize = 32;
+
+/// With this many in progress, the cluster is overloaded, or its primary holds them back. Backups
+/// time only what was sent, so the remaining places must last for a whole deadline (VC-2).
+pub(super) const USUAL_BUNDLES: usize = 16;
+const OVERDUE_SPACING: Span = Span::milliseconds(300);
 
 /// Time between two overlapping bundles if nothing queues up in the cluster.
 const MIN_SPACING: Span = Span::milliseconds(8);
@@ -72,6 +77,9 @@ impl Pacing {
 
     /// When a bundle that is not full may be sent, if no other event comes first.
     pub(super) fn due(&self, in_progress: usize) -> Instant {
+        if in_progress >= USUAL_BUNDLES {
+            return self.last_sent.plus(OVERDUE_SPACING);
+        }
         let is_distant = self.min_latency >= Some(DISTANT_LATENCY);
         let min_spacing = if is_distant { MIN_DISTANT_SPACING } else { MIN_SPACING };
         let spacing = min_spacing.plus(self.queueing).min(MAX_SPACING);

@@ -78,8 +78,7 @@ fn large_request_waits_for_a_limited_time_while_the_primary_answers() {
     }
 }
 
-/// Retries would slow a busy cluster down further. But a primary that answers only after the retry,
-/// or just before it, gains little.
+/// A primary that answers only after the retry, or just before it, gains no time.
 #[test]
 fn retry_follows_the_latency_up_to_a_limit() {
     let retry_after = |latency: fn(Span) -> Span| {
@@ -97,14 +96,14 @@ fn retry_follows_the_latency_up_to_a_limit() {
         }
         pause.0
     };
-    assert_eq!([retry_after(|_| Span(40)), retry_after(|_| Span(90))], [100, 180]);
-    assert_eq!([retry_after(|pause| pause), retry_after(|pause| pause.minus(Span(1)))], [100, 400]);
+    assert_eq!([retry_after(|_| Span(10)), retry_after(|_| Span(90))], [40, 100]);
+    assert_eq!([retry_after(|pause| pause), retry_after(|pause| pause.minus(Span(1)))], [100, 100]);
 }
 
 #[test]
 fn read_waits_for_arriving_answers_but_not_long_for_one_replica() {
     // Replicas 0 and 1 answer after a second. `E` is twelve seconds.
-    for (senders, expected) in [(0..0, 1_300), (3..4, 3_000), (2..4, 12_000)] {
+    for (senders, expected) in [(0..0, 1_200), (3..4, 3_000), (2..4, 12_000)] {
         let mut client = TestClient::with_defaults();
         client.read("get");
         client.wait(Span::seconds(1));

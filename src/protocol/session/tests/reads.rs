@@ -165,7 +165,7 @@ fn read_without_answers_is_ordered_after_timeout() {
     let mut client = TestClient::new();
     client.read("get");
     client.session.take_outgoing();
-    assert_eq!(client.wait_for_deadline(), SETTINGS.first_answer_timeout());
+    assert_eq!(client.wait_for_deadline(), SETTINGS.first_answer_timeout(crate::Query::Latest));
     assert!(is_ordered(&mut client));
     assert_eq!(client.deliver(0, answer("x", 7)), Err(Reject::Unrequested));
 }
@@ -193,7 +193,7 @@ fn read_timeout_starts_with_the_answers_of_a_weak_quorum() {
 fn unanswered_read_fails_and_frees_its_number() {
     let mut client = TestClient::new();
     let ticket = client.read("get");
-    client.wait(SETTINGS.first_answer_timeout());
+    client.wait(SETTINGS.first_answer_timeout(crate::Query::Latest));
     client.wait(SETTINGS.timeout);
     assert_eq!(client.only_outcome(), (ticket, TicketOutcome::ReadFailure(ReadFailure::TimedOut)));
     assert_eq!(client.session.acknowledged(), RequestNumber(1));
@@ -203,7 +203,7 @@ fn unanswered_read_fails_and_frees_its_number() {
 fn refused_ordered_read_reports_reason() {
     let mut client = TestClient::new();
     let ticket = client.read("get");
-    client.wait(SETTINGS.first_answer_timeout());
+    client.wait(SETTINGS.first_answer_timeout(crate::Query::Latest));
     for replica in 0..2 {
         assert_eq!(client.deliver(replica, expired(1)), Ok(()));
     }
