@@ -33,21 +33,21 @@ enum Fault {
     Byzantine(&'static str),
 }
 
-const LOAD: &str = "--duration 3s";
+const LOAD: &str = "--duration 5s";
 
-/// Longer than four terms of two seconds and their grace periods.
-const ROUND_OF_TERMS: &str = "--duration 10s";
+/// Longer than four terms of four seconds, the shortest with the default timeout.
+const ROUND_OF_TERMS: &str = "--duration 17s";
 
 /// Name, `term`, fault and options of `quorate bench`.
 const EVENTS: [(&str, &str, Fault, &str); 10] = [
     ("nothing", "1h", Fault::None, LOAD),
-    ("end of a term", "2s", Fault::None, LOAD),
-    ("end of a term, the next primary is down", "2s", Fault::SuccessorIsDown, LOAD),
+    ("end of a term", "4s", Fault::None, LOAD),
+    ("end of a term, the next primary is down", "4s", Fault::SuccessorIsDown, LOAD),
     ("SIGTERM to the primary", "1h", Fault::StopPrimary, LOAD),
     ("SIGKILL to the primary", "1h", Fault::KillPrimary, LOAD),
-    ("a round of terms", "2s", Fault::None, ROUND_OF_TERMS),
-    ("a round with `slow-primary`", "2s", Fault::Byzantine("slow-primary"), ROUND_OF_TERMS),
-    ("a round with `censor`", "2s", Fault::Byzantine("censor"), ROUND_OF_TERMS),
+    ("a round of terms", "4s", Fault::None, ROUND_OF_TERMS),
+    ("a round with `slow-primary`", "4s", Fault::Byzantine("slow-primary"), ROUND_OF_TERMS),
+    ("a round with `censor`", "4s", Fault::Byzantine("censor"), ROUND_OF_TERMS),
     (
         "peak load of 16 KiB values",
         "1m",

@@ -163,8 +163,6 @@ pub struct StatusMessage {
     pub view_changes: List<ReplicaId>,
     /// Whether the sender declines its routine turn as the primary (VC-22).
     pub declines: bool,
-    /// Whether the sender is the primary, and waits for large messages to arrive (TR-3).
-    pub awaits_transfer: bool,
     /// By the sender's monotonic clock. Markers return it (TR-2).
     pub sent: Instant,
     /// The time in the latest marker of each peer.

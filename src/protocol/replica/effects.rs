@@ -268,12 +268,10 @@ pub enum Notice {
 /// The reason for which a replica complains.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum ViewChangeReason {
-    /// Something waited, and no batch was executed for the view-change timeout (VC-1).
-    NothingExecuted,
-    /// The new-view did not come in time (VC-1).
-    NewViewTimeout,
-    /// A request or a query has waited for several timeouts (VC-2).
-    Starvation,
+    /// Something waited, and the primary has sent nothing for the view-change timeout (VC-1).
+    Silence,
+    /// A request, query, proposal or new-view has waited for four timeouts (VC-2).
+    Deadline,
     /// The primary's term is over (VC-20).
     EndOfTerm,
     /// `W` other replicas have complained (VC-6).

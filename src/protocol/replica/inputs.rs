@@ -195,6 +195,10 @@ impl Replica {
     }
 
     fn on_status(&mut self, from: ReplicaId, status: StatusMessage) {
+        // A status from before the view change would ask for votes that are no longer needed.
+        if status.view == self.view() && self.epoch.committee().has(from) {
+            self.agreement.on_peer_progress(status.executed);
+        }
         self.sync.on_status(from, status, &self.watchdog, observe!(self), &mut self.out);
         if from == self.agreement.views().primary() {
             let taken = self.sync.deliveries.taken(from);

@@ -38,9 +38,6 @@ impl Replica {
         let complaint =
             self.watchdog.complaint_due(self.mempool.pool(), &self.sync.peers, observe!(self));
         let Some((_, why)) = complaint.filter(|(due, _)| *due <= now) else { return };
-        if matches!(why, ViewChangeReason::NothingExecuted | ViewChangeReason::NewViewTimeout) {
-            self.watchdog.timeouts.double(now);
-        }
         self.complain(self.next_view(), why);
         self.process_complaints();
     }
@@ -86,17 +83,11 @@ impl Replica {
         if let Some(asked) = self.watchdog.complaints.view_to_ask_for(current, committee) {
             let why = self.watchdog.complaints.own_reason();
             self.out.notice(Notice::AsksForView { left: current, asked, why });
-            self.watchdog.on_new_view(&self.settings, self.now.instant);
+            self.watchdog.on_new_view(asked, committee, self.now.instant);
             self.agreement.start_view_change(asked);
+            self.agreement.skip_votes_on_decided();
             self.due.new_view = true;
         }
-    }
-
-    /// Restarts all timers for the view or the epoch that this replica has entered.
-    pub(crate) fn restart_view_timers(&mut self) {
-        self.mempool.on_enter_view(self.now.instant);
-        self.watchdog.on_enter_view(&self.settings, self.now.instant);
-        self.update_empty_batch_timer();
     }
 
     // Proposing and forwarding.
@@ -121,9 +112,11 @@ impl Replica {
         if !self.agreement.views().is_primary() {
             return Err(Reject::Unrequested);
         }
+
+        // The backup waits, so it must hear from us (VC-1).
+        self.hasten_status();
         let wanted = self.mempool.choose_offered(from, offer, observe!(self));
         if !wanted.is_empty() {
-            self.hasten_status();
             let fetch = Fetch::Offered(offer.sent, wanted.into());
             self.out.send(To::Peer(from), PeerMessage::Fetch(fetch));
         }

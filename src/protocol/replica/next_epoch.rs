@@ -1,8 +1,8 @@
 //! Begins the next epoch in all components (EP-7 to EP-9).
 //!
 //! A new epoch is like a restart without any votes, from the state at the last checkpoint. This
-//! replica keeps its state, the waiting requests and its view-change timeout. Everything else
-//! belongs to the epoch that ended.
+//! replica keeps its state, the waiting requests, its view-change timeout and the lengths of the
+//! last terms. Everything else belongs to the epoch that ended.
 
 use crate::epoch::epoch_proofs_after;
 use crate::observation::observe;
@@ -79,6 +79,7 @@ impl Replica {
         self.checkpoints.saved.on_certificate(&start);
 
         self.out.notice(Notice::BeganEpoch(number, epoch.start()));
+        self.watchdog.begin_epoch(&epoch, self.agreement.views().primary(), self.now.instant);
         self.epoch = epoch;
         self.agreement =
             self.epochs.begin(&epoch_proofs, &self.settings, self.now.instant, &mut self.out);
@@ -88,7 +89,8 @@ impl Replica {
 
         self.mempool.on_new_epoch();
         self.agreed_timers.begin_epoch(self.executor.state());
-        self.restart_view_timers();
+        self.mempool.on_enter_view(self.now.instant);
+        self.update_empty_batch_timer();
         if self.executed() < start.seq() || self.checkpoints.diverged {
             self.sync.begin_transfer(start, observe!(self), &mut self.out);
         }
@@ -108,8 +110,6 @@ impl Replica {
         self.due = Default::default();
         self.checkpoints.begin_epoch(start);
         self.sync.begin_epoch(self.id, &self.settings, &self.epoch, self.now.instant);
-        self.watchdog.complaints.begin_epoch();
-        self.watchdog.accusations.begin_epoch(Arc::clone(&self.epoch));
         self.reads.reset_barrier(start);
     }
 

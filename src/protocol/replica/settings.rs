@@ -9,12 +9,14 @@ use quorate_message::ActiveEpoch;
 /// The settings of one replica. All times are measured by its own clock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReplicaSettings {
-    /// Initial view-change timeout, for the execution of a request and for a new-view (VC-8).
+    /// Initial view-change timeout (VC-8). A primary is replaced if it is silent for that long, or
+    /// makes anything wait for four times as long.
     pub view_change_timeout: Span,
     /// Maximum view-change timeout. It must exceed the slowest view change that may occur,
     /// including the fetch of missing batches.
     pub max_view_change_timeout: Span,
-    /// Busy time after which the primary is replaced by the next one (VC-20).
+    /// Maximum busy time after which the primary is replaced by the next one (VC-20). A term lasts
+    /// at least four view-change timeouts, even if that is more.
     pub term: Span,
     /// Whether this replica declines its routine turn as the primary (VC-22).
     pub decline_turn: bool,
@@ -23,7 +25,7 @@ pub struct ReplicaSettings {
     /// Time without any data from the source of a fetch, after which another replica is asked
     /// (TR-3).
     pub fetch_timeout: Span,
-    /// Maximum batches that the primary has in progress.
+    /// Maximum batches that the primary has in progress, and that a backup votes ahead (NC-13).
     pub pipeline: u64,
     /// The primary proposes small batches only while fewer than this number are in progress. A
     /// distant cluster allows more.
@@ -56,7 +58,7 @@ pub struct ReplicaSettings {
 }
 
 impl ReplicaSettings {
-    /// `E`: the longest extension of a timeout by a transfer (TR-3).
+    /// `E`: the longest extension of the timeout of a fetch by a transfer (TR-3).
     pub fn max_extension(&self, epoch: &ActiveEpoch) -> Span {
         epoch.max_extension().min(self.max_view_change_timeout)
     }

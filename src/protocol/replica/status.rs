@@ -1,9 +1,10 @@
 //! What a host can read: for its connections, for operators, and for tests.
 
 use crate::observation::observe;
+use crate::watchdog::is_behind;
 use crate::{Participation, Replica};
 use quorate_core::crypto::PublicKey;
-use quorate_core::types::{ReplicaId, Seq, View};
+use quorate_core::types::{ClientId, ReplicaId, Seq, Span, View};
 use quorate_execution::Agreed;
 use quorate_message::{
     ActiveEpoch, CheckpointCertificate, Contact, EpochProof, Evidence, Learner, Member, Verified,
@@ -71,13 +72,33 @@ impl Replica {
     }
 
     /// The current view-change timeout (VC-8).
-    pub fn view_change_timeout(&self) -> quorate_core::types::Span {
+    pub fn view_change_timeout(&self) -> Span {
         self.watchdog.timeouts.view_change()
     }
 
+    /// Whether that timeout is above its setting.
+    pub fn has_timeout_grown(&self) -> bool {
+        self.view_change_timeout() > self.settings.view_change_timeout
+    }
+
     /// The length of a primary's term, and how much of it the current view has used (VC-20).
-    pub fn term(&self) -> (quorate_core::types::Span, quorate_core::types::Span) {
-        (self.settings.term, self.settings.term.minus(self.watchdog.term_left()))
+    pub fn term(&self) -> (Span, Span) {
+        (self.watchdog.term(), self.watchdog.term_used())
+    }
+
+    /// How long anything may wait for the primary (VC-2).
+    pub fn deadline(&self) -> Span {
+        self.watchdog.timeouts.deadline()
+    }
+
+    /// How long the oldest request of each queue has waited for the primary of this view. A wait
+    /// that is exempt from the deadline does not count, and neither does the time beyond it.
+    pub fn waits(&self) -> impl Iterator<Item = (ClientId, Span)> {
+        let is_timed = self.may_vote() && !is_behind(&self.sync.peers, observe!(self));
+        self.mempool.pool().waiting_clients().filter(move |_| is_timed).map(|(client, since)| {
+            let waited = self.now.instant.since(since.max(self.watchdog.timed_from()));
+            (client, waited.min(self.deadline()))
+        })
     }
 
     /// Whether this replica is fetching a state.

@@ -3,6 +3,7 @@
 use crate::Replica;
 use crate::observation::observe;
 use quorate_core::types::Instant;
+use quorate_message::{BatchItem, Signed};
 use quorate_state::Work;
 
 /// A deadline, and the work that it causes.
@@ -72,11 +73,11 @@ impl Replica {
         let keys = self.epochs.keys();
         let peers = &self.sync.peers;
         let replica = observe!(self);
-        if let Some(report) =
-            self.agreed_timers.tick(keys, &self.watchdog, peers, replica, &mut self.out)
-        {
+        if let Some(report) = self.agreed_timers.tick(keys, peers, replica, &mut self.out) {
+            let key = BatchItem::TimerReport(Signed::clone(&report)).key();
             // The other replicas judge whether it may be ordered now.
             let _ = self.on_timer_report(self.id, report);
+            self.mempool.backdate(key, self.agreed_timers.report_waits_since());
         }
     }
 

@@ -75,15 +75,10 @@ pub(super) fn describe_reject(reject: Reject) -> (RejectKind, &'static str) {
 /// Why a replica complained: the value of the label `cause`, and the reason in words.
 pub(super) fn describe_view_change(reason: ViewChangeReason) -> (&'static str, &'static str) {
     match reason {
-        ViewChangeReason::NothingExecuted => {
-            ("no_progress", "nothing was executed within the view-change timeout")
+        ViewChangeReason::Silence => {
+            ("silence", "the primary was silent for the view-change timeout")
         }
-        ViewChangeReason::Starvation => {
-            ("starvation", "a request has waited for four view-change timeouts")
-        }
-        ViewChangeReason::NewViewTimeout => {
-            ("new_view_timeout", "no new-view arrived within the view-change timeout")
-        }
+        ViewChangeReason::Deadline => ("deadline", "the primary has missed the deadline"),
         ViewChangeReason::Joined => ("joined", "enough other replicas have complained"),
         ViewChangeReason::EndOfTerm => ("end_of_term", "the primary's term is over"),
         ViewChangeReason::Stopping => ("stopping", "the replica is the primary, and stops"),

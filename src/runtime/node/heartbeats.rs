@@ -71,8 +71,8 @@ impl Heartbeats {
     }
 
     /// A faulty peer can be heard and never vote, and so hide that too few replicas are left. Only
-    /// time tells that from view changes: one of `f + 1` primaries is correct, and each gets a
-    /// timeout and its extension (TR-3).
+    /// time tells that from view changes: one of `f + 1` primaries is correct, and each may
+    /// stall for two timeouts (VC-8).
     fn has_waited_too_long(&self, status: &NodeStatus, members: Committee) -> bool {
         let primaries = members.weak_quorum() as u64;
         let explained = self.settings.max_view_change_timeout.times(2 * primaries);

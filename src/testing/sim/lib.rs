@@ -45,6 +45,9 @@ pub struct Options {
     /// Replaces all faults by one large put on links of this many Mbit/s, with the default
     /// settings.
     pub link_mbits: Option<u64>,
+    /// Replaces all faults by `f` hostile parties, with the default settings. Some seeds do so
+    /// anyway.
+    pub hostile_party: bool,
     /// Whether to run a directed schedule.
     pub directed: bool,
     /// Whether the directed schedule restarts replicas while their votes are open.

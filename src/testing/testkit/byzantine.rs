@@ -201,8 +201,7 @@ fn describe_message(message: &PeerMessage) -> String {
         PeerMessage::Status(status) => {
             let view = status.view;
             let executed = status.executed;
-            let transfer = if status.awaits_transfer { ", waiting for a transfer" } else { "" };
-            format!("a status with view {view} and executed number {executed}{transfer}")
+            format!("a status with view {view} and executed number {executed}")
         }
         PeerMessage::Relay(_) => "a client's request".to_owned(),
         PeerMessage::NextKey(_) => "a voting key for the next epoch".to_owned(),

@@ -52,11 +52,15 @@ async fn status_shows_when_backup_will_complain() {
 /// VC-20
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn primaries_take_turns_under_load() {
-    let cluster = Cluster::start_with(without_timeouts().set("term", "200ms")).await;
+    let settings = builder(frequent_checkpoints()).set("view_change_timeout", "250ms");
+    let cluster = Cluster::start_with(settings.set("term", "1s")).await;
     let client = cluster.client(0).await;
     until("a round of terms", async || {
         client.put(b"key", b"value").await.expect("written");
-        cluster.node(0).status().view > 4
+        let complaints = (0..4).filter_map(|id| cluster.node(id).status().last_view_change.clone());
+        complaints
+            .into_iter()
+            .any(|complaint| complaint.view > 4 && complaint.reason.contains("term"))
     })
     .await;
 }

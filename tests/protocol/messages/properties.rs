@@ -253,7 +253,6 @@ fn status() -> impl Strategy<Value = StatusMessage> {
         executed: Seq(executed),
         slots: List(slots),
         declines: active,
-        awaits_transfer: !active,
         sent: Instant(stable),
         markers: view_changes.iter().map(|of| (*of, Instant(executed))).collect(),
         view_changes: List(view_changes),

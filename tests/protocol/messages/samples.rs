@@ -296,7 +296,6 @@ impl Samples {
             slots: self.slots().into(),
             view_changes: List(vec![ReplicaId(0), ReplicaId(3)]),
             declines: false,
-            awaits_transfer: true,
             sent: Instant(900),
             markers: List(vec![(ReplicaId(3), Instant(700))]),
         }

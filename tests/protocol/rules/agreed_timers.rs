@@ -72,25 +72,20 @@ fn outage_of_cluster_ends_no_lease() {
     assert_eq!(holders(&world), 0);
 }
 
-/// TM-4: the renewal takes eight seconds to reach the backups, behind a large proposal.
+/// TM-4: the primary holds back a large proposal, as if its link were slow.
 #[test]
-fn slow_transfer_ends_no_lease() {
+fn slow_primary_keeps_no_lease_alive() {
     let mut world = World::with(4, Parameters::default(), ReplicaSettings::default());
-    submit(&mut world, 1, &[&grant(5), &attach()]);
-    world.pass(Span::seconds(1));
-    assert_eq!(holders(&world), 4);
-    world
-        .hold(|flight| matches!(flight.message, PeerMessage::Propose(..) | PeerMessage::Marker(_)));
+    submit(&mut world, 1, &[&grant(3), &attach()]);
+    world.deliver_all();
+    world.hold(|flight: &Flight| {
+        flight.from == R0 && matches!(flight.message, PeerMessage::Propose(..))
+    });
     submit(&mut world, 3, &[&put("large", &"x".repeat(100_000))]);
-    submit(&mut world, 4, &[&lease(LeaseOperation::KeepAlive(LEASE))]);
-    world.pass(Span::seconds(8));
-    let is_report = |flight: &Flight| {
-        flight.from != R0 && matches!(flight.message, PeerMessage::TimerReport(_))
-    };
-    assert!(!world.history.iter().any(is_report));
-    world.release();
-    world.pass(Span::seconds(1));
-    assert_eq!((holders(&world), world.replica(1).view().0), (4, 0));
+    world.pass(Span::milliseconds(3_900));
+    assert_eq!(holders(&world), 4);
+    world.pass(Span::milliseconds(400));
+    assert_eq!((holders(&world), world.replica(1).view().0), (0, 1));
 }
 
 /// All replicas restart, and measure the whole time again.
@@ -215,7 +210,7 @@ fn reports_of_timers_do_not_excuse_a_withheld_key() {
         solo.pass(step).complaints()
     });
     let first = reasons.flatten().next();
-    assert_eq!(first, Some((1, ViewChangeReason::Starvation)));
+    assert_eq!(first, Some((1, ViewChangeReason::Deadline)));
 }
 
 /// TM-2: the replica measured the first start, and skips the renewal by a state transfer.
@@ -231,4 +226,23 @@ fn renewal_within_a_state_transfer_restarts_the_measurement() {
     world.pass(Span::milliseconds(4_900));
     assert!(world.notices_of(ReplicaId(3)).any(|notice| matches!(notice, Notice::TransferDone(_))));
     assert!(!world.history.iter().any(|sent| matches!(sent.message, PeerMessage::TimerReport(_))));
+}
+
+/// TM-2, VC-2: the second lease ends while the primary holds back the report of the first.
+#[test]
+fn deadline_of_a_report_counts_from_the_end_of_its_timer() {
+    let mut solo = Solo::new(1);
+    let later = lease(LeaseOperation::Grant(LeaseId(8), Span::seconds(3)));
+    solo.decide(0, 1, &solo.batch_of(&[&solo.request(0, 1, 0, &[&grant(2), &later])]));
+    let tenths = (1..200).find(|tenths| {
+        for by in solo.others() {
+            solo.peer(by, solo.status_message());
+        }
+        if *tenths == 59 {
+            let report = BatchItem::TimerReport(solo.timer_report(1, &[(LEASE.0, Seq(1))]));
+            solo.decide(0, 2, &Batch::new(solo.wall(), vec![report]));
+        }
+        !solo.pass(Span::milliseconds(100)).complaints().is_empty()
+    });
+    assert_eq!(tenths, Some(71));
 }

@@ -71,7 +71,7 @@ fn backup_keeps_waiting_for_a_skipped_request() {
     let items = [batch_of_reads(&solo, 0..32).items(), &[BatchItem::Request(victim)]].concat();
     let batch = Batch::new(solo.wall(), items);
     solo.decide(0, 2, &batch);
-    assert_eq!(solo.pass(Span::milliseconds(1_100)).complaints().len(), 1);
+    assert_eq!(solo.pass(solo.replica().deadline()).complaints().len(), 1);
 }
 
 #[test]

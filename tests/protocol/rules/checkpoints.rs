@@ -312,7 +312,7 @@ fn backup_leaves_primary_that_owes_empty_batches() {
     let mut solo = before_end_of_epoch(1);
     let timeout = solo.replica().view_change_timeout();
     assert!(solo.pass(Span(timeout.0 - 1)).complaints().is_empty());
-    assert_eq!(solo.pass(Span(1)).complaints(), [(1, ViewChangeReason::NothingExecuted)]);
+    assert_eq!(solo.pass(Span(1)).complaints(), [(1, ViewChangeReason::Silence)]);
 }
 
 /// VC-15: an idle replica sends its status less often. This one expects empty batches: it must

@@ -6,6 +6,7 @@
 use quorate_core::crypto::VotingSecret;
 use quorate_core::types::{Epoch, ReplicaId, RequestNumber, Seq, Span, Timestamp};
 use quorate_core::wire::{Blob, List};
+use quorate_kv::{KvOperation, LeaseId, LeaseOperation};
 use quorate_message::{
     Batch, BatchItem, ClientMessage, EpochProof, Fetch, NextKey, Parameters, PeerMessage, Reject,
     Signed, SignedVote, ToClient, VerifiedPeerMessage,
@@ -112,7 +113,7 @@ fn backup_forwards_next_key_and_waits_for_it() {
         *to == To::Peer(R0) && **message == PeerMessage::NextKey(next.clone())
     };
     assert!(out.peers().iter().any(is_forwarded));
-    assert_eq!(out.complaints(), [(1, ViewChangeReason::NothingExecuted)]);
+    assert_eq!(out.complaints(), [(1, ViewChangeReason::Silence)]);
 }
 
 #[test]
@@ -253,17 +254,50 @@ fn empty_batches_end_epoch_of_idle_cluster() {
 /// CP-4, VC-20: a faulty primary lets one batch be executed in each timeout.
 #[test]
 fn primary_delays_end_of_epoch_for_one_term_at_most() {
-    let settings = ReplicaSettings { term: Span::seconds(2), ..ReplicaSettings::default() };
+    let settings = ReplicaSettings { term: Span::seconds(4), ..ReplicaSettings::default() };
     let mut solo = Solo::with(4, 1, parameters(), settings);
     let next = solo.next_key(3, 1);
     solo.order_next_key(1, &next);
     let mut reasons = Vec::new();
-    for seq in 2..6 {
+    for seq in 2..7 {
         let batch = Batch::new(Timestamp(solo.wall().0 + seq), Vec::new());
         solo.decide(0, seq, &batch);
         reasons.extend(solo.pass(Span::milliseconds(900)).complaints());
     }
     assert_eq!(reasons, [(1, ViewChangeReason::EndOfTerm)]);
+}
+
+/// VC-20: replica 1 leads in the last view of one epoch, and in the first of the next.
+#[test]
+fn primary_that_stays_in_a_new_epoch_gets_no_new_term() {
+    for (last_view, expected) in [(1, Span::seconds(4)), (3, Span::ZERO)] {
+        let mut solo = Solo::new(2);
+        solo.enter(last_view, Vec::new());
+        solo.decide_up_to(1);
+        solo.pass(Span::seconds(6));
+        end_epoch(&mut solo);
+        let (_, used) = solo.replica().term();
+        assert_eq!(used, expected);
+    }
+}
+
+/// TM-4: the last checkpoint takes long to become stable, so nobody could renew the lease.
+#[test]
+fn leases_do_not_age_during_the_pause_at_the_end_of_an_epoch() {
+    let mut solo = Solo::new(2);
+    solo.order_next_key(1, &solo.next_key(3, 1));
+    solo.advance_to(32);
+    solo.decide_up_to(39);
+    let grant = KvOperation::Lease(LeaseOperation::Grant(LeaseId(7), Span::seconds(2)));
+    solo.decide(0, 40, &solo.batch_of(&[&solo.request(1, 1, 0, &[&grant.to_bytes()])]));
+    assert_eq!(solo.replica().state().timers_since(None).count(), 1);
+    for _ in 0..10 {
+        for by in solo.others() {
+            solo.peer(by, solo.status_message());
+        }
+        let is_report = |message: &_| matches!(message, PeerMessage::TimerReport(_)).then_some(());
+        assert_eq!(solo.pass(Span::milliseconds(500)).pick(is_report), []);
+    }
 }
 
 /// EP-5: each replica is the first primary of one of these epochs.

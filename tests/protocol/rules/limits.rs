@@ -129,7 +129,8 @@ fn unrequested_batches_are_not_kept() {
 /// A faulty primary proposes two batches for each of 60 numbers; the window has 32.
 #[test]
 fn memory_for_proposals_is_limited_by_window() {
-    let mut solo = Solo::new(3);
+    let settings = quorate_replica::ReplicaSettings { pipeline: 60, ..Default::default() };
+    let mut solo = Solo::with(4, 3, world::parameters(), settings);
     for seq in 1..=60 {
         let batch = solo.batch(seq);
         solo.propose(0, seq, &batch);

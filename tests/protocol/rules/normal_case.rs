@@ -393,8 +393,7 @@ fn rejects_batch_with_time_beyond_tolerance() {
     let at = |solo: &Solo, time: u64, number: u64| {
         Batch::new(Timestamp(time), vec![BatchItem::Request(solo.write(0, number))])
     };
-    let oldest =
-        wall - tolerance - solo.replica().view_change_timeout().plus(solo.epoch.max_extension()).0;
+    let oldest = wall - tolerance - solo.replica().deadline().0;
     let early = at(&solo, oldest, 1);
     let late = at(&solo, wall + tolerance, 2);
     assert!(has_prepared(&solo.propose(0, 1, &early)));

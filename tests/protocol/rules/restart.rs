@@ -225,7 +225,7 @@ fn restarted_backup_starts_timer_for_undecided_proposals() {
         solo.restart();
         let timeout = solo.replica().view_change_timeout();
         let out = solo.pass(timeout);
-        assert_eq!(out.complaints(), [(1, ViewChangeReason::NothingExecuted)], "{is_prepared}");
+        assert_eq!(out.complaints(), [(1, ViewChangeReason::Silence)], "{is_prepared}");
     }
 }
 

@@ -270,37 +270,7 @@ fn complaints_while(
     reasons
 }
 
-/// SC-5: each of these waits takes far longer than four timeouts.
-#[test]
-fn party_cannot_depose_a_primary_by_making_its_own_request_wait() {
-    let waiting = |cluster: &Cluster| puts(cluster, (0, 99), 100, 1, 1);
-    let other_clients = |cluster: &Cluster, round: u64| {
-        let client = 1 + round as u32 / 2;
-        // Between them comes something that is never due first.
-        let client = if round.is_multiple_of(2) { client } else { BOLT };
-        puts(cluster, (client, 0), round + 1, 1, 1)
-    };
-    assert_eq!(complaints_while(waiting, other_clients), []);
-
-    let other_sessions = |cluster: &Cluster, round| puts(cluster, (0, round as u128), 1, 1, 1);
-    assert_eq!(complaints_while(waiting, other_sessions), []);
-
-    let lower_numbers = |cluster: &Cluster, round| puts(cluster, (0, 99), round + 1, 1, 1);
-    assert_eq!(complaints_while(waiting, lower_numbers), []);
-}
-
-/// SC-5: the other clients have a turn again after each turn of the waiting request's client.
-#[test]
-fn each_turn_of_a_client_begins_a_new_round_of_its_party() {
-    let waiting = |cluster: &Cluster| puts(cluster, (0, 99), 100, 1, 1);
-    let served = |cluster: &Cluster, round| match round % 4 {
-        0 => puts(cluster, (0, 99), round + 1, 1, 1),
-        client => puts(cluster, (client as u32, 0), round + 1, 1, 1),
-    };
-    assert_eq!(complaints_while(waiting, served), []);
-}
-
-/// SC-5, VC-2
+/// VC-2
 #[test]
 fn serving_others_of_the_same_party_does_not_hide_censorship() {
     let waiting = |cluster: &Cluster| puts(cluster, (0, 99), 1, 1, 1);
@@ -310,101 +280,28 @@ fn serving_others_of_the_same_party_does_not_hide_censorship() {
     let higher_numbers = (0, 99);
     for sender in [other_party, other_client, other_session, higher_numbers] {
         let served = |cluster: &Cluster, round| puts(cluster, sender, round + 2, 1, 1);
-        assert_eq!(complaints_while(waiting, served), [ViewChangeReason::Starvation], "{sender:?}");
+        assert_eq!(complaints_while(waiting, served), [ViewChangeReason::Deadline], "{sender:?}");
     }
+
+    let ever_new_sessions = |cluster: &Cluster, round| puts(cluster, (0, round as u128), 1, 1, 1);
+    assert_eq!(complaints_while(waiting, ever_new_sessions), [ViewChangeReason::Deadline]);
 
     let other_lane = |cluster: &Cluster, round| puts(cluster, (0, round as u128), 2, 1, 1);
     let complaints = complaints_while(|cluster| renewal(cluster, 0, 1), other_lane);
-    assert_eq!(complaints, [ViewChangeReason::Starvation]);
+    assert_eq!(complaints, [ViewChangeReason::Deadline]);
 }
 
-/// SC-5, VC-2
+/// VC-2
 #[test]
 fn replays_do_not_excuse_a_primary() {
     let waiting = |cluster: &Cluster| puts(cluster, (0, 0), 100, 1, 1);
     let replays = |cluster: &Cluster, _| puts(cluster, (0, 0), 1, 1, 1);
-    assert_eq!(complaints_while(waiting, replays), [ViewChangeReason::Starvation]);
+    assert_eq!(complaints_while(waiting, replays), [ViewChangeReason::Deadline]);
 }
 
-/// SC-6: each renewal acknowledges the data request that is proposed right after it. So that is a
-/// replay, and the data lane uses up all its turns without anything that backups may count.
+/// SC-4, VC-2
 #[test]
-#[ignore = "slow without optimization"]
-fn client_cannot_depose_a_primary_by_spending_its_turns_on_replays() {
-    let parameters = Parameters { checkpoint_interval: 256, window: 512, ..Parameters::default() };
-    let mut world = World::of(Cluster::new(4, 4, parameters), ReplicaSettings::default());
-    world.hold(|_| true);
-    let renewal = KvOperation::Lease(LeaseOperation::KeepAlive(LeaseId(7))).to_bytes();
-    let data = put("a key for tests", "a value for tests");
-    let window_of_data = [&[&b"x"[..]; 255][..], &[&data]].concat();
-    let last = world.request(GUEST, 100_000_000, 99_999_999, &[&data]);
-
-    let mut first = 0;
-    for step in 0..800 {
-        while world.replica(0).memory_usage().waiting < 100 {
-            first += 1_000;
-            world.submit(&world.request(GUEST, first + 999, first + 998, &[&renewal]), R0);
-            world.submit(&world.request(GUEST, first, first - 1, &window_of_data), R0);
-        }
-        if step == 20 {
-            world.submit_to_all(&last);
-        }
-        for flight in std::mem::take(&mut world.held) {
-            world.arrive(flight);
-        }
-        world.pass(Span::milliseconds(25));
-        world.history.clear();
-        assert!(!has_complaints(&world), "in step {step}");
-        if !world.replies(GUEST, 100_000_000).is_empty() {
-            break;
-        }
-    }
-}
-
-/// SC-6: only one session loses its turns to replays, and a round of the others takes seconds.
-#[test]
-#[ignore = "slow without optimization"]
-fn session_whose_turn_went_to_a_replay_need_not_wait_for_another_round() {
-    let parameters = Parameters { checkpoint_interval: 256, window: 512, ..Parameters::default() };
-    let mut world = World::of(Cluster::new(4, 4, parameters), ReplicaSettings::default());
-    world.hold(|_| true);
-    let renewal = KvOperation::Lease(LeaseOperation::KeepAlive(LeaseId(7))).to_bytes();
-    let data = put("a key for tests", "a value for tests");
-    let window_of_data = [&[&b"x"[..]; 255][..], &[&data]].concat();
-    let submit_filler = |world: &mut World, process: u128, first: u64| {
-        let session = SessionId { process: ProcessId(1_000 + process), born: Seq(u64::MAX) };
-        let body = world.request(GUEST, first, first - 1, &window_of_data).body;
-        world.submit(&world.sign(Request { session, ..body }), R0);
-    };
-
-    for process in 500..508 {
-        submit_filler(&mut world, process, 1);
-    }
-    for first in (1..=400).map(|pair| pair * 1_000) {
-        world.submit(&world.request(GUEST, first + 999, first + 998, &[&renewal]), R0);
-        world.submit(&world.request(GUEST, first, first - 1, &[&data]), R0);
-    }
-    for round in 1..=12 {
-        for process in 0..40 {
-            submit_filler(&mut world, process, round * 1_000);
-        }
-    }
-    for step in 0..480 {
-        if step == 20 {
-            world.submit_to_all(&world.request(GUEST, 100_000_000, 99_999_999, &[&data]));
-        }
-        for flight in std::mem::take(&mut world.held) {
-            world.arrive(flight);
-        }
-        world.pass(Span::milliseconds(25));
-        world.history.clear();
-        assert!(!has_complaints(&world), "in step {step}");
-    }
-}
-
-/// SC-5: all the others were served during the hold, and may still come first once more.
-#[test]
-fn round_of_a_party_begins_when_a_hold_for_debt_ends() {
+fn deadline_begins_when_a_hold_for_debt_ends() {
     let mut backup = among_parties(1);
     let change = set_rights(&backup, 11, Rights { max_rate: Some(1), ..Rights::default() });
     administer(&mut backup, change).expect("allowed");
@@ -412,11 +309,12 @@ fn round_of_a_party_begins_when_a_hold_for_debt_ends() {
     order(&mut backup, &eight_seconds_of_debt);
     let waiting = puts(&backup, (11, 0), 2, 1, 1);
     backup.submit(&waiting);
-    for round in 0..27 {
-        let request = puts(&backup, (1 + round % 10, 0), u64::from(round) + 1, 1, 1);
+    let half_seconds = (1..40).find(|number| {
+        let request = puts(&backup, (1, 0), *number, 1, 1);
         order(&mut backup, &request);
-        assert_eq!(backup.pass(Span::milliseconds(500)).complaints(), [], "in round {round}");
-    }
+        !backup.pass(Span::milliseconds(500)).complaints().is_empty()
+    });
+    assert_eq!(half_seconds, Some(25));
 }
 
 fn world_with_guest(to: Rights) -> World {
@@ -508,7 +406,7 @@ fn replays_do_not_excuse_a_primary_that_ignores_a_limited_client() {
         order(&mut solo, &old);
         solo.pass(Span::milliseconds(450)).complaints()
     });
-    assert_eq!(Vec::from_iter(complaints), [(1, ViewChangeReason::Starvation)]);
+    assert_eq!(Vec::from_iter(complaints), [(1, ViewChangeReason::Deadline)]);
 }
 
 /// A repeated request causes no debt. So the guest sends a small request with the same number just

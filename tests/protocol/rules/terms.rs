@@ -12,34 +12,111 @@ const TERM: Span = Span::seconds(4);
 #[test]
 fn each_replica_is_primary_in_turn() {
     let mut world = cluster(4);
-    write_for(&mut world, Span::seconds(20));
+    write_for(&mut world, Span::seconds(19));
     assert_eq!(entered(&world, R2), [1, 2, 3, 4]);
     let timeout = ReplicaSettings::default().view_change_timeout;
     assert!(world.running().all(|replica| replica.view_change_timeout() == timeout));
 }
 
-/// VC-20: the term ends at a stable checkpoint, where view-changes have no certificates.
+/// VC-20: three primaries miss the deadline. The fourth is in time with its new-view and all
+/// batches, but only just.
 #[test]
-fn term_ends_at_a_checkpoint() {
-    let mut world = cluster(4);
-    write_for(&mut world, Span::seconds(5));
-    let certificates = world.history.iter().filter_map(|flight| match &flight.message {
-        PeerMessage::NewView(new_view) => Some(new_view.body.pre_prepares.len()),
-        _ => None,
-    });
-    assert_eq!(certificates.max(), Some(0));
+fn term_matches_the_shortened_ones_and_includes_the_wait_for_the_new_view() {
+    let mut solo = Solo::with(4, 1, Parameters::default(), ReplicaSettings::default());
+    solo.submit(&solo.write(1, 1));
+    for (view, next) in [(0, 2), (2, 3), (3, 4)] {
+        if view > 0 {
+            solo.enter(view, Vec::new());
+        }
+        assert_eq!(tenths_until_complaint(&mut solo, view), (40, ViewChangeReason::Deadline));
+        solo.others_complain(next);
+    }
+    for _ in 0..6 {
+        solo.input(Input::Sending(R0));
+        assert_eq!(solo.pass(Span::milliseconds(500)).complaints(), []);
+    }
+    solo.enter(4, Vec::new());
+    solo.decide(4, solo.executed() + 1, &solo.batch_of(&[&solo.write(1, 1)]));
+    let (tenths, why) = tenths_until_complaint(&mut solo, 4);
+    assert!((20..=22).contains(&tenths) && why == ViewChangeReason::EndOfTerm, "{tenths}: {why:?}");
 }
 
-/// VC-20, P11: the primary executes a batch just before each timeout, and reaches no checkpoint.
+/// All peers are up to date, and the primary serves client 0 every tenth of a second.
+fn tenths_until_complaint(solo: &mut Solo, view: u64) -> (u64, ViewChangeReason) {
+    let complaint = (1..1_000).find_map(|tenths| {
+        let seq = solo.executed() + 1;
+        solo.decide(view, seq, &solo.batch(seq));
+        for by in solo.others() {
+            solo.peer(by, PeerMessage::Status(solo.status(view, 0, seq)));
+        }
+        let mut out = solo.pass(Span::milliseconds(100));
+        out.extend(solo.tick());
+        out.complaints().first().map(|(_, why)| (tenths, *why))
+    });
+    complaint.expect("every term ends")
+}
+
+/// NC-13: each of these batches might take 200 ms to execute.
 #[test]
-fn term_of_a_slow_primary_ends_without_a_checkpoint() {
+fn backup_votes_only_one_pipeline_ahead_unless_a_correct_replica_has() {
+    let mut solo = Solo::new(1);
+    let prepared = |out: Out| Vec::from_iter(out.prepares().iter().map(|vote| vote.seq.0));
+    let at_once = (1..=12).flat_map(|seq| prepared(solo.propose(0, seq, &solo.batch(seq))));
+    assert!(at_once.eq(1..=ReplicaSettings::default().pipeline));
+    assert_eq!(prepared(solo.decide(0, 1, &solo.batch(1))), [9]);
+    assert_eq!(prepared(solo.prepare_from(2, 0, 12, solo.batch(12).digest())), [12]);
+}
+
+/// VC-12: the old primary stays silent, so a replica that is behind needs all others. It can fetch
+/// nothing.
+#[test]
+fn view_change_repeats_only_the_votes_that_a_replica_needs() {
+    for (behind, restarted) in [
+        (None, None),
+        (Some(R1), None),
+        (Some(R3), None),
+        (Some(R3), Some(R2)),
+        (Some(R3), Some(R3)),
+    ] {
+        let mut world = World::new(4);
+        world.order(1..=3);
+        world.lose(move |flight| match &flight.message {
+            PeerMessage::Commit(vote) => Some(flight.to) == behind && vote.body.view == View(0),
+            message => matches!(message, PeerMessage::Decided(..)),
+        });
+        world.order(4..=5);
+        if let Some(id) = restarted {
+            world.crash(id);
+            world.restart(id);
+            world.deliver_all();
+        }
+        world.crash(R0);
+        for id in [R1, R2, R3] {
+            world.input(id, Input::Disconnected(R0));
+        }
+        world.pass(Span::milliseconds(1));
+        assert!(world.running().all(|replica| replica.executed().0 == 5), "{behind:?}");
+
+        let repeated = world.history.iter().filter_map(|flight| match &flight.message {
+            PeerMessage::Prepare(vote) if vote.body.view == View(1) => Some(vote.body.seq.0),
+            _ => None,
+        });
+        if restarted.is_none() {
+            assert_eq!(repeated.min(), behind.map(|_| 4));
+        }
+    }
+}
+
+/// VC-20, P11: the primary executes a batch just before each timeout.
+#[test]
+fn term_of_a_slow_primary_ends() {
     let mut solo = Solo::with(4, 1, parameters(), settings());
-    for seq in 1..=6 {
+    for seq in 1..=4 {
         assert!(solo.pass(Span::milliseconds(900)).complaints().is_empty());
         let batch = solo.batch(seq);
         solo.decide(0, seq, &batch);
     }
-    assert_eq!(solo.tick().complaints(), [(1, ViewChangeReason::EndOfTerm)]);
+    assert_eq!(solo.pass(Span::seconds(2)).complaints(), [(1, ViewChangeReason::EndOfTerm)]);
 }
 
 /// VC-20: the primary answers just before a timeout, which starts only when the clients ask the
@@ -52,18 +129,20 @@ fn time_before_the_backups_hear_of_a_request_counts() {
         let batch = solo.batch(seq);
         solo.decide(0, seq, &batch);
     }
-    assert_eq!(solo.tick().complaints(), [(1, ViewChangeReason::EndOfTerm)]);
+    assert_eq!(solo.pass(Span::seconds(2)).complaints(), [(1, ViewChangeReason::EndOfTerm)]);
 }
 
-/// VC-1: the faulty primary sends old decisions instead of its new-view.
+/// VC-2: the faulty primary sends old decisions instead of its new-view.
 #[test]
 fn executions_do_not_extend_the_wait_for_a_new_view() {
     let mut solo = Solo::new(3);
     solo.others_complain(1);
-    solo.pass(Span::milliseconds(900));
-    solo.decide_up_to(1);
-    let complaints = solo.pass(Span::milliseconds(100)).complaints();
-    assert_eq!(complaints, [(2, ViewChangeReason::NewViewTimeout)]);
+    for seq in 1..=4 {
+        assert_eq!(solo.pass(Span::milliseconds(900)).complaints(), []);
+        solo.decide_up_to(seq);
+    }
+    let complaints = solo.pass(Span::milliseconds(400)).complaints();
+    assert_eq!(complaints, [(2, ViewChangeReason::Deadline)]);
 }
 
 /// VC-21, M-6: the statuses of the new primary wait behind its large new-view.
@@ -116,7 +195,9 @@ fn faulty_primary_cannot_choose_its_successor() {
 #[test]
 fn successor_fetches_few_of_the_batches_that_were_hidden_from_it() {
     for numbers in [(2..=30).collect::<Vec<u64>>(), (2..=30).rev().collect()] {
-        let mut world = World::with(4, small_batches(), settings());
+        // Only the limit of bytes applies here.
+        let settings = ReplicaSettings { pipeline: 30, ..settings() };
+        let mut world = World::with(4, small_batches(), settings);
         world.crash(R0);
         for seq in numbers {
             propose_large_batch(&mut world, seq, &[R2, R3]);

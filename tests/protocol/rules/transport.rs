@@ -2,24 +2,10 @@
 
 use quorate_core::types::{Digest, Instant, ReplicaId, Seq, Span};
 use quorate_core::wire::List;
-use quorate_message::{
-    BatchItem, Fetch, Marker, Offer, Parameters, PeerMessage, Request, Signed, StatusMessage,
-};
+use quorate_message::{BatchItem, Fetch, Marker, Offer, Parameters, PeerMessage, StatusMessage};
 use quorate_replica::{Input, ReplicaSettings, To, ViewChangeReason};
 use world::solo::{Solo, parts_asked};
 use world::{R0, R3, put};
-
-fn large_request(solo: &Solo) -> Signed<Request> {
-    solo.request(0, 1, 0, &[&put("large", &"x".repeat(500_000))])
-}
-
-fn own_status(solo: &mut Solo) -> StatusMessage {
-    let statuses = solo.pass(solo.settings.status_interval).pick(|message| match message {
-        PeerMessage::Status(status) => Some(status.clone()),
-        _ => None,
-    });
-    statuses.last().cloned().expect("a busy replica sends its status")
-}
 
 /// TR-2
 #[test]
@@ -42,38 +28,21 @@ fn proposal_is_repeated_once_for_each_marker_that_has_overtaken_it() {
     assert_eq!(copies(&mut solo, next), 1);
 }
 
-/// TR-3: the primary sends its status for a while.
+/// VC-1, VC-2: pieces of a large message arrive for some tenths of a second.
 #[test]
-fn primary_that_awaits_a_transfer_gets_more_time_while_it_is_heard() {
-    for (awaits_transfer, heard_for, expected) in [(false, 60, 10), (true, 5, 15), (true, 600, 130)]
-    {
+fn primary_that_is_heard_has_time_until_the_deadline() {
+    use ViewChangeReason::{Deadline, Silence};
+    for (heard_for, expected) in [(0, (10, Silence)), (5, (15, Silence)), (600, (40, Deadline))] {
         let mut solo = Solo::with(4, 1, Parameters::default(), ReplicaSettings::default());
         solo.submit(&solo.write(0, 1));
-        let tenths = (1..600).find(|tenths| {
+        let complaint = (1..600).find_map(|tenths| {
             let complaints = solo.pass(Span::milliseconds(100)).complaints();
-            if *tenths <= heard_for {
-                solo.peer(
-                    0,
-                    PeerMessage::Status(StatusMessage { awaits_transfer, ..solo.status(0, 0, 0) }),
-                );
+            if tenths <= heard_for {
+                solo.input(Input::Sending(R0));
             }
-            !complaints.is_empty()
+            complaints.first().map(|(_, why)| (tenths, *why))
         });
-        assert_eq!(tenths, Some(expected));
-    }
-}
-
-/// TR-3
-#[test]
-fn primary_awaits_a_transfer_only_with_large_proposals_and_a_quorum() {
-    for (is_large, heard, expected) in [(true, 2, true), (true, 1, false), (false, 3, false)] {
-        let mut solo = Solo::with(4, 0, Parameters::default(), ReplicaSettings::default());
-        solo.pass(Span::seconds(2));
-        solo.submit(&if is_large { large_request(&solo) } else { solo.write(0, 1) });
-        for by in 1..=heard {
-            _ = solo.peer(by, solo.status_message());
-        }
-        assert_eq!(own_status(&mut solo).awaits_transfer, expected);
+        assert_eq!(complaint, Some(expected));
     }
 }
 
@@ -81,7 +50,7 @@ fn primary_awaits_a_transfer_only_with_large_proposals_and_a_quorum() {
 #[test]
 fn batch_is_not_fetched_while_the_primarys_copy_may_be_arriving() {
     let marker = PeerMessage::Marker(Marker { proposed: Seq(1), ..Marker::default() });
-    for (marker_at, expected) in [(30, 30), (1_000, 200)] {
+    for (marker_at, expected) in [(7, 7), (1_000, 20)] {
         let mut solo = Solo::with(4, 1, Parameters::default(), ReplicaSettings::default());
         solo.input(Input::Sending(R0));
         for by in [0, 2, 3] {
@@ -114,43 +83,6 @@ fn primary_fetches_a_request_from_each_backup_that_offers_it() {
     solo.decide(0, 1, &batch);
     assert_eq!(fetches(&mut solo, 3, true), 0, "the backup will execute it");
     assert_eq!(fetches(&mut solo, 3, false), 1, "the request may have further open numbers");
-}
-
-/// TR-3: the backup still needs the votes for what has just arrived.
-#[test]
-fn end_of_a_transfer_leaves_a_whole_timeout() {
-    let mut solo = Solo::with(4, 1, Parameters::default(), ReplicaSettings::default());
-    solo.submit(&solo.write(0, 1));
-    for awaits_transfer in [true, true, true, false] {
-        solo.peer(
-            0,
-            PeerMessage::Status(StatusMessage { awaits_transfer, ..solo.status(0, 0, 0) }),
-        );
-        assert_eq!(solo.pass(Span::milliseconds(900)).complaints(), []);
-    }
-    assert_eq!(solo.pass(Span::milliseconds(100)).complaints().len(), 1);
-}
-
-/// VC-20: the primary holds back its new-view and each batch for as long as it can.
-#[test]
-fn extensions_count_towards_the_term() {
-    let mut solo = Solo::with(4, 3, Parameters::default(), ReplicaSettings::default());
-    solo.others_complain(1);
-    let seconds = (1..200).find(|second: &u64| {
-        let status = StatusMessage { awaits_transfer: true, ..solo.status(1, 0, 0) };
-        solo.peer(1, PeerMessage::Status(status.clone()));
-        let mut out = solo.pass(Span::milliseconds(500));
-        solo.peer(1, PeerMessage::Status(status));
-        out.extend(solo.pass(Span::milliseconds(500)));
-        match (second / 12, second % 12) {
-            (1, 0) => out.extend(solo.enter(1, Vec::new())),
-            (round, 0) => out.extend(solo.decide(1, round - 1, &solo.batch(round - 1))),
-            _ => {}
-        }
-        solo.submit(&solo.write(0, solo.executed() + 1));
-        !out.complaints().is_empty()
-    });
-    assert!(seconds.is_some_and(|seconds| (74..=76).contains(&seconds)), "{seconds:?}");
 }
 
 /// NC-11, SY-1: replica 0 claims to be ahead, and trickles.
@@ -209,7 +141,7 @@ fn complaint_passes_over_at_most_f_members_that_decline() {
         solo.submit(&solo.write(0, 1));
         assert_eq!(
             solo.pass(Span::seconds(2)).complaints(),
-            [(expected, ViewChangeReason::NothingExecuted)]
+            [(expected, ViewChangeReason::Silence)]
         );
     }
 }

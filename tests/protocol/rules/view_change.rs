@@ -37,7 +37,7 @@ fn backup_complains_if_nothing_executes_in_time() {
     let timeout = solo.replica().view_change_timeout();
     assert!(solo.pass(Span(timeout.0 - 1)).complaints().is_empty());
     let out = solo.pass(Span(1));
-    assert_eq!(out.complaints(), [(1, ViewChangeReason::NothingExecuted)]);
+    assert_eq!(out.complaints(), [(1, ViewChangeReason::Silence)]);
     assert!(out.view_changes().is_empty());
 }
 
@@ -85,15 +85,14 @@ fn complaint_is_repeated_until_the_view_is_entered() {
     assert!(!repeats(&mut solo));
 }
 
-/// VC-2, P10: another client is served all the time. It belongs to the same party, so it may be due
-/// first during one more timeout (SC-5).
+/// VC-2, P10: another client is served all the time.
 #[test]
 fn backup_complains_if_one_request_waits_for_four_timeouts() {
     let mut solo = with_waiting_request(1);
-    for seq in 1..=10 {
+    for seq in 1..=8 {
         let batch = solo.batch(seq);
         solo.decide(0, seq, &batch);
-        let expected = Vec::from_iter((seq == 10).then_some((1, ViewChangeReason::Starvation)));
+        let expected = Vec::from_iter((seq == 8).then_some((1, ViewChangeReason::Deadline)));
         assert_eq!(solo.pass(Span::milliseconds(500)).complaints(), expected);
     }
     assert_eq!(solo.replica().view_change_timeout(), solo.settings.view_change_timeout);
@@ -119,8 +118,8 @@ fn execution_restarts_view_change_timer() {
     solo.pass(Span(timeout.0 - 1));
     let batch = solo.batch(1);
     solo.decide(0, 1, &batch);
-    assert!(solo.pass(Span(timeout.0 - 1)).complaints().is_empty());
-    assert_eq!(solo.pass(Span(1)).complaints().len(), 1);
+    assert!(solo.pass(timeout).complaints().is_empty(), "the primary may need time to execute it");
+    assert_eq!(solo.pass(Span::milliseconds(1)).complaints().len(), 1);
 }
 
 /// VC-3.
@@ -163,7 +162,7 @@ fn replica_outside_view_does_not_excuse_primary() {
     solo.status_from(2, 1, 0, 2);
     solo.status_from(0, 0, 0, 2);
     let reasons = solo.pass(Span::seconds(5)).complaints();
-    assert_eq!(reasons.first(), Some(&(1, ViewChangeReason::NothingExecuted)));
+    assert_eq!(reasons.first(), Some(&(1, ViewChangeReason::Silence)));
 }
 
 /// VC-2, VC-3: a faulty primary lets this replica fall behind again and again, and never executes
@@ -182,7 +181,7 @@ fn repeated_gaps_do_not_excuse_primary() {
         solo.decide(0, first, &low);
         reasons.extend(solo.pass(Span::milliseconds(100)).complaints());
     }
-    assert_eq!(reasons, [(1, ViewChangeReason::Starvation)]);
+    assert_eq!(reasons, [(1, ViewChangeReason::Deadline)]);
 }
 
 /// VC-3: number 2 is decided, and number 1 is missing. Fewer than `W` replicas have executed it,
@@ -193,7 +192,7 @@ fn timers_run_if_missing_number_was_executed_by_too_few() {
     let batch = solo.batch(2);
     solo.decide(0, 2, &batch);
     solo.status_from(2, 0, 0, 2);
-    assert_eq!(solo.pass(Span::seconds(2)).complaints(), [(1, ViewChangeReason::NothingExecuted)]);
+    assert_eq!(solo.pass(Span::seconds(2)).complaints(), [(1, ViewChangeReason::Silence)]);
 }
 
 /// NC-2.
@@ -223,7 +222,7 @@ fn backup_complains_if_proposal_stays_undecided() {
     let mut solo = Solo::new(1);
     let batch = solo.batch(1);
     solo.propose(0, 1, &batch);
-    assert_eq!(solo.pass(Span::seconds(2)).complaints(), [(1, ViewChangeReason::NothingExecuted)]);
+    assert_eq!(solo.pass(Span::seconds(2)).complaints(), [(1, ViewChangeReason::Silence)]);
 }
 
 /// ST-1.
@@ -272,55 +271,29 @@ fn joins_view_change_of_weak_quorum_then_starts_timer() {
     let out = solo.view_change_from(2, 1);
     assert_eq!(out.complaints(), [(1, ViewChangeReason::Joined)]);
     let timeout = solo.replica().view_change_timeout();
-    assert_eq!(solo.pass(timeout).complaints(), [(2, ViewChangeReason::NewViewTimeout)]);
+    assert_eq!(solo.pass(timeout).complaints(), [(2, ViewChangeReason::Silence)]);
 }
 
-/// VC-8.
+/// VC-8: all primaries are silent, and each complaint takes far longer than a trial to arrive.
 #[test]
-fn timeout_doubles_with_each_failed_view_up_to_maximum() {
-    let settings =
-        ReplicaSettings { max_view_change_timeout: Span::seconds(7), ..ReplicaSettings::default() };
+fn timeout_grows_however_slow_the_network_is_and_shrinks_afterwards() {
     // No peer sends a status here. With this interval, none counts as down.
-    let settings = ReplicaSettings { status_interval: Span::seconds(10), ..settings };
+    let settings = ReplicaSettings { status_interval: Span::seconds(100), ..Default::default() };
     let mut solo = Solo::with(7, 6, parameters(), settings);
-    let ask = |solo: &mut Solo, view: u64| solo.others_complain(view);
-    ask(&mut solo, 1);
-    let mut timeouts = vec![solo.replica().view_change_timeout()];
-    for view in 2..=5 {
-        let out = solo.pass(solo.replica().view_change_timeout());
-        assert_eq!(out.complaints(), [(view, ViewChangeReason::NewViewTimeout)]);
-        timeouts.push(solo.replica().view_change_timeout());
-        ask(&mut solo, view);
+    for (view, expected) in [(1, 1), (2, 1), (3, 2), (4, 2), (5, 4)] {
+        solo.others_complain(view);
+        let complaints = solo.pass(Span::seconds(200)).complaints();
+        assert_eq!(complaints, [(view + 1, ViewChangeReason::Silence)]);
+        solo.tick();
+        assert_eq!(solo.replica().view_change_timeout(), Span::seconds(expected), "view {view}");
     }
-    for pair in timeouts.windows(2) {
-        assert_eq!(pair[1], pair[0].times(2).min(Span::seconds(7)));
-    }
-    assert_eq!(timeouts.last(), Some(&Span::seconds(7)));
-    // The timer for requests uses the same timeout.
-    solo.enter(7, Vec::new());
-    let request = solo.write(0, 1);
-    solo.submit(&request);
-    assert!(solo.pass(Span(Span::seconds(7).0 - 1)).complaints().is_empty());
-    assert_eq!(solo.pass(Span(1)).complaints().len(), 1);
-}
 
-/// VC-8: one step for each timeout with progress.
-#[test]
-fn timeout_shrinks_as_batches_execute() {
-    let mut solo = Solo::new(3);
-    solo.others_complain(1);
-    solo.pass(Span::seconds(1));
-    solo.others_complain(2);
-    solo.pass(Span::seconds(2));
-    solo.enter(4, Vec::new());
-    let mut timeouts = Vec::new();
-    for (seq, pause) in (1..).zip([0, 4, 0, 2, 1]) {
-        solo.pass(Span::seconds(pause));
-        let batch = solo.batch(seq);
-        solo.decide(4, seq, &batch);
-        timeouts.push(solo.replica().view_change_timeout());
+    solo.enter(7, Vec::new());
+    for expected in [2, 1, 1] {
+        solo.pass(solo.replica().deadline().times(7));
+        solo.tick();
+        assert_eq!(solo.replica().view_change_timeout(), Span::seconds(expected));
     }
-    assert_eq!(timeouts, [4, 2, 2, 1, 1].map(Span::seconds));
 }
 
 /// VC-6.
@@ -678,7 +651,7 @@ fn waiting_requests_go_to_new_primary_with_new_timer() {
     assert_eq!(out.relays()[0].0, To::Peer(ReplicaId(1)));
     let timeout = solo.replica().view_change_timeout();
     assert!(solo.pass(Span(timeout.0 - 1)).complaints().is_empty());
-    assert_eq!(solo.pass(Span(1)).complaints(), [(2, ViewChangeReason::NothingExecuted)]);
+    assert_eq!(solo.pass(Span(1)).complaints(), [(2, ViewChangeReason::Silence)]);
 }
 
 /// The replica knows the request only from a pre-prepare of the old view.

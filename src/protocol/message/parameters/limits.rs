@@ -8,7 +8,7 @@ use quorate_core::wire;
 use quorate_state::REPLY_OVERHEAD;
 use quorate_state::work::CAP;
 
-/// A longer operation would outlast the extension of the timeouts (TR-3).
+/// All other requests wait for an operation, and must stay well below the timeout of a client.
 const MAX_OPERATION_WORK: Span = Span::seconds(10);
 
 /// Maximum bytes of a new-view. Evidence with two of them must fit into one message.

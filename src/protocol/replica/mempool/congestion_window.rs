@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 /// The time that a batch should take at most, from its proposal to its execution.
 const TARGET: Span = Span::seconds(1);
 
-/// The window at the beginning of a view, and its minimum.
+/// The window at the beginning, and its minimum.
 const MIN_BYTES: u64 = 256 << 10;
 
 /// The maximum window, in full batches.
@@ -27,6 +27,11 @@ pub(super) struct CongestionWindow {
 impl CongestionWindow {
     pub(super) fn bytes(&self, parameters: &Parameters) -> u64 {
         self.measured.max(MIN_BYTES).min(parameters.batch_bytes.saturating_mul(MAX_BATCHES))
+    }
+
+    /// Keeps the measured size, so that a short term is not spent on finding it again.
+    pub(super) fn begin_view(&mut self) {
+        self.proposed.clear();
     }
 
     pub(super) fn on_proposed(&mut self, seq: Seq, in_progress: u64, now: Instant) {

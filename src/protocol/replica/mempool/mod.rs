@@ -16,10 +16,9 @@
 //! | `offers` | how items get from a backup to the primary (NC-2) |
 //! | `congestion_window` | how many bytes the primary has in progress (NC-3) |
 //! | `pool` | the queue of each requester |
-//! | `scheduler` | whose requests the primary proposes next (SC-1, SC-2, SC-4, SC-6) |
+//! | `scheduler` | whose requests the primary proposes next (SC-1, SC-2, SC-4) |
 //! | `turns` | the rounds in which it serves them |
 //! | `estimates` | how much work a request will be (SC-3) |
-//! | `waits` | how a backup tells waiting for a turn from censorship (SC-5) |
 //! | `batching_delay` | when the primary holds a batch back for more requests (NC-3) |
 
 mod batching_delay;
@@ -29,7 +28,6 @@ mod offers;
 mod pool;
 mod scheduler;
 mod turns;
-mod waits;
 
 pub(crate) use pool::{Pool, Room};
 
@@ -46,7 +44,6 @@ use quorate_message::{BatchItem, Parameters};
 use quorate_state::{NumberStatus, State};
 use scheduler::{Conditions, Scheduler, end_of_debt_hold};
 use std::collections::BTreeMap;
-use waits::Waits;
 
 /// Maximum waiting requests in one queue of a client, in client windows (LI-6).
 const MAX_WINDOWS: u64 = 4;
@@ -60,7 +57,6 @@ pub(crate) struct Mempool {
     pool: Pool,
     scheduler: Scheduler,
     estimates: Estimates,
-    waits: Waits,
     delay: BatchingDelay,
     congestion_window: CongestionWindow,
     offers: Offers,
@@ -74,7 +70,6 @@ impl Mempool {
             pool: Pool::new(max_bytes_per_client),
             scheduler: Default::default(),
             estimates: Default::default(),
-            waits: Default::default(),
             delay: Default::default(),
             congestion_window: Default::default(),
             offers: Default::default(),
@@ -113,6 +108,11 @@ impl Mempool {
         }
     }
 
+    /// Counts the wait of an item from an earlier time than its arrival.
+    pub(crate) fn backdate(&mut self, key: ItemKey, since: Instant) {
+        self.pool.backdate(key, since);
+    }
+
     /// Marks an item of a proposed batch, so that it is not proposed again.
     pub(crate) fn mark_proposed(&mut self, item: &BatchItem) {
         self.pool.mark_proposed(item.key());
@@ -122,9 +122,7 @@ impl Mempool {
     pub(crate) fn on_executed(&mut self, executed: &BatchOutcome, replica: &Observation<'_>) {
         let executor = replica.executor;
         if replica.views.is_primary() {
-            self.scheduler.on_executed(&executed.items, &self.pool, replica);
-        } else {
-            self.waits.on_executed(&executed.items, &mut self.pool, replica);
+            self.scheduler.on_executed(&executed.items, replica);
         }
 
         let mut sessions = BTreeMap::new();
@@ -198,13 +196,13 @@ impl Mempool {
         }
     }
 
-    /// Restarts the timers of all items for a new view.
+    /// Prepares all items for a new primary.
+    ///
+    /// The scheduler keeps its turns. If views are short, the same clients would otherwise come
+    /// first in each, and the others never.
     pub(crate) fn on_enter_view(&mut self, now: Instant) {
-        self.pool.restart_timers(now);
-        // The scheduler keeps its turns. If views are short, the same clients would otherwise come
-        // first in each, and the others never.
-        self.waits = Waits::default();
-        self.congestion_window = CongestionWindow::default();
+        self.pool.begin_view();
+        self.congestion_window.begin_view();
         self.offers = Offers::due_at(now);
     }
 
@@ -281,7 +279,7 @@ mod audit {
     impl Audited for Mempool {
         fn audit(&self, audit: &mut Audit) {
             fields!(audit, self => Mempool {
-                audited: pool, scheduler, estimates, waits, delay, congestion_window, offers;
+                audited: pool, scheduler, estimates, delay, congestion_window, offers;
                 fixed: executed_at;
             });
         }

@@ -87,7 +87,7 @@ pub(super) fn requester_of(key: ItemKey) -> Requester {
 pub struct PendingItem {
     /// The request or announcement.
     pub item: BatchItem,
-    /// When it arrived at this replica, or this view began.
+    /// When it arrived at this replica.
     pub since: Instant,
     proposed: bool,
     arrival: Arrival,
@@ -108,8 +108,16 @@ struct Queue {
     bytes: usize,
     unproposed_bytes: usize,
     proposed_operations: u64,
-    /// No timer of an item starts earlier, because the queue has waited for its turn (SC-5).
+    /// No timer of an item starts earlier, because the queue was held back for a debt (SC-4).
     timers_from: Instant,
+}
+
+impl Queue {
+    /// The start of the oldest item's timer.
+    fn waits_since(&self) -> Option<Instant> {
+        let oldest = self.arrived.values().next()?;
+        Some(self.items[oldest].since.max(self.timers_from))
+    }
 }
 
 /// All items that wait for their execution.
@@ -249,13 +257,6 @@ impl Pool {
         self.queues.get(&requester)?.unproposed.values().next().copied()
     }
 
-    /// The oldest request of each queue of a client.
-    pub(super) fn oldest_requests(&self) -> impl Iterator<Item = (Requester, RequestKey)> {
-        self.queues.iter().filter_map(|(requester, queue)| {
-            Some((*requester, as_request(queue.arrived.values().next()?)?))
-        })
-    }
-
     /// Returns the lowest unproposed request of the next session from this place on, unless the
     /// queue is held back. After the last session comes the first.
     pub(super) fn next_in_round(
@@ -313,11 +314,6 @@ impl Pool {
             Hold::Until(end) => Some(*end),
             Hold::ForProgress => None,
         })
-    }
-
-    /// Returns the earliest start of the timers of a requester's items.
-    pub(super) fn timers_from(&self, requester: Requester) -> Instant {
-        self.queues.get(&requester).map(|queue| queue.timers_from).unwrap_or_default()
     }
 
     /// Starts the timers of a requester's items no earlier than this.
@@ -397,11 +393,10 @@ impl Pool {
         self.ready.insert(requester);
     }
 
-    /// Prepares the pool for a new view: no item is proposed, and all timers start again.
-    pub(super) fn restart_timers(&mut self, now: Instant) {
+    /// Prepares the pool for a new view: no item is proposed or offered.
+    pub(super) fn begin_view(&mut self) {
         self.forget_proposed();
         for pending in self.queues.values_mut().flat_map(|queue| queue.items.values_mut()) {
-            pending.since = now;
             pending.offered = None;
             pending.forwarded = None;
         }
@@ -503,10 +498,19 @@ impl Pool {
 
     /// Returns the earliest start of an item's timer.
     pub(crate) fn oldest(&self) -> Option<Instant> {
-        let start = |queue: &Queue| {
-            Some(queue.items[queue.arrived.values().next()?].since.max(queue.timers_from))
-        };
-        self.queues.values().filter_map(start).min()
+        self.queues.values().filter_map(Queue::waits_since).min()
+    }
+
+    /// The same for each queue of a client.
+    pub(crate) fn waiting_clients(&self) -> impl Iterator<Item = (ClientId, Instant)> {
+        let queues = self.queues.iter();
+        queues.filter_map(|(requester, queue)| requester.client().zip(queue.waits_since()))
+    }
+
+    pub(super) fn backdate(&mut self, key: ItemKey, since: Instant) {
+        if let Some(pending) = self.find_mut(key) {
+            pending.since = pending.since.min(since);
+        }
     }
 
     /// Returns the keys for an offer: the oldest unproposed items of each queue in turn, as far as
@@ -704,7 +708,7 @@ mod tests {
         assert_eq!(pool.held(), 3);
         assert_eq!(propose_all(&mut pool).len(), 3);
         assert_eq!(pool.backlog(), (0, 0));
-        pool.restart_timers(Instant(2));
+        pool.begin_view();
         assert_eq!(pool.backlog().0, 3);
     }
 

@@ -19,7 +19,8 @@
 //! The cluster never idles for a window: whoever is held back has work in progress. Only a client
 //! beyond its rate waits for time to pass (SC-4).
 //!
-//! Backups must not take any of this for censorship. `waits` is their half of these rules.
+//! All this is the primary's private policy. Backups know only the hold for debt, and replace a
+//! primary that misses the deadline for any other reason (VC-2).
 
 use super::batching_delay::batch_limits;
 use super::estimates::{Estimates, RequestSize};
@@ -31,8 +32,7 @@ use quorate_execution::{ExecutedItem, ItemOutcome};
 use quorate_message::BatchItem;
 use quorate_message::batch::{ItemKey, Lane, RequestKey};
 use quorate_state::work::Work;
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
+use std::collections::BTreeMap;
 
 /// The window in a cluster without distance: about 130 small puts, or 650 KB.
 const MIN_WINDOW: Work = Work::of_time(Span::milliseconds(4));
@@ -80,16 +80,10 @@ struct PartyTurns {
 #[derive(Default)]
 struct ClientTurns {
     is_data_next: bool,
-    lanes: [LaneTurns; Lane::ALL.len()],
+    /// For each lane.
+    sessions: [Turn<SessionId>; Lane::ALL.len()],
     /// Until when it may have only one request in progress, if it is limited (SC-4).
     distrusted_until: Instant,
-}
-
-#[derive(Default)]
-struct LaneTurns {
-    turn: Turn<SessionId>,
-    /// The sessions whose last turn went to a request without effect. They come first (SC-6).
-    lost_turns: BTreeSet<SessionId>,
 }
 
 /// What the choice of one batch depends on, besides the pool.
@@ -271,10 +265,7 @@ impl Scheduler {
             self.parties.entry(party.clone()).or_default().turn.pass_beyond(client);
             let own = self.clients.entry(client).or_default();
             own.is_data_next = lane == Lane::Control;
-            let lane = &mut own.lanes[lane as usize];
-            if !lane.lost_turns.remove(&session) {
-                lane.turn.pass_beyond(session);
-            }
+            own.sessions[lane as usize].pass_beyond(session);
         }
 
         let in_this_turn = match self.last_turn.take() {
@@ -290,12 +281,7 @@ impl Scheduler {
     }
 
     /// Notes the items of an executed batch.
-    pub(super) fn on_executed(
-        &mut self,
-        items: &[ExecutedItem],
-        pool: &Pool,
-        replica: &Observation<'_>,
-    ) {
+    pub(super) fn on_executed(&mut self, items: &[ExecutedItem], replica: &Observation<'_>) {
         // In reverse, so that the first skipped request gets the next turn.
         for item in items.iter().rev() {
             let ItemKey::Request(RequestKey { client, lane, session, .. }) = item.key else {
@@ -312,11 +298,8 @@ impl Scheduler {
             if matches!(item.outcome, ItemOutcome::Repeated | ItemOutcome::Unsigned) {
                 own.distrusted_until = replica.now.plus(CAUTION);
             }
-            let has_waiting = || pool.waiting_of((client, session)).next().is_some();
-            if item.outcome != ItemOutcome::Executed && has_waiting() {
-                own.lanes[lane as usize].lost_turns.insert(session);
-            }
             if item.outcome == ItemOutcome::Skipped {
+                own.sessions[lane as usize].give_to(session);
                 own.is_data_next = lane == Lane::Data;
                 self.parties.entry(party.clone()).or_default().turn.give_to(client);
                 self.turn.give_to(party);
@@ -332,14 +315,14 @@ impl Scheduler {
 
 impl ClientTurns {
     /// Returns the request for this client's turn.
-    fn next_request(&mut self, client: ClientId, pool: &Pool) -> Option<RequestKey> {
+    fn next_request(&self, client: ClientId, pool: &Pool) -> Option<RequestKey> {
         let lanes = match self.is_data_next {
             true => [Lane::Data, Lane::Control],
             false => [Lane::Control, Lane::Data],
         };
         lanes
             .into_iter()
-            .find_map(|lane| self.lanes[lane as usize].next_request(client, lane, pool))
+            .find_map(|lane| pool.next_in_round(client, lane, self.sessions[lane as usize].place()))
     }
 
     /// Whether a request may join those that its client has in progress.
@@ -348,13 +331,6 @@ impl ClientTurns {
         let in_progress: usize = queues.iter().map(|queue| pool.in_progress(*queue).bytes).sum();
         if in_progress == 0 {
             return true;
-        }
-
-        // A request in progress may use up the numbers of the next one, which then passes as a
-        // replay. Backups count no replay, so a session must not lose its turn like that again.
-        // That cannot happen to a request that is alone, because we know that it is open (SC-6).
-        if self.lanes[request.lane as usize].lost_turns.contains(&request.session) {
-            return false;
         }
 
         // The requests in progress are not in the debt yet, and replays never will be (SC-4).
@@ -366,19 +342,6 @@ impl ClientTurns {
         }
         let (_, size) = pool.item(ItemKey::Request(request));
         debt.has_room_for(in_progress + size.bytes)
-    }
-}
-
-impl LaneTurns {
-    fn next_request(&mut self, client: ClientId, lane: Lane, pool: &Pool) -> Option<RequestKey> {
-        while let Some(session) = self.lost_turns.first().copied() {
-            let next = pool.next_in_round(client, lane, Bound::Included(session))?;
-            if next.session == session {
-                return Some(next);
-            }
-            self.lost_turns.remove(&session);
-        }
-        pool.next_in_round(client, lane, self.turn.place())
     }
 }
 
@@ -397,11 +360,6 @@ mod audit {
             // The clients of a party count on their own once they are revoked.
             audit.at_most("turns of parties", parties.len(), 2 * audit.scale.clients);
             audit.at_most("turns of clients", clients.len(), audit.scale.clients);
-            let rooms = Lane::ALL.len() * (audit.scale.replicas + 1);
-            for lane in clients.values().flat_map(|client| &client.lanes) {
-                let max_waiting = rooms * 4 * audit.scale.client_window;
-                audit.at_most("lost turns", lane.lost_turns.len(), max_waiting);
-            }
         }
     }
 }

@@ -452,9 +452,8 @@ impl Replica {
 
         // With a full window, the primary could not propose. That time is not its fault (VC-3).
         if self.executed() >= self.agreement.window_end() {
-            self.watchdog.on_progress(self.mempool.pool(), self.now.instant);
+            self.watchdog.on_progress(self.now.instant);
         }
-        self.watchdog.on_stable_checkpoint();
 
         let old_states = self.checkpoints.advance(&certificate, self.stable());
         self.out.chore(Chore::free(old_states));

@@ -67,8 +67,9 @@ impl Replica {
         if let Some(accepted) = self.proposals.accepted_at(seq) {
             self.watchdog.timeouts.measure_agreement(now.since(accepted));
         }
-        self.watchdog.on_progress(self.mempool.pool(), now);
-        self.watchdog.on_work(seq, executed.work, now);
+        self.watchdog.on_progress(now);
+        self.watchdog.on_work(executed.work, now);
+        self.agreed_timers.on_work(executed.work, now);
         let agreement_time = self.watchdog.timeouts.agreement_time();
         self.tentative.on_executed(seq, executed.work, agreement_time, observe!(self));
         self.due.proposal = true;
@@ -91,6 +92,7 @@ impl Replica {
         if let Some(tree) = executed.checkpoint {
             self.on_own_checkpoint(seq, tree);
         }
+        self.try_accept_pending();
     }
 
     /// Replaces this replica's state with a fetched one.
@@ -121,9 +123,10 @@ impl Replica {
         self.reads.wake_all_watches();
         self.agreed_timers.resume(self.executor.state(), self.now.instant);
         self.mempool.on_state_fetched(observe!(self));
-        self.watchdog.on_progress(self.mempool.pool(), self.now.instant);
+        self.watchdog.on_progress(self.now.instant);
         self.update_empty_batch_timer();
         self.sync.fetches.examine_at(self.now.instant);
+        self.try_accept_pending();
         self.due.proposal = true;
     }
 

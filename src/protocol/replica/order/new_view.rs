@@ -69,15 +69,9 @@ impl Replica {
 
     /// Whether this new primary still has time to wait for missing batches. The first call in a
     /// view starts that time.
-    ///
-    /// It waits for half of the backups' timeout. The other half remains for the new-view to reach
-    /// them.
     fn may_wait_for_batches(&mut self) -> bool {
         let now = self.now.instant;
-        let mut patience = self.watchdog.timeouts.view_change().halved();
-        if self.sync.sources.is_receiving(now) {
-            patience = patience.plus(self.settings.max_extension(&self.epoch).halved());
-        }
+        let patience = self.watchdog.timeouts.view_change().halved();
         let missing_since = *self.proposals.missing_batches_since.get_or_insert(now);
         now.since(missing_since) < patience
     }

@@ -185,14 +185,23 @@ impl Replica {
         let views = self.agreement.views();
         assert_eq!(views.last_entered(), view, "no handler of an event enters a view");
         let is_ruled_out = |prepared_in, seq| views.is_ruled_out(prepared_in, seq);
-        self.reads.rebase_barrier(view, views.chosen_by(entered), self.executed(), is_ruled_out);
+        let last_chosen = views.chosen_by(entered);
+        self.reads.rebase_barrier(view, last_chosen, self.executed(), is_ruled_out);
 
-        // Restarting the timers makes all waiting requests count as not proposed. So the chosen
-        // ones are marked afterwards, and only the rest are offered to the new primary.
-        self.restart_view_timers();
+        self.watchdog.on_enter_view(view, self.epoch.committee(), self.now.instant);
+        self.update_empty_batch_timer();
+
+        // This makes all waiting requests count as not proposed. So the chosen ones are marked
+        // afterwards, and only the rest are offered to the new primary.
+        self.mempool.on_enter_view(self.now.instant);
         self.fetch_chosen_batches(&entered.body);
         self.tick_offers();
         self.due.deletion = true;
         self.due.proposal = true;
+
+        // Peers vote again only on the batches that a status shows to be missing (VC-12).
+        if self.provable_through() < last_chosen {
+            self.sync.peers.schedule_status(self.now.instant);
+        }
     }
 }

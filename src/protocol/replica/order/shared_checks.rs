@@ -139,24 +139,38 @@ impl Replica {
         if !self.is_time_near(body.time()) {
             return;
         }
+
+        // Only execution shows how much work a batch is. A faulty primary could otherwise have a
+        // whole window of expensive ones decided at once, and its successors would wait for a
+        // minute (NC-13). If we are only behind, the votes of others lift this limit, too.
+        let is_in_pipeline = seq <= self.executed().plus(observe!(self).pipeline());
         match body {
-            BatchState::Verified(batch) => self.accept_checked(proposal, batch),
+            BatchState::Verified(batch) if is_in_pipeline => self.accept_checked(proposal, batch),
             BatchState::Unverified(batch) if self.must_check(seq, &batch, since) => {
                 self.out.check(batch.clone());
                 let body = BatchState::Checking(batch);
                 self.proposals.pending.insert(seq, PendingProposal { proposal, body, since });
             }
-            BatchState::Unverified(_) | BatchState::Checking(_) => {}
+            BatchState::Verified(_) | BatchState::Unverified(_) | BatchState::Checking(_) => {}
+        }
+    }
+
+    /// Accepts the proposals that have only waited for execution to come closer (NC-13).
+    pub(super) fn try_accept_pending(&mut self) {
+        let pending = self.proposals.all_pending();
+        let verified =
+            pending.filter(|(_, pending)| matches!(pending.body, BatchState::Verified(_)));
+        for seq in Vec::from_iter(verified.map(|(seq, _)| seq)) {
+            self.try_accept(seq);
         }
     }
 
     /// Whether a proposed time is close to this replica's clock (NC-6).
     ///
-    /// The proposal has aged on its way. The extended timeout is the estimate of that delay, and
+    /// The proposal has aged on its way. The deadline is the estimate of that delay, and
     /// grows if it is too low.
     fn is_time_near(&self, time: Timestamp) -> bool {
-        let age =
-            self.watchdog.timeouts.view_change().plus(self.settings.max_extension(&self.epoch));
+        let age = self.watchdog.timeouts.deadline();
         let delay = if time < self.now.wall { age } else { Span::ZERO };
         time.distance(self.now.wall) <= self.epoch.parameters.time_tolerance.plus(delay)
     }

@@ -12,17 +12,21 @@ use crate::epoch::voting_keys::VotingKeys;
 use crate::observation::Observation;
 use crate::sync::catch_up::IDLE_FACTOR;
 use crate::sync::peers::Peers;
-use crate::watchdog::Watchdog;
 use crate::{Effects, To};
 use quorate_core::types::{Instant, Seq, Span};
 use quorate_message::{MAX_REPORTED_TIMERS, PeerMessage, Signed, TimerReport, Verified};
 use quorate_state::State;
+use quorate_state::work::{CAP, Work};
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The time without a status of a peer, in the intervals of an idle cluster, after which it is not
 /// connected. After such a time without a tick, this process was suspended.
 const MAX_SILENCE: u64 = 2;
+
+/// The work from which the execution of a batch counts as an outage (TM-4). Ordinary requests
+/// cannot fill a batch with that much.
+const HEAVY_BATCH: Work = CAP.times(6);
 
 /// Timers that are measured without a check whether they still run.
 const MIN_CLEANED: usize = 1_000;
@@ -34,6 +38,8 @@ pub(crate) struct AgreedTimers {
     measured: Span,
     /// When the measured time was last updated.
     updated: Instant,
+    /// When the execution of a heavy batch began, if there was one since then.
+    heavy_batch_at: Option<Instant>,
     /// The start of each timer, and the measured time at which it ends.
     running: BTreeMap<u64, (Seq, Span)>,
     ends: BTreeSet<(Span, u64)>,
@@ -44,6 +50,8 @@ pub(crate) struct AgreedTimers {
     /// The report that was sent last. It is repeated until it has no effect any more.
     report: Option<Verified<Signed<TimerReport>>>,
     report_due: Instant,
+    /// When the first timer of that report ended.
+    first_ended_at: Instant,
 }
 
 impl AgreedTimers {
@@ -65,6 +73,21 @@ impl AgreedTimers {
     pub(crate) fn settle_report(&mut self, is_open: impl Fn(&TimerReport) -> bool, now: Instant) {
         if self.report.take_if(|sent| !is_open(&sent.body)).is_some() {
             self.report_due = now;
+        }
+    }
+
+    /// Since when the primary owes the latest report.
+    ///
+    /// A replica has one report in progress at a time. If each had a deadline of its own, a faulty
+    /// primary could keep a lease alive behind the reports for thousands of others (TM-2).
+    pub(crate) fn report_waits_since(&self) -> Instant {
+        self.first_ended_at
+    }
+
+    /// Notes the work of a batch whose execution began at this time.
+    pub(crate) fn on_work(&mut self, work: Work, began: Instant) {
+        if work >= HEAVY_BATCH {
+            self.heavy_batch_at.get_or_insert(began);
         }
     }
 
@@ -126,7 +149,7 @@ impl AgreedTimers {
 
     /// Measures the time since the last tick, unless there was an outage.
     fn advance(&mut self, now: Instant, is_connected: bool, max_pause: Span) {
-        let passed = now.since(self.updated);
+        let passed = self.heavy_batch_at.take().unwrap_or(now).since(self.updated);
         if is_connected && passed <= max_pause {
             self.measured = self.measured.plus(passed);
         }
@@ -137,6 +160,7 @@ impl AgreedTimers {
     /// denies.
     fn take_ended(&mut self, is_open: impl Fn(u64, Seq) -> bool) -> Vec<(u64, Seq)> {
         let mut ended = Vec::new();
+        self.first_ended_at = self.updated;
         while let Some((end, id)) =
             self.ends.first().copied().filter(|(end, _)| *end <= self.measured)
         {
@@ -144,6 +168,9 @@ impl AgreedTimers {
             if let Some((started, _)) = self.running.remove(&id)
                 && is_open(id, started)
             {
+                let overdue = self.measured.minus(end);
+                let ended_at = Instant(self.updated.0.saturating_sub(overdue.0));
+                self.first_ended_at = self.first_ended_at.min(ended_at);
                 ended.push((id, started));
             }
             if ended.len() == MAX_REPORTED_TIMERS {
@@ -160,7 +187,6 @@ impl AgreedTimers {
     pub(crate) fn tick(
         &mut self,
         keys: &VotingKeys,
-        watchdog: &Watchdog,
         peers: &Peers,
         replica: &Observation<'_>,
         out: &mut Effects,
@@ -169,12 +195,13 @@ impl AgreedTimers {
         let max_pause = replica.settings.status_interval.times(IDLE_FACTOR * MAX_SILENCE);
 
         // Clients cannot renew their leases while the cluster orders nothing. That time does not
-        // count, or each outage would cost them their locks (TM-4).
+        // count, or each outage would cost them their locks (TM-4). That includes a full window, as
+        // at the end of an epoch. A slow primary is no outage, or it could keep leases alive.
         let is_connected = replica.may_vote
             && replica.views.is_active()
             && !replica.is_in_transfer
             && peers.hears_quorum(replica.epoch.committee(), now, max_pause)
-            && !watchdog.is_stalled(replica.id, replica.views.current(), self.updated);
+            && replica.executed < replica.window_end;
         self.advance(now, is_connected, max_pause);
         if self.report_due > now || replica.epoch.member(replica.id).is_none() {
             return None;
@@ -211,7 +238,8 @@ mod audit {
             fields!(audit, self => AgreedTimers {
                 counted: running, ends;
                 single: report;
-                fixed: measured, updated, cleaned_at, followed, report_due;
+                fixed: measured, updated, heavy_batch_at, cleaned_at, followed, report_due,
+                    first_ended_at;
             });
             // Those above `cleaned_at` still run in the state, which limits them.
             audit.holds(

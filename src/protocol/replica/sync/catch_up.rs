@@ -12,7 +12,6 @@ use crate::observation::Observation;
 use crate::watchdog::Watchdog;
 use crate::{Effects, To};
 use quorate_core::types::{ReplicaId, Seq};
-use quorate_core::wire;
 use quorate_message::transport::SMALL_BYTES;
 use quorate_message::{
     CommitCertificate, Fetch, Marker, PeerMessage, Reject, SlotStatus, StatusMessage, Verified,
@@ -23,9 +22,6 @@ const MAX_DECIDED_PER_ANSWER: u64 = 32;
 
 /// An idle replica sends its status this many times less often.
 pub(crate) const IDLE_FACTOR: u64 = 5;
-
-/// Fewer bytes reach all backups well within the view-change timeout, on any supported link.
-const TRANSFER_BYTES: u64 = 16 << 10;
 
 impl Synchroniser {
     /// Sends a peer the data that it fetches.
@@ -146,24 +142,9 @@ impl Synchroniser {
             slots,
             view_changes,
             declines: replica.settings.decline_turn,
-            awaits_transfer: self.awaits_transfer(replica),
             sent: replica.now,
             markers: self.deliveries.received_markers(),
         }
-    }
-
-    /// Whether this replica is the primary, and only needs time for large messages to arrive
-    /// (TR-3).
-    fn awaits_transfer(&self, replica: &Observation<'_>) -> bool {
-        let now = replica.now;
-        let timeout = replica.view_change_timeout;
-        let own_bytes = || match replica.views.own_view_change() {
-            Some(view_change) => wire::size(&view_change.body) as u64,
-            None => replica.proposed_bytes_above(replica.provable_through),
-        };
-        replica.views.is_primary()
-            && self.peers.hears_quorum(replica.epoch.committee(), now, timeout)
-            && (own_bytes() > TRANSFER_BYTES || self.sources.is_receiving(now))
     }
 
     pub(crate) fn on_marker(

@@ -23,9 +23,6 @@ struct Peer {
     status: Option<StatusMessage>,
     /// When its last message arrived.
     heard: Option<Instant>,
-    /// When it was last heard while its status said that it awaits a transfer, and the view of that
-    /// status.
-    awaited_transfer: Option<(View, Instant)>,
     /// Whether its connection has closed since.
     is_disconnected: bool,
     /// The peer has executed everything that this replica had executed at this time.
@@ -41,12 +38,6 @@ struct Peer {
 }
 
 impl Peer {
-    fn note_transfer(&mut self, now: Instant) {
-        if let Some(status) = self.status.as_ref().filter(|status| status.awaits_transfer) {
-            self.awaited_transfer = Some((status.view, now));
-        }
-    }
-
     /// Returns the last number that the peer has executed.
     fn executed(&self) -> Seq {
         self.status.as_ref().map_or(Seq::GENESIS, |status| status.executed)
@@ -83,7 +74,6 @@ impl Peers {
         let peer = self.peers.entry(from).or_default();
         peer.heard = Some(now);
         peer.is_disconnected = false;
-        peer.note_transfer(now);
     }
 
     pub(crate) fn note_disconnected(&mut self, peer: ReplicaId) {
@@ -111,21 +101,20 @@ impl Peers {
         self.peers.get(&peer).map_or(self.created, |peer| peer.caught_up_at.max(self.created))
     }
 
+    /// When any data of a peer last arrived.
+    pub(crate) fn heard_at(&self, peer: ReplicaId) -> Option<Instant> {
+        self.peers.get(&peer)?.heard
+    }
+
     /// Whether a message of a peer arrived within this time.
     pub(crate) fn is_heard(&self, peer: ReplicaId, now: Instant, within: Span) -> bool {
-        self.peers.get(&peer).and_then(|peer| peer.heard).is_some_and(|at| now.since(at) <= within)
+        self.heard_at(peer).is_some_and(|at| now.since(at) <= within)
     }
 
     /// Whether enough other members for a quorum were heard within this time.
     pub(crate) fn hears_quorum(&self, members: Committee, now: Instant, within: Span) -> bool {
         let heard = members.replicas().filter(|member| self.is_heard(*member, now, within));
         heard.count() + 1 >= members.quorum()
-    }
-
-    /// Returns when the primary of a view was last known to wait for a transfer (TR-3).
-    pub(crate) fn awaited_transfer_at(&self, primary: ReplicaId, view: View) -> Option<Instant> {
-        let (in_view, at) = self.peers.get(&primary)?.awaited_transfer?;
-        (in_view == view).then_some(at)
     }
 
     /// Whether a member declines its turn as the primary (VC-22).
@@ -148,7 +137,6 @@ impl Peers {
     ) -> bool {
         let peer = self.peers.entry(from).or_default();
         peer.status = status;
-        peer.note_transfer(now);
         let must_help = peer.helped.is_none_or(|helped| now.since(helped) >= pause);
         if must_help {
             peer.helped = Some(now);
@@ -269,7 +257,7 @@ mod audit {
             fields!(audit, self => Peer {
                 counted: latest;
                 single: status;
-                fixed: heard, awaited_transfer, is_disconnected, caught_up_at, next_mark, helped,
+                fixed: heard, is_disconnected, caught_up_at, next_mark, helped,
                     epoch_proofs_sent;
             });
             let LatestVotes(by_kind) = latest;

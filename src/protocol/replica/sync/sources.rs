@@ -69,6 +69,8 @@ struct Source {
     /// When its last proposal arrived.
     proposal_at: Option<Instant>,
     avoided_until: Instant,
+    /// Until when it counts as busy, because its last response was slow.
+    slow_until: Instant,
     /// The peer's own proposals up to this number have arrived, or never will.
     proposed: Seq,
 }
@@ -78,6 +80,10 @@ impl Source {
     fn avoidance(&self, patience: Patience, now: Instant) -> Span {
         let waited = self.open.first().map_or(Span::ZERO, |(_, asked)| now.since(*asked));
         self.avoided_until.since(now).max(patience.avoidance(waited))
+    }
+
+    fn is_busy(&self, now: Instant) -> bool {
+        !self.open.is_empty() || self.slow_until > now
     }
 
     /// Each kind has its own room. Otherwise, batches that no peer has any more could keep out the
@@ -117,6 +123,8 @@ impl Patience {
 
 pub(crate) struct Sources {
     patience: Patience,
+    /// `f`
+    faults: usize,
     sources: BTreeMap<ReplicaId, Source>,
     /// When the downloads were last examined.
     examined: Instant,
@@ -125,11 +133,12 @@ pub(crate) struct Sources {
 impl Sources {
     pub(crate) fn new(settings: &ReplicaSettings, epoch: &ActiveEpoch) -> Sources {
         let timeout = settings.fetch_timeout;
-        Sources::with(Patience { timeout, limit: timeout.plus(settings.max_extension(epoch)) })
+        let limit = timeout.plus(settings.max_extension(epoch));
+        Sources::with(Patience { timeout, limit }, epoch.committee().faults())
     }
 
-    fn with(patience: Patience) -> Sources {
-        Sources { patience, sources: BTreeMap::new(), examined: Instant(0) }
+    fn with(patience: Patience, faults: usize) -> Sources {
+        Sources { patience, faults, sources: BTreeMap::new(), examined: Instant(0) }
     }
 
     // Events.
@@ -169,6 +178,7 @@ impl Sources {
         let (_, asked) = source.open.remove(place);
         let avoided_until = now.plus(self.patience.avoidance(now.since(asked)));
         source.avoided_until = source.avoided_until.max(avoided_until);
+        source.slow_until = avoided_until;
         source.last_bytes = Some(bytes);
         source.delivered_at = Some(now);
         true
@@ -189,6 +199,11 @@ impl Sources {
         let source = self.sources.entry(from).or_default();
         let patience = self.patience;
         source.proposed = source.proposed.max(marker.proposed);
+
+        // Such a marker answers a status from before our restart, so it says nothing about these.
+        if marker.status > now {
+            return;
+        }
         for (_, asked) in source.open.extract_if(.., |(_, asked)| *asked < marker.status) {
             let avoidance = patience.avoidance(now.since(asked).max(patience.timeout));
             source.avoided_until = source.avoided_until.max(now.plus(avoidance));
@@ -197,9 +212,21 @@ impl Sources {
 
     // Deadlines.
 
+    /// Returns how long downloads may take now.
+    ///
+    /// Arriving data extends a timeout only while more than `f` sources are busy. One of them is
+    /// correct then, so our link may be full. Otherwise a faulty source could trickle a batch
+    /// that the next view needs, and so stall a correct primary.
+    fn patience_at(&self, now: Instant, timeout: Span) -> Patience {
+        let busy_sources = self.sources.values().filter(|source| source.is_busy(now)).count();
+        let limit = if busy_sources > self.faults { self.patience.limit } else { timeout };
+        Patience { timeout, limit }
+    }
+
     /// Returns when the next download becomes late.
     pub(crate) fn deadline(&self) -> Option<Instant> {
-        self.late_times(self.patience, |_| true).filter(|late_at| *late_at > self.examined).min()
+        let patience = self.patience_at(self.examined, self.patience.timeout);
+        self.late_times(patience, |_| true).filter(|late_at| *late_at > self.examined).min()
     }
 
     pub(super) fn note_examined(&mut self, now: Instant) {
@@ -221,7 +248,8 @@ impl Sources {
 
     /// Whether such a download is open and not late.
     pub(super) fn awaits(&self, now: Instant, is_meant: impl Fn(&Download) -> bool) -> bool {
-        self.late_times(self.patience, is_meant).any(|late_at| late_at > now)
+        let patience = self.patience_at(now, self.patience.timeout);
+        self.late_times(patience, is_meant).any(|late_at| late_at > now)
     }
 
     /// Returns until when a primary's own copy of a proposal is expected, because earlier data
@@ -232,12 +260,6 @@ impl Sources {
         // Small proposals that have queued up follow each other closely.
         let after_small = source.proposal_at.map(|at| at.plus(timeout.halved().halved()));
         source.piece_at.map(|at| at.plus(timeout)).max(after_small)
-    }
-
-    /// Whether a large message of any peer is arriving.
-    pub(crate) fn is_receiving(&self, now: Instant) -> bool {
-        let mut pieces = self.sources.values().filter_map(|source| source.piece_at);
-        pieces.any(|at| now.since(at) < self.patience.timeout)
     }
 
     // Choosing.
@@ -276,7 +298,7 @@ impl Sources {
         now: Instant,
     ) -> Option<ReplicaId> {
         if self
-            .late_times(Patience { timeout, ..self.patience }, |open| open == download)
+            .late_times(self.patience_at(now, timeout), |open| open == download)
             .any(|at| at > now)
         {
             return None;
@@ -287,7 +309,8 @@ impl Sources {
         for (peer, rank) in candidates {
             let source = self.sources.get(&peer).unwrap_or(&unknown);
             let oldest = source.open.first().map_or(now, |(_, asked)| *asked);
-            let is_stuck = !source.has_room(download) && patience.late_at(source, oldest) <= now;
+            let is_late = self.patience_at(now, patience.timeout).late_at(source, oldest) <= now;
+            let is_stuck = is_late && !source.has_room(download);
             if !is_stuck && source.open.iter().all(|(open, _)| open != download) {
                 usable.push((rank, source.avoidance(patience, now), peer, source));
             }
@@ -314,7 +337,7 @@ mod audit {
         fn audit(&self, audit: &mut Audit) {
             fields!(audit, self => Sources {
                 counted: sources;
-                fixed: patience, examined;
+                fixed: patience, faults, examined;
             });
             audit.one_per_replica("sources", sources.len());
             sources.audit(audit);
@@ -325,7 +348,7 @@ mod audit {
         fn audit(&self, audit: &mut Audit) {
             fields!(audit, self => Source {
                 counted: open;
-                fixed: last_bytes, delivered_at, piece_at, proposal_at, avoided_until, proposed;
+                fixed: last_bytes, delivered_at, piece_at, proposal_at, avoided_until, slow_until, proposed;
             });
             for (download, _) in open {
                 let alike =
@@ -361,10 +384,11 @@ mod tests {
     /// TR-2
     #[test]
     fn same_peer_is_asked_again_only_after_a_later_marker() {
-        let mut sources = Sources::with(PATIENCE);
+        let mut sources = Sources::with(PATIENCE, 1);
         let marker = |status| Marker { status: Instant(status), ..Marker::default() };
         assert_eq!(ask(&mut sources, 1, &[1], 10), Some(1));
         sources.on_marker(ReplicaId(1), marker(10), Instant(5_000));
+        sources.on_marker(ReplicaId(1), marker(9_000), Instant(5_000));
         assert_eq!(ask(&mut sources, 1, &[1], 5_000), None);
         sources.on_marker(ReplicaId(1), marker(11), Instant(5_000));
         assert_eq!(ask(&mut sources, 1, &[1], 5_000), Some(1));
@@ -372,19 +396,18 @@ mod tests {
 
     /// TR-3
     #[test]
-    fn arriving_data_extends_the_timeout_up_to_the_limit() {
-        let mut sources = Sources::with(PATIENCE);
-        assert_eq!(ask(&mut sources, 1, &[1, 2], 0), Some(1));
-        let second = (1..2_000).find(|now| {
+    fn arriving_data_extends_the_timeout_only_while_a_correct_source_is_slow() {
+        let mut sources = Sources::with(PATIENCE, 1);
+        let asked = (0..2_000).filter(|now| {
             sources.on_sending(ReplicaId(1), Instant(*now));
-            ask(&mut sources, 1, &[1, 2], *now).is_some()
+            ask(&mut sources, 1, &[1, 2, 3], *now).is_some()
         });
-        assert_eq!(second, Some(PATIENCE.limit.0));
+        assert_eq!(Vec::from_iter(asked), [0, PATIENCE.timeout.0, PATIENCE.limit.0]);
     }
 
     #[test]
     fn source_that_answers_just_in_time_is_avoided_unless_all_are_slow() {
-        let mut sources = Sources::with(PATIENCE);
+        let mut sources = Sources::with(PATIENCE, 1);
         ask(&mut sources, 1, &[1], 0);
         sources.on_response(ReplicaId(1), &item(1), 0, Instant(900));
         let asked = [2, 3].map(|number| ask(&mut sources, number, &[1, 2], 900));
@@ -395,7 +418,7 @@ mod tests {
 
     #[test]
     fn large_responses_leave_room_for_fewer_downloads() {
-        let mut sources = Sources::with(PATIENCE);
+        let mut sources = Sources::with(PATIENCE, 1);
         for (first, bytes, expected) in [(0, 1 << 20, 2), (100, 1, MAX_OPEN)] {
             sources.on_declined(ReplicaId(1), |_| true);
             ask(&mut sources, first, &[1], 0);

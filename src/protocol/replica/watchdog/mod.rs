@@ -4,20 +4,22 @@
 //! A replica that is unhappy with the primary *complains*, and keeps voting. The view ends when
 //! enough replicas complain. There are four reasons, all in [`Watchdog::complaint_due`]:
 //!
-//! | rule | the replica complains if |
+//! | rule | a backup complains if |
 //! | --- | --- |
-//! | VC-1 | something waits, and no batch is executed for the timeout |
-//! | VC-2 | one request or query waits for four timeouts |
-//! | VC-20 | the primary's term is over |
-//! | VC-21 | the primary has resigned, is unavailable, or is proven faulty |
+//! | VC-1, silence | something waits, and the primary has sent nothing for the timeout |
+//! | VC-2, deadline | something has waited for four timeouts |
+//! | VC-20, term | the primary has led for a little longer than its predecessors |
+//! | VC-21, no primary | the primary has resigned, is unavailable, or is proven faulty |
 //!
-//! None of them needs to be precise: a view change is cheap, and a faulty primary that escapes the
-//! others stays for one term.
+//! A backup never asks *why* something waits, because a hostile client could arrange any answer. So
+//! such a client can have a correct primary replaced after one deadline. That gains its party
+//! nothing: a view change is cheap, and the term of its own replica shrinks with those of the others.
 //!
 //! # Invariants
 //!
 //! - The [`Watchdog`] gets events and a read-only [`Observation`]. It returns deadlines and reasons
 //!   to complain. It cannot sign, send or write anything, and leaving a view is safe at any time.
+//! - Nothing that a primary says or sends extends the deadline or its term.
 //! - The view-change timeout never grows beyond its configured maximum (VC-8). It also extends the
 //!   tolerance for the age of a proposal (NC-6).
 //!
@@ -25,11 +27,13 @@
 //! | --- | --- |
 //! | this one | the reasons to complain |
 //! | `complaints` | the complaints of all members, and when they end a view (VC-4, VC-6) |
+//! | `terms` | how long a primary may lead (VC-20) |
 //! | `timeout` | the view-change timeout (VC-8), and the latencies that other timers scale with |
 //! | `evidence` | the replicas that are proven faulty (EV) |
 
 mod complaints;
 mod evidence;
+mod terms;
 mod timeout;
 
 pub use evidence::{MAX_EVIDENCE, MAX_REPEATED_EVIDENCE_BYTES};
@@ -41,23 +45,18 @@ use crate::sync::peers::Peers;
 use crate::{ReplicaSettings, ViewChangeReason};
 use complaints::Complaints;
 use evidence::Accusations;
-use quorate_core::types::{Instant, ReplicaId, Seq, Span, View};
+use quorate_core::types::{Committee, Instant, ReplicaId, Span, View};
 use quorate_message::ActiveEpoch;
-use quorate_state::work::{CAP, Work};
+use quorate_state::work::Work;
 use std::sync::Arc;
+use terms::Terms;
 use timeout::Timeouts;
-
-/// View-change timeouts after which one request or query starves (VC-2).
-const STARVATION_TIMEOUTS: u64 = 4;
 
 /// The lag above which a replica is passed over as the primary, in status intervals of an idle
 /// cluster (VC-21).
 const MAX_LAG_INTERVALS: u64 = 3;
 
-/// The work from which a batch may take other replicas a large part of a timeout (TR-3).
-const HEAVY_BATCH: Work = CAP.times(3);
-
-/// The slowest replica that the others wait for takes this many times as long as the nominal core.
+/// A slow primary may take this many times as long for a batch as the nominal core (VC-1).
 const MAX_SLOWNESS: u64 = 6;
 
 /// Watches the primary.
@@ -65,26 +64,21 @@ pub(crate) struct Watchdog {
     pub(crate) complaints: Complaints,
     pub(crate) timeouts: Timeouts,
     pub(crate) accusations: Accusations,
-    /// When this replica last asked for a view, entered one, or began to vote.
-    restarted: Instant,
+    terms: Terms,
+    /// The view whose clocks run.
+    view: View,
+    /// No wait counts from before this: when this replica asked for the view, or began to vote.
+    timed_from: Instant,
     /// When a batch was last executed, or the timers were restarted.
     last_progress: Instant,
+    /// Until when the cluster counts as busy, even if nothing waits here.
+    busy_until: Instant,
+    /// Until when the primary may be silent because it executes a batch.
+    executing_until: Instant,
     /// Since when the epoch needs empty batches (CP-4).
     empty_batches_owed: Option<Instant>,
-    /// The rest of the primary's term (VC-20).
-    term_left: Span,
-    /// How much longer a term that is over may wait for a stable checkpoint.
-    grace_left: Span,
-    /// Whether a timeout has expired, and is being extended (TR-3).
-    is_overdue: bool,
-    /// The busy time up to this instant has counted towards the term.
-    charged_until: Instant,
-    /// How long the new-view has taken so far, if it is overdue.
-    waited_for_view: Span,
-    /// A heavy batch that the primary or a quorum may still be executing, and until when at most.
-    heavy_batch: Option<(Seq, Instant)>,
-    /// When this replica last waited for such a batch.
-    heavy_batch_at: Option<Instant>,
+    /// The time up to this instant has counted for the term and the timeout.
+    counted_until: Instant,
     /// Whether this process is about to stop, and so resigns whenever it is the primary.
     is_stopping: bool,
 }
@@ -96,48 +90,48 @@ impl Watchdog {
         settings: &ReplicaSettings,
         now: Instant,
     ) -> Watchdog {
-        let mut watchdog = Watchdog {
+        Watchdog {
             complaints: Complaints::new(id),
-            timeouts: Timeouts::new(settings, now),
+            timeouts: Timeouts::new(settings),
             accusations: Accusations::new(epoch),
-            restarted: now,
+            terms: Terms::new(settings.term),
+            view: View::FIRST,
+            timed_from: now,
             last_progress: now,
+            busy_until: now,
+            executing_until: now,
             empty_batches_owed: None,
-            term_left: Span::ZERO,
-            grace_left: Span::ZERO,
-            is_overdue: false,
-            charged_until: now,
-            waited_for_view: Span::ZERO,
-            heavy_batch: None,
-            heavy_batch_at: None,
+            counted_until: now,
             is_stopping: false,
-        };
-        watchdog.on_new_view(settings, now);
-        watchdog
+        }
     }
 
     // Verdicts.
 
     /// Returns when and why this replica complains about its view, unless something happens before.
-    ///
-    /// A primary that waits for a transfer gets more time while it is heard, and so does one that
-    /// executes a heavy batch (TR-3).
     pub(crate) fn complaint_due(
         &self,
         pool: &Pool,
         peers: &Peers,
         replica: &Observation<'_>,
     ) -> Option<(Instant, ViewChangeReason)> {
-        use ViewChangeReason::{NewViewTimeout, NothingExecuted, Starvation};
-        let (due, why) = self.unextended_due(pool, peers, replica)?;
-        let views = replica.views;
-        let heard = peers
-            .awaited_transfer_at(views.primary(), views.current())
-            .max(self.heavy_batch_at)
-            .filter(|_| matches!(why, NewViewTimeout | NothingExecuted | Starvation));
-        let limit = due.plus(replica.settings.max_extension(replica.epoch));
-        let extended = heard.map(|at| at.plus(self.timeouts.view_change()).clamp(due, limit));
-        Some((extended.unwrap_or(due), why))
+        if !self.is_content(replica) {
+            return None;
+        }
+        if let Some(why) = self.why_primary_is_gone(peers, replica) {
+            return Some((replica.now, why));
+        }
+        if replica.views.is_primary() {
+            return None;
+        }
+        let waiting_since = self.waiting_since(pool, peers, replica);
+        let silence = waiting_since
+            .map(|since| (self.silence_due(since, peers, replica), ViewChangeReason::Silence));
+        let deadline = waiting_since
+            .map(|since| (since.plus(self.timeouts.deadline()), ViewChangeReason::Deadline));
+        let is_term_over = self.term_used() >= self.term();
+        let term = is_term_over.then_some((replica.now, ViewChangeReason::EndOfTerm));
+        [silence, deadline, term].into_iter().flatten().min()
     }
 
     /// The view of this replica, or the later one that it has complained for.
@@ -151,46 +145,57 @@ impl Watchdog {
         (replica.may_vote && wanted > replica.views.last_entered()).then_some(wanted)
     }
 
-    /// Whether clients may have been unable to renew their leases at some point after this time
-    /// (TM-4).
-    pub(crate) fn is_stalled(&self, id: ReplicaId, view: View, since: Instant) -> bool {
-        let was_executing = self.heavy_batch.is_some() || self.heavy_batch_at > Some(since);
-        was_executing || self.is_overdue || self.complaints.has_complained(id, view)
+    /// Whether this replica votes, and has not complained about its view.
+    fn is_content(&self, replica: &Observation<'_>) -> bool {
+        replica.may_vote && !self.complaints.has_complained(replica.id, replica.views.current())
     }
 
-    fn unextended_due(
+    /// Returns when the oldest wait for the primary of this view began. During a hold for debt
+    /// (SC-4), that is in the future.
+    fn waiting_since(
         &self,
         pool: &Pool,
         peers: &Peers,
         replica: &Observation<'_>,
-    ) -> Option<(Instant, ViewChangeReason)> {
-        let views = replica.views;
-        let timeout = self.timeouts.view_change();
-        if !replica.may_vote || self.complaints.has_complained(replica.id, views.current()) {
+    ) -> Option<Instant> {
+        if !replica.views.is_active() {
+            return Some(self.timed_from);
+        }
+        if is_behind(peers, replica) {
             return None;
         }
-        if let Some(why) = self.why_primary_is_gone(peers, replica) {
-            return Some((replica.now, why));
-        }
-        if !views.is_active() {
-            return Some((self.restarted.plus(timeout), ViewChangeReason::NewViewTimeout));
-        }
-        if self.term_left == Span::ZERO && self.grace_left == Span::ZERO {
-            return Some((replica.now, ViewChangeReason::EndOfTerm));
-        }
-        if views.is_primary() || is_behind(peers, replica) {
-            return None;
-        }
-        let oldest = pool.oldest().into_iter().chain(replica.read_blocked_since).min();
-        let waiting = [oldest, oldest_undecided(replica), self.empty_batches_owed];
-        let stall = waiting.into_iter().flatten().min().map(|since| {
-            (since.max(self.last_progress).plus(timeout), ViewChangeReason::NothingExecuted)
-        });
-        let starvation = oldest.map(|since| {
-            let limit = timeout.times(STARVATION_TIMEOUTS);
-            (since.max(self.restarted).plus(limit), ViewChangeReason::Starvation)
-        });
-        stall.into_iter().chain(starvation).min()
+        let next_empty_batch = self.empty_batches_owed.map(|since| since.max(self.last_progress));
+        let waits = [
+            pool.oldest(),
+            replica.read_blocked_since,
+            oldest_undecided(replica),
+            next_empty_batch,
+        ];
+        let oldest = waits.into_iter().flatten().min()?;
+        Some(oldest.max(self.timed_from))
+    }
+
+    /// Returns when the primary will have been silent for too long (VC-1).
+    fn silence_due(
+        &self,
+        waiting_since: Instant,
+        peers: &Peers,
+        replica: &Observation<'_>,
+    ) -> Instant {
+        let heard = peers.heard_at(replica.views.primary()).unwrap_or_default();
+        let last_sign_of_life = heard.max(self.last_progress).max(self.executing_until);
+        waiting_since.max(last_sign_of_life).plus(self.timeouts.view_change())
+    }
+
+    /// Whether the timeout may be too short for this network (VC-8).
+    ///
+    /// A missed deadline alone does not suggest that, because any client can cause one. But no
+    /// client can keep a correct primary from executing anything at all.
+    fn is_stalled(&self, waiting_since: Instant, peers: &Peers, replica: &Observation<'_>) -> bool {
+        let is_silent = !replica.views.is_primary()
+            && self.silence_due(waiting_since, peers, replica) <= replica.now;
+        let without_progress = replica.now.since(waiting_since.max(self.last_progress));
+        is_silent || without_progress >= self.timeouts.deadline().halved()
     }
 
     /// Returns why there is no point in waiting for the primary of the current view (VC-21).
@@ -203,7 +208,7 @@ impl Watchdog {
         let primary = replica.views.primary();
         let max_lag = replica.settings.status_interval.times(IDLE_FACTOR * MAX_LAG_INTERVALS);
         // Later, its statuses may wait behind a large new-view.
-        let lags = || self.restarted.since(peers.caught_up_at(primary)) > max_lag;
+        let lags = || self.timed_from.since(peers.caught_up_at(primary)) > max_lag;
         if views.is_primary() {
             self.is_stopping.then_some(ViewChangeReason::Stopping)
         } else if self.accusations.skips(views.current()) {
@@ -219,80 +224,82 @@ impl Watchdog {
 
     // Events.
 
-    /// Starts the timers and the term of a view that this replica has asked for.
-    pub(crate) fn on_new_view(&mut self, settings: &ReplicaSettings, now: Instant) {
-        self.term_left = settings.term;
-        self.grace_left = settings.term.halved().halved();
-        self.waited_for_view = Span::ZERO;
-        self.timeouts.delay_shrinking(now);
+    /// Starts the clocks of a view that this replica asks for. So a late new-view buys no time.
+    pub(crate) fn on_new_view(&mut self, view: View, committee: Committee, now: Instant) {
+        self.view = view;
+        self.terms.begin_next(self.timeouts.deadline(), committee);
         self.restart_timers(now);
     }
 
-    /// Starts the timers and the term of a view. An extended wait for its new-view counts towards
-    /// the term.
-    pub(crate) fn on_enter_view(&mut self, settings: &ReplicaSettings, now: Instant) {
-        let waited = self.waited_for_view;
-        self.on_new_view(settings, now);
-        self.term_left = self.term_left.minus(waited);
+    /// Notes a view that this replica has entered, perhaps without having asked for it.
+    pub(crate) fn on_enter_view(&mut self, view: View, committee: Committee, now: Instant) {
+        if view != self.view {
+            self.on_new_view(view, committee, now);
+        }
+        self.terms.on_entered();
     }
 
-    /// Notes whether a timeout is being extended. That time counts towards the term immediately.
-    pub(crate) fn on_tick(&mut self, pool: &Pool, peers: &Peers, replica: &Observation<'_>) {
-        if let Some((seq, until)) = self.heavy_batch {
-            self.heavy_batch_at = Some(replica.now);
-            self.heavy_batch
-                .take_if(|_| until <= replica.now || have_others_executed(seq, peers, replica));
+    /// Begins the first view of an epoch. A primary that stays gets no new term.
+    pub(crate) fn begin_epoch(
+        &mut self,
+        epoch: &Arc<ActiveEpoch>,
+        last_primary: ReplicaId,
+        now: Instant,
+    ) {
+        let committee = epoch.committee();
+        self.complaints.begin_epoch();
+        self.accusations.begin_epoch(Arc::clone(epoch));
+        self.view = View::FIRST;
+        if committee.primary(View::FIRST) != last_primary {
+            self.terms.begin_next(self.timeouts.deadline(), committee);
         }
-        self.is_overdue =
-            self.unextended_due(pool, peers, replica).is_some_and(|(due, _)| due <= replica.now);
-        if self.is_overdue {
-            self.charge_term(replica.now);
-            if !replica.views.is_active() {
-                self.waited_for_view = replica.now.since(self.restarted);
+        self.terms.on_entered();
+        self.restart_timers(now);
+    }
+
+    /// Counts the time since the last tick towards the term (VC-20), and adapts the timeout (VC-8).
+    pub(crate) fn on_tick(&mut self, pool: &Pool, peers: &Peers, replica: &Observation<'_>) {
+        let now = replica.now;
+        let last_tick = std::mem::replace(&mut self.counted_until, now);
+        let passed = now.since(last_tick);
+        let waiting_since = self.waiting_since(pool, peers, replica);
+
+        let after_execution = self.busy_until.since(last_tick);
+        let waited = waiting_since.map_or(Span::ZERO, |since| now.since(since));
+        self.terms.add_busy_time(after_execution.plus(waited).min(passed));
+
+        // A network that takes long to deliver our complaint must not look calm meanwhile.
+        if self.is_content(replica) {
+            let committee = replica.epoch.committee();
+            if waiting_since.is_some_and(|since| self.is_stalled(since, peers, replica)) {
+                self.timeouts.on_stall(replica.views.primary(), committee);
+            } else {
+                self.timeouts.on_calm(passed, committee);
             }
         }
     }
 
-    /// Counts the time since the last charge towards the term, up to the limit of VC-2. A backup
-    /// cannot tell an idle cluster from one whose clients have not given up on the primary yet.
-    fn charge_term(&mut self, now: Instant) {
-        let longest = self.timeouts.view_change().times(STARVATION_TIMEOUTS);
-        let busy = now.since(self.charged_until).min(longest);
-        self.grace_left = self.grace_left.minus(busy.minus(self.term_left));
-        self.term_left = self.term_left.minus(busy);
-        self.charged_until = now;
-    }
-
     /// Restarts the timers, because nothing that waited so far was the primary's fault.
     pub(crate) fn restart_timers(&mut self, now: Instant) {
-        self.restarted = now;
+        self.timed_from = now;
         self.last_progress = now;
-        self.charged_until = now;
-        self.is_overdue = false;
+        self.counted_until = now;
     }
 
     /// Notes that a batch was executed, a state fetched, or a full window opened.
-    pub(crate) fn on_progress(&mut self, pool: &Pool, now: Instant) {
-        self.charge_term(now);
+    pub(crate) fn on_progress(&mut self, now: Instant) {
         self.last_progress = now;
-        self.timeouts.shrink(pool.oldest(), now);
+
+        // Clients ask the primary first. So a backup cannot tell a short idle gap from a primary
+        // that dawdles over requests which only it has.
+        self.busy_until = now.plus(self.timeouts.deadline());
     }
 
-    /// Notes the work of a batch whose execution began at this time.
-    pub(crate) fn on_work(&mut self, seq: Seq, work: Work, began: Instant) {
-        if work >= HEAVY_BATCH {
-            let until = began.plus(work.times(MAX_SLOWNESS).time());
-            let until = self.heavy_batch.map_or(until, |(_, earlier)| until.max(earlier));
-            self.heavy_batch = Some((seq, until));
-        }
-    }
-
-    /// Ends a term that is over: just after a stable checkpoint, view-changes have few
-    /// certificates.
-    pub(crate) fn on_stable_checkpoint(&mut self) {
-        if self.term_left == Span::ZERO {
-            self.grace_left = Span::ZERO;
-        }
+    /// Notes the work of a batch whose execution began at this time. The primary executes it at
+    /// about the same time, and sends nothing meanwhile.
+    pub(crate) fn on_work(&mut self, work: Work, began: Instant) {
+        let until = began.plus(work.times(MAX_SLOWNESS).time());
+        self.executing_until = self.executing_until.max(until);
     }
 
     /// Makes this replica resign whenever it is the primary.
@@ -307,9 +314,18 @@ impl Watchdog {
         begins
     }
 
-    /// The rest of the primary's term (VC-20).
-    pub(crate) fn term_left(&self) -> Span {
-        self.term_left
+    /// The length of the primary's term (VC-20).
+    pub(crate) fn term(&self) -> Span {
+        self.terms.length(self.timeouts.deadline())
+    }
+
+    pub(crate) fn term_used(&self) -> Span {
+        self.terms.used(self.timeouts.deadline())
+    }
+
+    /// No wait for the primary counts from before this time.
+    pub(crate) fn timed_from(&self) -> Instant {
+        self.timed_from
     }
 
     /// When a batch was last executed, or the timers were restarted.
@@ -333,13 +349,6 @@ pub(crate) fn next_view(peers: &Peers, replica: &Observation<'_>) -> View {
         }
     }
     view
-}
-
-/// Whether the primary and a quorum are known to have executed a number that this replica has
-/// executed.
-fn have_others_executed(seq: Seq, peers: &Peers, replica: &Observation<'_>) -> bool {
-    let done: Vec<_> = peers.with_executed(seq).map(|(peer, _)| peer).chain([replica.id]).collect();
-    done.contains(&replica.views.primary()) && done.len() >= replica.epoch.committee().quorum()
 }
 
 /// Returns when the oldest undecided proposal arrived.
@@ -377,10 +386,9 @@ mod audit {
     impl Audited for Watchdog {
         fn audit(&self, audit: &mut Audit) {
             fields!(audit, self => Watchdog {
-                audited: complaints, timeouts, accusations;
-                fixed: restarted, last_progress, empty_batches_owed, term_left, grace_left,
-                    is_overdue, charged_until, waited_for_view, heavy_batch, heavy_batch_at,
-                    is_stopping;
+                audited: complaints, timeouts, accusations, terms;
+                fixed: view, timed_from, last_progress, busy_until, executing_until,
+                    empty_batches_owed, counted_until, is_stopping;
             });
         }
     }

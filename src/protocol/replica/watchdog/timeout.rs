@@ -1,14 +1,19 @@
 //! The view-change timeout (VC-8), and the latencies that other timers scale with.
+//!
+//! The timeout must grow until a correct primary can work on this network. But every bound on a
+//! faulty primary is a multiple of it, so faulty replicas must neither make it grow, nor keep it
+//! from shrinking again. So a timeout is on trial for `n` deadlines. It doubles as soon as `W`
+//! different primaries have stalled, because one of them is correct. If it passes, we try half.
 
 use crate::ReplicaSettings;
-use quorate_core::types::{Instant, Span};
-use std::collections::VecDeque;
+use quorate_core::types::{Committee, ReplicaId, Span};
+use std::collections::{BTreeSet, VecDeque};
 
 /// Maximum samples kept of each latency.
 const MAX_SAMPLES: usize = 32;
 
-/// The view-change timeout does not shrink below this many median agreement times.
-const MIN_AGREEMENTS_PER_TIMEOUT: u64 = 4;
+/// The deadline, in view-change timeouts (VC-2).
+const DEADLINE_TIMEOUTS: u64 = 4;
 
 /// The latest samples of a latency.
 #[derive(Default)]
@@ -34,18 +39,21 @@ impl Samples {
 pub(crate) struct Timeouts {
     settings: ReplicaSettings,
     view_change: Span,
-    /// When the view-change timeout last shrank, or the view changed.
-    shrunk: Instant,
+    /// The primaries that have stalled in the current trial.
+    stalled: BTreeSet<ReplicaId>,
+    /// The time of that trial so far, without its stalls.
+    calm: Span,
     /// From the acceptance of a proposal to its execution.
     agreement: Samples,
 }
 
 impl Timeouts {
-    pub(super) fn new(settings: &ReplicaSettings, now: Instant) -> Timeouts {
+    pub(super) fn new(settings: &ReplicaSettings) -> Timeouts {
         Timeouts {
             settings: *settings,
             view_change: settings.view_change_timeout,
-            shrunk: now,
+            stalled: BTreeSet::new(),
+            calm: Span::ZERO,
             agreement: Samples::default(),
         }
     }
@@ -55,33 +63,31 @@ impl Timeouts {
         self.view_change
     }
 
-    /// Doubles the view-change timeout, because it has expired.
-    pub(crate) fn double(&mut self, now: Instant) {
-        self.view_change = self.view_change.times(2).min(self.settings.max_view_change_timeout);
-        self.delay_shrinking(now);
+    /// How long anything may wait for the primary (VC-2).
+    pub(crate) fn deadline(&self) -> Span {
+        self.view_change.times(DEADLINE_TIMEOUTS)
     }
 
-    pub(super) fn delay_shrinking(&mut self, now: Instant) {
-        self.shrunk = now;
-    }
-
-    /// Halves the view-change timeout after an execution, at most once per timeout.
-    ///
-    /// It stays while a request has waited for long. Otherwise a faulty primary could shrink it
-    /// with useless batches, until the view changes of correct primaries no longer fit.
-    pub(super) fn shrink(&mut self, oldest_request: Option<Instant>, now: Instant) {
-        let half = self.view_change.halved();
-        if now.since(self.shrunk) >= self.view_change
-            && oldest_request.is_none_or(|since| now.since(since) < half)
-        {
-            let min = self
-                .agreement
-                .median()
-                .times(MIN_AGREEMENTS_PER_TIMEOUT)
-                .max(self.settings.view_change_timeout);
-            self.view_change = min.clamp(half, self.view_change);
-            self.shrunk = now;
+    pub(super) fn on_stall(&mut self, primary: ReplicaId, committee: Committee) {
+        self.stalled.insert(primary);
+        if self.stalled.len() >= committee.weak_quorum() {
+            self.begin_trial(self.view_change.times(2).min(self.settings.max_view_change_timeout));
         }
+    }
+
+    /// Counts time without a stall. While a request is stuck, no view outlasts a deadline. So each
+    /// replica has had its turn before the trial is passed.
+    pub(super) fn on_calm(&mut self, time: Span, committee: Committee) {
+        self.calm = self.calm.plus(time);
+        if self.calm >= self.deadline().times(committee.size() as u64) {
+            self.begin_trial(self.view_change.halved().max(self.settings.view_change_timeout));
+        }
+    }
+
+    fn begin_trial(&mut self, timeout: Span) {
+        self.view_change = timeout;
+        self.stalled.clear();
+        self.calm = Span::ZERO;
     }
 
     pub(crate) fn measure_agreement(&mut self, time: Span) {
@@ -112,9 +118,10 @@ mod audit {
     impl Audited for Timeouts {
         fn audit(&self, audit: &mut Audit) {
             fields!(audit, self => Timeouts {
-                counted: agreement;
-                fixed: settings, view_change, shrunk;
+                counted: agreement, stalled;
+                fixed: settings, view_change, calm;
             });
+            audit.one_per_replica("stalled primaries", stalled.len());
             audit.at_most("samples of the latency", agreement.0.len(), MAX_SAMPLES);
         }
     }
@@ -124,29 +131,33 @@ mod audit {
 mod tests {
     use super::*;
 
+    fn seven() -> Committee {
+        Committee::new(7).expect("a valid size")
+    }
+
     /// Covers N1.
     #[test]
-    fn timeout_stays_above_several_agreement_times() {
-        let settings = ReplicaSettings {
-            view_change_timeout: Span::milliseconds(100),
-            ..ReplicaSettings::default()
-        };
-        let mut now = Instant(0);
-        let mut timeouts = Timeouts::new(&settings, now);
-        for _ in 0..6 {
-            timeouts.double(now);
-        }
-        assert_eq!(timeouts.view_change(), Span::milliseconds(6_400));
-        let mut execute = |agreement: Span, oldest_request| {
-            for _ in 0..MAX_SAMPLES {
-                now = now.plus(timeouts.view_change());
-                timeouts.measure_agreement(agreement);
-                timeouts.shrink(oldest_request, now);
+    fn timeout_doubles_for_each_weak_quorum_of_stalled_primaries_up_to_its_maximum() {
+        let mut timeouts = Timeouts::new(&ReplicaSettings::default());
+        for expected in [2, 4, 8, 16, 20, 20] {
+            for primary in 0..3 {
+                timeouts.on_stall(ReplicaId(primary), seven());
             }
-            timeouts.view_change()
-        };
-        assert_eq!(execute(Span::milliseconds(400), Some(Instant(0))), Span::milliseconds(6_400));
-        assert_eq!(execute(Span::milliseconds(400), None), Span::milliseconds(1_600));
-        assert_eq!(execute(Span::milliseconds(1), None), settings.view_change_timeout);
+            assert_eq!(timeouts.view_change(), Span::seconds(expected));
+        }
+    }
+
+    #[test]
+    fn faulty_primaries_neither_raise_the_timeout_nor_keep_it_high() {
+        let mut timeouts = Timeouts::new(&ReplicaSettings::default());
+        timeouts.begin_trial(Span::seconds(4));
+        for expected in [2, 1, 1] {
+            for _ in 0..7 {
+                timeouts.on_stall(ReplicaId(0), seven());
+                timeouts.on_stall(ReplicaId(1), seven());
+                timeouts.on_calm(timeouts.deadline(), seven());
+            }
+            assert_eq!(timeouts.view_change(), Span::seconds(expected));
+        }
     }
 }

@@ -183,10 +183,17 @@ pub fn behaviours() -> Vec<BehaviourKind> {
             primary::Slow::default()
         ),
         role!(
+            "holding-primary",
+            Proposals,
+            Proposal,
+            "as primary, holds proposals back until just before the default deadline of 4 s",
+            primary::Holding::default()
+        ),
+        role!(
             "staller",
             Proposals,
             Proposal,
-            "as primary, proposes nothing, and claims to wait for a large transfer",
+            "as primary, proposes nothing, but keeps sending its status",
             Stateless(primary::stall)
         ),
         role!(

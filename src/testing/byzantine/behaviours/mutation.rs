@@ -413,7 +413,6 @@ fn status_variants(status: &StatusMessage) -> Vec<StatusMessage> {
     all.push(StatusMessage { active: !status.active, ..status.clone() });
     all.push(StatusMessage { votes: !status.votes, ..status.clone() });
     all.push(StatusMessage { declines: !status.declines, ..status.clone() });
-    all.push(StatusMessage { awaits_transfer: !status.awaits_transfer, ..status.clone() });
     for sent in [0, u64::MAX].map(Instant) {
         let markers = status.markers.iter().map(|(of, _)| (*of, sent)).collect();
         all.push(StatusMessage { sent, markers, ..status.clone() });

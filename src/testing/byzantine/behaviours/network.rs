@@ -121,7 +121,6 @@ fn noise(sender: &mut ByzantineReplica) -> PeerMessage {
                 slots,
                 view_changes,
                 declines: sender.random.in_thousand(500),
-                awaits_transfer: sender.random.in_thousand(500),
                 sent: Instant(any_number(sender)),
                 markers: (0..count / 8)
                     .map(|id| (ReplicaId(id as u16), Instant(any_number(sender))))

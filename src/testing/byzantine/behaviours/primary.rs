@@ -6,7 +6,7 @@ use quorate_core::types::{
 };
 use quorate_core::wire::Blob;
 use quorate_message::{
-    Batch, BatchItem, Commit, PeerMessage, PrePrepare, Prepare, Request, Signed, StatusMessage,
+    Batch, BatchItem, Commit, PeerMessage, PrePrepare, Prepare, Request, Signed,
 };
 use std::collections::BTreeMap;
 
@@ -394,13 +394,42 @@ impl Behaviour for Slow {
     }
 }
 
-/// TR-3 bounds what this gains.
+/// The worst primary that the others keep for its whole term, with the default settings.
+///
+/// It proposes in bursts, each just before the deadline (VC-2).
+#[derive(Default)]
+pub(super) struct Holding {
+    /// The end of the current hold. A burst follows, in which it proposes at once.
+    held_until: Option<Instant>,
+    delayed: Delayed,
+}
+
+const HOLD: Span = Span::milliseconds(3_600);
+const BURST: Span = Span::milliseconds(200);
+
+impl Behaviour for Holding {
+    fn on_send(&mut self, Outbound { sender, to, message }: Outbound) -> Vec<PeerMessage> {
+        if own(sender, &message).is_none() {
+            return vec![message];
+        }
+        self.held_until.take_if(|until| until.plus(BURST) < sender.now);
+        let due = *self.held_until.get_or_insert(sender.now.plus(HOLD));
+        self.delayed.hold(due, to, message)
+    }
+
+    fn on_time(&mut self, _: &mut ByzantineReplica, now: Instant) -> Vec<(ReplicaId, PeerMessage)> {
+        self.delayed.due(now)
+    }
+
+    fn next(&self) -> Option<Instant> {
+        self.delayed.next()
+    }
+}
+
+/// It is not silent, so only the deadline ends its view (VC-2).
 pub(super) fn stall(Outbound { message, .. }: Outbound) -> Vec<PeerMessage> {
     match message {
         PeerMessage::Propose(..) | PeerMessage::NewView(_) => vec![],
-        PeerMessage::Status(status) => {
-            vec![PeerMessage::Status(StatusMessage { awaits_transfer: true, ..status })]
-        }
         message => vec![message],
     }
 }

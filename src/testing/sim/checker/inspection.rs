@@ -28,7 +28,6 @@ pub(super) struct Observation {
     /// Whether it also holds requests to order.
     pub(super) waits: bool,
     pub(super) view_change_timeout: Span,
-    pub(super) max_extension: Span,
 }
 
 /// The state of each replica after its latest step.
@@ -68,7 +67,6 @@ impl Checker {
             is_content,
             waits: is_content && takes_part && held.waiting > 0,
             view_change_timeout: replica.view_change_timeout(),
-            max_extension: replica.epoch().max_extension(),
         };
         if !self.inspections.observations.contains_key(&id) {
             self.check_restored_evidence(id, replica.evidence());

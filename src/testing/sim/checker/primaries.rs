@@ -56,12 +56,12 @@ impl PrimaryChecks {
 }
 
 impl Checker {
-    /// Checks that a backup complains about a view in which nothing is executed for its timeout
-    /// (VC-1), with the longest extension (TR-3).
+    /// Checks that a backup complains about a view in which nothing is executed for its deadline
+    /// (VC-2).
     ///
     /// This applies only if the backup holds a request and no replica has executed more. The
-    /// request may be one that the primary rightly holds back, so the timeout begins after the
-    /// longest such hold (SC-5).
+    /// request may be one that the primary rightly holds back, so the deadline begins after the
+    /// longest such hold (SC-4).
     pub(super) fn check_wait(&mut self, id: ReplicaId, seen: &Observation) {
         let ahead = self.decisions.highest_executed.values().any(|other| *other > seen.executed);
         if !seen.waits || ahead || self.primary(self.epoch_of(id), seen.view) == id {
@@ -78,7 +78,7 @@ impl Checker {
         }
         let since = wait.since;
         let timed_from = since.plus(self.replay.longest_hold());
-        if now <= timed_from.plus(seen.view_change_timeout).plus(seen.max_extension) {
+        if now <= timed_from.plus(seen.view_change_timeout.times(4)) {
             return;
         }
         let (first, steps) = wait.late.get_or_insert((now, 0));
@@ -95,14 +95,6 @@ impl Checker {
         self.primaries.reliable = Some(reliable);
     }
 
-    /// Expects that of the first view, too, in a run in which no replica has any fault.
-    pub fn expect_first_primary_to_stay(&mut self, replicas: BTreeSet<ReplicaId>) {
-        self.expect_stable_primaries(replicas.clone());
-        for id in replicas {
-            self.record_entered_view(id, 0);
-        }
-    }
-
     pub(super) fn record_entered_view(&mut self, id: ReplicaId, view: u64) {
         if self.primaries.reliable.is_some() {
             self.primaries.entered.insert(id, (self.epoch_of(id), view));
@@ -115,13 +107,14 @@ impl Checker {
         self.primaries.decliners = decliners.to_vec();
     }
 
-    /// Checks that a replica complains when the term and its grace period are over (VC-20).
+    /// Checks that a backup complains when the longest term is over (VC-20).
     pub(super) fn check_term(&mut self, id: ReplicaId, seen: &Observation) {
-        if !seen.is_content {
+        if !seen.is_content || self.primary(self.epoch_of(id), seen.view) == id {
             self.primaries.terms.remove(&id);
             return;
         }
-        let ReplicaSettings { term: length, view_change_timeout, .. } = self.primaries.settings;
+        let ReplicaSettings { term: length, view_change_timeout, status_interval, .. } =
+            self.primaries.settings;
         let view = (self.epoch_of(id), seen.view);
         let executed = (seen.executed, seen.instant);
         let new = Term { view, executed, busy: Span::ZERO };
@@ -134,8 +127,9 @@ impl Checker {
         }
         term.busy = term.busy.plus(seen.instant.since(term.executed.1).min(view_change_timeout));
         term.executed = executed;
-        // The complaint may follow a step later.
-        if term.busy > length.times(2).plus(view_change_timeout) {
+        // The complaint follows at the next tick. The timeout may just have been halved.
+        let longest = length.max(seen.view_change_timeout.times(8));
+        if term.busy > longest.plus(status_interval.times(10)).plus(view_change_timeout) {
             let problem = format!("{id:?} keeps v{} after {:?} of busy time", seen.view, term.busy);
             self.fail(Invariant::Progress, problem);
         }
@@ -219,8 +213,7 @@ impl Checker {
         let must_stay =
             all_entered && is_enough && reliable.contains(&primary) && reliable.contains(&id);
         self.primaries.entered.remove(&id);
-        let is_timeout =
-            matches!(why, ViewChangeReason::NothingExecuted | ViewChangeReason::Starvation);
+        let is_timeout = matches!(why, ViewChangeReason::Silence | ViewChangeReason::Deadline);
         if must_stay && is_timeout {
             let problem =
                 format!("{id:?} complains in v{left} although {primary:?} works: {why:?}");

@@ -367,7 +367,6 @@ fn waiting(seconds: u64) -> Observation {
         instant,
         waits: true,
         view_change_timeout: Span::seconds(1),
-        max_extension: Span::ZERO,
         ..Observation::default()
     }
 }
@@ -422,7 +421,7 @@ fn reports_nothing_for_correct_behaviour() {
     assert_eq!(checker.violation, None);
 }
 
-/// SC-5: a backup does not time a request whose client is in debt.
+/// SC-4: a backup does not time a request whose client is in debt.
 #[test]
 fn expects_a_complaint_only_after_the_hold_of_a_client() {
     let mut checker = checker();
@@ -519,11 +518,11 @@ fn accepts_suspicion_of_faulty_or_unentered_primary() {
     for id in 0..3 {
         checker.record_entered_view(r(id), 3);
     }
-    checker.check_complaint(r(1), 3, 4, ViewChangeReason::NothingExecuted);
+    checker.check_complaint(r(1), 3, 4, ViewChangeReason::Silence);
     for id in 0..2 {
         checker.record_entered_view(r(id), 4);
     }
-    checker.check_complaint(r(0), 4, 5, ViewChangeReason::NothingExecuted);
+    checker.check_complaint(r(0), 4, 5, ViewChangeReason::Silence);
     assert_eq!(checker.violation, None);
 }
 

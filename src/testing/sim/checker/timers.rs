@@ -56,6 +56,10 @@ impl Checker {
         self.replay.has_leases()
     }
 
+    pub fn has_lease(&self, lease: LeaseId) -> bool {
+        self.replay.has_lease(lease)
+    }
+
     /// Requires that a lease exists, because its client still relies on it (TM-5).
     pub fn require_lease(&mut self, lease: LeaseId, now: Instant) {
         if !self.replay.has_lease(lease) {

@@ -113,11 +113,10 @@ const EVENTS: &[&str] = &[
     "complains CannotPropose",
     "complains EndOfTerm",
     "complains Joined",
-    "complains NewViewTimeout",
-    "complains NothingExecuted",
+    "complains Deadline",
     "complains PrimaryResigned",
     "complains PrimaryUnavailable",
-    "complains Starvation",
+    "complains Silence",
     "complains Stopping",
 ];
 

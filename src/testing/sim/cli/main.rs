@@ -89,6 +89,9 @@ struct Simulate {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=100_000))]
     #[arg(conflicts_with_all = ["search", "schedule", "behaviour", "control"])]
     link_mbits: Option<u64>,
+    /// Instead of faults: default settings, and f parties that attack with replica, clock and client
+    #[arg(long, conflicts_with_all = ["search", "schedule", "control", "link_mbits"])]
+    hostile_party: bool,
     /// Print every event of the run
     #[arg(long, requires = "single")]
     trace: bool,
@@ -154,6 +157,7 @@ impl Simulate {
         let shrunk =
             sum.failure.as_ref().filter(|_| self.shrink).and_then(|failure| self.shrink(failure));
         let is_random = self.link_mbits.is_none()
+            && !self.hostile_party
             && self.behaviour.is_none()
             && self.control.is_none()
             && self.search.is_none();
@@ -233,6 +237,7 @@ impl Simulate {
             behaviour: self.behaviour.clone(),
             trace: self.trace,
             link_mbits: self.link_mbits,
+            hostile_party: self.hostile_party,
             proof_trace: self.proof_trace.is_some(),
             restarts: self.restarts,
             control: self.control.map(|assumption| match assumption {
@@ -299,6 +304,9 @@ impl Simulate {
         } else {
             format!("quorate-sim --seed {} --trace", options.seed)
         };
+        if self.hostile_party {
+            command += " --hostile-party";
+        }
         if self.restarts {
             command += " --restarts";
         }

@@ -172,6 +172,12 @@ fn put_on_slow_links(plan: &mut Plan, mbits: u64) {
     let link = Link { mbits, ..Link::FAST };
     let limits = quorate_link::ConnectionLimits::default();
     plan.tcp = Some(Tcp { replicas: vec![link], clients: link, limits });
+    use_defaults_without_faults(plan);
+    plan.faults = vec![(Instant(1_000_000), Fault::LargePut(1_000_000))];
+    plan.heals_at = Instant(2_000_000);
+}
+
+pub(super) fn use_defaults_without_faults(plan: &mut Plan) {
     plan.parameters = Parameters::default();
     plan.settings = ReplicaSettings::default();
     plan.limits = QueueLimits::DEFAULT;
@@ -185,7 +191,6 @@ fn put_on_slow_links(plan: &mut Plan, mbits: u64) {
     plan.starves_threads = Default::default();
     plan.starves_watches = Default::default();
     plan.max_step_delay = Default::default();
-    plan.faults = vec![(Instant(1_000_000), Fault::LargePut(1_000_000))];
-    plan.heals_at = Instant(2_000_000);
-    plan.timeout = Span::seconds(120);
+    plan.faults = Default::default();
+    plan.timeout = Span::seconds(300);
 }

@@ -64,6 +64,7 @@ pub(super) fn plan(random: &mut Random, options: &Options) -> Plan {
         peer_outbox: Room::PEER,
         tcp: None,
         decliners: Vec::new(),
+        has_hostile_party: false,
         has_party: random.in_thousand(400),
         sends_bad_signatures: random.in_thousand(150),
         starves_threads: random.in_thousand(500),
@@ -142,6 +143,7 @@ pub(super) fn plan(random: &mut Random, options: &Options) -> Plan {
             {
                 // Each replica becomes the primary of a new view in turn.
                 plan.settings.term = Span::milliseconds(200);
+                plan.settings.view_change_timeout = Span::milliseconds(100);
                 plan.parameters.checkpoint_interval = 4;
                 plan.parameters.window = 12;
             }
@@ -159,9 +161,6 @@ pub(super) fn plan(random: &mut Random, options: &Options) -> Plan {
             plan.byzantine_behaviours = vec![(ReplicaId(0), "stale-proposer")];
             plan.parameters.client_kept_bytes = 2 * (plan.parameters.result_bytes + REPLY_OVERHEAD);
         }
-    } else if options.seed % 50 == 17 && options.control.is_none() && options.behaviour.is_none() {
-        crowd_the_primary(&mut plan);
-        return plan;
     } else if options.control.is_none() && random.in_thousand(SHARED_KEYS) {
         share_keys(random, &mut plan);
     }
@@ -650,30 +649,4 @@ fn client_fault(random: &mut Random, plan: &Plan, _: ReplicaId, span: Span) -> F
         }
         _ => vec![(NOW, Fault::ClientGivesUp(client))],
     }
-}
-
-/// Two clients of one party queue far more than the primary serves in four timeouts, and nothing
-/// else fails. The backups must keep that primary (SC-5).
-fn crowd_the_primary(plan: &mut Plan) {
-    plan.byzantine_behaviours.clear();
-    plan.twins = None;
-    plan.faults.clear();
-    plan.phases.clear();
-    plan.authority = None;
-    plan.tcp = None;
-    plan.starves_threads = false;
-    plan.sends_bad_signatures = false;
-    plan.hostile = vec![ClientAttack::Crowds; 2];
-    plan.heals_at = Instant(0).plus(Span::milliseconds(200));
-    plan.network = NetworkConditions { max_delay: Span::milliseconds(40), ..GOOD_NETWORK };
-    plan.healed_network = plan.network;
-    plan.limits = QueueLimits::DEFAULT;
-    plan.parameters = Parameters::default();
-    plan.settings = ReplicaSettings {
-        view_change_timeout: Span::milliseconds(600),
-        fetch_timeout: Span::milliseconds(150),
-        status_interval: Span::milliseconds(100),
-        ..ReplicaSettings::default()
-    };
-    plan.is_busy = true;
 }

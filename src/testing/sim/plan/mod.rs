@@ -8,6 +8,7 @@ mod costs;
 mod direct;
 mod draw;
 mod fault;
+mod hostile_party;
 mod phase;
 mod restarts;
 
@@ -78,9 +79,9 @@ pub enum ClientAttack {
     ReadsNothing,
     /// Sends bursts of requests with bad signatures.
     ForgesSignatures,
-    /// Sends all replicas more requests than its turns allow in several timeouts. Only runs without
-    /// any other fault have it, because they can require that the primary stays.
-    Crowds,
+    /// Works with the byzantine replicas, to give them as much time as possible. Only runs with
+    /// [`Plan::has_hostile_party`] have it.
+    ServesItsParty,
 }
 
 pub const CLIENT_ATTACKS: [ClientAttack; 14] = [
@@ -154,6 +155,9 @@ pub struct Plan {
     pub decliners: Vec<ReplicaId>,
     /// Whether a client follows the ledger, and shares what it learns with the byzantine replicas.
     pub has_party: bool,
+    /// Whether hostile parties are the only fault, so that the bounds on their share and on all
+    /// waits must hold.
+    pub has_hostile_party: bool,
     /// Whether byzantine replicas also send the messages that will cost them their connections.
     pub sends_bad_signatures: bool,
     /// Whether background threads sometimes wait long for a core.
@@ -201,6 +205,10 @@ impl Plan {
     pub fn of(options: &Options) -> Plan {
         let mut random = Random::new(options.seed);
         let mut plan = draw::plan(&mut random, options);
+        if hostile_party::is_selected(options) {
+            hostile_party::draw(&mut random, &mut plan, options);
+            return plan;
+        }
         if options.directed {
             direct::direct(&mut random, &mut plan);
             plan.changes = change::draw_changes(options.seed, &plan, DIRECTED_CHANGES_END);

@@ -38,6 +38,17 @@ fn random_runs_keep_all_invariants() {
     run_all((1..7).map(|seed| Options { seed, ..Options::default() }).collect());
 }
 
+/// VC-2, VC-8, VC-20, TM-2: each run checks the bounds. It must also have shortened the terms.
+#[test]
+fn hostile_parties_stay_within_their_bounds() {
+    for replicas in [Some(4), Some(7)] {
+        let behaviour = Some("holding-primary".to_owned());
+        let report =
+            run(Options { hostile_party: true, replicas, behaviour, ..Options::default() });
+        assert!(report.coverage.0.contains_key("run a hostile term after shortened ones"));
+    }
+}
+
 /// M-4
 #[test]
 fn faults_move_in_directed_schedules() {
@@ -122,7 +133,7 @@ fn plan_without_faults_can_be_run() {
     }
 }
 
-/// Runs correct replicas with the default settings and these faults, on the slowest supported links
+/// Runs correct replicas with these faults, on the slowest supported links
 /// and on fast ones.
 ///
 /// The run must end within `limit` seconds after these megabytes could have crossed one link.
@@ -141,6 +152,12 @@ fn run_on_slow_links(faults: &[(u64, Fault)], megabytes: u64, limit: u64, tolera
             faults.iter().map(|(at, fault)| (Instant(at * 1_000), fault.clone())).collect();
         plan.heals_at = plan.faults.last().expect("a fault").0.plus(Span(1));
         plan.operations = 4;
+        // Only failures count as view changes here.
+        plan.settings.term = Span::seconds(600);
+        if mbits == 5 {
+            // Three copies of 1 MB take 5 s there, so `status` would advise this.
+            plan.settings.view_change_timeout = Span::seconds(2);
+        }
         plan.parameters.checkpoint_interval = 8;
         let crossing = Span::milliseconds(8_000 * megabytes / mbits);
         let allowed = Span(plan.heals_at.0).plus(crossing).plus(Span::seconds(limit));
@@ -165,10 +182,25 @@ fn large_value_crosses_each_link_once_and_causes_no_view_change() {
     assert_eq!(run_on_slow_links(&[(5_000, Fault::LargePut(1_000_000))], 4, 8, 0.02), 0);
 }
 
-/// NC-3, NC-11
+/// VC-8: each transfer takes several deadlines, so the default timeout must grow first. Four at once
+/// are an overload.
+#[test]
+fn largest_requests_cross_the_slowest_links_with_the_default_settings() {
+    for (replicas, seconds) in [(Some(4), 120), (Some(7), 240)] {
+        let options = Options { seed: 1, replicas, link_mbits: Some(5), ..Options::default() };
+        let mut plan = Plan::of(&options);
+        let largest = Fault::LargePut(plan.parameters.bundle_bytes as usize - 200);
+        plan.faults = vec![(Instant(1_000_000), largest); 4];
+        let report = sim::run_plan(plan, &options);
+        assert_eq!(report.violation, None);
+        assert!(report.simulated <= Span::seconds(seconds), "{replicas:?}: {}", report.simulated);
+    }
+}
+
+/// NC-3, NC-11: the limit includes the 6 s in which the last lease ends, and a watch learns of it.
 #[test]
 fn overload_only_makes_requests_wait() {
-    assert_eq!(run_on_slow_links(&vec![(5_000, Fault::LargePut(100_000)); 40], 12, 10, 0.02), 0);
+    assert_eq!(run_on_slow_links(&vec![(5_000, Fault::LargePut(100_000)); 40], 12, 13, 0.02), 0);
 }
 
 /// SY-1, SY-2: after three puts, the replica fetches batches; after five, on the slowest link, a

@@ -190,8 +190,9 @@ impl World {
             scheme: self.plan.signatures,
         };
         let interval = self.plan.retry_interval;
+        let shorter = Span(random.between(interval.0 / 10, interval.0));
         let settings = client::ClientSettings {
-            retry_interval: Span(random.between(interval.0 / 10, interval.0)),
+            retry_interval: if self.plan.has_hostile_party { interval } else { shorter },
             max_retry_interval: interval.times(4),
             timeout: self.plan.timeout,
             ..client::ClientSettings::default()
@@ -379,8 +380,13 @@ impl World {
     }
 
     pub(super) fn put_large_value(&mut self, bytes: usize) {
-        let put = KvOperation::put(format!("large{}", self.order).as_bytes(), &vec![b'+'; bytes]);
-        if self.submit_extra(0, Purpose::Check, vec![put.to_bytes().into()]) {
+        // A request may be larger than one value.
+        let values = vec![b'+'; bytes];
+        let puts = values.chunks(1 << 20).enumerate().map(|(index, value)| {
+            KvOperation::put(format!("large{}/{index}", self.order).as_bytes(), value)
+        });
+        let operations = puts.map(|put| put.to_bytes().into()).collect();
+        if self.submit_extra(0, Purpose::Check, operations) {
             // The run does not end before the put has its result.
             let mut pending = self.clients[0].pending.iter_mut();
             let put = pending.rfind(|(ticket, _)| matches!(ticket, Ticket::Submitted(..)));
@@ -462,6 +468,7 @@ impl World {
     fn check_outcome(&mut self, index: usize, ticket: Ticket, outcome: TicketOutcome) {
         let Some(pending) = self.clients[index].pending.remove(&ticket) else { return };
         self.clients[index].answered += 1;
+        self.check_wait_of_client(pending.submitted);
         let id = self.clients[index].id;
         self.checker.check_outcome(id, ticket, &outcome);
         if let Purpose::Checkup(service) = pending.purpose {
@@ -531,6 +538,9 @@ impl World {
             }
             Purpose::Command(change) => {
                 self.finish_command(change, results.into_iter().next().flatten())
+            }
+            Purpose::Renewal => {
+                self.finish_renewal(pending.submitted, results.into_iter().next().flatten())
             }
             Purpose::Lock(step) => self.finish_lock_step(index, step, pending.submitted, &results),
         }

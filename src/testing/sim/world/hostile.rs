@@ -38,10 +38,6 @@ const CHEAP_VALUE_BYTES: usize = 12_000;
 /// Sessions of a burst of reads.
 const BURST: u128 = 48;
 
-/// Sessions of a crowd. The request of each fills a window (SC-2).
-const CROWD: u128 = 150;
-const CROWD_OPERATIONS: usize = 140;
-
 /// The processes that read nothing.
 const DEAF: Range<u128> = 1_000..1_032;
 
@@ -50,20 +46,14 @@ pub(super) fn is_deaf(remote: Remote) -> bool {
 }
 
 pub(super) struct Hostile {
-    id: ClientId,
+    pub(super) id: ClientId,
     attack: ClientAttack,
     /// All keys that it ever got, each with the client in whose name it signs.
-    keys: Vec<(ClientId, Box<dyn Signer>)>,
-    random: Random,
+    pub(super) keys: Vec<(ClientId, Box<dyn Signer>)>,
+    pub(super) random: Random,
     left: u64,
-    number: u64,
+    pub(super) number: u64,
     session: SessionId,
-}
-
-impl Hostile {
-    pub(super) fn is_done(&self) -> bool {
-        self.left == 0
-    }
 }
 
 impl World {
@@ -77,9 +67,9 @@ impl World {
         };
         self.record_note(Participant::Client(id), || format!("hostile: {attack:?}"));
         let left = match attack {
-            ClientAttack::Vanishes | ClientAttack::Crowds => 1,
+            ClientAttack::Vanishes => 1,
             ClientAttack::AmplifiesReads => 4,
-            ClientAttack::RepeatsForever => u64::MAX,
+            ClientAttack::RepeatsForever | ClientAttack::ServesItsParty => u64::MAX,
             ClientAttack::ProbesRights | ClientAttack::OpensSessions => MAX_PROBES,
             _ => MAX_ATTACKS,
         };
@@ -170,12 +160,7 @@ impl World {
                     self.send_hostile_request(nth, 1, 0, "", &all);
                 }
             }
-            ClientAttack::Crowds => {
-                for process in (1..=CROWD).map(ProcessId) {
-                    self.hostile[nth].session = SessionId::first(process);
-                    self.send_hostile_request(nth, 1, 0, "", &all);
-                }
-            }
+            ClientAttack::ServesItsParty => return self.serve_hostile_party(nth),
             ClientAttack::ReadsNothing => self.send_unread_queries(nth),
             ClientAttack::ForgesSignatures => {
                 let to = self.hostile[nth].random.pick(&all).copied();
@@ -308,11 +293,6 @@ impl World {
                 count = (self.plan.parameters.bundle_operations as usize).div_ceil(2);
                 KvOperation::get(format!("hostile{nth}").as_bytes()).to_bytes().into()
             }
-            ClientAttack::Crowds => {
-                count = CROWD_OPERATIONS;
-                // With many bytes in progress, the backups would extend their timeouts (TR-3).
-                Blob::default()
-            }
             ClientAttack::ProbesRights if is_command => {
                 let id = hostile.id;
                 let is_forged = hostile.random.in_thousand(500);
@@ -349,11 +329,7 @@ impl World {
         if hostile.attack != ClientAttack::Unlisted && !is_forged {
             self.checker.record_request(&body);
         }
-        let mut from = body.process();
-        if hostile.attack == ClientAttack::Crowds {
-            // A replica would not accept a connection for each of so many sessions.
-            from.process = ProcessId(0);
-        }
+        let from = body.process();
         let mut request = Signed::sign(body, &self.genesis.cluster(), signer.as_ref());
         request.signature.0[0] ^= u8::from(is_forged);
         let message = Rc::new(ClientMessage::Request(request));

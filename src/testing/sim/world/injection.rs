@@ -2,7 +2,7 @@
 
 use super::replicas::{DiskStatus, Node, first_secret};
 use super::{Host, Task, World};
-use crate::plan::{ClientAttack, CrashPoint, Fault, GOOD_NETWORK, Stage};
+use crate::plan::{CrashPoint, Fault, GOOD_NETWORK, Stage};
 use crate::recording::Event;
 use quorate_core::types::{Epoch, ReplicaId, Span};
 use quorate_driver::QueueLimits;
@@ -307,9 +307,6 @@ impl World {
             let whole = self.reliable_nodes().filter(|node| node.disk_status == DiskStatus::Intact);
             let reliable = whole.filter(is_quick).map(|node| node.id).collect();
             self.checker.expect_stable_primaries(reliable);
-        }
-        if self.plan.hostile.contains(&ClientAttack::Crowds) {
-            self.checker.expect_first_primary_to_stay(self.replicas().collect());
         }
         if self.plan.is_busy || self.plan.phases.is_empty() {
             self.keep_busy();

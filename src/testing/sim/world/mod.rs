@@ -11,6 +11,7 @@
 //! | `tcp`, `traffic` | connections with costs, instead of that lossy network |
 //! | `party` | follows the ledger, and uses the signatures that it collects |
 //! | `clients`, `hostile` | correct and hostile clients |
+//! | `hostile_party`, `bounds` | a client that works with the byzantine replicas, and the limits of what they gain |
 //! | `actors` | parties and their clients, which attempt anything |
 //! | `watches` | lets clients watch keys, and read from a mirror |
 //! | `locks` | lets clients compete for a lock |
@@ -25,11 +26,13 @@
 //! | `verdict` | decides whether the run has ended well |
 
 mod actors;
+mod bounds;
 mod checkup;
 mod clients;
 mod disks;
 mod faulty;
 mod hostile;
+mod hostile_party;
 mod injection;
 mod locks;
 mod members;
@@ -68,6 +71,7 @@ use quorate_core::random::Random;
 use quorate_core::sync::Mutex;
 use quorate_core::types::{ClientProcess, Epoch, Instant, ReplicaId, Span};
 use quorate_message::{ClientMessage, ClientProfile, Genesis, Reject, ToClient, VerifiedGenesis};
+use quorate_state::{KeyRange, Right};
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -104,6 +108,8 @@ enum Purpose {
     Command(usize),
     /// A contender for the lock.
     Lock(LockStep),
+    /// The holder of the lease that a hostile party must not end.
+    Renewal,
     Checkup(Service),
 }
 
@@ -115,6 +121,7 @@ enum Task {
     Wake { host: Host },
     ReceiveSegment { path: tcp::Path, since: Instant, bytes: usize },
     CheckConnections,
+    CheckBounds,
     RunParty,
     RunActors,
     RunCheckup,
@@ -173,6 +180,7 @@ pub struct World {
     clients: Vec<Client>,
     hostile: Vec<Hostile>,
     actors: Actors,
+    bounds: bounds::Bounds,
     checkup: Checkup,
     links: Links,
     connections: tcp::Connections,
@@ -233,6 +241,7 @@ impl World {
             clients: Vec::new(),
             hostile: Vec::new(),
             actors,
+            bounds: Default::default(),
             // A run on given links measures time and traffic, to which a checkup would add its own.
             checkup: if options.link_mbits.is_some() { Checkup::Over } else { Checkup::Due },
             queue: BinaryHeap::new(),
@@ -276,6 +285,9 @@ impl World {
         }
         if world.plan.tcp.is_some() {
             world.schedule_at(Instant(0), Task::CheckConnections);
+        }
+        if world.plan.has_hostile_party {
+            world.schedule_at(Instant(0), Task::CheckBounds);
         }
         if world.plan.has_party {
             world.schedule_at(Instant(0), Task::RunParty);
@@ -392,6 +404,7 @@ impl World {
             Task::Wake { host } => self.wake(host),
             Task::ReceiveSegment { path, since, bytes } => self.receive_segment(path, since, bytes),
             Task::CheckConnections => self.check_connections(),
+            Task::CheckBounds => self.check_bounds(),
             Task::RunActors => self.run_actors(),
             Task::RunCheckup => self.run_checkup(),
             Task::RunParty => self.run_party(),
@@ -445,6 +458,13 @@ fn genesis(plan: &Plan, actors: &mut Actors) -> Arc<VerifiedGenesis> {
     };
     if let Some(authority) = plan.authority {
         actors.found(authority, &mut genesis);
+    }
+    if plan.has_hostile_party {
+        let keys = KeyRange::prefix(hostile_party::OWN_PREFIX);
+        let right = Right { keys, read: true, write: true };
+        for profile in &mut genesis.client_profiles.0[plan.clients as usize..] {
+            profile.rights.keys = vec![right.clone()].into();
+        }
     }
     genesis.checked().expect("a plan has a valid genesis")
 }

@@ -1,12 +1,10 @@
 //! Decides whether a run has ended well, and creates its report.
 
 use super::World;
-use super::hostile::Hostile;
 use super::replicas::{DiskStatus, Membership, Node};
 use crate::Options;
 use crate::Report;
 use crate::checker::Invariant;
-use crate::plan::ClientAttack;
 use quorate_core::types::{Digest, Epoch, Seq, Span};
 use quorate_replica::Participation;
 use std::collections::BTreeMap;
@@ -21,16 +19,6 @@ impl World {
             && self.actors.are_done()
             && !self.checker.has_leases()
             && self.do_replicas_agree()
-            && self.is_crowd_served()
-    }
-
-    fn is_crowd_served(&self) -> bool {
-        if !self.plan.hostile.contains(&ClientAttack::Crowds) {
-            return true;
-        }
-        let mut replicas = self.reliable_nodes().filter_map(|node| node.replica.as_ref());
-        self.hostile.iter().all(Hostile::is_done)
-            && replicas.all(|replica| replica.memory_usage().waiting == 0)
     }
 
     /// Returns the replicas that must agree at the end: no byzantine ones, twins, ones with

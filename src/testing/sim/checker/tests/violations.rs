@@ -227,7 +227,7 @@ pub(super) const VIOLATIONS: &[(&str, Invariant, Violate)] = &[
         checker.check_complaint(r(1), 0, 1, ViewChangeReason::Joined);
     }),
     ("a replica that leaves its view alone", Invariant::Certificates, |checker| {
-        checker.check_complaint(r(1), 0, 1, ViewChangeReason::NothingExecuted);
+        checker.check_complaint(r(1), 0, 1, ViewChangeReason::Silence);
         checker.check_complaint_quorum(r(1), 1);
     }),
     ("a term without an end", Invariant::Progress, |checker| {
@@ -438,7 +438,7 @@ pub(super) const VIOLATIONS: &[(&str, Invariant, Violate)] = &[
         for id in 0..3 {
             checker.record_entered_view(r(id), 4);
         }
-        checker.check_complaint(r(2), 4, 5, ViewChangeReason::NothingExecuted);
+        checker.check_complaint(r(2), 4, 5, ViewChangeReason::Silence);
     }),
     ("a correct primary accused of a proven fault", Invariant::FalseAccusation, |checker| {
         checker.check_complaint(r(2), 4, 5, ViewChangeReason::ProvenFaulty);
@@ -452,7 +452,7 @@ pub(super) const VIOLATIONS: &[(&str, Invariant, Violate)] = &[
         },
     ),
     ("a skipped correct primary", Invariant::FalseAccusation, |checker| {
-        checker.check_complaint(r(2), 3, 5, ViewChangeReason::NothingExecuted);
+        checker.check_complaint(r(2), 3, 5, ViewChangeReason::Silence);
     }),
     ("a client without an answer", Invariant::Progress, |checker| {
         checker.fail_progress("c0 waits".to_string());

@@ -1,0 +1,132 @@
+//! How long a primary may lead: a little longer than its predecessors have (VC-20).
+//!
+//! A hostile client can end the term of each correct primary after one deadline. With a fixed term,
+//! its party's replica would then lead for most of the time. With matched terms, whoever shortens
+//! the terms of others shortens its own: after three terms of 4 s, the fourth replica gets 5 s.
+//!
+//! Backups need not agree on these times. A view lasts at least until one correct backup finds the
+//! term over, and at most until `W` of them do.
+
+use quorate_core::types::{Committee, Span};
+use std::collections::VecDeque;
+
+/// A term exceeds the mean of the earlier ones by one such part, so that terms grow back after an
+/// attack or an overload.
+const GROWTH_DIVISOR: u64 = 4;
+
+pub(super) struct Terms {
+    /// The setting `term`.
+    longest: Span,
+    /// The busy times of the last `n - 1` views that this replica has entered, the latest first.
+    earlier: VecDeque<Span>,
+    /// What follows from them for the current view.
+    matched: Span,
+    busy: Span,
+    is_entered: bool,
+}
+
+impl Terms {
+    pub(super) fn new(longest: Span) -> Terms {
+        Terms {
+            longest,
+            earlier: VecDeque::new(),
+            matched: longest,
+            busy: Span::ZERO,
+            is_entered: true,
+        }
+    }
+
+    /// The length of the current term. Less than a deadline might not suffice for a single batch.
+    pub(super) fn length(&self, deadline: Span) -> Span {
+        self.matched.max(deadline)
+    }
+
+    /// How much of the current term is used. A view that outlasts it, because no quorum is there to
+    /// end it, earns its successors nothing.
+    pub(super) fn used(&self, deadline: Span) -> Span {
+        self.busy.min(self.length(deadline))
+    }
+
+    pub(super) fn add_busy_time(&mut self, time: Span) {
+        self.busy = self.busy.plus(time);
+    }
+
+    pub(super) fn on_entered(&mut self) {
+        self.is_entered = true;
+    }
+
+    /// Ends the current term, and begins that of a view which is not entered yet.
+    pub(super) fn begin_next(&mut self, deadline: Span, committee: Committee) {
+        // The views of a dead replica are never entered. If they counted as zeros, all terms would
+        // shrink to the minimum.
+        if self.is_entered {
+            self.earlier.push_front(self.used(deadline));
+        }
+        self.busy = Span::ZERO;
+        self.is_entered = false;
+
+        // The views before this replica's start count as full terms.
+        let predecessors = (committee.size() - 1).max(1);
+        self.earlier.resize(predecessors, self.longest);
+        let total = self.earlier.iter().copied().fold(Span::ZERO, Span::plus);
+        let mean = Span(total.0 / predecessors as u64);
+        self.matched = mean.plus(Span(mean.0 / GROWTH_DIVISOR)).min(self.longest);
+    }
+}
+
+#[cfg(feature = "testing")]
+mod audit {
+    use super::*;
+    use quorate_core::audit::{Audit, Audited};
+    use quorate_core::fields;
+
+    impl Audited for Terms {
+        fn audit(&self, audit: &mut Audit) {
+            fields!(audit, self => Terms {
+                counted: earlier;
+                fixed: longest, matched, busy, is_entered;
+            });
+            audit.one_per_replica("earlier terms", earlier.len());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DEADLINE: Span = Span::seconds(4);
+
+    /// The term after views with these busy seconds. A view with none was never entered.
+    fn term_after(views: &[Option<u64>]) -> Span {
+        let mut terms = Terms::new(Span::seconds(60));
+        for view in views {
+            if let Some(seconds) = view {
+                terms.on_entered();
+                terms.add_busy_time(Span::seconds(*seconds));
+            }
+            terms.begin_next(DEADLINE, Committee::new(4).expect("a valid size"));
+        }
+        terms.length(DEADLINE)
+    }
+
+    #[test]
+    fn term_matches_the_last_three_between_the_deadline_and_the_setting() {
+        assert_eq!(term_after(&[60, 4, 4, 4].map(Some)), Span::seconds(5));
+        assert_eq!(term_after(&[0, 0, 0].map(Some)), DEADLINE);
+        assert_eq!(term_after(&[60, 60, 60].map(Some)), Span::seconds(60));
+    }
+
+    #[test]
+    fn views_of_a_dead_replica_shorten_no_term() {
+        assert_eq!(term_after(&[Some(60), None, Some(60)]), Span::seconds(60));
+    }
+
+    #[test]
+    fn outage_earns_no_long_term_but_terms_grow_back() {
+        let mut views = vec![Some(4), Some(4), Some(4), Some(3_600)];
+        assert!(term_after(&views) < Span::seconds(6));
+        views.extend([Some(60); 23]);
+        assert_eq!(term_after(&views), Span::seconds(60));
+    }
+}

@@ -1,0 +1,192 @@
+//! Checks the published bounds on what hostile parties can do, with the default settings.
+//!
+//! All times are measured from outside, as a user would. The honest clients keep the cluster busy,
+//! so the time of a view is its busy time.
+
+use super::{Purpose, Task, World};
+use quorate_core::types::{Instant, ReplicaId, Span, View};
+use quorate_core::wire::Blob;
+use quorate_kv::{KvOperation, KvOutcome, KvResult, LeaseId, LeaseOperation};
+use quorate_replica::Replica;
+use quorate_session::lease::{LeaseTime, Renewal};
+use std::collections::BTreeMap;
+
+const POLL: Span = Span::milliseconds(10);
+
+/// One deadline, less the time by which replicas may differ in beginning a view.
+const SHORTEST_CORRECT_TERM: Span = Span::milliseconds(3_900);
+
+const RENEWED_LEASE: LeaseId = LeaseId(1_000);
+
+/// A further lease is granted and abandoned this often.
+const ABANDONING_INTERVAL: Span = Span::seconds(2);
+
+/// The promises for a number of hostile parties.
+struct Promises {
+    /// The share of all hostile primaries together, per thousand.
+    share: u64,
+    longest_wait: Span,
+    lease: Span,
+    /// Within this time, such a lease ends if it is abandoned.
+    lease_ends: Option<Span>,
+}
+
+impl Promises {
+    fn beside(hostile_parties: u64) -> Promises {
+        Promises {
+            share: match hostile_parties {
+                1 => 333,
+                2 => 360,
+                _ => 420,
+            },
+            longest_wait: Span::seconds(2 + 4 * hostile_parties),
+            lease: Span::seconds((3 + 6 * hostile_parties).max(10)),
+            lease_ends: (hostile_parties == 1).then_some(Span::seconds(20)),
+        }
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Bounds {
+    view: View,
+    view_began: Instant,
+    is_entered: bool,
+    /// How long each earlier view that was entered has lasted.
+    terms: Vec<Span>,
+    renewed: Option<LeaseTime>,
+    is_granted: bool,
+    /// When each abandoned lease was first seen in the state.
+    abandoned: BTreeMap<LeaseId, Option<Instant>>,
+    next_abandoned: Instant,
+}
+
+impl World {
+    pub(super) fn check_bounds(&mut self) {
+        if self.healed.is_some() {
+            return;
+        }
+        self.schedule_after(POLL, Task::CheckBounds);
+        self.check_timeouts();
+        self.check_terms();
+        self.renew_lease();
+        self.abandon_leases();
+    }
+
+    fn promises(&self) -> Promises {
+        Promises::beside(self.plan.max_faulty() as u64)
+    }
+
+    fn witness(&self) -> &Replica {
+        self.reliable_nodes().find_map(|node| node.replica.as_ref()).expect("none crashes")
+    }
+
+    pub(super) fn observed_primary(&self) -> ReplicaId {
+        self.witness().epoch().committee().primary(self.bounds.view)
+    }
+
+    fn require_bound(&mut self, holds: bool, problem: impl FnOnce() -> String) {
+        if !holds {
+            self.checker.fail_progress(format!("at {:?}, {}", self.now, problem()));
+        }
+    }
+
+    /// All other bounds are multiples of the timeout (VC-8).
+    fn check_timeouts(&mut self) {
+        let replicas = self.reliable_nodes().filter_map(|node| node.replica.as_ref());
+        let longest = replicas.map(Replica::view_change_timeout).max().unwrap_or_default();
+        let holds = longest == self.plan.settings.view_change_timeout;
+        self.require_bound(holds, || format!("the timeout has grown to {longest}"));
+    }
+
+    /// VC-2, VC-20
+    fn check_terms(&mut self) {
+        let is_hostile = self.plan.byzantine().contains(&self.observed_primary());
+        let lasted = self.now.since(self.bounds.view_began);
+        let predecessors = usize::from(self.plan.replicas) - 1;
+        let before = self.bounds.terms.rchunks_exact(predecessors).next().filter(|_| is_hostile);
+        if let Some(before) = before.map(<[Span]>::to_vec) {
+            let round = before.iter().copied().fold(lasted, Span::plus);
+            let share = 1_000 * lasted.0 * self.plan.max_faulty() as u64 / round.0;
+            let holds = share <= self.promises().share;
+            self.require_bound(holds, || format!("a hostile term has {lasted}, after {before:?}"));
+            if round < self.plan.settings.term {
+                self.coverage.count_once("run a hostile term after shortened ones");
+            }
+        }
+
+        let view = self.witness().view();
+        if view != self.bounds.view {
+            let holds = is_hostile || lasted >= SHORTEST_CORRECT_TERM;
+            self.require_bound(holds, || format!("a correct primary has had only {lasted}"));
+            self.log(|| format!("** a term of {lasted} has ended; hostile: {is_hostile}"));
+            self.bounds.terms.extend(self.bounds.is_entered.then_some(lasted));
+            self.bounds.view = view;
+            self.bounds.view_began = self.now;
+        }
+        self.bounds.is_entered = self.witness().is_active();
+    }
+
+    /// Checks how long a correct client has waited for an outcome.
+    pub(super) fn check_wait_of_client(&mut self, submitted: Instant) {
+        let waited = self.now.since(submitted);
+        let holds = !self.plan.has_hostile_party || waited <= self.promises().longest_wait;
+        self.require_bound(holds, || format!("a light client has waited for {waited}"));
+    }
+
+    /// Keeps one lease alive, by the rules of the client library (TM-5).
+    fn renew_lease(&mut self) {
+        let now = self.now;
+        let operation = match &mut self.bounds.renewed {
+            None => {
+                self.bounds.renewed = Some(LeaseTime::new(now));
+                LeaseOperation::Grant(RENEWED_LEASE, self.promises().lease)
+            }
+            Some(_) if !self.bounds.is_granted => return,
+            Some(time) if time.is_held(now) && now < time.next_renewal() => return,
+            Some(time) => {
+                let is_held = time.begin_renewal(now);
+                self.require_bound(is_held, || "the renewed lease is lost".to_owned());
+                LeaseOperation::KeepAlive(RENEWED_LEASE)
+            }
+        };
+        self.submit_on_lease(Purpose::Renewal, operation);
+    }
+
+    pub(super) fn finish_renewal(&mut self, sent: Instant, result: Option<Blob>) {
+        let renewal = match result.map(|bytes| KvResult::from_bytes(&bytes)) {
+            Some(Ok(KvResult::Done { outcome: KvOutcome::Lease { ttl, .. }, .. })) => {
+                Renewal::Confirmed(ttl)
+            }
+            _ => Renewal::Ended,
+        };
+        self.bounds.renewed.as_mut().expect("it was requested").on_answer(self.now, sent, renewal);
+        self.bounds.is_granted = true;
+    }
+
+    /// TM-2, TM-4
+    fn abandon_leases(&mut self) {
+        let now = self.now;
+        let Promises { lease: ttl, lease_ends: Some(limit), .. } = self.promises() else { return };
+        if now >= self.bounds.next_abandoned {
+            let lease = LeaseId(RENEWED_LEASE.0 + 1 + now.0 / ABANDONING_INTERVAL.0);
+            self.bounds.next_abandoned = now.plus(ABANDONING_INTERVAL);
+            self.bounds.abandoned.insert(lease, None);
+            // Otherwise a client would renew it when its end is reported.
+            self.renewed.insert(lease.0);
+            self.submit_on_lease(Purpose::Check, LeaseOperation::Grant(lease, ttl));
+        }
+        self.bounds.abandoned.retain(|lease, granted| {
+            let exists = self.checker.has_lease(*lease);
+            *granted = granted.or(exists.then_some(now));
+            exists || granted.is_none()
+        });
+        let oldest = self.bounds.abandoned.values().flatten().min();
+        let holds = oldest.is_none_or(|granted| now.since(*granted) <= limit);
+        self.require_bound(holds, || format!("an abandoned lease has lived for {limit}"));
+    }
+
+    fn submit_on_lease(&mut self, purpose: Purpose, operation: LeaseOperation) {
+        let operations = vec![KvOperation::Lease(operation).to_bytes().into()];
+        assert!(self.submit_extra(0, purpose, operations), "a light client has room");
+    }
+}

@@ -1,0 +1,142 @@
+//! The clients of hostile parties. They know the state of all replicas, and spare their own primaries.
+//! `bounds` checks how little that gains.
+
+use super::{Task, World};
+use quorate_core::random::Random;
+use quorate_core::types::{
+    ClientProcess, ProcessId, ReplicaId, RequestNumber, Seq, SessionId, Span,
+};
+use quorate_core::wire::Blob;
+use quorate_kv::{KvOperation, LeaseId, LeaseOperation};
+use quorate_message::{ClientMessage, Request, Signed};
+use std::rc::Rc;
+
+/// The keys to which they have the right.
+pub(super) const OWN_PREFIX: &[u8] = b"h/";
+
+const PAUSE: Span = Span::milliseconds(100);
+
+/// The requests that are kept waiting at a correct primary.
+const BACKLOG: usize = 30;
+
+/// It comes last in every round of sessions, and never expires.
+const LAST_SESSION: SessionId = SessionId { process: ProcessId(u128::MAX), born: Seq(u64::MAX) };
+
+/// Above the leases of all other clients.
+const FIRST_LEASE: u64 = 1 << 32;
+
+/// A request before it is signed.
+struct Draft {
+    session: SessionId,
+    first: u64,
+    acknowledged: u64,
+    operations: Vec<Blob>,
+}
+
+impl Draft {
+    /// A request that acknowledges all lower numbers.
+    fn new(session: SessionId, first: u64, operations: Vec<Blob>) -> Draft {
+        Draft { session, first, acknowledged: first - 1, operations }
+    }
+
+    /// Any numbers, lane, session and size.
+    fn arbitrary(random: &mut Random, executed: u64) -> Draft {
+        let births = [1, executed / 64 * 64, executed + 1, executed + 3, u64::MAX];
+        let born = Seq(*random.pick(&births).expect("several"));
+        let session = SessionId { process: ProcessId(random.below(8).into()), born };
+        let acknowledged = *random.pick(&[0, 1, executed, u64::MAX - 600]).expect("several");
+        let operations = match random.below(200) {
+            0 => vec![put_of(random.below(1 << 20))],
+            1..5 => vec![Blob::default(); random.between(1, 256) as usize],
+            5..100 => vec![Blob::from("control"); random.between(1, 3) as usize],
+            _ => (0..random.between(1, 3)).map(|_| put_of(random.below(8 << 10))).collect(),
+        };
+        Draft { session, first: acknowledged + random.between(1, 4), acknowledged, operations }
+    }
+}
+
+fn put_of(bytes: u64) -> Blob {
+    KvOperation::put(OWN_PREFIX, &vec![b'+'; bytes as usize]).to_bytes().into()
+}
+
+impl World {
+    /// The first client deposes correct primaries, and the others try anything.
+    pub(super) fn serve_hostile_party(&mut self, nth: usize) {
+        if self.healed.is_some() {
+            return;
+        }
+        self.schedule_after(PAUSE, Task::RunHostileClient { hostile: nth });
+
+        // In the last quarter, arbitrary requests meet a cluster that is nearly idle.
+        let is_calm = self.now.0 > self.plan.heals_at.0 / 4 * 3;
+        if nth == 0 && !is_calm {
+            self.depose_correct_primary(nth);
+        } else if !is_calm || self.hostile[nth].random.in_thousand(50) {
+            self.send_arbitrary_request(nth);
+        }
+    }
+
+    fn send_arbitrary_request(&mut self, nth: usize) {
+        let mut random = self.hostile[nth].random.fork();
+        let some = Vec::from_iter(self.replicas().filter(|_| random.in_thousand(600)));
+        let draft = if random.in_thousand(200) {
+            // The reports of these leases compete with those of the honest clients' leases.
+            let lease = FIRST_LEASE + self.order;
+            let ttl = Span::seconds(random.between(2, 20));
+            let grant = KvOperation::Lease(LeaseOperation::Grant(LeaseId(lease), ttl));
+            self.renewed.insert(lease);
+            Draft::new(self.new_hostile_session(nth), 1, vec![grant.to_bytes().into()])
+        } else {
+            Draft::arbitrary(&mut random, self.checker.executed())
+        };
+        self.send_draft(nth, draft, &some);
+    }
+
+    /// Makes a request of its own miss the deadline (VC-2).
+    fn depose_correct_primary(&mut self, nth: usize) {
+        let primary = self.observed_primary();
+        if !self.plan.byzantine().contains(&primary) {
+            self.keep_round_from_ending(nth, primary);
+            let starving = Draft::new(LAST_SESSION, 1, vec![Blob::default()]);
+            self.send_draft(nth, starving, &Vec::from_iter(self.replicas()));
+        }
+    }
+
+    /// Gives the primary ever new sessions to serve before [`LAST_SESSION`]. Each request fills a
+    /// window of work (SC-2), and has no effect, because its session is not born yet.
+    fn keep_round_from_ending(&mut self, nth: usize, primary: ReplicaId) {
+        let replica = self.nodes[usize::from(primary.0)].replica.as_ref().expect("none crashes");
+        for _ in replica.memory_usage().waiting..BACKLOG {
+            let session = SessionId { born: LAST_SESSION.born, ..self.new_hostile_session(nth) };
+            self.send_draft(nth, Draft::new(session, 1, vec![Blob::default(); 256]), &[primary]);
+        }
+    }
+
+    fn new_hostile_session(&mut self, nth: usize) -> SessionId {
+        self.hostile[nth].number += 1;
+        let process = ProcessId(self.hostile[nth].number.into());
+        SessionId { process, born: Seq(self.checker.executed() + 1) }
+    }
+
+    fn send_draft(&mut self, nth: usize, draft: Draft, to: &[ReplicaId]) {
+        let client = self.hostile[nth].id;
+        let (_, signer) = &self.hostile[nth].keys[0];
+        let body = Request {
+            client,
+            key: signer.key(),
+            session: draft.session,
+            first: RequestNumber(draft.first),
+            acknowledged: RequestNumber(draft.acknowledged),
+            operations: draft.operations.into(),
+        };
+        self.checker.record_request(&body);
+        let request = Signed::sign(body, &self.genesis.cluster(), signer.as_ref());
+        let message = Rc::new(ClientMessage::Request(request));
+
+        // A replica would not accept a connection for each of so many sessions.
+        let from = ClientProcess { client, process: ProcessId(0) };
+        for to in to {
+            self.send_to_replica(from, *to, &message);
+        }
+    }
+}
