@@ -73,8 +73,8 @@ tests:
               runbook_url: docs/guides/runbooks.md#replica-behind
   - interval: 1m
     input_series:
-      - { series: 'quorate_view_changes_requested_total{job="quorate",instance="bad",cause="no_progress"}', values: 0+1x30 }
-      - { series: 'quorate_view_changes_requested_total{job="quorate",instance="good",cause="no_progress"}', values: 0 1x30 }
+      - { series: 'quorate_view_changes_requested_total{job="quorate",instance="bad",cause="deadline"}', values: 0+1x30 }
+      - { series: 'quorate_view_changes_requested_total{job="quorate",instance="good",cause="deadline"}', values: 0 1x30 }
       - { series: 'quorate_view_changes_requested_total{job="quorate",instance="bad",cause="end_of_term"}', values: 0x30 }
       - { series: 'quorate_view_changes_requested_total{job="quorate",instance="good",cause="end_of_term"}', values: 0+1x30 }
     alert_rule_test:
@@ -85,6 +85,20 @@ tests:
             exp_annotations:
               summary: Timeouts at bad keep replacing the primary.
               runbook_url: docs/guides/runbooks.md#frequent-view-changes
+  - interval: 1m
+    input_series:
+      - { series: 'quorate_longest_wait_seconds{job="quorate",instance="bad",primary="3",party="acme"}', values: 3.6x30 }
+      - { series: 'quorate_longest_wait_seconds{job="quorate",instance="bad",primary="2",party="acme"}', values: 1x30 }
+      - { series: 'quorate_view_change_timeout_seconds{job="quorate",instance="bad"}', values: 1x30 }
+    alert_rule_test:
+      - { alertname: QuorateLongWaits, eval_time: 10m, exp_alerts: [] }
+      - alertname: QuorateLongWaits
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: quorate, instance: bad, primary: "3", party: acme }
+            exp_annotations:
+              summary: Requests of acme keep waiting under primary 3. Either may be the cause.
+              runbook_url: docs/guides/runbooks.md#long-waits
   - interval: 1m
     input_series:
       - { series: 'quorate_clock_seconds{job="quorate",instance="bad"}', values: -3+60x30 }

@@ -41,11 +41,19 @@ groups:
           runbook_url: docs/guides/runbooks.md#replica-behind
       # Planned hand-overs have other causes.
       - alert: QuorateFrequentViewChanges
-        expr: sum without (cause) (increase(quorate_view_changes_requested_total{cause=~"no_progress|starvation|new_view_timeout"}[1h])) > 5
+        expr: sum without (cause) (increase(quorate_view_changes_requested_total{cause=~"silence|deadline"}[1h])) > 5
         labels: { severity: warning }
         annotations:
           summary: "Timeouts at {{ $labels.instance }} keep replacing the primary."
           runbook_url: docs/guides/runbooks.md#frequent-view-changes
+      # The metric remembers a wait for ten minutes, so a single one raises no alert.
+      - alert: QuorateLongWaits
+        expr: quorate_longest_wait_seconds > ignoring (primary, party) group_left 2 * quorate_view_change_timeout_seconds
+        for: 12m
+        labels: { severity: warning }
+        annotations:
+          summary: "Requests of {{ $labels.party }} keep waiting under primary {{ $labels.primary }}. Either may be the cause."
+          runbook_url: docs/guides/runbooks.md#long-waits
       - alert: QuorateClockSkew
         expr: abs(quorate_clock_seconds - timestamp(quorate_clock_seconds)) > quorate_time_tolerance_seconds / 4
         for: 5m

@@ -4,7 +4,7 @@
 use super::Context;
 use super::clock::wall_clock;
 use quorate_admin::evidence::{HeldEvidence, RecordSummary};
-use quorate_admin::health::{Health, HealthVerdict, ReplicaProblem, Row};
+use quorate_admin::health::{ConfirmedWait, Health, HealthVerdict, ReplicaProblem, Row};
 use quorate_core::name::Name;
 use quorate_core::types::{Digest, Epoch, ReplicaId, Timestamp, View};
 use quorate_message::ActiveEpoch;
@@ -47,6 +47,7 @@ pub(super) struct ClusterReport {
     verified: VerifiedCluster,
     pub(super) reported: ReportedView,
     replicas: Vec<ReplicaReport>,
+    waits: Vec<ConfirmedWait>,
     evidence: Vec<RecordSummary>,
     history: VecDeque<Sample>,
 }
@@ -150,6 +151,7 @@ pub(super) fn describe(
         },
         reported: reported_view(health, epoch),
         replicas: health.rows.iter().map(|row| describe_replica(row, health)).collect(),
+        waits: health.waits.clone(),
         evidence: evidence.iter().map(HeldEvidence::summary).collect(),
         history: history.clone(),
     }

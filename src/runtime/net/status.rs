@@ -85,6 +85,9 @@ pub struct NodeStatus {
     pub diverged_at: Option<u64>,
     /// Current view-change timeout.
     pub view_change_timeout_ms: u64,
+    /// Whether that timeout is above the setting, because several primaries have stalled.
+    #[serde(default)]
+    pub has_timeout_grown: bool,
     /// The busy time after which the replica asks for the next primary.
     #[serde(default)]
     pub term_ms: u64,
@@ -109,6 +112,10 @@ pub struct NodeStatus {
     /// nobody has.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub floods: Vec<FloodStatus>,
+    /// Whose requests have waited long at this backup in the last ten minutes, and under which
+    /// primary. Absent if none have.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub waits: Vec<WaitStatus>,
     /// Number of items in memory, by kind.
     pub memory: MemoryStatus,
     /// Numbers about the service's data, by name, and the number of waiting `watches`.
@@ -271,6 +278,24 @@ pub struct PeerStatus {
     pub executed: Option<u64>,
     /// Sequence number of its stable checkpoint, as it reported.
     pub stable: Option<u64>,
+}
+
+/// Maximum parties in [`NodeStatus::waits`] for each primary.
+pub const MAX_WAITING_PARTIES: usize = 16;
+
+/// How long the requests of one party have waited under one primary, as seen by one backup.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct WaitStatus {
+    /// Number of the primary.
+    pub primary: u16,
+    /// Name of the party, or of a client that belongs to none.
+    pub party: String,
+    /// Name of the client whose request has waited longest.
+    pub client: String,
+    /// That wait, in milliseconds.
+    pub longest_ms: u64,
+    /// The views that have ended because a request of this party reached the deadline.
+    pub ended_views: u64,
 }
 
 /// Maximum length of [`NodeStatus::floods`].

@@ -311,6 +311,7 @@ impl NodeHost {
             ..report::status_of(replica, self.published.cluster(), primary, clocks)
         };
         status.no_progress_ms = milliseconds(self.monitor.measure_wait(now, &status));
+        status.waits = self.monitor.waits.sample(now, replica, &status);
         self.monitor.record_progress(now, &status);
         self.monitor.report_foreign_key(&status);
         self.heartbeats.assess(&status, replica.epoch().committee());

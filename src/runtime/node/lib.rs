@@ -47,6 +47,7 @@
 // | `report`, `metrics`, `causes` | data for operators |
 // | `incidents` | keeps evidence and divergences until an operator dismisses them |
 // | `monitor` | derives metrics and log lines from the events |
+// | `waits` | remembers whose requests have waited under which primary |
 // | `progress` | measures how far each peer is behind |
 // | `recorder` | records protocol steps while a console asks for them |
 // | `file_limit` | keeps connections from using up the file descriptors |
@@ -81,6 +82,7 @@ mod start;
 
 #[cfg(test)]
 mod tests;
+mod waits;
 
 pub use builder::NodeBuilder;
 pub use error::NodeError;

@@ -45,6 +45,12 @@ struct FromLabel {
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug, EncodeLabelSet)]
+struct WaitLabels {
+    primary: u64,
+    party: String,
+}
+
+#[derive(Clone, PartialEq, Eq, Hash, Debug, EncodeLabelSet)]
 struct ToLabel {
     to: &'static str,
 }
@@ -226,8 +232,14 @@ metrics! {
     stable_checkpoint_seq: Gauge,
     /// Sequence numbers that the replica is behind the correct peers
     execution_lag: Gauge,
-    /// Current view-change timeout; it doubles with each view without progress
+    /// Current view-change timeout; it doubles when several primaries stall
     view_change_timeout_seconds: Gauge<f64, AtomicU64>,
+    /// Longest wait of a party's requests under a primary in the last ten minutes; no proof, because
+    /// either can cause it
+    longest_wait_seconds: Family<WaitLabels, Gauge<f64, AtomicU64>>,
+    /// Views of a primary that a party's requests have lately ended by reaching the deadline; no
+    /// proof, because either can cause that
+    ended_views: Family<WaitLabels, Gauge>,
     /// Evidence records held against replicas
     evidence_records: Gauge,
     /// 1 if the replica's state has differed from a certified one, until an operator dismisses that
@@ -398,6 +410,13 @@ impl Metrics {
         self.has_diverged.set(i64::from(status.diverged_at.is_some()));
         self.evidence_records.set(signed(status.evidence.len()));
         self.in_state_transfer.set(i64::from(status.in_state_transfer));
+        self.longest_wait_seconds.clear();
+        self.ended_views.clear();
+        for wait in &status.waits {
+            let labels = WaitLabels { primary: wait.primary.into(), party: wait.party.clone() };
+            self.longest_wait_seconds.get_or_create(&labels).set(wait.longest_ms as f64 / 1e3);
+            self.ended_views.get_or_create(&labels).set(signed(wait.ended_views));
+        }
         for (name, value) in &status.service {
             self.service.get_or_create(&NameLabel { name: name.clone() }).set(signed(*value));
         }

@@ -4,6 +4,7 @@
 use super::causes::describe_view_change;
 use super::metrics::{Metrics, Phase, Sender};
 use super::progress::{Position, Progress};
+use super::waits::Waits;
 use quorate_core::types::{Instant, ReplicaId, Seq, Span, View};
 use quorate_message::{ActiveEpoch, Reject, VerifiedPeerMessage};
 use quorate_net::status::{NodeStatus, ViewChangeStatus};
@@ -48,6 +49,7 @@ pub(super) struct Monitor {
     foreign_key: Option<String>,
     progress: Progress,
     latest_syncs: VecDeque<Span>,
+    pub(super) waits: Waits,
 }
 
 impl Monitor {
@@ -61,6 +63,7 @@ impl Monitor {
             foreign_key: None,
             progress: Default::default(),
             latest_syncs: Default::default(),
+            waits: Default::default(),
         }
     }
 

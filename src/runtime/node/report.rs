@@ -70,6 +70,7 @@ pub(super) fn status_of(replica: &Replica, cluster: String, primary: u16, now: N
         diverged: replica.is_diverged(),
         diverged_at: None,
         view_change_timeout_ms: replica.view_change_timeout().0 / 1_000,
+        has_timeout_grown: replica.has_timeout_grown(),
         term_ms: term.0 / 1_000,
         term_used_ms: term_used.0 / 1_000,
         next_deadline_ms: 0,
@@ -79,6 +80,7 @@ pub(super) fn status_of(replica: &Replica, cluster: String, primary: u16, now: N
         evidence: Vec::new(),
         peers: Vec::new(),
         floods: Vec::new(),
+        waits: Vec::new(),
         memory: MemoryStatus {
             slots: held.slots,
             prepared_certificates: held.prepared,

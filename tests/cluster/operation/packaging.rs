@@ -72,6 +72,8 @@ mod metrics {
         let mut faulty = crate::operation::connections::as_replica(&cluster, 0, 1).await;
         faulty.writer.write(&[Bytes::from_static(b"garbage")]).await.expect("an open connection");
         let mut missing = named(None);
+        // It has no series until a request waits, as in `byzantine::hostile_party`.
+        missing.retain(|name| name != "quorate_longest_wait_seconds");
         until("a replica exports all metrics", async || {
             remove_exported(&mut missing, cluster.node(1).admin_address());
             missing.is_empty()

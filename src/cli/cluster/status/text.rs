@@ -26,6 +26,11 @@ pub fn describe(Checkup { cluster, health, probe_ms, .. }: &Checkup) -> String {
     if let Some(clients) = health.clients() {
         text += &format!("\nClients: {}; this one is {}\n", clients.count, clients.own_name);
     }
+    if !health.waits.is_empty() {
+        text += "\nLong waits of the last ten minutes. They are no proof: the primary or the party \
+                 can cause each.\n";
+        text += &format!("{}\n", table_of_waits(health));
+    }
     let advice = health.advice.iter().map(|advice| advice.describe(health)).collect();
     let sections = [
         ("Change in progress:", &health.change),
@@ -39,6 +44,21 @@ pub fn describe(Checkup { cluster, health, probe_ms, .. }: &Checkup) -> String {
         }
     }
     text
+}
+
+fn table_of_waits(health: &Health) -> Table {
+    let mut table = Table::new();
+    table.load_style(NOTHING).set_header(["PRIMARY", "PARTY", "CLIENT", "LONGEST", "ENDED VIEWS"]);
+    for wait in &health.waits {
+        table.add_row([
+            health.replicas.name(wait.primary),
+            wait.party.clone(),
+            wait.client.clone().unwrap_or_else(|| "several".to_owned()),
+            rounded_span(wait.longest_ms).to_string(),
+            wait.ended_views.to_string(),
+        ]);
+    }
+    table
 }
 
 fn table(health: &Health) -> Table {

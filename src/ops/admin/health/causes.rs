@@ -3,7 +3,7 @@
 use super::startup::may_be_connecting;
 use super::{ReplicaProblem, Replicas, Row, rounded_span};
 use quorate_client::internal::ClockOffset;
-use quorate_core::types::{Committee, ReplicaId};
+use quorate_core::types::{Committee, ReplicaId, Span};
 use quorate_message::Parameters;
 use quorate_net::status::{
     FloodSender, NotReady, ReportedParticipation, highest_credible, is_data_full,
@@ -18,6 +18,8 @@ const SLOW_SYNC_MS: u64 = 200;
 
 /// The data is reported from this percentage of its limit.
 const NEARLY_FULL_PERCENT: u128 = 90;
+
+const NO_PROOF: &str = "This is no proof: see \"Long waits\" in docs/guides/runbooks.md";
 
 /// A reason why the cluster is not healthy, beyond the problems of single replicas.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -45,6 +47,14 @@ pub enum HealthCause {
     Full { bytes: u64, limit: u64 },
     /// A correct replica has waited for this many milliseconds without executing anything.
     NoProgress(u64),
+    /// The view-change timeout of a correct replica has grown to this many milliseconds.
+    TimeoutGrown { ms: u64 },
+    /// The requests of a party have waited long under more than `f` primaries.
+    SlowParty { party: String, primaries: BTreeSet<ReplicaId> },
+    /// The requests of more than `f` other parties have waited long under one primary.
+    SlowPrimary { primary: ReplicaId, parties: Vec<String> },
+    /// The same for so few parties that they may have caused it themselves.
+    LongWaits { primary: ReplicaId, parties: Vec<String> },
     /// A replica reports that its state differed from the certified one at this checkpoint.
     PastDivergence { replica: ReplicaId, seq: u64 },
     /// Replicas keep evidence of an earlier epoch that no longer counts against a member.
@@ -66,6 +76,10 @@ impl HealthCause {
             HealthCause::NearlyFull { .. } => "nearly_full",
             HealthCause::Full { .. } => "full",
             HealthCause::NoProgress(_) => "no_progress",
+            HealthCause::TimeoutGrown { .. } => "timeout_grown",
+            HealthCause::SlowParty { .. } => "slow_party",
+            HealthCause::SlowPrimary { .. } => "slow_primary",
+            HealthCause::LongWaits { .. } => "long_waits",
             HealthCause::PastDivergence { .. } => "past_divergence",
             HealthCause::PastEvidence { .. } => "past_evidence",
         }
@@ -74,19 +88,32 @@ impl HealthCause {
     /// Whether the cluster counts as degraded. The flood of a client or an outsider costs it no
     /// tolerance, and must not let them fail the operators' health checks.
     pub(super) fn degrades(&self) -> bool {
-        !matches!(
-            self,
-            HealthCause::Flood { from: FloodSender::Client(_) | FloodSender::Address(_), .. }
-        )
+        !self.is_about_past_waits()
+            && !matches!(
+                self,
+                HealthCause::Flood { from: FloodSender::Client(_) | FloodSender::Address(_), .. }
+            )
     }
 
     pub fn may_explain_stall(&self) -> bool {
-        !matches!(
+        !self.is_about_past_waits()
+            && !matches!(
+                self,
+                HealthCause::NoProgress(_)
+                    | HealthCause::Flood { .. }
+                    | HealthCause::PastDivergence { .. }
+                    | HealthCause::PastEvidence { .. }
+            )
+    }
+
+    /// These are hints that stay for minutes, and say nothing about the tolerance now.
+    fn is_about_past_waits(&self) -> bool {
+        matches!(
             self,
-            HealthCause::NoProgress(_)
-                | HealthCause::Flood { .. }
-                | HealthCause::PastDivergence { .. }
-                | HealthCause::PastEvidence { .. }
+            HealthCause::TimeoutGrown { .. }
+                | HealthCause::SlowParty { .. }
+                | HealthCause::SlowPrimary { .. }
+                | HealthCause::LongWaits { .. }
         )
     }
 
@@ -176,6 +203,28 @@ impl HealthCause {
                  evidence list'. If it was repaired or replaced, run 'quorate evidence dismiss \
                  --against {accused}' on the host of replica {}",
                 replicas.names(holders.iter().copied())
+            ),
+            HealthCause::TimeoutGrown { ms } => format!(
+                "several primaries were too slow, so the view-change timeout has grown: if your \
+                 links or disks need that long, set view_change_timeout to {} on all replicas",
+                Span::milliseconds(*ms)
+            ),
+            HealthCause::SlowParty { party, primaries } => format!(
+                "the requests of {party} have waited long under the primaries {}, so {party} \
+                 probably sends more than they can order, or attacks them. {NO_PROOF}",
+                replicas.names(primaries.iter().copied())
+            ),
+            HealthCause::SlowPrimary { primary, parties } => format!(
+                "replica {} is probably a slow primary: the requests of {} have waited long in its \
+                 turns. {NO_PROOF}",
+                replicas.name(*primary),
+                parties.join(", ")
+            ),
+            HealthCause::LongWaits { primary, parties } => format!(
+                "the requests of {} have waited long in the turns of replica {}, which either side \
+                 can cause. {NO_PROOF}",
+                parties.join(", "),
+                replicas.name(*primary)
             ),
             HealthCause::NoProgress(ms) => {
                 format!(

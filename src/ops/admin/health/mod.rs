@@ -15,6 +15,7 @@ mod startup;
 #[cfg(test)]
 mod tests;
 mod tolerance;
+mod waits;
 
 pub use advice::Advice;
 pub use causes::HealthCause;
@@ -22,6 +23,7 @@ pub use observer::{Checkup, Observer, compare_answers, reports_evidence};
 pub use problem::ReplicaProblem;
 pub use replicas::Replicas;
 pub use row::{CertificateError, Row};
+pub use waits::ConfirmedWait;
 
 use crate::evidence::Accused;
 use quorate_client::internal::{ClockOffset, Responses};
@@ -75,6 +77,8 @@ pub struct Health {
     pub participating: usize,
     spare_replicas: usize,
     pub rows: Vec<Row>,
+    /// The long waits of the last ten minutes.
+    pub waits: Vec<ConfirmedWait>,
     /// The change of members or parameters in progress; empty if there is none.
     pub change: Vec<String>,
     /// Numbers about the service's data, which at least one correct replica has reached.
@@ -101,6 +105,8 @@ impl Health {
         let data_bytes = service.get("data_bytes").copied();
         let mut causes =
             causes::find_causes(&rows, data_bytes, is_probe_executed, committee, &epoch.parameters);
+        let waits = waits::confirm(&rows, committee);
+        causes.extend(waits::explain(&waits, &rows, committee));
         let is_starting = startup::is_cluster_starting(&rows, committee);
         let past = observed.accused.past.into_iter();
         causes
@@ -143,6 +149,7 @@ impl Health {
             replicas,
             participating,
             rows,
+            waits,
             service,
             diagnosis,
         }

@@ -1,6 +1,6 @@
 //! The JSON form of a [`Checkup`].
 
-use super::{Checkup, HealthVerdict, Replicas, Row};
+use super::{Checkup, ConfirmedWait, HealthVerdict, Replicas, Row};
 use quorate_core::name::Name;
 use quorate_core::types::{Digest, ReplicaId};
 use quorate_net::status::{ClientsStatus, NodeStatus};
@@ -23,6 +23,7 @@ struct CheckupJson<'a> {
     service: &'a BTreeMap<String, u64>,
     diagnosis: &'a [String],
     advice: Vec<AdviceJson>,
+    waits: &'a [ConfirmedWait],
     members: Vec<RowJson<'a>>,
 }
 
@@ -85,6 +86,7 @@ impl Serialize for Checkup {
             service: &health.service,
             diagnosis: &health.diagnosis,
             advice: advice.collect(),
+            waits: &health.waits,
             members: health.rows.iter().map(|row| RowJson::new(row, replicas)).collect(),
         };
         json.serialize(serializer)

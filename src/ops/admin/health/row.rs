@@ -142,8 +142,13 @@ fn cross_check(
     {
         return Some(ReplicaProblem::Flooding);
     }
+    // The reports may be a moment older than the probe, and from a wait that all have shared.
+    let waits = others().flat_map(|other| &other.answer).map(|status| status.no_progress_ms);
+    let shared_wait =
+        Duration::from_millis(highest_credible(waits, committee.faults()).unwrap_or(0));
+    let do_others_execute = is_probe_executed && shared_wait < MAX_REQUEST_WAIT / 2;
     let problem = row.problem.filter(|problem| match problem {
-        ReplicaProblem::NotReady(NotReady::NoProgress(_)) => is_probe_executed,
+        ReplicaProblem::NotReady(NotReady::NoProgress(_)) => do_others_execute,
         ReplicaProblem::NotReady(NotReady::CutOff { .. }) => {
             others().count() + 1 >= committee.quorum()
         }

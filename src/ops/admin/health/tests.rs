@@ -338,3 +338,48 @@ fn flood_of_an_outsider_is_named_and_leaves_the_cluster_healthy() {
     assert_eq!(health.verdict, HealthVerdict::Healthy);
     assert!(health.causes[0].describe(&Replicas::default()).contains("the address 192.0.2.1"));
 }
+
+/// The report of a backup at which these parties have waited for a deadline under these primaries.
+fn waiting(pairs: &[(u16, &str)]) -> Value {
+    let wait = |(primary, party): &(u16, &str)| {
+        json!({
+            "primary": primary, "party": party, "client": party, "longest_ms": 8_000,
+            "ended_views": 1,
+        })
+    };
+    json!({ "waits": Vec::from_iter(pairs.iter().map(wait)) })
+}
+
+#[test]
+fn hostile_party_is_named_for_its_client_and_for_its_replica() {
+    let report = waiting(&[(0, "dune"), (1, "dune"), (3, "acme"), (3, "bolt")]);
+    let primaries = [ReplicaId(0), ReplicaId(1)].into();
+    let parties = vec!["acme".to_owned(), "bolt".to_owned()];
+    let expected = [
+        HealthCause::SlowParty { party: "dune".to_owned(), primaries },
+        HealthCause::SlowPrimary { primary: ReplicaId(3), parties },
+    ];
+    assert_eq!(health(all(report)).causes, expected);
+}
+
+#[test]
+fn hostile_party_cannot_have_a_correct_primary_blamed() {
+    let true_report = waiting(&[(0, "dune")]);
+    let mut lie = waiting(&[(0, "acme"), (0, "acme"), (0, "bolt"), (0, "bolt")]);
+    lie["has_timeout_grown"] = json!(true);
+    let health = health([json!({}), true_report.clone(), true_report, lie]);
+    let parties = vec!["dune".to_owned()];
+    assert_eq!(health.causes, [HealthCause::LongWaits { primary: ReplicaId(0), parties }]);
+    assert_eq!(health.verdict, HealthVerdict::Healthy);
+}
+
+#[test]
+fn grown_timeout_names_the_setting_to_raise() {
+    let health = health(all(json!({ "has_timeout_grown": true })));
+    assert!(health.causes[0].describe(&health.replicas).contains("view_change_timeout to 2s"));
+}
+
+#[test]
+fn wait_that_all_replicas_have_shared_is_blamed_on_none() {
+    assert_eq!(health(all(json!({ "no_progress_ms": 9_000 }))).participating, 4);
+}

@@ -24,6 +24,7 @@ export function openCluster(root, signal) {
     tiles(cluster),
     h('div.pair', connections(cluster, widthOf('.picture')), charts({ history: cluster.history, width: widthOf('.chart'), hoverMs, onHover })),
     replicas(cluster),
+    cluster.waits.length > 0 && waits(cluster),
     cluster.evidence.length > 0 && evidence(cluster));
   patch(root, loading('Asking the replicas…'));
   // The pictures are drawn in pixels, so that their text has the size of all other text.
@@ -119,6 +120,17 @@ function replicas(cluster) {
   });
   return card('Replicas', null, h('div.replicas', table('Table of replicas', head, rows)),
     h('p.caption', 'Cluster ', h('code', cluster.id), ', as seen by the client ', h('code', cluster.client), '.'));
+}
+
+function waits(cluster) {
+  const nameOf = (primary) => cluster.replicas.find(({ id }) => id === primary)?.name ?? `replica ${primary}`;
+  const rows = cluster.waits.map(({ primary, party, client, longest_ms: longest, ended_views: endedViews }) => {
+    const cells = [party, client ?? 'several', `${(longest / 1000).toFixed(1)} s`, number(endedViews)];
+    return h('tr', h('th', { scope: 'row' }, nameOf(primary)), cells.map((text) => h('td', reported(text))));
+  });
+  return card('Long waits', 'reported',
+    table('Table of long waits', [columns('Primary', 'Party', 'Client', 'Longest wait', 'Ended views')], rows),
+    h('p.caption', `The last ten minutes, as at least ${cluster.faults + 1} replicas report them. They are no proof: the primary or the party can cause each.`));
 }
 
 function evidence(cluster) {
