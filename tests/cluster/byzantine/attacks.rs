@@ -30,7 +30,6 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
-use tokio::task::JoinSet;
 
 /// The faulty replica does not run. The test connects in its name.
 const FAULTY: u16 = 3;
@@ -53,13 +52,7 @@ const MAX_SLOWDOWN: f64 = 3.0;
 const MAX_SHARE: f64 = 0.3;
 
 /// If this variable is set, the test has the machine to itself, so every slowdown counts.
-const IDLE_MACHINE: &str = "QUORATE_IDLE_MACHINE";
-
-/// Frames that must be sent before the measurement begins.
-const FIRST_FRAMES: u32 = 6;
-
-/// Duration of a flood whose effect is checked afterwards.
-const FLOOD_TIME: Duration = Duration::from_secs(4);
+pub(super) const IDLE_MACHINE: &str = "QUORATE_IDLE_MACHINE";
 
 /// For how long a replica reads no message of a sender after a bad signature (LI-4).
 const PENALTY: Duration = Duration::from_secs(2);
@@ -248,65 +241,16 @@ async fn writes_stay_fast_under_refused_requests() {
     let body = Request { key: unlisted.public(), ..LargeValue::of(&cluster).gets.body };
     let request = Signed::sign(body, &cluster.config(0).directory.cluster(), &unlisted);
     let of_unlisted = bytes(&ClientMessage::Request(request));
-    let bundles = requests(&cluster, 1..=257, 256).into_iter();
+    let bundles = requests(&cluster, 1, 1..=257, 256).into_iter();
     let frames = bundles.flat_map(|bundle| [bundle, of_unlisted.clone()]).collect();
     let attack = Attack::of_client(&cluster, 10_000, frames);
     attack.run(Defence::Throttling("clients"), &cluster.client(0).await, &mut processes).await;
 }
 
-/// NC-2, X6: the primary learns these requests only from the backups, which suspect it if it drops
-/// them.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow: CI runs it in a release build"]
-async fn primary_drops_nothing_of_a_flood_at_the_backups() {
-    flood_backups_until(|dropped, _| dropped == 0).await;
-}
-
-/// NC-2, VC-2, X6
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs a release build: a debug build may keep a request waiting for several timeouts"]
-async fn primary_keeps_its_view_under_a_flood_at_the_backups() {
-    require_release_build();
-    flood_backups_until(|dropped, view_changes| dropped == 0 && view_changes == 0).await;
-}
-
-fn require_release_build() {
+pub(super) fn require_release_build() {
     if crate::support::is_debug_build() {
         panic!("this test needs a release build: add --release");
     }
-}
-
-/// Requires a round whose numbers of dropped requests and view changes are acceptable.
-async fn flood_backups_until(is_acceptable: fn(u64, u64) -> bool) {
-    let _alone = ONE_ATTACK.lock().await;
-    // A primary that the machine has paused receives too many requests at once. That is a known
-    // gap, so one round of three is enough.
-    for _ in 0..3 {
-        let cluster = Cluster::create_files(Parameters::default());
-        let processes = start_processes(&cluster, &[0, 1, 2, 3]);
-        write(&cluster.client(0).await).await;
-        let first = status_of(&processes, 1).await.view;
-        let backups = (0..4).filter(|id| u64::from(*id) != first % 4);
-        let sent = Arc::new(AtomicU32::new(0));
-        let mut senders = JoinSet::new();
-        for (to, numbers) in backups.zip([1..=256, 257..=512]) {
-            let attack = Attack::of_client(&cluster, 10_000, requests(&cluster, numbers, 1));
-            senders.spawn(Arc::new(attack).send(ReplicaId(to), Arc::clone(&sent)));
-        }
-        until("the attack begins", async || sent.load(Ordering::Relaxed) >= FIRST_FRAMES).await;
-        tokio::time::sleep(FLOOD_TIME).await;
-        senders.shutdown().await;
-        let mut dropped = 0;
-        for id in 0..4 {
-            dropped += metric(&processes, id, DROPPED_RELAYS).await;
-        }
-        let view = status_of(&processes, 1).await.view;
-        println!("{dropped} requests were dropped; from view {first} to {view}");
-        if is_acceptable(dropped, view - first) {
-            return;
-        }
-    }
-    panic!("the primary dropped requests or lost its view in each round");
 }
 
 /// K6, X6: a client repeatedly asks for a large evidence record about the faulty replica.
@@ -427,7 +371,7 @@ async fn require_defence<A: Future<Output = ()> + Send + 'static>(
 }
 
 /// Frames that a listed replica or client sends repeatedly.
-struct Attack {
+pub(super) struct Attack {
     from: Endpoint,
     /// Sent once on each connection.
     first: Vec<Bytes>,
@@ -448,11 +392,15 @@ impl Attack {
 
     /// An attack by client 1.
     fn of_client(cluster: &Cluster, rate: u32, frames: Vec<Bytes>) -> Attack {
-        Attack { from: cluster.client_endpoint(1), first: Vec::new(), frames, rate }
+        Attack::new(cluster.client_endpoint(1), rate, frames)
+    }
+
+    pub(super) fn new(from: Endpoint, rate: u32, frames: Vec<Bytes>) -> Attack {
+        Attack { from, first: Vec::new(), frames, rate }
     }
 
     /// Sends the frames, reads all answers, and connects again when a connection ends.
-    async fn send(self: Arc<Self>, to: ReplicaId, sent: Arc<AtomicU32>) {
+    pub(super) async fn send(self: Arc<Self>, to: ReplicaId, sent: Arc<AtomicU32>) {
         let mut pace = tokio::time::interval(Duration::from_secs(1) / self.rate);
         loop {
             pace.tick().await;
@@ -491,10 +439,15 @@ impl Attack {
     }
 }
 
-/// Requests of client 1 with these first numbers, each with this many empty operations.
-/// Requests that are ordered and never executed, because their session is born in the future.
-fn requests(cluster: &Cluster, numbers: RangeInclusive<u64>, operations: usize) -> Vec<Bytes> {
-    let config = cluster.client_config(1);
+/// Requests of a client with these first numbers, each with this many empty operations.
+/// They are ordered and never executed, because their session is born in the future.
+pub(super) fn requests(
+    cluster: &Cluster,
+    client: usize,
+    numbers: RangeInclusive<u64>,
+    operations: usize,
+) -> Vec<Bytes> {
+    let config = cluster.client_config(client);
     let keys = config.keys().expect("valid keys");
     let session = SessionId { born: Seq(u64::MAX), ..SESSION };
     let request =

@@ -4,6 +4,8 @@ pub mod attacks;
 mod behaviours;
 #[cfg(target_os = "linux")]
 mod floods;
+#[cfg(all(target_os = "linux", feature = "testing"))]
+mod hostile_party;
 #[cfg(all(target_os = "linux", feature = "gateway"))]
 mod hostile_replica;
 #[cfg(feature = "testing")]

@@ -46,7 +46,7 @@ const LEFT_OUT: [&str; 6] = [
     "membership::changes::",
     "faults::large_state::",
     "faults::torture::",
-    "byzantine::attacks::primary_keeps_its_view_under_a_flood",
+    "byzantine::hostile_party::",
     "byzantine::attacks::writes_stay_fast",
     "byzantine::tls_floods::writer_keeps_half",
 ];
