@@ -83,7 +83,7 @@ impl Replica {
         if let Some(asked) = self.watchdog.complaints.view_to_ask_for(current, committee) {
             let why = self.watchdog.complaints.own_reason();
             self.out.notice(Notice::AsksForView { left: current, asked, why });
-            self.watchdog.on_new_view(asked, committee, self.now.instant);
+            self.watchdog.start_clocks_of(asked, committee, self.now.instant);
             self.agreement.start_view_change(asked);
             self.agreement.skip_votes_on_decided();
             self.due.new_view = true;

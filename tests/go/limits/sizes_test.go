@@ -75,7 +75,7 @@ func TestLargeDeletion(t *testing.T) {
 		s.expect("keys before", s.count("files/", clientv3.WithRev(before)), 100_000)
 		s.expect("keys of the lease", s.count("leader"), 1)
 		for replica := servers.Node(0); s.cluster != nil && replica < servers.Replicas; replica++ {
-			timeouts := s.cluster.Metric(replica, `quorate_view_changes_requested_total\{cause="(?:no_progress|starvation)"\}`)
+			timeouts := s.cluster.Metric(replica, `quorate_view_changes_requested_total\{cause="(?:silence|deadline)"\}`)
 			s.expect("view changes after a timeout", timeouts, 0)
 		}
 	})

@@ -110,7 +110,7 @@ fn primary_does_not_suspect_itself() {
     assert!(solo.pass(Span::seconds(100)).complaints().is_empty());
 }
 
-/// VC-1: the execution of any batch restarts the timer.
+/// VC-1: the execution of any batch restarts the wait for silence.
 #[test]
 fn execution_restarts_view_change_timer() {
     let mut solo = with_waiting_request(1);

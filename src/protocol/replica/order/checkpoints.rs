@@ -450,7 +450,7 @@ impl Replica {
         let seq = certificate.seq();
         self.out.notice(Notice::Stable(seq, certificate.digest()));
 
-        // With a full window, the primary could not propose. That time is not its fault (VC-3).
+        // With a full window, the primary could not propose. That time is no stall (VC-3).
         if self.executed() >= self.agreement.window_end() {
             self.watchdog.on_progress(self.now.instant);
         }

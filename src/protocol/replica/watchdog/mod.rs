@@ -2,7 +2,7 @@
 //! primary stays, or a correct one is replaced.
 //!
 //! A replica that is unhappy with the primary *complains*, and keeps voting. The view ends when
-//! enough replicas complain. There are four reasons, all in [`Watchdog::complaint_due`]:
+//! enough replicas complain. A backup has four reasons of its own, in [`Watchdog::complaint_due`]:
 //!
 //! | rule | a backup complains if |
 //! | --- | --- |
@@ -20,15 +20,15 @@
 //! - The [`Watchdog`] gets events and a read-only [`Observation`]. It returns deadlines and reasons
 //!   to complain. It cannot sign, send or write anything, and leaving a view is safe at any time.
 //! - Nothing that a primary says or sends extends the deadline or its term.
-//! - The view-change timeout never grows beyond its configured maximum (VC-8). It also extends the
-//!   tolerance for the age of a proposal (NC-6).
+//! - The view-change timeout never grows beyond its configured maximum (VC-8). That also bounds the
+//!   tolerated age of a proposal (NC-6).
 //!
 //! | file | contents |
 //! | --- | --- |
 //! | this one | the reasons to complain |
 //! | `complaints` | the complaints of all members, and when they end a view (VC-4, VC-6) |
 //! | `terms` | how long a primary may lead (VC-20) |
-//! | `timeout` | the view-change timeout (VC-8), and the latencies that other timers scale with |
+//! | `timeout` | the view-change timeout (VC-8), and the agreement time that other timers scale with |
 //! | `evidence` | the replicas that are proven faulty (EV) |
 
 mod complaints;
@@ -225,7 +225,7 @@ impl Watchdog {
     // Events.
 
     /// Starts the clocks of a view that this replica asks for. So a late new-view buys no time.
-    pub(crate) fn on_new_view(&mut self, view: View, committee: Committee, now: Instant) {
+    pub(crate) fn start_clocks_of(&mut self, view: View, committee: Committee, now: Instant) {
         self.view = view;
         self.terms.begin_next(self.timeouts.deadline(), committee);
         self.restart_timers(now);
@@ -234,7 +234,7 @@ impl Watchdog {
     /// Notes a view that this replica has entered, perhaps without having asked for it.
     pub(crate) fn on_enter_view(&mut self, view: View, committee: Committee, now: Instant) {
         if view != self.view {
-            self.on_new_view(view, committee, now);
+            self.start_clocks_of(view, committee, now);
         }
         self.terms.on_entered();
     }

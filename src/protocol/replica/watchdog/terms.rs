@@ -10,7 +10,7 @@
 use quorate_core::types::{Committee, Span};
 use std::collections::VecDeque;
 
-/// A term exceeds the mean of the earlier ones by one such part, so that terms grow back after an
+/// A term exceeds the mean of the earlier ones by a quarter, so that terms grow back after an
 /// attack or an overload.
 const GROWTH_DIVISOR: u64 = 4;
 

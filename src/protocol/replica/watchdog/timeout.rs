@@ -1,15 +1,16 @@
-//! The view-change timeout (VC-8), and the latencies that other timers scale with.
+//! The view-change timeout (VC-8), and the agreement time that other timers scale with.
 //!
 //! The timeout must grow until a correct primary can work on this network. But every bound on a
 //! faulty primary is a multiple of it, so faulty replicas must neither make it grow, nor keep it
 //! from shrinking again. So a timeout is on trial for `n` deadlines. It doubles as soon as `W`
-//! different primaries have stalled, because one of them is correct. If it passes, we try half.
+//! different primaries have stalled, because one of them is correct. If the trial ends without
+//! that, it halves.
 
 use crate::ReplicaSettings;
 use quorate_core::types::{Committee, ReplicaId, Span};
 use std::collections::{BTreeSet, VecDeque};
 
-/// Maximum samples kept of each latency.
+/// Maximum samples kept of the agreement time.
 const MAX_SAMPLES: usize = 32;
 
 /// The deadline, in view-change timeouts (VC-2).
