@@ -55,7 +55,8 @@
 //!    ([`new_view::choose`]). We call these batches **chosen**. The primary sends them in a
 //!    **new-view**, together with the view-changes ([`send_new_view`]).
 //! 3. Each backup's [`Verifier`] repeats that computation, so the primary cannot cheat. Then all
-//!    replicas vote on the chosen batches again (`enter_view`), and the normal case continues
+//!    replicas vote again on the chosen batches that any of them needs (`enter_view`), and
+//!    the normal case continues
 //!    above them.
 //!
 //! Why no decided batch is lost: suppose that batch `B` was decided for number 7 in view 0. Then a

@@ -239,7 +239,7 @@ impl Views {
 
     /// Whether the primary of the current view may propose any batch for a number. It may only
     /// above all numbers that its new-view has settled, and nowhere during a view change.
-    pub(crate) fn is_free(&self, seq: Seq) -> bool {
+    pub fn is_free(&self, seq: Seq) -> bool {
         self.chosen_up_to().is_some_and(|last| seq > last)
     }
 

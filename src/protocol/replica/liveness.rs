@@ -28,13 +28,16 @@ impl Replica {
     /// Complains if the watchdog has a reason.
     pub(crate) fn tick_watchdog(&mut self) {
         self.update_empty_batch_timer();
-        self.watchdog.on_tick(self.mempool.pool(), &self.sync.peers, observe!(self));
         let now = self.now.instant;
-        if self.complaint_due().is_none_or(|due| due > now) {
-            return;
+
+        // Some items may have become void since they arrived, for example because a key has expired.
+        // The primary is right to refuse these, so they must count for no verdict.
+        let is_stalled =
+            self.watchdog.is_stalled(self.mempool.pool(), &self.sync.peers, observe!(self));
+        if is_stalled || self.complaint_due().is_some_and(|due| due <= now) {
+            self.mempool.remove_invalid_items(observe!(self));
         }
-        // The keys or sessions of some requests may have expired since they arrived.
-        self.mempool.remove_invalid_items(observe!(self));
+        self.watchdog.on_tick(self.mempool.pool(), &self.sync.peers, observe!(self));
         let complaint =
             self.watchdog.complaint_due(self.mempool.pool(), &self.sync.peers, observe!(self));
         let Some((_, why)) = complaint.filter(|(due, _)| *due <= now) else { return };
@@ -83,7 +86,7 @@ impl Replica {
         if let Some(asked) = self.watchdog.complaints.view_to_ask_for(current, committee) {
             let why = self.watchdog.complaints.own_reason();
             self.out.notice(Notice::AsksForView { left: current, asked, why });
-            self.watchdog.start_clocks_of(asked, committee, self.now.instant);
+            self.watchdog.on_ask_for_view(asked, &self.sync.peers, observe!(self));
             self.agreement.start_view_change(asked);
             self.agreement.skip_votes_on_decided();
             self.due.new_view = true;

@@ -95,10 +95,15 @@ impl Replica {
     /// that is exempt from the deadline does not count, and neither does the time beyond it.
     pub fn waits(&self) -> impl Iterator<Item = (ClientId, Span)> {
         let is_timed = self.may_vote() && !is_behind(&self.sync.peers, observe!(self));
-        self.mempool.pool().waiting_clients().filter(move |_| is_timed).map(|(client, since)| {
-            let waited = self.now.instant.since(since.max(self.watchdog.timed_from()));
-            (client, waited.min(self.deadline()))
-        })
+
+        // A faulty primary could otherwise have its successor blamed for its expensive batches.
+        let from = self.watchdog.timed_from().max(self.proposals.inherited_at);
+        self.mempool.pool().waiting_clients().filter(move |_| is_timed).map(
+            move |(client, since)| {
+                let waited = self.now.instant.since(since.max(from));
+                (client, waited.min(self.deadline()))
+            },
+        )
     }
 
     /// Whether this replica is fetching a state.

@@ -1,7 +1,7 @@
 //! Terms and hand-overs: rules VC-20 and VC-21.
 
 use quorate_core::types::{ReplicaId, Span, View};
-use quorate_message::{Batch, BatchItem, Parameters, PeerMessage};
+use quorate_message::{Batch, BatchItem, FutureTime, Parameters, PeerMessage, TimerReport};
 use quorate_replica::{Input, Notice, ReplicaSettings, ViewChangeReason};
 use world::solo::{Out, Solo};
 use world::{R0, R1, R2, R3, World, parameters, put};
@@ -54,6 +54,62 @@ fn tenths_until_complaint(solo: &mut Solo, view: u64) -> (u64, ViewChangeReason)
         out.complaints().first().map(|(_, why)| (tenths, *why))
     });
     complaint.expect("every term ends")
+}
+
+/// VC-8: under each primary, a faulty replica shows this backup a report that the next batch makes
+/// void. So the primary is right to order nothing.
+#[test]
+fn void_items_do_not_raise_the_timeout() {
+    let mut solo = Solo::new(3);
+    for view in 1..=2 {
+        solo.enter(view, Vec::new());
+        let seq = solo.executed() + 1;
+        solo.decide(view, seq, &solo.batch(seq));
+        let time = solo.replica().agreed().time.minus(Span::seconds(60));
+        let future_time = Some(FutureTime { time, corrections: 0 });
+        let report = solo.sign(TimerReport { future_time, ..solo.timer_report(0, &[]).body });
+        assert_eq!(solo.peer(0, PeerMessage::TimerReport(report)).reject(), None);
+        solo.pass(Span::milliseconds(1));
+        solo.decide(view, seq + 1, &solo.batch(seq + 1));
+        for _ in 0..10 {
+            solo.input(Input::Sending(solo.committee.primary(View(view))));
+            assert_eq!(solo.pass(Span::milliseconds(300)).complaints(), []);
+        }
+    }
+    solo.others_complain(3);
+    assert_eq!(solo.replica().view_change_timeout(), Span::seconds(1));
+}
+
+/// VC-8, VC-2: the second primary that stalls gains nothing by that.
+#[test]
+fn doubled_timeout_begins_with_the_next_view() {
+    let mut solo = Solo::new(3);
+    solo.submit(&solo.write(0, 1));
+    for (view, expected_tenths) in [(0, 40), (1, 40), (2, 80)] {
+        let tenths = (1..200).find(|_| {
+            for by in solo.others() {
+                solo.peer(by, solo.status_message());
+            }
+            !solo.pass(Span::milliseconds(100)).complaints().is_empty()
+        });
+        assert_eq!(tenths, Some(expected_tenths));
+        solo.others_complain(view + 1);
+    }
+}
+
+/// VC-20: a faulty primary may have kept its successor behind, so that it is passed over.
+#[test]
+fn lost_turn_of_a_living_replica_shortens_the_next_terms() {
+    for (input, expected) in [(Input::Sending(R1), 25), (Input::Disconnected(R1), 50)] {
+        let mut solo = Solo::new(3);
+        solo.input(input);
+        for view in 1..=2 {
+            solo.peer(0, PeerMessage::Complaint(View(view)));
+            solo.peer(2, PeerMessage::Complaint(View(view)));
+        }
+        let (term, _) = solo.replica().term();
+        assert_eq!(term, Span::seconds(expected));
+    }
 }
 
 /// NC-13: each of these batches might take 200 ms to execute.

@@ -50,7 +50,7 @@ fn primary_that_is_heard_has_time_until_the_deadline() {
 #[test]
 fn batch_is_not_fetched_while_the_primarys_copy_may_be_arriving() {
     let marker = PeerMessage::Marker(Marker { proposed: Seq(1), ..Marker::default() });
-    for (marker_at, expected) in [(7, 7), (1_000, 20)] {
+    for (marker_at, expected) in [(7, 7), (1_000, 10)] {
         let mut solo = Solo::with(4, 1, Parameters::default(), ReplicaSettings::default());
         solo.input(Input::Sending(R0));
         for by in [0, 2, 3] {

@@ -280,7 +280,7 @@ fn timeout_grows_however_slow_the_network_is_and_shrinks_afterwards() {
     // No peer sends a status here. With this interval, none counts as down.
     let settings = ReplicaSettings { status_interval: Span::seconds(100), ..Default::default() };
     let mut solo = Solo::with(7, 6, parameters(), settings);
-    for (view, expected) in [(1, 1), (2, 1), (3, 2), (4, 2), (5, 4)] {
+    for (view, expected) in [(1, 1), (2, 1), (3, 1), (4, 2), (5, 2), (7, 2)] {
         solo.others_complain(view);
         let complaints = solo.pass(Span::seconds(200)).complaints();
         assert_eq!(complaints, [(view + 1, ViewChangeReason::Silence)]);
@@ -288,7 +288,7 @@ fn timeout_grows_however_slow_the_network_is_and_shrinks_afterwards() {
         assert_eq!(solo.replica().view_change_timeout(), Span::seconds(expected), "view {view}");
     }
 
-    solo.enter(7, Vec::new());
+    solo.enter(8, Vec::new());
     for expected in [2, 1, 1] {
         solo.pass(solo.replica().deadline().times(7));
         solo.tick();

@@ -67,6 +67,9 @@ impl Replica {
         if let Some(accepted) = self.proposals.accepted_at(seq) {
             self.watchdog.timeouts.measure_agreement(now.since(accepted));
         }
+        if !self.agreement.views().is_free(seq) {
+            self.proposals.inherited_at = now;
+        }
         self.watchdog.on_progress(now);
         self.watchdog.on_work(executed.work, now);
         self.agreed_timers.on_work(executed.work, now);

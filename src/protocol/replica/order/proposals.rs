@@ -19,6 +19,8 @@ pub(crate) struct Proposals {
     pub(super) conflicts_shown: BTreeSet<Seq>,
     /// Since when this replica, as the new primary, has lacked a chosen batch.
     pub(super) missing_batches_since: Option<Instant>,
+    /// When this replica last executed a batch of an earlier primary.
+    pub(crate) inherited_at: Instant,
 }
 
 #[derive(Clone, Copy)]
@@ -173,7 +175,7 @@ mod audit {
         fn audit(&self, audit: &mut Audit) {
             fields!(audit, self => Proposals {
                 counted: pending, rejected, accepted, conflicts_shown;
-                fixed: missing_batches_since;
+                fixed: missing_batches_since, inherited_at;
             });
             let window = audit.scale.window;
             audit.at_most("pending proposals", pending.len(), window);

@@ -242,9 +242,9 @@ impl Synchroniser {
         let Whereabouts { seq, primary, .. } = search.whereabouts;
 
         // A faulty primary could trickle data to keep its successor behind. So the wait ends with
-        // its view, and before the others would pass over this replica for its lag (VC-21).
+        // its view, and well before the others would pass over this replica (VC-21).
         let primary = primary.filter(|primary| *primary == replica.views.primary());
-        let limit = search.since.plus(replica.view_change_timeout.times(2));
+        let limit = search.since.plus(replica.view_change_timeout);
         let expected = self.sources.expects_proposal_until(primary?, seq).map(|at| at.min(limit));
         let grace = Span(replica.settings.fetch_timeout.0 / GRACE_DIVISOR);
         expected.max(matches!(item, Missing::Proposal(_)).then(|| search.since.plus(grace)))

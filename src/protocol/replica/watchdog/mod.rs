@@ -191,11 +191,13 @@ impl Watchdog {
     ///
     /// A missed deadline alone does not suggest that, because any client can cause one. But no
     /// client can keep a correct primary from executing anything at all.
-    fn is_stalled(&self, waiting_since: Instant, peers: &Peers, replica: &Observation<'_>) -> bool {
-        let is_silent = !replica.views.is_primary()
-            && self.silence_due(waiting_since, peers, replica) <= replica.now;
-        let without_progress = replica.now.since(waiting_since.max(self.last_progress));
-        is_silent || without_progress >= self.timeouts.deadline().halved()
+    pub(crate) fn is_stalled(&self, pool: &Pool, peers: &Peers, replica: &Observation<'_>) -> bool {
+        let Some(since) = self.waiting_since(pool, peers, replica) else { return false };
+        let is_silent =
+            !replica.views.is_primary() && self.silence_due(since, peers, replica) <= replica.now;
+        let without_progress = replica.now.since(since.max(self.last_progress));
+        self.is_content(replica)
+            && (is_silent || without_progress >= self.timeouts.deadline().halved())
     }
 
     /// Returns why there is no point in waiting for the primary of the current view (VC-21).
@@ -206,9 +208,8 @@ impl Watchdog {
     ) -> Option<ViewChangeReason> {
         let views = replica.views;
         let primary = replica.views.primary();
-        let max_lag = replica.settings.status_interval.times(IDLE_FACTOR * MAX_LAG_INTERVALS);
         // Later, its statuses may wait behind a large new-view.
-        let lags = || self.timed_from.since(peers.caught_up_at(primary)) > max_lag;
+        let lags = || self.timed_from.since(peers.caught_up_at(primary)) > max_lag(replica);
         if views.is_primary() {
             self.is_stopping.then_some(ViewChangeReason::Stopping)
         } else if self.accusations.skips(views.current()) {
@@ -225,9 +226,23 @@ impl Watchdog {
     // Events.
 
     /// Starts the clocks of a view that this replica asks for. So a late new-view buys no time.
-    pub(crate) fn start_clocks_of(&mut self, view: View, committee: Committee, now: Instant) {
+    pub(crate) fn on_ask_for_view(&mut self, view: View, peers: &Peers, replica: &Observation<'_>) {
+        let committee = replica.epoch.committee();
+        let primary = committee.primary(view);
+        self.start_clocks_of(view, committee, replica.now);
+
+        // A faulty primary can keep its successor behind, so that it is passed over (VC-21). That
+        // lost turn must shorten its own next term, like any other.
+        let is_heard = peers.is_heard(primary, replica.now, max_lag(replica));
+        if primary == replica.id || (is_heard && !peers.is_disconnected(primary)) {
+            self.terms.on_primary_alive();
+        }
+    }
+
+    fn start_clocks_of(&mut self, view: View, committee: Committee, now: Instant) {
         self.view = view;
         self.terms.begin_next(self.timeouts.deadline(), committee);
+        self.timeouts.on_next_view(committee);
         self.restart_timers(now);
     }
 
@@ -236,7 +251,7 @@ impl Watchdog {
         if view != self.view {
             self.start_clocks_of(view, committee, now);
         }
-        self.terms.on_entered();
+        self.terms.on_primary_alive();
     }
 
     /// Begins the first view of an epoch. A primary that stays gets no new term.
@@ -253,7 +268,7 @@ impl Watchdog {
         if committee.primary(View::FIRST) != last_primary {
             self.terms.begin_next(self.timeouts.deadline(), committee);
         }
-        self.terms.on_entered();
+        self.terms.on_primary_alive();
         self.restart_timers(now);
     }
 
@@ -269,13 +284,10 @@ impl Watchdog {
         self.terms.add_busy_time(after_execution.plus(waited).min(passed));
 
         // A network that takes long to deliver our complaint must not look calm meanwhile.
-        if self.is_content(replica) {
-            let committee = replica.epoch.committee();
-            if waiting_since.is_some_and(|since| self.is_stalled(since, peers, replica)) {
-                self.timeouts.on_stall(replica.views.primary(), committee);
-            } else {
-                self.timeouts.on_calm(passed, committee);
-            }
+        if self.is_stalled(pool, peers, replica) {
+            self.timeouts.on_stall(replica.views.primary());
+        } else if self.is_content(replica) {
+            self.timeouts.on_calm(passed, replica.epoch.committee());
         }
     }
 
@@ -349,6 +361,10 @@ pub(crate) fn next_view(peers: &Peers, replica: &Observation<'_>) -> View {
         }
     }
     view
+}
+
+fn max_lag(replica: &Observation<'_>) -> Span {
+    replica.settings.status_interval.times(IDLE_FACTOR * MAX_LAG_INTERVALS)
 }
 
 /// Returns when the oldest undecided proposal arrived.

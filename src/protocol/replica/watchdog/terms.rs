@@ -17,12 +17,12 @@ const GROWTH_DIVISOR: u64 = 4;
 pub(super) struct Terms {
     /// The setting `term`.
     longest: Span,
-    /// The busy times of the last `n - 1` views that this replica has entered, the latest first.
+    /// The busy times of the last `n - 1` views with a living primary, the latest first.
     earlier: VecDeque<Span>,
     /// What follows from them for the current view.
     matched: Span,
     busy: Span,
-    is_entered: bool,
+    is_primary_alive: bool,
 }
 
 impl Terms {
@@ -32,7 +32,7 @@ impl Terms {
             earlier: VecDeque::new(),
             matched: longest,
             busy: Span::ZERO,
-            is_entered: true,
+            is_primary_alive: true,
         }
     }
 
@@ -51,19 +51,18 @@ impl Terms {
         self.busy = self.busy.plus(time);
     }
 
-    pub(super) fn on_entered(&mut self) {
-        self.is_entered = true;
+    pub(super) fn on_primary_alive(&mut self) {
+        self.is_primary_alive = true;
     }
 
-    /// Ends the current term, and begins that of a view which is not entered yet.
+    /// Ends the current term, and begins one whose primary may be dead.
     pub(super) fn begin_next(&mut self, deadline: Span, committee: Committee) {
-        // The views of a dead replica are never entered. If they counted as zeros, all terms would
-        // shrink to the minimum.
-        if self.is_entered {
+        // If the views of a dead replica counted as zeros, all terms would shrink to the minimum.
+        if self.is_primary_alive {
             self.earlier.push_front(self.used(deadline));
         }
         self.busy = Span::ZERO;
-        self.is_entered = false;
+        self.is_primary_alive = false;
 
         // The views before this replica's start count as full terms.
         let predecessors = (committee.size() - 1).max(1);
@@ -84,7 +83,7 @@ mod audit {
         fn audit(&self, audit: &mut Audit) {
             fields!(audit, self => Terms {
                 counted: earlier;
-                fixed: longest, matched, busy, is_entered;
+                fixed: longest, matched, busy, is_primary_alive;
             });
             audit.one_per_replica("earlier terms", earlier.len());
         }
@@ -97,12 +96,12 @@ mod tests {
 
     const DEADLINE: Span = Span::seconds(4);
 
-    /// The term after views with these busy seconds. A view with none was never entered.
+    /// The term after views with these busy seconds. A view with none had a dead primary.
     fn term_after(views: &[Option<u64>]) -> Span {
         let mut terms = Terms::new(Span::seconds(60));
         for view in views {
             if let Some(seconds) = view {
-                terms.on_entered();
+                terms.on_primary_alive();
                 terms.add_busy_time(Span::seconds(*seconds));
             }
             terms.begin_next(DEADLINE, Committee::new(4).expect("a valid size"));

@@ -2,7 +2,7 @@
 //!
 //! The timeout must grow until a correct primary can work on this network. But every bound on a
 //! faulty primary is a multiple of it, so faulty replicas must neither make it grow, nor keep it
-//! from shrinking again. So a timeout is on trial for `n` deadlines. It doubles as soon as `W`
+//! from shrinking again. So a timeout is on trial for `n` deadlines. It doubles once `W`
 //! different primaries have stalled, because one of them is correct. If the trial ends without
 //! that, it halves.
 
@@ -69,8 +69,12 @@ impl Timeouts {
         self.view_change.times(DEADLINE_TIMEOUTS)
     }
 
-    pub(super) fn on_stall(&mut self, primary: ReplicaId, committee: Committee) {
+    pub(super) fn on_stall(&mut self, primary: ReplicaId) {
         self.stalled.insert(primary);
+    }
+
+    /// The timeout grows only between views, so that no primary extends its own deadline.
+    pub(super) fn on_next_view(&mut self, committee: Committee) {
         if self.stalled.len() >= committee.weak_quorum() {
             self.begin_trial(self.view_change.times(2).min(self.settings.max_view_change_timeout));
         }
@@ -142,7 +146,8 @@ mod tests {
         let mut timeouts = Timeouts::new(&ReplicaSettings::default());
         for expected in [2, 4, 8, 16, 20, 20] {
             for primary in 0..3 {
-                timeouts.on_stall(ReplicaId(primary), seven());
+                timeouts.on_stall(ReplicaId(primary));
+                timeouts.on_next_view(seven());
             }
             assert_eq!(timeouts.view_change(), Span::seconds(expected));
         }
@@ -154,8 +159,9 @@ mod tests {
         timeouts.begin_trial(Span::seconds(4));
         for expected in [2, 1, 1] {
             for _ in 0..7 {
-                timeouts.on_stall(ReplicaId(0), seven());
-                timeouts.on_stall(ReplicaId(1), seven());
+                timeouts.on_stall(ReplicaId(0));
+                timeouts.on_stall(ReplicaId(1));
+                timeouts.on_next_view(seven());
                 timeouts.on_calm(timeouts.deadline(), seven());
             }
             assert_eq!(timeouts.view_change(), Span::seconds(expected));
