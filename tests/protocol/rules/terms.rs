@@ -1,9 +1,9 @@
 //! Terms and hand-overs: rules VC-20 and VC-21.
 
 use quorate_core::types::{ReplicaId, Span, View};
-use quorate_message::{Batch, BatchItem, FutureTime, Parameters, PeerMessage, TimerReport};
+use quorate_message::{Batch, BatchItem, Fetch, FutureTime, Parameters, PeerMessage, TimerReport};
 use quorate_replica::{Input, Notice, ReplicaSettings, ViewChangeReason};
-use world::solo::{Out, Solo};
+use world::solo::{Behind, Out, Solo};
 use world::{R0, R1, R2, R3, World, parameters, put};
 
 const TERM: Span = Span::seconds(4);
@@ -110,6 +110,40 @@ fn lost_turn_of_a_living_replica_shortens_the_next_terms() {
         let (term, _) = solo.replica().term();
         assert_eq!(term, Span::seconds(expected));
     }
+}
+
+/// VC-3: a faulty primary keeps this backup a second behind for ever, and ignores a request.
+#[test]
+fn lag_postpones_the_deadline_but_does_not_lift_it() {
+    for is_censored in [true, false] {
+        let mut solo = Solo::with(4, 1, Parameters::default(), ReplicaSettings::default());
+        // The others execute number 49 just in time, and this backup a second later.
+        solo.submit(&solo.write(is_censored.into(), if is_censored { 1 } else { 49 }));
+        let tenths = (1..100).find(|seq| {
+            solo.decide(0, *seq, &solo.batch(*seq));
+            for by in solo.others() {
+                solo.peer(by, PeerMessage::Status(solo.status(0, 0, seq + 10)));
+            }
+            !solo.pass(Span::milliseconds(100)).complaints().is_empty()
+        });
+        assert_eq!(tenths.map(|tenths| (50..=62).contains(&tenths)), is_censored.then_some(true));
+    }
+}
+
+/// VC-10, SY-2: a faulty primary has hidden many batches from its successor. The others have deleted
+/// them, so fetches of these must not take the place of those that the new view needs.
+#[test]
+fn successor_fetches_no_batch_that_its_fetched_state_has_passed() {
+    let mut behind = Behind::new(1);
+    for seq in 1..=30 {
+        for by in [0, 2, 3] {
+            behind.solo.commit_from(by, 0, seq, behind.donor.large_batch(seq).digest());
+        }
+    }
+    behind.solo.others_complain(1);
+    let mut out = behind.finish();
+    out.extend(behind.solo.pass(Span::milliseconds(500)));
+    assert!(!out.fetches().iter().any(|(_, fetch)| matches!(fetch, Fetch::Batch(_))));
 }
 
 /// NC-13: each of these batches might take 200 ms to execute.

@@ -128,7 +128,7 @@ impl Replica {
         self.mempool.on_state_fetched(observe!(self));
         self.watchdog.on_progress(self.now.instant);
         self.update_empty_batch_timer();
-        self.sync.fetches.examine_at(self.now.instant);
+        self.sync.on_state_installed(observe!(self));
         self.try_accept_pending();
         self.due.proposal = true;
     }

@@ -167,16 +167,36 @@ impl Synchroniser {
         out: &mut Effects,
     ) {
         let item = Missing::Batch(digest);
+
+        // A faulty primary can propose one batch twice. It is needed until the later number.
+        if let Some(search) = self.fetches.missing.get_mut(&item) {
+            search.whereabouts.seq = search.whereabouts.seq.max(whereabouts.seq);
+            return;
+        }
         let max = MAX_BATCHES_PER_NUMBER.saturating_mul(replica.epoch.parameters.window);
-        if replica.batches.has(digest)
-            || self.fetches.contains(item)
-            || self.fetches.batches() >= max
-        {
+        if replica.batches.has(digest) || self.fetches.batches() >= max {
             return;
         }
         self.fetches.add(item, whereabouts, replica.now);
         self.peers.hasten_status(replica.now, replica.settings.status_interval);
         self.try_fetch(item, replica, out);
+    }
+
+    /// Stops fetching what a fetched state has passed.
+    ///
+    /// The peers have deleted those batches, and never answer. Such fetches would fill all places,
+    /// and keep a new primary from getting the batches for its new-view (VC-10).
+    pub(crate) fn on_state_installed(&mut self, replica: &Observation<'_>) {
+        self.fetches.missing.retain(|_, search| search.whereabouts.seq > replica.executed);
+        let is_passed = |download: &Download| match download {
+            Download::Batch(digest) => !self.fetches.contains(Missing::Batch(*digest)),
+            Download::Proposal(seq) => *seq <= replica.executed,
+            Download::Decided(_) | Download::Part(..) => false,
+        };
+        for peer in replica.others() {
+            self.sources.on_declined(peer, is_passed);
+        }
+        self.fetches.examine_at(replica.now);
     }
 
     /// Schedules the fetch of a proposal after a vote, if this replica lacks it.

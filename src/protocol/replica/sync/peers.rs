@@ -17,6 +17,30 @@ impl LatestVotes {
     }
 }
 
+/// How far a follower is behind a leader, as a time.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Lag {
+    caught_up_at: Instant,
+    /// A later time, and the number that the leader had executed then.
+    next_mark: (Instant, Seq),
+}
+
+impl Lag {
+    /// Notes the numbers that both have executed.
+    pub(crate) fn measure(&mut self, follower: Seq, leader: Seq, now: Instant) {
+        let (marked_at, mark) = self.next_mark;
+        if follower >= mark.min(leader) {
+            self.caught_up_at = if follower >= leader { now } else { marked_at };
+            self.next_mark = (now, leader);
+        }
+    }
+
+    /// The follower has executed everything that the leader had executed at this time.
+    pub(crate) fn caught_up_at(&self) -> Instant {
+        self.caught_up_at
+    }
+}
+
 /// The data about another replica.
 #[derive(Default)]
 struct Peer {
@@ -25,10 +49,8 @@ struct Peer {
     heard: Option<Instant>,
     /// Whether its connection has closed since.
     is_disconnected: bool,
-    /// The peer has executed everything that this replica had executed at this time.
-    caught_up_at: Instant,
-    /// A later time, and the number that this replica had executed then.
-    next_mark: (Instant, Seq),
+    /// How far it is behind this replica.
+    lag: Lag,
     /// When this replica last answered its status.
     helped: Option<Instant>,
     /// When this replica last sent it the proofs of this epoch.
@@ -87,18 +109,13 @@ impl Peers {
 
     /// Notes the numbers that a voting peer and this replica have executed.
     pub(crate) fn measure_lag(&mut self, from: ReplicaId, executed: Seq, own: Seq, now: Instant) {
-        let peer = self.peers.entry(from).or_default();
-        let (marked_at, mark) = peer.next_mark;
-        if executed >= mark.min(own) {
-            peer.caught_up_at = if executed >= own { now } else { marked_at };
-            peer.next_mark = (now, own);
-        }
+        self.peers.entry(from).or_default().lag.measure(executed, own, now);
     }
 
     /// The latest time whose batches the peer is known to have executed. It stands still while the
     /// peer is down, may not vote, or is stuck (VC-21).
     pub(crate) fn caught_up_at(&self, peer: ReplicaId) -> Instant {
-        self.peers.get(&peer).map_or(self.created, |peer| peer.caught_up_at.max(self.created))
+        self.peers.get(&peer).map_or(self.created, |peer| peer.lag.caught_up_at.max(self.created))
     }
 
     /// When any data of a peer last arrived.
@@ -165,6 +182,13 @@ impl Peers {
             .iter()
             .map(|(replica, peer)| (*replica, peer.executed()))
             .filter(move |(_, executed)| *executed >= seq)
+    }
+
+    /// Returns the highest number that so many peers have executed.
+    pub(crate) fn executed_by(&self, count: usize) -> Seq {
+        let mut numbers = Vec::from_iter(self.peers.values().map(Peer::executed));
+        numbers.sort_unstable();
+        numbers.into_iter().nth_back(count - 1).unwrap_or_default()
     }
 
     /// Returns the number of peers that are in a view and have executed a number.
@@ -257,7 +281,7 @@ mod audit {
             fields!(audit, self => Peer {
                 counted: latest;
                 single: status;
-                fixed: heard, is_disconnected, caught_up_at, next_mark, helped,
+                fixed: heard, is_disconnected, lag, helped,
                     epoch_proofs_sent;
             });
             let LatestVotes(by_kind) = latest;

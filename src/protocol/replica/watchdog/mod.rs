@@ -41,7 +41,7 @@ pub use evidence::{MAX_EVIDENCE, MAX_REPEATED_EVIDENCE_BYTES};
 use crate::mempool::Pool;
 use crate::observation::Observation;
 use crate::sync::catch_up::IDLE_FACTOR;
-use crate::sync::peers::Peers;
+use crate::sync::peers::{Lag, Peers};
 use crate::{ReplicaSettings, ViewChangeReason};
 use complaints::Complaints;
 use evidence::Accusations;
@@ -65,6 +65,8 @@ pub(crate) struct Watchdog {
     pub(crate) timeouts: Timeouts,
     pub(crate) accusations: Accusations,
     terms: Terms,
+    /// How far this replica is behind the others.
+    own_lag: Lag,
     /// The view whose clocks run.
     view: View,
     /// No wait counts from before this: when this replica asked for the view, or began to vote.
@@ -95,6 +97,7 @@ impl Watchdog {
             timeouts: Timeouts::new(settings),
             accusations: Accusations::new(epoch),
             terms: Terms::new(settings.term),
+            own_lag: Lag::default(),
             view: View::FIRST,
             timed_from: now,
             last_progress: now,
@@ -150,19 +153,11 @@ impl Watchdog {
         replica.may_vote && !self.complaints.has_complained(replica.id, replica.views.current())
     }
 
-    /// Returns when the oldest wait for the primary of this view began. During a hold for debt
-    /// (SC-4), that is in the future.
-    fn waiting_since(
-        &self,
-        pool: &Pool,
-        peers: &Peers,
-        replica: &Observation<'_>,
-    ) -> Option<Instant> {
+    /// Returns when the oldest wait in this view began. During a hold for debt (SC-4), that is in
+    /// the future.
+    fn oldest_wait(&self, pool: &Pool, replica: &Observation<'_>) -> Option<Instant> {
         if !replica.views.is_active() {
             return Some(self.timed_from);
-        }
-        if is_behind(peers, replica) {
-            return None;
         }
         let next_empty_batch = self.empty_batches_owed.map(|since| since.max(self.last_progress));
         let waits = [
@@ -173,6 +168,24 @@ impl Watchdog {
         ];
         let oldest = waits.into_iter().flatten().min()?;
         Some(oldest.max(self.timed_from))
+    }
+
+    /// The same, unless this replica's own lag may explain that wait (VC-3).
+    ///
+    /// A faulty primary can keep a backup slightly behind for ever. So a lag only postpones the
+    /// verdict, until this replica has executed all that the others had at the deadline.
+    fn waiting_since(
+        &self,
+        pool: &Pool,
+        peers: &Peers,
+        replica: &Observation<'_>,
+    ) -> Option<Instant> {
+        let since = self.oldest_wait(pool, replica)?;
+        let was_late_everywhere =
+            since.plus(self.timeouts.deadline()) <= self.own_lag.caught_up_at();
+        let is_exempt =
+            replica.views.is_active() && is_behind(peers, replica) && !was_late_everywhere;
+        (!is_exempt).then_some(since)
     }
 
     /// Returns when the primary will have been silent for too long (VC-1).
@@ -277,6 +290,11 @@ impl Watchdog {
         let now = replica.now;
         let last_tick = std::mem::replace(&mut self.counted_until, now);
         let passed = now.since(last_tick);
+        if !replica.is_in_transfer && !is_window_full(replica) {
+            let confirmed = peers.executed_by(replica.epoch.committee().weak_quorum());
+            let furthest = confirmed.max(replica.checkpoints.highest_certified());
+            self.own_lag.measure(replica.executed, furthest, now);
+        }
         let waiting_since = self.waiting_since(pool, peers, replica);
 
         let after_execution = self.busy_until.since(last_tick);
@@ -389,8 +407,12 @@ pub(crate) fn is_behind(peers: &Peers, replica: &Observation<'_>) -> bool {
     let ahead = peers.count_ahead(replica.views.current(), executed.next());
     replica.is_in_transfer
         || certified > executed
-        || replica.provable_through.max(certified) >= replica.window_end
+        || is_window_full(replica)
         || ahead >= replica.epoch.committee().weak_quorum()
+}
+
+fn is_window_full(replica: &Observation<'_>) -> bool {
+    replica.provable_through.max(replica.checkpoints.highest_certified()) >= replica.window_end
 }
 
 #[cfg(feature = "testing")]
@@ -403,7 +425,7 @@ mod audit {
         fn audit(&self, audit: &mut Audit) {
             fields!(audit, self => Watchdog {
                 audited: complaints, timeouts, accusations, terms;
-                fixed: view, timed_from, last_progress, busy_until, executing_until,
+                fixed: own_lag, view, timed_from, last_progress, busy_until, executing_until,
                     empty_batches_owed, counted_until, is_stopping;
             });
         }
