@@ -9,13 +9,17 @@ use crate::order::checkpoints::Checkpoints;
 use crate::order::proposals::Proposals;
 use quorate_core::types::{Instant, ReplicaId, Seq, Span, Timestamp, View};
 use quorate_execution::{Executor, NextEpoch};
-use quorate_message::{ActiveEpoch, Batch, CommitCertificate, Verified};
+use quorate_message::{ActiveEpoch, Batch, BatchItem, CommitCertificate, Verified};
 use quorate_pbft::{Agreement, Certificates, Views};
 use std::collections::BTreeSet;
 
 /// A backup holds unexecuted proposals of at most this many full batches (NC-13). A correct primary
 /// has less than that in progress.
 const MAX_HELD_BATCHES: u64 = 4;
+
+/// The operations in unexecuted batches for which a backup votes (NC-13). So many plain puts are about
+/// as much work as one batch may be.
+const MAX_OPERATIONS_AHEAD: u64 = 8_192;
 
 /// A read-only view of a replica. Nothing in it can sign, send or write.
 pub(crate) struct Observation<'a> {
@@ -109,6 +113,22 @@ impl<'a> Observation<'a> {
         let done = self.executed.max(self.checkpoints.highest_certified());
         let limit = self.epoch.parameters.batch_bytes.saturating_mul(MAX_HELD_BATCHES);
         seq <= done.next() || self.proposed_bytes_above(done) < limit
+    }
+
+    /// Whether this backup may vote for a batch before it has executed the earlier ones (NC-13).
+    ///
+    /// A faulty primary could otherwise have a whole window of expensive batches decided just before
+    /// its deadline, and all later requests would wait for a minute. Only execution shows the work
+    /// of a batch, so we limit both the batches and their operations.
+    pub(crate) fn may_vote_ahead(&self, seq: Seq, batch: &Batch) -> bool {
+        let next = self.executed.next();
+        if seq <= next {
+            return true;
+        }
+        let accepted = self.views.accepted(next).filter_map(|(_, digest)| self.batches.get(digest));
+        let items = accepted.chain([batch]).flat_map(Batch::items);
+        let operations: u64 = items.map(BatchItem::operations).sum();
+        seq.since(self.executed) <= self.pipeline() && operations <= MAX_OPERATIONS_AHEAD
     }
 
     /// Maximum batches that a correct primary has in progress.

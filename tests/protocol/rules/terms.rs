@@ -157,6 +157,22 @@ fn backup_votes_only_one_pipeline_ahead_unless_a_correct_replica_has() {
     assert_eq!(prepared(solo.prepare_from(2, 0, 12, solo.batch(12).digest())), [12]);
 }
 
+/// NC-13: the primary leaves a gap, so that all its batches would be executed at the deadline.
+#[test]
+fn backup_votes_ahead_only_for_a_limited_number_of_operations() {
+    let mut solo = Solo::with(4, 1, Parameters::default(), ReplicaSettings::default());
+    let is_prepared = [2, 3, 4, 1].map(|seq| {
+        let firsts = (1..=16).map(|index| 10_000 * seq + 256 * index);
+        let requests =
+            Vec::from_iter(firsts.map(|first| solo.request(0, first, first - 1, &[&b""[..]; 256])));
+        let batch = solo.batch_of(&Vec::from_iter(&requests));
+        let mut out = solo.propose(0, seq, &batch);
+        out.extend(solo.pass(Span::milliseconds(100)));
+        !out.prepares().is_empty()
+    });
+    assert_eq!(is_prepared, [true, true, false, true]);
+}
+
 /// VC-12: the old primary stays silent, so a replica that is behind needs all others. It can fetch
 /// nothing.
 #[test]

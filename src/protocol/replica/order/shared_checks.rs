@@ -139,13 +139,13 @@ impl Replica {
         if !self.is_time_near(body.time()) {
             return;
         }
-
-        // Only execution shows how much work a batch is. A faulty primary could otherwise have a
-        // whole window of expensive ones decided at once, and its successors would wait for a
-        // minute (NC-13). If we are only behind, the votes of others lift this limit, too.
-        let is_in_pipeline = seq <= self.executed().plus(observe!(self).pipeline());
         match body {
-            BatchState::Verified(batch) if is_in_pipeline => self.accept_checked(proposal, batch),
+            // If we are only behind, the votes of others lift this limit, too.
+            BatchState::Verified(batch)
+                if observe!(self).may_vote_ahead(seq, &batch.clone().into_batch()) =>
+            {
+                self.accept_checked(proposal, batch)
+            }
             BatchState::Unverified(batch) if self.must_check(seq, &batch, since) => {
                 self.out.check(batch.clone());
                 let body = BatchState::Checking(batch);
