@@ -86,6 +86,15 @@ impl Checker {
             if !topic.previous.iter().any(|keys| keys.contains(&event.key)) {
                 event.previous = None;
             }
+
+            // If both values do not fit into one page, the version 0 marks the previous one as absent.
+            if let (Some(item), Some(previous)) = (&event.item, &mut event.previous)
+                && !item.value.is_empty()
+                && item.value.len() + previous.value.len() > quorate_kv::MAX_PAGE_BYTES
+            {
+                previous.value = Blob::default();
+                previous.version = 0;
+            }
             if (from.through, from.events) < place && place <= (to.through, to.events) {
                 found.push((event.revision, wire::encode(&event).into()));
             }
