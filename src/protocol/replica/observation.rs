@@ -125,10 +125,13 @@ impl<'a> Observation<'a> {
         if seq <= next {
             return true;
         }
+        if seq.since(self.executed) > self.pipeline() {
+            return false;
+        }
         let accepted = self.views.accepted(next).filter_map(|(_, digest)| self.batches.get(digest));
         let items = accepted.chain([batch]).flat_map(Batch::items);
         let operations: u64 = items.map(BatchItem::operations).sum();
-        seq.since(self.executed) <= self.pipeline() && operations <= MAX_OPERATIONS_AHEAD
+        operations <= MAX_OPERATIONS_AHEAD
     }
 
     /// Maximum batches that a correct primary has in progress.
