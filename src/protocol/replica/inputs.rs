@@ -201,8 +201,10 @@ impl Replica {
         }
         self.sync.on_status(from, status, &self.watchdog, observe!(self), &mut self.out);
         if from == self.agreement.views().primary() {
+            // A later offer may still be on its way, or its effect may be.
             let taken = self.sync.deliveries.taken(from);
-            self.mempool.repeat_offers(taken, &self.sync.peers, observe!(self));
+            let caught_up_at = self.watchdog.caught_up_at(&self.sync.peers, observe!(self));
+            self.mempool.repeat_offers(taken.min(caught_up_at), observe!(self));
         }
     }
 

@@ -130,6 +130,28 @@ fn lag_postpones_the_deadline_but_does_not_lift_it() {
     }
 }
 
+/// NC-2, VC-3: a lagging backup would otherwise complain about a request that the primary never got.
+#[test]
+fn lagging_backup_repeats_a_lost_offer_before_the_deadline() {
+    let mut solo = Solo::with(4, 1, Parameters::default(), ReplicaSettings::default());
+    let mut out = solo.submit(&solo.write(1, 1));
+    for seq in 1..40 {
+        out.extend(solo.decide(0, seq, &solo.batch(seq)));
+        let markers = out.pick(|message| match message {
+            PeerMessage::Marker(marker) => Some((R1, marker.sent)),
+            _ => None,
+        });
+        for by in solo.others() {
+            let mut status = solo.status(0, 0, seq + 10);
+            status.markers = markers.last().copied().into_iter().collect();
+            out.extend(solo.peer(by, PeerMessage::Status(status)));
+        }
+        out.extend(solo.pass(Span::milliseconds(100)));
+    }
+    let offers = out.pick(|message| matches!(message, PeerMessage::Offer(_)).then_some(()));
+    assert!(offers.len() > 1, "only {} offers", offers.len());
+}
+
 /// VC-10, SY-2: a faulty primary has hidden many batches from its successor. The others have deleted
 /// them, so fetches of these must not take the place of those that the new view needs.
 #[test]

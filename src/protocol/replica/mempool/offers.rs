@@ -5,8 +5,6 @@
 
 use super::{Mempool, Room, max_requests};
 use crate::observation::Observation;
-use crate::sync::peers::Peers;
-use crate::watchdog::is_behind;
 use quorate_core::types::{Instant, RateLimit, ReplicaId, Span};
 use quorate_message::batch::ItemKey;
 use quorate_message::transport::MAX_OFFERED;
@@ -51,17 +49,10 @@ impl Mempool {
         }
     }
 
-    /// Offers the items again whose offer the primary has taken without an effect (TR-2).
-    pub(crate) fn repeat_offers(
-        &mut self,
-        taken: Instant,
-        peers: &Peers,
-        replica: &Observation<'_>,
-    ) {
-        if !is_behind(peers, replica) {
-            self.offers.repeats_before = taken;
-            self.schedule_offer(replica);
-        }
+    /// Offers the items again whose offer from before this time has had no effect (TR-2).
+    pub(crate) fn repeat_offers(&mut self, before: Instant, replica: &Observation<'_>) {
+        self.offers.repeats_before = before;
+        self.schedule_offer(replica);
     }
 
     pub(crate) fn take_offer(&mut self, replica: &Observation<'_>) -> Option<Offer> {

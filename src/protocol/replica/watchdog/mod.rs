@@ -188,6 +188,11 @@ impl Watchdog {
         (!is_exempt).then_some(since)
     }
 
+    /// This replica has executed all that the others had executed at this time (VC-3).
+    pub(crate) fn caught_up_at(&self, peers: &Peers, replica: &Observation<'_>) -> Instant {
+        if is_behind(peers, replica) { self.own_lag.caught_up_at() } else { replica.now }
+    }
+
     /// Returns when the primary will have been silent for too long (VC-1).
     fn silence_due(
         &self,
