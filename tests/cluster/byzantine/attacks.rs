@@ -98,12 +98,16 @@ async fn writes_stay_fast_under_forged_certificates() {
     .await;
 }
 
-/// T6, X6: all 1,537 signatures are valid.
+/// T6, X6: all 1,537 signatures of each are valid. Six take turns, so that the victim has always
+/// forgotten the next one's.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: CI runs it in a release build"]
 async fn writes_stay_fast_under_repeated_view_changes() {
     attack_by_replica(Defence::SpareThread, 100, |cluster| {
-        vec![peer_frame(&PeerMessage::ViewChange(view_change(cluster, 512, [0, 1, 2])))]
+        (1..=6)
+            .map(|view| view_change_to(View(view), cluster, 512, [0, 1, 2]))
+            .map(|message| peer_frame(&PeerMessage::ViewChange(message)))
+            .collect()
     })
     .await;
 }
@@ -498,6 +502,16 @@ fn signer(cluster: &Cluster, replica: u16) -> SecretKey {
 /// A view-change of the faulty replica with this number of certificates. The signers are those of
 /// the pre-prepare and of the prepares of replicas 1 and 2.
 pub fn view_change(cluster: &Cluster, certificates: u64, signers: [u16; 3]) -> Signed<ViewChange> {
+    view_change_to(View(1), cluster, certificates, signers)
+}
+
+/// The same for any view. No two views have a certificate in common.
+fn view_change_to(
+    target: View,
+    cluster: &Cluster,
+    certificates: u64,
+    signers: [u16; 3],
+) -> Signed<ViewChange> {
     let config = cluster.config(usize::from(FAULTY));
     let name = config.directory.cluster();
     let committee = config.directory.genesis().committee();
@@ -505,7 +519,7 @@ pub fn view_change(cluster: &Cluster, certificates: u64, signers: [u16; 3]) -> S
     let prepared = (1..=certificates)
         .map(|seq| {
             let view = View(0);
-            let digest = Digest::of(&seq.to_le_bytes());
+            let digest = Digest::of_parts(&[&target.0.to_le_bytes(), &seq.to_le_bytes()]);
             let seq = Seq(seq);
             let proposal = PrePrepare { view, seq, digest, by: ReplicaId(0) };
             let proposal = Verified::sign(proposal, &name, &keys[0]);
@@ -518,7 +532,7 @@ pub fn view_change(cluster: &Cluster, certificates: u64, signers: [u16; 3]) -> S
                 .into_inner()
         })
         .collect();
-    let body = ViewChange { view: View(1), by: ReplicaId(FAULTY), stable: None, prepared };
+    let body = ViewChange { view: target, by: ReplicaId(FAULTY), stable: None, prepared };
     Signed::sign(body, &name, &signer(cluster, FAULTY))
 }
 
