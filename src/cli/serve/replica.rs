@@ -79,14 +79,20 @@ pub async fn stdin_closed(is_enabled: bool) {
 
 async fn run(node: NodeBuilder, until_stdin_closes: bool) -> Result<(), Failure> {
     let mut stops = Stops::new()?;
-    let mut node = match node.start().await {
+    let mut stdin_closed = std::pin::pin!(stdin_closed(until_stdin_closes));
+    let started = tokio::select! {
+        started = node.start() => started,
+        () = stops.next() => return Ok(()),
+        () = &mut stdin_closed => return Ok(()),
+    };
+    let mut node = match started {
         Ok(node) => node,
         Err(error) => return fail_unless_removed(error),
     };
     tokio::select! {
         error = node.ended() => return fail_unless_removed(error),
         () = stops.next() => {}
-        () = stdin_closed(until_stdin_closes) => {}
+        () = stdin_closed => {}
     }
     tracing::info!("stopping");
     node.hand_over().await;

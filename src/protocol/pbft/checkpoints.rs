@@ -45,10 +45,16 @@ impl Checkpoints {
         seq > self.stable || (seq == self.stable && self.certificate.is_none())
     }
 
-    pub(crate) fn note_own_vote(&mut self, vote: &Verified<Signed<Checkpoint>>) {
-        if vote.body.seq == self.stable && self.certificate.is_none() {
+    pub(crate) fn add_own_vote(&mut self, vote: Verified<Signed<Checkpoint>>) {
+        let seq = vote.body.seq;
+        if !self.is_open(seq) {
+            return;
+        }
+        if seq == self.stable {
             self.vote_for_start = Some(vote.clone());
         }
+        // A compacted log may repeat the vote.
+        let _ = self.votes.entry(seq).or_default().count(vote);
     }
 
     pub(crate) fn vote_for_start(&self) -> Option<&Verified<Signed<Checkpoint>>> {
@@ -80,10 +86,9 @@ impl Agreement {
             return;
         }
         let vote = self.vote_guard.sign(body);
-        self.checkpoints.note_own_vote(&vote);
         self.persist(Record::Checkpoint(vote.clone()));
         self.send_after_sync(Message::Checkpoint(vote.clone()));
-        self.checkpoints.votes.entry(seq).or_default().count_own(vote);
+        self.checkpoints.add_own_vote(vote);
         self.try_certify(seq);
     }
 

@@ -68,10 +68,11 @@ impl Agreement {
                 }
             }
             Record::Prepared(certificate) => self.restore_prepared(certificate),
-            // The vote counts again once the state is known to be durable (CP-1).
+            // It may have left already, so it counts even if the state was damaged since. Otherwise
+            // the last intact copy of that state might never get its certificate (ST-12).
             Record::Checkpoint(vote) => {
                 self.vote_guard.remember_logged(&vote.body);
-                self.checkpoints.note_own_vote(&vote);
+                self.checkpoints.add_own_vote(vote);
             }
             Record::Stable(certificate) => {
                 if certificate.seq() >= self.stable() {

@@ -60,6 +60,14 @@ pub enum Input {
     /// The state with this sequence number and digest is on disk. The digest tells it from a
     /// wrong state with the same number that a state transfer has replaced.
     Saved(Seq, Digest),
+    /// An attempt to save the waiting states has found the disk full. There will be another (SY-4).
+    NoRoom,
+    /// The log is damaged, and can do without its batches up to this stable checkpoint only when a
+    /// saved state replaces them (ST-13).
+    LogDamaged(Seq),
+    /// A value of the state does not have the digest that was stored with it (ST-14). The states
+    /// that waited for the disk are dropped.
+    WrongValue,
     /// A [`Chore`] has hashed the state at this checkpoint, so its digest is cheap to get now.
     Hashed(Seq),
     /// A [`Chore`] has found that the old state at this checkpoint takes so many bytes of memory
@@ -110,8 +118,9 @@ pub enum Record {
     NewView(Signed<NewView>),
     /// Proof that a replica signed two conflicting messages (EV-1).
     Evidence(Evidence),
-    /// The epoch to which the log belongs.
-    Epoch(Epoch),
+    /// The epoch to which the log belongs, and the digest of the state with which that began. It
+    /// covers the members and all earlier epochs (ST-12).
+    Epoch(Epoch, Digest),
     /// Reserves the numbers up to this one for votes in this view (OP-3).
     Reserved(View, Seq),
     /// This replica complained for this view. Peers may have left their views because of it (ST-3).
@@ -121,8 +130,13 @@ pub enum Record {
 impl Record {
     /// Returns the epoch of a log with these records.
     pub fn epoch_of(log: &[Record]) -> Epoch {
+        Record::beginning_of(log).0
+    }
+
+    /// Returns the same, with the digest of the epoch's first state. That of epoch 0 is zero.
+    pub(crate) fn beginning_of(log: &[Record]) -> (Epoch, Digest) {
         let epoch = log.iter().rev().find_map(|record| match record {
-            Record::Epoch(epoch) => Some(*epoch),
+            Record::Epoch(epoch, first_state) => Some((*epoch, *first_state)),
             _ => None,
         });
         epoch.unwrap_or_default()
@@ -141,7 +155,7 @@ impl Record {
             | Record::ViewChange(_)
             | Record::NewView(_)
             | Record::Evidence(_)
-            | Record::Epoch(_)
+            | Record::Epoch(..)
             | Record::Reserved(..)
             | Record::Complaint(_) => None,
         }
@@ -171,9 +185,9 @@ pub struct Save {
     pub digest: Digest,
     /// The state. It shares its nodes with the replica's own copy.
     pub tree: Tree,
-    /// Whether a state transfer has brought it. A quorum has certified such a state, and the
-    /// replica has dropped its other unsaved states. So the states that still wait for the disk
-    /// need not be written (SY-4).
+    /// Whether a state transfer has brought it, or it replaces such a state. A quorum has certified
+    /// it, and the replica has dropped its other unsaved states. So the states that still wait for
+    /// the disk need not be written (SY-4).
     pub is_fetched: bool,
 }
 
@@ -247,6 +261,9 @@ pub enum Notice {
         /// The digest of this replica.
         own: Digest,
     },
+    /// A value did not match its stored digest, while this checkpoint was stable. That is a
+    /// divergence, too (ST-14).
+    WrongValue(Seq),
     /// A state transfer to this checkpoint began.
     TransferBegan(Seq),
     /// The state transfer to this checkpoint is done.
@@ -658,10 +675,10 @@ impl VerifiedRecord {
                 without_batch(pbft::Record::NewView(verifier.signed(new_view)?))
             }
             Record::Evidence(evidence) => VerifiedRecord::Evidence(verifier.evidence(evidence)?),
-            Record::Epoch(epoch) if epoch != verifier.epoch().number() => {
+            Record::Epoch(epoch, _) if epoch != verifier.epoch().number() => {
                 return Err(Reject::OtherEpoch);
             }
-            Record::Epoch(epoch) => VerifiedRecord::Epoch(epoch),
+            Record::Epoch(epoch, _) => VerifiedRecord::Epoch(epoch),
             Record::Reserved(view, up_to) => without_batch(pbft::Record::Reserved(view, up_to)),
             Record::Complaint(view) => VerifiedRecord::Complaint(view),
         })

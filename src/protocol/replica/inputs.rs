@@ -37,6 +37,13 @@ impl Replica {
                 self.tentative.on_shadowed(*outcome, observe!(self), &mut self.out)
             }
             Input::Saved(seq, digest) => self.on_state_saved(seq, digest),
+            Input::NoRoom => self.on_no_room(),
+            Input::LogDamaged(seq) => {
+                self.checkpoints.saved.require(seq);
+                // The log learns from a compaction which state is saved. That may be enough already.
+                self.due.compaction = true;
+            }
+            Input::WrongValue => self.on_wrong_value(),
             Input::Reserved(view, up_to) => self.agreement.on_reserved(view, up_to),
             Input::Disconnected(peer) => self.sync.peers.note_disconnected(peer),
             Input::Sending(peer) => {

@@ -79,6 +79,7 @@ pub use effects::{
 pub use epoch::Participation;
 pub use epoch::disk::{DiskContents, RawDisk, StartError};
 pub use epoch::disk_snapshot::{DiskError, DiskSnapshot};
+pub use epoch::lost_proofs::LostProofs;
 pub use epoch::voting_keys::{RandomBytes, StoredKeys};
 pub use outgoing::Remote;
 pub use serve::deferred::DeferredAnswer;

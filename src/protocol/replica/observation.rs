@@ -176,10 +176,14 @@ impl<'a> Observation<'a> {
         self.executor.plan_of(self.epoch.number())?.end()
     }
 
-    /// Whether this replica has executed the last number of the epoch. Then it must not answer for
-    /// the epoch any more: the next one may have begun.
-    pub(crate) fn has_executed_epoch(&self) -> bool {
+    /// Whether this replica may have executed the last number of the epoch. Then it must not answer
+    /// for the epoch any more: the next one may have begun.
+    ///
+    /// A repair can take the state back below a checkpoint that this replica has signed. That may
+    /// have been the last one (ST-12).
+    pub(crate) fn may_have_ended_epoch(&self) -> bool {
         self.executor.configuration().epoch > self.epoch.number()
+            || self.agreement.own_checkpoint_votes().any(|vote| vote.body.seq > self.executed)
     }
 
     /// Whether the epoch needs further batches, even empty ones, to reach its end (CP-4).
@@ -211,7 +215,7 @@ impl<'a> Observation<'a> {
         let trusts_state = !self.is_in_transfer && !self.checkpoints.diverged;
 
         // The next epoch may have begun and accepted writes that we will never hear of.
-        let is_current = !self.has_executed_epoch();
+        let is_current = !self.may_have_ended_epoch();
         knows_barrier && trusts_state && is_current
     }
 }

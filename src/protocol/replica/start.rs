@@ -274,9 +274,10 @@ impl Replica {
         }
     }
 
-    /// Keeps the executed batches in the window, for peers that are behind.
+    /// Keeps the executed batches in the window, for peers that are behind. If the stable state is
+    /// damaged, we need them ourselves once we have fetched it (ST-10).
     fn restore_decided(&mut self, mut decided: DecidedBatches) {
-        let last = self.executed().min(self.agreement.window_end());
+        let last = self.agreement.window_end();
         let above_stable = decided.split_off(&self.stable().next());
         for (_, (certificate, batch)) in above_stable.into_iter().filter(|(seq, _)| *seq <= last) {
             if let Some(batch) = batch {
@@ -286,8 +287,8 @@ impl Replica {
         }
     }
 
-    /// Fetches the stable state if the disk does not reproduce it: a saved state was damaged, or a
-    /// crash interrupted the fetch with which the epoch began.
+    /// Fetches the stable state if the disk does not reproduce it: a saved state or a batch was
+    /// damaged (ST-12), or a crash interrupted the fetch with which the epoch began.
     fn fetch_missing_state(&mut self) {
         if self.executed() < self.stable()
             && let Some(certificate) = self.restored_certificate()
@@ -298,7 +299,7 @@ impl Replica {
 
     /// The certificate of the stable checkpoint. Until the members have signed the start of an
     /// epoch again, the proof of the epoch has it.
-    fn restored_certificate(&self) -> Option<Verified<CheckpointCertificate>> {
+    pub(crate) fn restored_certificate(&self) -> Option<Verified<CheckpointCertificate>> {
         if let Some(certificate) = self.stable_certificate() {
             return Some(certificate.clone());
         }

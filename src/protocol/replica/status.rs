@@ -174,6 +174,12 @@ impl Replica {
         former.iter().chain(members).map(Member::contact).chain(joining)
     }
 
+    /// The highest number for which this replica knows a checkpoint certificate.
+    #[cfg(feature = "testing")]
+    pub fn highest_certified(&self) -> Seq {
+        self.checkpoints.highest_certified()
+    }
+
     /// Returns the epoch proofs from epoch 0 to the current one.
     pub fn epoch_proofs(&self) -> &[Arc<EpochProof>] {
         self.epochs.proofs()

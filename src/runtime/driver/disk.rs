@@ -1,6 +1,6 @@
 //! The storage, as a step sees it.
 
-use quorate_core::types::Epoch;
+use quorate_core::types::{Epoch, Seq};
 use quorate_message::EpochProof;
 use quorate_replica::{ArchiveRead, Compaction, DeferredAnswer, Durable, Record, Save, StoredKeys};
 use quorate_storage::{Storage, StorageError};
@@ -19,6 +19,7 @@ pub trait Disk {
     fn save(&mut self, save: Save);
     fn read_archive(&mut self, read: ArchiveRead) -> DeferredAnswer;
     fn mark_rolled_back(&mut self) -> Result<(), StorageError>;
+    fn poll_repair(&mut self) -> Result<Option<Seq>, StorageError>;
 }
 
 impl Disk for Storage {
@@ -53,5 +54,9 @@ impl Disk for Storage {
 
     fn mark_rolled_back(&mut self) -> Result<(), StorageError> {
         Storage::mark_rolled_back(self)
+    }
+
+    fn poll_repair(&mut self) -> Result<Option<Seq>, StorageError> {
+        Storage::poll_repair(self)
     }
 }

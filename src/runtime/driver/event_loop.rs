@@ -159,6 +159,11 @@ impl EventLoop {
         if self.has_stopped {
             return Ok(LoopProgress::Stopped);
         }
+
+        // Even an idle replica comes here with each of its statuses, so damage needs no wake-up.
+        if let Some(seq) = host.disk().poll_repair()? {
+            self.inputs.push_front(Input::LogDamaged(seq));
+        }
         if self.inputs.is_empty() {
             match self.server.inbox.take(self.server.limits.step_events) {
                 Some(events) if events.is_empty() => {
@@ -249,7 +254,13 @@ impl EventLoop {
                 Event::Unverified(from, message) => unverified.push((from, message)),
                 Event::Input(input @ Input::Disconnected(_)) => disconnected.push(input),
                 Event::Input(input) => self.inputs.push_back(input),
-                Event::SaveFailed(error) if error.is_full() => host.on_state_delayed(&error),
+                Event::SaveFailed(error) if error.is_full() => {
+                    host.on_state_delayed(&error);
+                    self.inputs.push_back(Input::NoRoom);
+                }
+                Event::SaveFailed(StorageError::WrongValue) => {
+                    self.inputs.push_back(Input::WrongValue)
+                }
                 Event::SaveFailed(error) => return Err(error.into()),
             }
         }

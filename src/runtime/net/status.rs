@@ -83,6 +83,8 @@ pub struct NodeStatus {
     /// The first checkpoint at which the replica's state differed, until an operator dismisses
     /// that.
     pub diverged_at: Option<u64>,
+    #[serde(default)]
+    pub disk: DiskStatus,
     /// Current view-change timeout.
     pub view_change_timeout_ms: u64,
     /// Whether that timeout is above the setting, because several primaries have stalled.
@@ -165,6 +167,19 @@ pub enum RunState {
     /// Holds a text for people: `stopped`, followed by the error if there was one.
     #[serde(untagged)]
     Stopped(String),
+}
+
+/// What a replica has found in its files since its start (ST-13).
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct DiskStatus {
+    /// Parts of the data directory with damage that is not repaired yet.
+    pub unrepaired: u64,
+    pub repairs: u64,
+    /// Damaged segments in the archive.
+    pub archive_gaps: u64,
+    /// Complete checks of all files.
+    pub scrubs: u64,
+    pub scrubbed_bytes: u64,
 }
 
 /// Why a replica cannot write to its disk.

@@ -4,7 +4,7 @@ use quorate_config::keys::{KeyError, KeyFiles, ReplicaKeys};
 use quorate_config::parse::{ConfigKind, parse};
 use quorate_config::text::{RawSize, RawSpan, table};
 use quorate_config::{ClusterFile, ConfigError, ServiceDirectories, beside, read, wrong};
-use quorate_core::types::ReplicaId;
+use quorate_core::types::{ReplicaId, Span};
 use quorate_net::{ConnectionLimits, Directory};
 use quorate_replica::ReplicaSettings;
 use serde::Deserialize;
@@ -108,11 +108,17 @@ pub struct StorageSettings {
     pub segment_bytes: u64,
     /// Bytes of executed batches that the replica keeps for followers of the ledger (LG-2).
     pub ledger_bytes: u64,
+    /// The pause between two checks of all files (ST-13).
+    pub scrub_interval: Span,
 }
 
 impl Default for StorageSettings {
     fn default() -> StorageSettings {
-        StorageSettings { segment_bytes: 16 << 20, ledger_bytes: 1 << 30 }
+        StorageSettings {
+            segment_bytes: 16 << 20,
+            ledger_bytes: 1 << 30,
+            scrub_interval: Span::seconds(60 * 60),
+        }
     }
 }
 
@@ -145,12 +151,13 @@ struct RawReplica {
 }
 
 /// Settings with which a short test on one machine reaches code that otherwise needs a distant
-/// cluster, or much data. Operators have no use for them.
+/// cluster, much data or hours. Operators have no use for them.
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RawTesting {
     tentative_threshold: Option<RawSpan>,
     segment_bytes: Option<RawSize>,
+    scrub_interval: Option<RawSpan>,
 }
 
 table!(RawLog of LogSettings { format: LogFormat, level: String });
@@ -231,6 +238,9 @@ impl ReplicaConfig {
         }
         if let Some(bytes) = raw.testing.segment_bytes {
             config.storage.segment_bytes = bytes.into();
+        }
+        if let Some(interval) = raw.testing.scrub_interval {
+            config.storage.scrub_interval = interval.into();
         }
         config.check().map_err(|what| wrong(path, what))?;
         Ok(config)

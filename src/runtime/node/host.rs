@@ -126,12 +126,14 @@ impl Host for NodeHost {
     }
 
     fn on_state_delayed(&mut self, error: &StorageError) {
+        if self.checkpoint_write_error.replace(report::disk_problem(error)).is_some() {
+            return;
+        }
         tracing::error!(
             %error,
             "cannot save the state: the replica retries by itself, and soon signs no more \
              checkpoints unless the disk gets room"
         );
-        self.checkpoint_write_error = Some(report::disk_problem(error));
     }
 }
 
@@ -307,6 +309,7 @@ impl NodeHost {
             peers: self.peers(now),
             floods: self.endpoint.floods().recent(),
             sync_ms: self.monitor.median_sync().map(milliseconds),
+            disk: report::disk_status(self.storage.health()),
             diverged_at: self.incidents.diverged_at(),
             ..report::status_of(replica, self.published.cluster(), primary, clocks)
         };

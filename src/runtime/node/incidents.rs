@@ -71,7 +71,9 @@ impl Incidents {
     pub(super) fn on_notice(&mut self, notice: &Notice, replica: &Replica) {
         match notice {
             Notice::Evidence(evidence) => self.keep_evidence(evidence, replica),
-            Notice::Diverged { seq, .. } => self.keep(DIVERGENCE_FILE, Incident::Divergence(seq.0)),
+            Notice::Diverged { seq, .. } | Notice::WrongValue(seq) => {
+                self.keep(DIVERGENCE_FILE, Incident::Divergence(seq.0))
+            }
             Notice::BeganEpoch(..) => self.epoch = Arc::clone(replica.epoch()),
             _ => {}
         }

@@ -69,6 +69,7 @@ mod heartbeats;
 mod host;
 mod incidents;
 mod interceptor;
+mod lost_proofs;
 mod metrics;
 mod monitor;
 mod platform;

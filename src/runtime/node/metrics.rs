@@ -194,6 +194,16 @@ metrics! {
     build_info: Family<VersionLabel, Gauge>,
     /// Space that the replica can still use on the file system of its data directory
     disk_free_bytes: Gauge,
+    /// Parts of the data directory with damage that is not repaired yet
+    disk_unrepaired: Gauge,
+    /// Completed repairs of damaged files
+    disk_repairs: Counter,
+    /// Damaged segments in the archive, which are not repaired
+    disk_archive_gaps: Gauge,
+    /// Complete checks of all files in the background
+    disk_scrubs: Counter,
+    /// Bytes that these checks have read
+    disk_scrubbed_bytes: Counter,
     /// Resident memory of the process; 0 on other systems than Linux
     resident_memory_bytes: Gauge,
     /// Current epoch. It ends when members or parameters change, or a disk was lost
@@ -403,6 +413,11 @@ impl Metrics {
         self.is_running
             .set(i64::from(status.run_state == RunState::Running && !status.is_stalled()));
         self.can_write_checkpoints.set(i64::from(status.checkpoint_write_error.is_none()));
+        self.disk_unrepaired.set(signed(status.disk.unrepaired));
+        self.disk_archive_gaps.set(signed(status.disk.archive_gaps));
+        raise(&self.disk_repairs, status.disk.repairs);
+        raise(&self.disk_scrubs, status.disk.scrubs);
+        raise(&self.disk_scrubbed_bytes, status.disk.scrubbed_bytes);
         self.executed_seq.set(signed(status.executed));
         self.stable_checkpoint_seq.set(signed(status.stable));
         self.execution_lag.set(signed(status.lag()));

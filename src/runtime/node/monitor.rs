@@ -161,7 +161,7 @@ impl Monitor {
                 | Record::ViewChange(_)
                 | Record::NewView(..)
                 | Record::Evidence(_)
-                | Record::Epoch(_)
+                | Record::Epoch(..)
                 | Record::Reserved(..)
                 | Record::Complaint(_) => {}
             }
@@ -234,6 +234,11 @@ impl Monitor {
                 %seq, %certified, %own,
                 "the state of this replica differs from the one that a quorum certified: fetching \
                  the certified state"
+            ),
+            Notice::WrongValue(stable) => tracing::error!(
+                %stable,
+                "a value in the state of this replica does not match its digest: fetching the \
+                 certified state"
             ),
             Notice::TransferBegan(seq) => {
                 tracing::info!(%seq, "started a state transfer");

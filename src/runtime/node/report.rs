@@ -11,11 +11,11 @@ use quorate_message::version;
 use quorate_message::{EpochProof, Evidence, SavedEvidence};
 use quorate_net::client_query::{ClientQuery, encode_response, records_that_fit};
 use quorate_net::status::{
-    self, ChangeStatus, ClientsStatus, DiskProblem, EvidenceRecord, EvidenceSummary, MemoryStatus,
-    NodeStatus, Role, RunState,
+    self, ChangeStatus, ClientsStatus, DiskProblem, DiskStatus, EvidenceRecord, EvidenceSummary,
+    MemoryStatus, NodeStatus, Role, RunState,
 };
 use quorate_replica::{Now, Participation, Replica};
-use quorate_storage::StorageError;
+use quorate_storage::{DiskHealth, StorageError};
 
 /// Makes this node's response.
 pub(super) fn answer(
@@ -69,6 +69,7 @@ pub(super) fn status_of(replica: &Replica, cluster: String, primary: u16, now: N
         in_state_transfer: replica.is_in_transfer(),
         diverged: replica.is_diverged(),
         diverged_at: None,
+        disk: DiskStatus::default(),
         view_change_timeout_ms: replica.view_change_timeout().0 / 1_000,
         has_timeout_grown: replica.has_timeout_grown(),
         term_ms: term.0 / 1_000,
@@ -148,6 +149,11 @@ pub(super) fn evidence_record(saved: &SavedEvidence) -> EvidenceRecord {
 
 pub(super) fn disk_problem(error: &StorageError) -> DiskProblem {
     if error.is_read_only() { DiskProblem::ReadOnly } else { DiskProblem::Full }
+}
+
+pub(super) fn disk_status(health: DiskHealth) -> DiskStatus {
+    let DiskHealth { damaged, repairs, archive_gaps, scrubs, scrubbed_bytes } = health;
+    DiskStatus { unrepaired: damaged.len() as u64, repairs, archive_gaps, scrubs, scrubbed_bytes }
 }
 
 fn participation_of(replica: &Replica) -> status::ReportedParticipation {

@@ -150,8 +150,6 @@ fn inspect(data: &Path) -> Result<Inspected, SalvageError> {
             format!("{} is damaged at byte {offset}: {what}", path.display())
         }
         Err(StorageError::Missing { path, why }) => format!("{} is missing: {why}", path.display()),
-        Err(StorageError::Unreadable { path, why }) => format!("{}: {why}", path.display()),
-        Err(StorageError::StateLost { path, .. }) => format!("{} is damaged", path.display()),
         Err(other) => return Err(SalvageError::Storage(other)),
     };
     Err(SalvageError::Unusable { data: data.into(), problem })

@@ -14,7 +14,7 @@ use super::monitor::Monitor;
 use super::platform::{SpareThread, System, start_worker};
 use super::recorder::Recorder;
 use super::report;
-use super::{Node, NodeBuilder, NodeError, Published, admin};
+use super::{Node, NodeBuilder, NodeError, Published, admin, lost_proofs};
 use quorate_config::{FileFollower, base_file};
 use quorate_core::crypto::{ClusterId, Ed25519, PublicKey, VotingSecret, ed25519_signer};
 use quorate_core::types::{Instant, Nonce, ReplicaId, Seq};
@@ -22,7 +22,7 @@ use quorate_driver::{Host, QueueLimits, Server, require_version};
 use quorate_message::{ActiveEpoch, Verifier};
 use quorate_net::refusal::Counters;
 use quorate_net::{Acceptor, Alarm, Endpoint};
-use quorate_replica::{DiskContents, Effects, Replica, StartOptions};
+use quorate_replica::{DiskContents, Effects, LostProofs, Replica, StartOptions};
 use quorate_storage as storage;
 use quorate_storage::{OnSaved, Storage};
 use std::io;
@@ -59,17 +59,26 @@ struct AssembledNode {
 pub(super) fn run(
     options: NodeBuilder,
     caller: CallerResources,
-    started: oneshot::Sender<Result<Node, NodeError>>,
+    mut started: oneshot::Sender<Result<Node, NodeError>>,
 ) {
-    let runtime = runtime::Builder::new_current_thread().enable_all().build();
-    let assembled = runtime.map_err(thread_error).and_then(|runtime| {
-        let node = runtime.block_on(assemble(options, caller))?;
-        Ok((runtime, node))
+    let runtime = match runtime::Builder::new_current_thread().enable_all().build() {
+        Ok(runtime) => runtime,
+        Err(error) => return drop(started.send(Err(thread_error(error)))),
+    };
+
+    // A start that waits for its peers must end when its caller gives up.
+    let assembled = runtime.block_on(async {
+        tokio::select! {
+            assembled = assemble(options, caller) => Some(assembled),
+            () = started.closed() => None,
+        }
     });
+    let Some(assembled) = assembled else { return };
+
     // If the caller is gone, sending fails and drops the handle. That stops the node.
     match assembled {
         Err(error) => drop(started.send(Err(error))),
-        Ok((runtime, AssembledNode { handle, host, replica, first_effects, result })) => {
+        Ok(AssembledNode { handle, host, replica, first_effects, result }) => {
             let running = runtime.spawn(host.run(replica, first_effects));
             drop(started.send(Ok(handle)));
             let ended = runtime.block_on(running);
@@ -137,14 +146,25 @@ async fn assemble(
     );
     // Read the disk, and start the replica from it.
     let segment_bytes = config.storage.segment_bytes;
-    let storage_options =
-        storage::StorageOptions { segment_bytes, ledger_bytes, ..Default::default() };
+    let scrub_interval = config.storage.scrub_interval.into();
+    let storage_options = storage::StorageOptions {
+        segment_bytes,
+        ledger_bytes,
+        scrub_interval,
+        ..Default::default()
+    };
 
     let data = config.data.clone();
     let directory = DataDirectory { id, cluster, data, options: storage_options };
-    let (storage, found) = open_storage(directory, server.on_saved())?;
+    let (storage, mut found) = open_storage(directory, server.on_saved())?;
     let first_key = FirstKey(config.key_files.key);
     first_key.check(&found.disk, keys.first.is_some(), options.recover)?;
+    if let Some(lost) = LostProofs::of(&found.disk, &genesis)? {
+        let complete = lost_proofs::fetch(lost, &endpoint, &mut acceptor).await;
+        for (epoch, proof) in complete.put_back(&mut found.disk) {
+            storage.add_epoch_proof(epoch, &proof).map_err(start_error)?;
+        }
+    }
 
     // A replica that joins draws another key, so that an old copy of this file cannot vote. To it,
     // the file only says that this is the first start.
@@ -304,6 +324,10 @@ fn random_bytes() -> [u8; 32] {
     bytes
 }
 
+fn start_error(error: storage::StorageError) -> NodeError {
+    if error.is_full() { NodeError::DiskFullAtStart(error) } else { NodeError::Storage(error) }
+}
+
 fn open_storage(
     directory: DataDirectory,
     on_saved: OnSaved,
@@ -311,9 +335,7 @@ fn open_storage(
     let DataDirectory { id, cluster, data, options } = directory;
     let identity = storage::DiskOwner { cluster, replica: id };
     let opened = Storage::open(&data, identity, options, on_saved);
-    let (storage, found) = opened.map_err(|error| {
-        if error.is_full() { NodeError::DiskFullAtStart(error) } else { NodeError::Storage(error) }
-    })?;
+    let (storage, found) = opened.map_err(start_error)?;
     tracing::info!(
         records = found.disk.records.len(),
         state = found.disk.states.keys().next_back().map(|seq| seq.0),
@@ -322,12 +344,6 @@ fn open_storage(
         took_ms = found.took.as_millis(),
         "opened the data directory"
     );
-    if !found.damaged.is_empty() {
-        tracing::warn!(
-            checkpoints = ?found.damaged,
-            "some checkpoints on disk are damaged: using others"
-        );
-    }
     Ok((storage, found))
 }
 

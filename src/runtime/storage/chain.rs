@@ -2,15 +2,20 @@
 
 use super::error::StorageError;
 use super::file_system::FileSystem;
+use crate::health::{FileKind, Health};
+use crate::reading::{self, Pace};
 use crate::small_file;
+use quorate_core::sync::Mutex;
 use quorate_core::types::Epoch;
-use quorate_core::wire;
 use quorate_message::EpochProof;
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// The directory of the epoch proofs.
 pub(super) const EPOCH_PROOFS: &str = "links";
+
+const MAGIC: &[u8; 8] = b"QUORLNK\0";
 
 fn file_name(epoch: Epoch) -> String {
     format!("epoch-{epoch}")
@@ -26,20 +31,27 @@ pub fn has_epoch_ended(data: &Path, epoch: Epoch) -> bool {
 pub(super) struct Chain {
     files: Arc<dyn FileSystem>,
     directory: PathBuf,
+    health: Health,
+    /// The proofs on disk. Whoever writes a file holds this lock.
+    written: Mutex<BTreeMap<Epoch, EpochProof>>,
 }
 
 impl Chain {
-    /// Opens or creates the directory, and reads all epoch proofs in order.
+    /// Opens or creates the directory, and reads the epoch proofs up to the first one that is
+    /// damaged or missing.
     pub(super) fn open(
         files: Arc<dyn FileSystem>,
         directory: PathBuf,
+        health: Health,
     ) -> Result<(Chain, Vec<EpochProof>), StorageError> {
         super::ensure_directory(&*files, &directory)?;
-        let chain = Chain { files, directory };
+        let chain = Chain { files, directory, health, written: Mutex::default() };
         let mut epoch_proofs = Vec::new();
         while let Some(epoch_proof) = chain.read(Epoch(epoch_proofs.len() as u64 + 1))? {
             epoch_proofs.push(epoch_proof);
         }
+        chain.written.lock().extend((1..).map(Epoch).zip(epoch_proofs.iter().cloned()));
+
         // The previous process may have ended before its sync, or because the sync failed. A power
         // failure would then still remove the last file. After a failure, another sync may succeed
         // without storing anything, so the file is written again.
@@ -50,21 +62,57 @@ impl Chain {
     }
 
     /// The file of the epoch proof with which an epoch begins.
-    fn path(&self, epoch: Epoch) -> PathBuf {
+    pub(super) fn path(&self, epoch: Epoch) -> PathBuf {
         self.directory.join(file_name(epoch))
     }
 
     fn read(&self, epoch: Epoch) -> Result<Option<EpochProof>, StorageError> {
         let path = self.path(epoch);
         let Some(bytes) = small_file::read(&*self.files, &path)? else { return Ok(None) };
-        let epoch_proof = wire::decode(&bytes, wire::MAX_BYTES).map_err(|malformed| {
-            StorageError::Damaged { path, offset: 0, what: malformed.to_string() }
-        })?;
-        Ok(Some(epoch_proof))
+        let decoded = small_file::decode::<(Epoch, EpochProof)>(MAGIC, &bytes, &path).ok();
+        Ok(decoded.filter(|(found, _)| *found == epoch).map(|(_, epoch_proof)| epoch_proof))
     }
 
     /// Writes the epoch proof with which an epoch begins, durably. An existing file is replaced.
     pub(super) fn write(&self, epoch: Epoch, epoch_proof: &EpochProof) -> Result<(), StorageError> {
-        small_file::replace(&*self.files, &self.path(epoch), &wire::encode(epoch_proof)).map(drop)
+        let mut written = self.written.lock();
+        self.replace(epoch, epoch_proof)?;
+        written.insert(epoch, epoch_proof.clone());
+        Ok(())
     }
+
+    fn replace(&self, epoch: Epoch, epoch_proof: &EpochProof) -> Result<(), StorageError> {
+        small_file::replace(&*self.files, &self.path(epoch), &encode(epoch, epoch_proof)).map(drop)
+    }
+
+    /// Compares the files with the proofs in memory, and replaces those that differ (ST-13).
+    pub(super) fn check_and_repair(
+        &self,
+        pace: Pace,
+        on_failed_write: impl FnOnce(StorageError),
+    ) -> Result<(), StorageError> {
+        let expected = self.written.lock().clone();
+        for (epoch, epoch_proof) in expected {
+            let path = self.path(epoch);
+            let found = reading::read_uncached(&*self.files, &path, pace)?;
+            let written = self.written.lock();
+            let was_replaced = written[&epoch] != epoch_proof;
+            if was_replaced || found == Some(encode(epoch, &epoch_proof)) {
+                continue;
+            }
+            self.health.report_damage(FileKind::EpochProofs, &path);
+            let replaced = super::ensure_directory(&*self.files, &self.directory)
+                .and_then(|()| self.replace(epoch, &epoch_proof));
+            if let Err(error) = replaced {
+                on_failed_write(error);
+                return Ok(());
+            }
+        }
+        self.health.report_intact(FileKind::EpochProofs);
+        Ok(())
+    }
+}
+
+fn encode(epoch: Epoch, epoch_proof: &EpochProof) -> Vec<u8> {
+    small_file::encode(MAGIC, &(epoch, epoch_proof))
 }

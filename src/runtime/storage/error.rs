@@ -1,7 +1,7 @@
 //! Storage errors, as an operator reads them.
 
 use quorate_core::format::{FIRST_VERSION, Format, VERSION, VersionError};
-use quorate_core::types::{ReplicaId, Seq};
+use quorate_core::types::ReplicaId;
 use rustix::io::Errno;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -10,11 +10,6 @@ use std::path::{Path, PathBuf};
 const RECOVER: &str = "check the disk, move everything out of the data directory, and start this \
      replica with --recover: it fetches the state from the other replicas. Recover one \
      replica at a time";
-
-/// Advice for damaged states. The log is enough to go on.
-const FETCH_AGAIN: &str = "check the disk, then move this file away and start the node again: it \
-     fetches the state from the other replicas. Repair one replica at a time, and keep the file \
-     until this one votes";
 
 /// A failed operation on the data directory.
 #[derive(Debug, thiserror::Error)]
@@ -136,22 +131,15 @@ pub enum StorageError {
         /// The data directory.
         path: PathBuf,
     },
-    /// The states are damaged from which the log continues.
+    /// A state in memory has a value that does not match its digest (ST-14). The states that were
+    /// waiting are dropped, and the replica must fetch another one.
+    #[error("a value of the state does not match its digest")]
+    WrongValue,
+    /// The state database cannot be read. That is reported only if it happens during a repair.
     #[error(
-        "{} is damaged (checkpoints {damaged}), or one of its values in the directory 'values' is, \
-         and the log needs checkpoint {stable} or a later one; {FETCH_AGAIN}",
+        "{} cannot be read: {why}; the disk may be failing: check it, then start the node again",
         path.display()
     )]
-    StateLost {
-        /// The file of the states.
-        path: PathBuf,
-        /// The saved state after which the log's batches begin.
-        stable: Seq,
-        /// The numbers of the damaged states.
-        damaged: String,
-    },
-    /// The state database cannot be read.
-    #[error("{} cannot be read: {why}; {FETCH_AGAIN}", path.display())]
     Unreadable {
         /// The file of the states.
         path: PathBuf,
@@ -300,4 +288,10 @@ pub(super) fn is_out_of_space(error: &io::Error) -> bool {
 pub(super) fn is_corruption(error: &io::Error) -> bool {
     use io::ErrorKind::{InvalidData, UnexpectedEof};
     matches!(error.kind(), InvalidData | UnexpectedEof)
+}
+
+/// Whether a read failed because the disk has lost the data. File systems with checksums of their
+/// own report a mismatch in the same ways.
+pub(super) fn is_unreadable(error: &io::Error) -> bool {
+    matches!(Errno::from_io_error(error), Some(Errno::IO | Errno::BADMSG))
 }

@@ -9,6 +9,9 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileExt};
 use std::path::Path;
 
+/// The unit in which disks fail, and to which reads past the cache are aligned.
+pub(crate) const BLOCK_BYTES: usize = 4096;
+
 pub trait FileSystem: Send + Sync {
     /// Creates a file, or truncates an existing one.
     fn create(&self, path: &Path) -> io::Result<Box<dyn Handle>>;
@@ -17,6 +20,10 @@ pub trait FileSystem: Send + Sync {
     /// Opens an existing file, which may be read-only.
     fn open_to_read(&self, path: &Path) -> io::Result<Box<dyn Handle>> {
         self.open(path)
+    }
+    /// Opens an existing file to read what the disk has, and not what the system has cached.
+    fn open_uncached(&self, path: &Path) -> io::Result<Box<dyn Handle>> {
+        self.open_to_read(path)
     }
     /// Reads a whole file.
     fn read(&self, path: &Path) -> io::Result<Vec<u8>>;
@@ -72,6 +79,17 @@ impl FileSystem for OsFileSystem {
 
     fn open_to_read(&self, path: &Path) -> io::Result<Box<dyn Handle>> {
         Ok(Box::new(File::open(path)?))
+    }
+
+    fn open_uncached(&self, path: &Path) -> io::Result<Box<dyn Handle>> {
+        let file = File::open(path)?;
+        if bypass_cache(&file).is_ok() {
+            return Ok(Box::new(DirectFile(file)));
+        }
+
+        // Some file systems have no direct I/O.
+        file.uncache();
+        Ok(Box::new(file))
     }
 
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
@@ -142,5 +160,52 @@ impl Handle for File {
     #[cfg(target_os = "linux")]
     fn uncache(&self) {
         let _ = rustix::fs::fadvise(self, 0, None, rustix::fs::Advice::DontNeed);
+    }
+}
+
+#[cfg(not(target_vendor = "apple"))]
+fn bypass_cache(file: &File) -> rustix::io::Result<()> {
+    rustix::fs::fcntl_setfl(file, rustix::fs::OFlags::DIRECT)
+}
+
+#[cfg(target_vendor = "apple")]
+fn bypass_cache(file: &File) -> rustix::io::Result<()> {
+    rustix::fs::fcntl_nocache(file, true)
+}
+
+/// A file that is open for direct I/O, and only for reading.
+#[derive(Debug)]
+struct DirectFile(File);
+
+impl Handle for DirectFile {
+    fn length(&self) -> io::Result<u64> {
+        self.0.length()
+    }
+
+    fn resize(&self, _: u64) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    /// Direct I/O needs whole blocks, in the file and in memory.
+    fn read_at(&self, offset: u64, bytes: &mut [u8]) -> io::Result<()> {
+        let skipped = (offset % BLOCK_BYTES as u64) as usize;
+        let wanted = skipped + bytes.len();
+        let length = wanted.next_multiple_of(BLOCK_BYTES);
+        let mut buffer = vec![0u8; length + BLOCK_BYTES];
+        let padding = buffer.as_ptr().align_offset(BLOCK_BYTES);
+        let blocks = &mut buffer[padding..padding + length];
+        if FileExt::read_at(&self.0, blocks, offset - skipped as u64)? < wanted {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        bytes.copy_from_slice(&blocks[skipped..wanted]);
+        Ok(())
+    }
+
+    fn write_at(&self, _: u64, _: &[u8]) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        self.0.sync()
     }
 }

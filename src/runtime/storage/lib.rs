@@ -1,4 +1,4 @@
-//! Stores a replica's log and states on disk, and reads them back (rules ST-1 to ST-9).
+//! Stores a replica's log and states on disk, and reads them back (rules ST-1 to ST-14).
 //!
 //! The [`log`] has each vote and each batch. A **saved state** lets a start skip the batches
 //! before it. Together they reproduce all that the replica has promised. One process at a time uses
@@ -15,8 +15,9 @@
 //! [`Storage::append`] collects records. [`Storage::sync`] makes them durable with one write and
 //! one sync, and returns the [`Durable`] that the messages depending on them need.
 //!
-//! Damaged data is refused with an error that names the file, the position and the fix. Only a
-//! frame that a crash has torn is ignored, and damage in the archive.
+//! A start refuses damage that may hide a promise, with an error that names the file, the position
+//! and the fix. It leaves out all other damaged data, which the replica then fetches. An open
+//! storage checks its files in the background, and repairs them from memory.
 //!
 //! This crate must not decide which data is obsolete, retry a failed sync, or delete data that an
 //! operator may need.
@@ -27,6 +28,8 @@
 //! | `states`, `state_writer` | the saved states, and the thread that writes them |
 //! | `store` | the database file that holds them |
 //! | `chain` | the epoch proofs |
+//! | `scrub`, `health` | the thread that looks for damage, and what is known to be damaged |
+//! | `reading`, `parallel` | reading around bad sectors, and on all cores |
 //! | `small_file` | files that are replaced as a whole |
 //! | `file_system` | the file operations that all of these need |
 //! | `read_only` | the same operations without any effect on the disk, for [`inspect`] |
@@ -34,9 +37,13 @@
 mod chain;
 mod error;
 pub mod file_system;
+mod health;
 mod lock;
 pub mod log;
+mod parallel;
 mod read_only;
+mod reading;
+mod scrub;
 #[cfg(any(test, feature = "testing"))]
 pub mod simulated;
 mod small_file;
@@ -49,7 +56,9 @@ mod tests;
 
 pub use chain::has_epoch_ended;
 pub use error::StorageError;
+pub use health::{DiskHealth, FileKind};
 pub use log::ArchiveReader;
+pub use parallel::Cores;
 pub use state_writer::OnSaved;
 
 use crate::error::IoResult;
@@ -64,8 +73,9 @@ use quorate_message::EpochProof;
 use quorate_replica::Durable;
 use quorate_replica::{Compaction, RawDisk, Record, Save, StoredKeys};
 use quorate_state::Tree;
+use scrub::{Scrubber, Targets};
 use state_writer::{StateStore, StateWriter};
-use states::{Job, Loaded, States};
+use states::{Job, StateFiles, States};
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -96,6 +106,8 @@ pub struct StorageOptions {
     pub cache_bytes: usize,
     /// The size up to which the log keeps an archive. What a start needs is kept in any case.
     pub ledger_bytes: u64,
+    /// The pause between two passes of the scrub.
+    pub scrub_interval: Duration,
     /// Whether each [`Worker`] has a thread. If not, the caller runs them by [`Storage::work`].
     pub has_threads: bool,
 }
@@ -107,8 +119,15 @@ impl Default for StorageOptions {
             frame_bytes: 64 << 20,
             cache_bytes: 8 << 20,
             ledger_bytes: u64::MAX,
+            scrub_interval: Duration::from_secs(60 * 60),
             has_threads: true,
         }
+    }
+}
+
+impl StorageOptions {
+    fn cores(&self) -> Cores {
+        if self.has_threads { Cores::all() } else { Cores::ONE }
     }
 }
 
@@ -118,10 +137,12 @@ pub enum Worker {
     States,
     /// Prepares, reuses and deletes segments of the log.
     Housekeeping,
+    /// Reads all files to find damage.
+    Scrub,
 }
 
 impl Worker {
-    pub const ALL: [Worker; 2] = [Worker::States, Worker::Housekeeping];
+    pub const ALL: [Worker; 3] = [Worker::States, Worker::Housekeeping, Worker::Scrub];
 }
 
 /// Content of a data directory at start.
@@ -132,17 +153,18 @@ pub struct Found {
     pub is_new: bool,
     /// Bytes of a frame of the log that a crash has torn.
     pub cut_bytes: u64,
-    /// States that were damaged, while another intact one can be used.
-    pub damaged: Vec<Seq>,
     /// Duration of opening.
     pub took: Duration,
 }
 
 /// An open data directory of a replica.
 pub struct Storage {
+    /// It uses the other parts, so it stops first.
+    scrubber: Scrubber,
+    has_begun_checks: bool,
     log: Log,
     state_writer: StateWriter,
-    chain: Chain,
+    chain: Arc<Chain>,
     /// States below this one are deleted, or will be.
     forgotten: Seq,
     files: Arc<dyn FileSystem>,
@@ -151,11 +173,15 @@ pub struct Storage {
     _lock: Option<Lock>,
 }
 
+/// The store of the states, and those that it has.
+type OpenStates = (Box<dyn StateStore>, BTreeMap<Seq, Tree>);
+
 impl Storage {
     /// Opens or creates the directory, and reads log and states.
     ///
-    /// A background thread calls `on_saved` for each state that was saved, and for errors. It
-    /// reports a full disk once and retries until there is room; other errors are final.
+    /// A background thread calls `on_saved` for each state that was saved, and for errors. After
+    /// a full disk, it retries until there is room. Any other error but [`StorageError::WrongValue`]
+    /// is final.
     pub fn open(
         directory: &Path,
         identity: DiskOwner,
@@ -184,9 +210,8 @@ impl Storage {
         options: StorageOptions,
         on_saved: OnSaved,
     ) -> Result<(Storage, Found), StorageError> {
-        let cache_bytes = options.cache_bytes;
-        Storage::open_with(files.clone(), directory, identity, options, on_saved, |path, stable| {
-            let (states, loaded) = States::open(files, path, identity, cache_bytes, stable)?;
+        Storage::open_with(files, directory, identity, &options, on_saved, |shared, needed| {
+            let (states, loaded) = States::open(shared, identity, &options, needed)?;
             Ok((Box::new(states), loaded))
         })
     }
@@ -195,9 +220,9 @@ impl Storage {
         files: Arc<dyn FileSystem>,
         directory: &Path,
         identity: DiskOwner,
-        options: StorageOptions,
+        options: &StorageOptions,
         on_saved: OnSaved,
-        open_states: impl FnOnce(&Path, Seq) -> Result<(Box<dyn StateStore>, Loaded), StorageError>,
+        open_states: impl FnOnce(Arc<StateFiles>, Seq) -> Result<OpenStates, StorageError>,
     ) -> Result<(Storage, Found), StorageError> {
         let began = Instant::now();
         ensure_directory(&*files, directory)?;
@@ -206,27 +231,66 @@ impl Storage {
         }
         let states_path = directory.join(STATES);
         check_log_exists(&*files, &states_path, &Manifest::path(directory))?;
-        let (log, replayed) = Log::open(files.clone(), directory, identity, &options)?;
-        let (states, loaded) = open_states(&states_path, replayed.saved)?;
+        let (log, replayed) = Log::open(files.clone(), directory, identity, options)?;
+        let health = log.health().clone();
+        let state_files = StateFiles::new(files.clone(), &states_path, health.clone());
+        let (states, loaded) = open_states(Arc::clone(&state_files), replayed.saved)?;
         let (chain, epoch_proofs) =
-            Chain::open(files.clone(), directory.join(chain::EPOCH_PROOFS))?;
+            Chain::open(files.clone(), directory.join(chain::EPOCH_PROOFS), health.clone())?;
+        let proven = Epoch(epoch_proofs.len() as u64);
+        if proven < Record::epoch_of(&replayed.records) {
+            health.report_damage(FileKind::EpochProofs, &chain.path(proven.next()));
+        }
         files.sync_directory(directory).or_fatal("syncing", directory)?;
         let found = Found {
             disk: RawDisk {
                 records: replayed.records,
                 keys: replayed.keys,
                 epoch_proofs,
-                states: loaded.states,
+                states: loaded,
             },
             is_new: replayed.is_new,
             cut_bytes: replayed.cut_bytes,
-            damaged: loaded.damaged,
             took: began.elapsed(),
         };
         let state_writer = StateWriter::new(states, on_saved, options.has_threads);
-        let forgotten = Seq::GENESIS;
-        let directory = directory.to_owned();
-        Ok((Storage { log, state_writer, chain, forgotten, files, directory, _lock: None }, found))
+        let chain = Arc::new(chain);
+        let targets = Targets {
+            log: log.files(),
+            chain: Arc::clone(&chain),
+            states: state_files,
+            state_jobs: Arc::clone(state_writer.queue()),
+            health,
+        };
+        let storage = Storage {
+            scrubber: Scrubber::new(targets, options),
+            has_begun_checks: false,
+            log,
+            state_writer,
+            chain,
+            forgotten: Seq::GENESIS,
+            files,
+            directory: directory.to_owned(),
+            _lock: None,
+        };
+        Ok((storage, found))
+    }
+
+    /// Lets repairs proceed. Call this between steps. The first call begins the checks in the
+    /// background, which would otherwise slow down the start.
+    ///
+    /// Returns a checkpoint if a repair of the log waits for the next sync. It is complete after a
+    /// compaction with a saved state at or above that checkpoint (ST-13).
+    pub fn poll_repair(&mut self) -> Result<Option<Seq>, StorageError> {
+        if !std::mem::replace(&mut self.has_begun_checks, true) {
+            self.state_writer.queue().push(Job::Repair);
+            self.scrubber.start();
+        }
+        self.log.begin_repair()
+    }
+
+    pub fn health(&self) -> DiskHealth {
+        DiskHealth { archive_gaps: self.log.archive_gaps(), ..self.log.health().get() }
     }
 
     /// Queues a compaction and then records for the next [`Storage::sync`].
@@ -250,7 +314,7 @@ impl Storage {
         // The log now has the certificate of this state, so it can replace the earlier ones (CP-8).
         if self.log.saved() > self.forgotten {
             self.forgotten = self.log.saved();
-            self.state_writer.push(Job::Forget(self.forgotten));
+            self.state_writer.queue().push(Job::Forget(self.forgotten));
         }
         Ok(durable)
     }
@@ -277,7 +341,7 @@ impl Storage {
 
     /// Queues a state for writing.
     pub fn save(&mut self, save: Save) {
-        self.state_writer.push(Job::Save(save));
+        self.state_writer.queue().push(Job::Save(save));
     }
 
     pub fn archive_reader(&self) -> ArchiveReader {
@@ -297,6 +361,7 @@ impl Storage {
         match worker {
             Worker::States => self.state_writer.has_work(),
             Worker::Housekeeping => self.log.has_housekeeping(),
+            Worker::Scrub => self.scrubber.has_work(),
         }
     }
 
@@ -305,6 +370,7 @@ impl Storage {
         match worker {
             Worker::States => self.state_writer.work(),
             Worker::Housekeeping => self.log.keep_house(),
+            Worker::Scrub => self.scrubber.work(),
         }
     }
 
@@ -349,7 +415,7 @@ pub fn inspect(directory: &Path) -> Result<Option<Inspected>, StorageError> {
     let mut archive = log::read_archive(&*files, directory, &manifest.id);
     let mut has_voting_key = false;
     let mut saved = Seq::GENESIS;
-    let log = match log::scan(&*files, directory, identity) {
+    let log = match log::scan(&*files, directory, identity, Cores::all()) {
         Ok(scan) => {
             has_voting_key = scan.keys.ok().flatten().is_some_and(|keys| keys.current.is_some());
             saved = scan.content.saved;
@@ -359,16 +425,19 @@ pub fn inspect(directory: &Path) -> Result<Option<Inspected>, StorageError> {
         Err(damage @ (StorageError::Damaged { .. } | StorageError::Missing { .. })) => Err(damage),
         Err(error) => return Err(error),
     };
-    let cache_bytes = StorageOptions::default().cache_bytes;
-    let (_, loaded) =
-        States::open(files.clone(), &directory.join(STATES), identity, cache_bytes, saved)?;
-    let (_, epoch_proofs) = Chain::open(files, directory.join(chain::EPOCH_PROOFS))?;
+    let health = health::Health::default();
+    let state_files = StateFiles::new(files.clone(), &directory.join(STATES), health.clone());
+    let (_, mut states) = States::open(state_files, identity, &StorageOptions::default(), saved)?;
+
+    // The directory may be another party's, so its stored digests prove nothing (ST-14).
+    states.retain(|_, tree| tree.matches_digests());
+    let (_, epoch_proofs) = Chain::open(files, directory.join(chain::EPOCH_PROOFS), health)?;
     Ok(Some(Inspected {
         identity,
         log,
         archive,
         has_voting_key,
-        states: loaded.states,
+        states,
         epoch_proofs,
         is_rolled_back: directory.join(ROLLED_BACK).exists(),
     }))

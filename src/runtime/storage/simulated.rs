@@ -5,12 +5,14 @@
 //! - Data of a failed sync may stay unwritten, although later syncs succeed.
 //! - Other operations can fail, too.
 //! - A full disk accepts no new pages and cuts writes short.
-//! - Disks may ignore syncs, and sectors may be damaged.
+//! - Disks may ignore syncs, and files may suffer [`Damage`].
 //!
 //! A process can end after any operation: see [`SimulatedFiles::end_after`].
 
+mod damage;
 mod states;
 
+pub use damage::Damage;
 pub use states::StatesInMemory;
 
 use crate::chain::EPOCH_PROOFS;
@@ -50,6 +52,7 @@ struct File {
     durable: Content,
     /// Pages that the next sync writes.
     dirty: BTreeSet<usize>,
+    defects: damage::Defects,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -103,6 +106,7 @@ pub struct SimulatedFiles {
 struct Open {
     files: SimulatedFiles,
     file: u64,
+    is_uncached: bool,
 }
 
 impl SimulatedFiles {
@@ -247,33 +251,6 @@ impl SimulatedFiles {
         machine.ignores_syncs = ignores;
     }
 
-    /// Damages a random sector of a file in this path: flips a bit or fills it with zeros.
-    pub fn corrupt(&self, path: &Path) {
-        let machine = &mut *self.machine.lock();
-        let below = machine.names.iter().filter(|(name, _)| name.starts_with(path));
-        let mut used: Vec<(u64, usize)> = Vec::new();
-        for id in below.filter_map(|(_, entry)| entry.file()) {
-            let content = &machine.files[&id].now;
-            let sectors = 0..content.length.div_ceil(SECTOR_BYTES);
-            let written =
-                sectors.filter(|sector| content.sector(*sector).iter().any(|byte| *byte != 0));
-            used.extend(written.map(|sector| (id, sector)));
-        }
-        let Some((id, sector)) = machine.random.pick(&used).copied() else { return };
-        let file = machine.files.get_mut(&id).expect("listed above");
-        let mut bytes = *file.now.sector(sector);
-        match machine.random.below(2) {
-            0 => bytes.fill(0),
-            _ => {
-                let written: Vec<usize> = (0..SECTOR_BYTES).filter(|at| bytes[*at] != 0).collect();
-                let at = machine.random.pick(&written).copied().unwrap_or(0);
-                bytes[at] ^= 1 << machine.random.below(8);
-            }
-        }
-        file.now.put_sector(sector, &bytes);
-        file.durable.put_sector(sector, &bytes);
-    }
-
     /// Returns the number of syncs so far.
     pub fn syncs(&self) -> u64 {
         self.machine.lock().syncs
@@ -298,6 +275,7 @@ impl SimulatedFiles {
 
 /// Moves all data into a new subdirectory, as an operator does before a recovery.
 pub fn set_aside(files: &SimulatedFiles, directory: &Path) -> Result<(), StorageError> {
+    files.undo_damage();
     let move_all = || {
         let mut data = Vec::new();
         for name in [KEY_FILE, log::DIRECTORY, STATES, VALUES, EPOCH_PROOFS, ROLLED_BACK] {
@@ -326,14 +304,6 @@ pub fn set_aside(files: &SimulatedFiles, directory: &Path) -> Result<(), Storage
 pub fn rescue_archive(files: &SimulatedFiles, directory: &Path) -> Vec<quorate_replica::Record> {
     let manifest = log::Manifest::read(files, directory).ok().flatten();
     manifest.map_or_else(Vec::new, |manifest| log::read_archive(files, directory, &manifest.id))
-}
-
-/// The segments that no start needs, even after a power failure.
-pub fn archived_segments(files: &SimulatedFiles, directory: &Path) -> Vec<PathBuf> {
-    let durable = files.copy(0);
-    durable.lose_power(0);
-    let manifest = log::Manifest::read(&durable.restart(), directory).ok().flatten();
-    manifest.map_or_else(Vec::new, |manifest| manifest.archived_paths(directory))
 }
 
 impl Machine {
@@ -367,6 +337,15 @@ impl Machine {
     fn file(&self, path: &Path) -> io::Result<u64> {
         let entry = self.names.get(path).and_then(|entry| entry.file());
         entry.ok_or_else(|| ErrorKind::NotFound.into())
+    }
+
+    /// Whether damage hides this name.
+    fn is_missing(&self, path: &Path) -> bool {
+        self.file(path).is_ok_and(|file| self.files[&file].defects.is_missing)
+    }
+
+    fn visible_file(&self, path: &Path) -> io::Result<u64> {
+        if self.is_missing(path) { Err(ErrorKind::NotFound.into()) } else { self.file(path) }
     }
 
     /// Frees the pages of a deleted file.
@@ -438,6 +417,11 @@ impl Change {
 }
 
 impl File {
+    fn read(&self, offset: usize, bytes: &mut [u8], is_uncached: bool) -> io::Result<()> {
+        self.now.read(offset, bytes)?;
+        self.defects.distort(offset, bytes, is_uncached)
+    }
+
     fn write(&mut self, index: usize, from: usize, bytes: &[u8]) {
         let end = index * PAGE_BYTES + from + bytes.len();
         if end > self.now.length {
@@ -445,6 +429,7 @@ impl File {
         }
         self.now.page(index)[from..from + bytes.len()].copy_from_slice(bytes);
         self.dirty.insert(index);
+        self.defects.overwrite(end - bytes.len()..end);
     }
 
     fn resize(&mut self, length: usize) {
@@ -481,6 +466,7 @@ impl File {
     fn lose_power(&mut self, random: &mut Random, kept: u64) {
         self.durable = self.after_power_failure(random, kept);
         self.now = self.durable.clone();
+        self.defects.drop_cache();
         self.dirty.clear();
     }
 
@@ -582,7 +568,9 @@ impl FileSystem for SimulatedFiles {
         let file = match machine.file(path) {
             Ok(file) => {
                 machine.release(file);
-                machine.files.get_mut(&file).expect("named files exist").resize(0);
+                let existing = machine.files.get_mut(&file).expect("named files exist");
+                existing.resize(0);
+                existing.defects = Default::default();
                 file
             }
             Err(_) => {
@@ -593,30 +581,40 @@ impl FileSystem for SimulatedFiles {
                 file
             }
         };
-        Ok(Box::new(Open { files: self.clone(), file }))
+        Ok(Box::new(Open { files: self.clone(), file, is_uncached: false }))
     }
 
     fn open(&self, path: &Path) -> io::Result<Box<dyn Handle>> {
-        let file = self.operate()?.file(path)?;
-        Ok(Box::new(Open { files: self.clone(), file }))
+        let file = self.operate()?.visible_file(path)?;
+        Ok(Box::new(Open { files: self.clone(), file, is_uncached: false }))
     }
 
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
         let machine = self.operate()?;
-        let content = &machine.files[&machine.file(path)?].now;
-        let mut bytes = vec![0; content.length];
-        content.read(0, &mut bytes)?;
+        let file = &machine.files[&machine.visible_file(path)?];
+        let mut bytes = vec![0; file.now.length];
+        file.read(0, &mut bytes, false)?;
         Ok(bytes)
     }
 
+    fn open_uncached(&self, path: &Path) -> io::Result<Box<dyn Handle>> {
+        let file = self.operate()?.visible_file(path)?;
+        Ok(Box::new(Open { files: self.clone(), file, is_uncached: true }))
+    }
+
     fn exists(&self, path: &Path) -> io::Result<bool> {
-        Ok(path.parent().is_none() || self.operate()?.names.contains_key(path))
+        if path.parent().is_none() {
+            return Ok(true);
+        }
+        let machine = self.operate()?;
+        Ok(machine.names.contains_key(path) && !machine.is_missing(path))
     }
 
     fn names(&self, directory: &Path) -> io::Result<Vec<String>> {
         let machine = self.operate()?;
         let paths = machine.names.keys().filter(|path| path.parent() == Some(directory));
-        let names = paths.filter_map(|path| path.file_name());
+        let names =
+            paths.filter(|path| !machine.is_missing(path)).filter_map(|path| path.file_name());
         Ok(names.map(|name| name.to_string_lossy().into_owned()).collect())
     }
 
@@ -631,7 +629,7 @@ impl FileSystem for SimulatedFiles {
             Some((path.clone(), (new, *entry)))
         };
         let (removed, added): (Vec<_>, Vec<_>) = machine.names.iter().filter_map(moved).unzip();
-        if removed.is_empty() {
+        if removed.is_empty() || machine.is_missing(from) {
             return Err(ErrorKind::NotFound.into());
         }
         machine.sync_names_below(from);
@@ -717,7 +715,7 @@ impl Handle for Open {
 
     fn read_at(&self, offset: u64, bytes: &mut [u8]) -> io::Result<()> {
         let offset = position(offset)?;
-        self.with(|file| file.now.read(offset, bytes))?
+        self.with(|file| file.read(offset, bytes, self.is_uncached))?
     }
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {

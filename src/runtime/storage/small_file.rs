@@ -1,22 +1,24 @@
 //! Files that are read and replaced as a whole: the manifest, the voting keys and the epoch proofs.
+//!
+//! Each holds its content twice, in different blocks. That costs nothing worth counting, and one
+//! bad sector then cannot take the voting keys of a stopped replica.
 
 use crate::error::{IoResult, StorageError};
-use crate::file_system::{FileSystem, Handle};
+use crate::file_system::{BLOCK_BYTES, FileSystem, Handle};
+use crate::reading;
 use bincode::{Decode, Encode};
 use quorate_core::wire;
-use std::io::ErrorKind;
 use std::path::Path;
 
-/// The version of the data directory. In every version, the manifest begins with its magic bytes
-/// and this number, and ends with a checksum of all bytes before it.
+/// The version of the data directory. In every version, a copy of the manifest begins with its
+/// magic bytes and this number, and ends with a checksum of all bytes before it.
 pub(crate) const VERSION: u32 = 5;
+
+const CHECKSUM_BYTES: usize = 4;
 
 /// Reads a file, if it exists.
 pub(crate) fn read(files: &dyn FileSystem, path: &Path) -> Result<Option<Vec<u8>>, StorageError> {
-    match files.read(path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        read => read.map(Some).or_fatal("reading", path),
-    }
+    Ok(reading::read(files, path)?.map(|content| content.bytes))
 }
 
 /// Replaces a file durably, so that a crash leaves the old or the new one. Returns the new one.
@@ -35,14 +37,26 @@ pub(crate) fn replace(
     Ok(file)
 }
 
-/// Encodes a value behind magic bytes and the version, with a checksum.
+/// Encodes two copies of a value, each behind magic bytes and the version, and with a checksum.
 pub(crate) fn encode(magic: &[u8; 8], value: &impl Encode) -> Vec<u8> {
     let mut bytes = magic.to_vec();
     bytes.extend_from_slice(&VERSION.to_le_bytes());
     wire::encode_into(value, &mut bytes);
+    let copy_bytes = (bytes.len() + CHECKSUM_BYTES).next_multiple_of(BLOCK_BYTES);
+    bytes.resize(copy_bytes - CHECKSUM_BYTES, 0);
     let checksum = crc32fast::hash(&bytes);
     bytes.extend_from_slice(&checksum.to_le_bytes());
-    bytes
+    bytes.repeat(2)
+}
+
+pub(crate) fn has_both_copies(bytes: &[u8]) -> bool {
+    let (first, second) = bytes.split_at(bytes.len() / 2);
+    first == second && without_checksum(first).is_some()
+}
+
+fn without_checksum(copy: &[u8]) -> Option<&[u8]> {
+    let (covered, checksum) = copy.split_last_chunk::<CHECKSUM_BYTES>()?;
+    (crc32fast::hash(covered).to_le_bytes() == *checksum).then_some(covered)
 }
 
 /// The inverse of [`encode`], for bytes of the file at `path`.
@@ -55,15 +69,15 @@ pub(crate) fn decode<T: Decode<()>>(
         let what = "the content is not as written".to_owned();
         StorageError::Damaged { path: path.to_owned(), offset: 0, what }
     };
-    let (covered, checksum) = bytes.split_last_chunk().ok_or_else(damaged)?;
-    if crc32fast::hash(covered).to_le_bytes() != *checksum {
-        return Err(damaged());
-    }
-    let fields = covered.strip_prefix(magic).ok_or_else(damaged)?;
+
+    // A file of another version may have just one copy.
+    let (first, second) = bytes.split_at(bytes.len() / 2);
+    let mut intact = [first, second, bytes].into_iter().filter_map(without_checksum);
+    let fields = intact.find_map(|copy| copy.strip_prefix(magic)).ok_or_else(damaged)?;
     let (version, value) = fields.split_first_chunk().ok_or_else(damaged)?;
     let found = u32::from_le_bytes(*version);
     if found != VERSION {
         return Err(StorageError::OtherVersion { path: path.to_owned(), found, expected: VERSION });
     }
-    wire::decode(value, wire::MAX_BYTES).map_err(|_| damaged())
+    wire::decode_beginning(value).map_err(|_| damaged())
 }

@@ -16,9 +16,9 @@ use std::time::{Duration, Instant};
 /// Minimum interval between attempts while the disk is full.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Between two attempts, the thread waits this many times as long as it took to reopen, which reads
-/// all states.
-const RETRY_FACTOR: u32 = 10;
+/// Between two attempts, the thread waits this many times as long as the last one took, which has
+/// read all states.
+const RETRY_FACTOR: u32 = 4;
 
 /// Reports that a state can be restored from disk, or an error.
 pub type OnSaved = Box<dyn Fn(Result<(Seq, Digest), StorageError>) + Send>;
@@ -65,7 +65,7 @@ enum Worker {
 /// It needs no limit: a replica asks for another state only when the previous one is saved, at the
 /// end of an epoch, or after a state transfer.
 #[derive(Default)]
-struct Queue {
+pub(super) struct Queue {
     state: Mutex<QueueState>,
     changed: Condvar,
 }
@@ -86,13 +86,7 @@ impl StateWriter {
         has_thread: bool,
     ) -> StateWriter {
         let queue = Arc::new(Queue::default());
-        let mut writer = Writer {
-            states,
-            on_saved,
-            is_full: false,
-            has_reported: false,
-            reopened_in: Duration::ZERO,
-        };
+        let mut writer = Writer { states, on_saved, is_full: false };
         if !has_thread {
             return StateWriter { queue, worker: Worker::Caller(Box::new(writer)) };
         }
@@ -112,13 +106,8 @@ impl StateWriter {
         !self.queue.state.lock().jobs.is_empty()
     }
 
-    /// Queues a job. After a reported failure, jobs are ignored.
-    pub(super) fn push(&self, job: Job) {
-        let mut state = self.queue.state.lock();
-        if !state.is_closed {
-            state.add(job);
-            self.queue.changed.notify_one();
-        }
+    pub(super) fn queue(&self) -> &Arc<Queue> {
+        &self.queue
     }
 
     /// Number of states that are not on disk yet.
@@ -142,7 +131,7 @@ impl Drop for StateWriter {
 }
 
 fn count_states(jobs: &[Job]) -> usize {
-    jobs.iter().filter(|job| matches!(job, Job::Save(_))).count()
+    jobs.iter().filter(|job| job.is_save()).count()
 }
 
 impl QueueState {
@@ -150,17 +139,25 @@ impl QueueState {
         match &job {
             // No vote relies on the queued states (SY-4). Writing them first would need room for
             // all of them, which a disk that was just full may never get.
-            Job::Save(save) if save.is_fetched => {
-                self.jobs.retain(|job| !matches!(job, Job::Save(_)))
-            }
+            Job::Save(save) if save.is_fetched => self.jobs.retain(|job| !job.is_save()),
             Job::Save(_) => {}
             Job::Forget(_) => self.jobs.retain(|job| !matches!(job, Job::Forget(_))),
+            Job::Repair => self.jobs.retain(|job| !matches!(job, Job::Repair)),
         }
         self.jobs.push(job);
     }
 }
 
 impl Queue {
+    /// Queues a job. After a reported failure, jobs are ignored.
+    pub(super) fn push(&self, job: Job) {
+        let mut state = self.state.lock();
+        if !state.is_closed {
+            state.add(job);
+            self.changed.notify_one();
+        }
+    }
+
     /// Waits for jobs. Returns false if the queue is closed and empty.
     fn wait_for_jobs(&self) -> bool {
         let waiting = |state: &mut QueueState| state.jobs.is_empty() && !state.is_closed;
@@ -203,18 +200,15 @@ struct Writer {
     on_saved: OnSaved,
     /// Whether the disk was full at the last attempt.
     is_full: bool,
-    /// Whether a failed write was reported. The next successful write is then reported, too.
-    has_reported: bool,
-    /// How long the last attempt took to open the database again.
-    reopened_in: Duration,
 }
 
 impl Writer {
     /// Does jobs until the queue is closed and empty.
     fn run(&mut self, queue: &Queue) {
         while queue.wait_for_jobs() {
+            let began = Instant::now();
             self.work(queue);
-            let pause = RETRY_INTERVAL.max(self.reopened_in * RETRY_FACTOR);
+            let pause = RETRY_INTERVAL.max(began.elapsed() * RETRY_FACTOR);
             // At shutdown, unwritten states may be lost: no vote relies on them yet.
             if self.is_full && !queue.wait_for_retry(pause) {
                 return;
@@ -225,15 +219,12 @@ impl Writer {
     /// Does the queued jobs in one transaction. On a full disk, they stay in the queue.
     fn work(&mut self, queue: &Queue) {
         let jobs = queue.take();
-        let began = Instant::now();
         let opened = if self.is_full { self.states.reopen() } else { Ok(()) };
-        self.reopened_in = began.elapsed();
         let result = opened.and_then(|()| self.states.carry_out(&jobs));
         queue.state.lock().in_progress = 0;
         match result {
             Ok(()) => {
                 self.is_full = false;
-                self.has_reported = false;
                 for job in jobs {
                     if let Job::Save(save) = job {
                         (self.on_saved)(Ok((save.seq, save.digest)));
@@ -242,11 +233,12 @@ impl Writer {
             }
             Err(error) if error.is_full() => {
                 self.is_full = true;
-                if count_states(&jobs) > 0 && !mem::replace(&mut self.has_reported, true) {
+                if count_states(&jobs) > 0 {
                     (self.on_saved)(Err(error));
                 }
                 queue.put_back(jobs);
             }
+            Err(error @ StorageError::WrongValue) => (self.on_saved)(Err(error)),
             Err(error) => {
                 (self.on_saved)(Err(error));
                 queue.shut_down();
@@ -259,7 +251,7 @@ impl Writer {
 impl Audited for StateWriter {
     fn audit(&self, audit: &mut Audit) {
         let state = self.queue.state.lock();
-        audit.at_most("queued jobs for states", state.jobs.len(), 4);
+        audit.at_most("queued jobs for states", state.jobs.len(), 5);
         if let Worker::Caller(writer) = &self.worker
             && !writer.is_full
             && !state.is_closed

@@ -18,6 +18,7 @@ mod directory;
 mod epoch_proofs;
 mod every_fault;
 mod keys;
+mod repair;
 mod room;
 mod states;
 mod writing;
@@ -39,7 +40,7 @@ fn vote(seq: u64) -> Record {
 
 /// A record without a number.
 fn note(number: u64) -> Record {
-    Record::Epoch(Epoch(number))
+    Record::Epoch(Epoch(number), Digest::default())
 }
 
 /// A batch of about this many bytes, which no other number has.
@@ -96,6 +97,23 @@ fn after_power_failure(files: &SimulatedFiles, seed: u64) -> SimulatedFiles {
     let copy = files.copy(seed);
     copy.lose_power(500);
     copy
+}
+
+/// What a start finds in the state database.
+struct Loaded {
+    states: BTreeMap<Seq, Tree>,
+    is_damaged: bool,
+}
+
+fn open_states(
+    files: Arc<dyn FileSystem>,
+    path: &Path,
+    needed: u64,
+) -> Result<(States, Loaded), StorageError> {
+    let shared = StateFiles::new(files, path, Default::default());
+    let (store, states) =
+        States::open(Arc::clone(&shared), identity(), &writing::without_threads(0), Seq(needed))?;
+    Ok((store, Loaded { states, is_damaged: shared.is_damaged() }))
 }
 
 fn directory() -> TempDir {

@@ -389,7 +389,7 @@ fn record() -> impl Strategy<Value = Record> {
         view_change().prop_map(Record::ViewChange),
         new_view().prop_map(Record::NewView),
         evidence().prop_map(Record::Evidence),
-        number().prop_map(|epoch| Record::Epoch(Epoch(epoch))),
+        number().prop_map(|epoch| Record::Epoch(Epoch(epoch), Digest::default())),
         (number(), number()).prop_map(|(view, seq)| Record::Reserved(View(view), Seq(seq))),
         number().prop_map(|view| Record::Complaint(View(view))),
     ]

@@ -197,4 +197,8 @@ impl Disk for CountingDisk {
     fn mark_rolled_back(&mut self) -> Result<(), StorageError> {
         unreachable!("no replica restarts")
     }
+
+    fn poll_repair(&mut self) -> Result<Option<Seq>, StorageError> {
+        Ok(None)
+    }
 }

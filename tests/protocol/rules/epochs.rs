@@ -854,7 +854,7 @@ fn waiting_for_keys_takes_few_numbers() {
 
 /// Whether this is the first record of epoch 1, and no other.
 fn begins_next_epoch(log: &[Record]) -> bool {
-    log == [Record::Epoch(Epoch(1))]
+    matches!(log[..], [Record::Epoch(Epoch(1), _)])
 }
 
 const WRONG: Option<Reject> = Some(Reject::WrongNextKey);

@@ -367,4 +367,8 @@ impl quorate_driver::Disk for Recorder<'_> {
     fn mark_rolled_back(&mut self) -> Result<(), StorageError> {
         Ok(())
     }
+
+    fn poll_repair(&mut self) -> Result<Option<Seq>, StorageError> {
+        Ok(None)
+    }
 }

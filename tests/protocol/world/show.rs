@@ -243,6 +243,7 @@ pub fn notice(notice: &Notice) -> Option<String> {
         Notice::Evidence(found) => {
             format!("has evidence against {:?}: {}", found.accused(), evidence(found))
         }
+        Notice::WrongValue(_) => "detects a wrong value".to_owned(),
         Notice::Diverged { seq, .. } => format!("detects a wrong state at {seq}"),
         Notice::TransferBegan(seq) => format!("fetches the state at {seq}"),
         Notice::TransferDone(seq) => format!("has fetched the state at {seq}"),
@@ -369,7 +370,7 @@ impl World {
             Record::Evidence(found) => {
                 format!("evidence against {:?}: {}", found.accused(), evidence(found))
             }
-            Record::Epoch(epoch) => format!("epoch {epoch}"),
+            Record::Epoch(epoch, _) => format!("epoch {epoch}"),
             Record::Reserved(view, up_to) => format!("reserved in {view} up to {up_to}"),
             Record::Decided(proof, _) => {
                 self.vote("decided", proof.view(), proof.seq(), proof.digest())

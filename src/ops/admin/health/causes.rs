@@ -6,7 +6,7 @@ use quorate_client::internal::ClockOffset;
 use quorate_core::types::{Committee, ReplicaId, Span};
 use quorate_message::Parameters;
 use quorate_net::status::{
-    FloodSender, NotReady, ReportedParticipation, highest_credible, is_data_full,
+    DiskStatus, FloodSender, NotReady, ReportedParticipation, highest_credible, is_data_full,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -37,6 +37,10 @@ pub enum HealthCause {
     SaturatedLinks { replica: ReplicaId, to: Vec<(ReplicaId, u64)> },
     /// A replica reports that the syncs of its log take this long.
     SlowSyncs { replica: ReplicaId, ms: u64 },
+    /// A replica reports damage in its files that it has not repaired yet.
+    DiskDamage { replica: ReplicaId },
+    /// A replica reports damage since its start, of which at most gaps in its archive remain.
+    PastDiskDamage { replica: ReplicaId, repairs: u64, archive_gaps: u64 },
     /// At least half of the clocks differ from the median, so the median may be wrong.
     ClocksSplit,
     /// A replica's clock differs from the median.
@@ -71,6 +75,8 @@ impl HealthCause {
             HealthCause::CutLinks(_) => "cut_links",
             HealthCause::SaturatedLinks { .. } => "saturated_links",
             HealthCause::SlowSyncs { .. } => "slow_syncs",
+            HealthCause::DiskDamage { .. } => "disk_damage",
+            HealthCause::PastDiskDamage { .. } => "past_disk_damage",
             HealthCause::ClocksSplit => "clocks_split",
             HealthCause::ClockSkew { .. } => "clock_skew",
             HealthCause::NearlyFull { .. } => "nearly_full",
@@ -88,7 +94,7 @@ impl HealthCause {
     /// Whether the cluster counts as degraded. The flood of a client or an outsider costs it no
     /// tolerance, and must not let them fail the operators' health checks.
     pub(super) fn degrades(&self) -> bool {
-        !self.is_about_past_waits()
+        !self.is_about_the_past()
             && !matches!(
                 self,
                 HealthCause::Flood { from: FloodSender::Client(_) | FloodSender::Address(_), .. }
@@ -96,7 +102,7 @@ impl HealthCause {
     }
 
     pub fn may_explain_stall(&self) -> bool {
-        !self.is_about_past_waits()
+        !self.is_about_the_past()
             && !matches!(
                 self,
                 HealthCause::NoProgress(_)
@@ -106,14 +112,15 @@ impl HealthCause {
             )
     }
 
-    /// These are hints that stay for minutes, and say nothing about the tolerance now.
-    fn is_about_past_waits(&self) -> bool {
+    /// These are hints that stay for a while, and say nothing about the tolerance now.
+    fn is_about_the_past(&self) -> bool {
         matches!(
             self,
             HealthCause::TimeoutGrown { .. }
                 | HealthCause::SlowParty { .. }
                 | HealthCause::SlowPrimary { .. }
                 | HealthCause::LongWaits { .. }
+                | HealthCause::PastDiskDamage { .. }
         )
     }
 
@@ -172,6 +179,16 @@ impl HealthCause {
                 "replica {} takes {} to sync its log, which delays writes: check its disk",
                 replicas.name(*replica),
                 rounded_span(*ms)
+            ),
+            HealthCause::DiskDamage { replica } => format!(
+                "replica {} has damaged files, and is repairing them: do not restart it meanwhile; \
+                 see \"Damaged files\" in docs/guides/runbooks.md",
+                replicas.name(*replica)
+            ),
+            HealthCause::PastDiskDamage { replica, repairs, archive_gaps } => format!(
+                "replica {} has found damaged files (repairs: {repairs}, gaps in its archive: \
+                 {archive_gaps}): check its disk; see \"Damaged files\" in docs/guides/runbooks.md",
+                replicas.name(*replica)
             ),
             HealthCause::ClocksSplit => {
                 "no majority of the clocks agrees, so the named ones may be right: \
@@ -271,6 +288,7 @@ pub fn find_causes(
         let ms = row.sync_ms().filter(|ms| *ms >= SLOW_SYNC_MS)?;
         Some(HealthCause::SlowSyncs { replica: row.id, ms })
     }));
+    causes.extend(statuses().filter_map(|(replica, status)| find_damage(replica, status.disk)));
     let tolerance_ms = parameters.time_tolerance.0 / 1_000;
     causes.extend(rows.iter().filter_map(|row| {
         let ClockOffset { ms, error_ms } = row.clock?;
@@ -299,6 +317,16 @@ pub fn find_causes(
         Some(HealthCause::PastDivergence { replica, seq: status.diverged_at? })
     }));
     causes
+}
+
+fn find_damage(replica: ReplicaId, disk: DiskStatus) -> Option<HealthCause> {
+    match disk {
+        DiskStatus { unrepaired: 1.., .. } => Some(HealthCause::DiskDamage { replica }),
+        DiskStatus { repairs: 0, archive_gaps: 0, .. } => None,
+        DiskStatus { repairs, archive_gaps, .. } => {
+            Some(HealthCause::PastDiskDamage { replica, repairs, archive_gaps })
+        }
+    }
 }
 
 fn find_floods(rows: &[Row]) -> impl Iterator<Item = HealthCause> {

@@ -42,7 +42,7 @@ impl DiskContents {
         disk: RawDisk,
         verifier_for: impl Fn(&Arc<ActiveEpoch>) -> Verifier<S>,
     ) -> Result<DiskContents, StartError> {
-        let RawDisk { records, keys, mut epoch_proofs, states } = disk;
+        let RawDisk { mut records, keys, mut epoch_proofs, states } = disk;
         let count = usize::try_from(Record::epoch_of(&records).0).unwrap_or(usize::MAX);
 
         // The proof of an epoch is written before its log. After a crash between the two, we are
@@ -57,6 +57,10 @@ impl DiskContents {
             return Err(StartError::EpochProofs(Reject::NotHere));
         }
         let epoch = chain.last().map_or(first, |last| Arc::clone(&last.epoch));
+
+        // If damage has taken the compaction that began this epoch, the log still shows batches of
+        // the previous one (ST-11).
+        records.retain(|record| !matches!(record, Record::Decided(certificate, _) if certificate.seq() <= epoch.start()));
         let verifier = verifier_for(&epoch);
         let verify = |(index, record)| {
             VerifiedRecord::verify(&verifier, record)

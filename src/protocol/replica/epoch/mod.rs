@@ -65,6 +65,7 @@
 //! | file | contents |
 //! | --- | --- |
 //! | `disk` | verifying what a start has read |
+//! | `lost_proofs` | replacing epoch proofs that the disk has lost (ST-12) |
 //! | `start_query` | asking the peers for this replica's latest signatures (ST-4, ST-5) |
 //! | `voting_keys` | the keys of this epoch and the next one (EP-2) |
 //! | `announcements` | announcing the key of the next epoch (EP-3) |
@@ -80,6 +81,7 @@
 mod announcements;
 pub(crate) mod disk;
 pub(crate) mod disk_snapshot;
+pub(crate) mod lost_proofs;
 pub(crate) mod start_query;
 pub(crate) mod voting_keys;
 

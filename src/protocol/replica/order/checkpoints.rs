@@ -54,12 +54,16 @@ pub(crate) struct Checkpoints {
     own: BTreeMap<Seq, OwnCheckpoint>,
     /// The checkpoint of the last state that this replica has fetched in this epoch.
     last_fetched: Seq,
+    /// Whether the disk has had no room since that state was fetched.
+    has_lacked_room: bool,
     unhashed: BTreeMap<Seq, UnhashedCheckpoint>,
     /// The effort to execute all batches again that this process has executed (CP-7).
     effort: u64,
     pub(crate) saved: SavedStates,
     /// Whether this replica's state differs from a certified one.
     pub(crate) diverged: bool,
+    /// Whether the digests in the diverged state may not be those of its values (ST-14).
+    pub(crate) has_wrong_value: bool,
     /// The certificate of the last checkpoint of the epoch, if it became stable while handling the
     /// current input.
     pub(crate) last_of_epoch: Option<Verified<CheckpointCertificate>>,
@@ -85,6 +89,7 @@ impl Checkpoints {
             effort: self.effort,
             saved: mem::take(&mut self.saved),
             diverged: self.diverged,
+            has_wrong_value: self.has_wrong_value,
             ..Checkpoints::default()
         };
     }
@@ -162,8 +167,17 @@ impl Checkpoints {
     }
 
     /// Whether the disk has the last fetched state, or a later one. True if no state was fetched.
-    pub(crate) fn is_fetched_state_saved(&self) -> bool {
+    fn is_fetched_state_saved(&self) -> bool {
         self.last_durable() >= self.last_fetched
+    }
+
+    /// Whether another state may be fetched (SY-4).
+    ///
+    /// The window moves only when the fetched state is on disk. If a later one could always replace
+    /// it, a slow disk would finish only states that are already dropped. But a state that does not
+    /// fit may never do so, while a later one is smaller.
+    pub(crate) fn may_fetch_state(&self) -> bool {
+        self.is_fetched_state_saved() || self.has_lacked_room
     }
 
     /// The latest state that this replica can reproduce from its own disk.
@@ -247,23 +261,32 @@ impl Checkpoints {
     ) -> Milestone {
         let seq = certificate.seq();
         let had_diverged = mem::take(&mut self.diverged);
+        self.has_wrong_value = false;
         self.own.retain(|number, _| *number < seq);
         if had_diverged {
             // We do not know where the error began. Only certified states are known to be right.
             self.own.retain(|number, _| *number <= stable);
         }
-        // To drop a state that is not durable is safe. This replica has not
-        // voted for it (CP-1), and has deleted no log record because of it (CP-2). Nobody needs
-        // that vote any more, because a quorum has certified the fetched state.
-        self.own.retain(|_, own| own.is_durable);
         self.unhashed.clear();
+        self.skip_unsaved_states(certificate);
+        self.add_state(seq, tree, self.effort)
+    }
+
+    /// Drops the states below a certified one that are not durable, and forgets all pending saves.
+    fn skip_unsaved_states(&mut self, certificate: Verified<CheckpointCertificate>) {
+        let seq = certificate.seq();
+
+        // That is safe. This replica has not voted for them (CP-1), and has deleted no log record
+        // because of them (CP-2). Nobody needs those votes any more.
+        self.own.retain(|number, own| own.is_durable || *number >= seq);
         self.saved.forget_all();
         self.last_fetched = seq;
+        self.has_lacked_room = false;
+
         // A higher certificate may come before the state is on disk, so this one must stay.
         // Otherwise, a replica that fetches or saves states more slowly than its peers make them
         // would never have a stable checkpoint.
         self.superseded.insert(seq, certificate);
-        self.add_state(seq, tree, self.effort)
     }
 }
 
@@ -294,6 +317,26 @@ impl Replica {
         let state = self.checkpoints.add_fetched_state(certificate, tree.clone(), self.stable());
         self.checkpoints.saved.begin_saving(state);
         self.out.save(Save { seq: state.seq, digest: state.digest, tree, is_fetched: true });
+    }
+
+    /// Lets a later state take the place of a fetched one that does not fit on the disk (SY-4).
+    ///
+    /// Within its window, this replica computes that state itself. Otherwise it will fetch one.
+    pub(crate) fn on_no_room(&mut self) {
+        let checkpoints = &mut self.checkpoints;
+        if checkpoints.is_fetched_state_saved() || checkpoints.diverged {
+            return;
+        }
+        checkpoints.has_lacked_room = true;
+        let Some(best) = checkpoints.best.clone() else { return };
+        let Some(own) = checkpoints.own.get(&best.seq()) else { return };
+        let state = own.state;
+        if state.seq > checkpoints.last_fetched && state.digest == best.digest() {
+            let tree = own.tree.clone();
+            checkpoints.skip_unsaved_states(best);
+            checkpoints.saved.begin_saving(state);
+            self.out.save(Save { seq: state.seq, digest: state.digest, tree, is_fetched: true });
+        }
     }
 
     /// Handles the report that the state at a checkpoint is on disk.
@@ -398,6 +441,7 @@ impl Replica {
         );
         if is_highest {
             self.compare_with_certificates();
+            self.replace_wrong_values();
         }
         is_highest
     }
@@ -433,6 +477,35 @@ impl Replica {
         let certified = certificate.digest();
         self.out.notice(Notice::Diverged { seq, certified, own });
         self.sync.begin_transfer(certificate.clone(), observe!(self), &mut self.out);
+    }
+
+    /// Gives up all own states, because one of their values is wrong (ST-14).
+    ///
+    /// Unlike after another divergence, even a state with the certified digest may have that value,
+    /// and so may a transfer that has reused parts of one.
+    pub(crate) fn on_wrong_value(&mut self) {
+        if mem::replace(&mut self.checkpoints.has_wrong_value, true) {
+            return;
+        }
+        self.out.notice(Notice::WrongValue(self.stable()));
+        self.checkpoints.diverged = true;
+        self.checkpoints.unhashed.clear();
+        self.checkpoints.saved.forget_all();
+        self.out.chore(Chore::free(mem::take(&mut self.checkpoints.own)));
+        self.sync.lent_states.end_all();
+        self.sync.lent_states.free_returned_states(observe!(self), &mut self.out);
+        self.sync.abandon_transfer(&mut self.out);
+        self.replace_wrong_values();
+    }
+
+    /// Begins to fetch a whole state after a wrong value, as soon as one is certified.
+    fn replace_wrong_values(&mut self) {
+        if self.checkpoints.has_wrong_value
+            && !self.is_in_transfer()
+            && let Some(target) = self.checkpoints.best.clone().or(self.restored_certificate())
+        {
+            self.sync.begin_transfer(target, observe!(self), &mut self.out);
+        }
     }
 
     /// Moves the window to a new stable checkpoint, and drops everything up to it (CP-2).
@@ -478,7 +551,7 @@ mod audit {
                 counted: superseded, own, unhashed;
                 audited: saved;
                 single: best, last_of_epoch;
-                fixed: start, last_fetched, effort, diverged;
+                fixed: start, last_fetched, has_lacked_room, effort, diverged, has_wrong_value;
             });
             let Scale { checkpoints, .. } = audit.scale;
             audit.at_most("superseded certificates", superseded.len(), checkpoints);

@@ -29,7 +29,8 @@ impl Replica {
 
     /// The first records of a log that begins at the stable checkpoint.
     fn compacted_head(&self) -> Vec<Record> {
-        let mut head = vec![Record::Epoch(self.epoch.number())];
+        let first_state = self.epochs.proofs().last().map(|proof| proof.certificate.digest());
+        let mut head = vec![Record::Epoch(self.epoch.number(), first_state.unwrap_or_default())];
         head.extend(self.agreement.log_head().into_iter().map(|record| self.with_batch(record)));
 
         // Others may have left the view because of our complaint. If we took it back, the rest

@@ -50,12 +50,19 @@ pub(crate) struct SavedStates {
     pending: Vec<Milestone>,
     /// The latest saved state that is known to have a certificate on disk.
     certified: Seq,
+    /// A state at or above this one is saved soon, however little effort that spares.
+    required: Seq,
 }
 
 impl SavedStates {
     /// The state below which the log may be deleted (CP-8).
     pub(crate) fn certified(&self) -> Seq {
         self.certified
+    }
+
+    /// Has a state saved once the stable checkpoint is at least this one.
+    pub(crate) fn require(&mut self, seq: Seq) {
+        self.required = self.required.max(seq);
     }
 
     /// Whether a new state must be saved before it is durable (CP-6).
@@ -81,7 +88,9 @@ impl SavedStates {
         // those above it, for which we may have voted.
         let Some(latest) = self.latest.filter(|_| self.pending.is_empty()) else { return false };
         let is_uncertified = self.certified < latest.seq;
-        stable.seq > latest.seq && (is_uncertified || self.effort_up_to(stable) >= limit)
+        let is_required = latest.seq < self.required && self.required <= stable.seq;
+        stable.seq > latest.seq
+            && (is_uncertified || is_required || self.effort_up_to(stable) >= limit)
     }
 
     /// Whether saving lags so far behind that no further checkpoint may become durable (CP-7).
@@ -160,7 +169,7 @@ mod audit {
         fn audit(&self, audit: &mut Audit) {
             fields!(audit, self => SavedStates {
                 counted: pending;
-                fixed: latest, certified;
+                fixed: latest, certified, required;
             });
             // The last state of an epoch may wait behind one other.
             audit.at_most("states that are being saved", pending.len(), 2);

@@ -134,7 +134,7 @@ pub(crate) fn on_confirm(
     replica: &Observation<'_>,
     out: &mut Effects,
 ) -> Result<(), Reject> {
-    if !replica.may_vote || replica.has_executed_epoch() {
+    if !replica.may_vote || replica.may_have_ended_epoch() {
         return Err(Reject::NotReady);
     }
     let by = replica.id;

@@ -286,11 +286,7 @@ impl Synchroniser {
         replica: &Observation<'_>,
         out: &mut Effects,
     ) -> bool {
-        // The window moves only when the fetched state is on disk, so another state would not help
-        // before (SY-4). Keeping both would cost memory without a bound while the disk is full.
-        // Replacing the first would let a slow disk finish only states that are already dropped, so
-        // no checkpoint would ever become stable.
-        if !replica.checkpoints.is_fetched_state_saved() {
+        if !replica.checkpoints.may_fetch_state() {
             return false;
         }
         let can_execute =

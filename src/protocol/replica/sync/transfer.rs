@@ -9,7 +9,7 @@ use super::Synchroniser;
 use super::sources::{Attempts, Download, MAX_OPEN, Sources};
 use crate::observation::Observation;
 use crate::serve::deferred::DeferredAnswer;
-use crate::{Effects, Notice, To};
+use crate::{Chore, Effects, Notice, To};
 use quorate_core::types::{Instant, ReplicaId, Seq, Span};
 use quorate_core::wire;
 use quorate_message::parameters;
@@ -167,7 +167,11 @@ impl Synchroniser {
             Some(transfer) => transfer.retarget(target),
             None => {
                 let digest = target.digest();
-                let own = replica.executor.state().tree().clone();
+                let own = if replica.checkpoints.has_wrong_value {
+                    Tree::new()
+                } else {
+                    replica.executor.state().tree().clone()
+                };
 
                 // Peers can send only the changes since our state, but not if that state was never
                 // one of theirs.
@@ -178,6 +182,11 @@ impl Synchroniser {
         });
         out.notice(Notice::TransferBegan(seq));
         self.fetch_parts(replica, out);
+    }
+
+    /// Ends a transfer, and drops what it has collected.
+    pub(crate) fn abandon_transfer(&mut self, out: &mut Effects) {
+        out.chore(Chore::free(self.transfer.take()));
     }
 
     /// Fetches the next missing parts.

@@ -181,6 +181,27 @@ impl Tree {
         *self.digest.get_or_init(|| self.root.compute_digest())
     }
 
+    /// Hashes everything again, and returns whether the kept digests are right. They are not if
+    /// memory has failed, or a value was loaded with a wrong one.
+    pub fn matches_digests(&self) -> bool {
+        let mut branches = vec![(&self.root, self.digest())];
+        while let Some((branch, kept)) = branches.pop() {
+            if branch.hash() != kept {
+                return false;
+            }
+            for slot in &branch.slots {
+                let kept = slot.known_digest();
+                match &slot.node {
+                    Node::Branch(below) => branches.push((below, kept)),
+                    Node::Leaf(leaf)
+                        if leaf.digest() == kept && leaf.entry.value.matches_digest() => {}
+                    Node::Leaf(_) => return false,
+                }
+            }
+        }
+        true
+    }
+
     /// The entries of a range in the order of their keys.
     pub fn range(&self, range: &KeyRange) -> Entries<'_> {
         Entries::new(&self.root, range)

@@ -50,6 +50,22 @@ impl TreeValue {
         TreeValue { bytes: rest.into(), large: Some(Arc::new(large)) }
     }
 
+    /// A value whose digest the caller has computed or stored, so that it is not hashed again.
+    pub fn with_digest(bytes: Blob, digest: Digest) -> TreeValue {
+        let large = || Arc::new(Large { head: None, digest: digest.into() });
+        TreeValue { large: (bytes.len() >= LARGE_VALUE_BYTES).then(large), bytes }
+    }
+
+    /// Hashes a large value again, and returns whether it has the digest that it keeps.
+    pub fn matches_digest(&self) -> bool {
+        self.digest_if_large().is_none_or(|kept| kept == self.hash_large())
+    }
+
+    fn hash_large(&self) -> Digest {
+        let (head, rest) = self.head_and_rest();
+        large_value_digest(head, Digest::of(rest))
+    }
+
     pub fn len(&self) -> usize {
         let (head, rest) = self.parts();
         head.len() + rest.len()
@@ -81,11 +97,7 @@ impl TreeValue {
 
     /// The digest of the value, if that is large.
     pub fn digest_if_large(&self) -> Option<Digest> {
-        let digest = self.large.as_ref()?.digest.get_or_init(|| {
-            let (head, rest) = self.head_and_rest();
-            large_value_digest(head, Digest::of(rest))
-        });
-        Some(*digest)
+        Some(*self.large.as_ref()?.digest.get_or_init(|| self.hash_large()))
     }
 
     /// The digest of the value. That of a large one is computed only once.

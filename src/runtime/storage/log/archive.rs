@@ -9,6 +9,7 @@ use super::entry::{self, BatchId, Entry, Numbers};
 use super::frame::{self, LogId, Position};
 use super::segments::{self, Segment, Segments, segment_path};
 use crate::file_system::FileSystem;
+use crate::reading;
 use quorate_core::types::Seq;
 use quorate_core::wire;
 use quorate_message::batch::NULL;
@@ -73,8 +74,8 @@ enum Kind {
 pub(crate) fn read_all(files: &dyn FileSystem, data: &Path, id: &LogId) -> Vec<Record> {
     let mut found = Found::default();
     for segment in segments::list(files, data).unwrap_or_default() {
-        if let Ok(bytes) = files.read(&segment_path(data, segment)) {
-            found.add_frames(id, Position { segment, offset: 0 }, &bytes);
+        if let Ok(Some(content)) = reading::read(files, &segment_path(data, segment)) {
+            found.add_frames(id, Position { segment, offset: 0 }, &content.bytes);
         }
     }
     let mut records = Vec::new();
@@ -151,7 +152,8 @@ impl Found {
     fn add_frames(&mut self, id: &LogId, start: Position, bytes: &[u8]) -> Segment {
         let mut segment = Segment::default();
         for frame in frame::find_all(id, start, bytes) {
-            let Some(Ok(entries)) = frame.body.map(entry::read_all) else { continue };
+            let entries = frame.body.map(|body| entry::read_all(body, |batch| Ok(batch.to_vec())));
+            let Some(Ok(entries)) = entries else { continue };
             let numbers = entries.iter().map(Entry::numbers).fold(Numbers::NONE, Numbers::with);
             segment.add_frame(frame.offset..frame.end, numbers);
             for entry in entries {
@@ -161,17 +163,24 @@ impl Found {
         segment
     }
 
-    fn add(&mut self, entry: Entry) {
+    fn add(&mut self, entry: Entry<Vec<u8>>) {
         match entry {
-            Entry::Batch(id, bytes) => _ = self.batches.insert(id, bytes.to_vec()),
-            Entry::Record(Record::Decided(certificate, _), _) => {
+            Entry::Batch(id, bytes) => _ = self.batches.insert(id, bytes),
+            Entry::Record(record, _) | Entry::InHead(record, _) => self.add_record(record),
+            Entry::Compaction(_) => {}
+        }
+    }
+
+    fn add_record(&mut self, record: Record) {
+        match record {
+            Record::Decided(certificate, _) => {
                 self.decided.insert(certificate.seq(), certificate);
             }
             // The next epoch signs its first checkpoint again. The earlier certificate stays.
-            Entry::Record(Record::Stable(certificate), _) => {
+            Record::Stable(certificate) => {
                 self.checkpoints.entry(certificate.seq()).or_insert(certificate);
             }
-            Entry::Record(..) | Entry::Compaction(_) => {}
+            _ => {}
         }
     }
 

@@ -9,14 +9,15 @@ use bincode::{Decode, Encode};
 use quorate_core::types::{Digest, Seq};
 use quorate_core::wire::{self, MAX_BYTES};
 use quorate_message::Batch;
-use quorate_replica::{Compaction, Record};
-use std::collections::{BTreeMap, BTreeSet};
-use std::mem;
+use quorate_replica::Record;
 
 const RECORD: u8 = 1;
 const RECORD_WITH_BATCH: u8 = 2;
 const BATCH: u8 = 3;
 const COMPACTION: u8 = 4;
+
+/// Marks the kind of a record that belongs to the head of the next compaction.
+const IN_HEAD: u8 = 0x10;
 
 /// Bytes of an encoded [`BatchId`].
 const BATCH_ID_BYTES: usize = 8 + 32;
@@ -25,22 +26,44 @@ const BATCH_ID_BYTES: usize = 8 + 32;
 /// one is stored again.
 pub(super) type BatchId = (Seq, Digest);
 
-#[expect(clippy::large_enum_variant, reason = "most entries are records")]
-pub(super) enum Entry<'a> {
+/// An entry whose batch has the type `B`. To decode a batch means to hash it, so that is left to
+/// those who need it.
+pub(super) enum Entry<B> {
     /// A record without its batch, and which one that is.
     Record(Record, Option<BatchId>),
-    /// An encoded batch. To decode it means to hash it, so that is left to those who need it.
-    Batch(BatchId, &'a [u8]),
+    /// The same in the head of a compaction.
+    InHead(Record, Option<BatchId>),
+    Batch(BatchId, B),
     Compaction(CompactionEntry),
 }
 
-/// A [`Compaction`]. The records of its head follow.
+/// A [`Compaction`](quorate_replica::Compaction). The records of its head precede it, so a crash
+/// cannot leave it without them, even if they take several frames.
 #[derive(Clone, Copy, Encode, Decode)]
 pub(super) struct CompactionEntry {
-    below: Seq,
-    saved: Seq,
-    begins_epoch: bool,
-    head_records: u64,
+    pub(super) below: Seq,
+    pub(super) saved: Seq,
+    pub(super) older: Older,
+    pub(super) head_records: u64,
+    /// All promises are in this frame, and in so many before it (ST-11).
+    pub(super) promise_frames: u64,
+}
+
+/// What a compaction says about the records before its head.
+#[derive(Clone, Copy, Encode, Decode)]
+pub(super) enum Older {
+    /// Those for numbers above the stable checkpoint still count.
+    KeptIfOpen,
+    OfEndedEpoch,
+    /// A repair has copied all promises into the head (ST-13).
+    Copied,
+}
+
+/// Whether a record counts immediately, or only with the next compaction.
+#[derive(Clone, Copy)]
+pub(super) enum Role {
+    Plain,
+    InHead,
 }
 
 /// The lowest and the highest sequence number in a part of the log.
@@ -71,11 +94,11 @@ impl Numbers {
     }
 }
 
-impl Entry<'_> {
+impl<B> Entry<B> {
     /// A batch shares its frame with a record of the same number, so it need not count.
     pub(super) fn numbers(&self) -> Numbers {
         match self {
-            Entry::Record(record, _) => Numbers::of(record),
+            Entry::Record(record, _) | Entry::InHead(record, _) => Numbers::of(record),
             Entry::Batch(..) | Entry::Compaction(_) => Numbers::NONE,
         }
     }
@@ -113,10 +136,18 @@ pub(super) fn with_batch(record: Record, batch: Option<Batch>) -> Record {
     }
 }
 
-pub(super) fn put_record(record: &Record, out: &mut Vec<u8>) -> Result<(), StorageError> {
+pub(super) fn put_record(
+    record: &Record,
+    role: Role,
+    out: &mut Vec<u8>,
+) -> Result<(), StorageError> {
+    let mark = match role {
+        Role::Plain => 0,
+        Role::InHead => IN_HEAD,
+    };
     match batch_of(record) {
-        Some(_) => put(RECORD_WITH_BATCH, &with_batch(record.clone(), None), out),
-        None => put(RECORD, record, out),
+        Some(_) => put(RECORD_WITH_BATCH | mark, &with_batch(record.clone(), None), out),
+        None => put(RECORD | mark, record, out),
     }
 }
 
@@ -125,13 +156,10 @@ pub(super) fn put_batch(id: BatchId, batch: &Batch, out: &mut Vec<u8>) -> Result
 }
 
 pub(super) fn put_compaction(
-    compaction: &Compaction,
-    saved: Seq,
+    compaction: &CompactionEntry,
     out: &mut Vec<u8>,
 ) -> Result<(), StorageError> {
-    let Compaction { below, begins_epoch, ref head, .. } = *compaction;
-    let head_records = head.len() as u64;
-    put(COMPACTION, &CompactionEntry { below, saved, begins_epoch, head_records }, out)
+    put(COMPACTION, compaction, out)
 }
 
 fn put(kind: u8, content: &impl Encode, out: &mut Vec<u8>) -> Result<(), StorageError> {
@@ -147,32 +175,38 @@ fn put(kind: u8, content: &impl Encode, out: &mut Vec<u8>) -> Result<(), Storage
 
 // Reading.
 
-/// Reads all entries of a frame.
-pub(super) fn read_all(mut body: &[u8]) -> Result<Vec<Entry<'_>>, String> {
+type ReadBatch<B> = fn(&[u8]) -> Result<B, String>;
+
+/// Reads all entries of a frame. `read_batch` gets the bytes of each batch.
+pub(super) fn read_all<B>(
+    mut body: &[u8],
+    read_batch: ReadBatch<B>,
+) -> Result<Vec<Entry<B>>, String> {
     let mut entries = Vec::new();
     while !body.is_empty() {
         let (length, rest) = body.split_first_chunk::<4>().ok_or("an entry without a length")?;
         let (kind, rest) = rest.split_first().ok_or("an entry without a kind")?;
         let length = u32::from_le_bytes(*length) as usize;
         let (bytes, rest) = rest.split_at_checked(length).ok_or("an entry without an end")?;
-        entries.push(read(*kind, bytes)?);
+        entries.push(read(*kind, bytes, read_batch)?);
         body = rest;
     }
     Ok(entries)
 }
 
-fn read(kind: u8, bytes: &[u8]) -> Result<Entry<'_>, String> {
-    match kind {
-        RECORD => Ok(Entry::Record(decode(bytes)?, None)),
+fn read<B>(kind: u8, bytes: &[u8], read_batch: ReadBatch<B>) -> Result<Entry<B>, String> {
+    let entry_of = if kind & IN_HEAD == 0 { Entry::Record } else { Entry::InHead };
+    match kind & !IN_HEAD {
+        RECORD => Ok(entry_of(decode(bytes)?, None)),
         RECORD_WITH_BATCH => {
             let record = decode(bytes)?;
             let id = batch_id(&record).ok_or("a record that cannot have a batch has one")?;
-            Ok(Entry::Record(record, Some(id)))
+            Ok(entry_of(record, Some(id)))
         }
         BATCH => {
             let (id, batch) =
                 bytes.split_at_checked(BATCH_ID_BYTES).ok_or("a batch without an id")?;
-            Ok(Entry::Batch(decode(id)?, batch))
+            Ok(Entry::Batch(decode(id)?, read_batch(batch)?))
         }
         COMPACTION => Ok(Entry::Compaction(decode(bytes)?)),
         other => Err(format!("an entry of unknown kind {other}")),
@@ -181,96 +215,4 @@ fn read(kind: u8, bytes: &[u8]) -> Result<Entry<'_>, String> {
 
 pub(super) fn decode<T: Decode<()>>(bytes: &[u8]) -> Result<T, String> {
     wire::decode(bytes, MAX_BYTES).map_err(|malformed| malformed.to_string())
-}
-
-/// What the needed segments hold, without all that compactions have made obsolete.
-pub(crate) struct Content {
-    /// The head of the last compaction, the other records in their order, and last the decided
-    /// batches by their numbers.
-    pub(crate) records: Vec<Record>,
-    /// The prepared batches of earlier epochs, until the first compaction within the current one.
-    /// Only a rescue uses them (EP-8).
-    pub(crate) earlier_prepared: Vec<Record>,
-    pub(crate) saved: Seq,
-    pub(super) open_batches: BTreeSet<BatchId>,
-}
-
-/// Collects the [`Content`] from entries.
-///
-/// The first ones may refer to batches in archived segments. A later compaction makes all
-/// such records obsolete, so we look for the batches only at the end.
-#[derive(Default)]
-pub(super) struct ContentBuilder {
-    records: Vec<(Record, Option<BatchId>)>,
-    /// They outlive many compactions, which therefore must not visit them.
-    decided: BTreeMap<Seq, (Record, Option<BatchId>)>,
-    earlier_prepared: Vec<(Record, Option<BatchId>)>,
-    batches: BTreeMap<BatchId, Batch>,
-    compaction: Option<CompactionEntry>,
-}
-
-impl ContentBuilder {
-    pub(super) fn has_compaction(&self) -> bool {
-        self.compaction.is_some()
-    }
-
-    /// Adds the entries of one frame.
-    pub(super) fn add(&mut self, entries: Vec<Entry>) -> Result<(), String> {
-        let mut entries = entries.into_iter();
-        while let Some(entry) = entries.next() {
-            match entry {
-                Entry::Record(Record::Decided(certificate, _), batch) => {
-                    self.decided
-                        .insert(certificate.seq(), (Record::Decided(certificate, None), batch));
-                }
-                Entry::Record(record, batch) => self.records.push((record, batch)),
-                Entry::Batch(id, bytes) => _ = self.batches.insert(id, decode(bytes)?),
-                Entry::Compaction(compaction) => {
-                    let mut head = Vec::new();
-                    for _ in 0..compaction.head_records {
-                        let Some(Entry::Record(record, None)) = entries.next() else {
-                            return Err("a compaction without all of its records".to_owned());
-                        };
-                        head.push((record, None));
-                    }
-                    self.compact(compaction, head);
-                }
-            }
-        }
-        Ok(())
-    }
-
-    fn compact(&mut self, compaction: CompactionEntry, head: Vec<(Record, Option<BatchId>)>) {
-        let older = mem::replace(&mut self.records, head).into_iter();
-        if compaction.begins_epoch {
-            let is_prepared = |(record, _): &(Record, _)| matches!(record, Record::Prepared(..));
-            self.earlier_prepared.extend(older.filter(is_prepared));
-            self.decided.clear();
-        } else {
-            let is_open = |(record, _): &(Record, _)| record.seq() > Some(compaction.below);
-            self.records.extend(older.filter(is_open));
-            self.earlier_prepared.clear();
-        }
-        let first = Seq(compaction.saved.0.saturating_add(1));
-        self.earlier_prepared.retain(|(record, _)| record.seq() >= Some(first));
-        self.decided = self.decided.split_off(&first);
-        self.batches = self.batches.split_off(&(first, Digest([0; 32])));
-        self.compaction = Some(compaction);
-    }
-
-    /// Gives the records their batches. Fails with the number of a missing one.
-    pub(super) fn finish(self) -> Result<Content, Seq> {
-        let complete = |(record, id): (Record, Option<BatchId>)| match id {
-            Some(id) => Ok(with_batch(record, Some(self.batches.get(&id).ok_or(id.0)?.clone()))),
-            None => Ok(record),
-        };
-        let below = self.compaction.map_or(Seq::GENESIS, |compaction| compaction.below);
-        let records = self.records.into_iter().chain(self.decided.into_values());
-        Ok(Content {
-            records: records.map(complete).collect::<Result<_, Seq>>()?,
-            earlier_prepared: self.earlier_prepared.into_iter().flat_map(complete).collect(),
-            saved: self.compaction.map_or(Seq::GENESIS, |compaction| compaction.saved),
-            open_batches: self.batches.keys().copied().filter(|(seq, _)| *seq > below).collect(),
-        })
-    }
 }

@@ -36,7 +36,7 @@ pub(crate) struct LogId {
 
 /// A place in a log. The number of a segment is never used again, even if its file is.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]
-pub(crate) struct Position {
+pub struct Position {
     pub(crate) segment: u64,
     pub(crate) offset: u64,
 }

@@ -9,6 +9,7 @@ use super::segments::{self, Segment, Segments, State};
 use crate::StorageOptions;
 use crate::error::{IoResult, StorageError};
 use crate::file_system::FileSystem;
+use crate::health::FileKind;
 use quorate_core::sync::ignore_poison;
 use std::io::ErrorKind;
 use std::path::Path;
@@ -130,7 +131,8 @@ impl Routine {
         while self.is_short_of_room()? && self.delete_oldest()? {}
 
         let first_needed = self.segments.state.lock().layout.first_needed;
-        if first_needed > self.first_needed_on_disk {
+        let is_damaged = self.segments.health.is_damaged(FileKind::Manifest);
+        if first_needed > self.first_needed_on_disk || is_damaged {
             self.write_manifest(self.manifest())?;
         }
         if self.segments.state.lock().spares.is_empty() {
@@ -172,7 +174,7 @@ impl Routine {
         // One that has grown a lot would make the log exceed its size for ever.
         let has_usual_size =
             (self.segment_bytes..=2 * self.segment_bytes).contains(&oldest.file_bytes);
-        if has_usual_size && files.rename(&old_path, path).is_ok() {
+        if has_usual_size && !oldest.is_damaged && files.rename(&old_path, path).is_ok() {
             return Ok(true);
         }
         remove(files, &old_path).map(|()| false)
@@ -197,6 +199,14 @@ impl Routine {
     fn write_manifest(&mut self, manifest: Manifest) -> Result<(), StorageError> {
         manifest.write(&*self.segments.files, &self.segments.data)?;
         self.first_needed_on_disk = manifest.first_needed;
+        self.segments.health.report_intact(FileKind::Manifest);
+
+        // A repair of the log is complete once a start would read no damaged segment.
+        let state = self.segments.state.lock();
+        let mut needed = state.layout.segments.range(manifest.first_needed..);
+        if !needed.any(|(_, segment)| segment.is_damaged) {
+            self.segments.health.report_intact(FileKind::Log);
+        }
         Ok(())
     }
 

@@ -9,16 +9,18 @@
 //! | offset | content | written |
 //! | --- | --- | --- |
 //! | 0 | the latest position, and its tag | after each sync of the log, without a sync of its own |
-//! | 4096 | the log's id, the position at that time, and the keys | only into a new file |
+//! | 4096 | twice: the log's id, the position at that time, and the keys | only into a new file |
 //!
 //! The latest position has a block to itself, so that writing it cannot harm the keys. It is never
 //! ahead of the log, but may be behind after a power failure.
 
 use super::frame::{self, LogId, Position};
 use crate::error::StorageError;
-use crate::file_system::{FileSystem, Handle};
+use crate::file_system::{BLOCK_BYTES, FileSystem, Handle};
+use crate::reading::{self, Pace};
 use crate::small_file;
 use bincode::{Decode, Encode};
+use quorate_core::sync::Mutex;
 use quorate_core::wire;
 use quorate_replica::StoredKeys;
 use std::path::{Path, PathBuf};
@@ -28,9 +30,8 @@ use std::sync::Arc;
 pub const KEY_FILE: &str = "voting-keys";
 
 const MAGIC: &[u8; 8] = b"QUORKEY\0";
-const BLOCK_BYTES: usize = 4096;
 
-#[derive(Encode, Decode)]
+#[derive(Clone, PartialEq, Encode, Decode)]
 pub(super) struct BoundKeys {
     pub(super) log: LogId,
     /// The log is on disk up to here.
@@ -73,38 +74,81 @@ fn tag_of(log: &LogId, synced: Position) -> u64 {
     frame::tag(log, synced, MAGIC)
 }
 
-/// The file while its log is open.
+/// Whether the file of a stopped replica has both copies of the keys.
+pub(super) fn has_both_copies(bytes: &[u8]) -> bool {
+    bytes.get(BLOCK_BYTES..).is_some_and(small_file::has_both_copies)
+}
+
+/// The file while its log is open. The writer of the log shares it with the scrub.
 pub(super) struct KeyFile {
     files: Arc<dyn FileSystem>,
     data: PathBuf,
-    log: LogId,
+    /// Whoever writes the file holds this lock, so a repair cannot bring back erased keys.
+    written: Mutex<Written>,
+}
+
+struct Written {
+    bound: BoundKeys,
+    latest: Position,
     file: Box<dyn Handle>,
+}
+
+impl Written {
+    fn new(files: &dyn FileSystem, data: &Path, bound: BoundKeys) -> Result<Written, StorageError> {
+        Ok(Written { file: bound.write(files, data)?, latest: bound.synced, bound })
+    }
+
+    fn note_latest(&self) {
+        // A failure is harmless: an old position only detects less.
+        let note = wire::encode(&(self.latest, tag_of(&self.bound.log, self.latest)));
+        let _ = self.file.write_at(0, &note);
+    }
 }
 
 impl KeyFile {
     pub(super) fn create(
         files: Arc<dyn FileSystem>,
         data: &Path,
-        log: LogId,
-        keys: Option<&StoredKeys>,
-        synced: Position,
+        bound: BoundKeys,
     ) -> Result<KeyFile, StorageError> {
-        let file = BoundKeys { log, synced, keys: keys.cloned() }.write(&*files, data)?;
-        Ok(KeyFile { files, data: data.to_owned(), log, file })
+        let written = Mutex::new(Written::new(&*files, data, bound)?);
+        Ok(KeyFile { files, data: data.to_owned(), written })
     }
 
-    pub(super) fn replace(
-        &mut self,
-        keys: &StoredKeys,
-        synced: Position,
-    ) -> Result<(), StorageError> {
-        let bound = BoundKeys { log: self.log, synced, keys: Some(keys.clone()) };
-        self.file = bound.write(&*self.files, &self.data)?;
+    pub(super) fn path(&self) -> PathBuf {
+        self.data.join(KEY_FILE)
+    }
+
+    pub(super) fn replace(&self, keys: &StoredKeys, synced: Position) -> Result<(), StorageError> {
+        let mut written = self.written.lock();
+        let bound = BoundKeys { log: written.bound.log, synced, keys: Some(keys.clone()) };
+        *written = Written::new(&*self.files, &self.data, bound)?;
         Ok(())
     }
 
     pub(super) fn note_synced(&self, synced: Position) {
-        // A failure is harmless: an old position only detects less.
-        let _ = self.file.write_at(0, &wire::encode(&(synced, tag_of(&self.log, synced))));
+        let mut written = self.written.lock();
+        written.latest = synced;
+        written.note_latest();
+    }
+
+    /// Compares the file with the keys in memory.
+    pub(super) fn is_intact(&self, pace: Pace) -> Result<bool, StorageError> {
+        let expected = self.written.lock().bound.clone();
+        let found = reading::read_uncached(&*self.files, &self.path(), pace)?.unwrap_or_default();
+        let written = self.written.lock();
+
+        // The latest position changes while we read it. To write it again is simpler than to check.
+        written.note_latest();
+        let was_replaced = written.bound != expected;
+        Ok(was_replaced || found.get(BLOCK_BYTES..) == Some(&small_file::encode(MAGIC, &expected)))
+    }
+
+    /// Writes the same keys into a new file.
+    pub(super) fn rewrite(&self) -> Result<(), StorageError> {
+        let mut written = self.written.lock();
+        let bound = BoundKeys { synced: written.latest, ..written.bound.clone() };
+        *written = Written::new(&*self.files, &self.data, bound)?;
+        Ok(())
     }
 }

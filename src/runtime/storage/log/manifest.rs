@@ -17,7 +17,7 @@ pub(crate) struct Manifest {
     /// The segments before `first_needed`. It says what they hold, so a start need not read them.
     /// Some may have been reused or deleted since.
     pub(super) archive: List<ArchivedSegment>,
-    pub(super) first_needed: u64,
+    pub(crate) first_needed: u64,
     /// The last segment that may have frames.
     pub(super) last: u64,
 }
@@ -44,14 +44,6 @@ impl Manifest {
         let path = Manifest::path(data);
         let Some(bytes) = small_file::read(files, &path)? else { return Ok(None) };
         small_file::decode(MAGIC, &bytes, &path).map(Some)
-    }
-
-    #[cfg(any(test, feature = "testing"))]
-    pub(crate) fn archived_paths(&self, data: &Path) -> Vec<PathBuf> {
-        self.archive
-            .iter()
-            .map(|listed| super::segments::segment_path(data, listed.number))
-            .collect()
     }
 
     /// Replaces the manifest, durably.

@@ -1,4 +1,4 @@
-//! The write-ahead log: a replica's votes, and each batch once (ST-1, ST-2, ST-7 to ST-9).
+//! The write-ahead log: a replica's votes, and each batch once (ST-1, ST-2, ST-7 to ST-13).
 //!
 //! The log is a row of numbered files, the **segments**. Each sync appends one **frame** of records
 //! to the last one.
@@ -16,6 +16,9 @@
 //! size, the oldest one is renamed and overwritten. That is faster than a new file, whose syncs
 //! would also have to store its growth.
 //!
+//! The log keeps its **promises** in memory, too: the records that no peer can replace. So each
+//! compaction can say how far back they go, and [`Log::begin_repair`] can write them again.
+//!
 //! This file has all that the event loop waits for: to encode, write and sync. After any error but
 //! a full disk, the log writes nothing more, because a second sync might report success although
 //! data was lost.
@@ -24,6 +27,8 @@
 //! | --- | --- |
 //! | `frame`, `entry` | the format of a segment |
 //! | `replay` | reads the log at a start, and tells a torn end from damage |
+//! | `content` | which of its records still count |
+//! | `scrub` | checks the files while the log is open |
 //! | `archive` | reads decided batches for followers and for a rescue |
 //! | `segments` | what each segment holds, shared by all threads |
 //! | `housekeeping` | the thread that prepares, reuses and deletes segments |
@@ -31,31 +36,37 @@
 //! | `key_file` | the voting keys, bound to this log |
 
 mod archive;
+mod content;
 mod entry;
 pub(crate) mod frame;
 mod housekeeping;
 mod key_file;
 mod manifest;
 mod replay;
+mod scrub;
 mod segments;
 
 pub use archive::ArchiveReader;
 pub(crate) use archive::read_all as read_archive;
+pub use frame::Position;
 pub use key_file::KEY_FILE;
 pub(crate) use manifest::Manifest;
 pub use replay::Replayed;
 pub(crate) use replay::{Scan, scan};
+pub(crate) use scrub::LogFiles;
 
 use crate::error::{IoResult, StorageError};
 use crate::file_system::FileSystem;
-use crate::{DiskOwner, StorageOptions};
-use entry::{BatchId, Numbers};
-use frame::{HEAD_BYTES, LogId, Position};
+use crate::health::{FileKind, Health};
+use crate::{DiskOwner, StorageOptions, small_file};
+use content::{Content, Promise};
+use entry::{BatchId, CompactionEntry, Numbers, Older, Role};
+use frame::{HEAD_BYTES, LogId};
 use housekeeping::Housekeeper;
-use key_file::KeyFile;
+use key_file::{BoundKeys, KeyFile};
 use quorate_core::types::Seq;
 use quorate_replica::{Compaction, Durable, Record, StoredKeys};
-use segments::{OpenSegment, Segments};
+use segments::{OpenSegment, Release, Segments};
 use std::collections::{BTreeSet, VecDeque};
 use std::mem;
 use std::path::Path;
@@ -75,7 +86,7 @@ pub struct Log {
     id: LogId,
     segments: Arc<Segments>,
     housekeeper: Housekeeper,
-    key_file: KeyFile,
+    key_file: Arc<KeyFile>,
     /// The segment that takes new frames.
     active: OpenSegment,
     /// The offset of the next frame in it.
@@ -85,16 +96,32 @@ pub struct Log {
     /// Frames that take no further records, and are not written yet.
     closed: VecDeque<Frame>,
     open: Frame,
+    /// The number of the open frame.
+    frames: u64,
     /// Frames of at least this many bytes are closed.
     frame_bytes: usize,
     /// Whether an output waits for one of the unwritten records.
     is_awaited: bool,
     /// The batches above the stable checkpoint that the log has already.
     batches: BTreeSet<BatchId>,
+    /// In the order in which a start would get them. Their batches share the replica's memory.
+    promises: Vec<Promise>,
+    /// The stable checkpoint of the last compaction.
+    below: Seq,
+    last_repair: Repair,
     /// The highest [`Compaction::saved`] so far.
     saved: Seq,
     /// The error that stopped the log.
     failure: Option<String>,
+}
+
+/// A copy of all promises, which makes the earlier segments unnecessary (ST-13).
+#[derive(Clone, Copy, Default)]
+struct Repair {
+    /// The copy is in this segment or later ones.
+    segment: u64,
+    /// The stable checkpoint at that time. A saved state must replace the batches up to it.
+    below: Seq,
 }
 
 /// A frame that is not on disk yet.
@@ -102,8 +129,8 @@ struct Frame {
     /// Space for the head, and the entries.
     bytes: Vec<u8>,
     numbers: Numbers,
-    /// The saved state of its last compaction.
-    saved: Option<Seq>,
+    /// That of its last compaction.
+    release: Option<Release>,
     /// Its tag, once it has a place. It keeps that place even if the write fails: a failed write
     /// may have left a valid frame, which must not be followed by a second copy.
     tag: Option<u64>,
@@ -113,7 +140,7 @@ impl Frame {
     fn in_buffer(mut bytes: Vec<u8>) -> Frame {
         bytes.clear();
         bytes.resize(HEAD_BYTES, 0);
-        Frame { bytes, numbers: Numbers::NONE, saved: None, tag: None }
+        Frame { bytes, numbers: Numbers::NONE, release: None, tag: None }
     }
 
     fn is_empty(&self) -> bool {
@@ -144,18 +171,25 @@ impl Log {
         options: &StorageOptions,
     ) -> Result<(Log, Replayed), StorageError> {
         let is_new = replay::create_if_missing(&*files, data, owner, options)?;
-        let Scan { id, keys, layout, end, content } = replay::scan(&*files, data, owner)?;
+        let Scan { id, keys, layout, damaged, end, content } =
+            replay::scan(&*files, data, owner, options.cores())?;
         let keys = keys?;
+        let segments = Arc::new(Segments::new(Arc::clone(&files), data, id, layout));
+        report_damage(&segments, damaged)?;
 
         // The previous process may have ended before a sync, or because one failed. What we have
         // just read may then exist only in the system's cache, and another sync may succeed without
         // storing it. We are about to rely on it, so we write it again.
-        let segments = Arc::new(Segments::new(Arc::clone(&files), data, id, layout));
         let active = segments.open(end.position.segment)?;
         end.rewrite_last_frame(&active)?;
         let housekeeper = Housekeeper::start(Arc::clone(&segments), end.position.segment, options)?;
-        let key_file = KeyFile::create(files, data, id, keys.as_ref(), end.position)?;
+        let bound = BoundKeys { log: id, synced: end.position, keys: keys.clone() };
+        let key_file = Arc::new(KeyFile::create(files, data, bound)?);
+        segments.health.report_intact(FileKind::Manifest);
+        segments.health.report_intact(FileKind::VotingKeys);
 
+        let Content { records, below, saved, promises, frames, .. } = content;
+        let batches = promises.iter().filter_map(|promise| entry::batch_of(&promise.record));
         let log = Log {
             id,
             segments,
@@ -168,11 +202,14 @@ impl Log {
             open: Frame::in_buffer(Vec::new()),
             frame_bytes: options.frame_bytes,
             is_awaited: false,
-            batches: content.open_batches,
-            saved: content.saved,
+            frames,
+            batches: batches.map(|(id, _)| id).collect(),
+            promises,
+            below,
+            last_repair: Repair::default(),
+            saved,
             failure: None,
         };
-        let entry::Content { records, saved, .. } = content;
         Ok((log, Replayed { records, keys, saved, cut_bytes: end.cut_bytes, is_new }))
     }
 
@@ -188,36 +225,92 @@ impl Log {
                 log.close_frame_if_full();
             }
             for record in records {
-                log.append_record(record)?;
+                log.append_record(record.clone(), Role::Plain)?;
                 log.close_frame_if_full();
             }
             Ok(())
         })
     }
 
-    /// A compaction and its head share a frame, so a crash leaves both or neither.
+    /// A compaction shares a frame with its head, so the segment of that frame has all records
+    /// without a number (ST-9).
     fn append_compaction(&mut self, compaction: &Compaction) -> Result<(), StorageError> {
-        self.saved = self.saved.max(compaction.saved);
-        entry::put_compaction(compaction, self.saved, &mut self.open.bytes)?;
-        self.open.saved = Some(self.saved);
-        self.is_awaited = true;
+        let Compaction { below, saved, begins_epoch, ref head } = *compaction;
+        self.below = below;
+        self.saved = self.saved.max(saved);
+        let is_open = |seq| seq > below && !begins_epoch;
 
-        // No later record may refer to a batch whose segment can move to the archive.
-        self.batches.retain(|(seq, _)| *seq > compaction.below);
-        compaction.head.iter().try_for_each(|record| self.append_record(record))
+        // No later record may refer to a batch in a frame that a start can do without.
+        self.batches.retain(|(seq, _)| is_open(*seq));
+        let earlier = mem::take(&mut self.promises).into_iter();
+        for record in head {
+            self.append_record(record.clone(), Role::InHead)?;
+        }
+        self.promises.extend(earlier.filter(|promise| promise.record.seq().is_some_and(is_open)));
+
+        let is_repaired = self.saved >= self.last_repair.below;
+        let replaced_below = if is_repaired { self.last_repair.segment } else { 0 };
+        self.open.release = Some(Release { saved: self.saved, replaced_below });
+        let older = if begins_epoch { Older::OfEndedEpoch } else { Older::KeptIfOpen };
+        self.end_head(head.len(), older)
     }
 
-    fn append_record(&mut self, record: &Record) -> Result<(), StorageError> {
-        if let Some((id, batch)) = entry::batch_of(record)
+    /// Appends the entry with which a compaction takes effect.
+    fn end_head(&mut self, head_records: usize, older: Older) -> Result<(), StorageError> {
+        let oldest = self.promises.iter().map(|promise| promise.frame).min();
+        let compaction = CompactionEntry {
+            below: self.below,
+            saved: self.saved,
+            older,
+            head_records: head_records as u64,
+            promise_frames: oldest.map_or(0, |oldest| self.frames - oldest),
+        };
+        self.is_awaited = true;
+        entry::put_compaction(&compaction, &mut self.open.bytes)
+    }
+
+    /// If a needed segment is damaged, queues a copy of all promises for a new one (ST-13). A start
+    /// gets the same records with or without that copy.
+    ///
+    /// Returns the checkpoint from which on a saved state completes the repair.
+    pub fn begin_repair(&mut self) -> Result<Option<Seq>, StorageError> {
+        // A frame whose write has failed keeps its place in the active segment.
+        if self.is_awaited || !self.health().is_damaged(FileKind::Log) {
+            return Ok(None);
+        }
+        let state = self.segments.state.lock();
+        let has_new_damage = state.layout.last_damaged() >= Some(self.last_repair.segment);
+        let can_begin = has_new_damage && !state.spares.is_empty();
+        drop(state);
+        if !can_begin || !self.move_to_spare() {
+            return Ok(None);
+        }
+        self.last_repair = Repair { segment: self.active.number, below: self.below };
+        self.batches.clear();
+        self.unless_stopped(|log| {
+            for promise in mem::take(&mut log.promises) {
+                log.append_record(promise.record, Role::InHead)?;
+                log.close_frame_if_full();
+            }
+            log.end_head(log.promises.len(), Older::Copied)?;
+            Ok(Some(log.below))
+        })
+    }
+
+    fn append_record(&mut self, record: Record, role: Role) -> Result<(), StorageError> {
+        if let Some((id, batch)) = entry::batch_of(&record)
             && self.batches.insert(id)
         {
             entry::put_batch(id, batch, &mut self.open.bytes)?;
         }
-        entry::put_record(record, &mut self.open.bytes)?;
-        self.open.numbers = self.open.numbers.with(Numbers::of(record));
+        entry::put_record(&record, role, &mut self.open.bytes)?;
+        self.open.numbers = self.open.numbers.with(Numbers::of(&record));
         let closed_bytes: usize = self.closed.iter().map(|frame| frame.bytes.len()).sum();
         let is_much = closed_bytes + self.open.bytes.len() >= MAX_DEFERRED_BYTES;
         self.is_awaited |= record.is_awaited() || is_much;
+
+        // If an earlier frame has the batch, it also has a promise for the same number.
+        self.promises.push(Promise { record, frame: self.frames });
         Ok(())
     }
 
@@ -229,6 +322,7 @@ impl Log {
 
     fn close_frame(&mut self) {
         if !self.open.is_empty() {
+            self.frames += 1;
             self.closed.push_back(mem::replace(&mut self.open, Frame::in_buffer(Vec::new())));
         }
     }
@@ -257,6 +351,20 @@ impl Log {
         self.unless_stopped(|log| log.key_file.replace(keys, log.position()))
     }
 
+    pub(crate) fn files(&self) -> LogFiles {
+        LogFiles { segments: Arc::clone(&self.segments), key_file: Arc::clone(&self.key_file) }
+    }
+
+    pub(crate) fn health(&self) -> &Health {
+        &self.segments.health
+    }
+
+    /// The number of damaged segments in the archive.
+    pub(crate) fn archive_gaps(&self) -> u64 {
+        let state = self.segments.state.lock();
+        state.layout.archive().filter(|(_, segment)| segment.is_damaged).count() as u64
+    }
+
     pub fn reader(&self) -> ArchiveReader {
         ArchiveReader::new(Arc::clone(&self.segments))
     }
@@ -272,7 +380,7 @@ impl Log {
     }
 
     /// The place of the next frame.
-    pub(crate) fn position(&self) -> Position {
+    pub fn position(&self) -> Position {
         Position { segment: self.active.number, offset: self.end }
     }
 
@@ -329,8 +437,8 @@ impl Log {
         self.active.file.sync().or_fatal("syncing", &self.active.path)?;
 
         self.segments.add_frame(self.active.number, self.end..end, frame.numbers);
-        if let Some(saved) = frame.saved {
-            self.segments.release(saved, self.active.number);
+        if let Some(release) = frame.release {
+            self.segments.release(release, self.active.number);
         }
         self.end = end;
         self.chain = tag;
@@ -342,14 +450,36 @@ impl Log {
     /// grows: that is slower, but we never wait for the thread.
     fn make_room(&mut self, frame_bytes: u64) {
         let fits = self.end + frame_bytes <= self.active.bytes;
-        if !fits
-            && self.end > 0
-            && let Some(spare) = self.segments.take_spare()
-        {
-            self.active = spare;
-            self.end = 0;
+        if !fits && self.end > 0 {
+            self.move_to_spare();
         }
     }
+
+    /// Returns false if no spare is ready.
+    fn move_to_spare(&mut self) -> bool {
+        let Some(spare) = self.segments.take_spare() else { return false };
+        self.active = spare;
+        self.end = 0;
+        true
+    }
+}
+
+/// Reports the damage that a start has found and can do without.
+fn report_damage(segments: &Segments, damaged: BTreeSet<u64>) -> Result<(), StorageError> {
+    for number in damaged {
+        segments.report_damage(number);
+    }
+    let Segments { files, data, health, .. } = segments;
+    let read = |path| small_file::read(&**files, path).map(Option::unwrap_or_default);
+    let manifest = Manifest::path(data);
+    if !small_file::has_both_copies(&read(&manifest)?) {
+        health.report_damage(FileKind::Manifest, &manifest);
+    }
+    let keys = data.join(KEY_FILE);
+    if !key_file::has_both_copies(&read(&keys)?) {
+        health.report_damage(FileKind::VotingKeys, &keys);
+    }
+    Ok(())
 }
 
 /// Writes the last decided batches, for followers and for a rescue. Nothing relies on them.
@@ -371,9 +501,9 @@ mod audit {
         fn audit(&self, audit: &mut Audit) {
             fields!(audit, self => Log {
                 counted: closed, open;
-                // One for each batch in the needed segments at most.
-                single: segments, housekeeper, key_file, active, batches, failure;
-                fixed: id, end, chain, frame_bytes, is_awaited, saved;
+                // They grow with the records since the stable checkpoint, which the checker bounds.
+                single: segments, housekeeper, key_file, active, batches, promises, failure;
+                fixed: id, end, chain, frames, frame_bytes, is_awaited, below, last_repair, saved;
             });
             if !self.is_awaited {
                 let deferred = closed.iter().chain([open]).map(|frame| frame.bytes.len()).sum();

@@ -1,25 +1,31 @@
-//! Reads the log at a start, and tells a torn end from damage (ST-2, ST-8).
+//! Reads the log at a start, and tells a torn end from damage (ST-2, ST-8, ST-11).
 //!
 //! No frame is written before the previous one is synced. So a crash leaves at most one incomplete
 //! frame, and no valid one behind it. That **torn end** is ignored, and the next frame overwrites
 //! it. Nothing that depended on it has left the replica.
 //!
 //! Its bytes alone cannot tell it from a synced frame that was damaged later. Two things can: a
-//! valid frame behind it, and the position in the [key file](super::key_file). With either, the
-//! replica has lost something that it may have promised, and does not start.
+//! valid frame behind it, and the position in the [key file](super::key_file).
+//!
+//! Damage breaks the chain of frames. The last intact compaction says how far back the promises
+//! go. If the chain is broken after that, the replica does not start. An earlier break costs only
+//! decided batches, and the open log repairs it like damage that the scrub has found.
 
-use super::entry::{self, Content, ContentBuilder, Entry, Numbers};
-use super::frame::{self, Frame, LogId, Position};
+use super::content::{Content, ContentBuilder};
+use super::entry::{self, Entry, Numbers};
+use super::frame::{self, LogId, Position};
 use super::housekeeping::{create_segment, remove};
 use super::key_file::{BoundKeys, KEY_FILE};
 use super::manifest::Manifest;
 use super::segments::{self, Layout, OpenSegment, Segment, segment_path};
 use crate::error::{IoResult, StorageError};
 use crate::file_system::FileSystem;
-use crate::{DiskOwner, StorageOptions, ensure_directory};
+use crate::{Cores, DiskOwner, StorageOptions, ensure_directory, reading};
 use quorate_core::types::Seq;
+use quorate_message::Batch;
 use quorate_replica::{Record, StoredKeys};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::path::Path;
 
 const FIRST_SEGMENT: u64 = 1;
@@ -43,6 +49,8 @@ pub(crate) struct Scan {
     /// The keys, unless their file is missing or damaged. A rescue can use the log without them.
     pub(crate) keys: Result<Option<StoredKeys>, StorageError>,
     pub(super) layout: Layout,
+    /// The needed segments with damage that hides no promise.
+    pub(super) damaged: BTreeSet<u64>,
     pub(super) end: End,
     pub(crate) content: Content,
 }
@@ -118,6 +126,7 @@ pub(crate) fn scan(
     files: &dyn FileSystem,
     data: &Path,
     owner: DiskOwner,
+    cores: Cores,
 ) -> Result<Scan, StorageError> {
     let Some(manifest) = Manifest::read(files, data)? else {
         let why = "it was there a moment ago".to_owned();
@@ -133,16 +142,12 @@ pub(crate) fn scan(
     }
 
     let mut reader = Reader::new(data, &manifest);
-    for number in manifest.first_needed..=manifest.last.max(manifest.first_needed) {
-        let path = segment_path(data, number);
-        if present.binary_search(&number).is_err() {
-            let why =
-                format!("the log has the segments {} to {}", manifest.first_needed, manifest.last);
-            return Err(StorageError::Missing { path, why });
-        }
-        let bytes = files.read(&path).or_fatal("reading", &path)?;
-        segments.insert(number, reader.read_segment(number, &bytes)?);
+    let needed = Vec::from_iter(manifest.first_needed..=manifest.last.max(manifest.first_needed));
+    for file in cores.map(needed, |number| SegmentFile::read(files, data, &manifest.id, number)) {
+        let file = file?;
+        segments.insert(file.number, reader.add_segment(file));
     }
+    reader.require_readable_end()?;
     for &number in present.iter().filter(|number| **number > manifest.last) {
         require_unused(files, data, manifest.id, number)?;
     }
@@ -154,9 +159,10 @@ pub(crate) fn scan(
     if let Ok(bound) = &bound {
         reader.require_bound(bound)?;
     }
-    let (end, content) = reader.finish()?;
+    let content = reader.take_content()?;
+    let Reader { damaged, end, .. } = reader;
     let layout = Layout { segments, first_needed: manifest.first_needed };
-    Ok(Scan { id: manifest.id, keys: bound.map(|bound| bound.keys), layout, end, content })
+    Ok(Scan { id: manifest.id, keys: bound.map(|bound| bound.keys), layout, damaged, end, content })
 }
 
 /// Refuses a manifest that is older than the log: a segment is listed before it gets a frame.
@@ -184,6 +190,60 @@ fn require_owner(path: &Path, id: LogId, owner: DiskOwner) -> Result<(), Storage
     Err(StorageError::Foreign { path: path.to_owned(), replica, cluster: cluster.0.short() })
 }
 
+/// The decoded frames of a segment.
+struct SegmentFile {
+    number: u64,
+    length: u64,
+    frames: Vec<DecodedFrame>,
+    loss: Option<Loss>,
+}
+
+struct DecodedFrame {
+    bytes: Range<u64>,
+    chain: u64,
+    tag: u64,
+    /// None if it is incomplete or damaged.
+    entries: Option<Vec<Entry<Batch>>>,
+}
+
+/// Why we do not have all bytes of a segment.
+enum Loss {
+    Missing,
+    Unreadable(Vec<Range<u64>>),
+}
+
+impl SegmentFile {
+    fn read(
+        files: &dyn FileSystem,
+        data: &Path,
+        id: &LogId,
+        number: u64,
+    ) -> Result<SegmentFile, StorageError> {
+        let path = segment_path(data, number);
+        let Some(content) = reading::read(files, &path)? else {
+            return Ok(SegmentFile {
+                number,
+                length: 0,
+                frames: Vec::new(),
+                loss: Some(Loss::Missing),
+            });
+        };
+        let mut frames = Vec::new();
+        for frame in frame::find_all(id, Position { segment: number, offset: 0 }, &content.bytes) {
+            let frame::Frame { offset, end, chain, tag, body } = frame;
+            let entries = body.map(|body| entry::read_all(body, entry::decode)).transpose();
+            let entries = entries.map_err(|what| StorageError::Damaged {
+                path: path.clone(),
+                offset,
+                what,
+            })?;
+            frames.push(DecodedFrame { bytes: offset..end, chain, tag, entries });
+        }
+        let loss = (!content.unreadable.is_empty()).then_some(Loss::Unreadable(content.unreadable));
+        Ok(SegmentFile { number, length: content.bytes.len() as u64, frames, loss })
+    }
+}
+
 /// Follows the chain of frames through the needed segments.
 struct Reader<'a> {
     data: &'a Path,
@@ -191,13 +251,36 @@ struct Reader<'a> {
     end: End,
     has_frames: bool,
     content: ContentBuilder,
+    /// Where the last break in the chain begins.
+    last_break: Option<Position>,
+    losses: BTreeMap<u64, Loss>,
+    damaged: BTreeSet<u64>,
 }
 
 impl<'a> Reader<'a> {
     fn new(data: &'a Path, manifest: &'a Manifest) -> Reader<'a> {
         let position = Position { segment: manifest.first_needed, offset: 0 };
-        let end = End { position, chain: 0, cut_bytes: 0, last_frame: 0 };
-        Reader { data, manifest, end, has_frames: false, content: ContentBuilder::default() }
+        let mut content = ContentBuilder::default();
+        if manifest.first_needed > FIRST_SEGMENT {
+            // We skip the archive, so a compaction must confirm that it has no promise.
+            content.add_break();
+        }
+        Reader {
+            data,
+            manifest,
+            end: End { position, chain: 0, cut_bytes: 0, last_frame: 0 },
+            has_frames: false,
+            content,
+            last_break: None,
+            losses: BTreeMap::new(),
+            damaged: BTreeSet::new(),
+        }
+    }
+
+    fn missing(&self, segment: u64) -> StorageError {
+        let Manifest { first_needed, last, .. } = self.manifest;
+        let why = format!("the log has the segments {first_needed} to {last}");
+        StorageError::Missing { path: segment_path(self.data, segment), why }
     }
 
     /// Damage at the place where the next frame should be.
@@ -206,48 +289,62 @@ impl<'a> Reader<'a> {
         StorageError::Damaged { path: segment_path(self.data, segment), offset, what: what.into() }
     }
 
-    fn read_segment(&mut self, number: u64, bytes: &[u8]) -> Result<Segment, StorageError> {
-        let mut segment = Segment::empty(bytes.len() as u64);
-        let start = Position { segment: number, offset: 0 };
-        for frame in frame::find_all(&self.manifest.id, start, bytes) {
-            let Some(body) = frame.body else {
-                self.end.cut_bytes = frame.end - frame.offset;
+    fn add_segment(&mut self, file: SegmentFile) -> Segment {
+        if let Some(loss) = file.loss {
+            self.losses.insert(file.number, loss);
+            self.damaged.insert(file.number);
+        }
+        let mut segment = Segment::empty(file.length);
+        for DecodedFrame { bytes, chain, tag, entries } in file.frames {
+            let Some(entries) = entries else {
+                self.end.cut_bytes = self.end.cut_bytes.max(bytes.end - bytes.start);
                 continue;
             };
-            let position = Position { offset: frame.offset, ..start };
-            self.require_next(position, &frame)?;
-            self.end.position = position;
+            let position = Position { segment: file.number, offset: bytes.start };
+            let is_next = if self.has_frames {
+                chain == self.end.chain
+            } else {
+                position == self.end.position
+            };
+            if !is_next {
+                self.add_break_before(position);
+            }
 
-            let entries = entry::read_all(body).map_err(|what| self.damaged(what))?;
             let numbers = entries.iter().map(Entry::numbers).fold(Numbers::NONE, Numbers::with);
-            self.content.add(entries).map_err(|what| self.damaged(what))?;
-            segment.add_frame(frame.offset..frame.end, numbers);
-
-            let position = Position { offset: frame.end, ..start };
-            self.end = End { position, chain: frame.tag, cut_bytes: 0, last_frame: frame.offset };
+            self.content.add(entries);
+            let position = Position { offset: bytes.end, ..position };
+            self.end = End { position, chain: tag, cut_bytes: 0, last_frame: bytes.start };
             self.has_frames = true;
+            segment.add_frame(bytes, numbers);
         }
-        Ok(segment)
+        segment
     }
 
-    /// Requires that a valid frame is the successor of the last one.
-    fn require_next(&mut self, position: Position, frame: &Frame) -> Result<(), StorageError> {
-        let expected = self.end.position;
-        let is_in_place = position == expected
-            || (self.has_frames
-                && position == Position { segment: expected.segment + 1, offset: 0 });
-        if is_in_place && (!self.has_frames || frame.chain == self.end.chain) {
-            return Ok(());
-        }
-        let Position { segment, offset } = position;
+    fn add_break_before(&mut self, next: Position) {
+        // If the chain goes on in the middle of a segment, the damage is in that one.
+        let segment = if next.offset > 0 { next.segment } else { next.segment - 1 };
+        self.last_break = Some(self.end.position.max(Position { segment, offset: 0 }));
+        self.damaged.insert(segment);
+        self.content.add_break();
+    }
 
-        // If the chain goes on in a later segment, the damage is at the beginning of that one.
-        if segment > expected.segment && offset > 0 && self.has_frames {
-            self.end.position = Position { segment, offset: 0 };
+    /// Requires the bytes at which a next frame would be. Only those show that there is none.
+    fn require_readable_end(&self) -> Result<(), StorageError> {
+        let End { position, cut_bytes, .. } = self.end;
+        for (&segment, loss) in self.losses.range(position.segment..) {
+            let Loss::Unreadable(blocks) = loss else { return Err(self.missing(segment)) };
+            let offset = if segment == position.segment { position.offset } else { 0 };
+            let end = offset + cut_bytes.max(frame::HEAD_BYTES as u64);
+            if blocks.iter().any(|block| block.start < end && offset < block.end) {
+                let what = "the disk cannot read what follows, which may be votes".to_owned();
+                return Err(StorageError::Damaged {
+                    path: segment_path(self.data, segment),
+                    offset,
+                    what,
+                });
+            }
         }
-        Err(self.damaged(format!(
-            "records are invalid or missing here, before a valid one at byte {offset} of segment {segment}"
-        )))
+        Ok(())
     }
 
     /// Requires that the keys belong to this log, and that it has all that was synced (ST-8).
@@ -268,16 +365,23 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    fn finish(mut self) -> Result<(End, Content), StorageError> {
-        // Only a compaction makes the first segment unnecessary.
-        if self.manifest.first_needed > FIRST_SEGMENT && !self.content.has_compaction() {
-            return Err(self.damaged("the log ends before its first needed record"));
+    fn take_content(&mut self) -> Result<Content, StorageError> {
+        if !self.content.has_all_promises() {
+            return Err(self.lost_promises());
         }
-        match std::mem::take(&mut self.content).finish() {
-            Ok(content) => Ok((self.end, content)),
-            Err(seq) => {
-                Err(self.damaged(format!("the log lacks the batch {seq} before this place")))
-            }
+        let content = std::mem::take(&mut self.content).finish();
+        content
+            .map_err(|seq| self.damaged(format!("the log lacks the batch {seq} before this place")))
+    }
+
+    fn lost_promises(&self) -> StorageError {
+        let Some(Position { segment, offset }) = self.last_break else {
+            return self.damaged("the log ends before its first needed record");
+        };
+        if let Some(Loss::Missing) = self.losses.get(&segment) {
+            return self.missing(segment);
         }
+        let what = "records are invalid or missing here, and may be votes that still count".into();
+        StorageError::Damaged { path: segment_path(self.data, segment), offset, what }
     }
 }

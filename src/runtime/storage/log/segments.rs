@@ -7,6 +7,7 @@ use super::frame::LogId;
 use super::manifest::{ArchivedSegment, Manifest};
 use crate::error::{IoResult, StorageError};
 use crate::file_system::{FileSystem, Handle};
+use crate::health::{FileKind, Health};
 use quorate_core::sync::Mutex;
 use quorate_core::types::Seq;
 use std::collections::{BTreeMap, VecDeque};
@@ -56,6 +57,7 @@ pub(super) struct Segment {
     pub(super) stretches: Vec<Stretch>,
     /// Whether it is known only from the manifest, as one stretch.
     pub(super) is_unread: bool,
+    pub(super) is_damaged: bool,
 }
 
 impl Segment {
@@ -65,7 +67,7 @@ impl Segment {
 
     pub(super) fn from_manifest(listed: &ArchivedSegment) -> Segment {
         let whole = Stretch { bytes: 0..listed.end, numbers: listed.numbers };
-        Segment { file_bytes: listed.file_bytes, stretches: vec![whole], is_unread: true }
+        Segment { stretches: vec![whole], is_unread: true, ..Segment::empty(listed.file_bytes) }
     }
 
     pub(super) fn add_frame(&mut self, bytes: Range<u64>, numbers: Numbers) {
@@ -77,6 +79,11 @@ impl Segment {
             }
             _ => self.stretches.push(Stretch { bytes, numbers }),
         }
+    }
+
+    /// The end of its last frame.
+    pub(super) fn end(&self) -> u64 {
+        self.stretches.last().map_or(0, |stretch| stretch.bytes.end)
     }
 
     fn numbers(&self) -> Numbers {
@@ -100,22 +107,42 @@ impl Layout {
         self.segments.values().map(|segment| segment.file_bytes).sum()
     }
 
+    pub(super) fn archive(&self) -> impl Iterator<Item = (u64, &Segment)> {
+        self.segments.range(..self.first_needed).map(|(number, segment)| (*number, segment))
+    }
+
+    /// The last damaged segment that a start needs.
+    pub(super) fn last_damaged(&self) -> Option<u64> {
+        let mut needed = self.segments.range(self.first_needed..);
+        needed.rfind(|(_, segment)| segment.is_damaged).map(|(number, _)| *number)
+    }
+
     pub(super) fn manifest(&self, id: LogId) -> Manifest {
-        let listed = |(&number, segment): (&u64, &Segment)| ArchivedSegment {
+        let listed = |(number, segment): (u64, &Segment)| ArchivedSegment {
             number,
             file_bytes: segment.file_bytes,
-            end: segment.stretches.last().map_or(0, |stretch| stretch.bytes.end),
+            end: segment.end(),
             numbers: segment.numbers(),
         };
-        let archive = self.segments.range(..self.first_needed).map(listed).collect();
+        let archive = self.archive().map(listed).collect();
         Manifest { id, archive, first_needed: self.first_needed, last: self.last() }
     }
+}
+
+/// What a compaction makes unnecessary for a start.
+#[derive(Clone, Copy)]
+pub(super) struct Release {
+    /// The records below this saved state.
+    pub(super) saved: Seq,
+    /// The segments before this one, which a repair has replaced.
+    pub(super) replaced_below: u64,
 }
 
 pub(super) struct Segments {
     pub(super) files: Arc<dyn FileSystem>,
     pub(super) data: PathBuf,
     pub(super) id: LogId,
+    pub(super) health: Health,
     pub(super) state: Mutex<State>,
     /// Wakes the housekeeper.
     pub(super) changed: Condvar,
@@ -127,7 +154,7 @@ pub(super) struct State {
     pub(super) spares: VecDeque<OpenSegment>,
     pub(super) is_housekeeping_due: bool,
     pub(super) is_closed: bool,
-    /// The error that stopped the housekeeper, until the writer reports it.
+    /// The error that stopped the housekeeper or the scrub, until the writer reports it.
     pub(super) failure: Option<StorageError>,
 }
 
@@ -149,6 +176,7 @@ impl Segments {
             files,
             data: data.to_owned(),
             id,
+            health: Health::default(),
             state: Mutex::new(state),
             changed: Condvar::new(),
         }
@@ -174,19 +202,39 @@ impl Segments {
 
     /// Turns the oldest segments into the archive, after a compaction in segment `compacted_in` was
     /// synced (ST-9).
-    pub(super) fn release(&self, saved: Seq, compacted_in: u64) {
+    pub(super) fn release(&self, Release { saved, replaced_below }: Release, compacted_in: u64) {
         let mut state = self.state.lock();
         let layout = &mut state.layout;
 
         // The number of the saved state itself counts, because a rescue needs its certificate.
         let mut older = layout.segments.range(layout.first_needed..compacted_in);
         let needed = older.find(|(_, segment)| segment.numbers().overlap(saved, Seq(u64::MAX)));
-        let first_needed = needed.map_or(compacted_in, |(number, _)| *number);
+        let first_needed = needed.map_or(compacted_in, |(number, _)| *number).max(replaced_below);
         if first_needed > layout.first_needed {
             layout.first_needed = first_needed;
             state.is_housekeeping_due = true;
             self.changed.notify_one();
         }
+    }
+
+    /// Notes that a segment is damaged or missing, unless it was reused or deleted meanwhile.
+    pub(super) fn report_damage(&self, number: u64) {
+        let path = self.path(number);
+        self.request_housekeeping_after(|state| {
+            let Some(segment) = state.layout.segments.get_mut(&number) else { return };
+            segment.is_damaged = true;
+            if number < state.layout.first_needed {
+                return tracing::warn!(
+                    path = %path.display(),
+                    "a segment of the archive is damaged or missing: followers of the ledger get \
+                     its batches from other replicas. Check the disk"
+                );
+            }
+            self.health.report_damage(FileKind::Log, &path);
+
+            // The repair needs a segment behind this one.
+            state.spares.retain(|spare| spare.number > number);
+        });
     }
 
     /// Takes the segment that follows the active one, if it is ready.

@@ -1,20 +1,19 @@
 //! A fast substitute for the state database, which would take most of the time of a simulation.
 //!
 //! All versions of its content stay in memory. A simulated file has the number of the current one,
-//! so crashes, full disks and failed syncs still decide which version a start finds.
+//! twice, so damage, crashes, full disks and failed syncs still decide which version a start finds.
 
 use super::SimulatedFiles;
 use crate::error::IoResult;
-use crate::file_system::{FileSystem, Handle};
 use crate::state_writer::{OnSaved, StateStore};
-use crate::states::{Job, Loaded};
-use crate::{DiskOwner, Found, STATES, Storage, StorageError, StorageOptions};
+use crate::states::{Job, StateFiles};
+use crate::{DiskOwner, FileKind, Found, Storage, StorageError, StorageOptions, small_file};
 use quorate_core::sync::Mutex;
 use quorate_core::types::Seq;
 use quorate_state::Tree;
 use std::collections::BTreeMap;
-use std::io::{self, ErrorKind};
-use std::path::{Path, PathBuf};
+use std::io::ErrorKind;
+use std::path::Path;
 use std::sync::Arc;
 
 type Version = BTreeMap<Seq, Tree>;
@@ -25,8 +24,7 @@ pub struct StatesInMemory(Arc<Mutex<BTreeMap<u64, Version>>>);
 
 struct Store {
     versions: StatesInMemory,
-    path: PathBuf,
-    file: Box<dyn Handle>,
+    shared: Arc<StateFiles>,
     current: Version,
 }
 
@@ -41,35 +39,25 @@ impl StatesInMemory {
         on_saved: OnSaved,
     ) -> Result<(Storage, Found), StorageError> {
         let shared = Arc::new(files.clone());
-        Storage::open_with(shared, directory, identity, options, on_saved, |path, stable| {
-            let mut store = self.load(files, path).or_full_or_fatal("reading", path)?;
+        Storage::open_with(shared, directory, identity, &options, on_saved, |shared, stable| {
+            let mut store = self.load(shared, stable)?;
             // The version may exist only in the cache of the system.
-            store.commit(store.current.clone())?;
+            store.reopen()?;
             let latest = store.current.keys().next_back().copied().unwrap_or_default();
             let states = store.current.clone().split_off(&stable.min(latest));
-            Ok((Box::new(store), Loaded { states, damaged: Vec::new() }))
+            Ok((Box::new(store), states))
         })
     }
 
-    /// Deletes the newest state of a stopped replica, if its disk works.
-    pub fn lose_newest(&self, files: &SimulatedFiles, directory: &Path) {
-        let path = directory.join(STATES);
-        if matches!(files.exists(&path), Ok(true))
-            && let Ok(mut store) = self.load(files, &path)
-        {
-            store.current.pop_last();
-            drop(store.commit(store.current.clone()));
-        }
-    }
-
-    fn load(&self, files: &SimulatedFiles, path: &Path) -> io::Result<Store> {
-        let file = match files.open(path) {
-            Err(error) if error.kind() == ErrorKind::NotFound => files.create(path)?,
-            opened => opened?,
-        };
-        let number = files.read(path)?.try_into().map_or(0, u64::from_le_bytes);
+    fn load(&self, shared: Arc<StateFiles>, needed: Seq) -> Result<Store, StorageError> {
+        let bytes = small_file::read(&*shared.files, &shared.path)?.unwrap_or_default();
+        let number = bytes.split_first_chunk().filter(|(first, second)| first == second);
+        let number = number.map_or(0, |(first, _)| u64::from_le_bytes(*first));
         let current = self.0.lock().get(&number).cloned().unwrap_or_default();
-        Ok(Store { versions: self.clone(), path: path.to_owned(), file, current })
+        if current.is_empty() && needed > Seq::GENESIS {
+            shared.report_damage(&shared.path);
+        }
+        Ok(Store { versions: self.clone(), shared, current })
     }
 }
 
@@ -78,8 +66,15 @@ impl Store {
         let mut versions = self.versions.0.lock();
         let number = versions.len() as u64 + 1;
         versions.insert(number, next.clone());
-        self.file.write_at(0, &number.to_le_bytes()).or_full_or_fatal("writing", &self.path)?;
-        self.file.sync().or_fatal("syncing", &self.path)?;
+        let StateFiles { files, path, health, .. } = &*self.shared;
+        let file = match files.open(path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => files.create(path),
+            opened => opened,
+        };
+        let file = file.or_full_or_fatal("opening", path)?;
+        file.write_at(0, &number.to_le_bytes().repeat(2)).or_full_or_fatal("writing", path)?;
+        file.sync().or_fatal("syncing", path)?;
+        health.report_intact(FileKind::States);
         self.current = next;
         Ok(())
     }
@@ -87,23 +82,18 @@ impl Store {
 
 impl StateStore for Store {
     fn carry_out(&mut self, jobs: &[Job]) -> Result<(), StorageError> {
-        let mut next = self.current.clone();
-        for job in jobs {
-            match job {
-                Job::Save(save) => {
-                    next.split_off(&save.seq);
-                    next.insert(save.seq, save.tree.clone());
-                }
-                Job::Forget(below) => {
-                    let latest = next.keys().next_back().copied().unwrap_or_default();
-                    next = next.split_off(below.min(&latest));
-                }
-            }
+        let has_effect = |job: &Job| match job {
+            Job::Save(_) => true,
+            Job::Forget(_) => !self.shared.is_damaged(),
+            Job::Repair => false,
+        };
+        if !jobs.iter().any(has_effect) {
+            return Ok(());
         }
-        self.commit(next)
+        self.commit(Job::apply_all(jobs, self.current.clone()))
     }
 
     fn reopen(&mut self) -> Result<(), StorageError> {
-        self.commit(self.current.clone())
+        if self.shared.is_damaged() { Ok(()) } else { self.commit(self.current.clone()) }
     }
 }

@@ -14,18 +14,19 @@
 //!
 //! Deltas are kept until no piece of the snapshot is older. Each change of the tables is one
 //! transaction, so one complete state exists at any time. A state is used only if it has the digest
-//! that was stored with it.
+//! that was stored with it. `scrub` looks for damage, and `repair` replaces a damaged database.
 
 mod chunks;
 mod packs;
+mod repair;
 mod rows;
+mod scrub;
 mod snapshot;
 mod values;
 
-use super::DiskOwner;
 use super::error::{self, StorageError};
-use super::file_system::FileSystem;
 use super::store;
+use super::{Cores, DiskOwner, StorageOptions};
 use packs::PackFiles;
 use quorate_core::crypto::ClusterId;
 use quorate_core::panic_guard::catch_panic;
@@ -33,7 +34,7 @@ use quorate_core::types::{Digest, ReplicaId, Seq};
 use quorate_core::wire;
 use quorate_replica::Save;
 use quorate_state::Tree;
-use quorate_state::tree::{Entry, KeyRange, Stamps, TreeDifference};
+use quorate_state::tree::{Entry, KeyRange, Stamps, TreeDifference, TreeValue};
 use redb::{
     Database, Durability, ReadTransaction, ReadableDatabase, ReadableTable, TableDefinition,
     WriteTransaction,
@@ -43,11 +44,12 @@ use snapshot::Rewrite;
 use std::collections::BTreeMap;
 use std::mem;
 use std::ops::{Bound, RangeBounds, RangeInclusive};
-use std::path::{Path as FilePath, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use values::{Target, Values};
 
 pub(crate) use packs::VALUES;
+pub(crate) use scrub::StateFiles;
 
 const ABOUT: TableDefinition<&str, &[u8]> = TableDefinition::new("about");
 const STATES: TableDefinition<u64, [u8; 32]> = TableDefinition::new("states");
@@ -66,21 +68,52 @@ pub(super) enum Job {
     Save(Save),
     /// Deletes states below this number.
     Forget(Seq),
+    /// Changes no state. Like any job, it confirms the loaded values and repairs known damage.
+    Repair,
+}
+
+impl Job {
+    pub(super) fn is_save(&self) -> bool {
+        matches!(self, Job::Save(_))
+    }
+
+    /// The states that remain after these jobs.
+    pub(super) fn apply_all(jobs: &[Job], mut states: BTreeMap<Seq, Tree>) -> BTreeMap<Seq, Tree> {
+        for job in jobs {
+            match job {
+                Job::Save(save) => {
+                    states.split_off(&save.seq);
+                    states.insert(save.seq, save.tree.clone());
+                }
+                Job::Forget(below) => {
+                    let first = states.range(..=below).next_back().map(|(seq, _)| *seq);
+                    states = states.split_off(&first.unwrap_or_default());
+                }
+                Job::Repair => {}
+            }
+        }
+        states
+    }
 }
 
 /// The state database.
 pub(super) struct States {
-    files: Arc<dyn FileSystem>,
-    path: PathBuf,
+    shared: Arc<StateFiles>,
     identity: DiskOwner,
     /// Maximum bytes of the database's cache.
     cache_bytes: usize,
-    /// None only while the database is reopened.
+    /// None while the database is reopened, or waits for its repair.
     database: Option<Database>,
     packs: PackFiles,
     stored: Stored,
     /// Whether `stored` has the changes of a transaction that was not committed.
     is_stale: bool,
+    /// The intact states as of the last commit, from which a repair starts.
+    committed: BTreeMap<Seq, Tree>,
+    /// A database without this state or a later one is damaged, and no replacement for another.
+    needed: Seq,
+    /// The values that the start has not hashed (ST-14).
+    unconfirmed: Vec<TreeValue>,
 }
 
 /// The content of the database.
@@ -114,12 +147,11 @@ impl Delta {
     }
 }
 
-/// The states found at the start.
-pub(super) struct Loaded {
-    /// Intact states.
-    pub(super) states: BTreeMap<Seq, Tree>,
-    /// Damaged states.
-    pub(super) damaged: Vec<Seq>,
+/// What reading the database has found.
+struct Loaded {
+    stored: Stored,
+    has_damaged_state: bool,
+    large_values: values::Loaded,
 }
 
 /// A failed operation of the database.
@@ -140,83 +172,90 @@ impl<E: Into<redb::Error>> From<E> for StoreError {
 }
 
 impl States {
-    /// Opens or creates the database, and reads the states from `stable` on, or the latest.
+    /// Opens or creates the database, and reads the intact states from `needed` on, or the latest.
     ///
-    /// Refuses to delete damaged states that the log needs. An error of this program could damage
-    /// those of all replicas.
+    /// Damage is only reported. Nothing is deleted before a job has brought a replacement (ST-10).
     pub(super) fn open(
-        files: Arc<dyn FileSystem>,
-        path: &FilePath,
+        shared: Arc<StateFiles>,
         identity: DiskOwner,
-        cache_bytes: usize,
-        stable: Seq,
-    ) -> Result<(States, Loaded), StorageError> {
-        let path = path.to_owned();
-        let database = None;
-        let packs = PackFiles::new(Arc::clone(&files), path.with_file_name(VALUES));
-        let stored = Stored::default();
-        let mut states =
-            States { files, path, identity, cache_bytes, database, packs, stored, is_stale: false };
-        let loaded = states.with_database(|states| states.load())?;
-        let intact = loaded.states.keys().next_back().copied();
-        let latest = intact.unwrap_or_default();
-        if stable > latest {
-            states.packs.spare_strays();
-        }
-        states.packs.delete_strays()?;
-
-        let mut first = stable.min(latest);
-        if !loaded.damaged.is_empty() {
-            if stable > latest {
-                let damaged =
-                    loaded.damaged.iter().map(Seq::to_string).collect::<Vec<_>>().join(", ");
-                return Err(StorageError::StateLost { path: states.path.clone(), stable, damaged });
-            }
-            states.with_database(|states| states.keep_only(intact))?;
-            first = latest;
-        }
-        let all = loaded.states.into_iter().filter(|(seq, _)| *seq >= first).collect();
-        Ok((states, Loaded { states: all, damaged: loaded.damaged }))
+        options: &StorageOptions,
+        needed: Seq,
+    ) -> Result<(States, BTreeMap<Seq, Tree>), StorageError> {
+        let mut states = States {
+            packs: PackFiles::new(Arc::clone(&shared.files), shared.path.with_file_name(VALUES)),
+            shared,
+            identity,
+            cache_bytes: options.cache_bytes,
+            database: None,
+            stored: Stored::default(),
+            is_stale: false,
+            committed: BTreeMap::new(),
+            needed,
+            unconfirmed: Vec::new(),
+        };
+        states.noting_damage(|states| {
+            states.unconfirmed = states.load(options.cores())?.into_values().collect();
+            states.after_commit();
+            Ok(())
+        })?;
+        let latest = states.committed.keys().next_back().copied().unwrap_or_default();
+        let found = states.committed.clone().split_off(&needed.min(latest));
+        Ok((states, found))
     }
 
     /// Does all jobs in one durable transaction.
     pub(super) fn carry_out(&mut self, jobs: &[Job]) -> Result<(), StorageError> {
-        self.with_database(|states| {
-            states.change(|stored, target| {
-                for job in jobs {
-                    match job {
-                        Job::Save(save) => stored.save(target, save)?,
-                        Job::Forget(below) => stored.forget(target.transaction, *below)?,
-                    }
-                }
+        self.confirm_values()?;
+        let has_changes = jobs.iter().any(|job| !matches!(job, Job::Repair));
+        if has_changes && !self.shared.is_damaged() {
+            self.noting_damage(|states| {
+                states.transact(|stored, target| stored.carry_out(target, jobs))?;
+                states.after_commit();
                 Ok(())
-            })
-        })?;
-        if jobs.iter().any(|job| matches!(job, Job::Save(_))) {
-            self.packs.delete_spared();
+            })?;
         }
-        Ok(())
+        if self.shared.is_damaged() { self.repair(jobs) } else { Ok(()) }
     }
 
     /// Opens the database again after the disk was full, as of the last commit.
     pub(super) fn reopen(&mut self) -> Result<(), StorageError> {
         self.close_database();
-        let known = self.stored.trees.clone();
-        self.with_database(|states| {
-            if !states.load()?.damaged.is_empty() {
-                return Err(StoreError::Corrupt("a state is damaged"));
-            }
-            states.packs.delete_strays().map_err(StoreError::File)?;
+        if self.shared.is_damaged() {
+            return Ok(());
+        }
+
+        // A commit that has failed may be on disk all the same.
+        let mut known = Vec::from_iter(self.committed.values().cloned());
+        known.extend(self.stored.trees.values().cloned());
+        self.noting_damage(|states| {
+            states.load(Cores::ONE)?;
 
             // Those that were read share no memory with the replica's states.
-            for (seq, tree) in &mut states.stored.trees {
-                if let Some(known) = known.get(seq).filter(|known| known.digest() == tree.digest())
-                {
+            for tree in states.stored.trees.values_mut() {
+                if let Some(known) = known.iter().find(|known| known.digest() == tree.digest()) {
                     *tree = known.clone();
                 }
             }
+            if !states.shared.is_damaged() {
+                states.after_commit();
+            }
             Ok(())
         })
+    }
+
+    /// Like [`States::with_database`], but damage is reported for a repair, and is no error.
+    fn noting_damage(
+        &mut self,
+        call: impl FnOnce(&mut States) -> Result<(), StoreError>,
+    ) -> Result<(), StorageError> {
+        match self.with_database(call) {
+            Err(StorageError::Unreadable { path, why }) => {
+                tracing::warn!(why, "cannot read the saved states");
+                self.shared.report_damage(&path);
+                Ok(())
+            }
+            other => other,
+        }
     }
 
     /// Calls a function on the database, and converts its errors and panics.
@@ -225,7 +264,7 @@ impl States {
         call: impl FnOnce(&mut States) -> Result<T, StoreError>,
     ) -> Result<T, StorageError> {
         let result = catch_panic(|| call(self));
-        let path = self.path.clone();
+        let path = self.shared.path.clone();
         result
             .unwrap_or(Err(StoreError::Corrupt("the database panicked")))
             .map_err(|error| error.into_error(path))
@@ -233,12 +272,13 @@ impl States {
 
     /// Closes the file. The database may panic again.
     fn close_database(&mut self) {
+        self.shared.expected.lock().database = None;
         let database = self.database.take();
         let _ = catch_panic(|| drop(database));
     }
 
     /// Runs one transaction. After a failure, only [`States::reopen`] allows another one.
-    fn change(
+    fn transact(
         &mut self,
         change: impl FnOnce(&mut Stored, &mut Target) -> Result<(), StoreError>,
     ) -> Result<(), StoreError> {
@@ -252,14 +292,25 @@ impl States {
         changed.inspect_err(|_| self.packs.abort())?;
         self.packs.before_commit().map_err(StoreError::File)?;
         commit(transaction)?;
-        self.packs.after_commit();
         self.is_stale = false;
         Ok(())
     }
 
-    /// Opens the file and reads everything.
-    fn load(&mut self) -> Result<Loaded, StoreError> {
-        let database = store::open(&*self.files, &self.path, self.cache_bytes)?;
+    /// Follows a database that is durable, and deletes the packs that it no longer lists.
+    fn after_commit(&mut self) {
+        self.committed = self.stored.trees.clone();
+        self.shared.expected.lock().packs = self.stored.values.pack_lengths();
+        self.packs.after_commit();
+    }
+
+    /// Opens the file and reads everything. Returns the large values.
+    fn load(&mut self, cores: Cores) -> Result<values::Loaded, StoreError> {
+        // An operator may have moved the file, and may put it back.
+        if self.needed > Seq::GENESIS && !self.shared.files.exists(&self.shared.path)? {
+            return Err(StoreError::Corrupt("it is missing"));
+        }
+        let (database, checksums) =
+            store::open(&*self.shared.files, &self.shared.path, self.cache_bytes)?;
         let database = self.database.insert(database);
         // On a damaged file, the database could panic twice and end the process.
         database.check_integrity()?;
@@ -269,22 +320,20 @@ impl States {
         commit(transaction)?;
         let transaction = database.begin_read()?;
         self.packs.find_strays(&values::listed_packs(&transaction)?).map_err(StoreError::File)?;
-        let (stored, loaded) = read_all(&transaction, &self.packs)?;
-        self.stored = stored;
+        let loaded = read_all(&transaction, &self.packs, cores)?;
+        self.stored = loaded.stored;
         self.is_stale = false;
-        Ok(loaded)
-    }
 
-    /// Deletes all states except the intact one, if there is one.
-    fn keep_only(&mut self, intact: Option<Seq>) -> Result<(), StoreError> {
-        self.change(|stored, &mut Target { transaction, .. }| {
-            let Some(intact) = intact else {
-                transaction.open_table(ABOUT)?.remove("whole")?;
-                return stored.clear(transaction);
-            };
-            stored.drop_from(transaction, intact.next())?;
-            stored.forget(transaction, intact)
-        })
+        let latest = self.stored.trees.keys().next_back().copied().unwrap_or_default();
+        if let Some(pack) = self.stored.values.damaged {
+            self.shared.report_damage(&self.packs.path(pack));
+        } else if loaded.has_damaged_state || latest < self.needed {
+            self.shared.report_damage(&self.shared.path);
+        } else {
+            self.shared.expected.lock().database = Some(checksums);
+            self.packs.delete_strays().map_err(StoreError::File)?;
+        }
+        Ok(loaded.large_values)
     }
 }
 
@@ -365,10 +414,11 @@ fn create_tables(transaction: &WriteTransaction) -> Result<(), StoreError> {
 fn read_all(
     transaction: &ReadTransaction,
     packs: &PackFiles,
-) -> Result<(Stored, Loaded), StoreError> {
-    let (values, large_values) = Values::read(transaction, packs)?;
+    cores: Cores,
+) -> Result<Loaded, StoreError> {
+    let (values, large_values) = Values::read(transaction, packs, cores)?;
     let mut stored = Stored { values, ..Stored::default() };
-    let mut loaded = Loaded { states: BTreeMap::new(), damaged: Vec::new() };
+    let mut has_damaged_state = false;
     if let Some(bytes) = transaction.open_table(ABOUT)?.get("whole")? {
         let bytes = bytes
             .value()
@@ -381,7 +431,9 @@ fn read_all(
         let (seq, digest) = row?;
         digests.insert(Seq(seq.value()), Digest(digest.value()));
     }
-    let Some(snapshot) = stored.snapshot else { return Ok((stored, loaded)) };
+    let Some(snapshot) = stored.snapshot else {
+        return Ok(Loaded { stored, has_damaged_state, large_values });
+    };
     if !digests.contains_key(&snapshot) {
         return Err(StoreError::Corrupt("its snapshot has no digest"));
     }
@@ -406,20 +458,13 @@ fn read_all(
             }
             stored.deltas.insert(seq, delta);
         }
-        match &last {
-            Some(tree) if tree.digest() == digest => {
-                loaded.states.insert(seq, tree.clone());
-                stored.trees.insert(seq, tree.clone());
-            }
-            Some(tree) => {
-                loaded.damaged.push(seq);
-                stored.trees.insert(seq, tree.clone());
-            }
-            None => loaded.damaged.push(seq),
+        match last.as_ref().filter(|tree| tree.digest() == digest) {
+            Some(tree) => _ = stored.trees.insert(seq, tree.clone()),
+            None => has_damaged_state = true,
         }
     }
     stored.values.forget_unused();
-    Ok((stored, loaded))
+    Ok(Loaded { stored, has_damaged_state, large_values })
 }
 
 /// Applies the delta of a state to the previous state. Returns the result, unless the delta is
@@ -470,30 +515,42 @@ fn stamp_rows(seqs: RangeInclusive<Seq>) -> impl RangeBounds<(u64, &'static [u8]
 }
 
 impl Stored {
-    fn save(&mut self, target: &mut Target, save: &Save) -> Result<(), StoreError> {
+    fn carry_out(&mut self, target: &mut Target, jobs: &[Job]) -> Result<(), StoreError> {
+        for job in jobs {
+            match job {
+                Job::Save(save) => self.save(target, save.seq, &save.tree)?,
+                Job::Forget(below) => self.forget(target.transaction, *below)?,
+                Job::Repair => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn save(&mut self, target: &mut Target, seq: Seq, tree: &Tree) -> Result<(), StoreError> {
         let transaction = target.transaction;
-        let seq = save.seq;
         self.drop_from(transaction, seq.next())?;
-        if self.trees.get(&seq).is_some_and(|tree| tree.digest() == save.digest) {
+        if self.trees.get(&seq).is_some_and(|stored| stored.digest() == tree.digest()) {
             return Ok(());
         }
         match self.trees.range(..seq).next_back() {
             Some((_, before)) => {
                 remove_deltas(transaction, seq..=seq)?;
-                let delta = write_delta(target, save, before, &mut self.values)?;
+                let delta = write_delta(target, seq, tree, before, &mut self.values)?;
                 self.values.release(self.deltas.insert(seq, delta).unwrap_or_default().added);
             }
             None => {
-                self.clear(transaction)?;
-                let entries = save.tree.range(&KeyRange::all()).map(|(_, entry)| entry);
+                if self.snapshot.is_some() {
+                    self.clear(transaction)?;
+                }
+                let entries = tree.range(&KeyRange::all()).map(|(_, entry)| entry);
                 self.values.add_all(target, entries)?;
-                write_stamps(transaction, &save.tree)?;
-                self.rewrite = snapshot::write(transaction, seq, &save.tree)?;
+                write_stamps(transaction, tree)?;
+                self.rewrite = snapshot::write(transaction, seq, tree)?;
                 self.set_snapshot(transaction, seq)?;
             }
         }
-        transaction.open_table(STATES)?.insert(seq.0, save.digest.0)?;
-        self.trees.insert(seq, save.tree.clone());
+        transaction.open_table(STATES)?.insert(seq.0, tree.digest().0)?;
+        self.trees.insert(seq, tree.clone());
         Ok(())
     }
 
@@ -548,7 +605,8 @@ impl Stored {
 /// Writes the delta of a state, and its new large values.
 fn write_delta(
     target: &mut Target,
-    Save { seq, tree, .. }: &Save,
+    seq: Seq,
+    tree: &Tree,
     before: &Tree,
     values: &mut Values,
 ) -> Result<Delta, StoreError> {
@@ -636,12 +694,12 @@ mod audit {
         fn audit(&self, audit: &mut Audit) {
             let Some(database) = self.database.as_ref().filter(|_| !self.is_stale) else { return };
             let transaction = database.begin_read().map_err(StoreError::from);
-            let Ok((found, loaded)) =
-                transaction.and_then(|transaction| read_all(&transaction, &self.packs))
+            let Ok(Loaded { stored: found, has_damaged_state, .. }) =
+                transaction.and_then(|transaction| read_all(&transaction, &self.packs, Cores::ONE))
             else {
                 return audit.holds("the stored states can be read", false);
             };
-            audit.recounted("the damaged states", Vec::new(), loaded.damaged);
+            audit.holds("the stored states are intact", !has_damaged_state);
             fields!(audit, &self.stored => Stored {
                 counted: trees, deltas, values;
                 single: rewrite;

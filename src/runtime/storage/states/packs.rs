@@ -6,20 +6,68 @@
 //! A pack counts only while the database lists it. So it is durable before the transaction that
 //! adds it commits, and deleted after the one that removes it. All others are **strays**.
 //!
-//! A crash leaves strays, and a start deletes them. But an operator who moves a damaged database
-//! away turns all packs into strays, and may need both again. Those stay until another state is
-//! saved.
+//! A crash leaves strays, and a start deletes them. But if the database is damaged, its list cannot
+//! be trusted, and all packs stay until the repair.
+//!
+//! Each value is stored as a CRC-32 (4), its digest (32), its length (4) and its bytes. The
+//! checksum covers the other three and the number of the pack.
 
 use crate::error::{IoResult, StorageError};
 use crate::file_system::FileSystem;
-use crate::small_file;
+use crate::reading;
+use quorate_core::types::Digest;
+use quorate_state::tree::TreeValue;
 use std::io::ErrorKind;
 use std::mem;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// The directory's name within the data directory.
 pub(crate) const VALUES: &str = "values";
+
+/// Bytes before each value.
+pub(super) const HEAD_BYTES: usize = 40;
+
+pub(super) fn path(directory: &Path, number: u64) -> PathBuf {
+    directory.join(format!("{number:016x}.pack"))
+}
+
+fn checksum(pack: u64, covered: &[u8]) -> [u8; 4] {
+    let mut hasher = crc32fast::Hasher::new_with_initial(pack as u32);
+    hasher.update(covered);
+    hasher.finalize().to_le_bytes()
+}
+
+/// Appends a value to the content of a pack.
+pub(super) fn push_value(pack: u64, content: &mut Vec<u8>, digest: Digest, value: &TreeValue) {
+    let start = content.len();
+    let (head, rest) = value.parts();
+    for part in [&[0; 4], &digest.0[..], &(value.len() as u32).to_le_bytes(), head, rest] {
+        content.extend_from_slice(part);
+    }
+    let (sum, covered) = content[start..].split_at_mut(4);
+    sum.copy_from_slice(&checksum(pack, covered));
+}
+
+/// The values of a pack with their digests; None for a damaged one.
+pub(super) fn values(pack: u64, mut rest: &[u8]) -> impl Iterator<Item = Option<(Digest, &[u8])>> {
+    std::iter::from_fn(move || (!rest.is_empty()).then(|| split_first(pack, &mut rest)))
+}
+
+/// Leaves nothing if it cannot tell where the next value begins.
+fn split_first<'a>(pack: u64, content: &mut &'a [u8]) -> Option<(Digest, &'a [u8])> {
+    let (sum, covered) = mem::take(content).split_first_chunk()?;
+    let (digest, rest) = covered.split_first_chunk()?;
+    let (length, rest) = rest.split_first_chunk()?;
+    let (value, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
+    *content = rest;
+    let is_intact = *sum == checksum(pack, &covered[..covered.len() - rest.len()]);
+    is_intact.then_some((Digest(*digest), value))
+}
+
+pub(super) fn is_intact(pack: u64, content: &[u8]) -> bool {
+    values(pack, content).all(|value| value.is_some())
+}
 
 pub(super) struct PackFiles {
     files: Arc<dyn FileSystem>,
@@ -30,8 +78,6 @@ pub(super) struct PackFiles {
     added: Vec<u64>,
     removed: Vec<u64>,
     strays: Vec<u64>,
-    /// The strays that may belong to another database, in order.
-    spared: Vec<u64>,
 }
 
 impl PackFiles {
@@ -43,7 +89,6 @@ impl PackFiles {
             added: Vec::new(),
             removed: Vec::new(),
             strays: Vec::new(),
-            spared: Vec::new(),
         }
     }
 
@@ -62,31 +107,44 @@ impl PackFiles {
         self.strays.retain(|number| listed.binary_search(number).is_err());
         self.strays.sort_unstable();
         let last = listed.last().max(self.strays.last());
-        self.next = last.map_or(0, |last| last.saturating_add(1));
+        self.next = self.next.max(last.map_or(0, |last| last.saturating_add(1)));
         Ok(())
     }
 
-    pub(super) fn spare_strays(&mut self) {
-        self.spared = mem::take(&mut self.strays);
+    /// Offers each pack in the directory to a new database. Those that `adopt` refuses are deleted
+    /// after the next commit.
+    pub(super) fn offer_all(
+        &mut self,
+        mut adopt: impl FnMut(u64, &[u8]) -> bool,
+    ) -> Result<(), StorageError> {
+        self.find_strays(&[])?;
+        for number in mem::take(&mut self.strays) {
+            let path = self.path(number);
+            let content = reading::read_uncached(&*self.files, &path, &mut |_| Ok(()))?;
+            if content.is_some_and(|content| adopt(number, &content)) {
+                // Its writer may have crashed before the sync.
+                self.files.open(&path).and_then(|file| file.sync()).or_fatal("syncing", &path)?;
+            } else {
+                self.remove_after_commit(number);
+            }
+        }
+        self.files.sync_directory(&self.directory).or_fatal("syncing", &self.directory)
     }
 
     pub(super) fn delete_strays(&mut self) -> Result<(), StorageError> {
         for number in mem::take(&mut self.strays) {
-            if self.spared.binary_search(&number).is_err() {
-                let path = self.path(number);
-                self.files.remove(&path).or_full_or_fatal("removing", &path)?;
-            }
+            let path = self.path(number);
+            self.files.remove(&path).or_full_or_fatal("removing", &path)?;
         }
         Ok(())
     }
 
-    pub(super) fn delete_spared(&mut self) {
-        let spared = mem::take(&mut self.spared);
-        self.delete(spared);
+    pub(super) fn directory(&self) -> &Path {
+        &self.directory
     }
 
-    fn path(&self, number: u64) -> PathBuf {
-        self.directory.join(format!("{number:016x}.pack"))
+    pub(super) fn path(&self, number: u64) -> PathBuf {
+        path(&self.directory, number)
     }
 
     pub(super) fn next(&self) -> u64 {
@@ -95,7 +153,7 @@ impl PackFiles {
 
     /// A missing pack is empty. The states that need it then have a wrong digest.
     pub(super) fn read(&self, number: u64) -> Result<Vec<u8>, StorageError> {
-        small_file::read(&*self.files, &self.path(number)).map(Option::unwrap_or_default)
+        Ok(reading::read(&*self.files, &self.path(number))?.unwrap_or_default().bytes)
     }
 
     /// Writes the next pack. Each has its own sync, so that a sync of the log never waits for many.

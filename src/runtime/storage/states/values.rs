@@ -8,10 +8,10 @@
 //! The list of packs and the rows change in one transaction. So a state is never on disk without
 //! its values (CP-1).
 
-use super::packs::PackFiles;
+use super::packs::{self, HEAD_BYTES, PackFiles};
 use super::{PACKS, StoreError};
+use crate::{Cores, StorageError};
 use quorate_core::types::Digest;
-use quorate_core::wire::Blob;
 use quorate_state::tree::Entry;
 use quorate_state::tree::TreeValue;
 use redb::{ReadTransaction, ReadableTable, WriteTransaction};
@@ -20,15 +20,12 @@ use std::collections::{BTreeMap, HashMap, hash_map};
 /// A pack ends with the value that takes it above this size.
 const PACK_BYTES: usize = 2 << 20;
 
-/// Bytes before each value: its digest and its length.
-const HEAD_BYTES: usize = 36;
-
 /// Live bytes for each dead one that may stay. A value is then appended again only from a pack that
 /// is a third dead.
 const LIVE_PER_DEAD: u64 = 2;
 
 /// The values of all packs, while the states are read.
-pub(super) type Loaded = HashMap<Digest, Blob>;
+pub(super) type Loaded = HashMap<Digest, TreeValue>;
 
 struct Place {
     pack: u64,
@@ -50,18 +47,18 @@ pub(super) struct Values {
     packs: BTreeMap<u64, Pack>,
     /// The content of the next pack. It is empty between transactions.
     content: Vec<u8>,
+    /// A pack that was damaged or missing when it was read.
+    pub(super) damaged: Option<u64>,
 }
 
 const INVALID_PACK: StoreError =
     StoreError::Corrupt("a file of its large values is damaged or missing");
 
-/// Splits the first value off a pack.
-fn split_first<'a>(pack: &mut &'a [u8]) -> Option<(Digest, &'a [u8])> {
-    let (digest, rest) = pack.split_first_chunk()?;
-    let (length, rest) = rest.split_first_chunk()?;
-    let (value, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
-    *pack = rest;
-    Some((Digest(*digest), value))
+/// The values of a pack; None for a damaged one.
+fn decode(pack: u64, content: &[u8]) -> Vec<Option<(Digest, TreeValue)>> {
+    let with_digest =
+        |(digest, bytes): (Digest, &[u8])| (digest, TreeValue::with_digest(bytes.into(), digest));
+    packs::values(pack, content).map(|stored| stored.map(with_digest)).collect()
 }
 
 /// Where a transaction writes: the database, and the files beside it.
@@ -76,25 +73,71 @@ pub(super) fn listed_packs(transaction: &ReadTransaction) -> Result<Vec<u64>, St
 }
 
 impl Values {
-    /// Reads all packs. The caller counts the references, and then calls [`Values::forget_unused`].
+    /// Reads all packs, and relies on the stored digests (ST-14). The caller counts the references,
+    /// and then calls [`Values::forget_unused`].
     pub(super) fn read(
         transaction: &ReadTransaction,
         files: &PackFiles,
+        cores: Cores,
     ) -> Result<(Values, Loaded), StoreError> {
+        let listed = listed_packs(transaction)?;
+        let contents = cores.map(listed.clone(), |pack| Ok(decode(pack, &files.read(pack)?)));
+        let contents: Vec<_> =
+            contents.into_iter().collect::<Result<_, _>>().map_err(StoreError::File)?;
+
+        let count = contents.iter().map(Vec::len).sum();
         let mut values = Values::default();
-        let mut loaded = Loaded::new();
-        for pack in listed_packs(transaction)? {
-            let content = files.read(pack).map_err(StoreError::File)?;
-            let mut rest = &content[..];
-            values.packs.insert(pack, Pack { bytes: content.len() as u64, live_bytes: 0 });
-            // The states that need the rest of a damaged pack are reported as damaged.
-            while let Some((digest, value)) = split_first(&mut rest) {
-                let bytes = (HEAD_BYTES + value.len()) as u32;
-                values.places.insert(digest, Place { pack, bytes, references: 0 });
-                loaded.insert(digest, value.into());
+        let mut loaded = Loaded::default();
+        values.places.reserve(count);
+        loaded.reserve(count);
+        for (pack, content) in listed.into_iter().zip(contents) {
+            // Only the states that need a damaged value are lost.
+            if content.is_empty() || content.iter().any(Option::is_none) {
+                values.damaged = Some(pack);
             }
+            values.add_pack(pack, content.iter().flatten());
+            loaded.extend(content.into_iter().flatten());
         }
         Ok((values, loaded))
+    }
+
+    /// Finds the packs that a new database can keep: those whose values all match their digests.
+    pub(super) fn salvage(files: &mut PackFiles) -> Result<Values, StorageError> {
+        let mut values = Values::default();
+        files.offer_all(|pack, content| {
+            let content = decode(pack, content);
+            let is_right = content
+                .iter()
+                .all(|stored| stored.as_ref().is_some_and(|(_, value)| value.matches_digest()));
+            if is_right {
+                values.add_pack(pack, content.iter().flatten());
+            }
+            is_right
+        })?;
+        Ok(values)
+    }
+
+    /// Notes the values of a pack on disk, as yet without references.
+    fn add_pack<'a>(&mut self, pack: u64, content: impl Iterator<Item = &'a (Digest, TreeValue)>) {
+        let total = &mut self.packs.entry(pack).or_default().bytes;
+        for (digest, value) in content {
+            let bytes = (HEAD_BYTES + value.len()) as u32;
+            *total += u64::from(bytes);
+            self.places.insert(*digest, Place { pack, bytes, references: 0 });
+        }
+    }
+
+    /// Lists the salvaged packs in a new database.
+    pub(super) fn list_all(&self, transaction: &WriteTransaction) -> Result<(), StoreError> {
+        let mut table = transaction.open_table(PACKS)?;
+        for pack in self.packs.keys() {
+            table.insert(pack, ())?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn pack_lengths(&self) -> BTreeMap<u64, u64> {
+        self.packs.iter().map(|(number, pack)| (*number, pack.bytes)).collect()
     }
 
     /// Counts a reference to a value. Returns false if that is not stored.
@@ -141,7 +184,6 @@ impl Values {
 
     pub(super) fn release(&mut self, digests: impl IntoIterator<Item = Digest>) {
         for digest in digests {
-            // A damaged state may have values that were never stored.
             let hash_map::Entry::Occupied(mut place) = self.places.entry(digest) else { continue };
             place.get_mut().references -= 1;
             if place.get().references == 0 {
@@ -158,13 +200,9 @@ impl Values {
         value: &TreeValue,
         references: u32,
     ) -> Result<(), StoreError> {
-        let length = value.len() as u32;
-        let bytes = HEAD_BYTES as u32 + length;
-        let (head, rest) = value.parts();
-        for part in [&digest.0[..], &length.to_le_bytes(), head, rest] {
-            self.content.extend_from_slice(part);
-        }
+        let bytes = (HEAD_BYTES + value.len()) as u32;
         let open = target.packs.next();
+        packs::push_value(open, &mut self.content, digest, value);
         self.places.insert(digest, Place { pack: open, bytes, references });
         let pack = self.packs.entry(open).or_default();
         pack.bytes += u64::from(bytes);
@@ -219,20 +257,13 @@ impl Values {
     fn append_live_values(&mut self, target: &mut Target, pack: u64) -> Result<u64, StoreError> {
         let mut moved = 0;
         let content = target.packs.read(pack).map_err(StoreError::File)?;
-        let mut rest = &content[..];
-        while !rest.is_empty() {
-            let (digest, value) = split_first(&mut rest).ok_or(INVALID_PACK)?;
+        for stored in packs::values(pack, &content) {
+            let (digest, value) = stored.ok_or(INVALID_PACK)?;
             let Some(place) = self.places.get(&digest).filter(|place| place.pack == pack) else {
                 continue;
             };
-            let value = TreeValue::from(value);
-            // We would find the damage at the next start, but it is better repaired while the
-            // other replicas run.
-            if value.digest_if_large() != Some(digest) {
-                return Err(INVALID_PACK);
-            }
             moved += u64::from(place.bytes);
-            self.append(target, digest, &value, place.references)?;
+            self.append(target, digest, &value.into(), place.references)?;
         }
         Ok(moved)
     }

@@ -2,7 +2,7 @@
 
 use super::writing::{SMALL, compact, data, open_with, segments, without_threads, write};
 use super::*;
-use crate::simulated::{archived_segments, rescue_archive};
+use crate::simulated::{Damage, rescue_archive};
 use quorate_message::{LedgerRecord, LedgerResponse};
 use quorate_replica::ArchiveRange;
 
@@ -95,16 +95,22 @@ fn batches_need_not_be_in_order() {
 fn damaged_or_missing_archive_is_only_a_gap() {
     let original = SimulatedFiles::new(0);
     drop(filled(&original));
-    let archive = archived_segments(&original, data());
+    let is_segment = |path: &PathBuf| path.extension().is_some_and(|end| end == "log");
+    let manifest = Manifest::read(&original.copy(0), data()).expect("intact").expect("it exists");
+    let archive = Vec::from_iter(
+        original.paths().into_iter().filter(is_segment).take(manifest.first_needed as usize - 1),
+    );
     assert!(archive.len() > 10);
     for (seed, path) in (0..).zip(&archive) {
         let files = original.copy(seed);
         if seed % 2 == 0 {
-            files.corrupt(path)
+            files.damage(path, Damage::ZeroedSector, false);
         } else {
             files.remove(path).expect("it exists")
         }
         let log = open(&files);
+        log.files().check_archive(&mut |_| Ok(())).expect("the disk works");
+        assert_eq!(log.archive_gaps(), 1 - seed % 2);
         let gaps = (0..LAST).filter(|seq| served(&log, after(*seq)).is_empty()).count();
         assert!(gaps <= 6 && (gaps > 0 || seed % 2 == 0), "{gaps} gaps without {path:?}");
         let rescued = rescue_archive(&files.copy(0), data());

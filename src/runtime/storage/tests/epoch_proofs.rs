@@ -23,7 +23,8 @@ pub(super) fn epoch_proof() -> EpochProof {
 #[test]
 fn proof_that_a_start_finds_after_a_kill_survives_a_power_failure() {
     let open = |files: &SimulatedFiles| {
-        Chain::open(Arc::new(files.clone()), "/proofs".into()).expect("the disk works")
+        Chain::open(Arc::new(files.clone()), "/proofs".into(), Default::default())
+            .expect("the disk works")
     };
     for operations in 0.. {
         let killed = SimulatedFiles::new(operations);

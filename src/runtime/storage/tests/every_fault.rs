@@ -10,6 +10,9 @@ use std::sync::mpsc::{self, Receiver};
 
 const SEGMENT_BYTES: u64 = 1280;
 
+/// Enough for all writes, but so little that the archive gives way.
+const FEW_PAGES: usize = 2_000;
+
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Fault {
     Kill,
@@ -30,7 +33,6 @@ impl Kept {
     fn found(found: &Found) -> Kept {
         let votes: Vec<Seq> = found.disk.records.iter().filter_map(Record::seq).collect();
         assert!(votes.is_sorted_by(|vote, next| vote.next() == *next), "a gap in {votes:?}");
-        assert!(found.damaged.is_empty());
         for (seq, tree) in &found.disk.states {
             assert_eq!(tree.digest(), state(*seq).digest);
         }
@@ -71,6 +73,7 @@ fn start(files: &SimulatedFiles) -> Result<Process, StorageError> {
     let files = Arc::new(files.clone());
     let opened = Storage::open_on(files, Path::new("/data"), identity(), options, on_saved);
     let (storage, found) = opened?;
+    assert_eq!(storage.health(), DiskHealth::default());
     Ok(Process { storage, saved, found: Kept::found(&found) })
 }
 
@@ -118,11 +121,14 @@ fn try_everywhere(fault: Fault, seed: u64) {
     let mut after_first_life = Kept::default();
     live(&used, &mut after_first_life).expect("the disk works");
     for (disk, confirmed) in [(new, Kept::default()), (used, after_first_life)] {
-        let mut step = 0;
-        while try_at(fault, step, &disk.copy(1000 * seed + step).restart(), confirmed.clone()) {
-            step += 1;
+        for free_pages in [None, Some(FEW_PAGES)] {
+            disk.set_free(free_pages, false);
+            let mut step = 0;
+            while try_at(fault, step, &disk.copy(1000 * seed + step).restart(), confirmed.clone()) {
+                step += 1;
+            }
+            assert!(step > 10, "a life has many operations");
         }
-        assert!(step > 10, "a life has many operations");
     }
 }
 
@@ -144,10 +150,13 @@ fn try_at(fault: Fault, step: u64, files: &SimulatedFiles, mut confirmed: Kept) 
     let restart = |files: &SimulatedFiles| {
         start(&files.restart()).unwrap_or_else(|error| panic!("{context}: {error}"))
     };
-    let after_power_failure = files.copy(step);
-    after_power_failure.lose_power(0);
-    let found = restart(&after_power_failure).found;
-    assert!(found.includes(&confirmed), "{context}: {confirmed:?}, but then {found:?}");
+    // To lose all unsynced data is not the worst case: a deletion may stay without its cause.
+    for kept in [0, 500] {
+        let after_power_failure = files.copy(step);
+        after_power_failure.lose_power(kept);
+        let found = restart(&after_power_failure).found;
+        assert!(found.includes(&confirmed), "{context}: {confirmed:?}, but then {found:?}");
+    }
 
     // A replica acts on what it finds at its start, so that must be on the disk, too.
     let next = restart(&files);

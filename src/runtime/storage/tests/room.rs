@@ -12,8 +12,9 @@ const PAGE_BYTES: usize = 4 << 10;
 
 fn open(files: &SimulatedFiles) -> Result<States, StorageError> {
     let files = Arc::new(files.restart());
-    States::open(files, Path::new(STATES), identity(), 1 << 20, Seq::GENESIS)
-        .map(|(states, _)| states)
+    let (states, loaded) = open_states(files, Path::new(STATES), 0)?;
+    assert!(!loaded.is_damaged);
+    Ok(states)
 }
 
 type Reports = Receiver<Result<(Seq, Digest), StorageError>>;
@@ -41,14 +42,13 @@ fn full_disk_delays_saving_of_states() {
     let (mut state_writer, reports) = state_writer(&files, false);
     files.set_free(Some(0), true);
     let (job, digest) = save(10);
-    state_writer.push(job);
+    state_writer.queue().push(job);
     for _ in 0..3 {
         state_writer.work();
         assert!(state_writer.has_work(), "the state is still queued");
+        let report = reports.try_recv().expect("each attempt is reported");
+        assert!(report.as_ref().is_err_and(StorageError::is_full), "{report:?}");
     }
-    let first = reports.recv().expect("a report");
-    assert!(first.as_ref().is_err_and(StorageError::is_full), "{first:?}");
-    assert!(reports.try_recv().is_err(), "the error is reported once");
     files.set_free(None, false);
     state_writer.work();
     assert!(!state_writer.has_work());
@@ -69,11 +69,11 @@ fn writer_continues_when_there_is_room_for_the_fetched_state() {
     let (mut state_writer, reports) = state_writer(&files, false);
     files.set_free(Some(0), true);
     for seq in 1..=32 {
-        state_writer.push(Job::Save(large_state(seq, false)));
+        state_writer.queue().push(Job::Save(large_state(seq, false)));
     }
     state_writer.work();
     let fetched = large_state(100, true);
-    state_writer.push(Job::Save(fetched.clone()));
+    state_writer.queue().push(Job::Save(fetched.clone()));
 
     files.set_free(Some(16 * LARGE_BYTES / PAGE_BYTES), true);
     state_writer.work();
@@ -87,7 +87,7 @@ fn state_that_does_not_fit_leaves_no_values() {
     let files = SimulatedFiles::new(0);
     let (mut state_writer, _reports) = state_writer(&files, false);
     files.set_free(Some(LARGE_BYTES / 2 / PAGE_BYTES), false);
-    state_writer.push(Job::Save(large_state(1, false)));
+    state_writer.queue().push(Job::Save(large_state(1, false)));
     state_writer.work();
     assert!(state_writer.has_work());
     assert!(!files.paths().iter().any(|path| path.starts_with("/values")));
@@ -100,11 +100,11 @@ fn state_writer_thread_continues_when_disk_has_room() {
     let (state_writer, reports) = state_writer(&files, true);
     files.set_free(Some(0), true);
     let (job, digest) = save(10);
-    state_writer.push(job);
+    state_writer.queue().push(job);
     let first = reports.recv().expect("a report");
     assert!(first.as_ref().is_err_and(StorageError::is_full), "{first:?}");
     files.set_free(None, false);
-    assert_eq!(reports.recv().expect("a report").expect("there is room"), (Seq(10), digest));
+    assert_eq!(reports.iter().flatten().next(), Some((Seq(10), digest)));
 }
 
 /// S7, S9: a crash or a full disk during the creation of the database.
@@ -116,7 +116,7 @@ fn interrupted_creation_of_database_is_repeated() {
         let process = Arc::new(files.restart());
         files.end_after(operations);
         let path = Path::new(STATES);
-        let begun = States::open(process, path, identity(), 1 << 20, Seq::GENESIS).map(drop);
+        let begun = open_states(process, path, 0).map(drop);
         for files in [after_power_failure(&files, operations), files] {
             open(&files).unwrap_or_else(|error| panic!("after {operations} operations: {error}"));
         }
@@ -139,9 +139,9 @@ fn failed_operation_never_replaces_database() {
         files.fail_operation(Some(operation));
         let _ = open(&files);
         files.fail_operation(None);
-        States::open(Arc::new(files.restart()), Path::new(STATES), identity(), 1 << 20, Seq(10))
-            .map(drop)
+        let (_, loaded) = open_states(Arc::new(files.restart()), Path::new(STATES), 10)
             .unwrap_or_else(|error| panic!("operation {operation}: {error}"));
+        assert!(loaded.states.contains_key(&Seq(10)));
     }
 }
 
@@ -155,11 +155,11 @@ fn failed_sync_of_states_is_final() {
     assert!(matches!(error, StorageError::Failed { .. }), "{error}");
 }
 
-/// S3: a file that is not a database. The error must not look like a failing disk's.
+/// S3: a file that is not a database. That must not look like a failing disk.
 #[test]
-fn file_that_is_no_database_is_unreadable() {
+fn file_that_is_no_database_is_damage() {
     let files = SimulatedFiles::new(0);
     files.put(Path::new(STATES), &[0; 4096]);
-    let error = open(&files).map(drop).expect_err("it is none");
-    assert!(matches!(error, StorageError::Unreadable { .. }), "{error}");
+    let (_, loaded) = open_states(Arc::new(files), Path::new(STATES), 0).expect("the disk works");
+    assert!(loaded.is_damaged);
 }

@@ -1,20 +1,23 @@
 //! The state database: compared with a model, after crashes, and with damaged files.
 
 use super::*;
-use crate::states::Loaded;
 use proptest::prelude::*;
 use quorate_state::tree::{Entry, KeyRange};
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
 
-const CACHE_BYTES: usize = 4 << 20;
-
 fn open(path: &Path, stable: u64) -> Result<(States, Loaded), StorageError> {
-    States::open(Arc::new(OsFileSystem), path, identity(), CACHE_BYTES, Seq(stable))
+    open_states(Arc::new(OsFileSystem), path, stable)
+}
+
+fn assert_all_lost(path: &Path) {
+    let (_, loaded) = open(path, 10).expect("damage is no error");
+    assert!(loaded.is_damaged);
+    assert!(loaded.states.is_empty());
 }
 
 fn reopened(path: &Path, stable: u64) -> BTreeMap<Seq, Digest> {
     let (_, loaded) = open(path, stable).unwrap_or_else(|error| panic!("{error}"));
-    assert!(loaded.damaged.is_empty());
+    assert!(!loaded.is_damaged);
     loaded.states.iter().map(|(seq, tree)| (*seq, tree.digest())).collect()
 }
 
@@ -134,7 +137,7 @@ proptest! {
                     drop(states);
                     let (again, loaded) = open(&path, stable).expect("the same database");
                     states = again;
-                    prop_assert!(loaded.damaged.is_empty());
+                    prop_assert!(!loaded.is_damaged);
                     let digests = |states: &BTreeMap<Seq, Tree>| -> Vec<(Seq, Digest)> {
                         states.iter().map(|(seq, tree)| (*seq, tree.digest())).collect()
                     };
@@ -225,8 +228,7 @@ fn snapshot_without_digest_is_refused() {
     transaction.open_table(states).expect("it exists").remove(10).expect("the database works");
     transaction.commit().expect("room for it");
     drop(database);
-    let refused = open(&path, 10).err().expect("a refusal");
-    assert!(matches!(refused, StorageError::Unreadable { .. }), "{refused}");
+    assert_all_lost(&path);
 }
 
 #[test]
@@ -254,13 +256,7 @@ fn damaged_snapshot_is_refused() {
         let path = directory.path().join("states.redb");
         three_states(&path);
         damage(&path, PIECES, (&[], 0), which);
-        let refused = open(&path, 10).err().expect("a refusal");
-        assert!(matches!(refused, StorageError::StateLost { stable: Seq(10), .. }), "{refused}");
-        assert!(refused.to_string().contains("move this file away"), "{refused}");
-        // Without a compaction, the log needs no state.
-        let (_, loaded) = open(&path, 0).expect("nothing is needed");
-        assert!(loaded.states.is_empty());
-        assert_eq!(loaded.damaged, [Seq(10), Seq(20), Seq(30)]);
+        assert_all_lost(&path);
     }
 }
 
@@ -272,7 +268,7 @@ fn damaged_delta_leaves_earlier_states_usable() {
     let mut tree = three_states(&path);
     damage(&path, DELTAS, (20, 0, 0), <[u8]>::last_mut);
     let (mut states, loaded) = open(&path, 10).expect("one state is intact");
-    assert_eq!(loaded.damaged, [Seq(20), Seq(30)]);
+    assert!(loaded.is_damaged);
     assert_eq!(loaded.states.keys().copied().collect::<Vec<_>>(), [Seq(10)]);
     put(&mut tree, 7, 7, 31);
     carry_out(&mut states, &[job(20, &tree)]);
@@ -353,7 +349,7 @@ fn large_value_is_stored_once_and_stays_while_a_state_has_it() {
         remove(&mut tree, seq - 1, seq);
         put_bytes(&mut tree, seq, vec![7; 50_000], seq);
         carry_out(&mut states, &[job(seq, &tree), Job::Forget(Seq(seq))]);
-        assert_eq!(pack_bytes(&path), 50_036);
+        assert_eq!(pack_bytes(&path), 50_040);
         assert!(bytes_in(&path, PIECES) + bytes_in(&path, DELTAS) < 1_000);
     }
     let with_value = tree.digest();
@@ -388,11 +384,11 @@ fn values_of_a_lost_database_stay_until_a_state_is_saved() {
     let (mut states, _) = open(&path, 1).expect("the state will be fetched");
     put_bytes(&mut tree, 1, vec![8; 20_000], 2);
     carry_out(&mut states, &[job(2, &tree)]);
-    assert_eq!(pack_bytes(&path), 20_036);
+    assert_eq!(pack_bytes(&path), 20_040);
 }
 
 #[test]
-fn pack_that_disappears_is_reported_when_its_values_must_move() {
+fn pack_that_disappears_is_replaced_when_its_values_must_move() {
     let directory = directory();
     let path = directory.path().join("states.redb");
     let (mut states, _) = open(&path, 0).expect("a new database");
@@ -403,8 +399,9 @@ fn pack_that_disappears_is_reported_when_its_values_must_move() {
     fs::remove_file(&packs(&path)[0]).expect("it exists");
 
     remove(&mut tree, 1, 2);
-    let error = states.carry_out(&[job(2, &tree), Job::Forget(Seq(2))]).expect_err("a lost value");
-    assert!(error.to_string().contains("large values"), "{error}");
+    carry_out(&mut states, &[job(2, &tree), Job::Forget(Seq(2))]);
+    drop(states);
+    assert_eq!(reopened(&path, 2)[&Seq(2)], tree.digest());
 }
 
 /// Some values of each pack outlive all others.
@@ -423,7 +420,7 @@ fn dead_values_take_at_most_half_the_room_of_the_live_ones() {
             put_bytes(&mut tree, 1_000 * seq + key, random_value(&mut dice), seq);
         }
         carry_out(&mut states, &[job(seq, &tree), Job::Forget(Seq(seq))]);
-        assert!(2 * pack_bytes(&path) <= 3 * tree.len() * (4_096 + 36));
+        assert!(2 * pack_bytes(&path) <= 3 * tree.len() * (4_096 + 40));
         if seq % 6 == 0 {
             drop(states);
             assert_eq!(reopened(&path, seq)[&Seq(seq)], tree.digest());
@@ -435,7 +432,7 @@ fn dead_values_take_at_most_half_the_room_of_the_live_ones() {
 /// S3: damage in a large value or in its digest, and a lost pack.
 #[test]
 fn damaged_value_is_refused() {
-    for at in [Some(0), Some(5_000), None] {
+    for at in [Some(0), Some(4), Some(36), Some(5_000), None] {
         let directory = directory();
         let path = directory.path().join("states.redb");
         let mut tree = Tree::new();
@@ -448,7 +445,7 @@ fn damaged_value_is_refused() {
             bytes[at] ^= 1;
             fs::write(&pack, bytes).expect("writable");
         }
-        assert!(matches!(open(&path, 10).err(), Some(StorageError::StateLost { .. })));
+        assert_all_lost(&path);
     }
 }
 
@@ -483,7 +480,7 @@ fn large_snapshot_is_rewritten_in_pieces() {
             let (again, loaded) = open(&path, seq).expect("the same database");
             states = again;
             assert_eq!(loaded.states[&Seq(seq)].digest(), tree.digest());
-            assert_eq!(loaded.damaged, []);
+            assert!(!loaded.is_damaged);
         }
         let pieces = bytes_in(&path, PIECES);
         let records = bytes_in(&path, DELTAS);
@@ -516,10 +513,9 @@ fn wrong_byte_in_database_never_changes_a_state() {
         let mut bytes = bytes.clone();
         bytes[at] ^= 1 << dice.below(8);
         fs::write(&copy, bytes).expect("room for a copy");
-        if let Ok((_, loaded)) = open(&copy, 10) {
-            for (seq, tree) in loaded.states {
-                assert_eq!(saved.get(&seq), Some(&tree.digest()), "byte {at}");
-            }
+        let (_, loaded) = open(&copy, 10).unwrap_or_else(|error| panic!("byte {at}: {error}"));
+        for (seq, tree) in loaded.states {
+            assert_eq!(saved.get(&seq), Some(&tree.digest()), "byte {at}");
         }
     }
 }

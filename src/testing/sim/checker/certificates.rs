@@ -69,7 +69,7 @@ impl Checker {
             | Record::Checkpoint(_)
             | Record::ViewChange(_)
             | Record::Evidence(_)
-            | Record::Epoch(_)
+            | Record::Epoch(..)
             | Record::Reserved(..)
             | Record::Complaint(_) => {}
         }

@@ -92,7 +92,7 @@ impl OnDisk<'_> {
 
     fn epoch(&self) -> Epoch {
         let epoch = self.records.iter().rev().find_map(|record| match record {
-            Record::Epoch(epoch) => Some(*epoch),
+            Record::Epoch(epoch, _) => Some(*epoch),
             _ => None,
         });
         epoch.unwrap_or_default()
@@ -168,7 +168,7 @@ impl OnDisk<'_> {
     pub(super) fn keeps_complaint(&self, epoch: Epoch, view: u64) -> bool {
         let keeps = |record: &&Record| match record {
             Record::Complaint(wanted) => wanted.0 >= view,
-            Record::Epoch(current) => *current > epoch,
+            Record::Epoch(current, _) => *current > epoch,
             _ => false,
         };
         self.records.iter().any(keeps) || self.has_left_view(view - 1)

@@ -159,7 +159,7 @@ fn describe_record(record: &Record) -> Value {
         Record::Reserved(view, up_to) => {
             json!({"kind": "reservation", "view": view.0, "seq": up_to.0})
         }
-        Record::Evidence(_) | Record::Epoch(_) | Record::Decided(..) | Record::Complaint(_) => {
+        Record::Evidence(_) | Record::Epoch(..) | Record::Decided(..) | Record::Complaint(_) => {
             Value::Null
         }
     }

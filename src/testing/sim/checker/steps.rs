@@ -151,7 +151,7 @@ impl Checker {
                 self.decisions.executed.insert(id, *seq);
                 self.record_executed(id, seq.0);
             }
-            Notice::Diverged { seq, .. } => {
+            Notice::Diverged { seq, .. } | Notice::WrongValue(seq) => {
                 self.fail(Invariant::Agreement, format!("{id:?} has diverged at {seq:?}"));
             }
             Notice::RolledBack if self.roster.exempted.contains_key(&id) => {}

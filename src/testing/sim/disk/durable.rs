@@ -60,20 +60,37 @@ impl DurableLog {
         }
     }
 
-    fn equals(&self, found: &[Record]) -> bool {
+    pub(super) fn equals(&self, found: &[Record]) -> bool {
         self.records.iter().chain(self.decided.values()).eq(found)
     }
 
-    /// Returns the saved state at which a log with these records begins.
+    /// Like [`DurableLog::equals`], but the batches up to the stable checkpoint may be missing
+    /// (ST-10).
+    pub(super) fn has_promises_in(&self, found: &[Record]) -> bool {
+        let found = DurableLog::of(found, Seq::GENESIS);
+        let stable = self.records.iter().filter_map(|record| match record {
+            Record::Stable(certificate) => Some(certificate.seq()),
+            _ => None,
+        });
+        let mut open = self.decided.range(stable.max().unwrap_or_default().next()..);
+        self.records == found.records
+            && open.all(|(seq, record)| found.decided.get(seq) == Some(record))
+    }
+
+    /// Returns the saved state at which a found log begins.
     ///
     /// The log may hold some of the appended data, in order. Returns none if it holds anything
     /// else.
-    pub(super) fn beginning_of(&self, appended: &[Appended], found: &[Record]) -> Option<Seq> {
+    pub(super) fn beginning_of(
+        &self,
+        appended: &[Appended],
+        is_found: impl Fn(&DurableLog) -> bool,
+    ) -> Option<Seq> {
         let mut log = self.clone();
-        let mut saved = log.equals(found).then_some(log.saved);
+        let mut saved = is_found(&log).then_some(log.saved);
         for entry in appended {
             log.add(entry.clone());
-            if log.equals(found) {
+            if is_found(&log) {
                 saved = Some(log.saved);
             }
         }

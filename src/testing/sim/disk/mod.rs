@@ -5,11 +5,15 @@
 //!
 //! The state database is slow, so only some disks have it. The others use [`StatesInMemory`].
 
+mod damage;
 mod durable;
 #[cfg(test)]
 mod tests;
 
+pub use damage::Outlook;
+
 use super::checker::OnDisk;
+use damage::Unrepaired;
 use durable::{Appended, DurableData, DurableLog};
 use quorate_core::random::Random;
 use quorate_core::sync::Mutex;
@@ -22,11 +26,11 @@ use quorate_replica::{
 };
 use quorate_state::Tree;
 use quorate_storage::file_system::FileSystem;
-use quorate_storage::log::{self, KEY_FILE, Log, Replayed};
-use quorate_storage::simulated::{
-    SimulatedFiles, StatesInMemory, archived_segments, rescue_archive, set_aside,
+use quorate_storage::log::{KEY_FILE, Log, Replayed};
+use quorate_storage::simulated::{SimulatedFiles, StatesInMemory, rescue_archive, set_aside};
+use quorate_storage::{
+    DiskOwner, FileKind, Found, OnSaved, Storage, StorageError, StorageOptions, Worker,
 };
-use quorate_storage::{DiskOwner, Found, OnSaved, Storage, StorageError, StorageOptions, Worker};
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 use std::path::Path;
@@ -48,6 +52,9 @@ const MAX_OPERATIONS: [u64; 3] = [8, 40, 400];
 
 /// Upper limit for the syncs before one fails.
 const MAX_SYNCS: u64 = 4;
+
+/// Pages that are left on a full disk. With a few, a write fails after its first parts.
+const FREE_PAGES: [usize; 6] = [0, 0, 0, 1, 3, 12];
 
 const DIRECTORY: &str = "/data";
 
@@ -80,8 +87,7 @@ pub struct Disk {
     is_failing: bool,
     /// States that remain after the next crash, if the disk ignores syncs now.
     remaining_states: Option<BTreeMap<Seq, Tree>>,
-    /// Whether a saved state may be damaged.
-    lost_state: bool,
+    damage: Option<Unrepaired>,
 }
 
 /// What a running process has.
@@ -177,6 +183,10 @@ impl quorate_driver::Disk for Disk {
         self.is_marked_rolled_back = !self.ignores_syncs();
         Ok(())
     }
+
+    fn poll_repair(&mut self) -> Result<Option<Seq>, StorageError> {
+        self.storage().poll_repair()
+    }
 }
 
 impl Disk {
@@ -196,6 +206,7 @@ impl Disk {
                 cache_bytes: 1 << 20,
                 ledger_bytes,
                 has_threads: false,
+                ..StorageOptions::default()
             },
             open: None,
             durable: DurableData::default(),
@@ -208,7 +219,7 @@ impl Disk {
             is_full: false,
             is_failing: false,
             remaining_states: None,
-            lost_state: false,
+            damage: None,
         }
     }
 
@@ -233,12 +244,15 @@ impl Disk {
     ) -> Result<Found, StorageError> {
         self.files = self.files.restart();
         self.open = None;
+        if let Some(known) = &mut self.damage {
+            known.is_scrubbed = false;
+        }
         if recover {
             self.unconfirmed_keys = None;
             self.is_marked_rolled_back = false;
             set_aside(&self.files, Path::new(DIRECTORY))?;
             self.durable = Default::default();
-            self.lost_state = Default::default();
+            self.damage = None;
             self.unsynced = Default::default();
             self.proven = Default::default();
         }
@@ -304,11 +318,11 @@ impl Disk {
     /// Returns a description of durable data that was not found.
     pub fn adopt(&mut self, found: &Found) -> Option<String> {
         let found = &found.disk;
-        let saved = self.durable.log.beginning_of(&self.unsynced, &found.records);
+        let saved = self.beginning_of(&found.records);
         let lost_state = self.durable.states.iter().find(|(seq, tree)| {
             let is_there =
                 found.states.get(seq).is_some_and(|found| found.digest() == tree.digest());
-            Some(**seq) >= saved && !is_there && !self.lost_state
+            Some(**seq) >= saved && !is_there && !self.is_damaged()
         });
         let unconfirmed = self.unconfirmed_keys.take();
         let has_keys =
@@ -316,7 +330,9 @@ impl Disk {
         let lost = match (saved, lost_state) {
             (None, _) => Some("log records".to_owned()),
             (Some(_), Some((seq, _))) => Some(format!("the state at {seq:?}")),
-            _ if (found.epoch_proofs.len() as u64) < self.proven.0 => Some("an epoch proof".into()),
+            _ if (found.epoch_proofs.len() as u64) < self.proven.0 && !self.is_damaged() => {
+                Some("an epoch proof".into())
+            }
             _ if !has_keys => Some("its voting keys".into()),
             _ => None,
         };
@@ -332,11 +348,27 @@ impl Disk {
         lost
     }
 
+    /// The saved state at which a log with these records begins, unless it lacks durable ones.
+    fn beginning_of(&self, found: &[Record]) -> Option<Seq> {
+        let is_enough =
+            if self.is_damaged() { DurableLog::has_promises_in } else { DurableLog::equals };
+        self.durable.log.beginning_of(&self.unsynced, |log| is_enough(log, found))
+    }
+
+    /// A copy of the files on which no operation fails.
+    fn reliable_files(&self, seed: u64) -> SimulatedFiles {
+        let files = self.files.copy(seed);
+        files.fail_sync(None);
+        files.fail_operation(None);
+        files.set_free(None, false);
+        files
+    }
+
     /// Whether a follower must get this batch (LG-2).
     fn must_serve(&self, seq: Seq) -> bool {
         let is_archived =
             self.options.ledger_bytes == UNLIMITED_BYTES && self.durable.archive.contains(&seq);
-        is_archived || self.durable.log.decided.contains_key(&seq)
+        (is_archived || self.durable.log.decided.contains_key(&seq)) && !self.is_damaged()
     }
 
     /// Describes a batch that a follower or a rescue (RS-1) would miss.
@@ -373,14 +405,17 @@ impl Disk {
             records: self.durable.log.records.iter().collect(),
             decided: &self.durable.log.decided,
             states: &self.durable.states,
-            lost_state: self.lost_state,
+            lost_state: self.is_damaged(),
         }
     }
 
     /// Returns a description of the durable data that a start would miss after a power failure now.
     pub fn probe(&mut self, random: &mut Random) -> Option<String> {
-        let identity = self.open.as_ref().filter(|_| !self.lost_state)?.identity;
+        let identity = self.open.as_ref()?.identity;
         let mut copy = self.copy(random);
+        if copy.outlook(identity) != Outlook::KeepsKey {
+            copy.undo_damage();
+        }
         match copy.open(identity, false, Box::new(drop)) {
             Ok(found) => copy.adopt(&found),
             Err(error) => Some(error.to_string()),
@@ -390,11 +425,6 @@ impl Disk {
     /// Whether the disk has the real store of states.
     pub fn has_store(&self) -> bool {
         self.states_in_memory.is_none()
-    }
-
-    /// Whether a saved state may be damaged.
-    pub fn may_lack_state(&self) -> bool {
-        self.lost_state
     }
 
     /// Whether the next sync has anything to write.
@@ -413,7 +443,15 @@ impl Disk {
     }
 
     pub fn has_work(&self, worker: Worker) -> bool {
-        self.open_storage().is_some_and(|storage| storage.has_work(worker))
+        let Some(storage) = self.open_storage() else { return false };
+
+        // These threads also wake up by their timers, which matters only after damage.
+        let is_due = self.damage.is_some_and(|known| match worker {
+            Worker::Scrub => !known.is_scrubbed && storage.health().scrubs > 0,
+            Worker::Housekeeping => true,
+            Worker::States => false,
+        });
+        is_due || storage.has_work(worker)
     }
 
     pub fn work(&mut self, worker: Worker) {
@@ -421,6 +459,18 @@ impl Disk {
             self.with_shortage(400, |disk| {
                 if let Some(storage) = &mut disk.process().storage {
                     storage.work(worker);
+                    // What a full disk has kept the scrub from writing needs another pass.
+                    let damaged = storage.health().damaged;
+                    let is_left = [FileKind::VotingKeys, FileKind::EpochProofs]
+                        .iter()
+                        .any(|kind| damaged.contains_key(kind));
+                    if worker == Worker::Scrub
+                        && !storage.has_work(worker)
+                        && !is_left
+                        && let Some(known) = &mut disk.damage
+                    {
+                        known.is_scrubbed = true;
+                    }
                 }
                 if worker == Worker::Housekeeping && disk.is_full {
                     // The archive gives way on a full disk.
@@ -481,7 +531,7 @@ impl Disk {
 
     /// The storage, if reading it neither fails nor finds damage that was done on purpose.
     pub fn readable_storage(&self) -> Option<&Storage> {
-        self.open_storage().filter(|_| self.is_readable() && !self.lost_state)
+        self.open_storage().filter(|_| self.is_readable() && !self.is_damaged())
     }
 
     /// Checks the latest response from the log's archive.
@@ -570,15 +620,11 @@ impl Disk {
     /// Checks that the log is readable whichever sectors of its last write are lost.
     fn check_torn_write(&self, identity: DiskOwner) {
         let is_good = |seed, kept| {
-            let files = self.files.copy(seed);
+            let files = self.reliable_files(seed);
+            files.undo_damage();
             files.lose_power(kept);
-            files.fail_sync(None);
-            files.fail_operation(None);
-            files.set_free(None, false);
             let found = self.read_log(&files.restart(), identity);
-            found.is_ok_and(|found| {
-                self.durable.log.beginning_of(&self.unsynced, &found.records).is_some()
-            })
+            found.is_ok_and(|found| self.beginning_of(&found.records).is_some())
         };
         // A disk may be damaged for other reasons.
         if is_good(0, 0) && is_good(0, 1_000) {
@@ -596,7 +642,7 @@ impl Disk {
 
     fn may_lose_power(&self, random: &mut Random) {
         if random.in_thousand(700) {
-            self.files.lose_power(random.pick(&[0, 500, 900]).copied().unwrap_or(0));
+            self.files.lose_power(draw_kept_share(random));
         }
     }
 
@@ -609,11 +655,10 @@ impl Disk {
         identity: DiskOwner,
         remaining_states: Option<BTreeMap<Seq, Tree>>,
     ) {
-        let files = self.files.copy(0);
-        files.fail_sync(None);
-        files.fail_operation(None);
+        let files = self.reliable_files(0);
+        files.undo_damage();
         let Ok(found) = self.read_log(&files, identity) else { return };
-        let is_whole = self.durable.log.beginning_of(&self.unsynced, &found.records).is_some();
+        let is_whole = self.beginning_of(&found.records).is_some();
         if let Some(states) = &remaining_states {
             self.durable.states = states.clone();
             self.durable.keys = found.keys;
@@ -625,13 +670,10 @@ impl Disk {
         }
     }
 
-    /// Copies the durable data, as a backup does.
+    /// Copies the durable data and a random part of the rest, as a backup does.
     pub fn copy(&self, random: &mut Random) -> Disk {
-        let files = self.files.copy(random.any());
-        files.lose_power(0);
-        files.fail_sync(None);
-        files.fail_operation(None);
-        files.set_free(None, false);
+        let files = self.reliable_files(random.any());
+        files.lose_power(if self.ignores_syncs() { 0 } else { draw_kept_share(random) });
         let states = self.remaining_states.as_ref().unwrap_or(&self.durable.states).clone();
         Disk {
             files,
@@ -648,7 +690,7 @@ impl Disk {
             is_failing: false,
             slow: false,
             remaining_states: None,
-            lost_state: self.lost_state,
+            damage: self.damage,
         }
     }
 
@@ -680,44 +722,17 @@ impl Disk {
     /// Fills the disk, or frees it.
     pub fn fill(&mut self, is_full: bool, random: &mut Random) {
         self.is_full = is_full;
-        let free = is_full.then_some(0);
+        let free = is_full.then(|| random.pick(&FREE_PAGES).copied().unwrap_or(0));
         self.files.set_free(free, is_full && random.in_thousand(300));
-    }
-
-    /// Damages a segment that only followers need.
-    pub fn corrupt_archive(&mut self, random: &mut Random) {
-        self.durable.archive.clear();
-        if let Some(path) = random.pick(&archived_segments(&self.files, Path::new(DIRECTORY))) {
-            self.files.corrupt(path);
-        }
-    }
-
-    pub fn corrupt_log(&self) {
-        self.files.corrupt(&Path::new(DIRECTORY).join(log::DIRECTORY));
-    }
-
-    /// Damages the store of states, or deletes the newest state.
-    pub fn corrupt_states(&mut self, random: &mut Random) {
-        self.lost_state = true;
-        self.files = self.files.restart();
-        match &self.states_in_memory {
-            Some(states) => states.lose_newest(&self.files, Path::new(DIRECTORY)),
-            None => {
-                let name = if random.in_thousand(300) { "values" } else { "states.redb" };
-                self.files.corrupt(&Path::new(DIRECTORY).join(name));
-            }
-        }
-    }
-
-    /// Removes the store of states. If that fails, the next start refuses it again.
-    pub fn remove_states(&mut self) {
-        self.lost_state = true;
-        let path = Path::new(DIRECTORY).join("states.redb");
-        drop(self.files.remove(&path));
     }
 }
 
 fn draw_operations(random: &mut Random) -> u64 {
     let most = random.pick(&MAX_OPERATIONS).copied().unwrap_or(MAX_OPERATIONS[0]);
     random.below(most)
+}
+
+/// The share of the unsynced data that a power failure leaves, per thousand.
+fn draw_kept_share(random: &mut Random) -> u64 {
+    random.pick(&[0, 100, 500, 900]).copied().unwrap_or(0)
 }

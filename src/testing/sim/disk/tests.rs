@@ -37,7 +37,7 @@ fn step(disk: &mut Disk, tree: &mut Tree, seq: u64, random: &mut Random) {
             disk.append(None, &records).expect("the log takes records");
         }
         4 => {
-            let head = vec![Record::Epoch(Epoch(seq))];
+            let head = vec![Record::Epoch(Epoch(seq), Digest::default())];
             let compaction =
                 saved.map(|below| Compaction { below, saved: below, begins_epoch: false, head });
             disk.append(compaction, &[vote(seq)]).expect("the log takes records");

@@ -19,6 +19,7 @@ const WITH_SMALL_QUEUES: u64 = 300;
 
 /// Random runs in which replicas decline their turn, per thousand.
 const WITH_DECLINERS: u64 = 200;
+const WITH_AGEING_DISKS: u64 = 1000;
 
 /// Runs with [`ClientAttack::AmplifiesReads`] at the real size of requests, per thousand. They are
 /// slow.
@@ -113,14 +114,36 @@ pub(super) fn draw(random: &mut Random, plan: &mut Plan, options: &Options) {
     if random.in_thousand(200) {
         add_fault(random, plan, Fault::NearlyFillDisk);
     }
-    if plan.has_party && random.in_thousand(200) {
-        add_fault(random, plan, Fault::CorruptArchive);
+    if plan.control.is_none() && random.in_thousand(WITH_AGEING_DISKS) {
+        add_damage(random, plan);
     }
     if random.in_thousand(WITH_DECLINERS) {
         plan.decliners =
             (0..plan.replicas).map(ReplicaId).filter(|_| random.in_thousand(400)).collect();
     }
     plan.faults.sort();
+}
+
+/// Damages most disks at once, several times, and disturbs their repairs.
+fn add_damage(random: &mut Random, plan: &mut Plan) {
+    for _ in 0..random.between(1, 4) {
+        let at = Instant(random.below(plan.heals_at.0));
+        let replicas =
+            Vec::from_iter((0..plan.replicas).map(ReplicaId).filter(|_| random.in_thousand(750)));
+        for &id in &replicas {
+            let span = Span(random.between(1, 200_000));
+            let fault = match random.below(8) {
+                0 | 1 => Fault::CrashAt(id, CrashPoint::FileOperation, span),
+                2 => Fault::FillDisk(id, span),
+                3 => Fault::NearlyFillDisk(id),
+                _ => continue,
+            };
+            let soon = at.plus(Span(random.below(20_000)));
+            plan.faults.extend((soon < plan.heals_at).then_some((soon, fault)));
+        }
+        let damage = if random.in_thousand(500) { Fault::Damage } else { Fault::DamageAndRestart };
+        plan.faults.push((at, damage(replicas)));
+    }
 }
 
 fn add_fault(random: &mut Random, plan: &mut Plan, fault: impl Fn(ReplicaId) -> Fault) {

@@ -562,13 +562,12 @@ fn byzantine_fault(random: &mut Random, _: &Plan, replica: ReplicaId, span: Span
 }
 
 fn disk_fault(random: &mut Random, _: &Plan, replica: ReplicaId, span: Span) -> FaultSequence {
-    let restart = (span, Fault::Restart(replica));
     match random.below(12) {
         0 | 1 => vec![(NOW, Fault::LoseDisk(replica))],
         2 => vec![(NOW, Fault::LoseDiskUnnoticed(replica))],
         3 | 4 => vec![(NOW, Fault::CopyDisk(replica)), (span, Fault::RestoreBackup(replica))],
-        5 => vec![(NOW, Fault::CorruptLog(replica)), restart],
-        6 => vec![(NOW, Fault::CorruptState(replica))],
+        5 => vec![(NOW, Fault::Damage(vec![replica]))],
+        6 => vec![(NOW, Fault::DamageAndRestart(vec![replica]))],
         7 | 8 => {
             let again = (span.times(2), Fault::Restart(replica));
             vec![(NOW, Fault::IgnoreSyncs(replica)), (span, Fault::Crash(replica)), again]

@@ -45,12 +45,10 @@ pub enum Fault {
     CopyDisk(ReplicaId),
     /// Replaces a disk by its earlier copy.
     RestoreBackup(ReplicaId),
-    /// Damages the middle of the log and crashes the replica.
-    CorruptLog(ReplicaId),
-    /// Damages the archive and restarts the replica.
-    CorruptArchive(ReplicaId),
-    /// Damages the latest saved state and crashes the replica.
-    CorruptState(ReplicaId),
+    /// Damages any files of these replicas while they run.
+    Damage(Vec<ReplicaId>),
+    /// Crashes these replicas, damages any of their files, and starts them again.
+    DamageAndRestart(Vec<ReplicaId>),
     /// Makes a disk ignore syncs and report success, until the next crash.
     IgnoreSyncs(ReplicaId),
     /// Makes one of the next disk operations fail.
@@ -123,13 +121,10 @@ impl Fault {
             | Fault::LoseDiskUnnoticed(id)
             | Fault::CopyDisk(id)
             | Fault::RestoreBackup(id)
-            | Fault::CorruptLog(id)
-            | Fault::CorruptState(id)
             | Fault::IgnoreSyncs(id)
             | Fault::FailSync(id)
             | Fault::FillDisk(id, _)
             | Fault::SlowDisk(id)
-            | Fault::CorruptArchive(id)
             | Fault::NearlyFillDisk(id)
             | Fault::ResetConnections(id)
             | Fault::ClockJump(id, _)
@@ -137,6 +132,7 @@ impl Fault {
             | Fault::ClockRate(id, _) => vec![*id],
             Fault::CutOneWay(from, to) => vec![*from, *to],
             Fault::Partition(island) | Fault::CutClient(_, island) => island.clone(),
+            Fault::Damage(replicas) | Fault::DamageAndRestart(replicas) => replicas.clone(),
             Fault::Bridge(bridge, island) => {
                 island.iter().copied().chain(std::iter::once(*bridge)).collect()
             }

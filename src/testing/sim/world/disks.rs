@@ -23,6 +23,7 @@ impl World {
     /// Checks the storage after a write. With this chance, also checks what a start after a power
     /// failure would find: real crashes are too rare.
     pub(super) fn check_disk(&mut self, host: Host, chance: u64) {
+        self.check_repair(host);
         let node = &mut self.nodes[host];
         if node.disk_status != DiskStatus::Intact {
             return;

@@ -79,14 +79,13 @@ impl World {
             | Fault::LoseDiskUnnoticed(_)
             | Fault::CopyDisk(_)
             | Fault::RestoreBackup(_)
-            | Fault::CorruptLog(_)
-            | Fault::CorruptState(_)
             | Fault::IgnoreSyncs(_)
             | Fault::FailSync(_)
             | Fault::FillDisk(..)
             | Fault::NearlyFillDisk(_)
-            | Fault::CorruptArchive(_)
             | Fault::SlowDisk(_) => self.inject_disk_fault(host, fault),
+            Fault::Damage(replicas) => self.damage_disks(replicas, false),
+            Fault::DamageAndRestart(replicas) => self.damage_disks(replicas, true),
             Fault::ClockJump(_, jump) => self.nodes[host].clock.jump(self.now, *jump),
             Fault::WallRate(_, rate) => self.nodes[host].clock.set_wall_rate(self.now, *rate),
             Fault::ClockRate(_, rate) => {
@@ -147,27 +146,6 @@ impl World {
                     self.nodes[host].disk = copy;
                     self.start(host, false);
                 }
-            }
-            Fault::CorruptLog(_) => {
-                self.kill(host, "damaged log");
-                self.mark_data_lost(host);
-                self.nodes[host].disk.corrupt_log();
-            }
-            Fault::CorruptArchive(_) => {
-                self.kill(host, "damaged archive");
-                let node = &mut self.nodes[host];
-                node.disk.corrupt_archive(&mut node.random);
-                self.start(host, false);
-            }
-            Fault::CorruptState(_) => {
-                self.kill(host, "damaged state");
-                // Damage in a store may be noticed only at its next write.
-                if self.nodes[host].disk.has_store() {
-                    self.mark_data_lost(host);
-                }
-                let node = &mut self.nodes[host];
-                node.disk.corrupt_states(&mut node.random);
-                self.start(host, false);
             }
             Fault::IgnoreSyncs(_) => {
                 self.mark_data_lost(host);
@@ -302,7 +280,9 @@ impl World {
         if is_calm && is_prompt && settings.view_change_timeout >= again {
             // Work that a pause, a slow check or a slow disk delayed may still take its time.
             let is_quick = |node: &&Node| {
-                node.paused_until.max(node.slow_until) <= self.now && !node.disk.slow
+                node.paused_until.max(node.slow_until) <= self.now
+                    && !node.disk.slow
+                    && !node.disk.is_damaged()
             };
             let whole = self.reliable_nodes().filter(|node| node.disk_status == DiskStatus::Intact);
             let reliable = whole.filter(is_quick).map(|node| node.id).collect();
@@ -327,6 +307,7 @@ impl World {
                 self.start(host, false)
             }
         }
+        self.limit_damage();
     }
 }
 
@@ -339,8 +320,6 @@ fn makes_faulty(fault: &Fault) -> bool {
             | Fault::LoseDisk(_)
             | Fault::LoseDiskUnnoticed(_)
             | Fault::RestoreBackup(_)
-            | Fault::CorruptLog(_)
-            | Fault::CorruptState(_)
             | Fault::IgnoreSyncs(_)
     )
 }

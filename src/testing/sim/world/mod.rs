@@ -29,6 +29,7 @@ mod actors;
 mod bounds;
 mod checkup;
 mod clients;
+mod damage;
 mod disks;
 mod faulty;
 mod hostile;
@@ -141,6 +142,7 @@ enum Task {
     FinishMove { repaired: Host, next: Box<Fault> },
     BeginPhase { phase: usize },
     Heal,
+    LimitDamage,
     SkipKeyWait { skipped: Option<Epoch> },
 }
 
@@ -430,6 +432,7 @@ impl World {
             Task::FinishMove { repaired, next } => self.finish_move(repaired, next),
             Task::BeginPhase { phase } => self.begin_phase(phase),
             Task::SkipKeyWait { skipped } => self.skip_key_wait(skipped),
+            Task::LimitDamage => self.limit_damage(),
             Task::Heal => self.heal(),
         }
     }

@@ -195,4 +195,8 @@ impl quorate_driver::Disk for Observer<'_> {
     fn mark_rolled_back(&mut self) -> Result<(), StorageError> {
         self.disk.mark_rolled_back()
     }
+
+    fn poll_repair(&mut self) -> Result<Option<Seq>, StorageError> {
+        self.disk.poll_repair()
+    }
 }

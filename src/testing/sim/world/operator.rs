@@ -2,7 +2,6 @@
 
 use super::{Host, Task, World};
 use quorate_core::types::Span;
-use quorate_storage::StorageError;
 
 impl World {
     pub(super) fn restart_after(&mut self, host: Host, span: Span) {
@@ -31,17 +30,6 @@ impl World {
         let process = node.process;
         let span = Span::milliseconds(node.random.between(50, 2_000));
         self.schedule_after(span, Task::RestartByOperator { host, process, recover: true });
-    }
-
-    /// Removes damaged states, and schedules a start. The replica fetches the state from its peers.
-    pub(super) fn remove_damaged_states(&mut self, host: Host, error: &StorageError) {
-        self.coverage.count("fault damaged states removed");
-        let node = &mut self.nodes[host];
-        let id = node.id;
-        node.disk.remove_states();
-        let span = Span::milliseconds(node.random.between(50, 2_000));
-        self.log(|| format!("{id:?} starts without its saved states: {error}"));
-        self.restart_after(host, span);
     }
 
     pub(super) fn restart_by_operator(&mut self, host: Host, process: u64, recover: bool) {

@@ -384,12 +384,12 @@ impl World {
         }
         if step.has_synced || step.has_writes {
             self.check_disk(host, if step.compacts { OFTEN } else { RARELY });
-            self.schedule_writes(host);
         }
+        self.schedule_writes(host);
     }
 
     /// Gives a job to each worker of the storage whose thread would be awake.
-    fn schedule_writes(&mut self, host: Host) {
+    pub(super) fn schedule_writes(&mut self, host: Host) {
         for worker in Worker::ALL {
             let node = &mut self.nodes[host];
             let Some(process) = &mut node.running else { return };

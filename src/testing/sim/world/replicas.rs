@@ -162,6 +162,8 @@ impl World {
         }
         if recover {
             self.mark_data_lost(host);
+        } else {
+            self.judge_damage(host);
         }
         let now = self.now;
         let key = self.identity_index(self.nodes[host].id);
@@ -176,7 +178,7 @@ impl World {
         };
         let first = ActiveEpoch::first(Arc::clone(&self.genesis));
         let server = Server::new(executor.platform(), scheme, self.plan.limits, first);
-        let found = match node.disk.open(identity, recover, server.on_saved()) {
+        let mut found = match node.disk.open(identity, recover, server.on_saved()) {
             Ok(found) => found,
             Err(error) => return self.handle_open_error(host, &error),
         };
@@ -185,6 +187,10 @@ impl World {
         {
             self.checker.fail_lost_data(node.id, &lost);
         }
+        if !self.replace_lost_proofs(host, &mut found.disk) {
+            return;
+        }
+        let node = &mut self.nodes[host];
         let is_listed = node.id.0 < self.plan.replicas;
         let has_secret = found.disk.keys.is_some() || node.first_secret.is_some();
         if !recover && is_listed && !has_secret {
@@ -253,10 +259,6 @@ impl World {
             StorageError::Full { .. } => self.coverage.count("fault no room to start"),
             StorageError::RolledBack { .. } => self.schedule_start_without_data(host),
             StorageError::Failed { .. } => self.handle_disk_failure(host, error),
-            StorageError::StateLost { .. } | StorageError::Unreadable { .. } => {
-                self.check_start_error(host, error);
-                self.remove_damaged_states(host, error);
-            }
             _ => self.handle_start_error(host, error),
         }
     }
@@ -269,8 +271,7 @@ impl World {
     /// Reports an error over an intact disk.
     fn check_start_error(&mut self, host: Host, error: &dyn Error) {
         let node = &self.nodes[host];
-        let is_expected = node.disk_status != DiskStatus::Intact || node.disk.may_lack_state();
-        if !is_expected && self.plan.control.is_none() {
+        if node.disk_status == DiskStatus::Intact && self.plan.control.is_none() {
             let id = node.id;
             self.checker.fail_progress(format!(
                 "{id:?} cannot start, although its disk is intact: {error}"

@@ -18,6 +18,7 @@ impl World {
             && self.has_changed_members()
             && self.actors.are_done()
             && !self.checker.has_leases()
+            && self.reliable_nodes().all(|node| !node.disk.is_damaged())
             && self.do_replicas_agree()
     }
 
@@ -143,7 +144,7 @@ fn describe(node: &Node) -> String {
     match &node.replica {
         None => format!("{id:?}: down, {:?}, disk {disk_status:?}", node.membership),
         Some(replica) => format!(
-            "{id:?}{}: {:?} {:?} active={} executed {:?} stable {:?} {:?}{} disk {disk_status:?} \
+            "{id:?}{}: {:?} {:?} active={} executed {:?} stable {:?} {:?}{}{} disk {disk_status:?} \
              {:?} timeout {:?}",
             if is_byzantine { " (byzantine)" } else { "" },
             replica.epoch().number(),
@@ -153,6 +154,7 @@ fn describe(node: &Node) -> String {
             replica.stable(),
             replica.participation(),
             if replica.is_in_transfer() { " in transfer" } else { "" },
+            if node.disk.is_damaged() { " with damage" } else { "" },
             replica.memory_usage(),
             replica.view_change_timeout(),
         ),

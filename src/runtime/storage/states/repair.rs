@@ -1,0 +1,93 @@
+//! Replaces a damaged database by a new one, from the states in memory (ST-13, ST-14).
+//!
+//! A damaged database takes no further transaction. It stays as it is until the new one is complete
+//! and takes its name, so a crash leaves one of the two. Both share the intact packs, which
+//! usually are most of the state, so a repair needs little room.
+
+use super::values::Values;
+use super::{Job, States, StoreError, Stored, check_owner, create_tables};
+use crate::error::{IoResult, StorageError};
+use crate::health::FileKind;
+use crate::store;
+use quorate_core::types::Seq;
+use quorate_state::Tree;
+use quorate_state::tree::TreeValue;
+use std::collections::BTreeMap;
+use std::mem;
+
+impl States {
+    /// Hashes the values whose stored digests the start has relied on (ST-14).
+    pub(super) fn confirm_values(&mut self) -> Result<(), StorageError> {
+        if mem::take(&mut self.unconfirmed).iter().all(TreeValue::matches_digest) {
+            return Ok(());
+        }
+        self.shared.report_damage(self.packs.directory());
+        Err(self.distrust_memory())
+    }
+
+    /// Forgets the states in memory, so that only a fetched one can replace those on disk.
+    fn distrust_memory(&mut self) -> StorageError {
+        let latest = self.committed.keys().next_back().copied().unwrap_or_default();
+        self.needed = self.needed.max(latest);
+        self.committed.clear();
+        self.stored = Stored::default();
+        StorageError::WrongValue
+    }
+
+    /// Writes a new database with the states that these jobs leave.
+    pub(super) fn repair(&mut self, jobs: &[Job]) -> Result<(), StorageError> {
+        self.close_database();
+        let states = Job::apply_all(jobs, self.committed.clone());
+
+        // The replica is still fetching. A rescue may yet need what is left of the damaged state.
+        let latest = states.keys().next_back().copied().unwrap_or_default();
+        if latest < self.needed && !jobs.iter().any(Job::is_save) {
+            return Ok(());
+        }
+        if !states.values().all(Tree::matches_digests) {
+            return Err(self.distrust_memory());
+        }
+        if let Err(error) = self.with_database(|own| own.replace_database(&states)) {
+            // The log may need this room.
+            self.close_database();
+            drop(self.shared.files.remove(&store::unfinished(&self.shared.path)));
+            return Err(error);
+        }
+        self.needed = self.needed.min(latest);
+        self.shared.health.report_intact(FileKind::States);
+        Ok(())
+    }
+
+    fn replace_database(&mut self, states: &BTreeMap<Seq, Tree>) -> Result<(), StoreError> {
+        let values = Values::salvage(&mut self.packs).map_err(StoreError::File)?;
+        self.stored = Stored { values, ..Stored::default() };
+        let unfinished = store::unfinished(&self.shared.path);
+        let (database, checksums) =
+            store::create(&*self.shared.files, &unfinished, self.cache_bytes)?;
+        self.database = Some(database);
+        self.is_stale = false;
+
+        let identity = self.identity;
+        self.transact(|stored, target| {
+            check_owner(target.transaction, identity)?;
+            create_tables(target.transaction)?;
+            stored.values.list_all(target.transaction)?;
+            for (seq, tree) in states {
+                stored.save(target, *seq, tree)?;
+            }
+            stored.values.forget_unused();
+            Ok(())
+        })?;
+
+        let files = &*self.shared.files;
+        let path = &self.shared.path;
+        files.rename(&unfinished, path)?;
+        let directory = path.parent().expect("a file is in a directory");
+        files.sync_directory(directory).or_fatal("syncing", directory).map_err(StoreError::File)?;
+
+        // Only now can no crash bring back the database that lists the damaged packs.
+        self.shared.expected.lock().database = Some(checksums);
+        self.after_commit();
+        Ok(())
+    }
+}

@@ -1,0 +1,314 @@
+//! Damage that costs no promise, and its repair (ST-10 to ST-14).
+
+use super::epoch_proofs::epoch_proof;
+use super::writing::{SMALL, compact, data, open, without_threads, write};
+use super::*;
+use crate::simulated::Damage;
+use quorate_state::tree::{Entry, TreeValue};
+use std::sync::mpsc::{self, Receiver};
+
+const SAVED: u64 = 4;
+const STABLE: u64 = 12;
+const LAST: u64 = 14;
+
+fn is_promise(record: &Record) -> bool {
+    record.seq().is_none_or(|seq| seq > Seq(STABLE))
+}
+
+fn promises(records: &[Record]) -> Vec<Record> {
+    records.iter().filter(|record| is_promise(record)).cloned().collect()
+}
+
+/// The records of a number, which two syncs write. The second refers to the batch of the first.
+fn syncs_of(seq: u64) -> [Vec<Record>; 2] {
+    let batch = batch(seq, 40);
+    [vec![proposed(seq, &batch)], vec![decided(seq, &batch), vote(seq)]]
+}
+
+fn last_compaction(saved: u64) -> Compaction {
+    Compaction { saved: Seq(saved), ..compaction(STABLE, vec![note(1), stable(STABLE)]) }
+}
+
+/// ST-11, in both directions: no frame before the oldest promise costs the key, and each later one
+/// does.
+#[test]
+fn start_refuses_exactly_the_damage_from_the_oldest_promise_on() {
+    let files = SimulatedFiles::new(0);
+    let (mut log, _) = open(&files, SMALL).expect("a new log");
+    let mut frame_ends = Vec::new();
+    for seq in 1..=LAST {
+        for records in syncs_of(seq) {
+            write(&mut log, &records);
+            frame_ends.push((log.position(), seq > STABLE));
+        }
+        if seq == 6 {
+            compact(&mut log, &compaction(SAVED, vec![note(0)]));
+            frame_ends.push((log.position(), false));
+        }
+    }
+    compact(&mut log, &last_compaction(SAVED));
+    frame_ends.push((log.position(), true));
+    write(&mut log, &[note(2)]);
+    let expected = promises(&super::writing::records(&files.copy(0)));
+
+    for (end, has_promise) in frame_ends {
+        let files = files.copy(0);
+        let path = data().join(format!("log/{:016x}.log", end.segment));
+        let Ok(mut bytes) = files.read(&path) else { continue };
+        bytes[end.offset as usize - 33] ^= 1;
+        files.put(&path, &bytes);
+        match open(&files, SMALL) {
+            Ok((log, found)) => {
+                assert!(!has_promise, "damage before {end:?} went unnoticed");
+                assert_eq!(promises(&found.records), expected);
+                assert!(log.health().is_damaged(FileKind::Log));
+            }
+            Err(error) => assert!(has_promise, "{error}"),
+        }
+    }
+}
+
+/// ST-11: the votes of an ended epoch must not come back with the loss of its last compaction.
+#[test]
+fn records_before_a_break_do_not_count() {
+    let files = SimulatedFiles::new(0);
+    let (mut log, _) = open(&files, SMALL).expect("a new log");
+    write(&mut log, &[vote(LAST)]);
+    let lost = log.position().offset as usize;
+    compact(&mut log, &Compaction { begins_epoch: true, ..compaction(SAVED, vec![note(1)]) });
+    compact(&mut log, &last_compaction(SAVED));
+
+    let files = files.restart();
+    let path = data().join("log/0000000000000001.log");
+    let mut bytes = files.read(&path).expect("it exists");
+    bytes[lost] ^= 1;
+    files.put(&path, &bytes);
+    assert_eq!(super::writing::records(&files), last_compaction(SAVED).head);
+}
+
+/// ST-11: unlike zeros, an unreadable last frame cannot be a torn write.
+#[test]
+fn unreadable_end_is_refused_even_after_a_power_failure() {
+    let files = SimulatedFiles::new(0);
+    let (mut log, _) = open(&files, SMALL).expect("a new log");
+    write(&mut log, &[vote(1)]);
+    files.lose_power(0);
+    files.damage(&data().join("log/0000000000000001.log"), Damage::UnreadableSector, false);
+    let error = open(&files, SMALL).map(drop).expect_err("it may hide a vote");
+    assert!(error.to_string().contains("cannot read"), "{error}");
+}
+
+fn state(seq: u64) -> Save {
+    let mut tree = Tree::new();
+    for key in 1..=seq {
+        tree.put(&key.to_be_bytes(), vec![key as u8; 400 * key as usize].into(), Seq(key));
+    }
+    Save { seq: Seq(seq), digest: tree.digest(), tree, is_fetched: false }
+}
+
+/// A storage, and what a replica does for it.
+struct Process {
+    storage: Storage,
+    found: RawDisk,
+    reports: Receiver<Result<(Seq, Digest), StorageError>>,
+}
+
+impl Process {
+    fn start(files: &SimulatedFiles) -> Result<Process, StorageError> {
+        let (report, reports) = mpsc::channel();
+        let on_saved = Box::new(move |outcome| drop(report.send(outcome)));
+
+        // A copy of the promises takes several frames.
+        let options = StorageOptions { frame_bytes: 500, ..without_threads(SMALL) };
+        let files = Arc::new(files.restart());
+        let (storage, found) = Storage::open_on(files, data(), identity(), options, on_saved)?;
+        Ok(Process { storage, found: found.disk, reports })
+    }
+
+    fn write(
+        &mut self,
+        compaction: Option<Compaction>,
+        records: &[Record],
+    ) -> Result<(), StorageError> {
+        self.storage.append(compaction, records)?;
+        self.storage.sync()?;
+        self.storage.work(Worker::Housekeeping);
+        Ok(())
+    }
+
+    fn save(&mut self, save: Save) -> Result<(), StorageError> {
+        self.storage.save(save);
+        self.storage.work(Worker::States);
+        self.reports.try_recv().expect("a report").map(drop)
+    }
+
+    fn scrub(&mut self) -> Result<(), StorageError> {
+        for worker in [Worker::Scrub, Worker::Housekeeping, Worker::States] {
+            self.storage.work(worker);
+        }
+        self.reports.try_iter().try_for_each(|report| report.map(drop))?;
+        if let Some(seq) = self.storage.poll_repair()? {
+            self.write(None, &[])?;
+            self.save(state(seq.0))?;
+            self.write(Some(last_compaction(seq.0)), &[])?;
+        }
+        Ok(())
+    }
+}
+
+/// A stopped replica with every kind of file.
+fn used_disk() -> SimulatedFiles {
+    let files = SimulatedFiles::new(0);
+    let fill = || {
+        let mut process = Process::start(&files)?;
+        process.storage.add_epoch_proof(Epoch(1), &epoch_proof())?;
+        process.storage.store_keys(&keys(1))?;
+        for records in (1..=LAST).flat_map(syncs_of) {
+            process.write(None, &records)?;
+        }
+        process.save(state(SAVED))?;
+        process.write(Some(last_compaction(SAVED)), &[])
+    };
+    fill().expect("the disk works");
+    files.restart()
+}
+
+/// Requires all promises, and a state from which the log leads to the last batch.
+fn assert_complete(found: &RawDisk, before: &RawDisk) {
+    assert_eq!(promises(&found.records), promises(&before.records));
+    assert_eq!(found.keys, before.keys);
+    assert_eq!(found.epoch_proofs, before.epoch_proofs);
+    let (saved, tree) = found.states.last_key_value().expect("a state");
+    assert_eq!(tree.digest(), state(saved.0).digest);
+    assert!(tree.matches_digests());
+    for seq in saved.0 + 1..=LAST {
+        assert!(found.records.contains(&decided(seq, &batch(seq, 40))), "batch {seq} is lost");
+    }
+}
+
+/// ST-13. The page cache hides the damage, until the power fails.
+#[test]
+fn scrub_repairs_any_damage_in_any_file() {
+    let disk = used_disk();
+    for (seed, path) in (0..).zip(disk.paths()) {
+        for damage in Damage::ALL {
+            let files = disk.copy(seed);
+            let mut process = Process::start(&files).expect("an intact disk");
+            files.damage(&path, damage, true);
+            process.scrub().expect("the disk works");
+            assert_eq!(process.storage.health().damaged, BTreeMap::new());
+
+            files.lose_power(0);
+            let next = Process::start(&files).unwrap_or_else(|error| panic!("{damage:?}: {error}"));
+            assert_eq!(next.storage.health(), DiskHealth::default(), "{damage:?} in {path:?}");
+            assert_complete(&next.found, &process.found);
+        }
+    }
+}
+
+#[test]
+fn scrub_leaves_an_intact_disk_alone() {
+    let mut process = Process::start(&used_disk()).expect("an intact disk");
+    process.save(state(STABLE)).expect("the disk works");
+    process.scrub().expect("the disk works");
+    assert_eq!(process.storage.health(), DiskHealth { scrubs: 1, ..DiskHealth::default() });
+}
+
+#[test]
+fn second_copy_replaces_a_bad_sector_of_a_small_file() {
+    let disk = used_disk();
+    let before = Process::start(&disk).expect("an intact disk").found;
+    for seed in 0..8 {
+        let files = disk.copy(seed);
+        for name in [KEY_FILE, "log/manifest", "links"] {
+            assert!(files.damage(&data().join(name), Damage::UnreadableSector, false));
+        }
+        assert_complete(&Process::start(&files).expect("one copy is enough").found, &before);
+    }
+}
+
+/// ST-10. If we take the damage back after any fault in a repair, all data must still be there.
+#[test]
+#[ignore = "slow without optimization"]
+fn interrupted_repair_has_deleted_nothing_too_early() {
+    let faults: [fn(&SimulatedFiles, u64); 4] = [
+        |files, step| files.end_after(step),
+        |files, step| files.fail_operation(Some(step)),
+        |files, step| files.fail_sync(Some(step)),
+        |files, step| files.set_free(Some(step as usize), step % 2 == 0),
+    ];
+    let disk = used_disk();
+    for (fault, step) in faults.iter().flat_map(|fault| (0..400).map(move |step| (fault, step))) {
+        let files = disk.copy(step);
+        let mut process = Process::start(&files).expect("an intact disk");
+        for path in files.paths() {
+            files.damage(&path, Damage::FlippedBit, true);
+        }
+        fault(&files, step);
+        let is_repaired = process.scrub().is_ok() && process.storage.health().repairs == 5;
+        assert!(is_repaired || step < 399, "the faults must reach the end of the repair");
+
+        files.lose_power(step % 3 * 450);
+        files.fail_operation(None);
+        files.fail_sync(None);
+        files.set_free(None, false);
+        if !is_repaired {
+            files.undo_damage();
+        }
+        let mut next = Process::start(&files).unwrap_or_else(|error| panic!("at {step}: {error}"));
+        assert_complete(&next.found, &process.found);
+
+        // An incomplete copy of the promises must not become the head of a later compaction.
+        next.write(Some(last_compaction(SAVED)), &[]).expect("the disk works");
+        assert_complete(&Process::start(&files).expect("an intact disk").found, &process.found);
+    }
+}
+
+/// ST-10, ST-12
+#[test]
+fn damaged_state_stays_until_a_fetched_one_replaces_it() {
+    for name in [STATES, crate::states::VALUES] {
+        let files = used_disk();
+        files.damage(&data().join(name), Damage::MissingFile, false);
+        let mut process = Process::start(&files).expect("the log is intact");
+        assert!(process.found.states.is_empty());
+        process.scrub().expect("the disk works");
+        assert!(process.storage.health().damaged.contains_key(&FileKind::States));
+
+        let put_back = files.copy(0);
+        put_back.undo_damage();
+        assert_complete(&Process::start(&put_back).expect("an intact disk").found, &process.found);
+
+        process.save(state(STABLE)).expect("the disk works");
+        assert_eq!(process.storage.health().repairs, 1);
+        assert_complete(&Process::start(&files).expect("an intact disk").found, &process.found);
+    }
+}
+
+/// The state with the right digest, but with a value that was wrong before it got its checksum.
+fn with_wrong_value(right: Save) -> Save {
+    let key = SAVED.to_be_bytes();
+    let digest = right.tree.get(&key).expect("it exists").value.digest();
+    let entry = Entry::new(TreeValue::with_digest(vec![0xee; 2_000].into(), digest), Seq(SAVED));
+    let tree = right.tree.with_changes([(key.into(), Some(entry))], &BTreeMap::new(), []);
+    Save { tree: tree.expect("a valid key"), ..right }
+}
+
+/// ST-14
+#[test]
+fn wrong_value_is_reported_and_never_reused() {
+    let files = SimulatedFiles::new(0);
+    let mut first = Process::start(&files).expect("a new disk");
+    first.save(with_wrong_value(state(SAVED))).expect("the disk works");
+
+    let mut second = Process::start(&files).expect("the checksums are right");
+    assert_eq!(second.found.states[&Seq(SAVED)].digest(), state(SAVED).digest);
+    assert!(matches!(second.scrub(), Err(StorageError::WrongValue)));
+    let inherited = second.save(with_wrong_value(state(STABLE)));
+    assert!(matches!(inherited, Err(StorageError::WrongValue)));
+    second.save(state(SAVED)).expect("this one was fetched");
+
+    let mut third = Process::start(&files).expect("an intact disk");
+    assert!(third.found.states[&Seq(SAVED)].matches_digests());
+    third.scrub().expect("the wrong value is gone");
+}
