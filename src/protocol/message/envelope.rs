@@ -163,6 +163,8 @@ pub struct StatusMessage {
     pub view_changes: List<ReplicaId>,
     /// Whether the sender declines its routine turn as the primary (VC-22).
     pub declines: bool,
+    /// Whether the sender would take long to save the last state of the epoch now (CP-4).
+    pub has_much_to_save: bool,
     /// By the sender's monotonic clock. Markers return it (TR-2).
     pub sent: Instant,
     /// The time in the latest marker of each peer.

@@ -161,16 +161,26 @@ impl Replica {
     fn empty_batch_deadline(&self) -> Option<Instant> {
         let is_needed =
             observe!(self).needs_empty_batches() && self.next_seq_to_propose().is_some();
-        if self.epoch_end().is_some()
+        if (self.epoch_end().is_some() && self.can_quorum_save_quickly())
             || (is_needed
                 && observe!(self).lacks_first_checkpoint(observe!(self).highest_proposed()))
         {
             return is_needed.then_some(self.watchdog.last_progress());
         }
-        // While the epoch waits for keys, one batch at a time lets the agreed time pass.
+        // While the epoch waits for keys, one batch at a time lets the agreed time pass. While it
+        // waits for saves, that leaves its last numbers to the clients.
         let is_idle = observe!(self).highest_proposed() == self.executed();
         let pause = self.settings.view_change_timeout.halved().halved();
         (is_needed && is_idle).then(|| self.watchdog.last_progress().plus(pause))
+    }
+
+    /// The end of an epoch needs the saves of a quorum anyway. So to wait for this gives no member
+    /// a say that it did not have.
+    fn can_quorum_save_quickly(&self) -> bool {
+        let own = self.checkpoints.has_much_to_save(self.stable());
+        let slow = usize::from(own) + self.sync.peers.count_with_much_to_save();
+        let committee = self.epoch.committee();
+        slow + committee.quorum() <= committee.size()
     }
 
     pub(crate) fn is_empty_batch_due(&self) -> bool {

@@ -3,12 +3,12 @@
 //! ```text
 //! header  "quorate ledger" version(1) kind(1) cluster id(32)
 //!         only for a disk: replica(2) condition(1)
-//! frame   length(4) check(4) record(length) checksum(32)
+//! frame   length(4) check(4) record(length) checksum(4)
 //! ```
 //!
-//! The length is little-endian, and the check is its complement. A checksum is the SHA-256 digest
-//! of the previous checksum and the record; the digest of the header comes first. Checksums find
-//! damage. Only [`Replay`](crate::Replay) finds forgeries.
+//! The length is little-endian, and the check is its complement. A checksum is the CRC-32 of the
+//! header and of all records so far. Checksums find damage. Only [`Replay`](crate::Replay) finds
+//! forgeries, and hashes all values for that.
 
 use quorate_core::crypto::ClusterId;
 use quorate_core::format::{self, Format, VersionError};
@@ -22,9 +22,15 @@ const MAGIC: &[u8; 14] = b"quorate ledger";
 /// The protocol version, as the header stores it.
 const VERSION: u8 = format::VERSION as u8;
 
-const HEADER_BYTES: usize = MAGIC.len() + 2 + CHECKSUM_BYTES;
+const HEADER_BYTES: usize = MAGIC.len() + 2 + size_of::<Digest>();
 const LABEL_BYTES: usize = 3;
-const CHECKSUM_BYTES: usize = 32;
+const CHECKSUM_BYTES: usize = 4;
+
+fn extend_checksum(checksum: u32, record: &[u8]) -> u32 {
+    let mut hasher = crc32fast::Hasher::new_with_initial(checksum);
+    hasher.update(record);
+    hasher.finalize()
+}
 
 /// What a file is for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -128,7 +134,7 @@ pub enum FormatError {
 /// Writes a file. It is complete only after [`Writer::finish`].
 pub struct Writer<W> {
     out: W,
-    checksum: Digest,
+    checksum: u32,
     bytes: u64,
 }
 
@@ -150,7 +156,7 @@ impl<W: Write> Writer<W> {
 
     fn begin(mut out: W, header: &[u8]) -> io::Result<Writer<W>> {
         out.write_all(header)?;
-        Ok(Writer { out, checksum: Digest::of(header), bytes: header.len() as u64 })
+        Ok(Writer { out, checksum: crc32fast::hash(header), bytes: header.len() as u64 })
     }
 
     pub fn write(&mut self, record: &LedgerRecord) -> io::Result<()> {
@@ -179,8 +185,10 @@ impl<W: Write> Writer<W> {
             .ok()
             .filter(|_| record.len() <= MAX_BYTES)
             .ok_or_else(|| io::Error::other("a record exceeds 64 MiB"))?;
-        self.checksum = Digest::of_parts(&[&self.checksum.0, record]);
-        for bytes in [&length.to_le_bytes(), &(!length).to_le_bytes(), record, &self.checksum.0] {
+        self.checksum = extend_checksum(self.checksum, record);
+        for bytes in
+            [&length.to_le_bytes(), &(!length).to_le_bytes(), record, &self.checksum.to_le_bytes()]
+        {
             self.out.write_all(bytes)?;
             self.bytes += bytes.len() as u64;
         }
@@ -193,7 +201,7 @@ pub struct RecordReader<R> {
     input: R,
     header: Header,
     label: Option<DiskLabel>,
-    checksum: Digest,
+    checksum: u32,
     offset: u64,
     /// The bytes read of the next frame. They stay after an error, because the file may still grow.
     frame: Vec<u8>,
@@ -211,7 +219,7 @@ impl<R: Read> RecordReader<R> {
             input.by_ref().take(LABEL_BYTES as u64).read_to_end(&mut bytes)?;
             label = Some(DiskLabel::from_bytes(&bytes[HEADER_BYTES..])?);
         }
-        let checksum = Digest::of(&bytes);
+        let checksum = crc32fast::hash(&bytes);
         let offset = bytes.len() as u64;
         Ok(RecordReader {
             input,
@@ -253,8 +261,8 @@ impl<R: Read> RecordReader<R> {
         }
         self.fill(8 + length + CHECKSUM_BYTES)?;
         let (record, stored) = self.frame[8..].split_at(length);
-        let checksum = Digest::of_parts(&[&self.checksum.0, record]);
-        if stored != checksum.0 {
+        let checksum = extend_checksum(self.checksum, record);
+        if stored != checksum.to_le_bytes() {
             return Err(FormatError::Checksum { offset });
         }
         let record = (length > 0)

@@ -22,9 +22,9 @@ use quorate_driver::{Host, QueueLimits, Server, require_version};
 use quorate_message::{ActiveEpoch, Verifier};
 use quorate_net::refusal::Counters;
 use quorate_net::{Acceptor, Alarm, Endpoint};
-use quorate_replica::{DiskContents, Effects, LostProofs, Replica, StartOptions};
+use quorate_replica::{DiskContents, Effects, LostProofs, Replica, StartOptions, VerifiedRecord};
 use quorate_storage as storage;
-use quorate_storage::{OnSaved, Storage};
+use quorate_storage::{Cores, OnSaved, Storage};
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -170,9 +170,14 @@ async fn assemble(
     // the file only says that this is the first start.
     let is_listed = genesis.identities.get(usize::from(id.0)) == Some(&keys.identity_key.public());
     let first_secret = keys.first.filter(|_| is_listed).map(|key| VotingSecret::new(*key.seed()));
-    let mut disk = DiskContents::verify(genesis, found.disk, |epoch| {
-        Verifier::for_epoch(Arc::clone(epoch), Ed25519)
-    })?;
+    let mut disk = DiskContents::verify_with(
+        genesis,
+        found.disk,
+        |epoch| Verifier::for_epoch(Arc::clone(epoch), Ed25519),
+        |verifier, records| {
+            Cores::all().map(records, |record| VerifiedRecord::verify(verifier, record))
+        },
+    )?;
     require_version(std::cmp::max_by_key(disk.epoch(), &proven, |epoch| epoch.number()))?;
     if let Some(origin) = disk.wanted_base()
         && let Some(base) = base_file::load(&config.cluster_path, origin, log_base_progress())?

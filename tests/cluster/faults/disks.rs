@@ -105,11 +105,12 @@ async fn node_refuses_damaged_or_missing_log_and_recovers() {
     let mut scenario = Scenario::begin().await;
     scenario.processes.terminate(FAULTY);
     let segment = scenario.segments().remove(0);
-    flip(&segment, 40);
+    let bytes = fs::read(&segment).expect("the file exists");
+    flip(&segment, bytes.iter().rposition(|byte| *byte != 0).expect("records"));
     let (code, message) = scenario.start_and_fail().await;
     assert_eq!(code, LOCAL, "{message}");
     let name = segment.display().to_string();
-    for part in [name.as_str(), "is damaged at byte 0", "with --recover"] {
+    for part in [name.as_str(), "is damaged at byte", "with --recover"] {
         assert!(message.contains(part), "{part}: {message}");
     }
     scenario.processes.start_with(FAULTY, &["--recover"]).expect("the replica starts");
@@ -137,11 +138,10 @@ async fn node_refuses_damaged_or_missing_log_and_recovers() {
     scenario.recover().await;
 }
 
-/// S3: each sixth of the file is damaged in turn. The replica votes, or ends and names the
-/// remedy.
+/// S3: each sixth of the file is damaged in turn.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: CI runs it in a release build"]
-async fn damaged_state_is_replaced_or_refused_with_advice() {
+async fn damaged_state_is_replaced() {
     let mut scenario = Scenario::begin().await;
     scenario.processes.terminate(FAULTY);
     let data = scenario.data();
@@ -156,20 +156,7 @@ async fn damaged_state_is_replaced_or_refused_with_advice() {
         bytes[from..from + length / 6].fill(0x5a);
         fs::write(data.join("states.redb"), bytes).expect("a writable disk");
         scenario.processes.start(FAULTY).expect("the replica starts");
-        let processes = &mut scenario.processes;
-        until("the replica votes or ends", async || {
-            let status = tokio::task::block_in_place(|| admin::status(processes.admin(FAULTY)));
-            match processes.require_alive(FAULTY) {
-                Ok(()) => status.is_ok_and(|status| status.is_voting()),
-                Err(ProcessError::Ended { status, tail, .. }) => {
-                    assert_eq!(status.code(), LOCAL, "part {part}: {tail}");
-                    assert!(tail.contains("move this file away"), "part {part}: {tail}");
-                    true
-                }
-                Err(other) => panic!("{other}"),
-            }
-        })
-        .await;
+        scenario.processes.wait_ready(FAULTY, TEST_TIMEOUT).expect("the replica votes");
         scenario.processes.kill(FAULTY);
     }
     fs::remove_file(data.join("states.redb")).expect("the file exists");

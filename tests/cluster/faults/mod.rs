@@ -3,6 +3,7 @@
 mod disks;
 #[cfg(target_os = "linux")]
 mod large_state;
+mod repairs;
 mod restore;
 pub mod stalls;
 pub mod torture;

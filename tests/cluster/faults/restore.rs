@@ -407,12 +407,13 @@ async fn disk_with_a_damaged_log_gives_its_state_but_does_not_count() {
     let layout = &files.layout;
     write(&files.client(0).await, 0..10).await;
     until("a stable checkpoint", async || status_of(&old, 1).await.stable > 0).await;
-    for id in old.ids() {
-        old.kill(id);
-    }
+    old.terminate_all();
     let segment = layout.directory.join("data/replica-1/log/0000000000000001.log");
     let mut bytes = fs::read(&segment).expect("a segment");
-    bytes[40] ^= 1;
+
+    // The last frame may hold a promise (ST-11).
+    let end = bytes.iter().rposition(|byte| *byte != 0).expect("records");
+    bytes[end] ^= 1;
     fs::write(segment, bytes).expect("a writable disk");
     let saved = expect_exit(layout, 0, "snapshot save a.snap --from-data data/replica-1");
     assert!(saved.contains(", checkpoint "), "{saved}");

@@ -253,6 +253,7 @@ fn status() -> impl Strategy<Value = StatusMessage> {
         executed: Seq(executed),
         slots: List(slots),
         declines: active,
+        has_much_to_save: active,
         sent: Instant(stable),
         markers: view_changes.iter().map(|of| (*of, Instant(executed))).collect(),
         view_changes: List(view_changes),

@@ -296,6 +296,7 @@ impl Samples {
             slots: self.slots().into(),
             view_changes: List(vec![ReplicaId(0), ReplicaId(3)]),
             declines: false,
+            has_much_to_save: false,
             sent: Instant(900),
             markers: List(vec![(ReplicaId(3), Instant(700))]),
         }

@@ -2,7 +2,7 @@
 
 use quorate_core::types::{Digest, ReplicaId, Seq, Span, Timestamp};
 use quorate_message::{
-    Batch, BatchItem, Evidence, Fetch, Parameters, PeerMessage, Reject, Verified,
+    Batch, BatchItem, Evidence, Fetch, Parameters, PeerMessage, Reject, StatusMessage, Verified,
 };
 use quorate_replica::{Notice, Record, ReplicaSettings, ViewChangeReason};
 use world::parameters;
@@ -304,6 +304,36 @@ fn primary_proposes_empty_batches_until_epoch_ends() {
     let proposals = solo.order_next_key(1, &next).proposals();
     assert!(proposals.len() as u64 > solo.settings.pipeline, "they share syncs of the log");
     assert!(proposals.iter().all(|(_, batch)| batch.is_empty()));
+}
+
+/// CP-4: one member that cannot save must not delay the end.
+#[test]
+fn primary_hurries_to_the_end_once_a_quorum_has_little_to_save() {
+    let mut solo = Solo::new(0);
+    let slow = StatusMessage { has_much_to_save: true, ..solo.status(0, 0, 0) };
+    solo.hear_status(1, slow.clone());
+    solo.hear_status(2, slow);
+    assert_eq!(solo.order_next_key(1, &solo.next_key(3, 1)).proposals().len(), 0);
+    let timeout = solo.replica().view_change_timeout();
+    assert_eq!(solo.pass(timeout.halved()).proposals().len(), 1, "the backups see progress");
+
+    let mut out = solo.status_from(2, 0, 0, 1);
+    out.extend(solo.tick());
+    assert!(out.proposals().len() as u64 > solo.settings.pipeline);
+}
+
+/// CP-7
+#[test]
+fn replica_saves_its_stable_state_as_soon_as_the_epoch_must_end() {
+    let mut solo = Solo::new(1);
+    for seq in 1..=96 {
+        solo.decide(0, seq, &solo.huge_batch(seq));
+        if seq % 8 == 0 {
+            assert!(solo.stabilise(seq).saves.is_empty());
+        }
+    }
+    let saves = solo.order_next_key(97, &solo.next_key(3, 1)).saves;
+    assert_eq!(Vec::from_iter(saves.iter().map(|save| save.seq)), [Seq(96)]);
 }
 
 /// CP-4, VC-2.

@@ -29,6 +29,7 @@ mod normal_case;
 mod reads;
 mod receipts;
 mod rejects;
+mod repair;
 mod restart;
 mod restore;
 mod safety;

@@ -2,7 +2,7 @@
 
 use quorate_core::types::{Digest, ReplicaId, Seq, Span};
 use quorate_message::{Fetch, PeerMessage, Reject};
-use quorate_replica::{Notice, To};
+use quorate_replica::{Input, Notice, To};
 use world::solo::{Behind, Out, Solo, parts_asked};
 
 /// SY-1.
@@ -324,6 +324,42 @@ fn no_state_is_fetched_until_the_previous_one_is_saved() {
     behind.finish();
     behind.solo.write_states();
     assert_eq!(behind.solo.stable(), 160);
+}
+
+/// SY-4: the data may have shrunk since.
+#[test]
+fn each_state_that_does_not_fit_allows_one_further_fetch() {
+    let mut behind = Behind::new(1);
+    behind.solo.holds_saves = true;
+    behind.finish();
+    behind.solo.input(Input::NoRoom);
+    assert!(others_advance(&mut behind, 80));
+    let save = behind.finish().saves.remove(0);
+    assert!(!others_advance(&mut behind, 120));
+
+    behind.solo.saved(save);
+    assert_eq!(behind.solo.stable(), 80);
+}
+
+/// SY-4, CP-1: within its window, a replica fetches no state, because it can execute.
+#[test]
+fn own_certified_state_replaces_a_fetched_one_that_does_not_fit() {
+    let mut solo = Solo::new(1);
+    solo.advance_to(8);
+    let root = quorate_state::tree::Path::root();
+    let part = solo.state_at(8).part(&root, 256 << 10).expect("it has a root");
+    solo.disk.states.clear();
+    solo.holds_saves = true;
+    let (from, _) = parts_asked(&solo.restart())[0];
+    solo.peer(from, PeerMessage::Part(Seq(8), root, part));
+    solo.decide_up_to(24);
+    solo.stabilise(24);
+
+    let save = solo.input(Input::NoRoom).saves.remove(0);
+    assert!(save.seq == Seq(24) && save.is_fetched);
+    let signed = solo.saved(save).checkpoints();
+    assert!(signed.iter().all(|vote| vote.seq == Seq(24)), "the state at 16 was never durable");
+    assert_eq!(solo.stable(), 24);
 }
 
 /// SY-4, CP-2: otherwise, a replica whose disk is slower than its peers would never delete a state.

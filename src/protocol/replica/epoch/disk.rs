@@ -42,6 +42,18 @@ impl DiskContents {
         disk: RawDisk,
         verifier_for: impl Fn(&Arc<ActiveEpoch>) -> Verifier<S>,
     ) -> Result<DiskContents, StartError> {
+        DiskContents::verify_with(genesis, disk, verifier_for, |verifier, records| {
+            records.into_iter().map(|record| VerifiedRecord::verify(verifier, record)).collect()
+        })
+    }
+
+    /// The same for a host that spreads [`VerifiedRecord::verify`] over several threads.
+    pub fn verify_with<S: Scheme>(
+        genesis: Arc<VerifiedGenesis>,
+        disk: RawDisk,
+        verifier_for: impl Fn(&Arc<ActiveEpoch>) -> Verifier<S>,
+        verify_all: impl FnOnce(&Verifier<S>, Vec<Record>) -> Vec<Result<VerifiedRecord, Reject>>,
+    ) -> Result<DiskContents, StartError> {
         let RawDisk { mut records, keys, mut epoch_proofs, states } = disk;
         let count = usize::try_from(Record::epoch_of(&records).0).unwrap_or(usize::MAX);
 
@@ -61,12 +73,10 @@ impl DiskContents {
         // If damage has taken the compaction that began this epoch, the log still shows batches of
         // the previous one (ST-11).
         records.retain(|record| !matches!(record, Record::Decided(certificate, _) if certificate.seq() <= epoch.start()));
-        let verifier = verifier_for(&epoch);
-        let verify = |(index, record)| {
-            VerifiedRecord::verify(&verifier, record)
-                .map_err(|reject| StartError::Record { index, reject })
-        };
-        let records = records.into_iter().enumerate().map(verify).collect::<Result<_, _>>()?;
+        let verified = verify_all(&verifier_for(&epoch), records).into_iter().enumerate();
+        let records = verified
+            .map(|(index, record)| record.map_err(|reject| StartError::Record { index, reject }))
+            .collect::<Result<_, _>>()?;
         let epoch_proofs = chain.into_iter().map(|verified| verified.epoch_proof).collect();
         Ok(DiskContents { epoch, records, keys, epoch_proofs, states, base: None })
     }

@@ -13,7 +13,7 @@
 //!    here ([`Replica::advance_stable`]). If the two differ, the replica has **diverged**, and
 //!    fetches the certified state.
 
-use super::saved_states::{Milestone, SavedStates};
+use super::saved_states::{Milestone, SMALL_EFFORT, SavedStates};
 use crate::observation::observe;
 use crate::{Chore, Notice, Replica, Save};
 use quorate_core::types::{Digest, Seq};
@@ -99,6 +99,10 @@ impl Checkpoints {
         self.highest_certified() == stable
             && self.unhashed.is_empty()
             && self.own.keys().next_back().is_none_or(|seq| *seq <= stable)
+    }
+
+    pub(crate) fn has_much_to_save(&self, stable: Seq) -> bool {
+        self.own.get(&stable).is_some_and(|own| self.saved.effort_up_to(own.state) >= SMALL_EFFORT)
     }
 
     pub(crate) fn add_effort(&mut self, effort: u64) {
@@ -395,7 +399,11 @@ impl Replica {
     /// quorum could hide that from the clients.
     pub(crate) fn saving_limit(&self) -> u64 {
         let limit = self.settings.replay_bytes;
-        limit - limit / 6 * u64::from(self.id.0 % 4)
+        let own = limit - limit / 6 * u64::from(self.id.0 % 4);
+
+        // Clients will wait for the save of the epoch's last state. So we write most of it while
+        // they are still served.
+        if observe!(self).needs_empty_batches() { own.min(SMALL_EFFORT) } else { own }
     }
 
     /// Saves the stable state if a start would have to replay this much to reach it (CP-7).

@@ -24,6 +24,9 @@ const BATCH_BYTES: u64 = 4 << 10;
 /// A second of work counts as this many bytes.
 const BYTES_PER_SECOND: u64 = 16 << 20;
 
+/// A state that less effort separates from a saved one is saved in some tens of milliseconds.
+pub(super) const SMALL_EFFORT: u64 = 8 << 20;
+
 /// The effort to execute a batch again at a start, in bytes.
 pub(crate) fn effort_of(batch: Option<&Batch>, work: Work) -> u64 {
     let of_size = BATCH_BYTES + batch.map_or(0, Batch::size) as u64;
@@ -106,7 +109,7 @@ impl SavedStates {
         !self.pending.is_empty()
     }
 
-    fn effort_up_to(&self, state: Milestone) -> u64 {
+    pub(super) fn effort_up_to(&self, state: Milestone) -> u64 {
         self.latest.map_or(0, |latest| state.effort.saturating_sub(latest.effort))
     }
 

@@ -142,6 +142,7 @@ impl Synchroniser {
             slots,
             view_changes,
             declines: replica.settings.decline_turn,
+            has_much_to_save: replica.checkpoints.has_much_to_save(replica.agreement.stable()),
             sent: replica.now,
             markers: self.deliveries.received_markers(),
         }

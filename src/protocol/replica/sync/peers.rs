@@ -134,6 +134,12 @@ impl Peers {
         heard.count() + 1 >= members.quorum()
     }
 
+    /// The number of members that would take long to save their states, by their own word.
+    pub(crate) fn count_with_much_to_save(&self) -> usize {
+        let statuses = self.peers.values().filter_map(|peer| peer.status.as_ref());
+        statuses.filter(|status| status.has_much_to_save).count()
+    }
+
     /// Whether a member declines its turn as the primary (VC-22).
     pub(crate) fn declines(&self, member: ReplicaId) -> bool {
         self.peers

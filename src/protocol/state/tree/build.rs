@@ -29,7 +29,7 @@ struct OpenBranch {
     slots: Vec<Slot>,
 }
 
-/// Builds a tree from sorted entries, and hashes each node as it is completed.
+/// Builds a tree from sorted entries. It hashes nothing, so that several threads can do that.
 struct Builder<'a> {
     stamps: &'a Stamps,
     /// The branches on the path to the last entry, the root first.
@@ -100,7 +100,7 @@ impl Builder<'_> {
     /// Adds a leaf to the tree, and completes the branches that cannot receive more slots. The
     /// next key shares `common` nibbles with it.
     fn complete_up_to(&mut self, leaf: &Arc<Leaf>, common: usize) {
-        let mut slot = Slot::with_digest(Node::Leaf(leaf.clone()), leaf.digest());
+        let mut slot = Slot::new(Node::Leaf(leaf.clone()));
         while let Some(open) = self.open.pop_if(|open| open.depth > common) {
             let above = self.open.last().map_or(0, |above| above.depth).max(common);
             // The branch begins one step after the end of its parent.
@@ -123,8 +123,7 @@ impl Builder<'_> {
         let prefix = Prefix::of(&leaf.key, begin, open.depth - begin);
         let nibbles = || (0..open.depth).map(|index| nibble(&leaf.key, index)).collect();
         let branch = self.branch(open.steps, open.slots, prefix, nibbles);
-        let digest = branch.hash();
-        Slot::with_digest(Node::Branch(Arc::new(branch)), digest)
+        Slot::new(Node::Branch(Arc::new(branch)))
     }
 
     fn branch(

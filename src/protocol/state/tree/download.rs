@@ -1,10 +1,10 @@
 //! Downloads a tree from other replicas in parts.
 
 use super::node::{Branch, Leaf, Node, Slot};
-use super::outline::{self, InvalidShape, Item};
+use super::outline::{self, Digests, InvalidShape, Item};
 use super::part::Part;
 use super::path::{Path, Prefix, Steps};
-use super::{Entry, Tree};
+use super::{Entry, Tree, TreeValue};
 use quorate_core::types::{Digest, Seq};
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -193,8 +193,8 @@ impl TreeDownload {
     pub fn accept(&mut self, path: &Path, part: Part) -> Result<Accepted, PartError> {
         let wanted = self.missing.get(path).ok_or(PartError::Unrequested)?;
         require_content(path, &part)?;
-        let digests = outline::digests(&part.items)?;
-        if digests.first() != Some(&wanted.digest) {
+        let digests = outline::digests_and_values(&part.items)?;
+        if digests.of_items.first() != Some(&wanted.digest) {
             return Err(PartError::WrongDigest);
         }
         let parent_depth = wanted.parent_depth;
@@ -262,14 +262,14 @@ impl TreeDownload {
     }
 
     /// Adds the items of a verified part. `parent_depth` is the depth of the parent branch.
-    fn add_items(&mut self, path: &Path, parent_depth: usize, part: &Part, digests: &[Digest]) {
+    fn add_items(&mut self, path: &Path, parent_depth: usize, part: &Part, digests: &Digests) {
         // The depths of the open branches on the path to the item.
         let mut parents: Vec<usize> = Vec::new();
         // The depth of the last subtree that was available locally.
         let mut found: Option<usize> = None;
-        let mut digests = digests.iter();
+        let mut digests = digests.of_items.iter().zip(&digests.of_values);
         let walked = outline::walk(&part.items, path.clone(), |path, item| {
-            let digest = *digests.next().expect("each item has a digest");
+            let (&digest, &of_value) = digests.next().expect("each item has a digest");
             found = found.filter(|found| path.depth() > *found);
             if found.is_some() {
                 return Ok::<(), InvalidShape>(());
@@ -279,7 +279,7 @@ impl TreeDownload {
             }
             let parent_depth = parents.last().copied().unwrap_or(parent_depth);
             self.note(path, parent_depth, digest);
-            match self.add_item(path.clone(), parent_depth, item, digest) {
+            match self.add_item(path.clone(), parent_depth, item, digest, of_value) {
                 Added::Open => parents.push(path.depth()),
                 Added::Whole => found = Some(path.depth()),
             }
@@ -289,12 +289,19 @@ impl TreeDownload {
     }
 
     /// Adds an item. The items below it follow.
-    fn add_item(&mut self, path: Path, parent_depth: usize, item: &Item, digest: Digest) -> Added {
+    fn add_item(
+        &mut self,
+        path: Path,
+        parent_depth: usize,
+        item: &Item,
+        digest: Digest,
+        of_value: Digest,
+    ) -> Added {
         match item {
             Item::Hidden(_) => self.resolve_hidden(path, parent_depth, digest),
             Item::LeafDigest { .. } => unreachable!("require_content refuses such parts"),
             Item::Leaf { key, changed, value } => {
-                let entry = Entry::new(value.clone(), *changed);
+                let entry = Entry::new(TreeValue::with_digest(value.clone(), of_value), *changed);
                 let leaf = Leaf { key: key[..].into(), entry };
                 self.place(path, parent_depth, Node::Leaf(Arc::new(leaf)));
             }

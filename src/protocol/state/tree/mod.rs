@@ -181,6 +181,25 @@ impl Tree {
         *self.digest.get_or_init(|| self.root.compute_digest())
     }
 
+    /// Divides most of the work of [`Tree::digest`] into independent tasks, for a host with threads.
+    pub fn hashing_tasks(&self) -> Vec<impl FnOnce() + Send> {
+        const LEAVES_PER_TASK: u32 = 4096;
+        let mut tasks = Vec::new();
+        let mut large = vec![&self.root];
+        while let Some(branch) = large.pop() {
+            for slot in branch.slots.iter().filter(|slot| slot.digest.get().is_none()) {
+                match &slot.node {
+                    Node::Branch(below) if below.leaves > LEAVES_PER_TASK => large.push(below),
+                    Node::Branch(below) => {
+                        tasks.push(move || _ = slot.digest.set(below.compute_digest()))
+                    }
+                    Node::Leaf(_) => {}
+                }
+            }
+        }
+        tasks
+    }
+
     /// Hashes everything again, and returns whether the kept digests are right. They are not if
     /// memory has failed, or a value was loaded with a wrong one.
     pub fn matches_digests(&self) -> bool {

@@ -160,7 +160,7 @@ impl Node {
 
 impl Slot {
     /// A slot without a digest yet.
-    fn new(node: Node) -> Slot {
+    pub(super) fn new(node: Node) -> Slot {
         Slot { node, digest: OnceLock::new() }
     }
 

@@ -49,6 +49,19 @@ pub enum InvalidShape {
 
 /// The digest of each item with everything below it.
 pub(super) fn digests(items: &[Item]) -> Result<Vec<Digest>, InvalidShape> {
+    digests_and_values(items).map(|digests| digests.of_items)
+}
+
+/// Digests by the index of their item.
+pub(super) struct Digests {
+    pub(super) of_items: Vec<Digest>,
+    /// Zero unless the item is a complete leaf.
+    pub(super) of_values: Vec<Digest>,
+}
+
+/// Also returns the digests of the values, for a caller that keeps them.
+pub(super) fn digests_and_values(items: &[Item]) -> Result<Digests, InvalidShape> {
+    let mut of_values = vec![Digest::default(); items.len()];
     let mut digests = vec![Digest::default(); items.len()];
     // The loop goes backwards. These are the items without a parent so far, the first one last.
     let mut without_parent: Vec<usize> = Vec::new();
@@ -56,7 +69,10 @@ pub(super) fn digests(items: &[Item]) -> Result<Vec<Digest>, InvalidShape> {
         digests[index] = match item {
             Item::Hidden(digest) => *digest,
             Item::LeafDigest { key, changed, value } => leaf_digest(key, *changed, *value),
-            Item::Leaf { key, changed, value } => leaf_digest(key, *changed, value_digest(value)),
+            Item::Leaf { key, changed, value } => {
+                of_values[index] = value_digest(value);
+                leaf_digest(key, *changed, of_values[index])
+            }
             Item::Branch { changed, prefix, steps } => {
                 let rest = without_parent
                     .len()
@@ -70,7 +86,11 @@ pub(super) fn digests(items: &[Item]) -> Result<Vec<Digest>, InvalidShape> {
         };
         without_parent.push(index);
     }
-    if without_parent.len() == 1 { Ok(digests) } else { Err(InvalidShape::WrongCount) }
+    if without_parent.len() == 1 {
+        Ok(Digests { of_items: digests, of_values })
+    } else {
+        Err(InvalidShape::WrongCount)
+    }
 }
 
 /// Calls `visit` for each item with its path, after checking that it may stand there.

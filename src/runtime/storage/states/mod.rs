@@ -443,7 +443,7 @@ fn read_all(
         stamps.insert(branch.value().into(), Seq(stamp.value()));
     }
     let mut last;
-    (last, stored.rewrite) = snapshot::read(transaction, snapshot, &stamps, &large_values)?;
+    (last, stored.rewrite) = snapshot::read(transaction, snapshot, &stamps, &large_values, cores)?;
     for (_, entry) in last.iter().flat_map(|tree| tree.range(&KeyRange::all())) {
         entry.value.digest_if_large().inspect(|digest| _ = stored.values.retain(digest));
     }
@@ -458,6 +458,7 @@ fn read_all(
             }
             stored.deltas.insert(seq, delta);
         }
+        cores.map(last.iter().flat_map(Tree::hashing_tasks).collect(), |task| task());
         match last.as_ref().filter(|tree| tree.digest() == digest) {
             Some(tree) => _ = stored.trees.insert(seq, tree.clone()),
             None => has_damaged_state = true,

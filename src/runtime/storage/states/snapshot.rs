@@ -20,6 +20,7 @@
 
 use super::rows::{self, Row};
 use super::{DELTAS, PIECES, StoreError, chunks, delta_rows, values};
+use crate::Cores;
 use quorate_core::types::Seq;
 use quorate_state::Tree;
 use quorate_state::tree::{Entry, KeyRange, Stamps};
@@ -34,6 +35,9 @@ const REWRITE_FACTOR: u64 = 2;
 
 /// Maximum bytes of pieces in memory at once.
 const MAX_BYTES_IN_MEMORY: u64 = 4 << 20;
+
+/// Pieces that a start decodes at once, on all cores.
+const PIECES_PER_GROUP: usize = 64;
 
 /// The position of the rewriting.
 #[derive(Clone, Default)]
@@ -211,6 +215,7 @@ pub(super) fn read(
     seq: Seq,
     stamps: &Stamps,
     values: &values::Loaded,
+    cores: Cores,
 ) -> Result<(Option<Tree>, Rewrite), StoreError> {
     let Some(changes) = read_changes(transaction, seq, values)? else {
         return Ok((None, Rewrite::default()));
@@ -219,12 +224,20 @@ pub(super) fn read(
     let mut rewrite = Rewrite::default();
     let mut failure = None;
     let table = transaction.open_table(PIECES)?;
-    let pieces = chunks::join(table.iter()?, |(_, index)| index).map_while(|row| {
-        let read = row.and_then(|(key, piece)| {
-            let (of, items) = read_piece(key.value().0, &piece, values).ok_or(INVALID_PIECE)?;
+    let mut rows = chunks::join(table.iter()?, |(_, index)| index)
+        .map(|row| row.map(|(key, piece)| (Box::<[u8]>::from(key.value().0), piece)));
+    let groups = iter::from_fn(|| {
+        let group = Vec::from_iter(rows.by_ref().take(PIECES_PER_GROUP));
+        let decoded =
+            cores.map(group, |row| row.map(|(key, piece)| (read_piece(&key, &piece, values), key)));
+        (!decoded.is_empty()).then_some(decoded)
+    });
+    let pieces = groups.flatten().map_while(|row| {
+        let read = row.and_then(|(piece, key)| {
+            let (of, items) = piece.ok_or(INVALID_PIECE)?;
             if oldest.is_none_or(|oldest| of < oldest) {
                 oldest = Some(of);
-                rewrite.next = key.value().0.into();
+                rewrite.next = key;
             }
             Ok(items)
         });

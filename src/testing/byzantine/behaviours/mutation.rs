@@ -412,6 +412,7 @@ fn status_variants(status: &StatusMessage) -> Vec<StatusMessage> {
     }
     all.push(StatusMessage { active: !status.active, ..status.clone() });
     all.push(StatusMessage { votes: !status.votes, ..status.clone() });
+    all.push(StatusMessage { has_much_to_save: !status.has_much_to_save, ..status.clone() });
     all.push(StatusMessage { declines: !status.declines, ..status.clone() });
     for sent in [0, u64::MAX].map(Instant) {
         let markers = status.markers.iter().map(|(of, _)| (*of, sent)).collect();

@@ -121,6 +121,7 @@ fn noise(sender: &mut ByzantineReplica) -> PeerMessage {
                 slots,
                 view_changes,
                 declines: sender.random.in_thousand(500),
+                has_much_to_save: sender.random.in_thousand(500),
                 sent: Instant(any_number(sender)),
                 markers: (0..count / 8)
                     .map(|id| (ReplicaId(id as u16), Instant(any_number(sender))))

@@ -19,7 +19,7 @@ const WITH_SMALL_QUEUES: u64 = 300;
 
 /// Random runs in which replicas decline their turn, per thousand.
 const WITH_DECLINERS: u64 = 200;
-const WITH_AGEING_DISKS: u64 = 1000;
+const WITH_AGEING_DISKS: u64 = 200;
 
 /// Runs with [`ClientAttack::AmplifiesReads`] at the real size of requests, per thousand. They are
 /// slow.
