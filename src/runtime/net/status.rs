@@ -428,16 +428,21 @@ impl NodeStatus {
     pub fn not_ready_reasons(&self, quorum: usize) -> Vec<NotReady> {
         let connected = 1 + self.peers.iter().filter(|peer| peer.connected).count();
         let is_stuck = Duration::from_millis(self.no_progress_ms) >= MAX_REQUEST_WAIT;
+
+        // Such a replica waits for the state, and not for answers to its start query (ST-12).
+        let starts_by_fetching =
+            self.participation == ReportedParticipation::Starting && self.in_state_transfer;
         let reasons = [
             match self.run_state {
                 RunState::Running => self.is_stalled().then_some(NotReady::Hangs(self.age_ms)),
                 RunState::Blocked(disk) => Some(NotReady::CannotWriteLog(disk)),
                 RunState::Stopped(_) => Some(NotReady::Stopped),
             },
-            (!self.is_voting()).then_some(NotReady::NotVoting(self.participation)),
+            self.checkpoint_write_error.map(NotReady::CannotWriteCheckpoints),
+            (!self.is_voting() && !starts_by_fetching)
+                .then_some(NotReady::NotVoting(self.participation)),
             self.diverged.then_some(NotReady::Diverged),
             self.in_state_transfer.then_some(NotReady::FetchingState),
-            self.checkpoint_write_error.map(NotReady::CannotWriteCheckpoints),
             (connected < quorum).then_some(NotReady::CutOff { connected, quorum }),
             is_stuck.then_some(NotReady::NoProgress(self.no_progress_ms)),
         ];

@@ -49,7 +49,7 @@ pub enum SalvageError {
     NotPermitted { path: PathBuf, error: io::Error },
     #[error(
         "cannot save {data} ({problem}): keep the directory as it is, and use the other disks and your \
-         backups; if only states.redb is damaged, save a copy of the directory without that file"
+         backups"
     )]
     Unusable { data: PathBuf, problem: String },
     #[error(

@@ -92,24 +92,28 @@ impl Chain {
         on_failed_write: impl FnOnce(StorageError),
     ) -> Result<(), StorageError> {
         let expected = self.written.lock().clone();
-        for (epoch, epoch_proof) in expected {
-            let path = self.path(epoch);
-            let found = reading::read_uncached(&*self.files, &path, pace)?;
-            let written = self.written.lock();
-            let was_replaced = written[&epoch] != epoch_proof;
-            if was_replaced || found == Some(encode(epoch, &epoch_proof)) {
-                continue;
+        let mut differing = Vec::new();
+        let checked = reading::check_each(&expected, |(&epoch, epoch_proof)| {
+            let found = reading::read_uncached(&*self.files, &self.path(epoch), pace)?;
+            if found != Some(encode(epoch, epoch_proof)) {
+                differing.push(epoch);
             }
-            self.health.report_damage(FileKind::EpochProofs, &path);
-            let replaced = super::ensure_directory(&*self.files, &self.directory)
-                .and_then(|()| self.replace(epoch, &epoch_proof));
-            if let Err(error) = replaced {
-                on_failed_write(error);
-                return Ok(());
-            }
+            Ok(())
+        });
+
+        // The replica may have replaced a proof while we read.
+        let written = self.written.lock();
+        differing.retain(|epoch| written[epoch] == expected[epoch]);
+        let repaired = differing.into_iter().try_for_each(|epoch| {
+            self.health.report_damage(FileKind::EpochProofs, &self.path(epoch));
+            super::ensure_directory(&*self.files, &self.directory)?;
+            self.replace(epoch, &written[&epoch])
+        });
+        match repaired {
+            Ok(()) => self.health.report_intact(FileKind::EpochProofs),
+            Err(error) => on_failed_write(error),
         }
-        self.health.report_intact(FileKind::EpochProofs);
-        Ok(())
+        checked
     }
 }
 

@@ -293,5 +293,10 @@ pub(super) fn is_corruption(error: &io::Error) -> bool {
 /// Whether a read failed because the disk has lost the data. File systems with checksums of their
 /// own report a mismatch in the same ways.
 pub(super) fn is_unreadable(error: &io::Error) -> bool {
-    matches!(Errno::from_io_error(error), Some(Errno::IO | Errno::BADMSG))
+    match Errno::from_io_error(error) {
+        Some(Errno::IO | Errno::BADMSG) => true,
+        #[cfg(target_os = "linux")]
+        Some(Errno::NODATA | Errno::UCLEAN) => true,
+        _ => false,
+    }
 }

@@ -21,6 +21,18 @@ pub(crate) struct FileContent {
     pub(crate) unreadable: Vec<Range<u64>>,
 }
 
+/// Checks each file, also after an error in an earlier one. Returns the first error.
+pub(crate) fn check_each<T>(
+    files: impl IntoIterator<Item = T>,
+    mut check: impl FnMut(T) -> Result<(), StorageError>,
+) -> Result<(), StorageError> {
+    let mut result = Ok(());
+    for file in files {
+        result = result.and(check(file));
+    }
+    result
+}
+
 /// Reads a file, if it exists.
 pub(crate) fn read(
     files: &dyn FileSystem,

@@ -710,7 +710,14 @@ impl Handle for Open {
 
     fn resize(&self, length: u64) -> io::Result<()> {
         let length = position(length)?;
-        self.with(|file| file.resize(length))
+        let freed = self.with(|file| {
+            let cut = file.now.pages.iter().skip(length.div_ceil(PAGE_BYTES)).flatten().count();
+            file.resize(length);
+            cut
+        })?;
+        let mut machine = self.files.machine.lock();
+        machine.free = machine.free.map(|free| free + freed);
+        Ok(())
     }
 
     fn read_at(&self, offset: u64, bytes: &mut [u8]) -> io::Result<()> {

@@ -70,9 +70,11 @@ pub(crate) fn decode<T: Decode<()>>(
         StorageError::Damaged { path: path.to_owned(), offset: 0, what }
     };
 
-    // A file of another version may have just one copy.
-    let (first, second) = bytes.split_at(bytes.len() / 2);
-    let mut intact = [first, second, bytes].into_iter().filter_map(without_checksum);
+    // The file may have lost its end, so the first copy can end with any block. A file of another
+    // version may have just one copy.
+    let first = (BLOCK_BYTES..bytes.len()).step_by(BLOCK_BYTES).map(|end| &bytes[..end]);
+    let second = &bytes[bytes.len() / 2..];
+    let mut intact = [second, bytes].into_iter().chain(first).filter_map(without_checksum);
     let fields = intact.find_map(|copy| copy.strip_prefix(magic)).ok_or_else(damaged)?;
     let (version, value) = fields.split_first_chunk().ok_or_else(damaged)?;
     let found = u32::from_le_bytes(*version);

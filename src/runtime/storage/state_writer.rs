@@ -119,6 +119,11 @@ impl StateWriter {
 
 impl Drop for StateWriter {
     fn drop(&mut self) {
+        // The cause may be a wrong value, which the next start must not load again (ST-14).
+        if std::thread::panicking() {
+            self.queue.push(Job::Repair);
+        }
+
         // Queued jobs are still done.
         self.queue.state.lock().is_closed = true;
         self.queue.changed.notify_one();

@@ -49,7 +49,8 @@ fn restart_reproduces_each_signed_state_from_the_log() {
     let _ = solo.start();
     assert!(!solo.replica().is_in_transfer());
     assert_eq!((solo.stable(), solo.executed(), digests(&solo)), (24, 32, before));
-    assert_eq!(signed(&solo.answer_start()), [32]);
+    solo.answer_start();
+    assert_eq!(signed(&solo.status_from(2, 0, 24, 32)), [32]);
 }
 
 /// ST-7

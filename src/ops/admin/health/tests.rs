@@ -2,7 +2,7 @@ use super::*;
 use quorate_client::internal::NoResponse;
 use quorate_core::crypto::SecretKey;
 use quorate_message::{Genesis, Parameters};
-use quorate_net::status::status_with;
+use quorate_net::status::{DiskStatus, status_with};
 use serde_json::{Value, json};
 
 /// Health of four replicas that execute requests, and whose statuses differ from the default in
@@ -136,6 +136,17 @@ fn slow_syncs_are_named_and_very_slow_ones_leave_no_tolerance() {
     assert_eq!(with(20).verdict, HealthVerdict::Healthy);
     assert_degraded(&with(300), 1, "replica 0 takes 300ms");
     assert_degraded(&with(2_000), 0, "replica 0 takes 2s");
+}
+
+#[test]
+fn damage_degrades_the_cluster_until_it_is_repaired() {
+    let with =
+        |disk: DiskStatus| health([json!({ "disk": disk }), json!({}), json!({}), json!({})]);
+    let damaged = with(DiskStatus { unrepaired: 1, ..DiskStatus::default() });
+    assert_degraded(&damaged, 1, "replica 0 has damaged files");
+    let repaired = with(DiskStatus { repairs: 1, ..DiskStatus::default() });
+    assert_eq!(repaired.verdict, HealthVerdict::Healthy);
+    assert_eq!(repaired.causes[0].name(), "past_disk_damage");
 }
 
 #[test]

@@ -47,11 +47,12 @@ impl Housekeeper {
     ) -> Result<Housekeeper, StorageError> {
         let manifest = segments.state.lock().layout.manifest(segments.id);
         manifest.write(&*segments.files, &segments.data)?;
+        let last_damaged = segments.state.lock().layout.last_damaged();
         for number in segments::list(&*segments.files, &segments.data)? {
             let is_listed = segments.state.lock().layout.segments.contains_key(&number);
             if !is_listed {
                 remove(&*segments.files, &segments.path(number))?;
-            } else if number > active {
+            } else if number > active && Some(number) > last_damaged {
                 let spare = segments.open(number)?;
                 segments.state.lock().spares.push_back(spare);
             }
@@ -127,6 +128,12 @@ impl Routine {
     }
 
     fn tidy(&mut self) -> Result<(), StorageError> {
+        // If the whole log has vanished, this process has the last copy of its promises (ST-13).
+        let directory = self.segments.data.join(super::DIRECTORY);
+        if !crate::exists(&*self.segments.files, &directory)? {
+            crate::ensure_directory(&*self.segments.files, &directory)?;
+        }
+
         // The other steps need room.
         while self.is_short_of_room()? && self.delete_oldest()? {}
 

@@ -43,7 +43,11 @@ impl Manifest {
     ) -> Result<Option<Manifest>, StorageError> {
         let path = Manifest::path(data);
         let Some(bytes) = small_file::read(files, &path)? else { return Ok(None) };
-        small_file::decode(MAGIC, &bytes, &path).map(Some)
+        Manifest::decode(&bytes, &path).map(Some)
+    }
+
+    pub(super) fn decode(bytes: &[u8], path: &Path) -> Result<Manifest, StorageError> {
+        small_file::decode(MAGIC, bytes, path)
     }
 
     /// Replaces the manifest, durably.

@@ -173,7 +173,7 @@ fn require_unused(
     segment: u64,
 ) -> Result<(), StorageError> {
     let path = segment_path(data, segment);
-    let bytes = files.read(&path).or_fatal("reading", &path)?;
+    let bytes = reading::read(files, &path)?.unwrap_or_default().bytes;
     if frame::find_all(&id, Position { segment, offset: 0 }, &bytes).next().is_none() {
         return Ok(());
     }

@@ -6,7 +6,7 @@ use super::manifest::Manifest;
 use super::segments::Segments;
 use crate::error::StorageError;
 use crate::health::FileKind;
-use crate::reading::{self, Pace};
+use crate::reading::{self, Pace, check_each};
 use crate::small_file;
 use std::sync::Arc;
 
@@ -31,18 +31,19 @@ impl LogFiles {
 
     /// Checks all that a start would read. The latest segments have the promises, and come first.
     pub(crate) fn check_needed(&self, pace: Pace) -> Result<(), StorageError> {
-        self.check_key_file(pace)?;
-        self.check_manifest(pace)?;
+        let keys = self.check_key_file(pace);
+        let manifest = self.check_manifest(pace);
         let state = self.segments.state.lock();
         let needed = state.layout.first_needed..=state.layout.last();
         drop(state);
-        needed.rev().try_for_each(|number| self.check_segment(number, pace))
+        let segments = check_each(needed.rev(), |number| self.check_segment(number, pace));
+        keys.and(manifest).and(segments)
     }
 
     pub(crate) fn check_archive(&self, pace: Pace) -> Result<(), StorageError> {
         let archive =
             Vec::from_iter(self.segments.state.lock().layout.archive().map(|(number, _)| number));
-        archive.into_iter().try_for_each(|number| self.check_segment(number, pace))
+        check_each(archive, |number| self.check_segment(number, pace))
     }
 
     fn check_key_file(&self, pace: Pace) -> Result<(), StorageError> {
@@ -59,10 +60,15 @@ impl LogFiles {
     }
 
     fn check_manifest(&self, pace: Pace) -> Result<(), StorageError> {
-        let Segments { files, data, health, .. } = &*self.segments;
+        let Segments { files, data, health, id, .. } = &*self.segments;
         let path = Manifest::path(data);
-        let bytes = reading::read_uncached(&**files, &path, pace)?;
-        if !bytes.is_some_and(|bytes| small_file::has_both_copies(&bytes)) {
+
+        // The housekeeper may list further segments while we read.
+        let last = self.segments.state.lock().layout.last();
+        let bytes = reading::read_uncached(&**files, &path, pace)?.unwrap_or_default();
+        let is_current = Manifest::decode(&bytes, &path)
+            .is_ok_and(|found| found.id == *id && found.last >= last);
+        if !is_current || !small_file::has_both_copies(&bytes) {
             health.report_damage(FileKind::Manifest, &path);
             self.segments.request_housekeeping();
         }

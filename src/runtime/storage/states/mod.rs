@@ -15,10 +15,12 @@
 //! Deltas are kept until no piece of the snapshot is older. Each change of the tables is one
 //! transaction, so one complete state exists at any time. A state is used only if it has the digest
 //! that was stored with it. `scrub` looks for damage, and `repair` replaces a damaged database.
+//! `room` handles a full disk.
 
 mod chunks;
 mod packs;
 mod repair;
+mod room;
 mod rows;
 mod scrub;
 mod snapshot;
@@ -58,6 +60,9 @@ const DELTAS: TableDefinition<(u64, u32, u32), &[u8]> = TableDefinition::new("re
 const PACKS: TableDefinition<u64, ()> = TableDefinition::new("packs");
 const STAMPS: TableDefinition<&[u8], u64> = TableDefinition::new("stamps");
 const STAMPED: TableDefinition<(u64, &[u8]), Option<u64>> = TableDefinition::new("stamped");
+
+/// The key in [`ABOUT`] that marks a database with a wrong value (ST-14).
+const DISTRUSTED: &str = "distrusted";
 
 /// Version of this format.
 const VERSION: u32 = 8;
@@ -114,6 +119,8 @@ pub(super) struct States {
     needed: Seq,
     /// The values that the start has not hashed (ST-14).
     unconfirmed: Vec<TreeValue>,
+    /// Whether the last attempt has found the disk full.
+    has_lacked_room: bool,
 }
 
 /// The content of the database.
@@ -192,6 +199,7 @@ impl States {
             committed: BTreeMap::new(),
             needed,
             unconfirmed: Vec::new(),
+            has_lacked_room: false,
         };
         states.noting_damage(|states| {
             states.unconfirmed = states.load(options.cores())?.into_values().collect();
@@ -206,6 +214,19 @@ impl States {
     /// Does all jobs in one durable transaction.
     pub(super) fn carry_out(&mut self, jobs: &[Job]) -> Result<(), StorageError> {
         self.confirm_values()?;
+        if self.has_lacked_room {
+            self.require_room(jobs)?;
+        }
+        let result = self.change_or_repair(jobs);
+        self.has_lacked_room = result.as_ref().is_err_and(StorageError::is_full);
+        if self.has_lacked_room {
+            // That frees the room of this attempt, which the log may need before the next one.
+            self.reopen()?;
+        }
+        result
+    }
+
+    fn change_or_repair(&mut self, jobs: &[Job]) -> Result<(), StorageError> {
         let has_changes = jobs.iter().any(|job| !matches!(job, Job::Repair));
         if has_changes && !self.shared.is_damaged() {
             self.noting_damage(|states| {
@@ -215,32 +236,6 @@ impl States {
             })?;
         }
         if self.shared.is_damaged() { self.repair(jobs) } else { Ok(()) }
-    }
-
-    /// Opens the database again after the disk was full, as of the last commit.
-    pub(super) fn reopen(&mut self) -> Result<(), StorageError> {
-        self.close_database();
-        if self.shared.is_damaged() {
-            return Ok(());
-        }
-
-        // A commit that has failed may be on disk all the same.
-        let mut known = Vec::from_iter(self.committed.values().cloned());
-        known.extend(self.stored.trees.values().cloned());
-        self.noting_damage(|states| {
-            states.load(Cores::ONE)?;
-
-            // Those that were read share no memory with the replica's states.
-            for tree in states.stored.trees.values_mut() {
-                if let Some(known) = known.iter().find(|known| known.digest() == tree.digest()) {
-                    *tree = known.clone();
-                }
-            }
-            if !states.shared.is_damaged() {
-                states.after_commit();
-            }
-            Ok(())
-        })
     }
 
     /// Like [`States::with_database`], but damage is reported for a repair, and is no error.
@@ -283,9 +278,9 @@ impl States {
         change: impl FnOnce(&mut Stored, &mut Target) -> Result<(), StoreError>,
     ) -> Result<(), StoreError> {
         let database = self.database.as_ref().filter(|_| !self.is_stale);
+        self.is_stale = true;
         let transaction =
             database.ok_or(StoreError::Corrupt("the database is closed"))?.begin_write()?;
-        self.is_stale = true;
         let target = &mut Target { transaction: &transaction, packs: &mut self.packs };
         let changed =
             change(&mut self.stored, target).and_then(|()| self.stored.values.finish(target));
@@ -299,6 +294,9 @@ impl States {
     /// Follows a database that is durable, and deletes the packs that it no longer lists.
     fn after_commit(&mut self) {
         self.committed = self.stored.trees.clone();
+        if !self.shared.is_damaged() {
+            self.needed = self.committed.keys().next_back().copied().unwrap_or_default();
+        }
         self.shared.expected.lock().packs = self.stored.values.pack_lengths();
         self.packs.after_commit();
     }
@@ -322,7 +320,6 @@ impl States {
         self.packs.find_strays(&values::listed_packs(&transaction)?).map_err(StoreError::File)?;
         let loaded = read_all(&transaction, &self.packs, cores)?;
         self.stored = loaded.stored;
-        self.is_stale = false;
 
         let latest = self.stored.trees.keys().next_back().copied().unwrap_or_default();
         if let Some(pack) = self.stored.values.damaged {
@@ -416,6 +413,9 @@ fn read_all(
     packs: &PackFiles,
     cores: Cores,
 ) -> Result<Loaded, StoreError> {
+    if transaction.open_table(ABOUT)?.get(DISTRUSTED)?.is_some() {
+        return Err(StoreError::Corrupt("an earlier process has found a wrong value in it"));
+    }
     let (values, large_values) = Values::read(transaction, packs, cores)?;
     let mut stored = Stored { values, ..Stored::default() };
     let mut has_damaged_state = false;

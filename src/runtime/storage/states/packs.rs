@@ -161,7 +161,13 @@ impl PackFiles {
         let path = self.path(self.next);
         self.added.push(self.next);
         self.next += 1;
-        let file = self.files.create(&path).or_full_or_fatal("creating", &path)?;
+        let file = match self.files.create(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                let why = "it is missing".to_owned();
+                return Err(StorageError::Unreadable { path: self.directory.clone(), why });
+            }
+            created => created.or_full_or_fatal("creating", &path)?,
+        };
         file.write_at(0, content).or_full_or_fatal("writing", &path)?;
         file.sync().or_fatal("syncing", &path)?;
         file.uncache();
@@ -172,14 +178,15 @@ impl PackFiles {
         self.removed.push(number);
     }
 
-    pub(super) fn before_commit(&mut self) -> Result<(), StorageError> {
-        if mem::take(&mut self.added).is_empty() {
+    pub(super) fn before_commit(&self) -> Result<(), StorageError> {
+        if self.added.is_empty() {
             return Ok(());
         }
         self.files.sync_directory(&self.directory).or_fatal("syncing", &self.directory)
     }
 
     pub(super) fn after_commit(&mut self) {
+        self.added.clear();
         let removed = mem::take(&mut self.removed);
         self.delete(removed);
     }

@@ -5,7 +5,9 @@
 //! usually are most of the state, so a repair needs little room.
 
 use super::values::Values;
-use super::{Job, States, StoreError, Stored, check_owner, create_tables};
+use super::{
+    ABOUT, DISTRUSTED, Job, States, StoreError, Stored, check_owner, commit, create_tables,
+};
 use crate::error::{IoResult, StorageError};
 use crate::health::FileKind;
 use crate::store;
@@ -22,13 +24,22 @@ impl States {
             return Ok(());
         }
         self.shared.report_damage(self.packs.directory());
+
+        // The value may have crashed the replica, and would do so at each start. If the mark cannot
+        // be written, the next start at worst finds the value again.
+        drop(self.with_database(|states| states.mark_distrusted()));
         Err(self.distrust_memory())
+    }
+
+    fn mark_distrusted(&self) -> Result<(), StoreError> {
+        let Some(database) = &self.database else { return Ok(()) };
+        let transaction = database.begin_write()?;
+        transaction.open_table(ABOUT)?.insert(DISTRUSTED, &[][..])?;
+        commit(transaction)
     }
 
     /// Forgets the states in memory, so that only a fetched one can replace those on disk.
     fn distrust_memory(&mut self) -> StorageError {
-        let latest = self.committed.keys().next_back().copied().unwrap_or_default();
-        self.needed = self.needed.max(latest);
         self.committed.clear();
         self.stored = Stored::default();
         StorageError::WrongValue
@@ -48,12 +59,17 @@ impl States {
             return Err(self.distrust_memory());
         }
         if let Err(error) = self.with_database(|own| own.replace_database(&states)) {
-            // The log may need this room.
+            // The log may need this room, and so may a smaller state.
             self.close_database();
             drop(self.shared.files.remove(&store::unfinished(&self.shared.path)));
+
+            // After another error, the new database may have its name already, and need them.
+            if error.is_full() {
+                self.packs.abort();
+            }
             return Err(error);
         }
-        self.needed = self.needed.min(latest);
+        self.needed = latest;
         self.shared.health.report_intact(FileKind::States);
         Ok(())
     }

@@ -18,6 +18,14 @@ const HEAD_BYTES: usize = 17;
 const SMALL: u8 = 0;
 const LARGE: u8 = 1;
 
+/// The most bytes that a key and its entry take in a row.
+pub(super) fn stored_bytes(key: &[u8], entry: Option<&Entry>) -> usize {
+    let value_bytes = |entry: &Entry| {
+        entry.value.digest_if_large().map_or(entry.value.len(), |digest| digest.0.len())
+    };
+    HEAD_BYTES + key.len() + entry.map_or(0, value_bytes)
+}
+
 /// A row being built: keys in order, each with its entry, or without if it was removed.
 #[derive(Default)]
 pub(super) struct Row {
@@ -27,11 +35,7 @@ pub(super) struct Row {
 impl Row {
     /// Whether the row has room for this key and entry.
     pub(super) fn has_room(&self, key: &[u8], entry: Option<&Entry>) -> bool {
-        let value_bytes = |entry: &Entry| {
-            entry.value.digest_if_large().map_or(entry.value.len(), |digest| digest.0.len())
-        };
-        let more = HEAD_BYTES + key.len() + entry.map_or(0, value_bytes);
-        self.is_empty() || self.bytes.len() + more <= MAX_BYTES
+        self.is_empty() || self.bytes.len() + stored_bytes(key, entry) <= MAX_BYTES
     }
 
     pub(super) fn push(&mut self, key: &[u8], entry: Option<&Entry>) {

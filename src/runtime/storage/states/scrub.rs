@@ -44,17 +44,18 @@ impl StateFiles {
 
     /// Stops at the first damage, because a repair reads everything anyway.
     pub(crate) fn check(&self, pace: Pace) -> Result<(), StorageError> {
-        self.check_database(pace)?;
+        let database = self.check_database(pace);
         let packs = self.expected.lock().packs.clone();
-        for (number, length) in packs.into_iter().take_while(|_| !self.is_damaged()) {
+        let packs = packs.into_iter().take_while(|_| !self.is_damaged());
+        database.and(reading::check_each(packs, |(number, length)| {
             let path = packs::path(&self.path.with_file_name(VALUES), number);
             let is_intact = reading::read_uncached(&*self.files, &path, pace)?
                 .is_some_and(|pack| pack.len() as u64 == length && packs::is_intact(number, &pack));
             if !is_intact && self.expected.lock().packs.contains_key(&number) {
                 self.report_damage(&path);
             }
-        }
-        Ok(())
+            Ok(())
+        }))
     }
 
     fn check_database(&self, pace: Pace) -> Result<(), StorageError> {

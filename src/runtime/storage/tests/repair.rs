@@ -238,30 +238,37 @@ fn interrupted_repair_has_deleted_nothing_too_early() {
         |files, step| files.set_free(Some(step as usize), step % 2 == 0),
     ];
     let disk = used_disk();
-    for (fault, step) in faults.iter().flat_map(|fault| (0..400).map(move |step| (fault, step))) {
-        let files = disk.copy(step);
-        let mut process = Process::start(&files).expect("an intact disk");
-        for path in files.paths() {
-            files.damage(&path, Damage::FlippedBit, true);
-        }
-        fault(&files, step);
-        let is_repaired = process.scrub().is_ok() && process.storage.health().repairs == 5;
-        assert!(is_repaired || step < 399, "the faults must reach the end of the repair");
-
-        files.lose_power(step % 3 * 450);
-        files.fail_operation(None);
-        files.fail_sync(None);
-        files.set_free(None, false);
-        if !is_repaired {
-            files.undo_damage();
-        }
-        let mut next = Process::start(&files).unwrap_or_else(|error| panic!("at {step}: {error}"));
-        assert_complete(&next.found, &process.found);
-
-        // An incomplete copy of the promises must not become the head of a later compaction.
-        next.write(Some(last_compaction(SAVED)), &[]).expect("the disk works");
-        assert_complete(&Process::start(&files).expect("an intact disk").found, &process.found);
+    for fault in faults {
+        // The storage survives a few faults, so one success does not show the end of the repair.
+        let mut successes = (0..1_000).filter(|step| repair_with_fault(&disk, fault, *step));
+        assert!(successes.nth(40).is_some(), "the faults must reach the end of the repair");
     }
+}
+
+/// Returns whether the repair has succeeded all the same.
+fn repair_with_fault(disk: &SimulatedFiles, fault: fn(&SimulatedFiles, u64), step: u64) -> bool {
+    let files = disk.copy(step);
+    let mut process = Process::start(&files).expect("an intact disk");
+    for path in files.paths() {
+        files.damage(&path, Damage::FlippedBit, true);
+    }
+    fault(&files, step);
+    let is_repaired = process.scrub().is_ok() && process.storage.health().repairs == 5;
+
+    files.lose_power(step % 3 * 450);
+    files.fail_operation(None);
+    files.fail_sync(None);
+    files.set_free(None, false);
+    if !is_repaired {
+        files.undo_damage();
+    }
+    let mut next = Process::start(&files).unwrap_or_else(|error| panic!("at {step}: {error}"));
+    assert_complete(&next.found, &process.found);
+
+    // An incomplete copy of the promises must not become the head of a later compaction.
+    next.write(Some(last_compaction(SAVED)), &[]).expect("the disk works");
+    assert_complete(&Process::start(&files).expect("an intact disk").found, &process.found);
+    is_repaired
 }
 
 /// ST-10, ST-12
@@ -311,4 +318,128 @@ fn wrong_value_is_reported_and_never_reused() {
     let mut third = Process::start(&files).expect("an intact disk");
     assert!(third.found.states[&Seq(SAVED)].matches_digests());
     third.scrub().expect("the wrong value is gone");
+}
+
+/// ST-14: the replay may panic over the value, before the usual check has begun.
+#[test]
+fn wrong_value_cannot_crash_a_second_start() {
+    let files = SimulatedFiles::new(0);
+    let mut first = Process::start(&files).expect("a new disk");
+    first.save(with_wrong_value(state(SAVED))).expect("the disk works");
+    let crashed = quorate_core::panic_guard::catch_panic(|| {
+        let _second = Process::start(&files);
+        panic!("the service cannot read its state");
+    });
+    assert!(crashed.is_err());
+    assert!(Process::start(&files).expect("the log is intact").found.states.is_empty());
+}
+
+#[test]
+fn scrub_replaces_an_old_manifest() {
+    let files = SimulatedFiles::new(0);
+    let mut process = Process::start(&files).expect("a new disk");
+    let path = Manifest::path(data());
+    let old = process.storage.files.read(&path).expect("it exists");
+    for records in (1..=LAST).flat_map(syncs_of) {
+        process.write(None, &records).expect("the disk works");
+    }
+    small_file::replace(&*process.storage.files, &path, &old).expect("the disk works");
+    process.scrub().expect("the disk works");
+    Process::start(&files).expect("the manifest is current");
+}
+
+#[test]
+fn first_copy_of_a_truncated_file_is_enough() {
+    let files = used_disk();
+    let path = data().join(KEY_FILE);
+    let bytes = files.read(&path).expect("it exists");
+    files.put(&path, &bytes[..bytes.len() - 512]);
+    assert_eq!(Process::start(&files).expect("one copy is whole").found.keys, Some(keys(1)));
+}
+
+#[test]
+fn repair_avoids_a_spare_in_which_the_start_has_found_damage() {
+    const SEGMENT_BYTES: usize = 8192;
+    let files = SimulatedFiles::new(0);
+    write(&mut open(&files, SEGMENT_BYTES as u64).expect("a new log").0, &[vote(1)]);
+    let spare = data().join("log/0000000000000002.log");
+    files.restart().put(&spare, &[vec![0; SEGMENT_BYTES - 1], vec![1]].concat());
+    files.damage(&spare, Damage::UnreadableSector, false);
+
+    let (mut log, _) = open(&files, SEGMENT_BYTES as u64).expect("no frame can be there");
+    log.keep_house();
+    assert!(log.begin_repair().expect("the log runs").is_some());
+    assert_eq!(log.position().segment, 3);
+}
+
+#[test]
+fn error_in_one_file_does_not_keep_the_scrub_from_the_others() {
+    let files = used_disk();
+    let mut process = Process::start(&files).expect("an intact disk");
+    files.damage(&Manifest::path(data()), Damage::FlippedBit, true);
+    files.fail_operation(Some(0));
+    process.storage.work(Worker::Scrub);
+    assert!(process.storage.health().damaged.contains_key(&FileKind::Manifest));
+}
+
+/// SY-4: a later, smaller state needs that room.
+#[test]
+fn repair_that_does_not_fit_leaves_no_files() {
+    let disk = used_disk();
+    disk.damage(&data().join(STATES), Damage::MissingFile, false);
+    for pages in 0.. {
+        let files = disk.copy(0);
+        let mut process = Process::start(&files).expect("the log is intact");
+        let before = files.paths();
+        files.set_free(Some(pages), false);
+        if process.save(state(STABLE)).is_ok() {
+            return;
+        }
+        assert_eq!(files.paths(), before, "with {pages} free pages");
+    }
+}
+
+/// SY-4. Small values are in the database, which does not free the room of a failed transaction.
+#[test]
+fn shrinking_state_is_saved_once_it_leaves_room_for_the_next() {
+    let with_keys = |seq, keys: u64| {
+        let mut tree = Tree::new();
+        for key in 0..keys {
+            tree.put(&key.to_be_bytes(), vec![1; 900].into(), Seq(1));
+        }
+        Save { seq: Seq(seq), digest: tree.digest(), tree, is_fetched: true }
+    };
+    let files = SimulatedFiles::new(0);
+    let mut process = Process::start(&files).expect("a new disk");
+    files.set_free(Some(1_000), false);
+    assert!(process.save(with_keys(1, 5_000)).is_err());
+    let free = process.storage.files.free_bytes(data()).expect("the disk works");
+    assert!(free > 3 << 20, "{free} bytes are left for the log");
+    assert!(process.save(with_keys(2, 3_500)).is_err());
+    process.save(with_keys(3, 1_000)).expect("it fits twice");
+}
+
+#[test]
+fn running_storage_survives_the_loss_of_its_subdirectories() {
+    let directory = directory();
+    let open = || {
+        Storage::open(directory.path(), identity(), without_threads(SMALL), |_| ())
+            .expect("an intact directory")
+    };
+    let (mut storage, _) = open();
+    storage.append(None, &[vote(LAST)]).expect("the log runs");
+    storage.sync().expect("the disk works");
+    for name in [log::DIRECTORY, crate::states::VALUES] {
+        fs::remove_dir_all(directory.path().join(name)).expect("it exists");
+    }
+    storage.save(state(SAVED));
+    for worker in Worker::ALL {
+        storage.work(worker);
+    }
+    storage.poll_repair().and_then(|_| storage.sync()).expect("the disk works");
+    drop(storage);
+
+    let found = open().1.disk;
+    assert_eq!(found.records, [vote(LAST)]);
+    assert!(found.states.contains_key(&Seq(SAVED)));
 }
