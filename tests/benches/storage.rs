@@ -66,7 +66,7 @@ fn save(
     let digest = tree.digest();
     let tree = tree.clone();
     let began = Instant::now();
-    storage.save(Save { seq: Seq(seq), digest, tree, is_fetched: false });
+    storage.save(Save { seq: Seq(seq), digest, tree, is_fetched: false, is_stable: false });
     assert_eq!(reports.recv().expect("it is saved"), (Seq(seq), digest));
     println!("{name}: {:?}", began.elapsed());
 }

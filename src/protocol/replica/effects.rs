@@ -189,6 +189,9 @@ pub struct Save {
     /// it, and the replica has dropped its other unsaved states. So the states that still wait for
     /// the disk need not be written (SY-4).
     pub is_fetched: bool,
+    /// Whether the log has its certificate, so that the same write deletes the earlier states
+    /// (CP-8). As a write of its own, that would delay the last state of an epoch.
+    pub is_stable: bool,
 }
 
 /// Says which of the older records and states a start no longer needs (CP-2, CP-8).
@@ -408,9 +411,18 @@ impl Effects {
     /// replica never signs for that epoch again, so they are not needed even if their votes were
     /// sent.
     pub(super) fn begin_epoch(&mut self, epoch: Epoch, compaction: Compaction) {
-        self.parts.records.clear();
+        self.drop_records();
         self.parts.compaction = Some(compaction);
         self.epoch = epoch;
+    }
+
+    /// Drops the records of an epoch that has ended. They may include the certificate of a state
+    /// that is about to be saved, which then must not replace the earlier ones (CP-8).
+    fn drop_records(&mut self) {
+        self.parts.records.clear();
+        for save in &mut self.outputs().saves {
+            save.is_stable = false;
+        }
     }
 
     /// Writes the epoch proof with which an epoch begins to disk.
@@ -431,7 +443,7 @@ impl Effects {
             Some(compaction) => {
                 // These records would end up in the log of an epoch to which they do not belong.
                 if compaction.begins_epoch {
-                    self.parts.records.clear();
+                    self.drop_records();
                 }
                 self.parts.records.extend(later.parts.records);
                 self.compact(compaction);

@@ -40,7 +40,7 @@ impl Replica {
             Input::NoRoom => self.on_no_room(),
             Input::LogDamaged(seq) => {
                 self.checkpoints.saved.require(seq);
-                // The log learns from a compaction which state is saved. That may be enough already.
+                // The log learns from a compaction which state is saved. That one may be enough.
                 self.due.compaction = true;
             }
             Input::WrongValue => self.on_wrong_value(),

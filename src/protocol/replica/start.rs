@@ -237,8 +237,8 @@ impl Replica {
     ) -> Result<(), StartError> {
         if let Some((&first, _)) = states.range(..=self.stable()).next_back() {
             // The log has not learnt of the state that was saved at the last stop. Until it does,
-            // each start would load the earlier one and its batches, too.
-            self.due.compaction |= states.range(..first).next().is_some();
+            // each start would read the batches before it, too.
+            self.due.compaction |= decided.range(..=first).next().is_some();
             states = states.split_off(&first);
         }
         for (expected, tree) in states {

@@ -180,8 +180,8 @@ impl Storage {
     /// Opens or creates the directory, and reads log and states.
     ///
     /// A background thread calls `on_saved` for each state that was saved, and for errors. After
-    /// a full disk, it retries until there is room. Any other error but [`StorageError::WrongValue`]
-    /// is final.
+    /// a full disk, it retries until there is room. Any other error is final, except for
+    /// [`StorageError::WrongValue`].
     pub fn open(
         directory: &Path,
         identity: DiskOwner,

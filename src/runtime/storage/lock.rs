@@ -10,6 +10,9 @@ use std::io::{Read, Seek, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+/// The file's name within the data directory.
+pub(crate) const LOCK: &str = "lock";
+
 /// The user id of root.
 const ROOT: u32 = 0;
 
@@ -34,7 +37,7 @@ pub(super) struct Lock {
 
 impl Lock {
     pub(super) fn take(directory: &Path) -> Result<Lock, StorageError> {
-        let path = directory.join("lock");
+        let path = directory.join(LOCK);
         let mut open = OpenOptions::new();
         let mut file = open
             .create(true)
@@ -53,7 +56,7 @@ impl Lock {
     /// Keeps replicas out of the directory, without writing to it. None if no replica has ever used
     /// it.
     pub(super) fn share(directory: &Path) -> Result<Option<Lock>, StorageError> {
-        let path = directory.join("lock");
+        let path = directory.join(LOCK);
         let file = match File::open(&path) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
             opened => opened.or_fatal("opening", &path)?,
@@ -78,8 +81,6 @@ fn require_locked(
             };
             StorageError::InUse { path: directory.to_owned(), holder }
         }
-        TryLockError::Error(error) => {
-            StorageError::fatal("locking", &directory.join("lock"), error)
-        }
+        TryLockError::Error(error) => StorageError::fatal("locking", &directory.join(LOCK), error),
     })
 }

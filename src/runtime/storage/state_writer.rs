@@ -186,7 +186,11 @@ impl Queue {
     fn put_back(&self, taken: Vec<Job>) {
         let mut state = self.state.lock();
         let later = mem::take(&mut state.jobs);
-        for job in taken.into_iter().chain(later) {
+        for mut job in taken.into_iter().chain(later) {
+            // To delete the earlier states takes room, which the log frees only after this save.
+            if let Job::Save(save) = &mut job {
+                save.is_stable = false;
+            }
             state.add(job);
         }
     }

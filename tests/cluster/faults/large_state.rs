@@ -117,7 +117,7 @@ fn fill_state(replica: &ReplicaConfig, client: &ClientConfig) -> Save {
             && written * VALUE_BYTES >= DATA_BYTES
         {
             let seq = executor.executed();
-            return Save { seq, digest: tree.digest(), tree, is_fetched: false };
+            return Save { seq, digest: tree.digest(), tree, is_fetched: false, is_stable: false };
         }
     }
 }

@@ -208,3 +208,29 @@ fn replica_goes_on_while_a_checkpoint_is_hashed() {
     let hashed = chores.pop().and_then(|chore| chore.run()).expect("a result");
     assert_eq!(signed(&solo.input(hashed)), [16]);
 }
+
+/// CP-8: the new epoch drops the records of its step, and so the certificate of this state.
+#[test]
+fn state_replaces_no_other_if_an_epoch_begins_before_its_certificate_is_logged() {
+    for begins_epoch in [false, true] {
+        let mut solo = Solo::new(1);
+        solo.settings.replay_bytes = 1;
+        solo.restart();
+        solo.advance_to(8);
+        solo.decide_up_to(16);
+        let mut messages =
+            vec![PeerMessage::Stable(solo.certified(16, solo.state_at(16).digest()))];
+        messages.extend(
+            begins_epoch.then(|| PeerMessage::EpochProofs(vec![solo.next_epoch(40).1].into())),
+        );
+
+        let now = solo.clock_at(solo.now);
+        let mut step = quorate_replica::Effects::default();
+        for message in messages {
+            let message = Box::new(solo.verifier.peer(message).expect("it is valid"));
+            let input = Input::Peer { from: world::R0, epoch: Default::default(), message };
+            step.merge(solo.replica.as_mut().expect("it runs").handle(now, input));
+        }
+        assert_eq!(solo.apply(step).saves[0].is_stable, !begins_epoch);
+    }
+}

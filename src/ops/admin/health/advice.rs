@@ -195,7 +195,8 @@ fn advise_not_ready(reason: NotReady, is_available: bool) -> &'static str {
             "has a state that differs from the certified one, and fetches the correct state: check its log"
         }
         NotReady::FetchingState => {
-            "fetches the state, because it is far behind or has lost its own: if that does not end, check its log and connections"
+            "fetches the state, because it is far behind or has lost its own: if that does not \
+             end, check its log and connections"
         }
         NotReady::CutOff { .. } => {
             "reaches too few of the others to take part: restore the network between them"

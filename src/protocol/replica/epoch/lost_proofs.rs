@@ -1,8 +1,8 @@
 //! Replaces epoch proofs that the disk has lost, before the replica starts (ST-12).
 //!
 //! Without them, the replica does not know the keys of its epoch, and cannot even verify its log.
-//! To start in an earlier epoch instead would be fatal: it would reach its own epoch again, with the
-//! same key and without its votes.
+//! To start in an earlier epoch instead would be fatal: it would reach its own epoch again, with
+//! the same key and without its votes.
 
 use crate::{RawDisk, Record, StartError};
 use quorate_core::types::{Digest, Epoch};

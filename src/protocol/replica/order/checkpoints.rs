@@ -320,7 +320,13 @@ impl Replica {
     ) {
         let state = self.checkpoints.add_fetched_state(certificate, tree.clone(), self.stable());
         self.checkpoints.saved.begin_saving(state);
-        self.out.save(Save { seq: state.seq, digest: state.digest, tree, is_fetched: true });
+        self.out.save(Save {
+            seq: state.seq,
+            digest: state.digest,
+            tree,
+            is_fetched: true,
+            is_stable: false,
+        });
     }
 
     /// Lets a later state take the place of a fetched one that does not fit on the disk (SY-4).
@@ -339,7 +345,13 @@ impl Replica {
             let tree = own.tree.clone();
             checkpoints.skip_unsaved_states(best);
             checkpoints.saved.begin_saving(state);
-            self.out.save(Save { seq: state.seq, digest: state.digest, tree, is_fetched: true });
+            self.out.save(Save {
+                seq: state.seq,
+                digest: state.digest,
+                tree,
+                is_fetched: true,
+                is_stable: false,
+            });
         }
     }
 
@@ -422,7 +434,8 @@ impl Replica {
         let own = &self.checkpoints.own[&seq];
         self.checkpoints.saved.begin_saving(own.state);
         let digest = own.state.digest;
-        self.out.save(Save { seq, digest, tree: own.tree.clone(), is_fetched: false });
+        let is_stable = self.stable_certificate().is_some_and(|stable| stable.digest() == digest);
+        self.out.save(Save { seq, digest, tree: own.tree.clone(), is_fetched: false, is_stable });
     }
 
     /// Votes for this replica's state at a checkpoint, if that is durable and not known to be

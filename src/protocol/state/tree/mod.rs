@@ -181,7 +181,7 @@ impl Tree {
         *self.digest.get_or_init(|| self.root.compute_digest())
     }
 
-    /// Divides most of the work of [`Tree::digest`] into independent tasks, for a host with threads.
+    /// Divides most of the work of [`Tree::digest`] into tasks that several threads can share.
     pub fn hashing_tasks(&self) -> Vec<impl FnOnce() + Send> {
         const LEAVES_PER_TASK: u32 = 4096;
         let mut tasks = Vec::new();

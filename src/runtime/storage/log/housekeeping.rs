@@ -128,11 +128,7 @@ impl Routine {
     }
 
     fn tidy(&mut self) -> Result<(), StorageError> {
-        // If the whole log has vanished, this process has the last copy of its promises (ST-13).
-        let directory = self.segments.data.join(super::DIRECTORY);
-        if !crate::exists(&*self.segments.files, &directory)? {
-            crate::ensure_directory(&*self.segments.files, &directory)?;
-        }
+        self.restore_directory()?;
 
         // The other steps need room.
         while self.is_short_of_room()? && self.delete_oldest()? {}
@@ -148,6 +144,22 @@ impl Routine {
         while (self.bytes() > self.max_bytes || self.is_short_of_room()?) && self.delete_oldest()? {
         }
         Ok(())
+    }
+
+    /// If the whole log has vanished, this process has the last copy of its promises (ST-13).
+    fn restore_directory(&self) -> Result<(), StorageError> {
+        let Segments { files, data, .. } = &*self.segments;
+        let directory = data.join(super::DIRECTORY);
+        if crate::exists(&**files, &directory)? {
+            return Ok(());
+        }
+
+        // A disk that was only unmounted would come back as an old copy with the same keys.
+        if !crate::exists(&**files, &data.join(crate::lock::LOCK))? {
+            let why = "it was moved, unmounted or emptied while the replica ran".to_owned();
+            return Err(StorageError::Missing { path: data.clone(), why });
+        }
+        crate::ensure_directory(&**files, &directory)
     }
 
     fn prepare_spare(&mut self) -> Result<(), StorageError> {

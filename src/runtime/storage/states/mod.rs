@@ -87,7 +87,7 @@ impl Job {
         for job in jobs {
             match job {
                 Job::Save(save) => {
-                    states.split_off(&save.seq);
+                    states.retain(|seq, _| *seq < save.seq && !save.is_stable);
                     states.insert(save.seq, save.tree.clone());
                 }
                 Job::Forget(below) => {
@@ -519,7 +519,12 @@ impl Stored {
     fn carry_out(&mut self, target: &mut Target, jobs: &[Job]) -> Result<(), StoreError> {
         for job in jobs {
             match job {
-                Job::Save(save) => self.save(target, save.seq, &save.tree)?,
+                Job::Save(save) => {
+                    self.save(target, save.seq, &save.tree)?;
+                    if save.is_stable {
+                        self.forget(target.transaction, save.seq)?;
+                    }
+                }
                 Job::Forget(below) => self.forget(target.transaction, *below)?,
                 Job::Repair => {}
             }

@@ -28,7 +28,7 @@ fn state(seq: u64) -> Save {
     for number in 0..seq {
         tree.put(&number.to_be_bytes(), number.to_le_bytes()[..].to_vec().into(), Seq(number + 1));
     }
-    Save { seq: Seq(seq), digest: tree.digest(), tree, is_fetched: false }
+    Save { seq: Seq(seq), digest: tree.digest(), tree, is_fetched: false, is_stable: false }
 }
 
 fn save(storage: &mut Storage, reports: &Reports, save: Save) {

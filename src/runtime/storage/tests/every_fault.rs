@@ -55,7 +55,7 @@ impl Kept {
 fn state(seq: Seq) -> Save {
     let mut tree = Tree::new();
     tree.put(b"key", seq.0.to_le_bytes().repeat(200).into(), seq);
-    Save { seq, digest: tree.digest(), tree, is_fetched: false }
+    Save { seq, digest: tree.digest(), tree, is_fetched: false, is_stable: false }
 }
 
 struct Process {

@@ -103,7 +103,7 @@ fn state(seq: u64) -> Save {
     for key in 1..=seq {
         tree.put(&key.to_be_bytes(), vec![key as u8; 400 * key as usize].into(), Seq(key));
     }
-    Save { seq: Seq(seq), digest: tree.digest(), tree, is_fetched: false }
+    Save { seq: Seq(seq), digest: tree.digest(), tree, is_fetched: false, is_stable: false }
 }
 
 /// A storage, and what a replica does for it.
@@ -407,7 +407,7 @@ fn shrinking_state_is_saved_once_it_leaves_room_for_the_next() {
         for key in 0..keys {
             tree.put(&key.to_be_bytes(), vec![1; 900].into(), Seq(1));
         }
-        Save { seq: Seq(seq), digest: tree.digest(), tree, is_fetched: true }
+        Save { seq: Seq(seq), digest: tree.digest(), tree, is_fetched: true, is_stable: false }
     };
     let files = SimulatedFiles::new(0);
     let mut process = Process::start(&files).expect("a new disk");
@@ -442,4 +442,29 @@ fn running_storage_survives_the_loss_of_its_subdirectories() {
     let found = open().1.disk;
     assert_eq!(found.records, [vote(LAST)]);
     assert!(found.states.contains_key(&Seq(SAVED)));
+}
+
+/// The original may come back, and would then be an old copy with the same keys.
+#[test]
+fn running_storage_does_not_continue_its_log_in_place_of_an_unmounted_disk() {
+    let parent = directory();
+    let data = parent.path().join("data");
+    let opened = Storage::open(&data, identity(), without_threads(SMALL), |_| ());
+    let (mut storage, _) = opened.expect("a new directory");
+    fs::rename(&data, parent.path().join("moved")).expect("it exists");
+    storage.work(Worker::Housekeeping);
+    storage.append(None, &[vote(1)]).expect("the log runs");
+    assert!(matches!(storage.sync(), Err(StorageError::Missing { .. })));
+}
+
+/// To delete the earlier state takes room, which the log may free only after the save.
+#[test]
+fn stable_state_is_saved_alone_after_a_full_disk() {
+    let files = used_disk();
+    let mut process = Process::start(&files).expect("an intact disk");
+    files.set_free(Some(0), false);
+    process.save(Save { is_stable: true, ..state(STABLE) }).expect_err("the disk is full");
+    files.set_free(None, false);
+    process.storage.work(Worker::States);
+    assert_eq!(Process::start(&files).expect("an intact disk").found.states.len(), 2);
 }

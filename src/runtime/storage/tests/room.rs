@@ -32,7 +32,7 @@ fn save(seq: u64) -> (Job, Digest) {
     let mut tree = Tree::new();
     tree.put(&[7; 20], seq.to_le_bytes().to_vec().into(), Seq(seq));
     let digest = tree.digest();
-    (Job::Save(Save { seq: Seq(seq), digest, tree, is_fetched: false }), digest)
+    (Job::Save(Save { seq: Seq(seq), digest, tree, is_fetched: false, is_stable: false }), digest)
 }
 
 /// S7: opening the database needs space too.
@@ -59,7 +59,7 @@ fn full_disk_delays_saving_of_states() {
 fn large_state(seq: u64, is_fetched: bool) -> Save {
     let mut tree = Tree::new();
     tree.put(b"key", vec![seq as u8; LARGE_BYTES].into(), Seq(seq));
-    Save { seq: Seq(seq), digest: tree.digest(), tree, is_fetched }
+    Save { seq: Seq(seq), digest: tree.digest(), tree, is_fetched, is_stable: false }
 }
 
 /// S7, SY-4: the disk needs room only for the fetched state, and not for all that have waited.

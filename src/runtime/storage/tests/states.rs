@@ -26,7 +26,13 @@ fn carry_out(states: &mut States, jobs: &[Job]) {
 }
 
 fn job(seq: u64, tree: &Tree) -> Job {
-    Job::Save(Save { seq: Seq(seq), digest: tree.digest(), tree: tree.clone(), is_fetched: false })
+    Job::Save(Save {
+        seq: Seq(seq),
+        digest: tree.digest(),
+        tree: tree.clone(),
+        is_fetched: false,
+        is_stable: false,
+    })
 }
 
 fn put(tree: &mut Tree, key: u64, value: u64, seq: u64) {
@@ -549,4 +555,16 @@ fn hundred_thousand_keys_survive_restart() {
     );
     let entry: Option<&Entry> = found.get(&name(0));
     assert_eq!(entry.map(|entry| entry.changed), Some(Seq(2)));
+}
+
+/// CP-8
+#[test]
+fn stable_state_replaces_the_earlier_ones_in_the_same_write() {
+    let directory = directory();
+    let path = directory.path().join("states.redb");
+    let tree = three_states(&path);
+    let save =
+        Save { seq: Seq(40), digest: tree.digest(), tree, is_fetched: false, is_stable: true };
+    carry_out(&mut open(&path, 10).expect("intact").0, &[Job::Save(save)]);
+    assert_eq!(Vec::from_iter(reopened(&path, 10).into_keys()), [Seq(40)]);
 }

@@ -102,6 +102,8 @@ impl DurableLog {
 pub(super) struct DurableData {
     pub(super) log: DurableLog,
     pub(super) states: BTreeMap<Seq, Tree>,
+    /// The stable states whose saves have begun. Each may have replaced the earlier ones (CP-8).
+    pub(super) stable_saves: BTreeSet<Seq>,
     pub(super) keys: Option<StoredKeys>,
     /// The synced batches that a log without a limit of size still has (LG-2).
     pub(super) archive: BTreeSet<Seq>,

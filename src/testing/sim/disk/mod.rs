@@ -158,6 +158,13 @@ impl quorate_driver::Disk for Disk {
     fn save(&mut self, save: Save) {
         // Other states from this number on were wrong.
         self.durable.states.retain(|seq, tree| *seq < save.seq || tree.digest() == save.digest);
+        if save.is_stable {
+            let certifies = |record: &Record| matches!(record, Record::Stable(stable) if stable.seq() >= save.seq);
+            if !self.durable.log.records.iter().any(certifies) {
+                self.process().neglect = Some("may delete states for one without a certificate");
+            }
+            self.durable.stable_saves.insert(save.seq);
+        }
         if save.is_fetched {
             // The storage need not write the states that still wait (SY-4).
             self.process().saving.clear();
@@ -319,10 +326,12 @@ impl Disk {
     pub fn adopt(&mut self, found: &Found) -> Option<String> {
         let found = &found.disk;
         let saved = self.beginning_of(&found.records);
+        let replacement = found.states.keys().rfind(|seq| self.durable.stable_saves.contains(seq));
+        let first_needed = saved.max(replacement.copied());
         let lost_state = self.durable.states.iter().find(|(seq, tree)| {
             let is_there =
                 found.states.get(seq).is_some_and(|found| found.digest() == tree.digest());
-            Some(**seq) >= saved && !is_there && !self.is_damaged()
+            Some(**seq) >= first_needed && !is_there && !self.is_damaged()
         });
         let unconfirmed = self.unconfirmed_keys.take();
         let has_keys =

@@ -24,7 +24,7 @@ fn save_diverged_state(disk: &mut Disk, mut tree: Tree, seq: Seq) {
     for key in 0..9u64 {
         _ = tree.put(&key.to_be_bytes(), vec![2; 9_000].into(), seq);
     }
-    disk.save(Save { seq, digest: tree.digest(), tree, is_fetched: false });
+    disk.save(Save { seq, digest: tree.digest(), tree, is_fetched: false, is_stable: false });
     disk.work(Worker::States);
 }
 
@@ -54,6 +54,7 @@ fn step(disk: &mut Disk, tree: &mut Tree, seq: u64, random: &mut Random) {
                 digest: tree.digest(),
                 tree: tree.clone(),
                 is_fetched: false,
+                is_stable: false,
             });
         }
         10 => disk.work(Worker::States),
