@@ -116,6 +116,8 @@ describe('the diagram of a simulation', () => {
     await page.getByText('<img src=x onerror=alert(1)>\\u{202e}', { exact: true }).waitFor();
     const position = () => page.getByRole('slider').getAttribute('aria-valuetext');
     const first = await position();
+    // The first step may only align a batch that is in view already.
+    await page.getByRole('button', { name: 'Next batch' }).click();
     await page.getByRole('button', { name: 'Next batch' }).click();
     assert.notEqual(await position(), first);
     const drawn = await page.locator('.arrow').count();

@@ -9,7 +9,7 @@ const RECORD: LedgerRecord = LedgerRecord::State(None);
 /// An appender whose segments have two records.
 fn appender(directory: &Path) -> Appender {
     let resume = Resume::open(directory, CLUSTER).expect("a ledger");
-    resume.into_appender().expect("a ledger").with_segment_bytes(100)
+    resume.into_appender().expect("a ledger").with_segment_bytes(70)
 }
 
 fn append(appender: &mut Appender, count: usize) {
@@ -95,7 +95,7 @@ fn missing_cut_or_foreign_segment_is_an_error() {
     let renamed =
         problem(&|path| fs::rename(path, path.with_file_name("1.ledger")).expect("moved"));
     assert!(matches!(renamed, FileProblem::SegmentName(_)));
-    let unended = problem(&|path| cut(path, 40));
+    let unended = problem(&|path| cut(path, 12));
     assert!(matches!(unended, FileProblem::Format(FormatError::Truncated { .. })));
     assert!(matches!(replace(LedgerFileKind::Snapshot, CLUSTER), FileProblem::NotASegment));
     assert!(matches!(
