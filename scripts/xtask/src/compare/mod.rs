@@ -14,7 +14,7 @@ mod results;
 mod rows;
 mod scenarios;
 mod tables;
-mod tools;
+pub mod tools;
 
 pub use scenarios::Trial;
 

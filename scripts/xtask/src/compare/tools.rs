@@ -9,10 +9,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-const GO_MODULE: &str = "tests/go";
+pub const GO_MODULE: &str = "tests/go";
 
 /// A tool dependency of [`GO_MODULE`], whose `go.mod` has the version.
-const ETCD_PACKAGE: &str = "go.etcd.io/etcd/server/v3";
+pub const ETCD_PACKAGE: &str = "go.etcd.io/etcd/server/v3";
 
 const HOW_TO_GET_ETCD: &str = "leave out --etcd to build etcd from source";
 
@@ -93,7 +93,7 @@ fn etcd_version(etcd: &Path, minimum: &str) -> Result<String> {
 }
 
 /// `output` is a directory if there are several packages.
-fn build_go(module: &str, packages: &str, output: &Path) -> Result {
+pub fn build_go(module: &str, packages: &str, output: &Path) -> Result {
     Command::new("go").words("build -o").arg(output).words(packages).current_dir(module).run()
 }
 
