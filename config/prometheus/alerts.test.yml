@@ -329,3 +329,41 @@ tests:
             exp_annotations:
               summary: The next snapshot at down is an hour late.
               runbook_url: docs/guides/runbooks.md#snapshot-overdue
+  - interval: 1m
+    input_series:
+      - { series: 'quorate_disk_unrepaired{job="quorate",instance="bad"}', values: 1x30 }
+      - { series: 'quorate_disk_unrepaired{job="quorate",instance="good"}', values: 1x5 0x25 }
+    alert_rule_test:
+      - alertname: QuorateDiskDamageUnrepaired
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: { severity: critical, job: quorate, instance: bad }
+            exp_annotations:
+              summary: bad has damaged files that it has not repaired.
+              runbook_url: docs/guides/runbooks.md#damaged-files
+  - interval: 1m
+    input_series:
+      - { series: 'quorate_disk_repairs_total{job="quorate",instance="bad"}', values: 1x30 }
+      - { series: 'quorate_disk_repairs_total{job="quorate",instance="good"}', values: 0x30 }
+      - { series: 'quorate_disk_archive_gaps{job="quorate",instance="bad"}', values: 0x30 }
+      - { series: 'quorate_disk_archive_gaps{job="quorate",instance="good"}', values: 0x30 }
+    alert_rule_test:
+      - alertname: QuorateDiskDamageFound
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: quorate, instance: bad }
+            exp_annotations:
+              summary: bad has found damaged files, so its disk may be failing.
+              runbook_url: docs/guides/runbooks.md#damaged-files
+  - interval: 5m
+    input_series:
+      - { series: 'quorate_disk_scrubs_total{job="quorate",instance="bad"}', values: 3x400 }
+      - { series: 'quorate_disk_scrubs_total{job="quorate",instance="good"}', values: 0+1x400 }
+    alert_rule_test:
+      - alertname: QuorateDiskScrubOverdue
+        eval_time: 26h
+        exp_alerts:
+          - exp_labels: { severity: warning, job: quorate, instance: bad }
+            exp_annotations:
+              summary: bad has not completed a check of its files for a day.
+              runbook_url: docs/guides/runbooks.md#damaged-files

@@ -95,6 +95,25 @@ groups:
         annotations:
           summary: "Replica {{ $labels.instance }} cannot write to its disk."
           runbook_url: docs/guides/runbooks.md#full-or-read-only-disk
+      - alert: QuorateDiskDamageUnrepaired
+        expr: quorate_disk_unrepaired > 0
+        for: 10m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} has damaged files that it has not repaired."
+          runbook_url: docs/guides/runbooks.md#damaged-files
+      - alert: QuorateDiskDamageFound
+        expr: quorate_disk_repairs_total + quorate_disk_archive_gaps > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has found damaged files, so its disk may be failing."
+          runbook_url: docs/guides/runbooks.md#damaged-files
+      - alert: QuorateDiskScrubOverdue
+        expr: changes(quorate_disk_scrubs_total[1d]) == 0 and quorate_disk_scrubs_total offset 1d
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has not completed a check of its files for a day."
+          runbook_url: docs/guides/runbooks.md#damaged-files
       - alert: QuorateFaultyReplica
         expr: quorate_evidence_records > 0
         labels: { severity: critical }
