@@ -135,7 +135,9 @@ impl Bench {
         let checks = effects.take_checks();
         cost.handling = began.elapsed();
         let began = Instant::now();
-        drop(self.verifier.check_all(checks));
+        for batch in checks {
+            drop(self.verifier.check(batch));
+        }
         cost.judging += began.elapsed();
         let parts = effects.into_parts();
         let began = Instant::now();

@@ -17,6 +17,7 @@ pub mod address;
 mod admins;
 pub mod basis;
 pub mod batch;
+mod batch_part;
 pub mod bodies;
 pub mod certificate;
 pub mod command;
@@ -46,6 +47,7 @@ mod vote;
 pub use admins::Admins;
 pub use basis::{Basis, Staleness, Subject};
 pub use batch::{Batch, BatchItem, ItemKey};
+pub use batch_part::BatchPart;
 pub use bodies::{
     Author, Body, Checkpoint, ClientNames, Commit, Confirmation, FutureTime, MAX_REPORTED_TIMERS,
     NewView, NextKey, PrePrepare, Prepare, ReceiptBody, Request, Signed, TimerReport, ViewChange,

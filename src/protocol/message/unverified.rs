@@ -143,4 +143,9 @@ impl UnverifiedMessage {
     pub fn signatures(&self) -> usize {
         self.checks.len()
     }
+
+    /// The bytes that their verification hashes.
+    pub fn signed_bytes(&self) -> usize {
+        self.checks.iter().map(|check| check.statement.len()).sum()
+    }
 }

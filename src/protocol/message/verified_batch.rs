@@ -3,7 +3,7 @@
 //! A batch arrives as [`UnverifiedBatch`]. A backup accepts a proposal only with a
 //! [`VerifiedBatch`] batch. There are two ways to one:
 //!
-//! - [`super::Verifier::check`] verifies every signature.
+//! - [`super::Verifier::check`] verifies every signature, or its [parts](super::BatchPart) do.
 //! - Enough other replicas accepted the batch ([`VerifiedBatch::checked_by_others`]).
 //!
 //! If the digest alone suffices, because a new-view or a certificate shows it,

@@ -297,34 +297,23 @@ impl<S: Scheme> Verifier<S> {
     /// Verifies all clients' signatures in a batch.
     pub fn check(&self, batch: UnverifiedBatch) -> BatchVerdict {
         let digest = batch.digest();
-        let mut checks = SignatureChecks::new(self.context());
-        let collected = collect_items(&batch, &mut checks);
-        let verdict = match collected.and_then(|()| self.verify_signatures(checks)) {
-            Ok(()) => Ok(VerifiedBatch::checked(batch)),
-            // The primary is to blame here. The connection that brought the batch may be that of a
-            // correct replica.
-            Err(Reject::BadSignature) => Err(Reject::ForgedRequest),
-            Err(reject) => Err(reject),
-        };
+        let verdict = self.check_items(batch.items()).map(|()| VerifiedBatch::checked(batch));
         BatchVerdict { epoch: self.epoch.number(), digest, verdict }
     }
 
-    /// Verifies several batches together, and each alone only if a signature is invalid.
-    pub fn check_all(&self, batches: Vec<UnverifiedBatch>) -> Vec<BatchVerdict> {
+    pub(super) fn check_items(&self, items: &[BatchItem]) -> Verdict {
         let mut checks = SignatureChecks::new(self.context());
-        let are_valid = batches.len() > 1
-            && batches.iter().all(|batch| collect_items(batch, &mut checks).is_ok())
-            && self.verify_signatures(checks).is_ok();
-        let check = |batch: UnverifiedBatch| {
-            if are_valid {
-                let epoch = self.epoch.number();
-                let digest = batch.digest();
-                BatchVerdict { epoch, digest, verdict: Ok(VerifiedBatch::checked(batch)) }
-            } else {
-                self.check(batch)
-            }
-        };
-        batches.into_iter().map(check).collect()
+        let collected = items.iter().try_for_each(|item| match item {
+            BatchItem::Request(request) => checks.signed(request),
+            BatchItem::NextKey(next) => checks.signed(next),
+            BatchItem::TimerReport(report) => checks.signed(report),
+        });
+        match collected.and_then(|()| self.verify_signatures(checks)) {
+            // The primary is to blame here. The connection that brought the batch may be that of a
+            // correct replica.
+            Err(Reject::BadSignature) => Err(Reject::ForgedRequest),
+            verdict => verdict,
+        }
     }
 
     /// A status is unsigned, and only a hint. It must not make its receiver allocate much, or
@@ -495,14 +484,6 @@ impl<'a> SignatureChecks<'a> {
 
 fn ensure(holds: bool, reject: Reject) -> Verdict {
     if holds { Ok(()) } else { Err(reject) }
-}
-
-fn collect_items(batch: &UnverifiedBatch, checks: &mut SignatureChecks<'_>) -> Verdict {
-    batch.items().iter().try_for_each(|item| match item {
-        BatchItem::Request(request) => checks.signed(request),
-        BatchItem::NextKey(next) => checks.signed(next),
-        BatchItem::TimerReport(report) => checks.signed(report),
-    })
 }
 
 /// Requires the batch that matches the digest; none for the null batch.

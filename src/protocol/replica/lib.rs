@@ -217,7 +217,8 @@ impl Replica {
             if checks.is_empty() && chores.is_empty() {
                 return effects;
             }
-            let verdicts = verifier.check_all(checks).into_iter().map(Input::BatchChecked);
+            let verdicts =
+                checks.into_iter().map(|batch| Input::BatchChecked(verifier.check(batch)));
             for result in verdicts.chain(chores.into_iter().filter_map(Chore::run)) {
                 effects.merge(self.handle(now, result));
             }

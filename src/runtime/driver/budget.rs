@@ -1,9 +1,9 @@
 //! CPU-time budgets: how much work each replica and client may cause at this node (LI-2).
 //!
 //! A sender is charged for its messages and for the answers that it asks for. Short work runs on
-//! the event loop's thread; its cost is estimated beforehand, from the bytes and signatures of the
-//! message. Long work runs on other threads, one piece at a time for each sender, and its cost is
-//! measured.
+//! the event loop or in the signature pool; its cost is estimated beforehand, from the bytes and
+//! signatures of the message. Long work runs on other threads, one piece at a time for each sender,
+//! and its cost is measured.
 //!
 //! Each budget is a token bucket that refills at a fixed share of one core. Its size, the reserve,
 //! covers the most work that a correct sender may cause at once ([`Reserves`]).
@@ -13,7 +13,7 @@
 //!
 //! | its work | runs |
 //! | --- | --- |
-//! | short | when the event loop is idle, a little each time ([`IDLE_GRANT`]) |
+//! | short | when nothing waits for the event loop or the pool, a little each time ([`IDLE_GRANT`]) |
 //! | long, and its answers | on one thread of low priority, which all such senders share |
 //!
 //! If there is no spare time, it goes on as soon as its budget has recovered.

@@ -5,16 +5,15 @@
 //! for.
 
 use crate::budget::cost_of_bytes;
-use crate::event::{Event, input_of, principal_of};
+use crate::event::Event;
 use crate::{Disk, Outlet, Server, Source, Stage, Step};
-use quorate_core::types::{Epoch, Instant, Principal, Span};
-use quorate_message::ToClient;
-use quorate_message::{ActiveEpoch, UnverifiedMessage};
+use quorate_core::types::{Epoch, Instant, Span};
+use quorate_message::{ActiveEpoch, ToClient};
 use quorate_replica::{
-    DeferredAnswer, Effects, Input, Notice, Now, Outgoing, Participation, Record, Remote, Replica,
+    DeferredAnswer, Effects, Input, Notice, Now, Outgoing, Participation, Record, Replica,
 };
 use quorate_storage::StorageError;
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 /// Time between two attempts to write to a full disk.
@@ -141,8 +140,8 @@ impl EventLoop {
             State::AfterStep => {
                 self.state = State::Waiting;
                 require_running(replica, host.disk())?;
-                if self.inputs.is_empty() && !self.server.inbox.has_waiting() {
-                    self.server.budgets.grant_idle_time();
+                if self.inputs.is_empty() {
+                    self.server.grant_time_if_idle();
                 }
                 self.handle_events(replica, host)
             }
@@ -165,6 +164,7 @@ impl EventLoop {
             self.inputs.push_front(Input::LogDamaged(seq));
         }
         if self.inputs.is_empty() {
+            self.server.run_small_job();
             match self.server.inbox.take(self.server.limits.step_events) {
                 Some(events) if events.is_empty() => {
                     let deadline = replica.next_deadline();
@@ -214,8 +214,10 @@ impl EventLoop {
         replica: &mut Replica,
         host: &mut dyn Host,
     ) -> Result<LoopProgress, StopError> {
+        self.server.drop_outdated_batches(replica);
+
         // Small batches are checked right here, so that their votes leave with this step.
-        while let checked = self.server.check_or_submit(effects.take_checks())
+        while let checked = self.server.submit_batches(effects.take_checks())
             && !checked.is_empty()
         {
             for verdict in checked {
@@ -247,12 +249,11 @@ impl EventLoop {
 
     fn queue_inputs(&mut self, events: Vec<Event>, host: &mut dyn Host) -> Result<(), StopError> {
         host.on_events(events.len());
-        let mut unverified = Vec::new();
-        let mut disconnected = Vec::new();
-        for event in events {
+
+        // Only the signatures of peers are left to check here: a few for each batch.
+        for event in self.server.verify(events).into_iter().flatten() {
             match event {
-                Event::Unverified(from, message) => unverified.push((from, message)),
-                Event::Input(input @ Input::Disconnected(_)) => disconnected.push(input),
+                Event::Unverified(..) => unreachable!("it has just been verified"),
                 Event::Input(input) => self.inputs.push_back(input),
                 Event::SaveFailed(error) if error.is_full() => {
                     host.on_state_delayed(&error);
@@ -264,33 +265,7 @@ impl EventLoop {
                 Event::SaveFailed(error) => return Err(error.into()),
             }
         }
-        self.verify(unverified);
-        // A connection closes after all of its messages.
-        self.inputs.extend(disconnected);
         Ok(())
-    }
-
-    /// Checks the signatures of all messages together. After a bad signature, the sender's waiting
-    /// messages are dropped.
-    fn verify(&mut self, messages: Vec<(Remote, UnverifiedMessage)>) {
-        let server = &self.server;
-        let mut forgers = BTreeSet::new();
-        for (from, verdict) in server.verifier().verify_messages(messages) {
-            match verdict {
-                Ok(message) => self.inputs.push_back(input_of(from, message)),
-                Err(reject) => {
-                    server.platform.count_rejected(principal_of(from), reject);
-                    forgers.insert(principal_of(from));
-                }
-            }
-        }
-        for forger in forgers {
-            server.budgets.punish_bad_signature(forger);
-            server.inbox.discard(forger.into());
-            if let Principal::Replica(id) = forger {
-                server.inbox.discard(Source::Relayed(id));
-            }
-        }
     }
 }
 

@@ -1,15 +1,17 @@
 //! The event loop's inbox: one bounded queue for each source, served round-robin.
 //!
-//! When a source's queue is full, only that source waits, because its socket is not read. All
-//! clients together get a fixed share of each round, so many clients cannot delay the votes of
-//! peers. The work in one step is limited, in total and for each source.
+//! When a source's queue is full, only that source waits, because its socket is not read. The
+//! work in one step is limited, in total and for each source.
+//!
+//! A message first reserves its [`Place`], and fills it when the signature pool has checked it. So
+//! the same bounds cover the pool, and its threads never wait for room.
 
 use crate::QueueLimits;
+use crate::turns::Turns;
 use quorate_core::sync::Mutex;
 use quorate_core::types::{ClientId, Principal, ReplicaId, Span};
 use quorate_link::Room;
 use std::collections::{BTreeMap, VecDeque};
-use std::pin::pin;
 use std::sync::Arc;
 use tokio::sync::Notify;
 
@@ -18,9 +20,6 @@ const MAX_WORK_PER_SOURCE: Span = Span::milliseconds(2);
 
 /// Maximum work in one step, in CPU time.
 const MAX_WORK: Span = Span::milliseconds(16);
-
-/// Client messages taken in each round, in which every peer has one message taken.
-const CLIENTS_PER_ROUND: usize = 8;
 
 /// The source of a message.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -42,7 +41,7 @@ impl Source {
         if is_page { Source::Streams(client) } else { Source::Client(client) }
     }
 
-    fn is_client(self) -> bool {
+    pub(crate) fn is_client(self) -> bool {
         matches!(self, Source::Client(_))
     }
 
@@ -69,8 +68,15 @@ impl From<Principal> for Source {
 pub(crate) struct Weight {
     /// Size of its frame.
     pub(crate) bytes: usize,
-    /// CPU time that the event loop needs for it.
+    /// CPU time for checking and handling it.
     pub(crate) work: Span,
+}
+
+/// The room for one message. It must go back to [`Inbox::fill`].
+#[must_use]
+pub(crate) struct Place {
+    pub(crate) source: Source,
+    pub(crate) weight: Weight,
 }
 
 /// The inbox is closed, because the node stops.
@@ -90,18 +96,19 @@ pub struct Depth {
 
 struct Queue<T> {
     waiting: VecDeque<(T, Weight)>,
+    /// The number of places, filled or not, and their bytes.
+    places: usize,
     bytes: usize,
     room: Arc<Notify>,
 }
 
 impl<T> Queue<T> {
     fn new() -> Queue<T> {
-        Queue { waiting: VecDeque::new(), bytes: 0, room: Arc::default() }
+        Queue { waiting: VecDeque::new(), places: 0, bytes: 0, room: Arc::default() }
     }
 
     fn has_room(&self, room: Room, bytes: usize) -> bool {
-        self.waiting.is_empty()
-            || (self.waiting.len() < room.frames && self.bytes + bytes <= room.bytes)
+        self.places == 0 || (self.places < room.frames && self.bytes + bytes <= room.bytes)
     }
 }
 
@@ -109,10 +116,8 @@ struct Queues<T> {
     room: Room,
     max_clients_bytes: usize,
     by_source: BTreeMap<Source, Queue<T>>,
-    /// Peers with waiting messages, in the order of their turns.
-    peers: VecDeque<Source>,
-    /// Clients with waiting messages, in the order of their turns.
-    clients: VecDeque<Source>,
+    /// The sources with waiting messages.
+    turns: Turns,
     urgent: VecDeque<T>,
     depth: Depth,
     clients_bytes: usize,
@@ -132,8 +137,7 @@ impl<T> Inbox<T> {
             room: limits.inbox,
             max_clients_bytes: limits.inbox_client_bytes,
             by_source: BTreeMap::new(),
-            peers: VecDeque::new(),
-            clients: VecDeque::new(),
+            turns: Turns::default(),
             urgent: VecDeque::new(),
             depth: Depth::default(),
             clients_bytes: 0,
@@ -145,35 +149,57 @@ impl<T> Inbox<T> {
 
     /// Adds a message, and waits while the source's queue is full.
     pub(crate) async fn put(&self, source: Source, item: T, weight: Weight) -> Result<(), Closed> {
-        let mut item = item;
-        loop {
-            let (back, room) = match self.offer(source, item, weight) {
-                Offered::Taken => return Ok(()),
-                Offered::Closed => return Err(Closed),
-                Offered::Full(back, room) => (back, room),
-            };
-            // Only tasks that already wait are notified. So register first, then try again.
-            let mut waiting = pin!(room.notified());
-            waiting.as_mut().enable();
-            let again;
-            (item, again) = match self.offer(source, back, weight) {
-                Offered::Taken => return Ok(()),
-                Offered::Closed => return Err(Closed),
-                Offered::Full(back, room) => (back, room),
-            };
-            // The other limit may be exceeded now; then the first notification may never come.
-            if Arc::ptr_eq(&room, &again) {
-                waiting.await;
-            }
-        }
+        let place = self.reserve(source, weight).await?;
+        self.fill([(place, Some(item))]);
+        Ok(())
     }
 
     /// Adds a message if its source's queue has room; returns whether it had.
     pub(crate) fn try_put(&self, source: Source, item: T, weight: Weight) -> Result<bool, Closed> {
-        match self.offer(source, item, weight) {
-            Offered::Taken => Ok(true),
-            Offered::Full(..) => Ok(false),
+        let Some(place) = self.try_reserve(source, weight)? else { return Ok(false) };
+        self.fill([(place, Some(item))]);
+        Ok(true)
+    }
+
+    /// Reserves room for a message, and waits while the source's queue is full.
+    pub(crate) async fn reserve(&self, source: Source, weight: Weight) -> Result<Place, Closed> {
+        loop {
+            let room = match self.queues.lock().offer(source, weight) {
+                Offered::Taken(place) => return Ok(place),
+                Offered::Closed => return Err(Closed),
+                // We still hold the lock, so no notification can come before this future exists.
+                Offered::Full(room) => room.notified_owned(),
+            };
+            room.await;
+        }
+    }
+
+    /// Reserves room for a message, unless the source's queue is full.
+    pub(crate) fn try_reserve(
+        &self,
+        source: Source,
+        weight: Weight,
+    ) -> Result<Option<Place>, Closed> {
+        match self.queues.lock().offer(source, weight) {
+            Offered::Taken(place) => Ok(Some(place)),
+            Offered::Full(_) => Ok(None),
             Offered::Closed => Err(Closed),
+        }
+    }
+
+    /// Appends messages to their queues. A place without a message becomes free.
+    pub(crate) fn fill(&self, places: impl IntoIterator<Item = (Place, Option<T>)>) {
+        let mut queues = self.queues.lock();
+        let was_empty = queues.is_empty();
+        for (place, item) in places {
+            match item {
+                Some(item) => queues.append(place, item),
+                None => queues.free(place),
+            }
+        }
+        drop(queues);
+        if was_empty {
+            self.wake();
         }
     }
 
@@ -194,11 +220,17 @@ impl<T> Inbox<T> {
         (!queues.is_closed || !queues.is_empty()).then(|| queues.take(max))
     }
 
-    /// Waits until the inbox has a message or is closed. Cancel-safe; only one task may wait.
-    pub(crate) async fn wait_for_events(&self) {
-        while !self.has_waiting() && !self.is_closed() {
+    /// Waits until the inbox has a message or is closed, or until there is other work. Cancel-safe;
+    /// only one task may wait.
+    pub(crate) async fn wait_for_events(&self, has_other_work: impl Fn() -> bool) {
+        while !self.has_waiting() && !self.is_closed() && !has_other_work() {
             self.filled.notified().await;
         }
+    }
+
+    /// Makes the waiting task look for work again.
+    pub(crate) fn wake(&self) {
+        self.filled.notify_one();
     }
 
     pub(crate) fn sizes(&self) -> Vec<(Source, Vec<usize>)> {
@@ -238,48 +270,34 @@ impl<T> Inbox<T> {
         }
         self.filled.notify_one();
     }
-
-    fn offer(&self, source: Source, item: T, weight: Weight) -> Offered<T> {
-        let mut queues = self.queues.lock();
-        let was_empty = queues.is_empty();
-        let offered = queues.offer(source, item, weight);
-        if was_empty {
-            self.filled.notify_one();
-        }
-        offered
-    }
 }
 
-enum Offered<T> {
-    Taken,
-    Full(T, Arc<Notify>),
+enum Offered {
+    Taken(Place),
+    Full(Arc<Notify>),
     Closed,
 }
 
 impl<T> Queues<T> {
     fn is_empty(&self) -> bool {
-        self.urgent.is_empty() && self.peers.is_empty() && self.clients.is_empty()
+        self.urgent.is_empty() && self.turns.is_empty()
     }
 
-    fn offer(&mut self, source: Source, item: T, weight: Weight) -> Offered<T> {
+    fn offer(&mut self, source: Source, weight: Weight) -> Offered {
         let bytes = weight.bytes;
         if self.is_closed {
             return Offered::Closed;
         }
         let is_first = self.clients_bytes == 0;
         if source.is_client() && !is_first && self.clients_bytes + bytes > self.max_clients_bytes {
-            return Offered::Full(item, Arc::clone(&self.clients_room));
+            return Offered::Full(Arc::clone(&self.clients_room));
         }
         let queue = self.by_source.entry(source).or_insert_with(Queue::new);
         if !queue.has_room(self.room, bytes) {
-            return Offered::Full(item, Arc::clone(&queue.room));
+            return Offered::Full(Arc::clone(&queue.room));
         }
-        let was_empty = queue.waiting.is_empty();
-        queue.waiting.push_back((item, weight));
+        queue.places += 1;
         queue.bytes += bytes;
-        if was_empty {
-            self.turns_of(source).push_back(source);
-        }
         self.depth.bytes += bytes;
         if source.is_client() {
             self.clients_bytes += bytes;
@@ -287,36 +305,31 @@ impl<T> Queues<T> {
         } else {
             self.depth.peers += 1;
         }
-        Offered::Taken
+        Offered::Taken(Place { source, weight })
+    }
+
+    fn append(&mut self, Place { source, weight }: Place, item: T) {
+        let queue = self.by_source.get_mut(&source).expect("a place keeps its queue");
+        if queue.waiting.is_empty() {
+            self.turns.push(source);
+        }
+        queue.waiting.push_back((item, weight));
     }
 
     fn take(&mut self, max: usize) -> Vec<T> {
         let mut taken: Vec<T> = self.urgent.drain(..).collect();
         let mut step = Taken::default();
-        while taken.len() < max && step.work < MAX_WORK && self.has_turns() {
-            for _ in 0..self.peers.len() {
-                let source = self.peers.pop_front().expect("the loop counts the entries");
-                taken.push(self.take_turn(source, &mut step));
-            }
-            for _ in 0..self.clients.len().min(CLIENTS_PER_ROUND) {
-                let source = self.clients.pop_front().expect("the loop counts the entries");
-                taken.push(self.take_turn(source, &mut step));
-            }
+        while (self.turns.is_in_round() || (taken.len() < max && step.work < MAX_WORK))
+            && let Some(source) = self.turns.pop()
+        {
+            taken.push(self.take_turn(source, &mut step));
         }
         for source in step.exhausted {
-            self.turns_of(source).push_back(source);
+            self.turns.push(source);
         }
         let is_counted = (self.depth, self.clients_bytes) != Default::default();
-        assert_eq!(is_counted, self.has_turns(), "the counters follow the queues");
+        assert_eq!(is_counted, !self.by_source.is_empty(), "the counters follow the queues");
         taken
-    }
-
-    fn has_turns(&self) -> bool {
-        !(self.peers.is_empty() && self.clients.is_empty())
-    }
-
-    fn turns_of(&mut self, source: Source) -> &mut VecDeque<Source> {
-        if source.is_client() { &mut self.clients } else { &mut self.peers }
     }
 
     /// Takes the oldest message of a source. If more wait, the source gets another turn: in the
@@ -324,23 +337,29 @@ impl<T> Queues<T> {
     fn take_turn(&mut self, source: Source, step: &mut Taken) -> T {
         let (item, weight) = self.take_oldest(source).expect("a source with a turn has a message");
         let is_exhausted = step.add(source, weight.work);
-        if self.by_source.contains_key(&source) {
+        if self.by_source.get(&source).is_some_and(|queue| !queue.waiting.is_empty()) {
             if is_exhausted {
                 step.exhausted.push(source);
             } else {
-                self.turns_of(source).push_back(source);
+                self.turns.push(source);
             }
         }
         item
     }
 
-    /// Takes the oldest message of a source, and removes the queue if it is empty then.
     fn take_oldest(&mut self, source: Source) -> Option<(T, Weight)> {
-        let queue = self.by_source.get_mut(&source)?;
-        let (item, weight) = queue.waiting.pop_front()?;
+        let (item, weight) = self.by_source.get_mut(&source)?.waiting.pop_front()?;
+        self.free(Place { source, weight });
+        Some((item, weight))
+    }
+
+    /// Frees the room of a message, and removes its queue if that is unused then.
+    fn free(&mut self, Place { source, weight }: Place) {
+        let queue = self.by_source.get_mut(&source).expect("a place keeps its queue");
+        queue.places -= 1;
         queue.bytes -= weight.bytes;
         queue.room.notify_waiters();
-        if queue.waiting.is_empty() {
+        if queue.places == 0 {
             self.by_source.remove(&source);
         }
         self.depth.bytes -= weight.bytes;
@@ -351,12 +370,11 @@ impl<T> Queues<T> {
         } else {
             self.depth.peers -= 1;
         }
-        Some((item, weight))
     }
 
     fn discard(&mut self, source: Source) {
         while self.take_oldest(source).is_some() {}
-        self.turns_of(source).retain(|other| *other != source);
+        self.turns.remove(source);
     }
 }
 
@@ -382,44 +400,47 @@ impl Taken {
 #[cfg(feature = "testing")]
 mod audit {
     use super::*;
-    use quorate_core::audit::{Audit, Audited};
+    use quorate_core::audit::Audit;
     use quorate_core::fields;
 
-    impl<T> Audited for Inbox<T> {
-        fn audit(&self, audit: &mut Audit) {
+    impl<T> Inbox<T> {
+        /// `sizes` are those of all messages that have a place, here or in the pool.
+        pub(crate) fn audit(&self, audit: &mut Audit, sizes: &[(Source, Vec<usize>)]) {
             fields!(audit, self => Inbox {
                 counted: queues;
                 single: filled;
             });
-            queues.lock().audit(audit);
+            queues.lock().audit(audit, sizes);
         }
     }
 
-    impl<T> Audited for Queues<T> {
-        fn audit(&self, audit: &mut Audit) {
+    impl<T> Queues<T> {
+        fn audit(&self, audit: &mut Audit, sizes: &[(Source, Vec<usize>)]) {
             fields!(audit, self => Queues {
-                counted: by_source, peers, clients, urgent;
+                counted: by_source, turns, urgent;
                 single: clients_room;
                 fixed: room, max_clients_bytes, depth, clients_bytes, is_closed;
             });
             let mut actual = Depth::default();
             let mut of_clients = 0;
-            for (source, queue) in by_source {
-                let bytes = queue.waiting.iter().map(|(_, weight)| weight.bytes).sum();
+            for (source, sizes) in sizes {
+                let queue = &by_source[source];
+                let bytes = sizes.iter().sum();
+                audit.recounted("the places in the inbox of a source", queue.places, sizes.len());
                 audit.recounted("the bytes in the inbox of a source", queue.bytes, bytes);
-                let turns = peers.iter().chain(clients).filter(|other| *other == source).count();
+                let turns = turns.iter().filter(|other| other == source).count();
                 audit.recounted("the turns of a source", turns, queue.waiting.len().min(1));
                 actual.bytes += bytes;
                 if source.is_client() {
-                    actual.clients += queue.waiting.len();
+                    actual.clients += sizes.len();
                     of_clients += bytes;
                 } else {
-                    actual.peers += queue.waiting.len();
+                    actual.peers += sizes.len();
                 }
             }
             audit.recounted("the depth of the inbox", *depth, actual);
             audit.recounted("the clients' bytes in the inbox", *clients_bytes, of_clients);
-            audit.at_most("turns in the inbox", peers.len() + clients.len(), by_source.len());
+            audit.at_most("turns in the inbox", turns.iter().count(), by_source.len());
             // Only this node causes them: one for each checked batch, saved state and closed
             // connection.
             audit.at_most(

@@ -7,9 +7,9 @@
 //!
 //! ```text
 //! frames ─▶ Server::receive ─▶ inbox ─▶ EventLoop ─▶ Replica
-//!             (budgets)          ▲         │ Step: append, sync, release
-//!                                │         ├─▶ Disk: log, states, keys
-//!                  Server::run_checks ◀────┤
+//!             (budgets) │        ▲         │ Step: append, sync, release
+//!              requests ▼        │         ├─▶ Disk: log, states, keys
+//!                  Server::run_checks ◀────┤ batches
 //! frames ◀─ outboxes ◀─┬───────────────────┤
 //!                      └─ Server::run_answers
 //! ```
@@ -33,8 +33,8 @@
 //!
 //! Any peer or client may be hostile. Each has a bounded queue of its own, which the event loop
 //! serves in turn, and a budget of CPU time, which is charged before its signatures are checked.
-//! Expensive work, such as checking a large batch, making a proof or hashing a checkpoint, runs on
-//! other threads.
+//! Expensive work, such as checking clients' signatures, making a proof or hashing a checkpoint,
+//! runs on other threads.
 //!
 //! | module | purpose |
 //! | --- | --- |
@@ -43,9 +43,10 @@
 //! | `event_loop` | turns events into inputs, and their effects into steps |
 //! | `server` | what the event loop shares with connections and workers |
 //! | `receive` | decodes and checks the frames of a connection |
-//! | `event`, `inbox` | waiting events, in a bounded queue for each source |
+//! | `event`, `inbox`, `turns` | waiting events, in a bounded queue for each source |
 //! | `budget` | limits the CPU time that each sender may cause |
-//! | `checks`, `answers` | workers for what would block the event loop |
+//! | `pool` | checks clients' signatures on several threads |
+//! | `answers` | the worker for answers that would block the event loop |
 //! | `outboxes` | encodes and queues outgoing messages |
 //! | `limits` | the bounds of all queues |
 //! | `disk`, `platform` | what the caller provides |
@@ -55,7 +56,6 @@
 
 mod answers;
 mod budget;
-mod checks;
 mod disk;
 mod event;
 mod event_loop;
@@ -63,10 +63,12 @@ mod inbox;
 mod limits;
 mod outboxes;
 mod platform;
+mod pool;
 mod receive;
 mod server;
 mod signature_cache;
 mod step;
+mod turns;
 
 pub use disk::Disk;
 pub use event_loop::{EventLoop, Host, LoopProgress, StopError, require_version};

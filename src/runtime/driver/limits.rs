@@ -1,8 +1,9 @@
 //! The bounds of a server's queues, and the sizes from which work moves to other threads (LI-1).
 
+use quorate_core::types::Span;
 use quorate_link::Room;
 
-/// Nodes use the defaults. The simulator also draws small limits, so that its loads reach them.
+/// Nodes use the constants below. The simulator also draws small limits, so that its loads reach them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct QueueLimits {
     /// Events after which a step takes no further round from the inbox.
@@ -21,13 +22,16 @@ pub struct QueueLimits {
     /// Waiting answers for one replica, or for all processes of one client. Further ones are
     /// dropped; the recipient asks again, or asks another replica.
     pub waiting_answers: usize,
-    /// Bytes of a message that its connection decodes. Other threads decode larger ones.
+    /// Bytes of a message that its connection decodes. More are long work (LI-2), and so is the check
+    /// of more signed bytes.
     pub inline_bytes: usize,
-    /// Signatures of a message that the event loop checks. More would make its steps too long.
+    /// Signatures of a message that is checked together with others. More are long work.
     pub inline_signatures: usize,
-    /// Signatures in batches that the event loop checks. For so few, waking the worker would take
-    /// as long.
-    pub inline_batch_signatures: usize,
+    /// The work on clients' signatures that the event loop does itself, instead of waking a thread
+    /// of the pool.
+    pub inline_checks: Span,
+    /// Signatures that a thread of the pool checks at once. With more, each would hardly be cheaper.
+    pub job_signatures: usize,
 }
 
 impl QueueLimits {
@@ -41,6 +45,12 @@ impl QueueLimits {
         waiting_answers: 1_024,
         inline_bytes: 64 << 10,
         inline_signatures: 32,
-        inline_batch_signatures: 16,
+        inline_checks: Span::microseconds(60),
+        job_signatures: 64,
     };
+
+    /// Without a spare core, a thread of the pool mostly displaces the event loop, and its small jobs
+    /// cost more for each signature. So it only gets what would hold up the votes.
+    pub const FEW_CORES: QueueLimits =
+        QueueLimits { inline_checks: Span::milliseconds(2), ..QueueLimits::DEFAULT };
 }

@@ -1,9 +1,10 @@
 //! Takes the frames of a connection, checks everything but their signatures, and puts them into the
 //! inbox.
 //!
-//! The event loop checks the signatures of all waiting messages together. Large messages, and those
-//! with many signatures, are checked here, on other threads. Each message is charged to its
-//! sender's budget first; a sender beyond its budget gets only spare time.
+//! The signatures of many messages are then checked together: those of clients by the pool, and those
+//! of peers by the event loop. Only a message that is much work by itself is checked here, on another
+//! thread, where its cost is measured. Each message is charged to its sender's budget first; a sender
+//! beyond its budget gets only spare time.
 //!
 //! The connection decides how a message is decoded: as a replica's, or as a client's. A message
 //! that cannot be decoded, or has a bad signature, ends the connection. Other rejected messages are
@@ -120,7 +121,11 @@ impl Server {
         }
         let source = principal_of(from).into();
         match self.check(source, from, frame, prepaid_bytes).await {
-            Ok((event, weight)) => Ok(self.inbox.put(source, event, weight).await?),
+            Ok((event, weight)) => {
+                let place = self.inbox.reserve(source, weight).await?;
+                self.submit_message(place, event);
+                Ok(())
+            }
             Err(reject) => self.reject(source, reject),
         }
     }
@@ -141,13 +146,17 @@ impl Server {
     async fn receive_relayed(&self, from: ReplicaId, frame: Bytes) -> Result<(), ReceiveError> {
         self.budgets.charge(Source::Peer(from), cost_of_reading(frame.len()));
         let source = Source::Relayed(from);
-        let is_accepted = self.budgets.excess(source).is_zero()
-            && match self.check(source, Remote::Replica(from), frame, 0).await {
-                Ok((event, weight)) => self.inbox.try_put(source, event, weight)?,
-                Err(reject) => return self.reject(source, reject),
-            };
-        if !is_accepted {
+        if !self.budgets.excess(source).is_zero() {
             self.platform.count_dropped_relay();
+            return Ok(());
+        }
+        let (event, weight) = match self.check(source, Remote::Replica(from), frame, 0).await {
+            Ok(checked) => checked,
+            Err(reject) => return self.reject(source, reject),
+        };
+        match self.inbox.try_reserve(source, weight)? {
+            Some(place) => self.submit_message(place, event),
+            None => self.platform.count_dropped_relay(),
         }
         Ok(())
     }
@@ -161,8 +170,8 @@ impl Server {
         }
     }
 
-    /// Decodes a message, checks it and charges its sender. The signatures of a small message are
-    /// left to the event loop, which checks them together with others.
+    /// Decodes a message, checks it and charges its sender. Signatures that are little work are
+    /// left for later, to be checked together with others.
     async fn check(
         &self,
         from: Source,
@@ -185,13 +194,13 @@ impl Server {
         } else {
             self.run_long_work(from, decode).await?
         };
-        if bytes <= self.limits.inline_bytes
+        if message.signed_bytes() <= self.limits.inline_bytes
             && message.signatures() <= self.limits.inline_signatures
         {
             let query = if message.is_query() { QUERY_COST } else { Span::ZERO };
             let work = cost_of_signatures(message.signatures()).plus(query);
             self.budgets.charge(from, work);
-            let work = cost_of_message(0).plus(work);
+            let work = cost_of_message(message.signed_bytes()).plus(work);
             return Ok((Event::Unverified(sender, message), Weight { bytes, work }));
         }
         let verifier = self.verifier();

@@ -2,9 +2,9 @@
 
 use crate::answers::Answers;
 use crate::budget::Budgets;
-use crate::checks::Checks;
 use crate::event::Event;
 use crate::inbox::Inbox;
+use crate::pool::Pool;
 use crate::signature_cache::SignatureCache;
 use crate::{Depth, Outboxes, Platform, QueueLimits, Source};
 use quorate_core::crypto::Scheme;
@@ -21,7 +21,7 @@ pub struct Server {
     pub(crate) inbox: Arc<Inbox<Event>>,
     pub(crate) budgets: Arc<Budgets>,
     pub(crate) outboxes: Outboxes,
-    pub(crate) checks: Checks,
+    pub(crate) pool: Pool,
     pub(crate) answers: Answers,
     scheme: &'static dyn Scheme,
     verifier: RwLock<Arc<Verifier<SignatureCache>>>,
@@ -50,7 +50,7 @@ impl Server {
                 epoch.committee(),
             )),
             outboxes: Outboxes::new(&limits),
-            checks: Checks::default(),
+            pool: Pool::default(),
             answers: Answers::new(limits.waiting_answers),
             verifier: RwLock::new(verifier_for(epoch, scheme)),
             platform,
@@ -104,14 +104,21 @@ impl Server {
         self.inbox.put_urgent(Event::Input(input));
     }
 
-    /// Refuses further messages. The event loop stops when it has handled the waiting ones.
+    /// Lets a sender beyond its budget go on, if no other work waits (LI-2).
+    pub(crate) fn grant_time_if_idle(&self) {
+        if !self.inbox.has_waiting() && !self.pool.has_backlog() {
+            self.budgets.grant_idle_time();
+        }
+    }
+
+    /// Refuses further messages. The event loop stops when it has emptied the inbox.
     pub fn close(&self) {
         self.inbox.close();
     }
 
     /// Waits until the event loop has something to do. Only its task may call this.
     pub async fn wait_for_events(&self) {
-        self.inbox.wait_for_events().await;
+        self.inbox.wait_for_events(|| self.has_small_job()).await;
     }
 
     /// Only the task of the event loop may call this.
@@ -125,7 +132,11 @@ impl Server {
 
     /// The size of each waiting message, for checks that do not trust the counters.
     pub fn inbox_sizes(&self) -> Vec<(Source, Vec<usize>)> {
-        self.inbox.sizes()
+        let mut all = self.inbox.sizes();
+        for (source, sizes) in &mut all {
+            sizes.extend(self.pool.sizes(*source));
+        }
+        all
     }
 }
 
@@ -140,11 +151,11 @@ mod audit {
         fn audit(&self, audit: &mut Audit) {
             fields!(audit, self => Server {
                 counted: inbox;
-                audited: answers;
-                single: platform, budgets, outboxes, checks, scheme, verifier;
+                audited: pool, answers;
+                single: platform, budgets, outboxes, scheme, verifier;
                 fixed: limits;
             });
-            inbox.audit(audit);
+            inbox.audit(audit, &self.inbox_sizes());
         }
     }
 }

@@ -26,17 +26,7 @@ pub struct NodeBuilder {
     pub(crate) recover: bool,
     pub(crate) interceptor: Arc<dyn Interceptor>,
     pub(crate) inspector: Option<Arc<dyn Inspector>>,
-    pub(crate) connection_runtime: ConnectionRuntime,
     pub(crate) clock_ahead: Duration,
-}
-
-/// The runtime that serves the connections of replicas and clients.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ConnectionRuntime {
-    /// The caller's runtime if the machine has more than two cores, else the node's own thread.
-    Auto,
-    /// The runtime on which [`NodeBuilder::start`] was called.
-    Caller,
 }
 
 impl NodeBuilder {
@@ -62,7 +52,8 @@ impl NodeBuilder {
     /// addresses. Its status tells when it serves clients.
     ///
     /// The event loop runs on a thread of its own. Work that must not wait for it runs on the
-    /// current runtime.
+    /// current runtime. The node takes the number of that runtime's workers for the number of its
+    /// cores, and sizes the threads that check signatures by it.
     pub async fn start(self) -> Result<Node, NodeError> {
         let address = self.config.admin;
         let admin = TcpListener::bind(address)
@@ -90,7 +81,6 @@ impl NodeBuilder {
             recover: false,
             interceptor: Arc::new(Unchanged),
             inspector: None,
-            connection_runtime: ConnectionRuntime::Auto,
             clock_ahead: Duration::ZERO,
         })
     }
@@ -109,9 +99,5 @@ impl NodeBuilder {
 
     pub fn clock_ahead(self, clock_ahead: Duration) -> NodeBuilder {
         NodeBuilder { clock_ahead, ..self }
-    }
-
-    pub fn connection_runtime(self, connection_runtime: ConnectionRuntime) -> NodeBuilder {
-        NodeBuilder { connection_runtime, ..self }
     }
 }

@@ -95,7 +95,6 @@ pub use running::Node;
 #[doc(hidden)]
 pub mod internal {
     pub use crate::admin_listener::serve_metrics;
-    pub use crate::builder::ConnectionRuntime;
     pub use crate::config::{LogFormat, LogSettings, ReplicaConfig, StorageSettings};
     pub use crate::incidents::{DismissError, Dismissal, dismiss};
     pub use crate::interceptor::{Inspector, Interceptor};

@@ -1,6 +1,5 @@
 //! Assembles a node, and runs its event loop on a thread of its own.
 
-use super::builder::ConnectionRuntime;
 use super::clock::Clock;
 use super::connections::{self, ConnectionContext};
 use super::file_limit::fit_connections;
@@ -36,7 +35,10 @@ use tokio::task::JoinSet;
 
 /// Maximum cores with which the node's own thread serves its connections. Another thread would
 /// only compete with it.
-const FEW_PROCESSORS: usize = 2;
+const FEW_CORES: usize = 2;
+
+/// So many threads check signatures several times as fast as the event loop handles their requests.
+const MAX_POOL_THREADS: usize = 8;
 
 /// The resources that the node takes from the caller of [`NodeBuilder::start`].
 pub(super) struct CallerResources {
@@ -44,6 +46,28 @@ pub(super) struct CallerResources {
     pub(super) runtime: runtime::Handle,
     /// Listener of the admin address.
     pub(super) admin: TcpListener,
+}
+
+impl CallerResources {
+    /// The cores that the node may use. By default, a runtime has one worker for each.
+    fn cores(&self) -> usize {
+        self.runtime.metrics().num_workers()
+    }
+
+    /// The runtime that serves the connections of replicas and clients.
+    fn connection_runtime(&self) -> runtime::Handle {
+        if self.cores() <= FEW_CORES { runtime::Handle::current() } else { self.runtime.clone() }
+    }
+
+    fn queue_limits(&self) -> QueueLimits {
+        if self.cores() <= FEW_CORES { QueueLimits::FEW_CORES } else { QueueLimits::DEFAULT }
+    }
+
+    /// The size of the signature pool. Even a flood leaves half of the cores to the event loop and
+    /// the connections.
+    fn pool_threads(&self) -> usize {
+        (self.cores() / 2).clamp(1, MAX_POOL_THREADS)
+    }
 }
 
 /// A node before its event loop runs.
@@ -87,17 +111,20 @@ pub(super) fn run(
     }
 }
 
-/// Starts the threads that check batches and compute answers, so that neither blocks the replica.
+/// Starts the threads that check signatures and compute answers, so that neither blocks the replica.
 fn start_workers(
     id: ReplicaId,
     server: &Arc<Server>,
     interceptor: &Arc<dyn Interceptor>,
     tasks: &mut JoinSet<()>,
-    runtime: &tokio::runtime::Handle,
+    caller: &CallerResources,
 ) -> Result<(), NodeError> {
-    let checker = Arc::clone(server);
-    let checks = async move { checker.run_checks().await };
-    tasks.spawn_on(start_worker(format!("checks {id}"), checks)?, runtime);
+    let runtime = &caller.runtime;
+    for _ in 0..caller.pool_threads() {
+        let checker = Arc::clone(server);
+        let checks = async move { checker.run_checks().await };
+        tasks.spawn_on(start_worker(format!("checks {id}"), checks)?, runtime);
+    }
 
     let responder = Arc::clone(server);
     let interceptor = Arc::clone(interceptor);
@@ -125,7 +152,7 @@ async fn assemble(
     let endpoint = Endpoint::new(directory, keys.identity, limits)?;
     // Handshakes begin while the disk is still being read (CM-7).
     endpoint.directory().set_outdated(true);
-    let io_runtime = connection_runtime(options.connection_runtime, &caller);
+    let io_runtime = caller.connection_runtime();
     let mut acceptor = listen(&io_runtime, &caller.runtime, &endpoint, options.listen).await?;
     let address = acceptor.local_addr();
     let closed = Box::pin(acceptor.closed());
@@ -141,7 +168,7 @@ async fn assemble(
     let server = Server::new(
         platform,
         &Ed25519,
-        QueueLimits::DEFAULT,
+        caller.queue_limits(),
         ActiveEpoch::first(Arc::clone(&genesis)),
     );
     // Read the disk, and start the replica from it.
@@ -210,7 +237,7 @@ async fn assemble(
     let heartbeats = Arc::new(Heartbeats::new(config.settings));
     let recorder = Arc::new(Recorder::new(clock));
     let mut tasks = JoinSet::new();
-    start_workers(id, &server, &options.interceptor, &mut tasks, &caller.runtime)?;
+    start_workers(id, &server, &options.interceptor, &mut tasks, &caller)?;
     let mut host = NodeHost {
         server: Arc::clone(&server),
         storage,
@@ -289,15 +316,6 @@ fn require_not_removed(latest: &ActiveEpoch, identity: PublicKey) -> Result<(), 
 
 pub(super) fn thread_error(error: io::Error) -> NodeError {
     NodeError::System { what: "thread", why: error.to_string() }
-}
-
-/// The runtime that serves the connections of replicas and clients.
-fn connection_runtime(choice: ConnectionRuntime, caller: &CallerResources) -> runtime::Handle {
-    let processors = || std::thread::available_parallelism().map_or(1, usize::from);
-    match choice {
-        ConnectionRuntime::Auto if processors() <= FEW_PROCESSORS => runtime::Handle::current(),
-        ConnectionRuntime::Auto | ConnectionRuntime::Caller => caller.runtime.clone(),
-    }
 }
 
 async fn listen(

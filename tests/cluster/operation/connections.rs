@@ -14,7 +14,7 @@ use quorate_net::status::NodeStatus;
 use quorate_net::{
     Connection, ConnectionLimits, ConnectionRefusal, DialError, Endpoint, Identity, Principal,
 };
-use quorate_node::internal::{ConnectionRuntime, Interceptor};
+use quorate_node::internal::Interceptor;
 use quorate_testkit::internal::admin;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, mpsc};
@@ -229,12 +229,12 @@ async fn refusals_of_less_than_a_quorum_are_not_final() {
 }
 
 /// CM-7: the replica listens before it knows the clients on its disk.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn unknown_key_is_refused_only_temporarily_while_replica_starts() {
     let cluster = Cluster::create_files(Parameters::default());
     let (resume, paused) = mpsc::channel();
     let node = cluster.node_builder(0).interceptor(PausedStart(Mutex::new(paused)));
-    let starting = tokio::spawn(node.connection_runtime(ConnectionRuntime::Caller).start());
+    let starting = tokio::spawn(node.start());
     let identity = Identity::new(Principal::Client(ClientId(9)), SecretKey::from_seed(&[9; 32]));
     let endpoint =
         Endpoint::new(cluster.client_config(0).directory, identity, ConnectionLimits::default())

@@ -3,7 +3,6 @@
 
 use crate::support::{Cluster, frequent_checkpoints, within};
 use quorate_net::status::NodeStatus;
-use quorate_node::internal::ConnectionRuntime;
 
 /// Concurrent operations of the client.
 const CALLERS: usize = 32;
@@ -62,7 +61,7 @@ async fn nodes_on_caller_runtime_restart_during_writes() {
 
 /// Starts a replica that serves its connections on the test's runtime.
 async fn start_replica(cluster: &mut Cluster, id: usize) {
-    let node = cluster.node_builder(id).connection_runtime(ConnectionRuntime::Caller);
+    let node = cluster.node_builder(id);
     cluster.start_node(id, node).await;
 }
 

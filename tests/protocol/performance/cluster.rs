@@ -59,7 +59,7 @@ pub struct Cluster {
     pub now: Instant,
 }
 
-fn clocks(instant: Instant) -> Now {
+pub fn clocks(instant: Instant) -> Now {
     Now { instant, wall: Timestamp(world::START_TIME.0 + instant.0) }
 }
 

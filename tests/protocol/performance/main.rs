@@ -9,6 +9,7 @@ mod cluster;
 mod counters;
 mod loads;
 mod node;
+mod signature_pool;
 
 use counters::{COUNTERS, Counter};
 use loads::LOADS;

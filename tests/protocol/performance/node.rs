@@ -43,7 +43,7 @@ impl Platform for Lockstep {
     }
 }
 
-fn poll<T>(future: impl Future<Output = T>) -> Poll<T> {
+pub fn poll<T>(future: impl Future<Output = T>) -> Poll<T> {
     pin!(future).poll(&mut Context::from_waker(Waker::noop()))
 }
 
@@ -52,7 +52,7 @@ pub struct Node {
     platform: Arc<Lockstep>,
     server: Arc<Server>,
     event_loop: EventLoop,
-    disk: CountingDisk,
+    pub disk: CountingDisk,
     to_peers: BTreeMap<ReplicaId, Arc<Outbox>>,
     to_client: Arc<Outbox>,
 }
@@ -135,7 +135,7 @@ fn drain(outbox: &Outbox) -> impl Iterator<Item = Bytes> {
     writes.flatten().filter(|piece| piece.is_last()).map(|piece| piece.frame)
 }
 
-struct CountingDisk {
+pub struct CountingDisk {
     /// The storage writes each batch once. These loads log them in the order of their numbers.
     last_batch: Seq,
     is_awaited: bool,

@@ -199,6 +199,14 @@ impl Replica {
                 .any(|checker| must_replace(&checker))
     }
 
+    /// The digests of the batches whose verdicts this replica still waits for.
+    pub fn awaited_checks(&self) -> impl Iterator<Item = Digest> {
+        self.proposals.all_pending().filter_map(|(_, pending)| match &pending.body {
+            BatchState::Checking(batch) => Some(batch.digest()),
+            BatchState::Unverified(_) | BatchState::Verified(_) => None,
+        })
+    }
+
     /// Handles the result of a signature check. Returns who proposed the batch, and why it is
     /// invalid.
     ///

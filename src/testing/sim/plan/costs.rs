@@ -71,7 +71,14 @@ impl Tcp {
 
 pub(super) fn draw(random: &mut Random, plan: &mut Plan, options: &Options) {
     if random.in_thousand(300) {
-        plan.limits.inline_batch_signatures = random.below(3) as usize;
+        // Our loads are small, so only small jobs divide a batch, and overtake each other often.
+        let small_jobs = |job_signatures| QueueLimits {
+            inline_checks: Span::ZERO,
+            job_signatures,
+            ..QueueLimits::DEFAULT
+        };
+        let choices = [small_jobs(1), small_jobs(3), QueueLimits::FEW_CORES];
+        plan.limits = *random.pick(&choices).expect("several choices");
     }
     if let Some(mbits) = options.link_mbits {
         return put_on_slow_links(plan, mbits);

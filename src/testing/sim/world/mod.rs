@@ -26,6 +26,7 @@
 //! | `verdict` | decides whether the run has ended well |
 
 mod actors;
+mod arrivals;
 mod bounds;
 mod checkup;
 mod clients;

@@ -1,5 +1,6 @@
 //! Shows the checker everything that passes the event loop, at the moment in which it does.
 
+use super::arrivals::Arrivals;
 use crate::checker::{Checker, Vote};
 use crate::disk::Disk;
 use quorate_byzantine::ByzantineReplica;
@@ -49,6 +50,7 @@ pub(super) struct Observer<'a> {
     pub(super) byzantine: Option<&'a mut ByzantineReplica>,
     pub(super) limits: &'a QueueLimits,
     pub(super) observed: &'a mut Observed,
+    pub(super) arrivals: &'a mut Arrivals,
 }
 
 impl Observer<'_> {
@@ -88,6 +90,10 @@ impl Host for Observer<'_> {
                 }
             }
             Input::Client { from, message } => {
+                if !self.arrivals.take(*from, message) {
+                    let id = self.id;
+                    self.checker.fail_progress(format!("{id:?} has reordered {from:?} (TR-2)"));
+                }
                 self.checker.record_client_query(self.id, *from, message)
             }
             // It may belong to the previous input.

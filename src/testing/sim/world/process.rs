@@ -1,6 +1,7 @@
 //! Runs a replica's process: the real event loop, connections and workers, in an order that the
 //! seed decides.
 
+use super::arrivals::Arrivals;
 use super::disks::{OFTEN, RARELY};
 use super::observer::{Observed, Observer};
 use super::replicas::DiskStatus;
@@ -26,11 +27,15 @@ const MIN_WORK: Span = Span::microseconds(300);
 /// Writes of states after which the storage is audited, per thousand.
 const AUDITED_WRITES: u64 = 250;
 
+/// Each is delayed on its own, before and during a job. So their jobs end in any order.
+const POOL_THREADS: u8 = 3;
+
 /// A future of a process.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Thread {
     Connection(Remote),
-    Checks,
+    /// One of the signature pool.
+    Checks(u8),
     Answers,
     /// The wait of the idle event loop.
     Inbox,
@@ -59,6 +64,7 @@ pub(super) struct Process {
     pub(super) sockets: BTreeMap<Remote, Rc<RefCell<Socket>>>,
     pub(super) peers: BTreeMap<ReplicaId, Arc<Outbox>>,
     pub(super) penalties: Rc<Penalties>,
+    pub(super) arrivals: Arrivals,
     /// Messages of the answer worker that the checker has not seen.
     answered: Rc<RefCell<Vec<Outgoing>>>,
     jobs: BTreeMap<(Instant, u64), Job>,
@@ -74,10 +80,12 @@ impl Process {
         observed: Observed,
     ) -> Process {
         let answered = Rc::<RefCell<Vec<_>>>::default();
-        let checker = server.clone();
         let responder = server.clone();
         let copies = answered.clone();
-        executor.spawn(Thread::Checks, async move { checker.run_checks().await });
+        for thread in (0..POOL_THREADS).map(Thread::Checks) {
+            let checker = server.clone();
+            executor.spawn(thread, async move { checker.run_checks().await });
+        }
         executor.spawn(Thread::Answers, async move {
             let on_send = |outgoing: Outgoing, send: &mut dyn FnMut(Outgoing)| {
                 copies.borrow_mut().push(outgoing.clone());
@@ -94,6 +102,7 @@ impl Process {
             observed,
             sockets: BTreeMap::new(),
             peers: BTreeMap::new(),
+            arrivals: Arrivals::default(),
             answered,
             jobs: BTreeMap::new(),
             writing: BTreeSet::new(),
@@ -179,7 +188,7 @@ impl World {
     fn schedule_thread(&mut self, host: Host, thread: Thread) {
         match thread {
             Thread::Connection(_) | Thread::Inbox => self.poll(host, thread),
-            Thread::Checks | Thread::Answers => {
+            Thread::Checks(_) | Thread::Answers => {
                 let delay = self.thread_delay(host);
                 self.add_job(host, delay, Job::Poll(thread));
             }
@@ -253,6 +262,7 @@ impl World {
             byzantine: node.byzantine.as_mut().map(|(byzantine, _)| byzantine),
             limits: &self.plan.limits,
             observed: &mut process.observed,
+            arrivals: &mut process.arrivals,
         };
         let progress = process.event_loop.advance(replica, &mut observer);
         process.state = LoopState::Busy(self.now);

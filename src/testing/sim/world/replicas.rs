@@ -236,8 +236,16 @@ impl World {
                 let checker = &mut self.checker;
                 let disk = &mut node.disk;
                 let limits = &self.plan.limits;
-                Observer { id, checker, disk, byzantine: None, limits, observed: &mut observed }
-                    .on_effects(&replica, read, &mut effects);
+                Observer {
+                    id,
+                    checker,
+                    disk,
+                    byzantine: None,
+                    limits,
+                    observed: &mut observed,
+                    arrivals: &mut Default::default(),
+                }
+                .on_effects(&replica, read, &mut effects);
                 server.follow_epoch(replica.epoch());
                 node.running = Some(Process::new(server, executor, effects, observed));
                 node.replica = Some(replica);

@@ -109,6 +109,9 @@ impl World {
         }
         let mut socket = process.sockets[&from].borrow_mut();
         if self.plan.tcp.is_some() || socket.unread_bytes < MAX_UNREAD_BYTES {
+            if let Remote::Client(client) = from {
+                process.arrivals.note(client, frame.clone());
+            }
             self.messages += 1;
             socket.unread_bytes += frame.len();
             socket.unread.push_back(frame);

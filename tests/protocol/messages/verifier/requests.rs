@@ -124,8 +124,14 @@ fn judge_batch(cluster: &Cluster, items: Vec<BatchItem>) -> Result<(), Reject> {
         Proposed::Invalid(_, reject) => Err(reject),
         Proposed::Unverified(unchecked) => {
             let checked = cluster.verifier.check(unchecked.clone());
-            let together = cluster.verifier.check_all(vec![unchecked.clone(), unchecked]);
-            assert_eq!(together, [checked.clone(), checked.clone()]);
+            for size in 1..=3 {
+                let parts = || cluster.verifier.divide(unchecked.clone(), size);
+                for parts in [parts(), parts().into_iter().rev().collect()] {
+                    let verdicts =
+                        parts.into_iter().filter_map(|part| part.check(cluster.verifier.scheme()));
+                    assert_eq!(Vec::from_iter(verdicts), std::slice::from_ref(&checked));
+                }
+            }
             assert_eq!(checked.digest, batch.digest());
             checked.verdict.map(drop)
         }
