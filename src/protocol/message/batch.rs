@@ -9,9 +9,8 @@ use bincode::{Decode, Encode};
 use quorate_core::crypto::PublicKey;
 use quorate_core::types::{ClientId, Digest, ReplicaId, RequestNumber, SessionId, Timestamp};
 use quorate_core::wire::{self, Blob, List};
-use std::collections::BTreeSet;
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 /// The digest of the null batch (MS-2). No bytes hash to it.
 pub const NULL: Digest = Digest([0; 32]);
@@ -128,6 +127,7 @@ struct Inner {
     items: List<BatchItem>,
     digest: Digest,
     size: usize,
+    sorted_keys: OnceLock<Vec<ItemKey>>,
 }
 
 /// A list of items and the time that the primary proposes. Cheap to clone.
@@ -141,7 +141,7 @@ impl Batch {
         let digest = Digest::of(&wire::encode(&(time, abridged)));
         let items = List(items);
         let size = wire::size(&(time, &items));
-        Batch(Arc::new(Inner { time, items, digest, size }))
+        Batch(Arc::new(Inner { time, items, digest, size, sorted_keys: OnceLock::new() }))
     }
 
     /// The digest of time and items.
@@ -171,8 +171,20 @@ impl Batch {
 
     /// Whether two items have the same key.
     pub fn repeats_an_item(&self) -> bool {
-        let mut seen = BTreeSet::new();
-        self.0.items.iter().any(|item| !seen.insert(item.key()))
+        self.sorted_keys().windows(2).any(|pair| pair[0] == pair[1])
+    }
+
+    /// Whether an item has this key.
+    pub fn contains(&self, key: &ItemKey) -> bool {
+        self.sorted_keys().binary_search(key).is_ok()
+    }
+
+    fn sorted_keys(&self) -> &[ItemKey] {
+        self.0.sorted_keys.get_or_init(|| {
+            let mut keys = Vec::from_iter(self.items().iter().map(BatchItem::key));
+            keys.sort_unstable();
+            keys
+        })
     }
 }
 

@@ -111,13 +111,13 @@ impl Replica {
 
     /// Whether an accepted batch that is not executed yet contains this item.
     fn is_awaiting_execution(&self, waiting: &BatchItem) -> bool {
-        let batches = self
+        let mut batches = self
             .agreement
             .views()
             .accepted(self.executed().next())
             .filter_map(|(_, digest)| self.batches.get(digest));
         let key = waiting.key();
-        batches.flat_map(|batch| batch.items()).any(|item| item.key() == key)
+        batches.any(|batch| batch.contains(&key))
     }
 
     /// Marks the requests of a batch as proposed, to avoid proposing them twice.
