@@ -130,7 +130,7 @@ impl From<&str> for Blob {
 
 impl Default for Blob {
     fn default() -> Self {
-        Blob(Storage::Own(Arc::from([])))
+        Blob(Storage::Own(Arc::default()))
     }
 }
 

@@ -27,7 +27,6 @@ use quorate_core::crypto::{self, Check, PublicKey, Scheme};
 use quorate_core::types::{Committee, Epoch, MAX_REPLICA_IDS, ReplicaId, RequestNumber, Seq, View};
 use quorate_core::wire;
 use quorate_state::stream::MAX_PREVIOUS_RANGES;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Maximum signed messages in a start answer: one of each kind.
@@ -376,7 +375,9 @@ impl<S: Scheme> Verifier<S> {
     }
 
     fn verify_signatures(&self, checks: SignatureChecks<'_>) -> Verdict {
-        let distinct: Vec<Check> = checks.collected.into_iter().collect();
+        let mut distinct = checks.collected;
+        distinct.sort_unstable();
+        distinct.dedup();
         ensure(self.scheme.verify_all(&distinct), Reject::BadSignature)
     }
 }
@@ -390,7 +391,7 @@ struct Context<'a> {
 /// Collects the signatures of a message while its rules are checked.
 pub struct SignatureChecks<'a> {
     context: Context<'a>,
-    collected: BTreeSet<Check>,
+    collected: Vec<Check>,
 }
 
 /// The rules of a body that need no state.
@@ -412,7 +413,7 @@ pub trait CertificateRules {
 
 impl<'a> SignatureChecks<'a> {
     fn new(context: Context<'a>) -> SignatureChecks<'a> {
-        SignatureChecks { context, collected: BTreeSet::new() }
+        SignatureChecks { context, collected: Vec::new() }
     }
 
     /// The key that signs votes or other messages of an author.
@@ -454,7 +455,7 @@ impl<'a> SignatureChecks<'a> {
             Author::Client(_) => epoch.cluster().domain(),
         };
         let statement = body.statement(signed_for);
-        self.collected.insert(Check { key, statement, signature });
+        self.collected.push(Check { key, statement, signature });
         Ok(())
     }
 

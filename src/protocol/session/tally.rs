@@ -1,6 +1,7 @@
 //! Counts matching answers of replicas.
 
 use quorate_core::types::ReplicaId;
+use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The latest answer of each replica to one query.
@@ -67,7 +68,7 @@ impl<T: PartialEq> Tally<T> {
 impl<T: Ord + Copy> Tally<T> {
     /// The highest value that at least `count` replicas reported or exceeded.
     pub(super) fn reached_by(&self, count: usize) -> Option<T> {
-        let mut answers: Vec<T> = self.answers.values().copied().collect();
+        let mut answers: SmallVec<[T; 8]> = self.answers.values().copied().collect();
         answers.sort_unstable_by(|left, right| right.cmp(left));
         answers.get(count.checked_sub(1)?).copied()
     }

@@ -15,6 +15,7 @@ use super::work::{self, CAP, FETCH, ITEM, KEY_BYTE, Meter, READ, WRITE, Work};
 use quorate_core::marked::KnownHashes;
 use quorate_core::types::{ClientId, Seq, Span};
 use quorate_core::wire;
+use smallvec::{SmallVec, smallvec};
 use std::borrow::Cow;
 use std::cell::Cell;
 
@@ -125,18 +126,18 @@ impl<'a> RawSnapshot<'a> {
 
     /// The value of a key.
     pub fn get(&self, key: &[u8]) -> Option<StoredValue<'a>> {
-        self.entry(&data_key(key)).map(|entry| self.stored(&entry.value))
+        self.data_entry(key).map(|entry| self.stored(&entry.value))
     }
 
     /// Like [`RawSnapshot::get`], but only the lookup counts. Use it for a value that is read only
     /// to fill a cache: the work must be the same whether that happens or not.
     pub fn unread_value(&self, key: &[u8]) -> Option<&'a TreeValue> {
-        self.entry(&data_key(key)).map(|entry| &entry.value)
+        self.data_entry(key).map(|entry| &entry.value)
     }
 
     /// The batch that last wrote a key, or restored it in a rollback.
     pub fn written_at(&self, key: &[u8]) -> Option<Seq> {
-        self.entry(&data_key(key)).map(|entry| entry.changed)
+        self.data_entry(key).map(|entry| entry.changed)
     }
 
     /// The record of a client, also of a revoked one, and the batch that last changed it.
@@ -170,6 +171,13 @@ impl<'a> RawSnapshot<'a> {
             None => self.note(|| self.tree.last_change(&KeyRange::single(key))),
         }
         found
+    }
+
+    /// Looks up a key of the service, without an allocation if it is short.
+    fn data_entry(&self, key: &[u8]) -> Option<&'a Entry> {
+        let mut in_tree: SmallVec<[u8; 64]> = smallvec![DATA];
+        in_tree.extend_from_slice(key);
+        self.entry(&in_tree)
     }
 
     /// The keys and values of a range in order. Only those taken from the iterator count as read.

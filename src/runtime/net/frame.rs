@@ -14,6 +14,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quorate_link::Piece;
 use quorate_link::limits::SENDING_INTERVAL;
 use quorate_message::transport::SMALL_BYTES;
+use smallvec::SmallVec;
 use std::io::{self, IoSlice};
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,6 +30,10 @@ const IS_LAST_PIECE: u32 = 1 << 30;
 
 /// Maximum bytes per read: the size of a TLS record.
 const READ_BYTES: usize = 16 << 10;
+
+/// Smaller frames are copied out of the read buffer. If they shared it while their receiver still has
+/// them, the next read would need a new one.
+const MIN_SHARED_FRAME_BYTES: usize = 1 << 10;
 
 /// Minimum average of the bytes that each read of a long frame returns. Other nodes send several
 /// kilobytes.
@@ -194,7 +199,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             self.buffer.advance(LENGTH_BYTES);
             if !is_piece {
                 self.reads_of_last = std::mem::take(&mut self.reads);
-                return Ok(Some(self.buffer.split_to(length).freeze()));
+                return Ok(Some(self.take_frame(length)));
             }
             if self.pieces.is_empty() {
                 self.pieces.reserve(self.expected_bytes);
@@ -208,6 +213,15 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             }
         }
         Ok(None)
+    }
+
+    fn take_frame(&mut self, length: usize) -> Bytes {
+        let frame = self.buffer.split_to(length);
+        if length < MIN_SHARED_FRAME_BYTES {
+            Bytes::copy_from_slice(&frame)
+        } else {
+            frame.freeze()
+        }
     }
 
     fn is_between_frames(&self) -> bool {
@@ -337,8 +351,8 @@ impl<W: AsyncWrite + Unpin> FrameWriter<W> {
 
     async fn write_all(&mut self, pieces: &[Piece]) -> io::Result<()> {
         let lengths = pieces.iter().map(|piece| length_field(piece).map(u32::to_le_bytes));
-        let lengths = lengths.collect::<io::Result<Vec<_>>>()?;
-        let mut slices = Vec::with_capacity(2 * pieces.len());
+        let lengths = lengths.collect::<io::Result<SmallVec<[_; 4]>>>()?;
+        let mut slices = SmallVec::<[_; 8]>::with_capacity(2 * pieces.len());
         for (length, piece) in lengths.iter().zip(pieces) {
             slices.push(IoSlice::new(length));
             slices.push(IoSlice::new(piece.bytes()));

@@ -242,11 +242,11 @@ impl ClientTask {
 
     /// Tells the session which replicas are sending large messages (TR-3).
     fn note_arrivals(&mut self) {
-        for peer in self.connections.peers.all() {
+        self.connections.peers.for_each(|peer| {
             if let Some(at) = peer.sent_at() {
                 self.session.on_sending(self.clock.instant_of(at), peer.to());
             }
-        }
+        });
     }
 
     /// Passes requests to the session, answers callers, and sends the session's messages.

@@ -47,6 +47,13 @@ async fn truncated_frame_is_error_at_every_length() {
     }
 }
 
+#[tokio::test]
+async fn small_frame_does_not_keep_the_read_buffer() {
+    let (mut near, mut reader) = reader(1000);
+    near.write_all(&framed(b"reply")).await.expect("room");
+    assert!(reader.next().await.expect("whole").is_some_and(|frame| frame.is_unique()));
+}
+
 /// Fault D1.
 #[tokio::test]
 async fn frame_length_above_limit_is_refused_and_never_allocated_in_advance() {
