@@ -153,10 +153,14 @@ impl Incoming<'_> {
             wants_heartbeats.notified().await;
             context.heartbeats.send_to(&open.outbox).await
         };
+
+        // In this task, each reply would also poll the reader and all that may end the connection.
+        let mut writing = JoinSet::new();
+        writing.spawn(write_all(Arc::clone(&open.outbox), writer));
         tokio::select! {
             result = self.receive_from_client(from, first, &wants_heartbeats) => result,
             result = heartbeats => result,
-            result = write_all(&open.outbox, writer) => result,
+            Some(ended) = writing.join_next() => ended.map_err(std::io::Error::from)?,
             _ = &mut open.ended => Err(CloseReason::Replaced),
         }
     }
@@ -248,7 +252,7 @@ impl Incoming<'_> {
     }
 }
 
-async fn write_all(outbox: &Outbox, mut writer: FrameWriter) -> Served {
+async fn write_all(outbox: Arc<Outbox>, mut writer: FrameWriter) -> Served {
     loop {
         writer.write_pieces(&outbox.take().await).await?;
     }
