@@ -52,6 +52,23 @@ table!(RawSettings of ClientSettings {
     read_timeout: RawSpan > 0,
 });
 
+impl RawClient {
+    fn key_files(&self, path: &Path) -> KeyFiles {
+        KeyFiles {
+            key: beside(path, &self.key),
+            tls_key: beside(path, &self.tls_key),
+            skip_permission_check: self.insecure_key_permissions,
+        }
+    }
+
+    fn into_settings(self, path: &Path) -> Result<ClientSettings, ConfigError> {
+        self.settings.require_positive("settings").map_err(|what| wrong(path, what))?;
+        let mut settings: ClientSettings = self.settings.into();
+        settings.max_retry_interval = settings.max_retry_interval.max(settings.retry_interval);
+        Ok(settings)
+    }
+}
+
 impl ClientConfig {
     /// Loads the client's file and the cluster's, and checks them. [`ClientConfig::keys`] loads the
     /// keys.
@@ -69,23 +86,33 @@ impl ClientConfig {
         let cluster = ClusterFile::load_pinned(&cluster_path, path, &raw.cluster_id)?;
         let (cluster, followed_path) = own.follow(cluster, &cluster_path)?;
         let directory = Arc::new(cluster.directory_of(&cluster_path)?);
-        let id = ClientId(raw.id);
-        raw.settings.require_positive("settings").map_err(|what| wrong(path, what))?;
-        let mut settings: ClientSettings = raw.settings.into();
-        settings.max_retry_interval = settings.max_retry_interval.max(settings.retry_interval);
         Ok(ClientConfig {
             path: path.to_path_buf(),
             cluster,
             cluster_path,
             followed_path,
             directory,
-            id,
-            key_files: own.client_keys(KeyFiles {
-                key: beside(path, &raw.key),
-                tls_key: beside(path, &raw.tls_key),
-                skip_permission_check: raw.insecure_key_permissions,
-            }),
-            settings,
+            id: ClientId(raw.id),
+            key_files: own.client_keys(raw.key_files(path)),
+            settings: raw.into_settings(path)?,
+        })
+    }
+
+    /// Loads the file of another client. If it names the same cluster file, that is not read again:
+    /// checking all its keys takes far longer than the rest.
+    pub fn load_sibling(&self, path: &Path) -> Result<ClientConfig, ConfigError> {
+        let raw: RawClient = parse(ConfigKind::Client, path, &read(path)?)?;
+        let is_same_cluster = beside(path, &raw.cluster) == self.cluster_path
+            && raw.cluster_id.parse() == Ok(self.directory.cluster());
+        if !is_same_cluster {
+            return ClientConfig::load(path);
+        }
+        Ok(ClientConfig {
+            path: path.to_path_buf(),
+            id: ClientId(raw.id),
+            key_files: raw.key_files(path),
+            settings: raw.into_settings(path)?,
+            ..self.clone()
         })
     }
 

@@ -4,17 +4,16 @@ use crate::BenchError;
 use crate::traffic;
 use crate::usage::Usages;
 use quorate_client::ClientBuilder;
+use quorate_client::internal::ClientConfig;
 use quorate_config as config;
-use quorate_config::{ClusterFile, InitOptions, KeyFiles, Layout, Ports};
-use quorate_core::types::{ClientId, Committee};
-use quorate_net::Directory;
+use quorate_config::{InitOptions, Layout, Ports};
+use quorate_core::types::Committee;
 use quorate_node::internal::ReplicaConfig;
 use quorate_testkit::internal::temporary_directory;
 use quorate_testkit::internal::{Processes, Setting, existing_layout};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 use tempfile::TempDir;
 
@@ -57,7 +56,7 @@ impl TemporaryCluster {
 
 pub(crate) struct Target {
     layout: Layout,
-    directory: Arc<Directory>,
+    first_client: ClientConfig,
     /// Processes of the replicas, if they were started here.
     processes: Option<Processes>,
     admins: Vec<SocketAddr>,
@@ -83,7 +82,7 @@ impl Target {
         };
         let layout = config::init(&options)?;
         allow_clients(&layout, clients)?;
-        let directory = directory(&layout)?;
+        let first_client = ClientConfig::load(&layout.clients[0])?;
         let admins = admins(&layout)?;
         let mut processes = Processes::new(cluster.binary.clone(), layout.clone())?;
         for (id, behaviour) in &cluster.byzantine {
@@ -102,7 +101,7 @@ impl Target {
         }
         Ok(Target {
             layout,
-            directory,
+            first_client,
             processes: Some(processes),
             admins,
             timeout: None,
@@ -117,20 +116,15 @@ impl Target {
         if usize::try_from(clients).unwrap_or(usize::MAX) > listed {
             return Err(BenchError::TooFewClients { listed, clients });
         }
-        let directory = directory(&layout)?;
+        let first_client = ClientConfig::load(&layout.clients[0])?;
         let admins = admins(&layout)?;
-        Ok(Target { layout, directory, processes: None, admins, timeout: None, _root: None })
+        Ok(Target { layout, first_client, processes: None, admins, timeout: None, _root: None })
     }
 
     /// Configuration and keys of a client.
     pub(crate) fn client_builder(&self, id: u32) -> Result<ClientBuilder, BenchError> {
-        let client = ClientId(id);
-        let builder = if self.processes.is_some() {
-            let keys = KeyFiles::of_client(&self.layout.directory, id).load(client)?;
-            ClientBuilder::from_keys(client, keys, Arc::clone(&self.directory))
-        } else {
-            ClientBuilder::from_file(&self.layout.clients[id as usize])?
-        };
+        let config = self.first_client.load_sibling(&self.layout.clients[id as usize])?;
+        let builder = ClientBuilder::from_config(&config)?;
         Ok(match self.timeout {
             Some(timeout) => builder.timeout(timeout),
             None => builder,
@@ -177,11 +171,6 @@ fn allow_clients(layout: &Layout, clients: u32) -> Result<(), BenchError> {
 fn admins(layout: &Layout) -> Result<Vec<SocketAddr>, BenchError> {
     let admin = |path: &PathBuf| ReplicaConfig::load(path).map(|config| config.admin);
     layout.replicas.iter().map(admin).collect::<Result<_, _>>().map_err(BenchError::from)
-}
-
-fn directory(layout: &Layout) -> Result<Arc<Directory>, BenchError> {
-    let file = ClusterFile::load(&layout.cluster)?;
-    file.directory_of(&layout.cluster).map(Arc::new).map_err(BenchError::from)
 }
 
 impl Drop for Target {
