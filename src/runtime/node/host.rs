@@ -16,6 +16,7 @@ use quorate_core::crypto::PublicKey;
 use quorate_core::types::{Epoch, Instant, Seq, Span};
 use quorate_driver::{Disk, EventLoop, Host, LoopProgress, Server, Stage};
 use quorate_net::status::{DiskProblem, NodeStatus, PeerStatus, RunState, TimerStatus};
+use quorate_net::strangers::thread_cpu_time;
 use quorate_net::{Alarm, ConnectionState, Endpoint, PeerConnections};
 use quorate_replica::{Effects, Input, Notice, Now, Outgoing, Record, Replica};
 use quorate_storage::{Storage, StorageError};
@@ -182,6 +183,7 @@ impl NodeHost {
                     // Lets the connections write this step's messages and read input for the next
                     // step.
                     yield_now().await;
+                    self.metrics.set_busy_time(thread_cpu_time().into());
                     self.publish_if_due(replica);
                 }
                 LoopProgress::DiskFull(error, pause) => {

@@ -20,6 +20,7 @@ use quorate_replica::ViewChangeReason;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::time::Duration;
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug, EncodeLabelSet)]
 struct RejectLabels {
@@ -158,6 +159,8 @@ metrics! {
     pub(super) log_sync_seconds: Histogram = durations(),
     /// Events handled in one step of the event loop
     pub(super) step_events: Histogram = counts(),
+    /// CPU time of the event loop's thread, which limits the throughput on any number of cores
+    event_loop_busy_seconds: Counter<f64, AtomicU64>,
     /// View changes that this replica asked for, by cause
     view_changes_requested: Family<CauseLabel, Counter>,
     /// Views entered
@@ -317,6 +320,12 @@ impl Metrics {
         let (kind, cause) = describe_reject(reject);
         let labels = RejectLabels { from, kind: kind.name(), cause };
         self.rejected_messages.get_or_create(&labels).inc();
+    }
+
+    /// Sets the total CPU time of the event loop. Only its thread calls this.
+    pub(super) fn set_busy_time(&self, total: Duration) {
+        let counter = &self.event_loop_busy_seconds;
+        counter.inc_by((total.as_secs_f64() - counter.get()).max(0.0));
     }
 
     /// Records how long a batch was in a phase.

@@ -8,7 +8,7 @@
 //! | `load` | the clients: in a closed loop or at a fixed rate |
 //! | `tally` | latencies, pauses and errors |
 //! | `usage` | CPU time, memory and disk writes of processes |
-//! | `traffic` | bytes sent by replicas |
+//! | `traffic` | what the replicas' metrics say |
 //! | `report` | the results as table and JSON |
 
 mod error;

@@ -44,6 +44,8 @@ pub(crate) struct Run {
     client_process: Process,
     /// CPU time of all processes, in microseconds.
     cpu_us_per_operation: Option<f64>,
+    /// CPU time of the busiest event loop, in microseconds. More cores cannot share it.
+    event_loop_us_per_operation: Option<f64>,
     /// Bytes sent by all replicas to each other and to clients, before encryption.
     sent_bytes_per_operation: Option<f64>,
 }
@@ -99,6 +101,7 @@ impl Run {
         let all = replicas.iter().map(|process| process.cpu_us_per_operation).sum::<f64>();
         // Only the usage of replicas that the benchmark started is known.
         let is_known = !replicas.is_empty();
+        let busiest = usages.event_loops.values().max();
         Run {
             clients,
             duration_ms: 1e3 * seconds,
@@ -116,6 +119,8 @@ impl Run {
             errors: tally.errors.iter().map(|(kind, (count, _))| (*kind, *count)).collect(),
             view_changes: usages.view,
             cpu_us_per_operation: is_known.then_some(all + client_process.cpu_us_per_operation),
+            event_loop_us_per_operation: busiest
+                .map(|busy| 1e6 * busy.as_secs_f64() / operations as f64),
             sent_bytes_per_operation: is_known
                 .then(|| replicas.iter().map(|process| process.sent_bytes_per_operation).sum())
                 .flatten(),
@@ -180,6 +185,7 @@ impl fmt::Display for Report {
             "max pause ms",
             "errors",
             "CPU µs/op",
+            "event loop µs/op",
             "clients' CPU µs/op",
             "bytes sent/op",
             "replicas' CPU",
@@ -227,6 +233,7 @@ impl Run {
             ms(self.longest_pause_ms),
             self.errors.values().sum::<u64>().to_string(),
             self.cpu_us_per_operation.map_or("-".to_owned(), |cpu| format!("{cpu:.0}")),
+            self.event_loop_us_per_operation.map_or("-".to_owned(), |busy| format!("{busy:.0}")),
             format!("{:.0}", self.client_process.cpu_us_per_operation),
             self.sent_bytes_per_operation.map_or("-".to_owned(), |bytes| format!("{bytes:.0}")),
             shares.join(" "),

@@ -144,6 +144,7 @@ impl Target {
         for (id, address) in (0_u16..).zip(&self.admins) {
             let Some(metrics) = traffic::read_metrics(*address) else { continue };
             usages.view = usages.view.max(metrics.view);
+            usages.event_loops.insert(id, metrics.busy);
             if let Some(usage) = usages.replicas.get_mut(&id) {
                 usage.sent = Some(metrics.sent);
             }

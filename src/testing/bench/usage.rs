@@ -25,6 +25,8 @@ pub(crate) struct Usage {
 pub(crate) struct Usages {
     pub(crate) replicas: BTreeMap<u16, Usage>,
     pub(crate) clients: Usage,
+    /// The busy time of each replica whose metrics can be read, whoever has started it.
+    pub(crate) event_loops: BTreeMap<u16, Duration>,
     /// Highest view of a replica, or number of view changes after [`Usages::since`].
     pub(crate) view: u64,
 }
@@ -34,13 +36,17 @@ impl Usages {
     pub(crate) fn read(pids: impl Iterator<Item = (u16, u32)>) -> Usages {
         let replicas =
             pids.filter_map(|(id, pid)| Some((id, Usage::read(&pid.to_string())?))).collect();
-        Usages { replicas, clients: Usage::read("self").unwrap_or_default(), view: 0 }
+        Usages { replicas, clients: Usage::read("self").unwrap_or_default(), ..Usages::default() }
     }
 
     /// The difference to an earlier reading.
     pub(crate) fn since(mut self, before: &Usages) -> Usages {
         for (id, usage) in &mut self.replicas {
             *usage = usage.since(before.replicas.get(id).copied().unwrap_or_default());
+        }
+        self.event_loops.retain(|id, _| before.event_loops.contains_key(id));
+        for (id, busy) in &mut self.event_loops {
+            *busy = busy.saturating_sub(before.event_loops[id]);
         }
         self.clients = self.clients.since(before.clients);
         self.view = self.view.saturating_sub(before.view);
