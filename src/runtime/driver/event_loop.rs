@@ -250,7 +250,7 @@ impl EventLoop {
     fn queue_inputs(&mut self, events: Vec<Event>, host: &mut dyn Host) -> Result<(), StopError> {
         host.on_events(events.len());
 
-        // Only the signatures of peers are left to check here: a few for each batch.
+        // With few cores, the signatures of peers are still unchecked: a few for each batch.
         for event in self.server.verify(events).into_iter().flatten() {
             match event {
                 Event::Unverified(..) => unreachable!("it has just been verified"),

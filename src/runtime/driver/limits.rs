@@ -32,6 +32,9 @@ pub struct QueueLimits {
     pub inline_checks: Span,
     /// Signatures that a thread of the pool checks at once. With more, each would hardly be cheaper.
     pub job_signatures: usize,
+    /// Whether a peer's connection checks that peer's signatures, instead of the event loop. On a
+    /// thread of its own, it is awake anyway. Otherwise it is cheaper to check a step's votes together.
+    pub connections_check_votes: bool,
 }
 
 impl QueueLimits {
@@ -47,10 +50,14 @@ impl QueueLimits {
         inline_signatures: 32,
         inline_checks: Span::microseconds(60),
         job_signatures: 64,
+        connections_check_votes: true,
     };
 
     /// Without a spare core, a thread of the pool mostly displaces the event loop, and its small jobs
     /// cost more for each signature. So it only gets what would hold up the votes.
-    pub const FEW_CORES: QueueLimits =
-        QueueLimits { inline_checks: Span::milliseconds(2), ..QueueLimits::DEFAULT };
+    pub const FEW_CORES: QueueLimits = QueueLimits {
+        inline_checks: Span::milliseconds(2),
+        connections_check_votes: false,
+        ..QueueLimits::DEFAULT
+    };
 }

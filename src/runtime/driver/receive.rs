@@ -1,10 +1,9 @@
 //! Takes the frames of a connection, checks everything but their signatures, and puts them into the
 //! inbox.
 //!
-//! The signatures of many messages are then checked together: those of clients by the pool, and those
-//! of peers by the event loop. Only a message that is much work by itself is checked here, on another
-//! thread, where its cost is measured. Each message is charged to its sender's budget first; a sender
-//! beyond its budget gets only spare time.
+//! The [pool](crate::pool) then checks the signatures of many clients together. Only a message that is
+//! much work by itself is checked here, on another thread, where its cost is measured. Each message is
+//! charged to its sender's budget first; a sender beyond its budget gets only spare time.
 //!
 //! The connection decides how a message is decoded: as a replica's, or as a client's. A message
 //! that cannot be decoded, or has a bad signature, ends the connection. Other rejected messages are

@@ -65,10 +65,16 @@ enum Taker {
 impl Server {
     /// Passes a received message to the inbox, through the pool if it has a client's signature.
     pub(crate) fn submit_message(&self, place: Place, event: Event) {
-        let has_client_signature = !matches!(place.source, Source::Peer(_))
-            && matches!(&event, Event::Unverified(_, message) if message.signatures() > 0);
+        if let Source::Peer(_) = place.source {
+            let event = match self.limits.connections_check_votes {
+                true => self.verify(vec![event]).remove(0),
+                false => Some(event),
+            };
+            return self.inbox.fill([(place, event)]);
+        }
+        let is_signed = matches!(&event, Event::Unverified(_, message) if message.signatures() > 0);
         let mut queue = self.pool.queue.lock();
-        if !has_client_signature && !queue.has(place.source) {
+        if !is_signed && !queue.has(place.source) {
             drop(queue);
             return self.inbox.fill([(place, Some(event))]);
         }
