@@ -504,6 +504,10 @@ impl Executor {
 
     /// For how long after the agreed time a correct primary holds back a queue (SC-4).
     pub fn wait_for_debt(&self, client: ClientId, lane: Lane) -> Span {
+        // This is asked for each waiting client at each batch, and few need a look at their rights.
+        if !self.state.has_debt(client, self.agreed.time) {
+            return Span::ZERO;
+        }
         self.debt_if_limited(client).map_or(Span::ZERO, |debt| wait_in_lane(debt, lane))
     }
 

@@ -114,6 +114,10 @@ impl Accounts {
         debt(self.of(context.client).paid_until, context.time).minus(MAX_DEBT)
     }
 
+    pub(super) fn has_debt(&self, client: ClientId, now: Timestamp) -> bool {
+        debt(self.of(client).paid_until, now) > Span::ZERO
+    }
+
     pub(super) fn debt_if_limited(
         &self,
         client: ClientId,

@@ -22,6 +22,11 @@ impl State {
         std::mem::take(&mut self.work)
     }
 
+    /// Whether a client has any debt at this time.
+    pub fn has_debt(&self, client: ClientId, now: Timestamp) -> bool {
+        self.accounts.has_debt(client, now)
+    }
+
     /// The debt of a client at this time, if it has a maximum rate.
     pub fn debt_if_limited(&self, client: ClientId, now: Timestamp) -> Option<Debt> {
         let rights = &self.client(client)?.rights;
