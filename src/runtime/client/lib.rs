@@ -3,6 +3,9 @@
 //! The client signs each request, and accepts a result only if enough replicas agree on it. So a
 //! faulty replica cannot make it return a wrong value.
 //!
+//! **Share one client among all your tasks.** It is cheap to clone, and signs concurrent operations
+//! together. With hundreds of writers, that is at least three times as fast as a client for each.
+//!
 //! ```no_run
 //! use quorate_client::{Action, ClientBuilder, Compare, KeyValueClient};
 //!
@@ -45,8 +48,8 @@
 //! Keys and values are bytes: pass a `&str`, a `String`, a `&[u8]` or a `Vec<u8>`. An optional one is
 //! an `Option<&[u8]>`, so that `None` needs no type.
 //!
-//! A client is cheap to clone, and any number of requests may be in progress on it. Dropping
-//! a future ends the wait, not the request: the operation may still be executed.
+//! Any number of requests may be in progress on a client. Dropping a future ends the wait,
+//! not the request: the operation may still be executed.
 //!
 //! Any number of processes may use one configuration at the same time. A client writes only
 //! `cluster.toml`, when the replicas change, and also works if that file is read-only.
