@@ -4,7 +4,12 @@
 //! can drift. Either takes far longer than a simulated run to do harm. So each component states,
 //! beside its fields, how large they may be and what they must add up to. It lists them with
 //! [`fields!`](crate::fields), so a new field does not compile until it is accounted for.
+//!
+//! A total hides the excess of one sender, because `f` liars may never reach it. And a count does not
+//! show an entry that has outlived its view, epoch or session. So audits also bound
+//! [each sender](Audit::each_sender), and look at the entries.
 
+use crate::types::{Committee, ReplicaId};
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 
@@ -27,18 +32,22 @@ pub struct Scale {
     pub checkpoints: usize,
     /// The operations of a client that may be in progress.
     pub client_window: usize,
+    /// The largest request of a client.
+    pub bundle_bytes: usize,
 }
 
 /// Keeps the first problem that an audit finds.
 pub struct Audit {
     pub scale: Scale,
+    /// Those of the current epoch. The outermost component sets them.
+    pub members: Option<Committee>,
     problem: Option<String>,
 }
 
 impl Audit {
     /// Audits a component. Returns the first problem.
     pub fn of(component: &impl Audited, scale: Scale) -> Result<(), String> {
-        let mut audit = Audit { scale, problem: None };
+        let mut audit = Audit { scale, members: None, problem: None };
         component.audit(&mut audit);
         audit.problem.map_or(Ok(()), Err)
     }
@@ -49,7 +58,37 @@ impl Audit {
         }
     }
 
-    /// Requires that a collection has at most one entry for each replica.
+    /// Limits the entries of each sender. `senders` has one item for each entry.
+    pub fn each_sender<S: Ord>(
+        &mut self,
+        what: &str,
+        senders: impl Iterator<Item = S>,
+        limit: usize,
+    ) {
+        let mut senders: Vec<S> = senders.collect();
+        senders.sort_unstable();
+        let most = senders.chunk_by(PartialEq::eq).map(<[S]>::len).max();
+        self.at_most(what, most.unwrap_or(0), limit);
+    }
+
+    /// Requires that each entry is from a member of the current epoch.
+    pub fn only_members<'a>(
+        &mut self,
+        what: &str,
+        senders: impl IntoIterator<Item = &'a ReplicaId>,
+    ) {
+        let members = self.members.expect("the outermost component has set them");
+        if let Some(stranger) = senders.into_iter().find(|sender| !members.has(**sender)) {
+            self.problem.get_or_insert(format!("holds {what} of {stranger:?}, which is no member"));
+        }
+    }
+
+    /// Requires that a component's copy of the committee is that of the current epoch.
+    pub fn is_current(&mut self, what: &str, committee: Committee) {
+        self.recounted(what, Some(committee), self.members);
+    }
+
+    /// Limits a collection that may also name replicas of other epochs.
     pub fn one_per_replica(&mut self, what: &str, count: usize) {
         self.at_most(what, count, self.scale.replicas);
     }

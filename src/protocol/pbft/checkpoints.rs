@@ -213,6 +213,13 @@ mod audit {
                 single: certificate, vote_for_start;
                 fixed: stable, window, end;
             });
+            let are_open = votes
+                .iter()
+                .all(|(seq, tally)| seq > stable && tally.ids().all(|vote| vote.seq == *seq));
+            audit.holds(
+                "each checkpoint vote is kept at its number, above the stable one",
+                are_open,
+            );
             audit.at_most("checkpoints with votes", votes.len(), audit.scale.checkpoints);
             votes.audit(audit);
         }

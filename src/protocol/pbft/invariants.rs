@@ -9,6 +9,7 @@ use quorate_core::types::Seq;
 
 impl Audited for Agreement {
     fn audit(&self, audit: &mut Audit) {
+        audit.members = Some(self.committee);
         fields!(audit, self => Agreement {
             counted: vote_guard, batches, outputs;
             audited: views, certificates, checkpoints;
@@ -47,6 +48,10 @@ impl Agreement {
                 proposal.body.view == self.view() && proposal.body.seq == seq
             });
             audit.holds("a slot's proposal is for its number and the current view", is_in_place);
+
+            let mut votes = slot.prepares.ids().chain(slot.commits.ids());
+            let are_in_place = votes.all(|vote| vote.view == self.view() && vote.seq == seq);
+            audit.holds("a slot's votes are for its number and the current view", are_in_place);
 
             if let Some(commit) = slot.commits.vote_of(self.id) {
                 let has_certificate = self.certificates.prepared(seq).is_some_and(|certificate| {

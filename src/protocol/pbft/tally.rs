@@ -96,12 +96,18 @@ mod audit {
     use quorate_core::audit::{Audit, Audited};
     use quorate_core::fields;
 
+    impl<T: Vote> Tally<T> {
+        pub(crate) fn ids(&self) -> impl Iterator<Item = quorate_message::VoteId> {
+            self.votes.values().flatten().map(|vote| vote.body.id())
+        }
+    }
+
     impl<T> Audited for Tally<T> {
         fn audit(&self, audit: &mut Audit) {
             fields!(audit, self => Tally {
                 counted: votes;
             });
-            audit.one_per_replica("voters", votes.len());
+            audit.only_members("voters", votes.keys());
             let most = votes.values().map(Vec::len).max().unwrap_or(0);
             audit.at_most("votes of one replica", most, MAX_VOTES_PER_REPLICA);
         }

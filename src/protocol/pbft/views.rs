@@ -357,10 +357,15 @@ mod audit {
                 single: entered;
                 fixed: id, committee, start, current;
             });
-            audit.one_per_replica("view-changes", view_changes.len());
+            audit.only_members("view-changes", view_changes.keys());
             match status {
                 ViewStatus::Active(active) => active.audit(audit),
-                ViewStatus::Changing(changing) => changing.audit(audit),
+                ViewStatus::Changing(changing) => {
+                    changing.audit(audit);
+                    let are_awaited =
+                        changing.early_votes.keys().all(|(vote, _)| vote.view == *current);
+                    audit.holds("early votes are of the awaited view", are_awaited);
+                }
             }
         }
     }
@@ -381,8 +386,9 @@ mod audit {
             fields!(audit, self => Changing {
                 counted: early_votes;
             });
-            let limit = 2 * audit.scale.window * audit.scale.replicas;
-            audit.at_most("early votes", early_votes.len(), limit);
+            let voters = early_votes.keys().map(|(_, voter)| voter);
+            audit.only_members("early votes", voters.clone());
+            audit.each_sender("early votes of one replica", voters, 2 * audit.scale.window);
         }
     }
 }

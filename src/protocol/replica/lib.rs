@@ -268,6 +268,9 @@ mod audit {
                 single: epoch, executor, out;
                 fixed: id, settings, empty_batch_limit, work_since_tick, now, due;
             });
+            audit.is_current("the committee of the epoch", self.epoch.committee());
+            proposals.audit_view(self.view(), agreement.stable(), audit);
+
             let mut prepared = agreement.certificates().all_prepared();
             let has_all = prepared.all(|certificate| batches.has(certificate.digest()));
             audit.holds("the replica has the batches that the agreement relies on", has_all);

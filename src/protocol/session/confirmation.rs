@@ -54,11 +54,11 @@ impl Confirmation {
         self.begin_query();
     }
 
+    /// Nothing of the last query remains, except for its result.
     fn begin_query(&mut self) {
-        self.nonce = Nonce(self.nonce.0.wrapping_add(1));
-        self.confirmed.clear();
-        self.asked = None;
-        self.retry_at = Instant(0);
+        let nonce = Nonce(self.nonce.0.wrapping_add(1));
+        let fresh = Confirmation::new(self.is_needed, nonce, self.retry_interval);
+        *self = Confirmation { valid_until: self.valid_until, ..fresh };
     }
 
     /// When to ask the members, while requests are open.
@@ -126,7 +126,7 @@ mod audit {
                 counted: confirmed;
                 fixed: is_needed, nonce, asked, retry_at, retry_interval, valid_until;
             });
-            audit.one_per_replica("confirmations", confirmed.len());
+            audit.only_members("confirmations", confirmed);
         }
     }
 }

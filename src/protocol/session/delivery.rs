@@ -309,16 +309,17 @@ mod audit {
                 single: request;
                 fixed: bytes, asked, retry_at, pause;
             });
-            audit.one_per_replica("copies of a request", copies.len());
+            audit.only_members("copies of a request", copies.keys());
         }
     }
 
     impl Audited for Delivery {
-        fn audit(&self, _: &mut Audit) {
+        fn audit(&self, audit: &mut Audit) {
             fields!(audit, self => Delivery {
                 fixed: members, settings, max_extension, primary, is_primary_down, heard,
                     large_done, pinged, last_marker, latency;
             });
+            audit.is_current("the recipients of requests", *members);
         }
     }
 }

@@ -609,6 +609,7 @@ mod audit {
                 audited: arrivals, accepted;
                 fixed: committee, settings, next, round_trip, watch_revision;
             });
+            audit.is_current("the committee for reads", *committee);
             audit.at_most("open reads", by_quorum.len() + to_order.len(), MAX_READS);
             audit.one_per_replica("slow replicas", slow.len());
             by_quorum.audit(audit);
@@ -623,10 +624,11 @@ mod audit {
                 single: operation;
                 fixed: digest, until, asked, last_answer, deadline, query, others_at, is_overdue;
             });
+            audit.each_sender("queries to one replica", first_asked.iter(), 1);
             audit.at_most("results of a read", results.len(), answers.count());
             let largest = results.iter().map(|result| result.len()).max().unwrap_or(0);
             audit.at_most("bytes in the state of a replica", largest, MAX_STATE_BYTES);
-            audit.one_per_replica("recipients of a read", first_asked.len());
+            audit.only_members("recipients of a read", first_asked);
         }
     }
 }

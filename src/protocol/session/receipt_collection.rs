@@ -346,6 +346,7 @@ mod audit {
                 counted: pending, closed;
                 fixed: client, committee, epoch, settings;
             });
+            audit.is_current("the committee for receipts", *committee);
             audit.at_most(
                 "bundles without receipts",
                 pending.len() + closed.len(),
@@ -374,7 +375,7 @@ mod audit {
                 counted: signed;
                 fixed: seq, operation, result;
             });
-            audit.one_per_replica("signatures of a receipt", signed.len());
+            audit.only_members("signatures of a receipt", signed.keys());
         }
     }
 }

@@ -831,6 +831,11 @@ mod audit {
                 fixed: config, used, sent_through, waiting_operations, waiting_bytes, active_at,
                     min_born;
             });
+            audit.is_current("the committee for requests", config.committee);
+            let mut sent = bundles.values().filter_map(|bundle| bundle.sent.as_ref());
+            let are_current = sent.all(|sent| sent.request.body.session == self.author.session);
+            audit.holds("each sent request belongs to the current session", are_current);
+
             let window = audit.scale.client_window;
             audit.at_most("open operations", open.len(), window + MAX_WAITING_OPERATIONS as usize);
             audit.at_most(
@@ -838,7 +843,7 @@ mod audit {
                 awaiting_receipts.len() + executed.len(),
                 window + bundles.len(),
             );
-            audit.one_per_replica("reports of an expiry", expiries.len());
+            audit.only_members("reports of an expiry", expiries);
             open.audit(audit);
             bundles.audit(audit);
 

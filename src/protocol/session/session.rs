@@ -664,13 +664,15 @@ mod audit {
 
     impl<S: Scheme> Audited for Session<S> {
         fn audit(&self, audit: &mut Audit) {
+            audit.members = Some(self.epochs.latest().committee().for_clients());
             fields!(audit, self => Session {
                 counted: unconfirmed;
                 audited: confirmation, epochs, birth, views, requests, reads, watches, receipts,
                     out;
                 fixed: client, committee, settings, stays_ready;
             });
-            audit.one_per_replica("senders of unconfirmed answers", unconfirmed.len());
+            audit.is_current("the session's committee", *committee);
+            audit.only_members("senders of unconfirmed answers", unconfirmed.keys());
             for UnconfirmedAnswers { messages: waiting, bytes: _ } in unconfirmed.values() {
                 audit.at_most("unconfirmed answers of a replica", waiting.len(), MAX_UNCONFIRMED);
                 let bytes = waiting.iter().map(ToClient::result_bytes).sum();

@@ -85,7 +85,7 @@ mod audit {
             fields!(audit, self => Tally {
                 counted: answers;
             });
-            audit.one_per_replica("answers", answers.len());
+            audit.only_members("answers", answers.keys());
         }
     }
 }

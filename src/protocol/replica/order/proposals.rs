@@ -170,6 +170,18 @@ mod audit {
     use super::*;
     use quorate_core::audit::{Audit, Audited};
     use quorate_core::fields;
+    use quorate_core::types::View;
+
+    impl Proposals {
+        pub(crate) fn audit_view(&self, view: View, stable: Seq, audit: &mut Audit) {
+            let pending = self.pending.iter().map(|(seq, pending)| (seq, &pending.proposal));
+            for (seq, proposal) in pending.chain(&self.rejected) {
+                let is_current =
+                    proposal.body.view == view && proposal.body.seq == *seq && *seq > stable;
+                audit.holds("unaccepted proposals are of the current view and window", is_current);
+            }
+        }
+    }
 
     impl Audited for Proposals {
         fn audit(&self, audit: &mut Audit) {

@@ -316,8 +316,8 @@ mod audit {
             fields!(audit, self => CheckerTrust {
                 counted: distrusted, usual;
             });
-            audit.one_per_replica("distrusted checkers", distrusted.len());
-            audit.one_per_replica("latencies of checkers", usual.len());
+            audit.only_members("distrusted checkers", distrusted.keys());
+            audit.only_members("latencies of checkers", usual.keys());
         }
     }
 }

@@ -441,6 +441,11 @@ mod audit {
                 *count += 1;
                 *bytes += waiting.query.bytes();
                 audit.at_most("waiting reads of a client", *count, MAX_QUERIES_EACH);
+                audit.at_most(
+                    "bytes of a client's waiting reads",
+                    *bytes,
+                    audit.scale.bundle_bytes,
+                );
             }
             audit.recounted("the waiting reads of the clients", usage, &actual);
             audit.recounted(

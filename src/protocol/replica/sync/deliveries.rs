@@ -176,7 +176,7 @@ mod audit {
                 counted: recipients;
                 fixed: id;
             });
-            audit.one_per_replica("recipients", recipients.len());
+            audit.only_members("recipients", recipients.keys());
             recipients.audit(audit);
         }
     }

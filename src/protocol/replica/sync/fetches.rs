@@ -358,7 +358,7 @@ mod audit {
                 counted: voters;
                 fixed: seq, primary;
             });
-            audit.one_per_replica("possible sources", voters.len());
+            audit.only_members("possible sources", voters);
         }
     }
 }

@@ -247,7 +247,10 @@ mod audit {
             fields!(audit, self => LentStates {
                 counted: loans, returned;
             });
-            audit.at_most("lent states", loans.len(), audit.scale.replicas + MAX_CLIENT_STATES);
+            let to_peers =
+                loans.keys().filter(|borrower| matches!(borrower, Borrower::Peer(_))).count();
+            audit.one_per_replica("states lent to peers", to_peers);
+            audit.at_most("states lent to clients", loans.len() - to_peers, MAX_CLIENT_STATES);
             audit.at_most("returned states", returned.len(), 0);
         }
     }

@@ -78,7 +78,7 @@ mod audit {
                 counted: wanted;
                 fixed: id, reason;
             });
-            audit.one_per_replica("complaints", wanted.len());
+            audit.only_members("complaints", wanted.keys());
         }
     }
 }

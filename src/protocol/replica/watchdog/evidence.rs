@@ -119,6 +119,12 @@ mod audit {
                 single: epoch;
                 fixed: tolerates_faulty_primaries;
             });
+            audit.is_current("the committee for evidence", self.epoch.committee());
+            for record in records {
+                audit.only_members("evidence", [&record.accused()]);
+                let alike = records.iter().filter(|other| is_same_accusation(record, other));
+                audit.at_most("records of one accusation", alike.count(), 1);
+            }
             audit.at_most("records of evidence", records.len(), MAX_EVIDENCE);
         }
     }

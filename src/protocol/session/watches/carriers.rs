@@ -102,7 +102,8 @@ mod audit {
                 counted: in_turn;
                 fixed: count, lag, counted_until;
             });
-            audit.one_per_replica("carriers", in_turn.len());
+            audit.each_sender("turns of one carrier", in_turn.iter(), 1);
+            audit.only_members("carriers", in_turn);
         }
     }
 }

@@ -265,6 +265,7 @@ mod audit {
                 audited: carriers, holdings;
                 fixed: committee;
             });
+            audit.is_current("the committee for watches", *committee);
         }
     }
 }

@@ -268,7 +268,7 @@ mod audit {
                 fixed: number, credit, restarts, accepted, ready_cost, taken, is_refused,
                     awaits_carriers, grants_due;
             });
-            audit.one_per_replica("streams of a watch", streams.len());
+            audit.only_members("streams of a watch", streams.keys());
             for stream in streams.values() {
                 stream.audit(audit);
                 audit.at_most(

@@ -380,6 +380,7 @@ impl Members {
             checkpoints: largest(|parameters| parameters.window / parameters.checkpoint_interval)
                 + 3,
             client_window: largest(|parameters| parameters.client_window),
+            bundle_bytes: largest(|parameters| parameters.bundle_bytes),
         }
     }
 
