@@ -18,6 +18,20 @@ const FORBIDDEN: [(&str, &[&str]); 5] = [
 const PROTOCOL: &str = "src/protocol";
 const TESTING: &str = "src/testing";
 
+/// It shares a crate with the tasks that run it, so no dependency can keep I/O out of it.
+const GATEWAY_DECISIONS: &str = "src/etcd/gateway/decisions";
+const SIGNS_OF_IO: [&str; 9] = [
+    "tokio",
+    "async ",
+    "::now(",
+    ".elapsed(",
+    "std::fs",
+    "std::thread",
+    "Mutex",
+    "HashMap",
+    "crate::tasks",
+];
+
 struct Dependency {
     name: String,
     /// Relative to the repository. None for a crate of a registry.
@@ -29,11 +43,22 @@ pub fn check() -> Result {
         let selection = format!("--all-features --package {package}");
         forbid(package, &selection, |dependency| forbidden.contains(&dependency.name.as_str()))?;
     }
+    forbid_io_in(Path::new(GATEWAY_DECISIONS))?;
     forbid("the production build", PRODUCTION, |dependency| dependency.is_in(TESTING))?;
     forbid(PROTOCOL, &select_crates_in(PROTOCOL)?, |dependency| {
         dependency.name == "tokio"
             || (dependency.directory.is_some() && !dependency.is_in(PROTOCOL))
     })
+}
+
+fn forbid_io_in(path: &Path) -> Result {
+    if path.is_dir() {
+        return fs::read_dir(path)?.try_for_each(|entry| forbid_io_in(&entry?.path()));
+    }
+    let code = fs::read_to_string(path)?;
+    let Some(sign) = SIGNS_OF_IO.iter().find(|sign| code.contains(*sign)) else { return Ok(()) };
+    Err(format!("{} must be deterministic, but has `{sign}`: move that to a task", path.display())
+        .into())
 }
 
 fn select_crates_in(directory: &str) -> Result<String> {

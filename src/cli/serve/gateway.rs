@@ -11,7 +11,9 @@ use http::Uri;
 use quorate_client::{ClientBuilder, KeyValueClient};
 use quorate_core::size::Size;
 use quorate_core::types::Span;
-use quorate_gateway::{Gateway, GatewayOptions, Security, ServeError, TlsFiles};
+use quorate_gateway::{
+    Gateway, GatewayOptions, PrivateSocket, Security, ServeError, SocketError, TlsFiles,
+};
 use quorate_node::internal::LogSettings;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -23,17 +25,18 @@ use tokio::net::TcpListener;
 /// trusts only the gateway, which accepts a response only if enough replicas agree on it. Several
 /// gateways may use the same client configuration.
 ///
-/// Whoever may connect acts with the gateway's key. An address other than loopback therefore needs
-/// TLS, and --users or --tls-client-ca. Changes of their files apply within two seconds.
+/// Whoever may connect acts with the gateway's key. A Unix socket admits only its owner, and loopback
+/// every local user. Any other address needs TLS, and --users or --tls-client-ca. Changes of their
+/// files apply within two seconds.
 #[derive(Args)]
 #[command(after_help = "Examples:
-  quorate gateway
+  quorate gateway --listen unix:$HOME/gateway.sock
   quorate gateway --listen 127.0.0.1:12379
   quorate gateway --listen 0.0.0.0:2379 --tls-cert gateway.crt --tls-key gateway.key --users users")]
 pub struct Serve {
-    /// Address to listen on
-    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:2379", value_parser = resolve)]
-    listen: SocketAddr,
+    /// Where to listen: unix:PATH or HOST:PORT
+    #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:2379", value_parser = parse_address)]
+    listen: Address,
     /// URLs of all gateways that clients may use, e.g. https://a:2379,https://b:2379
     ///
     /// Clients that ask for the members replace their endpoints with these. By default, they learn
@@ -63,6 +66,9 @@ const ACCESS: &str = "Access options";
 
 #[derive(Args)]
 struct AccessOptions {
+    /// Also let the members of this group use the Unix socket
+    #[arg(long, value_name = "GROUP", help_heading = ACCESS)]
+    socket_group: Option<String>,
     /// Require the password of a user in this file, which 'quorate user' maintains
     #[arg(long, value_name = "FILE", help_heading = ACCESS)]
     users: Option<PathBuf>,
@@ -105,6 +111,44 @@ impl AccessOptions {
     }
 }
 
+#[derive(Clone)]
+enum Address {
+    Tcp(SocketAddr),
+    Socket(PathBuf),
+}
+
+/// Also takes `unix:///PATH`, as clients write it.
+fn parse_address(text: &str) -> Result<Address, String> {
+    match text.strip_prefix("unix://").or(text.strip_prefix("unix:")) {
+        Some("") => Err("write the socket's path, e.g. unix:/run/app/gateway.sock".to_owned()),
+        Some(path) => Ok(Address::Socket(path.into())),
+        None => resolve(text).map(Address::Tcp).map_err(|error| format!("{error}, or unix:PATH")),
+    }
+}
+
+enum Listener {
+    Tcp(TcpListener),
+    Socket(PrivateSocket),
+}
+
+impl Listener {
+    fn endpoint(&self) -> Result<String, Failure> {
+        match self {
+            Listener::Tcp(listener) => {
+                Ok(listener.local_addr().map_err(Failure::local)?.to_string())
+            }
+            Listener::Socket(socket) => Ok(socket.url()),
+        }
+    }
+
+    async fn serve(self, gateway: &Gateway, security: Security) -> Result<(), ServeError> {
+        match self {
+            Listener::Tcp(listener) => gateway.serve(listener, security).await,
+            Listener::Socket(socket) => gateway.serve_socket(socket, security).await,
+        }
+    }
+}
+
 /// A client that is told an unusable URL loses all its endpoints.
 fn parse_url(text: &str) -> Result<String, String> {
     let is_usable = text.parse::<Uri>().is_ok_and(|url| {
@@ -112,7 +156,8 @@ fn parse_url(text: &str) -> Result<String, String> {
         let has_host = !matches!(url.host(), None | Some("" | "0.0.0.0" | "[::]"));
         has_scheme && has_host && url.port().is_some() && url.path() == "/"
     });
-    if !is_usable {
+    let is_socket = text.strip_prefix("unix:///").is_some_and(|path| !path.is_empty());
+    if !is_usable && !is_socket {
         return Err("write the URL that clients connect to, e.g. https://10.0.0.7:2379".to_owned());
     }
     Ok(text.trim_end_matches('/').to_owned())
@@ -135,6 +180,30 @@ async fn serve_pages(gateway: &Gateway, listener: Option<TcpListener>) {
 }
 
 impl Serve {
+    async fn listen(&self, security: &Security) -> Result<Listener, Failure> {
+        let group = self.access.socket_group.as_deref();
+        match &self.listen {
+            Address::Socket(path) => {
+                security.require_for_socket()?;
+                Ok(Listener::Socket(PrivateSocket::bind(path, group).await?))
+            }
+            Address::Tcp(_) if group.is_some() => Err(Failure::usage(
+                "--socket-group needs --listen unix:PATH, because a port has no group",
+            )),
+            Address::Tcp(address) => {
+                security.require_for(*address)?;
+                let listener = bind(*address, "--listen").await?;
+                if !security.checks_callers() {
+                    tracing::warn!(
+                        "every user of this host can use the gateway, and act with its key: to keep \
+                         others out, pass --listen unix:PATH, or TLS with --users or --tls-client-ca"
+                    );
+                }
+                Ok(Listener::Tcp(listener))
+            }
+        }
+    }
+
     pub fn run(&self, globals: &Globals) -> Result<(), Failure> {
         start_logging(&LogSettings::default())?;
         raise_file_limit();
@@ -144,16 +213,15 @@ impl Serve {
             builder = builder.timeout(timeout);
         }
         let security = self.access.load()?;
-        security.require_for(self.listen)?;
         let runtime = crate::globals::runtime(None)?;
         let served = runtime.block_on(async {
             let mut stops = Stops::new()?;
-            let listener = bind(self.listen, "--listen").await?;
+            let listener = self.listen(&security).await?;
             let pages = match self.metrics {
                 Some(address) => Some(bind(address, "--metrics").await?),
                 None => None,
             };
-            let address = listener.local_addr().map_err(Failure::local)?;
+            let address = listener.endpoint()?;
             let cluster = builder.directory().cluster();
             let client = builder.connect().await?;
             let options = GatewayOptions {
@@ -164,10 +232,10 @@ impl Serve {
             };
             let client = KeyValueClient::new(client);
             let gateway = Gateway::new(client.clone(), cluster, options);
-            let listening = Listening { gateway: Some(address), ..Listening::default() };
+            let listening = Listening { gateway: Some(address.clone()), ..Listening::default() };
             globals.output().announce(&format!("Serving etcd clients at {address}."), &listening);
             let served = tokio::select! {
-                served = gateway.serve(listener, security) => served.map_err(Failure::from),
+                served = listener.serve(&gateway, security) => served.map_err(Failure::from),
                 () = serve_pages(&gateway, pages) => Ok(()),
                 () = stops.next() => Ok(()),
             };
@@ -182,11 +250,21 @@ impl Serve {
 impl From<ServeError> for Failure {
     fn from(error: ServeError) -> Failure {
         match error {
-            ServeError::Exposed(_) => Failure::usage(error),
+            ServeError::Exposed(_) | ServeError::TlsOnSocket => Failure::usage(error),
             ServeError::Listen(_) | ServeError::Certificate { .. } | ServeError::Users(_) => {
                 Failure::local(error)
             }
             ServeError::Thread(_) => Failure::new(Exit::Temporary, error),
+        }
+    }
+}
+
+impl From<SocketError> for Failure {
+    fn from(error: SocketError) -> Failure {
+        match error {
+            SocketError::Path(_) | SocketError::UnknownGroup(_) => Failure::usage(error),
+            SocketError::InUse(_) => Failure::new(Exit::Temporary, error),
+            _ => Failure::local(error),
         }
     }
 }

@@ -9,8 +9,9 @@ pub struct Listening<'a> {
     /// The URL, with the token.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub console: Option<&'a str>,
+    /// `HOST:PORT`, or the URL of a Unix socket.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub gateway: Option<SocketAddr>,
+    pub gateway: Option<String>,
 }
 
 /// Resolves `host:port`. Prefers IPv4, which is what clients of `localhost` usually try.

@@ -22,7 +22,7 @@ pub(super) fn signed(number: u64) -> i64 {
 }
 
 /// A number of etcd as the store has it. Negative revisions and limits mean 0.
-fn unsigned(number: i64) -> u64 {
+pub(super) fn unsigned(number: i64) -> u64 {
     u64::try_from(number).unwrap_or(0)
 }
 

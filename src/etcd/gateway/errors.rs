@@ -44,6 +44,11 @@ errors! {
     timeout Unavailable "request timed out";
 }
 
+/// The error for a result of another kind than that of the operation.
+pub(super) fn unexpected() -> Status {
+    Status::internal("the cluster replicates another service, or runs another version")
+}
+
 /// The metadata of a refusal that names its limit.
 pub(super) const LIMIT_HEADER: &str = "quorate-limit";
 

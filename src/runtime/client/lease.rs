@@ -270,6 +270,7 @@ impl KeyValueClient {
 }
 
 /// A key in a queue, as one call has written it.
+#[derive(Clone, Debug)]
 pub struct QueueEntry {
     /// The key.
     pub key: Vec<u8>,

@@ -12,12 +12,12 @@
 //!
 //! The servers speak HTTP themselves, so that a client does not compile an HTTP server.
 
+use crate::listener::Listener;
 use crate::refusal::Counters;
 use crate::strangers::{Stranger, Strangers};
 use std::collections::VecDeque;
 use std::pin::pin;
 use std::time::Duration;
-use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 
@@ -45,11 +45,11 @@ impl HttpLimits {
 }
 
 /// Serves each connection in its own task. Dropping the future closes all connections.
-pub async fn serve<F: Future + Send + 'static>(
-    listener: TcpListener,
+pub async fn serve<L: Listener, F: Future + Send + 'static>(
+    listener: L,
     limits: HttpLimits,
     mut strangers: Strangers,
-    serve_connection: impl Fn(TcpStream, Stranger) -> F,
+    serve_connection: impl Fn(L::Stream, Stranger) -> F,
 ) {
     let mut tasks = JoinSet::new();
     // The oldest first.
@@ -87,13 +87,12 @@ pub async fn serve<F: Future + Send + 'static>(
     }
 }
 
-async fn accept(listener: &TcpListener, strangers: &mut Strangers) -> (TcpStream, Stranger) {
+async fn accept<L: Listener>(listener: &L, strangers: &mut Strangers) -> (L::Stream, Stranger) {
     let mut backoff = MIN_BACKOFF;
     loop {
         match strangers.accept(listener).await {
             Ok((stream, _, stranger)) => {
-                // Failure costs only speed.
-                let _ = stream.set_nodelay(true);
+                L::disable_delay(&stream);
                 return (stream, stranger);
             }
             Err(error) => tracing::warn!(%error, "cannot accept an HTTP connection"),
@@ -117,6 +116,7 @@ mod tests {
     use quorate_core::types::Span;
     use std::net::SocketAddr;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::{TcpListener, TcpStream};
 
     const PASSWORD: u8 = 1;
     /// Makes the address of its sender busy.

@@ -41,6 +41,7 @@ pub mod host;
 pub mod hostile;
 pub mod http_listener;
 pub mod identity;
+pub mod listener;
 pub mod meter;
 pub mod peer_connection;
 mod peer_connections;

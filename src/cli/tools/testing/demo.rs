@@ -107,7 +107,8 @@ impl Demo {
         for command in ["put greeting hello", "get greeting --writer", "status"] {
             narrate!(output, "  {binary} {command} --config {config}");
         }
-        let listening = Listening { console: Some(console.url()), gateway: Some(*gateway) };
+        let listening =
+            Listening { console: Some(console.url()), gateway: Some(gateway.to_string()) };
         output.print(
             "",
             &Running { listening, config: demo.client_config().display().to_string() },

@@ -1,8 +1,8 @@
 //! Counts calls under the names and labels that etcd has from `go-grpc-prometheus`.
 
 use super::register;
-use crate::json;
-use crate::quorum::Quorum;
+use crate::server::json;
+use crate::tasks::Quorum;
 use futures_util::stream;
 use http::{HeaderMap, Response};
 use http_body_util::{BodyExt, StreamBody};

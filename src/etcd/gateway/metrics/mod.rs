@@ -8,8 +8,7 @@ mod process;
 
 use super::convert::signed;
 use super::errors::LIMIT_HEADER;
-use super::maintenance::Size;
-use super::quorum::Quorum;
+use super::tasks::{Quorum, Size};
 use calls::Calls;
 use http::HeaderMap;
 use process::Process;

@@ -16,6 +16,7 @@
 mod queue;
 
 use crate::admission::rate_limit_time;
+use crate::listener::Listener;
 use crate::refusal::Counters;
 use queue::Queue;
 use quorate_core::sync::Mutex;
@@ -30,7 +31,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 use std::time::{Duration, Instant};
-use tokio::net::{TcpListener, TcpStream};
 
 /// A quiet address uses at most a two-hundredth of a core: about twenty handshakes a second.
 const ADDRESS_SHARE: u64 = 200;
@@ -159,15 +159,15 @@ impl Strangers {
     }
 
     /// Accepts the next connection, at a limited rate. Cancel-safe.
-    pub(crate) async fn accept(
+    pub(crate) async fn accept<L: Listener>(
         &mut self,
-        listener: &TcpListener,
-    ) -> io::Result<(TcpStream, SocketAddr, Stranger)> {
+        listener: &L,
+    ) -> io::Result<(L::Stream, SocketAddr, Stranger)> {
         let pause = self.common.arrivals.lock().excess(self.common.now(), ARRIVAL_BURST);
         if pause > Span::ZERO {
             tokio::time::sleep(pause.into()).await;
         }
-        let (stream, from) = listener.accept().await?;
+        let (stream, from) = listener.next().await?;
         self.common.arrivals.lock().charge(self.common.now(), ARRIVAL_INTERVAL);
         let stranger = self.arrive(from.ip());
         // The pools do not pay for this, or arrivals alone could use them up.
@@ -327,6 +327,7 @@ async fn woken() {
 mod tests {
     use super::*;
     use std::task::{Context, Waker};
+    use tokio::net::{TcpListener, TcpStream};
 
     const ATTACKER: [u8; 4] = [192, 0, 2, 1];
     const OTHER: [u8; 4] = [192, 0, 2, 2];

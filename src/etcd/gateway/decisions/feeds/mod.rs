@@ -1,0 +1,272 @@
+//! The latest changes of keys, which all watches of a gateway and its mirror share.
+//!
+//! A feed has one watch in the cluster, whatever the number of clients. A watch of a client
+//! remembers only the next revision that it needs. So a slow client costs no memory: if the feed
+//! does not have that revision any more, the changes come from the history of the store.
+
+mod feed;
+mod previous;
+mod search;
+mod subscribers;
+
+pub(crate) use feed::Change;
+pub(super) use feed::{Feed, Found, Missing};
+pub(super) use subscribers::SubscriberId;
+
+use super::checks::Checks;
+use super::context::{Actor, Context, Event};
+use super::transitions::Transition;
+use super::{CallId, Output, Question, Reply};
+use quorate_client::Error;
+use quorate_core::types::{Instant, Span};
+use quorate_kv::KvRefusal;
+use quorate_state::KeyRange;
+use search::Search;
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem::take;
+
+/// Time between two checks whether a feed is still used, or needs other previous values.
+const UPDATE_INTERVAL: Span = Span::seconds(1);
+
+/// The first check waits for the watch that has started the feed.
+const FIRST_UPDATE: Span = Span::milliseconds(10);
+
+/// Minimum lifetime of a feed, so that short watches share it.
+const MIN_LIFETIME: Span = Span::seconds(2);
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) struct FeedId(u64);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    Following,
+    /// It has asked for other previous values. That loses what has arrived of the next revision, so
+    /// it does not do so again before it has got a reply.
+    Resubscribed,
+    /// Its next changes were compacted. It waits for a check, to go on from the latest revision.
+    Overtaken,
+    /// Its question has failed. The timer asks again.
+    Interrupted,
+}
+
+struct Running {
+    feed: Feed,
+    stage: Stage,
+    since: Instant,
+}
+
+/// The feeds in use. Usually there is one, of all keys.
+#[derive(Default)]
+pub(super) struct Feeds {
+    running: BTreeMap<FeedId, Running>,
+    searches: BTreeMap<FeedId, Search>,
+    subscribed: BTreeMap<SubscriberId, FeedId>,
+    mirrored: Option<FeedId>,
+    awaiting_news: BTreeSet<CallId>,
+}
+
+impl Feeds {
+    pub(super) fn get(&self, id: FeedId) -> &Feed {
+        &self.running[&id].feed
+    }
+
+    fn get_mut(&mut self, id: FeedId) -> &mut Feed {
+        &mut self.running.get_mut(&id).expect("a feed runs while it is used").feed
+    }
+
+    /// A feed with the changes of these keys. If there is none, begins to start one after a revision,
+    /// and later tells the actor how that has ended.
+    pub(super) fn find_or_start(
+        &mut self,
+        keys: &KeyRange,
+        after: u64,
+        actor: Actor,
+        context: &mut Context,
+    ) -> Option<FeedId> {
+        let found = self.find(keys);
+        if found.is_none() {
+            let id = FeedId(context.new_number());
+            let search = Search::new(actor, keys.clone(), after);
+            context.ask(Actor::Search(id), search.question());
+            self.searches.insert(id, search);
+        }
+        found
+    }
+
+    fn find(&self, keys: &KeyRange) -> Option<FeedId> {
+        let is_usable = |feed: &Feed| feed.keys().covers(keys) && !feed.is_forbidden();
+        self.running.iter().find(|(_, running)| is_usable(&running.feed)).map(|(id, _)| *id)
+    }
+
+    pub(super) fn on_search_event(&mut self, id: FeedId, event: Event, context: &mut Context) {
+        let mut search = self.searches.remove(&id).expect("it has asked");
+        match search.on_event(event) {
+            None => {
+                context.ask(Actor::Search(id), search.question());
+                self.searches.insert(id, search);
+            }
+            Some(Err(error)) => context.tell(search.actor, Event::Failed(error)),
+            Some(Ok(readable)) => {
+                // Another search may have ended first.
+                if self.find(&search.keys).is_none() {
+                    self.start(id, Feed::new(readable, search.after, context.limits), context);
+                }
+                context.tell(search.actor, Event::FeedFound);
+            }
+        }
+    }
+
+    fn start(&mut self, id: FeedId, feed: Feed, context: &mut Context) {
+        context.ask(Actor::Feed(id), Question::Watch(feed.topic()));
+        context.set_timer(Actor::Feed(id), FIRST_UPDATE);
+        self.running.insert(id, Running { feed, stage: Stage::Following, since: context.now });
+    }
+
+    pub(super) fn on_feed_event(
+        &mut self,
+        id: FeedId,
+        event: Event,
+        checks: &mut Checks,
+        context: &mut Context,
+    ) {
+        let actor = Actor::Feed(id);
+        let Some(Running { feed, stage, .. }) = self.running.get_mut(&id) else { return };
+        match event {
+            Event::Timer => self.on_timer(id, context),
+            // Its check may end after that.
+            _ if feed.is_forbidden() => {}
+            Event::Reply(Reply::Changes(changes, through)) => {
+                *stage = Stage::Following;
+                context.continue_watch(actor, through);
+                let woken = feed.add(changes, through);
+                self.publish(woken, context);
+            }
+            Event::Failed(Error::Service(KvRefusal::Compacted)) => {
+                *stage = Stage::Overtaken;
+                checks.request(actor, context);
+            }
+            Event::Checked(check) => {
+                Transition::FeedSkipsCompactedChanges.note();
+                *stage = Stage::Following;
+                let woken = feed.skip_to(check.confirmed.latest);
+                context.ask(actor, Question::Watch(feed.topic()));
+                self.publish(woken, context);
+            }
+            Event::Failed(Error::Service(KvRefusal::Denied(_))) if *stage != Stage::Overtaken => {
+                self.forbid(id, context)
+            }
+            _ => {
+                Transition::FeedIsInterrupted.note();
+                *stage = Stage::Interrupted;
+            }
+        }
+    }
+
+    fn on_timer(&mut self, id: FeedId, context: &mut Context) {
+        let actor = Actor::Feed(id);
+        let Running { feed, stage, since } = self.running.get_mut(&id).expect("it has a timer");
+        let is_used = feed.has_subscribers() || self.mirrored == Some(id);
+        if !is_used && context.now.since(*since) >= MIN_LIFETIME {
+            Transition::UnusedFeedEnds.note();
+            context.outputs.push_back(Output::Free(Box::new(self.running.remove(&id))));
+            return context.end(actor);
+        }
+        context.set_timer(actor, UPDATE_INTERVAL);
+        let must_ask = match stage {
+            Stage::Following => feed.update_previous(),
+            Stage::Interrupted => true,
+            Stage::Resubscribed | Stage::Overtaken => false,
+        };
+        if must_ask && !feed.is_forbidden() {
+            Transition::FeedResubscribes.note();
+            *stage = Stage::Resubscribed;
+            context.ask(actor, Question::Watch(feed.topic()));
+        }
+    }
+
+    /// Stops a feed, because the cluster has refused its keys. It stays until its subscribers have
+    /// moved to others.
+    pub(super) fn forbid(&mut self, id: FeedId, context: &mut Context) {
+        let Some(running) = self.running.get_mut(&id) else { return };
+        Transition::FeedIsForbidden.note();
+        let woken = running.feed.forbid();
+        context.end(Actor::Feed(id));
+        context.set_timer(Actor::Feed(id), UPDATE_INTERVAL);
+        self.publish(woken, context);
+    }
+
+    fn publish(&mut self, woken: Vec<SubscriberId>, context: &mut Context) {
+        // The mirror comes first, because reads wait for it.
+        context.tell(Actor::Mirror, Event::News);
+        for (call, number) in woken {
+            context.tell(Actor::Call(call), Event::Woken(number));
+        }
+        for call in take(&mut self.awaiting_news) {
+            context.tell(Actor::Call(call), Event::News);
+        }
+    }
+
+    /// Tells a call when any feed next advances or ends.
+    pub(super) fn await_news(&mut self, call: CallId) {
+        self.awaiting_news.insert(call);
+    }
+
+    /// Forgets the changes before a revision. So watches from there end as they do without a feed.
+    pub(super) fn forget_before(&mut self, revision: u64) {
+        for running in self.running.values_mut() {
+            running.feed.forget_before(revision);
+        }
+    }
+
+    pub(super) fn set_mirrored(&mut self, feed: Option<FeedId>) {
+        self.mirrored = feed;
+    }
+
+    /// The feed whose keys a check must confirm as readable.
+    pub(super) fn mirrored(&self) -> Option<(FeedId, KeyRange)> {
+        let id = self.mirrored.filter(|id| !self.get(*id).is_forbidden())?;
+        Some((id, self.get(id).keys().clone()))
+    }
+
+    /// Replaces a subscription by one to these keys, from the revision `next` on.
+    pub(super) fn subscribe(
+        &mut self,
+        subscriber: SubscriberId,
+        feed: FeedId,
+        keys: KeyRange,
+        next: u64,
+        wants_previous: bool,
+    ) {
+        self.unsubscribe(subscriber);
+        self.subscribed.insert(subscriber, feed);
+        self.get_mut(feed).subscribe(subscriber, keys, next, wants_previous);
+    }
+
+    pub(super) fn unsubscribe(&mut self, subscriber: SubscriberId) {
+        if let Some(feed) = self.subscribed.remove(&subscriber) {
+            self.get_mut(feed).unsubscribe(subscriber);
+        }
+    }
+
+    /// The feed of a subscriber.
+    pub(super) fn of(&mut self, subscriber: SubscriberId) -> &mut Feed {
+        self.get_mut(self.subscribed[&subscriber])
+    }
+
+    #[cfg(test)]
+    pub(super) fn is_empty(&self) -> bool {
+        self.running.is_empty()
+            && self.searches.is_empty()
+            && self.subscribed.is_empty()
+            && self.awaiting_news.is_empty()
+    }
+
+    pub(super) fn forget_call(&mut self, call: CallId) {
+        self.awaiting_news.remove(&call);
+        while let Some((subscriber, _)) =
+            self.subscribed.range((call, i64::MIN)..=(call, i64::MAX)).next()
+        {
+            self.unsubscribe(*subscriber);
+        }
+    }
+}

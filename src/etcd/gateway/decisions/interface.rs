@@ -1,0 +1,198 @@
+//! What goes into the [`Machine`](super::Machine), and what comes out.
+
+use super::context::Actor;
+use super::health::Condition;
+use super::{Change, RangeAnswer, ReadKind};
+use crate::api::etcdserverpb::WatchResponse;
+use crate::api::mvccpb::KeyValue;
+use bytes::Bytes;
+use quorate_client::internal::QueueEntry;
+use quorate_core::types::Span;
+use quorate_core::wire::Blob;
+use quorate_kv::{KvOperation, KvOutcome, LeaseId, MAX_PAGE_BYTES, Range};
+use quorate_session::lease::Place;
+use quorate_session::mirror::RevisionCheck;
+use quorate_state::KeyRange;
+use tonic::Status;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct CallId(pub(super) u64);
+
+/// What an application wants.
+#[derive(Clone, Debug)]
+pub(crate) enum Call {
+    Read(Range, ReadKind),
+    /// Opens a stream of watches.
+    Watch,
+    /// Waits for a lock, or campaigns in an election.
+    Lead {
+        name: Bytes,
+        lease: LeaseId,
+        value: Bytes,
+    },
+    /// Deletes the key of a leader, unless it was created at another revision.
+    Release {
+        key: Bytes,
+        created: Option<u64>,
+    },
+    Proclaim {
+        key: Bytes,
+        created: u64,
+        value: Bytes,
+    },
+    Leader {
+        name: Bytes,
+    },
+    Observe {
+        name: Bytes,
+    },
+    Health,
+}
+
+/// What a call is told. A call with several answers pauses until its caller has taken them, so a
+/// caller that reads nothing holds little memory.
+#[derive(Debug)]
+pub(crate) enum Answer {
+    /// Items of a streamed read. More follow.
+    Items(Vec<KeyValue>),
+    Range(RangeAnswer),
+    /// A response without its header, and the revision for that.
+    Watch(u64, WatchResponse),
+    /// The stream has handled its requests, and takes the next ones.
+    WantsRequests,
+    /// The key is in the queue. It leaves again unless its caller takes [`Answer::Leads`].
+    Queued,
+    /// A read at `revision` shows what the previous leader has written.
+    Leads {
+        key: Bytes,
+        created: u64,
+        revision: u64,
+    },
+    Leader(u64, KeyValue),
+    /// The call has succeeded at this revision.
+    Done(u64),
+    Condition(Condition),
+    Failed(Status),
+}
+
+/// Names a question.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct Ticket {
+    pub(super) actor: Actor,
+    pub(super) number: u64,
+}
+
+/// What the gateway asks the cluster. Its client library counts the replicas' responses.
+#[derive(Clone, Debug)]
+pub(crate) enum Question {
+    /// The latest revision, and whether these keys may be read. It fails if it must be ordered.
+    Check(Option<KeyRange>),
+    Order(KvOperation),
+    /// A page that the gateway needs for itself.
+    Read(Range),
+    /// A page for an application. It may wait for those of others.
+    List(Range),
+    /// Has one reply, and another after each [`Output::Continue`]. It fails only for good.
+    Watch(Topic),
+    Enter {
+        name: Bytes,
+        lease: LeaseId,
+        value: Bytes,
+    },
+    Place {
+        name: Bytes,
+        entry: QueueEntry,
+    },
+    /// A revision that a correct replica has reached. This is never ordered.
+    Reached,
+    /// Whether the cluster executes a request, and has room.
+    Probe,
+    /// Any read and any write, which tell both sides of news.
+    Inquire,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Topic {
+    pub(crate) keys: KeyRange,
+    pub(crate) after: u64,
+    /// The keys whose changes come with their previous values.
+    pub(crate) previous: Vec<KeyRange>,
+    /// Whether a revision that changes only other keys gets a reply, too.
+    pub(crate) follows_revisions: bool,
+}
+
+#[derive(Debug)]
+pub(crate) enum Reply {
+    Checked(RevisionCheck),
+    /// The revision after an ordered operation, and its outcome.
+    Executed(u64, KvOutcome),
+    Page(Page),
+    /// All further changes up to a revision.
+    Changes(Vec<Change>, u64),
+    Entered(QueueEntry),
+    Placed(Place),
+    Reached(u64),
+    Probed(Condition),
+    Inquired,
+}
+
+/// The beginning of a range.
+#[derive(Debug)]
+pub(crate) struct Page {
+    pub(crate) items: Vec<KeyValue>,
+    pub(crate) count: u64,
+    /// Where the next page begins.
+    pub(crate) next: Option<Blob>,
+}
+
+pub(crate) enum Output {
+    Ask(Ticket, Question),
+    /// Asks for the next changes of a watch.
+    Continue(Ticket),
+    /// No further reply is needed. Each question ends with this.
+    Forget(Ticket),
+    /// This call has an answer.
+    Wake(CallId),
+    /// Memory that takes long to free.
+    Free(Box<dyn Send>),
+}
+
+/// A gateway sets only the first three. The tests also shrink the others, to reach them.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Limits {
+    /// Of a request to the cluster.
+    pub(crate) timeout: Span,
+    pub(crate) mirror_bytes: usize,
+    pub(crate) serializable_age: Option<Span>,
+    /// The mirror stops if the changes since the last read exceed its size by this much: loading it
+    /// again is cheaper than following more writes.
+    pub(crate) unread_bytes: usize,
+    /// Memory of the changes in a feed, besides its oldest revision.
+    pub(crate) feed_bytes: usize,
+    /// Memory of that oldest revision. Without it, each watch of a large deletion would make the
+    /// replicas scan that.
+    pub(crate) revision_bytes: usize,
+    /// Bytes of one answer in a stream. The changes of one revision may exceed it.
+    pub(crate) answer_bytes: usize,
+    /// Revision checks in flight.
+    pub(crate) checks: usize,
+    /// Watches that read the history at the same time. The client library allows some hundred.
+    pub(crate) histories: usize,
+    /// The same for one stream. Each holds its changes until the stream has sent them.
+    pub(crate) histories_of_stream: usize,
+}
+
+impl Limits {
+    pub(crate) const DEFAULT: Limits = Limits {
+        timeout: Span::seconds(30),
+        mirror_bytes: 256 << 20,
+        serializable_age: None,
+        unread_bytes: 1 << 20,
+        feed_bytes: 32 << 20,
+        revision_bytes: 256 << 20,
+        answer_bytes: MAX_PAGE_BYTES,
+        checks: 32,
+        histories: 64,
+        histories_of_stream: 8,
+    };
+}

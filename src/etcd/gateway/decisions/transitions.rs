@@ -1,0 +1,116 @@
+//! The transitions of the machines, apart from those that every call takes.
+//!
+//! Random tests say nothing about what they never reach. So they count these, and fail if one is
+//! missing. A gateway logs them at the level `trace`.
+
+macro_rules! transitions {
+    ($($group:ident: [$($name:ident,)*])*) => {
+        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+        pub(super) enum Transition {
+            $($($name,)*)*
+        }
+
+        $(#[cfg(test)]
+        pub(super) const $group: &[Transition] = &[$(Transition::$name),*];)*
+    };
+}
+
+transitions! {
+    MACHINE: [
+        // context
+        LateReplyIsDropped,
+        // checks
+        RecentCheckIsRenewed,
+        ChecksOverlap,
+        CheckWaitsForRoom,
+        CheckTimesOut,
+        OrderedCheckWaitsForAnother,
+        OrderedCheckForbidsTheMirror,
+        // feeds
+        FeedEvictsARevision,
+        FeedLacksPreviousValues,
+        FeedSkipsCompactedChanges,
+        FeedIsInterrupted,
+        UnusedFeedEnds,
+        FeedResubscribes,
+        FeedIsForbidden,
+        FeedHasNoPrefix,
+        // mirror
+        MirrorLosesItsRight,
+        IdleMirrorStops,
+        MirrorStopsUnderWrites,
+        MirrorIsEmptied,
+        PageIsOlderThanTheFeed,
+        PageCatchesUp,
+        MirrorReadsAhead,
+        MirrorFailsToStart,
+        WritesEvictSegments,
+        // reads
+        ReadIsOfAFutureRevision,
+        ReadGivesUpOnTheMirror,
+        ReadIsSentInParts,
+        ReadUsesARecentCheck,
+        ReadAwaitsChanges,
+        ReadHitsItsFirstKeys,
+        ReadHits,
+        ReadIsOvertakenTooOften,
+        OvertakenReadFillsTheMirror,
+        // watches
+        HistoryWaitsForRoom,
+        WatchIsCompacted,
+        WatchCatchesUp,
+        HistoryContinues,
+        HistoryIsOpenedAgain,
+        StreamFails,
+        WatchLosesItsRight,
+        WatchGetsAPartOfTheFeed,
+        WatchMovesToAnotherFeed,
+        ProgressReportWaits,
+        ProgressReportIsLeftOut,
+        IdleWatchReportsProgress,
+        WatchIsRefused,
+        WatchGetsFragments,
+        // locks
+        ReleaseStartsAgain,
+        ProclaimerHasNotLed,
+        ObserverOutlastsAFailure,
+        ObserverSkipsOtherKeys,
+        WaiterFollowsOneWithItsLease,
+        WaiterEntersAfterItsCallerHasGone,
+        UntakenLockIsGivenBack,
+        WaiterAwaitsAnotherReader,
+        WaiterHasLostItsKey,
+        WaiterLooksAgain,
+        WaiterLeavesAnEarlierKeyAlone,
+        WaiterTriesAgainToLeave,
+        // health
+        QuorumIsInDoubt,
+        HealthChecksShareAProbe,
+        QuorumIsLost,
+        GatewayIsRevoked,
+        WatchStalls,
+        WatchStallsAlthoughFramesArrive,
+    ]
+    TOKENS: [
+        TokenIsKnown,
+        TokenHasExpired,
+        LoginOutlivesItsPassword,
+    ]
+    LOGINS: [
+        WaitingLoginIsDropped,
+        LoginHasWaitedTooLong,
+        LoginNeedsNoHash,
+        LoginRepeatsAWrongPassword,
+    ]
+    RELOADS: [
+        ReloadWaitsForAWrite,
+    ]
+}
+
+impl Transition {
+    pub(super) fn note(self) {
+        tracing::trace!(transition = ?self);
+        #[cfg(test)]
+        super::tests::note_reached(self);
+    }
+}

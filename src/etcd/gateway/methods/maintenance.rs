@@ -1,0 +1,252 @@
+//! Members, status, health and logins.
+
+use super::AnswerStream;
+use crate::api::etcdserverpb as pb;
+use crate::api::etcdserverpb::auth_server::Auth;
+use crate::api::etcdserverpb::cluster_server::Cluster;
+use crate::api::etcdserverpb::maintenance_server::Maintenance;
+use crate::api::health as hc;
+use crate::api::health::health_check_response::ServingStatus;
+use crate::api::health::health_server::Health;
+use crate::convert::signed;
+use crate::decisions::health::{Condition, PROBE_VALIDITY, stalls};
+use crate::decisions::{Answer, Call};
+use crate::server::ReachedAt;
+use crate::server::connection::Connection;
+use crate::server::denial::Denial;
+use crate::tasks::{Size, size};
+use crate::{ETCD_VERSION, Gateway, errors};
+use quorate_net::status::MAX_REQUEST_WAIT;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status};
+
+/// How long a page waits for the size. Kubernetes gives a probe one second by default.
+const MAX_SIZE_WAIT: Duration = Duration::from_millis(750);
+
+/// The key that `etcdctl endpoint health` reads.
+const HEALTH_KEY: &[u8] = b"health";
+
+/// The last size that the cluster has told, and when it was last asked.
+#[derive(Default)]
+pub(crate) struct RecentSize {
+    size: Option<Size>,
+    asked: Option<Instant>,
+}
+
+impl Gateway {
+    /// The condition of this gateway, which all health checks report.
+    pub(crate) async fn condition(&self) -> Condition {
+        match self.0.driver.begin(Call::Health).next().await {
+            Ok(Answer::Condition(condition)) => condition,
+            _ => Condition::Unavailable,
+        }
+    }
+
+    pub(crate) fn is_stalled(&self) -> bool {
+        self.0.driver.with(|machine| machine.is_stalled())
+    }
+
+    /// `etcdctl endpoint health` calls no health check, but reads one key. That read would not
+    /// notice a stall.
+    pub(super) fn fail_health_read_if_stalled(
+        &self,
+        read: &pb::RangeRequest,
+    ) -> Result<(), Status> {
+        let is_health_read = read.key == HEALTH_KEY && read.range_end.is_empty();
+        if is_health_read && self.is_stalled() {
+            return Err(Status::unavailable(stalls::ADVICE));
+        }
+        Ok(())
+    }
+
+    /// Whether the gateway serves requests and watches. With a full store it does: clients must be
+    /// able to delete keys.
+    async fn is_serving(&self) -> bool {
+        matches!(self.condition().await, Condition::Healthy | Condition::Full)
+    }
+
+    /// The size for pages, which anybody may ask for, and which must also answer in an outage.
+    pub(crate) async fn recent_size(&self) -> Option<Size> {
+        let recent = &self.0.recent_size;
+        let is_due = {
+            let mut recent = recent.lock();
+            let is_due = recent.asked.is_none_or(|asked| asked.elapsed() >= PROBE_VALIDITY.into());
+            if is_due {
+                recent.asked = Some(Instant::now());
+            }
+            is_due
+        };
+        if is_due && self.0.driver.quorum.is_present() {
+            let gateway = self.clone();
+            // On a slow link, the answer serves the next page.
+            let asking = tokio::spawn(async move {
+                if let Ok(Ok(size)) = timeout(MAX_REQUEST_WAIT, gateway.size()).await {
+                    gateway.0.recent_size.lock().size = Some(size);
+                }
+            });
+            let _ = timeout(MAX_SIZE_WAIT, asking).await;
+        }
+        recent.lock().size
+    }
+
+    async fn size(&self) -> Result<Size, Status> {
+        size(self.0.client.client()).await.map_err(|error| errors::of(&error))
+    }
+
+    fn serving_status(is_healthy: bool) -> hc::HealthCheckResponse {
+        let status = if is_healthy { ServingStatus::Serving } else { ServingStatus::NotServing };
+        hc::HealthCheckResponse { status: status.into() }
+    }
+}
+
+#[tonic::async_trait]
+impl Cluster for Gateway {
+    /// Clients of etcd connect to the addresses in this list. So there is one member: the gateways.
+    async fn member_list(
+        &self,
+        request: Request<pb::MemberListRequest>,
+    ) -> Result<Response<pb::MemberListResponse>, Status> {
+        let mut addresses = self.0.options.advertise.clone();
+        if addresses.is_empty() {
+            self.0.advertise_warning.call_once(|| {
+                tracing::warn!(
+                    "a client has asked for the members, and may now forget all gateways but this \
+                     one: pass --advertise with the URLs of all its gateways, even if there is only one"
+                );
+            });
+            let reached_at = request.extensions().get::<ReachedAt>();
+            addresses.extend(reached_at.map(|ReachedAt(url)| url.clone()));
+        }
+        let member = pb::Member {
+            id: 1,
+            name: "quorate".to_owned(),
+            peer_ur_ls: addresses.clone(),
+            client_ur_ls: addresses,
+            is_learner: false,
+        };
+        // As in etcd, there is no revision. This method needs no token.
+        let header = self.header(0);
+        Ok(Response::new(pb::MemberListResponse { header, members: vec![member] }))
+    }
+}
+
+#[tonic::async_trait]
+impl Maintenance for Gateway {
+    async fn alarm(
+        &self,
+        request: Request<pb::AlarmRequest>,
+    ) -> Result<Response<pb::AlarmResponse>, Status> {
+        if request.get_ref().action() == pb::alarm_request::AlarmAction::Activate {
+            return Err(Status::unimplemented(
+                "alarms cannot be activated: to stop writes, use 'quorate client rights'",
+            ));
+        }
+        let is_full = self.size().await?.is_full;
+        if is_full && request.get_ref().action() == pb::alarm_request::AlarmAction::Deactivate {
+            return Err(Status::failed_precondition(
+                "the store is still full, and the alarm ends by itself when there is room: delete keys",
+            ));
+        }
+        let alarm = pb::AlarmMember { member_id: 1, alarm: pb::AlarmType::Nospace.into() };
+        let header = self.header(self.highest_revision());
+        Ok(Response::new(pb::AlarmResponse {
+            header,
+            alarms: Vec::from_iter(is_full.then_some(alarm)),
+        }))
+    }
+
+    async fn status(
+        &self,
+        _: Request<pb::StatusRequest>,
+    ) -> Result<Response<pb::StatusResponse>, Status> {
+        let Size { revision, data_bytes, quota_bytes, is_full } = self.size().await?;
+        let alarm = is_full.then_some("memberID:1 alarm:NOSPACE");
+        let stall = self.is_stalled().then_some(stalls::ADVICE);
+        Ok(Response::new(pb::StatusResponse {
+            header: self.header(revision),
+            version: ETCD_VERSION.to_owned(),
+            db_size: signed(data_bytes),
+            db_size_in_use: signed(data_bytes),
+            db_size_quota: signed(quota_bytes),
+            errors: alarm.into_iter().chain(stall).map(str::to_owned).collect(),
+            leader: 1,
+            raft_index: revision,
+            raft_applied_index: revision,
+            raft_term: 1,
+            storage_version: "3.7.0".to_owned(),
+            ..Default::default()
+        }))
+    }
+
+    /// The cluster needs no defragmentation.
+    async fn defragment(
+        &self,
+        _: Request<pb::DefragmentRequest>,
+    ) -> Result<Response<pb::DefragmentResponse>, Status> {
+        // etcd has no header here.
+        Ok(Response::new(pb::DefragmentResponse { header: None }))
+    }
+}
+
+#[tonic::async_trait]
+impl Auth for Gateway {
+    async fn auth_status(
+        &self,
+        request: Request<pb::AuthStatusRequest>,
+    ) -> Result<Response<pb::AuthStatusResponse>, Status> {
+        let header = self.header(self.highest_revision());
+        let connection = request.extensions().get::<Arc<Connection>>();
+        let enabled = connection.is_some_and(|connection| connection.caller.needs_password());
+        Ok(Response::new(pb::AuthStatusResponse { header, enabled, auth_revision: 1 }))
+    }
+
+    async fn authenticate(
+        &self,
+        mut request: Request<pb::AuthenticateRequest>,
+    ) -> Result<Response<pb::AuthenticateResponse>, Status> {
+        let connection = request.extensions_mut().remove::<Arc<Connection>>();
+        let caller = &connection.as_ref().ok_or_else(errors::auth_not_enabled)?.caller;
+        let pb::AuthenticateRequest { name, password } = request.into_inner();
+        let gateway = self.clone();
+        let peer = caller.address;
+        let log = move |denial: &Denial| gateway.log_denial(peer, denial);
+        let token = caller.log_in(&name, password, log).await.map_err(|denial| denial.status())?;
+        let header = self.header(self.highest_revision());
+        Ok(Response::new(pb::AuthenticateResponse { header, token }))
+    }
+}
+
+#[tonic::async_trait]
+impl Health for Gateway {
+    type WatchStream = AnswerStream<hc::HealthCheckResponse>;
+
+    async fn check(
+        &self,
+        _: Request<hc::HealthCheckRequest>,
+    ) -> Result<Response<hc::HealthCheckResponse>, Status> {
+        Ok(Response::new(Gateway::serving_status(self.is_serving().await)))
+    }
+
+    async fn watch(
+        &self,
+        _: Request<hc::HealthCheckRequest>,
+    ) -> Result<Response<Self::WatchStream>, Status> {
+        let (answers, receiver) = tokio::sync::mpsc::channel(1);
+        let gateway = self.clone();
+        tokio::spawn(async move {
+            let mut known = None;
+            while !answers.is_closed() {
+                let is_healthy = gateway.is_serving().await;
+                if known != Some(is_healthy) {
+                    known = Some(is_healthy);
+                    let _ = answers.send(Ok(Gateway::serving_status(is_healthy))).await;
+                }
+                sleep(MAX_REQUEST_WAIT).await;
+            }
+        });
+        Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))
+    }
+}

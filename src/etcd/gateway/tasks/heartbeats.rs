@@ -1,0 +1,109 @@
+//! Shows the machine what arrives from the replicas (TR-4), and publishes what it concludes.
+
+use super::Driver;
+use crate::decisions::health::{Arrivals, Heard, Observation, TICK, stalls};
+use quorate_client::Client;
+use quorate_client::internal::{current_epoch, follow_epochs, member_connections};
+use quorate_core::types::{Instant, Span};
+use quorate_core::wire::Priority;
+use quorate_kv::MAX_PAGE_BYTES;
+use quorate_net::{ConnectionLimits, ConnectionState, PeerConnection, heartbeat};
+use std::mem::replace;
+use std::sync::Weak;
+use tokio::sync::watch;
+
+/// Whether the cluster has a quorum.
+#[derive(Clone)]
+pub(crate) struct Quorum(watch::Receiver<bool>);
+
+impl Quorum {
+    pub(super) fn new() -> (Quorum, watch::Sender<bool>) {
+        let (sender, receiver) = watch::channel(true);
+        (Quorum(receiver), sender)
+    }
+
+    pub(crate) fn is_present(&self) -> bool {
+        *self.0.borrow()
+    }
+
+    /// Waits until there is no quorum.
+    pub(crate) async fn outage(&self) {
+        // An error means that the client is closed, which also cuts the gateway off.
+        let _ = self.0.clone().wait_for(|is_present| !is_present).await;
+    }
+}
+
+/// Follows the heartbeats, and the epochs that say whose heartbeats count, until the client is closed.
+pub(super) async fn follow(driver: Weak<Driver>, client: Client, has_quorum: watch::Sender<bool>) {
+    let began = std::time::Instant::now();
+    let mut was_stalled = false;
+    let ticks = async {
+        while let Some(observation) = observe(&client, began) {
+            if let Some(driver) = driver.upgrade() {
+                driver.with(|machine| machine.on_observation(&observation));
+                report_quorum(&has_quorum, driver.with(|machine| machine.has_quorum()));
+                report_stall(&mut was_stalled, driver.with(|machine| machine.is_stalled()));
+            }
+            tokio::time::sleep(TICK.into()).await;
+        }
+    };
+    tokio::select! {
+        () = ticks => {}
+        () = follow_epochs(client.clone()) => {}
+    }
+    has_quorum.send_replace(false);
+}
+
+fn observe(client: &Client, began: std::time::Instant) -> Option<Observation> {
+    let mut members = Vec::new();
+    for connection in member_connections(client)? {
+        request_heartbeats_if_missing(&connection);
+        let heard = connection.heard();
+        let last_part = connection
+            .sent_at()
+            .map(|at| Instant(Span::from(at.saturating_duration_since(began)).0));
+        members.push(Heard {
+            member: connection.to(),
+            standing: heard.heartbeat.map(|(standing, _)| standing),
+            arrivals: Arrivals { frames: heard.frames, last_part },
+            refuses_key: matches!(connection.state(), ConnectionState::KeyRefused(_)),
+        });
+    }
+    let epoch = current_epoch(client);
+    // The last event of a page may exceed the page's size.
+    let page_bytes = MAX_PAGE_BYTES.saturating_add(epoch.parameters.result_bytes as usize);
+    let page_seconds = ConnectionLimits::default().transfer_timeout(page_bytes).as_secs();
+    Some(Observation { committee: epoch.committee(), members, page_seconds })
+}
+
+fn report_stall(was_stalled: &mut bool, is_stalled: bool) {
+    match (replace(was_stalled, is_stalled), is_stalled) {
+        (false, true) => tracing::warn!("{}", stalls::ADVICE),
+        (true, false) => tracing::info!("no watch of this gateway is stalled any more"),
+        _ => {}
+    }
+}
+
+fn report_quorum(has_quorum: &watch::Sender<bool>, is_present: bool) {
+    if *has_quorum.borrow() == is_present {
+        return;
+    }
+    has_quorum.send_replace(is_present);
+    if is_present {
+        tracing::info!("the cluster has a quorum again");
+    } else {
+        tracing::warn!(
+            "the cluster has no quorum, or this gateway cannot reach one, so calls that require a \
+             leader are refused: run 'quorate status' on this host"
+        );
+    }
+}
+
+/// Each new connection needs a request, and a full outbox may drop one.
+fn request_heartbeats_if_missing(connection: &PeerConnection) {
+    let latest = connection.heard().heartbeat;
+    let is_missing = latest.is_none_or(|(_, arrived)| arrived.elapsed() > heartbeat::INTERVAL * 2);
+    if is_missing && connection.state() == ConnectionState::Connected {
+        connection.outbox().push(heartbeat::REQUEST.into(), Priority::Urgent);
+    }
+}
