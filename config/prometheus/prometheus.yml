@@ -12,7 +12,7 @@ scrape_configs:
       - targets: ["127.0.0.1:7200"]
   - job_name: quorate-gateway
     static_configs:
-      - targets: ["127.0.0.1:2379"]
+      - targets: ["127.0.0.1:742"]
   - job_name: quorate-ledger
     static_configs:
       - targets: ["127.0.0.1:740"]

@@ -3,7 +3,7 @@
 # the clients for Go, Node.js and Python must have the same answers, errors and events.
 #
 # Then sends the gateway malformed and excessive requests, tries its TLS, logs in with the clients for Go, Python,
-# Node.js and Java, and tests the import with import.sh.
+# Node.js and Java, and runs socket.sh and import.sh.
 #
 # Usage: tests/external/etcd/run.sh [--without-import] [requests [seed]]
 #        tests/external/etcd/run.sh --install      only builds etcd, and installs the clients
@@ -141,6 +141,14 @@ for language in go python node java; do
     grep -q "authentication failed" "$directory/log-login" || fail "$language: $(cat "$directory/log-login")"
     say "$language logs in over TLS, and is refused with a wrong password"
 done
+
+grep -q "every user of this host" "$directory/gateway.log" || fail "an open gateway does not say who can use it"
+! grep "every user of this host" "$directory"/log-{secure,guarded} || fail "a protected gateway calls itself open"
+if ((EUID == 0)); then
+    QUORATE=$QUORATE tests/external/etcd/socket.sh "$clients"
+else
+    say "SKIPPED socket.sh: it needs root, to act as other users"
+fi
 
 if $with_import; then
     QUORATE=$QUORATE BASE_PORT=$((base_port + 30)) tests/external/etcd/import.sh

@@ -93,7 +93,10 @@ create_node() {
 
 run() {
     start_cluster main --byzantine 3=client-liar
-    start_control_plane "$(gateway_of main)"
+    "$QUORATE" gateway --config "$(printed main .config)" --listen "unix:$directory/gateway.sock" \
+        >"$directory/log-gateway" 2>&1 &
+    pids[14]=$!
+    start_control_plane "unix://$directory/gateway.sock"
     create_node
     say "replica 3 answers falsely"
     kubectl create deployment web --image none --replicas 50

@@ -55,7 +55,9 @@ start_parties
 is_ready() { curl --fail --silent 127.0.0.1:7200/readyz; }
 await "the replica serves" 120 is_ready
 prints "written" as_operator "quorate put acme/greeting hello --config config/client.toml"
-await "the gateway serves" 60 etcdctl put acme/etcd works
+socket=/run/quorate-gateway/gateway.sock
+etcdctl_on_socket() { etcdctl --endpoints "unix:///proc/$(podman inspect --format '{{.State.Pid}}' host)/root$socket" "$@"; }
+await "the gateway serves" 60 etcdctl_on_socket put acme/etcd works
 [[ ! -e $root/etc/quorate/keys/replica.key && ! -e $root/var/lib/quorate-replica/replica.key ]] ||
     fail "the first voting key must be deleted"
 
@@ -71,7 +73,10 @@ for file in /etc/quorate/keys/{admin,client,client-tls}.key /var/lib/quorate-{ga
     as_root test -s "$file"
     if escaped "cat $file" || confined "cat $file"; then fail "the replica can read $file"; fi
 done
-for attack in "mv /etc/quorate/keys /etc/quorate/moved" "mv /etc/quorate/config /etc/quorate/moved" \
+ask_gateway="curl --fail --silent --noproxy '*' --unix-socket $socket localhost/version"
+prints etcdserver as_root runuser -u nobody -g quorate-apps -- sh -c "$ask_gateway"
+prints "quorate_gateway_has_quorum 1" curl --silent 127.0.0.1:742/metrics
+for attack in "$ask_gateway" "rm -f $socket" "mv /etc/quorate/keys /etc/quorate/moved" "mv /etc/quorate/config /etc/quorate/moved" \
     "cat /run/credentials/quorate-gateway.service/client.key" "kill $gateway" \
     "echo >>/etc/quorate/config/"{cluster,client,replica}.toml "touch /etc/quorate/"{config,keys}/new \
     "touch /var/lib/quorate-gateway/new"; do
@@ -117,7 +122,7 @@ for party in bolt cora; do
     as_party "$party" proposal approve acme/1 --digest "$digest" --admin-key "$directory/$party/keys/admin.key" >/dev/null
 done
 as_operator "quorate client join app --id 4 --dir /etc/quorate/app" >/dev/null
-sed -n '/^# systemctl edit quorate-gateway/,/^Environment=.OPTIONS/p' docs/guides/install.md |
+sed -n '/^# systemctl edit quorate-gateway/,/^Environment=.LISTEN/p' docs/guides/install.md |
     install -D /dev/stdin "$root/etc/systemd/system/quorate-gateway.service.d/override.conf"
 as_root systemctl daemon-reload
 as_root systemctl start quorate-gateway
@@ -146,7 +151,7 @@ create_parties
 as_operator "quorate snapshot restore /var/lib/old-quorate/quorate-snapshots/snapshots/*.snapshot /var/lib/old-quorate/quorate-ledger/ledger \
     --cluster /etc/quorate-old/config/cluster.toml --name trade --party *.party --dir out" >/dev/null
 start_parties
-await "the restored cluster has the data" 120 prints works etcdctl get acme/etcd
+await "the restored cluster has the data" 120 prints works etcdctl_on_socket get acme/etcd
 await "its ledger begins with the first batch" 60 as_operator \
     "quorate ledger verify /var/lib/quorate-ledger/ledger --require-from 1 --config config/client.toml"
 

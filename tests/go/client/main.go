@@ -27,6 +27,9 @@ func main() {
 	within, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 
+	// From here on, it uses the endpoints in the list of members.
+	check(client.Sync(within))
+
 	// Four sessions add to a counter, which only the lock protects.
 	_, err = client.Put(within, "go/counter", "0")
 	check(err)
