@@ -17,6 +17,7 @@ use quorate_session::mirror::RevisionCheck;
 use quorate_state::{Denial, KeyRange};
 
 pub(super) const TIMEOUT: Span = Span::seconds(10);
+pub(super) const LONG_OUTAGE: Span = Span::seconds(31);
 
 /// Few keys, so that calls meet.
 pub(super) const KEYS: [&str; 9] = ["a/1", "a/2", "a/3", "a/4", "a/5", "a/6", "b/1", "b/2", "c"];

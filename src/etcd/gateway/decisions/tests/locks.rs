@@ -1,14 +1,15 @@
 //! What the calls of locks and elections may be told, and which keys they may change.
 
 use super::Choices;
-use super::cluster::{Cluster, Mark};
+use super::cluster::{Cluster, LONG_OUTAGE, Mark};
 use crate::convert::key_value;
-use crate::decisions::{Answer, Call, CallId};
+use crate::decisions::{Answer, Call, CallId, Reply};
 use crate::errors;
 use bytes::Bytes;
+use quorate_client::Error;
 use quorate_client::internal::QueueEntry;
 use quorate_core::random::Random;
-use quorate_core::types::Span;
+use quorate_core::types::{Instant, Span};
 use quorate_kv::{Item, KvOperation, LeaseId, LeaseOperation, Range};
 use quorate_session::lease::{enter_queue, key_in_queue};
 use quorate_state::KeyRange;
@@ -53,6 +54,7 @@ struct LockCall {
     /// Its key in a queue, until its caller knows that it leads.
     entry: Option<QueueEntry>,
     is_queued: bool,
+    last_reply: Instant,
     /// When the last leader that it was told had been modified.
     observed: u64,
 }
@@ -105,8 +107,15 @@ impl Locks {
 
     pub(super) fn begin(&mut self, id: CallId, call: Call, cluster: &Cluster) {
         let began = cluster.mark();
-        let call =
-            LockCall { call, began, ended: None, entry: None, is_queued: false, observed: 0 };
+        let call = LockCall {
+            call,
+            began,
+            ended: None,
+            entry: None,
+            is_queued: false,
+            last_reply: cluster.now().time,
+            observed: 0,
+        };
         self.calls.insert(id, call);
     }
 
@@ -114,8 +123,23 @@ impl Locks {
         self.calls.get_mut(&id).expect("it has begun").ended = Some(cluster.now().latest);
     }
 
-    pub(super) fn on_entered(&mut self, id: CallId, entry: &QueueEntry) {
-        self.calls.get_mut(&id).expect("it has begun").entry = Some(entry.clone());
+    pub(super) fn on_reply(&mut self, id: CallId, reply: &Result<Reply, Error>, now: Instant) {
+        let Some(call) = self.calls.get_mut(&id) else { return };
+        call.last_reply = now;
+        if let Ok(Reply::Entered(entry)) = reply {
+            call.entry = Some(entry.clone());
+        }
+    }
+
+    /// A lease may end at any time, so no answer is certain. But what the gateway knew before an outage
+    /// is certainly too old.
+    pub(super) fn on_wake(&self, id: CallId, now: Instant) {
+        let call = &self.calls[&id];
+        let is_old = now.since(call.last_reply) >= LONG_OUTAGE;
+        require!(
+            !(call.entry.is_some() && is_old),
+            "{id:?} is answered without a new look at its queue"
+        );
     }
 
     /// Judges what the cluster has just changed for a call.

@@ -71,7 +71,13 @@ pub(super) fn note_reached(transition: Transition) {
 
 #[test]
 fn reads_watches_locks_and_health_match_the_documentation() {
-    explore::<world::World>(0..2_000, transitions::MACHINE);
+    explore::<world::World>(0..1_000, transitions::MACHINE);
+}
+
+#[test]
+#[ignore = "slow without optimization"]
+fn further_runs_match() {
+    explore::<world::World>(1_000..5_000, transitions::MACHINE);
 }
 
 /// A machine together with what it should do.

@@ -162,7 +162,7 @@ impl World {
     fn deliver(&mut self, ticket: Ticket, reply: Result<Reply, Error>) {
         narrate!("  replies to {ticket:?} {reply:?}");
         match (ticket.actor, &reply) {
-            (Actor::Call(call), Ok(Reply::Entered(entry))) => self.locks.on_entered(call, entry),
+            (Actor::Call(call), _) => self.locks.on_reply(call, &reply, self.cluster.now().time),
             (Actor::Probe, _) => self.health.on_probed(&reply, self.now()),
             _ => {}
         }

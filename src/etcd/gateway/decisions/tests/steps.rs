@@ -1,6 +1,6 @@
 //! All that callers, operators, clocks and the cluster can do.
 
-use super::cluster::{KEYS, any_keys};
+use super::cluster::{KEYS, LONG_OUTAGE, any_keys};
 use super::world::{Frozen, Role, World};
 use super::{Choices, locks, reads, watches};
 use crate::decisions::{Call, Question};
@@ -14,18 +14,26 @@ pub(super) type Step = fn(&mut World, &mut Random);
 const MAX_CALLERS: usize = 10;
 const MAX_STREAMS: usize = 3;
 
+/// The calls of a run. Those of one kind meet more often if there are no others.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Theme {
+    Reads,
+    Watches,
+    Locks,
+    All,
+}
+
 /// Gives the steps other weights in each run, and leaves some out ("swarm testing"). With one mix for
 /// all runs, the faults would end each call before it has got far.
-pub(super) fn choose_mix(random: &mut Random) -> Vec<Step> {
+pub(super) fn choose_mix(theme: Theme, random: &mut Random) -> Vec<Step> {
+    let calls: &[usize] = if matches!(theme, Theme::All) { &[20, 50] } else { &[10, 30] };
     let weights: &[(Step, &[usize])] = &[
-        (World::read, &[0, 10, 30]),
-        (World::watch, &[0, 5, 20]),
-        (World::use_lock, &[0, 0, 10, 25]),
+        (World::call, calls),
+        (World::call_with_disturbances, &[0, 4, 12]),
         (World::check_health, &[0, 0, 3]),
         (World::take_any_answer, &[5, 30]),
         (World::give_up, &[0, 2, 8]),
-        (World::write, &[5, 20]),
-        (World::compete_for_lock, &[0, 0, 3, 10]),
+        (World::change_data, &[5, 20]),
         (World::compact, &[0, 1, 6]),
         (World::change_rights, &[0, 0, 1, 4]),
         (World::change_replicas, &[0, 0, 5]),
@@ -42,8 +50,84 @@ pub(super) fn choose_mix(random: &mut Random) -> Vec<Step> {
     weights.iter().flat_map(|(step, weights)| vec![*step; random.one_of(weights)]).collect()
 }
 
+/// Most mistakes need a certain event in a certain stage of a call. Independent steps rarely hit that.
+impl World {
+    /// Takes a call through its stages, and lets something happen in many of them.
+    fn call_with_disturbances(&mut self, random: &mut Random) {
+        self.run(Span::milliseconds(1), Frozen::Nobody, random);
+        self.call(random);
+        let disturbances: &[Step] = &[
+            World::overtake_requests,
+            World::overtake_requests,
+            World::overtake_feeds,
+            World::overtake_with_another_call,
+            World::overtake_with_another_call,
+            World::fail_any_check,
+            World::fail_any_request,
+            World::give_up,
+            World::interrupt,
+        ];
+        let chosen = [random.one_of(disturbances), random.one_of(disturbances)];
+        let rarity = random.one_of(&[2, 5]);
+        for _ in 0..16 {
+            if !self.do_any_work(Frozen::Nobody, random) {
+                return;
+            }
+            if random.one_in(rarity) {
+                random.one_of(&chosen)(self, random);
+            }
+        }
+    }
+
+    /// The feeds learn of a change, while all replies are still on their way.
+    fn overtake_requests(&mut self, random: &mut Random) {
+        self.change_data(random);
+        self.run(Span::ZERO, Frozen::Requests, random);
+    }
+
+    fn overtake_feeds(&mut self, random: &mut Random) {
+        self.change_data(random);
+        self.change_data(random);
+        self.compact(random);
+        let is_needed = |question: &Question| match question {
+            Question::Watch(topic) => topic.follows_revisions,
+            question => matches!(question, Question::Check(_)),
+        };
+        while let Some(ticket) = self.movable(is_needed).pop() {
+            self.move_exchange(ticket, random);
+            self.run(Span::ZERO, Frozen::Cluster, random);
+        }
+    }
+
+    fn overtake_with_another_call(&mut self, random: &mut Random) {
+        self.change_data(random);
+        self.call(random);
+        self.run(Span::milliseconds(2), Frozen::Cluster, random);
+        if random.one_in(2) {
+            self.fail_any_check(random);
+        }
+    }
+
+    fn interrupt(&mut self, random: &mut Random) {
+        let span = if random.one_in(4) { LONG_OUTAGE } else { Span::milliseconds(1_100) };
+        self.change_data(random);
+        self.run(span, Frozen::Cluster, random);
+    }
+}
+
 /// Callers.
 impl World {
+    fn call(&mut self, random: &mut Random) {
+        match self.theme {
+            Theme::Reads => self.read(random),
+            Theme::Watches => self.watch(random),
+            Theme::Locks => self.use_lock(random),
+            Theme::All => {
+                random.one_of(&[World::read, World::watch, World::use_lock])(self, random)
+            }
+        }
+    }
+
     fn read(&mut self, random: &mut Random) {
         self.begin_if_room(reads::any_read(&self.cluster, random));
     }
@@ -88,13 +172,13 @@ impl World {
 impl World {
     pub(super) fn write(&mut self, random: &mut Random) {
         let value = random.below(1_000).to_string();
-        let actions = match random.below(8) {
+        let actions = match random.below(12) {
             0 => {
                 let keys = any_keys(random);
                 vec![Action::Delete(Delete { keys, returns_previous: false })]
             }
-            1 => vec![Action::delete(random.one_of(&KEYS))],
-            2 => {
+            1 | 2 => vec![Action::delete(random.one_of(&KEYS))],
+            3 | 4 => {
                 let keys = KEYS.iter().rev().filter(|_| random.one_in(2));
                 keys.map(|key| Action::put(key, &value)).collect()
             }
@@ -113,8 +197,17 @@ impl World {
         self.cluster.execute(&KvOperation::Txn(vec![block].into())).expect("it is valid");
     }
 
-    fn compete_for_lock(&mut self, random: &mut Random) {
-        self.locks.act_elsewhere(&mut self.cluster, random);
+    fn change_data(&mut self, random: &mut Random) {
+        let is_of_lock = match self.theme {
+            Theme::Reads | Theme::Watches => false,
+            Theme::Locks => random.one_in(2),
+            Theme::All => random.one_in(4),
+        };
+        if is_of_lock {
+            self.locks.act_elsewhere(&mut self.cluster, random)
+        } else {
+            self.write(random)
+        }
     }
 
     fn compact(&mut self, random: &mut Random) {
@@ -171,7 +264,12 @@ impl World {
     }
 
     fn work_a_while(&mut self, random: &mut Random) {
-        let frozen = random.one_of(&[Frozen::Nobody, Frozen::WatchesInTheCluster, Frozen::Callers]);
+        let frozen = random.one_of(&[
+            Frozen::Nobody,
+            Frozen::Requests,
+            Frozen::WatchesInTheCluster,
+            Frozen::Callers,
+        ]);
         for _ in 0..random.below(30) {
             if !self.do_any_work(frozen, random) {
                 return;

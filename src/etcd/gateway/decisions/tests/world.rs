@@ -1,16 +1,17 @@
 //! A machine with its callers and its clock.
 
-use super::cluster::{Cluster, TIMEOUT};
+use super::cluster::{Cluster, KEYS, TIMEOUT};
 use super::health::Health;
 use super::locks::Locks;
 use super::network::Exchange;
 use super::reads::Reader;
-use super::steps::{self, Step};
+use super::steps::{self, Step, Theme};
 use super::watches::Stream;
 use super::{Choices, Model};
 use crate::decisions::{Answer, Call, CallId, Limits, Machine, Output, Question, Ticket};
 use quorate_core::random::Random;
 use quorate_core::types::{Instant, Span};
+use quorate_kv::Action;
 use std::collections::{BTreeMap, VecDeque};
 
 pub(super) const LARGE: usize = 1 << 20;
@@ -37,6 +38,8 @@ pub(super) struct Caller {
 pub(super) enum Frozen {
     Nobody,
     WatchesInTheCluster,
+    /// All questions but the watches.
+    Requests,
     Callers,
     Cluster,
 }
@@ -56,6 +59,7 @@ pub(super) struct World {
     pub(super) compacted_at_rest: u64,
     pub(super) last_read: Instant,
     pub(super) was_last_read_a_hit: bool,
+    pub(super) theme: Theme,
     steps: Vec<Step>,
     inputs: u64,
 }
@@ -74,7 +78,8 @@ impl Model for World {
             histories: random.one_of(&[1, 2, 8]),
             histories_of_stream: random.one_of(&[1, 2]),
         };
-        narrate!("{limits:?}");
+        let theme = random.one_of(&[Theme::Reads, Theme::Watches, Theme::Locks, Theme::All]);
+        narrate!("{theme:?}, {limits:?}");
         let mut cluster = Cluster::new();
         let mut world = World {
             machine: Machine::new(limits),
@@ -89,10 +94,12 @@ impl Model for World {
             compacted_at_rest: 0,
             last_read: Instant(0),
             was_last_read_a_hit: false,
-            steps: steps::choose_mix(random),
+            theme,
+            steps: steps::choose_mix(theme, random),
             inputs: 0,
         };
-        for _ in 0..random.below(8) {
+        world.apply(KEYS.iter().map(|key| Action::put(key, "first")).collect());
+        for _ in 0..random.below(4) {
             world.write(random);
         }
         world
@@ -105,7 +112,9 @@ impl Model for World {
     fn finish(&mut self) {
         let random = &mut Random::new(self.inputs);
         self.rest(random);
-        self.idle_gateway_holds_nothing(random);
+        if random.one_in(3) {
+            self.idle_gateway_holds_nothing(random);
+        }
     }
 }
 
@@ -145,9 +154,11 @@ impl World {
         require!(has_room, "answers pile up for {call:?}, which takes none");
         untaken.push_back(self.inputs);
 
-        // Its answer describes this moment.
-        if matches!(role, Role::Health) {
-            self.take_answer(call);
+        match role {
+            // Its answer describes this moment.
+            Role::Health => self.take_answer(call),
+            Role::Lock => self.locks.on_wake(call, self.cluster.now().time),
+            Role::Reader(_) | Role::Stream(_) => {}
         }
     }
 
@@ -244,9 +255,10 @@ impl World {
         let movable = self.movable(|question| match frozen {
             Frozen::Nobody | Frozen::Callers => true,
             Frozen::WatchesInTheCluster => !matches!(question, Question::Watch(_)),
+            Frozen::Requests => matches!(question, Question::Watch(_)),
             Frozen::Cluster => false,
         });
-        let are_callers_awake = matches!(frozen, Frozen::Nobody | Frozen::WatchesInTheCluster);
+        let are_callers_awake = !matches!(frozen, Frozen::Callers | Frozen::Cluster);
         if self.machine.next_deadline().is_some_and(|due| due <= self.now()) {
             self.input(Machine::on_deadline);
         } else if let Some(ticket) = random.pick(&movable) {

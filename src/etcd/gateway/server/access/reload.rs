@@ -89,3 +89,34 @@ impl Stamp {
 fn stamps(paths: &[PathBuf]) -> Vec<Option<Stamp>> {
     paths.iter().map(|path| Stamp::of(path)).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::fs;
+    use std::time::Duration;
+
+    /// The model cannot see the order in which this module looks at a file and reads it.
+    #[tokio::test]
+    async fn change_during_a_load_is_loaded_too() {
+        let directory = tempfile::tempdir().unwrap();
+        let link = directory.path().join("link");
+        std::os::unix::fs::symlink("file", &link).unwrap();
+        fs::write(&link, "").unwrap();
+        let load = {
+            let link = link.clone();
+            move || {
+                let version: u8 = fs::read_to_string(&link)?.parse().unwrap_or(0);
+                fs::write(&link, (version + 1).to_string())?;
+                if version == 2 {
+                    Err(std::io::Error::other("unusable").into())
+                } else {
+                    Ok(version)
+                }
+            }
+        };
+        let reloaded = Reloaded::start(vec![link], load).unwrap();
+        let third = reloaded.until(|version| *version >= 3);
+        tokio::time::timeout(Duration::from_secs(120), third).await.expect("each change is loaded");
+    }
+}
