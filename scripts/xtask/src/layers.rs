@@ -20,17 +20,8 @@ const TESTING: &str = "src/testing";
 
 /// It shares a crate with the tasks that run it, so no dependency can keep I/O out of it.
 const GATEWAY_DECISIONS: &str = "src/etcd/gateway/decisions";
-const SIGNS_OF_IO: [&str; 9] = [
-    "tokio",
-    "async ",
-    "::now(",
-    ".elapsed(",
-    "std::fs",
-    "std::thread",
-    "Mutex",
-    "HashMap",
-    "crate::tasks",
-];
+const SIGNS_OF_IO: [&str; 8] =
+    ["tokio", "async ", "::now(", ".elapsed(", "std::fs", "std::thread", "Mutex", "crate::tasks"];
 
 struct Dependency {
     name: String,

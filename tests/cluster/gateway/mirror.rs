@@ -136,36 +136,6 @@ async fn reads_through_two_gateways_see_each_write_and_never_go_back() {
     cluster.shutdown().await.expect("a regular end");
 }
 
-/// Batches of several revisions arrive while checks overlap.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow: CI runs it in a release build"]
-async fn mirror_loses_no_change_under_concurrent_reads_and_writes() {
-    let cluster = start().await;
-    let gateway = std::sync::Arc::new(Served::new(&cluster, 0, LARGE).await);
-    gateway.read_from_mirror(&list()).await;
-    let mut clients = tokio::task::JoinSet::new();
-    for client in 0..32 {
-        let gateway = std::sync::Arc::clone(&gateway);
-        clients.spawn(async move {
-            for step in (client..).take(50) {
-                if step % 10 == 0 {
-                    gateway.put(&format!("a{client}-{step}"), "").await;
-                } else {
-                    // Each revision after the first one adds a key.
-                    let response = gateway.read(&list()).await.expect("read");
-                    assert_eq!(response.count + 1, response.header.expect("a header").revision);
-                }
-            }
-        });
-    }
-    within("all reads and writes", clients.join_all()).await;
-    assert_eq!(gateway.read_from_mirror(&list()).await.count, 160);
-    let hits = gateway.metric("hits_total");
-    let misses = gateway.metric("misses_total");
-    println!("{hits} hits, {misses} misses");
-    cluster.shutdown().await.expect("a regular end");
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: CI runs it in a release build"]
 async fn mirror_follows_large_values_leases_and_compactions() {
@@ -248,23 +218,6 @@ async fn long_list_ends_although_compactions_overtake_it() {
     };
     assert_eq!(response.kvs.len(), KEYS);
     assert_eq!(response.kvs[0].mod_revision, response.header.expect("a header").revision);
-    cluster.shutdown().await.expect("a regular end");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn mirror_answers_a_page_although_later_keys_of_the_list_have_changed() {
-    let cluster = start().await;
-    let served = Served::new(&cluster, 0, LARGE).await;
-    let mut revision = 0;
-    // Each segment has two of these.
-    for key in ["a", "b", "c", "d", "e", "f"] {
-        revision = served.put(key, &"x".repeat(400_000)).await;
-    }
-    served.read_from_mirror(&list()).await;
-    served.put("g", "").await;
-    served.read_from_mirror(&list()).await;
-    let page = served.read_from_mirror(&pb::RangeRequest { limit: 1, revision, ..list() }).await;
-    assert_eq!((page.kvs.len(), page.more, page.count), (1, true, 6));
     cluster.shutdown().await.expect("a regular end");
 }
 

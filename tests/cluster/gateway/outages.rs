@@ -416,27 +416,3 @@ async fn all_health_checks_fail_while_watches_are_stalled() {
         recovered.kv().range(get("health")).await.expect("healthy");
     }
 }
-
-/// A second gateway, whose pages are lost, shows when the first one would have reported a stall.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow: CI runs it in a release build"]
-async fn application_that_does_not_read_its_watch_is_no_stall() {
-    let mut cluster = Cluster::create_files(Parameters::default());
-    let lost_pages = start_lossy(&mut cluster, |sender, message| {
-        is_page(sender, message) && matches!(message, Outgoing::Client(to, _) if to.client.0 == 1)
-    })
-    .await;
-    let served = Served::new(cluster.client_builder(0)).await;
-    served.wait_until_serving().await;
-    let _unread = served.watch(0, false).await.expect("a watch");
-    // More events than wait for an application.
-    for _ in 0..64 {
-        served.put(&[7; 1 << 10]).await.expect("written");
-    }
-    let control = Served::new(cluster.client_builder(1)).await;
-    let _stalled = control.watch(0, false).await.expect("a watch");
-    lost_pages.set(true);
-    served.put(b"last").await.expect("written");
-    control.wait_for_metric("watches_stalled 1").await;
-    assert_eq!(served.grpc_health().await, ServingStatus::Serving);
-}

@@ -12,7 +12,7 @@
 # that a client tries to delete at once, RUST_CLIENT=0.21.1 to run the tests of this version of the crate
 # etcd-client, too; ETCD_CLIENTS, an absolute path in which the clients are kept for later runs.
 #
-# Needs Go, and builds etcd and etcdctl in the version of tests/go/go.mod. Installs openssl, curl, jq and Maven where they are
+# Needs Go, and builds etcd and etcdctl in the version of tests/go/go.mod. Installs openssl, curl, jq, acl and Maven where they are
 # missing, which takes root, and the other clients into a temporary directory. Ends only what it started.
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
@@ -34,6 +34,7 @@ install() {
     local packages=()
     command -v openssl >/dev/null || packages+=(openssl)
     command -v curl >/dev/null || packages+=(curl)
+    command -v setfacl >/dev/null || packages+=(acl)
     command -v jq >/dev/null || packages+=(jq)
     command -v mvn >/dev/null || packages+=(maven default-jdk-headless)
     if ((${#packages[@]})); then

@@ -42,8 +42,8 @@ pub(super) enum Event {
     Timer,
     /// A feed has advanced or ended. This may come after the actor has stopped waiting for it.
     News,
-    /// The subscription with this number may have changes.
-    Woken(i64),
+    /// The subscriptions with these numbers may have changes.
+    Woken(Vec<i64>),
     /// The actor has become the first in a queue of this gateway.
     Turn,
     Requests(Vec<WatchRequest>),

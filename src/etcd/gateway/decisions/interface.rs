@@ -60,6 +60,8 @@ pub(crate) enum Answer {
     Watch(u64, WatchResponse),
     /// The stream has handled its requests, and takes the next ones.
     WantsRequests,
+    /// The stream has more to do, but lets other calls use the machine first.
+    Yields,
     /// The key is in the queue. It leaves again unless its caller takes [`Answer::Leads`].
     Queued,
     /// A read at `revision` shows what the previous leader has written.
@@ -180,6 +182,8 @@ pub(crate) struct Limits {
     pub(crate) histories: usize,
     /// The same for one stream. Each holds its changes until the stream has sent them.
     pub(crate) histories_of_stream: usize,
+    /// Watches that a stream serves in a row without an answer. Each may scan a whole feed.
+    pub(crate) silent_watches: usize,
 }
 
 impl Limits {
@@ -194,5 +198,6 @@ impl Limits {
         checks: 32,
         histories: 64,
         histories_of_stream: 8,
+        silent_watches: 16,
     };
 }

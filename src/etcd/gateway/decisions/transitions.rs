@@ -62,6 +62,7 @@ transitions! {
         HistoryContinues,
         HistoryIsOpenedAgain,
         StreamFails,
+        StreamYields,
         WatchLosesItsRight,
         WatchGetsAPartOfTheFeed,
         WatchMovesToAnotherFeed,

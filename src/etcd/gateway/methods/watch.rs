@@ -32,6 +32,7 @@ impl Gateway {
                 }
                 answer = call.next() => match answer? {
                     Answer::WantsRequests => wants_requests = true,
+                    Answer::Yields => tokio::task::yield_now().await,
                     Answer::Watch(revision, response) => {
                         let header = self.header(revision);
                         answers.send(WatchResponse { header, ..response }).await?;

@@ -4,8 +4,9 @@
 //! stopped. For a socket, its mode prevents the first, and those of its directories the second.
 
 use nix::unistd::Group;
+use rustix::io::Errno;
 use rustix::process::geteuid;
-use std::fs::{self, File, Permissions, TryLockError};
+use std::fs::{self, File, Metadata, Permissions, TryLockError};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
@@ -34,7 +35,7 @@ pub enum SocketError {
     /// Other users can change this directory.
     #[error(
         "other users can write to {0:?}, so they could put a socket of their own in the gateway's \
-         place: choose a private directory, or remove that right with 'chmod go-w'"
+         place: choose a directory that only its owner can write, such as your home"
     )]
     SharedDirectory(PathBuf),
     /// A directory or a link on the way belongs to another user.
@@ -57,8 +58,8 @@ pub enum SocketError {
     Group(io::Error),
     /// The system has refused something else.
     #[error(
-        "cannot create a socket at {path:?} ({error}): check that its directory exists, and that \
-         the gateway's user can write to it"
+        "cannot create {path:?} ({error}): check that its directory exists, and that \
+         the gateway's user can write to both"
     )]
     Io { path: PathBuf, error: io::Error },
 }
@@ -73,13 +74,17 @@ pub struct PrivateSocket {
 pub(super) struct Claim {
     path: PathBuf,
     /// Its file is never removed, or two gateways could lock two files of one name.
-    _lock: File,
+    lock: File,
 }
 
 impl Drop for Claim {
     fn drop(&mut self) {
-        // If it stays, the next gateway replaces it.
-        let _ = fs::remove_file(&self.path);
+        // If the directory was replaced, the path may be another gateway's by now.
+        let id = |file: io::Result<Metadata>| file.ok().map(|file| (file.dev(), file.ino()));
+        if id(self.lock.metadata()) == id(fs::metadata(lock_path(&self.path))) {
+            // If it stays, the next gateway replaces it.
+            let _ = fs::remove_file(&self.path);
+        }
     }
 }
 
@@ -98,6 +103,7 @@ impl PrivateSocket {
         let socket = UnixSocket::new_stream().map_err(&failure)?;
         socket.bind(path).map_err(&failure)?;
         if group.is_some() {
+            remove_acl(path).map_err(&failure)?;
             chown(path, None, group).map_err(SocketError::Group)?;
         }
         let mode = if group.is_some() { 0o660 } else { 0o600 };
@@ -108,6 +114,23 @@ impl PrivateSocket {
     /// The endpoint for clients of etcd.
     pub fn url(&self) -> String {
         format!("unix://{}", self.claim.path.display())
+    }
+}
+
+fn lock_path(socket: &Path) -> PathBuf {
+    format!("{}.lock", socket.display()).into()
+}
+
+/// A file inherits the default ACL of its directory. The group's rights would then go to all whom that
+/// names.
+fn remove_acl(path: &Path) -> io::Result<()> {
+    match rustix::fs::removexattr(path, "system.posix_acl_access") {
+        Err(error)
+            if cfg!(target_os = "linux") && ![Errno::NODATA, Errno::NOTSUP].contains(&error) =>
+        {
+            Err(error.into())
+        }
+        _ => Ok(()),
     }
 }
 
@@ -172,9 +195,13 @@ async fn claim(path: &Path) -> Result<Claim, SocketError> {
     }
     let failure = failure_at(path);
     let in_use = || SocketError::InUse(path.to_owned());
-    let lock_path = format!("{}.lock", path.display());
-    let lock =
-        File::options().append(true).create(true).mode(0o600).open(lock_path).map_err(&failure)?;
+    let lock_path = lock_path(path);
+    let lock = File::options()
+        .append(true)
+        .create(true)
+        .mode(0o600)
+        .open(&lock_path)
+        .map_err(failure_at(&lock_path))?;
     lock.try_lock().map_err(|error| match error {
         TryLockError::WouldBlock => in_use(),
         TryLockError::Error(error) => failure(error),
@@ -187,7 +214,7 @@ async fn claim(path: &Path) -> Result<Claim, SocketError> {
         Ok(_) | Err(ErrorKind::WouldBlock) => return Err(in_use()),
         Err(kind) => return Err(failure(kind.into())),
     }
-    Ok(Claim { path: path.to_owned(), _lock: lock })
+    Ok(Claim { path: path.to_owned(), lock })
 }
 
 /// `tests/external/etcd/socket.sh` has the tests with other users and real clients.
@@ -227,6 +254,18 @@ mod tests {
         fs::write(&path, "precious").unwrap();
         assert!(matches!(refusal(&path).await, SocketError::NoSocket(_)));
         assert_eq!(fs::read(&path).unwrap(), b"precious");
+    }
+
+    #[tokio::test]
+    async fn socket_of_a_successor_is_not_removed() {
+        let directory = private_directory();
+        let path = directory.path().join("socket");
+        let first = PrivateSocket::bind(&path, None).await.unwrap();
+        fs::remove_file(&path).unwrap();
+        fs::remove_file(lock_path(&path)).unwrap();
+        let _second = PrivateSocket::bind(&path, None).await.unwrap();
+        drop(first);
+        assert!(path.exists());
     }
 
     #[tokio::test]

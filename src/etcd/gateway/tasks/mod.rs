@@ -46,6 +46,27 @@ struct State {
     alarm: Option<Instant>,
 }
 
+/// Ends the process if the machine panics. All calls share its state, so the gateway would otherwise go
+/// on with hanging reads or wrong answers, and nobody would restart it.
+struct Fuse {
+    /// A method that panics abandons its call, which is harmless.
+    was_panicking: bool,
+}
+
+impl Fuse {
+    fn new() -> Fuse {
+        Fuse { was_panicking: std::thread::panicking() }
+    }
+}
+
+impl Drop for Fuse {
+    fn drop(&mut self) {
+        if std::thread::panicking() && !self.was_panicking {
+            std::process::abort();
+        }
+    }
+}
+
 struct Task(AbortHandle);
 
 impl Drop for Task {
@@ -94,6 +115,7 @@ impl Driver {
     }
 
     fn with_state<T>(self: &Arc<Driver>, input: impl FnOnce(&mut State) -> T) -> T {
+        let _fuse = Fuse::new();
         let mut state = self.state.lock();
         let now = Instant(Span::from(self.began.elapsed()).0);
         state.machine.advance(now, self.answered.load(Ordering::Relaxed));

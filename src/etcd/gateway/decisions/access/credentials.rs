@@ -5,7 +5,6 @@ use crate::decisions::transitions::Transition;
 use ed25519_dalek::SigningKey;
 use quorate_core::crypto::ClusterId;
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 use std::time::Duration;
 use subtle::ConstantTimeEq;
 
@@ -88,7 +87,7 @@ impl Credentials {
     }
 
     /// Where the logins of this connection wait.
-    pub(crate) fn source(&self, address: IpAddr) -> Source {
-        self.users.keys().next().cloned().map_or_else(|| Source::host(address), Source::User)
+    pub(crate) fn source(&self, peer: Source) -> Source {
+        self.users.keys().next().cloned().map_or(peer, Source::User)
     }
 }

@@ -36,6 +36,8 @@ const MAX_OLD_PASSWORDS: usize = 8;
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Source {
     Host(IpAddr),
+    /// On a Unix socket, by its ID.
+    LocalUser(u32),
     /// A connection that has shown a token of this user. etcd's Go client logs in again for each
     /// stream, and must not wait behind a stranger on its host.
     User(UserName),

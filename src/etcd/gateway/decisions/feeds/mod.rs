@@ -198,8 +198,10 @@ impl Feeds {
     fn publish(&mut self, woken: Vec<SubscriberId>, context: &mut Context) {
         // The mirror comes first, because reads wait for it.
         context.tell(Actor::Mirror, Event::News);
-        for (call, number) in woken {
-            context.tell(Actor::Call(call), Event::Woken(number));
+        for of_call in woken.chunk_by(|(one, _), (other, _)| one == other) {
+            let (call, _) = of_call[0];
+            let numbers = of_call.iter().map(|(_, number)| *number).collect();
+            context.tell(Actor::Call(call), Event::Woken(numbers));
         }
         for call in take(&mut self.awaiting_news) {
             context.tell(Actor::Call(call), Event::News);

@@ -33,6 +33,7 @@ impl World {
             World::own_compaction_ends_only_older_watches,
             World::feed_is_overtaken_before_an_outage,
             World::previous_values_follow_the_watches,
+            World::requests_do_not_starve_changes,
             World::slow_applications_hold_up_nothing,
             World::frozen_feed_is_a_stall,
             World::idle_gateway_holds_nothing,
@@ -221,6 +222,23 @@ impl World {
             let is_fetched = self.topics().any(|topic| !topic.previous.is_empty());
             require!(is_fetched == is_wanted, "previous values are fetched: {is_fetched}");
         }
+    }
+
+    fn requests_do_not_starve_changes(&mut self, random: &mut Random) {
+        self.rest_with_all_rights(random);
+        let call = self.open_stream();
+        self.request(call, vec![CreateRequest(watch_of(&KeyRange::single("a/1"))); 8]);
+        self.rest(random);
+        let first_ids = Vec::from_iter(self.stream(call).watches.keys().copied());
+        self.put();
+        while self.stream(call).watches.len() < first_ids.len() + 3 {
+            self.request(call, vec![CreateRequest(watch_of(&KeyRange::single("c")))]);
+            self.take_answers(call, 1, random);
+        }
+        let latest = self.cluster.now().latest;
+        let are_served = first_ids.iter().all(|id| self.stream(call).watches[id].next > latest);
+        require!(are_served, "new watches hold up the changes of the others");
+        self.hang_up(call);
     }
 
     fn slow_applications_hold_up_nothing(&mut self, random: &mut Random) {

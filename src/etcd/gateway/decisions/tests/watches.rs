@@ -128,6 +128,7 @@ impl Stream {
     pub(super) fn on_answer(&mut self, answer: Answer, world: &World) -> bool {
         let cluster = &world.cluster;
         match answer {
+            Answer::Yields => {}
             Answer::WantsRequests => {
                 let skipped = self.next_request();
                 require!(skipped.is_none() && !self.wants_requests, "{skipped:?} got no answer");

@@ -76,6 +76,7 @@ impl Model for World {
             answer_bytes: random.one_of(&[20, 400, LARGE]),
             checks: random.one_of(&[1, 2, 32]),
             histories: random.one_of(&[1, 2, 8]),
+            silent_watches: random.one_of(&[3, 16]),
             histories_of_stream: random.one_of(&[1, 2]),
         };
         let theme = random.one_of(&[Theme::Reads, Theme::Watches, Theme::Locks, Theme::All]);

@@ -103,7 +103,7 @@ impl Stream {
             Event::Failed(error) => return Next::fail(&error),
             _ => return Next::refuse(errors::unexpected()),
         };
-        self.on_event(Event::Woken(id), shared)
+        self.on_event(Event::Woken(vec![id]), shared)
     }
 
     /// The watch has been sent the history up to a revision.

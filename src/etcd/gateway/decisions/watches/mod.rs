@@ -85,7 +85,7 @@ impl Stream {
                     Some(check.confirmed.latest);
             }
             Event::FeedFound => self.awaited = None,
-            Event::Woken(id) => _ = self.woken.insert(id),
+            Event::Woken(ids) => self.woken.extend(ids),
             Event::Failed(error) => {
                 if let Err(status) = self.on_failure(&error, shared) {
                     // The client connects again, and keeps its watches.
@@ -114,21 +114,31 @@ impl Stream {
         Ok(())
     }
 
+    /// Rounds and batches of requests take turns, so that neither starves the other.
     fn advance(&mut self, shared: &mut Shared) {
+        let mut served = 0;
         while self.awaited.is_none() && !shared.context.has_untaken_answer(self.call) {
-            if self.requests.is_some() {
-                self.handle_request(shared);
+            if served == shared.context.limits.silent_watches {
+                Transition::StreamYields.note();
+                shared.context.answer(self.call, Answer::Yields);
             } else if let Some(id) = self.round.pop_first() {
+                served += 1;
                 self.serve(id, shared);
+            } else if self.requests.is_some() {
+                self.handle_request(shared);
             } else {
-                self.report_progress(shared);
-                self.round = take(&mut self.woken);
+                self.begin_round(shared);
                 if self.round.is_empty() {
                     break;
                 }
             }
         }
         self.start_histories(shared);
+    }
+
+    fn begin_round(&mut self, shared: &mut Shared) {
+        self.report_progress(shared);
+        self.round = take(&mut self.woken);
     }
 
     fn serve(&mut self, id: i64, shared: &mut Shared) {

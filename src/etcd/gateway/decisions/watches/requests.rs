@@ -24,6 +24,7 @@ impl Stream {
         let Requests { waiting, latest } = self.requests.as_ref().expect("there are some");
         let Some(request) = waiting.front().cloned() else {
             self.requests = None;
+            self.begin_round(shared);
             return shared.context.answer(self.call, Answer::WantsRequests);
         };
         match (request.request_union, *latest) {

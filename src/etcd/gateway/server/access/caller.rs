@@ -1,7 +1,7 @@
 //! The other end of one connection.
 
 use super::{Password, Passwords, ReadLimit, Security, UserName};
-use crate::decisions::access::{Attempt, Credentials, Failure, Rules, TokenError};
+use crate::decisions::access::{Attempt, Credentials, Failure, Rules, Source, TokenError};
 use crate::server::denial::Denial;
 use http::{HeaderMap, header};
 use quorate_core::crypto::ClusterId;
@@ -11,7 +11,7 @@ use quorate_net::strangers::Stranger;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use std::fmt;
 use std::future::pending;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 use tokio::net::TcpStream;
@@ -28,10 +28,10 @@ pub(crate) enum Peer {
 }
 
 impl Peer {
-    fn ip(self) -> IpAddr {
+    fn source(self) -> Source {
         match self {
-            Peer::Host(address) => address.ip(),
-            Peer::LocalUser(_) => Ipv4Addr::LOCALHOST.into(),
+            Peer::Host(address) => Source::host(address.ip()),
+            Peer::LocalUser(uid) => Source::LocalUser(uid),
         }
     }
 }
@@ -164,7 +164,7 @@ impl Caller {
             }
         };
         let attempt = Attempt { name: name.clone(), password: Arc::new(password), verifier };
-        let source = self.credentials.lock().source(self.address.ip());
+        let source = self.credentials.lock().source(self.address.source());
         let key = passwords.logins.check(source, attempt, deny).await?;
 
         let token =

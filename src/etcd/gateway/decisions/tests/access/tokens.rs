@@ -5,7 +5,6 @@ use crate::decisions::access::{Credentials, Rules, Source, TokenError};
 use quorate_core::crypto::ClusterId;
 use quorate_core::random::Random;
 use quorate_core::types::Digest;
-use std::net::Ipv4Addr;
 use std::time::Duration;
 
 const CLUSTER: ClusterId = ClusterId(Digest([1; 32]));
@@ -61,8 +60,8 @@ impl super::Model for Model {
             let must_close = shown.iter().any(|line| !self.file.has(line));
             let is_closed = credentials.are_withdrawn(&self.file.users);
             require!(is_closed == must_close, "are_withdrawn must be {must_close}");
-            let has_right_source = match credentials.source(Ipv4Addr::LOCALHOST.into()) {
-                Source::Host(_) => shown.is_empty(),
+            let has_right_source = match credentials.source(Source::LocalUser(7)) {
+                Source::Host(_) | Source::LocalUser(_) => shown.is_empty(),
                 Source::User(name) => shown.iter().any(|line| line.name == name),
             };
             require!(has_right_source, "a connection's logins wait in the wrong queue");
