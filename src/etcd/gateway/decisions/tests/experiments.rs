@@ -28,6 +28,7 @@ impl World {
             World::reads_need_no_feed,
             World::reads_end_in_an_outage,
             World::mirror_answers_what_was_read_before,
+            World::slow_check_prolongs_no_stale_read,
             World::list_ends_although_compactions_overtake_it,
             World::watches_report_their_progress,
             World::own_compaction_ends_only_older_watches,
@@ -120,6 +121,29 @@ impl World {
                 let is_answered = self.calls_with_answers().contains(&read);
                 require!(count == 0 || is_answered, "a serializable read needs a round trip");
                 self.run(Span::milliseconds(300), Frozen::Nobody, random);
+            }
+        }
+    }
+
+    /// The feed misses a write, and the check from before it returns late, perhaps after a later one.
+    fn slow_check_prolongs_no_stale_read(&mut self, random: &mut Random) {
+        for _ in 0..3 {
+            self.begin(list(ReadKind::Linearizable));
+            self.rest(random);
+        }
+        let checks =
+            |world: &World| world.movable(|question| matches!(question, Question::Check(_)));
+        self.begin(list(ReadKind::Linearizable));
+        self.run(Span::ZERO, Frozen::Cluster, random);
+        self.move_exchange(checks(self)[0], random);
+        self.put();
+        for _ in 0..8 {
+            self.run(Span::milliseconds(300), Frozen::Cluster, random);
+            self.begin(list(ReadKind::Serializable));
+            if random.one_in(2)
+                && let Some(check) = random.pick(&checks(self))
+            {
+                self.move_exchange(*check, random);
             }
         }
     }

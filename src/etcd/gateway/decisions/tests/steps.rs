@@ -65,6 +65,7 @@ impl World {
             World::fail_any_check,
             World::fail_any_request,
             World::give_up,
+            World::overtake_with_other_rights,
             World::interrupt,
         ];
         let chosen = [random.one_of(disturbances), random.one_of(disturbances)];
@@ -89,6 +90,15 @@ impl World {
         self.change_data(random);
         self.change_data(random);
         self.compact(random);
+        self.move_only_feeds(random);
+    }
+
+    fn overtake_with_other_rights(&mut self, random: &mut Random) {
+        self.change_rights(random);
+        self.move_only_feeds(random);
+    }
+
+    fn move_only_feeds(&mut self, random: &mut Random) {
         let is_needed = |question: &Question| match question {
             Question::Watch(topic) => topic.follows_revisions,
             question => matches!(question, Question::Check(_)),

@@ -93,8 +93,20 @@ fn stamps(paths: &[PathBuf]) -> Vec<Option<Stamp>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use futures_util::FutureExt;
     use std::fs;
     use std::time::Duration;
+
+    /// A certificate may be revoked during its handshake, before anybody waits for that.
+    #[test]
+    fn wait_sees_the_current_contents() {
+        let (sender, receiver) = watch::channel(Arc::new("valid"));
+        let reloaded = Reloaded(receiver);
+        let is_revoked = || reloaded.until(|state| *state == "revoked").now_or_never().is_some();
+        assert!(!is_revoked());
+        sender.send_replace(Arc::new("revoked"));
+        assert!(is_revoked());
+    }
 
     /// The model cannot see the order in which this module looks at a file and reads it.
     #[tokio::test]
