@@ -520,6 +520,9 @@ MAX_REFUSAL_BYTES = 64 << 10
 FUTILE_VOTES = (bytes(8) + encode(1, 4), bytes(8) + encode(3, 4))
 # How the result of another service's operation begins if that service returned an error.
 SERVICE_ERROR = b"\0" + encode(1, 4)
+# How a call begins, and its result if the program itself has refused it.
+CALL = encode(11, 4)
+REFUSED_BY_PROGRAM = encode(1, 4) + encode(20, 4) + encode(2, 4)
 
 STATUSES = ["open", "executed", "withdrawn", "rejected", "stale", "superseded"]
 
@@ -545,7 +548,8 @@ def interpret(operation, result):
     """Returns the outcome, the puts and deletes that were executed, the read, the change request and the call."""
     outcome = find_outcome(operation, result)
     effects = Record(outcome=outcome, changes=[], read=None, request=None, call=None, has_failed_condition=False)
-    if effects.outcome in (REFUSED, UNKNOWN):
+    is_refused_call = operation.startswith(CALL) and result.startswith(REFUSED_BY_PROGRAM)
+    if effects.outcome in (REFUSED, UNKNOWN) and not is_refused_call:
         return effects
     try:
         match Reader(operation).uint(32):
@@ -568,7 +572,7 @@ def interpret(operation, result):
                     effects.changes = effects.request.edits
             case 11:
                 call = Reader(operation[4:]).to_end(read_call)
-                call.code, call.output = Reader(result).to_end(read_call_result)
+                call.code, call.output = Reader(result).to_end(read_call_refusal if is_refused_call else read_call_result)
                 effects.call = call
     except NotProvenError:
         # The result was dropped, or has another form. So the receipt proves no change.
@@ -718,11 +722,19 @@ def read_consent_result(r):
 
 
 def read_call(r):
-    return Record(prefix=r.bytes(), input=r.bytes())
+    return Record(prefix=r.bytes(), input=r.bytes(), expected_code=r.opt(lambda r: r.take(32)))
 
 
 def read_call_result(r):
     skip_result_head(r, outcome_tag=13)
+    code = r.take(32)
+    output = r.bytes()
+    r.u64()  # the agreed time, which the claim has, too
+    return code, output
+
+
+def read_call_refusal(r):
+    r.take(len(REFUSED_BY_PROGRAM))
     return r.take(32), r.bytes()
 
 
@@ -743,6 +755,9 @@ def require_expected(effects, client, expected):
     require(effects.outcome != UNKNOWN, "the result does not show whether the operation was done")
     if expected.is_refusal:
         require(effects.outcome == REFUSED, "the operation was not refused")
+        if expected.call is not None:
+            require(effects.call, "the receipt shows no call that a program has refused by its own rules")
+            require_call(effects.call, expected.call)
         return
     require(effects.outcome != REFUSED, "the operation was REFUSED; see --expect-refusal")
     if expected.call is not None:
@@ -789,6 +804,8 @@ def find_consenting_parties(request):
 
 def find_verdict(effects, client, time, expected):
     """The first line of the binary's output, for a receipt that meets the expectation."""
+    if expected.call is not None and expected.is_refusal:
+        return "The receipt is valid, and proves that the program REFUSED the expected call."
     if expected.call is not None:
         return "The receipt is valid, and proves the expected call."
     if expected.is_read:
@@ -844,7 +861,7 @@ def judge(receipt, cluster_text, cluster_id, expected):
         "epoch_ended_at_seq": proven.epoch_end,
         "signed_by": [show(signer.name) for signer in proven.signers],
         "change_request": effects.request and show_request(effects.request),
-        "call": effects.call and show_call(effects.call),
+        "call": effects.call and show_call(effects.call, effects.outcome),
         "read": effects.read and {"key": show(effects.read.key), "value": show(effects.read.value)},
         "changes": [show_change(change) for change in effects.changes],
         "warnings": list(find_warnings(proven, expected)),
@@ -892,12 +909,12 @@ def show_change(change):
     return {"delete_from": show(change.keys.start), "until_excluding": show(change.keys.end)}
 
 
-def show_call(call):
+def show_call(call, outcome):
     return {
         "prefix": show(call.prefix),
         "code": call.code.hex(),
         "input": show(call.input),
-        "output": show(call.output),
+        "refusal" if outcome == REFUSED else "output": show(call.output),
     }
 
 
@@ -980,7 +997,7 @@ def parse_arguments(arguments):
     subject = parser.add_mutually_exclusive_group()
     subject.add_argument("--expect-key", dest="key", metavar="KEY", type=os.fsencode)
     subject.add_argument("--expect-key-hex", dest="key", metavar="HEX", type=parse_hex)
-    subject.add_argument("--expect-refusal", dest="is_refusal", action="store_true")
+    parser.add_argument("--expect-refusal", dest="is_refusal", action="store_true")
     subject.add_argument("--expect-call", dest="prefix", metavar="PREFIX", type=os.fsencode)
 
     change = parser.add_mutually_exclusive_group()
@@ -1003,7 +1020,7 @@ def parse_arguments(arguments):
         parser.error(f"unexpected argument {unexpected[0]!a}")
     has_key = options.key is not None
     has_change = options.value is not None or options.is_absent
-    if has_key != has_change or ((options.consent or options.is_read) and not has_key):
+    if has_key != has_change or (has_key and options.is_refusal) or ((options.consent or options.is_read) and not has_key):
         parser.error("expect a key with a value, a key that is absent, or only a refusal")
     call = {field: getattr(options, field) for field in ["prefix", "code", "party", "input", "output"]}
     if options.prefix is None and any(value is not None for value in call.values()):

@@ -41,10 +41,13 @@ impl Store {
         let mut state = State::genesis(Arc::new(KeyValue), RequestLimits::default(), []);
         let owner = Owner::Party("acme".parse().expect("a name"));
         state.set_client(CLIENT, ClientRecord { owner, ..ClientRecord::default() }, Seq(0));
+        let parties = ["acme", "bolt", "cora", "dune"].map(|name| name.parse().expect("a name"));
+        let start = Moment { seq: Seq(0), time: Timestamp(0) };
+        state.with_registry(start, |registry| registry.set_parties(&parties.to_vec().into()));
         let mut store = Store { state, seq: 0 };
         store.run(&KvOperation::Upload(module.into()));
 
-        let policy = Policy::Program { code: Digest::of(module) };
+        let policy = Policy::Program { code: Some(Digest::of(module)) };
         let protection = Protection { prefix: "bank/".into(), policy, since: 1 };
         let at = store.next_batch();
         let start = cpu_time();
@@ -69,8 +72,10 @@ impl Store {
         Measured { time, work, is_done }
     }
 
-    fn median(&mut self, operation: &KvOperation, runs: usize) -> Measured {
-        let mut all = Vec::from_iter((0..runs).map(|_| self.run(operation)));
+    fn median(&mut self, input: impl Fn(usize) -> String, runs: usize) -> Measured {
+        let mut all = Vec::from_iter(
+            (0..runs).map(|run| self.run(&KvOperation::call(b"bank/", input(run).as_bytes()))),
+        );
         all.sort_by_key(|measured| measured.time);
         all.swap_remove(runs / 2)
     }
@@ -97,15 +102,18 @@ fn main() -> ExitCode {
         };
         let (mut store, compiling) = Store::with_program(&module);
         store.run(&KvOperation::call(b"bank/", b"issue acme 1000000"));
-        let transfer = store.median(&KvOperation::call(b"bank/", b"transfer bolt 1"), 5_000);
+        let transfer = store.median(|_| "transfer bolt 1".into(), 5_000);
         assert!(transfer.is_done, "the bank has refused");
         report(name, compiling, &transfer);
+        let numbered = store.median(|run| format!("#{run} transfer bolt 1"), 5_000);
+        assert!(numbered.is_done, "the bank has refused");
+        report("  with a number", compiling, &numbered);
     }
 
     let mut worst = 0.0_f64;
     for Sample { name, module } in samples::expensive() {
         let (mut store, compiling) = Store::with_program(&module);
-        let call = store.median(&KvOperation::call(b"bank/", b""), 5);
+        let call = store.median(|_| String::new(), 5);
         worst = worst.max(report(name, compiling, &call));
     }
     if worst <= MAX_RATIO { ExitCode::SUCCESS } else { ExitCode::FAILURE }

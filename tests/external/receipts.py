@@ -389,7 +389,7 @@ def check_change_requests(cluster, before_policy):
 
 
 def assemble_program():
-    """A module that replies "paid", but traps if its input is empty."""
+    """A module that replies "paid", but traps if its input is empty, and refuses one byte with "p"."""
 
     def sized(content):
         return bytes([len(content)]) + content
@@ -400,15 +400,15 @@ def assemble_program():
     def imported(name, signature):
         return sized(b"quorate") + sized(name) + bytes([0, signature])
 
-    # if input() == 0 { unreachable }; reply(0, 4)
-    body = bytes.fromhex("00 1000 45 0440 00 0b 4100 4104 1001 0b")
+    # if input() == 0 { unreachable }; if input() == 1 { refuse(0, 1) }; reply(0, 4)
+    body = bytes.fromhex("00 1000 45 0440 00 0b 1000 4101 46 0440 4100 4101 1002 0b 4100 4104 1001 0b")
     return b"".join([
         b"\0asm\1\0\0\0",
         section(1, bytes.fromhex("60 00 017f"), bytes.fromhex("60 027f7f 00"), bytes.fromhex("60 00 00")),
-        section(2, imported(b"input", 0), imported(b"reply", 1)),
+        section(2, imported(b"input", 0), imported(b"reply", 1), imported(b"refuse", 1)),
         section(3, b"\2"),
         section(5, b"\0\1"),
-        section(7, sized(b"memory") + b"\2\0", sized(b"call") + b"\0\2"),
+        section(7, sized(b"memory") + b"\2\0", sized(b"call") + b"\0\3"),
         section(10, sized(body)),
         section(11, bytes.fromhex("00 4100 0b") + sized(b"paid")),
     ])
@@ -420,17 +420,23 @@ def check_calls(cluster):
     cluster.run(f"policy set pay/ program --code paying.wasm {APPROVED}", OF_ACME)
     code = hashlib.sha256(module).hexdigest()
 
-    accepted = cluster.receipt("call pay/ 70", OF_ACME)
+    accepted = cluster.receipt(f"call pay/ 70 --expect-code {code}", OF_ACME)
     parts = [f"--expect-code {code}", "--expect-party acme", "--expect-input 70", "--expect-output paid"]
     right = [f"--expect-call pay/ {part}" for part in ["", *parts, " ".join(parts)]]
     others = [f"--expect-code {'0' * 64}", "--expect-party bolt", "--expect-input 7", "--expect-input ''", "--expect-output ''"]
-    wrong = ["--expect-call pay", "--expect-call ''", *(f"--expect-call pay/ {other}" for other in others)]
+    refusal = "--expect-refusal --expect-call pay/"
+    wrong = [refusal, "--expect-call pay", "--expect-call ''", *(f"--expect-call pay/ {other}" for other in others)]
     facts = check(cluster, "accepted call", accepted, right, [*wrong, written("pay/", "70")])
     assert facts["call"] == {"prefix": "pay/", "code": code, "input": "70", "output": "paid"}, facts
-    for options in [*parts, f"--expect-call pay/ {absent('a')}", "--expect-call pay/ --expect-refusal"]:
+    for options in [*parts, f"--expect-call pay/ {absent('a')}"]:
         judge("half a call", USAGE, accepted, cluster.first_file, f"--cluster-id {cluster.id} {options}")
 
-    check(cluster, "failed call", cluster.receipt("call pay/ ''", OF_ACME), [], ["--expect-call pay/"], is_refusal=True)
+    exact = f"{refusal} --expect-code {code} --expect-party acme --expect-input 8 --expect-output p"
+    wrong = ["--expect-call pay/", refusal + "x", *(f"{refusal} {other}" for other in others)]
+    facts = check(cluster, "refused call", cluster.receipt("call pay/ 8", OF_ACME), [refusal, exact], wrong, is_refusal=True)
+    assert facts["call"] == {"prefix": "pay/", "code": code, "input": "8", "refusal": "p"}, facts
+    for case, call in [("failed call", "''"), ("call of other code", f"70 --expect-code {'0' * 64}")]:
+        check(cluster, case, cluster.receipt(f"call pay/ {call}", OF_ACME), [], ["--expect-call pay/", refusal], is_refusal=True)
     check(cluster, "put that looks like a call", cluster.receipt("put pay 70"), [], ["--expect-call pay"])
 
 

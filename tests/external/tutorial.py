@@ -14,7 +14,7 @@ The pages have these kinds of fenced blocks:
   rust file NAME   a quotation from that file
   text             lines that the previous block must print in this order, among others; `...` matches any text
 
-Only the ports are changed, to free ones. The guides need curl, etcdctl, jq, and Rust's target wasm32-unknown-unknown.
+Only the ports are changed, to free ones. The guides need curl, etcdctl, jq, openssl, and Rust's target wasm32-unknown-unknown.
 """
 
 import contextlib
@@ -40,6 +40,7 @@ GUIDES = [
     "docs/start/release.md",
     "docs/start/registry.md",
     "docs/guides/log.md",
+    "docs/guides/auction.md",
 ]
 BLOCK = re.compile(r"^```([^\n]*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 PORT = re.compile(r"(?:(?<=127\.0\.0\.1:)|(?<=--admin-port ))\d+")

@@ -85,7 +85,7 @@ struct ExpectationArgs {
     /// the verdict shows
     #[arg(long)]
     expect_read: bool,
-    /// Require that the operation was refused, whichever it was
+    /// Require that the operation was refused; with --expect-call, that the program refused that call
     #[arg(long)]
     expect_refusal: bool,
     /// Require that the program with this prefix has accepted a call
@@ -100,7 +100,7 @@ struct ExpectationArgs {
     /// Require that the call had exactly this input
     #[arg(long, value_name = "INPUT")]
     expect_input: Option<OsString>,
-    /// Require that the call had exactly this output
+    /// Require that the call had exactly this output, or this reason for its refusal
     #[arg(long, value_name = "OUTPUT")]
     expect_output: Option<OsString>,
 }

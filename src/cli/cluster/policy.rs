@@ -10,7 +10,7 @@ use quorate_admin::governance::policies::{ListedPolicy, own_client};
 use quorate_admin::governance::{ModuleFile, policies};
 use quorate_client::{Blob, KeyRange, Policy, Protection, Range, ReadMode};
 use quorate_core::name::Name;
-use quorate_kv::Content;
+use quorate_kv::{Content, ProgramError};
 use quorate_state::PolicyRefusal;
 use serde::Serialize;
 use std::fmt;
@@ -39,9 +39,23 @@ pub enum Command {
   quorate policy set contracts/ consent --parties acme,bolt,cora --needed 2 --admin-key keys/admin.key
   quorate policy set bank/ program --code bank.wasm --parties acme,bolt --admin-key keys/admin.key")]
     Set(Set),
+    /// Propose to stop a program, and to freeze its keys
+    ///
+    /// All calls are then refused, and the keys can only be read. To resume, approve the same or
+    /// other code with 'quorate policy set'.
+    #[command(after_help = "Examples:
+  quorate policy pause bank/ --admin-key keys/admin.key")]
+    Pause {
+        /// The prefix of the program; \xNN is any byte
+        #[arg(value_parser = parse_escaped)]
+        prefix: Blob,
+        #[command(flatten)]
+        proposing: Proposing,
+    },
     /// Propose to lift the policy of a prefix
     ///
-    /// A consent policy is lifted only if the approvals include its own consent.
+    /// A consent policy is lifted only if the approvals include its own consent, and a program only
+    /// if it has no keys.
     #[command(after_help = "Examples:
   quorate policy lift names/ --admin-key keys/admin.key")]
     Lift {
@@ -127,8 +141,19 @@ impl Command {
             Command::Set(command) => command.run(globals),
             Command::DeleteKeys(command) => command.run(globals),
             Command::ReassignKeys(command) => command.run(globals),
+            Command::Pause { prefix, proposing } => {
+                let current = query_policies(globals)?;
+                if !has_program(&current, &prefix) {
+                    return Err(Failure::refused(ProgramError::NoProgram { prefix }));
+                }
+                let paused = Some(Policy::Program { code: None });
+                proposing.run(globals, |planner| planner.change_policy(&current, prefix, paused))
+            }
             Command::Lift { prefix, proposing } => {
                 let current = query_policies(globals)?;
+                if has_program(&current, &prefix) {
+                    require_empty(globals, &prefix, PolicyRefusal::ProgramHasKeys)?;
+                }
                 proposing.run(globals, |planner| planner.change_policy(&current, prefix, None))
             }
         }
@@ -157,7 +182,7 @@ impl Set {
             Kind::WriteOnce => Policy::WriteOnce,
             Kind::Owned => Policy::Owned,
             Kind::Program => {
-                Policy::Program { code: module.as_ref().expect("clap requires --code").code }
+                Policy::Program { code: Some(module.as_ref().expect("clap requires --code").code) }
             }
         };
         if prefix.ends_with(b"*") {
@@ -171,7 +196,7 @@ impl Set {
             .find(|protection| protection.prefix == prefix)
             .map(|protection| &protection.policy);
         if !old.is_some_and(|old| *old == policy || policy.may_take_over_from(old)) {
-            require_empty(globals, &prefix)?;
+            require_empty(globals, &prefix, PolicyRefusal::NotEmpty)?;
         }
         if let Some(module) = module.filter(|_| proposing.has_admin()) {
             globals.with_client(async |client| Ok(module.upload(client).await?))?;
@@ -200,12 +225,20 @@ impl Set {
     }
 }
 
+fn has_program(policies: &[Protection], prefix: &Blob) -> bool {
+    policies.iter().any(|set| set.prefix == *prefix && set.policy.is_program())
+}
+
 /// Saves the others a vote in vain. The cluster checks it again, so this client need not be able
 /// to.
-fn require_empty(globals: &Globals, prefix: &[u8]) -> Result<(), Failure> {
+fn require_empty(
+    globals: &Globals,
+    prefix: &[u8],
+    otherwise: PolicyRefusal,
+) -> Result<(), Failure> {
     let first = Range { limit: 1, content: Content::Keys, ..Range::of(KeyRange::prefix(prefix)) };
     match globals.run(async |store| store.range(first, ReadMode::Quorum).await) {
-        Ok(read) if !read.found.items.is_empty() => Err(Failure::refused(PolicyRefusal::NotEmpty)),
+        Ok(read) if !read.found.items.is_empty() => Err(Failure::refused(otherwise)),
         Ok(_) | Err(_) => Ok(()),
     }
 }

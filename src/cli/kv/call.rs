@@ -8,7 +8,7 @@ use crate::output::{Output, print_json, print_value};
 use clap::Args;
 use quorate_client::{Blob, Called};
 use quorate_core::hex::hex;
-use quorate_core::types::{Digest, Seq};
+use quorate_core::types::{Digest, Seq, Timestamp};
 use quorate_kv::KvOperation;
 use serde::Serialize;
 use std::ffi::OsString;
@@ -23,7 +23,7 @@ use std::path::PathBuf;
   quorate call bank/ 'transfer bolt 70'
   quorate call bank/ - --receipt transfer.receipt < transfer.json
 
-Exits with 1 if the program refuses the call, or fails.")]
+Exits with 1 if the program refuses the call, fails, is paused, or has other code than expected.")]
 pub struct Call {
     /// The prefix of the program; \xNN is any byte
     #[arg(value_parser = parse_escaped)]
@@ -31,6 +31,9 @@ pub struct Call {
     /// The input of the program, or - to read it from standard input
     #[arg(allow_hyphen_values = true)]
     input: OsString,
+    /// Run the call only if the program has the module with this SHA-256
+    #[arg(long, value_name = "SHA256")]
+    expect_code: Option<Digest>,
     /// Write a receipt to this new file; it proves the party, the input, the output and the code
     #[arg(long, value_name = "FILE")]
     receipt: Option<PathBuf>,
@@ -40,6 +43,7 @@ pub struct Call {
 struct CalledJson<'a> {
     revision: u64,
     seq: Seq,
+    time: Timestamp,
     code: Digest,
     /// None unless it is UTF-8.
     output: Option<&'a str>,
@@ -48,14 +52,16 @@ struct CalledJson<'a> {
 
 impl Call {
     pub fn run(&self, globals: &Globals) -> Result<(), Failure> {
-        let call = KvOperation::call(&self.prefix, &read_value(&self.input)?);
+        let input = read_value(&self.input)?[..].into();
+        let call = KvOperation::Call { prefix: self.prefix.clone(), input, code: self.expect_code };
         let (done, saved) = globals.execute(call, self.receipt.as_deref())?;
-        let Called { output, code, at } = Called::from_outcome(done)?;
+        let Called { output, code, at, time } = Called::from_outcome(done)?;
         let printed = match globals.output() {
             Output::Table => print_value(&output),
             Output::Json => print_json(&CalledJson {
                 revision: at.revision,
                 seq: at.seq,
+                time,
                 code,
                 output: str::from_utf8(&output).ok(),
                 output_hex: hex(&output),

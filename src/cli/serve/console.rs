@@ -21,7 +21,7 @@ use std::path::PathBuf;
   quorate console --listen 127.0.0.1:8080 --token-file console.token")]
 pub struct Serve {
     /// Address to listen on; port 0 picks a free port
-    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7080", value_parser = resolve)]
+    #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:7080", value_parser = resolve)]
     listen: SocketAddr,
     /// File with the access token; created if it does not exist [default: a new token at each
     /// start]

@@ -49,6 +49,9 @@ pub struct Serve {
     /// Let applications propose and approve changes in the name of this client's party
     #[arg(long)]
     consent: bool,
+    /// Let applications call programs in the name of this client's party
+    #[arg(long)]
+    programs: bool,
     /// Memory for a verified copy of the data, which speeds up reads; 0 turns it off
     #[arg(long, value_name = "SIZE", default_value = "256MiB")]
     mirror: Size,
@@ -120,7 +123,9 @@ enum Address {
 /// Also takes `unix:///PATH`, as clients write it.
 fn parse_address(text: &str) -> Result<Address, String> {
     match text.strip_prefix("unix://").or(text.strip_prefix("unix:")) {
-        Some("") => Err("write the socket's path, e.g. unix:/run/app/gateway.sock".to_owned()),
+        Some(path) if path.is_empty() || path.starts_with(['@', '~']) => {
+            Err("write the socket's path, e.g. unix:/run/app/gateway.sock".to_owned())
+        }
         Some(path) => Ok(Address::Socket(path.into())),
         None => resolve(text).map(Address::Tcp).map_err(|error| format!("{error}, or unix:PATH")),
     }
@@ -227,6 +232,7 @@ impl Serve {
             let options = GatewayOptions {
                 advertise: self.advertise.clone(),
                 has_consent: self.consent,
+                has_programs: self.programs,
                 mirror_bytes: self.mirror.0.try_into().unwrap_or(usize::MAX),
                 serializable_age: self.serializable_age.map(Into::into),
             };

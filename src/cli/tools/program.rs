@@ -1,6 +1,7 @@
 //! `quorate program`: checks and runs a module on its author's machine, with the replicas' own
 //! engine, limits and prices.
 
+use crate::cluster::policy::parse_escaped;
 use crate::globals::Globals;
 use crate::kv::args::read_value;
 use crate::output::{escape_controls, now};
@@ -11,9 +12,10 @@ use quorate_config::unescape;
 use quorate_core::name::Name;
 use quorate_core::size::Size;
 use quorate_core::types::{Digest, Timestamp};
+use quorate_core::wire::Blob;
 use quorate_kv::ProgramError;
 use quorate_program::limits::MAX_WORK;
-use quorate_program::{Call, CallEnding, KeyChanges, LocalHost};
+use quorate_program::{Call, CallEnding, Fact, KeyChanges, LocalHost};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -62,6 +64,23 @@ pub struct Run {
     /// The party that calls
     #[arg(long, value_name = "NAME", default_value = "acme")]
     caller: Name,
+    /// The client that calls [default: the one with the party's name]
+    #[arg(long, value_name = "NAME")]
+    client: Option<Name>,
+    /// The parties of the cluster
+    #[arg(
+        long,
+        value_name = "NAME,...",
+        value_delimiter = ',',
+        default_value = "acme,bolt,cora,dune"
+    )]
+    parties: Vec<Name>,
+    /// The prefix of the program; \xNN is any byte
+    #[arg(long, value_parser = parse_escaped, default_value = "program/")]
+    prefix: Blob,
+    /// The id of the cluster [default: all zeros]
+    #[arg(long, value_name = "ID")]
+    cluster_id: Option<Digest>,
     /// Read the keys from this file, and save the changes in it; it need not exist
     #[arg(long, value_name = "FILE")]
     state: Option<PathBuf>,
@@ -113,7 +132,13 @@ impl Run {
         let ModuleFile { code, program, .. } = ModuleFile::load(&self.module)?;
         let input = read_value(&self.input)?;
         let keys = self.state.as_deref().map(load_keys).transpose()?.unwrap_or_default();
-        let mut host = LocalHost { keys, ..LocalHost::default() };
+        let facts = BTreeMap::from([
+            (Fact::Prefix, self.prefix.to_vec()),
+            (Fact::Cluster, self.cluster_id.unwrap_or_default().0.to_vec()),
+            (Fact::Parties, Fact::list(&self.parties)),
+            (Fact::Client, self.client.as_ref().unwrap_or(&self.caller).as_str().into()),
+        ]);
+        let mut host = LocalHost { keys, facts, ..LocalHost::default() };
         let call =
             Call { input: &input, caller: &self.caller, time: self.time.unwrap_or_else(now) };
         let (result, changes) = match program.call(call, &mut host) {

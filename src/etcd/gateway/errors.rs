@@ -212,7 +212,9 @@ fn of_program(error: &ProgramError) -> Status {
         ProgramError::NoProgram { .. } => Code::NotFound,
         ProgramError::NoParty | ProgramError::MayNotUpload => Code::PermissionDenied,
         ProgramError::Refused { .. } => Code::FailedPrecondition,
-        ProgramError::Failed { .. } => Code::Aborted,
+        ProgramError::Failed { .. } | ProgramError::Paused | ProgramError::OtherCode { .. } => {
+            Code::Aborted
+        }
         ProgramError::ModuleSize { .. } => Code::InvalidArgument,
     };
     Status::new(code, error.to_string())

@@ -84,6 +84,8 @@ pub struct GatewayOptions {
     pub advertise: Vec<String>,
     /// Whether applications may propose and approve changes in the name of the client's party.
     pub has_consent: bool,
+    /// Whether they may call programs in its name.
+    pub has_programs: bool,
     /// Maximum memory of the copy of the data from which reads are answered; 0 for none. The
     /// default is 256 MiB.
     pub mirror_bytes: usize,
@@ -97,6 +99,7 @@ impl Default for GatewayOptions {
         GatewayOptions {
             advertise: Vec::new(),
             has_consent: false,
+            has_programs: false,
             mirror_bytes: Limits::DEFAULT.mirror_bytes,
             serializable_age: None,
         }

@@ -120,7 +120,7 @@ pub(super) async fn list_proposals(
     let fetched = context.proposals.get(context.store.client()).await?;
     let consequences = fetched.powers.consequences();
     let headers = fetched.proposals.iter().map(|(signed, status)| header(signed, status));
-    let programs = fetched.powers.policies().filter(|set| set.policy.code().is_some());
+    let programs = fetched.powers.policies().filter(|set| set.policy.is_program());
     Ok(Json(Proposals {
         threshold: fetched.admins.needed,
         admins: fetched.admins.names.to_vec(),

@@ -196,6 +196,7 @@ impl Executor {
         }
         let start = Moment { seq: Seq::GENESIS, time: Timestamp::default() };
         state.with_registry(start, |registry| {
+            registry.set_cluster(genesis.cluster());
             entries::begin(registry, &genesis.admins);
             history::begin(registry, &genesis.cluster());
         });

@@ -357,8 +357,8 @@ fn evaluate(
         | KvOperation::Lease(_)
         | KvOperation::Upload(_)
         | KvOperation::Consent(_) => KvOutcome::Revision,
-        KvOperation::Call { prefix, input } => {
-            return program::call(prefix, input, summary, context, snapshot);
+        KvOperation::Call { prefix, input, code } => {
+            return program::call(prefix, input, *code, summary, context, snapshot);
         }
         KvOperation::Usage => usage::list(snapshot),
         KvOperation::Size | KvOperation::CheckRead(_) => summary.size(),

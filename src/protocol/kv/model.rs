@@ -19,7 +19,7 @@ use crate::{
     KvOutcome, KvRefusal, KvResult, LeaseId, LeaseOperation, Put, Range, Relation, Target,
     WatchQuery,
 };
-use quorate_core::types::{ClientId, Epoch, ReplicaId, Seq, Span};
+use quorate_core::types::{ClientId, Digest, Epoch, ReplicaId, Seq, Span};
 use quorate_core::wire::{Blob, List};
 use quorate_state::KeyRange;
 use std::collections::{BTreeMap, BTreeSet};
@@ -46,6 +46,9 @@ pub struct Store {
     /// The client of the next operation.
     pub caller: Caller,
     pub room: Room,
+    /// What programs are told.
+    pub cluster: Digest,
+    pub parties: BTreeSet<String>,
 }
 
 /// The content at a revision, and how it came about.
@@ -121,6 +124,8 @@ impl Store {
             reassigned: BTreeMap::new(),
             caller: Caller { id: ClientId(0), has_all_rights: true, may_write: true, quota: None },
             room: Room::UNLIMITED,
+            cluster: Digest::default(),
+            parties: BTreeSet::new(),
         }
     }
 
@@ -179,8 +184,8 @@ impl Store {
                 self.execute_consent(&operation, &mut after, (time, seq))
             }
             Ok(KvOperation::Upload(module)) => self.upload(&module, seq),
-            Ok(KvOperation::Call { prefix, input }) => {
-                let outcome = self.call(&prefix, &input, &mut after);
+            Ok(KvOperation::Call { prefix, input, code }) => {
+                let outcome = self.call(&prefix, &input, code, time, &mut after);
                 outcome
                     .and_then(|outcome| self.require_room(&before, &after.keys).map(|()| outcome))
             }

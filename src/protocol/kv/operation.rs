@@ -9,7 +9,7 @@ use bincode::enc::Encoder;
 use bincode::error::{DecodeError, EncodeError};
 use bincode::{Decode, Encode};
 use quorate_core::marked::Marked;
-use quorate_core::types::{ClientId, Digest, Span};
+use quorate_core::types::{ClientId, Digest, Span, Timestamp};
 use quorate_core::wire::{self, Blob, List, Malformed};
 use quorate_state::rights::Touched;
 use quorate_state::tree::KeyRange;
@@ -65,6 +65,8 @@ pub enum KvOperation {
         prefix: Blob,
         /// Any bytes that the program understands.
         input: Blob,
+        /// The SHA-256 of the only module that may run it; none for any.
+        code: Option<Digest>,
     },
     /// Stores a WebAssembly module, so that a proposal can make it a policy.
     Upload(Blob),
@@ -394,6 +396,8 @@ pub enum KvOutcome {
         code: Digest,
         /// What the program has replied.
         output: Blob,
+        /// The agreed time, as the program saw it.
+        time: Timestamp,
     },
 }
 
@@ -605,7 +609,7 @@ impl KvOperation {
 
     /// Calls the program of a prefix.
     pub fn call(prefix: &[u8], input: &[u8]) -> KvOperation {
-        KvOperation::Call { prefix: prefix.into(), input: input.into() }
+        KvOperation::Call { prefix: prefix.into(), input: input.into(), code: None }
     }
 
     /// Lists the keys with a prefix; `limit` 0 for as many as fit into an answer.

@@ -15,15 +15,15 @@ use crate::policy::Authority;
 use crate::{Action, KvOutcome, KvRefusal, LimitError, StoreSummary, history};
 use bincode::{Decode, Encode};
 use quorate_core::sync::Mutex;
-use quorate_core::types::Digest;
+use quorate_core::types::{ClientId, Digest};
 use quorate_core::wire::Blob;
 use quorate_program::limits::{MAX_KEY_BYTES, MAX_MODULE_BYTES, MAX_VALUE_BYTES, MAX_WORK};
-use quorate_program::{Call, CallEnding, CallFailure, Host, Program};
+use quorate_program::{Call, CallEnding, CallFailure, Fact, Host, Program};
 use quorate_state::namespace::key_in;
 use quorate_state::policy::{MAX_POLICIES, MAX_PREFIX_BYTES};
 use quorate_state::tree::TreeValue;
 use quorate_state::work::CAP;
-use quorate_state::{KeyRange, PolicyRefusal, RawContext, RawData, RawSnapshot, Work};
+use quorate_state::{KeyRange, Policy, PolicyRefusal, RawContext, RawData, RawSnapshot, Work};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -34,9 +34,6 @@ const INSTALLED: u8 = 0x0e;
 /// The uploads that the store keeps for each party. A new one replaces the oldest.
 pub const KEPT_UPLOADS: usize = 8;
 
-/// The price of hashing a byte of an upload, on a processor without instructions for that.
-const HASHED_BYTE: Work = Work(4);
-
 /// The work of a call that causes no debt (WK-2). The scheduler shares such calls out, like puts.
 ///
 /// A debt shrinks only with the agreed time. If each call added to it, a primary that stops its
@@ -44,7 +41,7 @@ const HASHED_BYTE: Work = Work(4);
 const FREE_CALL_WORK: Work = Work(500_000);
 
 /// Maximum bytes of a call's result besides its output.
-pub(super) const RESULT_OVERHEAD_BYTES: u64 = 64;
+pub(super) const RESULT_OVERHEAD_BYTES: u64 = 72;
 
 // The limits of a call must not depend on who calls.
 const _: () = assert!(MAX_PREFIX_BYTES + MAX_KEY_BYTES <= crate::LIMITED_KEY_BYTES);
@@ -70,6 +67,16 @@ pub enum ProgramError {
     MayNotUpload,
     #[error("the module has {bytes} bytes, but the limit is {MAX_MODULE_BYTES}: make it smaller")]
     ModuleSize { bytes: u64 },
+    #[error(
+        "the parties have paused this program: call again when 'quorate policy list' shows its code"
+    )]
+    Paused,
+    /// The call has named other code than the installed one, which is `code`.
+    #[error(
+        "the call was not run, because the program has other code than expected, with SHA-256 {code}: \
+         review that version, and call again"
+    )]
+    OtherCode { code: Digest },
 }
 
 // Calls.
@@ -78,16 +85,20 @@ pub enum ProgramError {
 pub(super) fn call(
     prefix: &Blob,
     input: &Blob,
+    expected_code: Option<Digest>,
     summary: &StoreSummary,
     context: &RawContext,
     snapshot: &RawSnapshot<'_>,
 ) -> Result<(KvOutcome, Changes), KvRefusal> {
-    let (code, program) =
-        find(snapshot, prefix).ok_or_else(|| ProgramError::NoProgram { prefix: prefix.clone() })?;
+    let (code, program) = find(snapshot, prefix)?;
+    if expected_code.is_some_and(|expected| expected != code) {
+        return Err(ProgramError::OtherCode { code }.into());
+    }
     let caller = context.owner.party().ok_or(ProgramError::NoParty)?;
     snapshot.set_free_work(FREE_CALL_WORK);
     let call = Call { input, caller, time: context.time };
-    let (output, changes) = match program.call(call, &mut KeysOfProgram { snapshot, prefix }) {
+    let mut host = StoreHost { snapshot, prefix, client: context.client };
+    let (output, changes) = match program.call(call, &mut host) {
         CallEnding::Accepted { output, changes } => (output, changes),
         CallEnding::Refused { reason } => {
             return Err(ProgramError::Refused { code, reason: reason.into() }.into());
@@ -112,26 +123,31 @@ pub(super) fn call(
         };
         evaluation.act(&action)?;
     }
-    let outcome = KvOutcome::Called { code, output: output.into() };
+    let outcome = KvOutcome::Called { code, output: output.into(), time: context.time };
     Ok((outcome, evaluation.finish(summary, context)?))
 }
 
 /// The program of exactly this prefix. Under a longer prefix, it would find other keys than those
 /// for which it was approved.
-fn find(snapshot: &RawSnapshot<'_>, prefix: &Blob) -> Option<(Digest, Arc<Program>)> {
-    let protection = snapshot.policy_from(prefix).filter(|found| found.prefix == *prefix)?;
-    let code = protection.policy.code()?;
-    let module = snapshot.unread_value(&installed_key(code))?;
-    Some((code, compiled(code, module)?))
+fn find(snapshot: &RawSnapshot<'_>, prefix: &Blob) -> Result<(Digest, Arc<Program>), ProgramError> {
+    let missing = || ProgramError::NoProgram { prefix: prefix.clone() };
+    let protection = snapshot.policy_from(prefix).filter(|found| found.prefix == *prefix);
+    let Some(Policy::Program { code }) = protection.map(|found| found.policy) else {
+        return Err(missing());
+    };
+    let code = code.ok_or(ProgramError::Paused)?;
+    let module = snapshot.unread_value(&installed_key(code)).ok_or_else(missing)?;
+    Ok((code, compiled(code, module).ok_or_else(missing)?))
 }
 
 /// All that a program can see of the store.
-struct KeysOfProgram<'a> {
+struct StoreHost<'a> {
     snapshot: &'a RawSnapshot<'a>,
     prefix: &'a [u8],
+    client: ClientId,
 }
 
-impl Host for KeysOfProgram<'_> {
+impl Host for StoreHost<'_> {
     fn get(&self, key: &[u8]) -> Option<Vec<u8>> {
         let record = history::latest(self.snapshot, &[self.prefix, key].concat())?;
         Some(record.value.read().into_owned())
@@ -142,6 +158,17 @@ impl Host for KeysOfProgram<'_> {
         let later = KeyRange { from, ..KeyRange::prefix(self.prefix) };
         let (found, _) = history::latest_in(self.snapshot, &later).next()?;
         Some(found[self.prefix.len()..].to_vec())
+    }
+
+    fn fact(&self, fact: Fact) -> Option<Vec<u8>> {
+        match fact {
+            Fact::Prefix => Some(self.prefix.to_vec()),
+            Fact::Cluster => self.snapshot.cluster().map(|cluster| cluster.0.0.to_vec()),
+            Fact::Parties => self.snapshot.parties().map(|parties| Fact::list(&parties)),
+            Fact::Client => {
+                self.snapshot.client(self.client).map(|(record, _)| record.name.to_vec())
+            }
+        }
     }
 
     fn count(&mut self, work: u64) {
@@ -219,7 +246,7 @@ pub(super) fn upload(
         return Err(ProgramError::ModuleSize { bytes: module.len() as u64 }.into());
     }
     let snapshot = data.snapshot();
-    snapshot.count(HASHED_BYTE.times(module.len() as u64));
+    snapshot.count(Work(quorate_program::HASHED_BYTE).times(module.len() as u64));
     let key = key_in(UPLOADS, &[&Digest::of(module).0, party]);
 
     let party_at = key.len() - party.len();

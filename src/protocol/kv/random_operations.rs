@@ -10,7 +10,7 @@ use crate::{
     Relation, Sort, Target, WatchQuery,
 };
 use quorate_core::random::Random;
-use quorate_core::types::Span;
+use quorate_core::types::{Digest, Span};
 use quorate_core::wire::{Blob, List};
 use quorate_state::KeyRange;
 
@@ -82,13 +82,15 @@ pub fn draw_shared(random: &mut Random, prefix: &str, latest: u64, number: u64) 
     })
 }
 
-/// Draws a call of a program in [`MODULES`], which may have this prefix.
-pub fn draw_call(random: &mut Random, prefix: &[u8]) -> KvOperation {
-    let command = *random.pick(b"ppppddrt").expect("there are commands");
+/// Draws a call of a program in [`MODULES`], which may have this prefix and this code.
+pub fn draw_call(random: &mut Random, prefix: &[u8], code: Option<Digest>) -> KvOperation {
+    let command = *random.pick(b"ppppddfrt").expect("there are commands");
     let key = Draw { random, prefix: "", latest: 0, leases: &[] }.key();
     let input = [&[command], &key[..]].concat();
     let length = if random.in_thousand(60) { random.below(2) as usize } else { input.len() };
-    KvOperation::call(prefix, &input[..length])
+    let other = Some(Digest::of(&draw_module(random)));
+    let code = *random.pick(&[None, None, None, code, code, other]).expect("there is a choice");
+    KvOperation::Call { prefix: prefix.into(), input: input[..length].into(), code }
 }
 
 /// Draws one of [`MODULES`]. Most are among the first few, so that proposals find them uploaded.

@@ -179,6 +179,7 @@ impl Instance {
             let result = match environment.serve(call, self.memory.data_mut(&mut self.store))? {
                 Served::Continue => None,
                 Served::Length(length) => Some(Val::I32(length)),
+                Served::Verdict(is_valid) => Some(Val::I32(is_valid.into())),
                 Served::Time(time) => Some(Val::I64(time)),
                 Served::End(ending) => return Ok(Some(ending)),
             };

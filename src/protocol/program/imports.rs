@@ -7,7 +7,9 @@ use crate::limits::{
     MAX_CHANGED_KEYS, MAX_KEY_BYTES, MAX_MESSAGE_BYTES, MAX_OUTPUT_BYTES, MAX_VALUE_BYTES,
     MAX_WORK, MAX_WRITTEN_BYTES,
 };
-use crate::{Call, CallEnding, CallFailure, Host, prices};
+use crate::{Call, CallEnding, CallFailure, Fact, Host, prices};
+use quorate_core::crypto::{Check, Ed25519, PublicKey, Scheme, Signature};
+use quorate_core::types::Digest;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use wasmparser::ValType;
@@ -15,7 +17,7 @@ use wasmparser::ValType;
 pub(crate) const IMPORT_MODULE: &str = "quorate";
 
 /// No import has more parameters.
-pub(crate) const MAX_PARAMETERS: usize = 4;
+pub(crate) const MAX_PARAMETERS: usize = 6;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Import {
@@ -31,12 +33,37 @@ pub(crate) enum Import {
     Reply,
     Refuse,
     Panic,
+    Prefix,
+    Cluster,
+    Parties,
+    Client,
+    Sha256,
+    VerifyEd25519,
 }
 
 impl Import {
-    pub(crate) const ALL: [Import; 12] = {
+    pub(crate) const ALL: [Import; 18] = {
         use Import::*;
-        [Input, Caller, Time, Get, Next, Take, Put, Delete, Log, Reply, Refuse, Panic]
+        [
+            Input,
+            Caller,
+            Time,
+            Get,
+            Next,
+            Take,
+            Put,
+            Delete,
+            Log,
+            Reply,
+            Refuse,
+            Panic,
+            Prefix,
+            Cluster,
+            Parties,
+            Client,
+            Sha256,
+            VerifyEd25519,
+        ]
     };
 
     pub(crate) fn named(name: &str) -> Option<Import> {
@@ -57,6 +84,12 @@ impl Import {
             Import::Reply => "reply",
             Import::Refuse => "refuse",
             Import::Panic => "panic",
+            Import::Prefix => "prefix",
+            Import::Cluster => "cluster",
+            Import::Parties => "parties",
+            Import::Client => "client",
+            Import::Sha256 => "sha256",
+            Import::VerifyEd25519 => "verify_ed25519",
         }
     }
 
@@ -64,17 +97,19 @@ impl Import {
     pub(crate) fn parameters(self) -> usize {
         use Import::*;
         match self {
-            Input | Caller | Time => 0,
+            Input | Caller | Time | Prefix | Cluster | Parties | Client => 0,
             Take => 1,
-            Get | Next | Delete | Log | Reply | Refuse | Panic => 2,
+            Get | Next | Delete | Log | Reply | Refuse | Panic | Sha256 => 2,
             Put => 4,
+            VerifyEd25519 => 6,
         }
     }
 
     pub(crate) fn result(self) -> Option<ValType> {
         use Import::*;
         match self {
-            Input | Caller | Get | Next => Some(ValType::I32),
+            Input | Caller | Get | Next | Prefix | Cluster | Parties | Client | Sha256
+            | VerifyEd25519 => Some(ValType::I32),
             Time => Some(ValType::I64),
             Take | Put | Delete | Log | Reply | Refuse | Panic => None,
         }
@@ -92,6 +127,7 @@ pub(crate) struct ImportCall {
 pub(crate) enum Served {
     Continue,
     Length(i32),
+    Verdict(bool),
     Time(i64),
     End(CallEnding),
 }
@@ -143,15 +179,24 @@ impl<'a> Environment<'a> {
         memory: &mut [u8],
     ) -> Result<Served, CallFailure> {
         self.pay(prices::IMPORT)?;
-        let [address, length, value_address, value_length] = arguments;
-        let bytes = part_of(memory, address, length)?;
-        let value = part_of(memory, value_address, value_length)?;
-        self.pay_for_bytes(bytes.len() + value.len())?;
+        let argument =
+            |index: usize| part_of(memory, arguments[2 * index], arguments[2 * index + 1]);
+        let [bytes, second, third] = [argument(0)?, argument(1)?, argument(2)?];
+        self.pay_for_bytes(bytes.len() + second.len() + third.len())?;
         let message = &bytes[..bytes.len().min(MAX_MESSAGE_BYTES)];
         Ok(match import {
             Import::Input => self.hold(Some(self.call.input.to_vec()))?,
             Import::Caller => self.hold(Some(self.call.caller.as_str().into()))?,
             Import::Time => Served::Time(self.call.time.0.cast_signed()),
+            Import::Prefix => self.look_up(Fact::Prefix)?,
+            Import::Cluster => self.look_up(Fact::Cluster)?,
+            Import::Parties => self.look_up(Fact::Parties)?,
+            Import::Client => self.look_up(Fact::Client)?,
+            Import::Sha256 => {
+                self.pay(prices::HASH + bytes.len() as u64 * prices::HASHED_BYTE)?;
+                self.hold(Some(Digest::of(bytes).0.to_vec()))?
+            }
+            Import::VerifyEd25519 => Served::Verdict(self.verify(bytes, second, third)?),
             Import::Get => {
                 let found = self.get(bytes)?;
                 self.hold(found)?
@@ -160,8 +205,8 @@ impl<'a> Environment<'a> {
                 let found = self.next(bytes)?;
                 self.hold(found)?
             }
-            Import::Take => self.take(&mut memory[address..])?,
-            Import::Put => self.put(bytes, value)?,
+            Import::Take => self.take(&mut memory[arguments[0]..])?,
+            Import::Put => self.put(bytes, second)?,
             Import::Delete => self.delete(bytes)?,
             Import::Log => {
                 self.host.log(bytes);
@@ -183,6 +228,31 @@ impl<'a> Environment<'a> {
         let written = written.map(|(key, value)| (key, Some(value)));
         let changes = written.chain(deleted.map(|key| (key, None))).collect();
         CallEnding::Accepted { output, changes }
+    }
+
+    fn look_up(&mut self, fact: Fact) -> Result<Served, CallFailure> {
+        self.pay(prices::LOOKUP)?;
+        self.hold(self.host.fact(fact))
+    }
+
+    /// Libraries disagree on unusual signatures, so this has the replicas' own rules. Key and signature
+    /// usually come from a caller, so a wrong size is no bug of the program.
+    fn verify(
+        &mut self,
+        key: &[u8],
+        message: &[u8],
+        signature: &[u8],
+    ) -> Result<bool, CallFailure> {
+        self.pay(prices::SIGNATURE + message.len() as u64 * prices::HASHED_BYTE)?;
+        let (Ok(key), Ok(signature)) = (key.try_into(), signature.try_into()) else {
+            return Ok(false);
+        };
+        let check = Check {
+            key: PublicKey(key),
+            statement: message.to_vec(),
+            signature: Signature(signature),
+        };
+        Ok(Ed25519.verify(&check))
     }
 
     fn hold(&mut self, found: Option<Vec<u8>>) -> Result<Served, CallFailure> {

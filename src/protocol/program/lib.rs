@@ -29,6 +29,7 @@ pub mod samples;
 pub use check::InvalidModuleError;
 pub use engine::Program;
 pub use failure::CallFailure;
+pub use prices::HASHED_BYTE;
 
 use quorate_core::name::Name;
 use quorate_core::types::Timestamp;
@@ -44,7 +45,28 @@ pub struct Call<'a> {
     pub time: Timestamp,
 }
 
-/// The keys of a program as they were before a call, without their prefix.
+/// What a program can ask about its surroundings. Few calls need these, so they are looked up on demand.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Fact {
+    Prefix,
+    /// The 32 bytes of its id.
+    Cluster,
+    /// As a [list](Fact::list).
+    Parties,
+    /// The name of the client that signed the call.
+    Client,
+}
+
+impl Fact {
+    /// Names in alphabetical order, with a space between each two.
+    pub fn list(names: &[Name]) -> Vec<u8> {
+        let mut names = Vec::from_iter(names.iter().map(Name::as_str));
+        names.sort_unstable();
+        names.join(" ").into()
+    }
+}
+
+/// The surroundings of a program, and its keys as they were before a call, without their prefix.
 ///
 /// No method is called while the engine runs. So any of them may unwind, as the replica's meter
 /// does.
@@ -53,6 +75,8 @@ pub trait Host {
 
     /// The first key after this one.
     fn next(&self, key: &[u8]) -> Option<Vec<u8>>;
+
+    fn fact(&self, fact: Fact) -> Option<Vec<u8>>;
 
     /// Reports further work of the call, in nanoseconds of the nominal core.
     fn count(&mut self, work: u64);
@@ -83,6 +107,7 @@ pub enum CallEnding {
 #[derive(Clone, Default, Debug)]
 pub struct LocalHost {
     pub keys: BTreeMap<Vec<u8>, Vec<u8>>,
+    pub facts: BTreeMap<Fact, Vec<u8>>,
     pub work: u64,
     pub log: Vec<Vec<u8>>,
 }
@@ -105,6 +130,10 @@ impl Host for LocalHost {
 
     fn next(&self, key: &[u8]) -> Option<Vec<u8>> {
         imports::first_key_after(&self.keys, key).map(<[u8]>::to_vec)
+    }
+
+    fn fact(&self, fact: Fact) -> Option<Vec<u8>> {
+        self.facts.get(&fact).cloned()
     }
 
     fn count(&mut self, work: u64) {

@@ -36,6 +36,15 @@ pub(crate) const IMPORT: u64 = 500;
 /// without end by its own limit, which has the better error.
 pub(crate) const LOOKUP: u64 = 1_500;
 
+/// Hashing a byte, on a processor without instructions for that.
+pub const HASHED_BYTE: u64 = 4;
+
+/// The padding and the last block of a hash.
+pub(crate) const HASH: u64 = 500;
+
+/// Checking an Ed25519 signature, besides hashing its message.
+pub(crate) const SIGNATURE: u64 = 60_000;
+
 pub(crate) fn of_instruction(instruction: &Operator<'_>) -> u64 {
     use Operator::*;
     match instruction {

@@ -4,6 +4,12 @@
 const IMPORTS: &str = r#"
     (import "quorate" "input" (func $input (result i32)))
     (import "quorate" "caller" (func $caller (result i32)))
+    (import "quorate" "prefix" (func $prefix (result i32)))
+    (import "quorate" "cluster" (func $cluster (result i32)))
+    (import "quorate" "parties" (func $parties (result i32)))
+    (import "quorate" "client" (func $client (result i32)))
+    (import "quorate" "sha256" (func $sha256 (param i32 i32) (result i32)))
+    (import "quorate" "verify_ed25519" (func $verify (param i32 i32 i32 i32 i32 i32) (result i32)))
     (import "quorate" "time" (func $time (result i64)))
     (import "quorate" "get" (func $get (param i32 i32) (result i32)))
     (import "quorate" "next" (func $next (param i32 i32) (result i32)))
@@ -37,10 +43,17 @@ pub fn module(definitions: &str, body: &str) -> Vec<u8> {
 /// | command | it |
 /// | --- | --- |
 /// | `d` | deletes the given key, and goes on as below |
+/// | `f` | replies with its prefix, its cluster, the parties and the client |
 /// | `r` | refuses, with the reason `no` |
 /// | `t` | traps |
 /// | any other | replies with the first key after the given one, or with nothing |
 pub fn counter(step: u8) -> Vec<u8> {
+    let append = |fact| {
+        format!(
+            "(call ${fact}) (call $take (local.get $i)) (local.set $i (i32.add (local.get $i)))"
+        )
+    };
+    let append_facts = ["prefix", "cluster", "parties", "client"].map(append).concat();
     let body = format!(
         r#"
         (local.set $n (i32.sub (call $input) (i32.const 1)))
@@ -62,6 +75,8 @@ pub fn counter(step: u8) -> Vec<u8> {
             (then (call $refuse (i32.const 5) (i32.const 2))))
         (if (i32.eq (local.get $i) (i32.const 0x74))
             (then unreachable))
+        (if (i32.eq (local.get $i) (i32.const 0x66))
+            (then (local.set $i (i32.const 0)) {append_facts} (call $reply (i32.const 0) (local.get $i))))
 
         (local.set $i (call $next (i32.const 1001) (local.get $n)))
         (call $take (i32.const 200))
@@ -95,6 +110,26 @@ fn counting(count: u32, body: &str) -> String {
     )
 }
 
+/// Test 2 of RFC 8032: a key at address 0, its signature at 32, and a message of one byte at 96.
+fn signed_data() -> String {
+    let hex = "3d4017c3e843895a92b70aa74d1b7ebc9c982ccf2ec4968cc0cd55f12af4660c\
+               92a009a9f0d4cab8720e820b5f642540a2b27b5416503f8fb3762223ebdb69da\
+               085ac1e43e15996e458f3613d0f11d8c387b2eaeb4302aeeb00d291612bb0c0072";
+    let escaped = (0..hex.len()).step_by(2).map(|at| format!("\\{}", &hex[at..at + 2]));
+    format!(r#"(data (i32.const 0) "{}")"#, String::from_iter(escaped))
+}
+
+fn verify(key_bytes: i32, message_bytes: i32, signature_bytes: i32) -> String {
+    format!(
+        "(i64.extend_i32_u (call $verify (i32.const 0) (i32.const {key_bytes})
+            (i32.const 96) (i32.const {message_bytes}) (i32.const 32) (i32.const {signature_bytes})))"
+    )
+}
+
+fn hash(bytes: i32) -> String {
+    format!("(drop (call $sha256 (i32.const 0) (i32.const {bytes})))")
+}
+
 const GROW_TO_LIMIT: &str = "(drop (memory.grow (i32.const 63)))";
 const PUT_COUNTER: &str = "(call $put (i32.const 0) (i32.const 4) (i32.const 0) (i32.const 4))";
 
@@ -120,6 +155,18 @@ pub fn endings() -> Vec<Sample> {
         sample("time", "", &reply_number("(call $time)")),
         sample("initialize", initialize, &reply_number("(i64.load (i32.const 8))")),
         sample("nan", "", &reply_number(nan)),
+        sample(
+            "hash",
+            text,
+            &(hash(3) + "(call $take (i32.const 0)) (call $reply (i32.const 0) (i32.const 32))"),
+        ),
+        sample("huge-hash", "", &hash(-1)),
+        sample("signature", &signed_data(), &reply_number(&verify(32, 1, 64))),
+        sample("other-message", &signed_data(), &reply_number(&verify(32, 2, 64))),
+        sample("long-signer", &signed_data(), &reply_number(&verify(33, 1, 64))),
+        sample("long-signature", &signed_data(), &reply_number(&verify(32, 1, 65))),
+        sample("huge-signature", &signed_data(), &reply_number(&verify(32, 1, -1))),
+        sample("weak-signer", "", &reply_number(&verify(32, 1, 64))),
         sample("log", text, "(call $log (i32.const 0) (i32.const 3))"),
         sample("refuse", text, "(call $refuse (i32.const 0) (i32.const 3))"),
         sample("panic", text, "(call $panic (i32.const 0) (i32.const 3))"),
@@ -216,6 +263,11 @@ pub fn expensive() -> Vec<Sample> {
         sample("cache-misses", "", &format!("{GROW_TO_LIMIT} {chain} {}", forever(&follow_chain))),
         sample("subnormals", r#"(data (i32.const 8) "\ff\ff")"#, &forever(&subnormal)),
         sample("imports", "", &forever("(drop (call $time))")),
+        sample("prefixes", "", &forever("(drop (call $prefix))")),
+        sample("small-hashes", "", &forever(&hash(56))),
+        sample("large-hashes", "", &forever(&hash(65_000))),
+        sample("signatures", &signed_data(), &forever(&(verify(32, 1, 64) + " drop"))),
+        sample("long-messages", &signed_data(), &forever(&(verify(32, 65_000, 64) + " drop"))),
         sample("gets", "", &forever("(drop (call $get (i32.const 0) (i32.const 4)))")),
         sample("puts", "", &format!("{} {}", counting(1_000, PUT_COUNTER), forever(PUT_COUNTER))),
         sample("slow-to-validate", &dead_calls, ""),

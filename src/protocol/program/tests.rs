@@ -1,5 +1,7 @@
 //! Tests of single programs. `tests/protocol/execution` pins the result and work of all samples.
 
+mod counting;
+
 use crate::limits::MAX_WORK;
 use crate::samples::{self, from_text, module};
 use crate::*;
@@ -37,6 +39,21 @@ fn call_sees_its_input_its_caller_and_its_keys() {
     let changes = changes.map(|(key, value)| (key.into(), Some(value.into()))).into();
     assert_eq!(ending, CallEnding::Accepted { output: b"b".to_vec(), changes });
     assert_eq!(output_of(run_sample("time")), 5_u64.to_le_bytes());
+}
+
+#[test]
+fn hashes_and_signatures_match_their_standards() {
+    let abc = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
+    assert_eq!(quorate_core::hex::hex(&output_of(run_sample("hash"))), abc);
+    let is_valid = |sample| output_of(run_sample(sample))[0] == 1;
+    assert!(is_valid("signature"));
+    assert!(is_valid("weak-signer"), "ZIP 215 accepts a key of small order");
+    for sample in ["other-message", "long-signer", "long-signature"] {
+        assert!(!is_valid(sample), "{sample}");
+    }
+    for sample in ["huge-hash", "huge-signature"] {
+        assert_eq!(run_sample(sample), CallEnding::Failed(CallFailure::BadAddress));
+    }
 }
 
 #[test]
@@ -128,6 +145,10 @@ fn host_unwind_is_not_an_engine_panic() {
     struct Exhausted;
 
     impl Host for Exhausted {
+        fn fact(&self, _: Fact) -> Option<Vec<u8>> {
+            None
+        }
+
         fn get(&self, _: &[u8]) -> Option<Vec<u8>> {
             resume_unwind(Box::new(Exhausted))
         }

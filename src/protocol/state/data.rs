@@ -162,7 +162,7 @@ impl<'a> RawSnapshot<'a> {
     }
 
     /// Looks up a key of the tree.
-    fn entry(&self, key: &[u8]) -> Option<&'a Entry> {
+    pub(crate) fn entry(&self, key: &[u8]) -> Option<&'a Entry> {
         let mut walk = Walk::default();
         let found = self.tree.get_counting(key, &mut walk);
         self.count(READ.plus(KEY_BYTE.times(key.len() as u64)).plus(work::of_reading(walk)));

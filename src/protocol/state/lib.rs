@@ -11,6 +11,7 @@
 mod accounts;
 mod base;
 pub mod clients;
+mod consortium;
 pub mod data;
 mod denial;
 mod fingerprint;

@@ -40,7 +40,8 @@ pub enum Policy {
         parties: List<Name>,
     },
     /// Only the WebAssembly module with this SHA-256 changes the keys, when a client calls it.
-    Program { code: Digest },
+    /// Without one, the program is *paused*, and nothing changes them.
+    Program { code: Option<Digest> },
 }
 
 impl Policy {
@@ -52,10 +53,15 @@ impl Policy {
         }
     }
 
-    /// The digest of its module, if it is a program.
+    /// Whether it is a program, paused or not.
+    pub fn is_program(&self) -> bool {
+        matches!(self, Policy::Program { .. })
+    }
+
+    /// The digest of its module, if it is a program that is not paused.
     pub fn code(&self) -> Option<Digest> {
         let Policy::Program { code } = self else { return None };
-        Some(*code)
+        *code
     }
 
     /// Whether these parties include enough of the named ones. True for a policy that names none.
@@ -175,6 +181,11 @@ pub enum PolicyRefusal {
     OtherHolder { key: Blob, holder: Owner },
     #[error("{0} has no client that could hold a key: see 'quorate client list'")]
     NoClient(Name),
+    #[error(
+        "the program has keys, and without its policy every caller could write them: to stop it, use \
+         'quorate policy pause'"
+    )]
+    ProgramHasKeys,
 }
 
 /// Requires a well-formed policy that fits beside the current ones. It may replace that of the same

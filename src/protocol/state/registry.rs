@@ -253,6 +253,13 @@ impl<'a> Registry<'a> {
     pub fn lift_policy(&mut self, prefix: &[u8]) -> Result<(), PolicyRefusal> {
         // Different prefixes can have the same end.
         let Some(old) = self.policy(prefix) else { return Ok(()) };
+
+        // Each caller has the right to write the whole prefix, and would keep it (PG-1).
+        if old.is_program()
+            && self.service.is_unused(prefix, &RawSnapshot::new(&self.tree)) != Some(true)
+        {
+            return Err(PolicyRefusal::ProgramHasKeys);
+        }
         self.tree.to_mut().remove(&policy::entry_key(prefix)?, self.context.seq);
         self.uninstall_if_unused(Some(&old))
     }

@@ -107,7 +107,7 @@ pub use key_value::{
 };
 pub use lease::{Lease, Lock};
 pub use ledger::{Ledger, LedgerError, LedgerEvent};
-pub use program::Called;
+pub use program::{Called, Callee};
 pub use quorate_config::ConfigError;
 pub use quorate_core::types::{Digest, Seq, Timestamp};
 pub use quorate_core::wire::Blob;

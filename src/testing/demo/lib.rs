@@ -218,6 +218,7 @@ impl Demo {
         let options = quorate_gateway::GatewayOptions {
             advertise: urls.collect(),
             has_consent: true,
+            has_programs: true,
             ..Default::default()
         };
         let config = client_config(&self.directory, identity)?;

@@ -36,7 +36,7 @@ impl Administrators {
     pub async fn install_program(self, prefix: &[u8], module: &Path) -> Result<(), ClusterError> {
         let module = ModuleFile::load(module).map_err(refused)?;
         module.upload(&self.client).await.map_err(refused)?;
-        self.set_policy(prefix, Policy::Program { code: module.code }).await
+        self.set_policy(prefix, Policy::Program { code: Some(module.code) }).await
     }
 
     /// The parties that the policy names get the right to write the prefix, or else all parties.

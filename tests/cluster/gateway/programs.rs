@@ -2,7 +2,7 @@
 
 use super::records::{BOTH_KEYS, KEY, as_bolt, assert_has, base64, post, serve, start};
 use crate::support::{Cluster, ReplicaProcesses, expect_exit, within};
-use quorate_client::{Error, KeyRange, KvRefusal, ProgramError};
+use quorate_client::{Callee, Error, KeyRange, KvRefusal, ProgramError};
 use quorate_core::types::Digest;
 use quorate_program::samples::{self, counter};
 use serde_json::{Value, json};
@@ -61,6 +61,10 @@ fn parties_approve_call_and_upgrade_a_program() {
     assert_eq!(processes.json("call p/ pb")["code"], first);
     processes.expect(0, "proposal submit upgrade");
     assert_eq!(processes.json("call p/ pb")["code"], second);
+    assert_has(
+        &processes.expect(1, &format!("call p/ pb --expect-code {first}")),
+        &["not run", &second],
+    );
 
     let verify = "receipt verify call.receipt --expect-call p/ --expect-party bolt";
     let proven = processes.expect(0, &format!("{verify} --expect-code {first} --expect-input pa"));
@@ -100,7 +104,10 @@ fn program_is_called_from_rust_and_over_http() {
     runtime.block_on(async {
         let client = cluster.client(1).await;
         let mut watch = client.watch(KeyRange::prefix(b"p/")).await.expect("a watch");
-        let called = client.call(b"p/", b"pa").await.expect("an accepted call");
+        let called = client
+            .call(Callee::with_code("p/", Digest::of(&counter(1))), b"pa")
+            .await
+            .expect("an accepted call");
         assert_eq!(called.output, "calls".into());
         let (events, _) = within("the events", watch.next_revisions()).await.expect("events");
         let revisions = Vec::from_iter(events.iter().map(|event| event.revision));
@@ -111,7 +118,14 @@ fn program_is_called_from_rust_and_over_http() {
         assert!(matches!(error, ProgramError::Refused { .. }) && refused.receipt.is_ok());
     });
 
-    let (_, address) = serve(&runtime, &cluster, false);
+    let of_other_code =
+        json!({ "prefix": base64("p/"), "input": base64("pa"), "expect_code": Digest::default() });
+    let (_, unwilling) = serve(&runtime, &cluster, false);
+    let (status, refusal) = post(unwilling, "call", &of_other_code);
+    assert!(status == 403 && refusal.to_string().contains("--programs"), "{refusal}");
+
+    let (_, address) = serve(&runtime, &cluster, true);
+    assert_eq!(post(address, "call", &of_other_code).0, 409);
     let call = |prefix: &str, input: &str| {
         let request = json!({ "prefix": base64(prefix), "input": base64(input), "receipt": true });
         post(address, "call", &request)

@@ -53,6 +53,7 @@ func TestEndurance(t *testing.T) {
 	}
 	cluster := servers.StartCluster(t, servers.Options{
 		Gateways: gateways, Party: "acme", Distance: distance,
+		GatewayArguments: func(*servers.Cluster) []string { return []string{"--programs"} },
 		Settings: map[string]string{
 			"history_bytes": "64MiB", "replay_bytes": "16MiB", "ledger_bytes": "64MiB",
 			// The same replica is wiped again and again, and any other spacing would double each time (EP-6).

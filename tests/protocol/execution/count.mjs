@@ -55,10 +55,24 @@ function count(module, instanceWork) {
     return serve(...parts);
   };
   const end = withBytes(() => require(false));
+  const unknownFact = withBytes(() => {
+    pay(LOOKUP);
+    return hold(null);
+  });
 
   const quorate = {
     input: withBytes(() => hold('pa')),
     caller: withBytes(() => hold('acme')),
+    prefix: unknownFact,
+    cluster: unknownFact,
+    parties: unknownFact,
+    client: unknownFact,
+    // No sample's work depends on the results of these two.
+    sha256: withBytes((bytes) => {
+      pay(500 + 4 * bytes.length);
+      return hold('h'.repeat(32));
+    }),
+    verify_ed25519: withBytes((_key, message) => pay(60_000 + 4 * message.length)),
     time: withBytes(() => 60_000_000n),
     get: withBytes((key) => {
       requireKey(key);

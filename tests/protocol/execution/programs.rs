@@ -26,7 +26,7 @@ fn state_with(module: &[u8]) -> State {
     state.set_client(CLIENT, ClientRecord { owner, ..ClientRecord::default() }, Seq(0));
     let start = Moment { seq: Seq(1), time: Timestamp(0) };
     state.apply_without_session(&start, CLIENT, &KvOperation::Upload(module.into()).to_bytes());
-    let policy = Policy::Program { code: Digest::of(module) };
+    let policy = Policy::Program { code: Some(Digest::of(module)) };
     let protection = Protection { prefix: "p/".into(), policy, since: 1 };
     state.with_registry(start, |registry| registry.set_policy(&protection).expect("it is valid"));
     state

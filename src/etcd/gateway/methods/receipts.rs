@@ -67,7 +67,7 @@ struct ToVerify {
 }
 
 /// A null is usually a variable that the caller forgot to set. It must not switch a check off.
-fn not_null<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+pub(super) fn not_null<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
     field: D,
 ) -> Result<Option<T>, D::Error> {
     let problem = "a field is null: give it a value, or omit it";

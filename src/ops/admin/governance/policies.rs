@@ -28,7 +28,7 @@ pub struct ListedPolicy {
     /// Only a consent policy has these.
     needed: Option<u16>,
     parties: Vec<Name>,
-    /// Only a program has this: the SHA-256 of its module.
+    /// Only a program has this, unless it is paused: the SHA-256 of its module.
     code: Option<Digest>,
     since_change: u64,
     /// The prefix and the policy, safe to print.

@@ -138,7 +138,13 @@ fn of_policy(prefix: &Blob, from: &Policy, to: Option<&Policy>) -> Option<String
              delete these keys alone, and the prefix cannot get a policy again while it has keys"
         ));
     };
-    if from.code().is_some() && to.code().is_some() {
+    if from.is_program() && *to == (Policy::Program { code: None }) {
+        return Some(format!(
+            "this PAUSES the program of {prefix}: all calls are refused, and its keys stay as they are, until \
+             the parties approve code again"
+        ));
+    }
+    if from.is_program() && to.is_program() {
         return Some(format!(
             "this REPLACES the program of {prefix}: the new code can change all its keys"
         ));

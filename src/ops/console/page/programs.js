@@ -25,7 +25,7 @@ export function programsCard(signal, redraw) {
 
   const row = (program) => h('tr', { 'data-key': program.prefix_hex },
     h('td', h('code', bytes({ text: program.prefix, hex: program.prefix_hex, bytes: program.prefix_hex.length / 2 }))),
-    h('td.clip', h('code', { title: program.code }, program.code)),
+    h('td.clip', program.code === null ? pill('idle', 'paused') : h('code', { title: program.code }, program.code)),
     h('td', button(selected?.prefix === program.prefix_hex ? 'Hide calls' : 'Show calls', () => select(program))));
 
   return (programs) => programs.length > 0 && card('Programs', 'verified',

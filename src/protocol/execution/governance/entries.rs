@@ -59,6 +59,7 @@ pub(super) fn admins(registry: &Registry<'_>) -> Admins {
 
 pub(super) fn set_admins(registry: &mut Registry<'_>, admins: &Admins) {
     store(registry, ADMINS, admins);
+    registry.set_parties(&admins.names);
 }
 
 /// Whether an administrator has or had this name.

@@ -55,6 +55,10 @@ impl Store {
         self.shared.last_number
     }
 
+    pub(super) fn name(&self, client: ClientId) -> &[u8] {
+        &self.shared.clients[client.0 as usize].0.name
+    }
+
     pub(super) fn protection(&self, key: &[u8]) -> Option<&Protection> {
         self.shared.policies.iter().find(|protection| key.starts_with(&protection.prefix))
     }

@@ -6,7 +6,7 @@
 use super::{Draft, Store};
 use crate::{Action, CallFailure, Item, KvOutcome, KvRefusal, LeaseId, ProgramError};
 use quorate_core::name::Name;
-use quorate_core::types::{ClientId, Digest};
+use quorate_core::types::{ClientId, Digest, Timestamp};
 use quorate_core::wire::Blob;
 use quorate_program::samples;
 use quorate_state::{Amendment, Policy, PolicyRefusal, Protection};
@@ -61,12 +61,18 @@ impl Store {
         &self,
         prefix: &Blob,
         input: &[u8],
+        expected_code: Option<Digest>,
+        time: u64,
         after: &mut Draft,
     ) -> Result<KvOutcome, KvRefusal> {
         let protection = self.protection(prefix).filter(|found| found.prefix == *prefix);
         let Some(&Policy::Program { code }) = protection.map(|found| &found.policy) else {
             return Err(ProgramError::NoProgram { prefix: prefix.clone() }.into());
         };
+        let code = code.ok_or(ProgramError::Paused)?;
+        if ![None, Some(code)].contains(&expected_code) {
+            return Err(ProgramError::OtherCode { code }.into());
+        }
         let party = self.owner(self.caller.id).party().ok_or(ProgramError::NoParty)?;
         let failed = |failure| Err(ProgramError::Failed { code, failure }.into());
         let key = match input {
@@ -89,9 +95,14 @@ impl Store {
             self.act(action, after)?;
         }
 
-        let next = after.keys.keys().find(|other| **other > key);
-        let output = next.and_then(|next| next.strip_prefix(&prefix[..])).unwrap_or_default();
-        Ok(KvOutcome::Called { code, output: output.into() })
+        let output = if input[0] == b'f' {
+            let parties = Vec::from_iter(self.parties.iter().cloned()).join(" ");
+            [prefix, &self.cluster.0[..], parties.as_bytes(), self.name(self.caller.id)].concat()
+        } else {
+            let next = after.keys.keys().find(|other| **other > key);
+            next.and_then(|next| next.strip_prefix(&prefix[..])).unwrap_or_default().to_vec()
+        };
+        Ok(KvOutcome::Called { code, output: output.into(), time: Timestamp(time) })
     }
 
     /// The client whose party holds a key: its creator, unless the key was reassigned since.

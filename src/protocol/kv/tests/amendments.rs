@@ -66,7 +66,9 @@ fn only_keys_that_are_owned_or_write_once_can_be_amended() {
     let mut store = Parties::with(Policy::Owned);
     let module = quorate_program::samples::counter(1);
     store.run(ACME, &KvOperation::Upload(module[..].into())).expect("acme may upload");
-    store.protect("program/", Policy::Program { code: Digest::of(&module) }).expect("a module");
+    store
+        .protect("program/", Policy::Program { code: Some(Digest::of(&module)) })
+        .expect("a module");
     let consent = Policy::Consent { needed: 1, parties: vec![name("acme")].into() };
     store.protect("consent/", consent).expect("an empty prefix");
     store.protect("/quorate/", Policy::Owned).expect("an empty prefix");

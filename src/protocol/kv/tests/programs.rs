@@ -8,7 +8,7 @@ use quorate_program::samples::{self, counter};
 use quorate_state::{Policy, PolicyRefusal};
 
 fn program(module: &[u8]) -> Policy {
-    Policy::Program { code: Digest::of(module) }
+    Policy::Program { code: Some(Digest::of(module)) }
 }
 
 impl Parties {
@@ -49,6 +49,26 @@ fn call_makes_its_changes_in_one_revision() {
     assert_eq!(store.revision(), 2);
 }
 
+/// PG-1
+#[test]
+fn paused_program_keeps_its_keys_frozen_until_the_next_code() {
+    let mut store = Parties::with_program(&counter(1));
+    let lift = |store: &mut Parties| store.command(|registry| registry.lift_policy(b"p/"));
+    store.call(BOLT, "p/", "pa").expect("it is accepted");
+    assert_eq!(lift(&mut store), Err(PolicyRefusal::ProgramHasKeys));
+
+    store.protect("p/", Policy::Program { code: None }).expect("a program can be paused");
+    store.restore();
+    assert_eq!(store.call(BOLT, "p/", "pa"), Err(ProgramError::Paused.into()));
+    assert!(store.put(ACME, "p/a", "1000000000").is_err());
+    assert_eq!(lift(&mut store), Err(PolicyRefusal::ProgramHasKeys));
+    assert_eq!(store.protect("p/", Policy::Owned), Err(PolicyRefusal::NotEmpty));
+
+    store.install("p/", &counter(2));
+    store.call(BOLT, "p/", "pa").expect("it runs again");
+    assert_eq!(store.value("p/calls"), Some("\x03".into()));
+}
+
 /// PG-3
 #[test]
 fn call_that_is_refused_or_fails_changes_nothing() {
@@ -77,7 +97,11 @@ fn call_whose_output_fits_no_result_changes_nothing() {
     assert_eq!(store.call(BOLT, "p/", ""), Err(refusal.into()));
     assert_eq!(store.revision(), 1);
 
-    let outcome = KvOutcome::Called { code: Digest::default(), output: vec![0; 1 << 16].into() };
+    let outcome = KvOutcome::Called {
+        code: Digest::default(),
+        output: vec![0; 1 << 16].into(),
+        time: Timestamp(0),
+    };
     let largest = KvResult::Done { revision: u64::MAX, outcome }.to_bytes().len();
     assert!(largest as u64 <= (1 << 16) + crate::program::RESULT_OVERHEAD_BYTES);
 }
@@ -169,7 +193,11 @@ fn module_stays_as_long_as_any_policy_names_it() {
     store.restore();
     store.protect("q/", program(&module)).expect("the module is installed");
     store.command(|registry| registry.lift_policy(b"p/")).expect("it has a policy");
-    store.call(BOLT, "q/", "pa").expect("the module is still installed");
+    let refused = store.call(BOLT, "q/", "ra");
+    assert!(
+        matches!(refused, Err(KvRefusal::Program(ProgramError::Refused { .. }))),
+        "it still runs"
+    );
     store.command(|registry| registry.lift_policy(b"q/")).expect("it has a policy");
     assert_eq!(store.protect("r/", program(&module)), Err(PolicyRefusal::NoModule));
 }

@@ -9,7 +9,7 @@ use quorate_core::types::Digest;
 use quorate_core::wire::{self, Blob};
 use quorate_kv::{
     Action, Block, BlockOutcome, ChangeRequest, Content, Edit, KvOperation, KvOutcome, KvRefusal,
-    KvResult, Range, RequestStatus,
+    KvResult, ProgramError, Range, RequestStatus,
 };
 use quorate_message::{Command, CommandResult, ProposalStatus, Response};
 use quorate_state::{Denial, KeyRange, clients};
@@ -60,7 +60,7 @@ pub(super) struct KeyRead {
     pub(super) value: Option<Blob>,
 }
 
-/// A call that its program has accepted.
+/// A call that its program has accepted or refused.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ProvedCall {
     /// The prefix of the program.
@@ -70,15 +70,33 @@ pub struct ProvedCall {
     /// The party that called.
     pub party: Name,
     pub input: Blob,
+    /// For a refusal, its reason.
     pub output: Blob,
 }
 
 impl ProvedOperation {
     /// None unless the operation is a call that its program has accepted.
     pub fn accepted_call(&self) -> Option<ProvedCall> {
+        let KvOutcome::Called { code, output, time: _ } = self.store_outcome()? else {
+            return None;
+        };
+        self.call(code, output)
+    }
+
+    /// None unless the program itself has refused a call. A caller can bring about the other refusals at
+    /// will, for example by exceeding its rate, so they say nothing about the program's rules.
+    pub fn refused_call(&self) -> Option<ProvedCall> {
+        match KvResult::from_bytes(&self.result).ok()? {
+            KvResult::Refused(KvRefusal::Program(ProgramError::Refused { code, reason })) => {
+                self.call(code, reason)
+            }
+            KvResult::Done { .. } | KvResult::Refused(_) => None,
+        }
+    }
+
+    fn call(&self, code: Digest, output: Blob) -> Option<ProvedCall> {
         let operation = KvOperation::from_bytes(&self.operation).ok()?;
-        let KvOperation::Call { prefix, input } = operation else { return None };
-        let KvOutcome::Called { code, output } = self.store_outcome()? else { return None };
+        let KvOperation::Call { prefix, input, code: _ } = operation else { return None };
         Some(ProvedCall { prefix, code, party: self.party.clone()?, input, output })
     }
 

@@ -4,7 +4,7 @@
 //! change request that nobody approved all have genuine receipts, which contain the key and the
 //! value.
 
-use super::effects::{Ending, KeyChange};
+use super::effects::{Ending, KeyChange, ProvedCall};
 use super::operations::refusal_reason;
 use super::report::Report;
 use crate::receipt::ProvedOperation;
@@ -36,6 +36,8 @@ pub enum Expectation {
     Read { key: Blob, value: Option<Blob> },
     /// A program has accepted a call.
     Call(ExpectedCall),
+    /// A program has refused a call by its own rules. The `output` is its reason.
+    RefusedCall(ExpectedCall),
 }
 
 /// The call that a receipt must prove. A field that is `None` may have any value, so the caller must
@@ -90,7 +92,7 @@ pub enum ExpectationOptionsError {
     ConsentInRead,
     #[error(
         "the expected call is incomplete or contradictory: name the prefix of its program, and \
-         expect no key and no refusal"
+         expect no key"
     )]
     UnclearCall,
 }
@@ -103,11 +105,16 @@ impl TryFrom<ExpectationOptions> for Expectation {
             options;
         if call != CallOptions::default() {
             let expects_key = key.is_some() || value.is_some() || consent.is_some();
-            let expects_more = expects_key || is_absent || is_read || is_refusal;
+            let expects_more = expects_key || is_absent || is_read;
             let CallOptions { prefix, code, party, input, output } = call;
             let prefix = prefix.filter(|_| !expects_more);
             let prefix = prefix.ok_or(ExpectationOptionsError::UnclearCall)?;
-            return Ok(Expectation::Call(ExpectedCall { prefix, code, party, input, output }));
+            let call = ExpectedCall { prefix, code, party, input, output };
+            return Ok(if is_refusal {
+                Expectation::RefusedCall(call)
+            } else {
+                Expectation::Call(call)
+            });
         }
         let Some(key) = key else {
             if value.is_some() || consent.is_some() || is_absent || is_read {
@@ -166,6 +173,8 @@ pub enum UnexpectedError {
     KeysOfCall,
     #[error("the receipt shows no call that a program has accepted")]
     NotCall,
+    #[error("the receipt shows no call that a program has refused by its own rules")]
+    NotRefusedCall,
     #[error("the receipt is for a call with another {field} than the expected one")]
     OtherCall { field: &'static str },
 }
@@ -176,11 +185,16 @@ impl ProvedOperation {
         match (self.ending(), expected) {
             (Ending::Unknown, _) => Err(UnexpectedError::UnknownEnding),
             (Ending::Refused, Expectation::Refusal) => Ok(()),
+            (_, Expectation::RefusedCall(expected)) => {
+                require_call(&self.refused_call().ok_or(UnexpectedError::NotRefusedCall)?, expected)
+            }
             (Ending::Refused, _) => Err(UnexpectedError::Refused { reason: refusal_reason(self) }),
             (_, Expectation::Refusal) => Err(UnexpectedError::NotRefused),
             (_, Expectation::Success) => Ok(()),
             (_, Expectation::Read { key, value }) => require_read(self, key, value.as_ref()),
-            (_, Expectation::Call(expected)) => require_call(self, expected),
+            (_, Expectation::Call(expected)) => {
+                require_call(&self.accepted_call().ok_or(UnexpectedError::NotCall)?, expected)
+            }
             (_, Expectation::Change { key, value, consent }) => {
                 require_change(self, key, value.as_ref())?;
                 consent.iter().try_for_each(|party| require_consent(self, party))
@@ -197,6 +211,9 @@ impl ProvedOperation {
             Expectation::Call(_) => {
                 report.with_verdict("The receipt is valid, and proves the expected call.")
             }
+            Expectation::RefusedCall(_) => report.with_verdict(
+                "The receipt is valid, and proves that the program REFUSED the expected call.",
+            ),
             Expectation::Change { .. } => report.with_verdict(verdict_on_change(self)),
             Expectation::Read { .. } => report.with_verdict(format!(
                 "The receipt is valid, and proves the expected read AS OF {}.",
@@ -218,8 +235,7 @@ fn verdict_on_change(receipt: &ProvedOperation) -> String {
     format!("The receipt is valid, and proves the expected change. {authors}")
 }
 
-fn require_call(receipt: &ProvedOperation, expected: &ExpectedCall) -> Result<(), UnexpectedError> {
-    let call = receipt.accepted_call().ok_or(UnexpectedError::NotCall)?;
+fn require_call(call: &ProvedCall, expected: &ExpectedCall) -> Result<(), UnexpectedError> {
     let ExpectedCall { prefix, code, party, input, output } = expected;
     let comparisons = [
         ("prefix", *prefix == call.prefix),

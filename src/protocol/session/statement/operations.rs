@@ -56,7 +56,9 @@ fn describe_operation(operation: &KvOperation) -> Fields {
         KvOperation::Revision => fields! { type: "get revision" },
         KvOperation::Size => fields! { type: "get size" },
         KvOperation::Usage => fields! { type: "get usage" },
-        KvOperation::Call { prefix, input } => fields! { type: "call", prefix, input },
+        KvOperation::Call { prefix, input, code } => {
+            fields! { type: "call", prefix, input, expected_code: or_else(code, "any") }
+        }
         KvOperation::Upload(module) => {
             fields! { type: "upload module", code: Digest::of(module), bytes: module.len() as u64 }
         }
@@ -285,9 +287,9 @@ fn describe_outcome(
                 FieldValue::from_iter(requests.iter().map(describe_request));
             fields! { type: "change requests", first_visible_to_client }
         }
-        KvOutcome::Called { code, output } => {
-            let KvOperation::Call { prefix: _, input: _ } = operation else { return None };
-            fields! { type: "accepted by the program", code, output }
+        KvOutcome::Called { code, output, time } => {
+            let KvOperation::Call { prefix: _, input: _, code: _ } = operation else { return None };
+            fields! { type: "accepted by the program", code, output, time }
         }
         KvOutcome::Usage { clients, parties } => {
             let clients = FieldValue::from_iter(

@@ -73,7 +73,8 @@ impl Describe for Protection {
             Policy::WriteOnce => fields! { type: "write-once" },
             Policy::Owned => fields! { type: "owned" },
             Policy::Consent { needed, parties } => fields! { type: "consent", needed, parties },
-            Policy::Program { code } => fields! { type: "program", code },
+            Policy::Program { code: None } => fields! { type: "paused program" },
+            Policy::Program { code: Some(code) } => fields! { type: "program", code },
         };
         FieldValue::Fields(fields! { prefix }.and(policy).and(fields! { since_change: since }))
     }
@@ -112,6 +113,8 @@ pub(super) fn describe_error(error: &PolicyError) -> (&'static str, Fields) {
 pub(super) fn describe_program_error(error: &ProgramError) -> (&'static str, Fields) {
     match error {
         ProgramError::NoProgram { prefix } => ("no such program", fields! { prefix }),
+        ProgramError::Paused => ("program is paused", fields! {}),
+        ProgramError::OtherCode { code } => ("program has other code", fields! { code }),
         ProgramError::NoParty => ("client has no party", fields! {}),
         ProgramError::Refused { code, reason } => {
             ("refused by the program", fields! { code, message: reason })

@@ -384,6 +384,10 @@ impl Members {
         }
     }
 
+    pub fn parties(&self) -> BTreeSet<String> {
+        self.governance.admins.names.iter().map(ToString::to_string).collect()
+    }
+
     pub fn has_admins(&self) -> bool {
         !self.genesis.admins.keys.is_empty()
     }

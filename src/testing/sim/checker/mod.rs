@@ -72,6 +72,7 @@ pub use disk::OnDisk;
 pub use ledger::Vote;
 pub use members::WEAK_KEY;
 
+pub(crate) use self::replay::Replay;
 pub use self::risks::Risks;
 use super::history::Event;
 use decisions::Decisions;
@@ -83,7 +84,6 @@ use quorate_core::crypto::{PublicKey, Scheme, SigningDomain};
 use quorate_core::types::{ClientId, Epoch, ReplicaId, Seq};
 use quorate_core::wire::Blob;
 use quorate_message::{ActiveEpoch, Genesis};
-use replay::Replay;
 use roster::Roster;
 use sent::Durability;
 use std::collections::{BTreeMap, BTreeSet};
@@ -275,35 +275,14 @@ impl Checker {
         self.replay.client(client)
     }
 
-    /// All clients after the agreed history so far, by number.
-    pub fn client_records(&self) -> &[quorate_state::ClientRecord] {
-        self.replay.members.clients().records()
-    }
-
-    /// The policies after the agreed history so far.
-    pub fn policies(&self) -> &[quorate_state::Protection] {
-        self.replay.members.policies()
-    }
-
-    /// The members and administrators after the agreed history so far.
-    pub fn overview(&self) -> quorate_message::Overview {
-        let summary = self.replay.summary(self.replay.executed());
-        self.replay.members.overview(summary.expect("each number has a summary").time.0)
-    }
-
-    /// The revision of the store after the agreed history so far.
-    pub fn revision(&self) -> u64 {
-        self.replay.revision_at(self.replay.executed())
-    }
-
     /// The basis of a proposal after the agreed history so far.
     pub fn basis(&self) -> quorate_message::Basis {
         self.replay.members.basis()
     }
 
-    /// The number of the latest change request.
-    pub fn last_request(&self) -> u64 {
-        self.replay.last_request()
+    /// The model, after the agreed history so far.
+    pub(crate) fn model(&self) -> &Replay {
+        &self.replay
     }
 
     /// Reports that a client was not answered, or replicas did not settle, in time.

@@ -13,7 +13,7 @@ use quorate_core::types::{
 };
 use quorate_core::wire::{self, Blob};
 use quorate_kv::model::Store;
-use quorate_kv::{Action, KvOperation, KvOutcome, KvRefusal, KvResult, LeaseId};
+use quorate_kv::{Action, KvOperation, KvOutcome, KvRefusal, KvResult, LeaseId, ProgramError};
 use quorate_message::{
     Batch, BatchItem, Command, CommandRefusal, CommandResult, Configuration, Genesis, ItemKey,
     Parameters, ProposalStanding, ProposalStatus, Request, Response, TimerReport,
@@ -60,7 +60,7 @@ pub struct Replay {
     /// The executed numbers of each process in order, each with the number that its request
     /// acknowledged.
     pub(super) executions: BTreeMap<ClientProcess, Vec<(u64, u64)>>,
-    pub(super) events: Coverage,
+    pub(crate) events: Coverage,
     /// The agreed time that each replica has last reported as being in the future, by epoch (TM-6).
     future_times: BTreeMap<(Epoch, ReplicaId), u64>,
     /// The numbers of the batches that have set the agreed time back.
@@ -101,6 +101,8 @@ impl Replay {
     fn from(members: Members, summary: StateSummary) -> Replay {
         let sessions = vec![ClientSessions::default(); summary.sessions.len()];
         let mut store = Store::new(members.present().parameters.history_bytes);
+        store.cluster = summary.chain;
+        store.parties = members.parties();
         store.follow(&[], members.clients().records(), 0);
         let clients = BTreeMap::from([(0, members.clients().clone())]);
         Replay {
@@ -433,6 +435,7 @@ impl Replay {
         if self.members.policies().iter().any(|new| self.store.is_upgrade(new)) {
             self.events.count("program upgraded");
         }
+        self.store.parties = self.members.parties();
         self.store.follow(self.members.policies(), self.members.clients().records(), self.executed);
     }
 
@@ -467,10 +470,37 @@ impl Replay {
             KvResult::Done { outcome: KvOutcome::Called { .. }, .. } => {
                 self.events.count("call accepted");
             }
+            KvResult::Refused(KvRefusal::Program(ProgramError::Paused)) => {
+                self.events.count("call of a paused program")
+            }
+            KvResult::Refused(KvRefusal::Program(ProgramError::OtherCode { .. })) => {
+                self.events.count("call of other code")
+            }
             KvResult::Refused(KvRefusal::Program(_)) => self.events.count("call refused"),
             KvResult::Refused(KvRefusal::Policy(_)) => self.events.count("refused by a policy"),
             KvResult::Done { .. } | KvResult::Refused(_) => {}
         }
+    }
+
+    /// All clients after the agreed history so far, by number.
+    pub fn client_records(&self) -> &[quorate_state::ClientRecord] {
+        self.members.clients().records()
+    }
+
+    /// The policies after the agreed history so far.
+    pub fn policies(&self) -> &[quorate_state::Protection] {
+        self.members.policies()
+    }
+
+    /// The members and administrators after the agreed history so far.
+    pub fn overview(&self) -> quorate_message::Overview {
+        let summary = self.summary(self.executed());
+        self.members.overview(summary.expect("each number has a summary").time.0)
+    }
+
+    /// The revision of the store after the agreed history so far.
+    pub fn revision(&self) -> u64 {
+        self.revision_at(self.executed())
     }
 
     /// The number of the latest change request.
@@ -499,6 +529,11 @@ impl Replay {
 
     pub fn client(&self, client: ClientId) -> Option<&quorate_state::ClientRecord> {
         self.members.clients().records().get(client.0 as usize)
+    }
+
+    #[cfg(test)]
+    pub fn answer_count(&self) -> usize {
+        self.answers.len()
     }
 
     pub fn has_leases(&self) -> bool {

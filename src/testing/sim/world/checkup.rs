@@ -54,7 +54,7 @@ impl World {
             return;
         }
         if client.mirror.is_none() {
-            self.start_watch(CLIENT, self.checker.revision());
+            self.start_watch(CLIENT, self.checker.model().revision());
         } else if services.is_empty() && self.are_watches_current() {
             self.coverage.count_once("run a checkup");
             self.checkup = Checkup::Over;

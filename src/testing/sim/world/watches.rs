@@ -149,6 +149,6 @@ impl World {
     /// Whether each watch has reached the latest revision.
     pub(super) fn are_watches_current(&self) -> bool {
         let mut mirrors = self.clients.iter().flat_map(|client| &client.mirror);
-        mirrors.all(|mirror| mirror.position.through >= self.checker.revision())
+        mirrors.all(|mirror| mirror.position.through >= self.checker.model().revision())
     }
 }

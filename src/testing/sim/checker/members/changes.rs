@@ -152,7 +152,13 @@ impl Attempt<'_> {
             Change::Client(change) => self.change_client(change),
             Change::AmendKeys(amendments) => self.amend(amendments),
             Change::SetPolicy { prefix, to: Some(policy), .. } => self.set_policy(prefix, policy),
-            Change::SetPolicy { prefix, to: None, .. } => {
+            Change::SetPolicy { prefix, to: None, from } => {
+                let store = self.amended.as_ref().unwrap_or(self.at.store);
+                let is_program = matches!(from, Some(Policy::Program { .. }));
+                refuse_if(
+                    is_program && store.has_keys_under(prefix),
+                    PolicyRefusal::ProgramHasKeys,
+                )?;
                 self.policies.retain(|current| current.prefix != *prefix);
                 Ok(())
             }
@@ -298,7 +304,7 @@ impl Attempt<'_> {
         );
         let store = self.amended.as_ref().unwrap_or(self.at.store);
         refuse_if(store.has_keys_under(prefix) && !keeps_kind, PolicyRefusal::NotEmpty)?;
-        if let (Policy::Program { code }, false) = (policy, is_installed) {
+        if let (Policy::Program { code: Some(code) }, false) = (policy, is_installed) {
             store.require_module(*code)?;
         }
         let since = self.number;

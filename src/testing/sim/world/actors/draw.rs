@@ -266,14 +266,18 @@ impl Draw<'_> {
         } else {
             current.map(|current| current.policy.clone())
         };
-        let is_upgrade =
-            matches!(from, Some(Policy::Program { .. })) && self.random.in_thousand(700);
-        let to = if is_upgrade { Some(self.program()) } else { self.policy() };
+        let is_program = from.as_ref().is_some_and(Policy::is_program);
+        let to = match self.random.below(10) {
+            0..7 if is_program => Some(self.program()),
+            7 if is_program => None,
+            _ => self.policy(),
+        };
         Change::SetPolicy { prefix, from, to }
     }
 
     fn program(&mut self) -> Policy {
-        Policy::Program { code: Digest::of(&draw_module(self.random)) }
+        let code = Digest::of(&draw_module(self.random));
+        Policy::Program { code: self.random.in_thousand(880).then_some(code) }
     }
 
     /// It guesses the holders, so many of these proposals are blocked.

@@ -8,11 +8,14 @@
 //! or of a request. Correct clients are subjects like all others.
 
 mod draw;
+#[cfg(test)]
+mod tests;
 
 use super::{Task, World};
+use crate::checker::Replay;
 use crate::plan::{Authority, Plan, Theme};
 use draw::Draw;
-use quorate_core::crypto::{PublicKey, SecretKey, Signer};
+use quorate_core::crypto::{ClusterId, PublicKey, SecretKey, Signer};
 use quorate_core::model::{ModelSigner, Signatures};
 use quorate_core::name::Name;
 use quorate_core::random::Random;
@@ -74,6 +77,7 @@ pub(super) struct Actors {
     pub(super) keyring: Keyring,
     /// The number of the first actor. All later clients are actors, too.
     first: u32,
+    theme: Theme,
     rounds_left: u64,
     /// The last request number of each actor.
     numbers: BTreeMap<ClientId, u64>,
@@ -89,6 +93,7 @@ impl Actors {
             random,
             keyring: Keyring { signatures: plan.signatures, secrets: BTreeMap::new() },
             first: plan.clients + plan.hostile.len() as u32,
+            theme: plan.authority.map_or(Theme::Governance, |authority| authority.theme),
             rounds_left: plan.authority.map_or(0, |authority| authority.rounds),
             numbers: BTreeMap::new(),
             proposals: Vec::new(),
@@ -130,6 +135,90 @@ impl Actors {
             });
         }
     }
+
+    fn draw_request(&mut self, model: &Replay, cluster: ClusterId) -> Signed<Request> {
+        let (client, signer) = self.draw_actor(model);
+        let operations = self.draw_actions(client, model, cluster);
+        // All simulated replicas share one cache. The first to execute the next call then compiles
+        // its program as after a restart, and the others do not (PG-4).
+        if self.random.in_thousand(100) {
+            quorate_kv::forget_compiled_programs();
+        }
+        let used = self.numbers.entry(client).or_default();
+        let acknowledged = *used;
+        *used += operations.len() as u64;
+        let request = Request {
+            client,
+            key: signer.key(),
+            session: SessionId::first(PROCESS),
+            first: RequestNumber(acknowledged + 1),
+            acknowledged: RequestNumber(acknowledged),
+            operations: operations.into(),
+        };
+        Signed::sign(request, &cluster, signer.as_ref())
+    }
+
+    /// Draws a client, and a key with which it signs: mostly one of its own, current or previous.
+    fn draw_actor(&mut self, model: &Replay) -> (ClientId, Box<dyn Signer>) {
+        let Actors { random, keyring, first, .. } = self;
+        let records = model.client_records();
+        let mut any_client =
+            || random.between(u64::from(*first), records.len() as u64 - 1) as usize;
+        let mut client = any_client();
+        // Otherwise, revoked clients would soon get most of the turns.
+        if records[client].is_revoked {
+            client = any_client();
+        }
+        let own = random.pick(&records[client].keys).filter(|_| random.in_thousand(970));
+        let signer = own.and_then(|keys| keyring.get(&keys.signing));
+        (ClientId(client as u32), signer.unwrap_or_else(|| keyring.pick(random)))
+    }
+
+    /// Draws the operations of one request: some on shared keys, and at most one command (GV-1).
+    fn draw_actions(&mut self, client: ClientId, model: &Replay, cluster: ClusterId) -> Vec<Blob> {
+        let theme = self.theme;
+        let Actors { random, keyring, proposals, .. } = self;
+        let policies = model.policies();
+        let (max_operations, with_command) = match theme {
+            Theme::Governance => (2, 950),
+            // Keys that are written first would keep their prefix from getting a policy.
+            Theme::SharedRecords if policies.is_empty() => (0, 1_000),
+            Theme::SharedRecords => (7, 120),
+        };
+        let revision = model.revision();
+        let request = model.last_request();
+        let mut operations = Vec::new();
+        for _ in 0..random.between(0, max_operations) {
+            let is_call = |set: &&Protection| set.policy.is_program();
+            let operation = match random.pick(policies).filter(is_call) {
+                Some(program) if random.in_thousand(700) => {
+                    draw_call(random, &program.prefix, program.policy.code())
+                }
+                _ if random.in_thousand(20) => draw_call(random, SHARED_KEYS.as_bytes(), None),
+                _ => draw_shared(random, SHARED_KEYS, revision, request),
+            };
+            operations.push(Blob::from(operation.to_bytes()));
+        }
+        let has_only_command = operations.is_empty();
+        if random.in_thousand(400) {
+            operations.insert(0, KvOperation::Upload(draw_module(random)).to_bytes().into());
+        }
+        if has_only_command || random.in_thousand(with_command) {
+            let place = random.below(operations.len() as u64 + 1) as usize;
+            let mut draw = Draw {
+                random,
+                keyring,
+                proposals,
+                theme,
+                cluster,
+                overview: model.overview(),
+                clients: model.client_records(),
+                policies,
+            };
+            operations.insert(place, draw.command(client).to_operation());
+        }
+        operations
+    }
 }
 
 impl World {
@@ -149,33 +238,16 @@ impl World {
     }
 
     fn act(&mut self) {
-        let (client, signer) = self.draw_actor();
-        let operations = self.draw_actions(client);
-        // All simulated replicas share one cache. The first to execute the next call then compiles
-        // its program as after a restart, and the others do not (PG-4).
-        if self.actors.random.in_thousand(100) {
-            quorate_kv::forget_compiled_programs();
-        }
-        let used = self.actors.numbers.entry(client).or_default();
-        let acknowledged = *used;
-        *used += operations.len() as u64;
-        let request = Request {
-            client,
-            key: signer.key(),
-            session: SessionId::first(PROCESS),
-            first: RequestNumber(acknowledged + 1),
-            acknowledged: RequestNumber(acknowledged),
-            operations: operations.into(),
-        };
-        self.checker.record_request(&request);
-        let signed = Signed::sign(request, &self.genesis.cluster(), signer.as_ref());
+        let signed = self.actors.draw_request(self.checker.model(), self.genesis.cluster());
+        let Request { client, first, .. } = signed.body;
+        self.checker.record_request(&signed.body);
         let message = Rc::new(ClientMessage::Request(signed));
         let from = ClientProcess { client, process: PROCESS };
         for to in self.replicas() {
             self.send_to_replica(from, to, &message);
         }
 
-        self.read_as_actor(from, RequestNumber(acknowledged + 1));
+        self.read_as_actor(from, first);
     }
 
     fn read_as_actor(&mut self, from: ClientProcess, number: RequestNumber) {
@@ -184,7 +256,7 @@ impl World {
             self.probe_with_read(from, number, SHARED_KEYS, &mut random);
         }
         if random.in_thousand(300) {
-            let latest = self.checker.last_request();
+            let latest = self.checker.model().last_request();
             let reads = [ConsentOperation::List(0), ConsentOperation::Show(latest - latest % 4)];
             let read = KvOperation::Consent(random.pick(&reads).expect("two reads").clone());
             let operation = Blob::from(read.to_bytes());
@@ -197,65 +269,5 @@ impl World {
         if random.in_thousand(30) {
             self.probe_with_stream(from, number, SHARED_KEYS, &mut random);
         }
-    }
-
-    /// Draws a client, and a key with which it signs: mostly one of its own, current or previous.
-    fn draw_actor(&mut self) -> (ClientId, Box<dyn Signer>) {
-        let Actors { random, keyring, first, .. } = &mut self.actors;
-        let records = self.checker.client_records();
-        let mut any_client =
-            || random.between(u64::from(*first), records.len() as u64 - 1) as usize;
-        let mut client = any_client();
-        // Otherwise, revoked clients would soon get most of the turns.
-        if records[client].is_revoked {
-            client = any_client();
-        }
-        let own = random.pick(&records[client].keys).filter(|_| random.in_thousand(970));
-        let signer = own.and_then(|keys| keyring.get(&keys.signing));
-        (ClientId(client as u32), signer.unwrap_or_else(|| keyring.pick(random)))
-    }
-
-    /// Draws the operations of one request: some on shared keys, and at most one command (GV-1).
-    fn draw_actions(&mut self, client: ClientId) -> Vec<Blob> {
-        let theme = self.plan.authority.expect("the plan has actors").theme;
-        let Actors { random, keyring, proposals, .. } = &mut self.actors;
-        let policies = self.checker.policies();
-        let (max_operations, with_command) = match theme {
-            Theme::Governance => (2, 950),
-            // Keys that are written first would keep their prefix from getting a policy.
-            Theme::SharedRecords if policies.is_empty() => (0, 1_000),
-            Theme::SharedRecords => (7, 120),
-        };
-        let revision = self.checker.revision();
-        let request = self.checker.last_request();
-        let mut operations = Vec::new();
-        for _ in 0..random.between(0, max_operations) {
-            let is_call = |set: &&Protection| set.policy.code().is_some();
-            let operation = match random.pick(policies).filter(is_call) {
-                Some(program) if random.in_thousand(700) => draw_call(random, &program.prefix),
-                _ if random.in_thousand(20) => draw_call(random, SHARED_KEYS.as_bytes()),
-                _ => draw_shared(random, SHARED_KEYS, revision, request),
-            };
-            operations.push(Blob::from(operation.to_bytes()));
-        }
-        let has_only_command = operations.is_empty();
-        if random.in_thousand(400) {
-            operations.insert(0, KvOperation::Upload(draw_module(random)).to_bytes().into());
-        }
-        if has_only_command || random.in_thousand(with_command) {
-            let place = random.below(operations.len() as u64 + 1) as usize;
-            let mut draw = Draw {
-                random,
-                keyring,
-                proposals,
-                theme,
-                cluster: self.genesis.cluster(),
-                overview: self.checker.overview(),
-                clients: self.checker.client_records(),
-                policies,
-            };
-            operations.insert(place, draw.command(client).to_operation());
-        }
-        operations
     }
 }

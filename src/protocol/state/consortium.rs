@@ -1,0 +1,42 @@
+//! Which cluster this is, and who its parties are. The protocol writes both, so that the service can
+//! tell a program (PG-2).
+
+use crate::state::system_key;
+use crate::work::ITEM;
+use crate::{RawSnapshot, Registry};
+use quorate_core::crypto::ClusterId;
+use quorate_core::name::Name;
+use quorate_core::types::Digest;
+use quorate_core::wire::{self, List, MAX_BYTES, Wire};
+
+// They are the protocol's entries, so a restore does not carry them into the next cluster.
+const CLUSTER: &[u8] = b"consortium/cluster";
+const PARTIES: &[u8] = b"consortium/parties";
+
+impl Registry<'_> {
+    pub fn set_cluster(&mut self, cluster: ClusterId) {
+        self.set_system(CLUSTER, wire::encode(&cluster.0).into());
+    }
+
+    pub fn set_parties(&mut self, parties: &List<Name>) {
+        self.set_system(PARTIES, wire::encode(parties).into());
+    }
+}
+
+/// Both are none in a state that runs without the protocol.
+impl RawSnapshot<'_> {
+    pub fn cluster(&self) -> Option<ClusterId> {
+        self.decoded::<Digest>(CLUSTER).map(ClusterId)
+    }
+
+    pub fn parties(&self) -> Option<List<Name>> {
+        let parties: List<Name> = self.decoded(PARTIES)?;
+        self.count(ITEM.times(1 + parties.len() as u64 / 4));
+        Some(parties)
+    }
+
+    fn decoded<T: Wire>(&self, name: &[u8]) -> Option<T> {
+        let value = self.entry(&system_key(name))?.value.whole();
+        Some(wire::decode(&value, MAX_BYTES).expect("only the registry writes it"))
+    }
+}

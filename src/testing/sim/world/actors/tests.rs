@@ -1,0 +1,97 @@
+//! Runs the actors against execution alone, and compares each result with the model.
+//!
+//! A simulated cluster spends its time on agreement, so few of its runs get as far as an executed
+//! change request or an upgraded program. Without a cluster, a run can be long enough.
+
+use super::Actors;
+use crate::checker::Replay;
+use crate::plan::Plan;
+use crate::{Coverage, Options};
+use quorate_core::random::Random;
+use quorate_core::types::{Span, Timestamp};
+use quorate_execution::Executor;
+use quorate_kv::{Action, KeyValue, KvOperation, Range};
+use quorate_message::{Batch, BatchItem, ReplyOutcome};
+use quorate_state::KeyRange;
+use std::sync::Arc;
+
+const RUNS: u64 = 300;
+const BATCHES: usize = 300;
+
+/// Each must happen in one of twenty runs.
+const EVENTS: [&str; 11] = [
+    "call accepted",
+    "call refused",
+    "call of a paused program",
+    "call of other code",
+    "program upgraded",
+    "refusal PolicyProgramHasKeys",
+    "change request executed",
+    "change request stale",
+    "change request withdrawn",
+    "keys amended",
+    "refused by a policy",
+];
+
+#[test]
+#[ignore = "slow without optimization"]
+fn execution_matches_the_model_whatever_the_actors_attempt() {
+    let plans = (0..).map(|seed| (seed, Plan::of(&Options { seed, ..Options::default() })));
+    let with_actors = plans.filter(|(_, plan)| plan.authority.is_some()).take(RUNS as usize);
+    let runs = Vec::from_iter(with_actors.map(|(seed, plan)| run(seed, &plan)));
+    let counts = EVENTS
+        .map(|event| (event, runs.iter().filter(|run| run.0.contains_key(event)).count() as u64));
+    assert!(counts.iter().all(|(_, count)| 20 * count >= RUNS), "an event is too rare");
+}
+
+fn run(seed: u64, plan: &Plan) -> Coverage {
+    let mut random = Random::new(seed);
+    let mut actors = Actors::new(plan, random.fork());
+    let genesis = crate::world::genesis(plan, &mut actors);
+    let mut model = Replay::new(&genesis);
+    let mut executor = Executor::genesis(&genesis, Arc::new(KeyValue));
+    let mut time = Timestamp(0);
+    for _ in 0..BATCHES {
+        // Sometimes, proposals and old keys expire.
+        time.0 += Span::seconds(if random.in_thousand(10) { 200_000 } else { 1 }).0;
+        let requests =
+            (0..random.between(1, 3)).map(|_| actors.draw_request(&model, genesis.cluster()));
+        let batch = Batch::new(time, requests.map(BatchItem::Request).collect());
+        let answered_before = model.answer_count();
+        model.execute(batch.digest(), Some(&batch));
+        let outcome = executor.execute(batch.digest(), Some(&batch));
+
+        let mut answered = 0;
+        for reply in &outcome.answers {
+            let ReplyOutcome::Executed(result) = &reply.outcome else { continue };
+            let client = reply.to.client;
+            let expected = model.answer(client, reply.operation, reply.number.0);
+            assert_eq!(
+                Some(result),
+                expected.map(|answer| &answer.result),
+                "seed {seed}: {batch:?}"
+            );
+            answered += 1;
+
+            // A result does not show all that its operation has changed.
+            if answered == 1 {
+                let list =
+                    KvOperation::Do(Action::Range(Range::of(KeyRange::prefix(super::SHARED_KEYS))))
+                        .to_bytes();
+                let (expected, _) = model.read(client, &list, model.executed());
+                assert_eq!(
+                    executor.state().query(client, &list).result,
+                    expected.to_vec(),
+                    "seed {seed}: {batch:?}"
+                );
+            }
+        }
+        assert_eq!(answered_before + answered, model.answer_count(), "seed {seed}: {batch:?}");
+
+        // Nothing outside the tree may matter.
+        if let Some(tree) = outcome.checkpoint.filter(|_| random.in_thousand(200)) {
+            executor = executor.replace(tree).expect("it is a checkpoint");
+        }
+    }
+    model.events
+}
