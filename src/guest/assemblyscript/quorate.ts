@@ -11,6 +11,13 @@
 // An import that finds bytes returns their length, or -1, and holds them for `take`.
 @external("quorate", "input") declare function findInput(): i32;
 @external("quorate", "caller") declare function findCaller(): i32;
+@external("quorate", "client") declare function findClient(): i32;
+@external("quorate", "parties") declare function findParties(): i32;
+@external("quorate", "prefix") declare function findPrefix(): i32;
+@external("quorate", "cluster") declare function findCluster(): i32;
+@external("quorate", "sha256") declare function findDigest(bytes: ArrayBuffer, length: i32): i32;
+@external("quorate", "verify_ed25519") declare function checkSignature(
+  key: ArrayBuffer, keyLength: i32, message: ArrayBuffer, messageLength: i32, signature: ArrayBuffer, signatureLength: i32): i32;
 @external("quorate", "time") declare function agreedTime(): i64;
 @external("quorate", "get") declare function findValue(key: ArrayBuffer, length: i32): i32;
 @external("quorate", "next") declare function findNextKey(key: ArrayBuffer, length: i32): i32;
@@ -45,6 +52,59 @@ export function input(): string {
 /** The name of the party whose client has signed the call. */
 export function caller(): string {
   return toText(take(findCaller()))!;
+}
+
+/** The name of that client. No other client of the cluster ever has it. */
+export function client(): string {
+  return toText(take(findClient()))!;
+}
+
+/** The names of the current parties, in alphabetical order. */
+export function parties(): string[] {
+  return toText(take(findParties()))!.split(" ");
+}
+
+/** Whether this is the name of a current party. It compares bytes, because `parties` takes far more work. */
+export function isParty(name: string): bool {
+  const wanted = String.UTF8.encode(name);
+  const names = take(findParties())!;
+  const bytes = changetype<usize>(names);
+  for (let start = 0, end = 0; end <= names.byteLength; end++) {
+    if (end < names.byteLength && load<u8>(bytes + end) != 0x20) continue;
+    if (end - start == wanted.byteLength && hasAt(names, start, wanted)) return true;
+    start = end + 1;
+  }
+  return false;
+}
+
+/** The part must fit. */
+function hasAt(whole: ArrayBuffer, start: i32, part: ArrayBuffer): bool {
+  return memory.compare(changetype<usize>(whole) + start, changetype<usize>(part), part.byteLength) == 0;
+}
+
+/** The prefix at which this program is installed. */
+export function prefix(): ArrayBuffer {
+  return take(findPrefix())!;
+}
+
+/** The 32 bytes of the cluster's id. A restore gives the cluster a new one. */
+export function cluster(): ArrayBuffer {
+  return take(findCluster())!;
+}
+
+export function sha256(bytes: ArrayBuffer): ArrayBuffer {
+  return take(findDigest(bytes, bytes.byteLength))!;
+}
+
+/**
+ * Whether this is an Ed25519 signature of the message, by the replicas' own rules (ZIP 215). False if the key or the signature
+ * has a wrong size.
+ *
+ * Anybody can send a signed message again, also to another copy of the program. So let it name the cluster, the prefix, and
+ * something that makes it valid only once.
+ */
+export function verifyEd25519(key: ArrayBuffer, message: ArrayBuffer, signature: ArrayBuffer): bool {
+  return checkSignature(key, key.byteLength, message, message.byteLength, signature, signature.byteLength) == 1;
 }
 
 /** The agreed time, in microseconds since the Unix epoch. A faulty primary can shift it by some seconds. */
@@ -115,6 +175,48 @@ export function reply(output: string): void {
 export function refuse(reason: string): void {
   const bytes = String.UTF8.encode(reason);
   endWithRefusal(bytes, bytes.byteLength);
+}
+
+const KEPT_CALLS: u64 = 64;
+
+// The record of a call has its number, the digest of its input, and its output, as in the library for Rust.
+const DIGEST_AT = 8;
+const OUTPUT_AT = 40;
+
+/**
+ * Runs the input at most once, however often its client sends it, and replies with the result. It does not return.
+ *
+ * After a timeout, a caller does not know whether its call was executed. So each client counts its calls, and puts the number
+ * in front: `#7 transfer bolt 70`. If that input comes again, it changes nothing, and gets the first output. An input without a
+ * number is simply run. `run` must return its output, and not call `reply`.
+ *
+ * This keeps 64 keys for each client, under `calls/`. Number 71 replaces number 7, which is refused from then on. So keep the
+ * numbers of a client's open calls less than 64 apart.
+ */
+export function once(run: (command: string) => string): void {
+  const bytes = inputBytes();
+  const text = String.UTF8.decode(bytes);
+  if (!text.startsWith("#")) reply(run(text));
+  const space = text.indexOf(" ");
+  const digits = text.substring(1, space);
+  const serial = U64.parseInt(digits, 10);
+  if (serial.toString() != digits) refuse("expected '#NUMBER COMMAND'");
+
+  const key = "calls/" + client() + "/" + (serial % KEPT_CALLS).toString();
+  const digest = sha256(bytes);
+  const earlier = getBytes(key);
+  if (earlier && bswap(load<u64>(changetype<usize>(earlier))) >= serial) {
+    if (!hasAt(earlier, DIGEST_AT, digest)) refuse("this number is too old, or was used for another call");
+    replyBytes(earlier.slice(OUTPUT_AT));
+  }
+
+  const output = String.UTF8.encode(run(text.substring(space + 1)));
+  const record = new ArrayBuffer(OUTPUT_AT + output.byteLength);
+  store<u64>(changetype<usize>(record), bswap(serial));
+  memory.copy(changetype<usize>(record) + DIGEST_AT, changetype<usize>(digest), digest.byteLength);
+  memory.copy(changetype<usize>(record) + OUTPUT_AT, changetype<usize>(output), output.byteLength);
+  putBytes(key, record);
+  replyBytes(output);
 }
 
 /** The compiler calls this for a failed assertion and for `throw`. See asconfig.json. */

@@ -29,5 +29,5 @@ admin=(--admin-key keys/admin-0.key)
 measure() { "$quorate" bench --dir . --clients 64 --duration 5s --warm-up 1s "$@"; }
 for _ in $(seq "${1:-3}"); do
     measure --workload put
-    measure --workload call --prefix bank/ --input 'transfer bolt 1'
+    measure --workload call --prefix bank/ --input 'transfer acme 1'
 done

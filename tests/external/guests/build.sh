@@ -5,24 +5,30 @@ cd "$(dirname "$0")/../../.."
 out=$PWD/target/guests
 mkdir -p "$out"
 
-rustup target list --installed | grep -qx wasm32-unknown-unknown || rustup target add wasm32-unknown-unknown
+# Each builds in a copy, so that nothing is written into the sources.
+rm -rf "$out/rust/examples"
+cp -rLp src/guest/rust src/guest/assemblyscript "$out"
+(
+    cd "$out/rust"
+    unset RUSTUP_TOOLCHAIN
+    rustc --version >/dev/null || rustup toolchain install
+    rustup target list --installed | grep -qx wasm32-unknown-unknown || rustup target add wasm32-unknown-unknown
+    ./build.sh auction bank registry
+)
+for name in auction bank registry; do
+    cp "$out/rust/target/$name.wasm" "$out/$name-rust.wasm"
+done
 (
     cd src/guest/rust
-    export CARGO_TARGET_DIR=$out/rust
-    cargo fmt --check
-    cargo clippy --quiet --release --lib --examples -- --deny warnings
-    cargo build --quiet --release --examples
+    cargo fmt --all --check
+    cargo clippy --quiet --locked --workspace --target-dir "$out/clippy" -- --deny warnings
 )
-for name in bank registry; do
-    cp "$out/rust/wasm32-unknown-unknown/release/examples/$name.wasm" "$out/$name-rust.wasm"
-done
 
-# It builds in a copy, so that npm writes nothing into the sources.
-cp -r src/guest/assemblyscript "$out"
+cp tests/external/guests/imports.ts "$out/assemblyscript"
 (
     cd "$out/assemblyscript"
-    npm install --silent --no-audit --no-fund
     npm run --silent build
+    npx asc imports.ts --outFile ../imports-assemblyscript.wasm
 )
 cp "$out/assemblyscript/bank.wasm" "$out/bank-assemblyscript.wasm"
 wc --bytes "$out"/*.wasm

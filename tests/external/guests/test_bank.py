@@ -99,7 +99,7 @@ def test_bank_refuses_what_would_create_money(bank, tmp_path):
         return run("program", "run", bank, text, "--state", tmp_path / "data.json", code=code)
 
     call("issue acme 5")
-    assert "log     acme has 5\n" in call("transfer acme 5")
+    assert "output  5\n" in call("transfer acme 5")
     assert "output  5\n" in call("total")
     for amount in ["-1", "0", "1x", LARGEST + 2]:
         assert "positive number" in call(f"transfer bolt {amount}", code=1)
@@ -111,4 +111,4 @@ def test_panic_tells_its_place(bank, tmp_path):
     data = tmp_path / "data.json"
     # Rust cannot parse the first, and the sum of the others overflows in both languages.
     data.write_text(json.dumps({"balance/a": "x", "balance/b": str(LARGEST), "balance/c": "1"}))
-    assert "examples/bank." in run("program", "run", bank, "total", "--state", data, code=1)
+    assert "examples/bank" in run("program", "run", bank, "total", "--state", data, code=1)

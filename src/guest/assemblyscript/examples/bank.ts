@@ -2,24 +2,28 @@
 //
 // It has the same inputs and keys as the bank in Rust, so either can replace the other.
 
-import { caller, get, input, keys, log, put, refuse, reply } from "../quorate";
+import { caller, get, isParty, keys, once, put, refuse } from "../quorate";
 
 const ISSUER = "acme";
 
 export function call(): void {
-  const words = input().split(" ");
+  once((command) => bank(command.split(" ")).toString());
+}
+
+function bank(words: string[]): u64 {
   if (words.length == 3 && words[0] == "issue") {
     if (caller() != ISSUER) refuse("only acme issues money");
-    reply(deposit(words[1], parse(words[2])).toString());
-  } else if (words.length == 3 && words[0] == "transfer") {
+    const amount = parse(words[2]);
+    if (amount > u64.MAX_VALUE - total()) refuse("the total would be too large");
+    return deposit(words[1], amount);
+  }
+  if (words.length == 3 && words[0] == "transfer") {
     const amount = parse(words[2]);
     withdraw(caller(), amount);
-    reply(deposit(words[1], amount).toString());
-  } else if (words.length == 1 && words[0] == "total") {
-    reply(total().toString());
-  } else {
-    refuse("expected 'issue PARTY AMOUNT', 'transfer PARTY AMOUNT' or 'total'");
+    return deposit(words[1], amount);
   }
+  if (words.length != 1 || words[0] != "total") refuse("expected 'issue PARTY AMOUNT', 'transfer PARTY AMOUNT' or 'total'");
+  return total();
 }
 
 function parse(text: string): u64 {
@@ -37,15 +41,15 @@ function read(key: string): u64 {
 function withdraw(party: string, amount: u64): void {
   const key = "balance/" + party;
   const balance = read(key);
-  log(party + " has " + balance.toString());
   if (balance < amount) refuse("insufficient funds");
   put(key, (balance - amount).toString());
 }
 
 function deposit(party: string, amount: u64): u64 {
+  // Otherwise a typo would lose the money, and a party could open accounts until `total` fails.
+  if (!isParty(party)) refuse(party + " is no party");
   const key = "balance/" + party;
   const balance = read(key) + amount;
-  if (balance < amount) refuse("the balance is too large");
   put(key, balance.toString());
   return balance;
 }

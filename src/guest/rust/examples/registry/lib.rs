@@ -3,23 +3,24 @@
 //! | input | effect |
 //! | --- | --- |
 //! | `issue ASSET AMOUNT` | creates a new asset, all of which the caller holds |
-//! | `transfer ID ASSET PARTY AMOUNT` | gives some of the caller's holding to another party |
+//! | `transfer ASSET PARTY AMOUNT` | gives some of the caller's holding to another party |
+//!
+//! An input that begins with a number, as in `#7 transfer gold bolt 30`, can safely be [repeated](once).
 
-use quorate_guest::{Refusal, caller, delete, get, get_text, log, put, time};
+use quorate_guest::{Refusal, caller, delete, get, get_text, is_party, log, once, put};
 
-quorate_guest::program!(registry);
+quorate_guest::program!(|input| once(input, registry));
 
-const PARTIES: [&str; 3] = ["acme", "bolt", "cora"];
+/// This bounds all keys, because only parties hold assets.
+const MAX_ASSETS_PER_PARTY: u64 = 100;
 const MAX_TRANSFER: u64 = 1_000_000;
 
-fn registry(input: &[u8]) -> Result<String, Refusal> {
-    let words = Vec::from_iter(str::from_utf8(input)?.split(' '));
+fn registry(command: &str) -> Result<String, Refusal> {
+    let words = Vec::from_iter(command.split(' '));
     match words[..] {
         ["issue", asset, amount] => issue(name(asset)?, amount.parse()?),
-        ["transfer", id, asset, receiver, amount] => {
-            transfer(name(id)?, name(asset)?, receiver, amount.parse()?)
-        }
-        _ => Err("expected 'issue ASSET AMOUNT' or 'transfer ID ASSET PARTY AMOUNT'".into()),
+        ["transfer", asset, receiver, amount] => transfer(name(asset)?, receiver, amount.parse()?),
+        _ => Err("expected 'issue ASSET AMOUNT' or 'transfer ASSET PARTY AMOUNT'".into()),
     }
 }
 
@@ -28,26 +29,25 @@ fn issue(asset: &str, amount: u64) -> Result<String, Refusal> {
     if get(&issuer).is_some() {
         return Err(format!("{asset} exists already").into());
     }
+    let counter = format!("issued-by/{}", caller());
+    let issued = read(&counter);
+    if issued >= MAX_ASSETS_PER_PARTY {
+        return Err(format!("a party issues at most {MAX_ASSETS_PER_PARTY} assets").into());
+    }
+    put(counter, (issued + 1).to_string());
     put(issuer, caller());
     set_holding(asset, &caller(), amount);
     Ok(format!("{} has issued {amount} {asset}", caller()))
 }
 
-fn transfer(id: &str, asset: &str, receiver: &str, amount: u64) -> Result<String, Refusal> {
+fn transfer(asset: &str, receiver: &str, amount: u64) -> Result<String, Refusal> {
     let sender = caller();
-    if !PARTIES.contains(&receiver) {
+    if !is_party(receiver) {
         return Err(format!("{receiver} is no party").into());
     }
     if !(1..=MAX_TRANSFER).contains(&amount) {
         return Err(format!("a transfer moves 1 to {MAX_TRANSFER} units").into());
     }
-
-    // After a timeout, the sender does not know the outcome. With the same id, it can safely retry.
-    let record = format!("transfers/{sender}/{id}");
-    if get(&record).is_some() {
-        return Err(format!("transfer {id} was made already").into());
-    }
-    put(record, format!("{amount} {asset} to {receiver} at {}", time().as_secs()));
 
     let held = holding(asset, &sender);
     log(format!("{sender} holds {held} {asset}"));
@@ -67,8 +67,11 @@ fn name(word: &str) -> Result<&str, Refusal> {
 }
 
 fn holding(asset: &str, party: &str) -> u64 {
-    let stored = get_text(format!("holdings/{asset}/{party}"));
-    stored.map_or(0, |amount| amount.parse().expect("only this program writes holdings"))
+    read(&format!("holdings/{asset}/{party}"))
+}
+
+fn read(key: &str) -> u64 {
+    get_text(key).map_or(0, |number| number.parse().expect("only this program writes its keys"))
 }
 
 fn set_holding(asset: &str, party: &str, amount: u64) {
