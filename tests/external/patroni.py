@@ -27,9 +27,9 @@ import urllib.request
 from pathlib import Path
 
 sys.dont_write_bytecode = True
-sys.path.append(str(Path(__file__).resolve().parent / "pytest"))
+sys.path.append(str(Path(__file__).resolve().parents[2] / "src/python/quorate_client"))
 
-import quorate_dev  # noqa: E402
+import dev as quorate_dev  # noqa: E402
 
 ROOT = os.path.abspath(os.path.join(os.path.dirname(__file__), "../.."))
 BASE_PORT = int(os.environ.get("BASE_PORT", "24100"))

@@ -29,9 +29,9 @@ import urllib.request
 from pathlib import Path
 
 sys.dont_write_bytecode = True
-sys.path.append(str(Path(__file__).resolve().parent / "pytest"))
+sys.path.append(str(Path(__file__).resolve().parents[2] / "src/python/quorate_client"))
 
-import quorate_dev  # noqa: E402
+import dev as quorate_dev  # noqa: E402
 from tutorial import reserve_port  # noqa: E402
 
 ROOT = Path(__file__).resolve().parents[2]

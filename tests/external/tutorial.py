@@ -11,10 +11,12 @@ The pages have these kinds of fenced blocks:
   sh repeat        a check without effects, which is repeated until it succeeds with the shown output
   sh first         the README's two commands: the demo, which is ended as with Ctrl-C, and `cargo test`, which .ci/run runs
   python           a program that must succeed; `python file NAME` is saved instead
-  rust file NAME   a quotation from that file
+  rust file NAME   a quotation from that file, and so is `python from NAME`
+  console          commands that are not run
   text             lines that the previous block must print in this order, among others; `...` matches any text
 
-Only the ports are changed, to free ones. The guides need curl, etcdctl, jq, openssl, and Rust's target wasm32-unknown-unknown.
+Only the ports are changed, to free ones. The guides need curl, etcdctl, jq, openssl, and Rust's target wasm32-unknown-unknown,
+and tests/external/python/install.sh must have run.
 """
 
 import contextlib
@@ -41,6 +43,7 @@ GUIDES = [
     "docs/start/registry.md",
     "docs/guides/log.md",
     "docs/guides/auction.md",
+    "docs/guides/python.md",
 ]
 BLOCK = re.compile(r"^```([^\n]*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 PORT = re.compile(r"(?:(?<=127\.0\.0\.1:)|(?<=--admin-port ))\d+")
@@ -73,7 +76,7 @@ def parse(page):
             steps.append(Step(line, kind, text))
         elif kind == "sh first":
             steps.append(demo_step(line, text))
-        elif kind.startswith("rust file "):
+        elif kind.startswith(("rust file ", "python from ")):
             if text not in (ROOT / kind.split()[-1]).read_text():
                 raise TutorialError(f"line {line}: this block differs from {kind.split()[-1]}")
         elif kind == "python" or kind.startswith("python file "):
@@ -81,7 +84,7 @@ def parse(page):
             steps.append(Step(line, "sh", f"{command} <<'END'\n{text}END\n"))
         elif kind == "text" and steps and not steps[-1].shown:
             steps[-1].shown = text
-        else:
+        elif kind != "console":
             raise TutorialError(f"line {line}: this block is neither commands nor their output")
     if not steps:
         raise TutorialError("the page has no commands")
@@ -189,7 +192,7 @@ def run_guide(name, binary, resources):
     directory = Path(resources.enter_context(tempfile.TemporaryDirectory()))
     (directory / "home").mkdir()
     (directory / "quorate").symlink_to(binary)
-    variables = {"PATH": f"{directory}:{ROOT}/scripts:{os.environ['PATH']}", "GUEST": f"{ROOT}/src/guest/rust"}
+    variables = {"PATH": f"{directory}:{ROOT}/scripts:{ROOT}/target/python/bin:{os.environ['PATH']}", "GUEST": f"{ROOT}/src/guest/rust"}
     shell = Shell(directory, directory / "home", variables)
     resources.callback(shell.kill)
     for step in steps:

@@ -1,4 +1,4 @@
-//! `quorate dev`. `tests/external/pytest` and `tests/go/example` use it, too.
+//! `quorate dev`. `tests/external/python` and `tests/go/example` use it, too.
 
 use crate::getting_started::demo::processes_in;
 use crate::support::{quorate, send_http, until_found};

@@ -14,9 +14,9 @@ from pathlib import Path
 
 import pytest
 
-sys.path.append(str(Path(__file__).resolve().parents[1] / "pytest"))
+sys.path.append(str(Path(__file__).resolve().parents[3] / "src/python/quorate_client"))
 
-import quorate_dev  # noqa: E402
+import dev as quorate_dev  # noqa: E402
 
 GUESTS = Path(__file__).resolve().parents[3] / "target/guests"
 BANKS = {language: GUESTS / f"bank-{language}.wasm" for language in ["rust", "assemblyscript"]}

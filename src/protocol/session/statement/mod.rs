@@ -42,6 +42,7 @@ pub use expectation::{
     UnexpectedError,
 };
 pub use facts::report_signed;
+pub use operations::name_of_refusal;
 pub use report::{Describe, FieldValue, Fields, Report, or_else};
 pub use txn::{NoTxnError, ProvedTxn};
 pub use verification::{

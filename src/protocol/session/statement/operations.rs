@@ -371,10 +371,15 @@ fn describe_limit(limit: &LimitError) -> (&'static str, Fields) {
 pub(super) fn refusal_reason(receipt: &ProvedOperation) -> &'static str {
     match KvResult::from_bytes(&receipt.result) {
         Ok(KvResult::Refused(refusal)) if !Command::is_one(&receipt.operation) => {
-            explain_refusal(&refusal).0
+            name_of_refusal(&refusal)
         }
         Ok(_) | Err(_) => "not by the key-value store",
     }
+}
+
+/// A few fixed words, as in the report of a receipt.
+pub fn name_of_refusal(refusal: &KvRefusal) -> &'static str {
+    explain_refusal(refusal).0
 }
 
 fn describe_refusal(refusal: &KvRefusal) -> Fields {

@@ -1,0 +1,141 @@
+//! Lists and watches. Their position is here, and not in a call, so an interrupted call loses nothing.
+
+use crate::call::Call;
+use crate::connection::Shared;
+use crate::failure::Failure;
+use crate::outcome::Outcome;
+use crate::reactor::Bound;
+use pyo3::prelude::*;
+use quorate_client::{
+    Error, Item, Items, KeyValueClient, KvRefusal, PolicyError, RequestWatch, Watch,
+};
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use tokio::sync::{Mutex, watch};
+
+pub(crate) enum Source {
+    Items {
+        first: Option<Item>,
+        rest: Items,
+    },
+    Changes(Watch),
+    Requests {
+        numbers: VecDeque<u64>,
+        watch: Option<RequestWatch>,
+    },
+    /// A list that has failed must not seem complete to a caller that tries again.
+    Failed(Error),
+    Closed,
+}
+
+impl Source {
+    /// Cancel-safe.
+    async fn next(&mut self, client: &KeyValueClient) -> Result<Option<Outcome>, Error> {
+        match self {
+            Source::Items { first: first @ Some(_), .. } => Ok(Some(first.take().into())),
+            Source::Items { rest, .. } => Ok(rest.next().await?.map(|item| Some(item).into())),
+            Source::Changes(watch) => Ok(Some(watch.next().await?.into())),
+            Source::Requests { numbers, watch } => next_request(numbers, watch, client).await,
+            Source::Failed(error) => Err(error.clone()),
+            Source::Closed => Ok(None),
+        }
+    }
+
+    fn revision(&self) -> u64 {
+        match self {
+            Source::Items { rest, .. } => rest.revision(),
+            Source::Changes(watch) => watch.revision(),
+            Source::Requests { .. } | Source::Failed(_) | Source::Closed => 0,
+        }
+    }
+}
+
+/// A list of requests lacks their edits, and nobody should decide without these.
+async fn next_request(
+    numbers: &mut VecDeque<u64>,
+    watch: &mut Option<RequestWatch>,
+    client: &KeyValueClient,
+) -> Result<Option<Outcome>, Error> {
+    loop {
+        let Some(&number) = numbers.front() else {
+            let Some(watch) = watch else { return Ok(None) };
+            numbers.extend(watch.next().await?.iter().map(|request| request.number));
+            continue;
+        };
+        match client.request(number).await {
+            Ok(found) => {
+                numbers.pop_front();
+                return Ok(Some(Outcome::of_request(found.request, found.edits)));
+            }
+            Err(Error::Service(KvRefusal::Policy(PolicyError::NoRequest { .. }))) => {
+                _ = numbers.pop_front()
+            }
+            Err(error) if error.is_outage() && watch.is_some() => {}
+            Err(error) => return Err(error),
+        }
+    }
+}
+
+struct State {
+    shared: Arc<Shared>,
+    source: Mutex<Source>,
+    revision: AtomicU64,
+    is_closed: watch::Sender<bool>,
+}
+
+impl State {
+    async fn next(&self) -> Result<Option<Outcome>, Failure> {
+        let mut source = self.source.lock().await;
+        let next = source.next(&self.shared.client).await;
+        self.revision.fetch_max(source.revision(), Ordering::SeqCst);
+        next.inspect_err(|error| *source = Source::Failed(error.clone())).map_err(Failure::of_read)
+    }
+}
+
+#[pyclass(frozen)]
+pub(crate) struct Stream(Bound<Arc<State>>);
+
+impl Stream {
+    pub(crate) fn new(shared: Arc<Shared>, source: Source) -> Stream {
+        let reactor = shared.reactor.clone();
+        let revision = source.revision().into();
+        Stream(reactor.bind(Arc::new(State {
+            shared,
+            source: source.into(),
+            revision,
+            is_closed: Default::default(),
+        })))
+    }
+}
+
+#[pymethods]
+impl Stream {
+    /// Its result is `None` at the end.
+    fn next(&self) -> Result<Call, Failure> {
+        self.0.with(|state, reactor| {
+            let state = Arc::clone(state);
+            let mut is_closed = state.is_closed.subscribe();
+            reactor.call(async move {
+                tokio::select! {
+                    biased;
+                    _ = is_closed.wait_for(|is_closed| *is_closed) => Ok(None),
+                    next = state.next() => next,
+                }
+            })
+        })
+    }
+
+    fn revision(&self) -> Result<u64, Failure> {
+        self.0.with(|state, _| state.revision.load(Ordering::SeqCst))
+    }
+
+    fn close(&self) {
+        // A forked child has nothing to close.
+        let _ = self.0.with(|state, _| {
+            let state = Arc::clone(state);
+            state.is_closed.send_replace(true);
+            tokio::spawn(async move { *state.source.lock().await = Source::Closed });
+        });
+    }
+}

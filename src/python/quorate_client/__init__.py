@@ -1,0 +1,68 @@
+"""A client for Quorate. It signs each request, and believes only what enough replicas agree on.
+
+    with Client("config/client-acme.toml") as client:
+        client.put("acme/price", "42")
+
+`AsyncClient` is the same for asyncio. `quorate_client.testing` has a fixture for pytest, with malicious replicas.
+"""
+
+from ._asyncio import AsyncClient, AsyncLease, AsyncLock, AsyncStream
+from ._blocking import Client, Lease, Lock, Stream
+from ._errors import (
+    ClosedError,
+    CompactedError,
+    ConfigError,
+    Error,
+    LeaseLostError,
+    NoReceiptError,
+    NotProvenError,
+    NotSentError,
+    OutcomeUnknownError,
+    ProgramRefusedError,
+    RefusedError,
+    UnavailableError,
+)
+from ._receipts import Expect, Proof, verify
+from ._results import Called, ChangeRequest, Deleted, Edit, Event, Executed, Found, Item, TxnResult
+from ._txn import Action, Condition, Delete, Get, Key, Put
+
+__all__ = [
+    "Action",
+    "AsyncClient",
+    "AsyncLease",
+    "AsyncLock",
+    "AsyncStream",
+    "Called",
+    "ChangeRequest",
+    "Client",
+    "ClosedError",
+    "CompactedError",
+    "Condition",
+    "ConfigError",
+    "Delete",
+    "Deleted",
+    "Edit",
+    "Error",
+    "Event",
+    "Executed",
+    "Expect",
+    "Found",
+    "Get",
+    "Item",
+    "Key",
+    "Lease",
+    "LeaseLostError",
+    "Lock",
+    "NoReceiptError",
+    "NotProvenError",
+    "NotSentError",
+    "OutcomeUnknownError",
+    "ProgramRefusedError",
+    "Proof",
+    "Put",
+    "RefusedError",
+    "Stream",
+    "TxnResult",
+    "UnavailableError",
+    "verify",
+]

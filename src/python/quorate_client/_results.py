@@ -1,0 +1,131 @@
+"""What the methods of a client return. Enough replicas have agreed on each of these."""
+
+from dataclasses import dataclass, field
+from datetime import datetime, timedelta, timezone
+from typing import Any, Literal
+
+
+@dataclass(frozen=True)
+class Item:
+    """A key with its value."""
+
+    key: bytes
+    value: bytes
+    created: int
+    """The revision at which the key was created."""
+    modified: int
+    """The revision of its latest write."""
+    version: int
+    """The number of writes since its creation."""
+    lease: int | None
+
+    @property
+    def text(self) -> str:
+        """The value, decoded as UTF-8."""
+        return self.value.decode()
+
+
+@dataclass(frozen=True)
+class Event:
+    """A change of a key. Those of one transaction have the same revision."""
+
+    key: bytes
+    item: Item | None
+    """None if the key was deleted."""
+    revision: int
+
+
+@dataclass(frozen=True)
+class Executed:
+    """An operation that the cluster has executed."""
+
+    revision: int
+    """The revision of the store after it."""
+    receipt: bytes = field(repr=False)
+    """The contents of a receipt file. Empty unless you have asked for one."""
+
+
+@dataclass(frozen=True)
+class Found(Executed):
+    """A read with its receipt."""
+
+    item: Item | None
+
+
+@dataclass(frozen=True)
+class Deleted(Executed):
+    """A deletion, with the number of keys that it has found."""
+
+    count: int
+
+
+@dataclass(frozen=True)
+class TxnResult(Executed):
+    """A transaction. It is true if it has `succeeded`."""
+
+    succeeded: bool
+    """Whether all conditions held."""
+    results: list[Item | int | None]
+    """For each action that was run: what a `Get` has found, the count of a `Delete`, or None for a `Put`."""
+
+    def __bool__(self) -> bool:
+        return self.succeeded
+
+
+@dataclass(frozen=True)
+class Called(Executed):
+    """A call that its program has accepted."""
+
+    output: bytes
+    code: str
+    """The SHA-256 of the module that ran."""
+    time: datetime
+    """The agreed time, as the program saw it."""
+
+
+@dataclass(frozen=True)
+class Edit:
+    """What a change request does to one key."""
+
+    key: bytes
+    value: bytes | None
+    """None deletes the key."""
+    replaces: int | None
+    """When the key was last modified; 0 if it does not exist."""
+
+
+@dataclass(frozen=True)
+class ChangeRequest:
+    """Edits that need the consent of several parties."""
+
+    number: int
+    status: Literal["open", "executed", "withdrawn", "rejected", "stale", "superseded"]
+    proposer: str
+    consents: list[str]
+    withdrawn: list[str]
+    executed_at: int | None
+    """The revision of its edits."""
+    edits: list[Edit]
+    receipt: bytes = field(repr=False)
+    """Empty unless you have asked for one."""
+
+
+def to_item(fields: Any) -> Item:
+    return Item(**fields)
+
+
+def to_optional_item(fields: Any) -> Item | None:
+    return None if fields is None else Item(**fields)
+
+
+def to_event(fields: Any) -> Event:
+    return Event(fields["key"], to_optional_item(fields["item"]), fields["revision"])
+
+
+def to_request(fields: Any, receipt: bytes = b"") -> ChangeRequest:
+    edits = [Edit(**edit) for edit in fields.pop("edits")]
+    return ChangeRequest(**fields, edits=edits, receipt=receipt)
+
+
+def to_time(microseconds: int) -> datetime:
+    return datetime.fromtimestamp(0, timezone.utc) + timedelta(microseconds=microseconds)

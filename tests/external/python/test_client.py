@@ -1,0 +1,188 @@
+"""The client's methods and errors, against real clusters. Its guide has further examples, which are run, too."""
+
+import asyncio
+import hashlib
+import inspect
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+import quorate_client as qc
+from quorate_client import Delete, Expect, Get, Key, Put
+
+BANK = Path(__file__).resolve().parents[3] / "target/guests/bank-rust.wasm"
+
+
+def test_both_clients_have_the_same_documented_methods():
+    def describe(kind):
+        methods = {name: method for name, method in vars(kind).items() if not name.startswith("_")}
+        assert all(method.__doc__ for method in methods.values())
+        return {name: set(inspect.signature(method).parameters) - {"timeout"} for name, method in methods.items()}
+
+    assert describe(qc.Client) == describe(qc.AsyncClient)
+
+
+@pytest.mark.quorate(byzantine={"cora": "client-liar"})
+def test_keys_and_transactions_beside_a_liar(quorate, caplog):
+    client = quorate.client()
+    first = client.put("k/a", "ä").revision
+    client.put(b"k/\xff", b"")
+    done = client.txn(when=[Key("k/a").value == "ä", Key("k/b").is_absent()], then=[Get("k/a"), Put("k/a", "2"), Delete("k/b")])
+    assert done and done.results == [qc.Item(b"k/a", "ä".encode(), first, first, 1, None), None, 0]
+    for false in [Key("k/a").modified == first, Key("k/a").created != first, Key("k/a").version < 2, Key("k/b").exists()]:
+        assert not client.txn(when=[false], then=[Delete("k/a")])
+    assert client.get("k/a", revision=first).text == "ä"
+    assert [item.key for item in client.items("k/")] == [b"k/a", b"k/\xff"]
+    assert [client.delete("k/").count, client.delete("k/", prefix=True).count] == [0, 2]
+    while not client.wrong_answers():
+        client.put("k", "")
+    assert list(client.wrong_answers()) == ["cora"]
+    assert any("cora" in record.message and record.name == "quorate_client" for record in caplog.records)
+
+
+def test_errors_tell_whether_a_write_may_have_happened(quorate):
+    client = quorate.client("acme")
+    with pytest.raises(qc.RefusedError) as refusal:
+        client.put("bolt/a", "1")
+    assert refusal.value.reason == "permission denied"
+    for mistake in [lambda: client.put("acme/a", 1), lambda: Key("a").exists() and Key("b").exists()]:
+        with pytest.raises(TypeError):
+            mistake()
+    with pytest.raises(qc.ConfigError, match="missing.toml"):
+        qc.Client("missing.toml")
+
+    hasty = quorate.client("acme", timeout=3)
+    while client.get("acme/ready") is None:
+        try:
+            hasty.put("acme/ready", "")
+        except (qc.NotSentError, qc.OutcomeUnknownError):
+            pass
+    quorate.partition(["client-acme"], ["acme", "bolt", "cora", "dune"])
+    with pytest.raises(qc.OutcomeUnknownError):
+        hasty.put("acme/late", "1")
+    unconnected = quorate.client("acme", timeout=0.3)
+    with pytest.raises(qc.NotSentError):
+        unconnected.put("acme/never", "1")
+    with pytest.raises(qc.UnavailableError):
+        unconnected.get("acme/never")
+    quorate.heal()
+    client.put("acme/after", "1")
+    assert client.get("acme/never") is None
+    client.close()
+    with pytest.raises(qc.ClosedError):
+        client.put("acme/a", "1")
+
+
+def test_watch_outlasts_a_primary_and_resumes_in_another_client(quorate):
+    client = quorate.client()
+    watch = client.watch("k/", prefix=True)
+    with pytest.raises(TimeoutError):
+        watch.next(timeout=0.05)
+    quorate.inject("acme", "kill")
+    client.put("k/a", "1")
+    client.txn(then=[Delete("k/a"), Put("k/b", "2")])
+    assert [next(watch).item.text, next(watch).item] == ["1", None]
+
+    # It stands in the middle of a revision, so all of that comes again.
+    resumed = quorate.client().watch("k/", prefix=True, after=watch.revision)
+    assert [next(resumed).key, next(resumed).key] == [b"k/a", b"k/b"]
+    with ThreadPoolExecutor() as pool:
+        rest = pool.submit(list, resumed)
+        resumed.close()
+        assert rest.result() == []
+        endless = pool.submit(list, watch)
+        client.close()
+        assert isinstance(endless.exception(), qc.ClosedError)
+
+
+def test_lock_excludes_threads_and_fences_a_former_holder(quorate):
+    client = quorate.client()
+    client.put("count", "0")
+
+    def increment(_):
+        with client.lock("lock", ttl=120):
+            client.put("count", str(int(client.get("count").value) + 1))
+
+    with ThreadPoolExecutor(4) as pool:
+        list(pool.map(increment, range(8)))
+    assert client.get("count").text == "8"
+
+    with client.lock("lock", ttl=120) as first:
+        client.put("alive", "", lease=first)
+        with pytest.raises(TimeoutError):
+            client.lock("lock", ttl=120, timeout=0.2).acquire()
+        assert first.is_held and client.txn(when=[first.is_owner()])
+        client.delete("lock/", prefix=True)
+        first.wait_lost()
+        with client.lock("lock") as second:
+            assert second.token > first.token and not client.txn(when=[first.is_owner()])
+    assert not first.is_held and client.get("alive") is None
+
+
+@pytest.mark.quorate(programs={"bank/": BANK})
+def test_calls_and_consent_have_receipts(quorate):
+    acme = quorate.client("acme")
+    bolt = quorate.client("bolt")
+    code = hashlib.sha256(BANK.read_bytes()).hexdigest()
+    called = acme.call("bank/", "issue bolt 5", code=code, receipt=True)
+    assert quorate.verify(called.receipt, Expect.call("bank/", "issue bolt 5", code=code, output="5")).time == called.time
+    with pytest.raises(qc.RefusedError, match="other code"):
+        acme.call("bank/", "total", code="0" * 64)
+    with pytest.raises(qc.ProgramRefusedError) as refusal:
+        bolt.call("bank/", "transfer acme 6", receipt=True)
+    assert refusal.value.reason == "insufficient funds"
+    quorate.verify(refusal.value.receipt, Expect.call("bank/", "transfer acme 6", party="bolt", refused=True))
+    with pytest.raises(qc.NotProvenError):
+        quorate.verify(refusal.value.receipt, Expect.call("bank/", "transfer acme 6"))
+
+    quorate.govern("policy", "set", "deals/", "consent", "--parties", "acme,bolt")
+    quorate.verify(acme.get_with_receipt("deals/fee").receipt, Expect.read("deals/fee", None))
+    bolt.withdraw(acme.propose({"deals/fee": "900"}).number)
+    proposed = acme.propose({"deals/fee": "120"}, replaces={"deals/fee": 0}, receipt=True)
+    waiting = next(bolt.watch_requests())
+    assert waiting.edits == [qc.Edit(b"deals/fee", b"120", 0)]
+    bolt.approve(waiting.number)
+    agreed = Expect.change("deals/fee", "120", consent=["acme", "bolt"])
+    quorate.verify(acme.request(waiting.number, receipt=True).receipt, agreed)
+    with pytest.raises(qc.NotProvenError):
+        quorate.verify(proposed.receipt, agreed)
+    assert [request.status for request in acme.requests()] == ["rejected", "executed"]
+
+
+def test_cancellation_loses_no_event_and_leaves_no_lock(quorate):
+    client = qc.AsyncClient(quorate.config())
+
+    async def watch_impatiently():
+        watch = await client.watch("k/", prefix=True)
+        writes = asyncio.gather(*(client.put(f"k/{number}", "") for number in range(64)))
+        revisions = []
+        while len(revisions) < 64:
+            reading = asyncio.ensure_future(anext(watch))
+            await asyncio.sleep(0.001)
+            if not reading.cancel():
+                revisions.append(reading.result().revision)
+        assert revisions == sorted(written.revision for written in await writes)
+
+    async def give_up_a_lock():
+        async with client, client.lock("lock", ttl=3600), await client.watch("lock/", prefix=True) as queue:
+            waiter = asyncio.ensure_future(client.lock("lock", ttl=3600).acquire())
+            entered = await anext(queue)
+            waiter.cancel()
+            left = await anext(queue)
+            assert (left.key, left.item) == (entered.key, None)
+
+    for part in [watch_impatiently, give_up_a_lock]:
+        asyncio.run(asyncio.wait_for(part(), 120))
+
+
+def test_fixture_fails_a_test_in_which_a_correct_replica_has_crashed(pytester):
+    pytester.makepyfile("""
+        import os, signal
+
+        def test_with_a_crash(quorate):
+            os.kill(quorate._call("GET", "faults")["replicas"][0]["pid"], signal.SIGKILL)
+            quorate.client().put("key", "still works")
+    """)
+    result = pytester.runpytest_subprocess()
+    result.assert_outcomes(failed=1)
+    result.stdout.fnmatch_lines(["*the cluster's verdict*"])
