@@ -79,6 +79,7 @@ export function isParty(name: string): bool {
 
 /** The part must fit. */
 function hasAt(whole: ArrayBuffer, start: i32, part: ArrayBuffer): bool {
+  if (start + part.byteLength > whole.byteLength) return false;
   return memory.compare(changetype<usize>(whole) + start, changetype<usize>(part), part.byteLength) == 0;
 }
 
@@ -190,7 +191,7 @@ const OUTPUT_AT = 40;
  * in front: `#7 transfer bolt 70`. If that input comes again, it changes nothing, and gets the first output. An input without a
  * number is simply run. `run` must return its output, and not call `reply`.
  *
- * This keeps 64 keys for each client, under `calls/`. Number 71 replaces number 7, which is refused from then on. So keep the
+ * This keeps 64 keys for each client, under `calls/`. Number 71 replaces number 7, which fails from then on. So keep the
  * numbers of a client's open calls less than 64 apart.
  */
 export function once(run: (command: string) => string): void {
@@ -206,7 +207,8 @@ export function once(run: (command: string) => string): void {
   const digest = sha256(bytes);
   const earlier = getBytes(key);
   if (earlier && bswap(load<u64>(changetype<usize>(earlier))) >= serial) {
-    if (!hasAt(earlier, DIGEST_AT, digest)) refuse("this number is too old, or was used for another call");
+    // The call may have been executed long ago, so it must not get the receipt of a refusal.
+    if (!hasAt(earlier, DIGEST_AT, digest)) throw new Error("this number is too old, or was used for another call");
     replyBytes(earlier.slice(OUTPUT_AT));
   }
 

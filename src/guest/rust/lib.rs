@@ -190,7 +190,7 @@ pub fn log(line: impl AsRef<[u8]>) {
 /// nothing, and gets the first output, with a receipt if it wants one. An input without a number is
 /// simply run.
 ///
-/// This keeps 64 keys for each client, under `calls/`. Number 71 replaces number 7, which is refused from
+/// This keeps 64 keys for each client, under `calls/`. Number 71 replaces number 7, which fails from
 /// then on. So keep the numbers of a client's open calls less than 64 apart.
 pub fn once(
     input: &[u8],
@@ -209,7 +209,8 @@ pub fn once(
     let digest = sha256(input);
     if let Some(record) = get(&key).filter(|record| record[..8] >= number[..]) {
         let output = record[8..].strip_prefix(&digest);
-        return Ok(output.ok_or("this number is too old, or was used for another call")?.to_vec());
+        // The call may have been executed long ago, so it must not get the receipt of a refusal.
+        return Ok(output.expect("this number is too old, or was used for another call").to_vec());
     }
     let output = run(command)?;
     put(key, [&number[..], &digest, output.as_bytes()].concat());

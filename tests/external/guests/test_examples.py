@@ -16,6 +16,10 @@ class Refused(Exception):
     pass
 
 
+class Failed(Exception):
+    pass
+
+
 def refused(reason):
     return pytest.raises(Refused, match=reason)
 
@@ -32,8 +36,8 @@ class Program:
         command += ["--state", self.directory / "state.json", "--time", time, "--prefix", PREFIX, "--cluster-id", CLUSTER]
         report = json.loads(subprocess.run(command, stdout=subprocess.PIPE).stdout)
         if not report["is_accepted"]:
-            assert report["problem"].startswith("the program refuses"), report
-            raise Refused(report["problem"])
+            is_refused = report["problem"].startswith("the program refuses")
+            raise (Refused if is_refused else Failed)(report["problem"])
         return report["output"]
 
     def call_twice(self, text, caller="acme"):
@@ -56,14 +60,21 @@ def test_numbered_call_has_one_effect_even_across_an_upgrade(first, second, tmp_
     assert bank.call("#199 transfer bolt 1") == "6"
     assert bank.call("#200 transfer bolt 5") == "5"
     assert bank.call("#200 transfer bolt 5", "acme", "--client", "billing") == "11"
-    with refused("used for another call"):
+    with pytest.raises(Failed, match="used for another call"):
         bank.call("#200 transfer bolt 6")
 
     count = len(bank.keys())
     bank.call("#264 transfer bolt 1")
     assert len(bank.keys()) == count
-    with refused("too old"):
+    with pytest.raises(Failed, match="too old"):
         bank.call("#200 transfer bolt 5")
+
+
+@pytest.mark.parametrize("module", BANKS.values(), ids=BANKS.keys())
+def test_call_that_a_repair_has_undone_is_neither_confirmed_nor_run_again(module, tmp_path):
+    (tmp_path / "state.json").write_text(json.dumps({"calls/acme/7": r"\x00" * 7 + r"\x07"}))
+    with pytest.raises(Failed, match="used for another call"):
+        Program(module, tmp_path).call("#7 issue acme 1")
 
 
 @pytest.mark.parametrize("module", BANKS.values(), ids=BANKS.keys())
@@ -210,5 +221,33 @@ def test_signed_bid_is_valid_nowhere_else(auction):
             market.call(text)
     with refused("never opened"):
         market.call(f"issue {'ab' * 32} 1")
-    with refused("only acme"):
-        market.call(f"issue {ann.account} 1", "cora")
+
+
+def test_customer_gets_no_rights_from_the_client_that_passes_its_input_on(auction):
+    market, seller, ann, bob = auction
+    for text in [f"issue {ann.account} 1", f"mint {ann.account} lamp", f"#{LARGEST} {ann.signed('open')}"]:
+        with refused("only the client acme"):
+            market.call(text, "acme", "--client", "shop")
+    with refused("at most 512 bytes"):
+        market.call("reveal" + " " * 60_000, "bolt")
+
+
+def test_bids_of_one_account_take_bounded_room(auction):
+    market, seller, ann, bob = auction
+    market.call(ann.bid(5, 10))
+    for item in "abcdefgh":
+        market.call(f"mint {seller.account} {item}")
+        market.call(seller.signed(f"sell {item} 1 1 600"))
+    for item in "abcdefg":
+        market.call(ann.bid(1, 1, f"{item} 1"))
+    with refused("8 unsettled auctions"):
+        market.call(ann.bid(1, 1, "h 1"))
+
+    count = len(market.keys())
+    market.seconds += 600
+    for text in ["close vase 1", ann.reveal(5), "settle vase 1", ann.bid(1, 1, "h 1")]:
+        market.call(text)
+    assert (len(market.keys()), ann.balance()) == (count, 92)
+    for text in [ann.bid(5, 10), f"refund vase 1 {ann.account}"]:
+        with refused("closed|no such bid"):
+            market.call(text)

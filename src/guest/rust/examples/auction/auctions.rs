@@ -7,7 +7,7 @@
 
 use crate::accounts::{balance, credit, debit, parse_hex};
 use crate::records::{load, store};
-use quorate_guest::{Refusal, sha256, time};
+use quorate_guest::{Refusal, delete, keys, sha256, time};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -19,6 +19,10 @@ const MIN_SECONDS: u64 = 600;
 const MAX_SECONDS: u64 = 7 * 24 * 3_600;
 
 const MAX_ITEMS: u64 = 10_000;
+
+/// A bid counts against the quota of the party that passes it on. If a rival's bids could fill that
+/// quota, the party could reveal nothing, and its customers would lose their deposits.
+const MAX_BIDS_PER_ACCOUNT: usize = 8;
 
 /// At `items/ITEM`.
 #[derive(Serialize, Deserialize)]
@@ -67,7 +71,7 @@ struct Offer {
     place: u64,
 }
 
-/// At `bids/ITEM/ACCOUNT`, until that account bids in a later round.
+/// At `bids/ACCOUNT/ITEM`, until its round is settled and that account needs the room.
 #[derive(Serialize, Deserialize)]
 struct Bid {
     round: u64,
@@ -180,9 +184,13 @@ impl<'a> AuctionId<'a> {
         }
         parse_hex(seal)?;
 
-        // The new bid takes the place of the last round's, whose refund nobody may have asked for.
-        if let Some(mut old) = load::<Bid>(&self.bid_key(account)) {
-            old.refund_if_due(account)?;
+        // The new bid takes the place of a settled one, whose refund nobody may have asked for.
+        let replaced = match load::<Bid>(&self.bid_key(account)) {
+            Some(of_earlier_round) => Some(of_earlier_round),
+            None => remove_settled_bid_if_full(account)?,
+        };
+        if let Some(mut replaced) = replaced {
+            replaced.refund_if_due(account)?;
         }
         debit(account, deposit)?;
         auction.bids += 1;
@@ -266,7 +274,7 @@ impl<'a> AuctionId<'a> {
     /// from many accounts, and reveal the lowest that wins. If the seller got it, the seller could.
     pub fn refund(&self, account: &str) -> Result<String, Refusal> {
         let mut bid = self.bid_of(account)?;
-        if self.item()?.settled < self.round {
+        if !self.is_settled()? {
             return Err("the auction is not settled yet".into());
         }
         if bid.status == BidStatus::Sealed {
@@ -275,6 +283,10 @@ impl<'a> AuctionId<'a> {
         bid.refund_if_due(account)?;
         store(&self.bid_key(account), &bid);
         Ok(format!("{account} has got {} back from {self}", bid.deposit - bid.paid))
+    }
+
+    fn is_settled(&self) -> Result<bool, Refusal> {
+        Ok(self.round <= self.item()?.settled)
     }
 
     fn item(&self) -> Result<Item, Refusal> {
@@ -299,8 +311,26 @@ impl<'a> AuctionId<'a> {
     }
 
     fn bid_key(&self, account: &str) -> String {
-        format!("bids/{}/{account}", self.item)
+        format!("bids/{account}/{}", self.item)
     }
+}
+
+fn remove_settled_bid_if_full(account: &str) -> Result<Option<Bid>, Refusal> {
+    let prefix = format!("bids/{account}/");
+    let bid_keys = Vec::from_iter(keys(prefix.as_str()));
+    if bid_keys.len() < MAX_BIDS_PER_ACCOUNT {
+        return Ok(None);
+    }
+    for key in bid_keys {
+        let key = String::from_utf8(key)?;
+        let bid: Bid = load(&key).expect("its key was just listed");
+        let auction = AuctionId { item: &key[prefix.len()..], round: bid.round };
+        if auction.is_settled()? {
+            delete(key);
+            return Ok(Some(bid));
+        }
+    }
+    Err(format!("this account has bid in {MAX_BIDS_PER_ACCOUNT} unsettled auctions").into())
 }
 
 impl fmt::Display for AuctionId<'_> {

@@ -6,7 +6,7 @@
 //! | input | from | effect |
 //! | --- | --- | --- |
 //! | `open` | a customer | creates its account |
-//! | `issue ACCOUNT AMOUNT`, `mint ACCOUNT ITEM` | acme | creates money, or an item |
+//! | `issue ACCOUNT AMOUNT`, `mint ACCOUNT ITEM` | the client acme | creates money, or an item |
 //! | `sell ITEM ROUND RESERVE SECONDS` | the item's owner | begins the item's next auction |
 //! | `bid ITEM ROUND SEAL DEPOSIT` | a customer | puts the deposit into escrow |
 //! | `close ITEM ROUND` | anybody, after `SECONDS` | ends the bidding |
@@ -17,19 +17,41 @@
 //! A customer's input is `signed ACCOUNT SIGNATURE COMMAND`. After a timeout, any input can be sent
 //! again, and gets the same output. Only `issue` needs a [number](once) for that.
 //!
-//! There is a fixed number of keys for each account, each item, and each pair of them. No call visits
-//! all bids, so their number can make no call fail.
+//! There is a fixed number of keys for each account and each item. No call visits all bids of an
+//! auction, so their number can make no call fail.
 
 mod accounts;
 mod auctions;
 mod records;
 
 use auctions::AuctionId;
-use quorate_guest::{Refusal, caller, once};
+use quorate_guest::{Refusal, client, once};
 
-quorate_guest::program!(|input| once(input, dispatch));
+quorate_guest::program!(run);
 
+/// A client, and not a party: acme passes its customers' inputs on with another one.
 const ISSUER: &str = "acme";
+
+/// The caller pays for the work of parsing an input, although a customer may have written it.
+const MAX_INPUT_BYTES: usize = 512;
+
+fn run(input: &[u8]) -> Result<Vec<u8>, Refusal> {
+    if input.len() > MAX_INPUT_BYTES {
+        return Err(format!("an input has at most {MAX_INPUT_BYTES} bytes").into());
+    }
+    if client() == ISSUER {
+        return once(input, dispatch_of_issuer);
+    }
+    dispatch(str::from_utf8(input)?).map(Vec::from)
+}
+
+fn dispatch_of_issuer(command: &str) -> Result<String, Refusal> {
+    match Vec::from_iter(command.split(' '))[..] {
+        ["issue", account, amount] => accounts::issue(account, amount.parse()?),
+        ["mint", account, item] => auctions::mint(account, item),
+        _ => dispatch(command),
+    }
+}
 
 fn dispatch(command: &str) -> Result<String, Refusal> {
     match Vec::from_iter(command.split(' '))[..] {
@@ -37,21 +59,15 @@ fn dispatch(command: &str) -> Result<String, Refusal> {
             accounts::require_signature(account, &command.join(" "), signature)?;
             dispatch_signed(account, command)
         }
-        ["issue" | "mint", ..] if caller() != ISSUER => {
-            Err("only acme creates money and items".into())
-        }
-        ["issue", account, amount] => accounts::issue(account, amount.parse()?),
-        ["mint", account, item] => auctions::mint(account, item),
         ["close", item, round] => AuctionId::parse(item, round)?.close(),
         ["reveal", item, round, account, amount, salt] => {
             AuctionId::parse(item, round)?.reveal(account, amount.parse()?, salt)
         }
         ["settle", item, round] => AuctionId::parse(item, round)?.settle(),
         ["refund", item, round, account] => AuctionId::parse(item, round)?.refund(account),
-        _ => {
-            Err("expected signed, issue, mint, close, reveal, settle or refund, with its arguments"
-                .into())
-        }
+        _ => Err("expected signed, close, reveal, settle or refund, with its arguments; only the \
+                  client acme can issue and mint"
+            .into()),
     }
 }
 
