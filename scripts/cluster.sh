@@ -3,6 +3,8 @@
 #
 # This script only calls the real commands, and prints them. On real hosts, each party creates its own keys and runs
 # one of these replicas: see docs/guides/founding.md.
+#
+# It also runs on macOS, so it needs only bash 3.2, and no GNU tools.
 set -euo pipefail
 
 usage() {
@@ -29,6 +31,7 @@ readonly IDS=(0 1 2 3)
 readonly PARTIES=(acme bolt cora dune)
 # Marks the cluster as this script's, so that it never deletes the keys of another one.
 readonly NAME=checkout
+readonly LOCK=config/script.lock
 readonly MAX_WAIT_SECONDS=120
 
 fail() {
@@ -54,13 +57,21 @@ create_cluster() {
         fail "no cluster was created. If a file in keys/ or config/ is in the way, move it elsewhere"
 }
 
+# A small Linux may have no `ps`, and macOS has no /proc.
+if [[ -r /proc/self/cmdline ]]; then
+    arguments_of() { tr '\0' ' ' <"/proc/$1/cmdline"; } 2>/dev/null
+    has_exited() { ! grep -qs '^State:.[^ZX]' "/proc/$1/status"; }
+else
+    arguments_of() { ps -ww -o args= -p "$1"; } 2>/dev/null
+    has_exited() { ! ps -o stat= -p "$1" | grep -q '^ *[^Z ]'; }
+fi
+
 # Prints the process id of a running replica. The system may have given a saved id to another process since, so that
-# process must also run in this checkout, with this replica's configuration.
+# process must also have this checkout's name for its replicas, and this replica's configuration.
 process_of() {
     local process
     process=$(cat "data/replica-$1.pid" 2>/dev/null) &&
-        [[ /proc/$process/cwd -ef . ]] &&
-        grep -qsz "/config/replica-$1\.toml$" "/proc/$process/cmdline" &&
+        [[ $(arguments_of "$process") == "$process_name "*"/config/replica-$1.toml"* ]] &&
         echo "$process"
 }
 
@@ -69,7 +80,7 @@ is_running() { process_of "$1" >/dev/null; }
 # Prints the behaviour of a running byzantine replica, and nothing for any other one.
 behaviour_of() {
     is_running "$1" || return 0
-    tr '\0' '\n' <"/proc/$(process_of "$1")/cmdline" | sed -n '/^--behaviour$/{n;p}'
+    arguments_of "$(process_of "$1")" | awk '$3 == "--behaviour" { print $4 }'
 }
 
 address_of() { sed -n 's/^address = "\(.*\)"/\1/p' config/cluster.toml | sed -n "$(($1 + 1))p"; }
@@ -83,12 +94,16 @@ admin_get() {
     (
         exec 3<>"/dev/tcp/${address%:*}/${address##*:}" &&
             printf 'GET %s HTTP/1.0\r\nHost: %s\r\n\r\n' "$2" "$address" >&3 &&
-            timeout 5 cat <&3
+            { read -r -d '' -t 5 response <&3 || true; } &&
+            echo "${response:-}"
     ) 2>/dev/null
 }
 
 # Prints the HTTP status of a replica's health check.
-health_check() { [[ $(admin_get "$1" "$2") =~ ^HTTP/[0-9.]+\ ([0-9]+) ]] && echo "${BASH_REMATCH[1]}"; }
+health_check() {
+    local pattern='^HTTP/[0-9.]+ ([0-9]+)'
+    [[ $(admin_get "$1" "$2") =~ $pattern ]] && echo "${BASH_REMATCH[1]}"
+}
 
 fail_with_log() { fail "replica $1 has exited. The end of data/replica-$1.log:"$'\n'"$(tail -n 5 "data/replica-$1.log")"; }
 
@@ -107,8 +122,10 @@ start_replica() {
     local id=$1 log=data/replica-$1.log
     shift
     echo "+ quorate $* --config config/replica-$id.toml 2>>$log &"
-    # In a session of its own, the replica outlives this terminal. It must not inherit this script's lock.
-    setsid "$quorate" "$@" --config "$PWD/config/replica-$id.toml" </dev/null >>"$log" 2>&1 9<&- &
+    # With a process group of its own, and without SIGHUP, the replica outlives Ctrl-C and this terminal.
+    set -m
+    (trap '' HUP && exec -a "$process_name" "$quorate" "$@" --config "$PWD/config/replica-$id.toml") </dev/null >>"$log" 2>&1 &
+    set +m
     local process=$! deadline=$((SECONDS + MAX_WAIT_SECONDS))
     echo "$process" >"data/replica-$id.pid"
     until health_check "$id" /livez >/dev/null; do
@@ -125,7 +142,7 @@ stop_replica() {
     kill -TERM "$process"
     kill -CONT "$process" 2>/dev/null || true
     # An exiting process loses its arguments before it closes its ports.
-    while is_running "$1" || grep -qs '^State:.[RSD]' "/proc/$process/status"; do
+    while is_running "$1" || ! has_exited "$process"; do
         ((SECONDS < deadline)) || fail "replica $1 does not stop: see data/replica-$1.log, or run 'kill -9 $process'"
         sleep 0.05
     done
@@ -182,11 +199,11 @@ restart() {
 
 # Prints the view and its primary, if all replicas vote in that view and are connected to each other.
 settled_view() {
-    local id status current agreed=
+    local id status current agreed='' pattern='"view":([0-9]+),"active":true,"primary":([0-9]+)'
     for id in "${IDS[@]}"; do
         status=$(admin_get "$id" /status) || return
         [[ $status == *'"participation":"voting"'* && $status != *'"connected":false'* ]] || return
-        [[ $status =~ \"view\":([0-9]+),\"active\":true,\"primary\":([0-9]+) ]] || return
+        [[ $status =~ $pattern ]] || return
         current="${BASH_REMATCH[1]} ${BASH_REMATCH[2]}"
         [[ ${agreed:=$current} == "$current" ]] || return
     done
@@ -284,19 +301,33 @@ id_of() {
     fail "there is no replica '$1': use 0 to 3, or one of ${PARTIES[*]}" 2
 }
 
+absolute() { if [[ $1 == /* ]]; then echo "$1"; else echo "$PWD/$1"; fi; }
+
+# Two of these scripts at once could lose track of a process. A link is created in one step, and names its holder.
+lock() {
+    local holder
+    if holder=$(readlink "$LOCK") && has_exited "$holder"; then rm -f "$LOCK"; fi
+    ln -s $$ "$LOCK" 2>/dev/null ||
+        fail "another scripts/cluster.sh is at work in this checkout: wait until it has finished. If there is none, delete $LOCK"
+    trap 'rm -f "$LOCK"' EXIT
+}
+
 if [[ -n ${QUORATE:-} ]]; then
     quorate=$(type -P "$QUORATE") || fail "QUORATE=$QUORATE is no executable file: correct it, or unset it" 2
-    quorate=$(realpath --no-symlinks "$quorate")
+    quorate=$(absolute "$quorate")
 fi
-cd -P "$(dirname "$(realpath "$0")")/.."
-: "${quorate:=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}/debug/quorate")}"
+script=$0
+while [[ -L $script ]]; do script=$(cd -P "$(dirname "$script")" && absolute "$(readlink "${script##*/}")"); done
+cd -P "$(dirname "$script")/.."
+# The number of a directory stays the same when it is moved, and differs for a copy.
+read -r inode _ < <(ls -di .)
+process_name=checkout-$inode/quorate
+: "${quorate:=$(absolute "${CARGO_TARGET_DIR:-target}/debug/quorate")}"
 
 if [[ -e config/cluster.toml ]] && ! grep -qx "name = \"$NAME\"" config/cluster.toml; then
     fail "this script did not create config/cluster.toml, and leaves it alone: move that cluster's files away first"
 fi
-# Two of these scripts at once could lose track of a process.
-exec 9<scripts
-flock --nonblock 9 || fail "another scripts/cluster.sh is at work in this checkout: wait until it has finished"
+lock
 
 case "${1:-} $#" in
     'start 1') start ;;

@@ -13,7 +13,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [tests, go, applications, endurance, packages, torture, simulation, fuzzers, mutants, seeded-bugs, minimum-rust]
+        part: [tests, go, applications, endurance, packages, torture, simulation, fuzzers, mutants, seeded-bugs, minimum-rust, macos, arm]
     runs-on: ubuntu-24.04
     timeout-minutes: 300
     steps:

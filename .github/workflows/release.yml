@@ -16,7 +16,10 @@ jobs:
     uses: ./.github/workflows/ci.yml
 
   build:
-    runs-on: ubuntu-24.04
+    strategy:
+      matrix:
+        architecture: [amd64, arm64]
+    runs-on: ${{ matrix.architecture == 'arm64' && 'ubuntu-24.04-arm' || 'ubuntu-24.04' }}
     timeout-minutes: 150
     steps:
       - uses: actions/checkout@v4
@@ -29,27 +32,34 @@ jobs:
       - run: sudo env "PATH=$PATH" tests/external/packages/run.sh
       - uses: actions/upload-artifact@v4
         with:
-          name: packages
+          name: ${{ matrix.architecture }}
           path: target/packages
           if-no-files-found: error
 
   # Another machine, with other directories for the source and for the crates.
   rebuild:
-    runs-on: ubuntu-24.04
+    needs: build
+    strategy:
+      matrix:
+        architecture: [amd64, arm64]
+    runs-on: ${{ matrix.architecture == 'arm64' && 'ubuntu-24.04-arm' || 'ubuntu-24.04' }}
     timeout-minutes: 90
-    outputs:
-      binary: ${{ steps.build.outputs.binary }}
     steps:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
           path: elsewhere
       - run: rustup toolchain install --profile minimal "$RUSTUP_TOOLCHAIN"
-      - id: build
+      - uses: actions/download-artifact@v4
+        with:
+          name: ${{ matrix.architecture }}
+          path: packages
+      - name: Require that both builds give the same binary
         working-directory: elsewhere
         shell: bash
         run: |
-          CARGO_HOME=$RUNNER_TEMP/crates cargo xtask dist --only-binary | sed -n 's|^bin/quorate: |binary=|p' >>"$GITHUB_OUTPUT"
+          rebuilt=$(CARGO_HOME=$RUNNER_TEMP/crates cargo xtask dist --only-binary | grep '^bin/quorate: ')
+          grep --line-regexp --fixed-strings "$rebuilt" ../packages/BUILD-INFO
 
   # The only job that may write runs no code from the repository. A maintainer publishes the draft.
   draft:
@@ -62,13 +72,15 @@ jobs:
       attestations: write
     steps:
       - uses: actions/download-artifact@v4
-        with:
-          name: packages
-      - run: sha256sum --check SHA256SUMS
-      - name: Require that both builds gave the same binary
-        run: 'grep --line-regexp --fixed-strings "bin/quorate: $REBUILT" BUILD-INFO'
-        env:
-          REBUILT: ${{ needs.rebuild.outputs.binary }}
+      # Both builds have the chart and the list of dependencies. Those of amd64 are published.
+      - name: Join the packages of both architectures
+        run: |
+          for architecture in arm64 amd64; do
+            (cd $architecture && sha256sum --check SHA256SUMS && rm SHA256SUMS && mv BUILD-INFO BUILD-INFO-$architecture)
+            mv $architecture/* . && rmdir $architecture
+          done
+          sums=$(sha256sum -- *)
+          echo "$sums" >SHA256SUMS
       - uses: actions/attest-build-provenance@v2
         with:
           subject-checksums: SHA256SUMS

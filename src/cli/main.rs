@@ -5,19 +5,12 @@
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> std::process::ExitCode {
-    disable_huge_pages();
+    // mimalloc requests them. Clearing them takes half of the CPU time with large values, and they
+    // double the memory of an empty store.
+    quorate_os::disable_huge_pages();
     #[cfg(feature = "testing")]
     enable_test_protocol();
     quorate::internal::run_store()
-}
-
-/// Disables transparent huge pages, which mimalloc requests.
-///
-/// Clearing them takes half of the CPU time with large values, and they double the memory of
-/// an empty store. Failure is harmless.
-fn disable_huge_pages() {
-    #[cfg(target_os = "linux")]
-    let _ = rustix::thread::disable_transparent_huge_pages(true);
 }
 
 /// Lets one binary play the current and the next release, for the test of upgrades.

@@ -2,34 +2,26 @@
 
 use crate::Failure;
 use rustix::process::Signal as Named;
-use std::fs;
 use std::future::poll_fn;
 use std::io;
-use std::ops::RangeInclusive;
 use std::task::Poll;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// The other signals that kill a process by default. SIGILL, SIGFPE, SIGSEGV and SIGBUS are left
 /// out, because a process cannot continue after such a fault.
-const FATAL: [Named; 14] = [
+const FATAL: [Named; 11] = [
     Named::HUP,
     Named::TRAP,
     Named::ABORT,
     Named::USR1,
     Named::USR2,
     Named::ALARM,
-    Named::STKFLT,
     Named::XCPU,
     Named::XFSZ,
     Named::VTALARM,
     Named::PROF,
-    Named::IO,
-    Named::POWER,
     Named::SYS,
 ];
-
-/// The real-time signals, which are fatal too. musl keeps signal 34 for itself.
-const REAL_TIME: RangeInclusive<i32> = if cfg!(target_env = "musl") { 35..=64 } else { 34..=64 };
 
 /// Signals that ask for the end. As long as this exists, they do not end the process by themselves.
 pub struct Stops(Vec<(SignalKind, Signal)>);
@@ -44,11 +36,11 @@ impl Stops {
     /// is under `nohup`. Child processes then ignore them too.
     pub fn all_fatal() -> Result<Stops, Failure> {
         let mut kinds = vec![SignalKind::terminate(), SignalKind::interrupt(), SignalKind::quit()];
-        let ignored = ignored_signals();
+        let ignored = quorate_os::ignored_signals().unwrap_or_default();
         let fatal = FATAL
             .into_iter()
             .map(Named::as_raw)
-            .chain(REAL_TIME)
+            .chain(quorate_os::further_fatal_signals())
             .filter(|number| ignored & (1 << (number - 1)) == 0);
         kinds.extend(fatal.map(SignalKind::from_raw));
         Stops::of(&kinds)
@@ -76,11 +68,4 @@ impl Stops {
         })
         .await
     }
-}
-
-/// The mask of ignored signals. Signal 1 has the lowest bit.
-fn ignored_signals() -> u64 {
-    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or_default()
 }

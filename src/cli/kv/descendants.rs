@@ -1,26 +1,16 @@
 //! The processes that this one has started, directly or not.
 
+use quorate_os::Process;
 use rustix::io::Errno;
-use rustix::process::{
-    Pid, Signal, WaitOptions, getpid, kill_process, set_child_subreaper, waitpid,
-};
+use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, waitpid};
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
+use std::io;
 use std::time::Duration;
 
 /// Attempts to end all processes. Some may start others meanwhile.
 const MAX_ATTEMPTS: usize = 100;
 
 const PAUSE: Duration = Duration::from_millis(10);
-
-/// A process, as the system describes it.
-struct Process {
-    id: i32,
-    has_ended: bool,
-    parent: i32,
-    /// Whether it belongs to the group to which the terminal sends its signals.
-    is_in_foreground: bool,
-}
 
 /// All processes that this one starts from now on, and those that they start.
 pub struct Descendants {
@@ -30,11 +20,10 @@ pub struct Descendants {
 
 impl Descendants {
     /// Begins to follow them. They stay descendants when their parents end.
-    pub fn follow() -> Descendants {
-        // An error means that some may escape.
-        let _ = set_child_subreaper(Some(getpid()));
+    pub fn follow() -> io::Result<Descendants> {
+        quorate_os::keep_descendants()?;
         let children = children().remove(&own_id()).into_iter().flatten();
-        Descendants { others: children.map(|child| child.id).collect() }
+        Ok(Descendants { others: children.map(|child| child.id).collect() })
     }
 
     /// Sends a signal to all that still run. Returns whether there was any.
@@ -84,8 +73,7 @@ pub fn release_ended(command: Option<u32>) -> bool {
 
 /// Whether the terminal sends its signals to this process, and so also to the command.
 pub fn is_in_foreground() -> bool {
-    let state = fs::read_to_string("/proc/self/stat").unwrap_or_default();
-    parse(&state).is_some_and(|process| process.is_in_foreground)
+    Process::own().is_some_and(|process| process.is_in_foreground)
 }
 
 fn own_id() -> i32 {
@@ -95,45 +83,8 @@ fn own_id() -> i32 {
 /// The children of each process.
 fn children() -> BTreeMap<i32, Vec<Process>> {
     let mut children: BTreeMap<i32, Vec<Process>> = BTreeMap::new();
-    let states = fs::read_dir("/proc")
-        .into_iter()
-        .flatten()
-        .flatten()
-        .filter_map(|entry| fs::read_to_string(entry.path().join("stat")).ok());
-    for process in states.filter_map(|state| parse(&state)) {
+    for process in Process::all() {
         children.entry(process.parent).or_default().push(process);
     }
     children
-}
-
-/// Reads a line such as `7 (name) S 1 7 7 34816 7 ...`: the number, the state, the parent, the
-/// group, the session, the terminal and its foreground group.
-fn parse(state: &str) -> Option<Process> {
-    // The name may contain anything.
-    let id = state.split_once(' ')?.0;
-    let rest = state.rsplit_once(") ")?.1;
-    let fields: Vec<&str> = rest.split(' ').collect();
-    let [state, parent, group, _, _, foreground, ..] = fields[..] else { return None };
-    Some(Process {
-        id: id.parse().ok()?,
-        has_ended: matches!(state, "Z" | "X"),
-        parent: parent.parse().ok()?,
-        is_in_foreground: group == foreground,
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn parses_state_of_process_with_any_name() {
-        let parsed = |state: &str| {
-            let Process { id, has_ended, parent, is_in_foreground } = parse(state)?;
-            Some((id, has_ended, parent, is_in_foreground))
-        };
-        assert_eq!(parsed("7 (a) S 1) R 3 7 5 34816 7 0"), Some((7, false, 3, true)));
-        assert_eq!(parsed("7 (sh) Z 3 7 5 0 -1 0"), Some((7, true, 3, false)));
-        assert_eq!(parsed(""), None);
-    }
 }

@@ -52,6 +52,8 @@ pub struct Lock {
 
 impl Lock {
     pub fn run(&self, globals: &Globals) -> Result<(), Failure> {
+        // This fails before it waits for the lock.
+        follow_descendants()?;
         let status = globals.run(async |client| {
             let mut stops = Stops::all_fatal()?;
             let name = bytes(&self.name);
@@ -86,7 +88,7 @@ impl Lock {
         stops: &mut Stops,
     ) -> Result<ExitStatus, Failure> {
         let mut children = signal(SignalKind::child()).map_err(Failure::local)?;
-        let descendants = Descendants::follow();
+        let descendants = follow_descendants()?;
         let mut process = Process::new(&self.command[0]);
         process.args(&self.command[1..]).env("QUORATE_TOKEN", lock.token().to_string());
         let mut process = process.kill_on_drop(true).spawn().map_err(|error| {
@@ -118,6 +120,15 @@ impl Lock {
         }
         Ok(status)
     }
+}
+
+fn follow_descendants() -> Result<Descendants, Failure> {
+    Descendants::follow().map_err(|error| {
+        Failure::local(format!(
+            "the command did not run, because its processes could not be killed if the lock were lost \
+             ({error}): use Linux with /proc, or take the lock in your program"
+        ))
+    })
 }
 
 /// Passes a signal that this process received on to the command.

@@ -10,7 +10,7 @@ use quorate_session::lease::{
     LeaseTime, Place, Renewal, enter_queue, key_in_queue, newest_in_queue, queue,
 };
 use quorate_state::KeyRange;
-use rustix::time::{ClockId, clock_gettime};
+use rustix::time::clock_gettime;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
@@ -48,7 +48,7 @@ const MAX_SLEEP: Duration = Duration::from_secs(1);
 
 /// The time since the machine was started. It also runs while the machine sleeps.
 fn uptime() -> Instant {
-    let now = clock_gettime(ClockId::Boottime);
+    let now = clock_gettime(quorate_os::UPTIME_CLOCK);
     let seconds = Span::seconds(u64::try_from(now.tv_sec).unwrap_or_default());
     Instant(seconds.0).plus(Span(u64::try_from(now.tv_nsec / 1_000).unwrap_or_default()))
 }

@@ -315,7 +315,6 @@ fn refused(replica: String, address: &str, refusal: ConnectionRefusal) -> DialEr
 const MAX_SILENCE: Duration = Duration::from_secs(10);
 
 /// Maximum unsent bytes in the kernel, which an urgent frame cannot overtake (TR-1).
-#[cfg(target_os = "linux")]
 const MAX_UNSENT_BYTES: u32 = 32 << 10;
 
 /// Disables the send delay of a socket and enables detection of dead peers.
@@ -325,12 +324,7 @@ pub(crate) fn prepare(stream: &TcpStream, max_silence: Duration) -> io::Result<(
     let keepalive =
         socket2::TcpKeepalive::new().with_time(max_silence).with_interval(max_silence / 3);
     socket.set_tcp_keepalive(&keepalive)?;
-    #[cfg(target_os = "linux")]
-    {
-        socket.set_tcp_user_timeout(Some(max_silence))?;
-        socket.set_tcp_notsent_lowat(MAX_UNSENT_BYTES)?;
-    }
-    Ok(())
+    quorate_os::limit_sending(&socket, max_silence, MAX_UNSENT_BYTES)
 }
 
 /// Fails unless both sides agreed on the protocol.

@@ -355,10 +355,7 @@ impl Metrics {
         if let Ok(disk) = rustix::fs::statvfs(data) {
             self.disk_free_bytes.set(signed(disk.f_bavail.saturating_mul(disk.f_frsize)));
         }
-        let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-        let resident = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
-        let kib = resident.and_then(|text| text.trim_end_matches("kB").trim().parse::<u64>().ok());
-        self.resident_memory_bytes.set(signed(kib.unwrap_or(0).saturating_mul(1_024)));
+        self.resident_memory_bytes.set(signed(quorate_os::resident_bytes().unwrap_or(0)));
     }
 
     /// Writes all metrics in the OpenMetrics text format.

@@ -30,10 +30,8 @@ impl SpareThread {
     pub(super) fn start(name: String) -> Result<SpareThread, NodeError> {
         let (sender, pieces) = mpsc::channel::<Box<dyn FnOnce() + Send>>();
         let run = move || {
-            // On Linux, this affects only the calling thread. Without it, the work is still limited
-            // to one thread.
-            #[cfg(target_os = "linux")]
-            let _ = rustix::process::nice(SPARE_NICENESS);
+            // If this fails, the work is still limited to one thread.
+            quorate_os::lower_priority_of_thread(SPARE_NICENESS);
             for work in pieces {
                 // Whoever waits for the result notices a panic, as with any other thread's work.
                 let _ = catch_unwind(AssertUnwindSafe(work));

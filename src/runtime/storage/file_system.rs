@@ -83,7 +83,7 @@ impl FileSystem for OsFileSystem {
 
     fn open_uncached(&self, path: &Path) -> io::Result<Box<dyn Handle>> {
         let file = File::open(path)?;
-        if bypass_cache(&file).is_ok() {
+        if quorate_os::bypass_cache(&file).is_ok() {
             return Ok(Box::new(DirectFile(file)));
         }
 
@@ -157,20 +157,9 @@ impl Handle for File {
         self.sync_data()
     }
 
-    #[cfg(target_os = "linux")]
     fn uncache(&self) {
-        let _ = rustix::fs::fadvise(self, 0, None, rustix::fs::Advice::DontNeed);
+        quorate_os::uncache(self);
     }
-}
-
-#[cfg(not(target_vendor = "apple"))]
-fn bypass_cache(file: &File) -> rustix::io::Result<()> {
-    rustix::fs::fcntl_setfl(file, rustix::fs::OFlags::DIRECT)
-}
-
-#[cfg(target_vendor = "apple")]
-fn bypass_cache(file: &File) -> rustix::io::Result<()> {
-    rustix::fs::fcntl_nocache(file, true)
 }
 
 /// A file that is open for direct I/O, and only for reading.

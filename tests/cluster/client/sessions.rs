@@ -27,6 +27,7 @@ fn client_files(directory: &Path) -> Vec<PathBuf> {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 fn commands_share_one_configuration_and_write_no_files() {
     let cluster = Cluster::create_files(Parameters::default());
     let processes = start_processes(&cluster, &[0, 1, 2, 3]);

@@ -305,6 +305,7 @@ fn leader_resigns_on_signal_and_commands_end_with_their_lease() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 fn no_fatal_signal_leaves_the_command_running_without_its_lock() {
     let cluster = Cluster::create_files(Parameters::default());
     let _processes = start_processes(&cluster, &[0, 1, 2, 3]);
@@ -839,6 +840,7 @@ fn init_does_not_panic_if_output_is_closed() {
 /// K6: a node that can open no further log segment ends, so many connections must not use up the
 /// limit.
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 fn node_raises_its_limit_of_open_files() {
     let cluster = Cluster::create_files(Parameters::default());
     let mut command = Command::new("sh");
@@ -865,4 +867,26 @@ fn assert_usage(arguments: &[&str]) {
     let mut command = quorate();
     let output = command.args(arguments).args(["--config", "/nowhere"]).output();
     assert_eq!(output.expect("the replica starts").status.code(), Some(2), "{arguments:?}");
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+#[ignore = "needs a namespace of its own"]
+fn lock_does_not_start_a_command_that_it_could_not_kill() {
+    let cluster = Cluster::create_files(Default::default());
+    let output = std::process::Command::new("unshare")
+        .args([
+            "--map-root-user",
+            "--mount",
+            "sh",
+            "-c",
+            "mount -t tmpfs none /proc && exec \"$@\"",
+            "sh",
+        ])
+        .args([env!("CARGO_BIN_EXE_quorate"), "lock", "job", "--timeout", "1s", "--", "true"])
+        .env("QUORATE_CONFIG", &cluster.layout.clients[0])
+        .output()
+        .expect("unshare starts");
+    assert_eq!(output.status.code(), Some(7), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("could not be killed"), "{output:?}");
 }

@@ -416,9 +416,9 @@ fn pipes_devices_and_directories_are_refused_at_once() {
     let directory = tempfile::tempdir().expect("a directory");
     let layout = init(&options(directory.path())).expect("a new cluster");
     let pipe = directory.path().join("pipe");
-    let user = rustix::fs::Mode::RWXU;
-    rustix::fs::mknodat(rustix::fs::CWD, &pipe, rustix::fs::FileType::Fifo, user, 0)
-        .expect("a new pipe");
+    assert!(
+        std::process::Command::new("mkfifo").arg(&pipe).status().expect("mkfifo runs").success()
+    );
     for path in [&pipe, Path::new("/dev/zero"), directory.path()] {
         let error = ClusterFile::load(path).expect_err("not a regular file").to_string();
         assert!(error.contains("it is not a regular file"), "{error}");

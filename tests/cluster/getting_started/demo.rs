@@ -66,11 +66,21 @@ fn guarantees(state: &Value) -> (bool, bool) {
 
 /// The number of processes whose command line names the directory.
 pub fn processes_in(directory: &Path) -> usize {
-    let lines = std::fs::read_dir("/proc")
-        .expect("Linux")
-        .flatten()
-        .filter_map(|process| std::fs::read_to_string(process.path().join("cmdline")).ok());
-    lines.filter(|line| line.contains(&*directory.to_string_lossy())).count()
+    let lines: Vec<String> = match std::fs::read_dir("/proc") {
+        Ok(all) => all
+            .flatten()
+            .filter_map(|process| std::fs::read_to_string(process.path().join("cmdline")).ok())
+            .collect(),
+        Err(_) => {
+            let listed =
+                std::process::Command::new("ps").args(["-A", "-ww", "-o", "args="]).output();
+            String::from_utf8_lossy(&listed.expect("ps runs").stdout)
+                .lines()
+                .map(str::to_owned)
+                .collect()
+        }
+    };
+    lines.iter().filter(|line| line.contains(&*directory.to_string_lossy())).count()
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! The commands that start a local cluster for a newcomer or a test.
 
-#[cfg(all(target_os = "linux", feature = "demo"))]
+#[cfg(feature = "demo")]
 mod cluster_script;
 #[cfg(feature = "demo")]
 pub mod demo;

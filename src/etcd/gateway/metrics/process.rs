@@ -5,10 +5,11 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
+use quorate_os::{open_files, resident_bytes};
 use rustix::process::{Resource, getrlimit};
 use rustix::time::{ClockId, clock_gettime};
+use std::fmt;
 use std::time::{Duration, SystemTime};
-use std::{fmt, fs};
 
 #[derive(Debug)]
 pub(super) struct Process {
@@ -38,21 +39,5 @@ impl Collector for Process {
             }
         }
         Ok(())
-    }
-}
-
-fn resident_bytes() -> Option<u64> {
-    let status = fs::read_to_string("/proc/self/status").ok()?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
-    let kibibytes: u64 = line.split_whitespace().next()?.parse().ok()?;
-    Some(kibibytes << 10)
-}
-
-/// Since Linux 6.2, the size of this directory is the count, which saves listing thousands of them.
-fn open_files() -> Option<u64> {
-    const DIRECTORY: &str = "/proc/self/fd";
-    match fs::metadata(DIRECTORY).ok()?.len() {
-        0 => Some(fs::read_dir(DIRECTORY).ok()?.count() as u64),
-        count => Some(count),
     }
 }

@@ -4,7 +4,6 @@
 //! stopped. For a socket, its mode prevents the first, and those of its directories the second.
 
 use nix::unistd::Group;
-use rustix::io::Errno;
 use rustix::process::geteuid;
 use std::fs::{self, File, Metadata, Permissions, TryLockError};
 use std::io::{self, ErrorKind};
@@ -103,7 +102,8 @@ impl PrivateSocket {
         let socket = UnixSocket::new_stream().map_err(&failure)?;
         socket.bind(path).map_err(&failure)?;
         if group.is_some() {
-            remove_acl(path).map_err(&failure)?;
+            // The group's rights would otherwise go to all whom the directory's default ACL names.
+            quorate_os::remove_acl(path).map_err(&failure)?;
             chown(path, None, group).map_err(SocketError::Group)?;
         }
         let mode = if group.is_some() { 0o660 } else { 0o600 };
@@ -119,19 +119,6 @@ impl PrivateSocket {
 
 fn lock_path(socket: &Path) -> PathBuf {
     format!("{}.lock", socket.display()).into()
-}
-
-/// A file inherits the default ACL of its directory. The group's rights would then go to all whom that
-/// names.
-fn remove_acl(path: &Path) -> io::Result<()> {
-    match rustix::fs::removexattr(path, "system.posix_acl_access") {
-        Err(error)
-            if cfg!(target_os = "linux") && ![Errno::NODATA, Errno::NOTSUP].contains(&error) =>
-        {
-            Err(error.into())
-        }
-        _ => Ok(()),
-    }
 }
 
 fn failure_at(path: &Path) -> impl Fn(io::Error) -> SocketError {
