@@ -213,13 +213,13 @@ mod audit {
                 single: certificate, vote_for_start;
                 fixed: stable, window, end;
             });
-            let are_open = votes
-                .iter()
-                .all(|(seq, tally)| seq > stable && tally.ids().all(|vote| vote.seq == *seq));
-            audit.holds(
-                "each checkpoint vote is kept at its number, above the stable one",
-                are_open,
-            );
+            for (seq, tally) in votes {
+                // The start of an epoch is stable before its new members have signed it (EP-7).
+                let is_open = seq > stable || (seq == stable && self.certificate.is_none());
+                audit.holds("only checkpoints without a stable certificate have votes", is_open);
+                let are_in_place = tally.ids().all(|vote| vote.seq == *seq);
+                audit.holds("each checkpoint vote is kept at its number", are_in_place);
+            }
             audit.at_most("checkpoints with votes", votes.len(), audit.scale.checkpoints);
             votes.audit(audit);
         }

@@ -176,7 +176,8 @@ mod audit {
                 counted: recipients;
                 fixed: id;
             });
-            audit.only_members("recipients", recipients.keys());
+            // Learners get proposals too, and are no members.
+            audit.one_per_replica("recipients", recipients.len());
             recipients.audit(audit);
         }
     }
