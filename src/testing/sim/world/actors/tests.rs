@@ -41,7 +41,7 @@ fn execution_matches_the_model_whatever_the_actors_attempt() {
     let runs = Vec::from_iter(with_actors.map(|(seed, plan)| run(seed, &plan)));
     let counts = EVENTS
         .map(|event| (event, runs.iter().filter(|run| run.0.contains_key(event)).count() as u64));
-    assert!(counts.iter().all(|(_, count)| 20 * count >= RUNS), "an event is too rare");
+    assert!(counts.iter().all(|(_, count)| 20 * count >= RUNS), "an event is too rare: {counts:?}");
 }
 
 fn run(seed: u64, plan: &Plan) -> Coverage {
