@@ -209,6 +209,14 @@ impl<T> Inbox<T> {
         self.filled.notify_one();
     }
 
+    /// Adds an event of this node itself, unless the last one that waits says the same.
+    pub(crate) fn repeat_urgent(&self, item: T, is_same: impl FnOnce(&T) -> bool) {
+        let is_waiting = self.queues.lock().urgent.back().is_some_and(is_same);
+        if !is_waiting {
+            self.put_urgent(item);
+        }
+    }
+
     /// Drops all waiting messages of a source.
     pub(crate) fn discard(&self, source: Source) {
         self.queues.lock().discard(source);
@@ -477,6 +485,16 @@ mod tests {
         for item in items {
             assert_eq!(inbox.try_put(source, item, LIGHT), Ok(true));
         }
+    }
+
+    #[test]
+    fn repeated_event_waits_only_once_and_is_never_lost() {
+        let inbox = Inbox::new(&QueueLimits::DEFAULT);
+        let repeat = |item: u32| inbox.repeat_urgent(item, |last| *last == item);
+        [1, 1, 2, 1].into_iter().for_each(repeat);
+        assert_eq!(inbox.take(10), Some(vec![1, 2, 1]));
+        repeat(1);
+        assert_eq!(inbox.take(10), Some(vec![1]));
     }
 
     #[test]

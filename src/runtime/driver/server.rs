@@ -81,11 +81,12 @@ impl Server {
     /// The function with which the storage reports saved states.
     pub fn on_saved(&self) -> OnSaved {
         let inbox = Arc::clone(&self.inbox);
-        Box::new(move |result| {
-            inbox.put_urgent(match result {
-                Ok((seq, digest)) => Event::Input(Input::Saved(seq, digest)),
-                Err(error) => Event::SaveFailed(error),
-            });
+        let is_full = |event: &Event| matches!(event, Event::SaveFailed(error) if error.is_full());
+        Box::new(move |result| match result {
+            Ok((seq, digest)) => inbox.put_urgent(Event::Input(Input::Saved(seq, digest))),
+            // Each retry reports this, and the event loop takes nothing while its log has no room.
+            Err(error) if error.is_full() => inbox.repeat_urgent(Event::SaveFailed(error), is_full),
+            Err(error) => inbox.put_urgent(Event::SaveFailed(error)),
         })
     }
 
