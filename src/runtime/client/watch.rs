@@ -139,6 +139,10 @@ impl Watch {
 
     /// Waits for the next events, or for a later revision without any.
     fn poll_fetch(&mut self, context: &mut Context) -> Poll<Result<(), Error>> {
+        if self.open.is_none() && self.subscription.is_none() {
+            // For a key beyond the size of a message, replicas would close the client's connections.
+            KvOperation::CheckRead(self.topic.keys.clone()).check().map_err(Error::Service)?;
+        }
         let open = self.open.get_or_insert_with(|| {
             let subscribe =
                 || Arc::new(Subscription { topic: self.topic.clone(), from: self.position });
