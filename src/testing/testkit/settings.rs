@@ -14,7 +14,7 @@ use std::str::FromStr;
 const FIRST_TABLE: &str = "\n[settings]\n";
 
 /// The settings of the table `[testing]`, which a new file does not list.
-const FOR_TESTS: [&str; 2] = ["segment_bytes", "tentative_threshold"];
+const FOR_TESTS: [&str; 3] = ["scrub_interval", "segment_bytes", "tentative_threshold"];
 
 /// A value for a parameter of the cluster, or for a setting of all its replicas.
 #[derive(Clone, Debug)]
