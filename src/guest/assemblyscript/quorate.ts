@@ -77,7 +77,6 @@ export function isParty(name: string): bool {
   return false;
 }
 
-/** The part must fit. */
 function hasAt(whole: ArrayBuffer, start: i32, part: ArrayBuffer): bool {
   if (start + part.byteLength > whole.byteLength) return false;
   return memory.compare(changetype<usize>(whole) + start, changetype<usize>(part), part.byteLength) == 0;

@@ -15,7 +15,8 @@
 //! | `refund ITEM ROUND ACCOUNT` | anybody | returns the rest of a deposit whose seal was opened |
 //!
 //! A customer's input is `signed ACCOUNT SIGNATURE COMMAND`. After a timeout, any input can be sent
-//! again, and gets the same output. Only `issue` needs a [number](once) for that.
+//! again, and gets the same output. Only `issue` needs a [number](once) for that. This ends when a later
+//! auction or bid takes the room of a settled one; a refund that is still due is then paid.
 //!
 //! There is a fixed number of keys for each account and each item. No call visits all bids of an
 //! auction, so their number can make no call fail.
