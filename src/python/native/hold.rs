@@ -121,6 +121,16 @@ impl Hold {
         })
     }
 
+    /// Releases it in the background.
+    fn abandon(&self) {
+        // A forked child has nothing to release.
+        let _ = self.state.with(|state, _| {
+            if let Some(held) = state.held.send_replace(None) {
+                drop(Abandonment(&state.shared, held.lease().id()));
+            }
+        });
+    }
+
     fn release(&self) -> Result<Call, Failure> {
         self.state.with(|state, reactor| {
             let shared = Arc::clone(&state.shared);

@@ -1,8 +1,8 @@
 //! The Rust client, for the Python package `quorate_client`. That has the public interface.
 //!
 //! **Rust never waits on a Python thread, and no Rust thread touches Python.** Each method returns a
-//! [`Call`](call::Call), which is a future that Python polls. In between, Python sleeps on the socket of
-//! a [`Bell`](call::Bell), with `poll` or in its event loop. So Ctrl-C and cancellation work as for any
+//! `Call`, which is a future that Python polls. In between, Python sleeps on the socket of
+//! a `Bell`, with `poll` or in its event loop. So Ctrl-C and cancellation work as for any
 //! socket, and mean what dropping the future means in Rust. And the interpreter can exit at any time: it
 //! would abort the process if it had to end a thread inside Rust.
 //!

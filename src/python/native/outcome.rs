@@ -3,7 +3,7 @@
 use pyo3::prelude::*;
 use quorate_client::{ChangeRequest, Edit, Event, Item, KvOutcome, LeaseId, RequestStatus};
 
-#[derive(IntoPyObject)]
+#[derive(Clone, IntoPyObject)]
 pub(crate) struct PlainItem {
     key: Vec<u8>,
     value: Vec<u8>,
@@ -20,14 +20,14 @@ impl From<Item> for PlainItem {
     }
 }
 
-#[derive(IntoPyObject)]
+#[derive(Clone, IntoPyObject)]
 pub(crate) struct PlainEdit {
     key: Vec<u8>,
     value: Option<Vec<u8>>,
     replaces: Option<u64>,
 }
 
-#[derive(IntoPyObject)]
+#[derive(Clone, IntoPyObject)]
 pub(crate) enum Outcome {
     /// Also for a put, which finds nothing.
     Item(Option<PlainItem>),

@@ -1,4 +1,7 @@
 //! Lists and watches. Their position is here, and not in a call, so an interrupted call loses nothing.
+//!
+//! Ctrl-C can also strike while an entry is on its way through Python's code. So Python counts the
+//! entries that it has returned, and gets the latest one again until that is among them.
 
 use crate::call::Call;
 use crate::connection::Shared;
@@ -11,7 +14,6 @@ use quorate_client::{
 };
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::{Mutex, watch};
 
 pub(crate) enum Source {
@@ -77,19 +79,36 @@ async fn next_request(
     }
 }
 
+#[derive(Default)]
+struct Latest {
+    /// Counts from 1.
+    number: u64,
+    entry: Option<Outcome>,
+    revision_before: u64,
+    revision_after: u64,
+}
+
 struct State {
     shared: Arc<Shared>,
     source: Mutex<Source>,
-    revision: AtomicU64,
+    latest: quorate_core::sync::Mutex<Latest>,
     is_closed: watch::Sender<bool>,
 }
 
 impl State {
-    async fn next(&self) -> Result<Option<Outcome>, Failure> {
+    async fn next(&self, returned: u64) -> Result<Option<Outcome>, Failure> {
         let mut source = self.source.lock().await;
-        let next = source.next(&self.shared.client).await;
-        self.revision.fetch_max(source.revision(), Ordering::SeqCst);
-        next.inspect_err(|error| *source = Source::Failed(error.clone())).map_err(Failure::of_read)
+        let needs_entry = self.latest.lock().number == returned;
+        if needs_entry {
+            let next = source.next(&self.shared.client).await;
+            let next = next.inspect_err(|error| *source = Source::Failed(error.clone()));
+            let entry = next.map_err(Failure::of_read)?;
+            let mut latest = self.latest.lock();
+            let revision_before = latest.revision_after;
+            let revision_after = revision_before.max(source.revision());
+            *latest = Latest { number: returned + 1, entry, revision_before, revision_after };
+        }
+        Ok(self.latest.lock().entry.clone())
     }
 }
 
@@ -99,11 +118,11 @@ pub(crate) struct Stream(Bound<Arc<State>>);
 impl Stream {
     pub(crate) fn new(shared: Arc<Shared>, source: Source) -> Stream {
         let reactor = shared.reactor.clone();
-        let revision = source.revision().into();
+        let latest = Latest { revision_after: source.revision(), ..Latest::default() };
         Stream(reactor.bind(Arc::new(State {
             shared,
             source: source.into(),
-            revision,
+            latest: quorate_core::sync::Mutex::new(latest),
             is_closed: Default::default(),
         })))
     }
@@ -112,7 +131,7 @@ impl Stream {
 #[pymethods]
 impl Stream {
     /// Its result is `None` at the end.
-    fn next(&self) -> Result<Call, Failure> {
+    fn next(&self, returned: u64) -> Result<Call, Failure> {
         self.0.with(|state, reactor| {
             let state = Arc::clone(state);
             let mut is_closed = state.is_closed.subscribe();
@@ -120,14 +139,17 @@ impl Stream {
                 tokio::select! {
                     biased;
                     _ = is_closed.wait_for(|is_closed| *is_closed) => Ok(None),
-                    next = state.next() => next,
+                    next = state.next(returned) => next,
                 }
             })
         })
     }
 
-    fn revision(&self) -> Result<u64, Failure> {
-        self.0.with(|state, _| state.revision.load(Ordering::SeqCst))
+    fn revision(&self, returned: u64) -> Result<u64, Failure> {
+        self.0.with(|state, _| {
+            let latest = state.latest.lock();
+            if returned < latest.number { latest.revision_before } else { latest.revision_after }
+        })
     }
 
     fn close(&self) {

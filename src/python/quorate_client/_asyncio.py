@@ -70,7 +70,7 @@ class AsyncClient:
         await self.close()
 
     async def close(self) -> None:
-        """Ends all requests and watches. Leases that are still held expire. In a forked child, this does nothing."""
+        """Ends all requests and watches. Leases of holders and of waiters expire. In a forked child, this does nothing."""
         if not self._connection.is_inherited():
             await self._run(Task(Connection.close, _operations.ignore))
 
@@ -177,10 +177,17 @@ class AsyncStream(BaseStream[T]):
         return self
 
     async def __anext__(self) -> T:
-        found = await self._client._run(self._next)
-        if found is None:
-            raise StopAsyncIteration
-        return found
+        while True:
+            # With a backlog, nothing else would let other tasks run.
+            await asyncio.sleep(0)
+            returned = self._returned
+            found = await self._client._run(self._entry_after(returned))
+            if found is None:
+                raise StopAsyncIteration
+            # Another task may have been faster.
+            if self._returned == returned:
+                self._returned = returned + 1
+                return found
 
 
 AnyLease = TypeVar("AnyLease", bound="AsyncLease")

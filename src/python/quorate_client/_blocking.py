@@ -37,7 +37,7 @@ class Client:
         self.close()
 
     def close(self) -> None:
-        """Ends all requests and watches. Leases that are still held expire. In a forked child, this does nothing."""
+        """Ends all requests and watches. Leases of holders and of waiters expire. In a forked child, this does nothing."""
         if not self._connection.is_inherited():
             self._run(Task(Connection.close, _operations.ignore))
 
@@ -78,7 +78,7 @@ class Client:
     def lock(self, name: Data, *, ttl: float = 15.0, timeout: float | None = None) -> "Lock":
         """A lock for a `with` block, with a lease of its own. Its queue is under `NAME/`.
 
-        Waiting for more than `timeout` seconds raises `TimeoutError`.
+        Waiting for more than `timeout` seconds raises `TimeoutError`. Even a free lock takes two writes.
         """
         return Lock(self, ttl, encode(name), timeout)
 
@@ -154,15 +154,19 @@ class Stream(BaseStream[T]):
     def __iter__(self) -> "Stream[T]":
         return self
 
-    def __next__(self) -> T:
-        return self.next()
-
     def next(self, timeout: float | None = None) -> T:
         """Like `next(stream)`, but raises `TimeoutError` after that many seconds."""
-        found = self._client._run(self._next, timeout)
-        if found is None:
-            raise StopIteration
-        return found
+        while True:
+            returned = self._returned
+            found = self._client._run(self._entry_after(returned), timeout)
+            if found is None:
+                raise StopIteration
+            # Another thread may have been faster. From here on, there is no call at which Ctrl-C could strike.
+            if self._returned == returned:
+                self._returned = returned + 1
+                return found
+
+    __next__ = next
 
 
 AnyLease = TypeVar("AnyLease", bound="Lease")
@@ -187,6 +191,11 @@ class Lease(BaseLease):
             # The block's own exception matters more, and a forked child has nothing to release.
             if raised is None and not self._client._connection.is_inherited():
                 raise
+        except BaseException:
+            # Ctrl-C may have struck before the release has begun.
+            self._acquired().abandon()
+            self._is_in_use = False
+            raise
 
     def acquire(self) -> None:
         """Waits until it is held. If that is interrupted, nothing stays held."""

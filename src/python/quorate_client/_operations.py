@@ -36,7 +36,8 @@ def connect(config: str | os.PathLike[str] | None, timeout: float | None) -> Con
     if config is None:
         raise ConfigError("no configuration: pass the path of a client's file, or set QUORATE_CONFIG")
     with translated():
-        return Connection(config, timeout)
+        # Python code must not run beneath Rust's, or the interpreter's exit could abort in a daemon thread.
+        return Connection(os.fspath(config), timeout)
 
 
 @contextmanager
@@ -85,7 +86,10 @@ def txn(when: Iterable[Condition], then: Iterable[Action], otherwise: Iterable[A
         results = [to_item(result) if isinstance(result, dict) else result for result in fields["results"]]
         return TxnResult(revision, receipt, fields["succeeded"], list(results))
 
-    return execute(Operation.txn(list(when), list(then), list(otherwise)), wants_receipt, create)
+    conditions = list(when)
+    if not all(isinstance(condition, Condition) for condition in conditions):
+        raise TypeError('a condition compares a field of a key, as in Key("price").value == "42"')
+    return execute(Operation.txn(conditions, list(then), list(otherwise)), wants_receipt, create)
 
 
 def call(prefix: Data, input: Data, code: str | None, wants_receipt: bool) -> Task[Called]:
@@ -113,13 +117,17 @@ def consent(operation: Operation, wants_receipt: bool) -> Task[ChangeRequest]:
 class BaseStream(Generic[T]):
     def __init__(self, native: _native.Stream, convert: Callable[[Any], T]) -> None:
         self._native = native
-        self._next = Task(lambda _: native.next(), lambda fields: None if fields is None else convert(fields))
+        self._convert = convert
+        self._returned = 0
+
+    def _entry_after(self, returned: int) -> Task[T | None]:
+        return Task(lambda _: self._native.next(returned), lambda fields: None if fields is None else self._convert(fields))
 
     @property
     def revision(self) -> int:
         """The revision of a list of keys, or that up to which a watch has returned all events. Pass it as `after`."""
         with translated():
-            return self._native.revision()
+            return self._native.revision(self._returned)
 
     def close(self) -> None:
         """Ends the iteration, also for whoever waits in it."""
@@ -131,6 +139,7 @@ class BaseLease:
         self._ttl = ttl
         self._lock = lock
         self._hold: _native.Hold | None = None
+        self._lost_hold: _native.Hold | None = None
         self._is_in_use = False
 
     @property
@@ -140,8 +149,11 @@ class BaseLease:
 
     @property
     def is_held(self) -> bool:
-        """Whether the lease cannot have expired yet, and was not released. It may expire right after this check."""
-        return self._hold is not None and self._hold.is_held()
+        """Whether the lease cannot have expired yet, and was not released. It may expire right after this check.
+
+        Only `wait_lost` notices that another client has revoked it, or has deleted a lock's key.
+        """
+        return self._hold is not None and self._hold is not self._lost_hold and self._hold.is_held()
 
     def _acquired(self) -> _native.Hold:
         if self._hold is None:
@@ -166,7 +178,12 @@ class BaseLease:
         return Task(lambda _: hold.release(), ignore)
 
     def _loss(self) -> Task[None]:
-        return Task(lambda _: self._acquired().lost(), ignore)
+        hold = self._acquired()
+
+        def note_loss(_: object) -> None:
+            self._lost_hold = hold
+
+        return Task(lambda _: hold.lost(), note_loss)
 
 
 class BaseLock(BaseLease):

@@ -4,7 +4,7 @@ import json
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
-from os import PathLike
+from os import PathLike, fspath
 from typing import Any
 
 from . import _native
@@ -78,6 +78,6 @@ def verify(receipt: bytes, expected: Expect, *, cluster: str | PathLike[str], cl
     whoever has sent the receipt.
     """
     with translated():
-        fields = _native.verify(receipt, expected, cluster, cluster_id)
+        fields = _native.verify(receipt, expected, fspath(cluster), cluster_id)
     fields.update(time=to_time(fields["time"]), report=json.loads(fields["report"]))
     return Proof(**fields)

@@ -61,9 +61,12 @@ CLUSTER = pytest.StashKey[Cluster]()
 @pytest.fixture
 def quorate(request: pytest.FixtureRequest) -> Iterator[Cluster]:
     """A new cluster, as the mark `quorate` describes it. The test fails unless the cluster's verdict passes."""
-    mark = request.node.get_closest_marker("quorate")
+    # The marks of the module, the class and the test add up, and the closest one wins.
+    marks = list(request.node.iter_markers("quorate"))[::-1]
+    options = [option for mark in marks for option in mark.args]
+    keywords = {name: value for mark in marks for name, value in mark.kwargs.items()}
     with ExitStack() as resources:
-        cluster = Cluster(resources, *mark.args, **mark.kwargs) if mark else Cluster(resources)
+        cluster = Cluster(resources, *options, **keywords)
         request.node.stash[CLUSTER] = cluster
         yield cluster
 

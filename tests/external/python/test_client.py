@@ -114,6 +114,7 @@ def test_lock_excludes_threads_and_fences_a_former_holder(quorate):
         assert first.is_held and client.txn(when=[first.is_owner()])
         client.delete("lock/", prefix=True)
         first.wait_lost()
+        assert not first.is_held
         with client.lock("lock") as second:
             assert second.token > first.token and not client.txn(when=[first.is_owner()])
     assert not first.is_held and client.get("alive") is None
@@ -186,3 +187,15 @@ def test_fixture_fails_a_test_in_which_a_correct_replica_has_crashed(pytester):
     result = pytester.runpytest_subprocess()
     result.assert_outcomes(failed=1)
     result.stdout.fnmatch_lines(["*the cluster's verdict*"])
+
+
+@pytest.mark.quorate(programs={"bank/": BANK})
+class TestWithTwoMarks:
+    @pytest.mark.quorate(allow_idle=True)
+    def test_both_apply(self, quorate):
+        assert quorate.client("acme").call("bank/", "total").output == b"0"
+
+
+def test_watch_of_an_oversized_key_is_refused_before_it_can_break_the_connections(quorate):
+    with pytest.raises(qc.RefusedError):
+        quorate.client().watch("a" * 5_000_000).next(timeout=30)

@@ -1,11 +1,12 @@
 """Ctrl-C, forks, hangs and the interpreter's exit. Each script runs in an interpreter of its own."""
 
+import itertools
 import os
 import signal
 import subprocess
 import sys
 import textwrap
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 
 PRELUDE = """
 import asyncio, ctypes, gc, os, sys, threading, time, signal
@@ -100,3 +101,36 @@ def test_lease_outlasts_a_hung_interpreter_but_not_its_process_even_with_a_child
     with quorate.client().watch("key") as watch, script(quorate, text):
         assert [watch.next(PATIENCE).item.text, watch.next(PATIENCE).item.text] == ["leased", "awake"]
         assert watch.next(PATIENCE).item is None
+
+
+def test_ctrl_c_in_any_function_of_the_client_loses_no_event_and_leaves_no_lock(quorate):
+    """Python raises KeyboardInterrupt where a function begins. This tries each such place in turn."""
+
+    def interrupt_at(place):
+        calls = itertools.count()
+
+        def trace(*_):
+            if next(calls) == place:
+                raise KeyboardInterrupt
+
+        sys.settrace(trace)
+
+    client = quorate.client()
+    changes = client.watch("key")
+    # At place 0, no code of the client has run yet.
+    for place in range(1, 30):
+        revision = client.put("key", "").revision
+        try:
+            interrupt_at(place)
+            event = changes.next()
+            sys.settrace(None)
+        except KeyboardInterrupt:
+            assert changes.revision < revision
+            event = changes.next()
+        assert event.revision == revision
+
+        with suppress(KeyboardInterrupt):
+            with client.lock("lock") as lock:
+                interrupt_at(place)
+            sys.settrace(None)
+        assert not lock.is_held
