@@ -7,7 +7,8 @@ rustup target add $target
 
 # A table for a native library takes the place of its build script. That of aws-lc has the version in its name.
 aws_lc=aws_lc_$(cargo pkgid aws-lc-sys | sed 's/.*@//; s/\./_/g')
-cargo check --locked --workspace --all-targets --keep-going --target $target \
+# The harness of the benchmarks has C code that cannot be replaced like this.
+cargo check --locked --workspace --exclude quorate-benches --all-targets --keep-going --target $target \
     --config "target.$target.$aws_lc.rustc-cfg=['universal']" \
     --config "target.$target.$aws_lc.include='none'" \
     --config "target.$target.mimalloc.rustc-cfg=[]" "$@"
