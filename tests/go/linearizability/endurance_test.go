@@ -24,6 +24,8 @@ const (
 	// Porcupine's memory grows with the square of a history. So each round has its own keys, and is checked alone.
 	faultsPerRound = 4
 	roundsPerLiar  = 4
+	// Each cycle has one round with damaged files, and one with a hostile party.
+	roundsPerCycle = 8
 	// In each direction. That is far enough for tentative replies.
 	distance = 10 * time.Millisecond
 	// The history and the archive are full well before a quarter of this.
@@ -55,7 +57,7 @@ func TestEndurance(t *testing.T) {
 		Gateways: gateways, Party: "acme", Distance: distance,
 		GatewayArguments: func(*servers.Cluster) []string { return []string{"--programs"} },
 		Settings: map[string]string{
-			"history_bytes": "64MiB", "replay_bytes": "16MiB", "ledger_bytes": "64MiB",
+			"history_bytes": "64MiB", "replay_bytes": "16MiB", "ledger_bytes": "64MiB", "scrub_interval": "5s",
 			// The same replica is wiped again and again, and any other spacing would double each time (EP-6).
 			"recovery_spacing": "0s",
 		},
@@ -79,9 +81,14 @@ func TestEndurance(t *testing.T) {
 	pidOfWitness := cluster.Pid(witness)
 	for round := 1; time.Since(began) < *endurance && !t.Failed(); round++ {
 		runRound(fmt.Sprint(round), func(n nemesis) {
-			if round%roundsPerLiar == 2 {
+			switch {
+			case round%roundsPerLiar == 2:
 				n.endureLiar(behaviourOfLiar(round/roundsPerLiar), rest)
-			} else {
+			case round%roundsPerCycle == 3:
+				n.endureDamage()
+			case round%roundsPerCycle == 4:
+				n.endureHostileParty(rest)
+			default:
 				rand.Shuffle(len(faults), func(a, b int) { faults[a], faults[b] = faults[b], faults[a] })
 				n.injectAll(faults[:faultsPerRound])
 			}

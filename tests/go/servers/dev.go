@@ -18,6 +18,7 @@ type dev struct {
 	Clients             []string
 	Replicas            []struct{ Name, Admin, Data, Log string }
 	Parties             map[string]struct {
+		Config   string
 		AdminKey string `json:"admin_key"`
 	}
 	t        testing.TB

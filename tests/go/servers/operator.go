@@ -21,6 +21,16 @@ func (c *Cluster) addClient(gateway Node, party string) string {
 	return filepath.Join(c.directory, name, "config", name+".toml")
 }
 
+// StartGatewayOfParty starts a further gateway, with the first client of a replica's party.
+func (c *Cluster) StartGatewayOfParty(replica Node) (address, party string, stop func()) {
+	party = c.dev.Replicas[replica].Name
+	address = c.Address(Gateway(len(c.gateways)))
+	gateway := newProcess(c.t, c.directory, "gateway-of-"+party)
+	gateway.start(c.binary, "gateway", "--config", c.dev.Parties[party].Config, "--listen", address)
+	gateway.awaitHTTP("http://" + address + "/health")
+	return address, party, gateway.kill
+}
+
 // Replace puts a replica with a new ID and an empty disk in the place of a killed one, and waits until it votes.
 // `quorate dev` does not know the new replica, so no fault may follow.
 func (c *Cluster) Replace(replica Node) {
