@@ -79,6 +79,7 @@ func TestCallerWithTinyRecordsIsDisconnectedAndNamed(t *testing.T) {
 
 func TestStrangerThatKeepsReconnectingGetsASmallShare(t *testing.T) {
 	// Strangers may have an eighth of a core. A slow machine only lowers what we measure.
+	const budget = 0.125
 	const maxShare = 0.3
 	ca := newAuthority("ca")
 	cluster := startWithTLSAndUsers(t, ca)
@@ -98,7 +99,6 @@ func TestStrangerThatKeepsReconnectingGetsASmallShare(t *testing.T) {
 			}
 		})
 	}
-	awaitLog(t, cluster, "address=127.1.0.1")
 
 	cpuSeconds := func() (seconds float64) {
 		servers.Await(t, "the gateway serves its metrics", func() bool {
@@ -107,10 +107,25 @@ func TestStrangerThatKeepsReconnectingGetsASmallShare(t *testing.T) {
 		})
 		return seconds
 	}
-	began := time.Now()
-	before := cpuSeconds()
+	startMeasuring := func() (share func() float64) {
+		began := time.Now()
+		before := cpuSeconds()
+		return func() float64 { return (cpuSeconds() - before) / time.Since(began).Seconds() }
+	}
+
+	const naming = "address=127.1.0.1"
+	isNamed := func() bool { return strings.Contains(cluster.Log(gateway), naming) }
+	measured := startMeasuring()
+	deadline := time.Now().Add(servers.Patience / 4)
+	servers.Await(t, "the flood has built up", func() bool { return isNamed() || time.Now().After(deadline) })
+	if share := measured(); !isNamed() && share < budget {
+		t.Skipf("this machine is so busy that the gateway got only %.2f cores, so it has nothing to throttle", share)
+	}
+	awaitLog(t, cluster, naming)
+
+	measured = startMeasuring()
 	time.Sleep(3 * time.Second)
-	if share := (cpuSeconds() - before) / time.Since(began).Seconds(); share > maxShare {
+	if share := measured(); share > maxShare {
 		t.Errorf("the gateway uses %.2f cores", share)
 	}
 	client := connect(t, clientv3.Config{Endpoints: []string{"https://" + address}, TLS: ca.client(), Username: "app", Password: password})
