@@ -7,6 +7,7 @@ use quorate_config::{InitOptions, Ports};
 use quorate_testkit::Cluster;
 use quorate_testkit::internal::Processes;
 use serde_json::Value;
+#[cfg(target_os = "linux")]
 use std::fs::File;
 use std::io::PipeWriter;
 use std::path::Path;

@@ -7,8 +7,10 @@ use crate::support::{
 };
 use quorate_client::KeyValueClient;
 use quorate_core::types::ReplicaId;
+#[cfg(target_os = "linux")]
 use quorate_node::{DiskProblem, RunState};
 use quorate_testkit::internal::{ProcessError, Processes, admin};
+#[cfg(target_os = "linux")]
 use rustix::process::{Pid, Resource, Rlimit};
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -26,6 +28,7 @@ const LOCAL: Option<i32> = Some(7);
 const NOT_VERIFIED: Option<i32> = Some(4);
 
 /// Exit code: a restart may help.
+#[cfg(target_os = "linux")]
 const TEMPORARY: Option<i32> = Some(8);
 
 /// S1.
@@ -574,6 +577,7 @@ fn started_by(cluster: &Cluster, name: &str, script: &str) -> ReplicaProcesses {
 }
 
 /// Runs replica 3 with its data on a small file system of its own. The others run as usual.
+#[cfg(target_os = "linux")]
 const ON_A_SMALL_DISK: &str = r#"#!/bin/sh
 case "$*" in
 *replica-3.toml*)
@@ -600,6 +604,7 @@ exec PROGRAM "$@"
 
 /// Makes one sync fail. The file `fail` holds the end of the path that the sync must have, and is
 /// removed by the failing sync. Later syncs of the same path create the file `again`.
+#[cfg(target_os = "linux")]
 const FAILING_SYNCS: &str = r#"
 #include <errno.h>
 #include <fcntl.h>
@@ -635,6 +640,7 @@ int fdatasync(int file) { return fails(file) ? -1 : (int)syscall(SYS_fdatasync, 
 "#;
 
 /// Runs replica 3 with the failing syncs. The others run as usual.
+#[cfg(target_os = "linux")]
 const WITH_FAILING_SYNCS: &str = r#"#!/bin/sh
 case "$*" in
 *replica-3.toml*) LD_PRELOAD=DIRECTORY/failing-syncs.so exec PROGRAM "$@" ;;

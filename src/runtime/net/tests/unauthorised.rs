@@ -3,7 +3,7 @@
 use super::support::*;
 use crate::hello::{Hello, HelloResponse, MAX_HELLO_BYTES};
 use crate::tls::PROTOCOL;
-use crate::{Acceptor, ConnectionLimits, DialError, Endpoint, Principal};
+use crate::{ConnectionLimits, DialError, Endpoint, Principal};
 use quorate_core::crypto::ClusterId;
 use quorate_core::types::{Digest, ReplicaId};
 use quorate_core::wire;
@@ -158,7 +158,7 @@ async fn only_few_handshakes_from_replica_address_are_protected() {
 
 /// Connects from a loopback address and sends nothing.
 #[cfg(target_os = "linux")]
-async fn connect_from(host: u8, acceptor: &Acceptor) -> TcpStream {
+async fn connect_from(host: u8, acceptor: &crate::Acceptor) -> TcpStream {
     let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
     socket.bind(SocketAddr::from(([127, 0, 0, host], 0))).expect("a loopback address");
     socket.connect(acceptor.local_addr()).await.expect("the acceptor listens")
