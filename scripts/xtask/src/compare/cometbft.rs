@@ -63,7 +63,9 @@ impl Tuning {
     pub fn score(case: Case, report: &serde_json::Value) -> Option<f64> {
         match case.failure {
             None | Some(Failure::Down) => report["throughput"].as_f64(),
-            Some(Failure::Killed | Failure::Frozen) => Some(-report["longest_pause_us"].as_f64()?),
+            Some(Failure::Killed | Failure::Frozen | Failure::FrozenAndTuned) => {
+                Some(-report["longest_pause_us"].as_f64()?)
+            }
         }
     }
 }

@@ -1,12 +1,14 @@
-//! Quorate's replicas and gateway, with default settings except the size of the history.
+//! Quorate's replicas and gateway, with default settings except the size of the history. One
+//! row also shortens the timeouts.
 
 use super::deployment::Deployment;
 use super::network::{Links, Service};
-use super::rows::{Case, System};
+use super::rows::{Case, Failure, System};
 use super::tools::Tools;
 use crate::cluster::Cluster;
 use crate::{Result, http};
 use std::fs;
+use std::path::Path;
 
 pub fn start_with_gateway(
     deployment: &mut Deployment,
@@ -47,6 +49,15 @@ fn start_replicas(
             case.history_bytes()
         ),
     )?;
+    if case.failure == Some(Failure::FrozenAndTuned) {
+        for id in 0..replicas {
+            // A replica warns of anything shorter.
+            set(&cluster.config_file(&format!("replica-{id}")), "view_change_timeout", "100ms")?;
+        }
+        for id in 0..clients {
+            set(&cluster.config_file(&format!("client-{id}")), "retry_interval", "50ms")?;
+        }
+    }
     for id in 0..replicas {
         let file = cluster.config_file(&format!("replica-{id}"));
         let listen = format!("listen = \"127.0.0.1:{}\"\n", links.own_port(Service::Peers, id));
@@ -55,6 +66,14 @@ fn start_replicas(
     }
     deployment.start_proxy(tools, &[Service::Peers])?;
     Ok(cluster)
+}
+
+/// A new file lists each setting in a comment.
+fn set(file: &Path, name: &str, value: &str) -> Result {
+    let text = fs::read_to_string(file)?;
+    let comment = text.lines().find(|line| line.starts_with(&format!("# {name} = ")));
+    let comment = comment.ok_or(format!("{} lacks {name}", file.display()))?;
+    Ok(fs::write(file, text.replace(comment, &format!("{name} = {value:?}")))?)
 }
 
 /// The gateway runs beside the application, so this port is never behind the proxy.

@@ -234,16 +234,19 @@ pub enum Failure {
     Killed,
     /// It is stopped during the measurement, and its connections stay open.
     Frozen,
+    /// The same, and Quorate gets short timeouts, as CometBFT always does.
+    FrozenAndTuned,
 }
 
 impl Failure {
-    const ALL: [Self; 3] = [Self::Down, Self::Killed, Self::Frozen];
+    const ALL: [Self; 4] = [Self::Down, Self::Killed, Self::Frozen, Self::FrozenAndTuned];
 
     fn name(self) -> &'static str {
         match self {
             Self::Down => "down",
             Self::Killed => "killed",
             Self::Frozen => "frozen",
+            Self::FrozenAndTuned => "frozen-tuned",
         }
     }
 
@@ -252,6 +255,7 @@ impl Failure {
             Self::Down => "one node down",
             Self::Killed => "the leader is killed",
             Self::Frozen => "the leader freezes",
+            Self::FrozenAndTuned => "the leader freezes, and Quorate is tuned",
         }
     }
 }
@@ -284,7 +288,7 @@ impl Case {
         match self.failure? {
             Failure::Down => None,
             Failure::Killed => Some("KILL"),
-            Failure::Frozen => Some("STOP"),
+            Failure::Frozen | Failure::FrozenAndTuned => Some("STOP"),
         }
     }
 
