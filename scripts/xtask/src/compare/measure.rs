@@ -72,7 +72,7 @@ impl Comparison {
         if let Some(duration) = write_duration {
             setup += &format!(
                 "\nLoads that write run for {rounds} × {duration:?}. Before one through the gateway, Quorate's history is filled, and etcd gets the same writes.\n\
-                 The history has its default size, but 32 MiB for values of 100 B. Larger values also fill the log, so that it reuses its files."
+                 The history has its default size, but 32 MiB for values of 100 B. Larger values also fill the write-ahead log, so that it reuses its files."
             );
         }
         if !extra_delay.is_zero() {
