@@ -133,7 +133,8 @@ impl World {
             Theme::Watches => self.watch(random),
             Theme::Locks => self.use_lock(random),
             Theme::All => {
-                random.one_of(&[World::read, World::watch, World::use_lock])(self, random)
+                let calls = [World::read, World::watch, World::use_lock];
+                random.one_of(&calls)(self, random)
             }
         }
     }
