@@ -103,7 +103,7 @@ pub(super) fn plan(random: &mut Random, options: &Options) -> Plan {
         plan.parameters.client_window = 256;
     }
     if plan.large_values {
-        limits_in_bytes(random, &mut plan.parameters);
+        limits_in_bytes(random, &mut plan.parameters, replicas);
     }
     plan.operations = random.between(8, 26) / u64::from(plan.clients) + 4;
     match options.control {
@@ -206,8 +206,10 @@ fn parameters(random: &mut Random) -> Parameters {
 }
 
 /// Sets limits that values of a few hundred bytes reach.
-fn limits_in_bytes(random: &mut Random, parameters: &mut Parameters) {
-    parameters.result_bytes = 3_072;
+fn limits_in_bytes(random: &mut Random, parameters: &mut Parameters, replicas: u16) {
+    // Administrators need the overview. It lists each member twice, and three more may join.
+    let overview_bytes = 1_024 + 256 * (u64::from(replicas) + 3);
+    parameters.result_bytes = overview_bytes.max(3_072);
     parameters.client_kept_bytes =
         (parameters.result_bytes + REPLY_OVERHEAD) * random.between(2, 4);
     parameters.bundle_bytes = 2_048;
