@@ -40,6 +40,8 @@ impl Link {
 
     const FAST: Link = Link { mbits: 1_000, latency: Span::microseconds(500) };
 
+    pub const DISTANT: Link = Link { latency: Span::milliseconds(75), ..Link::FAST };
+
     pub fn time_for(self, bytes: usize) -> Span {
         Span((8 * bytes as u64).div_ceil(self.mbits))
     }
@@ -88,25 +90,17 @@ pub(super) fn draw(random: &mut Random, plan: &mut Plan, options: &Options) {
         return;
     }
     if plan.replicas == 4 && !plan.large_values && random.in_thousand(FULL_SIZE) {
-        plan.hostile = vec![ClientAttack::AmplifiesReads];
-        // So the burst arrives together, and fills a batch.
-        plan.network = GOOD_NETWORK;
-        plan.settings.pipeline = plan.settings.pipeline.min(3);
-        let Parameters { bundle_operations, batch_items, client_sessions, .. } =
-            Parameters::default();
-        let client_window = 16 * bundle_operations;
-        plan.parameters = Parameters {
-            bundle_operations,
-            batch_items,
-            client_sessions,
-            client_window,
-            ..plan.parameters
-        };
+        if options.behaviour.is_none() && random.in_thousand(500) {
+            widen_the_window(plan);
+        }
+        amplify_reads(plan);
     } else if random.in_thousand(WITH_SMALL_QUEUES) {
         shrink_queues(random, plan);
         plan.hostile.extend(random.in_thousand(100).then_some(ClientAttack::ReadsNothing));
     }
-    if plan.twins.is_none() && plan.healed_network == GOOD_NETWORK && random.in_thousand(WITH_TCP) {
+    let may_add_connections =
+        plan.tcp.is_none() && plan.twins.is_none() && plan.healed_network == GOOD_NETWORK;
+    if may_add_connections && random.in_thousand(WITH_TCP) {
         add_connections(random, plan);
     }
     for _ in 0..random.below(2) {
@@ -129,6 +123,36 @@ pub(super) fn draw(random: &mut Random, plan: &mut Plan, options: &Options) {
             (0..plan.replicas).map(ReplicaId).filter(|_| random.in_thousand(400)).collect();
     }
     plan.faults.sort();
+}
+
+/// Lets a hostile client send a burst of small requests with large results, at their real size.
+fn amplify_reads(plan: &mut Plan) {
+    plan.hostile = vec![ClientAttack::AmplifiesReads];
+
+    // So the burst arrives together, and fills a batch.
+    plan.network = GOOD_NETWORK;
+    plan.settings.pipeline = plan.settings.pipeline.min(3);
+    let Parameters { bundle_operations, batch_items, client_sessions, .. } = Parameters::default();
+    plan.parameters = Parameters {
+        bundle_operations,
+        batch_items,
+        client_sessions,
+        client_window: 16 * bundle_operations,
+        ..plan.parameters
+    };
+}
+
+/// Lets one party's requests reach the cap of a batch (NC-9). A correct primary proposes only a
+/// window of them at once (SC-2), and that is large enough only if the replicas are far apart.
+fn widen_the_window(plan: &mut Plan) {
+    use_defaults_without_faults(plan);
+    let limits = quorate_link::ConnectionLimits::default();
+    plan.tcp = Some(Tcp { replicas: vec![Link::DISTANT], clients: Link::FAST, limits });
+    plan.healed_network = GOOD_NETWORK;
+
+    // The whole burst waits for the batch in progress. If its first request went ahead, the primary
+    // would learn how much work the others are (SC-3).
+    plan.settings.pipeline = 1;
 }
 
 /// Damages most disks at once, several times, and disturbs their repairs.

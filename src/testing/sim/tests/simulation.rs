@@ -49,6 +49,20 @@ fn hostile_parties_stay_within_their_bounds() {
     }
 }
 
+/// NC-9: few plans reach the cap, so a change of the scheduler can put it out of reach unnoticed.
+#[test]
+fn distant_replicas_reach_the_cap_of_a_batch() {
+    let is_distant = |options: &Options| {
+        let plan = Plan::of(options);
+        !plan.hostile.is_empty() && plan.tcp.is_some_and(|tcp| tcp.replicas == [Link::DISTANT])
+    };
+    let distant = (0..).map(|seed| Options { seed, ..Options::default() }).filter(is_distant);
+
+    let mut reports = distant.take(10).map(run);
+
+    assert!(reports.any(|report| report.coverage.0.contains_key("event Skipped")));
+}
+
 /// M-4
 #[test]
 fn faults_move_in_directed_schedules() {
