@@ -125,6 +125,17 @@ fn expensive_page_is_repeated_only_if_the_client_has_seen_that_it_is_lost() {
 }
 
 #[test]
+fn later_grant_makes_a_running_stream_a_carrier() {
+    let mut solo = Solo::new(1);
+    send(&mut solo, Grant { is_carrier: false, ..grant("a") });
+    send(&mut solo, Grant { is_carrier: true, ..grant("a") });
+
+    let sent = pages(&write(&mut solo, "a", &"x".repeat(300)));
+
+    assert!(matches!(sent[0].events[0].1, StreamedEvent::Full(_)), "{sent:?}");
+}
+
+#[test]
 fn only_carriers_send_large_events() {
     let mut solo = Solo::new(1);
     write(&mut solo, "a", "small");

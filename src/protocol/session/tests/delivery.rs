@@ -5,7 +5,7 @@ use super::*;
 const MEGABYTE: usize = 1 << 20;
 
 impl TestClient {
-    fn with_defaults() -> TestClient {
+    pub(super) fn with_defaults() -> TestClient {
         let parameters = Parameters::default();
         TestClient::with_genesis(Genesis { parameters, ..genesis(4) }, ClientSettings::default())
     }

@@ -106,6 +106,16 @@ fn read_counts_first_answer_of_each_replica() {
     assert_eq!(client.outcomes(), []);
 }
 
+/// Each answer is kept until the read ends, so a liar must not choose its size.
+#[test]
+fn separate_answers_must_be_small() {
+    let mut client = TestClient::with_defaults();
+    client.session.ask(client.now, crate::Query::Each, "get".into()).expect("a small query");
+
+    assert_eq!(client.deliver(0, answer(&"x".repeat(1_024), 7)), Ok(()));
+    assert_eq!(client.deliver(1, answer(&"x".repeat(1_025), 7)), Err(Reject::TooLarge));
+}
+
 #[test]
 fn rejects_wrong_or_oversized_read_answers() {
     let mut client = TestClient::new();
