@@ -257,7 +257,12 @@ impl Disk {
         if recover {
             self.unconfirmed_keys = None;
             self.is_marked_rolled_back = false;
-            set_aside(&self.files, Path::new(DIRECTORY))?;
+            if let Err(error) = set_aside(&self.files, Path::new(DIRECTORY)) {
+                // After a failed sync, a file may look moved, and return with the next power
+                // failure. So the operator reboots to see what is really there.
+                self.files.lose_power(0);
+                return Err(error);
+            }
             self.durable = Default::default();
             self.damage = None;
             self.unsynced = Default::default();
