@@ -287,6 +287,10 @@ impl Checkpoints {
         self.last_fetched = seq;
         self.has_lacked_room = false;
 
+        // An earlier certificate is useless without its state. On a full disk, nothing becomes
+        // stable, so each transfer would leave one behind.
+        self.superseded.retain(|number, _| *number > seq || self.own.contains_key(number));
+
         // A higher certificate may come before the state is on disk, so this one must stay.
         // Otherwise, a replica that fetches or saves states more slowly than its peers make them
         // would never have a stable checkpoint.
