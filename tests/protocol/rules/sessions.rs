@@ -9,8 +9,8 @@ use quorate_session as client;
 use quorate_session::{ReadSource, Recipient, Session, Setup, TicketOutcome};
 use quorate_state::Refusal;
 use std::sync::Arc;
-use world::solo::{get, put};
-use world::{R0, R1, World, client_key, parameters};
+use world::solo::{Solo, get, put};
+use world::{Cluster, R0, R1, World, client_key, parameters};
 
 fn world_with_one_session() -> World {
     World::with(4, Parameters { client_sessions: 1, ..parameters() }, ReplicaSettings::default())
@@ -64,9 +64,9 @@ fn later_operation_fences_an_abandoned_one() {
     }
 }
 
-fn request(world: &World, process: u128, born: u64) -> Signed<Request> {
+fn request(cluster: &Cluster, process: u128, born: u64) -> Signed<Request> {
     let session = SessionId { process: ProcessId(process), born: Seq(born) };
-    world.sign(Request { session, ..world.write(0, 1).body })
+    cluster.sign(Request { session, ..cluster.write(0, 1).body })
 }
 
 /// CL-14: the primary drops the request, or orders it without effect. The backups must not wait for
@@ -83,6 +83,22 @@ fn expired_and_future_requests_leave_the_pool() {
     world.pass(Span::seconds(30));
     assert!(world.running().all(|replica| replica.memory_usage().waiting == 0));
     assert_eq!((world.views(), world.replies(0, 1).len()), (vec![View(0); 4], 8));
+}
+
+/// CL-14: no batch has a request of the waiting session, so only the eviction can remove it.
+#[test]
+fn eviction_removes_waiting_requests_of_other_sessions_immediately() {
+    let parameters = Parameters { client_sessions: 1, ..parameters() };
+    let mut solo = Solo::with(4, 1, parameters, ReplicaSettings::default());
+    let evicted = solo.batch_of(&[&request(&solo, 1, 1)]);
+    solo.decide(0, 1, &evicted);
+    let waiting = request(&solo, 2, 1);
+    solo.submit(&waiting);
+    assert_ne!(solo.replica().memory_usage().waiting, 0);
+
+    let evicting = solo.batch_of(&[&request(&solo, 3, 2)]);
+    solo.decide(0, 2, &evicting);
+    assert_eq!(solo.replica().memory_usage().waiting, 0);
 }
 
 /// A process of client 0. It also receives the messages for its siblings.

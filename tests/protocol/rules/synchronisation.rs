@@ -341,6 +341,24 @@ fn each_state_that_does_not_fit_allows_one_further_fetch() {
     assert_eq!(behind.solo.stable(), 80);
 }
 
+/// SY-4, S7: on a full disk, no checkpoint becomes stable, and so none drops the earlier ones.
+#[test]
+fn transfers_to_a_full_disk_leave_nothing_behind() {
+    let mut behind = Behind::new(1);
+    behind.solo.holds_saves = true;
+    behind.finish();
+    let held = behind.solo.replica().memory_usage().checkpoints;
+
+    for seq in [80, 120, 160] {
+        behind.solo.input(Input::NoRoom);
+        assert!(others_advance(&mut behind, seq));
+        behind.finish();
+        assert_eq!(behind.solo.replica().memory_usage().checkpoints, held, "at {seq}");
+    }
+    behind.solo.write_states();
+    assert_eq!(behind.solo.stable(), 160);
+}
+
 /// SY-4, CP-1: within its window, a replica fetches no state, because it can execute.
 #[test]
 fn own_certified_state_replaces_a_fetched_one_that_does_not_fit() {
