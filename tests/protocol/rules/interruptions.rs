@@ -3,7 +3,7 @@
 use quorate_core::types::{Epoch, Seq, Span, View};
 use quorate_core::wire::List;
 use quorate_message::{EpochProof, PeerMessage, SignedVote};
-use quorate_replica::{Input, Participation, ReplicaSettings};
+use quorate_replica::{Input, Notice, Participation, ReplicaSettings};
 use world::solo::{Behind, Out, Solo, parts_asked};
 use world::{Cluster, R1, R2, R3, Signatures, World, parameters};
 
@@ -82,6 +82,48 @@ fn restarted_replica_does_not_vote_above_the_end_of_the_epoch() {
     out.extend(solo.propose(0, 41, &batch));
     out.extend(solo.answer_start());
     assert_eq!(out.prepares(), []);
+}
+
+/// EP-9, CP-5: only the cluster file tells the replica that its state is not the certified one.
+#[test]
+fn start_compares_its_state_with_the_epoch_proof_in_the_cluster_file() {
+    let (_, of_same_state) = in_next_epoch(1);
+    let (_, of_other_state) = Solo::new(1).next_epoch(40);
+    for (proof, has_diverged) in [(of_same_state, false), (of_other_state, true)] {
+        let mut solo = before_last_checkpoint(2);
+        solo.cluster = solo.cluster.with_file(vec![proof]);
+        let out = solo.start();
+        let reports = out.events(|notice| matches!(notice, Notice::Diverged { .. }).then_some(()));
+        assert_eq!(reports.len(), usize::from(has_diverged));
+        assert_eq!(solo.replica().is_in_transfer(), has_diverged);
+    }
+}
+
+/// EP-7, S7: no checkpoint within an epoch becomes stable at this replica.
+#[test]
+fn replica_that_fetches_each_epoch_drops_the_states_of_older_ones() {
+    let mut behind = Behind { solo: Solo::new(2), donor: Solo::new(1), asked: vec![], target: 0 };
+    let mut starts = Vec::new();
+    for _ in 0..4 {
+        let Behind { solo, donor, .. } = &mut behind;
+        // A replica cannot end one epoch right after another.
+        donor.now = donor.now.plus(Span::seconds(24 * 3600));
+        let next = donor.next_key(3, 1);
+        donor.order_next_key(donor.executed() + 1, &next);
+        let start = donor.replica().agreed().next_epoch.end().expect("the epoch ends");
+        let (_, proof) = donor.advance_to(start.0).epoch_proofs.remove(0);
+        donor.answer_start();
+
+        let mut out = solo.peer(1, PeerMessage::EpochProofs(List(vec![EpochProof::clone(&proof)])));
+        solo.status_from(0, 0, start.0, start.0);
+        out.extend(solo.pass(Span::milliseconds(200)));
+        behind.asked = parts_asked(&out);
+        behind.target = start.0;
+        behind.finish();
+        starts.push(start);
+    }
+    let is_held = |start| behind.solo.replica().checkpoint_state(start).is_some();
+    assert_eq!(Vec::from_iter(starts.into_iter().map(is_held)), [false, false, true, true]);
 }
 
 /// ST-5: the vote and the compaction are in one step.

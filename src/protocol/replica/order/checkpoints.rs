@@ -79,6 +79,11 @@ impl Checkpoints {
         }
         self.saved.forget_below(start);
 
+        // Usually, a stable checkpoint drops the older states. But a replica that lags may go from
+        // one epoch to the next without one, and would keep a state of each.
+        let oldest_needed = self.start.min(self.last_durable());
+        self.own.retain(|seq, _| *seq >= oldest_needed);
+
         // Only the first state of the epoch can still become durable.
         self.own.retain(|seq, own| own.is_durable || *seq >= start);
         self.unhashed.retain(|seq, _| *seq >= start && !self.diverged);
