@@ -1,7 +1,7 @@
 """Compares the puts of 64 tasks: with this client, and with gRPC through a gateway. It alternates between the two.
 
 Usage: after `install.sh --release`, and `pip install etcd3 'protobuf<3.21'` in target/python:
-       QUORATE=target/release/quorate target/python/bin/python tests/external/python/bench.py
+       QUORATE=target/dist/quorate target/python/bin/python tests/external/python/bench.py
 """
 
 import asyncio
