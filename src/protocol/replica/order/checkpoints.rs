@@ -50,7 +50,7 @@ pub(crate) struct Checkpoints {
     /// This replica's states at checkpoints.
     ///
     /// The oldest is that of the stable checkpoint before the current one, because peers may still
-    /// fetch it.
+    /// fetch it. After a change of epoch, older ones stay until the next stable checkpoint.
     own: BTreeMap<Seq, OwnCheckpoint>,
     /// The checkpoint of the last state that this replica has fetched in this epoch.
     last_fetched: Seq,
