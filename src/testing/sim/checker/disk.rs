@@ -1,7 +1,8 @@
 //! Checks that the data a vote depends on would survive a crash (ST-1).
 
-use super::ledger::{Vote, VoteKind, digest_of};
+use super::ledger::{Vote, VoteKind, digest_of, votes_in};
 use quorate_core::types::{Digest, Epoch, Seq};
+use quorate_message::PeerMessage;
 use quorate_message::batch::NULL;
 use quorate_replica::Record;
 use quorate_state::Tree;
@@ -33,18 +34,28 @@ impl OnDisk<'_> {
         (saved.0 + 1..=seq.0).all(|number| self.decided.contains_key(&Seq(number)))
     }
 
+    /// The checkpoint votes in the log whose state the disk does not reproduce.
+    pub(super) fn votes_without_state(&self) -> impl Iterator<Item = Vote> {
+        self.records.iter().flat_map(|record| match record {
+            Record::Checkpoint(signed) if !self.reproduces(signed.body.seq) => {
+                votes_in(self.epoch(), &PeerMessage::Checkpoint(signed.clone()))
+            }
+            _ => Vec::new(),
+        })
+    }
+
     /// Checks that the disk holds the data that a vote depends on.
     ///
     /// A stable checkpoint at or above the vote's number also suffices, and so does a later epoch.
-    /// A repeated checkpoint vote needs no state: the state may be damaged since.
-    pub(super) fn check_durable(&self, vote: &Vote, is_new: bool) -> Result<(), String> {
+    /// `needs_state` is false for a checkpoint vote whose state may have been damaged since.
+    pub(super) fn check_durable(&self, vote: &Vote, needs_state: bool) -> Result<(), String> {
         let holds = match vote.kind {
             VoteKind::Propose => self.has_proposal(vote) || self.is_reserved(vote),
             VoteKind::Prepare => {
                 (self.has_prepare(vote) && self.has_new_view(vote.view)) || self.is_reserved(vote)
             }
             VoteKind::Commit => self.has_prepared(vote) && self.has_new_view(vote.view),
-            VoteKind::Checkpoint => self.has_checkpoint(vote, is_new),
+            VoteKind::Checkpoint => self.has_checkpoint(vote, needs_state),
             VoteKind::ViewChange => self.has_view_change(vote),
             VoteKind::NewView => self.has_new_view(vote.view),
         };
@@ -203,7 +214,7 @@ impl OnDisk<'_> {
         })
     }
 
-    fn has_checkpoint(&self, vote: &Vote, is_new: bool) -> bool {
+    fn has_checkpoint(&self, vote: &Vote, needs_state: bool) -> bool {
         let is_recorded = self.records.iter().any(|record| match record {
             Record::Checkpoint(signed) => {
                 let body = &signed.body;
@@ -212,7 +223,7 @@ impl OnDisk<'_> {
             _ => false,
         });
         let state = self.states.get(&Seq(vote.seq));
-        let may_lack = !is_new || self.lost_state;
+        let may_lack = !needs_state || self.lost_state;
         let has_state =
             self.reproduces(Seq(vote.seq)) && state.is_none_or(|tree| tree.digest() == vote.digest);
         is_recorded && (may_lack || has_state)

@@ -6,7 +6,7 @@ use super::{Checker, Invariant, OnDisk, Vote, ledger};
 use quorate_core::crypto::Signature;
 use quorate_core::types::{Epoch, ReplicaId};
 use quorate_message::{Evidence, Parameters, PeerMessage};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// What the replicas have let out, and so must have on disk.
 #[derive(Default)]
@@ -22,6 +22,8 @@ pub(super) struct Durability {
     pub(super) recorded_views: BTreeMap<ReplicaId, u64>,
     /// Evidence that each replica sent. It was on disk by then.
     pub(super) shown_evidence: BTreeMap<ReplicaId, Vec<Evidence>>,
+    /// Logged checkpoint votes whose state was lost to damage. They are still sent (ST-12).
+    votes_for_lost_states: BTreeSet<Vote>,
 }
 
 impl Checker {
@@ -71,6 +73,12 @@ impl Checker {
         }
     }
 
+    /// Records that the files of a replica are intact again. It may still have to fetch the states
+    /// that the damage has cost it.
+    pub fn record_repair(&mut self, on_disk: &OnDisk<'_>) {
+        self.durability.votes_for_lost_states.extend(on_disk.votes_without_state());
+    }
+
     /// Checks a vote in an output of its signer.
     pub(super) fn check_exposed(&mut self, vote: &Vote, on_disk: &OnDisk<'_>) {
         self.export_vote(vote, on_disk);
@@ -86,7 +94,8 @@ impl Checker {
                 self.check_assembled(vote);
             }
         }
-        self.require(Invariant::Durability, on_disk.check_durable(vote, is_new));
+        let needs_state = is_new && !self.durability.votes_for_lost_states.contains(vote);
+        self.require(Invariant::Durability, on_disk.check_durable(vote, needs_state));
         let Parameters { checkpoint_interval, window, .. } = self.configuration(epoch).parameters;
         let spared =
             self.durability.promises.get(&from).map_or(0, |promises| promises.spared_records);

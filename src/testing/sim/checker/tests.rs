@@ -605,6 +605,26 @@ fn accepts_checkpoint_vote_with_saved_state() {
     assert_eq!(checker.violation, None);
 }
 
+/// ST-12: a crash has kept the first vote from leaving, and its state was damaged afterwards.
+#[test]
+fn only_checkpoint_votes_from_before_a_repair_may_lack_their_state() {
+    let mut checker = checker();
+    let digest = Tree::new().digest();
+    let [before, after] = [4, 8].map(|seq| sign(Checkpoint { seq: Seq(seq), digest, by: r(1) }));
+    let records = [before.clone(), after.clone()].map(Record::Checkpoint);
+    checker.record_repair(&OnDisk {
+        records: vec![&records[0]],
+        decided: &crate::checker::disk::NO_BATCHES,
+        states: &BTreeMap::new(),
+        lost_state: true,
+    });
+
+    send(&mut checker, 1, &PeerMessage::Checkpoint(before), &records);
+    assert_eq!(checker.violation, None);
+    send(&mut checker, 1, &PeerMessage::Checkpoint(after), &records);
+    assert_eq!(checker.violation.map(|seen| seen.invariant), Some(Invariant::Durability));
+}
+
 #[test]
 fn checks_votes_again_in_later_epoch() {
     let mut checker = checker();

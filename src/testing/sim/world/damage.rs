@@ -89,6 +89,7 @@ impl World {
             return;
         }
         self.coverage.count("event disk repaired");
+        self.checker.record_repair(&node.disk.durable_data());
         if let Some(lost) = node.disk.end_repair(&mut node.random)
             && node.disk_status == DiskStatus::Intact
         {
