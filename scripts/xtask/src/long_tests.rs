@@ -3,9 +3,11 @@
 use crate::Result;
 use crate::process::{Binary, CommandExt, cargo, is_installed, supervised, target_directory};
 use clap::Args;
+use std::path::Path;
+use std::process::Stdio;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// Simulate new seeds until Ctrl-C or a failure
+/// Simulate new seeds until Ctrl-C, and list those that fail
 #[derive(Args)]
 pub struct Soak {
     /// The first seed; by default derived from the clock
@@ -57,16 +59,38 @@ pub fn soak(options: &Soak) -> Result {
     let runs = options.runs;
     let rounds = options.rounds.unwrap_or(u64::MAX);
     let binary = options.binary.or_build("quorate-sim", "release")?;
-    let simulate = |words: String| supervised(&binary).words(&words).run();
+    let mut failures = Vec::new();
     for round in 0..rounds {
         let start = first + round * runs;
         let end = start + runs;
         let searches_end = start + runs.div_ceil(SEARCH_LENGTH);
-        simulate(format!("--seeds {start}..{end}"))?;
-        simulate(format!("--seeds {start}..{searches_end} --search {}", runs.min(SEARCH_LENGTH)))?;
-        println!("no violation in the seeds {first}..{end}");
+        let searches =
+            format!("--seeds {start}..{searches_end} --search {}", runs.min(SEARCH_LENGTH));
+        failures.extend(simulate(&binary, &format!("--seeds {start}..{end}"))?);
+        failures.extend(simulate(&binary, &searches)?);
+
+        // Each round repeats the whole list, because Ctrl-C may end the next one.
+        println!("{} failures in the seeds {first}..{end}", failures.len());
+        failures.iter().for_each(|failure| println!("{failure}"));
     }
-    Ok(())
+    if failures.is_empty() { Ok(()) } else { Err("the runs above have failed".into()) }
+}
+
+/// Returns a line for each failure.
+fn simulate(binary: &Path, arguments: &str) -> Result<Vec<String>> {
+    let mut simulator = supervised(binary);
+    let output =
+        simulator.words(arguments).arg("--keep-going").stderr(Stdio::inherit()).output()?;
+    let report = String::from_utf8_lossy(&output.stdout);
+    print!("{report}");
+    let failed = report.lines().filter(|line| line.starts_with("FAILED "));
+    let mut failures = Vec::from_iter(failed.map(String::from));
+
+    // Coverage is missing, or the simulator itself has crashed.
+    if failures.is_empty() && !output.status.success() {
+        failures.push(format!("FAILED quorate-sim {arguments}: {}", output.status));
+    }
+    Ok(failures)
 }
 
 pub fn torture(options: &Torture) -> Result {

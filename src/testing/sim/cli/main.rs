@@ -27,7 +27,7 @@ use quorate_byzantine::behaviours;
 use quorate_sim::recording::Keep;
 use quorate_sim::shrink::{Failing, Shrunk, shrink};
 use quorate_sim::{Control, Invariant, Options, Plan, Report};
-use runs::{Failure, How, Sum};
+use runs::{Failure, How, Sum, Sweep};
 use std::io::Write;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -44,7 +44,7 @@ const MISSING_COVERAGE: u8 = 13;
 
 /// Test simulated clusters with random faults, reproducible by seed
 ///
-/// Stops at the lowest seed that breaks an invariant.
+/// Without --keep-going, it stops at the lowest seed that breaks an invariant.
 #[derive(Parser)]
 #[command(name = "quorate-sim", version)]
 #[command(after_help = "Examples:
@@ -67,6 +67,9 @@ struct Simulate {
     /// Run the seeds from A to B - 1
     #[arg(long, value_name = "A..B", value_parser = parse_seeds, default_value = "0..1000")]
     seeds: Range<u64>,
+    /// Go on after a failure, and list all runs that have failed
+    #[arg(long, conflicts_with = "single")]
+    keep_going: bool,
     /// Spend this many runs per seed searching for short schedules that reach new states
     #[arg(long, value_name = "RUNS", conflicts_with_all = ["seed", "replicas", "behaviour"])]
     search: Option<u64>,
@@ -161,7 +164,7 @@ impl Simulate {
             && self.behaviour.is_none()
             && self.control.is_none()
             && self.search.is_none();
-        let is_complete = is_random && sum.failure.is_none() && sum.runs >= expected::ENOUGH_SEEDS;
+        let is_complete = is_random && sum.runs >= expected::ENOUGH_SEEDS;
         let missing = if is_complete { expected::missing(&sum.coverage) } else { vec![] };
         self.print(&sum, shrunk.as_ref(), &missing);
         if let Some(path) = &self.html
@@ -215,19 +218,19 @@ impl Simulate {
     fn run_simulations(&self) -> Sum {
         match (self.single_run(), self.search) {
             (Some(options), _) if self.trace => self.trace(&options),
-            (Some(options), _) => runs::run_all(0..1, 1, |_| options.clone()),
+            (Some(options), _) => runs::run_all(0..1, Sweep::SINGLE, |_| options.clone()),
             (None, Some(count)) => {
-                runs::search_all(self.seeds.clone(), self.jobs(), count, &self.options(0))
+                runs::search_all(self.seeds.clone(), self.sweep(), count, &self.options(0))
             }
             (None, None) => {
-                runs::run_all(self.seeds.clone(), self.jobs(), |seed| self.options(seed))
+                runs::run_all(self.seeds.clone(), self.sweep(), |seed| self.options(seed))
             }
         }
     }
 
-    fn jobs(&self) -> usize {
+    fn sweep(&self) -> Sweep {
         let cores = || std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-        self.jobs.map_or_else(cores, usize::from)
+        Sweep { jobs: self.jobs.map_or_else(cores, usize::from), keeps_going: self.keep_going }
     }
 
     fn options(&self, seed: u64) -> Options {
@@ -251,7 +254,7 @@ impl Simulate {
     /// Runs one simulation and prints its events; with JSON output, to standard error.
     fn trace(&self, options: &Options) -> Sum {
         let mut lines = Vec::new();
-        let sum = runs::run_all(0..1, 1, |_| options.clone());
+        let sum = runs::run_all(0..1, Sweep::SINGLE, |_| options.clone());
         let report = match sum.failure.as_ref().map(|failure| &failure.how) {
             Some(How::Violation(report)) => Some(Report::clone(report)),
             Some(How::Panic(_)) => None,
@@ -281,8 +284,10 @@ impl Simulate {
     fn print(&self, sum: &Sum, shrunk: Option<&Shrunk>, missing: &[String]) {
         let command =
             sum.failure.as_ref().map(|failure| self.command(&failure.options)).unwrap_or_default();
+        let failed = sum.failed.values().map(|(options, cause)| (self.command(options), &**cause));
+        let failed = Vec::from_iter(failed.filter(|_| self.keep_going));
         if self.output == Output::Json {
-            return say!("{}", show::as_json(sum, shrunk, missing, &command));
+            return say!("{}", show::as_json(sum, shrunk, missing, &command, &failed));
         }
         say!("{}\n\n{}\n", show::coverage(sum), show::totals(sum));
         match &sum.failure {
@@ -295,6 +300,9 @@ impl Simulate {
         if !missing.is_empty() {
             say!("{}", show::missing_coverage(missing));
         }
+        for (command, cause) in failed {
+            say!("FAILED {command}: {cause}");
+        }
     }
 
     /// The command that repeats a run.
@@ -306,6 +314,9 @@ impl Simulate {
         };
         if self.hostile_party {
             command += " --hostile-party";
+        }
+        if let Some(mbits) = self.link_mbits {
+            command += &format!(" --link-mbits {mbits}");
         }
         if self.restarts {
             command += " --restarts";

@@ -1,4 +1,4 @@
-//! Runs seeds on all cores and reports the lowest seed that fails.
+//! Runs seeds on all cores and collects those that fail.
 
 use indicatif::{ProgressBar, ProgressStyle};
 use quorate_core::sync::Mutex;
@@ -6,6 +6,7 @@ use quorate_sim as sim;
 use quorate_sim::search::Search;
 use quorate_sim::{Coverage, Options, Report};
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::io::Write;
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -25,6 +26,17 @@ pub enum How {
     Panic(String),
 }
 
+impl How {
+    /// In one line.
+    fn cause(&self) -> String {
+        let text = match self {
+            How::Violation(report) => report.violation.iter().map(ToString::to_string).collect(),
+            How::Panic(text) => text.clone(),
+        };
+        text.replace('\n', " ")
+    }
+}
+
 /// The combined results of all runs.
 #[derive(Default)]
 pub struct Sum {
@@ -40,6 +52,21 @@ pub struct Sum {
     pub proof_trace: Vec<String>,
     /// The failure with the lowest seed.
     pub failure: Option<Failure>,
+    /// Each failed run with its cause, by its seed or that of its search. A whole [`Failure`] has
+    /// all events of its run, so thousands of them would not fit in memory.
+    pub failed: BTreeMap<u64, (Options, String)>,
+}
+
+/// How a range of seeds is run.
+#[derive(Clone, Copy)]
+pub struct Sweep {
+    pub jobs: usize,
+    /// Whether higher seeds still run after one has failed.
+    pub keeps_going: bool,
+}
+
+impl Sweep {
+    pub const SINGLE: Sweep = Sweep { jobs: 1, keeps_going: false };
 }
 
 impl Sum {
@@ -64,6 +91,7 @@ impl Sum {
     }
 
     fn fail(&mut self, failure: Failure) {
+        self.failed.insert(failure.from, (failure.options.clone(), failure.how.cause()));
         if self.failure.as_ref().is_none_or(|first| failure.from < first.from) {
             self.failure = Some(failure);
         }
@@ -104,10 +132,10 @@ pub fn run_one(options: &Options) -> Result<Report, Failure> {
     }
 }
 
-/// Runs all seeds of a range until one fails.
-pub fn run_all(range: Range<u64>, jobs: usize, options: impl Fn(u64) -> Options + Sync) -> Sum {
+/// Runs the seeds of a range.
+pub fn run_all(range: Range<u64>, sweep: Sweep, options: impl Fn(u64) -> Options + Sync) -> Sum {
     let bar = progress(range.end - range.start);
-    let sum = for_each_seed(range, jobs, |seed, sum, _| {
+    let sum = for_each_seed(range, sweep, |seed, sum, _| {
         let outcome = run_one(&options(seed));
         bar.inc(1);
         add_outcome(sum, seed, outcome)
@@ -116,10 +144,10 @@ pub fn run_all(range: Range<u64>, jobs: usize, options: impl Fn(u64) -> Options 
     sum
 }
 
-/// Runs a search with `count` schedules for each seed of a range, until one fails.
-pub fn search_all(range: Range<u64>, jobs: usize, count: u64, options: &Options) -> Sum {
+/// Runs a search with `count` schedules for each seed of a range. A failure ends its search.
+pub fn search_all(range: Range<u64>, sweep: Sweep, count: u64, options: &Options) -> Sum {
     let bar = progress((range.end - range.start).saturating_mul(count));
-    let sum = for_each_seed(range, jobs, |seed, sum, is_needed| {
+    let sum = for_each_seed(range, sweep, |seed, sum, is_needed| {
         let mut search = Search::new(seed);
         for _ in 0..count {
             let schedule = search.propose(options);
@@ -154,19 +182,19 @@ fn add_outcome(sum: &Mutex<Sum>, from: u64, outcome: Result<Report, Failure>) ->
     false
 }
 
-/// Calls `run` for each seed on `jobs` threads, until the lowest seed for which it returns true.
+/// Calls `run` for each seed on several threads. It returns whether that seed has failed.
 ///
 /// Its last argument tells whether the seed is still needed.
 fn for_each_seed(
     range: Range<u64>,
-    jobs: usize,
+    sweep: Sweep,
     run: impl Fn(u64, &Mutex<Sum>, &dyn Fn() -> bool) -> bool + Sync,
 ) -> Sum {
     let next = AtomicU64::new(range.start);
     let end = AtomicU64::new(range.end);
     let sum = Mutex::new(Sum::default());
     std::thread::scope(|scope| {
-        for _ in 0..jobs {
+        for _ in 0..sweep.jobs {
             scope.spawn(|| {
                 loop {
                     let seed = next.fetch_add(1, Ordering::SeqCst);
@@ -175,7 +203,7 @@ fn for_each_seed(
                     if !is_needed() {
                         return;
                     }
-                    if run(seed, &sum, &is_needed) {
+                    if run(seed, &sum, &is_needed) && !sweep.keeps_going {
                         end.fetch_min(seed, Ordering::SeqCst);
                     }
                 }
@@ -194,4 +222,22 @@ fn progress(count: u64) -> ProgressBar {
     let style =
         ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar());
     ProgressBar::new(count).with_style(style)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_sweep_that_keeps_going_finds_all_failures() {
+        for (keeps_going, expected) in [(false, vec![3]), (true, vec![3, 7])] {
+            let sum = for_each_seed(0..10, Sweep { jobs: 1, keeps_going }, |seed, sum, _| {
+                let how = How::Panic(String::new());
+                let failure = Failure { options: Options::default(), from: seed, how };
+                seed % 4 == 3 && add_outcome(sum, seed, Err(failure))
+            });
+            assert_eq!(Vec::from_iter(sum.failed.into_keys()), expected);
+            assert_eq!(sum.failure.map(|lowest| lowest.from), Some(3));
+        }
+    }
 }

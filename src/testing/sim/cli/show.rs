@@ -99,6 +99,8 @@ struct Summary<'a> {
     coverage: &'a BTreeMap<String, u64>,
     missing_coverage: &'a [String],
     failure: Option<FailedRun<'a>>,
+    /// With `--keep-going`, the command and the cause of each failed run.
+    failed: &'a [(String, &'a str)],
 }
 
 #[derive(Serialize)]
@@ -115,7 +117,13 @@ struct FailedRun<'a> {
     shrunk_last_events: Option<&'a [String]>,
 }
 
-pub fn as_json(sum: &Sum, shrunk: Option<&Shrunk>, missing: &[String], command: &str) -> String {
+pub fn as_json(
+    sum: &Sum,
+    shrunk: Option<&Shrunk>,
+    missing: &[String],
+    command: &str,
+    failed: &[(String, &str)],
+) -> String {
     let failure = sum.failure.as_ref().map(|failure| {
         let (report, panic) = match &failure.how {
             How::Panic(text) => (None, text.as_str()),
@@ -145,6 +153,7 @@ pub fn as_json(sum: &Sum, shrunk: Option<&Shrunk>, missing: &[String], command: 
         coverage: &sum.coverage.0,
         missing_coverage: missing,
         failure,
+        failed,
     };
     serde_json::to_string_pretty(&summary).expect("all keys are strings")
 }
