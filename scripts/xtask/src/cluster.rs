@@ -1,6 +1,6 @@
 //! Replicas on loopback, each in its own process.
 
-use crate::process::{CommandExt, Server, supervised, wait_until};
+use crate::process::{CommandExt, Server, supervised};
 use crate::{Result, http};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -19,11 +19,7 @@ pub struct Cluster {
 
 impl Cluster {
     /// Writes the keys and configuration files.
-    pub fn init(binary: &Path, directory: PathBuf, base_port: u16) -> Result<Self> {
-        Self::init_with(binary, directory, base_port, "--clients 8")
-    }
-
-    pub fn init_with(
+    pub fn init(
         binary: &Path,
         directory: PathBuf,
         base_port: u16,
@@ -54,12 +50,6 @@ impl Cluster {
         )
     }
 
-    pub fn start_all(&self) -> Result<Vec<Server>> {
-        let replicas = (0..REPLICAS).map(|id| self.start(id, "")).collect::<Result<_>>()?;
-        wait_until("all replicas are ready", || (0..REPLICAS).all(|id| self.is_ready(id)))?;
-        Ok(replicas)
-    }
-
     pub fn is_ready(&self, id: u16) -> bool {
         self.admin_page(id, "/readyz").is_some()
     }
@@ -69,13 +59,6 @@ impl Cluster {
         let prefix = format!("quorate_{name} ");
         let page = self.admin_page(id, "/metrics")?;
         page.lines().find_map(|line| line.strip_prefix(&prefix))?.parse().ok()
-    }
-
-    /// A statistic of the store at replica 0.
-    pub fn statistic(&self, name: &str) -> Result<u64> {
-        Ok(self
-            .metric(0, &format!("service{{name=\"{name}\"}}"))
-            .ok_or(format!("replica 0 does not report {name}; see target/xtask for logs"))?)
     }
 
     fn admin_page(&self, id: u16, path: &str) -> Option<String> {

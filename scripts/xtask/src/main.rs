@@ -1,13 +1,11 @@
 //! Checks, long tests and benchmarks of this repository. `cargo xtask` lists them.
 
-mod backup;
 mod book;
 mod check;
 mod cluster;
 mod compare;
 mod crates;
 mod dist;
-mod failover;
 mod features;
 mod http;
 mod layers;
@@ -15,7 +13,6 @@ mod links;
 mod long_tests;
 mod mutants;
 mod process;
-mod recovery;
 mod rules;
 
 use clap::Parser;
@@ -43,9 +40,6 @@ enum Task {
     Compare(compare::Options),
     #[command(hide = true)]
     Trial(compare::Trial),
-    Recovery(recovery::Options),
-    Backup(backup::Options),
-    Failover(failover::Options),
 }
 
 fn main() -> ExitCode {
@@ -74,8 +68,5 @@ fn run(task: &Task) -> Result {
         Task::Mutants(options) => mutants::run(options),
         Task::Compare(options) => compare::run(options),
         Task::Trial(trial) => trial.run(),
-        Task::Recovery(options) => recovery::run(options),
-        Task::Backup(options) => backup::run(options),
-        Task::Failover(options) => failover::run(options),
     }
 }

@@ -6,7 +6,6 @@ use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::time::{Duration, Instant};
 
 pub trait CommandExt {
     /// Adds arguments that are separated by spaces. Pass paths with `arg` instead.
@@ -108,12 +107,6 @@ impl Server {
         Ok(Self(command.stdout(log.try_clone()?).stderr(log).spawn()?))
     }
 
-    /// Sends SIGTERM, and waits for the exit.
-    pub fn stop(mut self) -> Result {
-        self.signal("TERM")?;
-        Ok(self.0.wait().map(drop)?)
-    }
-
     pub fn signal(&self, name: &str) -> Result {
         Command::new("sh").arg("-c").arg(format!("kill -{name} {}", self.pid())).run()
     }
@@ -121,13 +114,6 @@ impl Server {
     /// `None` while it runs.
     pub fn exit_status(&mut self) -> Result<Option<ExitStatus>> {
         Ok(self.0.try_wait()?)
-    }
-
-    /// The most resident bytes so far. `None` after its exit.
-    pub fn peak_memory(&self) -> Option<u64> {
-        let status = fs::read_to_string(format!("/proc/{}/status", self.pid())).ok()?;
-        let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.strip_suffix("kB"));
-        Some(peak?.trim().parse::<u64>().ok()? << 10)
     }
 
     pub fn pid(&self) -> u32 {
@@ -140,16 +126,4 @@ impl Drop for Server {
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
-}
-
-/// Polls a condition for up to ten minutes.
-pub fn wait_until(what: &str, mut condition: impl FnMut() -> bool) -> Result {
-    let deadline = Instant::now() + Duration::from_secs(600);
-    while !condition() {
-        if Instant::now() > deadline {
-            return Err(format!("timed out waiting until {what}; see target/xtask for logs").into());
-        }
-        std::thread::sleep(Duration::from_millis(20));
-    }
-    Ok(())
 }

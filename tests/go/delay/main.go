@@ -25,8 +25,6 @@ type route struct {
 	Delay int64 `json:"delay_us"`
 	// Replaces Delay for the connections that these processes open.
 	DelayByPid map[int]int64 `json:"delay_us_by_pid"`
-	// Replaces Delay for the connections from these IP addresses.
-	DelayByAddress map[netip.Addr]int64 `json:"delay_us_by_address"`
 }
 
 func main() {

@@ -16,9 +16,6 @@ const lookUpAttempts = 3
 // opened one.
 func (r route) delayFor(source *net.TCPConn) (time.Duration, error) {
 	delay := r.Delay
-	if own, found := r.DelayByAddress[addrPort(source.RemoteAddr()).Addr()]; found {
-		delay = own
-	}
 	if len(r.DelayByPid) > 0 {
 		inode, err := peerInode(source)
 		if err != nil {

@@ -22,6 +22,7 @@ type etcdClient struct {
 }
 
 const (
+	keyPrefix = "bench/"
 	// etcd allows 128 operations in a transaction.
 	putsPerTransaction = 100
 	transactionBytes   = 256 << 10
@@ -35,7 +36,7 @@ const (
 
 // Updates start with absent keys in every run, so that runs against the same cluster are alike.
 func updatePrefix() string {
-	return fmt.Sprintf("%s%d/", *prefix, process)
+	return fmt.Sprintf("%s%d/", keyPrefix, process)
 }
 
 var process = os.Getpid()
@@ -48,7 +49,7 @@ func keyName(prefix string, number int) string {
 func dialEtcd() (*clientv3.Client, error) {
 	connection, err := clientv3.New(clientv3.Config{Endpoints: []string{*server}, DialTimeout: requestTimeout})
 	if err == nil {
-		_, err = connection.Get(context.Background(), keyName(*prefix, 0))
+		_, err = connection.Get(context.Background(), keyName(keyPrefix, 0))
 	}
 	return connection, err
 }
@@ -88,7 +89,7 @@ func (c *etcdClient) prepare() error {
 
 func (c *etcdClient) addWatches(connection *clientv3.Client, count int) error {
 	for i := 0; i < count; i++ {
-		watch := connection.Watch(context.Background(), *prefix, clientv3.WithPrefix(), clientv3.WithCreatedNotify())
+		watch := connection.Watch(context.Background(), keyPrefix, clientv3.WithPrefix(), clientv3.WithCreatedNotify())
 		if created := <-watch; !created.Created {
 			return fmt.Errorf("the watch was not created: %v", created.Err())
 		}
@@ -116,7 +117,7 @@ func createEtcdKeys() error {
 			value := make([]byte, *valueBytes)
 			for i := first; i < min(first+step, count); i++ {
 				copy(value, strconv.Itoa(i))
-				puts = append(puts, clientv3.OpPut(keyName(*prefix, i%*keys), string(value)))
+				puts = append(puts, clientv3.OpPut(keyName(keyPrefix, i%*keys), string(value)))
 			}
 			_, err := connection.Txn(context.Background()).Then(puts...).Commit()
 			return err

@@ -11,7 +11,7 @@ import (
 func (c *etcdClient) run(number int, value []byte) error {
 	ctx, cancel := context.WithTimeout(context.Background(), requestTimeout)
 	defer cancel()
-	key := keyName(*prefix, number)
+	key := keyName(keyPrefix, number)
 	switch *operation {
 	case "put", "watch", "fan-out":
 		return c.put(ctx, key, string(value))
@@ -23,9 +23,7 @@ func (c *etcdClient) run(number int, value []byte) error {
 		}
 		return c.read(ctx, 1, key)
 	case "list":
-		return c.read(ctx, *keys, *prefix, clientv3.WithPrefix())
-	case "sort":
-		return c.sort(ctx, key, string(value))
+		return c.read(ctx, *keys, keyPrefix, clientv3.WithPrefix())
 	case "update":
 		// Each client has its own keys, so every comparison succeeds.
 		own := number - number%*clients + c.number
@@ -91,14 +89,6 @@ func (c *etcdClient) update(ctx context.Context, key, value string) error {
 		}
 	}
 	return nil
-}
-
-// A short request that is much work: it writes a key, and sorts all keys by their values.
-func (c *etcdClient) sort(ctx context.Context, key, value string) error {
-	byValue := clientv3.WithSort(clientv3.SortByValue, clientv3.SortDescend)
-	largest := clientv3.OpGet(*prefix, clientv3.WithPrefix(), byValue, clientv3.WithLimit(1))
-	_, err := c.client.Txn(ctx).Then(clientv3.OpPut(key, value), largest).Commit()
-	return err
 }
 
 // Four gets and four puts.

@@ -15,11 +15,10 @@ import (
 
 var (
 	system       = flag.String("system", "etcd", "etcd or cometbft")
-	operation    = flag.String("operation", "put", "put; for etcd also get, mixed, list, sort, update, contended-update, renew, txn, watch or fan-out")
+	operation    = flag.String("operation", "put", "put; for etcd also get, mixed, list, update, contended-update, renew, txn, watch or fan-out")
 	server       = flag.String("server", "127.0.0.1:2379", "host:port; for cometbft, those of all validators, separated by commas")
 	clients      = flag.Int("clients", 16, "number of clients")
 	keys         = flag.Int("keys", 10000, "number of keys")
-	prefix       = flag.String("prefix", "bench/", "for etcd: the beginning of all keys")
 	pause        = flag.Duration("pause", 0, "time between a response and the next request")
 	valueBytes   = flag.Int("value-bytes", 100, "size of a value")
 	fill         = flag.Bool("fill", true, "first create the keys, if the operation needs them")

@@ -2,13 +2,13 @@
 //! load, round after round, so that other load on the machine affects all of them alike.
 
 use super::Options;
+use super::catch_up::Product;
 use super::cometbft::{self, Tuning};
 use super::deployment::Deployment;
 use super::network::{Links, Ports, Service};
 use super::quorate;
 use super::results::Results;
 use super::rows::{Case, Failure, Row, Selection, System};
-use super::scenarios::Run;
 use super::tools::{Tools, describe_machine};
 use crate::Result;
 use crate::cluster::REPLICAS;
@@ -38,7 +38,6 @@ pub struct Comparison {
     directory: PathBuf,
     ports: Ports,
     rounds: NonZeroU32,
-    trials: NonZeroU32,
     skips_etcd: bool,
     duration: Duration,
     /// None if writes are measured like reads.
@@ -88,7 +87,6 @@ impl Comparison {
             tools,
             directory,
             rounds,
-            trials: options.trials,
             skips_etcd: options.no_etcd,
             duration,
             write_duration,
@@ -109,21 +107,21 @@ impl Comparison {
             eprintln!("[{}/{}] {}", done + 1, plan.len(), case.name());
             self.measure_case(*case, systems)?;
         }
-        for scenario in &selection.scenarios {
-            let mut runs = (0..self.trials.get())
-                .flat_map(|_| scenario.plan())
-                .filter(|run| !(skips_etcd && run.is_etcd()));
-            runs.try_for_each(|run| self.measure_trial(run))?;
+        if selection.has_catch_up {
+            let mut turns = (0..self.rounds.get())
+                .flat_map(|_| Product::ALL)
+                .filter(|&product| !(skips_etcd && product == Product::Etcd));
+            turns.try_for_each(|product| self.measure_catch_up(product))?;
         }
         Ok((self.results, self.failures))
     }
 
-    fn measure_trial(&mut self, run: Run) -> Result {
-        let key = run.key();
+    fn measure_catch_up(&mut self, product: Product) -> Result {
+        let key = product.key();
         eprintln!("{key}");
         // A failed trial leaves its directory behind, so the next trial needs another one.
         let directory = self.directory.join(format!("trial-{}", self.failures.len()));
-        match run.measure(&self.tools, &directory) {
+        match product.measure(&self.tools, &directory) {
             Ok(figures) => {
                 eprintln!("  {figures}");
                 self.results.push(key, figures);

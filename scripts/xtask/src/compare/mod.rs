@@ -1,7 +1,8 @@
 //! Compares Quorate with four validators of CometBFT, and with three nodes of etcd: on one
 //! machine, with syncs, under the same closed-loop load. `tests/go/load` generates the load, and
-//! `tests/go/delay` simulates distances. [`scenarios`] has the cases that need separate hosts.
+//! `tests/go/delay` simulates distances. Only [`catch_up`] needs separate hosts.
 
+mod catch_up;
 mod chart;
 mod cometbft;
 mod deployment;
@@ -12,11 +13,10 @@ mod page;
 mod quorate;
 mod results;
 mod rows;
-mod scenarios;
 mod tables;
-pub mod tools;
+mod tools;
 
-pub use scenarios::Trial;
+pub use catch_up::Trial;
 
 use crate::Result;
 use crate::process::Binary;
@@ -24,7 +24,6 @@ use clap::Args;
 use measure::Comparison;
 use results::Results;
 use rows::{Section, Selection};
-use scenarios::Table;
 use std::num::NonZeroU32;
 use std::path::PathBuf;
 
@@ -35,15 +34,12 @@ pub struct Options {
     #[arg(
         long,
         value_delimiter = ',',
-        default_value = "cometbft,loopback,20ms,native,scaling,regions,links,primaries,neighbours"
+        default_value = "cometbft,loopback,20ms,native,scaling,regions,catch-up"
     )]
     only: Vec<String>,
     /// Repetitions of each measurement
     #[arg(long, default_value = "3")]
     rounds: NonZeroU32,
-    /// Repetitions in the sections links, primaries and neighbours, which have fixed durations
-    #[arg(long, default_value = "1")]
-    trials: NonZeroU32,
     /// Duration of a measurement
     #[arg(long, default_value = "3")]
     seconds: f64,
@@ -104,10 +100,7 @@ fn print_tables(results: &Results, selection: &Selection) {
             println!("\n## {}\n\n{}", section.title(), tables::render(results, section, &rows));
         }
     }
-    for table in Table::ALL {
-        let cases = table.with_figures(results, &selection.scenarios);
-        if !cases.is_empty() {
-            println!("\n## {}\n\n{}", table.title(), scenarios::render(results, table, &cases));
-        }
+    if selection.has_catch_up {
+        println!("\n## A catch-up on a slow link\n\n{}", catch_up::render(results));
     }
 }

@@ -2,8 +2,7 @@
 
 use super::results::Results;
 use super::rows::{Section, Selection};
-use super::scenarios::{self, Table};
-use super::{chart, tables};
+use super::{catch_up, chart, tables};
 use crate::Result;
 use std::fs;
 
@@ -23,10 +22,8 @@ pub fn update(results: &Results, selection: &Selection) -> Result {
     let is_complete = |section: &Section| results.measured(*section, rows) == section.rows();
     let published = Section::ALL.into_iter().filter(|&section| section != Section::Extra);
     let (complete, incomplete): (Vec<_>, Vec<_>) = published.partition(is_complete);
-    let (complete_tables, incomplete_tables): (Vec<_>, Vec<_>) = Table::ALL
-        .into_iter()
-        .partition(|table| table.measured(results, &selection.scenarios) == table.scenarios());
-    if complete.is_empty() && complete_tables.is_empty() {
+    let has_catch_up = selection.has_catch_up && catch_up::is_complete(results);
+    if complete.is_empty() && !has_catch_up {
         return Err("nothing was written: no section has results for all its rows".into());
     }
     let mut page = fs::read_to_string(PAGE)?;
@@ -39,15 +36,14 @@ pub fn update(results: &Results, selection: &Selection) -> Result {
         let text = format!("{}\n\n{table}", results.environment());
         page = replace_block(&page, section.name(), &text)?;
     }
-    for table in complete_tables {
-        let text = scenarios::render(results, table, &table.scenarios());
-        let text = format!("{}\n{text}", results.environment());
-        page = replace_block(&page, &scenarios::name(table), &text)?;
+    if has_catch_up {
+        let text = format!("{}\n\n{}", results.environment(), catch_up::render(results));
+        page = replace_block(&page, catch_up::NAME, &text)?;
     }
     fs::write(PAGE, page)?;
     eprintln!("Updated {PAGE}");
-    let incomplete = incomplete.into_iter().map(|section| section.name().to_owned());
-    for name in incomplete.chain(incomplete_tables.into_iter().map(scenarios::name)) {
+    let incomplete = incomplete.into_iter().map(|section| section.name());
+    for name in incomplete.chain((!has_catch_up).then_some(catch_up::NAME)) {
         eprintln!("  except the section {name}, which lacks results");
     }
     if chart::sections().all(is_complete) {
@@ -75,9 +71,7 @@ mod tests {
     fn page_has_a_block_for_each_published_section() {
         let page = include_str!("../../../../docs/reference/benchmarks.md");
         let published = Section::ALL.into_iter().filter(|&section| section != Section::Extra);
-        let tables = Table::ALL.map(scenarios::name);
-        let tables = tables.iter().map(String::as_str);
-        for name in published.map(|section| section.name()).chain(tables).chain(["setup"]) {
+        for name in published.map(|section| section.name()).chain([catch_up::NAME, "setup"]) {
             let first = replace_block(page, name, "first figures").unwrap();
             assert!(first.contains("first figures"));
             let second = replace_block(&first, name, "second figures").unwrap();

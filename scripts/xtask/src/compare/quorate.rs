@@ -40,7 +40,7 @@ fn start_replicas(
 ) -> Result<Cluster> {
     let links = deployment.links;
     let replicas = deployment.system.nodes();
-    let cluster = Cluster::init_with(
+    let cluster = Cluster::init(
         &tools.quorate,
         deployment.directory.join("cluster"),
         links.public_port(Service::Peers, 0),

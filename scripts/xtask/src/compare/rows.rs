@@ -1,7 +1,7 @@
 //! What is measured: the sections of the results, and their rows.
 
+use super::catch_up;
 use super::network::Network;
-use super::scenarios::{Scenario, Table};
 use crate::Result;
 use crate::cluster::REPLICAS;
 
@@ -364,15 +364,13 @@ impl Row {
 /// What `--only` selects.
 pub struct Selection {
     pub rows: Vec<Row>,
-    pub scenarios: Vec<Scenario>,
+    pub has_catch_up: bool,
 }
 
 pub fn select(selectors: &[String]) -> Result<Selection> {
     let mut rows = Section::ALL.map(Section::rows).concat();
-    let mut scenarios = Table::ALL.map(Table::scenarios).concat();
     let of_rows = rows.iter().map(|row| row.selectors().to_vec());
-    let known: Vec<_> =
-        of_rows.chain(scenarios.iter().map(|scenario| scenario.selectors().to_vec())).collect();
+    let known: Vec<_> = of_rows.chain([vec![catch_up::NAME.to_owned()]]).collect();
     let is_known = |selector: &String| known.iter().any(|names| names.contains(selector));
     if let Some(unknown) = selectors.iter().find(|selector| !is_known(selector)) {
         let mut names: Vec<_> = known.iter().filter_map(|names| names.last().cloned()).collect();
@@ -382,6 +380,6 @@ pub fn select(selectors: &[String]) -> Result<Selection> {
     }
     let is_selected = |names: &[String]| names.iter().any(|name| selectors.contains(name));
     rows.retain(|row| is_selected(&row.selectors()));
-    scenarios.retain(|scenario| is_selected(&scenario.selectors()));
-    Ok(Selection { rows, scenarios })
+    let has_catch_up = is_selected(&[catch_up::NAME.to_owned()]);
+    Ok(Selection { rows, has_catch_up })
 }

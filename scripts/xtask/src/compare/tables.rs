@@ -130,7 +130,7 @@ fn or_dash(value: Option<f64>, format: impl Fn(f64) -> String) -> String {
     value.map_or("-".into(), format)
 }
 
-pub fn error_count(count: Option<f64>) -> String {
+fn error_count(count: Option<f64>) -> String {
     or_dash(count, |count| if count == 0.0 { "0".into() } else { format!("**{count}**") })
 }
 

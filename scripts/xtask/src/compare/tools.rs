@@ -2,17 +2,17 @@
 
 use super::Options;
 use super::rows::{Selection, System};
-use super::{cometbft, scenarios};
+use super::{catch_up, cometbft};
 use crate::Result;
 use crate::process::{CommandExt, is_installed};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-pub const GO_MODULE: &str = "tests/go";
+const GO_MODULE: &str = "tests/go";
 
 /// A tool dependency of [`GO_MODULE`], whose `go.mod` has the version.
-pub const ETCD_PACKAGE: &str = "go.etcd.io/etcd/server/v3";
+const ETCD_PACKAGE: &str = "go.etcd.io/etcd/server/v3";
 
 const HOW_TO_GET_ETCD: &str = "leave out --etcd to build etcd from source";
 
@@ -22,7 +22,6 @@ pub struct Tools {
     pub etcd: PathBuf,
     pub load: PathBuf,
     pub delay: PathBuf,
-    pub scenario: PathBuf,
     /// Of the systems that are measured, e.g. `etcd 3.7.4`.
     pub versions: Vec<String>,
 }
@@ -31,9 +30,8 @@ impl Tools {
     /// Checks for everything that the selection needs, and builds into `directory`.
     pub fn prepare(options: &Options, selection: &Selection, directory: &Path) -> Result<Self> {
         let needs = |system| selection.rows.iter().any(|row| row.systems().contains(&system));
-        let has_scenarios = !selection.scenarios.is_empty();
-        if has_scenarios {
-            scenarios::check_support()?;
+        if selection.has_catch_up {
+            catch_up::check_support()?;
         }
         if !is_installed("go") {
             return Err("Go is missing; install Go 1.26 or later".into());
@@ -45,7 +43,7 @@ impl Tools {
             build_go(cometbft::MODULE, ".", &cometbft)?;
             versions.push(format!("CometBFT {}", cometbft_version()?));
         }
-        if !options.no_etcd && (needs(System::Etcd) || has_scenarios) {
+        if !options.no_etcd && (needs(System::Etcd) || selection.has_catch_up) {
             if options.etcd.is_none() {
                 build_go(GO_MODULE, ETCD_PACKAGE, &etcd)?;
             }
@@ -54,10 +52,9 @@ impl Tools {
         let quorate = options.binary.or_build("quorate", "dist")?;
         let version = Command::new(&quorate).arg("--version").read()?;
         versions.insert(0, format!("Quorate {}", version.split_whitespace().nth(1).unwrap_or("?")));
-        build_go(GO_MODULE, "./load ./delay ./scenario", directory)?;
-        let [load, delay, scenario] =
-            ["load", "delay", "scenario"].map(|tool| directory.join(tool));
-        Ok(Self { quorate, cometbft, etcd, load, delay, scenario, versions })
+        build_go(GO_MODULE, "./load ./delay", directory)?;
+        let [load, delay] = ["load", "delay"].map(|tool| directory.join(tool));
+        Ok(Self { quorate, cometbft, etcd, load, delay, versions })
     }
 
     /// The real round trip through the delay proxy when 20 ms are configured, in milliseconds.
@@ -93,7 +90,7 @@ fn etcd_version(etcd: &Path, minimum: &str) -> Result<String> {
 }
 
 /// `output` is a directory if there are several packages.
-pub fn build_go(module: &str, packages: &str, output: &Path) -> Result {
+fn build_go(module: &str, packages: &str, output: &Path) -> Result {
     Command::new("go").words("build -o").arg(output).words(packages).current_dir(module).run()
 }
 

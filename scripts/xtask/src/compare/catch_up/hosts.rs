@@ -8,13 +8,13 @@ use std::fs;
 use std::net::Ipv4Addr;
 use std::process::Command;
 
-/// The address of this process, and of the delay proxy.
-pub const SWITCH: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 1);
+/// The address of this process.
+const SWITCH: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 1);
 
-/// The hosts for servers. Host N is in region N.
+/// The hosts for servers. Host N runs node N.
 pub const SERVERS: [Host; 4] = [Host(0), Host(1), Host(2), Host(3)];
 
-/// The host of the application in scenarios without regions.
+/// The host of the application, and of its gateway.
 pub const APPLICATION: Host = Host(4);
 
 #[derive(Clone, Copy, PartialEq)]
@@ -33,7 +33,7 @@ pub fn check_support() -> Result {
     let script = format!("{}\n{}", create_script(), APPLICATION.limit_script(1));
     run_script(isolated("sh"), &script).map_err(|_| {
         "cannot create hosts with limited links; install iproute2, and allow user namespaces or \
-         run as root, or leave out the sections `links`, `primaries` and `neighbours` with --only"
+         run as root, or leave out the section `catch-up` with --only"
             .into()
     })
 }
@@ -78,7 +78,7 @@ impl Host {
         Ipv4Addr::from_bits(SWITCH.to_bits() + 1 + u32::from(self.0))
     }
 
-    pub fn namespace(self) -> String {
+    fn namespace(self) -> String {
         format!("/run/netns/host{}", self.0)
     }
 
@@ -101,11 +101,6 @@ impl Host {
             "tc qdisc add dev port{n} {queue}
              nsenter --net={namespace} tc qdisc add dev eth0 {queue}"
         )
-    }
-
-    /// Drops all packets from and to the host. No connection is closed.
-    pub fn go_dark(self) -> Result {
-        run_script(Command::new("sh"), &format!("ip link set port{} nomaster", self.0))
     }
 
     /// What the switch has sent to the host so far, with all headers.
