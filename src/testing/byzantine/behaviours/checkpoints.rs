@@ -1,5 +1,6 @@
 //! False checkpoints and state transfers.
 
+use super::numbers::false_number;
 use super::{Behaviour, Outbound};
 use quorate_core::types::{Digest, Seq};
 use quorate_core::wire::Blob;
@@ -88,10 +89,15 @@ pub(super) fn flood(Outbound { message, .. }: Outbound) -> Vec<PeerMessage> {
     }
 }
 
-pub(super) fn deny(Outbound { message, .. }: Outbound) -> Vec<PeerMessage> {
+pub(super) fn deny(Outbound { sender, message, .. }: Outbound) -> Vec<PeerMessage> {
     match message {
         PeerMessage::Part(seq, ..) => vec![PeerMessage::NoState(seq)],
         PeerMessage::Decided(..) | PeerMessage::Batch(_) => vec![],
+        PeerMessage::Status(mut status) if sender.random.in_thousand(300) => {
+            status.stable.0 = false_number(&mut sender.random, status.stable.0);
+            status.executed.0 = false_number(&mut sender.random, status.executed.0);
+            vec![PeerMessage::Status(status)]
+        }
         PeerMessage::Status(mut status) => {
             status.stable = status.stable.plus(1_000);
             status.executed = status.executed.plus(1_000);

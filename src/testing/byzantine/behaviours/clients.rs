@@ -1,7 +1,8 @@
 //! False answers to clients.
 
+use super::numbers::false_number;
 use super::{Behaviour, ByzantineReplica, Outbound, OutboundReply, forgery};
-use quorate_core::types::{Digest, Seq, Span};
+use quorate_core::types::{Digest, Seq, View};
 use quorate_core::wire::Blob;
 use quorate_kv::{KvOutcome, KvRefusal, KvResult, LeaseId};
 use quorate_message::stream::{Page, StreamedEvent};
@@ -59,20 +60,11 @@ impl Behaviour for WrongResults {
                 }
                 vec![ToClient::Page(page)]
             }
-            ToClient::Session { nonce, epoch, view, .. } => {
-                let number = match sender.random.below(3) {
-                    0 => 0,
-                    1 => sender.random.below(200),
-                    _ => u64::MAX - sender.random.below(2),
-                };
-                let bound = sender.random.pick(&[0, number, u64::MAX]).copied().unwrap_or(0);
-                vec![ToClient::Session {
-                    nonce,
-                    epoch,
-                    executed: Seq(number),
-                    bound: Seq(bound),
-                    view,
-                }]
+            ToClient::Session { nonce, epoch, executed, bound, view } => {
+                let executed = Seq(false_number(&mut sender.random, executed.0));
+                let bound = Seq(false_number(&mut sender.random, bound.0));
+                let view = View(false_number(&mut sender.random, view.0));
+                vec![ToClient::Session { nonce, epoch, executed, bound, view }]
             }
             ToClient::Ledger(nonce, LedgerResponse::Records(records)) => {
                 vec![ToClient::Ledger(nonce, false_records(sender, records.0))]
@@ -109,7 +101,16 @@ impl Behaviour for FalseResults {
         let result = match &mut message {
             // The result is true, but claims a commit that this replica has not signed.
             ToClient::Tentative(reply, _) if sender.random.in_thousand(500) => {
-                reply.view = reply.view.next();
+                reply.view.0 = false_number(&mut sender.random, reply.view.0);
+                return vec![message];
+            }
+            // The result is true, but not its place in the history.
+            ToClient::Reply(Reply { seq, .. })
+            | ToClient::Tentative(Reply { seq, .. }, _)
+            | ToClient::ReadAnswer { changed: seq, .. }
+                if sender.random.in_thousand(100) =>
+            {
+                seq.0 = false_number(&mut sender.random, seq.0);
                 return vec![message];
             }
             ToClient::Reply(Reply { outcome: ReplyOutcome::Executed(result), .. })
@@ -128,15 +129,15 @@ impl Behaviour for FalseResults {
     }
 }
 
-/// Omits, repeats or withholds events, invents a huge one, or claims revisions that the page does
-/// not cover.
+/// Omits, repeats or withholds events, invents a huge one, or lies about the revisions that the
+/// page covers.
 fn falsify_page(sender: &mut ByzantineReplica, page: &mut Page) {
     let events = &mut page.events.0;
     match sender.random.below(9) {
         0 => events.clear(),
         1 => drop(events.pop()),
         2 => events.extend(events.last().cloned()),
-        3 => page.through += 1 + sender.random.below(1_000),
+        3 => page.through = false_number(&mut sender.random, page.through),
         4 => page.is_refused = true,
         5 => events.push((page.through + 1, StreamedEvent::Digest(Digest::default(), u32::MAX))),
         // The digests are true, but as a carrier this replica withholds the events.
@@ -157,8 +158,7 @@ fn false_result(sender: &mut ByzantineReplica, correct: KvResult) -> KvResult {
     match sender.random.below(8) {
         0 => return KvResult::Refused(KvRefusal::Compacted),
         1 => return KvResult::Refused(KvRefusal::NoLease { lease: LeaseId(1) }),
-        2 => revision = revision.saturating_sub(1),
-        3 => revision += 1 + sender.random.below(1_000),
+        2 | 3 => revision = false_number(&mut sender.random, revision),
         _ => falsify(sender, &mut outcome),
     }
     KvResult::Done { revision, outcome }
@@ -172,13 +172,13 @@ fn falsify(sender: &mut ByzantineReplica, outcome: &mut KvOutcome) {
             _ => {
                 *next = None;
                 if items.0.pop().is_none() {
-                    *count += 1;
+                    *count = false_number(&mut sender.random, *count);
                 }
             }
         },
         KvOutcome::Put { previous } => *previous = None,
         KvOutcome::Deleted { count, previous } => {
-            *count += 1;
+            *count = false_number(&mut sender.random, *count);
             previous.0.clear();
         }
         KvOutcome::Txn(blocks) => {
@@ -190,7 +190,7 @@ fn falsify(sender: &mut ByzantineReplica, outcome: &mut KvOutcome) {
             }
         }
         KvOutcome::Lease { remaining, keys, .. } => {
-            *remaining = Span::ZERO;
+            remaining.0 = false_number(&mut sender.random, remaining.0);
             keys.0.clear();
         }
         KvOutcome::Leases(all) => all.0.clear(),
@@ -202,12 +202,12 @@ fn falsify(sender: &mut ByzantineReplica, outcome: &mut KvOutcome) {
             },
             _ => {
                 events.0.pop();
-                *through += 1;
+                *through = false_number(&mut sender.random, *through);
             }
         },
         KvOutcome::Size { first, data_bytes, .. } => {
-            *first += 1;
-            *data_bytes = 0;
+            *first = false_number(&mut sender.random, *first);
+            *data_bytes = false_number(&mut sender.random, *data_bytes);
         }
         KvOutcome::Request(request, edits) => match edits.0.first_mut() {
             Some(edit) if !is_short => edit.value = Some("false".into()),

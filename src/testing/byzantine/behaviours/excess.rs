@@ -1,5 +1,6 @@
 //! Valid messages that are meant to cost their recipient memory or time.
 
+use super::numbers::false_number;
 use super::{Behaviour, ByzantineReplica, Outbound, OutboundReply};
 use quorate_core::crypto::SecretKey;
 use quorate_core::types::{Digest, Seq, Timestamp, View};
@@ -63,10 +64,11 @@ fn with_false_number<T: Wire>(sender: &mut ByzantineReplica, message: T) -> T {
             let growth = *sender.random.pick(&[300, 10_000]).expect("there are sizes");
             bytes.splice(place + 8..place + 8, vec![0; growth]);
             number + growth as u64
+        } else if sender.random.in_thousand(300) {
+            // The maximum may overflow, and so be refused, where these are believed.
+            *sender.random.pick(&[100 * number + 1_000, 1 << 62]).expect("there are lies")
         } else {
-            let lies =
-                [0, number.saturating_sub(1), number + 1, 100 * number + 1_000, 1 << 62, u64::MAX];
-            *sender.random.pick(&lies).expect("there are lies")
+            false_number(&mut sender.random, number)
         };
         bytes[place..place + 8].copy_from_slice(&lie.to_le_bytes());
         // The number may have been the length of a list, or no number at all.

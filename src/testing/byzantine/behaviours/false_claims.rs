@@ -1,5 +1,6 @@
 //! False claims about other replicas and clients: lost disks, leases, requests and evidence.
 
+use super::numbers::false_number;
 use super::{ByzantineReplica, Outbound};
 use quorate_core::types::{Digest, ReplicaId, Seq, Timestamp};
 use quorate_core::wire::Blob;
@@ -73,7 +74,13 @@ pub(super) fn end_leases(Outbound { sender, message, .. }: Outbound) -> Vec<Peer
     if started.is_empty() {
         return vec![message];
     }
-    let ended = started.into_iter().collect();
+    let mut ended = Vec::from_iter(started);
+    for (_, start) in &mut ended {
+        if sender.random.in_thousand(200) {
+            start.0 = false_number(&mut sender.random, start.0);
+        }
+    }
+    let ended = ended.into();
     let future_time = sender.received.iter().rev().find_map(|message| match message {
         PeerMessage::Propose(_, Some(batch)) => {
             Some(FutureTime { time: batch.time(), corrections: 0 })

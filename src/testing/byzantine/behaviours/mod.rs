@@ -8,6 +8,7 @@ mod false_claims;
 mod forgery;
 mod mutation;
 mod network;
+mod numbers;
 mod primary;
 mod signature_forger;
 mod views;
@@ -403,7 +404,7 @@ pub fn behaviours() -> Vec<BehaviourKind> {
             "state-denier",
             Checkpoints,
             AnyMessage,
-            "claims to have a state far ahead, and sends none",
+            "claims a false state, often far ahead, and sends none",
             Stateless(checkpoints::deny)
         ),
         role!(
@@ -467,7 +468,7 @@ pub fn behaviours() -> Vec<BehaviourKind> {
             "mutator",
             Validation,
             Chance,
-            "changes one field of some messages slightly, and signs them again",
+            "changes one field of some messages, and signs them again",
             mutation::Mutator::default()
         ),
         role!(

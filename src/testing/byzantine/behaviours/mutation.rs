@@ -1,8 +1,9 @@
-//! Changes one field of a message slightly and signs it again.
+//! Changes one field of a message, and signs it again.
 //!
 //! It goes through all fields of each kind of message in turn.
 
 use super::forgery;
+use super::numbers::false_numbers;
 use super::{Behaviour, ByzantineReplica, Outbound, OutboundReply};
 use quorate_core::types::{Digest, Instant, ReplicaId, Seq, Timestamp, View};
 use quorate_core::wire::{self, List};
@@ -19,7 +20,7 @@ macro_rules! place_variants {
     ($body:expr) => {{
         let body = $body;
         let mut all = Vec::new();
-        for seq in around(body.seq.0) {
+        for seq in false_numbers(body.seq.0) {
             let mut other = body;
             other.seq = Seq(seq);
             all.push(other);
@@ -43,7 +44,7 @@ macro_rules! vote_variants {
     ($body:expr) => {{
         let body = $body;
         let mut all = place_variants!(body);
-        for view in around(body.view.0) {
+        for view in false_numbers(body.view.0) {
             let mut other = body;
             other.view = View(view);
             all.push(other);
@@ -82,7 +83,9 @@ impl Behaviour for Mutator {
         if variants.is_empty() {
             return vec![message];
         }
-        let turn = self.turns.entry(kind).or_default();
+        // A short run does not get through all variants, so not all runs may begin with the first.
+        let first_turn = || sender.random.below(variants.len() as u64) as usize;
+        let turn = self.turns.entry(kind).or_insert_with(first_turn);
         let index = *turn % variants.len();
         *turn += 1;
         let other = variants.swap_remove(index);
@@ -159,13 +162,14 @@ fn variants(sender: &ByzantineReplica, message: &PeerMessage) -> Vec<PeerMessage
         PeerMessage::Batch(batch) => {
             batch_variants(batch).into_iter().map(PeerMessage::Batch).collect()
         }
-        PeerMessage::Part(seq, path, part) => around(seq.0)
+        PeerMessage::Part(seq, path, part) => false_numbers(seq.0)
             .into_iter()
             .map(|seq| PeerMessage::Part(Seq(seq), path.clone(), part.clone()))
             .collect(),
-        PeerMessage::Complaint(view) => {
-            around(view.0).into_iter().map(|view| PeerMessage::Complaint(View(view))).collect()
-        }
+        PeerMessage::Complaint(view) => false_numbers(view.0)
+            .into_iter()
+            .map(|view| PeerMessage::Complaint(View(view)))
+            .collect(),
         PeerMessage::Marker(_) => {
             let extreme = |extreme| Marker {
                 sent: Instant(extreme),
@@ -181,9 +185,9 @@ fn variants(sender: &ByzantineReplica, message: &PeerMessage) -> Vec<PeerMessage
             lists(&offer.items).into_iter().chain([flipped]).map(other).collect()
         }
         PeerMessage::NoState(seq) => {
-            around(seq.0).into_iter().map(|seq| PeerMessage::NoState(Seq(seq))).collect()
+            false_numbers(seq.0).into_iter().map(|seq| PeerMessage::NoState(Seq(seq))).collect()
         }
-        PeerMessage::StartQuery(nonce) => around(nonce.0)
+        PeerMessage::StartQuery(nonce) => false_numbers(nonce.0)
             .into_iter()
             .map(|nonce| PeerMessage::StartQuery(quorate_core::types::Nonce(nonce)))
             .collect(),
@@ -193,7 +197,7 @@ fn variants(sender: &ByzantineReplica, message: &PeerMessage) -> Vec<PeerMessage
             .collect(),
         PeerMessage::Relay(request) => {
             let mut all = Vec::new();
-            for first in around(request.body.first.0) {
+            for first in false_numbers(request.body.first.0) {
                 let mut other = request.clone();
                 other.body.first.0 = first;
                 all.push(PeerMessage::Relay(other));
@@ -209,10 +213,7 @@ fn variants(sender: &ByzantineReplica, message: &PeerMessage) -> Vec<PeerMessage
             resigned(sender, next_key_variants(&next.body), PeerMessage::NextKey)
         }
         PeerMessage::TimerReport(report) => {
-            let bodies = lists(&report.body.ended)
-                .into_iter()
-                .map(|ended| TimerReport { ended: List(ended), ..report.body.clone() });
-            resigned(sender, bodies.collect(), PeerMessage::TimerReport)
+            resigned(sender, report_variants(&report.body), PeerMessage::TimerReport)
         }
         PeerMessage::EpochProofs(epoch_proofs) => lists(epoch_proofs)
             .into_iter()
@@ -233,11 +234,6 @@ fn resigned<T: Body>(
     let stranger = bodies.first().map(|body| sender.sign_for_another_cluster(body.clone()));
     let signed = bodies.into_iter().map(|body| sender.sign(body));
     signed.chain(stranger).map(wrap).collect()
-}
-
-/// The neighbours of a number.
-fn around(number: u64) -> [u64; 2] {
-    [number.saturating_add(1), number.saturating_sub(1)]
 }
 
 fn next_replica(id: ReplicaId) -> ReplicaId {
@@ -274,12 +270,20 @@ fn next_key_variants(body: &NextKey) -> Vec<NextKey> {
     ]
 }
 
+fn report_variants(body: &TimerReport) -> Vec<TimerReport> {
+    let mut all = lists(&body.ended);
+    if let Some((timer, started)) = body.ended.first() {
+        all.extend(false_numbers(started.0).into_iter().map(|lie| vec![(*timer, Seq(lie))]));
+    }
+    all.into_iter().map(|ended| TimerReport { ended: List(ended), ..body.clone() }).collect()
+}
+
 fn proposal_variants(body: &PrePrepare) -> Vec<PrePrepare> {
     vote_variants!(*body)
 }
 
 fn batch_variants(batch: &Batch) -> Vec<Batch> {
-    let at_other_times = around(batch.time().0)
+    let at_other_times = false_numbers(batch.time().0)
         .into_iter()
         .map(|time| Batch::new(Timestamp(time), batch.items().to_vec()));
     let of_other_items =
@@ -315,13 +319,13 @@ fn commit_variants(certificate: &CommitCertificate) -> Vec<CommitCertificate> {
         .into_iter()
         .filter_map(|members| forgery::commit(place, members))
         .collect();
-    for seq in around(certificate.seq().0) {
+    for seq in false_numbers(certificate.seq().0) {
         all.extend(forgery::commit(
             (place.0, Seq(seq), place.2),
             certificate.endorsements().to_vec(),
         ));
     }
-    for view in around(certificate.view().0) {
+    for view in false_numbers(certificate.view().0) {
         all.extend(forgery::commit(
             (View(view), place.1, place.2),
             certificate.endorsements().to_vec(),
@@ -338,7 +342,7 @@ fn stable_variants(certificate: &CheckpointCertificate) -> Vec<CheckpointCertifi
             forgery::checkpoint((certificate.seq(), certificate.digest()), members)
         })
         .collect();
-    for seq in around(certificate.seq().0) {
+    for seq in false_numbers(certificate.seq().0) {
         all.extend(forgery::checkpoint(
             (Seq(seq), certificate.digest()),
             certificate.endorsements().to_vec(),
@@ -349,7 +353,7 @@ fn stable_variants(certificate: &CheckpointCertificate) -> Vec<CheckpointCertifi
 }
 
 fn view_change_variants(body: &ViewChange) -> Vec<ViewChange> {
-    let mut all: Vec<_> = around(body.view.0)
+    let mut all: Vec<_> = false_numbers(body.view.0)
         .into_iter()
         .map(|view| ViewChange { view: View(view), ..body.clone() })
         .collect();
@@ -370,7 +374,7 @@ fn view_change_variants(body: &ViewChange) -> Vec<ViewChange> {
 }
 
 fn new_view_variants(sender: &ByzantineReplica, body: &NewView) -> Vec<NewView> {
-    let mut all: Vec<_> = around(body.view.0)
+    let mut all: Vec<_> = false_numbers(body.view.0)
         .into_iter()
         .map(|view| NewView { view: View(view), ..body.clone() })
         .collect();
@@ -401,13 +405,13 @@ fn new_view_variants(sender: &ByzantineReplica, body: &NewView) -> Vec<NewView> 
 
 fn status_variants(status: &StatusMessage) -> Vec<StatusMessage> {
     let mut all = Vec::new();
-    for seq in around(status.executed.0).into_iter().chain([status.executed.0 + 1_000]) {
+    for seq in false_numbers(status.executed.0).into_iter().chain([status.executed.0 + 1_000]) {
         all.push(StatusMessage { executed: Seq(seq), ..status.clone() });
     }
-    for seq in around(status.stable.0).into_iter().chain([0]) {
+    for seq in false_numbers(status.stable.0) {
         all.push(StatusMessage { stable: Seq(seq), ..status.clone() });
     }
-    for view in around(status.view.0) {
+    for view in false_numbers(status.view.0) {
         all.push(StatusMessage { view: View(view), ..status.clone() });
     }
     all.push(StatusMessage { active: !status.active, ..status.clone() });
@@ -428,23 +432,26 @@ fn status_variants(status: &StatusMessage) -> Vec<StatusMessage> {
 }
 
 fn fetch_variants(fetch: &Fetch) -> Vec<Fetch> {
-    let seqs = |seq: Seq| around(seq.0).map(Seq);
+    let seqs = |seq: Seq| false_numbers(seq.0).into_iter().map(Seq);
     match fetch {
         Fetch::Batch(digest) => vec![Fetch::Batch(Digest::of(&digest.0)), Fetch::Batch(NULL)],
         Fetch::Offered(_, keys) => lists(keys)
             .into_iter()
             .map(|keys| Fetch::Offered(Instant(u64::MAX), List(keys)))
             .collect(),
-        Fetch::Decided(seq) => seqs(*seq).map(Fetch::Decided).to_vec(),
-        Fetch::Stable(seq) => seqs(*seq).map(Fetch::Stable).to_vec(),
-        Fetch::NewView(view) => around(view.0).map(|view| Fetch::NewView(View(view))).to_vec(),
+        Fetch::Decided(seq) => seqs(*seq).map(Fetch::Decided).collect(),
+        Fetch::Stable(seq) => seqs(*seq).map(Fetch::Stable).collect(),
+        Fetch::NewView(view) => {
+            false_numbers(view.0).into_iter().map(|view| Fetch::NewView(View(view))).collect()
+        }
         Fetch::Proposal(view, seq) => {
-            let views = around(view.0).map(|view| Fetch::Proposal(View(view), *seq));
-            views.into_iter().chain(seqs(*seq).map(|seq| Fetch::Proposal(*view, seq))).collect()
+            let views =
+                false_numbers(view.0).into_iter().map(|view| Fetch::Proposal(View(view), *seq));
+            views.chain(seqs(*seq).map(|seq| Fetch::Proposal(*view, seq))).collect()
         }
         Fetch::Part(seq, path, since, bytes) => {
             let part = |seq, since, bytes| Fetch::Part(seq, path.clone(), since, bytes);
-            let mut all = seqs(*seq).map(|seq| part(seq, *since, *bytes)).to_vec();
+            let mut all = Vec::from_iter(seqs(*seq).map(|seq| part(seq, *since, *bytes)));
             all.extend([0, u32::MAX].map(|bytes| part(*seq, *since, bytes)));
             all.extend(
                 [None, Some(Seq(0)), Some(Seq(u64::MAX))].map(|since| part(*seq, since, *bytes)),
@@ -456,10 +463,10 @@ fn fetch_variants(fetch: &Fetch) -> Vec<Fetch> {
 
 fn answer_variants(answer: &StartAnswer) -> Vec<StartAnswer> {
     let mut all = Vec::new();
-    for nonce in around(answer.nonce.0) {
+    for nonce in false_numbers(answer.nonce.0) {
         all.push(StartAnswer { nonce: quorate_core::types::Nonce(nonce), ..answer.clone() });
     }
-    for view in around(answer.view.0) {
+    for view in false_numbers(answer.view.0) {
         all.push(StartAnswer { view: View(view), ..answer.clone() });
     }
     all.push(StartAnswer { highest: None, ..answer.clone() });

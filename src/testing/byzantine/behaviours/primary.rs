@@ -1,6 +1,8 @@
 //! False proposals of a primary.
 
+use super::numbers::false_number;
 use super::{Behaviour, ByzantineReplica, Delayed, Outbound};
+use quorate_core::random::Random;
 use quorate_core::types::{
     ClientId, Digest, Instant, ReplicaId, RequestNumber, Seq, SessionId, Span, Timestamp, View,
 };
@@ -185,11 +187,20 @@ impl Behaviour for Doubler {
     }
 }
 
+/// For a lie about a batch. If its recipients got different ones, they would decide nothing.
+fn same_for_all_recipients(Digest(digest): Digest) -> Random {
+    Random::new(u64::from_le_bytes(*digest.first_chunk().expect("a digest has 32 bytes")))
+}
+
 pub(super) fn jump(Outbound { sender, message, .. }: Outbound) -> Vec<PeerMessage> {
     match message {
         PeerMessage::Propose(proposal, batch) if sender.is_me(proposal.body.by) => {
-            // All recipients get the same number, or they would decide nothing.
-            let seq = proposal.body.seq.plus(1 + u64::from(proposal.body.digest.0[0] % 12));
+            let PrePrepare { seq, digest, .. } = proposal.body;
+            let mut random = same_for_all_recipients(digest);
+            let seq = match random.below(4) {
+                0 => Seq(false_number(&mut random, seq.0)),
+                _ => seq.plus(random.between(1, 12)),
+            };
             vec![PeerMessage::Propose(sender.sign(PrePrepare { seq, ..proposal.body }), batch)]
         }
         other => vec![other],
@@ -219,15 +230,15 @@ pub(super) fn censor(Outbound { sender, message, .. }: Outbound) -> Vec<PeerMess
 
 pub(super) fn lie_about_time(Outbound { sender, message, .. }: Outbound) -> Vec<PeerMessage> {
     let Some((body, batch)) = own(sender, &message) else { return vec![message] };
-    // All recipients get the same time, or they would decide nothing.
-    let [kind, draw @ ..] = batch.digest().0;
-    let furthest = match kind % 3 {
-        0 => 2 * 3_600_000_000,
-        1 => 10_000_000,
-        _ => 1_000_000,
+    let mut random = same_for_all_recipients(batch.digest());
+    let Timestamp(truth) = batch.time();
+    let time = if random.in_thousand(200) {
+        false_number(&mut random, truth)
+    } else {
+        let errors = [1, 10, 7_200].map(Span::seconds);
+        let Span(error) = *random.pick(&errors).expect("there are three");
+        random.between(truth.saturating_sub(error), truth.saturating_add(error))
     };
-    let draw = draw.iter().take(7).fold(0, |sum, byte| sum << 8 | u64::from(*byte));
-    let time = batch.time().0.saturating_add(draw % (2 * furthest)).saturating_sub(furthest);
     vec![propose(sender, body, Batch::new(Timestamp(time), batch.items().to_vec()))]
 }
 

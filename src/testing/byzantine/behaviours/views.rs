@@ -1,6 +1,7 @@
 //! False view-changes and new-views.
 
 use super::forgery;
+use super::numbers::false_number;
 use super::{ByzantineReplica, Outbound};
 use quorate_core::types::{Digest, View};
 use quorate_core::wire::List;
@@ -9,8 +10,11 @@ use quorate_message::{NewView, PeerMessage, PrePrepare, Signed, ViewChange, new_
 
 pub(super) fn spam(Outbound { sender, message, .. }: Outbound) -> Vec<PeerMessage> {
     let PeerMessage::Status(status) = &message else { return vec![message] };
-    let furthest = if sender.random.in_thousand(500) { 1 } else { 1_000_000 };
-    let view = View(status.view.0.saturating_add(1 + sender.random.below(furthest)));
+    let view = match sender.random.below(4) {
+        0 => View(false_number(&mut sender.random, status.view.0)),
+        1 => View(status.view.0.saturating_add(sender.random.between(1, 1_000_000))),
+        _ => status.view.next(),
+    };
     let mut messages = vec![PeerMessage::Complaint(view)];
     for by in sender.colluders() {
         let view_change = ViewChange { view, by, stable: None, prepared: List::default() };
@@ -121,7 +125,7 @@ fn recompute_proposals(sender: &ByzantineReplica, body: &mut NewView) {
         .collect();
 }
 
-/// Includes a view-change for an earlier view or a duplicate one, or repeats an earlier new-view.
+/// Includes a view-change for another view or a duplicate one, or repeats an earlier new-view.
 pub(super) fn stale_new_view(Outbound { sender, message, .. }: Outbound) -> Vec<PeerMessage> {
     let Some(mut body) = own_new_view(sender, &message) else { return vec![message] };
     let earlier = sender.sent.iter().find_map(|message| match message {
@@ -139,7 +143,7 @@ pub(super) fn stale_new_view(Outbound { sender, message, .. }: Outbound) -> Vec<
         _ => {
             for view_change in &mut body.view_changes.0 {
                 if sender.is_me(view_change.body.by) {
-                    let view = View(view_change.body.view.0.saturating_sub(1).max(1));
+                    let view = View(false_number(&mut sender.random, view_change.body.view.0));
                     *view_change = sender.sign(ViewChange { view, ..view_change.body.clone() });
                 }
             }

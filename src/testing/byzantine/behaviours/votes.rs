@@ -1,5 +1,6 @@
 //! False votes.
 
+use super::numbers::false_number;
 use super::{ByzantineReplica, Outbound};
 use quorate_core::types::{Digest, ReplicaId, Seq, View};
 use quorate_message::{Commit, PeerMessage, Prepare, Signed};
@@ -36,14 +37,20 @@ pub(super) fn double_vote(Outbound { sender, message, .. }: Outbound) -> Vec<Pee
 }
 
 pub(super) fn shift_vote(Outbound { sender, message, .. }: Outbound) -> Vec<PeerMessage> {
+    let mut shift = |View(view): &mut View, Seq(seq): &mut Seq| {
+        for number in [view, seq] {
+            if sender.random.in_thousand(500) {
+                *number = false_number(&mut sender.random, *number);
+            }
+        }
+    };
     match message {
         PeerMessage::Prepare(mut vote) => {
-            vote.body.seq = Seq(vote.body.seq.0.saturating_add(sender.random.below(3)));
-            vote.body.view = View(vote.body.view.0 + sender.random.below(2));
+            shift(&mut vote.body.view, &mut vote.body.seq);
             vec![PeerMessage::Prepare(sender.sign(vote.body))]
         }
         PeerMessage::Commit(mut vote) => {
-            vote.body.seq = Seq(vote.body.seq.0.saturating_sub(sender.random.below(3)).max(1));
+            shift(&mut vote.body.view, &mut vote.body.seq);
             vec![PeerMessage::Commit(sender.sign(vote.body))]
         }
         other => vec![other],
