@@ -30,16 +30,13 @@ pub use server::access::{Password, Security, ServeError, TlsFiles, UserName, Use
 pub use server::socket::{PrivateSocket, SocketError};
 
 use decisions::Limits;
-use methods::maintenance::RecentSize;
 use metrics::Metrics;
 use quorate_admin::items::Writers;
 use quorate_client::KeyValueClient;
 use quorate_client::internal::{current_epoch, request_timeout};
 use quorate_core::crypto::ClusterId;
-use quorate_core::sync::Mutex;
 use quorate_core::types::Digest;
 use quorate_net::refusal::Counters;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Once};
 use std::time::Duration;
 use tasks::Driver;
@@ -135,7 +132,6 @@ struct Inner {
     /// Limits the lines about denials in the log.
     denials: Counters,
     advertise_warning: Once,
-    recent_size: Mutex<RecentSize>,
 }
 
 /// The cluster ID in the responses of this cluster's gateways.
@@ -163,14 +159,13 @@ impl Gateway {
             metrics: Metrics::new(client.client(), quorum),
             denials: Counters::default(),
             advertise_warning: Once::new(),
-            recent_size: Mutex::default(),
             client,
         }))
     }
 
     /// The header of an answer. All gateways of a cluster have the same IDs.
     fn header(&self, revision: u64) -> Option<ResponseHeader> {
-        self.0.driver.answered.fetch_max(revision, Ordering::Relaxed);
+        self.0.driver.answered.note(revision);
         let revision = convert::signed(revision);
         let cluster_id = etcd_cluster_id(self.0.cluster);
         Some(ResponseHeader { cluster_id, member_id: 1, revision, raft_term: 1 })
@@ -184,6 +179,6 @@ impl Gateway {
 
     /// The highest revision that any answer had.
     fn highest_revision(&self) -> u64 {
-        self.0.driver.answered.load(Ordering::Relaxed)
+        self.0.driver.answered.highest()
     }
 }

@@ -3,6 +3,8 @@
 use super::checks::Check;
 use super::feeds::FeedId;
 use super::health::stalls::Stalls;
+use super::lists::Lists;
+use super::subscriptions::Subscription;
 use super::transitions::Transition;
 use super::{Answer, CallId, Limits, Output, Question, Reply, Ticket};
 use crate::api::etcdserverpb::WatchRequest;
@@ -25,6 +27,10 @@ pub(super) enum Actor {
     Call(CallId),
     /// Reads the history for the watch with this ID.
     History(CallId, i64),
+    /// Stands behind the watch whose ticket has this number.
+    Subscription(u64),
+    /// Asks for the size of the store, for this call and later ones.
+    Size(CallId),
     Stalls,
     Probe,
     Inquiry,
@@ -40,7 +46,8 @@ pub(super) enum Event {
     /// The actor's question, check or search has failed.
     Failed(Error),
     Timer,
-    /// A feed has advanced or ended. This may come after the actor has stopped waiting for it.
+    /// A feed has advanced or ended, or a question for the size has. This may come after the actor
+    /// has stopped waiting for it.
     News,
     /// The subscriptions with these numbers may have changes.
     Woken(Vec<i64>),
@@ -64,6 +71,8 @@ pub(super) struct Context {
     pub(super) answers: BTreeMap<CallId, VecDeque<Answer>>,
     /// It is here, so that no watch in the cluster can escape it.
     pub(super) stalls: Stalls,
+    subscriptions: BTreeMap<u64, Subscription>,
+    lists: Lists,
     questions: BTreeMap<Actor, Ticket>,
     timers: BTreeMap<Actor, Instant>,
     deadlines: BTreeSet<(Instant, Actor)>,
@@ -80,6 +89,8 @@ impl Context {
             outputs: VecDeque::new(),
             answers: BTreeMap::new(),
             stalls: Stalls::default(),
+            subscriptions: BTreeMap::new(),
+            lists: Lists::default(),
             questions: BTreeMap::new(),
             timers: BTreeMap::new(),
             deadlines: BTreeSet::new(),
@@ -111,12 +122,18 @@ impl Context {
     /// Replaces the actor's open question.
     pub(super) fn ask(&mut self, actor: Actor, question: Question) {
         self.forget_question(actor);
-        if let Question::Watch(topic) = &question {
-            self.stalls.track(actor, topic.after);
-        }
         let ticket = Ticket { actor, number: self.new_number() };
         self.questions.insert(actor, ticket);
-        self.outputs.push_back(Output::Ask(ticket, question));
+        if let Question::Watch(topic) = &question {
+            self.stalls.track(actor, topic.after);
+            self.subscriptions.insert(ticket.number, Subscription::new(ticket));
+        }
+        if let Question::List(range) = question {
+            self.lists.add(ticket, range);
+            self.outputs.extend(self.lists.send_next(self.limits.lists));
+        } else {
+            self.outputs.push_back(Output::Ask(ticket, question));
+        }
     }
 
     /// Continues the actor's watch, which has reached this revision.
@@ -135,8 +152,32 @@ impl Context {
 
     pub(super) fn on_reply(&mut self, ticket: Ticket, reply: Result<Reply, Error>) {
         if !self.is_open(ticket) {
-            return Transition::LateReplyIsDropped.note();
+            Transition::LateReplyIsDropped.note();
+        } else if self.subscriptions.contains_key(&ticket.number) {
+            self.on_subscription_event(
+                ticket.number,
+                reply.map_or_else(Event::Failed, Event::Reply),
+            );
+        } else {
+            self.pass_to_actor(ticket, reply);
         }
+        if self.lists.on_reply(ticket) {
+            self.outputs.push_back(Output::Forget(ticket));
+            self.outputs.extend(self.lists.send_next(self.limits.lists));
+        }
+    }
+
+    pub(super) fn on_subscription_event(&mut self, number: u64, event: Event) {
+        let Some(mut subscription) = self.subscriptions.remove(&number) else { return };
+        let watch = subscription.watch();
+        let reply = subscription.on_event(event, self);
+        self.subscriptions.insert(number, subscription);
+        if let Some(reply) = reply {
+            self.pass_to_actor(watch, reply);
+        }
+    }
+
+    fn pass_to_actor(&mut self, ticket: Ticket, reply: Result<Reply, Error>) {
         match reply {
             // Until the watch is continued, it waits for an application, and not for the cluster.
             Ok(Reply::Changes(..)) => self.stalls.forget(ticket.actor),
@@ -146,7 +187,14 @@ impl Context {
     }
 
     fn forget_question(&mut self, actor: Actor) {
-        self.outputs.extend(self.questions.remove(&actor).map(Output::Forget));
+        let Some(ticket) = self.questions.remove(&actor) else { return };
+        if self.subscriptions.remove(&ticket.number).is_some() {
+            self.end(Actor::Subscription(ticket.number));
+        }
+        // A list was never asked, or is forgotten with its reply.
+        if !self.lists.give_up(ticket) {
+            self.outputs.push_back(Output::Forget(ticket));
+        }
     }
 
     /// Replaces the actor's timer.
@@ -169,7 +217,11 @@ impl Context {
 
     #[cfg(test)]
     pub(super) fn is_empty(&self) -> bool {
-        self.answers.is_empty() && self.timers.is_empty() && !self.stalls.has_watches()
+        self.answers.is_empty()
+            && self.timers.is_empty()
+            && !self.stalls.has_watches()
+            && self.subscriptions.is_empty()
+            && self.lists.is_empty()
     }
 
     /// Ends the question and the timer of an actor.

@@ -1,7 +1,7 @@
 //! What goes into the [`Machine`](super::Machine), and what comes out.
 
 use super::context::Actor;
-use super::health::Condition;
+use super::health::{Condition, Size};
 use super::{Change, RangeAnswer, ReadKind};
 use crate::api::etcdserverpb::WatchResponse;
 use crate::api::mvccpb::KeyValue;
@@ -47,6 +47,8 @@ pub(crate) enum Call {
         name: Bytes,
     },
     Health,
+    /// The size of the store, if that is known soon enough.
+    RecentSize,
 }
 
 /// What a call is told. A call with several answers pauses until its caller has taken them, so a
@@ -74,6 +76,7 @@ pub(crate) enum Answer {
     /// The call has succeeded at this revision.
     Done(u64),
     Condition(Condition),
+    Size(Option<Size>),
     Failed(Status),
 }
 
@@ -94,8 +97,13 @@ pub(crate) enum Question {
     Read(Range),
     /// A page for an application. It may wait for those of others.
     List(Range),
-    /// Has one reply, and another after each [`Output::Continue`]. It fails only for good.
+    /// Has one reply, and another after each [`Output::Continue`].
     Watch(Topic),
+    /// A key as it was at this revision, for an event that has left it out.
+    Previous {
+        key: Blob,
+        revision: u64,
+    },
     Enter {
         name: Bytes,
         lease: LeaseId,
@@ -109,6 +117,7 @@ pub(crate) enum Question {
     Reached,
     /// Whether the cluster executes a request, and has room.
     Probe,
+    Size,
     /// Any read and any write, which tell both sides of news.
     Inquire,
 }
@@ -131,10 +140,15 @@ pub(crate) enum Reply {
     Page(Page),
     /// All further changes up to a revision.
     Changes(Vec<Change>, u64),
+    Previous(Option<KeyValue>),
     Entered(QueueEntry),
     Placed(Place),
     Reached(u64),
-    Probed(Condition),
+    Probed {
+        is_executed: bool,
+        size: Option<Size>,
+    },
+    Size(Size),
     Inquired,
 }
 
@@ -178,6 +192,8 @@ pub(crate) struct Limits {
     pub(crate) answer_bytes: usize,
     /// Revision checks in flight.
     pub(crate) checks: usize,
+    /// Pages that applications read from the cluster at the same time.
+    pub(crate) lists: usize,
     /// Watches that read the history at the same time. The client library allows some hundred.
     pub(crate) histories: usize,
     /// The same for one stream. Each holds its changes until the stream has sent them.
@@ -196,6 +212,7 @@ impl Limits {
         revision_bytes: 256 << 20,
         answer_bytes: MAX_PAGE_BYTES,
         checks: 32,
+        lists: 256,
         histories: 64,
         histories_of_stream: 8,
         silent_watches: 16,

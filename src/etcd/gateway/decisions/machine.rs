@@ -3,17 +3,17 @@
 use super::checks::Checks;
 use super::context::{Actor, Context, Event};
 use super::feeds::Feeds;
-use super::health::{Health, Observation};
+use super::health::{Health, Observation, RecentSize};
 use super::locks::{self, Observer, Queues, Waiter};
 use super::mirror::Mirror;
 use super::reads::Read;
 use super::watches::{Histories, Stream};
-use super::{Answer, Call, CallId, Limits, Output, Reply, Ticket};
+use super::{Answer, Answered, Call, CallId, Limits, Output, Reply, Ticket};
 use crate::api::etcdserverpb::WatchRequest;
 use crate::errors;
 use bytes::Bytes;
 use quorate_client::Error;
-use quorate_core::types::Instant;
+use quorate_core::types::{Instant, ReplicaId};
 use std::collections::{BTreeMap, VecDeque};
 use tonic::Status;
 
@@ -56,18 +56,21 @@ enum OpenCall {
     Release { key: Bytes, created: Option<u64> },
     Proclaim { key: Bytes, created: u64, value: Bytes },
     Health,
+    RecentSize,
 }
 
 /// After each input, the caller takes all [outputs](Machine::poll), and looks at the
 /// [next deadline](Machine::next_deadline).
 pub(crate) struct Machine {
     shared: Shared,
+    answered: Answered,
     health: Health,
+    recent_size: RecentSize,
     calls: BTreeMap<CallId, OpenCall>,
 }
 
 impl Machine {
-    pub(crate) fn new(limits: Limits) -> Machine {
+    pub(crate) fn new(limits: Limits, answered: Answered) -> Machine {
         let shared = Shared {
             context: Context::new(limits),
             checks: Checks::new(limits.serializable_age),
@@ -77,13 +80,19 @@ impl Machine {
             queues: Queues::default(),
             compacted: 0,
         };
-        Machine { shared, health: Health::default(), calls: BTreeMap::new() }
+        Machine {
+            shared,
+            answered,
+            health: Health::default(),
+            recent_size: RecentSize::default(),
+            calls: BTreeMap::new(),
+        }
     }
 
-    /// Precedes each input. `answered` is the highest revision in any response of the gateway.
-    pub(crate) fn advance(&mut self, now: Instant, answered: u64) {
+    /// Precedes each input.
+    pub(crate) fn advance(&mut self, now: Instant) {
         self.shared.context.now = now;
-        self.shared.context.answered = answered;
+        self.shared.context.answered = self.answered.highest();
     }
 
     /// Begins a call. [`Machine::abandon`] must follow, also after its last answer.
@@ -100,6 +109,7 @@ impl Machine {
             Call::Release { key, created } => OpenCall::Release { key, created },
             Call::Proclaim { key, created, value } => OpenCall::Proclaim { key, created, value },
             Call::Health => OpenCall::Health,
+            Call::RecentSize => OpenCall::RecentSize,
         };
         self.calls.insert(id, open);
         self.shared.context.answers.insert(id, VecDeque::new());
@@ -145,9 +155,11 @@ impl Machine {
         self.shared.feeds.forget_before(revision);
     }
 
-    /// Comes once in each [`TICK`](super::health::TICK).
-    pub(crate) fn on_observation(&mut self, observation: &Observation) {
+    /// Comes once in each [`TICK`](super::health::TICK). Returns whom to ask for heartbeats.
+    pub(crate) fn on_observation(&mut self, observation: &Observation) -> Vec<ReplicaId> {
         self.health.on_observation(observation, &mut self.shared.context);
+        let silent = observation.members.iter().filter(|heard| heard.needs_request());
+        silent.map(|heard| heard.member).collect()
     }
 
     pub(crate) fn on_deadline(&mut self) {
@@ -216,6 +228,8 @@ impl Machine {
             Actor::Stalls | Actor::Probe | Actor::Inquiry => {
                 self.health.on_event(actor, event, context)
             }
+            Actor::Subscription(number) => context.on_subscription_event(number, event),
+            Actor::Size(call) => self.recent_size.on_end(call, &event, context),
             Actor::Call(id) => self.on_call_event(id, event),
             Actor::History(id, watch) => {
                 if let Some(OpenCall::Watch(stream)) = self.calls.get_mut(&id) {
@@ -243,6 +257,10 @@ impl Machine {
                 locks::proclaim(id, key, *created, value, event, &mut shared.context)
             }
             OpenCall::Health => self.health.check(id, &mut shared.context),
+            OpenCall::RecentSize => {
+                let has_quorum = self.health.has_quorum();
+                self.recent_size.on_call_event(id, &event, has_quorum, &mut shared.context)
+            }
         };
         self.continue_call(id, next);
     }

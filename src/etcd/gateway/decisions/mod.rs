@@ -20,6 +20,8 @@
 //! | `feeds` | which changes to follow and keep, and whom they concern |
 //! | `mirror` | which data to keep a copy of, and when that may answer. **Begin here.** |
 //! | `reads` | where a read gets its keys |
+//! | `lists` | how many pages are read from the cluster at once |
+//! | `subscriptions` | how a watch in the cluster outlasts failures, and gets large previous values |
 //! | `watches` | what a stream of watches is sent, and when |
 //! | `locks` | who leads a lock or an election, and when a key leaves its queue |
 //! | `health` | whether there is a quorum or a stall, and how calls end in an outage |
@@ -29,21 +31,25 @@
 //! drive all machines with random inputs, and compare them with the documentation.
 
 pub(crate) mod access;
+mod answered;
 mod checks;
 mod context;
 mod feeds;
 pub(crate) mod health;
 mod interface;
+mod lists;
 mod locks;
 mod machine;
 mod mirror;
 mod reads;
+mod subscriptions;
 #[cfg(test)]
 mod tests;
 mod transitions;
 mod turns;
 mod watches;
 
+pub(crate) use answered::Answered;
 pub(crate) use feeds::Change;
 pub(crate) use interface::{
     Answer, Call, CallId, Limits, Output, Page, Question, Reply, Ticket, Topic,
@@ -54,4 +60,4 @@ pub(crate) use reads::{RangeAnswer, ReadKind, select};
 use quorate_core::types::Span;
 
 /// Pause after a failure.
-pub(crate) const PAUSE: Span = Span::milliseconds(200);
+const PAUSE: Span = Span::milliseconds(200);

@@ -19,6 +19,12 @@ transitions! {
     MACHINE: [
         // context
         LateReplyIsDropped,
+        // lists
+        ListWaitsForRoom,
+        // subscriptions
+        WatchOutlastsAFailure,
+        PreviousValueIsReadAgain,
+        PreviousValueIsGone,
         // checks
         RecentCheckIsRenewed,
         ChecksOverlap,
@@ -87,6 +93,7 @@ transitions! {
         // health
         QuorumIsInDoubt,
         HealthChecksShareAProbe,
+        PageGetsAnOldSize,
         QuorumIsLost,
         GatewayIsRevoked,
         WatchStalls,

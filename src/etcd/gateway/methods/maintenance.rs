@@ -9,32 +9,21 @@ use crate::api::health as hc;
 use crate::api::health::health_check_response::ServingStatus;
 use crate::api::health::health_server::Health;
 use crate::convert::signed;
-use crate::decisions::health::{Condition, PROBE_VALIDITY, stalls};
+use crate::decisions::health::{Condition, Size, stalls};
 use crate::decisions::{Answer, Call};
 use crate::server::ReachedAt;
 use crate::server::connection::Connection;
 use crate::server::denial::Denial;
-use crate::tasks::{Size, size};
+use crate::tasks::size;
 use crate::{ETCD_VERSION, Gateway, errors};
 use quorate_net::status::MAX_REQUEST_WAIT;
 use std::sync::Arc;
-use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::sleep;
 use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-/// How long a page waits for the size. Kubernetes gives a probe one second by default.
-const MAX_SIZE_WAIT: Duration = Duration::from_millis(750);
-
 /// The key that `etcdctl endpoint health` reads.
 const HEALTH_KEY: &[u8] = b"health";
-
-/// The last size that the cluster has told, and when it was last asked.
-#[derive(Default)]
-pub(crate) struct RecentSize {
-    size: Option<Size>,
-    asked: Option<Instant>,
-}
 
 impl Gateway {
     /// The condition of this gateway, which all health checks report.
@@ -70,26 +59,10 @@ impl Gateway {
 
     /// The size for pages, which anybody may ask for, and which must also answer in an outage.
     pub(crate) async fn recent_size(&self) -> Option<Size> {
-        let recent = &self.0.recent_size;
-        let is_due = {
-            let mut recent = recent.lock();
-            let is_due = recent.asked.is_none_or(|asked| asked.elapsed() >= PROBE_VALIDITY.into());
-            if is_due {
-                recent.asked = Some(Instant::now());
-            }
-            is_due
-        };
-        if is_due && self.0.driver.quorum.is_present() {
-            let gateway = self.clone();
-            // On a slow link, the answer serves the next page.
-            let asking = tokio::spawn(async move {
-                if let Ok(Ok(size)) = timeout(MAX_REQUEST_WAIT, gateway.size()).await {
-                    gateway.0.recent_size.lock().size = Some(size);
-                }
-            });
-            let _ = timeout(MAX_SIZE_WAIT, asking).await;
+        match self.0.driver.begin(Call::RecentSize).next().await {
+            Ok(Answer::Size(size)) => size,
+            _ => None,
         }
-        recent.lock().size
     }
 
     async fn size(&self) -> Result<Size, Status> {
@@ -144,7 +117,7 @@ impl Maintenance for Gateway {
                 "alarms cannot be activated: to stop writes, use 'quorate client rights'",
             ));
         }
-        let is_full = self.size().await?.is_full;
+        let is_full = self.size().await?.is_full();
         if is_full && request.get_ref().action() == pb::alarm_request::AlarmAction::Deactivate {
             return Err(Status::failed_precondition(
                 "the store is still full, and the alarm ends by itself when there is room: delete keys",
@@ -162,8 +135,8 @@ impl Maintenance for Gateway {
         &self,
         _: Request<pb::StatusRequest>,
     ) -> Result<Response<pb::StatusResponse>, Status> {
-        let Size { revision, data_bytes, quota_bytes, is_full } = self.size().await?;
-        let alarm = is_full.then_some("memberID:1 alarm:NOSPACE");
+        let size @ Size { revision, data_bytes, quota_bytes } = self.size().await?;
+        let alarm = size.is_full().then_some("memberID:1 alarm:NOSPACE");
         let stall = self.is_stalled().then_some(stalls::ADVICE);
         Ok(Response::new(pb::StatusResponse {
             header: self.header(revision),

@@ -7,8 +7,9 @@ mod calls;
 mod process;
 
 use super::convert::signed;
+use super::decisions::health::Size;
 use super::errors::LIMIT_HEADER;
-use super::tasks::{Quorum, Size};
+use super::tasks::Quorum;
 use calls::Calls;
 use http::HeaderMap;
 use process::Process;

@@ -123,7 +123,7 @@ impl Gateway {
     async fn health_page(&self, uri: &Uri) -> Response<Body> {
         let condition = if has_parameter(uri, "serializable=true") {
             // Liveness probes ask this, so it must not need a quorum.
-            let is_full = self.recent_size().await.is_some_and(|size| size.is_full);
+            let is_full = self.recent_size().await.is_some_and(|size| size.is_full());
             if is_full { Condition::Full } else { Condition::Healthy }
         } else {
             self.condition().await

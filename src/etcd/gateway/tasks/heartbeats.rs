@@ -1,15 +1,14 @@
 //! Shows the machine what arrives from the replicas (TR-4), and publishes what it concludes.
 
 use super::Driver;
-use crate::decisions::health::{Arrivals, Heard, Observation, TICK, stalls};
+use crate::decisions::health::{Arrivals, Heard, Observation, TICK};
 use quorate_client::Client;
 use quorate_client::internal::{current_epoch, follow_epochs, member_connections};
 use quorate_core::types::{Instant, Span};
 use quorate_core::wire::Priority;
-use quorate_kv::MAX_PAGE_BYTES;
-use quorate_net::{ConnectionLimits, ConnectionState, PeerConnection, heartbeat};
+use quorate_net::{ConnectionState, PeerConnection, heartbeat};
 use std::mem::replace;
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 use tokio::sync::watch;
 
 /// Whether the cluster has a quorum.
@@ -36,13 +35,16 @@ impl Quorum {
 /// Follows the heartbeats, and the epochs that say whose heartbeats count, until the client is closed.
 pub(super) async fn follow(driver: Weak<Driver>, client: Client, has_quorum: watch::Sender<bool>) {
     let began = std::time::Instant::now();
-    let mut was_stalled = false;
     let ticks = async {
-        while let Some(observation) = observe(&client, began) {
+        while let Some(connections) = member_connections(&client) {
             if let Some(driver) = driver.upgrade() {
-                driver.with(|machine| machine.on_observation(&observation));
-                report_quorum(&has_quorum, driver.with(|machine| machine.has_quorum()));
-                report_stall(&mut was_stalled, driver.with(|machine| machine.is_stalled()));
+                let observation = observe(&client, &connections, began);
+                let silent = driver.with(|machine| machine.on_observation(&observation));
+                for connection in connections.iter().filter(|open| silent.contains(&open.to())) {
+                    connection.outbox().push(heartbeat::REQUEST.into(), Priority::Urgent);
+                }
+                let is_present = driver.with(|machine| machine.has_quorum());
+                has_quorum.send_if_modified(|known| replace(known, is_present) != is_present);
             }
             tokio::time::sleep(TICK.into()).await;
         }
@@ -54,10 +56,13 @@ pub(super) async fn follow(driver: Weak<Driver>, client: Client, has_quorum: wat
     has_quorum.send_replace(false);
 }
 
-fn observe(client: &Client, began: std::time::Instant) -> Option<Observation> {
+fn observe(
+    client: &Client,
+    connections: &[Arc<PeerConnection>],
+    began: std::time::Instant,
+) -> Observation {
     let mut members = Vec::new();
-    for connection in member_connections(client)? {
-        request_heartbeats_if_missing(&connection);
+    for connection in connections {
         let heard = connection.heard();
         let last_part = connection
             .sent_at()
@@ -65,45 +70,16 @@ fn observe(client: &Client, began: std::time::Instant) -> Option<Observation> {
         members.push(Heard {
             member: connection.to(),
             standing: heard.heartbeat.map(|(standing, _)| standing),
+            heartbeat_age: heard.heartbeat.map(|(_, arrived)| arrived.elapsed().into()),
             arrivals: Arrivals { frames: heard.frames, last_part },
+            is_connected: connection.state() == ConnectionState::Connected,
             refuses_key: matches!(connection.state(), ConnectionState::KeyRefused(_)),
         });
     }
     let epoch = current_epoch(client);
-    // The last event of a page may exceed the page's size.
-    let page_bytes = MAX_PAGE_BYTES.saturating_add(epoch.parameters.result_bytes as usize);
-    let page_seconds = ConnectionLimits::default().transfer_timeout(page_bytes).as_secs();
-    Some(Observation { committee: epoch.committee(), members, page_seconds })
-}
-
-fn report_stall(was_stalled: &mut bool, is_stalled: bool) {
-    match (replace(was_stalled, is_stalled), is_stalled) {
-        (false, true) => tracing::warn!("{}", stalls::ADVICE),
-        (true, false) => tracing::info!("no watch of this gateway is stalled any more"),
-        _ => {}
-    }
-}
-
-fn report_quorum(has_quorum: &watch::Sender<bool>, is_present: bool) {
-    if *has_quorum.borrow() == is_present {
-        return;
-    }
-    has_quorum.send_replace(is_present);
-    if is_present {
-        tracing::info!("the cluster has a quorum again");
-    } else {
-        tracing::warn!(
-            "the cluster has no quorum, or this gateway cannot reach one, so calls that require a \
-             leader are refused: run 'quorate status' on this host"
-        );
-    }
-}
-
-/// Each new connection needs a request, and a full outbox may drop one.
-fn request_heartbeats_if_missing(connection: &PeerConnection) {
-    let latest = connection.heard().heartbeat;
-    let is_missing = latest.is_none_or(|(_, arrived)| arrived.elapsed() > heartbeat::INTERVAL * 2);
-    if is_missing && connection.state() == ConnectionState::Connected {
-        connection.outbox().push(heartbeat::REQUEST.into(), Priority::Urgent);
+    Observation {
+        committee: epoch.committee(),
+        members,
+        result_bytes: epoch.parameters.result_bytes,
     }
 }

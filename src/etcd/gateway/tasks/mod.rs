@@ -4,18 +4,17 @@
 mod cluster;
 mod heartbeats;
 
-pub(crate) use cluster::{Size, size};
+pub(crate) use cluster::size;
 pub(crate) use heartbeats::Quorum;
 
 use crate::api::etcdserverpb::WatchRequest;
-use crate::decisions::{Answer, Call, CallId, Limits, Machine, Output, Ticket};
+use crate::decisions::{Answer, Answered, Call, CallId, Limits, Machine, Output, Ticket};
 use quorate_client::KeyValueClient;
 use quorate_core::sync::Mutex;
 use quorate_core::types::{Instant, Span};
 use quorate_net::Alarm;
 use std::collections::BTreeMap;
 use std::future::poll_fn;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::task::{Poll, Waker};
 use std::time::Duration;
@@ -30,8 +29,7 @@ pub(crate) struct Driver {
     client: KeyValueClient,
     runtime: Handle,
     began: tokio::time::Instant,
-    /// The highest revision in any response.
-    pub(crate) answered: AtomicU64,
+    pub(crate) answered: Answered,
     pub(crate) quorum: Quorum,
     earlier_deadline: Arc<Notify>,
     _tasks: [Task; 2],
@@ -79,8 +77,9 @@ impl Driver {
     pub(crate) fn start(client: KeyValueClient, limits: Limits) -> Arc<Driver> {
         let (quorum, has_quorum) = Quorum::new();
         let earlier_deadline = Arc::new(Notify::new());
+        let answered = Answered::default();
         let state = State {
-            machine: Machine::new(limits),
+            machine: Machine::new(limits, answered.clone()),
             questions: BTreeMap::new(),
             callers: BTreeMap::new(),
             alarm: None,
@@ -97,7 +96,7 @@ impl Driver {
                 client,
                 runtime: Handle::current(),
                 began: tokio::time::Instant::now(),
-                answered: AtomicU64::new(0),
+                answered,
                 quorum,
                 earlier_deadline,
                 _tasks: [timers, heartbeats].map(|task| Task(task.abort_handle())),
@@ -118,7 +117,7 @@ impl Driver {
         let _fuse = Fuse::new();
         let mut state = self.state.lock();
         let now = Instant(Span::from(self.began.elapsed()).0);
-        state.machine.advance(now, self.answered.load(Ordering::Relaxed));
+        state.machine.advance(now);
         let result = input(&mut state);
 
         let mut callers = Vec::new();

@@ -39,7 +39,7 @@ impl From<Event> for Change {
 }
 
 impl Change {
-    fn key(&self) -> &[u8] {
+    pub(crate) fn key(&self) -> &[u8] {
         self.event.kv.as_ref().map_or(&[], |kv| &kv.key)
     }
 

@@ -5,15 +5,20 @@
 
 pub(crate) mod outage;
 mod quorum;
+mod size;
 pub(crate) mod stalls;
 
 pub(crate) use quorum::{Arrivals, Heard};
+pub(super) use size::RecentSize;
+pub(crate) use size::Size;
 
 use super::context::{Actor, Context, Event};
 use super::machine::Next;
 use super::transitions::Transition;
 use super::{Answer, CallId, Question, Reply};
 use quorate_core::types::{Committee, Instant, Span};
+use quorate_kv::MAX_PAGE_BYTES;
+use quorate_net::ConnectionLimits;
 use quorum::Detector;
 use std::mem::take;
 
@@ -25,7 +30,10 @@ const TICKS_PER_SECOND: u64 = 4;
 
 /// Time for which the result of a probe answers further health checks. It limits the load that they
 /// cause.
-pub(crate) const PROBE_VALIDITY: Span = Span::seconds(1);
+const PROBE_VALIDITY: Span = Span::seconds(1);
+
+/// Minimum time between the beginnings of two inquiries.
+const INQUIRY_INTERVAL: Span = Span::seconds(1);
 
 /// What a health check has found.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -42,14 +50,24 @@ pub(crate) enum Condition {
 pub(crate) struct Observation {
     pub(crate) committee: Committee,
     pub(crate) members: Vec<Heard>,
+    /// The cluster's limit of a result, and so of an event.
+    pub(crate) result_bytes: u64,
+}
+
+impl Observation {
     /// The time in which the slowest supported link carries the largest page of a watch.
-    pub(crate) page_seconds: u64,
+    fn page_seconds(&self) -> u64 {
+        // The last event of a page may exceed the page's size.
+        let page_bytes = MAX_PAGE_BYTES.saturating_add(self.result_bytes as usize);
+        ConnectionLimits::default().transfer_timeout(page_bytes).as_secs()
+    }
 }
 
 #[derive(Default)]
 pub(super) struct Health {
     detector: Detector,
     ticks: u64,
+    next_inquiry: Instant,
     /// When a part of a large frame had last arrived, a second ago.
     last_part: Option<Instant>,
     /// When the last probe ended, and what it found.
@@ -66,8 +84,10 @@ impl Health {
         self.detector.on_tick(observation.committee, &observation.members);
 
         // The applications may be idle or refused. Without any request, a false outage would last.
-        if self.detector.is_in_doubt() && !context.is_asking(Actor::Inquiry) {
+        let may_inquire = context.now >= self.next_inquiry && !context.is_asking(Actor::Inquiry);
+        if self.detector.is_in_doubt() && may_inquire {
             Transition::QuorumIsInDoubt.note();
+            self.next_inquiry = context.now.plus(INQUIRY_INTERVAL);
             context.ask(Actor::Inquiry, Question::Inquire);
         }
         self.ticks += 1;
@@ -81,7 +101,7 @@ impl Health {
             observation.members.iter().filter_map(|heard| heard.arrivals.last_part).max();
         let is_receiving = last_part > self.last_part;
         self.last_part = last_part;
-        context.stalls.on_second(is_receiving, observation.page_seconds);
+        context.stalls.on_second(is_receiving, observation.page_seconds());
 
         // A stalled watch would not tell the latest revision, and the applications may send nothing.
         if context.stalls.has_watches() && !context.is_asking(Actor::Stalls) {
@@ -92,7 +112,10 @@ impl Health {
     pub(super) fn on_event(&mut self, actor: Actor, event: Event, context: &mut Context) {
         match event {
             Event::Reply(Reply::Reached(revision)) => context.stalls.note_reached(revision),
-            Event::Reply(Reply::Probed(condition)) => self.on_probed(condition, context),
+            Event::Reply(Reply::Probed { is_executed: true, size }) => {
+                let is_full = size.is_some_and(Size::is_full);
+                self.on_probed(if is_full { Condition::Full } else { Condition::Healthy }, context)
+            }
             _ if actor == Actor::Probe => self.on_probed(Condition::Unavailable, context),
             _ => {}
         }

@@ -7,8 +7,8 @@
 //! take plays no role: a slow link or a view change delays them, too.
 
 use crate::decisions::transitions::Transition;
-use quorate_core::types::{Committee, Instant, ReplicaId};
-use quorate_net::heartbeat::ReplicaStanding;
+use quorate_core::types::{Committee, Instant, ReplicaId, Span};
+use quorate_net::heartbeat::{self, ReplicaStanding};
 use std::collections::BTreeMap;
 
 /// Ticks without any data after which a replica is not heard: three seconds.
@@ -24,8 +24,19 @@ pub(crate) struct Heard {
     pub(crate) member: ReplicaId,
     /// None before the first heartbeat.
     pub(crate) standing: Option<ReplicaStanding>,
+    pub(crate) heartbeat_age: Option<Span>,
     pub(crate) arrivals: Arrivals,
+    pub(crate) is_connected: bool,
     pub(crate) refuses_key: bool,
+}
+
+impl Heard {
+    /// A replica sends heartbeats only after a request. Each new connection needs one, and a full
+    /// outbox may drop it.
+    pub(in crate::decisions) fn needs_request(&self) -> bool {
+        let is_overdue = |age| age > Span::from(heartbeat::INTERVAL).times(2);
+        self.is_connected && self.heartbeat_age.is_none_or(is_overdue)
+    }
 }
 
 /// Changes whenever data arrives from a replica.
@@ -71,8 +82,17 @@ impl Detector {
         // hide that error.
         let refusals = observations.iter().filter(|observation| observation.refuses_key).count();
         let is_revoked = refusals >= committee.quorum();
+        let had_quorum = self.has_quorum();
         self.doubtful_ticks =
             if is_enough || is_revoked { 0 } else { self.doubtful_ticks.saturating_add(1) };
+        match (had_quorum, self.has_quorum()) {
+            (true, false) => tracing::warn!(
+                "the cluster has no quorum, or this gateway cannot reach one, so calls that \
+                 require a leader are refused: run 'quorate status' on this host"
+            ),
+            (false, true) => tracing::info!("the cluster has a quorum again"),
+            _ => {}
+        }
         if !self.has_quorum() {
             Transition::QuorumIsLost.note();
         } else if is_revoked {

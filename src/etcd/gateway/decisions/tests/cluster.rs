@@ -3,18 +3,20 @@
 
 use super::Choices;
 use crate::convert::key_value;
-use crate::decisions::health::Condition;
+use crate::decisions::health::Size;
 use crate::decisions::{Change, Page, Question, Reply, Topic};
 use crate::errors;
 use quorate_client::Error;
 use quorate_client::internal::QueueEntry;
 use quorate_core::random::Random;
 use quorate_core::types::{Instant, Span};
+use quorate_core::wire::Blob;
 use quorate_kv::model::Store;
 use quorate_kv::{Action, Event, Item, KvOperation, KvOutcome, KvRefusal, KvResult, Range};
 use quorate_session::lease::{Place, enter_queue, key_in_queue, queue};
 use quorate_session::mirror::RevisionCheck;
 use quorate_state::{Denial, KeyRange};
+use std::collections::BTreeSet;
 
 pub(super) const TIMEOUT: Span = Span::seconds(10);
 pub(super) const LONG_OUTAGE: Span = Span::seconds(31);
@@ -60,6 +62,8 @@ pub(super) struct Cluster {
     store: Store,
     seq: u64,
     past: Vec<Moment>,
+    /// The changes, by key and revision, whose previous value the gateway was refused.
+    pub(super) refused_previous: BTreeSet<(Blob, u64)>,
 }
 
 /// What the models ask.
@@ -121,7 +125,12 @@ impl Cluster {
 impl Cluster {
     pub(super) fn new() -> Cluster {
         let start = Moment { latest: 1, rights: vec![KeyRange::all()], ..Moment::default() };
-        Cluster { store: Store::new(u64::MAX), seq: 0, past: vec![start] }
+        Cluster {
+            store: Store::new(u64::MAX),
+            seq: 0,
+            past: vec![start],
+            refused_previous: BTreeSet::new(),
+        }
     }
 
     /// Begins a new moment.
@@ -163,6 +172,14 @@ impl Cluster {
             }
             Question::Read(range) | Question::List(range) => Reply::Page(self.page(range, random)?),
             Question::Watch(topic) => self.next_changes(topic, random)?,
+            Question::Previous { key, revision } => {
+                let range = Range { revision: *revision, ..Range::of(KeyRange::single(&key)) };
+                let page = self.page(&range, random);
+                if page.is_err() {
+                    self.refused_previous.insert((key.clone(), *revision + 1));
+                }
+                Reply::Previous(page?.items.pop())
+            }
             Question::Enter { name, lease, value } => {
                 let key = key_in_queue(name, *lease);
                 let is_new = self.item(&key, 0).is_none();
@@ -173,9 +190,18 @@ impl Cluster {
                 Reply::Placed(Place::of(name, &entry.key, &self.items(queue(name)), latest))
             }
             Question::Reached => Reply::Reached(latest),
-            Question::Probe => Reply::Probed(random.one_of(&[Condition::Healthy, Condition::Full])),
+            Question::Probe => Reply::Probed {
+                is_executed: !random.one_in(4),
+                size: (!random.one_in(4)).then(|| self.any_size(random)),
+            },
+            Question::Size => Reply::Size(self.any_size(random)),
             Question::Inquire => Reply::Inquired,
         })
+    }
+
+    fn any_size(&self, random: &mut Random) -> Size {
+        let data_bytes = random.one_of(&[0, 500, 1_000]);
+        Size { revision: self.now().latest, data_bytes, quota_bytes: 1_000 }
     }
 
     fn require_right(&self, keys: &KeyRange) -> Result<(), Error> {
@@ -215,6 +241,11 @@ impl Cluster {
         let mut events = self.events(&topic.keys, topic.after, through);
         for Event { key, previous, .. } in &mut events {
             previous.take_if(|_| !topic.previous.iter().any(|keys| keys.contains(key)));
+            // The store leaves a value out like this if the event would be too large.
+            if let Some(large) = previous.as_mut().filter(|_| random.one_in(4)) {
+                large.value = Blob::default();
+                large.version = 0;
+            }
         }
         topic.after = through;
         Ok(Reply::Changes(events.into_iter().map(Change::from).collect(), through))

@@ -175,7 +175,7 @@ impl World {
         self.rest(random);
         self.apply(vec![Action::put("unwatched", "new")]);
         let latest = self.cluster.now().latest;
-        self.answered = latest;
+        self.respond(latest);
         for call in self.streams() {
             self.stream(call).wanted_reports.clear();
             self.stream(call).watches.values_mut().for_each(|watch| watch.reports = 0);

@@ -4,7 +4,7 @@
 use super::Choices;
 use super::world::World;
 use crate::decisions::health::outage::{self, Exposure, Patience};
-use crate::decisions::health::{Arrivals, Condition, Heard, Observation, TICK};
+use crate::decisions::health::{Arrivals, Condition, Heard, Observation, Size, TICK};
 use crate::decisions::{Answer, Machine, Question, Reply};
 use quorate_client::Error;
 use quorate_core::random::Random;
@@ -12,7 +12,12 @@ use quorate_core::types::{Committee, Instant, ReplicaId, Span};
 use quorate_net::heartbeat::ReplicaStanding::{NotVoting, Serving, Stuck};
 use std::collections::BTreeMap;
 
-pub(super) const PAGE_SECONDS: u64 = 18;
+/// The time for a page of 1 MiB with a last event of 64 KiB, on the slowest supported link.
+pub(super) const PAGE_SECONDS: u64 = 44;
+
+fn is_recent(event: Option<Instant>, now: Instant) -> bool {
+    event.is_some_and(|then| now.since(then) < Span::seconds(1))
+}
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Link {
@@ -36,6 +41,10 @@ pub(super) struct Health {
     members: Vec<u16>,
     last_tick: Instant,
     last_quorum: Instant,
+    last_inquiry: Option<Instant>,
+    last_size_asked: Option<Instant>,
+    last_page_in_outage: Option<Instant>,
+    pub(super) last_size: Option<Size>,
     last_probe_sent: Option<Instant>,
     last_probe: Option<(Instant, Condition)>,
 }
@@ -47,6 +56,10 @@ impl Health {
             members: vec![0, 1, 2, 3],
             last_tick: Instant(0),
             last_quorum: Instant(0),
+            last_inquiry: None,
+            last_size_asked: None,
+            last_page_in_outage: None,
+            last_size: None,
             last_probe_sent: None,
             last_probe: None,
         }
@@ -88,11 +101,22 @@ impl Health {
         let link = self.replicas.values().next().map_or(Link::Frames, |replica| replica.link);
         for id in &self.members {
             let arrivals = Arrivals::default();
-            let heard =
-                Heard { member: ReplicaId(*id), standing: None, arrivals, refuses_key: false };
+            let heard = Heard {
+                member: ReplicaId(*id),
+                standing: None,
+                heartbeat_age: None,
+                arrivals,
+                is_connected: true,
+                refuses_key: false,
+            };
             let new = Replica { link, heard, last_data: self.last_tick };
             let replica = self.replicas.entry(*id).or_insert(new);
             replica.heard.refuses_key = replica.link == Link::RefusesKey;
+            replica.heard.is_connected = !replica.heard.refuses_key;
+            replica.heard.heartbeat_age = match replica.link {
+                Link::Frames => Some(Span::ZERO),
+                _ => replica.heard.heartbeat_age.map(|age| age.plus(TICK)),
+            };
             match replica.link {
                 Link::Frames => replica.heard.arrivals.frames += 1,
                 Link::Parts => replica.heard.arrivals.last_part = Some(now),
@@ -105,7 +129,7 @@ impl Health {
             committee: Committee::of(self.members.iter().copied().map(ReplicaId))
                 .expect("it is valid"),
             members: self.replicas.values().map(|replica| replica.heard).collect(),
-            page_seconds: PAGE_SECONDS,
+            result_bytes: 64 << 10,
         }
     }
 
@@ -122,19 +146,43 @@ impl Health {
         (voting.count() > 2 * faults && serving.count() > faults) || refusing.count() > 2 * faults
     }
 
-    pub(super) fn on_probe(&mut self, now: Instant) {
-        let last = self.last_probe_sent.replace(now);
-        require!(
-            last.is_none_or(|last| now.since(last) >= Span::seconds(1)),
-            "two probes in a second"
-        );
+    pub(super) fn on_ask(&mut self, question: &Question, now: Instant) {
+        let last = match question {
+            Question::Probe => &mut self.last_probe_sent,
+            Question::Inquire => &mut self.last_inquiry,
+            Question::Size => &mut self.last_size_asked,
+            _ => return,
+        };
+        require!(!is_recent(last.replace(now), now), "{question:?} twice in a second");
+    }
+
+    pub(super) fn judge_size(
+        &mut self,
+        answer: &Answer,
+        machine: &Machine,
+        began: Instant,
+        now: Instant,
+    ) {
+        require!(now.since(began) < Span::seconds(1), "a page waits too long for the size");
+        let is_latest = matches!(answer, Answer::Size(told) if *told == self.last_size);
+        require!(is_latest, "the latest known size is {:?}", self.last_size);
+
+        if !machine.has_quorum() {
+            self.last_page_in_outage = Some(now);
+        }
+        let last_attempt = self.last_size_asked.max(self.last_page_in_outage);
+        require!(is_recent(last_attempt, now), "nobody has asked for the size");
     }
 
     pub(super) fn on_probed(&mut self, reply: &Result<Reply, Error>, now: Instant) {
-        self.last_probe = match reply {
-            Ok(Reply::Probed(condition)) => Some((now, *condition)),
-            _ => Some((now, Condition::Unavailable)),
+        let condition = match reply {
+            Ok(Reply::Probed { is_executed: true, size }) => match size {
+                Some(size) if size.data_bytes == size.quota_bytes => Condition::Full,
+                _ => Condition::Healthy,
+            },
+            _ => Condition::Unavailable,
         };
+        self.last_probe = Some((now, condition));
     }
 
     pub(super) fn judge(&self, answer: &Answer, machine: &Machine, now: Instant) {
@@ -152,13 +200,18 @@ impl Health {
 impl World {
     pub(super) fn tick(&mut self) {
         let observation = self.health.observe(self.now());
-        self.input(|machine| machine.on_observation(&observation));
+        let asked = self.input(|machine| machine.on_observation(&observation));
+        for Heard { member, heartbeat_age, is_connected, .. } in observation.members {
+            let is_due = is_connected && heartbeat_age.is_none_or(|age| age > Span::seconds(1));
+            require!(asked.contains(&member) == is_due, "{member:?} needs a request: {is_due}");
+        }
         if self.health.is_enough() {
             self.health.last_quorum = self.now();
         } else {
             let inquires =
                 self.open_questions().any(|question| matches!(question, Question::Inquire));
-            require!(inquires, "the gateway does not look for new members");
+            let has_inquired = is_recent(self.health.last_inquiry, self.now());
+            require!(inquires || has_inquired, "the gateway does not look for new members");
         }
         let expected = self.now().since(self.health.last_quorum) <= Span::seconds(1);
         require!(self.machine.has_quorum() == expected, "has_quorum must be {expected}");

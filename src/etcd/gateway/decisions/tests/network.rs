@@ -27,12 +27,14 @@ enum Stage {
     Delivered,
 }
 
+pub(super) fn is_of_watch(question: &Question) -> bool {
+    matches!(question, Question::Watch(_) | Question::Previous { .. })
+}
+
 impl World {
     pub(super) fn on_ask(&mut self, ticket: Ticket, question: Question) {
         narrate!("    asks {ticket:?} {question:?}");
-        if matches!(question, Question::Probe) {
-            self.health.on_probe(self.now());
-        }
+        self.health.on_ask(&question, self.now());
         let exchange = Exchange {
             question,
             asked: self.now(),
@@ -54,6 +56,10 @@ impl World {
             matches!(question, Question::Order(KvOperation::Revision | KvOperation::CheckRead(_)))
         });
         require!(ordered <= 1, "{ordered} ordered checks are in flight");
+        // The client library keeps a read until it ends, even if the gateway forgets it.
+        let unended = self.exchanges.values().filter(|exchange| !exchange.has_failed);
+        let lists = unended.filter(|open| matches!(open.question, Question::List(_))).count();
+        require!(lists <= self.limits.lists, "{lists} lists are in flight");
         let histories = self.topics().filter(|topic| !topic.follows_revisions).count();
         require!(histories <= self.limits.histories, "{histories} watches read the history");
         let feeds = self.topics().filter(|topic| topic.keys == KeyRange::all()).count();
@@ -141,13 +147,16 @@ impl World {
             _ if exchange.is_forgotten => return drop(self.exchanges.remove(&ticket)),
             // The responses differ. That excuses nothing, because the check can be ordered.
             Question::Check(_) => Error::Unreadable,
-            Question::Watch(_) => return,
+            // The watch goes on where it was. So these excuse nothing, either.
+            Question::Watch(_) if !matches!(exchange.stage, Stage::Asked) => return,
+            Question::Watch(_) | Question::Previous { .. } => {
+                exchange.stage = Stage::Delivered;
+                if is_too_fast { too_fast() } else { Error::ReadFailure(ReadFailure::TimedOut) }
+            }
             _ if is_too_fast => {
                 exchange.stage = Stage::Delivered;
                 self.cluster.change().refusals_of_rate += 1;
-                Error::Service(KvRefusal::Denied(Denial::RateLimited {
-                    retry_after: Span::seconds(9),
-                }))
+                too_fast()
             }
             Question::Place { .. } => return,
             _ => {
@@ -164,8 +173,13 @@ impl World {
         match (ticket.actor, &reply) {
             (Actor::Call(call), _) => self.locks.on_reply(call, &reply, self.cluster.now().time),
             (Actor::Probe, _) => self.health.on_probed(&reply, self.now()),
+            (_, Ok(Reply::Size(size))) => self.health.last_size = Some(*size),
             _ => {}
         }
         self.input(|machine| machine.on_reply(ticket, reply));
     }
+}
+
+fn too_fast() -> Error {
+    Error::Service(KvRefusal::Denied(Denial::RateLimited { retry_after: Span::seconds(9) }))
 }

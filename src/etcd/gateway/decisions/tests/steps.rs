@@ -1,6 +1,7 @@
 //! All that callers, operators, clocks and the cluster can do.
 
 use super::cluster::{KEYS, LONG_OUTAGE, any_keys};
+use super::network::is_of_watch;
 use super::world::{Frozen, Role, World};
 use super::{Choices, locks, reads, watches};
 use crate::decisions::{Call, Question};
@@ -30,7 +31,7 @@ pub(super) fn choose_mix(theme: Theme, random: &mut Random) -> Vec<Step> {
     let weights: &[(Step, &[usize])] = &[
         (World::call, calls),
         (World::call_with_disturbances, &[0, 4, 12]),
-        (World::check_health, &[0, 0, 3]),
+        (World::check_health, &[0, 0, 6]),
         (World::take_any_answer, &[5, 30]),
         (World::give_up, &[0, 2, 8]),
         (World::change_data, &[5, 20]),
@@ -101,7 +102,7 @@ impl World {
     fn move_only_feeds(&mut self, random: &mut Random) {
         let is_needed = |question: &Question| match question {
             Question::Watch(topic) => topic.follows_revisions,
-            question => matches!(question, Question::Check(_)),
+            question => matches!(question, Question::Check(_) | Question::Previous { .. }),
         };
         while let Some(ticket) = self.movable(is_needed).pop() {
             self.move_exchange(ticket, random);
@@ -147,8 +148,8 @@ impl World {
         self.begin_if_room(locks::any_call(&self.cluster, random));
     }
 
-    fn check_health(&mut self, _: &mut Random) {
-        self.begin_if_room(Call::Health);
+    fn check_health(&mut self, random: &mut Random) {
+        self.begin_if_room(random.one_of(&[Call::Health, Call::RecentSize]));
     }
 
     fn begin_if_room(&mut self, call: Call) {
@@ -198,7 +199,7 @@ impl World {
         self.apply(actions);
         if random.one_in(2) {
             narrate!("  through this gateway");
-            self.answered = self.cluster.now().latest;
+            self.respond(self.cluster.now().latest);
         }
     }
 
@@ -261,14 +262,14 @@ impl World {
 /// The network and the clock.
 impl World {
     fn move_any_request(&mut self, random: &mut Random) {
-        let requests = self.movable(|question| !matches!(question, Question::Watch(_)));
+        let requests = self.movable(|question| !is_of_watch(question));
         if let Some(ticket) = random.pick(&requests) {
             self.move_exchange(*ticket, random);
         }
     }
 
     fn move_any_watch(&mut self, random: &mut Random) {
-        let watches = self.movable(|question| matches!(question, Question::Watch(_)));
+        let watches = self.movable(is_of_watch);
         if let Some(ticket) = random.pick(&watches) {
             self.move_exchange(*ticket, random);
         }

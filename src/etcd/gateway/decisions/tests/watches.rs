@@ -279,9 +279,11 @@ impl Watch {
             if self.request.filters.contains(&filter.into()) {
                 continue;
             }
+            let is_refused =
+                cluster.refused_previous.contains(&(event.key.clone(), event.revision));
             let Change { revision, mut event } = event.into();
             event.prev_kv.take_if(|_| !self.request.prev_kv || revision <= *self.compacted.start());
-            if revision <= *self.compacted.end()
+            if (is_refused || revision <= *self.compacted.end())
                 && let Some(Event { prev_kv: optional @ None, .. }) = events.get_mut(expected.len())
             {
                 optional.clone_from(&event.prev_kv);

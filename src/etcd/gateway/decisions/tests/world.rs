@@ -3,12 +3,12 @@
 use super::cluster::{Cluster, KEYS, TIMEOUT};
 use super::health::Health;
 use super::locks::Locks;
-use super::network::Exchange;
+use super::network::{Exchange, is_of_watch};
 use super::reads::Reader;
 use super::steps::{self, Step, Theme};
 use super::watches::Stream;
 use super::{Choices, Model};
-use crate::decisions::{Answer, Call, CallId, Limits, Machine, Output, Question, Ticket};
+use crate::decisions::{Answer, Answered, Call, CallId, Limits, Machine, Output, Ticket};
 use quorate_core::random::Random;
 use quorate_core::types::{Instant, Span};
 use quorate_kv::Action;
@@ -25,6 +25,8 @@ pub(super) enum Role {
     /// Calls of locks affect each other, so [`Locks`] has them all.
     Lock,
     Health,
+    /// A page that has waited for the size since then.
+    Size(Instant),
 }
 
 pub(super) struct Caller {
@@ -54,6 +56,7 @@ pub(super) struct World {
     pub(super) health: Health,
     /// The highest revision in any response.
     pub(super) answered: u64,
+    headers: Answered,
     /// The latest compaction through this gateway, and the latest one while it was up to date.
     pub(super) compacted: u64,
     pub(super) compacted_at_rest: u64,
@@ -75,6 +78,7 @@ impl Model for World {
             revision_bytes: random.one_of(&[1_000, LARGE]),
             answer_bytes: random.one_of(&[20, 400, LARGE]),
             checks: random.one_of(&[1, 2, 32]),
+            lists: random.one_of(&[1, 2, 256]),
             histories: random.one_of(&[1, 2, 8]),
             silent_watches: random.one_of(&[3, 16]),
             histories_of_stream: random.one_of(&[1, 2]),
@@ -82,8 +86,10 @@ impl Model for World {
         let theme = random.one_of(&[Theme::Reads, Theme::Watches, Theme::Locks, Theme::All]);
         narrate!("{theme:?}, {limits:?}");
         let mut cluster = Cluster::new();
+        let headers = Answered::default();
         let mut world = World {
-            machine: Machine::new(limits),
+            machine: Machine::new(limits, headers.clone()),
+            headers,
             limits,
             locks: Locks::new(&mut cluster),
             cluster,
@@ -125,10 +131,16 @@ impl World {
     }
 
     pub(super) fn input<T>(&mut self, input: impl FnOnce(&mut Machine) -> T) -> T {
-        self.machine.advance(self.now(), self.answered);
+        self.machine.advance(self.now());
         let result = input(&mut self.machine);
         self.take_outputs();
         result
+    }
+
+    /// A method sends a response with this revision in its header.
+    pub(super) fn respond(&mut self, revision: u64) {
+        self.answered = self.answered.max(revision);
+        self.headers.note(revision);
     }
 
     fn take_outputs(&mut self) {
@@ -157,20 +169,21 @@ impl World {
 
         match role {
             // Its answer describes this moment.
-            Role::Health => self.take_answer(call),
+            Role::Health | Role::Size(_) => self.take_answer(call),
             Role::Lock => self.locks.on_wake(call, self.cluster.now().time),
             Role::Reader(_) | Role::Stream(_) => {}
         }
     }
 
     pub(super) fn begin(&mut self, call: Call) -> CallId {
-        self.machine.advance(self.now(), self.answered);
+        self.machine.advance(self.now());
         let id = self.machine.begin(call.clone());
         narrate!("begins {id:?} {call:?}");
         let role = match call {
             Call::Read(range, kind) => Role::Reader(Box::new(Reader::new(range, kind, self))),
             Call::Watch => Role::Stream(Stream::new(&self.cluster)),
             Call::Health => Role::Health,
+            Call::RecentSize => Role::Size(self.now()),
             call => {
                 self.locks.begin(id, call, &self.cluster);
                 Role::Lock
@@ -202,7 +215,7 @@ impl World {
         narrate!("{call:?} takes {answer:?}");
         let revision = revision_of(&answer);
         require!(revision <= self.cluster.now().latest, "revision {revision} does not exist");
-        self.answered = self.answered.max(revision);
+        self.respond(revision);
         if let Answer::Range(range) = &answer {
             self.was_last_read_a_hit = range.is_from_mirror;
         }
@@ -214,6 +227,10 @@ impl World {
             Role::Lock => self.locks.on_answer(call, answer, &self.cluster),
             Role::Health => {
                 self.health.judge(&answer, &self.machine, self.now());
+                false
+            }
+            Role::Size(began) => {
+                self.health.judge_size(&answer, &self.machine, *began, self.now());
                 false
             }
         };
@@ -228,7 +245,7 @@ impl World {
         match self.callers.remove(&call).expect("it is open").role {
             Role::Reader(_) => self.last_read = self.now(),
             Role::Lock => self.locks.end(call, &self.cluster),
-            Role::Stream(_) | Role::Health => {}
+            Role::Stream(_) | Role::Health | Role::Size(_) => {}
         }
         self.input(|machine| machine.abandon(call));
     }
@@ -255,8 +272,8 @@ impl World {
     pub(super) fn do_any_work(&mut self, frozen: Frozen, random: &mut Random) -> bool {
         let movable = self.movable(|question| match frozen {
             Frozen::Nobody | Frozen::Callers => true,
-            Frozen::WatchesInTheCluster => !matches!(question, Question::Watch(_)),
-            Frozen::Requests => matches!(question, Question::Watch(_)),
+            Frozen::WatchesInTheCluster => !is_of_watch(question),
+            Frozen::Requests => is_of_watch(question),
             Frozen::Cluster => false,
         });
         let are_callers_awake = !matches!(frozen, Frozen::Callers | Frozen::Cluster);
@@ -279,7 +296,7 @@ impl World {
             match &mut caller.role {
                 Role::Stream(stream) => stream.at_rest(&self.cluster),
                 Role::Lock => {}
-                Role::Reader(_) | Role::Health => fail!("{call:?} does not end"),
+                Role::Reader(_) | Role::Health | Role::Size(_) => fail!("{call:?} does not end"),
             }
         }
         self.locks.at_rest(&self.cluster);
