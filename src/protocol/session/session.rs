@@ -110,7 +110,7 @@ pub struct Session<S> {
     birth: BirthQuery,
     /// Whether it asks for `born` in advance.
     stays_ready: bool,
-    views: Views,
+    pub(super) views: Views,
     pub(super) requests: Requests,
     pub(super) reads: Reads,
     watches: Watches,

@@ -7,6 +7,7 @@ mod ordered;
 mod random;
 mod reads;
 mod receipts;
+mod situations;
 mod tentative;
 mod watches;
 
@@ -21,6 +22,7 @@ use quorate_message::{
     ClientMessage, Genesis, Parameters, Reject, Reply, ReplyOutcome, Request, ToClient,
 };
 use quorate_state::Refusal;
+use situations::Situation;
 use std::sync::Arc;
 
 const ME: ClientId = ClientId(0);
@@ -82,6 +84,7 @@ fn genesis(replicas: u16) -> Genesis {
 struct TestClient {
     session: Session<Ed25519>,
     now: Instant,
+    situation: Situation,
 }
 
 impl TestClient {
@@ -105,7 +108,10 @@ impl TestClient {
         let now = Instant(1_000);
         let mut session = Session::new(setup, settings, SESSION.process);
         session.requests.begin_session(now, SESSION.born);
-        TestClient { session, now }
+        let situation = Situation::initial(session.epoch());
+        let mut client = TestClient { session, now, situation };
+        client.enter_situation();
+        client
     }
 
     /// A client of four replicas, one of which may be faulty.
@@ -126,8 +132,12 @@ impl TestClient {
         self.session.read(self.now, operation.into()).expect("within the limits")
     }
 
-    fn deliver(&mut self, replica: u16, message: ToClient) -> Result<(), Reject> {
-        self.session.on_message(self.now, ReplicaId(replica), message)
+    fn primary(&self) -> ReplicaId {
+        self.situation.role(self.session.primary())
+    }
+
+    fn note_sending(&mut self, replica: u16) {
+        self.session.on_sending(self.now, self.situation.member(replica));
     }
 
     /// Delivers the same reply from each of these replicas.
@@ -162,7 +172,7 @@ impl TestClient {
 
     /// Takes the outgoing messages, and answers the markers among them with these waiting requests.
     fn answer_markers(&mut self, waiting: &[u64]) {
-        for outgoing in self.session.take_outgoing() {
+        for outgoing in self.outgoing() {
             if let (Recipient::One(to), ClientMessage::Marker(sent, _)) = outgoing {
                 let waiting = waiting.iter().copied().map(RequestNumber).collect();
                 assert_eq!(self.deliver(to.0, ToClient::Marker(sent, waiting)), Ok(()));
@@ -172,7 +182,7 @@ impl TestClient {
 
     /// Takes the outgoing requests and their recipients.
     fn requests(&mut self) -> Vec<(Recipient, Request)> {
-        let outgoing = self.session.take_outgoing();
+        let outgoing = self.outgoing();
         let requests = outgoing.into_iter().filter_map(|(to, message)| match message {
             ClientMessage::Request(request) => Some((to, request.body)),
             ClientMessage::Read(..)

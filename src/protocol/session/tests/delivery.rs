@@ -117,9 +117,9 @@ fn read_waits_for_arriving_answers_but_not_long_for_one_replica() {
         }
         let until_ordered = client.milliseconds_until(|client| {
             for from in senders.clone() {
-                client.session.on_sending(client.now, ReplicaId(from));
+                client.note_sending(from);
             }
-            let outgoing = client.session.take_outgoing();
+            let outgoing = client.outgoing();
             outgoing.iter().any(|(_, message)| {
                 matches!(message, ClientMessage::Session(_) | ClientMessage::Request(_))
             })

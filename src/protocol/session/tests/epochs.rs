@@ -4,8 +4,6 @@ use super::receipts::{body, verifier};
 use super::watches::{events, page, watching};
 use super::*;
 use crate::receipt::{InvalidReceipt, verify};
-use quorate_core::crypto::SigningDomain;
-use quorate_core::types::Committee;
 use quorate_core::wire;
 use quorate_message::epoch::CONFIGURATION;
 use quorate_message::stream::{MAX_CREDIT, Page};
@@ -17,25 +15,22 @@ use quorate_state::{KeyRange, Tree};
 
 const CHECKPOINT: Seq = Seq(128);
 
-/// A certificate of the replicas 0, 1 and 2 with these keys, for an epoch.
-fn certificate_by(
-    seq: Seq,
-    digest: Digest,
-    epoch: &SigningDomain,
-    keys: [SecretKey; 3],
-) -> CheckpointCertificate {
-    let sign = |(by, key): (ReplicaId, &SecretKey)| {
-        Verified::sign(Checkpoint { seq, digest, by }, epoch, key)
+/// A certificate of a quorum of an epoch's members.
+fn certificate_by(epoch: &ActiveEpoch, seq: Seq, digest: Digest) -> CheckpointCertificate {
+    let sign = |by: ReplicaId| {
+        Verified::sign(
+            Checkpoint { seq, digest, by },
+            epoch.id(),
+            &voting_key(epoch.number(), by.0),
+        )
     };
-    let votes: Vec<_> = (0..).map(ReplicaId).zip(&keys).map(sign).collect();
-    let committee = Committee::new(4).expect("four replicas are enough");
-    CheckpointCertificate::new(committee, seq, digest, &votes)
-        .expect("three replicas are a quorum")
-        .into_inner()
+    let committee = epoch.committee();
+    let votes: Vec<_> = committee.replicas().take(committee.quorum()).map(sign).collect();
+    CheckpointCertificate::new(committee, seq, digest, &votes).expect("a quorum").into_inner()
 }
 
 /// The voting key of a replica in an epoch.
-fn voting_key(epoch: Epoch, replica: u16) -> SecretKey {
+pub(super) fn voting_key(epoch: Epoch, replica: u16) -> SecretKey {
     if epoch == Epoch::FIRST {
         return replica_key(replica);
     }
@@ -44,7 +39,7 @@ fn voting_key(epoch: Epoch, replica: u16) -> SecretKey {
 }
 
 /// The epoch after this one. Each epoch of these tests has `CHECKPOINT` numbers.
-fn next(epoch: &ActiveEpoch) -> Configuration {
+pub(super) fn next(epoch: &ActiveEpoch) -> Configuration {
     let number = epoch.number().next();
     let mut next = Configuration::clone(epoch);
     next.previous = epoch.id();
@@ -58,13 +53,16 @@ fn next(epoch: &ActiveEpoch) -> Configuration {
 }
 
 /// The epoch proof to an epoch, made at the checkpoint `at` of the epoch before.
-fn epoch_proof_at(at: Seq, before: &ActiveEpoch, configuration: &Configuration) -> EpochProof {
+pub(super) fn epoch_proof_at(
+    at: Seq,
+    before: &ActiveEpoch,
+    configuration: &Configuration,
+) -> EpochProof {
     let key = system_key(CONFIGURATION);
     let mut tree = Tree::new();
     tree.put(&key, wire::encode(configuration).into(), configuration.start);
-    let keys = [0, 1, 2].map(|replica| voting_key(before.number(), replica));
     EpochProof {
-        certificate: certificate_by(at, tree.digest(), &before.id(), keys),
+        certificate: certificate_by(before, at, tree.digest()),
         configuration: tree.prove(&KeyRange::single(&key)),
     }
 }
@@ -96,7 +94,7 @@ fn epoch_proofs_message(epoch_proofs: &[EpochProof]) -> ToClient {
 
 /// Takes the outgoing queries for epoch proofs: the replicas and the latest known epochs.
 fn asked_for_epoch_proofs(client: &mut TestClient) -> Vec<(Recipient, u64)> {
-    let outgoing = client.session.take_outgoing().into_iter();
+    let outgoing = client.outgoing().into_iter();
     let asked = outgoing.filter_map(|(to, message)| match message {
         ClientMessage::EpochProofs(epoch) => Some((to, epoch.0)),
         _ => None,
@@ -112,7 +110,7 @@ fn one(replica: u16) -> Recipient {
 fn receipt_of_later_epoch_is_valid_for_holders_of_genesis() {
     let (epochs, epoch_proofs) = chain(2);
     let (mut client, _) = TestClient::with_executed_operation();
-    client.session.take_outgoing();
+    client.outgoing();
     for by in [0, 0, 1] {
         assert_eq!(client.deliver(by, receipt(&epochs[2], by)), Err(Reject::OtherEpoch));
     }
@@ -169,7 +167,7 @@ fn receipts_of_two_epochs_do_not_count_together() {
         assert_eq!(client.deliver(by, receipt(&epochs[0], by)), Ok(()));
     }
     assert_eq!(client.deliver(2, receipt(&epochs[1], 2)), Err(Reject::OtherEpoch));
-    client.session.take_outgoing();
+    client.outgoing();
     assert_eq!(client.deliver(2, epoch_proofs_message(&epoch_proofs)), Ok(()));
     assert_eq!(client.wait_for_deadline(), Span(0));
     assert_eq!(client.queries(), [0, 1, 2, 3].map(|replica| (one(replica), 1)));
@@ -293,7 +291,7 @@ fn receipt_of_ended_epoch_says_so_and_is_refused_above_the_end() {
 fn session_starts_in_the_latest_epoch_of_its_file() {
     let (epochs, epoch_proofs) = chain(2);
     let mut client = TestClient::with_verified(genesis_with(&epoch_proofs), SETTINGS);
-    assert_eq!(client.session.primary(), epochs[2].primary);
+    assert_eq!(client.primary(), epochs[2].primary);
     client.request_receipt();
     assert_eq!(client.deliver(0, receipt(&epochs[0], 0)), Err(Reject::OtherEpoch));
     assert_eq!(client.deliver(0, receipt(&epochs[2], 0)), Ok(()));

@@ -131,7 +131,7 @@ fn too_many_untaken_outcomes_block_submissions() {
     for number in 1..=MAX_OUTCOMES as u64 {
         client.submit(&["a"]);
         client.deliver_replies(0..3, &executed(number, number, "a", ""));
-        client.session.take_outgoing();
+        client.outgoing();
     }
     assert_eq!(client.try_submit(&["a"]), Err(SubmitError::OutcomesNotTaken(MAX_OUTCOMES)));
     client.outcomes();
@@ -146,7 +146,7 @@ fn outgoing_messages_above_limit_are_dropped() {
         client.now = client.now.plus(SETTINGS.max_retry_interval);
         client.session.on_tick(client.now);
     }
-    assert_eq!(client.session.take_outgoing().len(), MAX_OUTGOING);
+    assert_eq!(client.outgoing().len(), MAX_OUTGOING);
 }
 
 /// A late copy of the request is refused because the session has acknowledged its numbers since.
@@ -172,7 +172,7 @@ fn starting() -> TestClient {
 impl TestClient {
     /// Takes the outgoing messages, which must be one query for `born`.
     fn query(&mut self) -> Nonce {
-        let outgoing = self.session.take_outgoing();
+        let outgoing = self.outgoing();
         let [(Recipient::All, ClientMessage::Session(nonce))] = outgoing[..] else {
             panic!("{outgoing:?}")
         };
@@ -296,7 +296,7 @@ fn only_an_idle_session_is_replaced() {
     client.deliver_replies(0..3, &executed(3, 2, "c", ""));
     assert_eq!(client.requests().len(), 3);
     client.wait(Span::seconds(2));
-    assert_eq!(client.session.take_outgoing(), [], "it has nothing to send");
+    assert_eq!(client.outgoing(), [], "it has nothing to send");
     client.submit(&["d"]);
     let nonce = client.query();
     assert_eq!(client.report(nonce, &[(2, 1); 3])[0].1.session.born, Seq(3));

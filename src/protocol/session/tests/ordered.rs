@@ -141,7 +141,7 @@ fn request_has_valid_signature() {
     client.submit(&["a"]);
     let verifier =
         quorate_message::Verifier::new(genesis(4).checked().expect("a valid genesis"), Ed25519);
-    let (_, message) = client.session.take_outgoing().remove(0);
+    let (_, message) = client.outgoing().remove(0);
     assert!(verifier.client(message).is_ok());
 }
 
@@ -309,5 +309,5 @@ fn faulty_replica_cannot_change_the_guessed_primary() {
         let reply = Reply { view: View(view), ..executed(1, view, "a", "fine") };
         client.deliver_replies([3], &reply);
     }
-    assert_eq!(client.session.primary(), ReplicaId(0));
+    assert_eq!(client.primary(), ReplicaId(0));
 }

@@ -165,7 +165,7 @@ proptest! {
         check_outcomes(&mut client, &mut reported)?;
         prop_assert_eq!(reported.len(), 3, "the correct replicas alone are enough");
         prop_assert_eq!(client.session.acknowledged(), RequestNumber(OPERATIONS));
-        prop_assert!(client.session.primary().0 < 5, "faulty replicas cannot change the guessed primary");
+        prop_assert!(client.primary().0 < 5, "faulty replicas cannot change the guessed primary");
     }
 
     /// K1: also, versions from different times are never mixed (RD-2).

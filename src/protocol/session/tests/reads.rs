@@ -23,7 +23,7 @@ fn read_accepts_matching_answers_of_quorum() {
     let mut client = TestClient::new();
     let ticket = client.read("get");
     let asked = (Recipient::All, ClientMessage::Read(READ, "get".into()));
-    assert_eq!(client.session.take_outgoing(), [asked]);
+    assert_eq!(client.outgoing(), [asked]);
     for replica in 0..2 {
         assert_eq!(client.deliver(replica, answer("x", 7)), Ok(()));
     }
@@ -42,7 +42,7 @@ fn earlier_data_is_read_from_few_replicas() {
     let one = |replica| (Recipient::One(ReplicaId(replica)), query());
     let read = |client: &mut TestClient| {
         let ticket = client.session.ask(client.now, Query::Past, "get".into());
-        assert_eq!(client.session.take_outgoing(), [one(3), one(0)]);
+        assert_eq!(client.outgoing(), [one(3), one(0)]);
         ticket.expect("within the limits")
     };
     let mut client = TestClient::new();
@@ -55,7 +55,7 @@ fn earlier_data_is_read_from_few_replicas() {
     read(&mut client);
     client.deliver(3, answer("x", 0)).expect("asked");
     client.deliver(0, answer("a lie", 0)).expect("asked");
-    assert_eq!(client.session.take_outgoing(), [one(1), one(2)]);
+    assert_eq!(client.outgoing(), [one(1), one(2)]);
 
     // A faulty replica that was not asked cannot have the others asked early.
     let mut client = TestClient::new();
@@ -63,7 +63,7 @@ fn earlier_data_is_read_from_few_replicas() {
     for unasked in [answer("a lie", 0), ToClient::NotReady(READ)] {
         assert_eq!(client.deliver(1, unasked), Err(Reject::Unrequested));
     }
-    assert_eq!(client.session.take_outgoing(), []);
+    assert_eq!(client.outgoing(), []);
 
     // Replica 0 is not slow if the others are asked early because of replica 3.
     let mut client = TestClient::new();
@@ -73,9 +73,9 @@ fn earlier_data_is_read_from_few_replicas() {
         client.deliver(later, answer("x", 0)).expect("asked");
     }
     assert!(matches!(client.only_outcome().1, TicketOutcome::Read(_)));
-    client.session.take_outgoing();
+    client.outgoing();
     client.session.ask(client.now, Query::Past, "get".into()).expect("within the limits");
-    let asked = client.session.take_outgoing().into_iter().map(|(to, _)| to);
+    let asked = client.outgoing().into_iter().map(|(to, _)| to);
     assert_eq!(asked.collect::<Vec<_>>(), [0, 1].map(|id| Recipient::One(ReplicaId(id))));
 
     // Replica 0 is slow only if a replica that was asked later answers before it.
@@ -84,11 +84,11 @@ fn earlier_data_is_read_from_few_replicas() {
         read(&mut client);
         client.deliver(3, answer("x", 0)).expect("asked");
         client.wait_for_deadline();
-        assert_eq!(client.session.take_outgoing(), [one(1), one(2)]);
+        assert_eq!(client.outgoing(), [one(1), one(2)]);
         client.deliver(second, answer("x", 0)).expect("asked");
         assert!(matches!(client.only_outcome().1, TicketOutcome::Read(_)));
         client.session.ask(client.now, Query::Past, "get".into()).expect("within the limits");
-        let asked = client.session.take_outgoing().into_iter().map(|(to, _)| to);
+        let asked = client.outgoing().into_iter().map(|(to, _)| to);
         assert_eq!(asked.collect::<Vec<_>>(), asked_next.map(|id| Recipient::One(ReplicaId(id))));
     }
 }
@@ -174,7 +174,7 @@ fn read_is_ordered_if_too_few_replicas_are_ready() {
 fn read_without_answers_is_ordered_after_timeout() {
     let mut client = TestClient::new();
     client.read("get");
-    client.session.take_outgoing();
+    client.outgoing();
     assert_eq!(client.wait_for_deadline(), SETTINGS.first_answer_timeout(crate::Query::Latest));
     assert!(is_ordered(&mut client));
     assert_eq!(client.deliver(0, answer("x", 7)), Err(Reject::Unrequested));
@@ -186,7 +186,7 @@ fn read_timeout_starts_with_the_answers_of_a_weak_quorum() {
     for early in [answer("x", 7), ToClient::NotReady(READ)] {
         let mut client = TestClient::new();
         client.read("get");
-        client.session.take_outgoing();
+        client.outgoing();
         assert_eq!(client.deliver(0, early), Ok(()));
         client.wait(SETTINGS.read_timeout.times(2));
         assert!(
@@ -266,7 +266,9 @@ fn large_lies_in_many_reads_take_bounded_memory_and_the_reads_succeed() {
 fn only_the_first_answer_of_a_replica_to_a_recent_read_is_worth_decoding() {
     let mut client = TestClient::new();
     let expects = |client: &TestClient, by| {
-        client.session.expects(ReplicaId(by), quorate_message::ResponseHead::ReadAnswer(READ))
+        client
+            .session
+            .expects(client.situation.member(by), quorate_message::ResponseHead::ReadAnswer(READ))
     };
     assert!(!expects(&client, 0));
     client.read("get");

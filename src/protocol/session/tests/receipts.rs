@@ -63,7 +63,7 @@ impl TestClient {
 
     /// Takes the outgoing queries for receipts: the recipients and numbers.
     pub(super) fn queries(&mut self) -> Vec<(Recipient, u64)> {
-        let outgoing = self.session.take_outgoing();
+        let outgoing = self.outgoing();
         let asked = outgoing.into_iter().filter_map(|(to, message)| match message {
             ClientMessage::Receipt(_, number) => Some((to, number.0)),
             _ => None,

@@ -63,7 +63,8 @@ fn only_final_replies_can_be_wrong_answers() {
     client.deliver_replies([1], &executed(1, 5, "put", "an early lie"));
     deliver_all(&mut client, &[1, 2, 3], &tentative(1, "ok"));
     client.deliver_replies([2], &executed(1, 5, "put", "a late lie"));
-    let liars = Vec::from_iter(client.session.take_wrong_answers().into_keys());
+    let liars = client.session.take_wrong_answers().into_keys();
+    let liars = Vec::from_iter(liars.map(|liar| client.situation.role(liar)));
     assert_eq!(liars, [ReplicaId(1), ReplicaId(2)]);
 }
 

@@ -53,7 +53,7 @@ impl TestClient {
             (Recipient::One(ReplicaId(to)), ClientMessage::Grant(grant)) => Some((to, grant)),
             _ => None,
         };
-        self.session.take_outgoing().into_iter().filter_map(grant).collect()
+        self.outgoing().into_iter().filter_map(grant).collect()
     }
 }
 
@@ -163,7 +163,7 @@ impl TestClient {
         let began = self.now;
         for _ in 0..1_000 {
             for by in sending {
-                self.session.on_sending(self.now, ReplicaId(*by));
+                self.note_sending(*by);
             }
             self.wait_for_deadline();
             let is_new = |(to, grant): &(u16, Grant)| grant.is_carrier && !CARRIERS.contains(to);
