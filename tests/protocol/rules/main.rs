@@ -37,6 +37,7 @@ mod saved_states;
 mod scheduling;
 mod sessions;
 mod shared_checks;
+mod situations;
 mod start_queries;
 mod synchronisation;
 mod tentative;

@@ -34,8 +34,23 @@ impl Solo {
         let mut solo = Solo::before_start(replicas, id, parameters, settings);
         let _ = solo.start();
         solo.answer_start();
+        if let Ok(situation) = std::env::var("QUORATE_SITUATION") {
+            solo.enter_situation(&situation);
+        }
         assert_eq!(*solo.participation(), Participation::Voting);
         solo
+    }
+
+    /// Gives a new replica a past that must make no difference: see `rules/situations.rs`.
+    fn enter_situation(&mut self, situation: &str) {
+        match situation {
+            "restarted" => _ = self.restart(),
+            "lone-view-change" => {
+                let faulty = *self.others().last().expect("there are others");
+                self.view_change_from(faulty, 1);
+            }
+            _ => panic!("unknown situation {situation}"),
+        }
     }
 
     pub fn before_start(
