@@ -695,16 +695,21 @@ proptest! {
         let mut model = Model::new(history_bytes);
         let mut random = Random::new(seed);
         state.set_limits(RequestLimits { history_bytes, ..RequestLimits::default() }, Seq(0));
-        for seq in 1..=count {
+        let mut seq = 1;
+        for number in 1..=count {
+            // The history finds changes by their batch, so several revisions must share one.
+            seq += random.below(2);
             let latest = StoreSummary::of(&RawSnapshot::new(state.tree())).revision;
             let operation = operations::draw(&mut random, "", latest);
             let bytes = operation.to_bytes();
             if operation.is_read() {
                 let answer = state.query(CLIENT, &bytes);
-                let expected = model.query(&bytes, seq - 1);
+                let expected = model.query(&bytes, seq);
                 prop_assert_eq!(KvResult::from_bytes(&answer.result), Ok(expected), "{:?}", operation);
             }
-            let result = execute(&mut state, seq, &bytes).result;
+            let at = Moment { seq: Seq(seq), time: Timestamp(seq) };
+            let operations = vec![bytes.clone().into()].into();
+            let result = execute_operations(&mut state, CLIENT, at, number, &operations).result;
             let expected = model.execute(&bytes, seq, seq);
             prop_assert_eq!(KvResult::from_bytes(&result), Ok(expected), "{:?}", operation);
             let summary = StoreSummary::of(&RawSnapshot::new(state.tree()));
@@ -738,22 +743,22 @@ fn execute(state: &mut State, seq: u64, operation: &[u8]) -> Kept {
 }
 
 fn execute_as(state: &mut State, client: ClientId, at: Moment, operation: &[u8]) -> Kept {
-    execute_operations(state, client, at, &vec![operation.into()].into())
+    execute_operations(state, client, at, at.seq.0, &vec![operation.into()].into())
 }
 
 fn execute_operations(
     state: &mut State,
     client: ClientId,
     at: Moment,
+    number: u64,
     operations: &Operations,
 ) -> Kept {
-    let Seq(seq) = at.seq;
     let request = RequestRef {
         client,
         key: PublicKey([0; 32]),
         session: SessionId::first(ProcessId(0)),
-        first: RequestNumber(seq),
-        acknowledged: RequestNumber(seq - 1),
+        first: RequestNumber(number),
+        acknowledged: RequestNumber(number - 1),
         operations,
     };
     let mut executed = state.execute(&at, request);
@@ -772,7 +777,13 @@ fn large_value_keeps_the_buffer_of_its_frame_in_the_tree() {
         frame.lend(|| wire::decode(&frame, wire::MAX_BYTES)).expect("it was encoded");
 
     let mut state = state();
-    execute_operations(&mut state, CLIENT, Moment { seq: Seq(1), time: Timestamp(1) }, &operations);
+    execute_operations(
+        &mut state,
+        CLIENT,
+        Moment { seq: Seq(1), time: Timestamp(1) },
+        1,
+        &operations,
+    );
     let entries = state.tree().range(&KeyRange::all()).map(|(_, entry)| entry.value.parts().1);
     let stored = entries.max_by_key(|bytes| bytes.len()).expect("the state has entries");
     assert_eq!(stored, value);

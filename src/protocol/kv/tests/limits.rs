@@ -54,7 +54,10 @@ proptest! {
             leases: limits.leases,
         };
 
-        for seq in 1..=60 {
+        let mut seq = 1;
+        for number in 1..=60 {
+            // Room that one request frees or takes must count for the next one in its batch.
+            seq += random.below(2);
             let id = ClientId(random.below(4) as u32);
             let rights = &clients[id.0 as usize].rights;
             let has_all_rights = rights.keys.len() == 1;
@@ -65,9 +68,11 @@ proptest! {
                 operations::draw(random, "", model.revision_at(seq))
             };
             // The model has no debts, and an hour repays them.
-            let time = Timestamp(Span::seconds(3_600 * seq).0);
+            let time = Timestamp(Span::seconds(3_600 * number).0);
             let bytes = operation.to_bytes();
-            let result = execute_as(&mut state, id, Moment { seq: Seq(seq), time }, &bytes).result;
+            let at = Moment { seq: Seq(seq), time };
+            let operations = vec![bytes.clone().into()].into();
+            let result = execute_operations(&mut state, id, at, number, &operations).result;
             let expected = model.execute(&bytes, time.0, seq);
             prop_assert_eq!(KvResult::from_bytes(&result), Ok(expected), "{:?}", operation);
         }

@@ -31,6 +31,8 @@ fn consent(needed: u16) -> Policy {
 pub(super) struct Parties {
     pub(super) state: State,
     seq: u64,
+    /// While this is set, operations and commands join the last batch instead.
+    continues_batch: bool,
     pub(super) stopped_time: Option<Timestamp>,
     clients: Vec<ClientRecord>,
 }
@@ -50,7 +52,7 @@ impl Parties {
         for (id, record) in (0..).zip(&clients) {
             state.set_client(ClientId(id), record.clone(), Seq(0));
         }
-        Parties { state, seq: 0, stopped_time: None, clients }
+        Parties { state, seq: 0, continues_batch: false, stopped_time: None, clients }
     }
 
     pub(super) fn with(policy: Policy) -> Parties {
@@ -61,7 +63,7 @@ impl Parties {
 
     /// Seconds pass between batches, so no client is in debt, unless the time is stopped.
     fn next(&mut self) -> Moment {
-        self.seq += 1;
+        self.seq += u64::from(!self.continues_batch);
         let time = self.stopped_time.unwrap_or(Timestamp(self.seq * 10_000_000));
         Moment { seq: Seq(self.seq), time }
     }
@@ -74,7 +76,11 @@ impl Parties {
     }
 
     pub(super) fn protect(&mut self, prefix: &str, policy: Policy) -> Result<(), PolicyRefusal> {
-        let new = Protection { prefix: prefix.into(), policy, since: self.seq + 1 };
+        let new = Protection {
+            prefix: prefix.into(),
+            policy,
+            since: self.seq + u64::from(!self.continues_batch),
+        };
         self.command(|registry| registry.set_policy(&new))
     }
 
@@ -410,6 +416,8 @@ proptest! {
         let policies = [Policy::WriteOnce, Policy::Owned, consent(1), consent(2), consent(2), consent(3)];
         model.follow(&[], &store.clients, 0);
         for step in 0..150 {
+            // Consents are compared with changes of rights and policies by their batches.
+            store.continues_batch = step > 0 && random.in_thousand(700);
             let client = u32::try_from(random.below(6)).expect("a small number");
             match if step == 0 { 0 } else { random.below(70) } {
                 0 => _ = store.protect("b", random.pick(&policies).expect("a policy").clone()),

@@ -86,7 +86,7 @@ struct Draft {
 type Planned = (Option<PublicKey>, bool, Option<Timestamp>);
 
 /// The model of all epochs.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Members {
     /// Configurations of the epochs that have begun.
     epochs: Vec<Configuration>,

@@ -40,12 +40,14 @@ pub struct StateSummary {
     pub sessions: Vec<(Seq, Vec<SessionSummary>)>,
 }
 
+#[derive(Clone)]
 struct ReadAnswer {
     result: Blob,
     /// The replica claims that the result has been the same since this number.
     changed: u64,
 }
 
+#[derive(Clone)]
 pub struct Replay {
     pub(super) members: Members,
     /// The clients, by the sequence numbers that changed any of them.

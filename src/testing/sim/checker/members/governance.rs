@@ -88,7 +88,7 @@ fn is_open(status: &ProposalStatus) -> bool {
     matches!(status, ProposalStatus::Open | ProposalStatus::Blocked(_))
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Governance {
     pub(super) admins: Admins,
     /// The names of all current and former administrators.

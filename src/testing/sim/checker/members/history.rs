@@ -7,14 +7,14 @@ use quorate_message::{Basis, Change, ChangeProposal, ClientChange, Staleness, Su
 use quorate_state::{KeyRange, Policy, Rights};
 
 /// Something that may make proposals stale.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) enum Event {
     Approved(Vec<Change>),
     Joined,
     TimeSetBack,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct History {
     /// The hash chain that includes the current batch.
     pub(super) chain: Digest,

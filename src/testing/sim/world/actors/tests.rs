@@ -7,6 +7,7 @@ use super::Actors;
 use crate::checker::Replay;
 use crate::plan::Plan;
 use crate::{Coverage, Options};
+use quorate_core::crypto::ClusterId;
 use quorate_core::random::Random;
 use quorate_core::types::{Span, Timestamp};
 use quorate_execution::Executor;
@@ -44,6 +45,25 @@ fn execution_matches_the_model_whatever_the_actors_attempt() {
     assert!(counts.iter().all(|(_, count)| 20 * count >= RUNS), "an event is too rare: {counts:?}");
 }
 
+/// Draws a batch in which each request builds on those before it: a new client signs, a new program
+/// is called. Requests that were drawn from the state before their batch could not know of these.
+fn draw_related_requests(
+    actors: &mut Actors,
+    model: &Replay,
+    cluster: ClusterId,
+    time: Timestamp,
+) -> Batch {
+    let mut foresight = model.clone();
+    let mut items = Vec::new();
+    for _ in 0..6 {
+        let item = BatchItem::Request(actors.draw_request(&foresight, cluster));
+        let alone = Batch::new(time, vec![item.clone()]);
+        foresight.execute(alone.digest(), Some(&alone));
+        items.push(item);
+    }
+    Batch::new(time, items)
+}
+
 fn run(seed: u64, plan: &Plan) -> Coverage {
     let mut random = Random::new(seed);
     let mut actors = Actors::new(plan, random.fork());
@@ -54,9 +74,13 @@ fn run(seed: u64, plan: &Plan) -> Coverage {
     for _ in 0..BATCHES {
         // Sometimes, proposals and old keys expire.
         time.0 += Span::seconds(if random.in_thousand(10) { 200_000 } else { 1 }).0;
-        let requests =
-            (0..random.between(1, 3)).map(|_| actors.draw_request(&model, genesis.cluster()));
-        let batch = Batch::new(time, requests.map(BatchItem::Request).collect());
+        let batch = if random.in_thousand(100) {
+            draw_related_requests(&mut actors, &model, genesis.cluster(), time)
+        } else {
+            let requests =
+                (0..random.between(1, 3)).map(|_| actors.draw_request(&model, genesis.cluster()));
+            Batch::new(time, requests.map(BatchItem::Request).collect())
+        };
         let answered_before = model.answer_count();
         model.execute(batch.digest(), Some(&batch));
         let outcome = executor.execute(batch.digest(), Some(&batch));
