@@ -232,6 +232,8 @@ def search(name, number, options):
 def failed_test(number):
     """The first test that fails with this bug, or None."""
     slow = ["--lib", "--test=rules", "--test=statements", "--test=execution", "--test=messages", "--", "--ignored"]
+    # Without optimization, these take many minutes.
+    slow += ["--skip=_at_every_place", "--skip=_at_any_place", "--skip=_at_many_places"]
     for selection in (["--tests"], slow):
         output = cargo("test", *selection, SEEDED_BUG=str(number)).stdout
         if failed := re.search(r"^test (\S+) .*FAILED$", output, re.MULTILINE):

@@ -41,6 +41,18 @@ impl Spot {
 }
 
 impl Defects {
+    fn add(&mut self, damage: Damage, at: usize, is_cached: bool) {
+        let bytes = match damage {
+            Damage::MissingFile => {
+                self.is_missing = true;
+                return;
+            }
+            Damage::FlippedBit => at..at + 1,
+            Damage::ZeroedSector | Damage::UnreadableSector => at..at + SECTOR_BYTES,
+        };
+        self.spots.push(Spot { damage, bytes, is_cached });
+    }
+
     pub(super) fn overwrite(&mut self, written: Range<usize>) {
         self.spots.retain(|spot| spot.within(&written).is_empty());
     }
@@ -86,22 +98,41 @@ impl SimulatedFiles {
         let Some(&(id, sector)) = machine.random.pick(&written) else { return false };
         let file = machine.files.get_mut(&id).expect("listed above");
         let start = sector * SECTOR_BYTES;
-        let bytes = match damage {
-            Damage::MissingFile => {
-                file.defects.is_missing = true;
-                return true;
-            }
-            Damage::FlippedBit => {
-                let written = Vec::from_iter(
-                    (0..SECTOR_BYTES).filter(|at| file.now.sector(sector)[*at] != 0),
-                );
-                let at = start + machine.random.pick(&written).expect("the sector is written");
-                at..at + 1
-            }
-            Damage::ZeroedSector | Damage::UnreadableSector => start..start + SECTOR_BYTES,
+        let at = if damage == Damage::FlippedBit {
+            let written =
+                Vec::from_iter((0..SECTOR_BYTES).filter(|at| file.now.sector(sector)[*at] != 0));
+            start + machine.random.pick(&written).expect("the sector is written")
+        } else {
+            start
         };
-        file.defects.spots.push(Spot { damage, bytes, is_cached });
+        file.defects.add(damage, at, is_cached);
         true
+    }
+
+    /// Damages the byte or the sector at this offset of a file.
+    #[cfg(test)]
+    pub(crate) fn damage_at(&self, path: &Path, at: usize, damage: Damage, is_cached: bool) {
+        let machine = &mut *self.machine.lock();
+        let id = machine.names[path].file().expect("it is a file");
+        machine.files.get_mut(&id).expect("it has a name").defects.add(damage, at, is_cached);
+    }
+
+    /// The offsets of all that [`SimulatedFiles::damage`] could choose in a file.
+    #[cfg(test)]
+    pub(crate) fn places_of(&self, damage: Damage, path: &Path) -> Vec<usize> {
+        let machine = self.machine.lock();
+        let content = &machine.files[&machine.names[path].file().expect("it is a file")].now;
+        let sectors = (0..content.length).step_by(SECTOR_BYTES);
+        let sector_at = |at: usize| content.sector(at / SECTOR_BYTES);
+        let written = sectors.filter(|start| *sector_at(*start) != [0; SECTOR_BYTES]);
+        match damage {
+            Damage::FlippedBit => written
+                .flat_map(|start| start..start + SECTOR_BYTES)
+                .filter(|at| sector_at(*at)[at % SECTOR_BYTES] != 0)
+                .collect(),
+            Damage::ZeroedSector | Damage::UnreadableSector => written.collect(),
+            Damage::MissingFile => written.take(1).collect(),
+        }
     }
 
     pub fn undo_damage(&self) {

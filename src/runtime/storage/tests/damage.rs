@@ -155,7 +155,7 @@ fn lost_last_record_is_refused_if_it_was_synced() {
     drop(log);
     let whole = bytes(&files, &last);
     let used = whole.iter().rposition(|byte| *byte != 0).expect("there are records");
-    for cut in (begin..=used).step_by(3) {
+    for cut in begin..=used {
         let mut bytes = whole.clone();
         bytes[cut..].fill(0);
         let files = files.copy(0);
@@ -196,11 +196,21 @@ fn log_accepts_records_after_torn_end_was_cut() {
 /// S2: a file that was cut short.
 #[test]
 fn truncated_log_file_loses_no_record_before_others() {
+    truncate_at_multiples_of(15);
+}
+
+#[test]
+#[ignore = "slow without optimization"]
+fn log_file_may_be_truncated_at_any_byte() {
+    truncate_at_multiples_of(1);
+}
+
+fn truncate_at_multiples_of(step: usize) {
     let sample = sample();
     let all = sample.synced.len();
     for path in sample.needed() {
         let bytes = bytes(&sample.files, &path);
-        for length in (0..bytes.len()).step_by(5) {
+        for length in (0..bytes.len()).step_by(step) {
             match sample.found(&path, bytes[..length].to_vec()) {
                 Ok(found) if path == sample.last => assert!(found <= all),
                 // Only free space is missing.
@@ -230,7 +240,7 @@ fn large_torn_record_is_cut_off_at_any_length() {
     let whole = bytes(&files, &path);
     let begin = ends[0];
     let end = ends[1] - 48;
-    let shorter = (begin..end).step_by(61).map(|length| whole[..length].to_vec());
+    let shorter = (begin..end).map(|length| whole[..length].to_vec());
     let with_hole = (begin.next_multiple_of(512)..end - 512).step_by(512).map(|sector| {
         let mut bytes = whole.clone();
         bytes[sector..sector + 512].fill(0);

@@ -186,24 +186,103 @@ fn assert_complete(found: &RawDisk, before: &RawDisk) {
     }
 }
 
-/// ST-13. The page cache hides the damage, until the power fails.
-#[test]
-fn scrub_repairs_any_damage_in_any_file() {
-    let disk = used_disk();
-    for (seed, path) in (0..).zip(disk.paths()) {
-        for damage in Damage::ALL {
-            let files = disk.copy(seed);
-            let mut process = Process::start(&files).expect("an intact disk");
-            files.damage(&path, damage, true);
-            process.scrub().expect("the disk works");
-            assert_eq!(process.storage.health().damaged, BTreeMap::new());
+/// One way to damage a disk.
+#[derive(Clone, Debug)]
+struct Place {
+    path: PathBuf,
+    damage: Damage,
+    at: usize,
+}
 
-            files.lose_power(0);
-            let next = Process::start(&files).unwrap_or_else(|error| panic!("{damage:?}: {error}"));
-            assert_eq!(next.storage.health(), DiskHealth::default(), "{damage:?} in {path:?}");
-            assert_complete(&next.found, &process.found);
+impl Place {
+    /// Each written byte, sector and file at or below a path, with each damage that it can have.
+    fn all(files: &SimulatedFiles, below: &Path) -> Vec<Place> {
+        let mut places = Vec::new();
+        for path in files.paths().into_iter().filter(|path| path.starts_with(below)) {
+            for damage in Damage::ALL {
+                let offsets = files.places_of(damage, &path).into_iter();
+                places.extend(offsets.map(|at| Place { path: path.clone(), damage, at }));
+            }
         }
+        places
     }
+}
+
+/// Damages a file of a running process, and requires that a scrub leaves no known damage. The page
+/// cache hides what it has missed, until the power fails.
+fn damage_and_scrub(process: &mut Process, files: &SimulatedFiles, place: &Place) {
+    println!("{place:?}");
+    files.damage_at(&place.path, place.at, place.damage, true);
+    process.scrub().expect("the disk works");
+    assert_eq!(process.storage.health().damaged, BTreeMap::new());
+}
+
+fn assert_intact_after_power_failure(process: &Process, files: &SimulatedFiles) {
+    files.lose_power(0);
+    let mut next = Process::start(files).expect("all damage was repaired");
+    assert_eq!(next.storage.health(), DiskHealth::default());
+    assert_complete(&next.found, &process.found);
+
+    // A start is content with one copy of a small file. Only a scrub shows that both are there.
+    next.storage.work(Worker::Scrub);
+    let health = DiskHealth { archive_gaps: 0, ..next.storage.health() };
+    assert_eq!(health, DiskHealth { scrubs: 1, ..DiskHealth::default() });
+}
+
+fn assert_scrub_repairs(disk: &SimulatedFiles, places: &[Place]) {
+    assert!(!places.is_empty());
+    for (seed, place) in (0..).zip(places) {
+        let files = disk.copy(seed);
+        let mut process = Process::start(&files).expect("an intact disk");
+        damage_and_scrub(&mut process, &files, place);
+        assert_intact_after_power_failure(&process, &files);
+    }
+}
+
+/// ST-13
+#[test]
+fn scrub_repairs_any_damage_at_the_end_of_any_file() {
+    let disk = used_disk();
+    let places = Place::all(&disk, data());
+    let kinds = places.chunk_by(|one, other| one.path == other.path && one.damage == other.damage);
+    assert_scrub_repairs(&disk, &Vec::from_iter(kinds.flat_map(<[Place]>::last).cloned()));
+}
+
+/// ST-13
+#[test]
+#[ignore = "slow: CI runs it in a release build"]
+fn scrub_repairs_damage_at_every_place() {
+    let disk = used_disk();
+    assert_scrub_repairs(&disk, &Place::all(&disk, data()));
+}
+
+/// ST-13. A disk that has failed once usually fails again, also in what the repair has just written.
+fn assert_scrub_repairs_again_and_again(seed: u64) {
+    let disk = used_disk();
+    let mut random = Random::new(seed);
+    for part in ["", "log", "log/manifest", KEY_FILE, "links", STATES, crate::states::VALUES] {
+        let files = disk.copy(seed);
+        let mut process = Process::start(&files).expect("an intact disk");
+        for _ in 0..4 {
+            // Otherwise, nearly all would be flipped bits.
+            let damage = *random.pick(&Damage::ALL).expect("there are four");
+            let mut places = Place::all(&files, &data().join(part));
+            places.retain(|place| place.damage == damage);
+            damage_and_scrub(&mut process, &files, random.pick(&places).expect("it has data"));
+        }
+        assert_intact_after_power_failure(&process, &files);
+    }
+}
+
+#[test]
+fn scrub_repairs_repeated_damage() {
+    assert_scrub_repairs_again_and_again(0);
+}
+
+#[test]
+#[ignore = "slow: CI runs it in a release build"]
+fn scrub_repairs_repeated_damage_at_many_places() {
+    (1..200).for_each(assert_scrub_repairs_again_and_again);
 }
 
 #[test]
@@ -214,16 +293,49 @@ fn scrub_leaves_an_intact_disk_alone() {
     assert_eq!(process.storage.health(), DiskHealth { scrubs: 1, ..DiskHealth::default() });
 }
 
-#[test]
-fn second_copy_replaces_a_bad_sector_of_a_small_file() {
+fn assert_second_copy_replaces(damage: Damage) {
     let disk = used_disk();
     let before = Process::start(&disk).expect("an intact disk").found;
-    for seed in 0..8 {
-        let files = disk.copy(seed);
-        for name in [KEY_FILE, "log/manifest", "links"] {
-            assert!(files.damage(&data().join(name), Damage::UnreadableSector, false));
+    for name in [KEY_FILE, "log/manifest", "links"] {
+        let mut places = Place::all(&disk, &data().join(name));
+        places.retain(|place| place.damage == damage);
+        assert!(places.len() >= 2, "{name} has two copies");
+        for place in places {
+            let files = disk.copy(0);
+            files.damage_at(&place.path, place.at, damage, false);
+            let next = Process::start(&files).unwrap_or_else(|error| panic!("{place:?}: {error}"));
+            assert_complete(&next.found, &before);
         }
-        assert_complete(&Process::start(&files).expect("one copy is enough").found, &before);
+    }
+}
+
+#[test]
+fn second_copy_replaces_a_bad_sector_of_a_small_file() {
+    assert_second_copy_replaces(Damage::UnreadableSector);
+}
+
+#[test]
+#[ignore = "slow: CI runs it in a release build"]
+fn second_copy_replaces_any_wrong_bytes_of_a_small_file() {
+    assert_second_copy_replaces(Damage::ZeroedSector);
+    assert_second_copy_replaces(Damage::FlippedBit);
+}
+
+/// ST-10, ST-12. Without a running process, nothing can be repaired from memory.
+#[test]
+#[ignore = "slow: CI runs it in a release build"]
+fn start_loads_no_wrong_state_after_damage_at_any_place() {
+    let disk = used_disk();
+    let places = [STATES, crate::states::VALUES].map(|name| Place::all(&disk, &data().join(name)));
+    for place in places.concat() {
+        let files = disk.copy(0);
+        files.damage_at(&place.path, place.at, place.damage, false);
+        let next = Process::start(&files).unwrap_or_else(|error| panic!("{place:?}: {error}"));
+        let is_reported = next.storage.health().damaged.contains_key(&FileKind::States);
+        assert!(is_reported || next.found.states.contains_key(&Seq(SAVED)), "{place:?}");
+        for (seq, tree) in &next.found.states {
+            assert!(tree.digest() == state(seq.0).digest && tree.matches_digests(), "{place:?}");
+        }
     }
 }
 
