@@ -48,10 +48,13 @@ const ROUNDS: usize = 5;
 const MAX_SLOWDOWN: f64 = 3.0;
 
 /// Maximum share of a core that an attacker may take from the victim at the usual priority: its
-/// budget (LI-2) and a margin. Beside other tests, a slowdown with a smaller share is theirs.
+/// budget (LI-2) and a margin. On a shared machine, a slowdown with a smaller share may be noise.
 const MAX_SHARE: f64 = 0.3;
 
-/// If this variable is set, the test has the machine to itself, so every slowdown counts.
+/// No noise explains this slowdown in most rounds. An attack can block writes without any CPU time.
+const MAX_NOISY_SLOWDOWN: f64 = 8.0;
+
+/// If this variable is set, nobody else uses the machine or its host, so every slowdown counts.
 pub(super) const IDLE_MACHINE: &str = "QUORATE_IDLE_MACHINE";
 
 /// For how long a replica reads no message of a sender after a bad signature (LI-4).
@@ -367,8 +370,10 @@ async fn require_defence<A: Future<Output = ()> + Send + 'static>(
         assert!(penalties as f64 <= allowed, "{penalties} penalties in {:?}", began.elapsed());
     }
     let is_idle = std::env::var_os(IDLE_MACHINE).is_some();
-    let is_too_slow =
-        |round: &Round| round.slowdown >= MAX_SLOWDOWN && (is_idle || round.share > MAX_SHARE);
+    let is_too_slow = |round: &Round| {
+        let may_be_noise = !is_idle && round.share <= MAX_SHARE;
+        round.slowdown >= if may_be_noise { MAX_NOISY_SLOWDOWN } else { MAX_SLOWDOWN }
+    };
     assert!(!median(rounds.iter().map(is_too_slow)), "the attack slows the writes down");
     assert!(!median(rounds.iter().map(|round| round.has_lost_view)), "the attack changes views");
     processes.require_alive(VICTIM).expect("the replica runs");

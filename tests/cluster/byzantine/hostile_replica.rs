@@ -186,6 +186,7 @@ impl Attack for Arc<FalseLength> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "measures time: CI runs it alone"]
 async fn false_length_does_not_stop_the_watches_of_a_gateway() {
     let liar = Arc::new(FalseLength::default());
     let battle = Battle::start(|_| Arc::clone(&liar)).await;

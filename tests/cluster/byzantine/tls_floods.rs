@@ -4,7 +4,7 @@
 //! Replicas 0 to 2 are processes of the real binary. The attacker has the keys of replica 3 and of
 //! client 1, and sends as fast as its victim reads.
 
-use super::usage::{ONE_ATTACK, cpu_time, metric};
+use super::usage::{ONE_ATTACK, cpu_time, median, metric};
 use crate::support::{
     Cluster, ReplicaProcesses, peer_frame, start_processes, status_of, until, within,
 };
@@ -37,10 +37,6 @@ const CONNECTIONS: usize = 8;
 /// The most that an idle victim may use of a core: the eighth for handshakes, and a margin for
 /// accepting connections and for waking its threads. Without throttling, it uses two thirds.
 const MAX_SHARE: f64 = 0.4;
-
-/// The CPU time that a full budget holds (LI-9). It comes on top of the share, and how soon the
-/// attacker can use it up depends on the machine.
-const RESERVE: Duration = Duration::from_millis(500);
 
 /// The duration of one measurement.
 const PERIOD: Duration = Duration::from_secs(2);
@@ -221,13 +217,22 @@ impl Target {
         // This needs new connections to the victim.
         self.wait_until_status_says(&format!("{name} has sent a flood")).await;
 
-        let began = Instant::now();
-        let before = cpu_time(processes, VICTIM);
-        tokio::time::sleep(2 * PERIOD).await;
-        let used = cpu_time(processes, VICTIM) - before;
-        let share = used.saturating_sub(RESERVE).div_duration_f64(began.elapsed());
+        // A full budget comes on top of the share (LI-9). It lasts for a second or two, so the
+        // median does not include it.
+        let counted = floods_of(label).await;
+        let mut shares = Vec::new();
+        for _ in 0..5 {
+            let began = Instant::now();
+            let before = cpu_time(processes, VICTIM);
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            shares.push((cpu_time(processes, VICTIM) - before).div_duration_f64(began.elapsed()));
+        }
+        let share = median(shares);
         println!("the victim of {name} uses {share:.2} cores");
         assert!(share <= MAX_SHARE, "the victim of {name} uses {share:.2} cores");
+
+        // A small share proves nothing if the attacker has had no CPU time, or has stopped.
+        until("the victim still throttles", async || floods_of(label).await > counted).await;
 
         self.write().await;
         for correct in ["replica 1", "replica 2", "client 0"] {

@@ -77,9 +77,9 @@ func TestCallerWithTinyRecordsIsDisconnectedAndNamed(t *testing.T) {
 	must(fetchVersion(t, "https://"+cluster.Address(gateway), config))
 }
 
+// run.sh runs this alone. On a busy machine, the flood would not get enough CPU time to be throttled.
 func TestStrangerThatKeepsReconnectingGetsASmallShare(t *testing.T) {
-	// Strangers may have an eighth of a core. A slow machine only lowers what we measure.
-	const budget = 0.125
+	// Strangers may have an eighth of a core.
 	const maxShare = 0.3
 	ca := newAuthority("ca")
 	cluster := startWithTLSAndUsers(t, ca)
@@ -107,26 +107,16 @@ func TestStrangerThatKeepsReconnectingGetsASmallShare(t *testing.T) {
 		})
 		return seconds
 	}
-	startMeasuring := func() (share func() float64) {
-		began := time.Now()
-		before := cpuSeconds()
-		return func() float64 { return (cpuSeconds() - before) / time.Since(began).Seconds() }
-	}
 
-	const naming = "address=127.1.0.1"
-	isNamed := func() bool { return strings.Contains(cluster.Log(gateway), naming) }
-	measured := startMeasuring()
-	deadline := time.Now().Add(servers.Patience / 4)
-	servers.Await(t, "the flood has built up", func() bool { return isNamed() || time.Now().After(deadline) })
-	if share := measured(); !isNamed() && share < budget {
-		t.Skipf("this machine is so busy that the gateway got only %.2f cores, so it has nothing to throttle", share)
-	}
-	awaitLog(t, cluster, naming)
-
-	measured = startMeasuring()
+	// The gateway names the address when its reserve is used up.
+	awaitLog(t, cluster, "address=127.1.0.1")
+	began := time.Now()
+	before := cpuSeconds()
 	time.Sleep(3 * time.Second)
-	if share := measured(); share > maxShare {
-		t.Errorf("the gateway uses %.2f cores", share)
+	share := (cpuSeconds() - before) / time.Since(began).Seconds()
+	t.Logf("the gateway uses %.2f cores", share)
+	if share > maxShare {
+		t.Error("the flood is not throttled")
 	}
 	client := connect(t, clientv3.Config{Endpoints: []string{"https://" + address}, TLS: ca.client(), Username: "app", Password: password})
 	must(client.Put(patient(t), "a", "1"))
