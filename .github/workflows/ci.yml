@@ -15,6 +15,17 @@ concurrency:
 
 jobs:
   test:
+    strategy:
+      fail-fast: false
+      matrix:
+        # Each line is a job, whose parts share their builds. `.ci/run --help` describes them.
+        parts:
+          - lint packages model
+          - test slow readme
+          - go etcd applications
+          - simulator seeds proof
+          - clusters browser
+          - timing
     runs-on: ubuntu-24.04
     timeout-minutes: 45
     steps:
@@ -29,7 +40,7 @@ jobs:
           go-version-file: tests/go/go.mod
           cache: false
       # As root, the script can install its tools.
-      - run: sudo env "PATH=$PATH" "HOME=$HOME" bash -c 'git config --global --add safe.directory "$PWD" && .ci/run --require-advisories'
+      - run: sudo env "PATH=$PATH" "HOME=$HOME" CI=true bash -c 'git config --global --add safe.directory "$PWD" && .ci/run --require-advisories ${{ matrix.parts }}'
 
   # Keeps the packages working between releases, with a binary that builds quickly.
   packages:

@@ -3,10 +3,11 @@
 # that Porcupine checks, the services Lock and Election, what an existing installation needs, and workloads of
 # etcd's full size.
 #
-# Usage: tests/go/run.sh [--short] [OPTION...]
+# Usage: tests/go/run.sh [--short | --timing] [OPTION...]
 #
-# --short records two short histories, and leaves out the full-size workloads, the 128 gateways, and Kubernetes, whose
-# packages take minutes to compile. Other options go to `go test`, e.g. -v -run TestLock/gateway.
+# --short records two short histories. It leaves out the full-size workloads, Kubernetes, whose packages take minutes to
+# compile, and the test that measures CPU time. --timing runs only that test, which needs the machine to itself.
+# Other options go to `go test`, e.g. -run TestLock/gateway.
 #
 # Needs Go, but not root. Environment: QUORATE (the binary; built if not given), ETCD (another etcd).
 set -euo pipefail
@@ -14,23 +15,31 @@ QUORATE=${QUORATE:+$(realpath "$QUORATE")}
 cd "$(dirname "$0")/../.."
 . tests/go/tools.sh
 
-selection=(./example ./linearizability ./locks ./installation ./limits)
-is_short=false
-if [[ ${1:-} == --short ]]; then
-    is_short=true
-    selection=(./example ./linearizability ./locks ./installation -short)
-    shift
-fi
 if [[ -z $QUORATE ]]; then
     cargo build --quiet --release --bin quorate
     QUORATE=$(realpath "${CARGO_TARGET_DIR:-target}/release/quorate")
 fi
 export QUORATE
-provide_etcd
-# Go's cache of results does not know the binaries. The parallel tests mostly wait.
-run_go test -vet=off -count=1 -parallel=32 -timeout=1h "${selection[@]}" "$@"
-if ! $is_short; then
-    # These run alone. Kubernetes' tests wait only 150 ms for an event, and those of growth compare CPU times.
-    run_go test -vet=off -count=1 -parallel=32 -timeout=1h ./kubernetes "$@"
-    run_go test -vet=off -count=1 -timeout=1h ./growth "$@"
-fi
+
+# Go's cache of results does not know the binaries. The parallel tests mostly wait. Without -v, Go hides its skips.
+go_test() { run_go test -v -vet=off -count=1 -parallel=32 -timeout=1h "$@" | sed -uE '/^=== (RUN|PAUSE|CONT)/d'; }
+packages=(./example ./linearizability ./locks ./installation)
+timing=TestStrangerThatKeepsReconnectingGetsASmallShare
+
+case ${1:-} in
+    --timing)
+        go_test ./installation -run $timing "${@:2}"
+        ;;
+    --short)
+        provide_etcd
+        go_test "${packages[@]}" -short -skip $timing "${@:2}"
+        printf 'SKIPPED %s\n' "long Go tests" "storage tests of Kubernetes"
+        ;;
+    *)
+        provide_etcd
+        go_test "${packages[@]}" ./limits -skip $timing "$@"
+        # These run alone. Kubernetes' tests wait only 150 ms for an event.
+        go_test ./kubernetes "$@"
+        go_test ./installation -run $timing "$@"
+        ;;
+esac

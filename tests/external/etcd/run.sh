@@ -148,7 +148,7 @@ grep -q "every user of this host" "$directory/gateway.log" || fail "an open gate
 if ((EUID == 0)); then
     QUORATE=$QUORATE tests/external/etcd/socket.sh "$clients"
 else
-    say "SKIPPED socket.sh: it needs root, to act as other users"
+    echo "SKIPPED socket.sh: it needs root, to act as other users"
 fi
 
 if $with_import; then

@@ -55,7 +55,7 @@ refuses "another process listens" --listen "unix:$socket"
 stop_gateway KILL
 ! as_stranger rm -f "$socket" 2>/dev/null || fail "another user can remove the socket"
 ! as_stranger flock "$socket.lock" true 2>/dev/null || fail "another user can keep the gateway from starting"
-setfacl --default --modify user:65534:rwx "$directory" || say "SKIPPED an inherited ACL: this file system has none"
+setfacl --default --modify user:65534:rwx "$directory" || echo "SKIPPED an inherited ACL: this file system has none"
 start_gateway --socket-group daemon
 as_member "${put[@]}" || fail "the group is not served"
 ! as_stranger "${put[@]}" || fail "a user outside the group is served"
