@@ -62,7 +62,9 @@ impl Behaviour for WrongResults {
             }
             ToClient::Session { nonce, epoch, executed, bound, view } => {
                 let executed = Seq(false_number(&mut sender.random, executed.0));
-                let bound = Seq(false_number(&mut sender.random, bound.0));
+                // A low number is most convincing with a bound that is as low (CL-16).
+                let bounds = [0, executed.0, u64::MAX, false_number(&mut sender.random, bound.0)];
+                let bound = Seq(*sender.random.pick(&bounds).expect("there are four"));
                 let view = View(false_number(&mut sender.random, view.0));
                 vec![ToClient::Session { nonce, epoch, executed, bound, view }]
             }
@@ -139,7 +141,11 @@ fn falsify_page(sender: &mut ByzantineReplica, page: &mut Page) {
         2 => events.extend(events.last().cloned()),
         3 => page.through = false_number(&mut sender.random, page.through),
         4 => page.is_refused = true,
-        5 => events.push((page.through + 1, StreamedEvent::Digest(Digest::default(), u32::MAX))),
+        5 => {
+            // The client continues a stream where it claims to end, which may be at the maximum.
+            let revision = page.through.saturating_add(1);
+            events.push((revision, StreamedEvent::Digest(Digest::default(), u32::MAX)));
+        }
         // The digests are true, but as a carrier this replica withholds the events.
         _ => {
             for (_, event) in events {

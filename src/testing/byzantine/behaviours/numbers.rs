@@ -14,10 +14,12 @@ pub(super) fn false_numbers(truth: u64) -> Vec<u64> {
     lies
 }
 
-/// Draws one of the [`false_numbers`], or one that is far too high but still plausible.
+/// Draws one of the [`false_numbers`], or one that is far off in either direction. Unlike the
+/// extremes, that is still plausible, and so gets past the verifier.
 pub(super) fn false_number(random: &mut Random, truth: u64) -> u64 {
     let mut lies = false_numbers(truth);
     lies.extend(truth.checked_add(random.between(2, 1_000)));
+    lies.extend((truth > 0).then(|| random.below(truth)));
     *random.pick(&lies).expect("zero and the maximum are not both true")
 }
 

@@ -143,7 +143,12 @@ pub(super) fn stale_new_view(Outbound { sender, message, .. }: Outbound) -> Vec<
         _ => {
             for view_change in &mut body.view_changes.0 {
                 if sender.is_me(view_change.body.by) {
-                    let view = View(false_number(&mut sender.random, view_change.body.view.0));
+                    let View(truth) = view_change.body.view;
+                    let view = if sender.random.in_thousand(500) {
+                        View(truth.saturating_sub(1).max(1))
+                    } else {
+                        View(false_number(&mut sender.random, truth))
+                    };
                     *view_change = sender.sign(ViewChange { view, ..view_change.body.clone() });
                 }
             }
