@@ -1,5 +1,6 @@
 //! etcd's errors. Clients compare their texts and codes, so both must be exact.
 
+use crate::decisions::retry::Retry;
 use quorate_client::Error;
 use quorate_kv::{KvRefusal, LimitError, PolicyError, ProgramError};
 use quorate_net::refusal::Counters;
@@ -104,26 +105,16 @@ pub(super) fn of(error: &Error) -> Status {
     }
 }
 
-/// Maximum time for which a request waits because of the client's rate in the cluster.
-const MAX_PAUSE: Duration = Duration::from_secs(5);
-
-/// Repeats a request that the cluster refuses because of the client's rate. etcd slows clients
-/// down, and refuses nothing.
+/// Repeats a request that the cluster refuses because of the client's rate, as [`Retry`] says.
 pub(super) async fn patiently<T, Attempt: Future<Output = Result<T, Error>>>(
     mut request: impl FnMut() -> Attempt,
 ) -> Result<T, Error> {
-    let mut waited = Duration::ZERO;
+    let mut retry = Retry::default();
     loop {
         let result = request().await;
-        let pause = match &result {
-            Err(Error::Service(refusal)) => pause_of(refusal),
-            _ => None,
-        };
-        // Many requests may wait, and each attempt is ordered.
-        let pause = pause.map(|pause| pause.max(waited.min(MAX_PAUSE.saturating_sub(waited))));
-        let Some(pause) = pause.filter(|pause| waited + *pause <= MAX_PAUSE) else { return result };
+        let pause = result.as_ref().err().and_then(|error| retry.pause_after(error));
+        let Some(pause) = pause else { return result };
         tokio::time::sleep(pause).await;
-        waited += pause;
     }
 }
 

@@ -25,6 +25,7 @@
 //! | `watches` | what a stream of watches is sent, and when |
 //! | `locks` | who leads a lock or an election, and when a key leaves its queue |
 //! | `health` | whether there is a quorum or a stall, and how calls end in an outage |
+//! | `retry` | when a request is repeated that was above the client's rate |
 //! | `access` | who may call. It needs no cluster, and has machines of its own |
 //!
 //! Plain writes and leases have no state in the gateway, so they pass the machine by. The `tests`
@@ -42,6 +43,7 @@ mod locks;
 mod machine;
 mod mirror;
 mod reads;
+pub(crate) mod retry;
 mod subscriptions;
 #[cfg(test)]
 mod tests;

@@ -46,7 +46,11 @@ pub(super) async fn ask(client: KeyValueClient, question: Question, asker: Asker
             let executed = patiently(|| client.execute(operation.clone())).await;
             executed.map(|(at, outcome)| Reply::Executed(at.revision, outcome))
         }
-        Question::Read(range) | Question::List(range) => read(client, range).await,
+        Question::Read(range) => read(client, range).await,
+        // Only a reply frees its place, so even a panic must lead to one.
+        Question::List(range) => {
+            tokio::spawn(read(client, range)).await.unwrap_or(Err(Error::Closed))
+        }
         Question::Watch(topic) => return Box::pin(watch(&client, topic, &asker)).await,
         Question::Previous { key, revision } => {
             let found = Box::pin(client.get_at(key, revision)).await;

@@ -1,7 +1,7 @@
 //! Shows the machine what arrives from the replicas (TR-4), and publishes what it concludes.
 
 use super::Driver;
-use crate::decisions::health::{Arrivals, Heard, Observation, TICK};
+use crate::decisions::health::{Arrivals, Heard, Observation, TICK, stalls};
 use quorate_client::Client;
 use quorate_client::internal::{current_epoch, follow_epochs, member_connections};
 use quorate_core::types::{Instant, Span};
@@ -35,6 +35,7 @@ impl Quorum {
 /// Follows the heartbeats, and the epochs that say whose heartbeats count, until the client is closed.
 pub(super) async fn follow(driver: Weak<Driver>, client: Client, has_quorum: watch::Sender<bool>) {
     let began = std::time::Instant::now();
+    let mut was_stalled = false;
     let ticks = async {
         while let Some(connections) = member_connections(&client) {
             if let Some(driver) = driver.upgrade() {
@@ -43,8 +44,8 @@ pub(super) async fn follow(driver: Weak<Driver>, client: Client, has_quorum: wat
                 for connection in connections.iter().filter(|open| silent.contains(&open.to())) {
                     connection.outbox().push(heartbeat::REQUEST.into(), Priority::Urgent);
                 }
-                let is_present = driver.with(|machine| machine.has_quorum());
-                has_quorum.send_if_modified(|known| replace(known, is_present) != is_present);
+                report_quorum(&has_quorum, driver.with(|machine| machine.has_quorum()));
+                report_stall(&mut was_stalled, driver.with(|machine| machine.is_stalled()));
             }
             tokio::time::sleep(TICK.into()).await;
         }
@@ -81,5 +82,28 @@ fn observe(
         committee: epoch.committee(),
         members,
         result_bytes: epoch.parameters.result_bytes,
+    }
+}
+
+fn report_stall(was_stalled: &mut bool, is_stalled: bool) {
+    match (replace(was_stalled, is_stalled), is_stalled) {
+        (false, true) => tracing::warn!("{}", stalls::ADVICE),
+        (true, false) => tracing::info!("no watch of this gateway is stalled any more"),
+        _ => {}
+    }
+}
+
+fn report_quorum(has_quorum: &watch::Sender<bool>, is_present: bool) {
+    if *has_quorum.borrow() == is_present {
+        return;
+    }
+    has_quorum.send_replace(is_present);
+    if is_present {
+        tracing::info!("the cluster has a quorum again");
+    } else {
+        tracing::warn!(
+            "the cluster has no quorum, or this gateway cannot reach one, so calls that require a \
+             leader are refused: run 'quorate status' on this host"
+        );
     }
 }

@@ -82,17 +82,8 @@ impl Detector {
         // hide that error.
         let refusals = observations.iter().filter(|observation| observation.refuses_key).count();
         let is_revoked = refusals >= committee.quorum();
-        let had_quorum = self.has_quorum();
         self.doubtful_ticks =
             if is_enough || is_revoked { 0 } else { self.doubtful_ticks.saturating_add(1) };
-        match (had_quorum, self.has_quorum()) {
-            (true, false) => tracing::warn!(
-                "the cluster has no quorum, or this gateway cannot reach one, so calls that \
-                 require a leader are refused: run 'quorate status' on this host"
-            ),
-            (false, true) => tracing::info!("the cluster has a quorum again"),
-            _ => {}
-        }
         if !self.has_quorum() {
             Transition::QuorumIsLost.note();
         } else if is_revoked {

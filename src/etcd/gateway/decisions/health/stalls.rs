@@ -71,7 +71,7 @@ impl Stalls {
     /// A large frame that is arriving may be the next page. But a faulty replica can send parts all the
     /// time, so they explain no wait above `max_seconds`.
     pub(super) fn on_second(&mut self, is_receiving: bool, max_seconds: u64) {
-        let was_stalled = std::mem::take(&mut self.is_stalled);
+        self.is_stalled = false;
         for watch in self.watches.values_mut().filter(|watch| watch.through < self.reached) {
             watch.seconds += 1;
             watch.quiet_seconds += u64::from(!is_receiving);
@@ -82,11 +82,6 @@ impl Stalls {
                 Transition::WatchStallsAlthoughFramesArrive.note();
                 self.is_stalled = true;
             }
-        }
-        match (was_stalled, self.is_stalled) {
-            (false, true) => tracing::warn!("{ADVICE}"),
-            (true, false) => tracing::info!("no watch of this gateway is stalled any more"),
-            _ => {}
         }
     }
 }

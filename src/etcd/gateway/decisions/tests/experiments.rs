@@ -2,8 +2,9 @@
 //! a while. It is one step of a run, so it begins in whatever state the earlier steps have left.
 
 use super::Choices;
-use super::cluster::{Mark, TIMEOUT, any_keys};
+use super::cluster::{KEYS, Mark, TIMEOUT, any_keys};
 use super::health::{Link, PAGE_SECONDS};
+use super::network::is_of_watch;
 use super::steps::Step;
 use super::watches::{PROGRESS, watch_of};
 use super::world::{Frozen, LARGE, Role, World};
@@ -37,6 +38,8 @@ impl World {
             World::requests_do_not_starve_changes,
             World::slow_applications_hold_up_nothing,
             World::frozen_feed_is_a_stall,
+            World::slow_previous_values_are_no_stall,
+            World::page_waits_for_a_new_size,
             World::idle_gateway_holds_nothing,
         ];
         random.one_of(experiments)(self, random);
@@ -318,6 +321,40 @@ impl World {
         require!(self.machine.is_stalled(), "a stall is not reported");
         self.begin(Call::Health);
         self.hang_up(second);
+    }
+
+    /// Each one takes three seconds, so those of one reply together may take more than ten.
+    fn slow_previous_values_are_no_stall(&mut self, random: &mut Random) {
+        self.rest_with_all_rights(random);
+        self.health.set_links(Link::Frames);
+        let call = self.open_watch(|request| {
+            request.range_end = "z".into();
+            request.prev_kv = true;
+        });
+        self.rest(random);
+        for _ in 0..3 {
+            self.apply(KEYS.iter().map(|key| Action::put(key, "new")).collect());
+        }
+        for _ in 0..10 {
+            // A reply takes two of these moves.
+            for ticket in self.movable(is_of_watch) {
+                if self.movable(is_of_watch).contains(&ticket) {
+                    self.move_exchange(ticket, random);
+                }
+            }
+            self.run(Span::milliseconds(1_500), Frozen::WatchesInTheCluster, random);
+            require!(!self.machine.is_stalled(), "slow previous values count as a stall");
+        }
+        self.hang_up(call);
+    }
+
+    fn page_waits_for_a_new_size(&mut self, random: &mut Random) {
+        self.rest(random);
+        let page = self.begin(Call::RecentSize);
+        let is_waiting = self.callers.contains_key(&page);
+        require!(is_waiting == self.machine.has_quorum(), "the page waits: {is_waiting}");
+        self.run(Span::ZERO, Frozen::Nobody, random);
+        require!(!self.callers.contains_key(&page), "the page waits for a size that has come");
     }
 
     pub(super) fn idle_gateway_holds_nothing(&mut self, random: &mut Random) {

@@ -18,7 +18,7 @@ pub(super) struct Exchange {
     asked: Instant,
     stage: Stage,
     is_forgotten: bool,
-    has_failed: bool,
+    failed_at: Option<Instant>,
 }
 
 enum Stage {
@@ -34,13 +34,15 @@ pub(super) fn is_of_watch(question: &Question) -> bool {
 impl World {
     pub(super) fn on_ask(&mut self, ticket: Ticket, question: Question) {
         narrate!("    asks {ticket:?} {question:?}");
+        let is_in_vain = matches!(question, Question::Size) && !self.machine.has_quorum();
+        require!(!is_in_vain, "a page waits for the size in an outage");
         self.health.on_ask(&question, self.now());
         let exchange = Exchange {
             question,
             asked: self.now(),
             stage: Stage::Asked,
             is_forgotten: false,
-            has_failed: false,
+            failed_at: None,
         };
         self.exchanges.insert(ticket, exchange);
         self.require_limits_of_questions();
@@ -57,7 +59,7 @@ impl World {
         });
         require!(ordered <= 1, "{ordered} ordered checks are in flight");
         // The client library keeps a read until it ends, even if the gateway forgets it.
-        let unended = self.exchanges.values().filter(|exchange| !exchange.has_failed);
+        let unended = self.exchanges.values().filter(|exchange| exchange.failed_at.is_none());
         let lists = unended.filter(|open| matches!(open.question, Question::List(_))).count();
         require!(lists <= self.limits.lists, "{lists} lists are in flight");
         let histories = self.topics().filter(|topic| !topic.follows_revisions).count();
@@ -67,7 +69,9 @@ impl World {
     }
 
     pub(super) fn on_continue(&mut self, ticket: Ticket) {
+        let now = self.now();
         let exchange = self.exchange(ticket);
+        require!(exchange.failed_at != Some(now), "a failed watch is continued without a pause");
         let stage = replace(&mut exchange.stage, Stage::Asked);
         require!(matches!(stage, Stage::Delivered), "a watch is continued before its reply");
     }
@@ -78,7 +82,9 @@ impl World {
         exchange.is_forgotten = true;
         if matches!(exchange.stage, Stage::Delivered) {
             self.exchanges.remove(&ticket);
-        } else if matches!(exchange.question, Question::Enter { .. }) && !exchange.has_failed {
+        } else if matches!(exchange.question, Question::Enter { .. })
+            && exchange.failed_at.is_none()
+        {
             require!(
                 now.since(exchange.asked) >= TIMEOUT,
                 "nobody will remove this key from its queue"
@@ -164,7 +170,7 @@ impl World {
                 Error::ReadFailure(ReadFailure::TimedOut)
             }
         };
-        exchange.has_failed = true;
+        exchange.failed_at = Some(self.cluster.now().time);
         self.deliver(ticket, Err(error));
     }
 
