@@ -203,7 +203,13 @@ fn for_each_seed(
                     if !is_needed() {
                         return;
                     }
-                    if run(seed, &sum, &is_needed) && !sweep.keeps_going {
+                    if !run(seed, &sum, &is_needed) {
+                        continue;
+                    }
+                    if sweep.keeps_going {
+                        // Ctrl-C may come before the report.
+                        note!("seed {seed} has failed; going on");
+                    } else {
                         end.fetch_min(seed, Ordering::SeqCst);
                     }
                 }
