@@ -25,12 +25,21 @@ fn rules_hold_beside_the_view_change_of_one_faulty_replica() {
     run_tests("lone-view-change", &counting_view_changes);
 }
 
+/// The control: the tests run, and their fixture looks at the situation.
+#[test]
+#[ignore = "slow without optimization"]
+#[should_panic = "unknown situation"]
+fn unknown_situation_fails_the_tests() {
+    run_tests("unknown", &[]);
+}
+
 fn run_tests(situation: &str, left_out: &[&str]) {
     let of_whole_clusters = ["liveness::", "safety::", "full_queues::"];
     let output = Command::new(std::env::current_exe().expect("this test has a file"))
         .args(of_whole_clusters.iter().chain(left_out).flat_map(|name| ["--skip", name]))
         .arg("--quiet")
         .env("QUORATE_SITUATION", situation)
+        .env("RUST_BACKTRACE", "0")
         .output()
         .expect("this test can run");
     let report = String::from_utf8_lossy(&output.stdout);

@@ -71,11 +71,20 @@ fn tests_pass_in_all_situations() {
     }
 }
 
+/// The control: the tests run, and their fixture looks at the situation.
+#[test]
+#[ignore = "slow without optimization"]
+#[should_panic = "unknown situation"]
+fn unknown_situation_fails_the_tests() {
+    run_tests("unknown", SLOW);
+}
+
 fn run_tests(situation: &str, left_out: &[&str]) {
     let output = Command::new(std::env::current_exe().expect("this test has a file"))
         .args(NEVER.iter().chain(left_out).flat_map(|name| ["--skip", name]))
         .arg("--quiet")
         .env(VARIABLE, situation)
+        .env("RUST_BACKTRACE", "0")
         .output()
         .expect("this test can run");
     let report = String::from_utf8_lossy(&output.stdout);
@@ -137,7 +146,7 @@ impl TestClient {
             "later-epoch" => self.enter_next_epoch(),
             _ => {
                 let count = name.strip_prefix("epoch-after-").and_then(|count| count.parse().ok());
-                self.situation.messages_until_next_epoch = Some(count.expect("a known situation"));
+                self.situation.messages_until_next_epoch = Some(count.expect("unknown situation"));
             }
         }
     }
