@@ -52,7 +52,7 @@ const MAX_SLOWDOWN: f64 = 3.0;
 const MAX_SHARE: f64 = 0.3;
 
 /// No noise explains this slowdown in most rounds. An attack can block writes without any CPU time.
-const MAX_NOISY_SLOWDOWN: f64 = 8.0;
+const MAX_NOISY_SLOWDOWN: f64 = 5.0;
 
 /// If this variable is set, nobody else uses the machine or its host, so every slowdown counts.
 pub(super) const IDLE_MACHINE: &str = "QUORATE_IDLE_MACHINE";
