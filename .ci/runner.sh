@@ -81,9 +81,22 @@ skip() { printf 'SKIPPED %s\n' "$@" >>"$logs/skips.log"; }
 
 # The Rust tests in .ci/skips. Only their names have "::".
 skipped_tests() { grep -oE '^\w+(::\w+)+' .ci/skips; }
-timing_tests() { grep -v '^#' .ci/timing-tests; }
-ignored_tests() { cargo test --quiet "$@" -- --ignored --list | sed -n 's/: test$//p'; }
-as_skips() { sed 's/^/--skip=/'; }
+ignored_tests() { "$@" --quiet -- --ignored --list | sed -n 's/: test$//p'; }
+# With --package, cargo would choose other features, and compile again.
+ignored_tests_of_storage() {
+    cargo test --lib -- --ignored --list 2>&1 | sed -n '/deps.quorate_storage-/,/benchmarks$/s/: test$//p'
+}
+as_skips() { sed -n 's/^./--skip=&/p'; }
+
+# The full names of the tests that .ci/timing-tests selects. A line that selects none would let a renamed test run
+# beside the others.
+timing_tests() {
+    local all name
+    all=$(ignored_tests release_test --test cluster) || return
+    for name in $(grep '^\w' .ci/timing-tests); do
+        grep -F "$name" <<<"$all" || fail "no ignored cluster test matches $name; correct .ci/timing-tests"
+    done
+}
 
 # A number that depends only on the sources of a package and of our crates below it, whether committed or not.
 hash_of_code() {

@@ -25,6 +25,7 @@ export QUORATE
 go_test() { run_go test -v -vet=off -count=1 -parallel=32 -timeout=1h "$@" | sed -uE '/^=== (RUN|PAUSE|CONT)/d'; }
 packages=(./example ./linearizability ./locks ./installation)
 timing=TestStrangerThatKeepsReconnectingGetsASmallShare
+grep -q "^func $timing(" tests/go/installation/*.go || { echo "there is no test $timing; correct its name in $0" >&2; exit 1; }
 
 case ${1:-} in
     --timing)
@@ -40,6 +41,6 @@ case ${1:-} in
         go_test "${packages[@]}" ./limits -skip $timing "$@"
         # These run alone. Kubernetes' tests wait only 150 ms for an event.
         go_test ./kubernetes "$@"
-        go_test ./installation -run $timing "$@"
+        [[ $* == *-run* ]] || go_test ./installation -run $timing "$@"
         ;;
 esac

@@ -125,6 +125,8 @@ if [[ $(openssl x509 -in "$directory/old.crt" -noout -text) == *"Version: 1 "* ]
     ! health https "${tls[@]/of-ca.crt/old.crt}" || fail "an X.509 v1 certificate is accepted, and the docs say otherwise"
     await "the gateway explains X.509 v1" 30 grep -q "not X.509 v3" "$directory/log-secure"
     say "TLS: the log explains an X.509 v1 certificate"
+else
+    echo "SKIPPED X.509 version 1: this OpenSSL creates no such certificate"
 fi
 
 # With passwords, the gateway's own certificate is enough.

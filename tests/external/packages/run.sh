@@ -137,7 +137,7 @@ if [[ -z ${QUORATE_IS_ISOLATED:-} ]]; then
         elif [[ -d /sys/fs/cgroup/memory ]]; then
             in_own_cgroups unshare --net --mount --pid --cgroup --uts --ipc --kill-child --mount-proc "$script" helm
         else
-            # The only declared skip.
+            # These tests may skip nothing else.
             echo "SKIPPED helm: its kubelet is confined by cgroup v1, and this host has only v2" >&2
         fi
     done

@@ -42,7 +42,10 @@ pub struct Surveyed {
 }
 
 /// Ignored tests that are too long to run for each mutant, or need an idle machine.
-const LEFT_OUT: [&str; 6] = [
+const LEFT_OUT: [&str; 9] = [
+    "situations::",
+    "tests::repair::scrub_repairs_damage_at_every_place",
+    "tests::repair::start_loads_no_wrong_state",
     "membership::changes::",
     "faults::large_state::",
     "faults::torture::",
