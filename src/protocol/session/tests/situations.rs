@@ -12,6 +12,12 @@
 //! | `later-epoch` | has followed the cluster into an epoch in which all members are new |
 //! | `epoch-after-N` | follows it there in the middle of the test, after N messages |
 
+#![allow(
+    clippy::disallowed_types,
+    clippy::disallowed_methods,
+    reason = "they start the tests, and the session itself stays free of I/O"
+)]
+
 use super::epochs::{epoch_proof_at, next, voting_key};
 use super::*;
 use quorate_message::stream::{Grant, Page};
