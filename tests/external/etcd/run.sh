@@ -90,7 +90,8 @@ compare() {
 
 compare etcdctl tests/external/etcd/clients/etcdctl.sh
 say "random requests with seed $seed"
-"$go_binaries/same" -etcd "$etcd" -gateway "$gateway" -seed "$seed" -requests "$requests"
+"$go_binaries/same" -etcd "$etcd" -gateway "$gateway" -seed "$seed" -requests "$requests" ||
+    fail "random requests: different answers, at a load of $(</proc/loadavg). The gateway: $(tail "$directory/gateway.log")"
 compare go "$go_binaries/client"
 compare node node "$clients/js/client.mjs"
 PYTHONPATH=$clients/py compare python python3 tests/external/etcd/clients/client.py
