@@ -72,8 +72,10 @@ impl Replica {
     fn tick_agreed_timers(&mut self) {
         let keys = self.epochs.keys();
         let peers = &self.sync.peers;
+        let deadline = self.watchdog.timeouts.deadline();
         let replica = observe!(self);
-        if let Some(report) = self.agreed_timers.tick(keys, peers, replica, &mut self.out) {
+        if let Some(report) = self.agreed_timers.tick(keys, peers, deadline, replica, &mut self.out)
+        {
             let key = BatchItem::TimerReport(Signed::clone(&report)).key();
             // The other replicas judge whether it may be ordered now.
             let _ = self.on_timer_report(self.id, report);

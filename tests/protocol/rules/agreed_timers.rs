@@ -72,6 +72,41 @@ fn outage_of_cluster_ends_no_lease() {
     assert_eq!(holders(&world), 0);
 }
 
+/// Fills the window, and lets no checkpoint become stable for this long.
+fn keep_window_full(world: &mut World, number: &mut u64, time: Span) {
+    world.hold(|flight| matches!(flight.message, PeerMessage::Checkpoint(_)));
+    while world.replica(0).executed() < world.replica(0).stable().plus(world::parameters().window) {
+        *number += 1;
+        world.submit_to_all(&world.write(1, *number));
+        world.pass(Span::milliseconds(1));
+    }
+    world.pass(time);
+    world.release();
+    world.deliver_all();
+}
+
+/// TM-4: a faulty primary can delay each checkpoint a little, and its client uses up the new room.
+#[test]
+fn window_that_is_filled_again_and_again_keeps_no_lease_alive() {
+    let mut world = World::new(4);
+    submit(&mut world, 1, &[&grant(5), &attach()]);
+    let mut number = 0;
+    for _ in 0..3 {
+        keep_window_full(&mut world, &mut number, Span::seconds(3));
+    }
+    assert_eq!(holders(&world), 0);
+}
+
+/// TM-4: two replicas have slow or full disks, so nobody can renew a lease.
+#[test]
+fn window_that_stays_full_ends_no_lease() {
+    let mut world = World::new(4);
+    submit(&mut world, 1, &[&grant(6), &attach()]);
+    keep_window_full(&mut world, &mut 0, Span::seconds(20));
+    world.pass(Span::seconds(1));
+    assert_eq!(holders(&world), 4);
+}
+
 /// TM-4: the primary holds back a large proposal, as if its link were slow.
 #[test]
 fn slow_primary_keeps_no_lease_alive() {

@@ -40,6 +40,9 @@ pub(crate) struct AgreedTimers {
     updated: Instant,
     /// When the execution of a heavy batch began, if there was one since then.
     heavy_batch_at: Option<Instant>,
+    /// The end of the window at that update, and when the window last had room or moved.
+    window_end: Seq,
+    had_room_at: Instant,
     /// The start of each timer, and the measured time at which it ends.
     running: BTreeMap<u64, (Seq, Span)>,
     ends: BTreeSet<(Span, u64)>,
@@ -188,20 +191,31 @@ impl AgreedTimers {
         &mut self,
         keys: &VotingKeys,
         peers: &Peers,
+        deadline: Span,
         replica: &Observation<'_>,
         out: &mut Effects,
     ) -> Option<Verified<Signed<TimerReport>>> {
         let now = replica.now;
         let max_pause = replica.settings.status_interval.times(IDLE_FACTOR * MAX_SILENCE);
 
+        // A faulty primary can fill the window again whenever it opens. So a full window is an
+        // outage only at the end of an epoch, or once it has lasted for a whole deadline.
+        let is_full = replica.executed >= replica.window_end;
+        if !is_full || replica.window_end != self.window_end {
+            self.had_room_at = now;
+            self.window_end = replica.window_end;
+        }
+        let is_blocked = replica.epoch_end().is_some_and(|end| replica.executed >= end)
+            || now.since(self.had_room_at) >= deadline;
+
         // Clients cannot renew their leases while the cluster orders nothing. That time does not
-        // count, or each outage would cost them their locks (TM-4). That includes a full window, as
-        // at the end of an epoch. A slow primary is no outage, or it could keep leases alive.
+        // count, or each outage would cost them their locks (TM-4). A slow primary is no outage, or
+        // it could keep leases alive.
         let is_connected = replica.may_vote
             && replica.views.is_active()
             && !replica.is_in_transfer
             && peers.hears_quorum(replica.epoch.committee(), now, max_pause)
-            && replica.executed < replica.window_end;
+            && !is_blocked;
         self.advance(now, is_connected, max_pause);
         if self.report_due > now || replica.epoch.member(replica.id).is_none() {
             return None;
@@ -238,7 +252,7 @@ mod audit {
             fields!(audit, self => AgreedTimers {
                 counted: running, ends;
                 single: report;
-                fixed: measured, updated, heavy_batch_at, cleaned_at, followed, report_due,
+                fixed: window_end, had_room_at, measured, updated, heavy_batch_at, cleaned_at, followed, report_due,
                     first_ended_at;
             });
             // Those above `cleaned_at` still run in the state, which limits them.
