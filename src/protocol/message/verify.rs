@@ -79,17 +79,38 @@ impl<S: Scheme> Verifier<S> {
     pub fn peer_frame(&self, frame: &[u8]) -> Result<(Epoch, VerifiedPeerMessage), Reject> {
         let (epoch, message) = PeerMessage::split_frame(frame).ok_or(Reject::Malformed)?;
 
-        // We have no keys for another epoch, and its format may differ. So the content is never
-        // decoded. The replica only learns that the sender is elsewhere, and helps it with epoch
-        // proofs.
         if epoch != self.epoch.number() {
-            // Epoch proofs are not answered, or two replicas could send them back and forth
-            // forever.
-            ensure(!PeerMessage::is_epoch_proofs(message), Reject::OtherEpoch)?;
+            if PeerMessage::is_epoch_proofs(message) {
+                return Ok((self.epoch.number(), self.overtaken_epoch_proofs(epoch, message)?));
+            }
+
+            // We have no keys for another epoch, and its format may differ. So the content is not
+            // decoded. The replica only learns that the sender is elsewhere, and helps it with
+            // epoch proofs.
             return Ok((epoch, VerifiedPeerMessage::OtherEpoch));
         }
         let message = wire::decode(message, wire::MAX_BYTES).map_err(|_| Reject::Malformed)?;
         Ok((epoch, self.peer(message)?))
+    }
+
+    /// Verifies what is still new of the proofs that follow an earlier epoch (EP-8). A faulty peer
+    /// can hurry to send us one proof, and that must not make the others' answers worthless.
+    ///
+    /// If nothing is new, the replica does not hear of the message. It would answer, and two
+    /// replicas could send their proofs back and forth for ever.
+    fn overtaken_epoch_proofs(
+        &self,
+        epoch: Epoch,
+        message: &[u8],
+    ) -> Result<VerifiedPeerMessage, Reject> {
+        ensure(epoch < self.epoch.number(), Reject::OtherEpoch)?;
+        let Ok(PeerMessage::EpochProofs(mut proofs)) = wire::decode(message, wire::MAX_BYTES)
+        else {
+            return Err(Reject::OtherEpoch);
+        };
+        proofs.0.retain(|proof| proof.certificate.seq() > self.epoch.start());
+        ensure(!proofs.is_empty(), Reject::OtherEpoch)?;
+        self.peer(PeerMessage::EpochProofs(proofs))
     }
 
     /// Decodes and verifies a client's message.

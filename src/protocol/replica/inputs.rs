@@ -77,7 +77,11 @@ impl Replica {
             return Err(Reject::FromSelf);
         }
         if epoch != self.epoch.number() {
-            return self.on_other_epoch(from, epoch);
+            // The epoch may have ended while the message was verified.
+            return match message {
+                VerifiedPeerMessage::EpochProofs(proofs) => self.on_epoch_proofs(proofs),
+                _ => self.on_other_epoch(from, epoch),
+            };
         }
 
         // Replicas that have left or are about to join connect, too. They may catch up, but have no

@@ -40,13 +40,17 @@ impl Replica {
         self.out.send_epoch_proofs(To::Everyone, previous, vec![epoch_proof]);
     }
 
-    /// Handles the proofs of later epochs. The verifier has checked that they follow this epoch.
+    /// Handles the proofs of later epochs. The verifier has checked that they follow this epoch,
+    /// or an earlier one.
     pub(crate) fn on_epoch_proofs(
         &mut self,
         epoch_proofs: Vec<VerifiedEpochProof>,
     ) -> Result<(), Reject> {
+        // We compare ids and not numbers: former members could sign a second history (EP-9).
+        let is_elsewhere = |proof: &VerifiedEpochProof| proof.epoch.previous != self.epoch.id();
+        let epoch_proofs = Vec::from_iter(epoch_proofs.into_iter().skip_while(is_elsewhere));
         let (Some(first), Some(last)) = (epoch_proofs.first(), epoch_proofs.last()) else {
-            return Err(Reject::BadEpochProof);
+            return Err(Reject::OtherEpoch);
         };
         let end = first.certificate();
         if end.seq() == self.executed() && !self.checkpoints.diverged {

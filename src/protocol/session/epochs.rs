@@ -16,14 +16,20 @@ use quorate_message::{
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+/// The last query to a replica for epoch proofs.
+struct Query {
+    sent: Instant,
+    after: Epoch,
+    is_open: bool,
+}
+
 /// All epochs that a session knows.
 pub(super) struct Epochs<S> {
     scheme: S,
     first: Arc<ActiveEpoch>,
     /// The later epochs, and their proofs.
     later: Vec<VerifiedEpochProof>,
-    /// When each replica was last asked for epoch proofs, and whether it has not answered yet.
-    asked: BTreeMap<ReplicaId, (Instant, bool)>,
+    asked: BTreeMap<ReplicaId, Query>,
     /// Minimum time between two queries to one replica.
     retry_interval: Span,
 }
@@ -46,7 +52,7 @@ impl<S: Scheme> Epochs<S> {
 
     /// Whether this replica was asked for epoch proofs, and has not answered.
     pub(super) fn expects_proofs(&self, from: ReplicaId) -> bool {
-        self.asked.get(&from).is_some_and(|(_, is_open)| *is_open)
+        self.asked.get(&from).is_some_and(|query| query.is_open)
     }
 
     /// The epoch proofs from epoch 0 to a known epoch.
@@ -77,10 +83,10 @@ impl<S: Scheme> Epochs<S> {
 
     fn ask(&mut self, now: Instant, from: ReplicaId, out: &mut Output) {
         let asked = self.asked.get(&from);
-        if asked.is_none_or(|(asked, _)| asked.plus(self.retry_interval) <= now) {
-            self.asked.insert(from, (now, true));
-            let query = ClientMessage::EpochProofs(self.latest().number());
-            out.send(Recipient::One(from), query);
+        if asked.is_none_or(|query| query.sent.plus(self.retry_interval) <= now) {
+            let after = self.latest().number();
+            self.asked.insert(from, Query { sent: now, after, is_open: true });
+            out.send(Recipient::One(from), ClientMessage::EpochProofs(after));
         }
     }
 
@@ -93,10 +99,10 @@ impl<S: Scheme> Epochs<S> {
         out: &mut Output,
     ) -> Result<(), Reject> {
         // One answer to each query: bad epoch proofs cost many signature checks.
-        let is_open = self.asked.get_mut(&from).map(|(_, is_open)| std::mem::take(is_open));
-        if is_open != Some(true) {
-            return Err(Reject::Unrequested);
-        }
+        let query = self.asked.get_mut(&from).filter(|query| query.is_open);
+        let query = query.ok_or(Reject::Unrequested)?;
+        query.is_open = false;
+        let asked_after = query.after;
         if epoch_proofs.len() > MAX_EPOCH_PROOFS {
             return Err(Reject::TooLarge);
         }
@@ -105,15 +111,17 @@ impl<S: Scheme> Epochs<S> {
         // Another replica may have sent the first of them already.
         let is_known = |epoch_proof: &EpochProof| epoch_proof.certificate.seq() <= latest.start();
         let new: Vec<EpochProof> = epoch_proofs.into_iter().skip_while(is_known).collect();
-        if new.is_empty() {
-            return Err(Reject::OldCertificate);
-        }
+        let is_new = !new.is_empty();
         self.later.extend(Verifier::for_epoch(latest, &self.scheme).chain(new)?);
-        self.asked.remove(&from);
-        if is_full {
-            self.ask(now, from, out);
+
+        // We go on with this replica even if another one was quicker, which may now fall silent.
+        if self.latest().number() > asked_after {
+            self.asked.remove(&from);
+            if is_full {
+                self.ask(now, from, out);
+            }
         }
-        Ok(())
+        if is_new { Ok(()) } else { Err(Reject::OldCertificate) }
     }
 }
 

@@ -53,6 +53,41 @@ fn replica_one_is_first_primary_of_epoch_one() {
     assert_eq!(proposals[0].1.items(), [BatchItem::Request(request)]);
 }
 
+/// EP-8: a faulty peer hurries to send only the first proof. That arrives before a correct peer's
+/// answer is verified, or just after.
+#[test]
+fn quick_epoch_proof_does_not_displace_a_longer_chain() {
+    for is_verified_before in [false, true] {
+        let mut solo = Solo::new(2);
+        let (next, first) = solo.next_epoch(40);
+        let (_, second) = next.next_epoch(80);
+        let chain = PeerMessage::EpochProofs(List(vec![first.clone(), second])).to_frame(Epoch(0));
+        let early = solo.verifier.peer_frame(&chain);
+        solo.peer(0, PeerMessage::EpochProofs(List(vec![first])));
+
+        let verified = if is_verified_before { early } else { solo.verifier.peer_frame(&chain) };
+        let (epoch, message) = verified.expect("one proof is new");
+        solo.input(Input::Peer { from: R1, epoch, message: Box::new(message) });
+        assert_eq!(solo.replica().epoch().number(), Epoch(2));
+        assert_eq!(solo.verifier.peer_frame(&chain).err(), Some(Reject::OtherEpoch));
+    }
+}
+
+/// EP-9: the members of epoch 0 have signed a second end, which was verified while the first one
+/// arrived.
+#[test]
+fn overtaken_chain_of_another_history_is_not_followed() {
+    let mut solo = Solo::new(2);
+    let (other, fork) = solo.next_epoch(48);
+    let chain = PeerMessage::EpochProofs(List(vec![fork, other.next_epoch(80).1]));
+    let (epoch, message) = solo.verifier.peer_frame(&chain.to_frame(Epoch(0))).expect("valid");
+    solo.peer(1, PeerMessage::EpochProofs(List(vec![solo.next_epoch(40).1])));
+
+    solo.input(Input::Peer { from: R0, epoch, message: Box::new(message) });
+    assert_eq!(solo.replica().epoch().start(), Seq(40));
+    assert!(solo.verifier.peer_frame(&chain.to_frame(Epoch(0))).is_err());
+}
+
 /// EP-2.
 #[test]
 fn log_holds_no_secret_of_former_epoch() {

@@ -237,6 +237,25 @@ fn long_chain_is_requested_in_parts() {
     assert_eq!(client.deliver(0, receipt(last, 0)), Ok(()));
 }
 
+/// The quicker replica may be faulty, and fall silent now.
+#[test]
+fn replica_whose_proofs_were_overtaken_is_asked_for_the_rest() {
+    let (epochs, epoch_proofs) = chain(MAX_EPOCH_PROOFS as u64 + 1);
+    let (mut client, _) = TestClient::with_executed_operation();
+    let last = epochs.last().expect("an epoch");
+    for from in [0, 1] {
+        assert_eq!(client.deliver(from, receipt(last, from)), Err(Reject::OtherEpoch));
+    }
+    let first = epoch_proofs_message(&epoch_proofs[..MAX_EPOCH_PROOFS]);
+    assert_eq!(client.deliver(0, first.clone()), Ok(()));
+    client.outgoing();
+
+    assert_eq!(client.deliver(1, first.clone()), Err(Reject::OldCertificate));
+    assert_eq!(asked_for_epoch_proofs(&mut client), [(one(1), MAX_EPOCH_PROOFS as u64)]);
+    assert_eq!(client.deliver(1, first), Err(Reject::OldCertificate));
+    assert_eq!(asked_for_epoch_proofs(&mut client), [], "it cannot keep the client asking");
+}
+
 #[test]
 fn unanswered_query_for_epoch_proofs_is_repeated_once_per_interval() {
     let (epochs, _) = chain(1);
