@@ -36,6 +36,7 @@ mod reject;
 mod requests;
 pub mod response;
 pub mod stream;
+mod time_shares;
 pub mod transport;
 pub mod unverified;
 mod verified;
@@ -77,6 +78,7 @@ pub use proposal::{
 pub use reject::Reject;
 pub use requests::{AdminRequest, ClientRequest, PartyKeys, PartyRequest, ReplicaRequest};
 pub use response::ResponseHead;
+pub use time_shares::TimeShares;
 pub use transport::{Marker, Offer};
 pub use unverified::{ReceivedMessage, UnverifiedMessage};
 pub use verified::Verified;

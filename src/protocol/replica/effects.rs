@@ -271,6 +271,9 @@ pub enum Notice {
     TransferBegan(Seq),
     /// The state transfer to this checkpoint is done.
     TransferDone(Seq),
+    /// The state transfer has ended, because this replica has executed the batches up to its
+    /// checkpoint.
+    TransferOvertaken(Seq),
     /// This replica may vote from now on.
     MayVote,
     /// The disk lost synced data: a peer showed a signature of this replica that its log must

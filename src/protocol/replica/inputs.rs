@@ -238,7 +238,7 @@ impl Replica {
 
         // What we may fetch next depends on how far we have executed.
         self.settle();
-        self.sync.after_decided(from, seq, in_window.is_ok(), observe!(self), &mut self.out);
+        self.sync.after_decided(from, seq, observe!(self), &mut self.out);
         in_window?;
         if is_new { Ok(()) } else { Err(Reject::Duplicate) }
     }

@@ -245,6 +245,9 @@ impl Monitor {
                 self.metrics.state_transfers.inc();
             }
             Notice::TransferDone(seq) => tracing::info!(%seq, "finished the state transfer"),
+            Notice::TransferOvertaken(seq) => {
+                tracing::info!(%seq, "ended the state transfer: the missing batches have arrived");
+            }
             Notice::Changed(record) => {
                 tracing::info!(seq = %record.applied.seq, "executed {record}")
             }

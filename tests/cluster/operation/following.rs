@@ -10,13 +10,14 @@ use quorate_core::types::{Epoch, ReplicaId};
 use quorate_kv::KeyValue;
 use quorate_ledger::{LedgerAudit, LedgerRecord};
 use quorate_message::{LedgerResponse, Parameters, ToClient};
+use quorate_testkit::Site;
 use std::fs::{self, File};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::task::block_in_place;
 
 const ADMIN: &str = "--admin-key keys/admin-0.key";
@@ -118,6 +119,42 @@ async fn snapshot_before_the_first_checkpoint_survives_failed_saves() {
     block_in_place(|| expect_exit(&cluster.layout, 3, save));
     assert_eq!(files_in(&backups), files);
     assert_eq!(fs::read(&files[0]).expect("a file"), good);
+}
+
+/// TR-5: nested keys with large values can be fetched only one after the other. If the replicas
+/// took turns by query, the distant one would take nearly all of the time.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
+async fn slow_replica_gets_only_its_share_of_a_download() {
+    const ROUND_TRIP: Duration = Duration::from_millis(800);
+    let builder = quorate_testkit::Cluster::builder().controlled_network();
+    let builder = builder.set("checkpoint_interval", 8).set("window", 16);
+    let cluster = builder.start().await.expect("it starts");
+    let writer = cluster.key_value().await.expect("a client");
+    for level in 1..=72 {
+        writer.put(vec![b'a'; level], vec![0; 270_000]).await.expect("written");
+    }
+
+    // Answers to queries that were open together count as one wait.
+    let waits = Arc::new(std::sync::Mutex::new(Vec::<Instant>::new()));
+    let seen = Arc::clone(&waits);
+    let builder = cluster.client_builder(0).expect("a client").observer(move |from, message| {
+        let mut waits = seen.lock().expect("no panic");
+        let is_new = waits.last().is_none_or(|last| last.elapsed() >= ROUND_TRIP);
+        if is_new && matches!((from, message), (ReplicaId(1), ToClient::Ledger(..))) {
+            waits.push(Instant::now());
+        }
+    });
+    let client = builder.connect().await.expect("a valid configuration");
+    cluster.network().between([Site::Client(0)], [1]).delay(ROUND_TRIP / 2);
+
+    let began = Instant::now();
+    let file = cluster.directory().join("snapshot");
+    save_snapshot(&client, &file, &Pace::default()).await.expect("saved");
+    let total = began.elapsed();
+    let waited = ROUND_TRIP * waits.lock().expect("no panic").len() as u32;
+    assert!(waited <= total / 2 + 3 * ROUND_TRIP, "{waited:?} of {total:?}");
+    cluster.shutdown().await.expect("no finding");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

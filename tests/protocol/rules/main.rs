@@ -38,6 +38,7 @@ mod scheduling;
 mod sessions;
 mod shared_checks;
 mod situations;
+mod slow_sources;
 mod start_queries;
 mod synchronisation;
 mod tentative;

@@ -1,8 +1,9 @@
 //! Synchronisation of replicas that are behind: rules SY-1 to SY-4.
 
 use quorate_core::types::{Digest, ReplicaId, Seq, Span};
-use quorate_message::{Fetch, PeerMessage, Reject};
+use quorate_message::{Batch, Fetch, PeerMessage, Reject};
 use quorate_replica::{Input, Notice, To};
+use quorate_state::tree::Path;
 use world::solo::{Behind, Out, Solo, parts_asked};
 
 /// SY-1.
@@ -30,7 +31,7 @@ fn serves_checkpoint_and_state_if_batches_were_deleted() {
         out.pick(|message| matches!(message, PeerMessage::Stable(_)).then_some(())).len(),
         1
     );
-    let path = quorate_state::tree::Path::root();
+    let path = Path::root();
     let out = solo.peer(2, PeerMessage::Fetch(Fetch::Part(Seq(8), path.clone(), None, 1 << 18)));
     assert_eq!(out.pick(|message| matches!(message, PeerMessage::Part(..)).then_some(())).len(), 1);
     let out = solo.peer(2, PeerMessage::Fetch(Fetch::Part(Seq(16), path, None, 1 << 18)));
@@ -69,6 +70,83 @@ fn fetched_state_replaces_own_state() {
     assert_eq!((behind.solo.executed(), behind.solo.stable()), (40, 40));
     let batch = behind.solo.batch(41);
     assert_eq!(behind.solo.decide(0, 41, &batch).executed(), [41]);
+}
+
+/// Replica 1 lacks two batches, and replica 0 claims that they are deleted.
+fn pushed_into_a_transfer() -> (Solo, Solo, Vec<Batch>) {
+    let mut solo = Solo::new(1);
+    let mut donor = Solo::new(2);
+    let batches = Vec::from_iter((1..=9).map(|number| donor.batch(number)));
+    for (seq, batch) in (1..).zip(&batches) {
+        donor.decide(0, seq, batch);
+        if seq <= 6 {
+            solo.decide(0, seq, batch);
+        }
+    }
+    solo.status_from(0, 0, 8, 9);
+    solo.pass(Span::seconds(1));
+    let certificate = solo.certified(8, donor.state_at(8).digest());
+    let out = solo.peer(0, PeerMessage::Stable(certificate));
+    assert_eq!(parts_asked(&out), [(0, Path::root())]);
+    (solo, donor, batches)
+}
+
+/// SY-1.
+#[test]
+fn batches_that_arrive_first_end_a_transfer() {
+    let (mut solo, donor, batches) = pushed_into_a_transfer();
+    solo.peer(2, PeerMessage::Status(solo.status(0, 0, 9)));
+    let out = solo.pass(Span::milliseconds(200));
+    assert!(out.fetches().contains(&(To::Peer(ReplicaId(2)), Fetch::Decided(Seq(7)))));
+    for (seq, batch) in (1..).zip(&batches).skip(6) {
+        assert_eq!(solo.decide(0, seq, batch).executed(), [seq]);
+        assert_eq!(solo.replica().is_in_transfer(), seq < 8);
+    }
+
+    let whole = donor.state_at(8).part(&Path::root(), 1 << 20).expect("a root");
+    solo.peer(0, PeerMessage::Part(Seq(8), Path::root(), whole));
+    assert_eq!(solo.executed(), 9, "the late state does not set it back");
+    assert_eq!(solo.stable(), 8);
+}
+
+/// SY-1, ST-14.
+#[test]
+fn replica_with_a_wrong_state_executes_nothing_during_its_transfer() {
+    let (mut solo, _, batches) = pushed_into_a_transfer();
+    solo.input(Input::WrongValue);
+    assert!(solo.decide(0, 7, &batches[6]).executed().is_empty());
+    assert!(solo.replica().is_in_transfer());
+}
+
+/// SY-1: only a faulty peer still has the batches, and could send each of them just in time.
+#[test]
+fn state_is_fetched_once_correct_peers_have_deleted_the_next_batch() {
+    let mut solo = Solo::new(1);
+    let decision = solo.committed(0, 1, solo.large_batch(1).digest(), &[0, 2, 3]);
+    solo.peer(0, PeerMessage::Decided(decision, None));
+    solo.peer(2, PeerMessage::Stable(solo.certified(8, Digest::of(b"state"))));
+    for (peer, is_enough) in [(2, false), (3, true)] {
+        solo.peer(peer, PeerMessage::Status(solo.status(0, 8, 8)));
+        solo.pass(Span::milliseconds(200));
+        assert_eq!(solo.replica().is_in_transfer(), is_enough);
+    }
+}
+
+/// TR-5: replica 0 answers at once, but only with the last decision that was asked for.
+#[test]
+fn useless_decision_costs_its_source_the_turn() {
+    let mut solo = Solo::new(1);
+    for peer in [0, 2] {
+        solo.peer(peer, PeerMessage::Status(solo.status(0, 0, 5)));
+    }
+    let mut asked = Vec::new();
+    while asked.len() < 2 {
+        for (to, _) in solo.pass(Span::milliseconds(1)).fetches() {
+            asked.push(to);
+            solo.peer(0, solo.decided(0, 5, &solo.batch(5)));
+        }
+    }
+    assert_eq!(asked, [0, 2].map(|peer| To::Peer(ReplicaId(peer))));
 }
 
 /// The primary proposed the request to this replica only, and the others decided another batch.
@@ -159,7 +237,7 @@ fn state_is_kept_for_the_peer_that_fetches_it() {
     let mut solo = Solo::new(1);
     solo.advance_to(8);
     let asks = |solo: &mut Solo, peer: u16| {
-        let fetch = Fetch::Part(Seq(8), quorate_state::tree::Path::root(), None, 1 << 18);
+        let fetch = Fetch::Part(Seq(8), Path::root(), None, 1 << 18);
         let out = solo.peer(peer, PeerMessage::Fetch(fetch));
         !out.pick(|message| matches!(message, PeerMessage::Part(..)).then_some(())).is_empty()
     };
@@ -179,7 +257,7 @@ fn finished_downloads_of_a_client_make_room_for_its_next_one() {
     use quorate_message::{ClientMessage, LedgerQuery, LedgerResponse, ToClient};
     let mut solo = Solo::new(1);
     let gets_part = |solo: &mut Solo, seq| {
-        let query = LedgerQuery::Part(Seq(seq), quorate_state::tree::Path::root());
+        let query = LedgerQuery::Part(Seq(seq), Path::root());
         let out = solo.client(0, ClientMessage::Ledger(quorate_core::types::Nonce(0), query));
         matches!(out.to_clients()[..], [(_, ToClient::Ledger(_, LedgerResponse::Records(_)))])
     };
@@ -220,7 +298,7 @@ fn state_is_given_up_when_it_holds_too_much_memory() {
     };
     let trickle = |solo: &mut Solo| {
         solo.pass(Span::seconds(6));
-        let root = quorate_state::tree::Path::root;
+        let root = Path::root;
         let out = solo.peer(2, PeerMessage::Fetch(Fetch::Part(Seq(VALUES), root(), None, 1)));
         let has_peer_got =
             out.pick(|message| matches!(message, PeerMessage::Part(..)).then_some(())).len() == 1;
@@ -364,7 +442,7 @@ fn transfers_to_a_full_disk_leave_nothing_behind() {
 fn own_certified_state_replaces_a_fetched_one_that_does_not_fit() {
     let mut solo = Solo::new(1);
     solo.advance_to(8);
-    let root = quorate_state::tree::Path::root();
+    let root = Path::root();
     let part = solo.state_at(8).part(&root, 256 << 10).expect("it has a root");
     solo.disk.states.clear();
     solo.holds_saves = true;
@@ -416,7 +494,7 @@ fn fetched_state_replaces_only_unsaved_states() {
 
     let out = behind.solo.saved(saves[0].clone());
     assert_eq!(out.checkpoints(), [], "no vote for a state that it has dropped");
-    let fetch = Fetch::Part(Seq(48), quorate_state::tree::Path::root(), None, 1 << 18);
+    let fetch = Fetch::Part(Seq(48), Path::root(), None, 1 << 18);
     let out = behind.solo.peer(2, PeerMessage::Fetch(fetch));
     let parts = out.pick(|message| matches!(message, PeerMessage::Part(..)).then_some(()));
     assert_eq!(parts.len(), 1, "it still serves its stable state");

@@ -246,6 +246,7 @@ pub fn notice(notice: &Notice) -> Option<String> {
         Notice::WrongValue(_) => "detects a wrong value".to_owned(),
         Notice::Diverged { seq, .. } => format!("detects a wrong state at {seq}"),
         Notice::TransferBegan(seq) => format!("fetches the state at {seq}"),
+        Notice::TransferOvertaken(seq) => format!("no longer needs the state at {seq}"),
         Notice::TransferDone(seq) => format!("has fetched the state at {seq}"),
         Notice::Changed(record) => format!("executes change {}", record.applied.number),
         Notice::MissedChanges(count) => format!("missed {count} changes"),

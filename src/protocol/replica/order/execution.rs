@@ -29,8 +29,8 @@ impl Replica {
             return false;
         }
 
-        // Our state is wrong, missing or about to be replaced, so its results would be worthless.
-        if self.checkpoints.diverged || self.is_in_transfer() || self.executor.lacks_base() {
+        // Our state is wrong or missing, so its results would be worthless.
+        if self.checkpoints.diverged || self.executor.lacks_base() {
             return false;
         }
 
@@ -63,6 +63,7 @@ impl Replica {
     /// Passes the effects of an executed batch on to the other components and to the clients.
     fn on_executed(&mut self, seq: Seq, executed: quorate_execution::BatchOutcome) {
         let now = self.now.instant;
+        self.sync.on_executed(seq, &mut self.out);
         self.mempool.on_executed(&executed, observe!(self));
         if let Some(accepted) = self.proposals.accepted_at(seq) {
             self.watchdog.timeouts.measure_agreement(now.since(accepted));
@@ -106,6 +107,7 @@ impl Replica {
     ) {
         let seq = certificate.seq();
         assert_eq!(tree.digest(), certificate.digest(), "a fetched state has the certified digest");
+        assert!(seq > self.executed() || self.checkpoints.diverged, "no right state is set back");
         let replaced = self.executor.replace(tree.clone());
         let Some(executor) = replaced.ok().filter(|executor| executor.executed() == seq) else {
             // More than `f` replicas are faulty: they certified an invalid state.

@@ -5,7 +5,7 @@
 
 use super::Synchroniser;
 use super::fetches::Missing;
-use super::sources::Download;
+use super::sources::{Download, Kind};
 use super::transfer::WantedPart;
 use crate::mempool::Pool;
 use crate::observation::Observation;
@@ -16,6 +16,7 @@ use quorate_message::transport::SMALL_BYTES;
 use quorate_message::{
     CommitCertificate, Fetch, Marker, PeerMessage, Reject, SlotStatus, StatusMessage, Verified,
 };
+use std::collections::BTreeMap;
 
 /// Maximum commit certificates in one answer.
 const MAX_DECIDED_PER_ANSWER: u64 = 32;
@@ -206,48 +207,61 @@ impl Synchroniser {
 
     // Decided batches.
 
-    /// Asks the next peer that is ahead for commit certificates, unless some are on their way.
+    /// Asks a peer that is ahead for commit certificates, unless some are on their way.
     ///
-    /// Fetches a state instead if the peers have probably deleted the next batch.
+    /// Also fetches a state if the peers have probably deleted the next batch.
     fn fetch_decided(&mut self, replica: &Observation<'_>, out: &mut Effects) {
-        let executed = replica.executed;
-        let now = replica.now;
-        let next = replica
-            .certificates
-            .decided(executed.next())
-            .map(|certificate| Missing::Batch(certificate.digest()));
-        if next.and_then(|batch| self.fetches.attempts(batch)).is_some_and(|asked| asked > 1) {
+        if self.is_next_batch_gone(replica) {
             self.skip_to_best_checkpoint(replica, out);
         }
+        let now = replica.now;
         let start = first_undecided(replica);
-        let has_room = start <= replica.window_end || start == executed.next();
-        if self.transfer.is_some() || !has_room {
+        let has_room = start <= replica.window_end || start == replica.executed.next();
+        if !has_room || self.sources.awaits(now, is_decided) {
             return;
         }
-        let mut ahead: Vec<(ReplicaId, Seq)> = self.peers.with_executed(start).collect();
-        if ahead.is_empty() && replica.checkpoints.highest_certified() >= start {
-            ahead = replica.others().map(|peer| (peer, start)).collect();
+
+        let mut ahead = BTreeMap::from_iter(self.peers.with_executed(start));
+        if ahead.len() < replica.epoch.committee().weak_quorum()
+            && replica.checkpoints.highest_certified() >= start
+        {
+            // Correct peers are ahead, too, and their statuses do not show it yet.
+            for peer in replica.others() {
+                ahead.entry(peer).or_insert(start);
+            }
         }
-        let is_prompt = |peer: ReplicaId| !self.sources.is_avoided(peer, now);
-        let has_prompt = ahead.iter().any(|(peer, _)| is_prompt(*peer));
-        // Any peer can claim to be ahead, so a slow one must not keep this replica from asking a
-        // prompt one.
-        let is_decided = |download: &Download| matches!(download, Download::Decided(_));
-        let is_coming = if has_prompt {
-            replica.others().any(|peer| is_prompt(peer) && self.sources.has_open(peer, is_decided))
-        } else {
-            self.sources.awaits(now, is_decided)
-        };
-        if is_coming {
-            return;
+        ahead.retain(|peer, _| {
+            self.is_worth_asking(*peer, start) && !self.sources.has_open(*peer, is_decided)
+        });
+        let candidates = ahead.keys().map(|peer| (*peer, 0));
+        let Some(peer) = self.sources.choose(Kind::Decided, candidates, now) else { return };
+
+        let last_useful = start.plus(MAX_DECIDED_PER_ANSWER - 1).min(replica.window_end).max(start);
+        self.sources.note_request(peer, Download::Decided(ahead[&peer].min(last_useful)), now);
+        out.send(To::Peer(peer), PeerMessage::Fetch(Fetch::Decided(start)));
+    }
+
+    /// Whether the correct peers have probably deleted the batch that this replica needs next.
+    fn is_next_batch_gone(&self, replica: &Observation<'_>) -> bool {
+        let next = replica.executed.next();
+        let Some(decision) = replica.certificates.decided(next) else { return false };
+        match self.fetches.attempts(Missing::Batch(decision.digest())) {
+            None | Some(0) => false,
+            // A faulty peer may have kept the old batches, to send each of them just in time.
+            Some(1) => {
+                let deleted = replica.others().filter(|peer| self.peers.has_deleted(*peer, next));
+                deleted.count() >= replica.epoch.committee().weak_quorum()
+            }
+            Some(_) => true,
         }
-        let in_turn = ahead.iter().find(|(peer, _)| Some(*peer) > self.fetches.decided_from);
-        let Some(&(peer, last)) = in_turn.or(ahead.first()) else { return };
-        self.fetches.decided_from = Some(peer);
-        let download = Download::Decided(last.min(start.plus(MAX_DECIDED_PER_ANSWER - 1)));
-        if self.sources.ask(&download, [(peer, 0)], now).is_some() {
-            out.send(To::Peer(peer), PeerMessage::Fetch(Fetch::Decided(start)));
-        }
+    }
+
+    /// Whether to ask a peer for a decision or its batch.
+    ///
+    /// Usually, even its refusal helps, because that begins a state transfer. During one, we ask
+    /// only the peers that still have the batch: it may turn out that we need no state (SY-1).
+    pub(super) fn is_worth_asking(&self, peer: ReplicaId, seq: Seq) -> bool {
+        !self.is_in_transfer() || !self.peers.has_deleted(peer, seq)
     }
 
     /// Notes a commit certificate that this replica has handled. After the last one of an answer,
@@ -256,14 +270,15 @@ impl Synchroniser {
         &mut self,
         from: ReplicaId,
         seq: Seq,
-        is_in_window: bool,
         replica: &Observation<'_>,
         out: &mut Effects,
     ) {
         let is_last = self.sources.on_response(from, &Download::Decided(seq), 0, replica.now);
         self.sources.note_delivery(from, replica.now);
-        if is_last && is_in_window && first_undecided(replica) > seq {
+        if is_last && first_undecided(replica) > seq {
             self.fetch_decided(replica, out);
+        } else if is_last {
+            self.sources.charge_failure(from, Kind::Decided);
         }
     }
 
@@ -277,8 +292,12 @@ impl Synchroniser {
         seq: Seq,
         replica: &Observation<'_>,
     ) -> bool {
-        seq >= first_undecided(replica)
-            && self.sources.on_declined(from, |download| matches!(download, Download::Decided(_)))
+        let is_answer = seq >= first_undecided(replica)
+            && self.sources.on_declined(from, is_decided, replica.now);
+        if is_answer {
+            self.sources.charge_failure(from, Kind::Decided);
+        }
+        is_answer
     }
 
     /// Begins a state transfer, unless it would not help. Returns whether it did.
@@ -324,6 +343,10 @@ fn slot_status(seq: Seq, replica: &Observation<'_>) -> SlotStatus {
         None if replica.proposals.pending(seq).is_some() => SlotStatus::Proposed,
         None => SlotStatus::Empty,
     }
+}
+
+fn is_decided(download: &Download) -> bool {
+    download.kind() == Kind::Decided
 }
 
 fn first_undecided(replica: &Observation<'_>) -> Seq {

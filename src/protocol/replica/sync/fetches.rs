@@ -64,8 +64,6 @@ pub(crate) struct Fetches {
     missing: BTreeMap<Missing, Search>,
     /// When the wait for a primary's copy ends, or another reason to examine the items arises.
     due: Option<Instant>,
-    /// The peer whose turn it last was to send commit certificates.
-    pub(super) decided_from: Option<ReplicaId>,
 }
 
 impl Fetches {
@@ -135,16 +133,16 @@ impl Synchroniser {
         }
     }
 
-    /// Frees the place of a download, for the next one.
+    /// Frees the place of a download, for the next one. Returns whether it was open.
     pub(crate) fn on_response(
         &mut self,
         from: ReplicaId,
         download: &Download,
         bytes: usize,
         replica: &Observation<'_>,
-    ) {
-        self.sources.on_response(from, download, bytes, replica.now);
+    ) -> bool {
         self.fetches.examine_at(replica.now);
+        self.sources.on_response(from, download, bytes, replica.now)
     }
 
     /// Notes a proposal that its primary has sent itself.
@@ -194,7 +192,7 @@ impl Synchroniser {
             Download::Decided(_) | Download::Part(..) => false,
         };
         for peer in replica.others() {
-            self.sources.on_declined(peer, is_passed);
+            self.sources.on_declined(peer, is_passed, replica.now);
         }
         self.fetches.examine_at(replica.now);
     }
@@ -273,7 +271,6 @@ impl Synchroniser {
     /// Returns the peers to ask for a batch now, each with its rank.
     fn batch_sources(&self, search: &Search, replica: &Observation<'_>) -> Vec<(ReplicaId, usize)> {
         let Whereabouts { seq, voters, .. } = &search.whereabouts;
-        let is_skipped = self.transfer.as_ref().is_some_and(|transfer| transfer.target() >= *seq);
         let is_coming =
             self.sources.awaits(replica.now, |download| *download == Download::Proposal(*seq));
         let is_silent =
@@ -285,7 +282,7 @@ impl Synchroniser {
         };
         replica
             .others()
-            .filter(|_| !is_skipped && !is_coming)
+            .filter(|peer| !is_coming && self.is_worth_asking(*peer, *seq))
             .map(|peer| (peer, rank(peer)))
             .collect()
     }
@@ -336,7 +333,7 @@ mod audit {
         fn audit(&self, audit: &mut Audit) {
             fields!(audit, self => Fetches {
                 counted: missing;
-                fixed: due, decided_from;
+                fixed: due;
             });
             audit.at_most("missing batches and proposals", missing.len(), 3 * audit.scale.window);
             missing.audit(audit);

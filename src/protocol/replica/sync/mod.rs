@@ -16,7 +16,7 @@
 //! | `catch_up` | statuses, responses to fetches, decided batches (SY-1) |
 //! | `deliveries` | what each peer has taken of this replica's messages (TR-2) |
 //! | `repeats` | repeating what a peer has lost (VC-15) |
-//! | `sources` | what this replica expects from each peer, and whom it asks next (TR-3) |
+//! | `sources` | what this replica expects from each peer, and whom it asks next (TR-3, TR-5) |
 //! | `fetches` | fetching missing batches and proposals (NC-11) |
 //! | `transfer` | fetching the state of a checkpoint (SY-2, SY-3) |
 //! | `lent_states` | old states that others are fetching (SY-3, LG-3) |

@@ -190,6 +190,12 @@ impl Peers {
             .filter(move |(_, executed)| *executed >= seq)
     }
 
+    /// Whether a peer has deleted the batch with this number, by its own word.
+    pub(crate) fn has_deleted(&self, peer: ReplicaId, seq: Seq) -> bool {
+        let status = self.peers.get(&peer).and_then(|peer| peer.status.as_ref());
+        status.is_some_and(|status| status.stable >= seq)
+    }
+
     /// Returns the highest number that so many peers have executed.
     pub(crate) fn executed_by(&self, count: usize) -> Seq {
         let mut numbers = Vec::from_iter(self.peers.values().map(Peer::executed));

@@ -1,16 +1,15 @@
-//! What this replica expects from each peer, and whom it asks next (TR-3, SY-1).
+//! What this replica expects from each peer, and whom it asks next (TR-3, TR-5).
 //!
 //! A download that is *late* is requested from another peer, too. It still occupies its first
 //! source until the response arrives or a marker shows that it is *lost*. So a full link gets no
-//! further requests.
+//! further requests. Among the peers that could answer, [`TimeShares`] says whose turn it is.
 
 use crate::ReplicaSettings;
-use quorate_core::types::{Digest, Instant, ReplicaId, Seq, Span};
+use quorate_core::types::{Committee, Digest, Instant, ReplicaId, Seq, Span};
 use quorate_message::transport::SMALL_BYTES;
-use quorate_message::{ActiveEpoch, Marker};
+use quorate_message::{ActiveEpoch, Marker, TimeShares};
 use quorate_state::tree::Path;
 use std::collections::BTreeMap;
-use std::mem::discriminant;
 
 /// Maximum open downloads of one kind from one peer.
 pub(super) const MAX_OPEN: usize = 8;
@@ -21,12 +20,11 @@ const MAX_OPEN_BYTES: usize = 2 << 20;
 /// The assumed size of a peer's first response.
 const FIRST_BYTES: usize = 512 << 10;
 
-/// A source that took too long is avoided for this many times as long.
-const AVOIDANCE_FACTOR: u64 = 10;
+/// A slow response says something about our link for this many times as long as it took.
+const MEMORY_FACTOR: u64 = 10;
 
-/// On a slow link, all sources take too long. They are used together if they differ by less than
-/// this factor.
-const TOLERANCE_FACTOR: u64 = 4;
+/// On a slow link, a source that may be faulty gets this many times as long as a correct one took.
+const SPREAD_FACTOR: u64 = 2;
 
 /// Something that one peer is asked for.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -36,6 +34,29 @@ pub(crate) enum Download {
     /// Commit certificates, at least up to this number.
     Decided(Seq),
     Part(Seq, Path),
+}
+
+/// Each kind of download has its own room at a peer, and its own shares of time. Otherwise, batches
+/// that the correct peers have deleted would keep us from asking them for the state.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Kind {
+    Batch,
+    Proposal,
+    Decided,
+    Part,
+}
+
+const KINDS: [Kind; 4] = [Kind::Batch, Kind::Proposal, Kind::Decided, Kind::Part];
+
+impl Download {
+    pub(super) fn kind(&self) -> Kind {
+        match self {
+            Download::Batch(_) => Kind::Batch,
+            Download::Proposal(_) => Kind::Proposal,
+            Download::Decided(_) => Kind::Decided,
+            Download::Part(..) => Kind::Part,
+        }
+    }
 }
 
 /// How often each peer was asked for one download.
@@ -56,11 +77,17 @@ impl Attempts {
     }
 }
 
+/// A download that is neither answered nor lost.
+struct Request {
+    download: Download,
+    asked: Instant,
+    /// False if its source had used up its share of time. Then it is late from the start.
+    is_awaited: bool,
+}
+
 #[derive(Default)]
 struct Source {
-    /// The downloads that are neither answered nor lost, each with the time of its request. The
-    /// oldest is first.
-    open: Vec<(Download, Instant)>,
+    open: Vec<Request>,
     last_bytes: Option<usize>,
     /// When a response, a proposal or a piece of a large message last arrived.
     delivered_at: Option<Instant>,
@@ -68,31 +95,33 @@ struct Source {
     piece_at: Option<Instant>,
     /// When its last proposal arrived.
     proposal_at: Option<Instant>,
-    avoided_until: Instant,
-    /// Until when it counts as busy, because its last response was slow.
-    slow_until: Instant,
+    /// How long its last response took, and until when that counts.
+    response_time: Span,
+    remembered_until: Instant,
     /// The peer's own proposals up to this number have arrived, or never will.
     proposed: Seq,
 }
 
 impl Source {
-    /// For how long this source is avoided, if its oldest download ended now.
-    fn avoidance(&self, patience: Patience, now: Instant) -> Span {
-        let waited = self.open.first().map_or(Span::ZERO, |(_, asked)| now.since(*asked));
-        self.avoided_until.since(now).max(patience.avoidance(waited))
+    fn open_of(&self, kind: Kind) -> impl Iterator<Item = &Request> {
+        self.open.iter().filter(move |request| request.download.kind() == kind)
     }
 
-    fn is_busy(&self, now: Instant) -> bool {
-        !self.open.is_empty() || self.slow_until > now
-    }
-
-    /// Each kind has its own room. Otherwise, batches that no peer has any more could keep out the
-    /// state that replaces them.
-    fn has_room(&self, download: &Download) -> bool {
-        let is_alike = |open: &Download| discriminant(open) == discriminant(download);
-        let open = self.open.iter().filter(|(open, _)| is_alike(open)).count();
+    fn has_room(&self, kind: Kind) -> bool {
+        let open = self.open_of(kind).count();
         let bytes = open * self.last_bytes.unwrap_or(FIRST_BYTES);
         open < MAX_OPEN && bytes < MAX_OPEN_BYTES
+    }
+
+    /// For how long this source suggests that our link may delay a response.
+    fn suggested_extension(&self, now: Instant) -> Span {
+        if !self.open.is_empty() {
+            Span(u64::MAX)
+        } else if self.remembered_until > now {
+            self.response_time.times(SPREAD_FACTOR)
+        } else {
+            Span::ZERO
+        }
     }
 }
 
@@ -106,26 +135,23 @@ struct Patience {
 }
 
 impl Patience {
-    fn late_at(self, source: &Source, asked: Instant) -> Instant {
+    fn late_at(self, source: &Source, request: &Request) -> Instant {
+        let asked = request.asked;
+        if !request.is_awaited {
+            return asked;
+        }
         let latest = source.delivered_at.map_or(asked, |delivered| delivered.max(asked));
         latest.plus(self.timeout).min(asked.plus(self.limit))
-    }
-
-    /// Returns for how long a source is avoided after a download has taken this long.
-    fn avoidance(self, taken: Span) -> Span {
-        if taken < self.timeout {
-            Span::ZERO
-        } else {
-            taken.min(self.limit).times(AVOIDANCE_FACTOR)
-        }
     }
 }
 
 pub(crate) struct Sources {
     patience: Patience,
-    /// `f`
-    faults: usize,
+    members: Committee,
     sources: BTreeMap<ReplicaId, Source>,
+    shares: [TimeShares; KINDS.len()],
+    /// Until when the shares include the waits for open downloads.
+    charged: Instant,
     /// When the downloads were last examined.
     examined: Instant,
 }
@@ -134,11 +160,45 @@ impl Sources {
     pub(crate) fn new(settings: &ReplicaSettings, epoch: &ActiveEpoch) -> Sources {
         let timeout = settings.fetch_timeout;
         let limit = timeout.plus(settings.max_extension(epoch));
-        Sources::with(Patience { timeout, limit }, epoch.committee().faults())
+        Sources::with(Patience { timeout, limit }, epoch.committee())
     }
 
-    fn with(patience: Patience, faults: usize) -> Sources {
-        Sources { patience, faults, sources: BTreeMap::new(), examined: Instant(0) }
+    fn with(patience: Patience, members: Committee) -> Sources {
+        Sources {
+            patience,
+            members,
+            sources: BTreeMap::new(),
+            shares: KINDS.map(|_| TimeShares::new(patience.timeout)),
+            charged: Instant(0),
+            examined: Instant(0),
+        }
+    }
+
+    // Shares of time.
+
+    /// Charges the time since the last call to the sources that were awaited. It must precede each
+    /// change of the open downloads.
+    fn charge_waits(&mut self, now: Instant) {
+        let since = std::mem::replace(&mut self.charged, now);
+        if since == now || self.sources.values().all(|source| source.open.is_empty()) {
+            return;
+        }
+        let patience = self.patience_at(since, self.patience.timeout);
+        for kind in KINDS {
+            let mut awaited = Vec::new();
+            for (peer, source) in &self.sources {
+                if source.open_of(kind).any(|request| patience.late_at(source, request) > since) {
+                    awaited.push(*peer);
+                }
+            }
+            self.shares[kind as usize].charge(&awaited, now.since(since), self.members);
+        }
+    }
+
+    /// Charges a whole timeout for a request that has brought nothing. We may ask again only with
+    /// our next status, so the source has cost more than the time that it took.
+    pub(super) fn charge_failure(&mut self, peer: ReplicaId, kind: Kind) {
+        self.shares[kind as usize].charge(&[peer], self.patience.timeout, self.members);
     }
 
     // Events.
@@ -171,14 +231,13 @@ impl Sources {
         bytes: usize,
         now: Instant,
     ) -> bool {
+        self.charge_waits(now);
         let source = self.sources.entry(from).or_default();
-        let Some(place) = source.open.iter().position(|(open, _)| open == download) else {
+        let Some(place) = source.open.iter().position(|open| open.download == *download) else {
             return false;
         };
-        let (_, asked) = source.open.remove(place);
-        let avoided_until = now.plus(self.patience.avoidance(now.since(asked)));
-        source.avoided_until = source.avoided_until.max(avoided_until);
-        source.slow_until = avoided_until;
+        source.response_time = now.since(source.open.remove(place).asked);
+        source.remembered_until = now.plus(source.response_time.times(MEMORY_FACTOR));
         source.last_bytes = Some(bytes);
         source.delivered_at = Some(now);
         true
@@ -189,24 +248,28 @@ impl Sources {
         &mut self,
         by: ReplicaId,
         is_declined: impl Fn(&Download) -> bool,
+        now: Instant,
     ) -> bool {
+        self.charge_waits(now);
         let open = &mut self.sources.entry(by).or_default().open;
-        open.extract_if(.., |(download, _)| is_declined(download)).count() > 0
+        open.extract_if(.., |request| is_declined(&request.download)).count() > 0
     }
 
     /// Forgets the downloads that a marker shows to be lost (TR-2).
     pub(super) fn on_marker(&mut self, from: ReplicaId, marker: Marker, now: Instant) {
+        self.charge_waits(now);
         let source = self.sources.entry(from).or_default();
-        let patience = self.patience;
         source.proposed = source.proposed.max(marker.proposed);
 
         // Such a marker answers a status from before our restart, so it says nothing about these.
         if marker.status > now {
             return;
         }
-        for (_, asked) in source.open.extract_if(.., |(_, asked)| *asked < marker.status) {
-            let avoidance = patience.avoidance(now.since(asked).max(patience.timeout));
-            source.avoided_until = source.avoided_until.max(now.plus(avoidance));
+        let lost = Vec::from_iter(source.open.extract_if(.., |open| open.asked < marker.status));
+        for kind in KINDS {
+            if lost.iter().any(|request| request.is_awaited && request.download.kind() == kind) {
+                self.charge_failure(from, kind);
+            }
         }
     }
 
@@ -214,13 +277,15 @@ impl Sources {
 
     /// Returns how long downloads may take now.
     ///
-    /// Arriving data extends a timeout only while more than `f` sources are busy. One of them is
-    /// correct then, so our link may be full. Otherwise a faulty source could trickle a batch
-    /// that the next view needs, and so stall a correct primary.
+    /// Arriving data extends a timeout only as far as more than `f` sources suggest. One of them is
+    /// correct, so our link may be full. Otherwise a faulty source could trickle a batch that the
+    /// next view needs, and so stall a correct primary.
     fn patience_at(&self, now: Instant, timeout: Span) -> Patience {
-        let busy_sources = self.sources.values().filter(|source| source.is_busy(now)).count();
-        let limit = if busy_sources > self.faults { self.patience.limit } else { timeout };
-        Patience { timeout, limit }
+        let suggested = self.sources.values().map(|source| source.suggested_extension(now));
+        let mut suggested = Vec::from_iter(suggested.filter(|extension| *extension > Span::ZERO));
+        suggested.sort_unstable();
+        let extension = suggested.into_iter().nth_back(self.members.faults()).unwrap_or_default();
+        Patience { timeout, limit: timeout.plus(extension).min(self.patience.limit) }
     }
 
     /// Returns when the next download becomes late.
@@ -230,6 +295,7 @@ impl Sources {
     }
 
     pub(super) fn note_examined(&mut self, now: Instant) {
+        self.charge_waits(now);
         self.examined = now;
     }
 
@@ -242,8 +308,8 @@ impl Sources {
             .sources
             .values()
             .flat_map(|source| source.open.iter().map(move |open| (source, open)));
-        open.filter(move |(_, (download, _))| is_meant(download))
-            .map(move |(source, (_, asked))| patience.late_at(source, *asked))
+        open.filter(move |(_, request)| is_meant(&request.download))
+            .map(move |(source, request)| patience.late_at(source, request))
     }
 
     /// Whether such a download is open and not late.
@@ -265,15 +331,8 @@ impl Sources {
     // Choosing.
 
     pub(super) fn has_open(&self, peer: ReplicaId, is_meant: impl Fn(&Download) -> bool) -> bool {
-        self.sources
-            .get(&peer)
-            .is_some_and(|source| source.open.iter().any(|(open, _)| is_meant(open)))
-    }
-
-    pub(super) fn is_avoided(&self, peer: ReplicaId, now: Instant) -> bool {
-        self.sources
-            .get(&peer)
-            .is_some_and(|source| source.avoidance(self.patience, now) > Span::ZERO)
+        let mut open = self.sources.get(&peer).into_iter().flat_map(|source| &source.open);
+        open.any(|request| is_meant(&request.download))
     }
 
     /// Returns the peer to ask for a download now, if any, and notes the request.
@@ -303,27 +362,44 @@ impl Sources {
         {
             return None;
         }
-        let patience = self.patience;
-        let unknown = Source::default();
-        let mut usable = Vec::new();
+        let mut candidates = Vec::from_iter(candidates);
+        candidates.retain(|(peer, _)| !self.has_open(*peer, |open| open == download));
+        let peer = self.choose(download.kind(), candidates, now)?;
+        self.note_request(peer, download.clone(), now);
+        Some(peer)
+    }
+
+    /// Returns the candidate whose turn it is, unless that has no room.
+    pub(super) fn choose(
+        &mut self,
+        kind: Kind,
+        candidates: impl IntoIterator<Item = (ReplicaId, usize)>,
+        now: Instant,
+    ) -> Option<ReplicaId> {
+        self.charge_waits(now);
+        let patience = self.patience_at(now, self.patience.timeout);
+
+        // Within a rank, late sources come last. So a dead one costs one timeout, and not its share.
+        let mut by_priority: BTreeMap<_, Vec<ReplicaId>> = BTreeMap::new();
         for (peer, rank) in candidates {
-            let source = self.sources.get(&peer).unwrap_or(&unknown);
-            let oldest = source.open.first().map_or(now, |(_, asked)| *asked);
-            let is_late = self.patience_at(now, patience.timeout).late_at(source, oldest) <= now;
-            let is_stuck = is_late && !source.has_room(download);
-            if !is_stuck && source.open.iter().all(|(open, _)| open != download) {
-                usable.push((rank, source.avoidance(patience, now), peer, source));
+            let source = self.sources.entry(peer).or_default();
+            let is_late = source.open_of(kind).any(|open| patience.late_at(source, open) <= now);
+            if !is_late || source.has_room(kind) {
+                by_priority.entry((rank, is_late)).or_default().push(peer);
             }
         }
-        let (lowest, least) = usable.iter().map(|(rank, avoided, ..)| (*rank, *avoided)).min()?;
-        usable.retain(|(rank, avoided, _, source)| {
-            *rank == lowest
-                && *avoided <= least.times(TOLERANCE_FACTOR)
-                && source.has_room(download)
-        });
-        let (.., peer, _) = usable.into_iter().min_by_key(|(.., source)| source.open.len())?;
-        self.sources.entry(peer).or_default().open.push((download.clone(), now));
-        Some(peer)
+        let (_, best) = by_priority.pop_first()?;
+        let in_turn = self.shares[kind as usize].in_turn(best).into_iter();
+        in_turn
+            .filter(|peer| self.sources[peer].has_room(kind))
+            .min_by_key(|peer| self.sources[peer].open.len())
+    }
+
+    /// Notes a request to the peer that was just chosen.
+    pub(super) fn note_request(&mut self, peer: ReplicaId, download: Download, now: Instant) {
+        let is_awaited = !self.shares[download.kind() as usize].is_used_up(peer);
+        let request = Request { download, asked: now, is_awaited };
+        self.sources.entry(peer).or_default().open.push(request);
     }
 }
 
@@ -337,7 +413,8 @@ mod audit {
         fn audit(&self, audit: &mut Audit) {
             fields!(audit, self => Sources {
                 counted: sources;
-                fixed: patience, faults, examined;
+                single: shares;
+                fixed: patience, members, charged, examined;
             });
             audit.one_per_replica("sources", sources.len());
             sources.audit(audit);
@@ -348,11 +425,10 @@ mod audit {
         fn audit(&self, audit: &mut Audit) {
             fields!(audit, self => Source {
                 counted: open;
-                fixed: last_bytes, delivered_at, piece_at, proposal_at, avoided_until, slow_until, proposed;
+                fixed: last_bytes, delivered_at, piece_at, proposal_at, response_time, remembered_until, proposed;
             });
-            for (download, _) in open {
-                let alike =
-                    open.iter().filter(|(other, _)| discriminant(other) == discriminant(download));
+            for kind in KINDS {
+                let alike = open.iter().filter(|request| request.download.kind() == kind);
                 audit.at_most("open downloads of a kind from a source", alike.count(), MAX_OPEN);
             }
         }
@@ -372,6 +448,10 @@ mod tests {
 
     const PATIENCE: Patience = Patience { timeout: Span(100), limit: Span(1_000) };
 
+    fn sources() -> Sources {
+        Sources::with(PATIENCE, Committee::new(4).expect("a valid size"))
+    }
+
     fn item(number: u64) -> Download {
         Download::Proposal(Seq(number))
     }
@@ -384,7 +464,7 @@ mod tests {
     /// TR-2
     #[test]
     fn same_peer_is_asked_again_only_after_a_later_marker() {
-        let mut sources = Sources::with(PATIENCE, 1);
+        let mut sources = sources();
         let marker = |status| Marker { status: Instant(status), ..Marker::default() };
         assert_eq!(ask(&mut sources, 1, &[1], 10), Some(1));
         sources.on_marker(ReplicaId(1), marker(10), Instant(5_000));
@@ -397,7 +477,7 @@ mod tests {
     /// TR-3
     #[test]
     fn arriving_data_extends_the_timeout_only_while_a_correct_source_is_slow() {
-        let mut sources = Sources::with(PATIENCE, 1);
+        let mut sources = sources();
         let asked = (0..2_000).filter(|now| {
             sources.on_sending(ReplicaId(1), Instant(*now));
             ask(&mut sources, 1, &[1, 2, 3], *now).is_some()
@@ -405,22 +485,39 @@ mod tests {
         assert_eq!(Vec::from_iter(asked), [0, PATIENCE.timeout.0, PATIENCE.limit.0]);
     }
 
+    /// TR-3: the last download on a slow link.
     #[test]
-    fn source_that_answers_just_in_time_is_avoided_unless_all_are_slow() {
-        let mut sources = Sources::with(PATIENCE, 1);
-        ask(&mut sources, 1, &[1], 0);
-        sources.on_response(ReplicaId(1), &item(1), 0, Instant(900));
-        let asked = [2, 3].map(|number| ask(&mut sources, number, &[1, 2], 900));
-        assert_eq!(asked, [Some(2); 2]);
-        sources.on_response(ReplicaId(2), &item(2), 0, Instant(1_400));
-        assert_eq!(ask(&mut sources, 4, &[1, 2], 1_400), Some(1));
+    fn trickling_source_gets_twice_as_long_as_a_correct_one_took() {
+        let mut sources = sources();
+        ask(&mut sources, 1, &[2], 0);
+        sources.on_response(ReplicaId(2), &item(1), 0, Instant(150));
+        ask(&mut sources, 2, &[1], 150);
+        let asked_again = (150..2_000).find(|now| {
+            sources.on_sending(ReplicaId(1), Instant(*now));
+            ask(&mut sources, 2, &[1, 2], *now).is_some()
+        });
+        assert_eq!(asked_again, Some(150 + PATIENCE.timeout.0 + 2 * 150));
+    }
+
+    /// TR-5: a peer votes early for each number, and sends each proposal just in time.
+    #[test]
+    fn only_candidate_is_not_awaited_beyond_its_share() {
+        let mut sources = sources();
+        let second_sources = [0, 90, 180, 270].map(|now| {
+            assert_eq!(ask(&mut sources, now, &[1], now), Some(1));
+            let second = ask(&mut sources, now, &[1, 2], now);
+            sources.on_response(ReplicaId(2), &item(now), 0, Instant(now));
+            sources.on_response(ReplicaId(1), &item(now), 0, Instant(now + 90));
+            second
+        });
+        assert_eq!(second_sources, [None, None, Some(2), Some(2)]);
     }
 
     #[test]
     fn large_responses_leave_room_for_fewer_downloads() {
-        let mut sources = Sources::with(PATIENCE, 1);
+        let mut sources = sources();
         for (first, bytes, expected) in [(0, 1 << 20, 2), (100, 1, MAX_OPEN)] {
-            sources.on_declined(ReplicaId(1), |_| true);
+            sources.on_declined(ReplicaId(1), |_| true, Instant(0));
             ask(&mut sources, first, &[1], 0);
             sources.on_response(ReplicaId(1), &item(first), bytes, Instant(0));
             let asked = (1..50).filter_map(|number| ask(&mut sources, number, &[1], 0));

@@ -4,25 +4,21 @@
 //! against the certified digest on arrival. Its peers keep the state for it meanwhile, however fast
 //! their own state changes. For a part that this replica has in an older version, it fetches only
 //! the changes since.
+//!
+//! One peer's word can begin a transfer. So a replica whose own state is right goes on executing
+//! the batches that it can get, and the quicker way to the checkpoint wins.
 
 use super::Synchroniser;
-use super::sources::{Attempts, Download, MAX_OPEN, Sources};
+use super::sources::{Download, MAX_OPEN, Sources};
 use crate::observation::Observation;
 use crate::serve::deferred::DeferredAnswer;
 use crate::{Chore, Effects, Notice, To};
-use quorate_core::types::{Instant, ReplicaId, Seq, Span};
+use quorate_core::types::{Committee, Instant, ReplicaId, Seq};
 use quorate_core::wire;
 use quorate_message::parameters;
 use quorate_message::{CheckpointCertificate, Fetch, PeerMessage, Reject, Verified};
-use quorate_state::tree::{Part, PartError, Path, Tree, TreeDownload};
-use std::collections::{BTreeMap, BTreeSet};
-
-/// The time for which a peer that sent a brief part is asked last.
-const BRIEF_FOR: Span = Span::seconds(3);
-
-/// A part is brief if it has less than the requested size divided by this, and more of the subtree
-/// is needed.
-const BRIEF_DIVISOR: usize = 4;
+use quorate_state::tree::{Cuts, Part, PartError, Path, Tree, TreeDownload};
+use std::collections::BTreeSet;
 
 /// Approximate maximum bytes of one part.
 const PART_BYTES: usize = parameters::PART_BYTES as usize;
@@ -31,14 +27,9 @@ const PART_BYTES: usize = parameters::PART_BYTES as usize;
 pub(crate) struct Transfer {
     target: Verified<CheckpointCertificate>,
     assembly: TreeDownload,
-    /// Only those that were asked may send a part: a faulty peer could hurry to answer all requests
-    /// with as little as possible.
-    requested: BTreeMap<Path, Request>,
+    cuts: Cuts,
     /// Peers that sent a wrong part, or do not have the state.
     excluded: BTreeSet<ReplicaId>,
-    /// When peers last sent a brief part. Correct ones do that if values are large. So these peers
-    /// only come after those that did not.
-    brief: BTreeMap<ReplicaId, Instant>,
 }
 
 /// A part that a peer has asked for.
@@ -49,105 +40,71 @@ pub(crate) struct WantedPart {
     pub(super) bytes: u32,
 }
 
-/// An open request for a part.
-#[derive(Default)]
-struct Request {
-    attempts: Attempts,
-    /// The requested size.
-    bytes: usize,
-}
-
 impl Transfer {
     fn new(target: Verified<CheckpointCertificate>, assembly: TreeDownload) -> Transfer {
-        Transfer {
-            target,
-            assembly,
-            requested: BTreeMap::new(),
-            excluded: BTreeSet::new(),
-            brief: BTreeMap::new(),
-        }
+        Transfer { target, assembly, cuts: Cuts::default(), excluded: BTreeSet::new() }
     }
 
-    pub(super) fn target(&self) -> Seq {
-        self.target.seq()
-    }
-
-    /// Turns to a later checkpoint. Keeps the fetched parts, and the measurements of peers.
+    /// Turns to a later checkpoint. Keeps the fetched parts.
     fn retarget(self, target: Verified<CheckpointCertificate>) -> Transfer {
         let assembly = self.assembly.retarget(target.digest());
-        Transfer { brief: self.brief, ..Transfer::new(target, assembly) }
+        Transfer { cuts: self.cuts, ..Transfer::new(target, assembly) }
     }
 
-    /// Returns the peers to ask, and for each whether it is asked last.
-    fn candidates(
-        &mut self,
-        mut peers: Vec<ReplicaId>,
-        faults: usize,
-        now: Instant,
-    ) -> Vec<(ReplicaId, bool)> {
+    /// Returns the peers that may have the state.
+    fn candidates(&mut self, mut peers: Vec<ReplicaId>) -> Vec<ReplicaId> {
         if peers.iter().all(|peer| self.excluded.contains(peer)) {
             // Try all again: some may have reached the checkpoint since.
             self.excluded.clear();
         }
         peers.retain(|peer| !self.excluded.contains(peer));
-        let is_brief = |peer| self.brief.get(peer).is_some_and(|at| now.since(*at) < BRIEF_FOR);
-        // More than `f` peers come first, so that no faulty one is the only one.
-        let has_enough = peers.iter().filter(|peer| !is_brief(*peer)).count() > faults;
-        peers.iter().map(|peer| (*peer, has_enough && is_brief(peer))).collect()
+        peers
     }
 
     /// Requests the next missing parts that are not on their way.
     fn request_parts(
         &mut self,
-        candidates: &[(ReplicaId, bool)],
+        candidates: &[ReplicaId],
         sources: &mut Sources,
         now: Instant,
     ) -> Vec<(ReplicaId, Fetch)> {
         let seq = self.target.seq();
         let mut fetches = Vec::new();
-        for (path, _) in self.assembly.wanted(MAX_OPEN * candidates.len() * 2) {
-            let asked =
-                |peer| self.requested.get(&path).map_or(0, |request| request.attempts.of(peer));
-            let ranked = candidates
-                .iter()
-                .map(|(peer, is_last)| (*peer, 2 * asked(*peer) + usize::from(*is_last)));
+        let limit = MAX_OPEN * candidates.len() * 2;
+        for (path, peers) in self.cuts.wanted(&self.assembly, candidates, limit) {
+            let ranked = peers.into_iter().map(|peer| (peer, 0));
             let Some(source) = sources.ask(&Download::Part(seq, path.clone()), ranked, now) else {
                 continue;
             };
             let (since, bytes) = self.assembly.query(&path, PART_BYTES);
-            let request = self.requested.entry(path.clone()).or_default();
-            request.attempts.add(source);
-            request.bytes = bytes;
             let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
             fetches.push((source, Fetch::Part(seq, path, since, bytes)));
         }
         fetches
     }
 
-    /// Adds a part of the state. A peer that sends a wrong part is not asked again (SY-2).
+    /// Adds what is still missing of a part.
     fn add_part(
         &mut self,
         from: ReplicaId,
-        path: Path,
-        part: Part,
-        now: Instant,
+        path: &Path,
+        part: &Part,
+        members: Committee,
     ) -> Result<(), Reject> {
-        let request = self.requested.get(&path).filter(|request| request.attempts.of(from) > 0);
-        let bytes = request.ok_or(Reject::Unrequested)?.bytes;
-        let accepted = match self.assembly.accept(&path, part) {
-            Ok(accepted) => accepted,
-            Err(PartError::Unrequested) => return Err(Reject::Unrequested),
+        let accepted = self.assembly.missing_in(path, part).and_then(|missing| {
+            missing.into_iter().try_for_each(|(path, part)| self.assembly.accept(&path, part))
+        });
+        match accepted {
+            Ok(()) => {
+                self.cuts.on_part(&self.assembly, members, from, path, part);
+                Ok(())
+            }
+            Err(PartError::Unrequested) => Err(Reject::Unrequested),
             Err(_) => {
                 self.excluded.insert(from);
-                return Err(Reject::WrongPart);
+                Err(Reject::WrongPart)
             }
-        };
-        self.requested.remove(&path);
-        if accepted.bytes < bytes / BRIEF_DIVISOR && self.assembly.lacks_below(&path) {
-            // Such answers would make the transfer take very long.
-            self.brief.insert(from, now);
         }
-        Ok(())
     }
 }
 
@@ -189,18 +146,26 @@ impl Synchroniser {
         out.chore(Chore::free(self.transfer.take()));
     }
 
+    /// Ends a transfer whose checkpoint this replica has just reached by itself. The fetched state
+    /// would set it back.
+    pub(crate) fn on_executed(&mut self, seq: Seq, out: &mut Effects) {
+        if self.transfer.as_ref().is_some_and(|transfer| transfer.target.seq() <= seq) {
+            out.notice(Notice::TransferOvertaken(seq));
+            self.abandon_transfer(out);
+        }
+    }
+
     /// Fetches the next missing parts.
     fn fetch_parts(&mut self, replica: &Observation<'_>, out: &mut Effects) {
         let others = replica.others().collect();
-        let faults = replica.epoch.committee().faults();
         let Some(transfer) = &mut self.transfer else { return };
-        let candidates = transfer.candidates(others, faults, replica.now);
+        let candidates = transfer.candidates(others);
         for (source, fetch) in transfer.request_parts(&candidates, &mut self.sources, replica.now) {
             out.send(To::Peer(source), PeerMessage::Fetch(fetch));
         }
     }
 
-    /// Handles a part of the state.
+    /// Handles a part of the state. A peer that sends a wrong part is not asked again (SY-2).
     pub(crate) fn on_part(
         &mut self,
         from: ReplicaId,
@@ -210,14 +175,16 @@ impl Synchroniser {
         replica: &Observation<'_>,
         out: &mut Effects,
     ) -> Result<(), Reject> {
-        self.on_response(from, &Download::Part(seq, path.clone()), wire::size(&part), replica);
-        let transfer = self.transfer.as_mut().filter(|transfer| transfer.target.seq() == seq);
-        let result = transfer.ok_or(Reject::Unrequested)?.add_part(from, path, part, replica.now);
-        match result {
-            Ok(()) => self.continue_transfer(replica, out),
-            Err(Reject::WrongPart) => self.fetch_parts(replica, out),
-            Err(_) => {}
+        if !self.on_response(from, &Download::Part(seq, path.clone()), wire::size(&part), replica) {
+            return Err(Reject::Unrequested);
         }
+        let result = match self.transfer.as_mut().filter(|transfer| transfer.target.seq() == seq) {
+            Some(transfer) => transfer.add_part(from, &path, &part, replica.epoch.committee()),
+            None => Err(Reject::Unrequested),
+        };
+
+        // Even a useless answer has made room at its source.
+        self.continue_transfer(replica, out);
         result
     }
 
@@ -229,8 +196,8 @@ impl Synchroniser {
         replica: &Observation<'_>,
         out: &mut Effects,
     ) -> Result<(), Reject> {
-        self.sources
-            .on_declined(from, |download| matches!(download, Download::Part(of, _) if *of == seq));
+        let is_declined = |download: &_| matches!(download, Download::Part(of, _) if *of == seq);
+        self.sources.on_declined(from, is_declined, replica.now);
         let transfer = self
             .transfer
             .as_mut()
@@ -296,15 +263,10 @@ mod audit {
     impl Audited for Transfer {
         fn audit(&self, audit: &mut Audit) {
             fields!(audit, self => Transfer {
-                counted: requested, excluded, brief;
-                single: target, assembly;
+                counted: excluded;
+                single: target, assembly, cuts;
             });
-            audit.at_most("requested parts", requested.len(), 64 * audit.scale.replicas);
-            for request in requested.values() {
-                request.attempts.audit(audit);
-            }
             audit.one_per_replica("excluded sources", excluded.len());
-            audit.one_per_replica("sources of brief parts", brief.len());
         }
     }
 }

@@ -61,6 +61,8 @@ struct OpenBranch {
     slots: Vec<(Digest, Option<Node>)>,
     /// The number of incomplete slots.
     incomplete: usize,
+    /// The best request for this subtree, from before its local data was split.
+    query: (Option<Seq>, usize),
 }
 
 /// A reusable piece. No other piece is below a complete one.
@@ -76,15 +78,6 @@ enum Piece {
     Whole(Node),
     /// A branch with the digests of its slots. Some of the subtrees may be available.
     BranchHead(BranchHead, Vec<Digest>),
-}
-
-/// The size of an accepted part.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Accepted {
-    /// The size in bytes.
-    pub bytes: usize,
-    /// The number of entries.
-    pub entries: usize,
 }
 
 /// The progress of a download.
@@ -164,12 +157,15 @@ impl TreeDownload {
         missing.map(|(path, missing)| (path.clone(), missing.digest)).collect()
     }
 
-    /// The best request for a missing subtree: the sequence number since which changes are needed,
-    /// and the size in bytes.
+    /// The best request for an incomplete subtree: the sequence number since which changes are
+    /// needed, and the size in bytes.
     ///
     /// If much of the subtree may be available locally, a small part is requested first, to
     /// compare digests.
     pub fn query(&self, path: &Path, max_bytes: usize) -> (Option<Seq>, usize) {
+        if let Some(OpenBranch { query: (since, bytes), .. }) = self.open.get(path) {
+            return (*since, max_bytes.min(*bytes));
+        }
         let piece = self.local.get(path).map(|local| &local.piece);
         match (piece, self.earlier) {
             (Some(Piece::Whole(node)), Some(_)) => (Some(node.changed()), max_bytes),
@@ -190,31 +186,53 @@ impl TreeDownload {
     }
 
     /// Adds the part for a missing subtree. A refused part changes nothing.
-    pub fn accept(&mut self, path: &Path, part: Part) -> Result<Accepted, PartError> {
+    pub fn accept(&mut self, path: &Path, part: Part) -> Result<(), PartError> {
         let wanted = self.missing.get(path).ok_or(PartError::Unrequested)?;
-        require_content(path, &part)?;
-        let digests = outline::digests_and_values(&part.items)?;
-        if digests.of_items.first() != Some(&wanted.digest) {
-            return Err(PartError::WrongDigest);
-        }
+        let digests = verify(path, &part, wanted.digest)?;
         let parent_depth = wanted.parent_depth;
         self.missing.remove(path);
         self.add_items(path, parent_depth, &part, &digests);
-        let accepted = Accepted {
-            bytes: part.encoded_bytes(),
-            entries: part.items.iter().filter(|item| matches!(item, Item::Leaf { .. })).count(),
-        };
         self.parts += 1;
-        self.bytes += accepted.bytes as u64;
-        Ok(accepted)
+        self.bytes += part.encoded_bytes() as u64;
+        Ok(())
     }
 
-    /// Whether subtrees below a path are missing.
-    pub fn lacks_below(&self, path: &Path) -> bool {
-        self.missing
-            .range::<Path, _>((Bound::Included(path), Bound::Unbounded))
-            .next()
-            .is_some_and(|(missing, _)| path.is_prefix_of(missing))
+    /// Returns what a part has of the missing subtrees, as parts for [`TreeDownload::accept`].
+    ///
+    /// Usually, that is the part itself. But another source may have been quicker, and have sent
+    /// only the top of the subtree. That must not make this part worthless.
+    pub fn missing_in(&self, path: &Path, part: &Part) -> Result<Vec<(Path, Part)>, PartError> {
+        if self.missing.contains_key(path) {
+            return Ok(vec![(path.clone(), part.clone())]);
+        }
+        let branch = self.open.get(path).ok_or(PartError::Unrequested)?;
+        verify(path, part, branch.digest)?;
+
+        let mut found: Vec<(Path, Part)> = Vec::new();
+        outline::walk(&part.items, path.clone(), |path, item| {
+            if let Some((_, last)) = found.last_mut().filter(|(top, _)| top.is_prefix_of(path)) {
+                last.items.0.push(item.clone());
+            } else if self.missing.contains_key(path) && !matches!(item, Item::Hidden(_)) {
+                found.push((path.clone(), Part { items: vec![item.clone()].into() }));
+            }
+            Ok::<(), InvalidShape>(())
+        })?;
+        Ok(found)
+    }
+
+    /// Whether the subtree at this path is missing or incomplete.
+    pub(super) fn lacks(&self, path: &Path) -> bool {
+        self.missing.contains_key(path) || self.is_open(path)
+    }
+
+    /// Whether a branch with incomplete slots is at this path.
+    pub(super) fn is_open(&self, path: &Path) -> bool {
+        self.open.contains_key(path)
+    }
+
+    /// The first missing subtree from this path on.
+    pub(super) fn next_missing(&self, start: &Path) -> Option<&Path> {
+        self.missing.range::<Path, _>(start..).next().map(|(path, _)| path)
     }
 
     /// Whether the local tree is still assumed to be an earlier state.
@@ -308,7 +326,6 @@ impl TreeDownload {
             Item::Branch { changed, prefix, steps } => match self.take_local(&path, digest) {
                 Some(Piece::Whole(node)) => self.place(path, parent_depth, node),
                 Some(Piece::BranchHead(..)) | None => {
-                    self.split_local(&path);
                     let changed = *changed;
                     let prefix = prefix.clone();
                     let steps = *steps;
@@ -360,7 +377,7 @@ impl TreeDownload {
         }
     }
 
-    /// Adds a branch with empty slots.
+    /// Adds a branch with empty slots. Local data at its path may fill some of them.
     fn open_branch(
         &mut self,
         path: Path,
@@ -369,12 +386,14 @@ impl TreeDownload {
         head: BranchHead,
         slots: Vec<Digest>,
     ) {
+        let query = self.query(&path, usize::MAX);
+        self.split_local(&path);
         if slots.is_empty() {
             return self.place(path, parent_depth, Node::Branch(head.into_branch(Vec::new())));
         }
         let incomplete = slots.len();
         let slots = slots.into_iter().map(|digest| (digest, None)).collect();
-        self.open.insert(path, OpenBranch { digest, head, parent_depth, slots, incomplete });
+        self.open.insert(path, OpenBranch { digest, head, parent_depth, slots, incomplete, query });
     }
 
     /// Stores the digest of a slot in its parent branch.
@@ -478,6 +497,17 @@ enum Added {
     Open,
     /// A complete subtree. The items below it are not needed.
     Whole,
+}
+
+/// Refuses a part that does not show the subtree with this digest.
+fn verify(path: &Path, part: &Part, digest: Digest) -> Result<Digests, PartError> {
+    require_content(path, part)?;
+    let digests = outline::digests_and_values(&part.items)?;
+    if digests.of_items.first() == Some(&digest) {
+        Ok(digests)
+    } else {
+        Err(PartError::WrongDigest)
+    }
 }
 
 /// Refuses parts with an invalid shape or without content.

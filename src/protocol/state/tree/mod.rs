@@ -74,6 +74,7 @@
 //! Nothing recurses by the depth of a tree.
 
 mod build;
+mod cuts;
 mod diff;
 mod download;
 mod node;
@@ -85,8 +86,9 @@ mod range;
 mod value;
 
 pub use build::{InvalidEntries, Stamps};
+pub use cuts::Cuts;
 pub use diff::{TreeDifference, TreeDifferences};
-pub use download::{Accepted, DownloadProgress, PartError, TreeDownload};
+pub use download::{DownloadProgress, PartError, TreeDownload};
 pub use node::Entry;
 pub(crate) use node::Walk;
 pub use outline::InvalidShape;

@@ -278,6 +278,12 @@ impl Path {
         Path(self.0[..depth].to_vec())
     }
 
+    /// A bound that sorts after all paths that begin with this one, and before all later ones. It
+    /// is no valid path.
+    pub(super) fn end_of_region(&self) -> Path {
+        Path([&self.0[..], &[u8::MAX]].concat())
+    }
+
     /// Whether the path ends with the end of a key.
     pub(super) fn is_complete_key(&self) -> bool {
         self.0.last() == Some(&Step::END.0)

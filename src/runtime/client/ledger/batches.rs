@@ -5,7 +5,7 @@ use super::{LedgerError, Replay};
 use quorate_core::types::ReplicaId;
 use quorate_core::wire;
 use quorate_ledger::{ReplayError, ReplayEvent};
-use quorate_message::{LedgerQuery, LedgerRecord, LedgerResponse, Reject};
+use quorate_message::{LedgerQuery, LedgerRecord, LedgerResponse, Reject, TimeShares};
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
@@ -26,13 +26,20 @@ const LARGE_BYTES: usize = 128 << 10;
 /// Interval at which a follower without news checks that the cluster is still there.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-#[derive(Default)]
 pub(super) struct Batches {
+    shares: TimeShares,
     /// The unverified rest of the last response, and its sender.
     received: Option<(ReplicaId, VecDeque<LedgerRecord>)>,
     ask_at: Option<Instant>,
     turn: Option<Turn>,
     wait: Option<Wait>,
+}
+
+impl Default for Batches {
+    fn default() -> Batches {
+        let shares = TimeShares::new(PATIENCE.into());
+        Batches { shares, received: None, ask_at: None, turn: None, wait: None }
+    }
 }
 
 /// The latest query, until it is answered or late.
@@ -107,10 +114,14 @@ impl Batches {
         let asked =
             LedgerQuery::Batches { epoch, after: replay.reached(), certified: replay.certified() };
         if self.turn.as_ref().is_none_or(|turn| turn.query != asked) {
+            // Another replica's late answer has overtaken this turn.
+            if let Some(turn) = self.turn.take() {
+                self.charge(&turn, Duration::ZERO, sources);
+            }
             if let Some(at) = self.ask_at {
                 sleep_until(at).await;
             }
-            self.turn = sources.available(1).first().map(|&to| {
+            self.turn = self.shares.in_turn(sources.available(1)).first().map(|&to| {
                 sources.ask(to, asked.clone());
                 Turn { to, query: asked.clone(), began: Instant::now() }
             });
@@ -137,7 +148,7 @@ impl Batches {
     }
 
     /// Ends the turn if this is its answer, or if there was none in time.
-    fn end_turn(&mut self, sources: &mut Sources, answer: Option<&Answer>) {
+    fn end_turn(&mut self, sources: &Sources, answer: Option<&Answer>) {
         let is_over = |turn: &mut Turn| {
             answer.is_none_or(|answer| answer.from == turn.to && answer.query == turn.query)
         };
@@ -145,7 +156,12 @@ impl Batches {
         let is_small = answer.is_some_and(|answer| wire::size(&answer.response) < LARGE_BYTES);
         let pause = if is_small { POLL_INTERVAL } else { Duration::ZERO };
         self.ask_at = is_small.then(|| Instant::now() + pause);
-        sources.charge(turn.to, turn.began.elapsed().min(MAX_CHARGE) + pause);
+        self.charge(&turn, pause, sources);
+    }
+
+    fn charge(&mut self, turn: &Turn, pause: Duration, sources: &Sources) {
+        let cost = turn.began.elapsed().min(MAX_CHARGE) + pause;
+        self.shares.charge(&[turn.to], cost.into(), sources.committee());
     }
 
     fn apply_received(

@@ -1,4 +1,4 @@
-//! The replicas as sources of records: which one to ask next, and which ones to avoid (LG-4).
+//! The replicas as sources of records: their open queries, and which ones to avoid (LG-4).
 
 use super::LedgerError;
 use crate::health::current_epoch;
@@ -44,8 +44,6 @@ pub(super) struct Answer {
 struct Source {
     /// When each open query was sent.
     open: Vec<Instant>,
-    /// Its place in the order of turns: when it was last asked, plus the charge for that query.
-    turn: Option<Instant>,
     paused_until: Option<Instant>,
     /// How long its last response took.
     response_time: Option<Duration>,
@@ -67,26 +65,18 @@ impl Sources {
         current_epoch(&self.client).committee()
     }
 
-    /// The members that may be asked and have fewer open queries than this; in the order of their
-    /// turns.
+    /// The members that may be asked and have fewer open queries than this.
     pub(super) fn available(&self, max_open: usize) -> Vec<ReplicaId> {
         let now = Some(Instant::now());
         let is_ready =
             |id, source: &Source| self.open_at(id) < max_open && source.paused_until <= now;
-        let mut ready: Vec<_> = self
-            .committee()
+        self.committee()
             .replicas()
             .filter(|id| self.replicas.get(id).is_none_or(|source| is_ready(*id, source)))
-            .collect();
-        ready.sort_by_key(|id| self.replicas.get(id).and_then(|source| source.turn));
-        ready
+            .collect()
     }
 
-    pub(super) fn open_queries(&self) -> usize {
-        self.replicas.keys().map(|replica| self.open_at(*replica)).sum()
-    }
-
-    fn open_at(&self, replica: ReplicaId) -> usize {
+    pub(super) fn open_at(&self, replica: ReplicaId) -> usize {
         let open = self.replicas.get(&replica).into_iter().flat_map(|source| &source.open);
         open.filter(|sent| !self.time_left(replica, **sent, OVERDUE).is_zero()).count()
     }
@@ -125,7 +115,6 @@ impl Sources {
         let source = self.replicas.entry(to).or_default();
         let sent = Instant::now();
         source.open.push(sent);
-        source.turn = Some(sent);
         let commands = self.client.commands.clone();
         self.open.spawn(async move {
             let (reply, response) = oneshot::channel();
@@ -166,14 +155,6 @@ impl Sources {
         }
         let response = response.unwrap_or_else(|| LedgerResponse::Records(Vec::new().into()));
         Ok(Some(Answer { from, query, response }))
-    }
-
-    /// Postpones a replica's turn for the time that its last query has cost. So each of the `n`
-    /// members gets at most about `1/n` of the client's time, however slowly it answers.
-    pub(super) fn charge(&mut self, replica: ReplicaId, cost: Duration) {
-        let members = u32::try_from(self.committee().size()).unwrap_or(u32::MAX);
-        let source = self.replicas.entry(replica).or_default();
-        source.turn = source.turn.map(|turn| turn + cost * members);
     }
 
     pub(super) fn pause(&mut self, replica: ReplicaId, pause: Duration) {

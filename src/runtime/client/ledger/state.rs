@@ -4,8 +4,8 @@ use super::sources::{Answer, RETRY_PAUSE, Sources};
 use super::{LedgerError, Pace, Replay};
 use quorate_core::types::{ReplicaId, Seq};
 use quorate_ledger::ReplayError;
-use quorate_message::{LEDGER_PART_BYTES, LedgerQuery, LedgerRecord, LedgerResponse};
-use quorate_state::tree::{Part, PartError, Path};
+use quorate_message::{LEDGER_PART_BYTES, LedgerQuery, LedgerRecord, LedgerResponse, TimeShares};
+use quorate_state::tree::{Cuts, Part, PartError, Path};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -76,8 +76,14 @@ async fn ask_for_checkpoints(
         let Some(Answer { from, query, response }) = sources.next_answer(TICK).await? else {
             continue;
         };
-        let (LedgerResponse::Records(records), true) = (response, query == asked) else { continue };
-        for record in records {
+        let (LedgerResponse::Records(records), LedgerQuery::State(after)) = (response, query)
+        else {
+            continue;
+        };
+
+        // Another replica may have been quicker with the first proofs. The rest is still useful.
+        let Some(known) = epoch.number().0.checked_sub(after.0) else { continue };
+        for record in records.into_iter().skip(known as usize) {
             let seq = match &record {
                 LedgerRecord::Epoch(_) => match replay.apply(record.clone()) {
                     Ok(_) => continue,
@@ -117,18 +123,23 @@ pub(super) async fn download(
     let Checkpoint { seq, record } = checkpoint;
     save(&record)?;
     replay.apply(record)?;
-    // The first query makes a replica keep the state.
-    let all = sources.available(usize::MAX);
-    for to in &all {
-        sources.ask(*to, LedgerQuery::Part(seq, Path::root()));
-    }
-    let first = all.first().copied();
     let began = Instant::now();
-    let asked = BTreeMap::from_iter(first.map(|to| (Path::root(), (to, began))));
-    let gone = BTreeSet::new();
-    let brief = BTreeMap::new();
-    let mut download =
-        Download { sources, replay, save, seq, asked, gone, brief, progress_at: began };
+    let mut download = Download {
+        sources,
+        replay,
+        save,
+        seq,
+        cuts: Cuts::default(),
+        shares: TimeShares::new(PATIENCE.into()),
+        open: Vec::new(),
+        gone: BTreeSet::new(),
+        progress_at: began,
+    };
+
+    // The first query makes a replica keep the state.
+    for to in download.sources.available(usize::MAX) {
+        download.send(to, Path::root());
+    }
     while let Some(tree) = download.replay.download() {
         let bytes = tree.progress().bytes;
         (pace.on_progress)(bytes);
@@ -136,9 +147,7 @@ pub(super) async fn download(
         let allowed = began.elapsed().as_millis() * u128::from(pace.bytes_per_second) / 1_000;
         let parts = allowed.saturating_sub(bytes.into()) / LEDGER_PART_BYTES as u128;
         download.ask(usize::try_from(parts).unwrap_or(usize::MAX).saturating_add(MAX_OPEN));
-        if let Some(answer) = download.sources.next_answer(TICK).await? {
-            download.on_answer(answer)?;
-        }
+        download.take_next_answer().await?;
         let sources = &download.sources;
         let since = download.progress_at;
         let is_gone = download.gone.len() >= sources.committee().weak_quorum();
@@ -159,37 +168,63 @@ struct Download<'a> {
     replay: &'a mut Replay,
     save: Save<'a>,
     seq: Seq,
-    /// Who was last asked for each missing part, and when.
-    asked: BTreeMap<Path, (ReplicaId, Instant)>,
+    cuts: Cuts,
+    shares: TimeShares,
+    open: Vec<OpenQuery>,
     /// The replicas whose last response was that they lack the state.
     gone: BTreeSet<ReplicaId>,
-    /// When replicas were paused for a brief part.
-    brief: BTreeMap<ReplicaId, Instant>,
     progress_at: Instant,
+}
+
+/// A query that is neither answered nor late.
+struct OpenQuery {
+    to: ReplicaId,
+    path: Path,
+    sent: Instant,
 }
 
 impl Download<'_> {
     /// Asks for missing parts, until this many queries are open or all replicas are busy.
     fn ask(&mut self, max_open: usize) {
+        self.open.retain(|query| !self.sources.time_left(query.to, query.sent, PATIENCE).is_zero());
         let Some(tree) = self.replay.download() else { return };
-        let size = self.sources.committee().size();
-        for (path, _) in tree.wanted(2 * MAX_OPEN * size) {
-            let asked = self.asked.get(&path);
-            if asked.is_some_and(|(to, at)| !self.sources.time_left(*to, *at, PATIENCE).is_zero()) {
-                continue;
-            }
-            // Silent replicas must not use up the rate.
-            let has_room = asked.is_some() || self.sources.open_queries() < max_open;
-            let to = self
-                .sources
-                .available(MAX_OPEN)
-                .into_iter()
-                .find(|to| asked.is_none_or(|(last, _)| last != to));
-            if has_room && let Some(to) = to {
-                self.asked.insert(path.clone(), (to, Instant::now()));
-                self.sources.ask(to, LedgerQuery::Part(self.seq, path));
+
+        // A replica with a late query is left alone, until that is answered or overdue.
+        let mut candidates = self.sources.available(usize::MAX);
+        candidates.retain(|id| self.sources.open_at(*id) <= self.open_at(*id));
+        let in_turn = self.shares.in_turn(candidates);
+
+        let limit = 2 * MAX_OPEN * self.sources.committee().size();
+        for (path, replicas) in self.cuts.wanted(tree, &in_turn, limit) {
+            if self.open.len() < max_open
+                && self.open.iter().all(|query| query.path != path)
+                && let Some(to) = replicas.into_iter().min_by_key(|id| self.open_at(*id))
+                && self.open_at(to) < MAX_OPEN
+            {
+                self.send(to, path);
             }
         }
+    }
+
+    fn open_at(&self, replica: ReplicaId) -> usize {
+        self.open.iter().filter(|query| query.to == replica).count()
+    }
+
+    fn send(&mut self, to: ReplicaId, path: Path) {
+        self.sources.ask(to, LedgerQuery::Part(self.seq, path.clone()));
+        self.open.push(OpenQuery { to, path, sent: Instant::now() });
+    }
+
+    /// Handles an answer if one arrives soon. The replicas that we wait for share that time (TR-5).
+    async fn take_next_answer(&mut self) -> Result<(), LedgerError> {
+        let began = Instant::now();
+        let members = self.sources.committee();
+        let awaited = Vec::from_iter(members.replicas().filter(|id| self.open_at(*id) > 0));
+        if let Some(answer) = self.sources.next_answer(TICK).await? {
+            self.on_answer(answer)?;
+        }
+        self.shares.charge(&awaited, began.elapsed().into(), members);
+        Ok(())
     }
 
     fn on_answer(&mut self, Answer { from, query, response }: Answer) -> Result<(), LedgerError> {
@@ -197,12 +232,12 @@ impl Download<'_> {
         if seq != self.seq {
             return Ok(());
         }
-        self.asked.remove(&path);
+        self.open.retain(|query| query.to != from || query.path != path);
         match response {
             LedgerResponse::Records(mut records) => match records.0.pop() {
                 // Further records would only be padding, for which this client has paid.
                 Some(LedgerRecord::Part(_, part)) if records.is_empty() => {
-                    return self.add_part(from, path, part);
+                    return self.on_part(from, &path, &part);
                 }
                 Some(_) => self.sources.distrust(from),
                 None => {}
@@ -214,34 +249,33 @@ impl Download<'_> {
         Ok(())
     }
 
-    fn add_part(&mut self, from: ReplicaId, path: Path, part: Part) -> Result<(), LedgerError> {
-        let is_small = part.encoded_bytes() < LEDGER_PART_BYTES / 4;
-        let record = LedgerRecord::Part(path.clone(), part);
-        match self.replay.apply(record.clone()) {
-            Ok(_) => (self.save)(&record)?,
-            // Another replica was faster.
-            Err(ReplayError::Part(_, PartError::Unrequested)) => return Ok(()),
-            Err(ReplayError::Part(..)) => {
-                self.sources.distrust(from);
-                return Ok(());
+    fn on_part(&mut self, from: ReplicaId, path: &Path, part: &Part) -> Result<(), LedgerError> {
+        match self.add_part(path, part) {
+            Ok(()) => {
+                self.gone.remove(&from);
+                if let Some(tree) = self.replay.download() {
+                    self.cuts.on_part(tree, self.sources.committee(), from, path, part);
+                }
             }
-            Err(error) => return Err(error.into()),
-        }
-        self.gone.remove(&from);
-        self.progress_at = Instant::now();
-        if is_small && self.replay.download().is_some_and(|tree| tree.lacks_below(&path)) {
-            self.on_brief_part(from);
+            // Other replicas were faster.
+            Err(LedgerError::Invalid(ReplayError::Part(_, PartError::Unrequested))) => {}
+            Err(LedgerError::Invalid(ReplayError::Part(..))) => self.sources.distrust(from),
+            Err(error) => return Err(error),
         }
         Ok(())
     }
 
-    /// Brief parts would make a download very long. Correct replicas send them if values are large,
-    /// so at most `f` replicas pause.
-    fn on_brief_part(&mut self, from: ReplicaId) {
-        self.brief.retain(|_, at| at.elapsed() < PATIENCE);
-        if self.brief.len() < self.sources.committee().faults() {
-            self.brief.insert(from, Instant::now());
-            self.sources.pause(from, PATIENCE);
+    /// Verifies and saves what is still missing of a part.
+    fn add_part(&mut self, path: &Path, part: &Part) -> Result<(), LedgerError> {
+        let Some(tree) = self.replay.download() else { return Ok(()) };
+        let missing =
+            tree.missing_in(path, part).map_err(|why| ReplayError::Part(self.seq, why))?;
+        for (path, part) in missing {
+            let record = LedgerRecord::Part(path, part);
+            self.replay.apply(record.clone())?;
+            (self.save)(&record)?;
+            self.progress_at = Instant::now();
         }
+        Ok(())
     }
 }

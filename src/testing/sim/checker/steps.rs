@@ -172,6 +172,7 @@ impl Checker {
             | Notice::Changed(_)
             | Notice::MissedChanges(_)
             | Notice::TransferBegan(_)
+            | Notice::TransferOvertaken(_)
             | Notice::BeganEpoch(..)
             | Notice::AwaitsNextEpoch
             | Notice::StartAnswers(..) => {}

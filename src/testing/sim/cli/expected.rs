@@ -108,6 +108,7 @@ const EVENTS: &[&str] = &[
     "Stable",
     "TransferBegan",
     "TransferDone",
+    "TransferOvertaken",
     "evidence",
     "reliable again",
     "complains CannotPropose",

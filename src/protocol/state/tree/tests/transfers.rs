@@ -3,6 +3,7 @@
 
 use super::super::outline::Item;
 use super::*;
+use quorate_core::types::{Committee, ReplicaId};
 use quorate_core::wire;
 
 const LIMIT: usize = 64 << 20;
@@ -22,8 +23,90 @@ fn fetch_some(download: &mut TreeDownload, source: &Tree, max_bytes: usize, limi
         let part = source.part_since(&path, since, budget).expect("the source has the subtree");
         let bytes = wire::encode(&part);
         let part = wire::decode(&bytes, LIMIT).expect("it was encoded");
-        let accepted = download.accept(&path, part).expect("a valid part");
-        assert_eq!(accepted.bytes, bytes.len());
+        let before = download.progress().bytes;
+        download.accept(&path, part).expect("a valid part");
+        assert_eq!(download.progress().bytes - before, bytes.len() as u64);
+    }
+}
+
+/// A download from several sources.
+struct SharedDownload {
+    download: TreeDownload,
+    cuts: Cuts,
+}
+
+impl SharedDownload {
+    fn wanted_from(&self, source: u16) -> Vec<Path> {
+        self.cuts.wanted(&self.download, &[ReplicaId(source)], usize::MAX).into_keys().collect()
+    }
+
+    fn add(&mut self, from: u16, path: &Path, part: &Part) -> Result<(), PartError> {
+        for (path, part) in self.download.missing_in(path, part)? {
+            self.download.accept(&path, part).expect("a valid part of a missing subtree");
+        }
+        let members = Committee::new(4).expect("a valid size");
+        self.cuts.on_part(&self.download, members, ReplicaId(from), path, part);
+        Ok(())
+    }
+
+    /// Returns the number of requests that a source needs to complete the download.
+    fn finish_with(mut self, source: u16, target: &Tree) -> usize {
+        let mut requests = 0;
+        while let Some(path) = self.wanted_from(source).pop() {
+            let (since, bytes) = self.download.query(&path, 256 << 10);
+            let part = target.part_since(&path, since, bytes).expect("a subtree");
+            self.add(source, &path, &part).expect("a valid part");
+            requests += 1;
+        }
+        assert_same(&self.download.finish().expect("nothing is missing"), target);
+        requests
+    }
+}
+
+fn shared(target: &Tree, base: Tree) -> SharedDownload {
+    SharedDownload { download: TreeDownload::later(target.digest(), base), cuts: Cuts::default() }
+}
+
+/// SY-2: source 0 sends all branches and all unchanged values, and hides each changed one.
+#[test]
+fn cuts_of_a_stingy_source_cost_the_others_no_request() {
+    let mut base = Tree::new();
+    base.put(b"padding", vec![0; 8 << 20].into(), Seq(1));
+    let mut target = base.clone();
+    for key in 0..1_000u16 {
+        target.put(&key.to_be_bytes(), Blob::from("new"), Seq(2));
+    }
+    let mut part = target.part(&Path::root(), LIMIT).expect("a root");
+    let digests = super::super::outline::digests(&part.items).expect("a valid shape");
+    for (item, digest) in part.items.0.iter_mut().zip(digests) {
+        if matches!(item, Item::Leaf { changed: Seq(2), .. }) {
+            *item = Item::Hidden(digest);
+        }
+    }
+
+    let mut shared = shared(&target, base.clone());
+    shared.add(0, &Path::root(), &part).expect("a valid part");
+    assert_eq!(shared.wanted_from(0).len(), 1_000);
+    let wrong = base.part(&Path::root(), 0).expect("a root");
+    assert_eq!(shared.add(2, &Path::root(), &wrong), Err(PartError::WrongDigest));
+    assert_eq!(shared.finish_with(1, &target), 1);
+}
+
+/// SY-2: otherwise, each correct source would send the same parts.
+#[test]
+fn cuts_count_for_all_if_the_part_is_full_or_two_sources_agree() {
+    let mut target = Tree::new();
+    for key in 0..1_000u16 {
+        target.put(&key.to_be_bytes(), vec![0; 1_000].into(), Seq(1));
+    }
+    for (bytes, senders) in [(256 << 10, 1), (0, 2)] {
+        let mut shared = shared(&target, Tree::new());
+        let part = target.part(&Path::root(), bytes).expect("a root");
+        for from in 0..senders {
+            assert_eq!(shared.wanted_from(3), [Path::root()]);
+            shared.add(from, &Path::root(), &part).expect("a valid part");
+        }
+        assert_eq!(shared.wanted_from(3), shared.wanted_from(0));
     }
 }
 
@@ -85,6 +168,31 @@ proptest! {
         change(&mut target, &other, 200);
         let fetched = fetch(TreeDownload::later(target.digest(), base), &target, max_bytes);
         assert_same(&fetched, &target);
+    }
+
+    /// Each step asks a source, and may deliver one of the answers that are on their way.
+    #[test]
+    fn any_source_completes_a_download_after_overlapping_parts(
+        common in changes(40),
+        other in changes(40),
+        steps in prop::collection::vec((0..3u16, 0..1000usize, 0..8usize), 0..30),
+    ) {
+        let base = tree_of(&common);
+        let mut target = base.clone();
+        change(&mut target, &other, 200);
+        let mut shared = shared(&target, base);
+        let mut on_the_way = Vec::new();
+        for (source, bytes, delivered) in steps {
+            for path in shared.wanted_from(source).into_iter().take(2) {
+                on_the_way.push((source, target.part(&path, bytes).expect("a subtree"), path));
+            }
+            if delivered < on_the_way.len() {
+                let (from, part, path) = on_the_way.remove(delivered);
+                let result = shared.add(from, &path, &part);
+                prop_assert!(matches!(result, Ok(()) | Err(PartError::Unrequested)));
+            }
+        }
+        shared.finish_with(0, &target);
     }
 
     #[test]

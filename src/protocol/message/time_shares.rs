@@ -1,0 +1,105 @@
+//! Shares the time of a download equally among its sources (TR-5).
+//!
+//! A timeout limits one answer, but a download may need a thousand in a row, and a faulty source
+//! can send each of them just in time. It can also answer at once, with next to nothing, so it does
+//! not help to prefer quick sources. Therefore we do not judge answers at all. As in fair queuing,
+//! we count how long we have waited for each source, and ask the one that has had the least time.
+//!
+//! For example, a faulty source takes 480 ms for a part, and two correct ones take 2 ms. They are
+//! then asked 240 times each before it gets another turn. It can waste its own share, and no more.
+
+use quorate_core::types::{Committee, ReplicaId, Span};
+use std::collections::BTreeMap;
+
+/// Sources are used side by side while their times differ by at most the timeout divided by this.
+const TOLERANCE_DIVISOR: u64 = 4;
+
+/// How long a replica or client has waited for each source.
+#[derive(Debug)]
+pub struct TimeShares {
+    timeout: Span,
+    spent: BTreeMap<ReplicaId, Span>,
+    /// A time that `W` sources have had, so no faulty one can raise it above all correct ones.
+    usual: Span,
+}
+
+impl TimeShares {
+    /// Begins with equal shares, for answers that are late after this time.
+    pub fn new(timeout: Span) -> TimeShares {
+        TimeShares { timeout, spent: BTreeMap::new(), usual: Span::ZERO }
+    }
+
+    /// Divides a time among the sources that were awaited during it.
+    pub fn charge(&mut self, awaited: &[ReplicaId], time: Span, members: Committee) {
+        // A source that had nothing to give for an hour must not be owed an hour.
+        let least = self.usual.minus(self.timeout);
+        for source in awaited {
+            let spent = self.spent.entry(*source).or_default();
+            *spent = least.max(*spent).plus(Span(time.0 / awaited.len() as u64));
+        }
+
+        self.spent.retain(|source, _| members.has(*source));
+        let mut times = Vec::from_iter(self.spent.values().copied());
+        times.sort_unstable();
+        self.usual = times.into_iter().nth_back(members.faults()).unwrap_or_default();
+    }
+
+    /// Returns the candidates whose turn it is. The first one has had the least time.
+    pub fn in_turn(&self, mut candidates: Vec<ReplicaId>) -> Vec<ReplicaId> {
+        candidates.sort_by_key(|source| self.spent(*source));
+        let least = candidates.first().map_or(Span::ZERO, |first| self.spent(*first));
+        let most = least.plus(Span(self.timeout.0 / TOLERANCE_DIVISOR));
+        candidates.retain(|source| self.spent(*source) <= most);
+        candidates
+    }
+
+    /// Whether a source has had more than its share, so that nobody should wait for it.
+    ///
+    /// It is always the turn of a source that is the only candidate, and a faulty one can arrange
+    /// that: it claims to have a batch just before the others do.
+    pub fn is_used_up(&self, source: ReplicaId) -> bool {
+        self.spent(source) > self.usual.plus(self.timeout)
+    }
+
+    fn spent(&self, source: ReplicaId) -> Span {
+        self.spent.get(&source).copied().unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TIMEOUT: Span = Span(500);
+
+    /// Asks for one answer after the other, until `total` has passed. Each source always takes the
+    /// same time. Returns how much the last one has got.
+    fn time_of_last(shares: &mut TimeShares, answer_times: &[u64], total: u64) -> u64 {
+        let members = Committee::new(4).expect("a valid size");
+        let mut times = vec![0; answer_times.len()];
+        while times.iter().sum::<u64>() < total {
+            let source = shares.in_turn(members.replicas().take(times.len()).collect())[0];
+            let taken = answer_times[usize::from(source.0)];
+            shares.charge(&[source], Span(taken), members);
+            times[usize::from(source.0)] += taken;
+        }
+        times[times.len() - 1]
+    }
+
+    /// TR-5
+    #[test]
+    fn neither_a_slow_nor_a_quick_source_gets_more_than_its_share() {
+        for answer_times in [[2, 2, 480], [400, 400, 1]] {
+            let time = time_of_last(&mut TimeShares::new(TIMEOUT), &answer_times, 30_000);
+            assert!(time.abs_diff(10_000) <= TIMEOUT.0, "{time} with {answer_times:?}");
+        }
+    }
+
+    /// TR-5
+    #[test]
+    fn source_cannot_save_its_share_for_later() {
+        let mut shares = TimeShares::new(TIMEOUT);
+        time_of_last(&mut shares, &[100, 100], 100_000);
+        assert!(time_of_last(&mut shares, &[100, 100, 100], 3_000) <= 1_000 + TIMEOUT.0);
+    }
+}
