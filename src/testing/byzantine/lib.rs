@@ -262,6 +262,10 @@ pub trait Behaviour: Send {
         vec![message]
     }
 
+    /// Changes a peer's message before this replica's correct code handles it.
+    #[doc(hidden)]
+    fn on_receive(&mut self, _: &ByzantineReplica, _: &mut VerifiedPeerMessage) {}
+
     /// Returns delayed messages that are due.
     fn on_time(&mut self, _: &mut ByzantineReplica, _: Instant) -> Vec<(ReplicaId, PeerMessage)> {
         vec![]

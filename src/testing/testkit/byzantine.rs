@@ -89,7 +89,9 @@ impl Interceptor for ByzantineInterceptor {
     }
 
     fn on_receive(&self, message: &mut VerifiedPeerMessage) {
-        self.0.lock().replica.hear(message);
+        let Sender { replica, behaviour, .. } = &mut *self.0.lock();
+        replica.hear(message);
+        behaviour.on_receive(replica, message);
     }
 
     fn on_epoch(&self, epoch: &Arc<ActiveEpoch>, signer: Option<Arc<dyn Signer>>) {

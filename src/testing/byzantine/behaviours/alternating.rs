@@ -2,7 +2,7 @@
 
 use super::{Behaviour, ByzantineReplica, Outbound, OutboundReply};
 use quorate_core::types::{Instant, ReplicaId, Span};
-use quorate_message::{PeerMessage, ToClient};
+use quorate_message::{PeerMessage, ToClient, VerifiedPeerMessage};
 
 /// Runs several behaviours in turn.
 pub struct AlternatingBehaviour {
@@ -31,6 +31,10 @@ impl Behaviour for AlternatingBehaviour {
 
     fn on_reply(&mut self, outbound: OutboundReply) -> Vec<ToClient> {
         self.current(outbound.sender.now).on_reply(outbound)
+    }
+
+    fn on_receive(&mut self, receiver: &ByzantineReplica, message: &mut VerifiedPeerMessage) {
+        self.current(receiver.now).on_receive(receiver, message);
     }
 
     fn on_time(

@@ -11,6 +11,7 @@ mod network;
 mod numbers;
 mod primary;
 mod signature_forger;
+mod slow_source;
 mod views;
 mod votes;
 
@@ -397,8 +398,8 @@ pub fn behaviours() -> Vec<BehaviourKind> {
             "state-trickler",
             Checkpoints,
             StateTransfer,
-            "answers each state fetch as late as the others tolerate",
-            Delays::parts(Span::milliseconds(280))
+            "answers each state fetch validly, but with little, and as late as the others tolerate",
+            slow_source::Trickler::default()
         ),
         role!(
             "state-denier",
@@ -478,6 +479,13 @@ pub fn behaviours() -> Vec<BehaviourKind> {
             "sends valid messages in which one signature is wrong, or its signer not entitled",
             signature_forger::SignatureForger
         ),
+        role!(
+            "transfer-forcer",
+            Checkpoints,
+            Proposal,
+            "as primary, leaves a backup out until it fetches the state, and then only trickles that",
+            slow_source::TransferForcer::default()
+        ),
     ]
 }
 
@@ -521,31 +529,21 @@ impl Delayed {
     }
 }
 
-/// Sends some messages late.
+/// Sends all messages late.
 struct Delays {
     delay: Span,
-    is_delayed: fn(&PeerMessage) -> bool,
     delayed: Delayed,
 }
 
 impl Delays {
     fn all(delay: Span) -> Delays {
-        Delays { delay, is_delayed: |_| true, delayed: Delayed::default() }
-    }
-
-    fn parts(delay: Span) -> Delays {
-        let is_delayed = |message: &PeerMessage| matches!(message, PeerMessage::Part(..));
-        Delays { delay, is_delayed, delayed: Delayed::default() }
+        Delays { delay, delayed: Delayed::default() }
     }
 }
 
 impl Behaviour for Delays {
     fn on_send(&mut self, Outbound { sender, to, message }: Outbound) -> Vec<PeerMessage> {
-        if (self.is_delayed)(&message) {
-            self.delayed.hold(sender.now.plus(self.delay), to, message)
-        } else {
-            vec![message]
-        }
+        self.delayed.hold(sender.now.plus(self.delay), to, message)
     }
 
     fn on_time(&mut self, _: &mut ByzantineReplica, now: Instant) -> Vec<(ReplicaId, PeerMessage)> {

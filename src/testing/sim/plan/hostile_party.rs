@@ -14,8 +14,18 @@ use quorate_core::types::{Instant, ReplicaId, Span};
 const DURATION: Span = Span::seconds(120);
 
 /// The behaviours that cost time, and leave no evidence.
-const BEHAVIOURS: [&str; 6] =
-    ["holding-primary", "holding-primary", "staller", "censor", "slow-primary", "withholder"];
+const BEHAVIOURS: [&str; 8] = [
+    "holding-primary",
+    "holding-primary",
+    "staller",
+    "censor",
+    "slow-primary",
+    "withholder",
+    SLOW_SOURCE,
+    SLOW_SOURCE,
+];
+
+const SLOW_SOURCE: &str = "transfer-forcer";
 
 pub(super) fn is_selected(options: &Options) -> bool {
     let is_left_to_the_seed = !options.directed
@@ -58,6 +68,11 @@ pub(super) fn draw(random: &mut Random, plan: &mut Plan, options: &Options) {
         position += one_of(random, &[1, 1, 2, 3]);
     }
     plan.faults.sort();
+
+    // A third client gives a slow source a tree that it can send level by level.
+    if plan.byzantine_behaviours.iter().any(|(_, name)| *name == SLOW_SOURCE) {
+        plan.hostile.push(ClientAttack::ServesItsParty);
+    }
 }
 
 /// The clock jumps ahead, and stands still until it is as far behind (NC-6).

@@ -25,6 +25,13 @@ const LAST_SESSION: SessionId = SessionId { process: ProcessId(u128::MAX), born:
 /// Above the leases of all other clients.
 const FIRST_LEASE: u64 = 1 << 32;
 
+/// The nested keys, and the size of their values.
+const LEVELS: u64 = 200;
+const LEVEL_BYTES: usize = 20_000;
+
+/// The last nested key changes this often, so nearly every batch changes all levels above it.
+const CHANGE_INTERVAL: Span = Span::milliseconds(20);
+
 /// A request before it is signed.
 struct Draft {
     session: SessionId,
@@ -60,10 +67,15 @@ fn put_of(bytes: u64) -> Blob {
 }
 
 impl World {
-    /// The first client deposes correct primaries, and the others try anything.
+    /// The first client deposes correct primaries, the second tries anything, and the third shapes
+    /// the tree.
     pub(super) fn serve_hostile_party(&mut self, nth: usize) {
         if self.healed.is_some() {
             return;
+        }
+        if nth == 2 {
+            self.schedule_after(CHANGE_INTERVAL, Task::RunHostileClient { hostile: nth });
+            return self.write_nested_key(nth);
         }
         self.schedule_after(PAUSE, Task::RunHostileClient { hostile: nth });
 
@@ -74,6 +86,17 @@ impl World {
         } else if !is_calm || self.hostile[nth].random.in_thousand(50) {
             self.send_arbitrary_request(nth);
         }
+    }
+
+    /// Writes `a`, `aa`, `aaa` and so on, and then the longest key again and again. A download
+    /// learns of each level only from the one above, so it can ask for only one part at a time.
+    fn write_nested_key(&mut self, nth: usize) {
+        let level = self.hostile[nth].number.min(LEVELS);
+        let key = [OWN_PREFIX, &vec![b'a'; level as usize]].concat();
+        let value = vec![b'+'; if level < LEVELS { LEVEL_BYTES } else { 1 }];
+        let put = KvOperation::put(&key, &value).to_bytes().into();
+        let draft = Draft::new(self.new_hostile_session(nth), 1, vec![put]);
+        self.send_draft(nth, draft, &Vec::from_iter(self.replicas()));
     }
 
     fn send_arbitrary_request(&mut self, nth: usize) {

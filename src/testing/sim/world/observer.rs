@@ -1,9 +1,9 @@
 //! Shows the checker everything that passes the event loop, at the moment in which it does.
 
 use super::arrivals::Arrivals;
+use super::replicas::Byzantine;
 use crate::checker::{Checker, Vote};
 use crate::disk::Disk;
-use quorate_byzantine::ByzantineReplica;
 use quorate_core::types::{Epoch, ReplicaId, Seq, Span};
 use quorate_driver::{Host, QueueLimits};
 use quorate_message::{EpochProof, PeerMessage, VerifiedPeerMessage, VerifiedStartAnswer};
@@ -47,7 +47,7 @@ pub(super) struct Observer<'a> {
     pub(super) id: ReplicaId,
     pub(super) checker: &'a mut Checker,
     pub(super) disk: &'a mut Disk,
-    pub(super) byzantine: Option<&'a mut ByzantineReplica>,
+    pub(super) byzantine: Option<&'a mut Byzantine>,
     pub(super) limits: &'a QueueLimits,
     pub(super) observed: &'a mut Observed,
     pub(super) arrivals: &'a mut Arrivals,
@@ -80,8 +80,9 @@ impl Host for Observer<'_> {
     fn on_input(&mut self, replica: &Replica, _: Now, input: &mut Input) {
         match input {
             Input::Peer { from, epoch, message } => {
-                if let Some(byzantine) = &mut self.byzantine {
+                if let Some((byzantine, behaviour)) = &mut self.byzantine {
                     byzantine.hear(message);
+                    behaviour.on_receive(byzantine, message);
                 }
                 if let VerifiedPeerMessage::StartAnswer(answer) = &**message
                     && *epoch == replica.epoch().number()

@@ -259,7 +259,7 @@ impl World {
             id: node.id,
             checker: &mut self.checker,
             disk: &mut node.disk,
-            byzantine: node.byzantine.as_mut().map(|(byzantine, _)| byzantine),
+            byzantine: node.byzantine.as_mut(),
             limits: &self.plan.limits,
             observed: &mut process.observed,
             arrivals: &mut process.arrivals,
