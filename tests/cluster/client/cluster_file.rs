@@ -266,7 +266,9 @@ async fn backups_of_an_ended_epoch_are_marked() {
     Chain::of(&cluster).extend(&cluster, replace_all).save(&cluster);
     let files = "--cluster config/cluster.toml --config config/client-0.toml";
     let run = |line| expect_exit(layout, 0, &format!("{line} {files}"));
-    let restored = run("snapshot restore --dir new snapshot");
+    let refusal = expect_exit(layout, 4, &format!("snapshot restore --dir new snapshot {files}"));
+    assert!(refusal.contains("leave out decided batches"), "{refusal}");
+    let restored = run("snapshot restore --dir new snapshot --until-seq 1");
     assert!(restored.contains("the cluster file proves that an epoch began"), "{restored}");
     for shown in [restored, run("ledger verify ledger"), run("snapshot verify snapshot")] {
         assert!(shown.contains("ENDED") && !shown.contains("were decided"), "{shown}");

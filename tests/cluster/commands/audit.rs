@@ -378,7 +378,7 @@ fn snapshot_is_valid_only_as_it_was_written() {
     auditor.text(0, "snapshot verify file --allow-empty");
     assert!(restore(4, "").contains("file is empty"));
     verify(4, &encode_as(LedgerFileKind::Disk, &[]));
-    assert!(restore(4, "").contains("all inputs are empty"));
+    assert!(restore(4, "").contains("the history is empty"));
     let inner_gap = [&recorder.records[..3], &records].concat();
     assert!(verify(4, &encode(&inner_gap)).contains("at most one state"));
     assert!(restore(4, "").contains("at most one state"));
@@ -421,6 +421,29 @@ fn restore_stops_before_a_missing_batch_and_warns() {
     auditor.store_disk("rest", R2, &[prepared(&recorder, 0, 2), recorder.records[3].clone()]);
     let report = auditor.text(0, "snapshot restore --dir whole hole rest");
     assert!(report.contains("Batches 1 to 4 rest on prepared") && !report.contains("left out"));
+}
+
+/// RS-2
+#[test]
+fn restore_of_disks_without_a_state_needs_a_named_end() {
+    let mut recorder = Recorder::default();
+    recorder.fill(4);
+    let auditor = Auditor::of(&recorder.solo);
+    auditor.store_disk("decided", R0, &recorder.records[3..4]);
+    auditor.store_disk("prepared", R2, &[prepared(&recorder, 0, 4)]);
+    auditor.store_disk("stale", R3, &[prepared(&recorder, 0, 1), prepared(&recorder, 1, 2)]);
+    for (inputs, advice) in [
+        ("decided", "--until-seq 0 to give up"),
+        ("decided --allow-empty", "--until-seq 0 to give up"),
+        ("prepared", "the history is empty"),
+        // The advice must not lead past a batch that a view change may have replaced.
+        ("decided stale", "--until-seq 1 to give up"),
+    ] {
+        assert!(auditor.text(4, &format!("snapshot restore --dir new {inputs}")).contains(advice));
+        assert!(!auditor.directory.path().join("new").exists());
+    }
+    let report = auditor.text(0, "snapshot restore --dir new decided --until-seq 0");
+    assert!(report.contains("batches 4 to 4 are left out"));
 }
 
 /// RS-2

@@ -6,7 +6,7 @@ use quorate_core::types::{Seq, Span, Timestamp};
 use quorate_core::wire::List;
 use quorate_kv::{KeyValue, StoreSummary};
 use quorate_ledger::restore::{
-    LeftOut, RestoreError, RestoreInput, RestoreOptions, Restored, Until, restore,
+    LaterDecision, LeftOut, RestoreError, RestoreInput, RestoreOptions, Restored, Until, restore,
 };
 use quorate_ledger::{LedgerRecord, ReplayError};
 use quorate_message::batch::NULL;
@@ -118,6 +118,32 @@ fn higher_view_wins_and_a_missing_batch_ends_the_restore() {
     let reversed = combine(&[&late, &early], Until::End).expect("valid disks");
     assert_eq!(reversed.base.digest(), restored.base.digest());
     assert_eq!(keys(&combine(&[&early], Until::End).expect("a valid disk")), "a");
+}
+
+/// RS-2
+#[test]
+fn decided_batches_are_left_out_only_after_a_named_end() {
+    let solo = Solo::new(1);
+    let backup = [decided(&solo, 1, "a"), decided(&solo, 2, "b")];
+    let stateless = [decided(&solo, 4, "d"), decided(&solo, 5, "e")];
+    let time_of = |seq: u64| Until::Time(Timestamp(solo.wall().0 + seq));
+    let restore = |until| combine(&[&backup, &stateless], until).map(|restored| keys(&restored));
+    for until in [Until::End, time_of(2), time_of(9)] {
+        let proof = LaterDecision::Batch { input: "1".into(), seq: Seq(5), missing: Seq(3) };
+        assert_eq!(restore(until), Err(RestoreError::Incomplete { end: Seq(2), proof }));
+    }
+    assert_eq!(restore(Until::Seq(Seq(2))), Ok("ab".into()));
+    assert_eq!(restore(time_of(1)), Ok("a".into()));
+}
+
+/// RS-2
+#[test]
+fn forged_decision_does_not_pass_for_a_loss() {
+    let solo = Solo::new(1);
+    let signed_elsewhere = solo.next_epoch(8).0.any_committed(0, 5, NULL);
+    let forged = [LedgerRecord::Decided(signed_elsewhere, None)];
+    let refusal = combine(&[&[decided(&solo, 1, "a")], &forged], Until::End);
+    assert!(matches!(refusal, Err(RestoreError::Invalid { input, .. }) if input == "1"));
 }
 
 /// RS-2, VC-12
@@ -245,7 +271,11 @@ fn write_survives_an_epoch_change_that_neither_disk_has_completed() {
         world::Disk { states: Default::default(), archive: Vec::new(), ..solo.disk.clone() };
     let proof = save(&fetching, Vec::new());
     let old = save(&uncertified, Vec::new());
-    let early = combine(&[&old, &proof], Until::End).expect("it stops before the missing batch");
+    assert!(matches!(
+        combine(&[&old, &proof], Until::End),
+        Err(RestoreError::Incomplete { end: Seq(32), proof: LaterDecision::Epoch(_) })
+    ));
+    let early = combine(&[&old, &proof], Until::Seq(Seq(32))).expect("a named end");
     assert_eq!(
         (early.seq, early.unreached_epoch.map(|epoch| epoch.start)),
         (Seq(32), Some(Seq(40)))
@@ -313,8 +343,8 @@ fn disk_loses_nothing_by_beginning_epochs_without_their_states() {
         solo.peer(0, PeerMessage::EpochProofs(List(vec![proof])));
         let _ = solo.start();
         assert_eq!(solo.disk.epoch().0, epoch);
-        let restored = combine(&[&disk(&solo)], Until::End).expect("a valid disk");
-        assert_eq!((keys(&restored), restored.seq), ("a".into(), Seq(17)));
+        let restored = combine(&[&disk(&solo)], Until::Seq(Seq(17))).expect("a valid disk");
+        assert_eq!((keys(&restored), restored.end), ("a".into(), Seq(17)));
     }
 }
 

@@ -26,6 +26,9 @@ use std::sync::Arc;
 /// verifies all inputs, and writes base.state, which has all data. Stop the old cluster and its
 /// lock holders first: see docs/guides/restore.md.
 ///
+/// If the inputs prove that more batches were decided than they can restore, it exits with 4. Add
+/// inputs, or accept the loss with --until-seq.
+///
 /// With --party, it writes the cluster file for these parties. Otherwise, it creates a trial
 /// cluster.
 #[derive(Args)]
@@ -139,8 +142,8 @@ impl Command {
             restore::restore(genesis, service, Ed25519, inputs, options, load_base)
         })?;
         let restore = Restore { restored, old, disks, until: options.until };
-        if restore.is_empty() && !self.allow_empty {
-            return Err(empty_input("all inputs are"));
+        if restore.is_unexpectedly_empty() && !self.allow_empty {
+            return Err(empty_input("no input has a state or batch 1, so the history is"));
         }
         Ok(restore)
     }
@@ -169,6 +172,7 @@ impl From<RestoreError> for Failure {
             E::Invalid { .. }
             | E::Conflict { .. }
             | E::NoEpochState(_)
+            | E::Incomplete { .. }
             | E::Replaced { .. }
             | E::Base(_)
             | E::ViewChange { .. } => Failure::not_verified(error),

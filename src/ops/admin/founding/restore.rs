@@ -33,9 +33,10 @@ pub struct DiskInput {
 }
 
 impl Restore {
-    /// Whether no input has a state or a batch. Anyone can write such inputs.
-    pub fn is_empty(&self) -> bool {
-        self.restored.end == Seq::GENESIS && self.restored.left_out.is_none()
+    /// Whether no input has a state or the first batch, and the operator has not named that end.
+    /// Anyone can write such inputs.
+    pub fn is_unexpectedly_empty(&self) -> bool {
+        self.restored.end == Seq::GENESIS && self.until != Until::Seq(Seq::GENESIS)
     }
 
     /// Like [`quorate_config::init()`]. The caller stores the base.

@@ -3,7 +3,9 @@
 use super::forks::{ForkCheck, history_digest};
 use super::pending::{Pending, Tail};
 use super::stop::Stop;
-use super::{CLUSTER_FILE, Point, RestoreError, RestoreInput, UnreachedEpoch, Until};
+use super::{
+    CLUSTER_FILE, LaterDecision, Point, RestoreError, RestoreInput, UnreachedEpoch, Until,
+};
 use crate::{LedgerRecord, Replay, ReplayError, ReplayEvent};
 use quorate_core::crypto::{PublicKey, Scheme};
 use quorate_core::types::{Committee, Epoch, Seq};
@@ -176,6 +178,15 @@ impl Merge {
             return Err(RestoreError::Replaced { decided: tail.decided });
         }
         let unreached_epoch = epoch_after(tail.decided);
+        let later_epoch = unreached_epoch.clone().map(LaterDecision::Epoch);
+        // A time that no batch exceeds gives no stop, so it does not accept a loss.
+        if stop.is_none()
+            && let Some(proof) = later_epoch.or_else(|| tail.later_decision.clone())
+        {
+            // Naming an end also overrides the next check, so we advise one that passes it.
+            let end = tail.view_change_after.unwrap_or(last.seq);
+            return Err(RestoreError::Incomplete { end, proof });
+        }
         if let Some(after) = tail.view_change_after.filter(|_| !matches!(until, Until::Seq(_))) {
             let end = stop.as_ref().unwrap_or(&last).seq;
             return Err(RestoreError::ViewChange { after, end });

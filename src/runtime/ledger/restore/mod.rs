@@ -45,7 +45,7 @@ pub struct RestoreInput<'a, E> {
 /// The last batch to restore.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Until {
-    /// The last one before a missing batch.
+    /// The last one before a missing batch, if no later one is known to be decided.
     End,
     Seq(Seq),
     /// The last one with at most this agreed time.
@@ -71,6 +71,11 @@ pub enum RestoreError {
     Conflict { one: String, other: String, seq: Seq },
     #[error("{0}")]
     NoEpochState(UnreachedEpoch),
+    #[error(
+        "the restore would end at number {end}, and leave out decided batches, because {proof}; or \
+         pass --until-seq {end} to give up all later writes, even acknowledged ones"
+    )]
+    Incomplete { end: Seq, proof: LaterDecision },
     #[error(
         "an epoch proof shows that a view change replaced one of the prepared batches after number \
          {decided}: add more disks or a ledger; or pass --until-seq {decided}, which may lose acknowledged writes"
@@ -119,6 +124,19 @@ impl RestoreError {
     }
 }
 
+/// Shows that the old cluster decided more than the inputs can restore. A quorum has signed it, so
+/// the supplier of an input cannot make it up.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum LaterDecision {
+    #[error(
+        "{input} proves that batch {seq} was decided, but no input has batch {missing} or an intact \
+         state after it: add a snapshot, disk or ledger that has one of them"
+    )]
+    Batch { input: String, seq: Seq, missing: Seq },
+    #[error("{0}")]
+    Epoch(UnreachedEpoch),
+}
+
 /// A proven epoch whose first state the inputs do not reach.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct UnreachedEpoch {
@@ -133,15 +151,16 @@ impl fmt::Display for UnreachedEpoch {
         let start = self.start;
         write!(
             out,
-            "{source} proves that an epoch began at number {start}, but no input has that state: "
+            "{source} proves that an epoch began at number {start}, but no input has that state: \
+             add a later snapshot, disk or ledger"
         )?;
         match &self.input {
             Some(input) => write!(
                 out,
-                "save the other disks again with 'quorate snapshot save --from-data DIR --epoch-proofs {input}', \
+                "; or save the other disks again with 'quorate snapshot save --from-data DIR --epoch-proofs {input}', \
                  and add these files"
             ),
-            None => out.write_str("add a later snapshot, disk or ledger"),
+            None => Ok(()),
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use super::forks::{ForkCheck, history_digest};
 use super::stop::Stop;
-use super::{LeftOut, RestoreError};
+use super::{LaterDecision, LeftOut, RestoreError};
 use crate::PendingBatch;
 use quorate_core::types::{Digest, Epoch, Seq, View};
 use quorate_execution::Executor;
@@ -26,6 +26,8 @@ pub(super) struct Tail {
     /// Whether an epoch proof shows that a batch above `decided` was replaced.
     pub(super) is_refuted: bool,
     pub(super) left_out: Option<LeftOut>,
+    /// The last decided batch of those that are left out.
+    pub(super) later_decision: Option<LaterDecision>,
 }
 
 impl Pending {
@@ -106,11 +108,19 @@ impl Pending {
             view_change_after,
             is_refuted,
             left_out: self.above(executor.executed()),
+            later_decision: self.last_decided_above(executor.executed()),
         })
     }
 
     fn next_for(&self, executor: &Executor) -> Option<&(PendingBatch, String)> {
         self.chosen.get(&(executor.executed().next(), executor.configuration().epoch))
+    }
+
+    fn last_decided_above(&self, end: Seq) -> Option<LaterDecision> {
+        let missing = end.next();
+        let (batch, input) = self.chosen.values().rfind(|(batch, _)| batch.is_decided)?;
+        let seq = batch.seq;
+        (seq > end).then(|| LaterDecision::Batch { input: input.clone(), seq, missing })
     }
 
     fn above(&self, end: Seq) -> Option<LeftOut> {
