@@ -7,13 +7,16 @@ If the change needs the approval of several parties, name them with --expect-con
 For what a key held, add --expect-read, and check the time of the read in the verdict.
 For the call of a program, state its prefix with --expect-call, and its code, party, input or output.
 
+If the cluster was restored, pass the new cluster's file as --restored, to refuse what the restore
+has undone. That file is trusted, too: never take it from the receipt's sender.
+
 Bytes appear as a string if they are UTF-8, and otherwise as {"hex": "..."}.
 
 Exit status:
   0  the receipt is genuine, and proves what you expect
   2  wrong usage
-  4  the receipt is not genuine, or proves something else
-  7  a file is unreadable or of another protocol version, or the cluster file is malformed
+  4  the receipt is not genuine, proves something else, or was undone by a restore
+  7  a file is unreadable or of another protocol version, or a cluster file is unusable
 """
 
 # This script shares no code with Quorate. It follows docs/reference/receipt-format.md, and has the same parts:
@@ -319,10 +322,27 @@ def parse_cluster_file(text):
     return Record(founders=founders, proofs=proofs)
 
 
+def parse_restore_point(text, cluster_id):
+    """Returns the last seq of this cluster that its successor has kept. Nothing authenticates it."""
+    try:
+        tables = tomllib.loads(text)
+        require_version("cluster file", tables["parameters"].get("protocol_version", 1))
+        origin = tables.get("restored")
+        if origin is None or bytes.fromhex(origin["from_cluster"]) != cluster_id:
+            raise InputError(
+                f"the cluster of --restored was not restored from cluster {cluster_id.hex()}: "
+                "pass the file of its direct successor"
+            )
+        require(type(origin["seq"]) is int and origin["seq"] >= 0, "seq must be a number")
+    except (AttributeError, KeyError, NotProvenError, RecursionError, TypeError, ValueError) as error:
+        raise InputError(f"the file of --restored is malformed: {error!r}") from None
+    return origin["seq"]
+
+
 # 3. Verify
 
 
-def verify(receipt, cluster_file, cluster_id):
+def verify(receipt, cluster_file, cluster_id, restore_point):
     """Returns the operation, its result, and what else the replicas have signed."""
     file = Reader(receipt).to_end(read_file)
     claim = file.claim
@@ -342,6 +362,15 @@ def verify(receipt, cluster_file, cluster_id):
     require_client_signature(file.request, file.signature, cluster_id)
     operation = find_operation(file.request, claim)
     require(claim.result == H(file.result), "the claim is for another result")
+
+    if restore_point is not None:
+        require(
+            claim.seq <= restore_point,
+            f"the operation was UNDONE: it has seq {claim.seq}, but the cluster was restored only "
+            f"up to seq {restore_point}; ask for a receipt of the restored cluster",
+        )
+        if epoch_end is None:
+            epoch_end = restore_point
 
     return Record(
         operation=operation,
@@ -838,9 +867,9 @@ def covers(change, key):
 MAX_FILE_BYTES = 64 << 20
 
 
-def judge(receipt, cluster_text, cluster_id, expected):
+def judge(receipt, cluster_text, cluster_id, restore_point, expected):
     """Returns the facts to print. Raises NotProvenError or InputError."""
-    proven = verify(receipt, parse_cluster_file(cluster_text), cluster_id)
+    proven = verify(receipt, parse_cluster_file(cluster_text), cluster_id, restore_point)
     effects = interpret(proven.operation, proven.result)
     client = unpad_name(proven.claim.client_name)
     if effects.call:
@@ -974,7 +1003,7 @@ def require_unambiguous(parser, arguments):
         if argument == "-" or not argument.startswith("-"):
             continue
         option, _, value = argument.partition("=")
-        if not re.fullmatch(r"--(cluster|expect)[a-z-]*", option):
+        if not re.fullmatch(r"--(cluster|expect|restored)[a-z-]*", option):
             advice = "pass --help alone, a file as ./NAME, and a value as --OPTION=VALUE"
             parser.error(f"unexpected argument {argument!a}: {advice}")
         if option in seen:
@@ -993,6 +1022,7 @@ def parse_arguments(arguments):
     parser.add_argument("receipt", metavar="RECEIPT")
     parser.add_argument("--cluster", metavar="FILE", required=True, help="a current cluster.toml")
     parser.add_argument("--cluster-id", metavar="ID", required=True, type=parse_digest)
+    parser.add_argument("--restored", metavar="FILE", help="the parties' cluster.toml after a restore")
 
     subject = parser.add_mutually_exclusive_group()
     subject.add_argument("--expect-key", dest="key", metavar="KEY", type=os.fsencode)
@@ -1034,7 +1064,11 @@ def main(arguments):
         options = parse_arguments(arguments)
         receipt = load(options.receipt)
         cluster_text = load(options.cluster).decode(errors="replace")
-        facts = judge(receipt, cluster_text, options.cluster_id, expected=options)
+        restore_point = None
+        if options.restored is not None:
+            restored_text = load(options.restored).decode(errors="replace")
+            restore_point = parse_restore_point(restored_text, options.cluster_id)
+        facts = judge(receipt, cluster_text, options.cluster_id, restore_point, expected=options)
     except InputError as error:
         print(error, file=sys.stderr)
         return 7

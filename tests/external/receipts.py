@@ -679,10 +679,42 @@ def check_ended_epoch(cluster, of_epoch_0):
     judge("unsigned end", UNUSABLE, late, moved, trusted)
 
 
+def check_restore(cluster):
+    """A restore keeps one put, and undoes the next."""
+    trusted = f"--cluster-id {cluster.id}"
+    old_file = cluster.first_file
+    kept = cluster.receipt("put price 1")
+    undone = cluster.receipt("put price 2")
+    quorate(f"ledger follow before-restore --once {cluster.client_options()}")
+    quorate(f"snapshot restore before-restore --until-seq {decode(kept).claim.seq} --cluster config/cluster.toml --dir new")
+
+    informed = f"{trusted} --restored new/config/cluster.toml"
+    judge("undone, restore unknown", VALID, undone, old_file, trusted)
+    found, _, errors = run_binary(f"judged.receipt --cluster judged.toml {trusted} --config new/config/client-0.toml".split())
+    assert found == NOT_PROVEN and "UNDONE" in errors, f"undone, by the configuration: {found} {errors}"
+    judge("undone", NOT_PROVEN, undone, old_file, informed)
+    assert "ENDED" in judge("kept", VALID, kept, old_file, informed)["verdict"]
+
+    new_file = Path("new/config/cluster.toml").read_text()
+    for case, text in [("not restored", old_file), ("other origin", new_file.replace(cluster.id, "0" * 64))]:
+        Path("unrelated.toml").write_text(text)
+        judge(case, UNUSABLE, undone, old_file, f"{trusted} --restored unrelated.toml")
+
+    # A restore that only the sender's file claims is not believed.
+    claim = re.search(r"(?s)\[restored\].*?\n\n", new_file)[0]
+    Path("sent.receipt").write_bytes(undone)
+    for sent_file in [new_file, f"{old_file}\n{claim}"]:
+        Path("sent.toml").write_text(sent_file)
+        for run in [run_binary, run_script]:
+            _, _, errors = run(f"sent.receipt --cluster sent.toml {trusted}".split())
+            assert "UNDONE" not in errors, errors
+
+
 def check_live_cluster(resources):
     cluster = Cluster(resources)
     genuine = cluster.receipt("put debt 1000")
     assert encode_file(decode(genuine)) == genuine
+    check_restore(cluster)
     idle_files = [cluster.start_idle("gateway"), cluster.start_idle("console")]
     before_policy = cluster.receipt("put deal/fee 100")
     cluster.run("del deal/fee")

@@ -6,7 +6,9 @@ use crate::kv::args::{Hex, bytes, parse_hex, text_or_hex};
 use crate::{Failure, files};
 use clap::{ArgAction, Args, Subcommand};
 use quorate_client::verify::{Expectation, Name, ReceiptVerifier, UnexpectedError, VerifyError};
-use quorate_core::types::Digest;
+use quorate_config::ClusterFile;
+use quorate_core::crypto::ClusterId;
+use quorate_core::types::{Digest, Seq};
 use quorate_core::wire::Blob;
 use quorate_session::statement::{CallOptions, ExpectationOptions};
 use std::ffi::OsString;
@@ -56,6 +58,11 @@ pub struct Verify {
     file: PathBuf,
     #[command(flatten)]
     offline: OfflineArgs,
+    /// The cluster file of a cluster that was restored from this one: refuse what that restore has
+    /// undone. Get it from the parties, never from the receipt's sender [default: from the
+    /// configuration]
+    #[arg(long, value_name = "FILE")]
+    restored: Option<PathBuf>,
     #[command(flatten)]
     expected: ExpectationArgs,
 }
@@ -131,13 +138,73 @@ impl ExpectationArgs {
     }
 }
 
+/// The last batch that a restore has kept, and the cluster file that says so.
+struct RestorePoint {
+    seq: Seq,
+    path: PathBuf,
+}
+
+impl RestorePoint {
+    /// None unless the file's cluster was restored from `old`.
+    fn of(file: ClusterFile, path: PathBuf, old: ClusterId) -> Option<RestorePoint> {
+        let origin = file.origin.filter(|origin| origin.cluster == old)?;
+        Some(RestorePoint { seq: origin.seq, path })
+    }
+}
+
 impl Verify {
     pub fn run(&self, globals: &Globals) -> Result<(), Failure> {
         let expected = self.expected.to_expectation()?;
-        let verifier = ReceiptVerifier::from_genesis(self.offline.genesis(globals)?);
+        let genesis = self.offline.genesis(globals)?;
+        let restore = self.restore_point(globals, genesis.cluster())?;
+        let verifier = ReceiptVerifier::from_genesis(genesis);
         let bytes = files::read(&self.file)?;
-        let statement = verifier.verify(&bytes, &expected).map_err(|error| self.explain(&error))?;
+        let mut statement =
+            verifier.verify(&bytes, &expected).map_err(|error| self.explain(&error))?;
+        if let Some(restore) = restore {
+            self.require_kept(statement.seq, &restore)?;
+            // No epoch proof ends the old cluster's last epoch, and its keys stay on the old disks.
+            statement.epoch_end = statement.epoch_end.or(Some(restore.seq));
+        }
         globals.output().show(&statement.report_meeting(&expected))
+    }
+
+    /// The old cluster does not sign its restore, so anyone can write a file that claims one. Only
+    /// the user's own files count, and never `--cluster`, which may come with the receipt.
+    fn restore_point(
+        &self,
+        globals: &Globals,
+        old: ClusterId,
+    ) -> Result<Option<RestorePoint>, Failure> {
+        if let Some(path) = &self.restored {
+            let point = RestorePoint::of(ClusterFile::load(path)?, path.clone(), old);
+            return point.map(Some).ok_or_else(|| {
+                Failure::local(format!(
+                    "the cluster of {} was not restored from cluster {}: pass the file of its \
+                     direct successor as --restored",
+                    files::printable(path),
+                    old.0.short()
+                ))
+            });
+        }
+        if globals.config_path().is_err() {
+            return Ok(None);
+        }
+        let config = globals.config()?;
+        Ok(RestorePoint::of(config.cluster, config.cluster_path, old))
+    }
+
+    fn require_kept(&self, seq: Seq, restore: &RestorePoint) -> Result<(), Failure> {
+        if seq <= restore.seq {
+            return Ok(());
+        }
+        Err(Failure::not_verified(format!(
+            "{}: the operation was UNDONE: it has number {seq}, but {} says that the cluster was \
+             restored only up to number {}; ask for a receipt of the restored cluster",
+            files::printable(&self.file),
+            files::printable(&restore.path),
+            restore.seq
+        )))
     }
 
     fn explain(&self, error: &VerifyError) -> Failure {
